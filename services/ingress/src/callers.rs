@@ -196,8 +196,8 @@ impl Jwt {
         });
         let Claims { sub, exp } = claims?.claims;
         let until = Duration::try_from_secs_f64(exp).ok().and_then(|since| UNIX_EPOCH.checked_add(since));
-        // Reject `cli` and `console`: users may choose their own subjects, and these names are reserved for
-        // operators.
+        // Reject the subjects `cli` and `console`, which are reserved for operators. An issuer may let its
+        // users choose their own subjects.
         Some(Named {
             caller: authenticated_caller(&sub).filter(|_| sub != "cli" && sub != "console")?,
             until,
@@ -220,6 +220,7 @@ pub fn check_proof(node: &NodeRef, caller: &Caller, until: Option<SystemTime>) -
     }
 }
 
+/// The external caller `client/NAME`. Returns `None` if `name` is invalid or is `anonymous`.
 fn authenticated_caller(name: &str) -> Option<Caller> {
     Caller::outside(name).filter(|_| name != ANONYMOUS)
 }

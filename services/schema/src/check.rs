@@ -93,6 +93,7 @@ impl Findings {
         }
     }
 
+    /// Compares two versions of a contract.
     fn contracts(&mut self, old: &Contract, new: &Contract) {
         let origin =
             |contract: &Contract| if is_from_proto(contract) { "a .proto file" } else { "a Rust trait" };
@@ -166,10 +167,12 @@ impl Findings {
 // === impl Impact ===
 
 impl Impact {
+    /// A change that breaks only old callers.
     const fn old(clients: Clients) -> Self {
         Self { old_callers: clients, new_callers: Clients::NONE }
     }
 
+    /// A change that breaks only new callers.
     const fn new(clients: Clients) -> Self {
         Self::old(clients).reversed()
     }
@@ -228,6 +231,7 @@ fn call_kind(method: &MethodDescription) -> &'static str {
     }
 }
 
+/// The kinds of clients that can call `method`.
 fn callers(contract: &Contract, method: &str) -> Clients {
     if external_method(contract, method).is_some() { Clients::ALL } else { Clients::RUST }
 }

@@ -35,7 +35,7 @@ pub enum Part {
     Arguments,
     /// An item of the stream that the method takes.
     UploadItem,
-    /// The reply, or an item of the stream that the method returns.
+    /// The reply (called the answer in this crate), or an item of the stream that the method returns.
     Answer,
     /// The service's own error.
     Error,

@@ -187,6 +187,7 @@ fn integer(range: Integer) -> Value {
     };
     let maximum = u64::try_from(range.max).unwrap_or(u64::MAX);
     let mut schema = json!({ "type": "integer", "minimum": minimum, "maximum": maximum });
+    // A wide integer has 64 bits or more, and may be written as a string.
     if range.is_wide() {
         schema["type"] = json!(["string", "integer"]);
         schema["pattern"] = digits::pattern(range).into();

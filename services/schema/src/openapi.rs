@@ -31,6 +31,8 @@ fn document(
     allows: impl Fn(&Contract, &Method) -> bool,
     marks_rust_only: bool,
 ) -> Value {
+    // If `marks_rust_only` is set, each contract's description also lists the methods that only Rust can
+    // call.
     let (mut paths, mut definitions, mut tags) = (Map::new(), Map::new(), Vec::new());
     for contract in contracts {
         let name = contract.name().replace(|c: char| !c.is_ascii_alphanumeric() && !".-".contains(c), "_");

@@ -14,6 +14,7 @@ fn item(id: u64, name: &str) -> Value {
     json!({ "id": id.to_string(), "name": name, "cents": "120" })
 }
 
+/// Parses the body of an HTTP response as JSON Lines.
 fn lines(answer: &Answer) -> Vec<Value> {
     answer.text().lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }

@@ -8,6 +8,7 @@ use crate::{
     probe::Signals,
 };
 
+/// The HTTP status, the gRPC code and the outcome of an error response.
 fn status_code_and_outcome(answer: &Answer) -> Value {
     let problem = answer.json();
     json!([answer.status.as_u16(), problem["code"], problem["outcome"]])

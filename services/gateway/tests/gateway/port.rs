@@ -23,19 +23,20 @@ const SHORT: Duration = Duration::from_millis(300);
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
 /// Starts a mesh whose gateway has the default limits, as modified by `change`.
-async fn limited(change: impl FnOnce(&mut Limits)) -> (Fixture, Signals) {
+async fn start_with_limits(change: impl FnOnce(&mut Limits)) -> (Fixture, Signals) {
     let (mut limits, signals) = (Limits::default(), Signals::new());
     change(&mut limits);
     (Fixture::start(open_gateway().limits(limits), |node| with_cart(signals.serve()(node))).await, signals)
 }
 
-fn endless(arguments: &'static str) -> http::Request<Full<Bytes>> {
+fn endless_stream_request(arguments: &'static str) -> http::Request<Full<Bytes>> {
     post("/tests.Probe/Endless", &[], Full::from(arguments))
 }
 
 #[tokio::test]
 async fn a_connection_that_goes_idle_at_any_stage_is_closed() {
-    let (mesh, _) = limited(|limits| (limits.handshake_time, limits.idle_time) = (SHORT, SHORT)).await;
+    let (mesh, _) =
+        start_with_limits(|limits| (limits.handshake_time, limits.idle_time) = (SHORT, SHORT)).await;
     let full_request = b"GET /openapi.json HTTP/1.1\r\nhost: localhost\r\n\r\n";
     let closed = [&b""[..], b"\x16\x03\x01", b"PRI * HT", &full_request[..30], full_request, PREFACE].map(
         async |bytes| {
@@ -49,7 +50,7 @@ async fn a_connection_that_goes_idle_at_any_stage_is_closed() {
 
 #[tokio::test]
 async fn a_call_may_outlast_the_idle_timeout() {
-    let (mesh, _) = limited(|limits| limits.idle_time = SHORT).await;
+    let (mesh, _) = start_with_limits(|limits| limits.idle_time = SHORT).await;
     let slow = || post("/shop.Cart/Count", &[], Full::from(r#"{"to":1,"every_ms":5500}"#));
     let (first, second) = tokio::join!(mesh.http1(slow()), mesh.http2(slow()));
     for response in [first, second] {
@@ -59,8 +60,8 @@ async fn a_call_may_outlast_the_idle_timeout() {
 
 #[tokio::test]
 async fn a_connection_beyond_the_limit_is_queued() {
-    let (mesh, _) = limited(|limits| limits.connections = 1).await;
-    let first = mesh.http1(endless("{}")).await;
+    let (mesh, _) = start_with_limits(|limits| limits.connections = 1).await;
+    let first = mesh.http1(endless_stream_request("{}")).await;
     let mut second = Box::pin(mesh.post("/shop.Cart/Total", "{}"));
     assert!(timeout(SHORT, &mut second).await.is_err());
     drop(first);
@@ -69,18 +70,18 @@ async fn a_connection_beyond_the_limit_is_queued() {
 
 #[tokio::test]
 async fn a_disconnected_or_stalled_caller_loses_its_stream() {
-    let (mesh, signals) = limited(|limits| limits.idle_time = SHORT).await;
-    drop(mesh.http1(endless("{}")).await);
+    let (mesh, signals) = start_with_limits(|limits| limits.idle_time = SHORT).await;
+    drop(mesh.http1(endless_stream_request("{}")).await);
     signals.dropped().await;
-    drop(mesh.http2(endless("{}")).await);
+    drop(mesh.http2(endless_stream_request("{}")).await);
     signals.dropped().await;
-    let _unread = mesh.http1(endless(r#"{"length":100000}"#)).await;
+    let _unread = mesh.http1(endless_stream_request(r#"{"length":100000}"#)).await;
     signals.dropped().await;
 }
 
 #[tokio::test]
 async fn calls_and_streams_beyond_the_limit_are_unavailable_and_not_sent() {
-    let (mesh, signals) = limited(|limits| (limits.calls, limits.streams) = (1, 1)).await;
+    let (mesh, signals) = start_with_limits(|limits| (limits.calls, limits.streams) = (1, 1)).await;
     let assert_overloaded = |answer: Answer| {
         let problem = answer.json();
         assert_eq!(
@@ -88,7 +89,7 @@ async fn calls_and_streams_beyond_the_limit_are_unavailable_and_not_sent() {
             ["UNAVAILABLE", "overloaded", "not_sent"]
         );
     };
-    let stream = mesh.http1(endless("{}")).await;
+    let stream = mesh.http1(endless_stream_request("{}")).await;
     assert_overloaded(mesh.post("/shop.Cart/List", "{}").await);
     let second = async {
         signals.begun().await;
@@ -106,7 +107,7 @@ async fn calls_and_streams_beyond_the_limit_are_unavailable_and_not_sent() {
 
 #[tokio::test]
 async fn bodies_are_limited_in_size_total_size_and_read_time() {
-    let (mesh, _) = limited(|limits| {
+    let (mesh, _) = start_with_limits(|limits| {
         (limits.message_bytes_max, limits.bodies_bytes_max, limits.body_time) = (100, 50, SHORT);
     })
     .await;
@@ -126,7 +127,7 @@ async fn bodies_are_limited_in_size_total_size_and_read_time() {
 
 #[tokio::test]
 async fn the_total_size_of_in_flight_arguments_is_limited() {
-    let (mesh, signals) = limited(|limits| limits.bodies_bytes_max = 50_000).await;
+    let (mesh, signals) = start_with_limits(|limits| limits.bodies_bytes_max = 50_000).await;
     let large = format!(r#"{{"text":"{}"}}"#, "x".repeat(30_000));
     let keep = async || mesh.post("/tests.Probe/Keep", &large).await;
     let others = async {
@@ -143,7 +144,7 @@ async fn the_total_size_of_in_flight_arguments_is_limited() {
 
 #[tokio::test]
 async fn a_websocket_needs_a_valid_handshake_and_a_free_slot() {
-    let (mesh, _) = limited(|limits| limits.websockets = 1).await;
+    let (mesh, _) = start_with_limits(|limits| limits.websockets = 1).await;
     let upgrade = async |version| {
         let request = http::Request::get("/qmesh/socket").header("connection", "keep-alive, Upgrade");
         let request =
@@ -166,7 +167,7 @@ async fn a_websocket_needs_a_valid_handshake_and_a_free_slot() {
 
 #[tokio::test]
 async fn a_timeout_is_capped_at_the_limit() {
-    let (mesh, _) = limited(|limits| limits.call_time = SHORT).await;
+    let (mesh, _) = start_with_limits(|limits| limits.call_time = SHORT).await;
     let answer =
         mesh.post_with("/tests.Probe/Wait", &[("qmesh-timeout-ms", &u64::MAX.to_string())], "{}").await;
     assert_eq!(answer.status, StatusCode::GATEWAY_TIMEOUT);
@@ -174,9 +175,10 @@ async fn a_timeout_is_capped_at_the_limit() {
 
 #[tokio::test]
 async fn a_drain_closes_the_port_finishes_calls_and_fails_streams() {
-    let (mesh, signals) = limited(|_| {}).await;
+    let (mesh, signals) = start_with_limits(|_| {}).await;
     let _silent = TcpStream::connect(mesh.address()).await.unwrap();
-    let streams = [mesh.http1(endless("{}")).await, mesh.http2(endless("{}")).await];
+    let streams =
+        [mesh.http1(endless_stream_request("{}")).await, mesh.http2(endless_stream_request("{}")).await];
     let drain = async {
         signals.begun().await;
         let allow = async {
@@ -209,8 +211,8 @@ async fn a_drain_does_not_wait_for_idle_connections() {
 
 #[tokio::test]
 async fn a_dropped_port_ends_its_connections_and_their_calls() {
-    let (mesh, signals) = limited(|_| {}).await;
-    let stream = mesh.http2(endless("{}")).await;
+    let (mesh, signals) = start_with_limits(|_| {}).await;
+    let stream = mesh.http2(endless_stream_request("{}")).await;
     drop(mesh.port);
     assert!(timeout(STEP_TIMEOUT, stream.into_body().collect()).await.unwrap().is_err());
     signals.dropped().await;

@@ -1,4 +1,6 @@
-//! The browser WebSocket, tested with handwritten frames. `tests/gateway/js` uses the real client.
+//! The browser WebSocket, tested with handwritten frames. `tests/gateway/js` uses the real client. The first
+//! byte of a frame is its type, such as 6 (cancel), 10 (open), 11 (answer) or 12 (failed);
+//! `docs/protocol/browser.md` lists all types.
 
 use std::{sync::Arc, time::Duration};
 
@@ -79,10 +81,12 @@ async fn start() -> (Fixture, GateService) {
     (Fixture::start_with(gateway.limits(limits), |front| front.serve(server), |back| back).await, gate)
 }
 
+/// Encodes a short string as CBOR.
 fn text(text: &str) -> Vec<u8> {
     [&[0x60 + u8::try_from(text.len()).unwrap()], text.as_bytes()].concat()
 }
 
+/// The client's first frame. `session` is the id of the session to resume, if any.
 fn hello(token: &str, session: Option<&[u8]>, attempt: u8) -> Vec<u8> {
     let session = session.map_or_else(|| vec![0xf6], |session| [&[0x50], session].concat());
     [&[0, 1, 1][..], &text(token), &session, &[attempt, 0]].concat()
@@ -95,7 +99,7 @@ fn call(id: u8, method: &str) -> Vec<u8> {
 }
 
 /// The WebSocket frame header of a binary message of `length` bytes.
-fn long_head(length: u64) -> Vec<u8> {
+fn long_frame_header(length: u64) -> Vec<u8> {
     [&[0x80 | BINARY, 0xff][..], &length.to_be_bytes(), &[0; 4]].concat()
 }
 
@@ -286,7 +290,7 @@ async fn the_bytes_of_a_slow_frame_count_as_activity() {
     let (mut ada, _session) = Client::handshake(&fixture, &hello(ADA, None, 1)).await;
     gate.0.add_permits(1);
     let call = call(1, "pass");
-    ada.0.write_all(&long_head(call.len() as u64)).await.unwrap();
+    ada.0.write_all(&long_frame_header(call.len() as u64)).await.unwrap();
     for piece in call.chunks(8) {
         advance_clock(25).await;
         ada.0.write_all(piece).await.unwrap();
@@ -311,7 +315,7 @@ async fn a_client_that_pings_without_reading_is_disconnected() {
 async fn only_an_authenticated_client_may_send_large_messages() {
     let callers = Callers::new().tokens(&format!("ada {ADA}")).unwrap();
     let fixture = Fixture::start(Gateway::new(callers), |back| back).await;
-    let mut message = long_head(1 << 20);
+    let mut message = long_frame_header(1 << 20);
     message.resize(message.len() + (1 << 20), 0xff);
 
     let mut unauthenticated = Client::connect(&fixture).await;

@@ -84,10 +84,10 @@ impl<'a> Comparison<'a> {
                     Impact::both(Clients::GRAPHQL.when(flow != Flow::Error)),
                 );
             }
-            if kind(before) != kind(after) {
+            if shape_name(before) != shape_name(after) {
                 self.add(
                     name,
-                    &format!("changes from {} to {}", kind(before), kind(after)),
+                    &format!("changes from {} to {}", shape_name(before), shape_name(after)),
                     flow,
                     Impact::both(broken_by_shape_change(before, after)),
                 );
@@ -298,6 +298,9 @@ impl<'a> Comparison<'a> {
         );
     }
 
+    /// Records a change, after two adjustments to `impact`. A change to an error type never breaks gRPC
+    /// clients. In a `.proto` contract, other changes break Rust clients exactly when they break gRPC
+    /// clients.
     fn add(&mut self, place: &str, change: &str, flow: Flow, impact: Impact) {
         let rust_speaks_protobuf = is_from_proto(self.old) && is_from_proto(self.new);
         let adjust = |clients: Clients| match flow {
@@ -325,6 +328,7 @@ impl Flow {
 
 /// The impact of removing `field`. `other` is the version of the record that lacks the field.
 fn removal_impact(field: &Field, other: &Record, flow: Flow) -> Impact {
+    // A `closed` record rejects unknown fields.
     let mut impact = flow.impact_of(true, false, |is_written, _| match is_written {
         true if other.closed && flow == Flow::ToService => Clients::ALL - Clients::GRPC,
         true => Clients::RUST.when(other.closed),
@@ -357,7 +361,7 @@ fn broken_by_integer_change(written: Integer, read: Integer, flow: Flow) -> Clie
         | Clients::GRAPHQL.when(scalar(written) != scalar(read))
 }
 
-fn kind(shape: &Shape) -> String {
+fn shape_name(shape: &Shape) -> String {
     match shape {
         Shape::Record(_) => "a struct".to_owned(),
         Shape::Enum(_) => "an enum without data".to_owned(),

@@ -53,7 +53,7 @@ pub(super) struct Reader<'a> {
     /// The remaining work budget, in bytes read. Reading fails when it reaches zero.
     work_left: Cell<usize>,
     /// If set, all records reject unknown fields.
-    exact: Cell<bool>,
+    rejects_unknown_fields: Cell<bool>,
 }
 
 /// A string that is copied only if it has escapes.
@@ -79,7 +79,16 @@ impl<'a> Reader<'a> {
         let json: &RawValue = serde_json::from_slice(bytes).map_err(not_json)?;
         let work_left =
             Cell::new(bytes.len().saturating_mul(READS_OF_A_BYTE_MAX).saturating_add(BASE_WORK_BUDGET));
-        Ok((Self { types, direction, depth: Cell::new(0), work_left, exact: Cell::new(false) }, json.get()))
+        Ok((
+            Self {
+                types,
+                direction,
+                depth: Cell::new(0),
+                work_left,
+                rejects_unknown_fields: Cell::new(false),
+            },
+            json.get(),
+        ))
     }
 
     pub(super) fn shape(&self, ty: &Type) -> &'a Shape {
@@ -197,7 +206,8 @@ impl<'a> Reader<'a> {
             // Start the search after the previous field, because fields usually arrive in declaration order.
             let Some(index) = (next..fields.len()).chain(0..next).find(|index| fields[*index].name == name)
             else {
-                let is_refused = tag != Some(name) && (self.exact.get() || (record.closed && is_from_client));
+                let is_refused = tag != Some(name)
+                    && (self.rejects_unknown_fields.get() || (record.closed && is_from_client));
                 let refusal = || unknown_field(name, fields.iter().map(|field| &field.name));
                 return if is_refused { Err(refusal()) } else { Ok(()) };
             };
@@ -271,17 +281,20 @@ impl<'a> Reader<'a> {
         json: &'j str,
         each: &mut dyn FnMut(&Variant, &'j str) -> Result<(), ValueError>,
     ) -> Result<(), ValueError> {
-        let was_exact = self.exact.get();
+        let rejected_unknown_fields = self.rejects_unknown_fields.get();
         // For a reply, first look for a variant that declares every field in `json`, so that no field is
         // dropped.
-        let passes: &[bool] =
-            if self.direction == Direction::FromMesh && !was_exact { &[true, false] } else { &[was_exact] };
-        for (exact, variant) in
-            passes.iter().flat_map(|exact| variants.iter().map(move |variant| (*exact, variant)))
-        {
-            self.exact.set(exact);
+        let passes: &[bool] = if self.direction == Direction::FromMesh && !rejected_unknown_fields {
+            &[true, false]
+        } else {
+            &[rejected_unknown_fields]
+        };
+        for (rejects_unknown_fields, variant) in passes.iter().flat_map(|rejects_unknown_fields| {
+            variants.iter().map(move |variant| (*rejects_unknown_fields, variant))
+        }) {
+            self.rejects_unknown_fields.set(rejects_unknown_fields);
             let fits = each(variant, json).is_ok();
-            self.exact.set(was_exact);
+            self.rejects_unknown_fields.set(rejected_unknown_fields);
             if fits {
                 return Ok(());
             }
@@ -321,6 +334,7 @@ impl<'a> Reader<'a> {
         result
     }
 
+    /// Deducts `work` from the work budget, and fails if the budget is exhausted.
     fn spend(&self, work: usize) -> Result<(), ValueError> {
         self.work_left.set(self.work_left.get().saturating_sub(work));
         if self.work_left.get() == 0 {

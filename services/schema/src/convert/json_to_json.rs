@@ -37,6 +37,7 @@ fn value(reader: &Reader<'_>, ty: &Type, json: &str, out: &mut Output) -> Result
         Type::Bool => boolean(json).map(|_| out.raw(json))?,
         Type::Float | Type::Double => reader.float(ty, json).map(|_| out.raw(json))?,
         Type::String(text) => reader.text(text, json).map(|_| out.raw(json))?,
+        // A wide integer has 64 bits or more, and does not fit in a JavaScript number.
         Type::Integer(range) if range.is_wide() && is_for_client => {
             out.display(format_args!("\"{}\"", reader.integer(*range, json)?));
         }

@@ -148,6 +148,8 @@ impl Walk<'_> {
         Ok(())
     }
 
+    /// Writes a value from a position where Protobuf allows only a single value, such as a list item. An
+    /// option, list or map in such a position is wrapped in a message.
     fn single(self, ty: &Type, occurrences: &[Occurrence<'_>], out: &mut Output) -> Result<(), ValueError> {
         if self.depth > VALUE_DEPTH_MAX {
             return Err(too_deep());

@@ -33,6 +33,7 @@ struct Translation<'a> {
     schema: &'a mut Schema,
     types: &'a Types,
     prefix: &'a str,
+    /// The type names that are already taken, without the prefix.
     names: Scope,
     /// The indexes of the definitions started so far, keyed by the full description of their type.
     indexes: BTreeMap<(String, Side), usize>,

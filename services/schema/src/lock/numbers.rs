@@ -32,9 +32,10 @@ pub(crate) struct Numbers(BTreeMap<String, Owner>);
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Owner {
+    /// The number of each current member: a field, variant or parameter.
     used: BTreeMap<String, u32>,
     /// Removed members. No other name may use their numbers. A name that is added again gets its old number
-    /// back, since older endpoints and their callers still use it during an upgrade.
+    /// back, since older endpoints and their callers still use that number during an upgrade.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     reserved: BTreeMap<String, u32>,
 }

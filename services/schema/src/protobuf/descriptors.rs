@@ -43,6 +43,7 @@ struct Builder<'a> {
     numbers: &'a Numbers,
     /// The full name of the enclosing message, with a leading dot.
     outer_message: String,
+    /// The names that are already taken inside the enclosing message.
     names: Scope,
     /// The names of the messages generated for unnamed types.
     wrappers: BTreeMap<Type, String>,

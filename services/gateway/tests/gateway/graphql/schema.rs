@@ -90,8 +90,8 @@ async fn only_services_with_clashing_names_get_a_suffix() {
     let totals = names(&root["data"]["__type"]["fields"]).into_iter().filter(|name| name.ends_with("_total"));
     let [board, other, twin] = totals.collect::<Vec<_>>()[..] else { panic!("{root}") };
     assert!(board == "testBoard_total" && other.starts_with("testOther_") && twin.starts_with("testOther_"));
-    let answer = harness.ask(&format!("{{ a: {board} b: {other} c: {twin} }}")).await;
-    assert_eq!(answer, json!({"data": {"a": 0, "b": 5, "c": 0}}));
+    let response = harness.ask(&format!("{{ a: {board} b: {other} c: {twin} }}")).await;
+    assert_eq!(response, json!({"data": {"a": 0, "b": 5, "c": 0}}));
     harness.assert_rejected("{ testOther_total }", json!({}), "INVALID_ARGUMENT", "Unknown field").await;
 }
 
@@ -116,21 +116,22 @@ async fn a_caller_sees_and_calls_only_what_the_rules_allow() {
     for query in [introspection, "{ testOther_total }", "mutation { testBoard_add(amount: 0) }"] {
         assert_eq!(harness.ask(query).await.get("errors"), None);
     }
-    let answer = ask(introspection).await;
-    assert_eq!(answer.json()["data"]["services"], json!(["test.Board"]));
-    assert_eq!(answer.json()["data"]["__schema"]["mutationType"], Value::Null);
-    assert!(answer.text().contains("testBoard_total"));
+    let response = ask(introspection).await;
+    assert_eq!(response.json()["data"]["services"], json!(["test.Board"]));
+    assert_eq!(response.json()["data"]["__schema"]["mutationType"], Value::Null);
+    assert!(response.text().contains("testBoard_total"));
     for hidden in ["Other", "Sample", "testBoard_add"] {
-        assert!(!answer.text().contains(hidden), "{hidden}");
+        assert!(!response.text().contains(hidden), "{hidden}");
     }
     for query in ["{ testOther_total }", "mutation { testBoard_add(amount: 0) }", "{ testBoard_isLarg }"] {
-        let answer = ask(query).await;
+        let response = ask(query).await;
         assert!(
-            answer.json().get("data").is_none() && !answer.text().contains("isLarge"),
+            response.json().get("data").is_none() && !response.text().contains("isLarge"),
             "{}",
-            answer.text()
+            response.text()
         );
     }
+    // `reads` counts the calls to read-only methods. Only the unrestricted caller's query reached a service.
     assert_eq!(harness.internals.reads(), 1);
 }
 

@@ -147,6 +147,7 @@ async fn a_stalled_client_applies_backpressure_and_its_disconnect_ends_the_strea
     let mut client = harness.client().await;
     client.subscribe("a", "subscription { testBoard_flood }").await;
     client.next("a").await;
+    // The number of items that the `flood` method has produced.
     let flooded = || harness.internals.flooded.load(SeqCst);
     eventually("backpressure stops the service", async || {
         let before = flooded();

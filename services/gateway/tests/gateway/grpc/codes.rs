@@ -47,6 +47,7 @@ async fn a_crash_makes_the_running_call_unknown_and_later_calls_unavailable() {
 #[tokio::test]
 async fn a_stream_that_breaks_is_never_unavailable() {
     let (fixture, _) = EventLog::start().await;
+    // `Snap` sends one item and then fails. `Drip` sends one item and then stays open.
     for (has_code, code_and_outcome) in
         [(true, (Code::NotFound, "SERVICE_ERROR")), (false, (Code::Unknown, "UNKNOWN"))]
     {
@@ -113,8 +114,8 @@ async fn a_call_rejected_by_the_gateway_is_not_sent() {
         assert_eq!(refused.code_and_outcome(), (code, "NOT_SENT"), "{path}: {refused:?}");
     }
     assert!(events.all().is_empty());
-    let named = Call::with(&fixture, "/shop.Cart/Whoami", &[ada], json!({})).await.rest().await;
-    assert_eq!(named, [json!({"value": "client/ada"})]);
+    let identity = Call::with(&fixture, "/shop.Cart/Whoami", &[ada], json!({})).await.rest().await;
+    assert_eq!(identity, [json!({"value": "client/ada"})]);
 }
 
 #[tokio::test]

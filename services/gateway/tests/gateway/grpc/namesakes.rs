@@ -58,8 +58,8 @@ async fn which(fixture: &Fixture, token: &str, service: &str) -> Call {
 
 async fn health(fixture: &Fixture, token: &str, service: &str) -> Value {
     let (path, request) = ("/grpc.health.v1.Health/Check", json!({"service": service}));
-    let answer = Call::with(fixture, path, &[("authorization", token)], request).await.next().await;
-    answer.unwrap_or_default()["status"].clone()
+    let response = Call::with(fixture, path, &[("authorization", token)], request).await.next().await;
+    response.unwrap_or_default()["status"].clone()
 }
 
 #[tokio::test]

@@ -22,32 +22,34 @@ const ADA: (&str, &str) = ("authorization", "Bearer 0123456789abcdef");
 /// An open stream to the gRPC reflection service.
 struct Reflection {
     requests: Sender<Bytes>,
-    answers: Call,
+    responses: Call,
 }
 
 impl Reflection {
     async fn open(fixture: &Fixture, version: &str, headers: &[(&str, &str)]) -> Self {
         let (requests, body) = qmesh::stream(1);
         let path = format!("/grpc.reflection.{version}.ServerReflection/ServerReflectionInfo");
-        Self { requests, answers: Call::open(fixture, &path, headers, body).await }
+        Self { requests, responses: Call::open(fixture, &path, headers, body).await }
     }
 
     async fn ask(&mut self, request: Value) -> Value {
         self.requests.send(frame(&request)).await.unwrap();
-        self.answers.next().await.unwrap()
+        self.responses.next().await.unwrap()
     }
 
     /// Lists the services, except the gateway's own.
     async fn services(&mut self) -> Vec<String> {
-        let answer = self.ask(json!({"listServices": "*"})).await;
-        let services = answer["listServicesResponse"]["service"].as_array().unwrap().iter();
+        let response = self.ask(json!({"listServices": "*"})).await;
+        let services = response["listServicesResponse"]["service"].as_array().unwrap().iter();
         let names = services.map(|service| service["name"].as_str().unwrap().to_owned());
         names.filter(|name| !name.starts_with("grpc.")).collect()
     }
 
+    /// Fetches the descriptors of the file that defines `symbol`. Returns `None` if the gateway sends no
+    /// file.
     async fn pool(&mut self, symbol: &str) -> Option<DescriptorPool> {
-        let answer = self.ask(json!({"fileContainingSymbol": symbol})).await;
-        let files = answer["fileDescriptorResponse"]["fileDescriptorProto"].as_array()?.iter();
+        let response = self.ask(json!({"fileContainingSymbol": symbol})).await;
+        let files = response["fileDescriptorResponse"]["fileDescriptorProto"].as_array()?.iter();
         let bytes = files.map(|file| BASE64.decode(file.as_str().unwrap().as_bytes()).unwrap());
         let mut pool = DescriptorPool::new();
         pool.add_file_descriptor_protos(bytes.map(|file| FileDescriptorProto::decode(&file[..]).unwrap()))
@@ -104,7 +106,7 @@ async fn reflection_shows_only_what_the_caller_may_call_with_its_comments() {
             "the comment of a hidden type is visible"
         );
     }
-    let refused = Reflection::open(&fixture, "v1", &[]).await.answers.error().await;
+    let refused = Reflection::open(&fixture, "v1", &[]).await.responses.error().await;
     assert_eq!(refused.code, Code::Unauthenticated);
 }
 
@@ -171,7 +173,7 @@ async fn a_draining_gateway_notifies_watchers_and_ends_their_streams() {
     assert_eq!(watch.next().await, Some(status("SERVING")));
     let streams_end = async {
         assert_eq!(watch.rest().await, [status("NOT_SERVING")]);
-        assert_eq!(reflection.answers.error().await.code, Code::Unavailable);
+        assert_eq!(reflection.responses.error().await.code, Code::Unavailable);
     };
     tokio::join!(fixture.front.shutdown(), streams_end);
 }

@@ -114,8 +114,8 @@ async fn grpc_web_as_text_is_the_same_in_base64() {
 async fn connect_allows_get_only_for_read_only_idempotent_methods() {
     let (fixture, _) = EventLog::start().await;
     let query = "?connect=v1&encoding=json&message=%7B%22text%22%3A%22hi%22%7D";
-    let answer = fixture.get(&format!("{ECHO}{query}"), &[]).await;
-    assert_eq!((answer.json(), answer.header("cache-control")), (json!({"value": "hi"}), "no-store"));
+    let response = fixture.get(&format!("{ECHO}{query}"), &[]).await;
+    assert_eq!((response.json(), response.header("cache-control")), (json!({"value": "hi"}), "no-store"));
     for path in ["/shop.Cart/Clear", "/shop.Cart/Whoami", "/shop.Cart/List"] {
         assert_eq!(fixture.get(&format!("{path}{query}"), &[]).await.status, 405, "{path}");
     }

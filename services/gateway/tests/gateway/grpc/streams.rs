@@ -10,6 +10,8 @@ use super::{
 };
 use crate::fixture::{Fixture, open_gateway};
 
+/// A method that counts the items of an upload. It records the event `complete` or `cut` when the upload
+/// finishes or fails.
 const TALLY: &str = "/test.Probe/Tally";
 
 #[tokio::test]
@@ -44,6 +46,7 @@ async fn a_deadline_cancels_the_handler_and_reports_the_outcome() {
 #[tokio::test]
 async fn a_deadline_covers_a_whole_stream_in_either_direction() {
     let (fixture, events) = EventLog::start().await;
+    // `Drip` sends one item and then stays open.
     let mut call = Call::with(&fixture, "/test.Probe/Drip", &[("grpc-timeout", "1S")], json!({})).await;
     call.next().await.unwrap();
     assert_eq!(call.error().await.code, Code::DeadlineExceeded);

@@ -40,6 +40,7 @@ pub(super) trait Desk {
     async fn watch(&self, cx: &Context, watcher: Remote<WatcherClient>) -> Vec<String>;
 }
 
+/// Stores the callbacks that `keep` receives, so that the test can call them later.
 #[derive(Clone, Default)]
 struct DeskService(Arc<Mutex<Vec<Remote<AdderClient>>>>);
 
@@ -78,6 +79,7 @@ fn adders() -> Handlers {
     Handlers::new().function("", |_, (a, b): (u32, u32)| async move { Ok(a + b) })
 }
 
+/// The arguments of `Keep`: a `Job` with one callback for each id. `$fnptr` is qtalk's marker for a callback.
 fn job(ids: impl IntoIterator<Item = usize>) -> Value {
     let adders: Vec<_> = ids.into_iter().map(|id| json!({"$fnptr": format!("f{id}")})).collect();
     json!([{"name": "$fnptr", "adders": adders}])
@@ -159,8 +161,8 @@ async fn callbacks_per_session_are_limited_and_can_be_released() {
     keep(job(0..127)).await.unwrap();
     let refused = keep(job(127..129)).await.unwrap_err();
     assert!(refused.contains("at most 128 callbacks") && desk.0.lock().len() == 127, "{refused}");
-    // This call fits into the last free slot: the rejected call leaked no slot, and function 0 already has
-    // one.
+    // This call needs only the last free slot, for function 200. The rejected call leaked no slot, and
+    // function 0 already has a slot.
     keep(job([200, 0])).await.unwrap();
 
     let other = harness.listeners.dial(Codec::Json, adders()).await;
@@ -180,12 +182,12 @@ async fn callbacks_per_session_are_limited_and_can_be_released() {
 
 #[tokio::test]
 async fn one_caller_cannot_use_all_callback_slots() {
-    let ((harness, _desk), mut peers, mut answers) = (harness().await, Vec::new(), Vec::new());
+    let ((harness, _desk), mut peers, mut results) = (harness().await, Vec::new(), Vec::new());
     for _ in 0..5 {
         let peer = harness.listeners.dial(Codec::Json, adders()).await;
-        answers.push(peer.call::<()>("tests.Desk.Keep", &job(0..128)).await.map_err(text));
+        results.push(peer.call::<()>("tests.Desk.Keep", &job(0..128)).await.map_err(text));
         peers.push(peer);
     }
-    assert!(answers.pop().unwrap().unwrap_err().contains("its share"));
-    assert!(answers.iter().all(Result::is_ok), "{answers:?}");
+    assert!(results.pop().unwrap().unwrap_err().contains("its share"));
+    assert!(results.iter().all(Result::is_ok), "{results:?}");
 }

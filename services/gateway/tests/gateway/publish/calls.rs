@@ -78,6 +78,7 @@ fn functions() -> Handlers {
         })
         .raw("count", |call: Call| async move {
             let ((until,), null): ((u32,), _) = (call.decode()?, call.codec().null());
+            // `proceed` responds with qtalk's `Continue` flag, which keeps the channel open for a stream.
             let (_reader, mut writer) = call.proceed(null).await?;
             for number in 0..until {
                 writer.send_value(&number).await?;

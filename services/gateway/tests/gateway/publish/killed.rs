@@ -35,7 +35,7 @@ const ADDRESS: &str = "TEST_PEER_ADDRESS";
 const LEDGER: &str = "TEST_PEER_LEDGER";
 const TEST: &str = "publish::killed::callers_of_a_killed_peer_fail_over_or_get_a_true_outcome";
 
-/// The first peer never answers a call whose id is below this number.
+/// The first peer never responds to a call whose id is below this number.
 const BLOCKED_CALLS: u64 = 4;
 /// Number of concurrent callers on each node.
 const CALLERS: usize = 4;
@@ -61,7 +61,7 @@ async fn callers_of_a_killed_peer_fail_over_or_get_a_true_outcome() {
         return serve(&address.parse().unwrap(), Path::new(&ledger)).await;
     }
     for second in [SecondPeer::AtTheSameNode, SecondPeer::AtAnotherNode, SecondPeer::Missing] {
-        // The calls' timeouts are longer than this one, so the test cannot pass by calls timing out.
+        // Each call's timeout is longer than this overall timeout, so a call that hangs fails the test.
         timeout(2 * STEP_TIMEOUT, Box::pin(kill_under_load(second))).await.expect("no call hangs");
     }
 }
@@ -108,13 +108,13 @@ const fn is_idempotent(id: u64) -> bool {
 
 async fn call(client: LedgerClient, id: u64, second: SecondPeer) -> (u64, Result<u64, Failure>) {
     // Without a second peer, fail fast: a call would otherwise wait for a new endpoint until its deadline.
-    let answer = match (is_idempotent(id), second) {
+    let result = match (is_idempotent(id), second) {
         (true, SecondPeer::Missing) => client.again(id).timeout(4 * STEP_TIMEOUT).fail_fast().await,
         (false, SecondPeer::Missing) => client.once(id).timeout(4 * STEP_TIMEOUT).fail_fast().await,
         (true, _) => client.again(id).timeout(4 * STEP_TIMEOUT).await,
         (false, _) => client.once(id).timeout(4 * STEP_TIMEOUT).await,
     };
-    (id, answer)
+    (id, result)
 }
 
 async fn kill_under_load(second: SecondPeer) {
@@ -139,21 +139,21 @@ async fn kill_under_load(second: SecondPeer) {
         let (client, next_id, is_killed) =
             (node.client::<LedgerClient>(), Arc::clone(&next_id), Arc::clone(&is_killed));
         third.spawn(async move {
-            let (mut answers, mut after_the_kill) = (Vec::new(), 0);
+            let (mut results, mut after_the_kill) = (Vec::new(), 0);
             while after_the_kill < 20 {
                 after_the_kill += u32::from(is_killed.load(SeqCst));
-                answers.push(call(client.clone(), next_id.fetch_add(1, SeqCst), second).await);
+                results.push(call(client.clone(), next_id.fetch_add(1, SeqCst), second).await);
                 // Yield explicitly: a call that fails fast never yields, so this loop would monopolize the
                 // thread.
                 tokio::task::yield_now().await;
             }
             assert_eq!(
-                answers.last().unwrap().1.is_ok(),
+                results.last().unwrap().1.is_ok(),
                 second != SecondPeer::Missing,
                 "{:?}",
-                answers.last()
+                results.last()
             );
-            answers
+            results
         })
     });
     let callers: Vec<_> = callers.collect();
@@ -171,34 +171,35 @@ async fn kill_under_load(second: SecondPeer) {
 
     first.start_kill().unwrap();
     is_killed.store(true, SeqCst);
-    let mut answers: BTreeMap<_, _> = join_all(blocked).await.into_iter().map(Result::unwrap).collect();
-    answers.extend(join_all(callers).await.into_iter().flat_map(Result::unwrap));
-    check(second, &answers, &[executed_ids(&first_ledger), executed_ids(&second_ledger)].concat());
+    let mut results: BTreeMap<_, _> = join_all(blocked).await.into_iter().map(Result::unwrap).collect();
+    results.extend(join_all(callers).await.into_iter().flat_map(Result::unwrap));
+    check(second, &results, &[executed_ids(&first_ledger), executed_ids(&second_ledger)].concat());
 }
 
-fn check(second: SecondPeer, answers: &BTreeMap<u64, Result<u64, Failure>>, executed_ids: &[u64]) {
+/// Asserts that the result of each call is consistent with the number of times that the peers ran the call.
+fn check(second: SecondPeer, results: &BTreeMap<u64, Result<u64, Failure>>, executed_ids: &[u64]) {
     let mut runs = BTreeMap::<u64, usize>::new();
     for id in executed_ids {
         *runs.entry(*id).or_default() += 1;
     }
-    for (&id, answer) in answers {
+    for (&id, result) in results {
         let (runs, runs_max) = (runs.get(&id).copied().unwrap_or(0), if is_idempotent(id) { 2 } else { 1 });
-        let is_consistent = match answer {
+        let is_consistent = match result {
             Ok(value) => *value == id && (1..=runs_max).contains(&runs),
             Err(failure) if failure.reason() == Reason::DeadlineExceeded => false,
             Err(failure) if failure.outcome() == Outcome::Unknown => runs <= runs_max,
             Err(_) => runs == 0,
         };
-        assert!(is_consistent, "{second:?}: call {id} ran {runs} times: {answer:?}");
+        assert!(is_consistent, "{second:?}: call {id} ran {runs} times: {result:?}");
         if id < BLOCKED_CALLS {
             assert_eq!(
-                answer.is_ok(),
+                result.is_ok(),
                 is_idempotent(id) && second != SecondPeer::Missing,
-                "{second:?}: {id}: {answer:?}"
+                "{second:?}: {id}: {result:?}"
             );
         }
         // If there is a second peer, a call may fail only if it is not idempotent and its outcome is unknown.
-        if let Err(failure) = answer
+        if let Err(failure) = result
             && second != SecondPeer::Missing
         {
             assert!(

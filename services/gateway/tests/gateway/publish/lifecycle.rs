@@ -38,6 +38,7 @@ fn who_handlers(name: &'static str, held: &Arc<Semaphore>) -> Handlers {
 
 fn gateway_that_allows_publishing(names: &str) -> Gateway {
     let rules = Rules::new().allow(["client/tools"], ["*"]).unwrap();
+    // `without_proof` admits clients that have no credentials, here as `client/tools`.
     let gateway = Gateway::new(Callers::new().without_proof("tools").unwrap()).authorize_by(rules);
     if names.is_empty() { gateway } else { gateway.allow_publishing("client/tools", names).unwrap() }
 }

@@ -27,18 +27,22 @@ fn allow(caller: &str, calls: &[&str]) -> Rules {
 
 #[tokio::test]
 async fn a_peer_gets_the_default_identity_and_cannot_discover_hidden_methods() {
+    // `without_proof` admits clients that have no credentials, here as `client/tools`.
     let tools = || Gateway::new(Callers::new().without_proof("tools").unwrap());
     let harness = Harness::start(tools().authorize_by(allow("client/tools", &["*/whoami"])), &[TCP]).await;
     let peer = harness.peer().await;
     assert_eq!(call(&peer, "shop.Cart.Whoami", Value::Null).await.unwrap(), "client/tools");
-    for (selector, named) in [
+    for (selector, denied_method) in [
         ("shop.Cart.Items", "shop.Cart/items"),
         ("shop.Cart.Other", "shop.Cart/other"),
         ("shop.Cart.Audit", "shop.Cart/audit"),
         ("shop.Till.Items", "shop.Till/items"),
     ] {
         let refused = call(&peer, selector, json!([1, 2])).await.unwrap_err();
-        assert_eq!(refused, format!("not sent: no rule of the gateway lets client/tools call {named}"));
+        assert_eq!(
+            refused,
+            format!("not sent: no rule of the gateway lets client/tools call {denied_method}")
+        );
     }
 
     let harness = Harness::start(tools(), &[TCP]).await;
@@ -88,6 +92,7 @@ async fn an_unauthenticated_peer_gets_an_error_and_loses_its_session() {
 async fn an_expired_token_ends_streams_and_then_the_session() {
     let harness = Harness::start(gateway().authorize_by(allow("client/writer", &["*"])), &[WS]).await;
     let peer = harness.peer_at(0, Dialer::new().token(expiring_token(Duration::from_secs(3)))).await;
+    // `proceed` starts a streaming call, and `rest` reads its remaining items and its final error.
     let mut stream = proceed(&peer, "tests.Probe.Endless", Value::Null).await;
     let expired = "outcome unknown: the token has expired".to_owned();
     assert_eq!(rest(&mut stream.reader).await, (vec![], Some(expired)));

@@ -14,6 +14,7 @@ use super::harness::{CBOR, Harness, TCP, call, proceed, with_timeout};
 use crate::fixture::eventually;
 
 const SHORT: Duration = Duration::from_millis(300);
+/// The length-prefixed header frame of a call to `echo.Echo.Say`.
 const SAY_HEADER: &[u8] = b"\0\0\0\x15{\"S\":\"echo.Echo.Say\"}";
 
 async fn assert_served(peer: &Peer) {
@@ -21,11 +22,11 @@ async fn assert_served(peer: &Peer) {
 }
 
 /// Sends bytes on a new channel, and reads the channel to its end.
-async fn answer_to(peer: &Peer, bytes: &[u8]) -> String {
-    let (mut channel, mut answer) = (peer.session().open().await.unwrap(), Vec::new());
+async fn response_to(peer: &Peer, bytes: &[u8]) -> String {
+    let (mut channel, mut response) = (peer.session().open().await.unwrap(), Vec::new());
     channel.write(Bytes::copy_from_slice(bytes)).await.unwrap();
-    with_timeout(channel.read_to_end(&mut answer)).await.unwrap();
-    String::from_utf8_lossy(&answer).into_owned()
+    with_timeout(channel.read_to_end(&mut response)).await.unwrap();
+    String::from_utf8_lossy(&response).into_owned()
 }
 
 #[tokio::test]
@@ -54,8 +55,8 @@ async fn a_malformed_oversized_or_stalled_call_does_not_affect_others() {
         ([SAY_HEADER, b"\0\0\0\x06[\""].concat(), "stalled"),
     ];
     let cases = cases.map(async |(bytes, why)| {
-        let answer = answer_to(&peer, &bytes).await;
-        assert!(answer.contains(why), "{answer}");
+        let response = response_to(&peer, &bytes).await;
+        assert!(response.contains(why), "{response}");
     });
     futures_util::future::join_all(cases).await;
     assert_served(&other).await;
@@ -66,8 +67,9 @@ async fn a_malformed_oversized_or_stalled_call_does_not_affect_others() {
 async fn an_item_that_never_ends_fails_its_upload() {
     let mut harness = Harness::limited(|limits| limits.body_time = SHORT).await;
     let peer = harness.peer().await;
-    let mut reply = proceed(&peer, "tests.Kinds.Observe", Value::Null).await;
-    reply.writer.write_raw(Bytes::from_static(b"\0\0\0\x09123")).await.unwrap();
+    // `proceed` starts a streaming call. `Observe` reports each read of its upload to `harness.observed`.
+    let mut upload = proceed(&peer, "tests.Kinds.Observe", Value::Null).await;
+    upload.writer.write_raw(Bytes::from_static(b"\0\0\0\x09123")).await.unwrap();
     harness.observed().await.unwrap_err();
 }
 

@@ -34,6 +34,7 @@ async fn a_peer_calls_over_each_transport_with_each_codec() {
         let session = with_timeout(dialer.dial(&by_name.parse().unwrap())).await.expect(address);
         let peer = Peer::new(session, PeerConfig::new(listener.codec), Handlers::new());
         assert_eq!(call(&peer, "echo.Echo.Say", json!(["hi"])).await.unwrap(), "hi", "{address}");
+        // `proceed` starts a streaming call, and `rest` reads its remaining items and its final error.
         let mut reply = proceed(&peer, "echo.Echo.Count", Value::Null).await;
         reply.writer.send_value("one").await.unwrap();
         reply.writer.close_write();
@@ -79,10 +80,10 @@ async fn a_response_uses_the_header_style_of_the_call_and_matches_go_byte_for_by
         let frames =
             frames.map(|frame| [&u32::try_from(frame.len()).unwrap().to_be_bytes()[..], &frame].concat());
         let peer = harness.peer_at(index, Dialer::new()).await;
-        let (mut channel, mut answer) = (peer.session().open().await.unwrap(), Vec::new());
+        let (mut channel, mut response) = (peer.session().open().await.unwrap(), Vec::new());
         channel.write(frames[..2].concat().into()).await.unwrap();
-        with_timeout(channel.read_to_end(&mut answer)).await.unwrap();
-        assert_eq!(answer.escape_ascii().to_string(), frames[2..].concat().escape_ascii().to_string());
+        with_timeout(channel.read_to_end(&mut response)).await.unwrap();
+        assert_eq!(response.escape_ascii().to_string(), frames[2..].concat().escape_ascii().to_string());
     }
 }
 
@@ -132,8 +133,8 @@ async fn arguments_map_to_parameters_by_position() {
             (json!(["a", 1, "b", 2]), Err(format!("{signature_error}, and got 4"))),
             (json!([1]), Err("not sent: host: expected a string, found 1".to_owned())),
         ] {
-            let answer = call(&peer, "tests.Kinds.GetUrl", arguments).await;
-            assert_eq!(answer, expected.map(Value::from));
+            let response = call(&peer, "tests.Kinds.GetUrl", arguments).await;
+            assert_eq!(response, expected.map(Value::from));
         }
         for none in [Value::Null, json!([]), json!({})] {
             assert!(call(&peer, "shop.Cart.Whoami", none).await.is_ok());
@@ -151,7 +152,7 @@ async fn arguments_map_to_parameters_by_position() {
 }
 
 #[tokio::test]
-async fn a_tuple_is_several_values_and_a_one_way_method_answers_null() {
+async fn a_tuple_is_several_values_and_a_one_way_method_returns_null() {
     let harness = Harness::open(&[TCP]).await;
     let peer = harness.peer().await;
     let mut reply = peer.call_frame("tests.Kinds.Divide", "[-7,2]".into()).await.unwrap();

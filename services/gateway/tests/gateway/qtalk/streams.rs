@@ -15,6 +15,7 @@ async fn streams_are_frames_in_each_direction_and_in_both() {
     let harness = Harness::open(&[TCP, CBOR]).await;
     for index in 0..2 {
         let peer = harness.peer_at(index, Dialer::new()).await;
+        // `proceed` starts a streaming call, and `rest` reads its remaining items and its final error.
         let mut download = proceed(&peer, "shop.Cart.Count", json!([3, 0])).await;
         assert_eq!(rest(&mut download.reader).await, (vec![json!(1), json!(2), json!(3)], None));
 

@@ -105,10 +105,10 @@ async fn cbor_writes_byte_strings_and_plain_integers_and_accepts_javascript_enco
     let sent = format!("81{}", map(&[&same[..], &sent].concat()));
     let sent = Bytes::from(HEXLOWER.decode(sent.as_bytes()).unwrap());
     let reply = harness.peer().await.call_frame("tests.Kinds.Mirror", sent).await.unwrap();
-    let answer = HEXLOWER.encode(&reply.value);
+    let reply_hex = HEXLOWER.encode(&reply.value);
     let changed = [("bytes", "420102"), ("maybe", "f6"), ("wide", "1b0000010000000000"), ("widest", "05")];
     for entry in same.into_iter().chain(changed) {
-        assert!(answer.contains(&map(&[entry])[2..]), "{entry:?} is not in {answer}");
+        assert!(reply_hex.contains(&map(&[entry])[2..]), "{entry:?} is not in {reply_hex}");
     }
 }
 
