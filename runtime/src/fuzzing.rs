@@ -56,7 +56,7 @@ use crate::{
 pub(crate) struct Peer {
     bytes: Bytes,
     /// The chunk sizes, used cyclically.
-    pieces: Vec<usize>,
+    chunk_sizes: Vec<usize>,
     /// The number of chunks sent so far.
     sent: usize,
 }
@@ -78,8 +78,8 @@ impl Peer {
     }
 
     /// A frame reader for a peer that sends chunks of these sizes. Payloads are limited to `limit` bytes.
-    pub(crate) fn frames_in(bytes: &[u8], pieces: &[usize], limit: usize) -> Frames {
-        let peer = Self { bytes: Bytes::copy_from_slice(bytes), pieces: pieces.to_vec(), sent: 0 };
+    pub(crate) fn frames_in(bytes: &[u8], chunk_sizes: &[usize], limit: usize) -> Frames {
+        let peer = Self { bytes: Bytes::copy_from_slice(bytes), chunk_sizes: chunk_sizes.to_vec(), sent: 0 };
         Frames::new(ChannelReader::new(peer), limit)
     }
 }
@@ -184,7 +184,7 @@ pub fn runtime_opened(bytes: &[u8]) {
     message::<Opened>(bytes);
 }
 
-/// The body of a reply with response metadata.
+/// The body of a reply with response metadata, which the protocol calls `notes`.
 pub fn runtime_notes(bytes: &[u8]) {
     let mut body = Bytes::copy_from_slice(bytes);
     let Ok(read) = notes::take(&mut body) else { return };
@@ -272,9 +272,9 @@ pub fn runtime_stream(bytes: &[u8]) {
         };
         let begin = outgoing_stream_call::begin(&Opened::default(), &Head::USUAL, None, b"\x90");
         let listening = async {
-            let answered = answer.await;
+            let result_received = answer.await;
             while let Ok(Some(_item)) = receiver.recv().await {}
-            answered.is_ok()
+            result_received.is_ok()
         };
         let (_ended, has_result) = tokio::join!(caller.run(begin), listening);
         assert!(has_result, "the caller gets a result");
@@ -310,7 +310,7 @@ async fn receive<T: DeserializeOwned + Debug + Send + 'static>(chunk: Chunk, fra
         tokio::join!(items::receive(chunk, frames, incoming, std::future::pending()), drained);
 }
 
-/// A value of every shape.
+/// A value with many different serde types.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct Value {
     text: String,
@@ -465,7 +465,7 @@ impl RawReader for Peer {
         buffer: &mut BytesMut,
         limit: usize,
     ) -> Poll<Result<usize, ReadError>> {
-        let piece = self.pieces[self.sent % self.pieces.len()];
+        let piece = self.chunk_sizes[self.sent % self.chunk_sizes.len()];
         self.sent += 1;
         let count = piece.min(limit).min(self.bytes.len());
         buffer.extend_from_slice(&self.bytes.split_to(count));

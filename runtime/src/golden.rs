@@ -78,6 +78,7 @@ fn control_messages() -> Vec<Vector> {
     let credentials = Credentials::from_pem(golden::CERTIFICATE, golden::KEY, golden::AUTHORITY).unwrap();
     let gossip = Some(GossipProtocol::Chitchat);
     let timeout = Duration::ZERO;
+    // The node has lost no sessions, and does not issue certificates.
     let (lost, issues) = (LostDials::default(), None);
     let own =
         LocalHello { credentials: &credentials, incarnation: 7, dial: 0, lost, gossip, issues, timeout };
@@ -110,10 +111,10 @@ fn control_messages() -> Vec<Vector> {
         ("question", questions::framed(kind::QUESTION, &query).into()),
         ("answer", questions::framed(kind::ANSWER, &answer).into()),
         ("question_life", questions::framed(kind::QUESTION, &json(&liveness_query())).into()),
-        ("answer_life", questions::framed(kind::ANSWER, &json(&liveness_answer())).into()),
-        ("question_describe", questions::framed(kind::QUESTION, &json(&describe_question())).into()),
-        ("answer_describe", questions::framed(kind::ANSWER, &json(&describe_answer())).into()),
-        ("question_revision", questions::framed(kind::QUESTION, &json(&revision_question())).into()),
+        ("answer_life", questions::framed(kind::ANSWER, &json(&liveness_response())).into()),
+        ("question_describe", questions::framed(kind::QUESTION, &json(&describe_query())).into()),
+        ("answer_describe", questions::framed(kind::ANSWER, &json(&describe_response())).into()),
+        ("question_revision", questions::framed(kind::QUESTION, &json(&revision_query())).into()),
         ("answer_revision", questions::framed(kind::ANSWER, &json(&Answer::Revision(3))).into()),
     ]
 }
@@ -139,23 +140,24 @@ fn liveness_query() -> Query {
     })
 }
 
-fn describe_question() -> Query {
+fn describe_query() -> Query {
     Query::Describe { service: "guests.Book".to_owned(), timeout_ms: 0 }
 }
 
-fn describe_answer() -> Answer {
+fn describe_response() -> Answer {
     Answer::Description(Box::new(Description { service: "guests.Book".to_owned(), ..Description::default() }))
 }
 
-fn revision_question() -> Query {
+fn revision_query() -> Query {
     let service = "guests.Book".to_owned();
     Query::Revision(RevisionQuery { service, incarnation: 7, seen: Some(1), wait_ms: 30_000 })
 }
 
-fn liveness_answer() -> Answer {
+fn liveness_response() -> Answer {
     Answer::Life(RunState::Failed { why: "it panicked".to_owned() })
 }
 
+/// The messages about key ownership, and samples of the hash that assigns keys to nodes.
 fn keys() -> Vec<Vector> {
     let claim = Claim { service: "shop.Cart".to_owned(), key: "ada".to_owned(), epoch: 300, view: 7 };
     let yielded = Yielded { is_clear: true, epoch: 301 };
@@ -197,6 +199,7 @@ fn open_request_by_reference() -> Open {
     Open { service, codec, incarnation: Some(7), callback: (0..16).collect(), ..Open::default() }
 }
 
+/// The response to `open_request`: one method is accepted, and one is unknown.
 fn answer() -> Opened {
     let agreed = OpenedMethod { one_way: true, idempotent: true, ..OpenedMethod::default() };
     let refused = OpenedMethod { refused: "no".to_owned(), unknown: true, ..OpenedMethod::default() };
@@ -255,10 +258,10 @@ async fn calls() -> Vec<Vector> {
         ("call_with_key", Head::new(Allowance::USUAL, Labels::new(None, Some(CallKey::new("ada"))))),
         ("call_that_takes_notes", Head::new(Allowance::USUAL, labels_requesting_response_metadata())),
     ];
-    let (mut vectors, mut begun) =
+    let (mut vectors, mut calls_in_flight) =
         (vec![("call", called), ("cancel", cancelled), ("one_way", sent)], Vec::new());
     for (name, head) in heads {
-        begun.push(caller.start_without_waker(1, &head, b"\x90").unwrap());
+        calls_in_flight.push(caller.start_without_waker(1, &head, b"\x90").unwrap());
         vectors.push((name, caller.written().await));
     }
     vectors.into_iter().map(|(name, bytes)| (name, bytes.into())).collect()
@@ -308,6 +311,7 @@ async fn replies() -> Vec<Vector> {
             .answer(answer, (form(), form()));
         vectors.push((name, take_written(&replies).await));
     }
+    // Spend one retry inside the handler, so that the reply reports it.
     Inherited::new(None, Allowance { hops: 1, retries: 3 }).enter(|| {
         let mut terms = Terms::begin(&Config::local(), None, None, Instant::now()).unwrap();
         assert!(terms.withdraw());
@@ -439,14 +443,14 @@ fn the_golden_messages_are_read() {
     );
     assert_eq!(
         serde_json::from_slice::<Answer>(&payload("answer_life", kind::ANSWER)).unwrap(),
-        liveness_answer()
+        liveness_response()
     );
-    for (name, question) in
-        [("question_describe", describe_question()), ("question_revision", revision_question())]
+    for (name, question) in [("question_describe", describe_query()), ("question_revision", revision_query())]
     {
         assert_eq!(serde_json::from_slice::<Query>(&payload(name, kind::QUESTION)).unwrap(), question);
     }
-    for (name, answer) in [("answer_describe", describe_answer()), ("answer_revision", Answer::Revision(3))] {
+    for (name, answer) in [("answer_describe", describe_response()), ("answer_revision", Answer::Revision(3))]
+    {
         assert_eq!(serde_json::from_slice::<Answer>(&payload(name, kind::ANSWER)).unwrap(), answer);
     }
     assert_eq!((hello.protocol, hello.incarnation, hello.refused.as_str()), (1, 7, "no"));

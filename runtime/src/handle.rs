@@ -375,7 +375,7 @@ impl Drop for ShutdownOnDrop {
     fn drop(&mut self) {
         self.0.stop_now();
         self.0.close_sockets();
-        // Drop the application's tasks, which were started with `Node::spawn`.
+        // Drop the `entrusted` tasks: the application's tasks, which were started with `Node::spawn`.
         self.0.entrusted().end();
     }
 }

@@ -79,10 +79,10 @@ async fn serve_connection<F>(
 ) where
     F: Future<Output = Response<Full<Bytes>>>,
 {
-    let answered = Notify::new();
+    let response_ready = Notify::new();
     let respond = |request| async {
         let response = respond(request).await;
-        answered.notify_one();
+        response_ready.notify_one();
         Ok::<_, Infallible>(response)
     };
     let mut http = http1::Builder::new();
@@ -91,8 +91,8 @@ async fn serve_connection<F>(
         .header_read_timeout(HEAD_TIMEOUT)
         .keep_alive(false)
         .serve_connection(TokioIo::new(stream), service_fn(respond));
-    let unread = async {
-        answered.notified().await;
+    let read_timed_out = async {
+        response_ready.notified().await;
         sleep(response_timeout).await;
     };
     tokio::select! {
@@ -100,7 +100,9 @@ async fn serve_connection<F>(
         ended = connection => if let Err(error) = ended {
             tracing::debug!(target: "qmesh::runtime", %error, "an HTTP connection failed");
         },
-        () = unread => tracing::debug!(target: "qmesh::runtime", "an HTTP client did not read its response"),
+        () = read_timed_out => {
+            tracing::debug!(target: "qmesh::runtime", "an HTTP client did not read its response");
+        }
     }
 }
 

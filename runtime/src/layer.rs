@@ -32,6 +32,7 @@ type Forward = Box<dyn FnOnce(Option<Arc<Metadata>>) -> BoxFuture<'static, Resul
 
 /// The response to a call on its way back through the layers. A failed call yields an error instead.
 pub struct Response {
+    /// The type-erased result of the call.
     answer: Box<dyn Any + Send>,
     is_service_error: bool,
 }
@@ -46,6 +47,7 @@ trait ErasedService: Send {
     fn call(&mut self, request: Request) -> BoxFuture<'static, Result<Response, Failure>>;
 }
 
+/// Adapts a layer's `tower` service to `ErasedService`.
 struct Layered<S>(S);
 
 /// A layer for [`ServiceClient::layer`](crate::ServiceClient::layer) and

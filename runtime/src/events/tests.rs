@@ -15,29 +15,30 @@ fn left(peer: &str) -> MeshEvent {
 }
 
 fn peers(page: &EventPage) -> Vec<String> {
-    page.events.iter().map(|happened| happened.event.peer().unwrap_or_default().to_owned()).collect()
+    page.events.iter().map(|record| record.event.peer().unwrap_or_default().to_owned()).collect()
 }
 
 #[test]
 fn an_event_is_flat_json_and_displays_as_a_sentence() {
     let event =
         MeshEvent::SessionDown { peer: "attic".to_owned(), why: "the peer stopped responding".to_owned() };
-    let happened = Happened { seq: 7, unix_ms: 5, node: "cellar".to_owned(), left_out: 0, event };
-    let value = serde_json::to_value(&happened).unwrap();
+    // `Happened` is an event record. `left_out` counts the events that rate limiting dropped before it.
+    let record = Happened { seq: 7, unix_ms: 5, node: "cellar".to_owned(), left_out: 0, event };
+    let value = serde_json::to_value(&record).unwrap();
     assert_eq!(
         value,
         json!({"seq": 7, "unix_ms": 5, "node": "cellar", "event": "session_down", "peer": "attic",
             "why": "the peer stopped responding"})
     );
-    assert_eq!(happened.event.to_string(), "session with attic down: the peer stopped responding");
-    assert_eq!(serde_json::from_value::<Happened>(value).unwrap(), happened);
+    assert_eq!(record.event.to_string(), "session with attic down: the peer stopped responding");
+    assert_eq!(serde_json::from_value::<Happened>(value).unwrap(), record);
 }
 
 #[test]
 fn an_event_of_a_newer_version_decodes_as_unknown() {
     let newer = json!({"seq": 8, "unix_ms": 5, "node": "cellar", "event": "moved", "to": "attic"});
-    let happened: Happened = serde_json::from_value(newer).unwrap();
-    assert_eq!((happened.seq, happened.event.kind()), (8, "unknown"));
+    let record: Happened = serde_json::from_value(newer).unwrap();
+    assert_eq!((record.seq, record.event.kind()), (8, "unknown"));
 }
 
 #[test]
@@ -55,7 +56,8 @@ async fn the_newest_events_are_retained_and_missed_events_are_counted() {
     assert_eq!((peers(&page), page.missed), (vec!["1976".to_owned(), "1977".to_owned()], 0));
     let first = page.events[0].seq;
     assert_eq!(first, 3000 + 1977);
-    // Readers that stopped at the 100th event, at the second newest, and in an earlier incarnation.
+    // Resume at three positions: after the 100th event, after the second newest event, and at a sequence
+    // number from another incarnation.
     let page = log.after(3000 + 100, 1);
     assert_eq!((peers(&page), page.missed), (vec!["1976".to_owned()], 1876));
     let page = log.after(3000 + 2999, 10);

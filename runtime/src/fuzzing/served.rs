@@ -161,7 +161,7 @@ fn check_calls(requested: &[(u8, Bytes)], sent_bytes: &[(u8, Bytes)], is_valid: 
         }
     }
     let open: u64 = calls.values().sum();
-    assert!(!is_valid || open == 0, "{open} calls have no answer");
+    assert!(!is_valid || open == 0, "{open} calls have no reply");
 }
 
 /// Checks for one reply, then the items, then the end of the stream, and nothing after it.
@@ -202,11 +202,11 @@ impl Fixture {
             let there = Address::memory("there");
             let accepted = async { listener.accept().await.expect("the listener is open").handshake().await };
             let (dialled, accepted) = tokio::join!(dialer.dial(&there, None), accepted);
-            let far = dialled.expect("the dialler's handshake succeeds");
+            let dialler_session = dialled.expect("the dialler's handshake succeeds");
             let session = accepted.expect("the listener's handshake succeeds");
             let (path, dial, lost) = (PathKind::Host, Dial::Theirs(0), LostDials::default());
             let rank = Rank { incarnation: 1, path, dial, lost };
-            (node, Arc::new(Link::new(session, rank, PeerFeatures::default())), (endpoints, far))
+            (node, Arc::new(Link::new(session, rank, PeerFeatures::default())), (endpoints, dialler_session))
         });
         let endpoint = node.inner().service("fuzz.Shapes").expect("the node serves `fuzz.Shapes`");
         Self { runtime, endpoint, link, limits, _node: node, _network: network }
@@ -215,6 +215,7 @@ impl Fixture {
     /// Returns the channel's result, and the bytes that the service sent.
     fn serve(&self, bytes: &[u8]) -> (Result<(), FrameError>, Bytes) {
         let caller = Caller::proven(self.link.session().peer().clone());
+        // `guest` is `None`, because the caller does not act on behalf of a control client.
         let callers = ChannelCallers { caller: caller.clone(), guest: None };
         let methods = (0..self.endpoint.methods().len()).map(Some).collect();
         let sink = Sink::default();

@@ -98,8 +98,8 @@ impl<C> Callback<C> {
         self.remote.clone()
     }
 
-    /// Stops the callback, like dropping it, and waits for its running calls to finish. After that, it no
-    /// longer counts towards the node's callback limit.
+    /// Stops the callback, like dropping the handle, and waits for its running calls to finish. The callback
+    /// then no longer counts towards the node's callback limit.
     ///
     /// # Cancel safety
     /// Cancel safe: the callback still stops.

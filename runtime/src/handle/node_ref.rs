@@ -156,9 +156,9 @@ impl NodeRef {
         self.0.note_unfinished(what);
     }
 
-    /// A shortcut for one JSON call through [`raw`](Self::raw), on behalf of an [external](Caller::outside) caller
-    /// and within the node's [`call_timeout`](crate::Config::call_timeout). The service authorizes that caller, so
-    /// it does not inherit this node's permissions.
+    /// A shortcut for one JSON call through [`raw`](Self::raw), on behalf of an [external](Caller::outside)
+    /// caller and within the node's [`call_timeout`](crate::Config::call_timeout). The service authorizes the
+    /// external caller, which does not inherit this node's permissions.
     ///
     /// # Errors
     /// The service's own error as JSON, or the failure of the call.

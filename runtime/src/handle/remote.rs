@@ -18,8 +18,7 @@ use crate::{
 };
 
 impl<C> Remote<C> {
-    /// Returns the id of the target node. Like the other methods in this block, it requires the `node`
-    /// feature.
+    /// Returns the id of the target node. Requires the `node` feature, as does `raw`.
     #[must_use]
     pub fn node(&self) -> NodeId {
         Target::of(self.reference()).node

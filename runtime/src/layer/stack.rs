@@ -46,8 +46,8 @@ fn build_stack(wrappers: &[Wrapper]) -> Next {
     wrappers.iter().rev().fold(Next(None), |next, wrap| wrap(next))
 }
 
-/// How long a forwarded call's response may still take to pass through the layers after the deadline or
-/// cancellation. After that, the outcome is *unknown*.
+/// Extra time for the response of a forwarded call to pass back through the layers, after the deadline has
+/// passed or the call was cancelled. If the response takes longer, the outcome is *unknown*.
 const GRACE: Duration = Duration::from_millis(50);
 
 /// Whether the layers wrap a client or a service.
@@ -131,7 +131,7 @@ impl Layers {
         let forward_state = Arc::clone(&request.facts.forward_state);
         let _abandon = AbandonGuard(&forward_state);
         let (deadline, cancel) = (request.facts.deadline, request.facts.cancel.clone());
-        let mut responding = pin!(self.answer_catching_panics(request));
+        let mut responding = pin!(self.respond_catching_panics(request));
         let answer = tokio::select! {
             biased;
             answer = &mut responding => answer,
@@ -153,19 +153,20 @@ impl Layers {
         }
     }
 
-    /// Like [`answer`](Self::answer), but on the service side a panic in a layer fails only that call.
-    async fn answer_catching_panics(&self, request: Request) -> Result<Response, Failure> {
+    /// Like `respond`, but on the service side a panic in a layer fails only that call.
+    async fn respond_catching_panics(&self, request: Request) -> Result<Response, Failure> {
         match self.side {
-            LayerSide::Client => self.answer(request).await,
+            LayerSide::Client => self.respond(request).await,
             LayerSide::Service => {
-                AssertUnwindSafe(self.answer(request)).catch_unwind().await.unwrap_or_else(|_panic| {
+                AssertUnwindSafe(self.respond(request)).catch_unwind().await.unwrap_or_else(|_panic| {
                     Err(Failure::unknown(Reason::Panicked, "a layer of the service panicked"))
                 })
             }
         }
     }
 
-    async fn answer(&self, request: Request) -> Result<Response, Failure> {
+    /// Waits until the layers are ready, passes the request to them, and returns their response.
+    async fn respond(&self, request: Request) -> Result<Response, Failure> {
         let mut stack = self.stack.lock().await;
         if let Err(failure) = poll_fn(|cx| stack.poll_ready(cx)).await {
             // Rebuild the stack, because `tower` does not allow further calls to a service whose `poll_ready`

@@ -18,8 +18,8 @@ use crate::{
     task,
 };
 
-/// Maximum callbacks per node, including closed ones with calls in flight. Further ones fail with
-/// `CallbackError::TooMany`. A peer that calls all of them uses half of its session's channels.
+/// Maximum callbacks per node, including closed callbacks with calls in flight. Starting another fails with
+/// `CallbackError::TooMany`. A peer that calls this many callbacks uses half of its session's channels.
 const CALLBACKS_MAX: usize = 2048;
 /// Interval at which a closed callback is checked for calls in flight.
 const IDLE_CHECK: Duration = Duration::from_millis(10);
@@ -105,11 +105,11 @@ impl NodeInner {
             on_permanent_stop: Some(Box::new(on_permanent_stop)),
             probe: Some(probe(endpoint)),
         };
-        let (node, (to_starter, started)) = (Arc::clone(self), oneshot::channel());
+        let (node, (started_tx, started)) = (Arc::clone(self), oneshot::channel());
         // Clean up in a task, because a guard may be dropped where nothing can be awaited or spawned.
         task::spawn_in(self.tasks(), async move {
             // The send fails if the start was cancelled, in which case the guard is already dropped.
-            drop(to_starter.send(node.supervisor().start(spec).await));
+            drop(started_tx.send(node.supervisor().start(spec).await));
             node.remove_after_end(id, &callback).await;
         });
         match started.await {
@@ -150,6 +150,7 @@ impl NodeInner {
     /// Waits until the callback is closed and its calls have finished, and then stops its actor.
     async fn remove_after_end(&self, id: CallbackId, callback: &RunningCallback) {
         callback.ended.cancelled().await;
+        // Wake the subscribers that watch for actor failures, so that they notice that the callback stopped.
         self.tree().wake_followers();
         let ended_at = Instant::now();
         while callback.endpoint.depth() > 0 && ended_at.elapsed() < self.config().drain_timeout {

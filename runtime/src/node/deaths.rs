@@ -51,6 +51,7 @@ impl NodeInner {
             |member: &NodeRecord| (new_from_ms..=self.clock().now_ms()).contains(&member.incarnation);
         let snapshot = self.snapshot();
         let members = snapshot.nodes().filter(|member| !is_new(member));
+        // Whether the dead node issued certificates.
         let issued = self.issuers.list(|_any| true).contains(&record.id);
         self.diagnostics().dead_nodes.lock().record(node, issued, members.map(|member| member.name.as_str()));
     }
@@ -64,7 +65,7 @@ impl NodeInner {
         dead.list()
     }
 
-    /// Forgets a dead node. Returns whether this node remembered one of this name.
+    /// Forgets the dead node called `name`. Returns whether such a node was known.
     pub(crate) fn forget_dead(&self, name: &str) -> bool {
         let mut was_known = self.diagnostics().dead_nodes.lock().forget(name);
         self.parts.peer_store.change(|known| was_known |= known.mark_as_left(name));

@@ -30,8 +30,8 @@ pub(crate) fn is_same_reason(one: &str, other: &str) -> bool {
 
 impl Novelty {
     /// Whether to report the problem. Two nodes that refuse each other see the refusal both when dialling and
-    /// when accepting. If it was already reported in the other direction, only a new reason justifies another
-    /// event.
+    /// when accepting. `is_reported_elsewhere` means that the refusal was already reported for the other
+    /// direction, in which case only a new reason is reported.
     pub(crate) fn should_report(self, is_reported_elsewhere: bool) -> bool {
         match self {
             Self::First => !is_reported_elsewhere,

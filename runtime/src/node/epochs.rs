@@ -31,7 +31,8 @@ impl Epochs {
         Self { own, nodes: BTreeSet::from([own]), slot: preferred_slot(own), highest_issued: 0, observed: 0 }
     }
 
-    /// Records nodes that serve keys. Nodes with the same set of known nodes get different slots.
+    /// Records nodes that serve keys, and recomputes this node's slot. Two nodes that know the same set of
+    /// nodes never pick the same slot.
     pub(super) fn add_nodes(&mut self, nodes: &[NodeId]) {
         if nodes.iter().all(|node| self.nodes.contains(node)) {
             return;

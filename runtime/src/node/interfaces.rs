@@ -46,12 +46,15 @@ impl Interfaces {
     /// of the same interface, or else the host's only address.
     pub(crate) fn successor(&self, address: &Address, before: &Self) -> Option<Address> {
         let lost = before.find(address).filter(|_| !self.has(address))?;
-        let alike = || self.0.iter().filter(|one| one.ip.is_ipv4() == lost.ip.is_ipv4());
+        let same_family = || self.0.iter().filter(|one| one.ip.is_ipv4() == lost.ip.is_ipv4());
         // Consider only new addresses: an interface that already existed, such as a bridge, leads to a
         // different network.
         let is_new = |one: &&InterfaceAddress| before.0.iter().all(|old| old.ip != one.ip);
-        let only = || alike().next().filter(is_new).filter(|_| alike().count() == 1);
-        alike().find(|one| one.interface == lost.interface).or_else(only).map(|one| with_ip(address, one.ip))
+        let sole_new_address = || same_family().next().filter(is_new).filter(|_| same_family().count() == 1);
+        same_family()
+            .find(|one| one.interface == lost.interface)
+            .or_else(sole_new_address)
+            .map(|one| with_ip(address, one.ip))
     }
 
     fn find(&self, address: &Address) -> Option<&InterfaceAddress> {

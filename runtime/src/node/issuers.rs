@@ -70,6 +70,7 @@ impl NodeInner {
     }
 }
 
+/// Returns the issuer details of the session's peer, if it issues certificates and accepts queries.
 fn issuing(link: &Link) -> Option<IssuerInfo> {
     let name = link.session().peer().name().to_owned();
     (link.features.issues && link.features.questions)

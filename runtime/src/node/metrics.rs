@@ -81,13 +81,13 @@ const OBSERVED: &[Observed] = &[
         "One-way sends to other nodes, by outcome, counted when their channel closes.",
         |node| {
             let one_way = node.counters().read().one_way;
-            let ends = [
+            let outcomes = [
                 ("handled", one_way.handled),
                 ("refused", one_way.refused),
                 ("unknown", one_way.unknown),
                 ("lost", one_way.lost),
             ];
-            ends.map(|(end, count)| Reading::labelled(count, names::END, end)).into()
+            outcomes.map(|(end, count)| Reading::labelled(count, names::END, end)).into()
         },
     ),
     observed("qmesh.sessions", "{session}", Gauge, "Sessions with peers, by transport.", |node| {

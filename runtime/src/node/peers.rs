@@ -48,7 +48,7 @@ use crate::{
 /// Events for the peer loop. Its queue is bounded: a sender that finds it full tries again later.
 #[derive(Debug)]
 pub(crate) enum PeerEvent {
-    /// A call, gossip or the full mesh needs a session with this peer.
+    /// A session with this peer is needed: for a call, for gossip, or to keep the mesh fully connected.
     SessionRequested(NodeId),
     /// A new session has completed its hello exchange: a peer dialled this node, or this node dialled a seed.
     SessionGreeted(GreetedSession),
@@ -244,7 +244,9 @@ fn connection_spec(node: &Arc<NodeInner>, peer: &Arc<Peer>, name: String) -> Chi
             let supervisor = SupervisorRef::below(parent, upgraded.supervisor(), &child).await?;
             *peer.supervisor.lock() = Some(supervisor.clone());
             let executor = upgraded.shards().of(peer.id().as_bytes());
-            let shown_peer = Arc::clone(&peer);
+            let probed_peer = Arc::clone(&peer);
+            // `looper` creates an actor that runs the connection loop, and creates a new loop on each
+            // restart.
             let session = ChildSpec {
                 name: "session".to_owned(),
                 kind: ActorKind::Session,
@@ -254,7 +256,7 @@ fn connection_spec(node: &Arc<NodeInner>, peer: &Arc<Peer>, name: String) -> Chi
                     None => Box::pin(std::future::ready(Ok(()))),
                 }),
                 on_permanent_stop: None,
-                probe: Some(Arc::new(move |now| shown_peer.report(now))),
+                probe: Some(Arc::new(move |now| probed_peer.report(now))),
             };
             supervisor.start(session).await.map_err(|why| ractor::SpawnErr::StartupFailed(why.into()))?;
             Ok(supervisor.cell())

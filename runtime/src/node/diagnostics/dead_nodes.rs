@@ -42,7 +42,8 @@ pub(crate) struct DeadNode {
 }
 
 impl DeadNodes {
-    /// Records a death. `members` are the names of the nodes that were there before it.
+    /// Records a death. `issued` is whether the node issued certificates. `members` are the names of the
+    /// nodes that were in the mesh before the node died.
     pub(crate) fn record<'a>(
         &mut self,
         node: NodeInfo,
@@ -105,7 +106,7 @@ impl DeadNodes {
         }
     }
 
-    /// Forgets a dead node. Returns whether there was one of this name.
+    /// Forgets the dead node called `name`. Returns whether such a node was listed.
     pub(crate) fn forget(&mut self, name: &str) -> bool {
         let at = self.dead.iter().position(|(_, dead)| dead.node.name == name);
         let Some((_, dead)) = at.and_then(|at| self.dead.remove(at)) else { return false };
@@ -158,6 +159,7 @@ fn hash(name: &str) -> u64 {
     xxh3_64(name.as_bytes())
 }
 
+/// Appends `new`, and evicts the oldest entry if the queue already holds `max` entries.
 fn push<T>(latest: &mut VecDeque<T>, new: T, max: usize) {
     if latest.len() == max {
         latest.pop_front();

@@ -30,8 +30,8 @@ struct Failures {
 }
 
 impl FailedCalls {
-    /// Records a failure of a typed client. Unlike [`record`](Self::record), this includes refusals and
-    /// unknown methods and codecs, which here cannot be a user's typo.
+    /// Records a failure of a typed client. Unlike [`record`](Self::record), this also records refusals,
+    /// unknown methods and unknown codecs, because with a typed client they cannot result from a user's typo.
     pub(crate) fn record_typed(&self, service: &str, failure: &Failure) {
         if matches!(failure.reason(), Reason::UnknownMethod | Reason::UnknownCodec | Reason::Refused) {
             self.add(service, failure.endpoint(), events::why(failure.detail()));
@@ -67,6 +67,7 @@ impl FailedCalls {
     }
 
     fn add(&self, service: &str, node: Option<&str>, reason: String) {
+        // `events::why` truncates a string to the maximum length for an event.
         let key = (events::why(service), node.map(events::why));
         let (mut all, last) = (self.0.lock(), Instant::now());
         all.retain(|_, known| last.duration_since(known.last) < LISTED_FOR);

@@ -76,9 +76,9 @@ impl RefusedPeers {
     /// Returns the nodes that keep trying and are refused each time.
     pub(crate) fn list(&self) -> Vec<RefusedInfo> {
         let peers = self.0.lock();
-        let is_shut_out =
+        let is_repeatedly_refused =
             |peer: &&RefusedPeer| peer.last.elapsed() < RECENT && peer.refused.times >= ATTEMPTS_OF_A_NODE;
-        peers.values().filter(is_shut_out).map(|peer| peer.refused.clone()).collect()
+        peers.values().filter(is_repeatedly_refused).map(|peer| peer.refused.clone()).collect()
     }
 }
 
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_refusal_is_reported_once_per_reason_and_a_shut_out_node_is_detected() {
+    async fn a_refusal_is_reported_once_per_reason_and_a_repeatedly_refused_node_is_listed() {
         let (peers, address) = (RefusedPeers::default(), Address::memory("a"));
         let record = |why| peers.record(&address, refused(why));
         assert_eq!(record("it expired, and here it is 23:59:59 UTC"), Novelty::First);

@@ -27,14 +27,14 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Maximum nodes that forward a key query. Beyond it, the query is retried on another route.
 const FORWARDS_MAX: usize = 3;
-/// Maximum size of a reply to a claim. A larger one fails the attempt.
+/// Maximum size of a response to a claim. A larger response fails the attempt.
 const ANSWER_BYTES_MAX: usize = 64;
-/// Maximum size of a list of takeovers. A larger one counts as no reply.
+/// Maximum size of a list of takeovers. A larger list counts as no response.
 const TAKEOVERS_BYTES_MAX: usize = 2 << 20;
-/// Maximum size of a list of waiting calls. A larger one counts as no reply.
+/// Maximum size of a list of waiting calls. A larger list counts as no response.
 const WAITERS_BYTES_MAX: usize = 16 << 10;
 
-/// Queries a node, retrying until it replies.
+/// Sends a query to the node `to`, retrying until a response (`Answered`) arrives.
 pub(super) async fn ask(node: Arc<NodeInner>, to: NodeId, body: KeyQuestionBody) -> Answered {
     loop {
         match send(&node, to, &[], &body).await {
@@ -109,13 +109,16 @@ fn connection_lost(why: impl std::fmt::Display) -> Failure {
     Failure::unknown(Reason::ConnectionLost, why.to_string())
 }
 
-/// Replies to a peer's claim once this node has released the key.
+/// Responds to a peer's claim once this node has released the key.
 pub(crate) fn answer_claim(node: &Arc<NodeInner>, peer: NodeId, claim: Claim, writer: ChannelWriter) -> Work {
     let node = Arc::clone(node);
-    reply(writer, async move { Ok(framed::encode(kind::YIELDED, &yield_key(&node, peer, claim).await)) })
+    write_response(
+        writer,
+        async move { Ok(framed::encode(kind::YIELDED, &yield_key(&node, peer, claim).await)) },
+    )
 }
 
-/// Answers or forwards a peer's query.
+/// Responds to a peer's query, or forwards the query to its destination.
 pub(crate) fn answer(
     node: &Arc<NodeInner>,
     peer: NodeId,
@@ -123,7 +126,7 @@ pub(crate) fn answer(
     writer: ChannelWriter,
 ) -> Work {
     let node = Arc::clone(node);
-    reply(writer, async move {
+    write_response(writer, async move {
         let to = <[u8; 16]>::try_from(&*question.to).map(NodeId::from_bytes).map_err(connection_lost)?;
         let (before, rest) = question.path.as_chunks();
         if before.len() > FORWARDS_MAX || !rest.is_empty() || node.snapshot().node(to).is_none() {
@@ -155,6 +158,7 @@ async fn answer_locally(node: &NodeInner, requester: NodeId, body: KeyQuestionBo
     answer
 }
 
+/// Releases the claimed key to the node `to`, and returns the response to the claim (`Yielded`).
 async fn yield_key(node: &NodeInner, to: NodeId, claim: Claim) -> Yielded {
     node.epochs.lock().observe(claim.epoch);
     let is_clear = match node.endpoint_with_keys(&claim.service) {
@@ -164,8 +168,8 @@ async fn yield_key(node: &NodeInner, to: NodeId, claim: Claim) -> Yielded {
     Yielded { is_clear, epoch: node.epochs.lock().latest() }
 }
 
-/// Writes the reply. On failure the channel closes without one, and the requester retries.
-fn reply(
+/// Writes the response. On failure the channel closes without a response, and the requester retries.
+fn write_response(
     mut writer: ChannelWriter,
     answer: impl Future<Output = Result<Bytes, Failure>> + Send + 'static,
 ) -> Work {

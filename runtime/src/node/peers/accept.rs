@@ -56,7 +56,7 @@ async fn receive(node: &Arc<NodeInner>, peer: &Peer, link: &Arc<Link>, channel: 
     let Channel { id, reader, writer } = channel;
     let mut frames = Frames::new(reader, FIRST_FRAME_MAX);
     let is_direct = link.rank().path != PathKind::Relay;
-    let broken = match timeout(node.config().limits.opening_timeout, frames.first()).await {
+    let violation = match timeout(node.config().limits.opening_timeout, frames.first()).await {
         Ok(Ok(Some(RawFrame { kind: kind::OPEN, payload }))) => match Open::decode(payload) {
             Ok(request) => {
                 frames.credit = Some(link.credit.channel(id));
@@ -68,6 +68,7 @@ async fn receive(node: &Arc<NodeInner>, peer: &Peer, link: &Arc<Link>, channel: 
             Err(error) => error.to_string(),
         },
         Ok(Ok(Some(RawFrame { kind: kind::GOSSIP, payload }))) => {
+            // `GopherMap` is the component that gossips the directory.
             node.gopher_map().received(peer.id(), payload);
             let work = Box::pin(gossip::read(Arc::clone(node), peer.id(), frames));
             return report_broken(node, peer, peer.start_channel(link.executor(), work).await);
@@ -106,7 +107,7 @@ async fn receive(node: &Arc<NodeInner>, peer: &Peer, link: &Arc<Link>, channel: 
         Err(_) => "no first frame in time".to_owned(),
     };
     frames.stop(ResetCode::PROTOCOL);
-    report_broken(node, peer, Err(broken));
+    report_broken(node, peer, Err(violation));
 }
 
 /// Reports a channel that was closed because of an error.
@@ -128,6 +129,7 @@ pub(crate) async fn negotiate_channel(
 ) -> Option<Work> {
     let limits = node.config().limits.clone();
     let caller = Caller::proven(link.session().peer().clone());
+    // `guest` is the control client on whose behalf the peer calls, if any.
     let negotiated = delegated_caller_of(&request).and_then(|guest| {
         let endpoint = endpoint(node, &request)?;
         let callers = ChannelCallers { caller: caller.clone(), guest: guest.clone() };
@@ -146,9 +148,9 @@ pub(crate) async fn negotiate_channel(
             return None;
         }
     };
-    let answered =
+    let written =
         timeout(limits.opening_timeout, writer.write_all(framed::encode(kind::OPENED, &opened))).await;
-    if !matches!(answered, Ok(Ok(()))) {
+    if !matches!(written, Ok(Ok(()))) {
         return None;
     }
     frames.set_limit(request_bytes_max(&limits));

@@ -54,6 +54,7 @@ impl NodeInner {
             self.events().emit_limited(&self.events().refused_peers, event);
         }
         match certificate {
+            // `put_off` asks the joining host to retry later.
             Err(NoCertificate { why, may_change: true }) => newcomer.put_off(why).await,
             answer => newcomer.answer(answer.map_err(|refused| refused.why)).await,
         }

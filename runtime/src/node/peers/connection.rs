@@ -98,7 +98,8 @@ pub(crate) async fn run(node: Arc<NodeInner>, peer: Arc<Peer>) -> Result<(), Str
             ConnectionEnd::ClosedIdle => {
                 peer.clear_idle_session();
                 node.invalidate_routes();
-                // Tell the gossip component that the session was closed on purpose, and not lost.
+                // `part` notifies `GopherMap`, the gossip component, that the session was closed on purpose
+                // and was not lost.
                 node.gopher_map().part(peer.id());
             }
             ConnectionEnd::ClosedForAnother(why) => peer.clear_session(&why),
@@ -129,6 +130,7 @@ fn suspect(node: &NodeInner, peer: NodeId) {
 }
 
 fn with_jitter(node: &NodeInner, backoff: Duration) -> Duration {
+    // `share` returns a uniformly distributed number in the range.
     backoff.mul_f64(node.random().share(0.5..1.0))
 }
 
@@ -257,6 +259,7 @@ async fn hold_session(
     emit(MeshEvent::SessionUp { peer: name.clone(), path, dialled: link.is_dialled() });
     peer.set_session(Arc::clone(&link));
     node.notify_change();
+    // Start gossiping with the peer immediately.
     node.gopher_map().greet(peer.id());
     node.announce_revocation_lists(&link);
     node.remember_issuer(&link);

@@ -29,13 +29,13 @@ pub(crate) enum DialProblem {
     /// The remote node closed the session in favour of another.
     #[error("the two nodes have another session")]
     HasSession,
-    /// Nothing answered.
+    /// The remote address did not respond.
     #[error("{0}")]
     Silent(String),
     /// The remote host refused the connection.
     #[error("{0}")]
     NobodyListens(String),
-    /// A node answered, and one side refused the other.
+    /// A node responded, and one side refused the other.
     #[error("{0}")]
     Refused(String),
     #[error("{0}")]
@@ -91,7 +91,8 @@ impl NodeInner {
         attempts::dial_first(addresses, dial, greet).await
     }
 
-    /// Whether the node `id` answers at one of the addresses. The session ends before any hello.
+    /// Whether the node `id` responds at one of the addresses. The session is closed before any hello is
+    /// sent.
     pub(crate) async fn answers_at(&self, addresses: Vec<Address>, id: NodeId) -> bool {
         let dial = |address| self.dial_address(address, Some(id)).boxed();
         attempts::dial_first(addresses, dial, |_, _| async { Ok(()) }.boxed()).await.session.is_some()

@@ -54,6 +54,7 @@ impl NodeInner {
             return;
         }
         if let Some(record) = self.snapshot().node(peer) {
+            // `ends` holds this node's `LossReports`.
             self.ends.received.insert(record);
             self.verify_loss(record, None);
         }
@@ -95,6 +96,7 @@ impl NodeInner {
     fn declare_dead(&self, record: &NodeRecord) {
         // Declare only this incarnation dead, because the node may have restarted in the meantime.
         if self.snapshot().node(record.id).is_some_and(|now| now.incarnation == record.incarnation) {
+            // `bury` marks the node as dead in `GopherMap`, the gossip component.
             self.gopher_map().bury(record.id);
         }
     }

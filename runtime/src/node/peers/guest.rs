@@ -19,6 +19,7 @@ impl NodeInner {
         let node = Arc::downgrade(self);
         let executor = greeted.link.executor().clone();
         let greeted = Mutex::new(Some(greeted));
+        // `looper` creates an actor that runs the future. The actor is never restarted.
         let spawn = looper(executor, move || {
             let (node, greeted) = (node.upgrade(), greeted.lock().take());
             Box::pin(async move {

@@ -101,8 +101,11 @@ pub(crate) async fn introduce(
         return Err(HelloError::Itself);
     }
     let greeting = async {
-        let Channel { reader, mut writer, .. } = session.open().await.map_err(broken)?;
-        writer.write_all(framed::encode(kind::HELLO, &hello(own, String::new()))).await.map_err(broken)?;
+        let Channel { reader, mut writer, .. } = session.open().await.map_err(protocol_error)?;
+        writer
+            .write_all(framed::encode(kind::HELLO, &hello(own, String::new())))
+            .await
+            .map_err(protocol_error)?;
         let mut frames = Frames::new(reader, FIRST_FRAME_MAX);
         let theirs = read_hello(&mut frames).await?;
         if !theirs.refused.is_empty() {
@@ -125,7 +128,7 @@ pub(crate) async fn receive(
     current: Option<u64>,
 ) -> Result<GreetedSession, HelloError> {
     let greeting = async {
-        let Channel { reader, mut writer, .. } = session.accept().await.map_err(broken)?;
+        let Channel { reader, mut writer, .. } = session.accept().await.map_err(protocol_error)?;
         let mut frames = Frames::new(reader, FIRST_FRAME_MAX);
         let theirs = read_hello(&mut frames).await?;
         let is_older = current.is_some_and(|current| theirs.incarnation < current);
@@ -134,7 +137,7 @@ pub(crate) async fn receive(
             Ok(()) => is_older.then(|| HelloError::SameKey(session.peer().name().to_owned())),
         };
         let reason = refused.as_ref().map(HelloError::to_string).unwrap_or_default();
-        writer.write_all(framed::encode(kind::HELLO, &hello(own, reason))).await.map_err(broken)?;
+        writer.write_all(framed::encode(kind::HELLO, &hello(own, reason))).await.map_err(protocol_error)?;
         if let Some(refused) = refused {
             // Wait until the dialler has read the reason and closed the session. The hello timeout limits the
             // wait.
@@ -162,8 +165,8 @@ async fn finish_greeting(
 }
 
 async fn read_hello(frames: &mut Frames) -> Result<Hello, HelloError> {
-    match frames.first().await.map_err(broken)? {
-        Some(RawFrame { kind: kind::HELLO, payload }) => Hello::decode(payload).map_err(broken),
+    match frames.first().await.map_err(protocol_error)? {
+        Some(RawFrame { kind: kind::HELLO, payload }) => Hello::decode(payload).map_err(protocol_error),
         Some(RawFrame { kind, .. }) => {
             Err(HelloError::Protocol(format!("a frame of kind {kind:#04x} before the hello")))
         }
@@ -216,13 +219,13 @@ fn check(own: LocalHello<'_>, theirs: &Hello) -> Result<(), String> {
             credentials.mesh()
         ));
     }
-    let gossips = theirs.features.iter().find_map(|feature| feature.strip_prefix(GOSSIP));
-    if let (Some(own), Some(gossips)) = (own.gossip, gossips)
-        && gossips != own.to_string()
+    let their_protocol = theirs.features.iter().find_map(|feature| feature.strip_prefix(GOSSIP));
+    if let (Some(own), Some(their_protocol)) = (own.gossip, their_protocol)
+        && their_protocol != own.to_string()
     {
         let (theirs, name) = (&theirs.name, credentials.name());
         return Err(format!(
-            "{theirs} gossips with {gossips}, {name} with {own}; all nodes of a mesh must use the same protocol"
+            "{theirs} gossips with {their_protocol}, {name} with {own}; all nodes of a mesh must use the same protocol"
         ));
     }
     Ok(())
@@ -257,7 +260,7 @@ fn greeted_session(
     GreetedSession { link: Arc::new(Link::new(session, rank, features)), name, frames, writer }
 }
 
-fn broken(error: impl std::fmt::Display) -> HelloError {
+fn protocol_error(error: impl std::fmt::Display) -> HelloError {
     HelloError::Protocol(error.to_string())
 }
 
@@ -282,13 +285,13 @@ mod tests {
             timeout,
         };
         let (chitchat, pulse) = (Some(GossipProtocol::Chitchat), Some(GossipProtocol::Pulse));
-        let meet = |ours, theirs| check(own(&one, ours), &hello(own(&other, theirs), String::new()));
+        let check_pair = |ours, theirs| check(own(&one, ours), &hello(own(&other, theirs), String::new()));
         assert_eq!(
-            meet(chitchat, pulse).unwrap_err(),
+            check_pair(chitchat, pulse).unwrap_err(),
             "other gossips with pulse, one with chitchat; all nodes of a mesh must use the same protocol"
         );
         for (ours, theirs) in [(chitchat, chitchat), (pulse, pulse), (pulse, None), (None, chitchat)] {
-            assert_eq!(meet(ours, theirs), Ok(()));
+            assert_eq!(check_pair(ours, theirs), Ok(()));
         }
     }
 }

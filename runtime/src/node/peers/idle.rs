@@ -15,7 +15,7 @@ use crate::{
 /// Maximum size of a fully connected mesh. In a larger mesh, a node keeps sessions with its neighbours and
 /// with relays, and opens others on demand.
 pub(super) const FULL_MESH_MAX: usize = 16;
-/// How long a session may be unused before this node offers to end it. The next call dials again.
+/// How long a session may be unused before this node offers to close it. The next call dials again.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval between checks for idle sessions.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);

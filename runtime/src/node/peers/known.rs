@@ -172,16 +172,16 @@ impl KnownPeers {
 
     /// The names of the missing peers that have not left, sorted.
     pub(crate) fn unresponsive_names(&self) -> Vec<String> {
-        let silent = self.missing().filter(|(_, peer)| !peer.has_left);
-        let mut names: Vec<_> = silent.map(|(_, peer)| peer.name.clone()).collect();
+        let unresponsive = self.missing().filter(|(_, peer)| !peer.has_left);
+        let mut names: Vec<_> = unresponsive.map(|(_, peer)| peer.name.clone()).collect();
         names.sort_unstable();
         names.dedup();
         names
     }
 
-    /// Starts a round, and returns the peers to dial. Half are the most recently seen, and half have waited
-    /// longest. That way, long-dead peers neither delay recovery from a short partition nor hide the other
-    /// side of a long one.
+    /// Starts a round, and returns the peers to dial. Half of them are the most recently seen peers, so that
+    /// long-dead peers do not delay recovery from a short partition. The other half have waited longest for a
+    /// dial, so that the other side of a long partition is still found.
     pub(crate) fn next_round(&mut self, now_ms: u64) -> Vec<MissingPeer> {
         self.round += 1;
         if self.has_peer_in_directory() {

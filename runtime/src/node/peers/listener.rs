@@ -40,9 +40,9 @@ pub(crate) async fn run(node: Arc<NodeInner>, listener: Arc<dyn Listener>) -> Re
 /// connection loop, or serves it as a control client. A joining host (`Newcomer`) gets only a response.
 pub(super) async fn greet(node: Arc<NodeInner>, incoming: Incoming) {
     let from = incoming.remote_address.clone();
-    let counted = node.handshakes.count();
+    let handshake_guard = node.handshakes.count();
     let arrival = incoming.arrival().await;
-    drop(counted);
+    drop(handshake_guard);
     let session = match arrival {
         Ok(Arrival::Session(session)) => session,
         Ok(Arrival::Newcomer(newcomer)) => return node.admit(newcomer).await,

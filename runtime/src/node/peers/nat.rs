@@ -66,7 +66,7 @@ impl PunchBackoff {
 }
 
 impl SeenMessages {
-    /// Whether the message with this id is new, and within the rate limit.
+    /// Whether the rendezvous message with the id `number` is new, and within the rate limit.
     pub(crate) fn admit(&self, number: u64, now: Instant) -> bool {
         let mut numbers = self.numbers.lock();
         if numbers.contains(&number) || self.rate.pass(now).is_none() {

@@ -68,8 +68,8 @@ impl NodeInner {
             let event =
                 || MeshEvent::AddressObserved { peer: self.name_of(peer.id()), address: address.to_string() };
             self.events().emit_limited(&self.events().sessions, event);
-            // Reset the backoffs, because attempts that failed without this address do not predict the next
-            // one.
+            // Reset the hole punching backoffs, because an attempt with this new address may succeed where
+            // earlier attempts failed.
             self.peers_by_id().iter().for_each(|other| other.nat.reset_backoff());
         }
         *peer.nat.observed.lock() = Some(address);

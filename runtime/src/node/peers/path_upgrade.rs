@@ -103,5 +103,6 @@ pub(crate) fn record_lost_session(node: &NodeInner, peer: &Peer, why: &str) {
 
 /// Returns a random backoff factor, so that nodes that lost a path at the same time do not retry together.
 fn jitter(node: &NodeInner) -> f64 {
+    // `share` returns a uniformly distributed number in the range.
     node.random().share(0.75..1.25)
 }

@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn nothing_is_tried_where_the_cheapest_path_is_in_use() {
+    async fn no_upgrade_is_attempted_while_the_cheapest_path_is_in_use() {
         let (paths, now) = (Paths::default(), Instant::now());
         let announced = addresses(&["quic://a:1", "tcp://a:1"]);
         assert_eq!(paths.next_attempt(PathKind::Quic, &announced, now), None);

@@ -68,9 +68,11 @@ pub(crate) struct Peer {
     pub(crate) adoptions: mpsc::Sender<Box<GreetedSession>>,
     /// The receiving end of `adoptions`. The connection's loop holds the lock while it runs.
     pub(crate) adopted: tokio::sync::Mutex<mpsc::Receiver<Box<GreetedSession>>>,
+    /// The supervisor of the connection's actors. `None` while the connection is not running.
     pub(crate) supervisor: Mutex<Option<SupervisorRef>>,
     /// The number of channels started, used to number them.
     channels: AtomicU64,
+    /// Notified when a channel, or a call with streams, has finished.
     channel_ended: Arc<Notify>,
     /// The reason given to calls that fail while `lost` is set.
     last_error: Mutex<String>,
@@ -83,7 +85,8 @@ pub(crate) struct Peer {
     lost_dials: Mutex<LostSessions>,
 }
 
-/// The dials whose sessions with one incarnation of the peer were lost.
+/// Identifies the most recently lost sessions with one incarnation of the peer, by the sequence numbers of
+/// the dials that created them.
 #[derive(Debug, Default)]
 struct LostSessions {
     incarnation: u64,
@@ -390,6 +393,7 @@ impl Peer {
         let number = self.channels.fetch_add(1, Relaxed) + 1;
         let work = ChannelWork { work, _end: NotifyOnDrop(Arc::clone(&self.channel_ended)) };
         let work = Mutex::new(Some(work));
+        // `looper` creates an actor that runs the future. The actor is never restarted.
         let spawn = looper(executor.clone(), move || {
             let work = work.lock().take();
             let restarted =

@@ -73,7 +73,7 @@ pub(super) async fn while_relayed(node: &NodeInner, peer: &Peer, link: &Link) ->
     }
 }
 
-/// Begins an attempt, if one is due. Returns whether it did.
+/// Starts a hole punching attempt, if one is due. Returns whether an attempt was started.
 fn start_attempt(node: &NodeInner, peer: &Peer) -> bool {
     let (mut backoff, now) = (peer.nat.backoff.lock(), Instant::now());
     let is_on_other_host = |link: &Arc<Link>| {
@@ -102,6 +102,7 @@ fn send(node: &NodeInner, to: NodeId, step: Step, observed: &[Address]) {
     flood(node, &message, to);
 }
 
+/// Sends a message to all connected peers other than `except`.
 fn flood(node: &NodeInner, message: &Rendezvous, except: NodeId) {
     for link in node.links().iter().filter(|link| link.session().peer().id() != except) {
         send_on(link, message);

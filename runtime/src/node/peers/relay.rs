@@ -115,7 +115,7 @@ impl NodeInner {
     ) -> Result<(), String> {
         let reader = frames.into_reader().ok_or(TOO_EARLY)?;
         let ready = writer.write_all(framed::encode(kind::RELAY_READY, &()));
-        // A failed write is no error: the dialler has found another path in the meantime.
+        // Ignore a failed write, which means that the dialler has found another path in the meantime.
         if let Ok(Ok(())) = timeout(self.config().limits.opening_timeout, ready).await {
             let channel =
                 RelayedChannel::new(link.session().peer().name(), reader, writer, relay.hold_session(link));

@@ -61,17 +61,17 @@ impl NodeInner {
             timeout(self.config().limits.opening_timeout, self.open_to_target(dialler.id(), to)).await;
         let TargetChannel { link, channel, permit } =
             match opened.unwrap_or(Err("the peer accepts no more channels")) {
-                Ok(onward) => onward,
+                Ok(target) => target,
                 Err(why) => {
                     accept::refuse(self, &mut writer, &Failure::not_executed(Reason::Unavailable, why)).await;
                     return Ok(());
                 }
             };
         let holds = [dialler.hold_session(from), self.peer(to).hold_session(&link)];
-        let carried = RelayGuard::begin(self, [dialler.id(), to], permit);
+        let relay_guard = RelayGuard::begin(self, [dialler.id(), to], permit);
         let work: Work = Box::pin(async move {
             let _holds = holds;
-            tokio::join!(biased; carried.copy(reader, channel.writer), carried.copy(channel.reader, writer));
+            tokio::join!(biased; relay_guard.copy(reader, channel.writer), relay_guard.copy(channel.reader, writer));
             Ok(())
         });
         dialler.start_channel(from.executor(), work).await
