@@ -1,8 +1,8 @@
 //! Supervisors. A supervisor is an actor that starts named children, restarts them according to their restart
 //! policy, and reports any that it stops permanently.
 //!
-//! ractor notifies a supervisor of its children's events, but does not act on them. This module implements
-//! the handling, for the node itself and for the supervisor of each connection.
+//! ractor, the actor library, notifies a supervisor of its children's events, but does not act on them. This
+//! module handles those events, for the node itself and for the supervisor of each connection.
 
 mod looper;
 mod policy;
@@ -79,6 +79,7 @@ struct State {
     children: BTreeMap<String, Child>,
     /// The generation of the child that was started most recently.
     last_generation: u64,
+    /// The process in which the children run. It matters only in simulations, where a test can pause it.
     process: Process,
 }
 

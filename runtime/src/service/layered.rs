@@ -37,8 +37,8 @@ pub(crate) struct LayeredSend {
     sent: BoxFuture<'static, Result<(), Failure>>,
 }
 
-/// Passes a call that holds a slot to the layers. When they forward the call, it is queued, and `answer` is
-/// awaited. The slot is released even if the returned future is never polled.
+/// Passes a call that holds a slot to the layers. When they forward the call, it is queued, and
+/// `pending_response` is awaited. The slot is released even if the returned future is never polled.
 ///
 /// # Cancel safety
 /// As for [`Layers::call`].
@@ -47,7 +47,7 @@ pub(super) fn call<C: Contract, T: LayeredAnswer>(
     inbox: Arc<Inbox<C>>,
     scope: Arc<CallScope>,
     envelope: Envelope<C>,
-    answer: impl Future<Output = Settled<T>> + Send + 'static,
+    pending_response: impl Future<Output = Settled<T>> + Send + 'static,
 ) -> LayeredCall<T> {
     let conditions = &envelope.conditions;
     let forward_state = Arc::<ForwardState>::default();
@@ -73,7 +73,7 @@ pub(super) fn call<C: Contract, T: LayeredAnswer>(
             // respond without waiting for the service.
             reported.store(retries_granted, Relaxed);
             async move {
-                let Settled { result, retries_spent } = answer.await;
+                let Settled { result, retries_spent } = pending_response.await;
                 cancel.done();
                 reported.store(retries_spent, Relaxed);
                 result

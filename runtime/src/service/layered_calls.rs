@@ -27,18 +27,19 @@ pub(super) struct LayeredCalls<C: Contract> {
 struct ArrivedCall<C: Contract> {
     envelope: Envelope<C>,
     /// None for a one-way send.
-    answer: Option<PendingAnswer>,
+    response: Option<PendingResponse>,
 }
 
 /// The pending response to the call with the given id.
-struct PendingAnswer {
+struct PendingResponse {
+    /// The call id.
     call: u32,
     /// Receives the call's result from the handler.
     settled: oneshot::Receiver<Settled<RawReply>>,
 }
 
 /// Sends a call's response on its channel. Sends a failure if dropped first.
-struct AnswerGuard {
+struct ResponseGuard {
     replies: Arc<Replies>,
     /// The call id, or `None` once the response is sent.
     call: Option<u32>,
@@ -80,22 +81,22 @@ impl<C: Contract> LayeredCalls<C> {
             Responder::single(to).with_response_metadata(&conditions.head.labels)
         })?;
         let envelope = Envelope::new(typed, method, conditions);
-        self.arrived.push_back(ArrivedCall { envelope, answer: Some(PendingAnswer { call, settled }) });
+        self.arrived.push_back(ArrivedCall { envelope, response: Some(PendingResponse { call, settled }) });
         Ok(())
     }
 
     pub(super) fn add_one_way(&mut self, envelope: Envelope<C>) {
-        self.arrived.push_back(ArrivedCall { envelope, answer: None });
+        self.arrived.push_back(ArrivedCall { envelope, response: None });
     }
 
     /// Passes the calls to the layers in order, each as soon as it has a slot.
     pub(super) async fn dispatch(&mut self, now: Instant) {
-        while let Some(ArrivedCall { envelope, answer }) = self.arrived.pop_front() {
+        while let Some(ArrivedCall { envelope, response }) = self.arrived.pop_front() {
             if let Err(failure) = admit(&self.endpoint.inbox, &envelope.conditions, now).await {
-                self.refuse(envelope, answer, &failure);
+                self.refuse(envelope, response, &failure);
                 continue;
             }
-            let Some(mut call) = self.begin(envelope, answer) else { continue };
+            let Some(mut call) = self.begin(envelope, response) else { continue };
             // Poll once here, so that the call reaches the layers before the next call does.
             let first = task::poll_once(call.as_mut()).await;
             if first.is_pending() {
@@ -104,8 +105,8 @@ impl<C: Contract> LayeredCalls<C> {
         }
     }
 
-    fn refuse(&self, envelope: Envelope<C>, answer: Option<PendingAnswer>, failure: &Failure) {
-        if let Some(PendingAnswer { call, .. }) = answer {
+    fn refuse(&self, envelope: Envelope<C>, response: Option<PendingResponse>, failure: &Failure) {
+        if let Some(PendingResponse { call, .. }) = response {
             self.replies.send_failure(call, failure, 0);
         }
         Batch::of_one(Arc::clone(&self.scope), envelope, Instant::now()).refuse(failure);
@@ -113,24 +114,28 @@ impl<C: Contract> LayeredCalls<C> {
 
     /// Runs a call through the layers to its response. Returns `None` for a one-way send that is already
     /// queued.
-    fn begin(&self, envelope: Envelope<C>, answer: Option<PendingAnswer>) -> Option<BoxFuture<'static, ()>> {
+    fn begin(
+        &self,
+        envelope: Envelope<C>,
+        response: Option<PendingResponse>,
+    ) -> Option<BoxFuture<'static, ()>> {
         let (endpoint, now) = (&self.endpoint, Instant::now());
-        let Some(PendingAnswer { call, settled }) = answer else {
+        let Some(PendingResponse { call, settled }) = response else {
             let sending = endpoint.send(&self.scope, envelope, now)?;
             // A failure needs no report, because the send's batch counts it as rejected.
             return Some(Box::pin(async { drop(sending.finish().await) }));
         };
         let settled = endpoint.run(&self.scope, envelope, settled, now);
-        let mut answer = AnswerGuard { replies: Arc::clone(&self.replies), call: Some(call) };
+        let mut response = ResponseGuard { replies: Arc::clone(&self.replies), call: Some(call) };
         let drain_guard = endpoint.core.host.drain().track(None);
         Some(Box::pin(async move {
-            answer.send(settled.await);
+            response.send(settled.await);
             drop(drain_guard);
         }))
     }
 }
 
-impl AnswerGuard {
+impl ResponseGuard {
     fn send(&mut self, settled: Settled<RawReply>) {
         let Some(call) = self.call.take() else { return };
         let Settled { result, retries_spent } = settled;
@@ -141,7 +146,7 @@ impl AnswerGuard {
     }
 }
 
-impl Drop for AnswerGuard {
+impl Drop for ResponseGuard {
     fn drop(&mut self) {
         self.send(Settled::without_retries(Err(Failure::unanswered())));
     }

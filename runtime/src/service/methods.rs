@@ -14,6 +14,7 @@ impl ServiceCore {
     /// The methods. A method's number is its index here.
     #[inline]
     pub(crate) fn methods<C: Contract>(&self) -> &'static [Method] {
+        // `FROM_RAW` is set only for a raw service, which has a description instead of a Rust contract.
         match (C::FROM_RAW, &self.described) {
             (Some(_), Some(described)) => described.methods,
             _ => C::METHODS,

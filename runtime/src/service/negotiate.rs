@@ -16,13 +16,14 @@ use crate::{
     },
 };
 
-/// Maximum methods in a contract. A channel that lists more is rejected.
+/// Maximum number of methods in a contract. A channel that lists more is rejected.
 pub(super) const METHODS_MAX: usize = 256;
 
 /// The verdict on a requested method, and its number if it is accepted.
 struct MethodVerdict {
     number: Option<usize>,
-    answer: OpenedMethod,
+    /// The method's entry in the response to the caller.
+    response: OpenedMethod,
 }
 
 /// A method, and its index in the service's contract.
@@ -66,7 +67,7 @@ pub(crate) fn negotiate(
         all.map(|(number, method)| (Some(number), method)).unzip()
     } else {
         let verdicts = open.methods.iter().map(|requested| verdict_for(requested, endpoint, &orders));
-        verdicts.map(|verdict| (verdict.number, verdict.answer)).unzip()
+        verdicts.map(|verdict| (verdict.number, verdict.response)).unzip()
     };
     let rights = endpoint.rights(callers, numbers);
     for (method, forbidden) in methods.iter_mut().zip(forbidden(endpoint, &rights)) {
@@ -112,6 +113,7 @@ pub(crate) fn rights_update(endpoint: &dyn Endpoint, rights: &Rights) -> Opened 
 /// allowed method. It is also empty for a method that is not one-way, because the response to each call of
 /// such a method reports the denial.
 fn forbidden(endpoint: &dyn Endpoint, rights: &Rights) -> impl Iterator<Item = String> {
+    // `guest` is the CLI client on whose behalf `caller` calls, if any.
     let ChannelCallers { caller, guest } = &rights.callers;
     rights.methods().map(move |agreed| {
         let method = agreed.filter(|agreed| !agreed.is_allowed);
@@ -147,14 +149,14 @@ fn verdict_for(requested: &OpenMethod, endpoint: &dyn Endpoint, orders: &Argumen
         .map_or_else(|| find(requested, endpoint), Ok)
     {
         Ok(NumberedMethod { number, method }) => {
-            MethodVerdict { number: Some(number), answer: methods::to_answer(method) }
+            MethodVerdict { number: Some(number), response: methods::to_answer(method) }
         }
         Err(failure) => {
             let unknown = failure.reason() == Reason::UnknownMethod;
             let refused = failure.detail().to_owned();
             MethodVerdict {
                 number: None,
-                answer: OpenedMethod { refused, unknown, ..OpenedMethod::default() },
+                response: OpenedMethod { refused, unknown, ..OpenedMethod::default() },
             }
         }
     }

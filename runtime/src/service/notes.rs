@@ -1,5 +1,6 @@
-//! Collects a handler's response metadata, which the code also calls *notes*: headers and trailers from the
-//! context, and an error's message and code from the traits that the error's type implements.
+//! Collects a handler's response metadata, which the code also calls *notes* or *answer metadata*. The
+//! headers and trailers come from the context. An error's message and code come from the traits that the
+//! error's type implements.
 
 use std::{fmt::Display, ops::Deref};
 

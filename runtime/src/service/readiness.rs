@@ -40,6 +40,7 @@ impl Readiness {
     /// that have reached this instance still run. A restart makes the service ready again. Has no effect in a
     /// service with entities.
     pub fn set(&self, is_ready: bool) {
+        // `activation` is set only for an entity.
         let Some(core) = self.0.upgrade().filter(|core| core.activation.is_none()) else { return };
         if let Err(why) = core.host.set_ready(&core, is_ready) {
             let service = &*core.name;

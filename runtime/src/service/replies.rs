@@ -1,4 +1,5 @@
-//! The service's sending half of a call channel, which carries replies and acknowledgements to the caller.
+//! The service's sending half of a call channel, which carries replies and acknowledgements to the caller. A
+//! *reply* is the frame that answers a call. It contains either the handler's response or a failure.
 
 use std::sync::{
     Arc,
@@ -40,7 +41,7 @@ pub(crate) struct Replies {
     pub(crate) one_way: Acknowledgement,
     /// Responses that the peer has not read yet, on all channels of its session.
     pub(crate) unread: Arc<Unread>,
-    /// Notified when the last call is answered, if a task waits for that.
+    /// Notified when the last call is answered, if a task is waiting in `end_when_answered`.
     all_answered: Notify,
 }
 
@@ -48,7 +49,7 @@ pub(crate) struct Replies {
 #[derive(Debug, Default)]
 pub(crate) struct Outstanding {
     calls: CallTable,
-    /// The share of this channel in [`Replies::unread`], in bytes.
+    /// The number of bytes that this channel contributes to [`Replies::unread`].
     unread_bytes: usize,
     /// Whether [`Replies::end_when_answered`] is waiting.
     is_awaited: bool,
@@ -191,8 +192,8 @@ impl Replies {
     }
 
     /// Counts finished one-way sends, and sends an acknowledgement when one is due.
-    pub(crate) fn finish_one_way(&self, ended: OneWays) {
-        if !self.one_way.finish(ended) {
+    pub(crate) fn finish_one_way(&self, finished: OneWays) {
+        if !self.one_way.finish(finished) {
             return;
         }
         let pushed = self.push(kind::ACKNOWLEDGE, |buffer| {

@@ -102,6 +102,7 @@ impl RawReply {
                     WireFailure::decode(body).map_err(|_malformed| FrameError::Malformed(kind::REPLY))?;
                 Ok(Err(failure_code::from_wire(wire)))
             }
+            // The `NOTED` flag means that the body starts with response metadata.
             _ if matches!(status ^ status::NOTED, status::VALUE | status::SERVICE_ERROR) => {
                 Ok(Ok(Self { status, body }))
             }
@@ -141,8 +142,10 @@ impl<T: 'static, E: 'static> Reply<T, E> {
         self
     }
 
-    /// Responds with the handler's result.
+    /// Responds with the handler's result. The two `Form`s contain the functions that encode the value and
+    /// the error.
     pub fn answer(mut self, answer: Result<T, E>, (value, error): (Form<T>, Form<E>)) {
+        // Record the result in the state of the current handler, for telemetry.
         inherited::answered(answer.is_ok());
         let Some(ReplyTarget::Wire(_, codec)) = self.target else {
             if let Some(ReplyTarget::Local(caller)) = self.target.take() {
@@ -200,9 +203,9 @@ impl<T, E> Drop for Reply<T, E> {
     }
 }
 
-/// The number of retries that a dropped handler used, which is 0 if it never started. The count is read from
-/// the handler that is being polled, and a handler that never started may be dropped while a different
-/// handler is polled.
+/// The number of retries that a dropped handler used, which is 0 if it never started. `inherited::spent`
+/// returns the count of the handler that is being polled. It must not be used for a handler that never
+/// started, because such a handler may be dropped while a different one is polled.
 pub(super) fn retries_spent_by(has_begun: bool) -> u32 {
     if has_begun { inherited::spent() } else { 0 }
 }

@@ -28,8 +28,8 @@ pub struct ChangeSignal(pub(super) Arc<StateChanges>);
 /// The revision of a service on this node. The entities of a service share one revision.
 #[derive(Debug, Default)]
 pub(crate) struct Revision {
-    /// The revision number, with [`SEEN`] as its lowest bit. They share one atomic word, so that both are
-    /// read and written together.
+    /// The revision number, with [`SEEN`] as its lowest bit. The number and the bit share one atomic word, so
+    /// that both are read and written together.
     number: AtomicU64,
     /// Notified when the revision number increases.
     advanced: Notify,

@@ -1,4 +1,4 @@
-//! The permissions of callers on open channels, cached from the last evaluation of the policies.
+//! The permissions (*rights*) of callers on open channels, cached from the last evaluation of the policies.
 //!
 //! The policies are evaluated for each method when a channel opens, and again when the program requests it.
 //! Each call only reads a flag.
@@ -76,7 +76,7 @@ pub(crate) struct ChannelRights {
 
 impl OpenChannels {
     /// Evaluates the policies for a new channel. `methods` maps the caller's method numbers to the service's
-    /// methods.
+    /// methods. `admits` returns whether the policies allow a caller to call a method.
     pub(crate) fn add(
         self: &Arc<Self>,
         callers: ChannelCallers,
@@ -164,7 +164,7 @@ impl ChannelRights {
         self.channels.rounds.load(SeqCst) != self.opened_in_round
     }
 
-    /// Resolves when the policies forbid one of the service's methods. Cancel safe.
+    /// Resolves when the policies forbid the service's method with the index `number`. Cancel safe.
     pub(crate) async fn withdrawn(&self, number: usize) {
         let mut changes = self.channels.changes.follow();
         while self.allows(number) {

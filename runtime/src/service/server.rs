@@ -55,8 +55,8 @@ pub struct Server<C, S> {
     factory: Factory<S>,
     /// The limits for entities. Unused if the service has one state for all calls.
     entities: EntityLimits,
-    /// Creates the actor or the entity manager. It is a function pointer, so that the compiler can omit the
-    /// code of whichever of the two the program does not use.
+    /// Creates the service's actor, or its entity manager if the service has entities. This is a function
+    /// pointer, so that the compiler can omit the code for the variant that the program does not use.
     spawnable: fn(Self, Arc<dyn Host>) -> SpawnableService,
     /// The maximum number of queued and running calls.
     queue: usize,
@@ -67,12 +67,14 @@ pub struct Server<C, S> {
     warm_up: Option<WarmUpHook>,
     lifecycle: Lifecycle<S>,
     layers: Option<Layers>,
+    /// Whether the service runs on one of the node's shards.
     on_shard: bool,
     /// Set for a service without a Rust contract.
     described: Option<Arc<Described>>,
     codecs: Vec<Codec>,
     /// Set for a callback.
     callback: Option<CallbackId>,
+    /// Additional services that are started after this one.
     companions: Vec<Box<dyn AnyServer>>,
     /// For a companion, the name of its main service.
     main: Option<Arc<str>>,
@@ -108,7 +110,7 @@ pub(crate) trait AnyServer: Send + Sync + 'static {
     /// Checks the settings.
     ///
     /// # Errors
-    /// The service cannot run with them.
+    /// The service cannot run with these settings.
     fn check(&self) -> Result<(), ServiceStartError>;
     fn name(&self) -> &Arc<str>;
     /// The name of the contract.
@@ -117,8 +119,8 @@ pub(crate) trait AnyServer: Send + Sync + 'static {
     fn restart(&self) -> RestartPolicy;
     /// Turns the service into a callback, which is not listed in the directory.
     fn make_callback(&mut self, id: CallbackId);
-    /// Takes the companion services out of this server. Each one gets this service as its main service, and a
-    /// copy of this service's policies.
+    /// Takes the companion services out of this server. Each companion gets this service as its main service,
+    /// and a copy of this service's policies.
     fn take_companions(&mut self) -> Vec<Box<dyn AnyServer>>;
     /// Turns the service into a companion of `main`.
     fn make_companion_of(&mut self, main: &Arc<str>, policies: &[Policy]);

@@ -53,7 +53,7 @@ pub struct Ports {
     item_bytes_max: usize,
     /// The buffer for response metadata, if the caller requested it.
     response_metadata: Option<Arc<ResponseMetadataBuffer>>,
-    /// None once [`reply`](Self::reply) has taken it.
+    /// Sends the response to the channel. `None` once [`reply`](Self::reply) has taken it.
     answer: Option<oneshot::Sender<SettledStream>>,
     /// The destination of the caller's stream items, if the method takes a stream.
     pub(crate) incoming: Option<Incoming>,
@@ -69,6 +69,7 @@ impl RawStreamReply {
         response_metadata: Option<&ResponseMetadataBuffer>,
         bytes_max: usize,
     ) -> Result<Self, Failure> {
+        // The `NOTED` flag means that the body starts with response metadata, which `notes::put` prepends.
         if let Some(written) = response_metadata.and_then(ResponseMetadataBuffer::take) {
             (self.status, self.body) = (self.status | status::NOTED, notes::put(*written, &self.body));
         }
@@ -97,7 +98,8 @@ impl<A: Answers> StreamReply<A> {
         self
     }
 
-    /// Responds with the handler's result.
+    /// Responds with the handler's result. `forms` contains the functions that encode the value and the
+    /// error.
     pub fn answer(mut self, answer: Result<A::Value, A::Error>, forms: (A::Form, Form<A::Error>)) {
         inherited::answered(answer.is_ok());
         match self.target.take() {
@@ -183,7 +185,7 @@ impl Ports {
         Self { response_metadata: labels.response_metadata().cloned(), ..self }
     }
 
-    /// The stream that the caller sends.
+    /// Creates the receiver for the stream that the caller sends. `form` decodes the items.
     pub fn receiver<T: 'static>(&mut self, form: StreamForm<T>) -> Receiver<T> {
         let (incoming, receiver) = form.incoming(self.codec, Reason::BadArguments);
         self.incoming = Some(incoming);

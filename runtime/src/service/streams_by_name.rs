@@ -19,7 +19,7 @@ use crate::{
 /// The parameters of the call.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StreamsByName<'a> {
-    /// The client on whose behalf this node calls, if any.
+    /// The CLI client on whose behalf this node calls, if any.
     pub(crate) guest: Option<&'a Caller>,
     /// The number of the method.
     pub(crate) method: usize,

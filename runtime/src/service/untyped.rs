@@ -7,8 +7,8 @@ const ANY_ARGUMENTS: &str = "..";
 /// The prefix of a stream type.
 const STREAM: &str = "Receiver<";
 
-/// Whether the method is untyped, which its output `_` or `Receiver<_>` indicates. No Rust contract can have
-/// these outputs.
+/// Whether the method is untyped, that is, whether its output is `_` or `Receiver<_>`. No Rust contract can
+/// have these outputs.
 pub(crate) fn is_untyped(method: &Method) -> bool {
     matches!(method.output, "_" | "Receiver<_>")
 }

@@ -20,8 +20,8 @@ struct Inner {
     /// The number and the name of the service's method.
     method: usize,
     name: &'static str,
-    /// The cached failure. One denial aborts both streams and the response, and the cache ensures that it is
-    /// counted only once.
+    /// The cached failure. One denial aborts both streams and the response, and the cache ensures that the
+    /// denial is counted only once.
     why: OnceLock<Failure>,
 }
 

@@ -241,8 +241,8 @@ mod tests {
         shards.end().await;
     }
 
-    /// `Shards::start` drops a runtime inside async code, as this test does, if the system cannot create the
-    /// shard's thread.
+    /// If the system cannot create a shard's thread, `Shards::start` drops the shard's runtime inside async
+    /// code. This test drops a runtime in the same way.
     #[tokio::test]
     async fn a_runtime_that_has_no_thread_is_dropped_without_a_panic() {
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();

@@ -101,7 +101,7 @@ pub(crate) enum TraceDecision {
     Unsampled,
     /// The trace is propagated, but not recorded here.
     Unrecorded(SpanParent),
-    /// The trace is recorded here, under this parent. The flag is set if it is also exported.
+    /// The trace is recorded here, under this parent. The flag is set if the trace is also exported.
     Recorded(SpanParent, bool),
 }
 
@@ -160,6 +160,8 @@ pub(crate) fn decide_sampling(
     retained: Option<TracePosition>,
     retention: RetentionDecision,
 ) -> TraceDecision {
+    // `retained` is the call's position in a trace that the flight recorder retains, if any. `Decided` and
+    // `Unsampled` below are marker values that store the decision in the context.
     let is_undecided = !is_decided(context);
     let starts_sampled = is_undecided && tracer.samples();
     let is_sampled = || context.span().span_context().is_sampled();
@@ -238,7 +240,7 @@ impl RecordedCall {
         Some(recorded)
     }
 
-    /// Marks the call as requested by a control client.
+    /// Marks the call as requested by the control client `guest`.
     pub(crate) fn requested_by(mut self, guest: &Caller) -> Self {
         if let Some(span) = &mut self.span {
             span.set(names::GUEST, guest.to_string());

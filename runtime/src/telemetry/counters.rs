@@ -72,7 +72,7 @@ pub struct OneWayCounts {
     pub lost: u64,
 }
 
-/// Accumulates the counts of channels as they close.
+/// Accumulates the one-way send counts of channels as they close.
 #[derive(Debug, Default)]
 pub(crate) struct OneWayTally(Mutex<OneWayCounts>);
 

@@ -77,7 +77,7 @@ pub enum ExportError {
         variable: String,
         /// The variable's value. For an address, only the host is included.
         value: String,
-        /// The supported values.
+        /// A hint that describes the supported values.
         known: &'static str,
     },
     /// The exporter cannot be created.
@@ -227,8 +227,9 @@ impl Export {
         let traces = self.traces.map(|(provider, _)| offload(move || provider.shutdown()));
         let meters = self.meters.map(|provider| offload(move || provider.shutdown()));
         let (traces, meters) = join(OptionFuture::from(traces), OptionFuture::from(meters)).await;
-        let ended = |ended: Option<Option<OTelSdkResult>>| shutdown_result(ended.flatten().unwrap_or(Ok(())));
-        ended(traces).and_then(|()| ended(meters))
+        let check =
+            |result: Option<Option<OTelSdkResult>>| shutdown_result(result.flatten().unwrap_or(Ok(())));
+        check(traces).and_then(|()| check(meters))
     }
 
     /// The blocking version of [`end`](Self::end). Blocks the thread for up to ten seconds.
@@ -270,8 +271,8 @@ fn instance_uuid([high, low]: [u64; 2]) -> String {
     [&id[..8], &id[8..12], &id[12..16], &id[16..20], &id[20..]].join("-")
 }
 
-fn shutdown_result(ended: OTelSdkResult) -> Result<(), ExportError> {
-    match ended {
+fn shutdown_result(result: OTelSdkResult) -> Result<(), ExportError> {
+    match result {
         Ok(()) | Err(OTelSdkError::AlreadyShutdown) => Ok(()),
         Err(error) => Err(ExportError::Lost(error.to_string())),
     }
@@ -304,6 +305,7 @@ impl ShouldSample for NodeSampler {
         attributes: &[KeyValue],
         links: &[Link],
     ) -> SamplingResult {
+        // `Decided` marks the context of a root span that the node has already decided to record.
         if parent.is_some_and(|parent| parent.get::<Decided>().is_some()) {
             return Sampler::AlwaysOn.should_sample(parent, trace, name, kind, attributes, links);
         }

@@ -52,6 +52,7 @@ pub struct MessageOperation<'a> {
 #[derive(Debug)]
 pub struct MessageSpan {
     span: Span,
+    /// The status to record if the operation was marked as failed.
     failed: Option<Status>,
 }
 

@@ -1,7 +1,7 @@
 //! Call metrics: client and server latency by method and result, and the totals of the node's outgoing calls.
 //!
-//! Recording a call needs no lookup. The client side and the server side of a service each have a handle per
-//! method and result, created on first use.
+//! Recording a call needs no lookup. The client side and the server side of a service each have a histogram
+//! handle per method and result, created on first use.
 
 use std::{
     fmt,

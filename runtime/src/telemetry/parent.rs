@@ -65,7 +65,7 @@ pub fn within<F: Future>(parent: impl Into<TraceParent>, work: F) -> Within<F> {
     Within::new(parent.into().context(), work)
 }
 
-/// Runs `work`, whose calls belong to the trace of this context.
+/// Runs `work` so that its calls belong to the trace of `parent`.
 pub(crate) fn adopt<T>(parent: &Context, work: impl FnOnce() -> T) -> T {
     let _attached = parent.clone().attach();
     inherited::adopt_trace(work)

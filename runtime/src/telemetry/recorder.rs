@@ -53,6 +53,7 @@ pub(crate) struct Recorder {
     new_traces: Bucket,
     /// Limits the rate of spans for failed calls whose trace was not retained.
     failures: Bucket,
+    /// Generates trace ids and span ids.
     ids: Random,
     store: Mutex<TraceStore>,
 }

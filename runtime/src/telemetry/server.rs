@@ -67,8 +67,8 @@ pub(crate) struct QueuedCall<'a> {
     pub(crate) method: (usize, &'a Method),
     pub(crate) trace: &'a Trace,
     pub(crate) queued_at: Instant,
-    /// Set if a control client is watching the node's traffic, and this call was sampled for the traffic
-    /// statistics. It is the number of calls that this call stands for.
+    /// The number of calls that this call represents in the traffic statistics. Set only if a control client
+    /// is watching the node's traffic and this call was sampled.
     pub(crate) weight: Option<u64>,
 }
 
@@ -78,8 +78,8 @@ pub(crate) struct HandlerTrace {
     pub(crate) observer: Option<Box<dyn Observer>>,
 }
 
-/// The guard that counts a call in the traffic statistics that a control client is watching, and the call's
-/// arrival time.
+/// A call's entry in the traffic statistics that a control client is watching. `since` is the call's arrival
+/// time, and `flow` is the guard that counts the call.
 struct ServedFlow {
     since: Instant,
     flow: FlowGuard,

@@ -33,6 +33,7 @@ pub(crate) struct Span {
     as_parent: SpanParent,
     /// Whether this span is exported, and is therefore the context's span.
     pub(crate) is_exported: bool,
+    /// The recorder's copy of the span, if the trace is retained and the span has not ended.
     retained: Option<RecorderSpan>,
 }
 

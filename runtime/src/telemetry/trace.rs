@@ -103,6 +103,7 @@ const BAGGAGE_ENTRY_BYTES: usize = 12;
 /// A trace that every node on its path is asked to retain.
 pub(crate) struct MarkedTrace {
     pub(crate) trace: Trace,
+    /// The trace id.
     pub(crate) id: String,
 }
 

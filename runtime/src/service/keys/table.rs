@@ -35,6 +35,7 @@ use crate::{
 /// An instance of a service, according to this node's directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Instance {
+    /// The instance's node, and its weight in the assignment of keys.
     pub(crate) candidate: Candidate,
     /// The incarnation of its node.
     pub(crate) incarnation: u64,
@@ -45,6 +46,7 @@ pub(crate) struct Instance {
 pub(crate) struct Instances {
     /// The node that this table belongs to.
     pub(crate) own: NodeId,
+    /// Maps each key to the instance that owns it.
     pub(crate) owners: Owners,
     /// Every instance that may hold keys: the owners, and instances that accept no new calls but are
     /// finishing running ones.
@@ -63,7 +65,7 @@ pub(super) struct KeyTable {
     clear: BTreeMap<NodeId, SessionId>,
 }
 
-/// A fingerprint of the instances that may own keys, and how often it has changed.
+/// A fingerprint of the instances that may own keys, and a count of the changes to that fingerprint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct View {
     pub(super) hash: u64,
@@ -84,9 +86,9 @@ struct Held {
     is_foreign: bool,
     /// Locked by the call that claims the key on behalf of all waiting calls.
     claim_lock: Option<Arc<Mutex<()>>>,
-    /// A flag that is set when the key's last call has finished. `None` unless another instance is waiting
-    /// for the key.
-    ended: Option<Arc<Cancel>>,
+    /// A flag that is set when the key's last call has finished (`Cancel` serves as a one-shot signal here).
+    /// `None` unless another instance is waiting for the key.
+    last_call_finished: Option<Arc<Cancel>>,
 }
 
 /// Whether a keyed call may start.
@@ -116,7 +118,7 @@ pub(super) enum Release {
 pub(super) enum Claim {
     /// All other instances have released the key.
     Held,
-    /// These instances have not released the key, as of this view.
+    /// These instances have not released the key. The `View` is the table's view at the time of the check.
     Pending(Vec<Instance>, View),
     /// Another instance now owns the key.
     Elsewhere(Option<NodeId>),
@@ -180,8 +182,8 @@ impl KeyTable {
         }
     }
 
-    /// Registers a call for the key. Unless the key is elsewhere, the call counts until
-    /// [`leave`](Self::leave).
+    /// Registers a call for the key. Unless the result is `Entry::Elsewhere`, the call stays registered until
+    /// [`leave`](Self::leave) is called.
     pub(super) fn enter(&mut self, key: &Arc<str>, session: &SessionWith<'_>) -> Entry {
         if let Some(held) = self.held.get_mut(key) {
             if held.is_foreign {
@@ -222,8 +224,9 @@ impl KeyTable {
         Claim::Held
     }
 
-    /// Records that another instance released the key. `clear_in` is the session in which it reported holding
-    /// no foreign keys, and `request_view` is the view at the time of the request.
+    /// Records that the instance on node `by` released the key (*yielded* it, in the terms of the wire
+    /// protocol). `clear_in` is the session in which that instance reported holding no foreign keys, and
+    /// `request_view` is the view at the time of the request.
     pub(super) fn yielded(
         &mut self,
         key: &Arc<str>,
@@ -247,8 +250,8 @@ impl KeyTable {
             return;
         }
         self.foreign_keys -= usize::from(held.is_foreign);
-        if let Some(ended) = self.held.remove(key).and_then(|held| held.ended) {
-            ended.cancel();
+        if let Some(last_call_finished) = self.held.remove(key).and_then(|held| held.last_call_finished) {
+            last_call_finished.cancel();
         }
     }
 
@@ -258,7 +261,7 @@ impl KeyTable {
             return Release::NotYet;
         }
         match self.held.get_mut(key) {
-            Some(held) => Release::Held(Arc::clone(held.ended.get_or_insert_default())),
+            Some(held) => Release::Held(Arc::clone(held.last_call_finished.get_or_insert_default())),
             None => {
                 // An instance that knows no candidate owners never reports that it is clear, because it can
                 // become an owner without a change of the view.

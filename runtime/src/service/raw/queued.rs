@@ -89,6 +89,7 @@ impl QueuedRawCall {
     ) -> Result<Self, BadArguments> {
         let method = methods.get(number).filter(|method| method.upload || method.download);
         let method = method.ok_or_else(|| BadArguments::no_streams(number))?;
+        // The `VERBATIM` form passes the items through as bytes, without decoding them.
         let upload = method.upload.then(|| ports.receiver(StreamForm::VERBATIM));
         let reply = if method.download {
             AnyReply::Items(ports.reply())
@@ -137,6 +138,7 @@ impl AnyReply {
             }
             Err(RawError::Service(OwnError { value, text, code, metadata })) => {
                 add_metadata(cx, metadata);
+                // Attach the error's message and code to the response metadata.
                 explained(cx, Err(value), |_| (Some(text), code))
             }
             Err(RawError::Failed(failure)) => {
@@ -144,6 +146,7 @@ impl AnyReply {
                 return self.fail(failure.with_outcome(outcome));
             }
         };
+        // A `Form` contains a type's encode and decode functions. `VERBATIM` leaves the bytes unchanged.
         let (values, items) = ((Form::VERBATIM, Form::VERBATIM), (StreamForm::VERBATIM, Form::VERBATIM));
         match (self, body) {
             (Self::Value(reply), Ok(RawBody::Value(value))) => reply.answer(Ok(value), values),

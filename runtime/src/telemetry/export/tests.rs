@@ -23,6 +23,7 @@ fn traces_that_the_node_sampled_are_recorded_regardless_of_the_sampler() {
         sampler.should_sample(Some(&parent), 7.into(), "", &SpanKind::Client, &[], &[]).decision
     };
     assert_eq!(sample(Context::new()), SamplingDecision::Drop);
+    // `Decided` marks a trace that the node has already decided to record.
     assert_eq!(sample(Context::new().with_value(Decided)), SamplingDecision::RecordAndSample);
 }
 
@@ -52,7 +53,7 @@ fn an_instance_id_is_a_random_uuid() {
 fn telemetry_shuts_down_on_a_single_threaded_runtime_even_if_it_is_blocked() {
     let runtime = Builder::new_current_thread().enable_all().build().unwrap();
     let started = Instant::now();
-    let ended = runtime.block_on(async {
+    let results = runtime.block_on(async {
         let [one, other] = [broken_collector(), broken_collector()]
             .map(|variables| Export::new(variables, "shop", false).unwrap());
         for export in [&one, &other] {
@@ -61,7 +62,7 @@ fn telemetry_shuts_down_on_a_single_threaded_runtime_even_if_it_is_blocked() {
         }
         [one.end().await, other.shutdown()]
     });
-    assert!(ended.iter().all(|ended| matches!(ended, Err(ExportError::Lost(_)))), "{ended:?}");
+    assert!(results.iter().all(|result| matches!(result, Err(ExportError::Lost(_)))), "{results:?}");
     // If a blocked runtime kept the exporters from running, each would time out after five seconds.
     assert!(started.elapsed() < Duration::from_secs(5), "{:?}", started.elapsed());
 }

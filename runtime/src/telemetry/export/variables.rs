@@ -12,6 +12,7 @@ use crate::telemetry::{Sampling, export::ExportError};
 /// The variables, and a list of the ignored ones.
 #[derive(Debug)]
 pub(super) struct Variables {
+    /// The `OTEL_*` variables that are set, by name.
     given: BTreeMap<String, String>,
     /// Whether Prometheus scrapes the metrics.
     are_scraped: bool,
@@ -157,10 +158,10 @@ impl Variables {
         self.get(name).map(|value| value.to_ascii_lowercase())
     }
 
-    /// Returns the variables that are set for the option `what`, as name and value: the signal's own variable
+    /// Returns the name and value of each variable that is set for `option`: the signal-specific variable
     /// first, then the general one.
-    fn values_for_signal(&self, signal: &str, what: &str) -> Vec<(String, String)> {
-        let names = [format!("OTEL_EXPORTER_OTLP_{signal}_{what}"), format!("OTEL_EXPORTER_OTLP_{what}")];
+    fn values_for_signal(&self, signal: &str, option: &str) -> Vec<(String, String)> {
+        let names = [format!("OTEL_EXPORTER_OTLP_{signal}_{option}"), format!("OTEL_EXPORTER_OTLP_{option}")];
         names.into_iter().filter_map(|name| self.get(&name).map(|value| (name, value))).collect()
     }
 

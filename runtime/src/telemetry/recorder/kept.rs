@@ -39,6 +39,7 @@ pub(crate) struct RetainedSpan {
     pub(crate) is_root: bool,
     /// When the span started.
     pub(crate) since: Moment,
+    /// The span's duration.
     pub(crate) took: Duration,
     /// The call's result, if the span represents a call.
     pub(crate) status: Option<Status>,

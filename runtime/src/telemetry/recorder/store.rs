@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, HashMap};
 
 use crate::telemetry::{open_telemetry::trace::TraceId, recorder::kept::RetainedSpan};
 
-/// Maximum total number of spans of the recent traces. The notable traces have a separate limit of the same
-/// size. Beyond a limit, the least recently updated trace of that group is evicted.
+/// Maximum total number of spans in the recent traces. The notable traces have a separate limit of the same
+/// size. When a group exceeds its limit, its least recently updated trace is evicted.
 const SPANS_MAX: usize = 4096;
 /// The maximum number of spans of one trace. Further ones are only counted, unless they are root
 /// spans.

@@ -21,7 +21,7 @@ struct Call {
 /// A request from one instance to another to release a key, and its reply once there is one.
 struct Request {
     /// The waiting call that needs the key.
-    by: Call,
+    call: Call,
     /// The index of the instance that is asked.
     to: usize,
     view: View,
@@ -79,13 +79,13 @@ impl Mesh {
         match event_kind % 8 {
             0 | 1 => self.call(at, KEYS[target % KEYS.len()]),
             2 if !self.running.is_empty() => {
-                let ended = self.running.swap_remove(target % self.running.len());
-                self.tables[ended.at].leave(&ended.key.into());
+                let finished = self.running.swap_remove(target % self.running.len());
+                self.tables[finished.at].leave(&finished.key.into());
             }
             3 => self.change(at, target),
             4 if !self.updates.is_empty() => {
-                // Deliver the oldest pending update from that node, because a node's announcements arrive in
-                // order.
+                // Deliver the oldest pending update that has the same sender and recipient as the selected
+                // update, because a node's announcements arrive in order.
                 let Update { to, listing } = &self.updates[target % self.updates.len()];
                 let (to, node) = (*to, listing.instance.candidate.node);
                 let is_next =
@@ -150,30 +150,31 @@ impl Mesh {
             Claim::Pending(others, view) => {
                 for other in others {
                     let to = (0..3).find(|number| node(*number) == other.candidate.node).unwrap();
-                    if !self.requests.iter().any(|request| request.by == call && request.to == to) {
-                        self.requests.push(Request { by: call, to, view, is_clear: None });
+                    if !self.requests.iter().any(|request| request.call == call && request.to == to) {
+                        self.requests.push(Request { call, to, view, is_clear: None });
                     }
                 }
             }
         }
     }
 
+    /// Lets the instance that received the request decide on it, and stores the reply if the key is released.
     fn answer(&mut self, request: usize) {
-        let Request { by, to, view, is_clear } = &mut self.requests[request];
+        let Request { call, to, view, is_clear } = &mut self.requests[request];
         if is_clear.is_none()
             && let Release::Free { is_clear: answer } =
-                self.tables[*to].release(by.key, node(by.at), view.hash)
+                self.tables[*to].release(call.key, node(call.at), view.hash)
         {
             *is_clear = Some(answer);
         }
     }
 
     fn receive_reply(&mut self, request: usize) {
-        let Request { by, to, view, is_clear: Some(is_clear) } = self.requests[request] else { return };
+        let Request { call, to, view, is_clear: Some(is_clear) } = self.requests[request] else { return };
         self.requests.remove(request);
         // A call that stopped waiting gets no reply.
-        if self.waiting.contains(&by) {
-            self.tables[by.at].yielded(&by.key.into(), node(to), is_clear.then_some(SESSION), view);
+        if self.waiting.contains(&call) {
+            self.tables[call.at].yielded(&call.key.into(), node(to), is_clear.then_some(SESSION), view);
         }
     }
 }

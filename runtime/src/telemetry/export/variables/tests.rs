@@ -24,7 +24,7 @@ fn names(variables: Variables) -> Vec<String> {
     variables.into_ignored().into_iter().map(name).collect()
 }
 
-/// Whether traces and metrics are exported, given that no variable was ignored.
+/// Returns whether traces and metrics are exported, and asserts that no variable was ignored.
 fn exported(given: &[(&str, &str)]) -> [bool; 2] {
     let (endpoints, ignored) = endpoints_for(given);
     assert_eq!(ignored, Vec::<String>::new(), "{given:?}");
