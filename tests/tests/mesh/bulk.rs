@@ -89,10 +89,11 @@ fn chunk(size: usize) -> Bytes {
     (0..251).cycle().skip(size % 251).take(size).collect()
 }
 
-/// A serving node and a calling node, with a client on the calling node.
+/// A serving node (`node-0`) and a calling node (`guest`), with a client on the calling node.
 struct Pair {
     nodes: [Node; 2],
     client: BulkClient,
+    /// Gets a message when the service stops sending the stream of `numbers`.
     stopped: tokio::sync::mpsc::Receiver<()>,
 }
 

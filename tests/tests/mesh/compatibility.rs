@@ -101,6 +101,7 @@ const NEW_PRICE: &str = "price(name: String, currency: String) -> u32";
 #[tokio::test(start_paused = true)]
 async fn an_old_client_calls_the_compatible_methods_of_a_new_service() {
     let mesh = TestMesh::new();
+    // `host_and_guest` starts the serving node `node-0` and the calling node `guest`.
     let nodes = mesh.host_and_guest(|host| host.serve(new::ShopServer::new(new::ShopService::default))).await;
     let shop = nodes[1].client::<old::ShopClient>();
     assert_eq!(shop.find("tea").await.unwrap(), old::Item { name: "tea".into() });

@@ -38,7 +38,7 @@ impl Stock for StockService {
     }
 }
 
-/// Three nodes that serve, and node 3, which calls.
+/// Starts a mesh in which nodes 0 to 2 serve, and node 3 only calls.
 async fn mesh(config: Config) -> Mesh {
     // `furnish` configures each node whenever that node starts or restarts.
     let mesh = Mesh::builder().nodes(4).config(config).furnish(|site, node| match site.number() {

@@ -92,7 +92,7 @@ impl Tap for TapService {
     }
 }
 
-/// A serving node with a drain timeout of two seconds, and a calling node.
+/// Starts a serving node with a drain timeout of two seconds (the host), and a calling node (the guest).
 async fn host_and_guest(mesh: &TestMesh) -> [Node; 2] {
     let mut config = Config::local();
     config.drain_timeout = secs(2);
@@ -254,8 +254,8 @@ async fn a_drain_waits_for_outgoing_calls_while_their_streams_make_progress() {
     TestMesh::shut_down([host]).await;
 }
 
-/// A finished stream arrives whole even if the caller is slow. Of these 10 MB, the caller buffers at most 64
-/// items and a window of 1.25 MB.
+/// A finished stream arrives whole even if the caller is slow. The stream has 10 MB, of which the caller
+/// buffers at most 64 items and a flow-control window of 1.25 MB.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_finished_stream_arrives_whole_over_quic() {
     let mesh = TestMesh::new();

@@ -59,7 +59,7 @@ impl Dynamic for DynamicService {
     }
 }
 
-/// The node that serves, and one that calls it.
+/// Starts a serving node and a calling node.
 async fn nodes(mesh: &TestMesh) -> [Node; 2] {
     mesh.host_and_guest(|host| host.serve(DynamicServer::new(DynamicService::default))).await
 }
@@ -140,7 +140,7 @@ async fn streams_go_in_both_directions() {
         let doubled = client.call("double", &json!({})).upload(numbers()).items().await.unwrap();
         assert_eq!(doubled.collect().await.unwrap()[199], 398);
 
-        // Send more than any buffer holds, alternating sends and receives in one task.
+        // Send all twenty items before reading the first result, in one task.
         let (sender, upload) = stream(1);
         let mut doubled = client.call("double", &json!({})).upload(upload).items().await.unwrap();
         for number in 0..10 {

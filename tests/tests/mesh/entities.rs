@@ -40,6 +40,7 @@ async fn each_key_has_a_state_and_a_queue_of_its_own() {
 #[tokio::test(start_paused = true)]
 async fn a_call_without_a_key_fails_with_advice() {
     let mesh = TestMesh::new();
+    // `host_and_guest` starts the serving node `node-0` and the calling node `guest`.
     let [host, guest] = mesh.host_and_guest(|node| node.serve(accounts::server(&Store::default()))).await;
     for node in [&host, &guest] {
         let account = node.client::<AccountClient>();
@@ -89,7 +90,7 @@ async fn a_call_during_passivation_waits_for_the_next_activation() {
         ada.pay(receipt).await.unwrap();
         waited += u32::from(start.elapsed() > millis(100));
         assert_eq!(ada.count().await.unwrap(), usize::try_from(receipt).unwrap() + 1, "nothing is lost");
-        // Each sleep ends at a different point of the activation.
+        // The sleep grows in each round, so that each call arrives at a different point of the passivation.
         sleep(secs(4) + millis(100 * receipt)).await;
     }
     assert!(waited > 5, "only {waited} calls arrived during passivation");
@@ -281,11 +282,13 @@ async fn a_partition_may_cause_two_activations_and_the_store_rejects_the_older_o
     mesh.cut(0, 1);
     let (_, second) = at_other_node.life().timeout(secs(10)).await.unwrap();
     assert!(second > first && store.overlaps().len() == 1, "each side has an activation");
+    // `pay_safely` saves the payment immediately.
     at_other_node.pay_safely(2).await.unwrap();
     let refused = at_owner.pay_safely(3).await.unwrap_err().to_string();
     assert!(refused.contains("a later life has written"), "{refused}");
     assert_eq!((store.rejected_writes(), store.receipts("ada").len()), (1, 1));
     mesh.heal();
+    // `agree` waits for membership to converge.
     mesh.agree(secs(20)).await;
     watch::within(secs(20), "one activation is left", || store.active() <= 1).await;
     assert_eq!(

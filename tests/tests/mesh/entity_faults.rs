@@ -54,6 +54,7 @@ async fn run_with_faults(
                 let key = receipt % KEYS;
                 let account = client.by_key(&format!("key-{key}"));
                 let node = match saves_each_payment {
+                    // `pay_safely` saves the payment immediately.
                     true => account.pay_safely(receipt).await.map_err(failure)?,
                     false => account.pay(receipt).await?,
                 };
@@ -83,6 +84,7 @@ async fn run_with_faults(
     Arc::into_inner(acknowledged).unwrap().into_inner()
 }
 
+/// Extracts the failure of a call. Panics on a service error.
 fn failure(error: CallError<String>) -> Failure {
     match error {
         CallError::Failed(failure) => failure,

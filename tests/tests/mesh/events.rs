@@ -160,12 +160,13 @@ async fn a_service_is_reported_ready_after_its_warm_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn refusal_events_are_rate_limited_and_count_the_suppressed_ones() {
+async fn refusal_events_are_rate_limited_and_report_how_many_were_suppressed() {
     let mesh = TestMesh::new();
     let server = EventfulServer::new(|| Service).authorize(|_, _, method| match method {
         "secret" => Decision::Deny,
         _ => Decision::Allow,
     });
+    // `host_and_guest` starts the serving node `node-0` and the calling node `guest`.
     let [host, guest] = mesh.host_and_guest(|host| host.serve(server)).await;
     let client = guest.client::<EventfulClient>();
     for _ in 0..50 {
@@ -215,14 +216,16 @@ async fn a_service_without_free_slots_is_reported() {
 
 #[tokio::test(start_paused = true)]
 async fn a_channel_that_is_dropped_before_its_first_frame_is_not_broken() {
+    // A `Stranger` is a test peer with valid credentials that can send any bytes.
     for caller in [Stranger::in_memory, Stranger::cli_client_in_memory] {
         let mesh = TestMesh::new();
         let node = mesh.node("node-0").start().await.unwrap();
         let caller = caller(&mesh.network, &mesh.identity, "node-0").unwrap();
+        // `introduce` dials the node and sends a valid hello.
         let (session, _control) = caller.introduce("tests").await.unwrap();
-        let given_up = stranger::open(&*session, vec![kind::OPEN]).await.unwrap();
+        let abandoned_channel = stranger::open(&*session, vec![kind::OPEN]).await.unwrap();
         sleep(millis(100)).await;
-        drop(given_up);
+        drop(abandoned_channel);
         sleep(millis(100)).await;
         assert_eq!(node.counts().broken_channels, 0);
         node.shutdown().await;
@@ -309,6 +312,7 @@ async fn two_partitioned_nodes_report_each_other_unreachable() {
         nodes.push(mesh.node(name).serve(work::server()).start().await.unwrap());
     }
     watch::converged(&nodes, secs(10)).await;
+    // `About` is the status report of a node. `knows` lists the live nodes in its directory.
     let about: About =
         serde_json::from_value(query_as_cli(&mesh, "node-0", json!("about")).await["about"].take()).unwrap();
     assert_eq!(
@@ -356,8 +360,8 @@ async fn a_cli_client_resumes_reading_and_waits_for_new_events() {
     let mesh = TestMesh::new();
     let node = mesh.node("node-0").serve(work::server()).start().await.unwrap();
     let read = async |question: Value| {
-        let answer = query_as_cli(&mesh, "node-0", json!({ "events": question })).await;
-        let events: Vec<Happened> = serde_json::from_value(answer["events"]["events"].clone()).unwrap();
+        let response = query_as_cli(&mesh, "node-0", json!({ "events": question })).await;
+        let events: Vec<Happened> = serde_json::from_value(response["events"]["events"].clone()).unwrap();
         events
     };
     let first = read(json!({"after": 0, "max": 1})).await;

@@ -33,7 +33,7 @@ enum Outage {
     Refuses,
     Hangs,
     /// The transaction commits, but its caller gets an error.
-    LosesAnswers,
+    LosesResponses,
 }
 
 impl Database {
@@ -143,6 +143,7 @@ async fn a_write_on_an_isolated_node_is_visible_after_that_node_is_killed() {
     sleep(secs(5)).await;
     cart(&mesh, other, "ada").add("fig").await.unwrap();
     mesh.crash(other);
+    // `mend` repairs all faults, and waits for membership to converge.
     mesh.mend().await;
     assert_eq!(ada.items().await.unwrap(), ["pear", "fig"]);
     mesh.shutdown().await;
@@ -153,7 +154,7 @@ async fn a_failed_save_does_not_stay_in_memory() {
     let (mesh, database) = start_mesh(Mesh::builder()).await;
     let ada = cart(&mesh, 3, "ada");
     ada.add("pear").await.unwrap();
-    for (outage, item) in [(Outage::Refuses, "fig"), (Outage::LosesAnswers, "plum")] {
+    for (outage, item) in [(Outage::Refuses, "fig"), (Outage::LosesResponses, "plum")] {
         database.set(Some(outage));
         ada.add(item).await.unwrap_err();
         database.set(None);
@@ -203,7 +204,8 @@ async fn a_partial_partition_blocks_no_key() {
     }
 }
 
-/// Adds items from one node for `time`. Returns the acknowledged ones with their keys.
+/// Adds items through node number `node` for the duration `time`. Returns the key and the item of each
+/// acknowledged write.
 async fn add_items(mesh: &Mesh, node: usize, time: Duration) -> Vec<(String, String)> {
     let (end, mut added) = (Instant::now() + time, Vec::new());
     for number in (0..u32::MAX).take_while(|_| Instant::now() < end) {

@@ -3,6 +3,7 @@
 use qmesh_discovery::Protocol;
 use qmesh_tests::gossip::{Figures, PROTOCOLS, Preset, Shape, chart, measure, table};
 
+/// Measures a mesh of five nodes.
 fn small(protocol: Protocol) -> Figures {
     measure(Shape { protocol, preset: Preset::Local, nodes: 5 }).unwrap()
 }
@@ -11,6 +12,7 @@ fn small(protocol: Protocol) -> Figures {
 fn the_figures_of_a_small_mesh_are_in_the_expected_ranges() {
     for (protocol, _) in PROTOCOLS {
         let figures = small(protocol);
+        // `changes_at_rest` counts directory changes in the steady state, which are false alarms.
         assert_eq!((figures.interval_ms, figures.changes_at_rest), (200, 0), "{figures:?}");
         assert!(figures.bytes_per_node_s > 100.0 && figures.messages_per_node_s > 10.0, "{figures:?}");
         assert!(figures.cpu_us_per_node_s > 0.0, "{figures:?}");

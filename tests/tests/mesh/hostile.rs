@@ -1,7 +1,8 @@
 //! A peer with valid credentials breaks the protocol in every way. It soon gets a typed error or a
 //! closed connection, and other peers are not affected.
 
-/// Defines two tests for each attack: one in memory, and one over QUIC.
+/// Defines two tests for each attack: one in memory, and one over QUIC. Each attack receives a `Scene`, the
+/// fixture with the node under attack (`host`) and the attacker (`stranger`).
 macro_rules! on_both_transports {
     ($($attack:ident),* $(,)?) => {
         mod in_memory {
@@ -101,6 +102,7 @@ fn bad_openings() -> Vec<(&'static str, Bytes)> {
 
 async fn channels_without_a_valid_open_frame_are_closed(scene: Scene) {
     let broken = scene.host.counts().broken_channels;
+    // `introduce` dials the node and sends a valid hello.
     let (session, _control) = scene.stranger.introduce("tests").await.unwrap();
     let openings = bad_openings();
     let slack = scene.time_limits.opening + scene.time_limits.slack;
@@ -157,8 +159,8 @@ async fn open_work_channel(session: &dyn Session, methods: &[(&str, &str)]) -> C
 async fn open_channel(session: &dyn Session, service: &str, methods: &[(&str, &str)]) -> Channel {
     let request = open_request(service, "msgpack", methods);
     let mut channel = stranger::open(session, frame(kind::OPEN, &request)).await.unwrap();
-    let (kind, answer) = read_frame(&mut channel).await.unwrap().unwrap();
-    assert_eq!(kind, kind::OPENED, "{}", String::from_utf8_lossy(&answer));
+    let (kind, reply) = read_frame(&mut channel).await.unwrap().unwrap();
+    assert_eq!(kind, kind::OPENED, "{}", String::from_utf8_lossy(&reply));
     channel
 }
 
@@ -205,24 +207,24 @@ async fn unknown_services_codecs_and_methods_are_refused_with_a_reason(scene: Sc
     ] {
         let request = open_request(service, codec, &[WHOAMI]);
         let mut channel = stranger::open(&*session, frame(kind::OPEN, &request)).await.unwrap();
-        let (kind, answer) = read_frame(&mut channel).await.unwrap().unwrap();
-        let answer = String::from_utf8_lossy(&answer);
-        assert!(kind == kind::REFUSED && answer.contains(message), "{answer}");
+        let (kind, reply) = read_frame(&mut channel).await.unwrap().unwrap();
+        let reply = String::from_utf8_lossy(&reply);
+        assert!(kind == kind::REFUSED && reply.contains(message), "{reply}");
     }
     let methods = [WHOAMI, ("vanish", "vanish()"), ("add", "add(amount: i8) -> u64")];
     let request = open_request("tests.Work", "msgpack", &methods);
     let mut channel = stranger::open(&*session, frame(kind::OPEN, &request)).await.unwrap();
-    let (kind, answer) = read_frame(&mut channel).await.unwrap().unwrap();
-    let answer = String::from_utf8_lossy(&answer);
-    assert_eq!(kind, kind::OPENED, "{answer}");
+    let (kind, reply) = read_frame(&mut channel).await.unwrap().unwrap();
+    let reply = String::from_utf8_lossy(&reply);
+    assert_eq!(kind, kind::OPENED, "{reply}");
     for message in [
         "tests.Work has no method `vanish`; it has whoami, pause, add, text",
         "the caller means `add(amount: i8) -> u64`, the service has `add(amount: u64, millis: u64) -> u64`",
     ] {
-        assert!(answer.contains(message), "`{message}` is not in: {answer}");
+        assert!(reply.contains(message), "`{message}` is not in: {reply}");
     }
-    // The method that both sides have works. A call with unreadable arguments gets an error, and
-    // the channel stays open.
+    // `whoami`, which both sides have, still works. A call with undecodable arguments gets an error, and the
+    // channel stays open.
     channel
         .writer
         .write_all([frame(kind::CALL, &[1, 0, 0x90, 0x4e, 0xc1]), call(2, 0)].concat().into())
@@ -258,9 +260,9 @@ async fn the_serving_node_validates_references(scene: Scene) {
     ] {
         let request = [&open_request("tests.Work", "msgpack", &[WHOAMI])[..], &reference].concat();
         let mut channel = stranger::open(&*session, frame(kind::OPEN, &request)).await.unwrap();
-        let (kind, answer) = read_frame(&mut channel).await.unwrap().unwrap();
-        let answer = String::from_utf8_lossy(&answer);
-        assert!(kind == expected && answer.contains(message), "{reference:?}: {answer}");
+        let (kind, reply) = read_frame(&mut channel).await.unwrap().unwrap();
+        let reply = String::from_utf8_lossy(&reply);
+        assert!(kind == expected && reply.contains(message), "{reference:?}: {reply}");
     }
     scene.finish().await;
 }
@@ -282,7 +284,7 @@ async fn a_flood_of_idle_sessions_and_channels_blocks_no_other_peer(scene: Scene
         () = scene.healthy_load.wait_for_answers(100) => {}
     }
     let limit = secs(3) + scene.time_limits.slack;
-    assert!(start.elapsed() < limit, "the healthy guest was delayed: {:?}", start.elapsed());
+    assert!(start.elapsed() < limit, "the healthy caller was delayed: {:?}", start.elapsed());
     // A new peer can connect during the flood.
     let connect = async {
         loop {

@@ -40,14 +40,15 @@ async fn an_idle_mesh_keeps_few_sessions_and_complete_directories() {
         assert!((2..=6).contains(&sessions(node)), "{} has {} sessions", node.name(), sessions(node));
         assert_eq!(node.directory().snapshot().nodes().len(), NODES);
     }
-    // Any node still reaches any other one, and all instances get their share again.
+    // A node can still reach every other node, and calls are again spread over the instances.
     let client: work::WorkClient = nodes[0].client();
     let mut served = BTreeSet::new();
     for _ in 0..400 {
         served.insert(client.whoami().await.unwrap());
         sleep(millis(20)).await;
     }
-    // Not all instances are required, because one whose first call was slow may not get another soon.
+    // The test does not require all instances, because an instance whose first call was slow may not get
+    // another call soon.
     assert!(served.len() > NODES * 3 / 4, "{served:?}");
     TestMesh::shut_down(nodes).await;
 }

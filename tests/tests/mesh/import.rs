@@ -107,8 +107,9 @@ async fn a_generated_client_calls_all_shapes_of_an_imported_service() {
         let end = listed.recv().await.unwrap_err();
         assert_eq!((end.code(), end.detail()), (Some(Code::DataLoss), "a shelf broke"));
 
-        // The response arrives before the first message is sent.
+        // The call returns its response stream before the caller has sent the first item.
         let (sender, parcels) = stream(1);
+        // `changes` notifies when the state of the service may have changed.
         let mut changes = node.changes("legacy.Depot").await.unwrap();
         let mut moved = depot.r#move(parcels).await.unwrap();
         drain_notifications(&mut changes).await;

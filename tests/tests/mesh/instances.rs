@@ -40,7 +40,7 @@ impl Instance for Sum {
     }
 }
 
-/// Three nodes that serve.
+/// Starts three serving nodes.
 async fn three_instances(mesh: &TestMesh) -> [Node; 3] {
     let host = async |name| {
         let builder = mesh.node(name).serve(InstanceServer::new(Sum::default));

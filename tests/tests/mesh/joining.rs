@@ -1,5 +1,5 @@
-//! New hosts that join by a token, and certificates that the mesh renews. In most tests `cellar` holds the
-//! CA, and `attic` joins or renews.
+//! New hosts that join by a token, and certificates that the mesh renews. Hosts are named after rooms: in
+//! most tests `cellar` holds the CA, and `attic` joins or renews.
 
 use std::{
     fs,
@@ -25,7 +25,7 @@ fn quiet_node(mesh: &TestMesh, name: &str) -> NodeBuilder {
 
 const DAY: Duration = Duration::from_hours(24);
 
-/// The data directory of a host that holds the CA of mesh `home`.
+/// Creates the CA of the mesh `home`. Returns the data directory that holds the CA, and the CA's issuer.
 fn create_ca() -> (TempDir, Issuer) {
     let dir = tempfile::tempdir().unwrap();
     let home = dir.path().join("authority");
@@ -232,7 +232,7 @@ async fn a_renewal_whose_answer_is_lost_is_tried_again_within_a_minute() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn in_a_large_mesh_a_node_finds_the_one_that_renews_its_certificate() {
+async fn in_a_large_mesh_a_node_finds_the_issuer_that_renews_its_certificate() {
     let ((_ca_dir, issuer), mesh) = (create_ca(), TestMesh::new());
     let [cellar, attic] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let intermediate = issuer.authority().delegate("cellar", &cellar.path().join("authority")).unwrap();

@@ -38,6 +38,7 @@ async fn all_calls_for_a_key_go_to_one_instance_and_few_keys_move_when_the_set_c
         assert_eq!(owners(&mesh.node(number)).await, before, "all callers agree, including the instances");
     }
     mesh.crash(4);
+    // `agree` waits for membership to converge.
     mesh.agree(secs(10)).await;
     for (owner, after) in before.iter().zip(owners(&mesh.node(0)).await) {
         assert!(after != "node-4" && (*owner == after || owner == "node-4"), "{owner} -> {after}");

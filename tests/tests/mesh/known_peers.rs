@@ -15,6 +15,7 @@ async fn without_seeds(builder: MeshBuilder) -> Mesh {
     let mesh = builder.build().await;
     sleep(secs(1)).await;
     (0..3).for_each(|seed| mesh.crash(seed));
+    // `agree` waits for membership to converge.
     mesh.agree(secs(30)).await;
     mesh
 }
@@ -62,6 +63,7 @@ fn restarted_nodes_find_each_other() {
 #[tokio::test(start_paused = true)]
 async fn a_node_reports_once_that_it_is_alone_and_when_it_rejoins() {
     let mesh = TestMesh::new();
+    // `host_and_guest` starts the serving node `node-0` and the calling node `guest`.
     let nodes = mesh.host_and_guest(|node| node).await;
     let mut events = nodes[1].events();
     mesh.network.cut("node-0", "guest");

@@ -34,22 +34,22 @@ async fn nodes(mesh: &TestMesh, service_state: &DeskService) -> [Node; 2] {
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_of_every_shape_pass_the_layers_and_may_be_labelled() {
+async fn calls_of_every_shape_pass_through_client_layers_that_may_set_metadata() {
     let (mesh, service_state) = (TestMesh::new(), DeskService::default());
     let nodes = nodes(&mesh, &service_state).await;
     for node in &nodes {
-        let (seen, answers) = (Arc::new(Mutex::new(Vec::new())), Arc::new(Mutex::new(Vec::new())));
-        let (seen_by_layer, answers_by_layer) = (Arc::clone(&seen), Arc::clone(&answers));
+        let (seen, results) = (Arc::new(Mutex::new(Vec::new())), Arc::new(Mutex::new(Vec::new())));
+        let (seen_by_layer, results_by_layer) = (Arc::clone(&seen), Arc::clone(&results));
         let label = MapRequestLayer::new(move |mut request: Request| {
             seen_by_layer.lock().push(format!("{}/{}", request.service(), request.method()));
             request.set_metadata("label", "blue");
             request
         });
-        let record_result = MapResultLayer::new(move |answer: Result<Response, Failure>| {
-            answers_by_layer
+        let record_result = MapResultLayer::new(move |result: Result<Response, Failure>| {
+            results_by_layer
                 .lock()
-                .push(answer.as_ref().map(Response::is_service_error).map_err(Failure::outcome));
-            answer
+                .push(result.as_ref().map(Response::is_service_error).map_err(Failure::outcome));
+            result
         });
         let desk = node.client::<DeskClient>().layer(label).layer(record_result);
         assert_eq!(desk.label().metadata("label", "red").await.unwrap(), "blue");
@@ -63,7 +63,7 @@ async fn calls_of_every_shape_pass_the_layers_and_may_be_labelled() {
         let (methods, wanted): (Vec<_>, Vec<_>) = before.into_iter().chain(shapes).chain(after).unzip();
         let methods: Vec<_> = methods.iter().map(|method| format!("tests.Desk/{method}")).collect();
         assert_eq!(*seen.lock(), methods);
-        assert_eq!(*answers.lock(), wanted);
+        assert_eq!(*results.lock(), wanted);
         assert_eq!(node.client::<DeskClient>().label().await.unwrap(), "", "other clients have no layer");
     }
     assert_eq!(*service_state.notes.lock(), [1, 2, 3, 1, 2, 3]);
@@ -101,7 +101,7 @@ impl Service<Request> for Interceptor {
         Box::pin(async move {
             match error {
                 Some(error) => Err(error),
-                // Never answers.
+                // Never responds.
                 None => std::future::pending().await,
             }
         })

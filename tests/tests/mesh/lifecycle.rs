@@ -118,6 +118,7 @@ async fn the_tree_names_the_job_that_runs() {
     let host = mesh.node("node-0").serve(server).start().await.unwrap();
     let row =
         || ActorRow::tree(host.tree()).into_iter().find(|row| row.name == "service/tests.Till").unwrap();
+    // `doing` is the human-readable state of the service in the actor tree.
     for (doing, job) in [
         ("warming up: load", Some("load")),
         ("running", None),

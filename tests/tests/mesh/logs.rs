@@ -101,9 +101,9 @@ impl Write for Log {
 
 /// Sets the subscriber of this thread.
 ///
-/// While only one subscriber exists, `tracing` lets the first thread that reaches a span disable it for all
-/// threads. That thread may run a test without a subscriber, so this function keeps a second subscriber
-/// alive.
+/// While only one subscriber exists, the first thread that reaches a span decides for all threads whether
+/// `tracing` enables that span. That thread may run a test without a subscriber, so this function keeps a
+/// second subscriber alive.
 pub(crate) fn subscribe(subscriber: impl Subscriber + Send + Sync + 'static) -> DefaultGuard {
     static SECOND_SUBSCRIBER: LazyLock<Dispatch> = LazyLock::new(|| Dispatch::new(NoSubscriber::default()));
     LazyLock::force(&SECOND_SUBSCRIBER);
@@ -138,6 +138,7 @@ async fn every_line_of_a_service_names_its_call_and_its_trace() {
     let mesh = TestMesh::new();
     let server =
         TalkServer::new(|| LoggingService).started(LoggingService::load).stopping(LoggingService::save);
+    // `host_and_guest` starts the serving node `node-0` and the calling node `guest`.
     let [host, guest] = mesh.host_and_guest(|host| host.serve(server)).await;
     let talk = guest.client::<TalkClient>();
     talk.quick().await.unwrap();

@@ -76,6 +76,7 @@ async fn nodes_that_dial_each_other_at_once_settle_on_one_session() {
 async fn the_later_of_two_dials_wins_regardless_of_the_order_of_their_hellos() {
     let mesh = TestMesh::new();
     let node = mesh.node("node-0").serve(work::server()).start().await.unwrap();
+    // A `Stranger` is a test peer with valid credentials that can send any bytes.
     let stranger = Stranger::in_memory(&mesh.network, &mesh.identity, "node-0").unwrap();
     let mut sessions = Vec::new();
     for dial in [2, 1, 3, 3] {

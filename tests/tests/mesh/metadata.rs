@@ -57,6 +57,7 @@ impl Labels for LabelsService {
 #[tokio::test(start_paused = true)]
 async fn metadata_reaches_local_and_remote_handlers_of_every_shape() {
     let mesh = TestMesh::new();
+    // `host_and_guest` starts the serving node `node-0` and the calling node `guest`.
     let nodes = mesh.host_and_guest(|host| host.serve(LabelsServer::new(LabelsService::default))).await;
     let blue = vec![("tenant".to_owned(), "Blue".to_owned())];
     for node in &nodes {

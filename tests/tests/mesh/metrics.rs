@@ -162,7 +162,7 @@ async fn measured_nodes(mesh: &TestMesh) -> (Meter, Meter, [Node; 2]) {
     (serving, calling, nodes)
 }
 
-/// Generates calls of every kind.
+/// Makes calls of every kind.
 async fn make_calls(node: &Node) {
     let client = node.client::<MeasuredClient>();
     for _ in 0..3 {

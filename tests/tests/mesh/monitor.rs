@@ -32,11 +32,11 @@ fn server() -> qmesh::Server<MortalContract, MortalService> {
     MortalServer::new(MortalService::default)
 }
 
-/// A node without services, and the nodes `one` and `two`, which serve.
-async fn guest_and_two(mesh: &TestMesh) -> [Node; 3] {
-    let guest = mesh.node("node-0").start().await.unwrap();
+/// Starts a monitoring node without services, and the serving nodes `one` and `two`.
+async fn observer_and_two_hosts(mesh: &TestMesh) -> [Node; 3] {
+    let observer = mesh.node("node-0").start().await.unwrap();
     let host = async |name| mesh.node(name).serve(server()).start().await.unwrap();
-    let nodes = [guest, host("one").await, host("two").await];
+    let nodes = [observer, host("one").await, host("two").await];
     watch::converged(&nodes, secs(10)).await;
     nodes
 }
@@ -50,7 +50,7 @@ fn assert_ended(ended: &Ended, node: Option<&str>, why: &EndReason, certainty: C
 async fn a_panic_is_reported_although_the_instance_restarts() {
     expect_panics();
     let mesh = TestMesh::new();
-    let nodes = guest_and_two(&mesh).await;
+    let nodes = observer_and_two_hosts(&mesh).await;
     let failed = EndReason::Failed("a handler panicked".to_owned());
     // The second monitor is on the same node as the service.
     for monitoring in [&nodes[0], &nodes[1]] {
@@ -76,7 +76,7 @@ async fn a_panic_is_reported_although_the_instance_restarts() {
 async fn a_termination_between_polls_is_reported_later() {
     expect_panics();
     let mesh = TestMesh::new();
-    let nodes = guest_and_two(&mesh).await;
+    let nodes = observer_and_two_hosts(&mesh).await;
     let mortal = nodes[0].client::<MortalClient>().at("one");
     let mut monitor = mortal.monitor();
     monitor.ready().await;
@@ -93,8 +93,8 @@ async fn a_termination_between_polls_is_reported_later() {
 #[tokio::test(start_paused = true)]
 async fn the_termination_of_a_node_is_reported_with_its_reason() {
     let mesh = TestMesh::new();
-    let [guest, one, two] = guest_and_two(&mesh).await;
-    let mortal = guest.client::<MortalClient>();
+    let [observer, one, two] = observer_and_two_hosts(&mesh).await;
+    let mortal = observer.client::<MortalClient>();
 
     let mut monitor = mortal.at("one").monitor();
     monitor.ready().await;
@@ -113,33 +113,33 @@ async fn the_termination_of_a_node_is_reported_with_its_reason() {
     drop(two);
     // `Silent` means that the node was declared dead.
     assert_ended(&monitor.await, Some("two"), &EndReason::Silent, Certainty::Presumed);
-    guest.shutdown().await;
+    observer.shutdown().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_service_ends_with_its_last_instance() {
     let mesh = TestMesh::new();
-    let [guest, one, two] = guest_and_two(&mesh).await;
-    let mut monitor = guest.client::<MortalClient>().monitor();
+    let [observer, one, two] = observer_and_two_hosts(&mesh).await;
+    let mut monitor = observer.client::<MortalClient>().monitor();
     monitor.ready().await;
     one.shutdown().await;
     timeout(secs(5), &mut monitor).await.expect_err("the other instance is still running");
     let (ended, ()) = tokio::join!(monitor, two.shutdown());
     assert_ended(&ended, None, &EndReason::Left, Certainty::Proven);
-    guest.shutdown().await;
+    observer.shutdown().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_unresponsive_instance_makes_the_termination_of_a_service_uncertain() {
     let mesh = TestMesh::new();
-    let [guest, one, two] = guest_and_two(&mesh).await;
-    let mut monitor = guest.client::<MortalClient>().monitor();
+    let [observer, one, two] = observer_and_two_hosts(&mesh).await;
+    let mut monitor = observer.client::<MortalClient>().monitor();
     monitor.ready().await;
     drop(one);
-    watch::endpoints(&guest, "tests.Mortal", 1).await;
+    watch::endpoints(&observer, "tests.Mortal", 1).await;
     let (ended, ()) = tokio::join!(monitor, two.shutdown());
     assert_ended(&ended, None, &EndReason::Silent, Certainty::Presumed);
-    guest.shutdown().await;
+    observer.shutdown().await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -147,22 +147,23 @@ async fn a_service_that_fails_too_often_has_ended() {
     expect_panics();
     let mesh = TestMesh::new();
     let policy = RestartPolicy { intensity: 0, ..RestartPolicy::default() };
-    let [host, guest] = mesh.host_and_guest(|host| host.serve(server().restart(policy))).await;
-    let mortal = guest.client::<MortalClient>();
+    let [host, observer] = mesh.host_and_guest(|host| host.serve(server().restart(policy))).await;
+    let mortal = observer.client::<MortalClient>();
     let (mut service, mut instance) = (mortal.monitor(), mortal.at("node-0").monitor());
     service.ready().await;
     instance.ready().await;
     mortal.die().await.unwrap_err();
     let failed = EndReason::Failed("a handler panicked".to_owned());
     assert_ended(&instance.await, Some("node-0"), &failed, Certainty::Proven);
+    // `Withdrawn` means that the node no longer offers the service.
     assert_ended(&service.await, None, &EndReason::Withdrawn, Certainty::Proven);
-    TestMesh::shut_down([host, guest]).await;
+    TestMesh::shut_down([host, observer]).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_missing_target_is_reported_immediately() {
     let mesh = TestMesh::new();
-    let nodes = guest_and_two(&mesh).await;
+    let nodes = observer_and_two_hosts(&mesh).await;
     let mortal = nodes[0].client::<MortalClient>();
     let immediate_result = async |client: MortalClient| {
         let mut monitor = client.monitor();
@@ -180,12 +181,13 @@ async fn a_missing_target_is_reported_immediately() {
 #[tokio::test(start_paused = true)]
 async fn a_monitor_ends_with_its_own_node() {
     let mesh = TestMesh::new();
-    let [guest, one, two] = guest_and_two(&mesh).await;
-    let (remote, local) = (guest.client::<MortalClient>().at("one"), one.client::<MortalClient>().at("one"));
+    let [observer, one, two] = observer_and_two_hosts(&mesh).await;
+    let (remote, local) =
+        (observer.client::<MortalClient>().at("one"), one.client::<MortalClient>().at("one"));
     let (mut remote, mut local) = (remote.monitor(), local.monitor());
     remote.ready().await;
     local.ready().await;
-    guest.shutdown().await;
+    observer.shutdown().await;
     // `Unwatched` means that the monitoring node itself has stopped.
     assert_ended(&remote.await, Some("one"), &EndReason::Unwatched, Certainty::Presumed);
     one.shutdown().await;
@@ -198,8 +200,8 @@ async fn the_termination_of_an_entity_is_reported_with_its_reason() {
     expect_panics();
     let mesh = TestMesh::new();
     let server = accounts::server(&Store::default()).idle_timeout(secs(60));
-    let [host, guest] = mesh.host_and_guest(|node| node.serve(server)).await;
-    for (node, key) in [(&host, "ada"), (&guest, "bob")] {
+    let [host, observer] = mesh.host_and_guest(|node| node.serve(server)).await;
+    for (node, key) in [(&host, "ada"), (&observer, "bob")] {
         let account = node.client::<AccountClient>().by_key(key);
         let ended = account.monitor().await;
         assert_eq!((ended.why, ended.what.key.as_deref()), (EndReason::NotThere, Some(key)));
@@ -221,5 +223,5 @@ async fn the_termination_of_an_entity_is_reported_with_its_reason() {
         // `PutAway` means that the idle entity was passivated.
         assert_eq!((ended.why, ended.certainty), (EndReason::PutAway, Certainty::Proven));
     }
-    TestMesh::shut_down([host, guest]).await;
+    TestMesh::shut_down([host, observer]).await;
 }

@@ -45,6 +45,7 @@ fn regions(node: NodeBuilder) -> NodeBuilder {
 #[tokio::test(start_paused = true)]
 async fn one_node_serves_one_contract_under_several_names() {
     let mesh = TestMesh::new();
+    // `host_and_guest` starts the serving node `node-0` and the calling node `guest`.
     let nodes = mesh.host_and_guest(regions).await;
     for node in &nodes {
         let client = |name| node.client_named::<RegionClient>(name);

@@ -33,7 +33,7 @@ pub(crate) trait Pong {
 #[derive(Clone, Copy, Default)]
 enum Last {
     #[default]
-    Answers,
+    Returns,
     Panics,
     Hangs,
 }
@@ -42,7 +42,9 @@ enum Last {
 #[derive(Clone, Default)]
 struct Chain {
     last: Last,
+    /// How many times the last handler of a chain has run.
     executions_of_last: Arc<AtomicU64>,
+    /// How many times any handler has run.
     executions: Arc<AtomicU64>,
     /// Whether the last handler was dropped while it was hanging.
     was_dropped: Arc<AtomicBool>,
@@ -84,7 +86,7 @@ impl Chain {
         }
         self.executions_of_last.fetch_add(1, Relaxed);
         match self.last {
-            Last::Answers => {}
+            Last::Returns => {}
             Last::Panics => panic!("{EXPECTED_PANIC}"),
             Last::Hangs => {
                 let _dropped = DropFlag(Arc::clone(&self.was_dropped));
@@ -111,7 +113,7 @@ impl Pong for Chain {
     }
 }
 
-/// Two nodes that call each other, and a guest that makes the first call.
+/// Starts two nodes that call each other, and a node named `guest` that makes the first call.
 async fn start_nodes(mesh: &TestMesh, chain: &Chain) -> Vec<Node> {
     expect_panics();
     let mut config = Config::local();

@@ -28,6 +28,7 @@ pub(crate) trait Notes {
 struct NotesService {
     received: Arc<Mutex<Vec<u64>>>,
     handler_delay: Duration,
+    /// The number whose send makes the handler panic.
     panics_at: Option<u64>,
 }
 
@@ -45,6 +46,7 @@ impl Notes for NotesService {
     }
 }
 
+/// Starts a serving node (the host) whose queue has `queue` slots, and a calling node (the guest).
 async fn host_and_guest(mesh: &TestMesh, notes: &NotesService, queue: usize) -> [Node; 2] {
     let notes = notes.clone();
     let server = NotesServer::new(move || notes.clone()).queue(queue);
@@ -112,7 +114,9 @@ async fn the_outcome_of_each_send_is_acknowledged() {
         let served = notes.clone();
         let server = NotesServer::new(move || served.clone()).restart(policy);
         let host = mesh.node("node-0").serve(server).start().await.unwrap();
+        // A `Stranger` is a test peer with valid credentials that can send any bytes.
         let stranger = Stranger::in_memory(&mesh.network, &mesh.identity, "node-0").unwrap();
+        // `introduce` dials the node and sends a valid hello.
         let (session, _control) = stranger.introduce("tests").await.unwrap();
         let methods = [("note", "note(number: u64) one-way"), ("count", "count() -> u64")];
         let request = open_request("tests.Notes", "msgpack", &methods);
@@ -152,7 +156,7 @@ async fn a_call_frame_for_a_one_way_method_is_rejected() {
         "{message}"
     );
 
-    // Tools call a one-way method only by its name, from either node.
+    // A tool calls a method by name, without knowing that it is one-way. This works from either node.
     for node in &nodes {
         let answer = node.call_json("tests.Notes", "note", &json!({"number": 5}), secs(1)).await.unwrap();
         assert_eq!(answer, Value::Null);
@@ -192,9 +196,12 @@ async fn a_sender_waits_for_a_slow_service_that_is_still_warming_up() {
     TestMesh::shut_down([host]).await;
 }
 
-/// Makes ten one-way sends, then runs `drains`, which receives the serving and the sending node and
-/// gracefully shuts down one of them. Returns the sender's counts `accepted`, `handled` and `lost`.
-async fn counts_after_a_drain(handler_delay: Duration, drains: impl AsyncFnOnce(&Node, &Node)) -> [u64; 3] {
+/// Makes ten one-way sends, then calls `shut_down_one` with the serving and the sending node. That closure
+/// gracefully shuts down one of the two nodes. Returns the sender's counts `accepted`, `handled` and `lost`.
+async fn counts_after_a_drain(
+    handler_delay: Duration,
+    shut_down_one: impl AsyncFnOnce(&Node, &Node),
+) -> [u64; 3] {
     let (mesh, notes) = (TestMesh::new(), NotesService { handler_delay, ..NotesService::default() });
     let mut config = Config::local();
     config.drain_timeout = secs(2);
@@ -207,7 +214,7 @@ async fn counts_after_a_drain(handler_delay: Duration, drains: impl AsyncFnOnce(
     for number in 0..10 {
         client.note(number).await.unwrap();
     }
-    drains(&host, &guest).await;
+    shut_down_one(&host, &guest).await;
     let handled = notes.received.lock().len() as u64;
     TestMesh::shut_down([guest.clone(), host]).await;
     let counts = guest.counts().one_way;

@@ -46,7 +46,7 @@ struct LoadResult {
     /// The median time until a refused call fails.
     refused_p50: Duration,
     /// The number of calls that failed for a reason other than overload, such as a timeout.
-    late: usize,
+    other_failures: usize,
 }
 
 /// Makes `per_second` calls a second, without waiting for earlier calls.
@@ -61,14 +61,14 @@ async fn load(caller: &Node, per_second: u32) -> LoadResult {
             (call.await, start.elapsed())
         });
     }
-    let (mut answered, mut refused, mut late) = (Vec::new(), Vec::new(), 0);
+    let (mut answered, mut refused, mut other_failures) = (Vec::new(), Vec::new(), 0);
     let mut count = |(outcome, took): (Result<u64, Failure>, Duration)| match outcome {
         Ok(_) => answered.push(took),
         Err(failure) if failure.reason() == Reason::Overloaded => {
             assert_eq!(failure.outcome(), Outcome::NotExecuted, "{failure}");
             refused.push(took);
         }
-        Err(_) => late += 1,
+        Err(_) => other_failures += 1,
     };
     while let Some(call) = calls.join_next().await {
         count(call.unwrap());
@@ -81,7 +81,7 @@ async fn load(caller: &Node, per_second: u32) -> LoadResult {
             .copied()
             .unwrap_or_default()
     };
-    // The calls that are still queued at the end run after the load.
+    // Calls that are still queued when the load ends run afterwards, so add the longest latency.
     let lasted = LOAD_DURATION + percentile(&answered, 100);
     LoadResult {
         throughput: answered.len() * 1000 / usize::try_from(lasted.as_millis()).unwrap(),
@@ -89,7 +89,7 @@ async fn load(caller: &Node, per_second: u32) -> LoadResult {
         latency_p99: percentile(&answered, 99),
         refused: refused.len(),
         refused_p50: percentile(&refused, 50),
-        late,
+        other_failures,
     }
 }
 
@@ -123,14 +123,14 @@ async fn fourfold_overload_does_not_reduce_throughput() {
                     point.latency_p99,
                     point.refused,
                     point.refused_p50,
-                    point.late
+                    point.other_failures
                 );
                 assert!(point.latency_p99 <= longest, "{point:?}");
                 if point.refused > 0 {
                     assert!(point.throughput >= CAPACITY * 90 / 100, "{point:?}");
                     assert!(point.refused_p50 <= millis(150), "{point:?}");
                 }
-                assert!(point.late < point.refused / 20 + 20, "{point:?}");
+                assert!(point.other_failures < point.refused / 20 + 20, "{point:?}");
             }
         }
     }

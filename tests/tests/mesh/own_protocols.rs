@@ -14,6 +14,7 @@ async fn a_protocol_selected_by_alpn_gets_the_authenticated_name_of_its_caller()
     let host = mesh.quic_node("host", None).start().await?;
     let guest = mesh.quic_node("guest", Some(&host)).start().await?;
     watch::converged(&[host.clone(), guest.clone()], secs(20)).await;
+    // `speak` registers a custom protocol and returns its listener. `visit` connects to such a protocol.
     let mut listener = host.speak(Protocol::alpn("chat/1"))?;
 
     let mut stream = guest.visit("host", "chat/1").await?;

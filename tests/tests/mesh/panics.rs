@@ -75,8 +75,8 @@ impl Fixture {
         Self { log, host, guest, healthy_load }
     }
 
-    /// Every caller makes all of its calls at once. Half of the callers are on the node that
-    /// serves, half on the guest.
+    /// Every caller makes all of its calls at once. Half of the callers are on the serving node, and half are
+    /// on the other node.
     async fn call_all_at_once(&self) -> Vec<Result<u64, Failure>> {
         let caller = |caller: u64| {
             let node = if caller.is_multiple_of(2) { &self.guest } else { &self.host };
@@ -86,8 +86,8 @@ impl Fixture {
                 join_all(numbers.map(|number| client.step(number).timeout(secs(5)))).await
             })
         };
-        let answers = join_all((0..CALLERS).map(caller)).await;
-        answers.into_iter().flat_map(|answers| answers.unwrap()).collect()
+        let results = join_all((0..CALLERS).map(caller)).await;
+        results.into_iter().flat_map(|results| results.unwrap()).collect()
     }
 
     async fn finish(self) -> Log {
@@ -98,10 +98,10 @@ impl Fixture {
     }
 }
 
-fn tally(answers: Vec<Result<u64, Failure>>) -> Tally {
+fn tally(results: Vec<Result<u64, Failure>>) -> Tally {
     let tally = Tally::default();
-    for answer in answers {
-        if let Err(failure) = tally.count(answer)
+    for result in results {
+        if let Err(failure) = tally.count(result)
             && failure.outcome() == Outcome::Unknown
         {
             assert_eq!(failure.reason(), Reason::Panicked, "{failure}");

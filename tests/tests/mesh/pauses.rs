@@ -56,6 +56,7 @@ async fn paused() -> (Mesh, Ticks) {
     drop(spawn(mesh.node(1).client_named::<TickerClient>("tests.Tickers").by_key("ada").run()));
     drop(mesh.node(1).spawn(ticks.clone().tick()));
     mesh.restart(0).await;
+    // `agree` waits for membership to converge.
     mesh.agree(millis(500)).await;
     sleep(millis(100)).await;
     mesh.inject(Fault::Pause(1)).await;
@@ -73,6 +74,7 @@ fn a_node_pauses_and_resumes_deterministically() {
     let run = || {
         let ((), log) = simulate(async {
             let (mesh, ticks) = paused().await;
+            // `mend` repairs all faults, and waits for membership to converge.
             mesh.mend().await;
             sleep(secs(1)).await;
             assert!(ticks.0.load(Relaxed) > 400);

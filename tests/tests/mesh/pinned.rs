@@ -74,7 +74,7 @@ async fn host(mesh: &TestMesh, name: &str, queue: usize) -> Node {
     mesh.node(name).serve(server).start().await.unwrap()
 }
 
-/// Two nodes that serve, and one that does not.
+/// Starts two serving nodes, and a node named `guest` that only calls.
 async fn two_hosts_and_guest(mesh: &TestMesh) -> [Node; 3] {
     let nodes = [
         host(mesh, "node-0", 1024).await,

@@ -30,6 +30,7 @@ struct CakeService {
     runs: Arc<AtomicU32>,
     /// How many times the `started` hook has run.
     starts: Arc<AtomicU32>,
+    /// Whether the `started` hook panics.
     cannot_start: Arc<AtomicBool>,
 }
 

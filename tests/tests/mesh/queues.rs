@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep};
 #[tokio::test(start_paused = true)]
 async fn a_slot_is_free_as_soon_as_its_call_has_ended() {
     let mesh = TestMesh::new();
+    // `host_and_guest` starts the serving node `node-0` and the calling node `guest`.
     let nodes = mesh.host_and_guest(|host| host.serve(work::server().queue(2))).await;
     for node in &nodes {
         let client = node.client::<WorkClient>();

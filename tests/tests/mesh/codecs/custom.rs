@@ -57,13 +57,14 @@ fn with_cbor(node: NodeBuilder) -> NodeBuilder {
 
 #[tokio::test(start_paused = true)]
 async fn calls_of_all_shapes_use_the_codec() {
+    // `host_and_guest` starts the serving node `node-0` and the calling node `guest`.
     let nodes = TestMesh::new().host_and_guest(with_cbor).await;
     let default_client = nodes[1].client::<TallyClient>();
     let tally = default_client.with_codec(CBOR).pinned();
 
     assert_eq!(tally.add(1, 2).await, Ok(3));
     assert_eq!(tally.add(u64::MAX, 1).await, Err(CallError::Service("too much".to_owned())));
-    assert_eq!(DECODED.take(), 4, "the arguments twice, an answer and an error");
+    assert_eq!(DECODED.take(), 4, "the arguments twice, a response and an error");
 
     tally.reset(40).await.unwrap();
     assert_eq!(tally.total().await, Ok(40));
@@ -141,8 +142,8 @@ async fn raw_arguments_are_decoded_by_the_codec_and_invalid_ones_run_no_handler(
             assert_ne!(failure.outcome(), Outcome::Unknown);
         }
         // The array [1, 2].
-        let answer = call(CBOR, "add", vec![0x82, 1, 2]).await.unwrap();
-        assert!(matches!(&answer.body, RawBody::Value(value) if value[..] == [total]), "{answer:?}");
+        let response = call(CBOR, "add", vec![0x82, 1, 2]).await.unwrap();
+        assert!(matches!(&response.body, RawBody::Value(value) if value[..] == [total]), "{response:?}");
     }
     TestMesh::shut_down(nodes).await;
 }

@@ -52,7 +52,7 @@ macro_rules! version {
             }
         }
 
-        /// A node that serves this version, and a node for callers.
+        /// Starts a node that serves this version (the host), and a node that only calls (the guest).
         pub(super) async fn host_and_guest() -> [Node; 2] {
             let (store, orders) = (StoreServer::new(|| Echo), OrdersServer::new(|| Echo));
             TestMesh::new()
@@ -126,8 +126,8 @@ fn old_item() -> old::Item {
     old::Item { name: "bike".into(), parts: vec![old::Item { name: "bell".into(), parts: vec![] }] }
 }
 
-/// An order that uses every addition, and the part of it that an old peer preserves. An unknown state keeps
-/// its number.
+/// Returns an order that sets every new field, and that order as an old peer returns it. An enum value that
+/// the old peer does not know, here `State::Held`, is preserved as a number.
 fn new_order() -> (new::Order, new::Order) {
     let line = |count| new::order::Line { item: "pear".into(), count };
     let preserved = new::Order {
@@ -173,7 +173,7 @@ async fn an_old_caller_calls_a_new_service() {
 /// Decodes directly, because an echo from the new service has only defaults in its new fields, and Protobuf
 /// omits defaults.
 #[test]
-fn an_old_caller_reads_answers_whose_new_fields_are_set() {
+fn an_old_caller_reads_responses_whose_new_fields_are_set() {
     for codec in SERDE_CODECS {
         assert_eq!(
             codec.decode::<old::Item>(&codec.encode(&new_item().0).unwrap()).unwrap(),

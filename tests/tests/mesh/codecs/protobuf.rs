@@ -62,6 +62,7 @@ impl Depot for DepotService {
     }
 }
 
+/// Starts a serving node (the host), and a node that only calls (the guest).
 async fn host_and_guest() -> [Node; 2] {
     TestMesh::new()
         .host_and_guest(|host| host.serve(DepotServer::new(DepotService::default).codec(CBOR)))
@@ -131,18 +132,18 @@ async fn raw_arguments_and_responses_are_plain_protobuf_messages() {
             ..RawRequest::default()
         };
         // id = 150, type = "a"
-        let answer = raw.call(request("store", b"\x08\x96\x01\x12\x01a")).await.unwrap();
+        let response = raw.call(request("store", b"\x08\x96\x01\x12\x01a")).await.unwrap();
         assert!(
-            matches!(&answer.body, RawBody::Value(value) if value == &b"\x08\x96\x01\x12\x01a"[..]),
-            "{answer:?}"
+            matches!(&response.body, RawBody::Value(value) if value == &b"\x08\x96\x01\x12\x01a"[..]),
+            "{response:?}"
         );
 
         // value = { cents = 2 }, twice
         let upload = Some(Receiver::of([b"\x62\x02\x08\x04"; 2].map(|parcel| Bytes::from_static(parcel))));
-        let answer = raw.call(RawRequest { upload, ..request("total", b"") }).await.unwrap();
+        let response = raw.call(RawRequest { upload, ..request("total", b"") }).await.unwrap();
         assert!(
-            matches!(&answer.body, RawBody::Value(value) if value == &b"\x08\x08\x12\x03EUR"[..]),
-            "{answer:?}"
+            matches!(&response.body, RawBody::Value(value) if value == &b"\x08\x08\x12\x03EUR"[..]),
+            "{response:?}"
         );
 
         let Err(RawError::Service(service_error)) = raw.call(request("store", b"")).await else {
@@ -168,8 +169,8 @@ async fn a_dynamic_call_in_json_may_omit_default_fields() {
     let nodes = host_and_guest().await;
     let depot = nodes[1].dynamic("tests.depot.Depot");
     let request = json!({"request": {"id": 7, "type": "box", "destination": {"locker_number": 3}}});
-    let answer = depot.call("Store", &request).await.unwrap();
-    assert_eq!((&answer["type"], &answer["destination"]), (&json!("box"), &json!({"locker_number": 3})));
+    let response = depot.call("Store", &request).await.unwrap();
+    assert_eq!((&response["type"], &response["destination"]), (&json!("box"), &json!({"locker_number": 3})));
 
     // An unknown oneof variant is skipped, but an invalid value of a known variant is an error.
     let wrong = json!({"request": {"id": 7, "destination": {"locker_number": "three"}}});
@@ -223,7 +224,7 @@ fn the_description_has_comments_and_descriptors_that_read_the_messages() {
 }
 
 #[test]
-fn times_convert_to_those_of_the_standard_library() {
+fn timestamps_and_durations_convert_to_standard_library_types() {
     let before = SystemTime::UNIX_EPOCH - Duration::from_millis(1500);
     assert_eq!(Timestamp::from(before), Timestamp { seconds: -2, nanos: 500_000_000 });
     assert_eq!(SystemTime::try_from(Timestamp::from(before)), Ok(before));

@@ -27,7 +27,8 @@ impl Door for RawClients {
     }
 }
 
-/// Starts a node configured by `configure` and a second node, with clients on each.
+/// Starts a serving node that `configure` sets up (the host), and a node that only calls (the guest). Returns
+/// the nodes, and the raw clients of each node.
 pub(crate) async fn host_and_guest(
     configure: impl FnOnce(NodeBuilder) -> NodeBuilder,
 ) -> ([Node; 2], [RawClients; 2]) {

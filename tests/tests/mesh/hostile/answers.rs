@@ -27,7 +27,7 @@ const OPENED: [u8; 13] = [10, 0, 10, 0, 10, 0, 16, 8, 24, 16, 32, 0xe8, 7];
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 /// Malformed responses to call 0, the only call in flight.
-fn bad_answers() -> Vec<(&'static str, Bytes)> {
+fn bad_responses() -> Vec<(&'static str, Bytes)> {
     let reply = frame(kind::REPLY, &[0, 0, 0, 0xa1, b'x']);
     vec![
         ("an answer to a call that nobody made", frame(kind::REPLY, &[9, 0, 0])),
@@ -107,7 +107,7 @@ async fn a_node_that_announces_no_codecs_is_called_in_plain_messagepack() {
     let mesh = TestMesh::new();
     let (caller, impostor) = caller_and_impostor(&mesh).await;
     let client = caller.client::<WorkClient>();
-    let answering = async {
+    let responding = async {
         let (session, _control) = impostor.session().await;
         let (mut channel, opening) = loop {
             let mut channel = session.accept().await.unwrap();
@@ -124,13 +124,13 @@ async fn a_node_that_announces_no_codecs_is_called_in_plain_messagepack() {
         channel.writer.write_all(frame(kind::REPLY, &[0, 0, 0, 7])).await.unwrap();
         (session, channel)
     };
-    let (answer, _open) = tokio::join!(client.add(1, 0), answering);
-    assert_eq!(answer.unwrap(), 7);
+    let (response, _open) = tokio::join!(client.add(1, 0), responding);
+    assert_eq!(response.unwrap(), 7);
     drop(caller);
 }
 
 #[tokio::test(start_paused = true)]
-async fn answers_that_break_the_protocol_end_their_channel_and_no_other() {
+async fn responses_that_break_the_protocol_close_only_their_own_channel() {
     let mesh = TestMesh::new();
     let (caller, impostor) = caller_and_impostor(&mesh).await;
     let bystander = mesh.node("bystander").start().await.unwrap();
@@ -144,8 +144,8 @@ async fn answers_that_break_the_protocol_end_their_channel_and_no_other() {
     let client = caller.client::<WorkClient>();
     let attack = async {
         let (session, _control) = impostor.session().await;
-        for (what, bytes) in bad_answers() {
-            let answering = async {
+        for (what, bytes) in bad_responses() {
+            let responding = async {
                 let mut channel = impostor.call_channel(&*session).await;
                 let (kind, _call) = read_frame(&mut channel).await.unwrap().unwrap();
                 assert_eq!(kind, kind::CALL);
@@ -153,13 +153,13 @@ async fn answers_that_break_the_protocol_end_their_channel_and_no_other() {
                 let stopped = timeout(secs(1), channel.writer.stopped()).await;
                 assert_eq!(stopped, Ok(WriteError::Stopped(ResetCode::PROTOCOL)), "{what}");
             };
-            let (called, ()) = tokio::join!(client.add(1, 0), answering);
+            let (called, ()) = tokio::join!(client.add(1, 0), responding);
             if what != "two answers" {
                 let failure = called.expect_err(what);
-                let known = (failure.outcome(), failure.reason());
+                let outcome_and_reason = (failure.outcome(), failure.reason());
                 assert!(
                     matches!(
-                        known,
+                        outcome_and_reason,
                         (Outcome::Unknown, Reason::ConnectionLost | Reason::Protocol | Reason::BadReply)
                     ),
                     "{what}: {failure}"

@@ -1,4 +1,5 @@
-//! Attacks by large numbers of sessions, channels and frames.
+//! Attacks by large numbers of sessions, channels and frames. The fixture `Scene` has the node under attack
+//! (`host`) and the attacker (`stranger`).
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -15,6 +16,7 @@ const METHODS: [(&str, &str); 3] =
     [WHOAMI, ("vanish", "vanish()"), ("pause", "pause(millis: u64) -> String")];
 
 async fn a_flood_of_cancels_changes_nothing(scene: Scene) {
+    // `introduce` dials the node and sends a valid hello.
     let (session, _control) = scene.stranger.introduce("tests").await.unwrap();
     let mut channel = open_work_channel(&*session, &METHODS).await;
     // Cancels a running call, a call that was never made, and an invalid call number.
@@ -25,12 +27,12 @@ async fn a_flood_of_cancels_changes_nothing(scene: Scene) {
         frame(kind::CANCEL, &[0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 1]),
     ];
     channel.writer.write_all(cancels.concat().repeat(20_000).into()).await.unwrap();
-    // The cancelled call gets exactly one answer, and the channel still works.
+    // The cancelled call gets exactly one response, and the channel still works.
     let (kind, cancelled) = read_frame(&mut channel).await.unwrap().unwrap();
     assert_eq!((kind, &cancelled[..2]), (kind::REPLY, &[1, 2][..]), "{cancelled:?}");
     channel.writer.write_all(call(3, 0)).await.unwrap();
-    let (kind, answered) = read_frame(&mut channel).await.unwrap().unwrap();
-    assert_eq!((kind, &answered[..2]), (kind::REPLY, &[3, 0][..]), "{answered:?}");
+    let (kind, response) = read_frame(&mut channel).await.unwrap().unwrap();
+    assert_eq!((kind, &response[..2]), (kind::REPLY, &[3, 0][..]), "{response:?}");
     scene.finish().await;
 }
 
@@ -49,7 +51,7 @@ async fn a_caller_that_never_reads_gets_backpressure(scene: Scene) {
             Ok(Ok(())) => written += calls.len(),
         }
         assert!(written < 32 << 20, "{written} bytes of calls were accepted although no response is read");
-        // Gives the service time to send the answers.
+        // Gives the service time to send the responses.
         scene.healthy_load.wait_for_answers(1).await;
     }
     scene.finish().await;
@@ -67,8 +69,8 @@ async fn incomplete_frames_block_no_other_calls(scene: Scene) {
     scene.healthy_load.wait_for_answers(100).await;
     let mut proper = open_work_channel(&*session, &METHODS).await;
     proper.writer.write_all(call(1, 0)).await.unwrap();
-    let (_, answered) = timeout(secs(5), read_frame(&mut proper)).await.unwrap().unwrap().unwrap();
-    assert_eq!(answered[..2], [1, 0], "{answered:?}");
+    let (_, response) = timeout(secs(5), read_frame(&mut proper)).await.unwrap().unwrap().unwrap();
+    assert_eq!(response[..2], [1, 0], "{response:?}");
     let stopped = join_all(held.iter_mut().map(|channel| timeout(secs(1), channel.writer.stopped()))).await;
     let crowded = stopped.iter().filter(|stopped| **stopped == Ok(WriteError::Stopped(ResetCode::CROWDED)));
     assert_eq!(
@@ -82,26 +84,26 @@ async fn incomplete_frames_block_no_other_calls(scene: Scene) {
 
 async fn unsupported_and_unread_queries_do_no_harm(scene: Scene) {
     let (session, _control) = scene.stranger.introduce("tests").await.unwrap();
-    let ask = async |question: &[u8]| {
+    let send_query = async |query: &[u8]| {
         let mut channel = session.open().await.unwrap();
-        channel.writer.write_all(frame(kind::QUESTION, question)).await.unwrap();
+        channel.writer.write_all(frame(kind::QUESTION, query)).await.unwrap();
         channel
     };
-    let answers = async |question: &[u8]| {
-        let mut channel = ask(question).await;
-        let (kind, answer) = timeout(secs(5), read_frame(&mut channel)).await.unwrap().unwrap().unwrap();
-        (kind, String::from_utf8_lossy(&answer).into_owned())
+    let query_and_read = async |query: &[u8]| {
+        let mut channel = send_query(query).await;
+        let (kind, response) = timeout(secs(5), read_frame(&mut channel)).await.unwrap().unwrap().unwrap();
+        (kind, String::from_utf8_lossy(&response).into_owned())
     };
-    let (kind, tree) = answers(br#""tree""#).await;
+    let (kind, tree) = query_and_read(br#""tree""#).await;
     assert!(kind == kind::ANSWER && tree.starts_with(r#"{"tree":[{"#), "{tree}");
     let call = br#"{"call":{"service":"tests.Host","method":"whoami","arguments":{},"timeout_ms":1000}}"#;
     let forwarded = br#"{"everywhere":{"query":"tree"}}"#;
     for unsupported in [&call[..], forwarded, b"{", b"\xff", br#"{"nonsense":1}"#] {
-        let (kind, answer) = answers(unsupported).await;
-        assert!(kind == kind::ANSWER && answer.starts_with(r#"{"unknown":"#), "{answer}");
+        let (kind, response) = query_and_read(unsupported).await;
+        assert!(kind == kind::ANSWER && response.starts_with(r#"{"unknown":"#), "{response}");
     }
     // Send queries whose responses are never read.
-    let held = join_all((0..50).map(async |_| ask(br#""tree""#).await)).await;
+    let held = join_all((0..50).map(async |_| send_query(br#""tree""#).await)).await;
     scene.healthy_load.wait_for_answers(50).await;
     drop(held);
     scene.finish().await;

@@ -42,7 +42,7 @@ pub(crate) struct Scene {
     guest: Node,
     /// The state of the host's service `tests.Taps`.
     pub(crate) taps_service: TapsService,
-    /// The calls of the healthy guest.
+    /// The continuous calls of the healthy node, `guest`.
     pub(crate) healthy_load: Background,
     /// The attacker.
     pub(crate) stranger: Stranger,
@@ -99,7 +99,7 @@ impl Scene {
         Self { host, guest, taps_service, healthy_load, stranger, time_limits }
     }
 
-    /// Checks that the healthy guest still gets responses, and shuts the nodes down.
+    /// Checks that the healthy node still gets responses, and shuts the nodes down.
     pub(crate) async fn finish(self) {
         self.healthy_load.wait_for_answers(50).await;
         self.healthy_load.stop().await.assert_no_failure();

@@ -1,4 +1,5 @@
-//! Attacks by calls with streams.
+//! Attacks by calls with streams. The fixture `Scene` has the node under attack (`host`) and the attacker
+//! (`stranger`).
 
 use std::sync::{
     Arc,
@@ -98,6 +99,7 @@ fn bad_streams() -> Vec<(&'static str, (&'static str, &'static str), Bytes)> {
 }
 
 async fn streams_that_break_the_protocol_end_their_channel(scene: Scene) {
+    // `introduce` dials the node and sends a valid hello.
     let (session, _control) = scene.stranger.introduce("tests").await.unwrap();
     let (attacks, broken) = (bad_streams(), scene.host.counts().broken_channels);
     // An item that cannot be decoded may come from another version of the contract. The handler

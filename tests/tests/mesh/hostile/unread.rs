@@ -1,4 +1,5 @@
-//! Attacks by unread responses, and by one-way sends: too many, or large ones that stay queued.
+//! Attacks by unread responses, and by one-way sends that are too many, or are large and stay queued. The
+//! fixture `Scene` has the node under attack (`host`) and the attacker (`stranger`).
 
 use std::time::Duration;
 
@@ -80,7 +81,7 @@ const WEIGH: (&str, &str) = ("weigh", "weigh(crates: Receiver<u64>, bytes: u64) 
 const LEAVE: (&str, &str) = ("leave", "leave(millis: u64) one-way");
 const STOW: (&str, &str) = ("stow", "stow(ballast: String, millis: u64) one-way");
 const MIB: usize = 1 << 20;
-/// The scene's limit for unread responses: capacity for two maximum-size ones.
+/// The limit for unread responses on the node under attack: capacity for two responses of the maximum size.
 const UNREAD_BYTES_MAX: usize = 8 * MIB;
 /// The additional bytes that a channel's flow-control windows can hold, over either transport.
 const WINDOW_BYTES: usize = 4 * MIB;
@@ -92,8 +93,8 @@ fn large_calls(count: u8, millis: u8) -> Bytes {
         .collect()
 }
 
-/// Reads the replies to `count` calls. Returns the total size of the responses, and the messages of the
-/// failures.
+/// Reads the `REPLY` frames of `count` calls. Returns the total size of the successful responses, and the
+/// messages of the failures.
 async fn replies(channel: &mut Channel, count: u8) -> (usize, Vec<String>) {
     let (mut bytes, mut failures, mut answered) = (0, Vec::new(), vec![false; count.into()]);
     for _ in 0..count {
@@ -109,6 +110,7 @@ async fn replies(channel: &mut Channel, count: u8) -> (usize, Vec<String>) {
 }
 
 async fn unread_responses_stay_within_the_limit(scene: Scene) {
+    // `introduce` dials the node and sends a valid hello.
     let (session, _control) = scene.stranger.introduce("tests").await.unwrap();
     // These calls run sequentially. Once the peer's limit is reached, the remaining calls do not start.
     let mut channel = open_channel(&*session, "tests.Depot", &[HAUL]).await;
@@ -116,7 +118,7 @@ async fn unread_responses_stay_within_the_limit(scene: Scene) {
     scene.healthy_load.wait_for_answers(50).await;
     sleep(secs(1)).await;
     let (bytes, failures) = replies(&mut channel, 60).await;
-    assert!(bytes < UNREAD_BYTES_MAX + WINDOW_BYTES, "{bytes} bytes of answers were kept");
+    assert!(bytes < UNREAD_BYTES_MAX + WINDOW_BYTES, "{bytes} bytes of responses were kept");
     assert!(failures.len() > 40, "only {} were refused", failures.len());
     for failure in &failures {
         assert!(failure.contains("the call did not begin: the caller has"), "{failure}");
@@ -126,12 +128,12 @@ async fn unread_responses_stay_within_the_limit(scene: Scene) {
     sleep(secs(1)).await;
     scene.healthy_load.wait_for_answers(100).await;
     let (bytes, failures) = replies(&mut channel, 60).await;
-    assert!(bytes < UNREAD_BYTES_MAX + WINDOW_BYTES, "{bytes} bytes of answers were kept");
+    assert!(bytes < UNREAD_BYTES_MAX + WINDOW_BYTES, "{bytes} bytes of responses were kept");
     assert!(
         failures.iter().any(|message| message.contains("bytes is not kept: the caller has")),
         "{failures:?}"
     );
-    // After the answers were read, calls succeed again.
+    // After the responses were read, calls succeed again.
     channel.writer.write_all(large_calls(1, 0)).await.unwrap();
     assert_eq!(replies(&mut channel, 1).await.1, Vec::<String>::new());
     scene.finish().await;

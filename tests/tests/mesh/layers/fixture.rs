@@ -73,7 +73,7 @@ pub(crate) fn server(service_state: &DeskService) -> Server<DeskContract, DeskSe
     DeskServer::new(move || service_state.clone())
 }
 
-/// The node that serves, and one that calls.
+/// Starts a serving node and a calling node.
 pub(crate) async fn nodes(mesh: &TestMesh, server: Server<DeskContract, DeskService>) -> [Node; 2] {
     mesh.host_and_guest(|host| host.serve(server)).await
 }
@@ -82,8 +82,7 @@ pub(crate) fn outcome_and_reason(failure: &Failure) -> (Outcome, Reason) {
     (failure.outcome(), failure.reason())
 }
 
-/// The calls of [`call_each_shape`]: their methods, and whether each answers with the service's own
-/// error.
+/// The calls of [`call_each_shape`]: the method of each call, and whether the call returns a service error.
 pub(crate) const SHAPES: [(&str, bool); 6] =
     [("fail", true), ("take", false), ("list", false), ("note", false), ("note", false), ("note", false)];
 
