@@ -170,8 +170,8 @@ impl Problem {
 
     /// Replaces the message with `explanation` if the service rejected the arguments.
     pub(crate) fn explain_arguments(mut self, explanation: Option<String>) -> Self {
-        let is_refused = self.facts["failure"]["reason"] == "BadArguments";
-        if let Some(explanation) = explanation.filter(|_| is_refused) {
+        let has_bad_arguments = self.facts["failure"]["reason"] == "BadArguments";
+        if let Some(explanation) = explanation.filter(|_| has_bad_arguments) {
             self.what = explanation;
         }
         self

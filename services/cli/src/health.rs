@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 pub(crate) use qmesh::__cli::health::reasons_not_ready;
 use qmesh::About;
 
-/// Counts the distinct nodes that are refused by their peers, according to the given node reports.
-pub(crate) fn count_refused<'a>(abouts: impl IntoIterator<Item = &'a About>) -> usize {
+/// Counts the distinct nodes that are refused by their peers. Each `About` is the status report of one node.
+pub(crate) fn count_refused<'a>(reports: impl IntoIterator<Item = &'a About>) -> usize {
     let mut refused = BTreeSet::new();
-    for about in abouts {
+    for about in reports {
+        // A node is shut out if it has no session and a handshake was rejected.
         if about.reason_shut_out().is_some() {
             refused.insert(&about.node);
         } else {

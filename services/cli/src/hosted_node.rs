@@ -38,14 +38,15 @@ pub(crate) struct HostedNode {
     reloader: Reloader,
     /// Keeps the web console open as long as the node runs.
     _console: Option<OpenConsole>,
-    /// The node drains the gateway when it shuts down.
+    /// The gateway's ports. The node drains them when it shuts down.
     gateway: Option<Ports>,
     log: BufferedLog,
     output: OutputFormat,
 }
 
 impl HostedNode {
-    /// Starts the node with the services that `serve` adds, without announcing it yet.
+    /// Starts the node with the services that `serve` adds. The startup summary is printed later, by
+    /// `announce`.
     ///
     /// # Errors
     /// A setting is wrong, or the node does not start.
@@ -65,10 +66,12 @@ impl HostedNode {
             args.hosting.listen_in_the_network();
         }
         let NodeIdentity { identity, name: certificate_name } = args.identity.of_node()?;
-        let chosen = args.name.as_ref().map(|name| names::get_with_notice(name, output)).or(certificate_name);
+        let chosen_name =
+            args.name.as_ref().map(|name| names::get_with_notice(name, output)).or(certificate_name);
+        // The parameters for starting the node.
         let plan = Plan {
-            is_numbered: chosen.is_none(),
-            name: chosen.as_deref().unwrap_or(spec.name),
+            is_numbered: chosen_name.is_none(),
+            name: chosen_name.as_deref().unwrap_or(spec.name),
             identity: &identity,
             data_dir: &args.identity.data_dir.path,
             hosting: &args.hosting,
@@ -85,7 +88,7 @@ impl HostedNode {
         Ok(Self { node, summary, signals, reloader, _console: console, gateway, log: log.buffer, output })
     }
 
-    /// Prints that the node runs, and where.
+    /// Prints the startup summary, which includes the node's addresses.
     ///
     /// # Errors
     /// As [`run`](Self::run).
@@ -128,6 +131,7 @@ impl HostedNode {
     }
 }
 
+/// Converts a start error into an error for the user.
 fn problem(error: StartError, plan: &Plan<'_>) -> Problem {
     match &error {
         StartError::DataDir(DataDirError::InUse { .. }) if plan.is_numbered => {

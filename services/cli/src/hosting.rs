@@ -29,7 +29,7 @@ pub(crate) struct StartupSummary {
     console: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     gateway: Option<String>,
-    /// The ports of other protocols. In JSON, each has a line of its own.
+    /// The ports of protocols other than HTTP. JSON output prints each of them on a separate line.
     #[serde(skip)]
     listeners: Vec<PortAddress>,
 }
@@ -41,7 +41,7 @@ struct Listening {
     address: String,
 }
 
-/// Resolves when the peer on standard input disconnects, which stops the node.
+/// Resolves when the qtalk peer on standard input disconnects. The caller then stops the node.
 pub(crate) async fn input_ended(gateway: Option<&Ports>) {
     let Some(ports) = gateway else { return pending().await };
     ports.input_ended().await;
@@ -68,6 +68,7 @@ pub(crate) fn finish_announcement(log: &BufferedLog, output: OutputFormat) -> io
 // === impl StartupSummary ===
 
 impl StartupSummary {
+    /// Summarizes a running node. `plan` holds the parameters that the node was started with.
     pub(crate) fn new(
         plan: &Plan<'_>,
         services: &[&str],

@@ -55,7 +55,8 @@ fn read(path: &Path) -> Result<String, Problem> {
 }
 
 impl ListenerArgs {
-    /// Builds the authentication settings. `has_port` is whether the command opens its own port.
+    /// Builds the authentication settings, which map each client to a caller name. `has_port` is whether the
+    /// command opens a port of its own, besides the NATS port.
     ///
     /// # Errors
     /// A file cannot be read, or no client could authenticate at a port.
@@ -99,8 +100,8 @@ impl ListenerArgs {
     }
 }
 
-/// Announces a node with its ports, and runs it until a signal arrives. Shuts it down if a port failed to
-/// open.
+/// Prints a node's startup summary and its ports, and runs the node until a signal arrives. Shuts the node
+/// down if a port failed to open.
 ///
 /// # Errors
 /// A port did not open, or standard output cannot be written to.

@@ -16,6 +16,7 @@ struct AboveBars(MultiProgress);
 pub(crate) fn install(command: &Command) -> Log {
     let buffer = BufferedLog::of(command.runs_a_node());
     let bars = command.bars();
+    // `OF_A_NODE` is the default log filter of a node.
     let default = if command.runs_a_node() {
         OF_A_NODE
     } else if bars.is_some() {

@@ -68,6 +68,7 @@ fn main() -> ExitCode {
 
 fn run(mut args: Args, settings: Option<Settings>, log: Log) -> anyhow::Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+    // The telemetry exporters, if the command uses any.
     let exporting = match args.command.exports_telemetry() {
         Some(metrics) => {
             runtime.block_on(Exporting::begin("qmesh", Some(env!("CARGO_PKG_VERSION")), metrics))?

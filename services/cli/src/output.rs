@@ -1,4 +1,4 @@
-//! Prints to standard output. No other module does.
+//! Prints to standard output. No other module writes to standard output.
 
 mod columns;
 mod table;

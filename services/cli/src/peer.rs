@@ -31,7 +31,8 @@ impl PeerFormat {
     }
 }
 
-/// Builds a dialer from an optional CA file and an optional token file.
+/// Builds a dialer for `address`. `authorities` is a file with trusted CA certificates, and `token` is a file
+/// with a token.
 ///
 /// # Errors
 /// A file cannot be read, or does not apply to the address.

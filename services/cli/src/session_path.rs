@@ -9,6 +9,7 @@ use serde::Serialize;
 pub(crate) struct SessionPath<'a> {
     pub(crate) node: &'a str,
     pub(crate) peer: &'a str,
+    /// The path in use, such as `quic` or `unix`.
     pub(crate) path: &'a str,
     /// The better paths, and why each one does not work.
     pub(crate) blocked: &'a BTreeMap<String, String>,

@@ -11,7 +11,7 @@ use crate::exit::{Exit, Problem};
 
 /// How long to wait for a service that the node does not know yet.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
-/// Response timeout for streaming calls.
+/// The timeouts of a streaming call: `answer` limits the wait for the service's response.
 pub(crate) const TIMEOUTS: StreamTimes = StreamTimes { answer: Duration::from_secs(15), idle: None };
 
 /// Makes an error's hint suggest `start`, the command that runs a node with the service.
@@ -19,10 +19,11 @@ pub(crate) fn suggest_start_command(error: anyhow::Error, start: &str) -> anyhow
     error.downcast::<Problem>().map_or_else(|other| other, |problem| problem.suggest_command(start).into())
 }
 
-/// The nodes that serve a service. `start` is the command that runs one.
+/// Returns the nodes that serve `service`. If there are none, the error suggests `start`, the command that
+/// runs such a node.
 ///
 /// # Errors
-/// No node serves the service, or the connected node does not answer.
+/// No node serves the service, or the connected node does not respond.
 pub(crate) async fn serving_nodes(
     client: &mut ControlClient,
     service: &str,
@@ -51,7 +52,7 @@ pub(crate) async fn serving_nodes(
 /// Fetches the description of a service's method.
 ///
 /// # Errors
-/// The node or the service does not answer.
+/// The node or the service does not respond.
 pub(crate) async fn describe(
     client: &mut ControlClient,
     service: &str,
@@ -67,7 +68,8 @@ pub(crate) async fn describe(
 /// Calls a method that returns a stream.
 ///
 /// # Errors
-/// The outer error is that of [`describe`]. The inner error is the failure of the call.
+/// The outer error means that [`describe`] failed, or that the method returns no stream. The inner error is
+/// the failure of the call.
 pub(crate) async fn open_stream(
     client: &mut ControlClient,
     service: &str,

@@ -29,12 +29,13 @@ const START_STOP_TIMEOUT: Duration = Duration::from_secs(15);
 /// A message from a worker, or its exit.
 #[derive(Debug)]
 pub(crate) struct WorkerEvent {
+    /// The name of the worker.
     pub(crate) from: String,
     /// `None` if the worker has exited.
     pub(crate) message: Option<Message>,
 }
 
-/// The running workers. Dropping this kills them.
+/// The running workers. Dropping this value kills them.
 #[derive(Debug)]
 pub(crate) struct Processes {
     children: BTreeMap<String, Child>,
@@ -42,6 +43,7 @@ pub(crate) struct Processes {
     data: PathBuf,
     /// The average duration of a call, in milliseconds.
     pace: u64,
+    /// The address of the first worker, once it listens.
     seed: Option<Address>,
     messages: mpsc::Receiver<WorkerEvent>,
     message_sender: mpsc::Sender<WorkerEvent>,

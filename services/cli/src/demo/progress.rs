@@ -67,13 +67,13 @@ impl Progress {
         Self { started_at: Instant::now(), total, answered: BTreeMap::new(), view }
     }
 
-    /// Prints an event about `who`.
+    /// Prints a line about the worker `who`. `what` names the event in one word, such as `joined`.
     pub(crate) fn event(&self, tone: Tone, who: &str, what: &str, detail: &str) {
         let text = format!("{who:<8} {what:<9}");
         self.line(&format!("{} {detail}", self.paint(tone, &text)));
     }
 
-    /// Counts a response from the worker `by`.
+    /// Counts a call that the worker `by` has answered.
     pub(crate) fn answered(&mut self, by: &str) {
         if !self.answered.contains_key(by) {
             self.event(Tone::Good, by, "answers", "its first call");
@@ -100,7 +100,7 @@ impl Progress {
         }
     }
 
-    /// The time since the beginning of the run.
+    /// The time since the run started.
     pub(crate) fn elapsed(&self) -> Duration {
         self.started_at.elapsed()
     }
@@ -157,8 +157,8 @@ impl Bars {
         self.calls.set_position(sum);
         let bar = self.workers.entry(by.to_owned()).or_insert_with(|| {
             let style = style("{prefix:<8} ", "green", self.tail, |state, _| format!("{:>6}", state.pos()));
-            // Make the bar's length half of all calls. It only serves to compare workers, and no worker
-            // answers that many.
+            // Set the bar's length to half of all calls. The bar only serves to compare workers, and no
+            // worker answers that many calls.
             let total = self.calls.length().unwrap_or_default().div_ceil(2);
             self.all.add(ProgressBar::new(total).with_style(style).with_prefix(by.to_owned()))
         });

@@ -29,15 +29,19 @@ pub(crate) struct Statistics {
     failed: usize,
     /// The attempts that the mesh made beyond the first of each call.
     retried: u64,
+    /// The number of batches that were executed more than once.
     executed_twice: usize,
     /// The name of the worker that was killed.
     killed: String,
+    /// The number of calls that the killed worker had answered.
     answered_by_killed: usize,
     /// The time from the kill until the caller's directory dropped the worker.
     dead_in_directory_ms: u64,
+    /// Whether the check of the result found no discrepancy.
     verified: bool,
     /// The worker that was made unhealthy.
     sick: String,
+    /// The time from making the worker unhealthy until the caller ejected it.
     ejected_after_ms: u64,
     /// The batches that the demo sent again because the unhealthy worker failed them.
     resent: u64,
@@ -52,13 +56,15 @@ pub(crate) struct Report {
     /// The counts of the whole text, computed in this process without the mesh.
     expected: Counts,
     in_flight_at_kill: usize,
+    /// The duration of the run.
     took: Duration,
     rows: Vec<Row>,
     /// The discrepancies found in the result.
     problems: Vec<String>,
 }
 
-/// A worker: the batches that it answered, and those in its record.
+/// One worker's results: the batches that it answered, and the batches that its record file lists as
+/// executed.
 #[derive(Debug)]
 struct Row {
     name: String,
@@ -67,7 +73,8 @@ struct Row {
 }
 
 impl Report {
-    /// Verifies the responses against the local count and the workers' records.
+    /// Verifies the responses against `expected`, which was counted in this process, and against the record
+    /// files in `data` of the workers `names`.
     pub(crate) fn new(
         outcome: &RunOutcome,
         expected: Counts,

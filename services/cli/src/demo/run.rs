@@ -1,5 +1,5 @@
-//! The main loop of the demo. It sends batches, kills a worker while calls to it are in flight, and makes
-//! another worker unhealthy once the replacement has responded.
+//! The main loop of the demo. It sends batches, kills a worker while calls to that worker are in flight, and
+//! starts a replacement. Once the replacement has answered a call, the loop makes another worker unhealthy.
 //!
 //! ```text
 //! Joining --all three serve--> Working --kill--> Replacing --the new worker serves--> Finishing
@@ -36,10 +36,10 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The nodes and the input of a run.
 #[derive(Debug)]
 pub(crate) struct Setup {
-    /// The node that calls.
+    /// The node that calls the workers.
     pub(crate) node: Node,
     pub(crate) processes: Processes,
-    /// The names of the first workers. The first is the seed.
+    /// The names of the initial workers. The first of them is the seed.
     pub(crate) workers: Vec<String>,
     /// The name of the worker that starts after the kill.
     pub(crate) replacement: String,
@@ -49,10 +49,12 @@ pub(crate) struct Setup {
 /// The outcome of a run.
 #[derive(Debug)]
 pub(crate) struct RunOutcome {
+    /// The state of every call, including which worker answered it.
     pub(crate) ledger: Ledger,
     pub(crate) kill: Kill,
+    /// The worker that was made unhealthy, and what happened afterwards.
     pub(crate) gray_failure: GrayFailure,
-    /// From the first call to the last answer.
+    /// The time from the first call to the last result.
     pub(crate) took: Duration,
     /// Attempts beyond the first of each call.
     pub(crate) retried: u64,
@@ -66,6 +68,7 @@ pub(crate) struct Kill {
     pub(crate) in_flight: usize,
     /// The time from the kill until the caller's directory dropped the node.
     pub(crate) gone_after: Option<Duration>,
+    /// When the worker was killed.
     at: Instant,
     /// Whether the worker's standard output has closed, so that all of its messages have been received.
     has_exited: bool,
@@ -74,27 +77,32 @@ pub(crate) struct Kill {
 /// The phase of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
+    /// The initial workers are joining the mesh.
     Joining,
+    /// Calls are running, and no worker has been killed yet.
     Working,
+    /// A worker was killed, and its replacement is not serving yet.
     Replacing,
+    /// The replacement is serving.
     Finishing,
 }
 
 /// The batch and the result of a call.
-struct BatchAnswer {
+struct BatchResult {
     batch: u64,
     lines: Vec<String>,
-    answer: Result<Counted, CallError<CountError>>,
+    result: Result<Counted, CallError<CountError>>,
 }
 
 /// An event that the main loop handles.
 enum Event {
-    CallFinished(BatchAnswer),
+    CallFinished(BatchResult),
     WorkerEvent(WorkerEvent),
     DirectoryChanged(Vec<Change>),
     Mesh(MeshEvent),
     /// All batches are done, but the unhealthy worker is not ejected yet.
     OutOfWork,
+    /// No event occurred within `STALL_TIMEOUT`.
     Stuck,
 }
 
@@ -103,19 +111,20 @@ pub(crate) struct Run<'a> {
     setup: &'a mut Setup,
     progress: &'a mut Progress,
     client: CounterClient,
+    /// Reports changes of the caller's node directory.
     watch: Watch,
     events: Events,
     /// The batches that are still to be sent.
     unsent: VecDeque<(u64, Vec<String>)>,
     /// The number of batches in the whole run.
     total: usize,
-    calls: JoinSet<BatchAnswer>,
+    calls: JoinSet<BatchResult>,
     ledger: Ledger,
     phase: Phase,
     kill: Option<Kill>,
     gray_failure: Option<GrayFailure>,
     started_at: Instant,
-    /// The time from the first call to the latest answer.
+    /// The time from the first call to the latest result.
     took: Duration,
 }
 
@@ -148,7 +157,7 @@ impl<'a> Run<'a> {
     pub(crate) async fn finish(mut self) -> anyhow::Result<RunOutcome> {
         while !self.is_finished() {
             match self.next().await {
-                Event::CallFinished(finished) => self.record_answer(finished)?,
+                Event::CallFinished(finished) => self.record_result(finished)?,
                 Event::WorkerEvent(received) => self.receive(received)?,
                 Event::DirectoryChanged(changes) => {
                     changes.iter().for_each(|change| self.report_change(change))
@@ -171,7 +180,7 @@ impl<'a> Run<'a> {
     async fn next(&mut self) -> Event {
         let is_out_of_work = self.ledger.finished_calls() == self.total && self.awaits_ejection();
         tokio::select! {
-            Some(Ok(finished_calls)) = self.calls.join_next() => Event::CallFinished(finished_calls),
+            Some(Ok(finished)) = self.calls.join_next() => Event::CallFinished(finished),
             received = self.setup.processes.receive() => Event::WorkerEvent(received),
             changes = self.watch.next() => Event::DirectoryChanged(changes),
             Some(happened) = self.events.next() => Event::Mesh(happened.event),
@@ -192,9 +201,9 @@ impl<'a> Run<'a> {
 
     // === what happens ===
 
-    fn record_answer(&mut self, BatchAnswer { batch, lines, answer }: BatchAnswer) -> anyhow::Result<()> {
+    fn record_result(&mut self, BatchResult { batch, lines, result }: BatchResult) -> anyhow::Result<()> {
         self.took = self.started_at.elapsed();
-        match (answer, &mut self.gray_failure) {
+        match (result, &mut self.gray_failure) {
             (Ok(counted), _) => {
                 self.progress.answered(&counted.by);
                 self.ledger.record_response(batch, counted);
@@ -301,7 +310,7 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Makes the third worker unhealthy once the replacement has responded.
+    /// Makes one of the remaining initial workers unhealthy, once the replacement has answered a call.
     async fn make_unhealthy(&mut self) -> anyhow::Result<()> {
         if let (Some(kill), None) = (&self.kill, &self.gray_failure)
             && self.ledger.answered_by(&self.setup.replacement).len() > 0
@@ -332,7 +341,7 @@ impl<'a> Run<'a> {
         while self.unsent.len() > held_back && self.calls.len() < in_flight_max {
             let Some((batch, lines)) = self.unsent.pop_front() else { return };
             let call = self.client.count(batch, lines.clone());
-            self.calls.spawn(async move { BatchAnswer { batch, lines, answer: call.await } });
+            self.calls.spawn(async move { BatchResult { batch, lines, result: call.await } });
         }
     }
 

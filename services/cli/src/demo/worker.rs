@@ -1,7 +1,7 @@
 //! A worker of the demo: a process with a node that counts words until its standard input ends.
 //!
-//! It reports its address and each batch that it starts on standard output, so that the demo knows which
-//! calls were in flight at a kill. Any byte on standard input makes it unhealthy.
+//! The worker prints its address and each batch that it starts to standard output, so that the demo knows
+//! which calls were in flight at a kill. Any byte on standard input makes the worker unhealthy.
 
 use std::{
     fmt,
@@ -47,15 +47,16 @@ pub(crate) struct WorkerArgs {
 pub(crate) enum Message {
     /// The worker listens at this address.
     Listening(Address),
-    /// The worker begins this batch.
+    /// The worker has started this batch.
     Started(u64),
 }
 
-/// The service.
+/// The implementation of the `Counter` service.
 #[derive(Clone, Debug)]
 struct Worker {
     name: String,
     record: Arc<Record>,
+    /// The average duration of a call.
     pace: Duration,
     /// An unhealthy worker stays in the mesh, and fails every call immediately.
     is_unhealthy: Arc<AtomicBool>,

@@ -19,8 +19,9 @@ pub(crate) struct Table {
     droppable_headings: &'static [&'static str],
 }
 
-/// The columns that fit, by their index.
+/// The columns that fit the terminal, and their widths.
 struct Layout {
+    /// The indices of the columns that fit.
     shown: Vec<usize>,
     /// The column widths. `None` if lines are unlimited, because there is no terminal or the terminal wraps
     /// them itself.
@@ -200,8 +201,7 @@ mod tests {
     #[test]
     fn colours_do_not_push_lines_past_the_terminal_width() {
         let plain = |text: &str| {
-            let parts =
-                text.split('\u{1b}').map(|part| part.split_once('m').map_or(part, |(_, spare)| spare));
+            let parts = text.split('\u{1b}').map(|part| part.split_once('m').map_or(part, |(_, rest)| rest));
             parts.collect::<String>()
         };
         let coloured = nodes().render(true, Some(80));

@@ -28,11 +28,12 @@ pub(crate) struct Values<R: Read> {
     has_failed: bool,
 }
 
-/// The error of an input that is not JSON, or not accepted.
+/// The error for an input that is unreadable, is not JSON, is too large, or has a duplicate key.
 #[derive(Debug, thiserror::Error)]
 #[error("{what}")]
 pub(crate) struct NotJson {
     pub(crate) line: usize,
+    /// The error message.
     what: String,
 }
 

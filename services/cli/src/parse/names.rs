@@ -74,7 +74,7 @@ mod tests {
     fn an_unknown_name_is_rejected_with_the_known_names() {
         let known = BTreeSet::from(["alpha".to_owned(), "beta".to_owned()]);
         assert_eq!(resolve("node", "BETA", &known).unwrap(), "beta");
-        let expected = resolve("node", "alhpa", &known).unwrap_err();
-        assert_eq!(expected.to_string(), "there is no node `alhpa`; did you mean alpha?");
+        let error = resolve("node", "alhpa", &known).unwrap_err();
+        assert_eq!(error.to_string(), "there is no node `alhpa`; did you mean alpha?");
     }
 }

@@ -61,11 +61,13 @@ const fn header(title: &'static str, width: u16) -> Header {
     Header { title, width, drop_priority: 0 }
 }
 
+/// Creates a left-aligned text column.
 const fn name<R>(header: Header, text: fn(&R) -> String, sort_key: fn(&R) -> SortKey) -> Column<R> {
     let Header { title, width, drop_priority } = header;
     Column { title, width, is_number: false, drop_priority, text, sort_key, tone: |_| Tone::Plain }
 }
 
+/// Creates a right-aligned numeric column.
 const fn number<R>(
     header: Header,
     text: fn(&R) -> String,
@@ -75,7 +77,8 @@ const fn number<R>(
     Column { is_number: true, tone, ..name(header, text, sort_key) }
 }
 
-/// Generates the call statistics columns for a row type.
+/// Generates one column of call statistics. For example, `call_column!(p99 of calls)` shows the p99 latency
+/// from the row's field `calls`.
 macro_rules! call_column {
     (rate of $calls:ident) => {
         number(
@@ -129,6 +132,7 @@ impl Header {
 impl TableRow for ServiceRow {
     const COLUMNS: &'static [Column<Self>] = &[
         name(header("SERVICE", 14), |row| row.service.clone(), |row| SortKey::Name(row.service.clone())),
+        // `called` holds the statistics of the calls as their callers see them.
         call_column!(rate of called),
         call_column!(errors of called),
         call_column!(p50 of called),
@@ -175,6 +179,7 @@ impl TableRow for NodeRow {
             width: 8,
             is_number: false,
             drop_priority: 1,
+            // `silent` is set if the node did not respond.
             text: |row| if row.silent.is_some() { "silent".to_owned() } else { row.state.clone() },
             sort_key: |row| SortKey::Name(row.state.clone()),
             tone: |row| match row.state.as_str() {
@@ -368,8 +373,8 @@ impl TableRow for qmesh::SessionLoad {
     }
 }
 
-/// Describes the current activity of a service. `held_up` is a `&mut self` method that is waiting for running
-/// `&self` methods to finish.
+/// Describes the current activity of a service. `held_up` names a `&mut self` method that is blocked until
+/// the running `&self` methods finish.
 fn activity(row: &EndpointRow) -> String {
     match (&row.load.running, &row.load.held_up) {
         _ if !row.load.ready => "not ready".to_owned(),

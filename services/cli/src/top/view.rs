@@ -25,7 +25,7 @@ const SIDE_BY_SIDE_WIDTH_MIN: u16 = 120;
 /// The width of the trend column.
 const TREND_WIDTH: u16 = 12;
 
-/// A visible column, and its index among all columns.
+/// A visible column, and its index (`at`) among all columns.
 struct ShownColumn<R: 'static> {
     at: usize,
     column: &'static Column<R>,
@@ -91,6 +91,7 @@ fn draw_header(frame: &mut Frame<'_>, area: Rect, view: &ViewState, snapshot: &M
                 Span::from("no errors").style(tone(Tone::Good))
             },
             dot(),
+            // `asked` is the node that was queried.
             Span::from(format!("through {}", snapshot.asked)).dim(),
         ]);
     }
@@ -189,6 +190,7 @@ type Trend<'a, R> = &'a dyn Fn(&R) -> Option<String>;
 struct TableContents<'a, R> {
     title: &'a str,
     rows: &'a [&'a R],
+    /// The sort order and the selected row.
     table: &'a Table,
     focus: Focus,
     trend: Option<Trend<'a, R>>,
@@ -318,6 +320,7 @@ fn draw_node(frame: &mut Frame<'_>, area: Rect, name: &str, snapshot: &MeshRates
         return draw_message(frame, area, &format!("node {name} is no longer in the mesh"));
     };
     let NodeRow { silent, sessions, .. } = row;
+    // `silent` holds the reason if the node did not respond.
     if let Some(why) = silent {
         return draw_message(frame, area, &format!("{name} sent no report: {why}"));
     }

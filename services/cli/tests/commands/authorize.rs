@@ -18,7 +18,8 @@ calls = ["echo.Echo/fail"]
 async fn rules_from_a_file_allow_and_deny_calls() {
     let host = Host::new();
     fs::write(host.path().join("rules.toml"), RULES).unwrap();
-    let _guarded = host.start(&["serve", "echo.Echo", "--name", "b", "--authorize", "rules.toml"]).await;
+    let _node_with_rules =
+        host.start(&["serve", "echo.Echo", "--name", "b", "--authorize", "rules.toml"]).await;
     let identity = host.json(&["call", "echo.Echo/WhoAmI", "--node", "b"]).await;
     assert_eq!((&identity["caller"], &identity["on_behalf_of"]), (&"cli".into(), &serde_json::Value::Null));
     // A node that calls on behalf of a CLI client forwards the client's identity.

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use crate::host::Host;
 
+/// A type without `Describe`, so only Rust callers can call a method that takes it.
 #[derive(serde::Serialize, serde::Deserialize)]
 struct Key;
 

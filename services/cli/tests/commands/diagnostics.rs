@@ -95,8 +95,8 @@ async fn events_and_tap_fail_over_when_their_node_dies() {
     let dev = host.dev().await;
     let mut events = host.spawn(&["events", "--follow", "-o", "json"]);
     let mut calls = host.spawn(&["tap", "echo.Echo", "-o", "json"]);
-    let named = host.spawn(&["events", "--follow", "--node", "dev", "-o", "json"]);
-    // Wait until both commands are connected. They connect to `dev`, since no other node runs yet.
+    let pinned_to_dev = host.spawn(&["events", "--follow", "--node", "dev", "-o", "json"]);
+    // Wait until the first two commands are connected. They connect to `dev`, since no other node runs yet.
     wait_for_event(&mut events, &json!({"node": "dev", "event": "started"})).await;
     call_until_tapped(&host, &mut calls, "dev").await;
     let _second = host.start(&["serve", "echo.Echo", "--name", "b"]).await;
@@ -110,7 +110,7 @@ async fn events_and_tap_fail_over_when_their_node_dies() {
         let run = follower.ended().await;
         assert!(run.stderr.contains("; asking b instead"), "{run:?}");
     }
-    let run = named.ended().await;
+    let run = pinned_to_dev.ended().await;
     assert!(run.code == 1 && run.stderr.contains("dev gave no answer"), "{run:?}");
 }
 
@@ -166,19 +166,19 @@ async fn a_node_prints_its_metrics_url() {
     let dev = host.start(&["dev", "--no-mdns", "--metrics", "0"]).await;
     let url = dev.summary["metrics"].as_str().unwrap();
     let address = url.strip_prefix("http://").unwrap().strip_suffix("/metrics").unwrap();
-    let answer = async |method| {
+    let fetch = async |method| {
         let mut stream = TcpStream::connect(address).await.unwrap();
         let request = format!("{method} /metrics HTTP/1.1\r\nhost: here\r\nconnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await.unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).await.unwrap();
-        answer
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.unwrap();
+        response
     };
-    let response = answer("GET").await;
+    let response = fetch("GET").await;
     assert!(response.starts_with("HTTP/1.1 200") && response.contains("qmesh_service_ready"), "{response}");
-    let head = answer("HEAD").await;
+    let head = fetch("HEAD").await;
     assert!(head.starts_with("HTTP/1.1 200") && head.ends_with("\r\n\r\n"), "{head}");
-    let refused = answer("POST").await;
+    let refused = fetch("POST").await;
     assert!(
         refused.starts_with("HTTP/1.1 405") && refused.to_lowercase().contains("allow: get, head"),
         "{refused}"

@@ -70,6 +70,7 @@ async fn start_bob(host: &Host) -> Node {
         .unwrap()
 }
 
+/// Derives a payload of varying length from a message id, so that receivers can verify it.
 fn payload(id: &str) -> String {
     id.repeat(id.bytes().map(usize::from).product::<usize>() % 500)
 }
@@ -122,7 +123,7 @@ async fn run_with_kills(
     let (seconds, mut random) =
         (number("QMESH_KILL_SECONDS", 10), StdRng::seed_from_u64(number("QMESH_SEED", 1)));
     let serve = [&SERVE, flags, &["--attempts", "1000", "--first-pause", "0"]].concat();
-    let mut post = host.start(&serve).await;
+    let mut mailbox_node = host.start(&serve).await;
     let (node, ledger) = (start_bob(host).await, Arc::<Mutex<Ledger>>::default());
     let mail = Mailboxes::new(&node);
     let senders: JoinSet<_> =
@@ -135,14 +136,15 @@ async fn run_with_kills(
         // Most kills come under load, and some while the node opens its file.
         if random.random_ratio(4, 5) {
             let earlier = acknowledged();
+            // Wait until another message is acknowledged.
             until(PROGRESS_TIMEOUT, || acknowledged() > earlier).await;
         }
         sleep(Duration::from_millis(random.random_range(0..300))).await;
         before(&mut random).await;
-        post.signal("KILL");
-        post.ended().await;
+        mailbox_node.signal("KILL");
+        mailbox_node.ended().await;
         after(&mut random);
-        (post, kills) = (host.start(&serve).await, kills + 1);
+        (mailbox_node, kills) = (host.start(&serve).await, kills + 1);
     }
     drop(senders);
     let missing = || {
@@ -198,7 +200,8 @@ async fn a_full_disk_loses_no_synced_message_and_redelivers_no_acknowledged_one(
 async fn a_nearly_full_disk_rejects_sends_but_accepts_acks() {
     let host = Host::new();
     let _disk = SmallDisk::mount(&host);
-    let _post = host.start(&[&SERVE[..], &["--file", "disk/mail", "--disk-reserve", "32"]].concat()).await;
+    let _mailbox_node =
+        host.start(&[&SERVE[..], &["--file", "disk/mail", "--disk-reserve", "32"]].concat()).await;
     let node = start_bob(&host).await;
     let (mail, mut stored) = (Mailboxes::new(&node), 0);
     let error = loop {
@@ -228,7 +231,8 @@ async fn on_a_nearly_full_disk_all_messages_can_become_dead_letters() {
     for bytes in [900, 4700] {
         let host = Host::new();
         let _disk = SmallDisk::mount(&host);
-        let _post = host.start(&[&SERVE[..], &["--file", "disk/mail", "--disk-reserve", "8"]].concat()).await;
+        let _mailbox_node =
+            host.start(&[&SERVE[..], &["--file", "disk/mail", "--disk-reserve", "8"]].concat()).await;
         let node = start_bob(&host).await;
         let (mail, mut stored) = (Mailboxes::new(&node), 0);
         let error = loop {
@@ -257,17 +261,18 @@ async fn on_a_nearly_full_disk_all_messages_can_become_dead_letters() {
 struct EarlyReceipts {
     /// Receipts for messages that were sent in a call of their own.
     alone: usize,
-    /// Receipts for messages that were batched into one call.
+    /// Receipts for messages that were batched and so shared one call.
     in_shared_calls: usize,
 }
 
-/// Sends messages to a node that runs under strace, and counts the receipts that were sent before their sync.
+/// Sends messages to a node that runs under strace, and counts the receipts that the node sent before it
+/// synced their messages. `prepare` is applied to each message before it is sent.
 async fn receipts_before_their_sync(prepare: fn(Message) -> Message) -> EarlyReceipts {
     // `Ok(false)` in MessagePack, as strace writes it.
     const SHARED_RECEIPT: &str = r"\242Ok\302";
     let host = Host::new();
     let calls = "trace=pwrite64,pwritev,fsync,fdatasync,write,writev,sendto,sendmsg";
-    let post: NodeProcess =
+    let mailbox_node: NodeProcess =
         host.start_traced(&SERVE, &["-f", "-y", "-s", "1000000", "-o", "trace", "-e", calls]).await;
     // Nodes of one data directory talk over a Unix socket, where strace sees the receipts.
     let node = start_bob(&host).await;
@@ -281,8 +286,8 @@ async fn receipts_before_their_sync(prepare: fn(Message) -> Message) -> EarlyRec
             sends.map(|(mail, message)| async move { mail.send(message).await.unwrap() }).collect();
         sends.join_all().await;
     }
-    post.signal("TERM");
-    post.ended().await;
+    mailbox_node.signal("TERM");
+    mailbox_node.ended().await;
 
     let (mut written, mut synced, mut receipts, mut early) =
         (BTreeSet::new(), BTreeSet::new(), 0, EarlyReceipts::default());
@@ -291,11 +296,11 @@ async fn receipts_before_their_sync(prepare: fn(Message) -> Message) -> EarlyRec
     let trace = fs::read_to_string(host.path().join("trace")).unwrap();
     for (thread, line) in trace.lines().filter_map(|line| line.split_once(' ')) {
         let line = line.trim_start();
-        let named = |call: &str| ids.iter().filter(|id| call.contains(*id)).collect::<Vec<_>>();
+        let ids_in = |call: &str| ids.iter().filter(|id| call.contains(*id)).collect::<Vec<_>>();
         if !line.starts_with("<...") {
             in_progress.insert(thread, (line, written.clone()));
             if line.contains("<socket:") {
-                let (alone, shared) = (named(line), line.matches(SHARED_RECEIPT).count());
+                let (alone, shared) = (ids_in(line), line.matches(SHARED_RECEIPT).count());
                 receipts += alone.len() + shared;
                 early.alone += alone.iter().filter(|id| !synced.contains(*id)).count();
                 // Receipts in a batched call carry no ids. Counting them is enough, since all earlier groups
@@ -308,7 +313,7 @@ async fn receipts_before_their_sync(prepare: fn(Message) -> Message) -> EarlyRec
             continue;
         };
         if call.contains("mailboxes.db>") && call.starts_with("pwrite") {
-            written.extend(named(call));
+            written.extend(ids_in(call));
         } else if call.contains("mailboxes.db>") && call.contains("sync(") && line.ends_with("= 0") {
             synced.extend(before.iter().copied());
         }

@@ -18,8 +18,8 @@ async fn sigterm_lets_calls_in_flight_finish() {
         dev.signal("TERM");
         dev.ended().await
     };
-    let (answer, code) = tokio::join!(call, stop_node);
-    assert_eq!(answer["node"], "dev");
+    let (response, code) = tokio::join!(call, stop_node);
+    assert_eq!(response["node"], "dev");
     assert_eq!(code, 0);
     assert!(!host.path().join(".qmesh/nodes/dev/address").exists(), "shutdown removes the address file");
 }

@@ -18,10 +18,10 @@ async fn post(node: &NodeProcess, path: &str, token: Option<&str>, json: &str) -
     let bearer = token.map(|token| format!("authorization: Bearer {token}\r\n")).unwrap_or_default();
     let head = format!("host: {address}\r\nconnection: close\r\ncontent-type: application/json\r\n{bearer}");
     let request = format!("POST {path} HTTP/1.1\r\n{head}content-length: {}\r\n\r\n{json}", json.len());
-    let (mut stream, mut answer) = (TcpStream::connect(address).await.unwrap(), String::new());
+    let (mut stream, mut response) = (TcpStream::connect(address).await.unwrap(), String::new());
     stream.write_all(request.as_bytes()).await.unwrap();
-    stream.read_to_string(&mut answer).await.unwrap();
-    (answer[9..12].parse().unwrap(), answer.split_once("\r\n\r\n").unwrap().1.to_owned())
+    stream.read_to_string(&mut response).await.unwrap();
+    (response[9..12].parse().unwrap(), response.split_once("\r\n\r\n").unwrap().1.to_owned())
 }
 
 async fn say(node: &NodeProcess, token: Option<&str>) -> (u16, String) {

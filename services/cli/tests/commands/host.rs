@@ -22,7 +22,7 @@ const NO_NODE: i32 = 3;
 /// A directory with its own mesh.
 pub(crate) struct Host(TempDir);
 
-/// A node in a process of its own. Dropping this kills it.
+/// A node in a process of its own. Dropping this value kills the process.
 pub(crate) struct NodeProcess {
     process: Subprocess,
     /// The node's startup summary.
@@ -88,7 +88,8 @@ impl Host {
     #[cfg(target_os = "linux")]
     pub(crate) async fn start_traced(&self, args: &[&str], options: &[&str]) -> NodeProcess {
         let mut command = self.environment(Command::new("strace"));
-        // With `-D` the node is the child, so signals and the kill at the end reach the node.
+        // With `-D`, the child process is the node instead of strace, so signals and the final kill reach the
+        // node.
         command.arg("-D").args(options).arg(env!("CARGO_BIN_EXE_qmesh"));
         command.args(args).args(LAN_PRESET).args(["-o", "json"]);
         Self::start_node(command).await
@@ -110,9 +111,9 @@ impl Host {
 
     /// Repeats a command until its output satisfies `wanted`.
     pub(crate) async fn eventually(&self, args: &[&str], wanted: impl Fn(&Value) -> bool) -> Value {
-        let (code, answer) = self.eventually_with_code(args, wanted).await;
-        assert_eq!(code, 0, "{args:?}: {answer}");
-        answer
+        let (code, printed) = self.eventually_with_code(args, wanted).await;
+        assert_eq!(code, 0, "{args:?}: {printed}");
+        printed
     }
 
     /// Repeats a command as `eventually` does, but allows it to fail. Returns its exit code and its output.
@@ -125,10 +126,10 @@ impl Host {
         loop {
             let run = self.run(&[args, &["-o", "json"]].concat()).await;
             if run.code != NO_NODE {
-                let answer =
+                let printed =
                     serde_json::from_str(&run.stdout).unwrap_or_else(|_| panic!("{args:?}: {run:?}"));
-                if wanted(&answer) {
-                    return (run.code, answer);
+                if wanted(&printed) {
+                    return (run.code, printed);
                 }
             }
             assert!(Instant::now() < deadline, "timed out repeating {args:?}; last result: {run:?}");

@@ -98,15 +98,15 @@ async fn a_renewed_certificate_keeps_its_role_and_id() {
         let renewed = ca_host.json(&["ca", "issue", name, "--renew", "--out", &out]).await;
         assert_eq!((&renewed["role"], &renewed["id"]), (&role.into(), &id.into()));
     }
-    // Windows shells save UTF-16.
+    // Renewal also reads a key in UTF-16, as Windows shells save it.
     let (key, out) = (host.path().join("me.key.pem"), host.path().display().to_string());
     let pem = format!("\u{feff}{}", fs::read_to_string(&key).unwrap());
     fs::write(&key, pem.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>()).unwrap();
     ca_host.json(&["ca", "issue", "me", "--renew", "--out", &out]).await;
-    let nothing = ca_host.run(&["ca", "issue", "nobody", "--renew"]).await;
-    assert!(nothing.code == 1 && nothing.stderr.contains("--out DIR"), "{}", nothing.stderr);
-    let both = ca_host.run(&["ca", "issue", "alpha", "--renew", "--client"]).await;
-    assert_eq!(both.code, 2);
+    let without_key = ca_host.run(&["ca", "issue", "nobody", "--renew"]).await;
+    assert!(without_key.code == 1 && without_key.stderr.contains("--out DIR"), "{}", without_key.stderr);
+    let conflicting_flags = ca_host.run(&["ca", "issue", "alpha", "--renew", "--client"]).await;
+    assert_eq!(conflicting_flags.code, 2);
 }
 
 /// Converts PEM text to the bytes that a particular editor or shell would save.

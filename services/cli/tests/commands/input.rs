@@ -40,15 +40,18 @@ async fn stream_items_need_no_line_breaks_between_them() {
             assert_eq!((run.code, run.stdout.as_str()), (0, "\"one\"\n\"two\"\n"), "{input:?}: {run:?}");
         }
     }
-    let listed = host.run_with_input(&["call", "echo.Echo/Repeat"], "[\"one\",\n\"two\"]").await;
+    let array_input = host.run_with_input(&["call", "echo.Echo/Repeat"], "[\"one\",\n\"two\"]").await;
     for fragment in ["it may have run", "jq -c '.[]'"] {
-        assert!(listed.code == 7 && listed.stderr.contains(fragment), "{listed:?}");
+        assert!(array_input.code == 7 && array_input.stderr.contains(fragment), "{array_input:?}");
     }
     // The outcome is unknown, since the service handled two items before the invalid one.
-    let number = host.run_with_input(&["call", "echo.Echo/Repeat"], "\"one\" \"two\" 5").await;
-    assert_eq!(number.code, 7, "{number:?}");
-    let typed = host.run(&["call", "echo.Echo/Repeat", r#"{"texts":["a","b"]}"#]).await;
-    assert!(typed.code == 2 && typed.stderr.contains("`texts` is a stream"), "{typed:?}");
+    let number_input = host.run_with_input(&["call", "echo.Echo/Repeat"], "\"one\" \"two\" 5").await;
+    assert_eq!(number_input.code, 7, "{number_input:?}");
+    let stream_as_argument = host.run(&["call", "echo.Echo/Repeat", r#"{"texts":["a","b"]}"#]).await;
+    assert!(
+        stream_as_argument.code == 2 && stream_as_argument.stderr.contains("`texts` is a stream"),
+        "{stream_as_argument:?}"
+    );
 }
 
 #[tokio::test]

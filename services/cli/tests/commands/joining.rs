@@ -1,4 +1,6 @@
 //! Joining hosts with tokens instead of copied keys.
+//!
+//! In these tests, `cellar`, `attic` and `loft` are the names of nodes on different hosts.
 
 use std::{fs, os::unix::fs::PermissionsExt as _};
 
@@ -62,8 +64,9 @@ async fn an_unusable_token_gets_a_hint() {
     attic.json(&["join", &token]).await;
     check(thief.run(&["join", &token]).await, 1, "another host has used the token for `attic`");
     let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-    let nowhere = invite(&ca_host, &["loft", "--node", &silent.local_addr().unwrap().to_string()]).await;
-    check(thief.run(&["join", &nowhere]).await, 3, "no node of mesh `home` has answered");
+    let unreachable_token =
+        invite(&ca_host, &["loft", "--node", &silent.local_addr().unwrap().to_string()]).await;
+    check(thief.run(&["join", &unreachable_token]).await, 3, "no node of mesh `home` has answered");
     cellar.signal("TERM");
     assert_eq!(cellar.ended().await, 0);
     let run = Host::new().run(&["ca", "invite", "attic"]).await;
@@ -110,8 +113,11 @@ async fn an_intermediate_ca_invites_hosts_without_the_root_key() {
     assert_eq!(node.summary["node"], "attic", "the host stays the same node");
     fs::remove_file(ca_host.path().join(".qmesh/authority/authority.key.pem")).unwrap();
     loft.json(&["join", &invite(&attic, &["loft"]).await]).await;
-    let further = attic.run(&["ca", "delegate", "loft"]).await;
-    assert!(further.code == 1 && further.stderr.contains("only the root"), "{further:?}");
+    let second_delegation = attic.run(&["ca", "delegate", "loft"]).await;
+    assert!(
+        second_delegation.code == 1 && second_delegation.stderr.contains("only the root"),
+        "{second_delegation:?}"
+    );
     let third = loft.start(&["serve", "echo.Echo"]).await;
     let ops = invite(&attic, &["ops", "--client"]).await;
     loft.json(&["join", &ops]).await;

@@ -27,7 +27,8 @@ async fn load_reports_failed_calls() {
     let host = Host::new();
     let rules = "[[allow]]\ncallers = [\"client/cli\"]\ncalls = [\"*\"]\n";
     std::fs::write(host.path().join("rules.toml"), rules).unwrap();
-    let _guarded = host.start(&["serve", "echo.Echo", "--name", "b", "--authorize", "rules.toml"]).await;
+    let _node_with_rules =
+        host.start(&["serve", "echo.Echo", "--name", "b", "--authorize", "rules.toml"]).await;
     let load = host.start(&["load", "echo.Echo"]).await;
     host.eventually(&["services", "--node", "load"], |services| services.to_string().contains("echo.Echo"))
         .await;

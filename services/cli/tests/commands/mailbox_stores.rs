@@ -89,7 +89,7 @@ async fn a_worker_continues_when_its_node_restarts_during_its_first_command() {
 #[tokio::test]
 async fn a_node_whose_file_is_deleted_rejects_sends_but_can_still_export() {
     let host = Host::new();
-    let _post = serve(&host, "post", &["--file", "mail.db"]).await;
+    let _node = serve(&host, "post", &["--file", "mail.db"]).await;
     host.json(&["mailbox", "send", "bob", "hello"]).await;
     std::fs::remove_file(host.path().join("mail.db")).unwrap();
     wait_for_finding(&host, "mailboxes_full").await;
@@ -101,7 +101,7 @@ async fn a_node_whose_file_is_deleted_rejects_sends_but_can_still_export() {
 #[ignore = "needs PostgreSQL; .ci/run runs it"]
 async fn doctor_reports_that_postgres_is_unavailable() {
     let (host, database) = (Host::new(), qmesh_test_support::postgres::Server::start());
-    let _post = serve(&host, "post", &["--postgres", &database.url()]).await;
+    let _node = serve(&host, "post", &["--postgres", &database.url()]).await;
     host.json(&["mailbox", "send", "bob", "hello"]).await;
     database.crash();
     wait_for_finding(&host, "mailbox").await;

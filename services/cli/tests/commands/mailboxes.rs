@@ -4,11 +4,11 @@ use serde_json::{Value, json};
 
 use crate::host::{Host, NodeProcess, names};
 
-/// Starts a mailbox node named `post`, and waits until it serves mailboxes.
-async fn post(host: &Host, flags: &[&str]) -> NodeProcess {
-    let post = host.start(&[&["mailbox", "serve", "--name", "post"], flags].concat()).await;
+/// Starts a mailbox node named `start_mailbox_node`, and waits until it serves mailboxes.
+async fn start_mailbox_node(host: &Host, flags: &[&str]) -> NodeProcess {
+    let node = host.start(&[&["mailbox", "serve", "--name", "post"], flags].concat()).await;
     host.eventually(&["services"], |services| services.to_string().contains("mailbox.Mailbox")).await;
-    post
+    node
 }
 
 /// Runs a `mailbox` subcommand on the mailbox `bob`, and returns the printed messages.
@@ -21,7 +21,7 @@ async fn read(host: &Host, args: &[&str]) -> Value {
 #[tokio::test]
 async fn a_message_survives_a_restart_and_only_its_owner_reads_it() {
     let host = Host::new();
-    let first = post(&host, &[]).await;
+    let first = start_mailbox_node(&host, &[]).await;
     let send = ["mailbox", "send", "bob", "hello", "--id", "1", "--header", "a=b", "--sign", "--as", "ada"];
     let (receipt, repeated) = (host.json(&send).await, host.json(&send).await);
     assert_eq!((&receipt["durability"], &receipt["is_repeat"]), (&json!("synced"), &json!(false)));
@@ -29,7 +29,7 @@ async fn a_message_survives_a_restart_and_only_its_owner_reads_it() {
     first.signal("TERM");
     assert_eq!(first.ended().await, 0);
 
-    let _second = post(&host, &[]).await;
+    let _second = start_mailbox_node(&host, &[]).await;
     let refused = host.run(&["mailbox", "fetch", "bob", "--as", "eve"]).await;
     assert!(refused.code != 0 && refused.stderr.contains("--as NAME"), "{refused:?}");
     assert_eq!(names(&read(&host, &["peek"]).await, "id"), ["1"]);
@@ -45,7 +45,7 @@ async fn a_message_survives_a_restart_and_only_its_owner_reads_it() {
 #[tokio::test]
 async fn a_payload_of_four_mebibytes_arrives_whole_and_a_larger_one_is_refused() {
     let host = Host::new();
-    let _post = post(&host, &[]).await;
+    let _node = start_mailbox_node(&host, &[]).await;
     let payload = "0123456789abcdef".repeat(1 << 18);
     assert_eq!(host.run_with_input(&["mailbox", "send", "bob"], &payload).await.code, 0);
     let refused = host.run_with_input(&["mailbox", "send", "bob"], &format!("{payload}!")).await;
@@ -56,7 +56,7 @@ async fn a_payload_of_four_mebibytes_arrives_whole_and_a_larger_one_is_refused()
 #[tokio::test]
 async fn dead_letters_are_shown_and_retried_and_doctor_reports_when_they_are_full() {
     let host = Host::new();
-    let post = post(&host, &["--dead-max", "1", "--metrics", "0"]).await;
+    let node = start_mailbox_node(&host, &["--dead-max", "1", "--metrics", "0"]).await;
     for id in ["1", "2"] {
         host.json(&["mailbox", "send", "bob", "hello", "--id", id]).await;
     }
@@ -67,7 +67,7 @@ async fn dead_letters_are_shown_and_retried_and_doctor_reports_when_they_are_ful
         .eventually_with_code(&["doctor"], |status| status.to_string().contains("dead_letters_full"))
         .await;
     assert_ne!(code, 0);
-    let metrics = post.metrics().await;
+    let metrics = node.metrics().await;
     let has = |name: &str, label: &str, value: &str| {
         metrics.lines().any(|line| line.starts_with(name) && line.contains(label) && line.ends_with(value))
     };
@@ -94,7 +94,7 @@ async fn a_file_that_is_not_a_mailbox_store_is_rejected_and_left_unchanged() {
 #[ignore = "needs PostgreSQL; .ci/run runs it"]
 async fn mixing_file_and_postgres_stores_is_reported_by_the_log_and_by_doctor() {
     let (host, database) = (Host::new(), qmesh_test_support::postgres::Server::start());
-    let _other = post(&host, &["--postgres", &database.url()]).await;
+    let _other = start_mailbox_node(&host, &["--postgres", &database.url()]).await;
     let file = host.spawn(&["mailbox", "serve", "--name", "file", "--preset", "lan"]);
     let (code, _) = host
         .eventually_with_code(&["doctor"], |status| status.to_string().contains("mailbox_stores_differ"))
@@ -123,7 +123,7 @@ async fn postgres_is_configured_by_variables_and_verified_by_a_system_ca() {
     let serve = ["mailbox", "serve", "--postgres", "postgres://ada@db.test/postgres?sslrootcert=system"];
     let refused = host.run_with(&serve, &variables(&*other)).await;
     assert!(refused.code != 0 && refused.stderr.contains("sslrootcert has to name"), "{refused:?}");
-    let _post = host.start_with(&serve, &variables(&*root)).await;
+    let _node = host.start_with(&serve, &variables(&*root)).await;
     host.eventually(&["services"], |services| services.to_string().contains("mailbox.Mailbox")).await;
     assert_eq!(host.json(&["mailbox", "send", "bob", "hello"]).await["durability"], "synced");
 }

@@ -49,7 +49,8 @@ async fn a_service_manager_gets_ready_watchdog_and_stopping_notifications() {
     let since = Instant::now();
     let node = host.start_with(&["serve", "clock.Clock"], &variables).await;
     assert_eq!(manager.receive_one(), "READY=1");
-    // A notification comes every 0.1 s. After a pause of the machine, several come at once.
+    // A notification arrives every 0.1 s. After a pause of the machine, several arrive at once, so the test
+    // checks the median gap.
     let mut gaps = Vec::new();
     for _ in 0..20 {
         let before = Instant::now();
@@ -102,7 +103,7 @@ async fn a_probe_distinguishes_ready_draining_and_stopped_nodes() {
     dev.signal("TERM");
     host.eventually(&["nodes", "--node", "other"], |nodes| nodes.to_string().contains("draining")).await;
     let draining = host.run(&health).await;
-    assert_eq!(host.run(&[&health[..], &["--live"]].concat()).await.code, 0, "a drain needs no restart");
+    assert_eq!(host.run(&[&health[..], &["--live"]].concat()).await.code, 0, "a draining node is still live");
     let in_json = host.run(&[&health[..], &["-o", "json"]].concat()).await;
     let stream = stream.ended().await;
     assert_eq!(stream.code, 0, "{stream:?}");

@@ -18,8 +18,8 @@ fn peer(session: Session, codec: &str) -> Peer {
 }
 
 async fn caller_of(peer: &Peer) -> Value {
-    let answer: Value = timeout(STEP_TIMEOUT, peer.call("echo.Echo.WhoAmI", &())).await.unwrap().unwrap();
-    answer["caller"].clone()
+    let response: Value = timeout(STEP_TIMEOUT, peer.call("echo.Echo.WhoAmI", &())).await.unwrap().unwrap();
+    response["caller"].clone()
 }
 
 /// The address of the next listener that the node prints.

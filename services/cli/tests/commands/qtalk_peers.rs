@@ -75,17 +75,21 @@ async fn a_peer_is_called_without_a_node_over_tcp_unix_websocket_and_quic() {
         let run = host.run(&["call", &program.url("svc/Upper"), r#"["hi"]"#]).await;
         assert_eq!((run.code, run.stdout.as_str()), (0, "\"HI\"\n"), "{address}: {run:?}");
     }
-    assert!(!host.path().join(".qmesh").exists(), "no certificate was made");
+    assert!(!host.path().join(".qmesh").exists(), "no certificate was created");
 }
 
 #[tokio::test]
 async fn a_tls_peer_must_be_verified_by_a_trusted_ca() {
     let host = Host::new();
-    let certify = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 1 -subj /CN=peer \
+    let openssl_args = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 1 -subj /CN=peer \
                    -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE -keyout web.key -out web.pem";
-    let made =
-        Command::new("openssl").args(certify.split(' ')).current_dir(host.path()).output().await.unwrap();
-    assert!(made.status.success(), "{made:?}");
+    let openssl = Command::new("openssl")
+        .args(openssl_args.split(' '))
+        .current_dir(host.path())
+        .output()
+        .await
+        .unwrap();
+    assert!(openssl.status.success(), "{openssl:?}");
     let words = "dev --no-mdns --qtalk tls://127.0.0.1:0 --qtalk wss://127.0.0.1:0 \
                  --gateway-cert web.pem --gateway-key web.key";
     let mut dev = host.start(&words.split(' ').collect::<Vec<_>>()).await;

@@ -95,6 +95,7 @@ impl Fixture {
         Self { host, node, observed, _dev: dev }
     }
 
+    /// Waits until the observed state satisfies `condition`.
     async fn until(&mut self, condition: impl Fn(&Observed) -> bool) {
         let wanted =
             timeout(Duration::from_secs(60), self.observed.wait_for(|observed| condition(observed))).await;
@@ -268,9 +269,9 @@ async fn backpressure_works_in_both_directions() {
 async fn a_call_with_idle_streams_times_out() {
     let mut fixture = Fixture::new().await;
     let _clock = fixture.host.start(&["serve", "clock.Clock", "--name", "far"]).await;
-    let far = |services: &Value| services.to_string().contains("\"far\"");
-    fixture.host.eventually(&["services", "--node", "dev"], far).await;
-    // A response stream with one tick, then none for an hour. `far` serves it directly, and `flow` forwards
+    let lists_far_node = |services: &Value| services.to_string().contains("\"far\"");
+    fixture.host.eventually(&["services", "--node", "dev"], lists_far_node).await;
+    // A response stream with one tick, then none for an hour. `lists_far_node` serves it directly, and `flow` forwards
     // it.
     for node in ["far", "flow"] {
         let arguments = r#"{"every_ms":3600000}"#;

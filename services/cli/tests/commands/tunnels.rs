@@ -35,9 +35,9 @@ async fn a_server_is_reached_by_name_and_shutdown_lets_open_connections_finish()
     eventually(STEP_TIMEOUT, "the port is free", async || TcpListener::bind(&port).await.is_ok()).await;
     stream.write_all(b"bye").await.unwrap();
     drop(stream);
-    let mut answer = Vec::new();
-    client.read_to_end(&mut answer).await.unwrap();
-    assert_eq!(answer, b"bye");
+    let mut response = Vec::new();
+    client.read_to_end(&mut response).await.unwrap();
+    assert_eq!(response, b"bye");
     drop(client);
     assert_eq!(forwarder.ended().await, 0);
     let counted = host.json(&["call", "db/connections"]).await;

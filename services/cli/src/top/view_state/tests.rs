@@ -167,7 +167,7 @@ fn q_and_ctrl_c_quit_and_any_key_closes_the_help() {
     let (mut view, shop) = (ViewState::new(), shop());
     assert_eq!(press(&mut view, "?", &shop), KeyAction::Continue);
     assert!(view.shows_help);
-    assert_eq!(press(&mut view, "q", &shop), KeyAction::Continue, "any key ends the help");
+    assert_eq!(press(&mut view, "q", &shop), KeyAction::Continue, "any key closes the help");
     assert_eq!(press(&mut view, "q", &shop), KeyAction::Quit);
     let interrupt = KeyEvent::new(KeyCode::Char('c'), KeyModifiers::CONTROL);
     press(&mut view, "/", &shop);
