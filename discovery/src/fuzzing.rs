@@ -1,5 +1,5 @@
-//! Fuzz targets: one function for each decoder of this crate. The module exists only in tests and
-//! with the feature `__fuzzing`, which is for `fuzz/` alone.
+//! Fuzz targets: one function for each decoder of this crate. The module exists only in tests and with the
+//! feature `__fuzzing`, which only the `fuzz/` crate enables.
 //!
 //! Each function accepts arbitrary bytes, and panics if a decoded value does not round-trip.
 

@@ -85,15 +85,17 @@ pub struct GopherMap {
     node: Arc<Node>,
 }
 
+/// The state that all clones of a `GopherMap` share.
 struct Node {
     id: NodeId,
     incarnation: u64,
     interval: Duration,
     directory: Directory,
+    /// The gossip protocol.
     membership: Arc<dyn Membership>,
     own: Mutex<OwnRecord>,
     restart_lock: tokio::sync::Mutex<()>,
-    /// How often `suspect` was called, for the statistics.
+    /// The number of calls to `suspect`, for the statistics.
     suspicions: AtomicU64,
 }
 
@@ -226,9 +228,9 @@ impl GopherMap {
         self.node.membership.received(from, message);
     }
 
-    /// Reports that any data arrived from a peer at `at` or later. The peer then counts as alive for at least
-    /// [`Config::silence_min`] from that time, even if its gossip is delayed. This does not undo
-    /// [`bury`](Self::bury).
+    /// Reports that data of any kind arrived from a peer at `at` or later. The peer then counts as alive for
+    /// at least [`Config::silence_min`] from that time, even if its gossip is delayed. A peer that was
+    /// declared dead with [`bury`](Self::bury) stays dead.
     pub fn heard(&self, peer: NodeId, at: Instant) {
         self.node.membership.heard(peer, at);
     }
@@ -239,9 +241,9 @@ impl GopherMap {
     }
 
     /// Marks a peer as suspected, because this node or another one lost its session with the peer. This alone
-    /// does not declare the peer dead, since only the network path may be broken. It is declared dead here if
-    /// no node hears from it for [`Config::silence_min`] (slightly longer in a mesh of more than 64 nodes).
-    /// It becomes alive again when it is heard from or [greeted](Self::greet).
+    /// does not declare the peer dead, since the failure may be in the network path. This node declares the
+    /// peer dead if no node hears from the peer for [`Config::silence_min`] (slightly longer in a mesh of
+    /// more than 64 nodes). The peer becomes alive again when it is heard from or [greeted](Self::greet).
     pub fn suspect(&self, peer: NodeId) {
         self.node.suspicions.fetch_add(1, Relaxed);
         self.node.membership.suspect(peer);

@@ -66,6 +66,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// The chitchat-based membership protocol.
 pub(crate) struct Gossip {
     shared: Arc<Shared>,
+    /// The current run of chitchat's loop; `None` before the start and after a stop.
     run: Mutex<Option<Run>>,
 }
 
@@ -77,8 +78,9 @@ struct Shared {
     mesh: String,
     carrier: Arc<dyn Carrier>,
     directory: Directory,
+    /// Checks every received message before chitchat sees it.
     filter: Mutex<Filter>,
-    /// Our newest record. The driver of the same generation gives it to chitchat.
+    /// Our newest record. The driver passes it to chitchat if the driver's run has the record's generation.
     announcement: Mutex<Option<Sealed>>,
     wake_driver: Notify,
     suspicions: Mutex<Suspicions>,
@@ -87,6 +89,7 @@ struct Shared {
     heard: Mutex<BTreeMap<NodeId, Instant>>,
     /// Limits the rate at which this node starts exchanges.
     pace: Mutex<Pace>,
+    /// New records that are waiting to be forwarded to the connected peers.
     relay_queue: Mutex<RelayQueue>,
     /// Wakes the driver to check which nodes are alive.
     recheck_alive: Notify,
@@ -173,10 +176,10 @@ impl Membership for Gossip {
 
     async fn acknowledged(&self) {
         let peers = self.shared.connected_peers();
-        // In two cases, never resolve, and let the caller's timeout end the wait. First, if there are too
-        // many peers to push the record to all of them, polling them costs more than waiting. Second, if this
-        // node knows peers but none appears alive, this node was probably paused, and the peers may still
-        // need the record.
+        // There are two cases in which this future never resolves, so that the caller's timeout ends the
+        // wait. First, there are too many peers to push the record to all of them: polling them would cost
+        // more than waiting. Second, this node knows peers but none appears alive: this node was probably
+        // paused, and the peers may still need the record.
         if peers.len() > PUSH_PEERS_MAX || (peers.is_empty() && self.shared.knows_other_nodes()) {
             return std::future::pending().await;
         }
@@ -233,8 +236,8 @@ impl Membership for Gossip {
             }
             Err(_) => self.shared.reject(from, Rejection::Malformed),
         }
-        // Wake the driver: the message may have revealed a newer generation of this node, or a node that
-        // needs a slot.
+        // Wake the driver: the message may have revealed a newer generation of this node, or a new node that
+        // can be admitted only after an eviction.
         self.shared.wake_driver.notify_one();
     }
 
@@ -245,6 +248,7 @@ impl Membership for Gossip {
         }
     }
 
+    /// Starts gossip with a peer whose session has just opened.
     fn greet(&self, peer: NodeId) {
         self.shared.suspicions.lock().clear(peer);
         self.start_exchange(peer);
@@ -263,6 +267,7 @@ impl Membership for Gossip {
     /// carrier redirects messages to a connected peer.
     fn part(&self, _peer: NodeId) {}
 
+    /// Declares a peer dead because its process has exited.
     fn bury(&self, peer: NodeId) {
         if let Some(record) = self.shared.directory.snapshot().node(peer) {
             let ttl = self.shared.stale_report_window();
@@ -286,6 +291,7 @@ impl Membership for Gossip {
         self.shared.filter.lock().newest_own_generation()
     }
 
+    /// Waits until the current run ends. `InOrder` means a graceful stop.
     async fn stopped(&self) -> GossipStopped {
         loop {
             let current =

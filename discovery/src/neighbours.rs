@@ -6,9 +6,10 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 /// The seed of the hash that determines a node's position on the second ring.
 const RING_SEED: u64 = 2;
 
-/// Returns the neighbours of `own` among `nodes`: the next node on either side, on two rings. The first ring
-/// is ordered by ids, the second one by hashes of the ids. So a node has up to four neighbours, all nodes are
-/// connected through them, and a message reaches the farthest node in a few hops.
+/// Returns the neighbours of the node `own` among `nodes`. The nodes are arranged on two rings, one ordered
+/// by id and one by the hash of the id. The neighbours are the next and the previous node on each ring. A
+/// node therefore has up to four neighbours, all nodes are connected through them, and a message reaches the
+/// farthest node in a few hops.
 ///
 /// The relation is symmetric between nodes that have the same membership view.
 pub fn neighbours(own: NodeId, nodes: impl IntoIterator<Item = NodeId>) -> Vec<NodeId> {

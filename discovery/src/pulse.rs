@@ -8,9 +8,9 @@
 //! ```
 //!
 //! **Liveness.** Any message proves that its sender is alive. Each node gossips the *age* of every node,
-//! which is the time since it was last heard from, and receivers keep the most recent value. A node therefore
-//! stays alive as long as any node hears from it. All directories declare a silent node dead at about the
-//! same time, because they measure from its last message rather than from when the report arrived.
+//! which is the time since that node was last heard from, and receivers keep the most recent value. A node
+//! therefore stays alive as long as any node hears from it. All directories declare a silent node dead at
+//! about the same time, because they measure from its last message rather than from when the report arrived.
 //!
 //! Ages are sorted by node id, but the ids are not sent, so ages are only meaningful between nodes with the
 //! same membership view. Nodes are therefore grouped into buckets by id, and each bucket carries a hash of
@@ -132,6 +132,7 @@ impl Membership for Pulses {
         let _no_rejections = self.step(|machine| machine.heard(peer, at, Instant::now()));
     }
 
+    /// Handles a new session with a peer.
     fn greet(&self, peer: NodeId) {
         self.step_locally(|machine| machine.greet(peer, Instant::now()));
     }
@@ -140,10 +141,12 @@ impl Membership for Pulses {
         self.step_locally(|machine| machine.suspect(peer, Instant::now()));
     }
 
+    /// Handles the closing of an idle session.
     fn part(&self, peer: NodeId) {
         self.machine.lock().part(peer);
     }
 
+    /// Handles the confirmed exit of a peer.
     fn bury(&self, peer: NodeId) {
         self.step_locally(|machine| machine.bury(peer, Instant::now()));
     }
@@ -169,6 +172,7 @@ impl Membership for Pulses {
                     (None, wakes_at) => wakes_at,
                 }
             };
+            // Without a next deadline there is no run, so gossip has stopped gracefully.
             let Some(wakes_at) = wakes_at else { return GossipStopped::InOrder };
             tokio::select! {
                 biased;

@@ -21,8 +21,8 @@ pub struct GossipStats {
     pub inbox_full: u64,
     /// Rejections by reason. Reasons that never occurred are absent.
     pub rejected: BTreeMap<Rejection, u64>,
-    /// Nodes that others reported before their signed record arrived. This is common for a moment when a node
-    /// joins.
+    /// How often another node reported a node whose signed record had not arrived yet. This is common for a
+    /// moment when a node joins.
     pub unproven: u64,
     /// How often our own heartbeat had to be raised above a higher one that others reported for us.
     pub heartbeats_overtaken: u64,
@@ -31,8 +31,8 @@ pub struct GossipStats {
     /// The number of nodes that gossip tracks, including earlier generations. Limited by
     /// [`Config::nodes_max`](crate::Config::nodes_max).
     pub digest_nodes: usize,
-    /// The size in bytes of our digest (the list of all nodes), which every message except the last one of an
-    /// exchange contains.
+    /// The size in bytes of our digest (the list of all nodes). Every message of a gossip exchange contains a
+    /// digest, except the last message.
     pub digest_bytes: usize,
 }
 

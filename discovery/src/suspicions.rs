@@ -9,6 +9,7 @@ use std::{collections::BTreeMap, time::Duration};
 use qmesh_transport::NodeId;
 use tokio::time::Instant;
 
+/// The suspected nodes, and the nodes that are known to have exited.
 #[derive(Debug, Default)]
 pub(crate) struct Suspicions {
     /// Until when each node is suspected.

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use crate::{GossipStats, Rejection};
 
+/// The counters from which `GossipStats` is built.
 #[derive(Default)]
 pub(crate) struct Tally {
     messages_out: AtomicU64,
@@ -17,6 +18,7 @@ pub(crate) struct Tally {
     messages_in: AtomicU64,
     bytes_in: AtomicU64,
     last_received_at: Mutex<Option<Instant>>,
+    /// How many messages were dropped because the gossip loop's queue was full.
     inbox_full: AtomicU64,
     /// How many nodes were reported by others before their signed record arrived.
     unproven: AtomicU64,

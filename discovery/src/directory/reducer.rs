@@ -75,8 +75,9 @@ impl Reducer {
         before.symmetric_difference(&self.alive).any(|id| self.is_peer_with_active_record(*id))
     }
 
+    /// Removes the record of a node that gossip has dropped. Never changes the snapshot.
     fn forget(&mut self, id: NodeId) -> bool {
-        // Keep a live node even if gossip has dropped it.
+        // Keep the local node and live nodes, even if gossip has dropped them.
         if id == self.own || self.alive.contains(&id) {
             return false;
         }

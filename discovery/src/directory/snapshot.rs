@@ -14,7 +14,9 @@ use crate::{NodeRecord, NodeState};
 pub struct Snapshot {
     version: u64,
     nodes: BTreeMap<NodeId, Arc<NodeRecord>>,
+    /// The ready nodes that offer each service, by service name.
     services: BTreeMap<String, Vec<Arc<NodeRecord>>>,
+    /// The nodes that are known to have left the mesh.
     gone: BTreeSet<NodeId>,
 }
 

@@ -27,6 +27,7 @@ fn record(number: u8, (generation, version): (u64, u64), state: NodeState) -> Ar
     })
 }
 
+/// The record of a ready node. `order` is its `(generation, version)`.
 fn ready(number: u8, order: (u64, u64)) -> Arc<NodeRecord> {
     record(number, order, NodeState::Ready)
 }

@@ -40,10 +40,12 @@ impl Membership for FakeProtocol {
 
     fn received(&self, _from: NodeId, _message: Bytes) {}
 
+    /// Records the request to start gossip with a peer.
     fn greet(&self, peer: NodeId) {
         self.calls.lock().push(Call::Greet(peer));
     }
 
+    // The tests do not check idle sessions (`part`), liveness reports (`heard`) or exits (`bury`).
     fn part(&self, _peer: NodeId) {}
 
     fn heard(&self, _peer: NodeId, _at: Instant) {}
@@ -65,6 +67,7 @@ impl Membership for FakeProtocol {
     }
 
     async fn stopped(&self) -> GossipStopped {
+        // Report a graceful stop.
         GossipStopped::InOrder
     }
 

@@ -34,8 +34,8 @@ use crate::{GossipStopped, config::MESSAGE_BYTES_MAX, membership::Event};
 /// The number of intervals between checks for nodes that chitchat has dropped.
 const CLEANING_INTERVALS: u32 = 5;
 
-/// The extra silence allowed for a suspected node, as a multiple of the delay that a large mesh adds between
-/// exchanges. Almost every live node is heard from within this time.
+/// The extra silence allowed for a suspected node, as a multiple of `Pace::extra_delay` (the delay that a
+/// large mesh adds between gossip exchanges). Almost every live node is heard from within this time.
 const SUSPECT_SILENCE_DELAYS: u32 = 5;
 /// The extra silence allowed for a node that is not suspected, in the same unit as `SUSPECT_SILENCE_DELAYS`.
 /// It is large because heartbeats travel several hops, and false positives must be rare across all pairs of
@@ -48,6 +48,7 @@ pub(super) struct Driver {
     generation: u64,
     inbox: mpsc::Receiver<QueuedMessage>,
     chitchat: Arc<tokio::sync::Mutex<Chitchat>>,
+    /// Signals changes in the set of nodes that chitchat considers alive.
     liveness: watch::Receiver<BTreeMap<ChitchatId, NodeState>>,
     /// The version of our record that was last given to chitchat.
     applied_version: u64,
@@ -161,8 +162,8 @@ impl Driver {
     }
 
     /// Evicts dead nodes to free capacity. chitchat cannot drop a node early, so this replaces chitchat's
-    /// state with a new instance that has only the remaining nodes. The filter tracks when each node was last
-    /// heard from, so the set of live nodes is unaffected.
+    /// state with a new instance that has only the remaining nodes. The message filter tracks when each node
+    /// was last heard from, so the set of live nodes is unaffected.
     async fn evict(&mut self) {
         let now = Instant::now();
         let config = &self.shared.config;
@@ -228,6 +229,8 @@ impl Driver {
         }
     }
 
+    /// Computes the set of live nodes and reports it to the directory. Starts from chitchat's set, and
+    /// corrects it with evidence from messages and sessions.
     fn report_alive(&mut self, now: Instant, chitchat: &Chitchat) {
         let live = chitchat.live_nodes().filter_map(|member| node_of(member.gossip_advertise_addr));
         let mut alive: BTreeSet<_> = live.collect();
@@ -274,6 +277,7 @@ impl Driver {
             }
             dies_at > now
         });
+        // Remove the "buried" nodes, whose processes are known to have exited.
         let filter = self.shared.filter.lock();
         let generation = |id: &NodeId| filter.newest(*id).map(|newest| newest.record.generation);
         alive
@@ -298,8 +302,8 @@ impl Driver {
     }
 }
 
-/// Connects the driver to chitchat, which opens its socket before it creates the state that the
-/// driver works on.
+/// The socket that chitchat polls, which runs the driver. The driver arrives later through `pending_driver`,
+/// because chitchat opens its socket before it creates the state that the driver needs.
 struct DriverSocket {
     shared: Arc<Shared>,
     pending_driver: oneshot::Receiver<Driver>,

@@ -13,10 +13,10 @@
 //! | a heartbeat | it is plausible for the age of the run |
 //! | an update about this node | never; but our own record with a newer generation restarts gossip |
 //!
-//! **Heartbeats are not signed.** A malicious member can make a dead node look alive for as long as it lies.
-//! It cannot make a live node look dead by reporting too high a heartbeat: the owner sees that value in the
-//! next digests, and raises its own heartbeat above it. Only members can lie like this, and each has a
-//! certificate from the CA.
+//! **Heartbeats are not signed.** A malicious member can make a dead node look alive for as long as the
+//! member keeps lying. It cannot make a live node look dead by reporting too high a heartbeat: the affected
+//! node sees that value in the next digests, and raises its own heartbeat above it. Only members can lie like
+//! this, and each has a certificate from the CA.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -74,11 +74,13 @@ pub(super) struct FilterResult {
 /// Checks messages against earlier, verified ones. It tracks exactly the nodes that chitchat may know.
 pub(super) struct Filter {
     credentials: Credentials,
+    /// The generation of this node's current run.
     own_generation: u64,
+    /// The newest generation among our own records that other nodes have sent us; 0 if none.
     newest_own_generation: u64,
     nodes_max: usize,
     nodes: BTreeMap<NodeId, KnownNode>,
-    /// The number of runs of all `nodes`.
+    /// The total number of runs across all `nodes`.
     runs: usize,
     /// Whether a run was rejected for lack of capacity since the last eviction.
     needs_eviction: bool,
@@ -122,7 +124,8 @@ struct KnownNode {
     runs: BTreeMap<u64, Run>,
 }
 
-/// The newest verified record of a node, and its text. The same text need not be verified again.
+/// The newest verified record of a node, and its signed and encoded form (`text`). If the same text arrives
+/// again, it need not be verified again.
 pub(super) struct VerifiedRecord {
     pub(super) text: String,
     pub(super) record: Arc<NodeRecord>,
@@ -248,8 +251,9 @@ impl Filter {
         filtered
     }
 
-    /// Forgets the runs that chitchat has forgotten, which are the runs absent from `kept` in both this call
-    /// and the previous call. Returns the nodes that have no run left.
+    /// Forgets the runs that chitchat has forgotten. `kept` holds the runs that chitchat still has. A run is
+    /// forgotten once it is absent from `kept` in two consecutive calls. Returns the nodes that have no run
+    /// left.
     pub(super) fn forget_all_but(&mut self, kept: &BTreeSet<RunId>) -> Vec<NodeId> {
         for (id, known) in &mut self.nodes {
             // Remove a run only when it is missing twice, because the message that introduced it may still be
@@ -479,8 +483,8 @@ impl Filter {
         let (text, record) = (entry.value.clone(), Arc::new(record));
         let verified = VerifiedRecord { text, record: Arc::clone(&record) };
         self.nodes.get_mut(&id).expect("the node was just admitted").newest = Some(verified);
-        // Set `from` to 0: the single entry is the node's whole state, so the delta applies regardless of
-        // chitchat's earlier state.
+        // Set the delta's base version (`from`) to 0: the single entry is the node's whole state, so the
+        // delta applies regardless of chitchat's earlier state.
         Ok(Some(PassedDelta { node: NodeDelta { from: 0, ..node }, new_record: Some(record) }))
     }
 
@@ -516,7 +520,7 @@ impl Filter {
 /// The part of a delta about one node, after the filter.
 struct PassedDelta {
     node: NodeDelta,
-    /// Its record, if that was verified for the first time.
+    /// The node's record, if it was verified for the first time.
     new_record: Option<Arc<NodeRecord>>,
 }
 
@@ -543,7 +547,8 @@ fn only_entry(node: &NodeDelta) -> Result<Option<&Entry>, Rejection> {
     if node.gc_version != 0 {
         return Err(Rejection::Collected);
     }
-    // chitchat sets `newest` only for a node without entries, but nodes of this mesh always have one entry.
+    // chitchat sets `newest` (the node's highest version) only for a node without entries, but nodes of this
+    // mesh always have one entry.
     if node.newest.is_some() {
         return Err(Rejection::Version);
     }

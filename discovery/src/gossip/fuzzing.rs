@@ -44,7 +44,8 @@ pub fn discovery_gossip_filter(bytes: &[u8]) {
     assert!(decoded.is_ok(), "chitchat cannot read the filtered message: {filtered:?}");
 }
 
-/// Filters the same message twice. Returns the second result, with the records of the first.
+/// Filters the same message twice. Returns the second result, but with the newly verified records from the
+/// first result.
 fn filter_twice(bytes: &[u8]) -> Option<FilterResult> {
     let mut message = Message::decode(bytes).ok()?;
     let (digest, delta) = match &mut message {

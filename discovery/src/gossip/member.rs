@@ -1,8 +1,9 @@
 //! chitchat's identifier for one run (generation) of a node.
 //!
-//! chitchat identifies nodes by a name, a generation and a socket address. The address is derived from the 16
-//! bytes of the node id, so each can be converted to the other, and gossip never reaches a real address. The
-//! name is empty: it would carry no information, but would be in every message for every node.
+//! chitchat identifies nodes by a name, a generation and a socket address. The address is synthetic: it is an
+//! IPv6 address with the 16 bytes of the node id. Ids and addresses therefore convert in both directions, and
+//! nothing is ever sent to such an address. The name is empty: it would carry no information, but would be in
+//! every message for every node.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 

@@ -12,8 +12,8 @@ use super::{
 };
 use crate::{NodeRecord, config::MESSAGE_BYTES_MAX};
 
-/// Maximum new records in one message that are forwarded immediately. A message with more is the initial sync
-/// of a node that just joined, and the other peers already have those records.
+/// Maximum new records that a received message may contain for them to be forwarded immediately. A message
+/// with more is the initial sync of a node that just joined, and the other peers already have those records.
 const FORWARDED_RECORDS_MAX: usize = 8;
 
 /// The minimum interval between two forwarding messages. Records that arrive in between are batched.
@@ -22,9 +22,10 @@ const BATCH_INTERVAL: Duration = Duration::from_millis(50);
 /// The target size of a batch in bytes. Once a message reaches it, further records wait for the next message.
 const BATCH_BYTES: usize = MESSAGE_BYTES_MAX / 2;
 
-/// The records to forward.
+/// The queue of nodes whose new records are waiting to be forwarded.
 #[derive(Default)]
 pub(super) struct RelayQueue {
+    /// The nodes whose records have not been forwarded yet.
     pending: BTreeSet<NodeId>,
     /// The peer that sent all pending records, if they have a single source.
     from: Option<NodeId>,
@@ -32,7 +33,7 @@ pub(super) struct RelayQueue {
     next_at: Option<Instant>,
 }
 
-/// A message for all peers, excluding `except`.
+/// A message that forwards records to all peers other than `except`.
 pub(super) struct Relay {
     pub(super) message: Vec<u8>,
     pub(super) except: Option<NodeId>,
@@ -118,22 +119,22 @@ mod tests {
             Message::Ack { delta } => delta.len(),
             other => panic!("{other:?}"),
         };
-        let mut news = RelayQueue::default();
-        assert_eq!(news.due_at(Instant::now()), None);
-        news.enqueue(PEER, [id(1)].into_iter());
-        let first = news.take(&filter, Instant::now()).expect("the first update is due at once");
+        let mut queue = RelayQueue::default();
+        assert_eq!(queue.due_at(Instant::now()), None);
+        queue.enqueue(PEER, [id(1)].into_iter());
+        let first = queue.take(&filter, Instant::now()).expect("the first update is due at once");
         assert_eq!((first.except, records(first)), (Some(PEER), 1));
 
-        news.enqueue(PEER, [id(2)].into_iter());
-        news.enqueue(id(1), [id(3)].into_iter());
-        assert!(news.take(&filter, Instant::now()).is_none(), "the next batch is not due yet");
+        queue.enqueue(PEER, [id(2)].into_iter());
+        queue.enqueue(id(1), [id(3)].into_iter());
+        assert!(queue.take(&filter, Instant::now()).is_none(), "the next batch is not due yet");
         tokio::time::advance(BATCH_INTERVAL).await;
-        let second = news.take(&filter, Instant::now()).unwrap();
+        let second = queue.take(&filter, Instant::now()).unwrap();
         assert_eq!((second.except, records(second)), (None, 2));
-        assert_eq!(news.due_at(Instant::now()), None);
+        assert_eq!(queue.due_at(Instant::now()), None);
 
         let many: Vec<_> = (0..=FORWARDED_RECORDS_MAX).map(|_| id(1)).collect();
-        news.enqueue(PEER, many.into_iter());
-        assert_eq!(news.due_at(Instant::now()), None, "records received on joining are not forwarded");
+        queue.enqueue(PEER, many.into_iter());
+        assert_eq!(queue.due_at(Instant::now()), None, "records received on joining are not forwarded");
     }
 }

@@ -67,8 +67,8 @@ impl Pace {
         may_start_exchange
     }
 
-    /// How much longer the mean time between exchanges is in an idle mesh of this many nodes than in a small
-    /// mesh.
+    /// The extra delay of a large mesh: the mean time between exchanges in an idle mesh of `nodes` nodes,
+    /// minus the same time in a small mesh.
     pub(super) fn extra_delay(&self, nodes: usize) -> Duration {
         self.spacing_for(nodes, IDLE_FACTOR).saturating_sub(self.spacing)
     }

@@ -28,6 +28,7 @@ fn fixture() -> Fixture {
 }
 
 impl Fixture {
+    /// Signs a record of this node.
     fn seal(&self, generation: u64, version: u64) -> Sealed {
         let announcement =
             Announcement { state: NodeState::Ready, addresses: Vec::new(), zone: None, services: Vec::new() };
@@ -83,6 +84,7 @@ async fn a_stop_is_graceful_and_wakes_waiters() {
     let fixture = fixture();
     fixture.gossip.start(fixture.seal(1, 1)).await;
     let (stopped, ()) = tokio::join!(fixture.gossip.stopped(), fixture.gossip.stop());
+    // `InOrder` means a graceful stop.
     assert_eq!(stopped, GossipStopped::InOrder);
     assert_eq!(fixture.gossip.stopped().await, GossipStopped::InOrder);
 }

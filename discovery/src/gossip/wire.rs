@@ -39,6 +39,8 @@ const OPERATIONS_MAX: usize = 4096;
 /// Maximum size of one block after decompression. Further data goes into the next block.
 const BLOCK_BYTES_MAX: usize = u16::MAX as usize;
 
+/// A chitchat message. An exchange consists of `Syn`, `SynAck` and `Ack`. `BadCluster` is the response to a
+/// `Syn` from another mesh.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Message {
     Syn { digest: Vec<DigestEntry>, mesh: String },
@@ -55,6 +57,7 @@ pub(super) struct MemberId {
     pub(super) address: SocketAddr,
 }
 
+/// One entry of a digest, the list of all nodes that the sender knows.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct DigestEntry {
     pub(super) member: MemberId,
@@ -64,6 +67,7 @@ pub(super) struct DigestEntry {
     pub(super) version: u64,
 }
 
+/// The updates about one node that the receiver lacks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct NodeDelta {
     pub(super) member: MemberId,
@@ -76,6 +80,7 @@ pub(super) struct NodeDelta {
     pub(super) newest: Option<u64>,
 }
 
+/// One key-value pair of a node's state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Entry {
     pub(super) key: String,

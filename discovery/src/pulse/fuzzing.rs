@@ -82,6 +82,7 @@ fn replace_placeholder(entry: &mut Entry) {
     entry.id = real_id(entry.id);
 }
 
+/// Maps a placeholder id to the id of the peer or of this node. Other ids are unchanged.
 fn real_id(id: NodeId) -> NodeId {
     match id.as_bytes() {
         [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0] => peer().id(),
@@ -97,6 +98,7 @@ fn peer_record(version: u64) -> Sealed {
     records[usize::from(version != 2)].clone()
 }
 
+/// Signs a record for the node with these credentials.
 fn sealed(credentials: &qmesh_transport::Credentials, generation: u64, version: u64) -> Sealed {
     let order = Order { incarnation: 1, generation, version };
     let announcement =

@@ -43,6 +43,7 @@ pub(super) struct Machine {
     interval: Duration,
     nodes_max: usize,
     timeouts: Timeouts,
+    /// The unit in which this node encodes ages (times since a node was last heard from).
     unit: AgeUnit,
     members: Members,
     neighbours: Vec<NodeId>,
@@ -50,14 +51,16 @@ pub(super) struct Machine {
     connected: BTreeSet<NodeId>,
     rotation: PeerRotation,
     response_limit: ResponseLimit,
-    /// Nodes whose records are deferred to the next pulse, because they were forwarded very recently.
+    /// Nodes whose newest records are forwarded with the next pulse rather than at once, because a record of
+    /// the same node was forwarded very recently.
     relay_pending: BTreeSet<NodeId>,
     /// When a pulse was last sent to all neighbours at once.
     broadcast_at: Option<Instant>,
-    /// Whether a pulse to all neighbours was deferred to the next regular pulse, because one was sent very
-    /// recently.
+    /// Whether a broadcast (a pulse to all neighbours) is needed. It waits for the next regular pulse if the
+    /// previous broadcast was very recent.
     broadcast_pending: bool,
     run: Option<Run>,
+    /// The newest generation among our own records that other nodes have sent us; 0 if none.
     newest_own_generation: u64,
 }
 
@@ -68,6 +71,7 @@ struct Run {
     /// When the next live node will be declared dead, unless it is heard from first.
     next_death: Option<Instant>,
     grace: GracePeriod,
+    /// Whether a peer has sent a record of this node that is newer than our own. If so, the run stops.
     is_superseded: bool,
 }
 
@@ -87,7 +91,7 @@ struct PeerRotation {
     /// The connected non-neighbour that was picked most recently.
     last_connected: NodeId,
     /// The dead node that was picked most recently.
-    dead: NodeId,
+    last_dead: NodeId,
 }
 
 /// The messages, events and rejections that a step produces.
@@ -128,7 +132,7 @@ impl Machine {
             members: Members::new(own, timeouts),
             neighbours: Vec::new(),
             connected: BTreeSet::new(),
-            rotation: PeerRotation { pulses: 0, rounds: 0, last_connected: own, dead: own },
+            rotation: PeerRotation { pulses: 0, rounds: 0, last_connected: own, last_dead: own },
             response_limit: ResponseLimit::new(interval / 4),
             relay_pending: BTreeSet::new(),
             broadcast_at: None,
@@ -215,7 +219,7 @@ impl Machine {
         self.members.len()
     }
 
-    /// Whether a node was alive at the last check.
+    /// Whether a node was alive at the last call of `check_alive`.
     #[cfg(any(test, feature = "__fuzzing"))]
     pub(super) fn is_alive(&self, id: NodeId) -> bool {
         self.members.is_alive(id)
@@ -324,8 +328,8 @@ impl Machine {
         effects
     }
 
-    /// Merges the ages in buckets where both sides have the same members. Responds with details about the
-    /// other buckets.
+    /// Handles a pulse. Merges its ages for the buckets in which both sides have the same members, and
+    /// responds with a `Detail` message for the buckets whose members or records differ.
     fn handle_pulse(&mut self, from: NodeId, pulse: &Pulse, now: Instant, effects: &mut Effects) {
         let prefix_bits = u8::try_from(pulse.buckets.len().ilog2()).expect("there are 256 buckets at most");
         let ours = self.members.buckets(prefix_bits, self.unit, now);
@@ -353,8 +357,8 @@ impl Machine {
         }
     }
 
-    /// Requests the records that we lack, and sends those that the peer lacks. Returns whether the set of
-    /// live nodes may have changed.
+    /// Handles a `Detail` message: requests the records that we lack, and sends the records that the peer
+    /// lacks. Returns whether the set of live nodes may have changed.
     fn handle_detail(&mut self, from: NodeId, detail: &Detail, now: Instant, effects: &mut Effects) -> bool {
         let (mut needs_alive_check, mut wanted, mut peer_lacks) = (false, Vec::new(), BTreeSet::new());
         for entry in &detail.entries {
@@ -382,6 +386,7 @@ impl Machine {
         needs_alive_check
     }
 
+    /// Handles a `Records` message: stores and forwards new records, and sends the requested records.
     fn handle_records(&mut self, from: NodeId, message: Records, now: Now, effects: &mut Effects) {
         let Records { unit, purpose, wanted, records } = message;
         let (mut new_records, mut failures) = (Vec::new(), 0);
@@ -398,7 +403,7 @@ impl Machine {
                 break;
             }
         }
-        let relay_pending: Vec<_> = new_records
+        let to_forward: Vec<_> = new_records
             .iter()
             .map(|record| record.id)
             .filter(|id| purpose == Purpose::News || *id == from)
@@ -407,7 +412,7 @@ impl Machine {
             effects.events.push(Event::Records(new_records));
         }
         self.check_alive(now.instant, effects);
-        self.relay(relay_pending, Some(from), now.instant, effects);
+        self.relay(to_forward, Some(from), now.instant, effects);
         if !wanted.is_empty() && self.response_limit.allows(from, ResponseKind::Records, now.instant) {
             effects.messages.push((from, self.records(Vec::new(), wanted, now.instant)));
         } else if purpose == Purpose::TruncatedResponse
@@ -418,7 +423,7 @@ impl Machine {
         }
     }
 
-    /// Stores a record if it is new.
+    /// Verifies and stores a record if it is new. Returns the record if it was stored.
     fn accept_record(
         &mut self,
         SentRecord { entry, text }: SentRecord,
@@ -479,7 +484,7 @@ impl Machine {
         !self.members.is_alive(id)
     }
 
-    /// Sends a pulse, or pending records, to the next peer.
+    /// Forwards the pending records, sends a pending broadcast, and sends a pulse to the next peer.
     fn send_pulse(&mut self, now: Instant, effects: &mut Effects) {
         let relay_pending = std::mem::take(&mut self.relay_pending);
         self.relay(relay_pending, None, now, effects);
@@ -501,9 +506,9 @@ impl Machine {
         }
         rotation.rounds += 1;
         if rotation.rounds.is_multiple_of(ROUNDS_PER_DEAD_PROBE)
-            && let Some(dead) = self.members.next_dead(rotation.dead)
+            && let Some(dead) = self.members.next_dead(rotation.last_dead)
         {
-            rotation.dead = dead;
+            rotation.last_dead = dead;
             return Some(dead);
         }
         let after = (Bound::Excluded(rotation.last_connected), Bound::Unbounded);

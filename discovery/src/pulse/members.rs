@@ -25,7 +25,7 @@ pub(super) struct Members {
     timeouts: Timeouts,
     known: BTreeMap<NodeId, Member>,
     /// The number of live members.
-    living: usize,
+    live_count: usize,
     suspicions: Suspicions,
     /// Whether a node was heard from after a long silence. Other nodes may be about to declare it dead.
     is_urgent: bool,
@@ -56,7 +56,7 @@ pub(super) struct Member {
     first_seen: Instant,
     /// Whether the node was alive at the last check.
     is_alive: bool,
-    /// When its record was last forwarded.
+    /// When the node's record was last forwarded.
     pub(super) relayed_at: Option<Instant>,
     /// A hash of the id and the generation.
     members_hash: u64,
@@ -79,7 +79,7 @@ impl Members {
             own,
             timeouts,
             known: BTreeMap::new(),
-            living: 0,
+            live_count: 0,
             suspicions: Suspicions::default(),
             is_urgent: false,
         }
@@ -141,14 +141,14 @@ impl Members {
         let own = self.own;
         let removed = self.known.extract_if(.., |id, member| *id != own && should_remove(member));
         let removed: Vec<_> = removed.map(|(id, _)| id).collect();
-        self.living = self.living().count();
+        self.live_count = self.living().count();
         removed
     }
 
     /// Removes this node from the members.
     pub(super) fn remove_own(&mut self) {
         if self.known.remove(&self.own).is_some_and(|own| own.is_alive) {
-            self.living -= 1;
+            self.live_count -= 1;
         }
     }
 
@@ -170,7 +170,8 @@ impl Members {
         }
     }
 
-    /// Counts a node as dead until its suspicion is cleared.
+    /// Marks a node as exited ("buried"). The node counts as dead until `clear_suspicion` is called or the
+    /// mark expires.
     pub(super) fn bury(&mut self, id: NodeId, now: Instant) {
         if let Some(member) = self.known.get(&id) {
             self.suspicions.bury(id, member.record.generation, now, self.timeouts.stale_report_window);
@@ -199,13 +200,13 @@ impl Members {
         }
     }
 
-    /// Determines which nodes are alive, measuring their silence up to `as_of`, which is earlier than `now`
-    /// during a grace period. Also forgets the nodes that have been silent for longer than the retention time
-    /// at `now`.
+    /// Determines which nodes are alive, measuring their silence up to `as_of`. During a grace period,
+    /// `as_of` is earlier than `now`. Also forgets the nodes that, at `now`, have been silent for longer than
+    /// the retention time.
     pub(super) fn check_alive(&mut self, now: Instant, as_of: Instant) -> AliveCheck {
         let (own, timeouts, suspicions) = (self.own, self.timeouts, &self.suspicions);
         let (mut has_changed, mut next_death) = (false, None);
-        self.living = 0;
+        self.live_count = 0;
         for (id, member) in &mut self.known {
             let silence =
                 if suspicions.is_suspected(*id, now) { timeouts.suspect_silence } else { timeouts.silence };
@@ -217,7 +218,7 @@ impl Members {
             has_changed |= is_alive != member.is_alive;
             member.is_alive = is_alive;
             if is_alive {
-                self.living += 1;
+                self.live_count += 1;
                 next_death = next_death.into_iter().chain(dies_at).min();
             }
         }
@@ -234,7 +235,7 @@ impl Members {
         self.known.iter().filter(|(_, member)| member.is_alive)
     }
 
-    /// The nodes to which this one sends most of its pulses.
+    /// This node's neighbours, to which it sends most of its pulses.
     pub(super) fn neighbours(&self) -> Vec<NodeId> {
         // Check that this node is known, not that it is alive: after leaving, it still needs neighbours to
         // announce its departure.
@@ -256,7 +257,7 @@ impl Members {
 
     /// How many leading bits of an id determine its bucket.
     pub(super) fn prefix_bits(&self) -> u8 {
-        let buckets = self.living.div_ceil(BUCKET_NODES).next_power_of_two().min(BUCKETS_MAX);
+        let buckets = self.live_count.div_ceil(BUCKET_NODES).next_power_of_two().min(BUCKETS_MAX);
         u8::try_from(buckets.ilog2()).expect("there are 256 buckets at most")
     }
 

@@ -8,11 +8,12 @@ use qmesh_transport::NodeId;
 
 use crate::{Rejection, config::MESSAGE_BYTES_MAX};
 
-/// Maximum number of buckets. The first byte of an id determines its bucket. A pulse with more is dropped and
-/// counted.
+/// Maximum number of buckets. The first byte of an id determines its bucket. A pulse with more buckets is
+/// dropped and counted.
 pub(super) const BUCKETS_MAX: usize = 256;
 
-/// Maximum number of leading bits that determine a bucket. A pulse with more is dropped and counted.
+/// Maximum `prefix_bits`, the number of leading bits of an id that determine its bucket. A message with a
+/// longer prefix is dropped and counted.
 const SPLIT_MAX: u8 = 8;
 
 /// The size of an entry: id, generation, version, age.
@@ -54,6 +55,7 @@ pub(super) struct Bucket {
     pub(super) ages: Vec<Age>,
 }
 
+/// One entry per node for the buckets whose hashes differed from the hashes in a pulse.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Detail {
     pub(super) unit: AgeUnit,
@@ -64,6 +66,7 @@ pub(super) struct Detail {
     pub(super) entries: Vec<Entry>,
 }
 
+/// Records for the receiver, and a request for other records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Records {
     pub(super) unit: AgeUnit,

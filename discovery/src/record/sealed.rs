@@ -193,8 +193,8 @@ fn wire_record(order: Order, announcement: &Announcement) -> wire::Record {
     let (mut sockets, mut addresses) = (Vec::new(), Vec::new());
     for address in &announcement.addresses {
         match address {
-            // Announce a Unix path in `sockets`, together with the id that identifies it. Older nodes skip
-            // that field.
+            // Announce a Unix path in `sockets`, together with the socket's id (the field `place`). Older
+            // nodes skip `sockets`.
             Address::Unix(path) => {
                 sockets.extend(socket_id_of(path).map(|place| wire::Socket { path: path.clone(), place }))
             }

@@ -1,5 +1,5 @@
-//! Reads the addresses in a data directory: those of the nodes on this host, and those of the mesh
-//! that the host has joined.
+//! Reads seed addresses from a data directory: the addresses of the nodes on this host, and the addresses
+//! that the host contacted when it joined the mesh.
 
 use std::{
     fs,

@@ -48,6 +48,7 @@ impl Mdns {
         Self::with_daemon(ServiceDaemon::new().map_err(seed_error)?, &credentials.realms(), credentials.id())
     }
 
+    /// Starts listening through `daemon`. Each of the `realms` identifies our mesh by its name and one CA.
     fn with_daemon(daemon: ServiceDaemon, realms: &[String], id: NodeId) -> Result<Self, SeedError> {
         let events = daemon.browse(SERVICE).map_err(seed_error)?;
         let found = Mutex::new(Discovered { events, nodes: BTreeMap::new() });
@@ -61,10 +62,9 @@ impl Mdns {
         })
     }
 
-    /// Announces that this node can be reached at `addresses`, and replaces the previous
-    /// announcement. Only socket addresses are announced, and of these only the ones with the same
-    /// port as the first. A wildcard announces all addresses of this host. Without socket
-    /// addresses, nothing is announced.
+    /// Announces that this node can be reached at `addresses`, and replaces the previous announcement. Only
+    /// QUIC socket addresses are announced, and only if they have the same port as the first such address. A
+    /// wildcard announces all addresses of this host. Without a QUIC socket address, nothing is announced.
     ///
     /// # Errors
     /// [`SeedError::Mdns`]: the daemon is busy or has stopped. The previous announcement stays

@@ -21,8 +21,8 @@ pub(super) async fn resolve(
     }
 }
 
-/// The system resolver does not report whether an unknown name exists without addresses, so every name counts
-/// as existing.
+/// Always returns `true`. The system resolver does not distinguish a nonexistent name from a name without
+/// addresses.
 #[expect(clippy::unused_async, reason = "matches the signature with the feature `dns`")]
 pub(super) async fn exists(_host: &str, _server: Option<SocketAddr>) -> bool {
     true

@@ -56,14 +56,15 @@ async fn dns_server(tasks: &mut JoinSet<io::Result<()>>) -> SocketAddr {
         let mut query = [0; 512];
         loop {
             let (length, client) = socket.recv_from(&mut query).await?;
-            socket.send_to(&dns_answer(&query[..length]), client).await?;
+            socket.send_to(&dns_response(&query[..length]), client).await?;
         }
     });
     address
 }
 
-/// Answers with two A records, one AAAA record, or an error that the name does not exist.
-fn dns_answer(query: &[u8]) -> Vec<u8> {
+/// Builds the response to a query. `mesh.test` has two A records and one AAAA record, `empty.test` has no
+/// records, and no other name exists.
+fn dns_response(query: &[u8]) -> Vec<u8> {
     let question_end = 12 + query[12..].iter().position(|byte| *byte == 0).unwrap() + 5;
     let is_empty = query[12..].starts_with(b"\x05empty\x04test\x00");
     let is_known = is_empty || query[12..].starts_with(b"\x04mesh\x04test\x00");
@@ -74,14 +75,14 @@ fn dns_answer(query: &[u8]) -> Vec<u8> {
         _ => vec![],
     };
     let response_code = if is_known { 0 } else { 3 };
-    let mut answer = query[..2].to_vec();
-    answer.extend([0x81, 0x80 | response_code, 0, 1, 0, u8::try_from(records.len()).unwrap(), 0, 0, 0, 0]);
-    answer.extend(&query[12..question_end]);
+    let mut response = query[..2].to_vec();
+    response.extend([0x81, 0x80 | response_code, 0, 1, 0, u8::try_from(records.len()).unwrap(), 0, 0, 0, 0]);
+    response.extend(&query[12..question_end]);
     for data in records {
-        answer.extend([0xc0, 12, 0, kind, 0, 1, 0, 0, 0, 60, 0, u8::try_from(data.len()).unwrap()]);
-        answer.extend(data);
+        response.extend([0xc0, 12, 0, kind, 0, 1, 0, 0, 0, 60, 0, u8::try_from(data.len()).unwrap()]);
+        response.extend(data);
     }
-    answer
+    response
 }
 
 #[tokio::test]

@@ -28,6 +28,7 @@ async fn check(rejection: Rejection, lie: impl Fn(NodeId) -> Vec<u8>) {
     let (mesh, ids) = Mesh::of(Protocol::Chitchat, 4).await;
     let [viewer, liar, victim, _] = ids[..] else { panic!("four nodes") };
     for target in [viewer, victim] {
+        // `map` returns a node's membership handle.
         mesh.map(target).received(liar, lie(victim).into());
     }
     assert!(mesh.map(viewer).stats().rejections(rejection) > 0, "{:?}", mesh.map(viewer).stats());

@@ -10,6 +10,7 @@ use crate::network::Mesh;
 /// How many bytes each of fifty nodes sends per second, and the size of a digest.
 async fn measure_traffic(protocol: Protocol) -> (u64, usize) {
     let (mesh, ids) = Mesh::of(protocol, 50).await;
+    // `map` returns a node's membership handle.
     let sent = |mesh: &Mesh| ids.iter().map(|id| mesh.map(*id).stats().bytes_out).sum::<u64>();
     let before = sent(&mesh);
     sleep(Duration::from_secs(2)).await;
@@ -19,6 +20,7 @@ async fn measure_traffic(protocol: Protocol) -> (u64, usize) {
 #[tokio::test(start_paused = true)]
 async fn chitchat_sends_six_digests_an_interval() {
     let (bytes_per_second, digest) = measure_traffic(Protocol::Chitchat).await;
+    // Six digests per interval, 50 nodes of 53 bytes each, and five intervals per second.
     let documented = 6 * 50 * 53 * 5;
     assert!(bytes_per_second.abs_diff(documented) < documented / 20, "{bytes_per_second} B/s");
     assert_eq!(digest, 2 + 50 * 53);

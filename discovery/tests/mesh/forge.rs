@@ -1,10 +1,11 @@
-//! Messages that no honest node sends, written by hand.
+//! Builders for forged chitchat messages, which no honest node sends.
 
 use qmesh_transport::NodeId;
 
 /// A builder for a delta about one generation of a node.
 pub(crate) struct Delta(Vec<u8>);
 
+/// The status of a normal entry. `DELETED` marks a tombstone, and `EXPIRING` an entry with a time to live.
 pub(crate) const SET: u8 = 0;
 pub(crate) const DELETED: u8 = 1;
 pub(crate) const EXPIRING: u8 = 2;
@@ -27,6 +28,7 @@ impl Delta {
         self
     }
 
+    /// Adds a claim that `version` is the node's highest version.
     pub(crate) fn newest(mut self, version: u64) -> Self {
         self.0.push(2);
         number(&mut self.0, version);

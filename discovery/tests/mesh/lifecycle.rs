@@ -12,6 +12,7 @@ const SECOND: Duration = Duration::from_secs(1);
 
 pub(crate) async fn fifty_nodes_detect_a_killed_node_within_two_seconds(protocol: Protocol) {
     let (mut mesh, mut ids) = Mesh::of(protocol, 50).await;
+    // `map` returns a node's membership handle.
     let snapshot = mesh.map(ids[7]).directory().snapshot();
     assert_eq!(snapshot.endpoints("chat.Chat").len(), 50);
     assert_eq!(snapshot.service_names().collect::<Vec<_>>(), ["chat.Chat"]);
@@ -28,6 +29,7 @@ pub(crate) async fn fifty_nodes_detect_a_killed_node_within_two_seconds(protocol
 pub(crate) async fn two_nodes_see_each_other_as_soon_as_they_connect(protocol: Protocol) {
     let (mut mesh, ids) = Mesh::of(protocol, 3).await;
     let new_node = mesh.start("newcomer", 1).await;
+    // `greet` opens a session between two nodes.
     mesh.greet(new_node, ids[0]);
     let see_each_other =
         |mesh: &Mesh| mesh.view(new_node, ids[0]).is_some() && mesh.view(ids[0], new_node).is_some();
@@ -73,6 +75,7 @@ pub(crate) async fn a_node_declared_dead_stays_unlisted_although_peers_still_rep
     let dead = ids.swap_remove(2);
     mesh.kill(dead);
     tokio::time::sleep(Duration::from_millis(10)).await;
+    // Report to one node that the process has exited. That node declares it dead at once ("buries" it).
     mesh.map(ids[0]).bury(dead);
     let is_gone = |mesh: &Mesh| mesh.view(ids[0], dead).is_none();
     mesh.until("the buried node is removed", mesh.config.interval, is_gone).await;
@@ -82,6 +85,7 @@ pub(crate) async fn a_node_declared_dead_stays_unlisted_although_peers_still_rep
 
 pub(crate) async fn a_suspected_node_stays_alive_while_any_peer_hears_from_it(protocol: Protocol) {
     let (mut mesh, mut ids) = Mesh::with_config_and_nodes(slow_detector(protocol), 4).await;
+    // The remote node has a session with `ids[0]` only.
     let remote = mesh.start_behind(ids[0], "remote").await;
     ids.push(remote);
     mesh.until("all nodes see the remote node", 2 * SECOND, |mesh| mesh.all_see_exactly(&ids)).await;

@@ -42,6 +42,7 @@ pub(crate) struct Mesh {
 struct Node {
     /// The node's membership handle.
     map: GopherMap,
+    /// The task that restarts the node's gossip after a failure.
     supervisor: AbortHandle,
 }
 
@@ -52,6 +53,7 @@ struct Links {
     queue: Mutex<VecDeque<(Instant, NodeId, NodeId, Bytes)>>,
     /// Wakes the delivery task when a message is queued.
     queued: Notify,
+    /// The membership handle of each running node.
     running: Mutex<BTreeMap<NodeId, GopherMap>>,
     /// The nodes on one side of a partition.
     isolated: Mutex<BTreeSet<NodeId>>,
@@ -167,8 +169,8 @@ impl Mesh {
         id
     }
 
-    /// Starts a node that has a session with `gateway` only, so that it learns about all others from
-    /// it.
+    /// Starts a node that has a session with `gateway` only, so that it learns about all other nodes from
+    /// `gateway`.
     pub(crate) async fn start_behind(&mut self, gateway: NodeId, name: &str) -> NodeId {
         let id = self.identity.credentials(name).unwrap().id();
         self.links.gateways.lock().insert(id, gateway);

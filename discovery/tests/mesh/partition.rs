@@ -57,7 +57,7 @@ pub(crate) async fn a_node_keeps_its_generation_across_a_ten_minute_partition(pr
     assert_eq!(
         mesh.view(ids[1], ids[0]).unwrap(),
         before,
-        "neither its incarnation nor its generation has changed"
+        "the partitioned node keeps its incarnation and its generation"
     );
 }
 
@@ -67,6 +67,7 @@ pub(crate) async fn a_peer_stays_alive_without_gossip_while_its_data_arrives(pro
     mesh.isolate(&ids[1..]);
     let end = Instant::now() + mesh.config.dead_grace * 2;
     while Instant::now() < end {
+        // Report to the first node's membership handle that data other than gossip arrived from the peer.
         mesh.map(ids[0]).heard(ids[1], Instant::now());
         mesh.throughout("the peer stays alive", mesh.config.silence_min / 2, is_alive).await;
     }

@@ -10,7 +10,7 @@ use crate::{
 
 const OWN_GENERATION: u64 = 100;
 
-/// The filter of one node, and the identities of its mesh.
+/// The filter of one node, and the identity that issues credentials for the nodes of its mesh.
 struct Fixture {
     identity: Identity,
     filter: Filter,
@@ -27,6 +27,7 @@ fn now() -> Now {
     Now { wall: UnixTime::now(), instant: Instant::now() }
 }
 
+/// Signs a record for the node with these credentials.
 fn seal(credentials: &Credentials, generation: u64, version: u64) -> Sealed {
     let announcement =
         Announcement { state: NodeState::Ready, addresses: Vec::new(), zone: None, services: Vec::new() };
@@ -65,6 +66,7 @@ impl Fixture {
         self.filter.check_message(from, message, now())
     }
 
+    /// Filters an `Ack` message that contains `delta`.
     fn ack(&mut self, delta: NodeDelta) -> FilterResult {
         self.check_message(Message::Ack { delta: vec![delta] })
     }
@@ -257,8 +259,8 @@ fn a_heartbeat_is_checked_against_the_age_of_its_generation() {
     let wall = UnixTime::since_unix_epoch(Duration::from_hours(24 * 365 * 50));
     let now = wall.as_secs() * 1_000;
     let day = 24 * 3_600 * 1_000;
-    // The limit allows one heartbeat per millisecond, which is more than any real node sends, but not a
-    // hundred.
+    // The limit is above one heartbeat per millisecond, which no real node reaches, and below a hundred per
+    // millisecond.
     for age in [0, day, 365 * day] {
         assert!(heartbeat_max(now - age, CLOCK_ERROR_MAX, wall) > age);
         assert!(heartbeat_max(now - age, CLOCK_ERROR_MAX, wall) < (age + 31 * day) * 100);

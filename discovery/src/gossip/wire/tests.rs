@@ -36,7 +36,8 @@ fn messages() -> Vec<Message> {
     ]
 }
 
-/// The messages of the golden vectors. Honest nodes send the same, except for the record's text.
+/// The messages of the golden vectors. Most have the form that honest nodes send, but with a placeholder for
+/// the record's text.
 fn golden_messages() -> [(&'static str, Message); 5] {
     let id = NodeId::from_bytes(golden::vector("transport", "node_id").try_into().unwrap());
     let member = MemberId::new(id, 2);
@@ -44,16 +45,16 @@ fn golden_messages() -> [(&'static str, Message); 5] {
     let entry = Entry { key: "r".into(), value: "Cg".into(), version: 4, status: Status::Set };
     let node = NodeDelta { member, gc_version: 0, from: 0, entries: vec![entry], newest: None };
     // Also cover fields that only a malicious node would set.
-    let mut odd = node.clone();
-    odd.newest = Some(7);
+    let mut malicious = node.clone();
+    malicious.newest = Some(7);
     for status in [Status::Deleted, Status::Expiring] {
-        odd.entries.push(Entry { status, ..odd.entries[0].clone() });
+        malicious.entries.push(Entry { status, ..malicious.entries[0].clone() });
     }
     [
         ("gossip_syn", Message::Syn { digest: digest.clone(), mesh: "test".into() }),
         ("gossip_syn_ack", Message::SynAck { digest, delta: vec![] }),
         ("gossip_ack", Message::Ack { delta: vec![node] }),
-        ("gossip_ack_odd", Message::Ack { delta: vec![odd] }),
+        ("gossip_ack_odd", Message::Ack { delta: vec![malicious] }),
         ("gossip_bad_cluster", Message::BadCluster),
     ]
 }

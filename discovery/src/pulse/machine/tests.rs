@@ -14,7 +14,7 @@ use crate::{Announcement, Directory, record::Order};
 
 const MILLIS: Duration = Duration::from_millis(1);
 
-/// Nodes, and the network between them.
+/// A simulated mesh: the nodes, and the network between them.
 struct World {
     identity: Identity,
     config: Config,
@@ -102,6 +102,7 @@ impl World {
         id
     }
 
+    /// Signs a record for the node with this name.
     fn seal(&self, name: &str, generation: u64, version: u64, state: NodeState) -> Sealed {
         let announcement = Announcement { state, addresses: Vec::new(), zone: None, services: Vec::new() };
         let order = Order { incarnation: 1, generation, version };
@@ -113,6 +114,7 @@ impl World {
         self.ids.retain(|known| *known != id);
     }
 
+    /// Runs one step of a node's machine, applies the resulting events and sends the resulting messages.
     fn act(&mut self, id: NodeId, act: impl FnOnce(&mut Machine, Instant) -> Effects) {
         let Some(node) = self.nodes.get_mut(&id) else { return };
         let Effects { messages, events, rejected } = act(&mut node.machine, self.now);
@@ -190,7 +192,7 @@ impl World {
         }
     }
 
-    /// Stops a node from sending anything except what the test gives it.
+    /// Suppresses a node's own messages, so that only the test sends messages in that node's name.
     fn make_scripted(&mut self, id: NodeId) {
         self.scripted_nodes.insert(id);
     }
@@ -210,9 +212,9 @@ fn dead_nodes_leave_all_directories_within_two_seconds_at_about_the_same_time() 
     let mut world = World::of(60);
     world.kill(world.ids[7]);
     let ids = world.ids.clone();
-    let first = |world: &World| ids.iter().any(|id| world.view(*id).len() < 60);
+    let any_view_shrank = |world: &World| ids.iter().any(|id| world.view(*id).len() < 60);
     let started_at = world.now;
-    while !first(&world) {
+    while !any_view_shrank(&world) {
         world.run(MILLIS * 5);
     }
     let first = world.now - started_at;
@@ -271,10 +273,10 @@ fn a_change_is_sent_immediately_and_a_burst_is_batched() {
         world.act(author, |machine, now| machine.announce(own, now));
     }
     let all_have_version = |world: &World, version| {
-        let all_have_version =
+        let has_version =
             |id: &NodeId| world.nodes[id].directory.snapshot().node(author).unwrap().version >= version;
         // Skip the author, whose directory is updated by `GopherMap` and not by the machine.
-        world.ids.iter().filter(|id| **id != author).all(all_have_version)
+        world.ids.iter().filter(|id| **id != author).all(has_version)
     };
     world.run(MILLIS * 20);
     assert!(all_have_version(&world, 2), "the first version is forwarded at once");

@@ -32,6 +32,7 @@ fn membership_tables(count: u8) -> Vec<Members> {
     ids.iter().map(table_for).collect()
 }
 
+/// A record for the membership table. Its signed form is empty, because the table does not verify it.
 fn sealed(id: NodeId, generation: u64, version: u64) -> Sealed {
     let record = NodeRecord {
         mesh: "test".to_owned(),

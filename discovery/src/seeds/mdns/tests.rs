@@ -21,6 +21,7 @@ fn node(port: u16, mesh: &str, number: u8) -> Mdns {
 /// Runs in real time, because the daemons are threads with real clocks.
 #[tokio::test]
 async fn nodes_discover_only_their_own_mesh_and_notice_departures() {
+    // `lobby` and `cellar` are nodes of one mesh, and `stranger` belongs to another mesh.
     let (lobby, cellar, stranger) =
         (node(23_531, "test", 1), node(23_531, "test", 2), node(23_531, "other", 3));
     let limit = Duration::from_secs(10);

@@ -159,6 +159,7 @@ fn verification_stops_after_too_many_bad_records() {
 fn responses_to_a_flood_of_requests_are_rate_limited() {
     let mut world = World::of(30);
     let (viewer, liar) = (world.ids[0], world.ids[1]);
+    // Suppress the liar's regular messages, so that it sends only the requests below.
     world.make_scripted(liar);
     let (before, started_at) = (world.bytes, world.now);
     let wanted = world.ids.clone();
@@ -176,7 +177,8 @@ fn responses_to_a_flood_of_requests_are_rate_limited() {
     }
     assert_eq!(world.now - started_at, MILLIS * 1_000);
     let response_bytes = world.bytes - before - request_bytes;
-    // One second allows twenty responses of each kind, of about 1 KB and 25 KB.
+    // In one second, the rate limit allows twenty `Detail` responses of about 1 KB each, and twenty `Records`
+    // responses of about 25 KB each.
     assert!(response_bytes < 25 * 30 * 1_000, "{response_bytes} bytes");
 }
 
@@ -207,7 +209,7 @@ fn responses_marked_as_truncated_are_followed_up_at_a_limited_rate() {
         responses += world.queue.iter().filter(|(_, from, to, _)| (*from, *to) == (viewer, liar)).count();
     }
     // Expect twenty responses per second, plus the viewer's regular pulses.
-    assert!((20..40).contains(&responses), "{responses} answers");
+    assert!((20..40).contains(&responses), "{responses} responses");
 }
 
 #[test]

@@ -21,6 +21,7 @@ fn a_node_stays_alive_while_one_peer_receives_its_messages() {
     let mut world = World::of(5);
     let (remote, gateway) = (world.ids[4], world.ids[2]);
     let ids = world.ids.clone();
+    // From now on, `remote` exchanges messages only with `gateway`.
     world.remote = Some((remote, gateway));
     for id in ids.iter().filter(|id| **id != gateway) {
         world.act(*id, |machine, now| machine.suspect(remote, now));
