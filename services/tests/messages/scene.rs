@@ -13,7 +13,7 @@ use tempfile::TempDir;
 pub(crate) struct Scene {
     pub(crate) network: MemoryNetwork,
     pub(crate) identity: Identity,
-    folder: TempDir,
+    directory: TempDir,
 }
 
 /// A node and its mailbox client.
@@ -25,7 +25,7 @@ pub(crate) struct User {
 impl Scene {
     pub(crate) fn new() -> Self {
         let identity = Identity::issued_by(&Authority::ephemeral("test").unwrap());
-        Self { network: MemoryNetwork::new(3), identity, folder: tempfile::tempdir().unwrap() }
+        Self { network: MemoryNetwork::new(3), identity, directory: tempfile::tempdir().unwrap() }
     }
 
     pub(crate) fn builder(&self, name: &str) -> NodeBuilder {
@@ -35,7 +35,7 @@ impl Scene {
     }
 
     pub(crate) fn file(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.directory.path().join(name)
     }
 
     /// Returns a mailbox service whose file is called `name`. `bob` owns all mailboxes.
@@ -69,7 +69,7 @@ impl Scene {
 }
 
 impl User {
-    /// Sends each string to bob.
+    /// Sends each string to the mailbox `bob`.
     pub(crate) async fn send(&self, texts: &[&'static str]) {
         for text in texts {
             self.mail.send(Message::to("bob", *text)).await.unwrap();

@@ -7,6 +7,7 @@ use qmesh_services::mailbox::{
 use qmesh_test_support::postgres::Server;
 use tokio::time::sleep;
 
+// `Scene` is the test fixture: an in-memory mesh on which a test starts nodes.
 use crate::scene::{Scene, secs, texts};
 
 async fn instance(scene: &Scene, name: &str, database: &Server) -> Node {
@@ -82,6 +83,7 @@ async fn an_instance_on_a_different_postgres_database_serves_nothing_until_the_l
     sleep(secs(3)).await;
     assert!(bob.node.client::<MailboxClient>().at("south").report().await.unwrap().has_lost_store);
     south.shutdown().await;
+    // `forget` accepts the loss of the node's previous store.
     bob.node.client::<MailboxClient>().at("post").forget("post").await.unwrap();
     bob.send(&["2"]).await;
 }

@@ -8,11 +8,12 @@ use qmesh::testing::{Fault, Mesh};
 use qmesh_services::mailbox::{DeadReason, Embedded, MailboxService, Mailboxes, Message, Settings};
 use tokio::time::sleep;
 
+// `Scene` is the test fixture: an in-memory mesh on which a test starts nodes.
 use crate::scene::{Scene, secs, text};
 
 const FOREVER: Duration = Duration::from_secs(1000 * 365 * 24 * 60 * 60);
 
-/// A payload whose tail is stored in a block, since format 3.
+/// A payload whose last bytes (its tail) the embedded store keeps in a shared block, from format 3 onwards.
 fn payload_with_tail() -> Vec<u8> {
     (0..251).cycle().take(16 << 10).collect()
 }
@@ -39,8 +40,8 @@ async fn write_a_file_of_the_present_format() {
     post.shutdown().await;
     let post = scene.instance("post", |_| {}).await;
     sleep(secs(3)).await;
-    let whole = message("whole").key("k").content_type("text/plain").header("a", "b");
-    bob.mail.clone().signing().send(whole).await.unwrap();
+    let all_fields = message("whole").key("k").content_type("text/plain").header("a", "b");
+    bob.mail.clone().signing().send(all_fields).await.unwrap();
     bob.mail.send(message("delayed").delay(FOREVER)).await.unwrap();
     // Copy the file as a crash would leave it, with messages in the journal.
     let crash_image = std::fs::read(scene.file("post")).unwrap();
@@ -85,12 +86,12 @@ async fn check_contents(compressed: &[u8]) -> Vec<Bytes> {
         live.iter().map(|one| (text(one), one.attempts)).collect::<Vec<_>>(),
         [("failed", 1), ("whole", 0), ("delayed", 0)]
     );
-    let whole = &live[1];
+    let all_fields = &live[1];
     assert_eq!(
-        (&*whole.sender, whole.key.as_deref(), whole.content_type.as_deref()),
+        (&*all_fields.sender, all_fields.key.as_deref(), all_fields.content_type.as_deref()),
         ("node/bob", Some("k"), Some("text/plain"))
     );
-    assert!(whole.headers["a"] == "b" && whole.signature.is_some());
+    assert!(all_fields.headers["a"] == "b" && all_fields.signature.is_some());
     let dead = bob.peek("bob.dead").await.remove(0).dead.unwrap();
     assert_eq!((dead.reason, &*dead.detail), (DeadReason::Rejected, "no"));
     assert_eq!(bob.peek("bob/large").await[0].payload, vec![7; 20_000]);
@@ -112,7 +113,7 @@ async fn the_file_shrinks_when_its_messages_are_gone() {
         let full = size();
         bob.mail.purge("bob/many").await.unwrap();
         sleep(secs(5)).await;
-        assert!(size() < full / 2, "{full} MiB have become {}", size());
+        assert!(size() < full / 2, "the file shrank only from {full} to {} MiB", size());
         assert_eq!(text(&bob.peek("bob").await[0]), "kept");
     }
 }
@@ -120,8 +121,8 @@ async fn the_file_shrinks_when_its_messages_are_gone() {
 #[tokio::test(start_paused = true)]
 async fn a_clock_that_jumps_loses_and_reorders_nothing() {
     const YEAR_MS: i64 = 365 * 24 * 60 * 60 * 1000;
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("file");
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("file");
     // `furnish` configures each node. Only node 0 serves mailboxes.
     let mesh = Mesh::builder().nodes(2).furnish(move |site, node| match site.number() {
         0 => node.serve(MailboxService::new(Embedded::file(&file)).server()),

@@ -8,10 +8,11 @@ use qmesh::testing::{Fault, FaultPlan, Mesh, each_seed, seeds};
 use qmesh_services::topics::{Item, Subscribe, Subscription, Topics, WhenSlow};
 use tokio::time::{sleep, timeout};
 
+// `Scene` is the test fixture: an in-memory mesh on which a test starts nodes.
 use crate::scene::{Scene, secs};
 
-/// The number of nodes that publish and subscribe. They suffer every kind of fault, but never crash, stop or
-/// restart. The mesh has one more node, which may suffer those faults too.
+/// The number of nodes that publish and subscribe. They never crash, stop or restart, but suffer every other
+/// kind of fault. The mesh has one more node, which may also crash, stop and restart.
 const STEADY: usize = 3;
 const MESSAGES: u64 = 400;
 
@@ -96,6 +97,7 @@ fn every_message_is_delivered_or_counted_as_dropped() {
             };
             let faults = async {
                 mesh.play(&plan).await;
+                // Undo all remaining faults.
                 mesh.mend().await;
             };
             let (tally, ..) = tokio::join!(join_all(readers), join_all(steady.iter().map(publish)), faults);
@@ -118,15 +120,16 @@ fn every_message_is_delivered_or_counted_as_dropped() {
 #[tokio::test(start_paused = true)]
 async fn a_stalled_node_does_not_block_publishers_and_a_dead_publisher_is_reported() {
     let scene = Scene::new();
-    let ((ada, here), (_bob, there)) = (scene.topics("ada").await, scene.topics("bob").await);
-    let mut remote = there.subscribe("n").await.unwrap();
-    here.publish("other", b"").await.unwrap();
+    let ((ada, ada_topics), (_bob, bob_topics)) = (scene.topics("ada").await, scene.topics("bob").await);
+    let mut remote = bob_topics.subscribe("n").await.unwrap();
+    ada_topics.publish("other", b"").await.unwrap();
     scene.network.cut("ada", "bob");
-    let (payload, mut taken) = (vec![0; 1 << 20], 0);
+    let (payload, mut queued) = (vec![0; 1 << 20], 0);
     for _ in 0..30 {
-        taken += timeout(Duration::ZERO, here.publish("n", &payload)).await.unwrap().unwrap().subscribers;
+        queued +=
+            timeout(Duration::ZERO, ada_topics.publish("n", &payload)).await.unwrap().unwrap().subscribers;
     }
-    assert!((15..25).contains(&taken), "the bounded queue for a node accepted {taken} messages");
+    assert!((15..25).contains(&queued), "the bounded queue for a node accepted {queued} messages");
     scene.network.heal_all();
     let mut accounted = 0;
     while accounted < 30 {

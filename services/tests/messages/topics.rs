@@ -11,6 +11,7 @@ use qmesh_services::{
 };
 use tokio::time::{Instant, sleep, timeout};
 
+// `Scene` is the test fixture: an in-memory mesh on which a test starts nodes.
 use crate::scene::{Scene, secs};
 
 /// Collects the items that arrive within a second, as strings.
@@ -31,13 +32,13 @@ async fn items(subscription: &mut Subscription) -> Vec<String> {
 #[tokio::test(start_paused = true)]
 async fn a_message_reaches_matching_subscribers_with_its_headers_and_they_are_counted() {
     let scene = Scene::new();
-    let ((_ada, here), (_bob, there)) = (scene.topics("ada").await, scene.topics("bob").await);
-    let mut all = here.subscribe("orders.>").await.unwrap();
-    let mut created = there.subscribe("orders.*.created").await.unwrap();
-    let mut other = there.subscribe("stock").await.unwrap();
+    let ((_ada, ada_topics), (_bob, bob_topics)) = (scene.topics("ada").await, scene.topics("bob").await);
+    let mut all = ada_topics.subscribe("orders.>").await.unwrap();
+    let mut created = bob_topics.subscribe("orders.*.created").await.unwrap();
+    let mut other = bob_topics.subscribe("stock").await.unwrap();
     let order =
         Publication::new("orders.eu.created", "pear").header("a", "1").header("a", "2").reply_to("answers");
-    let published = here.publish_with(&order).await.unwrap();
+    let published = ada_topics.publish_with(&order).await.unwrap();
     assert_eq!((published.nodes, published.subscribers), (2, 2));
     let Item::Message(message) = created.next().await.unwrap() else { panic!("expected a message") };
     assert_eq!(
@@ -48,13 +49,13 @@ async fn a_message_reaches_matching_subscribers_with_its_headers_and_they_are_co
     assert_eq!((items(&mut all).await, items(&mut other).await), (vec!["pear".to_owned()], vec![]));
     drop(created);
     sleep(secs(1)).await;
-    assert_eq!(here.publish_with(&order).await.unwrap().nodes, 1);
+    assert_eq!(ada_topics.publish_with(&order).await.unwrap().nodes, 1);
     for wrong in [
         Publication::new("orders.*", ""),
         Publication::new("a", "").header("a", "b\r\nc: d"),
         Publication::new("a", vec![0; 2 << 20]),
     ] {
-        assert!(matches!(here.publish_with(&wrong).await, Err(TopicError::Invalid(_))));
+        assert!(matches!(ada_topics.publish_with(&wrong).await, Err(TopicError::Invalid(_))));
     }
 }
 
@@ -93,45 +94,50 @@ async fn subscribing_names_the_nodes_that_did_not_confirm_within_a_second() {
     sleep(secs(3)).await;
     assert_eq!(topics.subscribe("a").await.unwrap().unconfirmed(), [""; 0]);
     scene.network.cut_one_way("ada", "eve");
-    let asked_at = Instant::now();
+    let subscribed_at = Instant::now();
     assert_eq!(topics.subscribe("a").await.unwrap().unconfirmed(), ["eve"]);
-    assert_eq!(asked_at.elapsed().as_secs(), 1);
+    assert_eq!(subscribed_at.elapsed().as_secs(), 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_member_of_each_queue_group_takes_a_message() {
+async fn one_member_of_each_queue_group_receives_a_message() {
     let scene = Scene::new();
-    let ((_ada, here), (_bob, there)) = (scene.topics("ada").await, scene.topics("bob").await);
+    let ((_ada, ada_topics), (_bob, bob_topics)) = (scene.topics("ada").await, scene.topics("bob").await);
     let mut members = Vec::new();
-    for (topics, group) in [(&here, "workers"), (&there, "workers"), (&there, "workers"), (&there, "audit")] {
+    for (topics, group) in
+        [(&ada_topics, "workers"), (&bob_topics, "workers"), (&bob_topics, "workers"), (&bob_topics, "audit")]
+    {
         members.push(topics.subscribe(Subscribe::to("jobs").group(group)).await.unwrap());
     }
     for number in 0..9 {
-        assert_eq!(here.publish("jobs", number.to_string().as_bytes()).await.unwrap().subscribers, 2);
+        assert_eq!(ada_topics.publish("jobs", number.to_string().as_bytes()).await.unwrap().subscribers, 2);
     }
-    let mut taken = Vec::new();
+    let mut received = Vec::new();
     for member in &mut members {
-        taken.push(items(member).await.concat());
+        received.push(items(member).await.concat());
     }
-    taken.sort();
-    assert_eq!(taken, ["012345678", "036", "147", "258"]);
+    received.sort();
+    assert_eq!(received, ["012345678", "036", "147", "258"]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_late_subscriber_gets_the_last_value_once_and_then_new_messages() {
     let scene = Scene::new();
-    let ((_ada, here), (_bob, there)) = (scene.topics("ada").await, scene.topics("bob").await);
-    for (topics, topic, value) in
-        [(&there, "t.a", "old"), (&here, "t.a", "a"), (&here, "t.b", "b"), (&here, "t.b", "")]
-    {
+    let ((_ada, ada_topics), (_bob, bob_topics)) = (scene.topics("ada").await, scene.topics("bob").await);
+    for (topics, topic, value) in [
+        (&bob_topics, "t.a", "old"),
+        (&ada_topics, "t.a", "a"),
+        (&ada_topics, "t.b", "b"),
+        (&ada_topics, "t.b", ""),
+    ] {
         topics.publish_with(&Publication::new(topic, value).retain()).await.unwrap();
         // Sleep in real time, because the last values of two nodes are ordered by the system clock.
         std::thread::sleep(Duration::from_millis(3));
     }
-    for topics in [&here, &there] {
+    for topics in [&ada_topics, &bob_topics] {
         let mut late = topics.subscribe("t.*").await.unwrap();
         let mut live = topics.subscribe(Subscribe::to("t.*").live_only()).await.unwrap();
-        here.publish("t.a", b"next").await.unwrap();
+        ada_topics.publish("t.a", b"next").await.unwrap();
         assert_eq!(
             (items(&mut late).await.join(" "), items(&mut live).await.concat()),
             ("a next".into(), "next".into())
@@ -142,8 +148,8 @@ async fn a_late_subscriber_gets_the_last_value_once_and_then_new_messages() {
 #[tokio::test(start_paused = true)]
 async fn each_overflow_policy_affects_only_its_own_subscriber() {
     let scene = Scene::new();
-    let ((_ada, here), (_bob, there)) = (scene.topics("ada").await, scene.topics("bob").await);
-    for topics in [&here, &there] {
+    let ((_ada, ada_topics), (_bob, bob_topics)) = (scene.topics("ada").await, scene.topics("bob").await);
+    for topics in [&ada_topics, &bob_topics] {
         let slow = async |policy| {
             topics.subscribe(Subscribe::to("n.*").capacity(2).when_slow(policy)).await.unwrap()
         };
@@ -151,7 +157,7 @@ async fn each_overflow_policy_affects_only_its_own_subscriber() {
             [slow(WhenSlow::DropOldest).await, slow(WhenSlow::Newest).await, slow(WhenSlow::End).await];
         let mut unconstrained = topics.subscribe("n.*").await.unwrap();
         for (topic, value) in [("n.a", b"1"), ("n.b", b"2"), ("n.b", b"3"), ("n.b", b"4")] {
-            here.publish(topic, value).await.unwrap();
+            ada_topics.publish(topic, value).await.unwrap();
         }
         assert_eq!(items(&mut unconstrained).await.concat(), "1234");
         assert_eq!(items(&mut all[0]).await, ["Ok(Missed(2))", "3", "4"]);
@@ -166,18 +172,18 @@ async fn each_overflow_policy_affects_only_its_own_subscriber() {
 #[tokio::test(start_paused = true)]
 async fn a_blocking_subscriber_applies_backpressure_and_misses_nothing() {
     let scene = Scene::new();
-    let ((_ada, here), (_bob, there)) = (scene.topics("ada").await, scene.topics("bob").await);
-    for topics in [&here, &there] {
+    let ((_ada, ada_topics), (_bob, bob_topics)) = (scene.topics("ada").await, scene.topics("bob").await);
+    for topics in [&ada_topics, &bob_topics] {
         let mut slow =
             topics.subscribe(Subscribe::to("n").capacity(3).when_slow(WhenSlow::Wait)).await.unwrap();
         let publish = async |values: &[u8]| {
             for value in values {
-                here.publish("n", &[*value]).await.unwrap();
+                ada_topics.publish("n", &[*value]).await.unwrap();
             }
         };
         publish(b"123").await;
-        assert_eq!(here.publish("n", b"x").await, Err(TopicError::Blocked("n".to_owned())));
-        assert_eq!(here.publish("other", b"").await.unwrap().subscribers, 0);
+        assert_eq!(ada_topics.publish("n", b"x").await, Err(TopicError::Blocked("n".to_owned())));
+        assert_eq!(ada_topics.publish("other", b"").await.unwrap().subscribers, 0);
         assert_eq!(tokio::join!(publish(b"456789"), items(&mut slow)).1.concat(), "123456789");
     }
 }
@@ -185,13 +191,14 @@ async fn a_blocking_subscriber_applies_backpressure_and_misses_nothing() {
 #[tokio::test(start_paused = true)]
 async fn a_node_that_shuts_down_delivers_what_it_has_published() {
     let scene = Scene::new();
-    let ((ada, here), (_bob, there)) = (scene.topics("ada").await, scene.topics("bob").await);
-    let (mut own, mut remote) = (here.subscribe("x").await.unwrap(), there.subscribe("n").await.unwrap());
-    here.publish("n", b"last").await.unwrap();
+    let ((ada, ada_topics), (_bob, bob_topics)) = (scene.topics("ada").await, scene.topics("bob").await);
+    let (mut own, mut remote) =
+        (ada_topics.subscribe("x").await.unwrap(), bob_topics.subscribe("n").await.unwrap());
+    ada_topics.publish("n", b"last").await.unwrap();
     ada.shutdown().await;
     assert_eq!(items(&mut remote).await, ["last"]);
     assert_eq!(
-        (items(&mut own).await, here.publish("n", b"").await),
+        (items(&mut own).await, ada_topics.publish("n", b"").await),
         (vec!["Err(Stopped)".into()], Err(TopicError::Stopped))
     );
 }
@@ -199,12 +206,12 @@ async fn a_node_that_shuts_down_delivers_what_it_has_published() {
 #[tokio::test(start_paused = true)]
 async fn a_partitioned_queue_group_learns_how_many_messages_it_missed() {
     let scene = Scene::new();
-    let ((_ada, here), (_bob, there)) = (scene.topics("ada").await, scene.topics("bob").await);
-    let mut member = there.subscribe(Subscribe::to("jobs").group("workers")).await.unwrap();
+    let ((_ada, ada_topics), (_bob, bob_topics)) = (scene.topics("ada").await, scene.topics("bob").await);
+    let mut member = bob_topics.subscribe(Subscribe::to("jobs").group("workers")).await.unwrap();
     scene.network.cut("ada", "bob");
     sleep(secs(5)).await;
     for _ in 0..3 {
-        assert_eq!(here.publish("jobs", b"").await.unwrap().subscribers, 0);
+        assert_eq!(ada_topics.publish("jobs", b"").await.unwrap().subscribers, 0);
     }
     scene.network.heal_all();
     sleep(secs(15)).await;
@@ -214,21 +221,22 @@ async fn a_partitioned_queue_group_learns_how_many_messages_it_missed() {
 #[tokio::test(start_paused = true)]
 async fn the_error_of_a_blocked_publisher_names_the_subscriber() {
     let scene = Scene::new();
-    let ((ada, here), (_bob, there)) = (scene.topics("ada").await, scene.topics("bob").await);
-    let mut slow = there.subscribe(Subscribe::to("n").capacity(1).when_slow(WhenSlow::Wait)).await.unwrap();
-    here.publish("n", b"1").await.unwrap();
-    assert_eq!(here.blocked_by("n").as_deref(), Some("the program on bob"));
+    let ((ada, ada_topics), (_bob, bob_topics)) = (scene.topics("ada").await, scene.topics("bob").await);
+    let mut slow =
+        bob_topics.subscribe(Subscribe::to("n").capacity(1).when_slow(WhenSlow::Wait)).await.unwrap();
+    ada_topics.publish("n", b"1").await.unwrap();
+    assert_eq!(ada_topics.blocked_by("n").as_deref(), Some("the program on bob"));
     let client = ada.client::<TopicExchangeClient>().at("ada");
     let error = client.publish("n", Content::of(b"2"), None, None).timeout(secs(20)).await.unwrap_err();
     assert!(error.to_string().contains("`n (the program on bob)`"), "{error}");
     assert_eq!(items(&mut slow).await, ["1"]);
-    assert_eq!(here.blocked_by("n"), None);
+    assert_eq!(ada_topics.blocked_by("n"), None);
 }
 
 #[tokio::test(start_paused = true)]
 async fn long_topic_names_reach_current_nodes_and_count_as_missed_on_revision_1_nodes() {
     let scene = Scene::new();
-    let ((_ada, here), (_bob, there)) = (scene.topics("ada").await, scene.topics("bob").await);
+    let ((_ada, ada_topics), (_bob, bob_topics)) = (scene.topics("ada").await, scene.topics("bob").await);
     // This node calls `follow` on ada directly and announces no revision, so it counts as revision 1.
     let old = scene.builder("eve").start().await.unwrap();
     let (interest, changes) = qmesh::stream(1);
@@ -239,12 +247,12 @@ async fn long_topic_names_reach_current_nodes_and_count_as_missed_on_revision_1_
         .unwrap();
     while timeout(secs(1), stream.recv()).await.is_ok() {}
     for (name, count) in [("a".repeat(4096), 1_u64), (["a"; 128].join("."), 2)] {
-        let mut remote = there.subscribe(&*name).await.unwrap();
-        assert_eq!(here.publish(&name, b"long").await.unwrap().subscribers, 1);
+        let mut remote = bob_topics.subscribe(&*name).await.unwrap();
+        assert_eq!(ada_topics.publish(&name, b"long").await.unwrap().subscribers, 1);
         assert_eq!(items(&mut remote).await, ["long"]);
         let frame = [&[2][..], &7_u64.to_be_bytes(), &count.to_be_bytes()].concat();
         assert_eq!(stream.recv().await.unwrap().unwrap(), frame);
-        assert!(matches!(here.publish(&format!("{name}.a"), b"").await, Err(TopicError::Invalid(_))));
+        assert!(matches!(ada_topics.publish(&format!("{name}.a"), b"").await, Err(TopicError::Invalid(_))));
     }
 }
 

@@ -10,6 +10,7 @@ use qmesh_services::{
     topics::{Item, Publication},
 };
 
+// `Scene` is the test fixture: an in-memory mesh on which a test starts nodes.
 use crate::scene::Scene;
 
 const TRACE: &str = "0af7651916cd43dd8448eb211c80319c";

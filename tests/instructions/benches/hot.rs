@@ -37,8 +37,8 @@ fn instruction_limit(limit: u64) -> LibraryBenchmarkConfig {
     config
 }
 
-/// Both nodes serve, and the first one calls itself. Here and below, `furnish` takes a closure that
-/// configures each node, for example by adding services.
+/// Both nodes run the service, and the first node calls itself. Here and below, `furnish` takes a closure
+/// that configures each node, for example by adding services.
 fn local_service() -> World {
     World::new(false, |mesh| mesh.furnish(|_, node| node.serve(PeerServer::new(Sum::default))))
 }

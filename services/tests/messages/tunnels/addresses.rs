@@ -9,6 +9,7 @@ use tokio::{
     net::{TcpStream, UnixListener, UnixStream},
 };
 
+// `Scene` is the test fixture: an in-memory mesh. `in_time` awaits a future, and panics on a timeout.
 use super::scene::{Scene, any_port, in_time, listener, socket, wait_for_exposers};
 
 #[tokio::test]
@@ -55,17 +56,17 @@ async fn both_ends_may_be_unix_sockets() {
     let mut client = UnixStream::connect(path("port")).await.unwrap();
     client.write_all(b"hello").await.unwrap();
     client.shutdown().await.unwrap();
-    let question = in_time(async {
+    let request = in_time(async {
         loop {
             let (mut stream, _) = server.accept().await.unwrap();
-            let mut question = String::new();
-            stream.read_to_string(&mut question).await.unwrap();
-            if !question.is_empty() {
-                return question;
+            let mut request = String::new();
+            stream.read_to_string(&mut request).await.unwrap();
+            if !request.is_empty() {
+                return request;
             }
         }
     });
-    assert_eq!(question.await, "hello");
+    assert_eq!(request.await, "hello");
     in_time(port.close()).await;
     assert!(!dir.path().join("port").exists());
 }

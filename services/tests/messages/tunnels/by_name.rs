@@ -6,6 +6,7 @@ use tokio::{
     net::TcpStream,
 };
 
+// `Scene` is the test fixture: an in-memory mesh. `in_time` awaits a future, and panics on a timeout.
 use super::scene::{Scene, accept, any_port, in_time, socket};
 
 /// Builds a SOCKS 5 CONNECT request for port 5432 of `host`.
@@ -26,9 +27,9 @@ async fn a_socks_client_reaches_the_tunnel_that_it_names() {
     assert_eq!(greeting_reply, [5, 0]);
     // A client may send data without waiting for the reply.
     client.write_all(&[&request("db.mesh")[..], b"hello"].concat()).await.unwrap();
-    let mut answer = [0; 10];
-    in_time(client.read_exact(&mut answer)).await.unwrap();
-    assert_eq!(answer[..2], [5, 0]);
+    let mut reply = [0; 10];
+    in_time(client.read_exact(&mut reply)).await.unwrap();
+    assert_eq!(reply[..2], [5, 0]);
     let mut stream = accept(&server).await;
     let mut received = [0; 5];
     in_time(stream.read_exact(&mut received)).await.unwrap();
@@ -36,13 +37,13 @@ async fn a_socks_client_reaches_the_tunnel_that_it_names() {
 }
 
 #[tokio::test]
-async fn hosts_outside_of_the_mesh_are_refused() {
+async fn hosts_outside_the_mesh_are_rejected() {
     let scene = Scene::new();
     let app = scene.node("app").start().await.unwrap();
     let port = Forwarding::socks().listen(&app, &any_port()).await.unwrap();
     let mut client = TcpStream::connect(socket(port.address())).await.unwrap();
     client.write_all(&[&[5, 1, 0][..], &request("example.com")].concat()).await.unwrap();
-    let mut answer = Vec::new();
-    in_time(client.read_to_end(&mut answer)).await.unwrap();
-    assert_eq!(answer[..4], [5, 0, 5, 2]);
+    let mut reply = Vec::new();
+    in_time(client.read_to_end(&mut reply)).await.unwrap();
+    assert_eq!(reply[..4], [5, 0, 5, 2]);
 }

@@ -10,6 +10,7 @@ use tokio::{
     time::timeout,
 };
 
+// `Scene` is the test fixture: an in-memory mesh. `in_time` awaits a future, and panics on a timeout.
 use super::scene::{Scene, WAIT_MAX, accept, ask, in_time, socket};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -37,6 +38,7 @@ async fn all_bytes_arrive_in_both_directions_at_once() {
     };
     let ((), back) = in_time(async { tokio::join!(echo, client) }).await;
     assert!(back == all, "{} of {} bytes came back", back.len(), all.len());
+    // `until` polls until the condition holds. `ends` counts the closed connections by close reason.
     until(WAIT_MAX, || port.connections().ends.contains_key(&End::Finished)).await;
     let counted = port.connections();
     let length = u64::try_from(all.len()).unwrap();
@@ -49,15 +51,16 @@ async fn the_server_can_reply_after_the_client_half_closes() {
     let (server, _host, _app, port) = scene.tunnel().await;
     let served = async {
         let mut stream = accept(&server).await;
-        let mut question = String::new();
-        stream.read_to_string(&mut question).await.unwrap();
-        for part in ["you ", "said ", &question] {
+        let mut request = String::new();
+        stream.read_to_string(&mut request).await.unwrap();
+        for part in ["you ", "said ", &request] {
             stream.write_all(part.as_bytes()).await.unwrap();
         }
     };
     let stream = TcpStream::connect(socket(port.address())).await.unwrap();
-    let (answer, ()) = tokio::join!(ask(stream, b"hello"), served);
-    assert_eq!(answer.unwrap(), b"you said hello");
+    // `ask` sends the bytes, closes the write half, and reads the reply.
+    let (reply, ()) = tokio::join!(ask(stream, b"hello"), served);
+    assert_eq!(reply.unwrap(), b"you said hello");
 }
 
 #[tokio::test]
@@ -141,7 +144,7 @@ async fn a_client_that_does_not_read_applies_backpressure_to_the_server() {
 }
 
 #[tokio::test]
-async fn the_last_answer_of_a_server_reaches_a_client_that_still_sends() {
+async fn the_last_reply_of_a_server_reaches_a_client_that_still_sends() {
     let scene = Scene::new();
     let (server, _host, _app, port) = scene.tunnel().await;
     let mut client = TcpStream::connect(socket(port.address())).await.unwrap();
@@ -154,7 +157,10 @@ async fn the_last_answer_of_a_server_reaches_a_client_that_still_sends() {
     stream.write_all(b"too large").await.unwrap();
     // Closing with unread bytes sends a reset.
     drop(stream);
-    let mut answer = Vec::new();
-    let ended = in_time(client.read_to_end(&mut answer)).await;
-    assert_eq!((&answer[..], ended.unwrap_err().kind()), (&b"too large"[..], ErrorKind::ConnectionReset));
+    let mut reply = Vec::new();
+    let read_result = in_time(client.read_to_end(&mut reply)).await;
+    assert_eq!(
+        (&reply[..], read_result.unwrap_err().kind()),
+        (&b"too large"[..], ErrorKind::ConnectionReset)
+    );
 }

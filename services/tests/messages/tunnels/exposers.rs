@@ -10,6 +10,7 @@ use tokio::{
     net::{TcpListener, TcpStream},
 };
 
+// `Scene` is the test fixture: an in-memory mesh. `in_time` awaits a future, and panics on a timeout.
 use super::scene::{Scene, WAIT_MAX, accept, in_time, listener, socket, wait_for_exposers};
 
 /// An interval long enough that no health check runs.
@@ -73,6 +74,7 @@ async fn a_tunnel_is_in_the_directory_while_its_server_accepts() {
     let exposure = Exposure::of(address.clone()).check_every(Duration::from_millis(50));
     let _host = scene.exposer("host", exposure).await;
     let app = scene.node("app").start().await.unwrap();
+    // `until` polls until the condition holds.
     until(WAIT_MAX, || app.nodes().len() == 2).await;
     assert!(app.directory().snapshot().endpoints("db").is_empty());
     let server = TcpListener::bind(socket(&address)).await.unwrap();
@@ -116,9 +118,9 @@ async fn a_connection_may_finish_while_its_exposer_drains() {
     wait_for_exposers(&app, 0).await;
     stream.write_all(b"late").await.unwrap();
     drop(stream);
-    let mut answer = Vec::new();
-    in_time(client.read_to_end(&mut answer)).await.unwrap();
-    assert_eq!(answer, b"late");
+    let mut reply = Vec::new();
+    in_time(client.read_to_end(&mut reply)).await.unwrap();
+    assert_eq!(reply, b"late");
     drop(client);
     in_time(drained.join_all()).await;
 }

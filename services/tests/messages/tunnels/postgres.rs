@@ -8,6 +8,7 @@ use tokio::{
     net::{TcpListener, TcpStream},
 };
 
+// `Scene` is the test fixture: an in-memory mesh. `in_time` awaits a future, and panics on a timeout.
 use super::scene::{Scene, accept, any_port, in_time, listener, socket, wait_for_exposers};
 
 /// The startup message that a client sends first.

@@ -40,14 +40,14 @@ pub(crate) async fn in_time<T>(what: impl Future<Output = T>) -> T {
     timeout(WAIT_MAX, what).await.expect("the operation completes within WAIT_MAX")
 }
 
-/// Sends `question`, closes the write half, and reads to the end.
-pub(crate) async fn ask(mut stream: TcpStream, question: &[u8]) -> std::io::Result<Vec<u8>> {
+/// Sends `request`, closes the write half, and reads to the end.
+pub(crate) async fn ask(mut stream: TcpStream, request: &[u8]) -> std::io::Result<Vec<u8>> {
     in_time(async {
-        stream.write_all(question).await?;
+        stream.write_all(request).await?;
         stream.shutdown().await?;
-        let mut answer = Vec::new();
-        stream.read_to_end(&mut answer).await?;
-        Ok(answer)
+        let mut reply = Vec::new();
+        stream.read_to_end(&mut reply).await?;
+        Ok(reply)
     })
     .await
 }

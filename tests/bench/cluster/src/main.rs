@@ -106,7 +106,7 @@ async fn wait_for_actor(number: usize) -> Result<ActorRef<Message>> {
 impl Client for Caller {
     async fn call(&mut self, payload: Bytes) -> Result<Bytes> {
         match self.actors[0].call(|reply| Message::Echo(payload.into(), reply), None).await? {
-            CallResult::Success(answer) => Ok(answer.into()),
+            CallResult::Success(response) => Ok(response.into()),
             CallResult::Timeout | CallResult::SenderError => bail!("the actor did not answer"),
         }
     }
@@ -118,10 +118,10 @@ impl Client for Caller {
             let Some(message) = flow.next() else { break };
             actor.send_message(Message::Tell(message.to_vec())).ok().context("the actor has ended")?;
             if number % MESSAGES_PER_ACK == 0 {
-                let (ack_sender, answer) = oneshot();
+                let (ack_sender, response) = oneshot();
                 let ack_request = Message::Echo(Vec::new(), ack_sender.into());
                 actor.send_message(ack_request).ok().context("the actor has ended")?;
-                if let Some(earlier) = pending_ack.replace(answer) {
+                if let Some(earlier) = pending_ack.replace(response) {
                     earlier.await.context("the actor did not answer")?;
                 }
             }

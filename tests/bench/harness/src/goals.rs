@@ -3,7 +3,7 @@
 
 use crate::{compare::Cell, sample::Figures, scenarios};
 
-/// The system that most goals are for.
+/// The system to which most goals apply.
 const SUBJECT: &str = "qmesh";
 /// The same system over a Unix socket.
 const UNIX: &str = "qmesh-unix";

@@ -30,6 +30,7 @@ pub(crate) enum Role {
 
 /// A running child. It is stopped on drop.
 pub(crate) struct Child {
+    /// A handle for reading the process's CPU time and memory use.
     pub(crate) usage: Process,
     lines: Lines<BufReader<ChildStdout>>,
     _process: tokio::process::Child,

@@ -61,6 +61,7 @@ trait System: Sized {
     type Sender: Sender;
 
     async fn start(trial: Trial<'_>) -> Result<Self>;
+    /// Returns a handle for reading the server's CPU time and memory use.
     fn usage(&self) -> Process;
     async fn sender(&self) -> Result<Self::Sender>;
     async fn receiver(&self) -> Result<impl Receiver>;

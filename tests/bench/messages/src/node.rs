@@ -38,7 +38,7 @@ pub(crate) fn port(node: &Node) -> Result<u16> {
 pub(crate) async fn wait_for(node: &Node, system: &str, service: &str, endpoints: usize) {
     let path = if system == UNIX { "unix" } else { "quic" };
     while node.directory().snapshot().endpoints(service).len() < endpoints
-        || node.nodes().into_iter().filter_map(|peer| peer.path).any(|taken| taken != path)
+        || node.nodes().into_iter().filter_map(|peer| peer.path).any(|current| current != path)
     {
         sleep(POLL_INTERVAL).await;
     }

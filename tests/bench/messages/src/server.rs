@@ -29,6 +29,7 @@ pub(crate) struct ServerProgram {
 
 /// A running server. It is stopped on drop.
 pub(crate) struct Server {
+    /// A handle for reading the process's CPU time and memory use.
     pub(crate) usage: Process,
     /// The server's log output up to the point where it became ready.
     pub(crate) log: String,

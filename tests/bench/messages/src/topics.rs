@@ -62,6 +62,7 @@ trait Publisher: Sized + 'static {
     async fn start(trial: Trial<'_>) -> Result<Self>;
     /// Returns the port that subscribers connect to.
     fn port(&self) -> Result<u16>;
+    /// Returns the broker's process, if the system has a broker.
     fn broker(&self) -> Option<Process>;
     /// Waits until the connections to all subscriber processes use the transport that `system` is meant to
     /// measure.
@@ -77,6 +78,7 @@ trait Subscription: 'static {
 /// One of the load's publishers.
 struct Source<P> {
     publisher: Rc<P>,
+    /// The flow control window, which all publishers share.
     window: Rc<Window>,
     payload: Payload,
     /// The header of the next message to publish.

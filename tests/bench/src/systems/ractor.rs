@@ -126,7 +126,7 @@ impl Actor for Idle {
 impl Client for Caller {
     async fn call(&mut self, payload: Bytes) -> Result<Bytes> {
         match self.actor.call(|reply| Message::Echo(payload, reply), None).await? {
-            CallResult::Success(answer) => Ok(answer),
+            CallResult::Success(response) => Ok(response),
             CallResult::Timeout | CallResult::SenderError => bail!("the actor did not answer"),
         }
     }

@@ -58,8 +58,8 @@ impl Caller {
     async fn call_until_end(mut self, mut client: impl Client, payload: Bytes, window: Window) -> Result<()> {
         let mut started = Instant::now();
         loop {
-            let reply = client.call(payload.clone()).await?;
-            ensure!(reply.len() == payload.len(), "a reply of {} bytes", reply.len());
+            let response = client.call(payload.clone()).await?;
+            ensure!(response.len() == payload.len(), "a reply of {} bytes", response.len());
             let ended = Instant::now();
             if ended >= window.end {
                 self.flush();
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_wrong_answer_fails_the_loop() {
+    async fn a_wrong_response_fails_the_loop() {
         let client = Echo { calls: 0, is_correct: false };
         assert!(closed_loop(&client, scenarios::find("latency").unwrap(), window()).await.is_err());
     }

@@ -36,8 +36,7 @@ pub(crate) enum End {
     After(u64),
 }
 
-/// A driver's request that a server stream items of a given size for a given duration. "Order" means a
-/// request here, not a sequence.
+/// A driver's request that a server stream items of a given size for a given duration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Order {
     /// The size of an item.
@@ -103,7 +102,7 @@ impl Order {
         Ok(Flow::new(self.item_bytes as usize, End::At(end))?.0)
     }
 
-    /// Encodes the order, for systems that carry only bytes.
+    /// Encodes the request, for systems that carry only bytes.
     #[must_use]
     pub fn encode(self) -> Bytes {
         let mut bytes = BytesMut::with_capacity(8);
@@ -115,7 +114,7 @@ impl Order {
     /// The reverse of [`encode`](Self::encode).
     ///
     /// # Errors
-    /// Fails if the bytes are not an encoded order.
+    /// Fails if the bytes are not an encoded request.
     pub fn decode(mut bytes: &[u8]) -> Result<Self> {
         let fields = || -> Result<_, bytes::TryGetError> { Ok((bytes.try_get_u32()?, bytes.try_get_u32()?)) };
         let (item_bytes, length_ms) = { fields }().context("the request for items is truncated")?;
@@ -145,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn an_order_survives_an_encoding_round_trip() {
+    fn a_request_for_items_survives_an_encoding_round_trip() {
         let order = Order::new(100, Duration::from_secs(3)).unwrap();
         assert_eq!(Order::decode(&order.encode()).unwrap(), order);
         assert!(Order::decode(&order.encode()[..7]).is_err());

@@ -10,7 +10,7 @@ use tokio::{sync::Notify, time::Instant};
 pub struct Lifetimes {
     timings: Arc<Mutex<Timings>>,
     /// Notified whenever an actor stops.
-    ended: Arc<Notify>,
+    actor_stopped: Arc<Notify>,
 }
 
 /// A guard that an actor holds while it runs.
@@ -43,11 +43,11 @@ impl Lifetimes {
     /// Waits until every started actor has stopped.
     pub async fn all_ended(&self) {
         loop {
-            let ended = self.ended.notified();
+            let actor_stopped = self.actor_stopped.notified();
             if self.have_all_ended() {
                 return;
             }
-            ended.await;
+            actor_stopped.await;
         }
     }
 
@@ -70,7 +70,7 @@ impl Lifetimes {
 impl Drop for LifetimeGuard {
     fn drop(&mut self) {
         self.0.timings.lock().stops.add();
-        self.0.ended.notify_waiters();
+        self.0.actor_stopped.notify_waiters();
     }
 }
 

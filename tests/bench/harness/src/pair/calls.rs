@@ -28,6 +28,7 @@ pub(super) async fn measure(client: &impl Client, pair: &Pair) -> Result<Sample>
 async fn bulk(mut client: impl Client, bytes: Option<usize>, length: Duration) -> Result<Option<f64>> {
     let Some(bytes) = bytes else { return Ok(None) };
     let begin = Instant::now();
+    // `false`: the counter does not simulate a slow receiver.
     let mut counter = Counter::new(std::sync::Arc::default(), false);
     client.receive_all(Order::new(bytes, length)?, &mut counter).await?;
     let tally = counter.tally();

@@ -14,6 +14,7 @@ use crate::{
 
 pub(super) async fn measure(mut client: impl Client, pair: &Pair) -> Result<Sample> {
     let order = Order::new(pair.scenario.payload_bytes, LENGTH)?;
+    // `false`: the counter does not simulate a slow receiver.
     let mut counter = Counter::new(Arc::default(), false);
     let (cpu_before, begin) = (pair.cpu()?, Instant::now());
     let receiving = client.task_runtime().spawn(async move {

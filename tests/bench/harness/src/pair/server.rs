@@ -61,8 +61,8 @@ impl Server {
     /// The counts of all messages that have arrived so far.
     pub(super) async fn tally(&mut self) -> Result<Tally> {
         self.requests.write_all(b"tally\n").await?;
-        let answer = self.responses.next_line().await?.context("the server ended")?;
-        Ok(serde_json::from_str(&answer)?)
+        let response = self.responses.next_line().await?.context("the server ended")?;
+        Ok(serde_json::from_str(&response)?)
     }
 
     /// Stops the server by closing its input, so that it can stop its helpers.

@@ -24,10 +24,10 @@ struct Consumer {
 impl JetStream {
     /// Calls a function of JetStream's API for the stream.
     async fn call_api(&self, function: &str, request: Value) -> Result<Value> {
-        let answer = self.client.request(format!("$JS.API.{function}"), request.to_string().into()).await?;
-        let answer: Value = serde_json::from_slice(&answer.payload)?;
-        ensure!(answer.get("error").is_none(), "{function}: {answer}");
-        Ok(answer)
+        let response = self.client.request(format!("$JS.API.{function}"), request.to_string().into()).await?;
+        let response: Value = serde_json::from_slice(&response.payload)?;
+        ensure!(response.get("error").is_none(), "{function}: {response}");
+        Ok(response)
     }
 }
 

@@ -34,6 +34,7 @@ pub(in crate::systems) struct Pipelines<W> {
 /// One stream for many calls.
 #[derive(Clone)]
 struct Pipeline {
+    /// The frames that are queued for writing.
     outbox: Arc<Outbox>,
     pending_calls: Arc<PendingCalls>,
     _tasks: Arc<JoinSet<Result<()>>>,
@@ -122,10 +123,10 @@ impl Pipeline {
     }
 
     async fn call(&self, payload: &[u8]) -> Result<Bytes> {
-        let (answer, answered) = oneshot::channel();
-        let id = self.pending_calls.lock().insert(answer);
+        let (response_sender, response) = oneshot::channel();
+        let id = self.pending_calls.lock().insert(response_sender);
         self.outbox.push(u32::try_from(id)?, payload);
-        answered.await.context("the connection ended")
+        response.await.context("the connection ended")
     }
 }
 

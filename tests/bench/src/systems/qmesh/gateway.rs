@@ -140,9 +140,9 @@ impl Client for GrpcCaller {
         message.extend_from_slice(&payload);
         self.grpc.ready().await?;
         let request = tonic::Request::new(message.freeze());
-        let answer = self.grpc.unary(request, self.path.clone(), Raw).await?.into_inner();
+        let response = self.grpc.unary(request, self.path.clone(), Raw).await?.into_inner();
         // The response has one field too, so it must end with the payload.
-        ensure!(answer.ends_with(&payload), "the answer is not the payload");
+        ensure!(response.ends_with(&payload), "the answer is not the payload");
         Ok(payload)
     }
 }
@@ -173,8 +173,8 @@ impl Client for GraphQlCaller {
         let request = request.body(Body::new(Full::new(Bytes::from(json))))?;
         std::future::poll_fn(|cx| self.channel.poll_ready(cx)).await?;
         let body = self.channel.call(request).await?.into_body().collect().await?.to_bytes();
-        let answer: Value = serde_json::from_slice(&body)?;
-        ensure!(answer["data"][ECHO_FIELD] == text.as_str(), "the answer is not the payload: {answer}");
+        let response: Value = serde_json::from_slice(&body)?;
+        ensure!(response["data"][ECHO_FIELD] == text.as_str(), "the answer is not the payload: {response}");
         Ok(payload)
     }
 }

@@ -24,7 +24,7 @@ type Add = fn(NodeBuilder, Factory) -> NodeBuilder;
 #[derive(Default)]
 pub(super) struct SmallService {
     counter: Option<Counter>,
-    _life: Option<LifetimeGuard>,
+    _lifetime_guard: Option<LifetimeGuard>,
 }
 
 /// Generates a contract for each name, and tables of functions that use the services.
@@ -106,7 +106,10 @@ pub(super) fn with_lifetimes(builder: NodeBuilder, lifetimes: &Lifetimes) -> Nod
         let lifetimes = lifetimes.clone();
         add(
             builder,
-            Arc::new(move || SmallService { _life: Some(lifetimes.begin()), ..SmallService::default() }),
+            Arc::new(move || SmallService {
+                _lifetime_guard: Some(lifetimes.begin()),
+                ..SmallService::default()
+            }),
         )
     })
 }

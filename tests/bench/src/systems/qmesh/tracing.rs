@@ -44,9 +44,9 @@ impl Tracing {
     }
 
     pub(super) fn telemetry(self) -> Telemetry {
-        let Self::Sampled(share) = self else { return Telemetry::none() };
+        let Self::Sampled(fraction) = self else { return Telemetry::none() };
         let provider = SdkTracerProvider::builder().with_batch_exporter(NullExporter).build();
-        let sampling = if share > 0.0 { Sampling::Ratio(share) } else { Sampling::Never };
+        let sampling = if fraction > 0.0 { Sampling::Ratio(fraction) } else { Sampling::Never };
         Telemetry::none().traces(&provider, sampling)
     }
 }
