@@ -222,20 +222,20 @@ impl Service<'_> {
     }
 }
 
-/// Returns the names of the types that callers send and that need a separate `Input` form: callers may omit a
-/// field that replies always include, in the type itself or in a nested type.
+/// Returns the names of the types that need a separate `Input` form. A type needs that form if callers send
+/// the type, and may omit a field that replies always include. The field may be in a nested type.
 fn inputs(contract: &Contract) -> BTreeSet<&str> {
-    let mut reached = Vec::new();
+    let mut names_to_visit = Vec::new();
     for method in contract.methods() {
         let given = method.parameters.fields.iter().map(|field| &field.ty).chain(&method.upload_item);
-        given.for_each(|ty| add_names(ty, &mut reached));
+        given.for_each(|ty| add_names(ty, &mut names_to_visit));
     }
-    let mut written = Vec::<&Definition>::new();
-    while let Some(name) = reached.pop() {
-        let is_new = written.iter().all(|definition| definition.name != name);
+    let mut sent_by_callers = Vec::<&Definition>::new();
+    while let Some(name) = names_to_visit.pop() {
+        let is_new = sent_by_callers.iter().all(|definition| definition.name != name);
         if let Some(definition) = contract.types().get(name).filter(|_| is_new) {
-            reached.extend(names_in(definition));
-            written.push(definition);
+            names_to_visit.extend(names_in(definition));
+            sent_by_callers.push(definition);
         }
     }
     let mut inputs = BTreeSet::new();
@@ -246,7 +246,8 @@ fn inputs(contract: &Contract) -> BTreeSet<&str> {
             matches!(&definition.shape, Shape::Record(record) if differs_by_writer(record))
                 || names_in(definition).iter().any(|name| inputs.contains(name))
         };
-        let more: BTreeSet<_> = written.iter().filter(differs).map(|&definition| &*definition.name).collect();
+        let more: BTreeSet<_> =
+            sent_by_callers.iter().filter(differs).map(|&definition| &*definition.name).collect();
         if more == inputs {
             return inputs;
         }

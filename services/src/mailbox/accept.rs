@@ -55,6 +55,8 @@ impl Instance {
     ) -> Result<Accepted, MailboxError> {
         let mailbox = &message.recipient;
         let mut submission = self.encode(mailbox, slice::from_ref(&message), rights)?;
+        // `Away` means that the owner is unavailable. The message may then go to a fallback instance, which
+        // is called the second node.
         let admission =
             match self.with_mailbox(mailbox, |state| submission.store(state, self.now(), false)).await {
                 Err(MailboxError::Away(owner)) if message.allows_second_node => {
@@ -119,6 +121,7 @@ impl Submission<'_> {
             state.mark_stray(mailbox);
         }
         let (sender, default_ttl) = (Arc::from(rights.caller.as_str()), millis(state.limits.time_to_live));
+        // In an entry, `at` is the time of acceptance, `ends` is the expiry time, and `fate` is the state.
         let entry = |(message, body): (&Message, &Bytes)| {
             let ttl = message.ttl_ms.unwrap_or(default_ttl);
             let due = message.delay_ms.map_or(0, |delay| now.saturating_add(delay));

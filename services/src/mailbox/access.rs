@@ -155,7 +155,7 @@ impl Gateways {
 }
 
 /// The error for a node that acts for another caller but is not a mailbox instance. A real instance also gets
-/// this error until it appears in the called node's directory.
+/// this error until that instance appears in the called node's directory.
 pub(super) fn unverified_caller_error(caller: &str, instance: &str) -> MailboxError {
     MailboxError::Refused(format!(
         "{caller} calls for another caller, whom a mailbox cannot verify; connect to {instance} itself"
@@ -200,7 +200,7 @@ impl Rights {
         let grants_ownership = |owners: &Owners| {
             any_matches(&owners.callers, &caller) && any_matches(&owners.mailboxes, name.mailbox)
         };
-        let is_owner = caller.split_once('/').is_some_and(|(_, own)| own == name.owner())
+        let is_owner = caller.split_once('/').is_some_and(|(_, caller_name)| caller_name == name.owner())
             || owners.iter().any(grants_ownership);
         Ok(Self { caller, is_owner, may_receive })
     }

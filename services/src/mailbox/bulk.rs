@@ -27,6 +27,7 @@ impl Instance {
         check: impl Fn(&InstanceState) -> Result<(), MailboxError>,
         step: impl Fn(&mut MailboxState, Seq, &mut StepContext<'_>) -> Result<bool, MailboxError>,
     ) -> Result<u64, MailboxError> {
+        // `SETTINGS` is the lowest sequence number, so the first slice starts at the first message.
         let (mut count, mut after, mut end, mut step_error) = (0, SETTINGS, None, None);
         loop {
             let slice_result = self.with_mailbox(mailbox, |state| {

@@ -173,11 +173,11 @@ impl Mailboxes {
         wait: Duration,
     ) -> Result<Vec<Delivery>, MailboxError> {
         let request = Receive { acting: self.acting.clone(), ..request };
-        let (leases, until) =
+        let (leases, deadline) =
             (Leases::begin(self.clone(), &request)?, Instant::now() + wait.min(Duration::from_secs(1 << 30)));
         let mut batch = Vec::new();
         loop {
-            let remaining_ms = millis(until.saturating_duration_since(Instant::now()));
+            let remaining_ms = millis(deadline.saturating_duration_since(Instant::now()));
             let mut stream = leases.open(&request, Some(remaining_ms)).await?;
             let end_of_stream = loop {
                 match stream.next().await {
@@ -186,7 +186,7 @@ impl Mailboxes {
                 }
             };
             // Retry an empty batch until the deadline, because a stream also ends when its mailbox moves.
-            if !batch.is_empty() || Instant::now() + RETRY_DELAY >= until {
+            if !batch.is_empty() || Instant::now() + RETRY_DELAY >= deadline {
                 return if batch.is_empty() { end_of_stream.map(|_none| batch) } else { Ok(batch) };
             }
             sleep(RETRY_DELAY).await;
@@ -284,15 +284,15 @@ impl Mailboxes {
     where
         F: Future<Output = Result<T, CallError<MailboxError>>>,
     {
-        let (mailbox, until) = (Name::parse(mailbox)?.mailbox, Instant::now() + RETRY_DEADLINE);
+        let (mailbox, deadline) = (Name::parse(mailbox)?.mailbox, Instant::now() + RETRY_DEADLINE);
         let (mut unknown_outcome, mut attempts) = (None, 0);
         let last_error = loop {
-            let client = match self.instance(mailbox, until).await {
+            let client = match self.instance(mailbox, deadline).await {
                 Ok(client) => client,
                 Err(error) => break error,
             };
             let error = match call(client).await {
-                Ok(answer) => return Ok(answer),
+                Ok(reply) => return Ok(reply),
                 Err(error) => MailboxError::from(error),
             };
             if error.outcome() == Outcome::Unknown {
@@ -300,7 +300,7 @@ impl Mailboxes {
             }
             if !self.may_try_again(mailbox, &error)
                 || (unknown_outcome.is_some() && retry_policy == RetryPolicy::IfNotExecuted)
-                || Instant::now() >= until
+                || Instant::now() >= deadline
             {
                 break error;
             }
@@ -321,11 +321,13 @@ impl Mailboxes {
                 true
             }
             MailboxError::Moving | MailboxError::Store(_) => true,
-            // Retry if the rejection only means that this instance has just joined, and is not yet in the
-            // owner's directory.
+            // Retry if the owner rejected the call only because this node's instance has just joined, and is
+            // not yet in the owner's directory.
             MailboxError::Refused(_) if self.acting.is_some() => {
-                let (own, known) = (format!("node/{}", self.node.name()), self.cached_owners.lock());
-                known.get(mailbox).is_some_and(|owner| *error == unverified_caller_error(&own, &owner.node))
+                let (own_name, cached) = (format!("node/{}", self.node.name()), self.cached_owners.lock());
+                cached
+                    .get(mailbox)
+                    .is_some_and(|owner| *error == unverified_caller_error(&own_name, &owner.node))
             }
             MailboxError::Failed(failure) => {
                 let reasons = [
@@ -342,36 +344,37 @@ impl Mailboxes {
     }
 
     fn cache_owner(&self, mailbox: &str, node: &str) -> MailboxClient {
-        let mut known = self.cached_owners.lock();
-        if known.len() >= CACHED_OWNERS_MAX {
-            known.clear();
+        let mut cached = self.cached_owners.lock();
+        if cached.len() >= CACHED_OWNERS_MAX {
+            cached.clear();
         }
         let client = self.any_instance.at(node);
-        known.insert(mailbox.to_owned(), Arc::new(Outbox::new(node, client.clone())));
+        cached.insert(mailbox.to_owned(), Arc::new(Outbox::new(node, client.clone())));
         client
     }
 
-    /// Returns a client for the mailbox's last known owner, or else for its likely owner. If no instance is
-    /// live, waits for one, unless an owner was cached: that owner is then reported as unavailable.
-    async fn instance(&self, mailbox: &str, until: Instant) -> Result<MailboxClient, MailboxError> {
+    /// Returns a client for the mailbox's cached owner if that owner is live, or else for the likely owner.
+    /// If no instance is live, reports the cached owner as unavailable. Without a cached owner, waits for an
+    /// instance until `deadline`.
+    async fn instance(&self, mailbox: &str, deadline: Instant) -> Result<MailboxClient, MailboxError> {
         let mut changes = None;
         loop {
             let snapshot = self.node.directory().snapshot();
-            let (live, known) =
+            let (live, cached) =
                 (snapshot.endpoints(SERVICE), self.cached_owners.lock().get(mailbox).cloned());
-            if let Some(known) =
-                known.as_ref().filter(|known| live.iter().any(|record| record.name == known.node))
+            if let Some(cached) =
+                cached.as_ref().filter(|cached| live.iter().any(|record| record.name == cached.node))
             {
-                return Ok(known.client.clone());
+                return Ok(cached.client.clone());
             }
             // Guess the highest-ranked instance, which is the owner if all members are alive.
             if let Some(record) = live.iter().max_by_key(|record| rank(mailbox, &record.name)) {
                 return Ok(self.cache_owner(mailbox, &record.name));
             }
-            if let Some(known) = known {
-                return Err(MailboxError::Away(known.node.clone()));
+            if let Some(cached) = cached {
+                return Err(MailboxError::Away(cached.node.clone()));
             }
-            if timeout_at(until, changes.get_or_insert_with(|| self.node.directory().watch()).next())
+            if timeout_at(deadline, changes.get_or_insert_with(|| self.node.directory().watch()).next())
                 .await
                 .is_err()
             {

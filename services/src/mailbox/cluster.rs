@@ -143,6 +143,7 @@ impl Instance {
                 }
                 was_lost = is_lost;
                 let has_joined = self.with(|state| {
+                    // The membership status of this instance.
                     let standing = state.members.own_standing();
                     // An instance that was stopped while leaving rejoins at once, because it still has
                     // messages.
@@ -227,7 +228,7 @@ impl Instance {
         peers.for_each_concurrent(MOVES_MAX, meet).await;
     }
 
-    /// Exchanges membership state (a [`Meeting`]) with one peer.
+    /// Exchanges membership reports with one peer. A [`Meeting`] is such a report.
     async fn meet(&self, peer: &str) -> Result<(), MailboxError> {
         let own_report = self.report_for(peer).await?;
         let peer_report =
@@ -236,17 +237,18 @@ impl Instance {
         self.apply_report(peer, &peer_report)
     }
 
-    /// Returns the membership state to send to a peer, once that state is on disk.
+    /// Returns the membership report to send to a peer, once the state that it describes is on disk.
     pub(super) async fn report_for(&self, peer: &str) -> Result<Meeting, MailboxError> {
         let (meeting, commit) = self.with(|state| {
             let mut meeting = state.members.build_report(peer, state.held_mailboxes());
+            // List the mailboxes that this instance serves in place of an unavailable owner.
             meeting.kept = state.stand_in_mailboxes();
             (meeting, state.commit(MEMBERS, [], true))
         });
         commit.wait().await.map(|_no_rows| meeting)
     }
 
-    /// Applies a peer's membership state.
+    /// Applies a peer's membership report.
     pub(super) fn apply_report(&self, peer: &str, meeting: &Meeting) -> Result<(), MailboxError> {
         let has_changed = self.with(|state| {
             let before = (state.members.stored.clone(), state.members.has_lost_store(peer));

@@ -67,9 +67,9 @@ pub(super) async fn begin(
     let params = ReceiveParams { receiver, side, prefetch: request.prefetch, lease_ms: request.lease_ms };
     let guard = ReceiverGuard { instance: Arc::clone(instance), mailbox: mailbox.to_owned(), rights, params };
     let (out, parts) = qmesh::stream(BUFFERED_PARTS);
-    let (draining, until) = (cx.draining(), wait.map(|wait| Instant::now() + wait.min(WAIT_MAX)));
+    let (draining, deadline) = (cx.draining(), wait.map(|wait| Instant::now() + wait.min(WAIT_MAX)));
     cx.spawn(async move {
-        let delivered = guard.deliver(&out, until, draining).await;
+        let delivered = guard.deliver(&out, deadline, draining).await;
         end_stream(out, delivered);
     });
     Ok(parts)
@@ -87,23 +87,23 @@ impl ReceiverGuard {
     async fn deliver(
         &self,
         out: &Sender<Part>,
-        mut until: Option<Instant>,
+        mut deadline: Option<Instant>,
         draining: impl Future<Output = ()>,
     ) -> Result<(), MailboxError> {
         let mut draining = std::pin::pin!(draining);
         let mut count = 0;
-        while until.is_none() || count < self.params.prefetch as usize {
-            match self.lease(count, until.is_some()).await {
+        while deadline.is_none() || count < self.params.prefetch as usize {
+            match self.lease(count, deadline.is_some()).await {
                 Ok(NextStep::Leased(leases, commit)) => {
                     count += self.send_leased(&leases, commit.wait().await?, out).await;
                     // Once a batch has a message, stop waiting and add only the messages that are ready.
-                    until = until.map(|until| if count > 0 { Instant::now() } else { until });
+                    deadline = deadline.map(|deadline| if count > 0 { Instant::now() } else { deadline });
                 }
                 Ok(NextStep::Wait(changed)) => tokio::select! {
                     biased;
                     () = &mut draining => break,
                     () = out.closed() => break,
-                    () = sleep_until(until.unwrap_or_else(Instant::now)), if until.is_some() => break,
+                    () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => break,
                     () = changed => continue,
                 },
                 // End the stream. The receiver's next call learns the new owner or the error.
@@ -150,8 +150,8 @@ impl ReceiverGuard {
         for (lease, row) in leases.iter().zip(rows) {
             let Some(row) = row else {
                 self.step(|queues, ctx| {
-                    // The row is missing. That is damage only if the lease is still valid, which renewing it
-                    // checks.
+                    // The row is missing, which means damage only if the lease is still valid. Renew the
+                    // lease to check that it is valid.
                     if queues.settle(&Settlement { lease: *lease, ending: Ending::Renew }, ctx) {
                         queues.quarantine(lease.seq, &StoreError::new("its row is missing"), ctx);
                     }

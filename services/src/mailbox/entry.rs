@@ -54,7 +54,7 @@ pub(super) struct Entry {
     /// The [`checksum`] of its body, or 0 in entries written by an earlier version.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) sum: u32,
-    /// Whether it is a dead letter because its row was damaged. Such a message is never sent again.
+    /// Whether the message is a dead letter because its row was damaged. Such a message is never sent again.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) damaged: bool,
     /// Whether the message must be delivered exclusively, to a receiver that holds no other message. Set when

@@ -36,6 +36,9 @@ impl Instance {
                 if state.members.owner(mailbox) != Some(owner) {
                     return Err(MailboxError::Moving);
                 }
+                // `membership` is the member list that accompanies the rows. With rows, its flag `is_whole`
+                // means that this instance held the whole mailbox. Without rows, it means that the owner now
+                // does.
                 let (mut membership, mut seqs_to_move) = (state.members.list(), Vec::new());
                 if state.has_rows(mailbox) {
                     membership.is_whole = state.begin_transfer_out(mailbox, owner);
@@ -46,6 +49,7 @@ impl Instance {
                 } else {
                     membership.is_whole = state.marks.is_split_with(mailbox, owner);
                 }
+                // A mark records that this instance holds only part of the mailbox.
                 let is_marked = state.marks.has(mailbox);
                 Ok((
                     is_marked.then_some(membership),
@@ -86,7 +90,7 @@ impl Instance {
         }
     }
 
-    /// Stores rows that `holder` hands over. An empty set of rows means that it has none left.
+    /// Stores rows that `holder` hands over. An empty set of rows means that `holder` has none left.
     pub(super) async fn take(
         &self,
         holder: &str,

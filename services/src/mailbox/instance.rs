@@ -192,9 +192,10 @@ impl Instance {
         mailbox: &str,
         work: impl FnOnce(&mut InstanceState) -> Result<T, MailboxError>,
     ) -> Result<T, MailboxError> {
-        let (mut work, mut until) = (Some(work), None);
+        let (mut work, mut deadline) = (Some(work), None);
         loop {
-            // Create this before checking the state, so that a change in between is not missed.
+            // Create the notification future before checking the state, so that a change in between is not
+            // missed.
             let changed = pin!(self.changed.notified());
             let mut result = None;
             let location = self.with(|state| {
@@ -205,7 +206,7 @@ impl Instance {
             if let Some(result) = result {
                 return result;
             }
-            let until = *until.get_or_insert_with(|| Instant::now() + ARRIVAL_MAX);
+            let deadline = *deadline.get_or_insert_with(|| Instant::now() + ARRIVAL_MAX);
             let becomes_local = Box::pin(async {
                 match location {
                     Location::Elsewhere(node) => return Err(MailboxError::Elsewhere(node)),
@@ -216,7 +217,7 @@ impl Instance {
                 }
                 Ok(())
             });
-            timeout_at(until, becomes_local).await.map_err(|_late| MailboxError::Moving)??;
+            timeout_at(deadline, becomes_local).await.map_err(|_late| MailboxError::Moving)??;
         }
     }
 

@@ -75,6 +75,7 @@ pub(super) enum InstancePhase {
 pub(super) struct Work {
     pub(super) batch: Batch,
     waiters: Vec<Waiter>,
+    /// The part of `unstored_bytes` that belongs to this batch.
     bytes: u64,
 }
 

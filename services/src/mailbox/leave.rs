@@ -21,9 +21,10 @@ fn has_left(state: &InstanceState) -> bool {
 }
 
 impl Instance {
-    /// Hands all mailboxes to the other members. If it cannot, the node's shutdown counts as unfinished.
+    /// Hands all mailboxes to the other members. If the handover is incomplete, the node's shutdown counts as
+    /// unfinished.
     pub(super) async fn leave(&self) {
-        let (must_hand_over, away) = self.with(|state| {
+        let (must_hand_over, unavailable_member) = self.with(|state| {
             let has_peers = state.members.holders().any(|name| *name != state.name);
             (
                 has_peers && !state.has_lost_store() && !has_left(state),
@@ -33,11 +34,11 @@ impl Instance {
         if !must_hand_over {
             return;
         }
-        let why = if let Some(away) = away {
-            // Do not leave while a member is unavailable. That member last reported that it holds no rows,
-            // and the report is valid only while this instance's entry in the member list is unchanged.
-            // Without the report, empty mailboxes would be unavailable after a restart.
-            format!("{away} is unavailable")
+        let why = if let Some(unavailable_member) = unavailable_member {
+            // Do not leave while a member is unavailable. That member last reported that it holds no rows for
+            // this instance. Leaving would change this instance's entry in the member list, which invalidates
+            // the report. Without the report, empty mailboxes would be unavailable after a restart.
+            format!("{unavailable_member} is unavailable")
         } else {
             let time_left = self.node.time_to_stop().saturating_sub(TIME_TO_CLOSE);
             match timeout(time_left, self.hand_all_over()).await {

@@ -55,6 +55,7 @@ pub(super) struct MailboxState {
     dead: Queue,
     /// The stuck messages: undeliverable, but still in the live queue because the dead-letter queue is full.
     stuck: BTreeSet<Seq>,
+    /// The number and size of each sender's live messages.
     senders: BTreeMap<Arc<str>, Usage>,
     /// The ids of recently accepted messages, for deduplication.
     recent: RecentIds,
@@ -65,7 +66,9 @@ pub(super) struct MailboxState {
     /// Why the mailbox last rejected a message as full. Cleared when a message leaves.
     full_reason: Option<String>,
     receivers: BTreeMap<u64, ReceiverState>,
+    /// The rate at which messages are accepted.
     sent: Rate,
+    /// The rate at which messages are acknowledged.
     acked: Rate,
     /// Wakes the receivers.
     pub(super) changed: Arc<Notify>,
@@ -225,6 +228,7 @@ impl MailboxState {
             self.check_capacity(entry, ctx.limits)?;
         }
         let Some(entry) = self.remove(Side::Dead, seq) else { return Ok(false) };
+        // In an entry, `ends` is the expiry time and `fate` is the state.
         let ends = ctx.now.saturating_add(entry.ttl);
         let entry = Entry { fate: MessageState::Live, attempts: 0, due: 0, ends, ..entry };
         self.write(seq, Change::Set { entry: seal(&entry), body: None }, ctx);

@@ -91,12 +91,14 @@ impl Printer<'_> {
         self.comment(service.path());
         self.open(&format!("service {}", service.name()));
         for rpc in service.methods() {
-            let part = |streams: bool, message: MessageDescriptor| {
+            let rpc_type = |streams: bool, message: MessageDescriptor| {
                 let name = self.reference(message.full_name(), service.full_name());
                 if streams { format!("stream {name}") } else { name }
             };
-            let (input, output) =
-                (part(rpc.is_client_streaming(), rpc.input()), part(rpc.is_server_streaming(), rpc.output()));
+            let (input, output) = (
+                rpc_type(rpc.is_client_streaming(), rpc.input()),
+                rpc_type(rpc.is_server_streaming(), rpc.output()),
+            );
             let head = format!("rpc {}({input}) returns ({output})", rpc.name());
             self.comment(rpc.path());
             match rpc.method_descriptor_proto().options.as_ref().map(|options| options.idempotency_level()) {
@@ -245,6 +247,7 @@ impl Printer<'_> {
         format!(".{full_name}")
     }
 
+    /// Whether `scope` contains a type, service, field, method or package called `name`.
     fn declares(&self, scope: &str, name: &str) -> bool {
         let (pool, full_name) =
             (self.pool, if scope.is_empty() { name.to_owned() } else { format!("{scope}.{name}") });

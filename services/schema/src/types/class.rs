@@ -18,6 +18,7 @@ const ANY: Class<'static> = Class::Plain(Type::Any);
 
 /// The outermost level of a type.
 pub(super) enum Class<'a> {
+    /// A type that contains no other schema.
     Plain(Type),
     /// A definition, with its key.
     Reference(&'a str, &'a Value),
@@ -230,17 +231,17 @@ impl<'a> Classifier<'a> {
         }
         // Give up on an ambiguous enum: external clients send wide integers and bytes as strings, which look
         // like any other string.
-        let (mut strings, mut converted) = (0, 0);
+        let (mut strings, mut encoded_as_strings) = (0, 0);
         for option in &options {
             let schema = self.target(option).map_or(*option, |(_, target)| target);
             match self.simple(schema) {
-                Some(Class::Plain(Type::Bytes)) => converted += 1,
-                Some(Class::Plain(Type::Integer(integer))) if integer.is_wide() => converted += 1,
+                Some(Class::Plain(Type::Bytes)) => encoded_as_strings += 1,
+                Some(Class::Plain(Type::Integer(integer))) if integer.is_wide() => encoded_as_strings += 1,
                 Some(Class::Plain(Type::String(_)) | Class::Named(Members::Variants(..))) => strings += 1,
                 _ => {}
             }
         }
-        if converted > 0 && converted + strings > 1 {
+        if encoded_as_strings > 0 && encoded_as_strings + strings > 1 {
             return None;
         }
         let choice = |option: &'a Value| VariantSchema {
@@ -364,6 +365,7 @@ fn combinators(schema: &Value) -> Vec<&'static str> {
     COMBINATORS.into_iter().filter(|keyword| schema.get(keyword).is_some()).collect()
 }
 
+/// The schema for an object's undeclared fields. It is `false` if such fields are forbidden.
 fn other_fields(schema: &Value) -> Option<&Value> {
     schema.get("additionalProperties").or_else(|| schema.get("unevaluatedProperties"))
 }

@@ -16,7 +16,7 @@ pub(crate) struct Reader<'a> {
     /// The type names already in use in the model.
     names: Scope,
     /// Maps each full name encountered to its name in the model.
-    named: BTreeMap<String, String>,
+    model_names: BTreeMap<String, String>,
     /// A work queue of messages, so that a long chain cannot overflow the stack.
     queue: VecDeque<(String, MessageDescriptor)>,
     types: Types,
@@ -27,7 +27,7 @@ impl<'a> Reader<'a> {
         Self {
             comments: Comments::of(pool),
             names: Scope::default(),
-            named: BTreeMap::new(),
+            model_names: BTreeMap::new(),
             queue: VecDeque::new(),
             types: Types::default(),
         }
@@ -51,7 +51,7 @@ impl<'a> Reader<'a> {
         if let Some(ty) = well_known(message) {
             return ty;
         }
-        if let Some(name) = self.named.get(message.full_name()) {
+        if let Some(name) = self.model_names.get(message.full_name()) {
             return Type::Named(name.clone());
         }
         let name = self.name(message.full_name(), message.package_name());
@@ -74,7 +74,7 @@ impl<'a> Reader<'a> {
         let wanted: String =
             parts.filter(|part| !part.is_empty()).map(|part| pascal_case(part, "Type")).collect();
         let name = self.names.take(&wanted);
-        self.named.insert(full_name.to_owned(), name.clone());
+        self.model_names.insert(full_name.to_owned(), name.clone());
         name
     }
 
@@ -125,7 +125,7 @@ impl<'a> Reader<'a> {
         if enumeration.full_name() == "google.protobuf.NullValue" {
             return Type::Unit;
         }
-        if let Some(name) = self.named.get(enumeration.full_name()) {
+        if let Some(name) = self.model_names.get(enumeration.full_name()) {
             return Type::Named(name.clone());
         }
         let (name, file) =

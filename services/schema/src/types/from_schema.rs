@@ -28,7 +28,7 @@ pub(crate) struct Reader<'a> {
     /// The names reserved for definitions, keyed by schema address.
     reserved_names: BTreeMap<*const Value, String>,
     /// The named types encountered so far, keyed by schema address.
-    named: BTreeMap<*const Value, Type>,
+    named_types: BTreeMap<*const Value, Type>,
     /// A work queue of named types, so that a long chain cannot overflow the stack.
     queue: VecDeque<PendingType<'a>>,
     /// The schemas that enclose the one being read.
@@ -52,7 +52,7 @@ impl<'a> Reader<'a> {
             classifier: Classifier::new(definitions, TYPE_STEPS_MAX),
             names,
             reserved_names,
-            named: BTreeMap::new(),
+            named_types: BTreeMap::new(),
             queue: VecDeque::new(),
             enclosing: Vec::new(),
         }
@@ -61,7 +61,7 @@ impl<'a> Reader<'a> {
     /// The type of a schema. A struct or an enum that has no name is named after `hint`.
     pub(crate) fn ty(&mut self, schema: &'a Value, hint: &str) -> Type {
         let address = std::ptr::from_ref(schema);
-        if let Some(ty) = self.named.get(&address) {
+        if let Some(ty) = self.named_types.get(&address) {
             return ty.clone();
         }
         if self.enclosing.len() >= TYPE_DEPTH_MAX || self.enclosing.contains(&address) {
@@ -91,7 +91,7 @@ impl<'a> Reader<'a> {
         self.enclosing.pop();
         let ty = if is_nullable(schema) { ty.optional() } else { ty };
         if is_named {
-            self.named.insert(address, ty.clone());
+            self.named_types.insert(address, ty.clone());
         }
         ty
     }

@@ -96,6 +96,7 @@ fn locks() -> (Lock, Lock) {
     (old, new)
 }
 
+/// Formats a breaking change as one line, with the old and new callers that it breaks.
 fn line(found: &Break) -> String {
     let clients = |clients: &[Client]| match clients.len() {
         5 => "all".to_owned(),

@@ -88,6 +88,7 @@ fn the_types_come_from_the_descriptors() {
 #[test]
 fn protobuf_passes_through_and_json_follows_the_protobuf_mapping() {
     let contract = contract();
+    // `Part` selects a value of the call, and `Form` is the encoding that the external client uses.
     assert_eq!(to_mesh(&contract, "send", Part::Arguments, Form::Protobuf, b"\xff").unwrap(), &b"\xff"[..]);
     let message =
         to_mesh(&contract, "send", Part::Arguments, Form::ProtoJson, r#"{"weight":"-1","new":1}"#).unwrap();

@@ -1,4 +1,5 @@
-//! The JSON encoding for external clients (`Form::Json`), and the input that it rejects.
+//! The JSON encoding for external clients (`Form::Json`), and the input that it rejects. `Part::Answer`
+//! selects a method's reply.
 
 use qmesh_schema::{Form, Part};
 use serde_json::{Value, json};
@@ -12,9 +13,9 @@ fn arguments(method: &str, json: &str) -> Result<String, String> {
 
 #[test]
 fn wide_integers_are_strings_and_bytes_are_base64() {
-    let answer =
+    let reply =
         from_mesh(&contract(), "admit", Part::Answer, Form::Json, serde_json::to_vec(&animal()).unwrap());
-    assert_eq!(parse(answer), animal_json());
+    assert_eq!(parse(reply), animal_json());
 }
 
 #[test]
@@ -103,13 +104,13 @@ fn an_empty_body_means_no_arguments() {
 }
 
 #[test]
-fn an_untagged_response_uses_the_variant_with_all_its_fields() {
-    let answer = from_mesh(&contract(), "measure", Part::Answer, Form::Json, r#"{"x":1,"z":2}"#);
-    assert_eq!(parse(answer), json!({ "x": 1, "z": 2 }));
+fn an_untagged_reply_uses_the_variant_with_all_its_fields() {
+    let reply = from_mesh(&contract(), "measure", Part::Answer, Form::Json, r#"{"x":1,"z":2}"#);
+    assert_eq!(parse(reply), json!({ "x": 1, "z": 2 }));
 }
 
 #[test]
-fn an_answer_is_one_line() {
+fn a_reply_is_one_line() {
     let pretty = serde_json::to_vec_pretty(&animal()).unwrap();
     assert!(!from_mesh(&contract(), "admit", Part::Answer, Form::Json, pretty).unwrap().contains(&b'\n'));
 }

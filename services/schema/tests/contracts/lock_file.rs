@@ -29,7 +29,7 @@ fn numbers(description: Description, lock: &Lock) -> BTreeMap<String, u32> {
     contract.methods()[0].parameters.fields.iter().map(|field| (field.name.clone(), field.number)).collect()
 }
 
-fn locked(descriptions: &[Description]) -> Lock {
+fn lock_with(descriptions: &[Description]) -> Lock {
     let mut lock = Lock::default();
     lock.update(descriptions).unwrap();
     Lock::parse(&lock.to_string()).unwrap()
@@ -51,7 +51,7 @@ fn a_version_1_file_round_trips_unchanged() {
 #[test]
 fn descriptions_round_trip_through_the_file() {
     let descriptions = [zoo::description(), from_proto::description()];
-    assert!(locked(&descriptions).descriptions().eq(&descriptions));
+    assert!(lock_with(&descriptions).descriptions().eq(&descriptions));
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn a_byte_order_mark_and_crlf_change_nothing() {
 
 #[test]
 fn numbers_are_independent_of_order_and_of_the_lock() {
-    let first = numbers(with_parameters(["a", "b"]), &locked(&[with_parameters(["a", "b"])]));
+    let first = numbers(with_parameters(["a", "b"]), &lock_with(&[with_parameters(["a", "b"])]));
     let mut later = numbers(with_parameters(["c", "b", "a"]), &Lock::default());
     later.remove("c");
     assert_eq!(first, later);
@@ -81,7 +81,7 @@ fn names_that_hash_into_the_forbidden_range_do_not_collide() {
 fn a_lock_keeps_numbers_when_hashes_collide() {
     let names = |count| (0..count).rev().map(|index| format!("p{index}"));
     let (few, many) = (with_parameters(names(1500)), with_parameters(names(3000)));
-    let lock = locked(std::slice::from_ref(&few));
+    let lock = lock_with(std::slice::from_ref(&few));
     let before = numbers(few, &lock);
     let numbers_are_unchanged =
         |after: BTreeMap<_, _>| before.iter().all(|(name, number)| after[name] == *number);
@@ -95,7 +95,7 @@ fn a_lock_keeps_numbers_when_hashes_collide() {
 #[test]
 fn a_removed_number_is_reserved_for_its_own_name() {
     let names = |range: std::ops::Range<u32>| with_parameters(range.map(|index| format!("p{index}")));
-    let mut lock = locked(&[names(0..1500)]);
+    let mut lock = lock_with(&[names(0..1500)]);
     let removed = numbers(names(0..1500), &lock);
     lock.update(&[names(0..0)]).unwrap();
     lock.retain(|_| false);
@@ -115,7 +115,7 @@ fn a_removed_number_is_reserved_for_its_own_name() {
 fn numbers_can_be_chosen_in_the_file_if_protobuf_allows_them() {
     let edited = |owner: Value| {
         let mut file: Value =
-            serde_json::from_str(&locked(&[with_parameters(["a", "b"])]).to_string()).unwrap();
+            serde_json::from_str(&lock_with(&[with_parameters(["a", "b"])]).to_string()).unwrap();
         file["numbers"]["a.B"]["get()"] = owner;
         Lock::parse(&file.to_string())
     };

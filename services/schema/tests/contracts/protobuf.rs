@@ -203,7 +203,7 @@ fn a_message_that_does_not_fit_is_refused_with_its_path() {
 }
 
 #[test]
-fn a_method_without_an_answer_has_an_empty_response() {
+fn a_method_without_a_return_value_has_an_empty_response() {
     assert_eq!(from_mesh(&contract(), "ring", Part::Answer, Form::Protobuf, "null").unwrap(), "");
     assert_eq!(from_mesh(&contract(), "puzzle", Part::Answer, Form::ProtoJson, "null").unwrap(), "{}");
 }

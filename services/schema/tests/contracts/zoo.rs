@@ -191,6 +191,7 @@ pub(crate) fn contract() -> Contract {
     Contract::new(description(), &Lock::default()).unwrap()
 }
 
+/// Converts one value of a call (`part`) from an external client's encoding (`form`) to the mesh codec.
 pub(crate) fn to_mesh(
     contract: &Contract,
     method: &str,
@@ -201,6 +202,7 @@ pub(crate) fn to_mesh(
     contract.to_mesh(contract.method(method).unwrap(), part, form, Bytes::copy_from_slice(bytes.as_ref()))
 }
 
+/// Converts one value of a call (`part`) from the mesh codec to an external client's encoding (`form`).
 pub(crate) fn from_mesh(
     contract: &Contract,
     method: &str,

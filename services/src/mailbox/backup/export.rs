@@ -36,6 +36,7 @@ impl<T: Transport> Backups<T> {
     /// Cancellation has the same effect as an error.
     pub async fn export(&mut self, mut output: impl AsyncWrite + Unpin) -> Result<Contents, BackupError> {
         let retry_deadline = &mut RetryDeadline::default();
+        // A survey is a snapshot of the instances, taken while no mailbox is moving.
         let mut survey = self.survey(retry_deadline).await?;
         let mut writer = Writer::new(rand::random(), survey.unix_ms);
         let mut remaining = loop {

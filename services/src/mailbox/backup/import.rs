@@ -22,8 +22,8 @@ pub struct Imported {
     pub stored: u64,
     /// The number of messages that were already in their mailbox.
     pub present: u64,
-    /// The number of messages skipped because their mailbox received them earlier, and they have since been
-    /// acknowledged or purged.
+    /// The number of messages skipped because they were already handled: their mailbox had received them
+    /// earlier, and they were then acknowledged or purged.
     pub handled: u64,
     /// The number of mailboxes whose settings now match the backup.
     pub settings: u64,
@@ -37,6 +37,7 @@ pub struct Imported {
 struct ImportRun {
     /// The name under which instances track this import's progress.
     name: String,
+    /// The latest snapshot of the instances, which determines the owner of each mailbox.
     survey: Survey,
     retry_deadline: RetryDeadline,
     counts: Imported,

@@ -22,8 +22,8 @@ const PAGE_TEXT_BYTES_MAX: usize = 32 << 20;
 const PIECE_BYTES: usize = 256 << 10;
 /// Timeout for one page. After it, the page is requested again.
 pub(super) const CALL_MAX: Duration = Duration::from_secs(60);
-/// Time limit for reading or writing a page, after which no further mailbox is started. It is needed because
-/// each mailbox may first have to be loaded from a shared store.
+/// Time limit for reading or writing a page. After this time, the instance starts no further mailbox. The
+/// limit is needed because each mailbox may first have to be loaded from a shared store.
 pub(super) const PAGE_TIME: Duration = Duration::from_secs(1);
 
 /// Reads and writes the mailboxes of one instance. Only operators may call it.

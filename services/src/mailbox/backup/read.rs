@@ -104,6 +104,8 @@ fn select(
         budget.take(receivers.iter().chain(&senders).chain(&topics).map(|text| text.len() as u64).sum());
         Record::Settings { mailbox: mailbox.to_owned(), receivers, senders, topics }
     });
+    // The export of this mailbox stops at its current last message, whether live or a dead letter. `SETTINGS`
+    // is the lowest sequence number.
     let until =
         || queues.and_then(|queues| queues.last(Side::Live).max(queues.last(Side::Dead))).unwrap_or(SETTINGS);
     let Cursor { after, until } = cursor.unwrap_or_else(|| Cursor { after: SETTINGS, until: until() });

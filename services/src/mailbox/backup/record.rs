@@ -59,6 +59,7 @@ pub(super) struct MessageRecord {
     attempts: u32,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) dead: Option<Dead>,
+    /// Whether the message is waiting for space in the dead-letter queue.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_stuck: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -73,6 +74,7 @@ pub(super) struct MessageRecord {
     delay_ms: Option<u64>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_buffered: bool,
+    /// Whether a fallback instance may accept the message while the mailbox's owner is unavailable.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     allows_second_node: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -99,6 +101,7 @@ pub(super) enum Restored {
 impl Record {
     /// The record of a message's row. `None` if the message is deleted, and an error if the row is damaged.
     pub(super) fn of(mailbox: &str, row: &Row) -> Result<Option<Self>, StoreError> {
+        // `unseal` decodes the entry and verifies its checksum.
         let entry: Entry = unseal(&row.entry)?;
         let Some(Envelope { sender, unix_ms, attempts, dead, message }) = envelope(mailbox, row)? else {
             return Ok(None);

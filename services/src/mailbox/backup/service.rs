@@ -108,6 +108,7 @@ impl Instance {
             return Ok(View { shared_store, members: BTreeMap::new(), owners });
         }
         let members = state.members.stored.members.clone();
+        // A member's `standing` is its membership status.
         let serving = members.iter().filter(|(_, member)| member.standing == Standing::Serving);
         Ok(View { shared_store: None, owners: serving.map(|(name, _)| name.clone()).collect(), members })
     }

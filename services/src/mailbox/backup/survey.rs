@@ -1,9 +1,9 @@
 //! Finds the mailbox instances of a mesh, and waits until their membership is stable.
 //!
-//! Rows only ever move to the owner of their mailbox. Once all instances agree on the member list and no
-//! instance holds rows that another instance owns, every earlier message is at its owner, and stays there
-//! until the list changes. Messages that a second (fallback) node holds also count as rows that another
-//! instance owns.
+//! Rows only ever move to the owner of their mailbox. A stray row is a row that one instance holds and
+//! another instance owns, such as a message that a second (fallback) node accepted. Suppose that all
+//! instances agree on the member list and no instance holds stray rows. Then every earlier message is at its
+//! owner, and stays there until the list changes.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -94,8 +94,8 @@ impl<T: Transport> Backups<T> {
                 Failure::new(Outcome::NotSent, Reason::NoEndpoint, why).into(),
             ));
         };
-        if let Some(away) = view.holders().find(|holder| !instances.contains_key(*holder)) {
-            return Err(BackupError::Away(away.clone()));
+        if let Some(unavailable_node) = view.holders().find(|holder| !instances.contains_key(*holder)) {
+            return Err(BackupError::Away(unavailable_node.clone()));
         }
         if view.owners.is_empty() {
             return Err(BackupError::at(node, MailboxError::Moving));
@@ -127,6 +127,7 @@ impl View {
         if self.shared_store != earlier.shared_store {
             return self.owners.first();
         }
+        // A member's `standing` is its membership status. A member that has left holds no messages.
         let mut holders =
             earlier.members.iter().filter(|(_, old_entry)| old_entry.standing != Standing::Left);
         let lost = holders.find(|(name, old_entry)| {

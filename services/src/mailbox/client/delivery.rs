@@ -73,6 +73,7 @@ struct State {
 /// The stream of one call of `receive` or `fetch`.
 pub(super) struct LeaseStream {
     leases: Leases,
+    /// The random id under which the mailbox tracks this call.
     receiver: u64,
     parts: Option<Receiver<Part>>,
     assembler: Assembler,
@@ -145,8 +146,9 @@ impl Delivery {
         self.is_settled = true;
     }
 
+    /// Settles the lease. `ending` is the action: acknowledge, release, fail or reject.
     async fn settle(mut self, ending: Ending) -> Result<(), MailboxError> {
-        // If this is cancelled, the lease expires.
+        // If this future is cancelled, the lease expires.
         self.mark_settled(&ending);
         let Shared { mailboxes, mailbox, .. } = &*self.leases.0.0;
         match &self.span {
@@ -232,6 +234,7 @@ impl Shared {
 
     async fn report_dropped(&self) {
         let _reporting = self.reporting.lock().await;
+        // `kept` lists the leases that closing an aborted receiver must not release.
         let (dropped, aborted, kept) = {
             let mut state = self.state.lock();
             let (dropped, aborted) = (std::mem::take(&mut state.dropped), std::mem::take(&mut state.aborted));

@@ -38,8 +38,8 @@ pub(super) struct Outbox {
 #[derive(Default)]
 struct State {
     has_unbatched_call: bool,
-    /// The runtime on which the batching task runs, if it is running. Sends from another runtime cannot rely
-    /// on that runtime to stay alive.
+    /// The runtime of the batching task, or `None` if the task is not running. Sends from another runtime are
+    /// not batched, because the task's runtime might shut down first.
     task_runtime: Option<runtime::Id>,
     /// The number of calls that the batching task has in flight.
     calls: usize,
@@ -120,7 +120,7 @@ impl Outbox {
                 Ok(results) => {
                     let result = results.next().expect("the reply has one result per message");
                     BatchResult::Completed(
-                        result.map(|is_repeat| Receipt::of(message, &self.node, is_repeat)),
+                        result.map(|is_duplicate| Receipt::of(message, &self.node, is_duplicate)),
                     )
                 }
                 Err(error) => BatchResult::CallFailed(Box::new(message), error.clone()),
@@ -161,7 +161,7 @@ impl BatchingTask {
             }
             tokio::select! {
                 biased;
-                _answered = calls.next() => {}
+                _completed = calls.next() => {}
                 () = outbox.queued.notified() => {}
             }
         }
