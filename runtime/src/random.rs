@@ -22,8 +22,8 @@ impl Random {
     /// Returns a uniformly distributed 64-bit number.
     #[inline]
     pub(crate) fn next(&self) -> u64 {
-        let counted = self.0.fetch_add(STEP, Relaxed).wrapping_add(STEP);
-        let mixed = (counted ^ (counted >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
+        let counter = self.0.fetch_add(STEP, Relaxed).wrapping_add(STEP);
+        let mixed = (counter ^ (counter >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
         let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
         mixed ^ (mixed >> 31)
     }

@@ -71,12 +71,12 @@ async fn renew_by_mesh(node: &Arc<NodeInner>, identity: &Identity) -> Result<Cre
     let mut changes = node.follow_changes();
     loop {
         let has_expired = node.current_credentials().expires_at() <= node.date();
-        let answered = match node.parts.control.renew(node).await {
+        let response = match node.parts.control.renew(node).await {
             None if has_expired => node.ask_refusing_seeds().await,
-            answered => answered,
+            response => response,
         };
-        if let Some(answered) = answered {
-            let stored = identity.replace_certificate(node.name(), &answered?);
+        if let Some(response) = response {
+            let stored = identity.replace_certificate(node.name(), &response?);
             return stored.map_err(|error| error.to_string());
         }
         // Poll as well: without a valid certificate there are no sessions, whose changes would wake this
@@ -86,9 +86,9 @@ async fn renew_by_mesh(node: &Arc<NodeInner>, identity: &Identity) -> Result<Cre
 }
 
 impl NodeInner {
-    /// Applies the mesh's response to a renewal request. `answered` is `None` if no response arrived in time.
-    fn apply_renewal(&self, answered: Option<Result<Credentials, String>>) -> Result<(), String> {
-        match answered {
+    /// Applies the mesh's response to a renewal request. `response` is `None` if no response arrived in time.
+    fn apply_renewal(&self, response: Option<Result<Credentials, String>>) -> Result<(), String> {
+        match response {
             Some(Ok(newer)) => self.use_if_newer(newer),
             Some(Err(why)) => {
                 self.events().emit(MeshEvent::CertificateNotRenewed { why: events::why(why) });
@@ -137,8 +137,8 @@ impl NodeInner {
         for address in refusing.iter().filter_map(|seed| seed.parse().ok()) {
             for socket in &sockets {
                 // Skip a seed that cannot be dialled. The seed loop has already reported the error.
-                let Ok(answered) = socket.ask_for_renewal(&address).await else { continue };
-                let checked = answered.and_then(|certificate| {
+                let Ok(response) = socket.ask_for_renewal(&address).await else { continue };
+                let checked = response.and_then(|certificate| {
                     let checked = own.check_issued(&certificate, &own.renewal_request(), self.date());
                     checked.map(|()| certificate).map_err(|error| error.to_string())
                 });
@@ -151,7 +151,8 @@ impl NodeInner {
         refused
     }
 
-    /// Renews this host's delegated CA, if it has one. Certificates that it issues expire with it.
+    /// Renews this host's delegated CA, if it has one. The certificates that a delegated CA issues expire no
+    /// later than the CA itself.
     async fn extend_authority(self: &Arc<Self>) {
         let Some(authority) = self.issuer().map(|issuer| issuer.authority().current()) else { return };
         let Some(certificate) = authority.due_for_extension(self.date()) else { return };

@@ -31,7 +31,8 @@ use crate::{
 
 /// Time that one peer has to return a newer revocation list before the next peer is also queried.
 const HEAD_START: Duration = Duration::from_millis(200);
-/// Maximum multiple of `HEAD_START` by which a query is delayed. Queries beyond this number start together.
+/// Maximum multiple of `HEAD_START` by which a query is delayed. If more peers are queried, the remaining
+/// queries all start together.
 const TURNS_MAX: u32 = 8;
 /// Initial backoff for a peer that announced a revocation list and failed to return it.
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
@@ -77,9 +78,9 @@ pub(crate) async fn run(node: Arc<NodeInner>) -> Result<(), String> {
         }
         tokio::select! {
             biased;
-            Some(answered) = queries.next() => {
-                queried.retain(|queried| !Arc::ptr_eq(queried, &answered.link));
-                node.apply_response(answered);
+            Some(response) = queries.next() => {
+                queried.retain(|queried| !Arc::ptr_eq(queried, &response.link));
+                node.apply_response(response);
             }
             () = announcements.changed() => {}
         }
@@ -122,13 +123,13 @@ impl NodeInner {
     pub(crate) fn adopt_list(&self, text: &str) -> Result<(), RevocationError> {
         let list = self.credentials().read_revocations(text)?;
         let Some(newly_revoked) = self.revocations().replace(&list) else { return Ok(()) };
-        // Remove the records first, so that nothing redials the revoked nodes.
+        // Remove the revoked nodes' records from the directory first, so that nothing redials these nodes.
         self.gopher_map().recheck();
         if !newly_revoked.is_empty() {
             self.events().emit(MeshEvent::Revoked { owners: owners(&newly_revoked) });
         }
-        if let Some(union) = self.store_list(&list) {
-            drop(self.revocations().replace(&union));
+        if let Some(merged) = self.store_list(&list) {
+            drop(self.revocations().replace(&merged));
         }
         self.check_own_certificate();
         self.lists_replaced.bump();
@@ -146,17 +147,18 @@ impl NodeInner {
         };
         let authority = self.issuer().map(Issuer::authority);
         let can_sign = |authority: &&Authority| authority.signer() == list.authority();
-        let union = authority
+        let merged = authority
             .filter(can_sign)
             .and_then(|authority| authority.merge_revocations(list).inspect_err(|error| failed(error)).ok());
         if let Some(dir) = &self.parts.revocations_dir {
-            let stored = self.credentials().store_revocations(union.as_ref().unwrap_or(list), dir);
+            let stored = self.credentials().store_revocations(merged.as_ref().unwrap_or(list), dir);
             stored.unwrap_or_else(|error| failed(&error));
         }
-        union
+        merged
     }
 
-    /// Emits an event if this node's own certificate is on a revocation list. `revoke` is only a query.
+    /// Emits an event if this node's own certificate is on a revocation list. Despite its name,
+    /// `Revocations::revoke` only tests whether a certificate is revoked.
     fn check_own_certificate(&self) {
         if self.revocations().revoke(&self.current_credentials().peer_identity()) {
             self.events().emit(MeshEvent::CertificateRevoked {});
@@ -200,10 +202,10 @@ impl NodeInner {
         })
     }
 
-    /// Applies a peer's lists, and records a failure if they do not match its announcement.
+    /// Applies a peer's lists. Records a failure if this node still lacks a list that the peer has announced.
     fn apply_response(&self, ListsResponse { link, lists }: ListsResponse) {
         let peer = link.session().peer().name();
-        let has_answered = lists.is_ok();
+        let has_responded = lists.is_ok();
         match lists {
             Ok(lists) => lists.iter().for_each(|list| self.adopt_list_from(peer, list)),
             Err(why) => {
@@ -213,7 +215,7 @@ impl NodeInner {
         if self.lacks_list_from(&link) {
             let mut announced = link.announced_lists.lock();
             announced.failures = announced.failures.saturating_add(1);
-            if has_answered {
+            if has_responded {
                 announced.lists.clear();
             }
         }

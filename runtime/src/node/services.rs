@@ -122,6 +122,7 @@ impl NodeInner {
     /// Updates this node's services in the directory. Does nothing while the node is starting, because the
     /// builder then announces them.
     pub(crate) fn announce_services(&self) -> Result<(), AnnounceError> {
+        // `GopherMap` is the component that gossips this node's record.
         self.gopher_map().announce(|own| {
             if own.state != NodeState::Starting {
                 own.services = self.offered();

@@ -88,7 +88,7 @@ impl NodeInner {
         self.config().drain_timeout.max(STOPPING_HOOKS_MIN)
     }
 
-    /// The failure of calls that begin after the node has ended.
+    /// The failure for calls that start after the node has stopped.
     #[cold]
     pub(crate) fn stopped_failure(&self) -> Failure {
         let why = if self.end.runtime_ended.is_cancelled() { RUNTIME_ENDED } else { "this node has stopped" };
@@ -149,15 +149,15 @@ impl NodeInner {
     async fn wait_for_calls(&self) {
         self.events().emit(MeshEvent::Stopping {});
         self.drain().begin();
-        // Fails if the node has left the mesh already.
+        // Ignore the error, which means that the node has already left the mesh.
         let _left = self.gopher_map().announce(|own| own.state = NodeState::Draining);
         let links = self.links();
         for link in &links {
             control::send(&link.control, ControlKind::GoAway(true));
         }
         let endpoints = self.endpoints_with_callbacks();
-        let begun = Instant::now();
-        let end = begun + self.config().drain_timeout;
+        let started = Instant::now();
+        let end = started + self.config().drain_timeout;
         let mut is_reported = false;
         let mut idle_checks = 0;
         while idle_checks < IDLE_CHECKS && Instant::now() < end {
@@ -167,7 +167,7 @@ impl NodeInner {
                 || self.drain().is_busy(now)
                 || self.all_links().iter().any(|link| link.is_sending());
             idle_checks = if is_busy { 0 } else { idle_checks + 1 };
-            if is_busy && !is_reported && now - begun >= REPORT_AFTER {
+            if is_busy && !is_reported && now - started >= REPORT_AFTER {
                 is_reported = true;
                 self.report_waiting(&endpoints, end - now);
             }
@@ -237,6 +237,7 @@ impl NodeInner {
         self.services.clear();
         self.callbacks.clear();
         self.routes().clear();
+        // `renew` cancels the node's current background tasks, but lets tasks that are added later run.
         self.tasks().renew();
         self.services_changed();
         self.parts.supervisor.end_without_waiting();

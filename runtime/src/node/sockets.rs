@@ -40,6 +40,7 @@ impl Sockets {
         self.listeners.push(socket.listener());
         match &socket {
             Socket::Quic(endpoint) => self.dialers.push(endpoint.dialer()),
+            // `speak` serves the custom protocols on this socket.
             Socket::Stream(endpoint) => endpoint.speak(&self.protocols),
             #[cfg(all(unix, feature = "stdio"))]
             Socket::Parent(_) => {}
@@ -131,7 +132,7 @@ impl Sockets {
         }
     }
 
-    /// Ends all sessions of these sockets.
+    /// Closes all sessions of these sockets.
     pub(crate) fn close(&self) {
         for socket in &self.bound {
             match socket {
@@ -143,7 +144,7 @@ impl Sockets {
         }
     }
 
-    /// Waits until the peers know that the sessions have ended.
+    /// Waits until the peers have seen that the sessions are closed.
     pub(crate) async fn wait_idle(&self) {
         join_all(self.bound.iter().map(Socket::wait_idle)).await;
     }

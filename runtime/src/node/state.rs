@@ -89,7 +89,7 @@ pub(crate) trait ClientRoutes: Send + Sync {
     /// The smallest remaining retry budget among the services that this node calls, if any.
     #[cfg_attr(not(feature = "opentelemetry"), expect(dead_code, reason = "only a metric reads this"))]
     fn retries_left(&self) -> Option<u64>;
-    /// Whether a call began within the last `time` on a route that leads to `peer`.
+    /// Whether a call started within the last `time` on a route that leads to `peer`.
     fn were_used_for_peer(&self, peer: NodeId, time: Duration) -> bool;
     /// The instances in the directory that this node has ejected.
     fn ejections(&self, snapshot: &Snapshot) -> Vec<Ejection>;
@@ -100,7 +100,7 @@ pub(crate) trait ClientRoutes: Send + Sync {
 /// The state that all components of a node share.
 pub(crate) struct NodeInner {
     pub(super) parts: Parts,
-    /// Empty after the node has ended.
+    /// Empty after the node has stopped.
     pub(super) sockets: Mutex<Sockets>,
     pub(super) peers: Peers,
     pub(super) services: Services,
@@ -113,6 +113,7 @@ pub(crate) struct NodeInner {
     pub(super) end: ShutdownProgress,
     /// The limits for join requests from hosts that have no certificate yet.
     pub(super) admissions: Admissions,
+    /// The members that are known to issue certificates.
     pub(super) issuers: KnownIssuers,
     /// The number of control clients that have connected.
     pub(super) control_clients: AtomicU64,
@@ -123,6 +124,7 @@ pub(crate) struct NodeInner {
     pub(super) ends: LossReports,
     /// The generator of epochs, which are the fencing tokens of entities.
     pub(super) epochs: Mutex<Epochs>,
+    /// The calls from entities that are queued or running at this node's entities.
     pub(super) entity_waits: Arc<EntityWaits>,
     /// The rendezvous messages for NAT hole punching that this node has received.
     pub(super) rendezvous: SeenMessages,
@@ -139,6 +141,7 @@ pub(crate) struct NodeInner {
     pub(super) lists_replaced: Arc<Changes>,
     /// Notified when a peer announces a newer revocation list.
     pub(super) lists_announced: Arc<Changes>,
+    /// The node's own background tasks.
     tasks: Arc<Tasks>,
     /// Application tasks that stop with the node.
     entrusted: AwaitedTasks,

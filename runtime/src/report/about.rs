@@ -34,8 +34,8 @@ pub struct About {
     /// certificate. Empty if the root CA issued it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub issuing_hosts: Vec<String>,
-    /// The latest expiry among the node's trusted CAs, as Unix time in seconds. After it, peers still accept
-    /// the certificates that the CA has issued, but it can issue no new ones.
+    /// The latest expiry among the node's trusted CAs, as Unix time in seconds. After that time, peers still
+    /// accept the certificates that the CA has issued, but the CA cannot issue new certificates.
     pub authority_expires: u64,
     /// The Unix time in seconds until which the node can issue certificates, or 0 if it has no CA. Older
     /// versions do not report this.

@@ -90,6 +90,7 @@ fn parent(paths: &HashSet<String>, path: &str) -> Option<String> {
     ancestor.filter(|ancestor| paths.contains(*ancestor)).map(str::to_owned).next()
 }
 
+/// Returns the actor's state in human-readable form.
 const fn doing(actor: &ActorInfo) -> &'static str {
     match actor.state {
         ActorState::Running if matches!(actor.connected, Some(false)) => "dialling",

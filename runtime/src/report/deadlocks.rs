@@ -30,12 +30,13 @@ const WAITS_MAX: usize = 4096;
 
 /// Finds cycles of waiting handlers across all nodes.
 ///
-/// A call can make progress as long as its target service can still start or finish another call. It is
-/// blocked if a waiting handler excludes all other calls: the handler takes `&mut self`, or a `&mut self`
-/// call is queued behind it, or waiting handlers occupy all of the service's slots. It is also blocked if its
-/// own handler is waiting, which their shared trace shows. The search repeatedly removes the calls that can
-/// make progress. The remaining calls are deadlocked until their deadlines. Only waits of at least one second
-/// are considered, up to 1024 per node and 4096 in total.
+/// A call can make progress as long as its target service can still start or finish another call. A call is
+/// blocked if the target's waiting handlers exclude all other calls: such a handler takes `&mut self`, or a
+/// `&mut self` call is queued behind such a handler, or such handlers occupy all of the service's slots. A
+/// call is also blocked if the handler that serves it is itself waiting. That handler is identified by the
+/// call's trace. The search repeatedly removes the calls that can make progress. The remaining calls are
+/// deadlocked until their deadlines. Only waits of at least one second are considered, up to 1024 per node
+/// and 4096 in total.
 #[must_use]
 pub fn deadlocks<'a>(nodes: impl IntoIterator<Item = &'a Traffic>) -> Vec<Deadlock> {
     let graph = WaitGraph::of(nodes);

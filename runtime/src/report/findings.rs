@@ -113,8 +113,8 @@ pub(crate) fn find(mesh_reports: &MeshReports) -> Vec<Finding> {
 
 /// Returns the findings of the second round of reports that were also present in the first.
 pub(crate) fn confirmed(first: &[Finding], second: Vec<Finding>) -> Vec<Finding> {
-    // Treat the following kinds as the same finding, because a node that was just killed or partitioned is
-    // reported as each of them in turn.
+    // Treat the following kinds as the same finding, because the finding for a node that was just killed or
+    // partitioned may change from one of these kinds to another between the rounds.
     let is_unreachable =
         |finding: &Finding| matches!(finding.kind, "no_answer" | "no_path" | "unreachable" | "gone");
     let same = |one: &Finding, other: &Finding| {
@@ -149,9 +149,9 @@ fn list<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
     }
 }
 
-/// A count with its noun: `1 call`, `2 calls`.
-fn count(count: u64, one: &str) -> String {
-    format!("{count} {one}{}", if count == 1 { "" } else { "s" })
+/// Formats a count with its `noun`, which is given in the singular: `1 call`, `2 calls`.
+fn count(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 const fn duration_ms(ms: u64) -> HumanDuration {

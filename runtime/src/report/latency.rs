@@ -37,8 +37,8 @@ impl Latency {
         }
     }
 
-    /// Returns a quantile (`share` is 0 to 1) as the upper bound of the bucket that contains it. `None` if
-    /// there are no calls.
+    /// Returns a quantile as the upper bound of the bucket that contains it. `share` selects the quantile,
+    /// from 0 to 1: 0.99 is p99. Returns `None` if there are no calls.
     #[must_use]
     pub fn quantile_us(counts: &[(u16, u64)], share: f64) -> Option<u64> {
         let all = counts.iter().fold(0_u64, |all, (_, count)| all.saturating_add(*count));

@@ -14,7 +14,7 @@ pub struct NodeInfo {
     pub id: String,
     /// `starting`, `ready`, `draining` or `gone`.
     pub state: String,
-    /// The addresses at which other nodes reach it.
+    /// The addresses at which other nodes reach the node.
     pub addresses: Vec<String>,
     /// Other source addresses observed for the node, such as its NAT's address.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -25,7 +25,7 @@ pub struct NodeInfo {
     pub zone: Option<String>,
     /// The node's incarnation, which increases with each start.
     pub incarnation: u64,
-    /// Whether the reporting node has a session with it. Always true for the reporting node itself.
+    /// Whether the reporting node has a session with this node. Always true for the reporting node itself.
     pub connected: bool,
     /// The path of that session: `unix`, `quic`, `tcp`, `ws`, `wss`, `relay`, `stdio` or `memory`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -36,7 +36,7 @@ pub struct NodeInfo {
     /// The better paths that were last tried for the session without success, with the reasons.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub blocked: BTreeMap<String, String>,
-    /// The round-trip time to it in microseconds, if measured.
+    /// The round-trip time from the reporting node to this node in microseconds, if measured.
     pub round_trip_us: Option<u64>,
     /// Milliseconds since the node stopped responding, if it is gone.
     #[serde(default, skip_serializing_if = "Option::is_none")]

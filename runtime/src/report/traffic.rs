@@ -85,8 +85,8 @@ pub struct ServiceLoad {
     pub capacity: u64,
     /// The age of the oldest queued call, in milliseconds.
     pub oldest_ms: u64,
-    /// The running `&mut self` method, if it is waiting for a nested call. It blocks all other calls to the
-    /// service.
+    /// The running `&mut self` method, if it is waiting for a nested call. Such a method blocks all other
+    /// calls to the service.
     pub running: Option<String>,
     /// How long that method has been running, in milliseconds.
     pub running_ms: u64,

@@ -15,7 +15,7 @@ const DEPTH_MAX: usize = 64;
 /// The spans of one trace as rows, each below its parent.
 ///
 /// Node clocks can be skewed. If a span from another node appears to start before its parent starts or after
-/// it ends, the span and its descendants are shifted into the parent.
+/// its parent ends, the span and its descendants are shifted into the parent.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Waterfall {
@@ -138,14 +138,14 @@ impl PositionedSpan<'_> {
     }
 
     /// Whether the caller waited for the reply. False for one-way sends and abandoned calls.
-    fn is_answered(&self) -> bool {
+    fn has_reply(&self) -> bool {
         self.span.kind == "client" && matches!(&*self.span.status, "ok" | "service_error")
     }
 
     /// Whether a child span cannot have started at `from`, which proves clock skew. A call is served after it
     /// is made and before its reply arrives.
     fn is_impossible_child_start(&self, from: i64) -> bool {
-        from < self.from || (self.is_answered() && from > self.end())
+        from < self.from || (self.has_reply() && from > self.end())
     }
 
     /// Returns the start of a child span from another node, corrected to this span's clock. If clock skew is
@@ -155,7 +155,7 @@ impl PositionedSpan<'_> {
         let slack = signed(self.span.duration_us).saturating_sub(signed(span.duration_us)).max(0);
         if self.is_impossible_child_start(from) {
             self.from.saturating_add(slack / 2)
-        } else if self.is_answered() {
+        } else if self.has_reply() {
             from.min(self.from.saturating_add(slack))
         } else {
             from

@@ -40,7 +40,7 @@ enum ConsoleAddress {
     At(HttpAddress),
 }
 
-/// A free port of this host.
+/// Any free port on the loopback interface.
 const ANY_PORT: HttpAddress = HttpAddress(SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0));
 
 /// Parses an address or a boolean. A number is a port.

@@ -84,9 +84,9 @@ mod tests {
             "a restarting connection does not affect readiness"
         );
         assert_eq!(reasons_not_ready("draining", &healthy), ["the node is draining"]);
-        let given_up = reasons_not_ready("ready", &node("restarting", "failed", "running"));
+        let reasons = reasons_not_ready("ready", &node("restarting", "failed", "running"));
         assert_eq!(
-            given_up,
+            reasons,
             ["node/gossip is restarting", "node/service/a.B has failed permanently: it panicked"]
         );
         assert_eq!(

@@ -72,13 +72,13 @@ async fn supervise(
     if remaining_work.is_none() {
         signals::announce_shutdown("the program's own work has ended");
     }
-    let end = async {
+    let shutting_down = async {
         match remaining_work {
             None => node.shutdown().await,
             Some(work) => code = report(drain_with_work(node, work, opted_in_to_drain).await),
         }
     };
-    let shutdown_code = signals::await_shutdown_or_abort(node, end, &mut signals).await;
+    let shutdown_code = signals::await_shutdown_or_abort(node, shutting_down, &mut signals).await;
     if shutdown_code == ExitCode::SUCCESS { code } else { shutdown_code }
 }
 

@@ -112,14 +112,14 @@ where
 /// # Errors
 /// Returns a message that shows the expected syntax.
 pub fn parse_filter(text: &str) -> Result<String, String> {
-    let wrong = |what: String| format!("{what}; write for example info, or warn,qmesh=debug");
+    let with_hint = |what: String| format!("{what}; write for example info, or warn,qmesh=debug");
     for part in text.split(',').map(str::trim).filter(|part| !part.contains(['=', ':', '['])) {
         // Reject a misspelled level. It would be parsed as a target, which would silence everything else.
         if let Match::Close(level) = names::find(part, LEVELS) {
-            return Err(wrong(format!("`{part}` is not a log level; did you mean {level}?")));
+            return Err(with_hint(format!("`{part}` is not a log level; did you mean {level}?")));
         }
     }
-    EnvFilter::try_new(text.trim()).map_err(|error| wrong(error.to_string()))?;
+    EnvFilter::try_new(text.trim()).map_err(|error| with_hint(error.to_string()))?;
     Ok(text.trim().to_owned())
 }
 

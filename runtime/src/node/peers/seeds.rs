@@ -61,9 +61,9 @@ pub(crate) async fn run(node: Arc<NodeInner>, sources: Arc<Vec<SeedSource>>) -> 
                 Ok(addresses) => {
                     let addresses = addresses_of_round(addresses, round);
                     contacted.extend(addresses.iter().map(Address::to_string));
-                    for SeedAnswer { address, answer } in contact_all(&node, &known, addresses).await {
-                        report(&node, source, &address.to_string(), answer.as_ref().err());
-                        if let Ok(Contact::Known(id) | Contact::Dialled(id)) = answer {
+                    for SeedResult { address, result } in contact_all(&node, &known, addresses).await {
+                        report(&node, source, &address.to_string(), result.as_ref().err());
+                        if let Ok(Contact::Known(id) | Contact::Dialled(id)) = result {
                             known.insert(address, id);
                         }
                     }
@@ -82,6 +82,7 @@ pub(crate) async fn run(node: Arc<NodeInner>, sources: Arc<Vec<SeedSource>>) -> 
         rounds_alone = if is_alone { rounds_alone + 1 } else { 0 };
         let speedup = if is_alone { 8 >> (rounds_alone / 8).min(3) } else { 1 };
         let interval = node.round_interval() / speedup;
+        // Add jitter: `share` returns a uniformly distributed number in the range.
         sleep(interval.mul_f64(node.random().share(0.75..1.25))).await;
     }
     Ok(())
@@ -150,7 +151,7 @@ impl UnresponsiveSeeds {
         self.0.lock().remove(seed).is_some()
     }
 
-    /// Records why a seed did not answer.
+    /// Records why a seed did not respond.
     fn record(&self, seed: &str, problem: SeedFailure) -> Novelty {
         let mut unresponsive = self.0.lock();
         let known = unresponsive.get(seed);
@@ -172,7 +173,7 @@ impl UnresponsiveSeeds {
         self.0.lock().get(seed).is_some_and(|problem| problem.why.kind == DialFailureKind::Refused)
     }
 
-    /// The seeds where a node answers, and one of the two nodes refuses the other.
+    /// The seeds at which a node responded, but one side refused the other.
     pub(crate) fn refusing(&self) -> Vec<String> {
         let unresponsive = self.0.lock();
         let refusing =
@@ -220,10 +221,10 @@ fn report(node: &NodeInner, source: &SeedSource, seed: &str, problem: Option<&Di
     }
 }
 
-/// The node found at an address, or the reason for no response.
-struct SeedAnswer {
+/// An address, with the node found there or the reason why the dial failed.
+struct SeedResult {
     address: Address,
-    answer: Result<Contact, DialFailure>,
+    result: Result<Contact, DialFailure>,
 }
 
 /// The result of contacting an address.
@@ -241,26 +242,26 @@ async fn contact_all(
     node: &Arc<NodeInner>,
     known: &BTreeMap<Address, NodeId>,
     addresses: Vec<Address>,
-) -> Vec<SeedAnswer> {
-    let (mut contacting, mut answers) = (FuturesUnordered::new(), Vec::new());
+) -> Vec<SeedResult> {
+    let (mut contacting, mut results) = (FuturesUnordered::new(), Vec::new());
     let is_large = addresses.len() > FULL_MESH_MAX;
     for address in addresses {
-        let is_session = |seed: &&SeedAnswer| matches!(seed.answer, Ok(Contact::Dialled(_)));
-        if is_large && answers.iter().filter(is_session).count() >= SESSIONS_ENOUGH {
+        let is_session = |seed: &&SeedResult| matches!(seed.result, Ok(Contact::Dialled(_)));
+        if is_large && results.iter().filter(is_session).count() >= SESSIONS_ENOUGH {
             break;
         }
         contacting.push(async move {
-            let answer = contact(node, known, &address).await;
-            SeedAnswer { address, answer }
+            let result = contact(node, known, &address).await;
+            SeedResult { address, result }
         });
-        if let Ok(Some(answer)) = timeout(STAGGER, contacting.next()).await {
-            answers.push(answer);
+        if let Ok(Some(result)) = timeout(STAGGER, contacting.next()).await {
+            results.push(result);
         }
     }
-    while let Some(answer) = contacting.next().await {
-        answers.push(answer);
+    while let Some(result) = contacting.next().await {
+        results.push(result);
     }
-    answers
+    results
 }
 
 /// Whether the node is in the same mesh: either there is a session, or gossip reports it alive and no session

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use super::{Finding, MeshReports, duration_ms, warning};
 
 pub(super) const DAY: u64 = 24 * 60 * 60;
-/// Days before expiry at which a certificate is reported. A CA is reported earlier, since replacing it means
-/// a new certificate for every node.
+/// Days before expiry at which a certificate is reported. A CA is reported earlier, because replacing a CA
+/// requires a new certificate for every node.
 const CERTIFICATE_DAYS: Thresholds = Thresholds { warning: 14, error: 3 };
 const AUTHORITY_DAYS: Thresholds = Thresholds { warning: 30, error: 7 };
-/// Days before expiry at which an intermediate CA is reported. In its last 90 days, the certificates that it
-/// issues get shorter lifetimes, because they cannot outlive it.
+/// Days before expiry at which an intermediate CA is reported. In the CA's last 90 days, newly issued
+/// certificates get shorter lifetimes, because they cannot outlive the CA.
 const ISSUER_DAYS: Thresholds = Thresholds { warning: 90, error: 14 };
 /// Days before expiry at which certificates are reported if no node can renew them. They should have been
 /// renewed by then.

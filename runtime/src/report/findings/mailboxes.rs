@@ -25,6 +25,7 @@ pub(crate) struct MailboxReport {
     is_shared: Option<bool>,
     /// The identity of the node's store, if the store has one.
     store: Option<String>,
+    /// Whether the node's store is not the one that it had before, or is an older copy.
     has_lost_store: bool,
     /// How long the current store operation has been running.
     store_wait_ms: u64,

@@ -12,6 +12,7 @@ const SKEW_MS_ERROR: u64 = 60_000;
 /// The rejection reason for a node's record when the directory is full.
 const NO_ROOM: &str = "no_room_for_another_node";
 
+/// Finds nodes that are in the directory but did not respond to the query.
 pub(super) fn silent(mesh_reports: &MeshReports) -> Vec<Finding> {
     let finding = |(node, why): (&String, &String)| {
         let what = format!("{node} is in the directory, but does not answer: {why}");

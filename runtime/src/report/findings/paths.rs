@@ -76,7 +76,7 @@ pub(super) fn unreachable(mesh_reports: &MeshReports) -> Vec<Finding> {
                 .unwrap_or_else(|| format!("the seed {}", dial_failure.addresses.join(", ")));
             let by = targets.entry(target).or_insert_with(|| (BTreeSet::new(), dial_failure));
             by.0.insert(node);
-            // A refusal at one address is more informative than silence at another.
+            // Prefer a refusal at one address to a timeout at another, because a refusal is more informative.
             if by.1.silent {
                 by.1 = dial_failure;
             }

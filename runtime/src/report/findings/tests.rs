@@ -251,7 +251,8 @@ fn expiring_certificates_are_reported_in_time() {
 
 #[test]
 fn a_mesh_without_an_authority_is_reported_before_its_certificates_expire() {
-    let issuing = |until: u64, days: u64| {
+    // Only `cellar` can issue certificates, until the time `until`. All certificates expire in `days`.
+    let with_issuer_until = |until: u64, days: u64| {
         mesh_reports(|all| {
             for about in all.values_mut() {
                 about["issues_until"] = json!(0);
@@ -261,16 +262,16 @@ fn a_mesh_without_an_authority_is_reported_before_its_certificates_expire() {
         })
     };
     let far_future = NOW_MS / 1000 + 600 * DAY;
-    check(&issuing(0, 31), &[]);
-    let found = check(&issuing(0, 29), &[("no_issuer", false, "certificates")]);
+    check(&with_issuer_until(0, 31), &[]);
+    let found = check(&with_issuer_until(0, 29), &[("no_issuer", false, "certificates")]);
     assert!(found[0].what.contains("the certificates of attic, cellar, hall expire"), "{}", found[0].what);
-    check(&issuing(far_future, 29), &[]);
-    let found = check(&issuing(NOW_MS / 1000 + 29 * DAY, 60), &[("issuer", false, "cellar")]);
+    check(&with_issuer_until(far_future, 29), &[]);
+    let found = check(&with_issuer_until(NOW_MS / 1000 + 29 * DAY, 60), &[("issuer", false, "cellar")]);
     assert!(found[0].advice.ends_with("qmesh ca delegate cellar"), "{}", found[0].advice);
 }
 
 #[test]
-fn versions_queues_services_bad_gossip_and_silent_nodes_are_reported() {
+fn versions_queues_services_bad_gossip_and_unresponsive_nodes_are_reported() {
     let mut unhealthy = mesh_reports(|all| {
         let hall = all.get_mut("hall").unwrap();
         hall["version"] = json!("0.2.0");

@@ -47,8 +47,8 @@ struct BothSides {
 
 /// Computes the rates of a mesh.
 ///
-/// `known` lists the nodes in the queried node's directory. `silent` lists the nodes without rates, with the
-/// reasons.
+/// `asked` is the name of the queried node, and `known` lists the nodes in its directory. `silent` lists the
+/// nodes that did not respond, with the reasons.
 pub(super) fn rates(
     asked: String,
     known: &[NodeInfo],

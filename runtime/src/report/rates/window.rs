@@ -63,12 +63,12 @@ impl Window {
     pub(crate) fn add(&mut self, answers: Answers) -> MeshRates {
         let Answers { asked, nodes: known, traffic } = answers;
         self.nodes.retain(|name, _| traffic.contains_key(name));
-        let (mut answered, mut silent) = (BTreeSet::new(), BTreeMap::new());
+        let (mut responded, mut silent) = (BTreeSet::new(), BTreeMap::new());
         for (name, answer) in traffic {
             match answer {
                 Ok(traffic) => {
                     self.nodes.entry(name.clone()).or_default().add(traffic);
-                    answered.insert(name);
+                    responded.insert(name);
                 }
                 Err(_) if self.nodes.get_mut(&name).is_some_and(Samples::record_miss) => {}
                 Err(why) => {
@@ -80,7 +80,7 @@ impl Window {
         let measured = self
             .nodes
             .iter()
-            .filter_map(|(name, samples)| samples.measured(name, answered.contains(name)))
+            .filter_map(|(name, samples)| samples.measured(name, responded.contains(name)))
             .collect::<Vec<_>>();
         sums::rates(asked, &known, &measured, &silent)
     }

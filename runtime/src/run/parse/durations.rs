@@ -36,16 +36,16 @@ pub fn parse_milliseconds(text: &str) -> Result<Duration, String> {
 }
 
 fn parse(text: &str, units_per_sec: f64) -> Result<Duration, String> {
-    let wrong = || "write a number and a unit, for example 5s, 500ms, 1m30s or 2h".to_owned();
+    let syntax_error = || "write a number and a unit, for example 5s, 500ms, 1m30s or 2h".to_owned();
     let text = replace_commas(text.trim())?;
     let time = match text.parse::<f64>() {
-        Ok(number) if !number.is_finite() => return Err(wrong()),
+        Ok(number) if !number.is_finite() => return Err(syntax_error()),
         Ok(number) if number < 0.0 => None,
         Ok(number) => Some(Duration::try_from_secs_f64(number / units_per_sec).unwrap_or(LONGEST)),
         Err(_) => {
             let span: Result<Span, _> = text.parse().or_else(|_| text.to_lowercase().parse());
             let span = span.and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()));
-            Duration::try_from(span.map_err(|_other| wrong())?).ok()
+            Duration::try_from(span.map_err(|_other| syntax_error())?).ok()
         }
     };
     time.map(|time| time.min(LONGEST)).ok_or_else(|| "a time cannot be negative".to_owned())

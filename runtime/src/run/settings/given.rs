@@ -27,7 +27,7 @@ pub(super) struct ExternalValue {
     pub(super) origin: Origin,
 }
 
-/// Adds the given values to the arguments, before any `--` separator.
+/// Adds the values in `given` to the arguments as flags, before any `--` separator.
 pub(super) fn with_external_values(argv: &[OsString], given: &[ExternalValue]) -> Vec<OsString> {
     let end = argv.iter().position(|argument| argument == "--").unwrap_or(argv.len());
     let (before, after) = argv.split_at(end);
@@ -79,12 +79,12 @@ impl Setting {
         path: &Path,
         entry: &Entry,
     ) -> Result<ExternalValue, ProgramError> {
-        let wrong = |line: usize, why: String| {
+        let error_at_line = |line: usize, why: String| {
             ProgramError::usage(format!("{}, line {line}: {}: {why}", path.display(), self.key))
         };
         let items = match &entry.value {
             Value::List(_) if !matches!(arg.get_action(), ArgAction::Append) => {
-                return Err(wrong(entry.line, "takes one value, not a list".to_owned()));
+                return Err(error_at_line(entry.line, "takes one value, not a list".to_owned()));
             }
             Value::List(items) => items.iter().collect(),
             _ => vec![entry],
@@ -93,7 +93,7 @@ impl Setting {
             // Trim white space left by copy and paste.
             let value = paths::trimmed(item.value.to_string().into());
             check(arg, &value)
-                .map_err(|why| wrong(item.line, format!("`{}` is wrong: {why}", value.display())))?;
+                .map_err(|why| error_at_line(item.line, format!("`{}` is wrong: {why}", value.display())))?;
             Ok::<_, ProgramError>(value)
         });
         let values = values.collect::<Result<_, _>>()?;

@@ -43,6 +43,7 @@ pub(super) fn read<T: DeserializeOwned>(file: Option<&SettingsFile>, table: &str
     T::deserialize(KeyValue::table(table, path, entry)).map_err(|error| explain(error, table, path))
 }
 
+/// Converts a deserialization error to a message that names the key and its location.
 fn explain(
     DeserializeError { what, at }: DeserializeError,
     table: &str,

@@ -68,10 +68,10 @@ impl NodeInner {
                 }
             };
         let holds = [dialler.hold_session(from), self.peer(to).hold_session(&link)];
-        let relay_guard = RelayGuard::begin(self, [dialler.id(), to], permit);
+        let guard = RelayGuard::begin(self, [dialler.id(), to], permit);
         let work: Work = Box::pin(async move {
             let _holds = holds;
-            tokio::join!(biased; relay_guard.copy(reader, channel.writer), relay_guard.copy(channel.reader, writer));
+            tokio::join!(biased; guard.copy(reader, channel.writer), guard.copy(channel.reader, writer));
             Ok(())
         });
         dialler.start_channel(from.executor(), work).await

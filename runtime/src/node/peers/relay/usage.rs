@@ -27,7 +27,8 @@ pub(super) struct Permit {
 }
 
 impl RelayUsage {
-    /// Admits a session, if there are fewer than `limit` and the dialler is within its own limit.
+    /// Admits a session, if the relay carries fewer than `limit` sessions and the dialler has fewer than
+    /// `PER_DIALLER_MAX`.
     pub(super) fn admit(self: &Arc<Self>, dialler: NodeId, limit: usize) -> Option<Permit> {
         let mut sessions = self.sessions.lock();
         if sessions.len() >= limit || sessions.iter().filter(|id| **id == dialler).count() >= PER_DIALLER_MAX

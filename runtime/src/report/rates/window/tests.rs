@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use super::*;
 use crate::{call::Reason, report::Latency};
 
+/// Builds the responses of all nodes to one query, from their traffic reports.
 fn answers(traffic: &[Value]) -> Answers {
     let nodes = traffic.iter().map(|answer| {
         let node = json!({
