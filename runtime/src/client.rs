@@ -132,7 +132,7 @@ pub trait ServiceClient: Sized {
     /// endpoint is lost when the service has failed too often. The endpoint survives a restart of the service
     /// after a panic.
     ///
-    /// A call or a send that waits for a free slot delays those behind it.
+    /// A call or a send that waits for a free slot delays all later calls and sends of this client.
     #[must_use]
     fn pinned(&self) -> Self {
         Self::from_client(self.as_client().pinned())
@@ -261,8 +261,8 @@ pub trait ServiceClient: Sized {
     fn remote(&self) -> impl Future<Output = Result<Remote<Self>, Failure>> + Send {
         let client = self.as_client();
         let (node, route) = (Arc::clone(client.node()), Arc::clone(client.route()));
-        let finding = reference::of_route(node, route, client.pinning().cloned());
-        async { finding.await.map(Remote::new) }
+        let reference_lookup = reference::of_route(node, route, client.pinning().cloned());
+        async { reference_lookup.await.map(Remote::new) }
     }
 
     /// Returns a client whose remote calls use this codec. The default is [`Codec::Exact`], or
@@ -449,8 +449,9 @@ impl<C: Contract> Client<C> {
 
     /// Returns the local endpoint, if calls should go to it.
     ///
-    /// An endpoint with another version of the contract is skipped if there are remote endpoints. An endpoint
-    /// without a Rust contract is left to `CallAttempts`, which calls it with bytes.
+    /// A local endpoint with another version of the contract is skipped if there are remote endpoints. A
+    /// local endpoint without a Rust contract (`is_raw`) is left to `CallAttempts`, which calls it with
+    /// encoded bytes.
     ///
     /// # Errors
     /// *Not sent*, if the only endpoint has another version of the contract.
@@ -466,7 +467,7 @@ impl<C: Contract> Client<C> {
     }
 
     /// Like [`local_endpoint`](Self::local_endpoint), for a one-way send. A send stays local unless the
-    /// balancer gives another instance a better tier than the local one.
+    /// balancer ranks another instance in a better tier (priority class) than the local instance.
     #[inline]
     fn local_for_send(table: &EndpointTable) -> Result<Option<Arc<LocalEndpoint<C>>>, Failure> {
         if table.local.is_none() || table.avoids_local() { Ok(None) } else { Self::local_endpoint(table) }

@@ -296,8 +296,8 @@ impl Codec {
     }
 
     /// Reorders the encoded array `arguments`, which has `sent` elements. For each output argument,
-    /// `positions` has its index in the input, or `None` to insert nil. JSON arguments are named, and are
-    /// left unchanged.
+    /// `positions` holds that argument's index in the input, or `None` to insert nil. JSON arguments are
+    /// named, and are left unchanged.
     ///
     /// # Errors
     /// The bytes are not an array of `sent` values.

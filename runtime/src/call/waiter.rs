@@ -1,5 +1,5 @@
-//! Identifies the entity that is waiting for a keyed call. The called instance uses this to detect cycles,
-//! and to serve calls from `stopping` hooks while it rejects all other calls.
+//! Identifies the entity that is waiting for a keyed call. The called instance uses this identity to detect
+//! call cycles, and to serve calls from `stopping` hooks while it rejects all other calls.
 
 use std::{
     cell::RefCell,
@@ -35,8 +35,8 @@ pub(crate) enum EntityWork {
 pub(crate) struct StoppingHook {
     /// Whether the entity's key is moving to another node.
     pub(crate) is_moving: bool,
-    /// The length of the chain of `stopping` hooks that led to this one during shutdown. In a chain, each
-    /// hook activates the entity of the next by calling it.
+    /// The length of the chain of `stopping` hooks that led to this hook during shutdown. In such a chain,
+    /// each hook calls another entity and thereby activates it, so that entity's hook must run too.
     pub(crate) depth: u32,
     /// Whether one of the hook's calls was rejected for a permanent reason.
     pub(crate) is_refused: AtomicBool,
@@ -56,6 +56,7 @@ impl Waiter {
             return JOB.try_with(|job| job.borrow().clone()).ok().flatten();
         };
         let work = if handler.method.exclusive { EntityWork::Exclusive } else { EntityWork::Shared };
+        // `at` identifies the state that the handler runs on. It differs from `service` only for an entity.
         (handler.at != handler.service).then_some(Self {
             entity: handler.at as u64,
             work,

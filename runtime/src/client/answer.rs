@@ -29,8 +29,9 @@ pub(super) fn typed<C: Contract, E>(error: Form<E>, codec: Codec, reply: &RawRep
     AnswerKind::Error(error.read(codec, &reply.body).ok().and_then(|error| C::error_code(&error)))
 }
 
-/// Classifies a reply for a caller without a contract. If the reply has response metadata (the `NOTED` flag),
-/// the error's code is read from there. Otherwise the error is decoded as a [`Status`].
+/// Classifies a reply for a caller without a contract. If the reply has response metadata (the `NOTED` flag,
+/// "notes" in the wire protocol), the error's code is read from that metadata. Otherwise the error is decoded
+/// as a [`Status`].
 pub(crate) fn untyped(codec: Codec, reply: &RawReply) -> AnswerKind {
     if status::is_value(reply.status) {
         AnswerKind::Value

@@ -47,7 +47,8 @@ pub(crate) struct CallAttempts {
     pub(super) is_remote_only: bool,
     /// Nodes excluded for the rest of the call.
     pub(super) excluded_nodes: Vec<NodeId>,
-    /// Whether the call was hedged, or retried after a panic. Once this is set, neither happens again.
+    /// Whether the call was hedged, or retried after a panic. Once this is set, the call is neither hedged
+    /// nor retried after a panic again.
     pub(super) was_repeated: bool,
     /// The endpoint of the first attempt, if it was picked already.
     pub(super) picked: Option<PickedEndpoint>,
@@ -214,7 +215,8 @@ impl CallAttempts {
         }
     }
 
-    /// Like [`follow`](Self::follow), for an encoded reply. Returns `None` if the call should be retried.
+    /// Like [`follow`](Self::follow), which waits for an attempt and may hedge it, but for an encoded reply.
+    /// Returns `None` if the call should be retried.
     async fn follow_encoded(
         &mut self,
         at: Destination<'_>,
@@ -251,13 +253,14 @@ impl CallAttempts {
         let deadline = self.deadline();
         let choice = Choice::local(&self.node).after(&self.failed_nodes);
         let conditions = Conditions::call(deadline, self.terms.begin_attempt(choice));
-        let NumberedMethod { number: method, method: known } = self.local_method(&**local)?;
-        if known.upload || known.download {
-            return Err(streams_required(known.name));
+        let NumberedMethod { number: method, method: declared } = self.local_method(&**local)?;
+        if declared.upload || declared.download {
+            return Err(streams_required(declared.name));
         }
         let (local, spec, encoded) =
             (Arc::clone(local), Arc::clone(&self.route.spec), arguments.for_local_endpoint());
         Ok(async move {
+            // `guest` is the control client on whose behalf this node calls, if any.
             let call = local.call_single(spec.guest.as_ref(), method, spec.codec, &encoded, conditions);
             let (result, retries_spent) = match timeout_at(deadline, call).await {
                 Ok(Ok(Settled { result, retries_spent })) => (result, Some(retries_spent)),
@@ -316,8 +319,8 @@ impl CallAttempts {
                 TrySend::Sent => return Ok(()),
                 TrySend::Failed(failure) => return Err(failure),
                 TrySend::Full => {
-                    let room = timeout_at(self.deadline(), channel.wait_for_send_capacity());
-                    room.await.map_err(|_elapsed| one_way_timed_out())?;
+                    let capacity = timeout_at(self.deadline(), channel.wait_for_send_capacity());
+                    capacity.await.map_err(|_elapsed| one_way_timed_out())?;
                 }
             }
         }
@@ -337,6 +340,8 @@ impl CallAttempts {
                     return Err(streams_required(&self.route.spec.methods[method].name));
                 }
                 if channel.is_one_way(method) {
+                    // Drop the balancer's record of the attempt, because a one-way send has no reply to
+                    // record.
                     *self.terms.ticket_mut() = None;
                     let head = self.terms.one_way_head();
                     self.send(&head, arguments).await?;

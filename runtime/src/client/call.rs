@@ -135,6 +135,7 @@ where
         let Some(picked) = table.pick_for(terms.method, call, skips_local) else {
             return self.enter_retry_loop(client.new_attempts(terms), &arguments);
         };
+        // Create the balancer's record of the attempt, which is called its ticket.
         terms.count(&picked, call);
         if let Some(target) = picked.remote {
             if let Some(channel) = target.channel() {
@@ -338,8 +339,8 @@ where
         Poll::Ready(answer)
     }
 
-    /// If the sent attempt is late, moves it to the retry loop, which may hedge it. Returns whether it was
-    /// moved.
+    /// If the sent attempt is late, moves the attempt to the retry loop, which may hedge the call. Returns
+    /// whether the attempt was moved.
     #[cold]
     fn resume_if_late(&mut self) -> bool {
         let State::Sent { terms, .. } = &self.state else { return false };
@@ -348,7 +349,7 @@ where
         is_late && self.copy_arguments().map(|copy| self.resume(copy, None)).is_some()
     }
 
-    /// Copies the arguments of a sent call, if it is idempotent.
+    /// Returns an encoded copy of the arguments of a sent call, if its method is idempotent.
     #[cold]
     fn copy_arguments(&self) -> Option<EncodedArguments> {
         let State::Sent { arguments, terms, .. } = &self.state else { return None };

@@ -98,10 +98,10 @@ fn describe_candidates(all: &[RankedMember<'_>], span: &mut Span) {
     }
     // List both the best and the worst, so that ejections are visible even with many instances.
     let (best, rest) = all.split_at(all.len().min(CANDIDATES_MAX / 2));
-    let named = best.iter().chain(rest.iter().skip(omitted));
+    let listed = best.iter().chain(rest.iter().skip(omitted));
     span.set_texts(
         names::CANDIDATES,
-        named.map(|one| format!("{} {} {}", name(one), one.latency_us, state(one))),
+        listed.map(|one| format!("{} {} {}", name(one), one.latency_us, state(one))),
     );
 }
 

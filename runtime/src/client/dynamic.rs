@@ -113,6 +113,7 @@ async fn call_on(
     // Request the response metadata, because the balancer reads an error's code from it.
     options.labels.request_response_metadata();
     let mut answer = raw::call(node, route, bytes_of(arguments), options).await?;
+    // If the `NOTED` flag is set, the body also has response metadata ("notes"). Remove the metadata.
     if answer.status & status::NOTED != 0 {
         notes::take(&mut answer.body)?;
     }

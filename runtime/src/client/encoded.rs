@@ -33,7 +33,7 @@ impl EncodedArguments {
         Self { codec, bytes, transcoded: None, last_tried: codec, transcode }
     }
 
-    /// The codec in which the answer is encoded.
+    /// The codec in which the reply is encoded.
     pub(crate) const fn answer_codec(&self) -> Codec {
         self.last_tried
     }

@@ -55,15 +55,16 @@ impl CallAttempts {
         if !(may_repeat && kind.server_fault().is_some() && self.allow_hedge(at.node)) {
             return Ok(ReplySource::Answered);
         }
-        // If no other instance answers, the caller gets the service's error.
+        // If no other instance replies, the caller gets the service's error.
         Ok(self
             .call_elsewhere(arguments, classify)
             .await
             .map_or(ReplySource::Answered, ReplySource::Replaced))
     }
 
-    /// Resolves when the instance has stalled and the call may go to another one.
+    /// Resolves when the instance on `node` has stalled and the call may go to another instance.
     async fn wait_for_stall(&mut self, node: NodeId) {
+        // The ticket is the balancer's record of the attempt in flight.
         while let Some(stall) = self.terms.ticket().map(|ticket| ticket.hedge_at(self.deadline())) {
             let now = Instant::now();
             if stall.max(now) >= self.deadline() {

@@ -29,8 +29,8 @@ impl CallAttempts {
         }
     }
 
-    /// Guesses the key's previous owner: this node if the entity is active here, or else the instance that
-    /// would own the key without its current owner.
+    /// Guesses the key's previous owner. That is this node if the entity is active here. Otherwise it is the
+    /// instance that would own the key if the current owner left.
     fn likely_previous_owner(&self) -> Option<Arc<NodeRecord>> {
         let key = self.terms.key().filter(|_| self.route.spec.target.is_none())?.text();
         let (node, service, snapshot) = (&self.node, &*self.route.spec.service, self.node.snapshot());
@@ -40,8 +40,9 @@ impl CallAttempts {
         {
             return snapshot.node(node.id()).cloned();
         }
-        let second = node.key_owners(&snapshot, service).fallback_owner(key)?;
-        let is_usable = second != node.id() && node.known_peer(second).is_none_or(|peer| peer.is_usable());
-        snapshot.node(second).filter(|_| is_usable).cloned()
+        let fallback = node.key_owners(&snapshot, service).fallback_owner(key)?;
+        let is_usable =
+            fallback != node.id() && node.known_peer(fallback).is_none_or(|peer| peer.is_usable());
+        snapshot.node(fallback).filter(|_| is_usable).cloned()
     }
 }

@@ -66,6 +66,8 @@ impl<C: Contract> Invocation<C> {
     #[inline]
     fn record_in_current_trace<A: Serialize>(&mut self, arguments: &A) {
         let telemetry = self.client.node().telemetry();
+        // `retention` decides whether the trace is stored. `watched` is set while a control client watches
+        // the traffic.
         let retention = telemetry.retention();
         let has_telemetry = retention != RetentionDecision::No || telemetry.is_on();
         if has_telemetry || telemetry.watched().is_some() {
@@ -150,9 +152,9 @@ impl<C: Contract> Invocation<C> {
         let shape = CallShape::of(method);
         let method = MethodName { service: self.client.service_name(), method: method.name };
         let peer = failure.endpoint();
-        let unkept =
+        let unretained =
             UnretainedFailure { method, shape, is_served: false, since: self.started_at, peer, failure };
-        self.client.node().telemetry().failed(unkept);
+        self.client.node().telemetry().failed(unretained);
     }
 
     /// Passes the invocation to the client's layers. `forward` continues it below them.

@@ -7,10 +7,11 @@ use std::{
 
 use tokio::time::Instant;
 
-/// A call that is answered within this time is *quick*. Each call of a slower method picks its own endpoint.
+/// A call that gets its reply within this time is *quick*. Calls of a slower method are not batched: each
+/// call picks its own endpoint.
 pub(super) const QUICK_CALL_MAX: Duration = Duration::from_millis(1);
-/// A call that takes longer, but at most this time, is *late*: one of the two processes may have paused.
-/// After a slower call, the method no longer counts as quick.
+/// A call that takes longer than `QUICK_CALL_MAX`, but at most this time, is *late*: one of the two processes
+/// may have paused. A call that takes even longer is *slow*, and its method no longer counts as quick.
 const LATE_CALL_MAX: Duration = Duration::from_millis(10);
 /// A method stops being quick after this many consecutive channel reads that contain late replies. With a
 /// limit of one, a brief pause would spread the calls over all endpoints. The calls would then need more

@@ -60,6 +60,8 @@ where
         Box::pin(self.call_with_failover(client.new_attempts(terms).remote_only(), forms, now))
     }
 
+    /// Whether to keep an encoded copy of the arguments, so that the call can fail over. The ticket is the
+    /// balancer's record of the attempt.
     #[inline]
     fn needs_copy(terms: &CallTerms) -> bool {
         terms.ticket().is_some_and(|ticket| {
@@ -142,6 +144,7 @@ where
         let (to, answer) = oneshot::channel();
         let conditions = Conditions::call(terms.deadline(), terms.begin_attempt(Choice::local(node)));
         let call = (self.make)(self.arguments, Reply::local(to));
+        // `run_own` queues a call that this node makes to its own service.
         let queued = self.local.run_own(Envelope::new(call, terms.method, conditions), answer, now);
         if let Err(failure) = &queued {
             terms.record_attempt_end(Some(0), Err(failure));
@@ -150,6 +153,7 @@ where
     }
 }
 
+/// Converts the result of a local call, or its timeout, into an `AttemptResult`.
 #[inline]
 fn result<C: Contract, T>(local: &LocalEndpoint<C>, ended: Result<Settled<T>, Elapsed>) -> AttemptResult<T> {
     match ended {

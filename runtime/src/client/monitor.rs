@@ -22,7 +22,8 @@ use crate::{
 /// [`ServiceClient::monitor`](crate::ServiceClient::monitor). Monitoring starts at the first poll.
 #[must_use = "a monitor does nothing until it is awaited"]
 pub struct Monitor {
-    /// Set once the watch is established, so that a stop can no longer be missed.
+    /// Set once the watch is established, so that a stop can no longer be missed. `Cancel` serves as a
+    /// set-once flag here: `is_cancelled` means that the flag is set.
     established: Arc<Cancel>,
     state: State,
 }

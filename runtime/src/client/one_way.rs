@@ -158,6 +158,7 @@ where
     fn send_local_now(&self, arguments: A) -> Result<(), Failure> {
         let Invocation { client, method, options, .. } = &self.invocation;
         let not_ready = || {
+            // `referred` returns the target of the route, if the client was created from a reference.
             let end =
                 client.route().referred().and_then(|referred| referred.permanent_failure(client.node()));
             end.unwrap_or_else(|| Failure::not_sent(Reason::Unreachable, "no endpoint has been reached yet"))
@@ -381,7 +382,7 @@ impl<C: Contract, A> OneWay<C, A>
 where
     A: Serialize + DeserializeOwned + Send + Unpin + 'static,
 {
-    /// Slow path, for a send that has a custom head, goes through layers, is local, or has to wait.
+    /// Slow path, for a send that has a non-default `Head`, goes through layers, is local, or has to wait.
     #[inline(never)]
     fn poll_slow_path(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Failure>> {
         if self.invocation.client.has_layers()

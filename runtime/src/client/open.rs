@@ -59,6 +59,7 @@ pub(crate) async fn open(
             .map_err(|error: WriteError| lost(&error))?;
         let mut frames = Frames::new(reader, limits.message_bytes_max + FRAME_OVERHEAD);
         if let Some(link) = link {
+            // Large replies on all channels of the session share one memory limit.
             frames.set_shared_memory(link.large_answers(limits));
             frames.credit = Some(link.credit.channel(id));
         }
@@ -79,8 +80,8 @@ pub(crate) async fn open(
     };
     // For a control client's request (`patience_ms` > 0), the node may wait for an endpoint before it
     // responds. `OPEN_TIMEOUT` therefore does not apply, only the deadline.
-    let soon = Instant::now() + OPEN_TIMEOUT;
-    let until = if request.patience_ms > 0 { deadline } else { deadline.min(soon) };
+    let open_deadline = Instant::now() + OPEN_TIMEOUT;
+    let until = if request.patience_ms > 0 { deadline } else { deadline.min(open_deadline) };
     timeout_at(until, opening).await.map_err(timed_out)?
 }
 
@@ -88,18 +89,18 @@ pub(crate) async fn open(
 #[inline]
 pub(crate) fn check(opened: &Opened, method: usize) -> Result<(), Failure> {
     match opened.methods.get(method) {
-        Some(answer) if answer.refused.is_empty() => Ok(()),
-        answer => Err(refused(answer)),
+        Some(opened_method) if opened_method.refused.is_empty() => Ok(()),
+        opened_method => Err(refused(opened_method)),
     }
 }
 
 #[cold]
-fn refused(answer: Option<&OpenedMethod>) -> Failure {
-    let Some(answer) = answer else {
+fn refused(opened_method: Option<&OpenedMethod>) -> Failure {
+    let Some(opened_method) = opened_method else {
         return Failure::not_sent(Reason::Protocol, "the service did not answer for this method");
     };
-    let reason = if answer.unknown { Reason::UnknownMethod } else { Reason::Incompatible };
-    Failure::not_executed(reason, answer.refused.clone())
+    let reason = if opened_method.unknown { Reason::UnknownMethod } else { Reason::Incompatible };
+    Failure::not_executed(reason, opened_method.refused.clone())
 }
 
 /// Checks the sizes of arguments and metadata. Returns the maximum message size.

@@ -113,7 +113,7 @@ impl CallOptions {
         })
     }
 
-    /// The head of a one-way send.
+    /// Builds the `Head` of a one-way send: its hop limit, metadata, key and trace.
     ///
     /// # Errors
     /// *Not sent*, if the metadata is invalid or the hop limit is reached.
@@ -199,7 +199,8 @@ impl CallTerms {
         }
     }
 
-    /// Creates a balancer ticket for the next attempt, if the balancer picked its endpoint.
+    /// Creates the balancer's record (`Ticket`) for the next attempt, if the balancer picked the attempt's
+    /// endpoint.
     #[inline]
     pub(crate) fn count(&mut self, picked: &Picked<'_>, call: CountedCall) {
         if let Some(instance) = picked.instance {
@@ -249,8 +250,8 @@ impl CallTerms {
         Some(trace)
     }
 
-    /// Starts the next attempt, and sends it on this channel. `caller` wakes the waiting task, or is
-    /// [`Waker::noop`] if that task polls the attempt next.
+    /// Starts the next attempt, and sends it on this channel. `caller` is the waker of the waiting task. It
+    /// may be [`Waker::noop`] if that task polls the attempt next.
     #[inline]
     pub(crate) fn send_attempt(
         &mut self,

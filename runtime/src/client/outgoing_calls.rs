@@ -88,8 +88,8 @@ pub(crate) struct ChannelCaller {
     /// Wakes the loop that checks the deadlines: a new call has the earliest deadline, or the channel is
     /// retired.
     deadline_wakeup: Notify,
-    /// Notified when one-way sends were acknowledged, when a retired channel has answered its last
-    /// call, and when the channel has ended.
+    /// Notified when one-way sends were acknowledged, when a retired channel has received the reply to its
+    /// last call, and when the channel has ended.
     progress: Notify,
     /// Flow control for one-way sends.
     credit: OneWayCredit,
@@ -107,7 +107,7 @@ pub(crate) struct ChannelCaller {
     /// Set when a newer session replaces this channel's session. Calls in flight continue, but no new call
     /// starts.
     retired: AtomicBool,
-    /// The channel has ended while calls were unanswered, or without being retired.
+    /// Set if the channel ended while calls were unanswered, or without being retired.
     lost: AtomicBool,
 }
 
@@ -202,7 +202,7 @@ impl ChannelCaller {
         self.turns.record_chosen();
     }
 
-    /// The codec of arguments and answers.
+    /// The codec of arguments and replies.
     #[inline]
     pub(crate) const fn codec(&self) -> Codec {
         self.codec
@@ -325,18 +325,18 @@ impl ChannelCaller {
     #[inline]
     fn push_send(&self, mode: SendMode, put: impl FnOnce(&mut BytesMut)) -> Result<bool, OutboxClosed> {
         let limit = self.credit.acknowledged.load(Relaxed).saturating_add(self.opened.one_way_window);
-        let mut has_room = false;
+        let mut has_capacity = false;
         self.outbox.push(|buffer| {
             // The outbox is locked, so no other send can change the count.
             let before = self.credit.sent.load(Relaxed);
-            has_room = before < limit && buffer.len() <= mode.bytes();
-            if has_room {
+            has_capacity = before < limit && buffer.len() <= mode.bytes();
+            if has_capacity {
                 self.credit.sent.store(before + 1, Relaxed);
                 put(buffer);
                 prefetch_ahead(buffer);
             }
         })?;
-        Ok(has_room)
+        Ok(has_capacity)
     }
 
     /// Waits until there may be capacity for a one-way send, or until the channel closes.
@@ -547,12 +547,12 @@ fn channel_has_ended() -> Failure {
 }
 
 /// Clears the `SPENT` flag in a reply's status, and returns the number of retries that the reply reports.
-pub(crate) fn take_retries_spent(with_flag: &mut u8, payload: &mut &[u8]) -> Result<u32, FrameError> {
-    if *with_flag & status::SPENT == 0 {
+pub(crate) fn take_retries_spent(status_byte: &mut u8, payload: &mut &[u8]) -> Result<u32, FrameError> {
+    if *status_byte & status::SPENT == 0 {
         return Ok(0);
     }
     let spent = frame::take_varint(payload, kind::REPLY)?;
-    *with_flag &= !status::SPENT;
+    *status_byte &= !status::SPENT;
     Ok(u32::try_from(spent).unwrap_or(u32::MAX))
 }
 
@@ -580,7 +580,7 @@ impl CallingEnd for ChannelCaller {
 // === impl InFlight ===
 
 impl InFlight {
-    /// The codec of the answer.
+    /// The codec of the reply.
     #[inline]
     pub(crate) fn codec(&self) -> Codec {
         self.caller.codec

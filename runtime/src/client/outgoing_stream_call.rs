@@ -29,10 +29,11 @@ pub(crate) struct StreamCaller {
     pub(crate) outgoing: Option<Box<dyn Outgoing>>,
     /// The destination of the stream that the service sends, if any.
     pub(crate) incoming: Option<Incoming>,
+    /// Passes the service's reply to the caller.
     pub(crate) answer: oneshot::Sender<AttemptResult>,
 }
 
-/// The answer to a call with streams, and the frames that came with it.
+/// The reply to a call with streams, and the frames that came with it.
 pub(crate) struct FirstReply {
     pub(crate) attempt: AttemptResult,
     pub(crate) rest: Chunk,
@@ -138,7 +139,7 @@ pub(crate) async fn first_reply(frames: &mut Frames) -> Result<FirstReply, Failu
     read_reply(chunk)
 }
 
-/// Reads the answer, which is the first of these frames.
+/// Reads the reply, which is the first frame in `chunk`.
 pub(crate) fn read_reply(mut chunk: Chunk) -> Result<FirstReply, Failure> {
     let broken = || channel_end::connection_lost(FrameError::Malformed(kind::REPLY));
     let Some(RawFrame { kind: kind::REPLY, payload }) = chunk.next() else { return Err(broken()) };

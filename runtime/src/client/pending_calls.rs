@@ -60,7 +60,11 @@ struct WaitingCall {
 
 #[derive(Debug)]
 enum ResultState {
-    Awaited { id: usize, caller: Waker },
+    Awaited {
+        id: usize,
+        caller: Waker,
+    },
+    /// The call has finished, but the caller has not fetched the result yet.
     Known(AttemptResult),
 }
 
@@ -204,7 +208,8 @@ impl ResultState {
 // === impl AttemptResult ===
 
 impl<T> AttemptResult<T> {
-    /// Moves the reply into `stored`, and returns the result of `summary` in its place.
+    /// Moves the reply into `stored`. Returns a result that holds the output of `summary` instead of the
+    /// reply.
     pub(super) fn store_reply<S>(
         self,
         stored: &mut Option<T>,

@@ -137,13 +137,13 @@ impl CallAttempts {
             if let Some(end) = referred.and_then(|referred| referred.permanent_failure(&self.node)) {
                 return Err(end.after(self.last_failure.as_ref()));
             }
-            if !is_offered && let Some(wrong) = wrong_name(&self.route.spec.service) {
-                return Err(Failure::not_sent(Reason::NoEndpoint, wrong));
+            if !is_offered && let Some(name_problem) = wrong_name(&self.route.spec.service) {
+                return Err(Failure::not_sent(Reason::NoEndpoint, name_problem));
             }
-            // `qmesh doctor` lists a missing service only if this node's program calls it, not if a user
-            // typed its name on the command line. A route belongs to a tool if it calls on behalf of a
-            // control client (`guest`), or if it has no methods because the tool only asks for the service's
-            // method list.
+            // `qmesh doctor` lists a missing service only if this node's program calls the service, not if a
+            // user typed its name on the command line. A route belongs to a tool if the route calls on behalf
+            // of a control client (`guest`). A route without methods also belongs to a tool, which only
+            // requests the service's method list.
             let is_by_tool = self.route.spec.guest.is_some() || self.route.spec.methods.is_empty();
             if !is_by_tool && !is_offered && referred.is_none() {
                 let caller = self.node.telemetry().calling_service();

@@ -10,8 +10,8 @@ use crate::{
     node::{NodeInner, Target, TargetLiveness, stale},
 };
 
-/// If a reference names an incarnation of a node that this node does not know, a call waits if that
-/// incarnation started less than this long ago, since gossip may be late or clocks may differ. A call to an
+/// Applies when a reference names a node incarnation that this node does not know. If that incarnation
+/// started less than this long ago, a call waits, since gossip may be late or clocks may differ. A call to an
 /// older unknown incarnation is *not executed: stale*.
 const UNKNOWN_AGE_MAX: Duration = Duration::from_secs(30);
 
@@ -69,8 +69,8 @@ impl Referred<'_> {
     }
 
     /// Returns a *stale* failure if the target's incarnation, which this node does not know, is presumed
-    /// dead: it did not start recently, it has no session with this node, and this node has learned the full
-    /// membership.
+    /// dead. That requires three conditions: the incarnation did not start recently, it has no session with
+    /// this node, and this node has learned the full membership.
     fn failure_if_stale(self, node: &NodeInner) -> Option<Failure> {
         // An incarnation number is the node's start time.
         let age = Duration::from_millis(node.clock().now_ms().saturating_sub(self.target.incarnation));

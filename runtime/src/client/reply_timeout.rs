@@ -35,6 +35,8 @@ impl ReplyTimeout {
         idle: Option<IdleClock>,
     ) -> Self {
         let upload_end = Arc::new(Notify::new());
+        // `tell_end` registers the `Notify` for the end of the upload. It returns `false` if there is no
+        // upload.
         let upload_end = upload.tell_end(&upload_end).then_some(upload_end);
         Self { upload_end, deadline, timeout, handler_deadline: None, idle }
     }
@@ -50,17 +52,17 @@ impl ReplyTimeout {
         if self.upload_end.is_none() { Some(self.deadline) } else { self.handler_deadline }
     }
 
-    /// Waits for the answer.
+    /// Waits for the reply.
     ///
     /// # Errors
-    /// The answer did not come in time, or the caller's stream was idle for too long.
-    pub(crate) async fn wait_for<T>(self, answer: impl Future<Output = T>) -> Result<T, Failure> {
-        tokio::pin!(answer);
+    /// The reply did not arrive in time, or the caller's stream was idle for too long.
+    pub(crate) async fn wait_for<T>(self, reply: impl Future<Output = T>) -> Result<T, Failure> {
+        tokio::pin!(reply);
         let deadline = match self.upload_end {
             None => self.deadline,
             Some(upload_end) => tokio::select! {
                 biased;
-                answered = &mut answer => return Ok(answered),
+                received = &mut reply => return Ok(received),
                 () = upload_end.notified() => {
                     let deadline = deadline_after(Instant::now(), self.timeout);
                     self.handler_deadline.map_or(deadline, |latest| latest.min(deadline))
@@ -69,7 +71,7 @@ impl ReplyTimeout {
                 failure = wait_until_idle(self.idle) => return Err(failure),
             },
         };
-        timeout_at(deadline, answer).await.map_err(|_elapsed| Failure::unanswered_in_time())
+        timeout_at(deadline, reply).await.map_err(|_elapsed| Failure::unanswered_in_time())
     }
 }
 

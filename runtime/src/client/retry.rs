@@ -28,8 +28,9 @@ impl CallAttempts {
         self.retry(Destination::remote(remote, self.terms.method), failure)
     }
 
-    /// Whether a call that fails at the local endpoint may be retried. Another instance may succeed, a key
-    /// may move, and an untyped method runs in another program, which may exit while this node keeps running.
+    /// Whether a call that fails at the local endpoint may be retried. A retry can help in three cases:
+    /// another instance may succeed, the call's key may move, or the method is untyped. An untyped method
+    /// runs in another program, which may exit while this node keeps running.
     pub(super) fn may_retry_local(&self, local: &dyn Endpoint) -> bool {
         let wanted = self.route.spec.methods.get(self.terms.method);
         let is_wanted = |method: &&Method| wanted.is_some_and(|wanted| wanted.name == method.name);
@@ -84,8 +85,9 @@ impl CallAttempts {
     /// Whether a retry may succeed, after an attempt at `node` has failed for `reason`.
     fn may_succeed_later(&self, node: NodeId, reason: Reason) -> bool {
         match reason {
-            // Retry a panic sparingly: the request may have caused it, and each panic loses an instance's
-            // state. A repeated bad request must also leave part of the budget for good requests.
+            // Retry a panic sparingly: the request may have caused the panic, and each panic loses an
+            // instance's state. Also stop when the retry budget is low, so that a repeated bad request cannot
+            // use up the retries that good requests need.
             Reason::Panicked => {
                 !self.was_repeated
                     && !self.route.budget.is_low()

@@ -172,6 +172,7 @@ impl Route {
             methods: self.spec.methods.clone(),
             patience_ms: 0,
             guest: self.spec.guest.as_ref().map(delegated_caller::to_wire),
+            // The service may send updates when this caller's permissions change.
             takes_news: true,
             incarnation: self.spec.target.map(|target| target.incarnation),
             callback: callback.map(|id| id.0.to_be_bytes().to_vec()).unwrap_or_default(),
@@ -282,7 +283,8 @@ impl Route {
         Pool::new(members.collect())
     }
 
-    /// The endpoints on other nodes. An endpoint that is `known` keeps its channel and its load.
+    /// Builds the endpoints on other nodes. An endpoint that is already in `known` keeps its channel and its
+    /// load estimate.
     fn remotes(
         &self,
         node: &NodeInner,

@@ -1,5 +1,5 @@
-//! A call with streams: a builder until it is awaited, then a future that resolves when the service
-//! has answered.
+//! A call with streams: a builder until it is awaited, then a future that resolves when the service has
+//! replied.
 //!
 //! The streams continue after the reply. Once sent, such a call is never retried.
 
@@ -130,6 +130,7 @@ where
         Box::pin(async move {
             let attempts = client.new_attempts(terms?);
             if let Some(idle) = &idle {
+                // `watched` applies the idle timeout to a stream.
                 request.upload = request.upload.watched(idle);
             }
             let idle_clock = idle.as_ref().map(Idle::clock).cloned();
@@ -193,10 +194,11 @@ async fn call_local<C: Contract, A, U: Upload, R: Answers>(
     reply_timeout: ReplyTimeout,
 ) -> StreamResult<R> {
     local.inbox.admit(attempts.deadline(), Instant::now()).await?;
-    let (to, answer) = oneshot::channel();
-    // Aborts the call and its streams if the service's policies revoke the caller's permission.
+    let (reply_sender, answer) = oneshot::channel();
+    // `withdrawal` aborts the call if the service's policies revoke the caller's permission. `cut_by` makes
+    // it abort a stream too.
     let withdrawal = local.own_withdrawal(attempts.terms.method);
-    let call = make(arguments, upload.cut_by(&withdrawal), StreamReply::local(to));
+    let call = make(arguments, upload.cut_by(&withdrawal), StreamReply::local(reply_sender));
     let conditions = Conditions {
         deadline: reply_timeout.handler_deadline(),
         cancel: Some(Arc::default()),
@@ -238,14 +240,19 @@ where
     let service = local.call_with_streams(call, conditions).await?;
     let outgoing = upload.outgoing(items_form, codec, limit).map(|items| items.0);
     let (incoming, pending_streams) = R::expect(value_form, codec);
-    let (to, answer) = oneshot::channel();
-    task::spawn_in(attempts.node.tasks(), run_local(service, outgoing, incoming.map(|items| items.0), to));
+    let (reply_sender, answer) = oneshot::channel();
+    task::spawn_in(
+        attempts.node.tasks(),
+        run_local(service, outgoing, incoming.map(|items| items.0), reply_sender),
+    );
     let answer = reply_timeout.wait_for(answer).await?.unwrap_or_else(|_| AttemptResult::channel_ended());
     let reply =
         attempts.terms.end_attempt(answer, |reply| answer::typed::<C, _>(error_form, codec, reply))?;
     decode::<R>(pending_streams, (value_form, error_form), codec, &reply)
 }
 
+/// Decodes the reply. `pending_streams` comes from `R::expect`, and is the receiver of the service's stream,
+/// if the method returns one.
 fn decode<R: Answers>(
     pending_streams: R::Coming,
     (value_form, error_form): (R::Form, Form<R::Error>),
@@ -282,8 +289,8 @@ where
     let outgoing = upload.outgoing(items_form, codec, limit).map(|items| items.0);
     let (incoming, pending_streams) = R::expect(value_form, codec);
     let incoming = incoming.map(|items| items.0);
-    let (to, answer) = oneshot::channel();
-    let caller = StreamCaller { frames, writer, pace, outgoing, incoming, answer: to };
+    let (reply_sender, answer) = oneshot::channel();
+    let caller = StreamCaller { frames, writer, pace, outgoing, incoming, answer: reply_sender };
     let begin = outgoing_stream_call::begin(&opened, &head, reply_timeout.handler_deadline(), &arguments);
     let node = Arc::clone(&attempts.node);
     let executor = streams.executor().clone();

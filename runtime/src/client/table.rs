@@ -35,6 +35,7 @@ pub(crate) struct EndpointTable {
     pub(super) pool: Option<Pool>,
     /// The only instance, if the program has chosen it from a pool.
     pub(super) chosen: Option<Arc<Instance>>,
+    /// The group of quick calls that the next call may join.
     pub(super) group: Mutex<Option<CallGroup>>,
 }
 
@@ -86,8 +87,9 @@ impl EndpointTable {
         if let Some(own) = pool.pick_local(call).filter(|_| !skips_local) {
             return Some(self.member(pool, own.index, own.basis));
         }
-        // Pick individually if another thread holds the lock, or if the pool is not uniform. For example,
-        // grouping calls would distort unequal weights.
+        // Pick individually if another thread holds the lock, or if the pool is not uniform (its weights
+        // differ, or an instance has failed recently). For example, grouping calls would distort unequal
+        // weights.
         let Some(mut group) = self.group.try_lock().filter(|_| pool.is_uniform()) else {
             return self.pick(&request);
         };

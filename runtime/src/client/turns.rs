@@ -63,9 +63,9 @@ impl Turns {
         (unanswered / 2).min(*REPLIES_PER_TURN.end()).max(least)
     }
 
-    /// Starts the first turn of a read. If another channel of the route has started a turn and no call has
-    /// been made since, pauses once, because that turn's callers may not have run yet. If they make no calls,
-    /// the pause is wasted but short.
+    /// Starts the first turn of a read. Pauses once if another channel of the route has started a turn and no
+    /// call has been made since, because the callers of that turn may not have run yet. If those callers make
+    /// no calls, the pause is wasted but short.
     pub(super) async fn begin(&self) {
         if !self.is_load_balanced.load(Relaxed) {
             return;

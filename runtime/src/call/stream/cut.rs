@@ -27,6 +27,7 @@ impl<T: Send + 'static> Receiver<T> {
                 // No item is ready, so register for a wake-up in case the stream is aborted.
                 let Ready(why) = abort.as_mut().poll(cx) else { return Pending };
                 if let Some(from) = items.take() {
+                    // Drop the inner receiver, and pass the failure to its senders.
                     from.give_up(why.clone());
                 }
                 Ready(Some(Err(why)))

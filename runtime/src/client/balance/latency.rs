@@ -16,7 +16,7 @@ pub(crate) const STALL_MIN: Duration = Duration::from_millis(250);
 const STALLED_CALLS_MIN: u32 = 3;
 /// Minimum replies before an instance can count as slow. The first calls hit cold caches.
 const SAMPLES_MIN: u8 = 3;
-/// After losing this many comparisons with other instances, an instance gets a call to refresh its
+/// After losing this many comparisons with other instances, an instance is sent one call to refresh its
 /// statistics.
 const LOSSES_MAX: u8 = 64;
 /// After this many consecutive service errors, an instance loses every comparison. Otherwise fast errors

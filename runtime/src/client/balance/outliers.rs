@@ -51,8 +51,8 @@ struct History {
 #[derive(Debug)]
 struct Probation {
     since: Instant,
-    /// The results of the probes that can be compared with the control group: those for which a healthy
-    /// instance replied in the preceding round, and those that followed a successful probe.
+    /// The results of the probes that can be compared with the control group. A probe counts if a healthy
+    /// instance replied in the preceding round, or if the previous probe succeeded.
     probes: Tally,
     /// The control group: attempts at healthy instances over the same period.
     control: Tally,
@@ -66,6 +66,7 @@ struct Probation {
     backoff: Option<Backoff>,
 }
 
+/// Counts of failed and successful attempts.
 #[derive(Clone, Copy, Debug, Default)]
 struct Tally {
     failed: f64,
@@ -76,7 +77,8 @@ struct Tally {
 struct Round {
     attempts: u32,
     failures_in_a_row: u32,
-    has_healthy_answer: bool,
+    /// Whether an attempt at a healthy instance has succeeded in this round.
+    has_healthy_reply: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -232,13 +234,13 @@ impl Probation {
         round.attempts = round.attempts.saturating_add(1);
         round.failures_in_a_row = if has_failed { round.failures_in_a_row.saturating_add(1) } else { 0 };
         if is_healthy {
-            round.has_healthy_answer |= !has_failed;
+            round.has_healthy_reply |= !has_failed;
             self.control.add(has_failed);
         }
     }
 
     fn observe_probe(&mut self, has_failed: bool, jitter: f64, now: Instant) {
-        let has_control = self.in_flight.take().is_some_and(|round| round.has_healthy_answer);
+        let has_control = self.in_flight.take().is_some_and(|round| round.has_healthy_reply);
         if has_control || self.probes_passed > 0 {
             self.probes.add(has_failed);
         }
@@ -249,8 +251,8 @@ impl Probation {
         }
     }
 
-    /// The log-likelihood ratio of "the probes fail more often than the control group" to "they fail alike"
-    /// (G-test).
+    /// The log-likelihood ratio (G-test) of two hypotheses: that the probes fail more often than the control
+    /// group, and that both fail at the same rate.
     fn evidence(&self) -> f64 {
         let (probes, control) = (self.probes, self.control);
         if probes.failed * control.succeeded <= control.failed * probes.succeeded {

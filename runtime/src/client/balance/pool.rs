@@ -4,9 +4,9 @@
 //! 2. The candidates are narrowed to the healthiest instances, then to the caller's zone, then to near
 //!    instances.
 //! 3. One candidate is drawn at random, by weight.
-//! 4. An instance of the same weight may replace it: the local instance, or a second random one that is less
-//!    busy (Mitzenmacher, "The Power of Two Choices in Randomized Load Balancing", 2001). Load therefore
-//!    never shifts traffic between different weights.
+//! 4. An instance of the same weight may replace the drawn candidate: the local instance, or a second random
+//!    candidate that is less busy (Mitzenmacher, "The Power of Two Choices in Randomized Load Balancing",
+//!    2001). Load therefore never shifts traffic between instances with different weights.
 //! 5. If that instance is slow or has queued calls, the call spills over to a farther instance.
 
 use std::sync::Arc;
@@ -25,8 +25,8 @@ use crate::{client::PeerEndpoint, service::Endpoint};
 
 /// An instance is near if its round-trip time is at most twice the shortest, plus this margin.
 const NEAR_MARGIN_US: u32 = 10_000;
-/// An instance is slower than another of equal rank if its latency exceeds twice the other's, plus this
-/// margin.
+/// An instance is slower than another instance of equal rank if its latency exceeds twice the other
+/// instance's latency, plus this margin.
 const SLOW_MARGIN_US: u32 = 2_000;
 /// Minimum expected saving for a call to leave its node or zone.
 const SPILL_MARGIN_US: u32 = 50_000;
@@ -77,6 +77,7 @@ struct Rank {
 /// An instance's priority class, best first. An instance gets a call only if no instance has a better tier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Tier {
+    /// The instance is a suspect or ejected, and should get the next call as a probe.
     ProbeDue,
     Healthy,
     Stalled,
@@ -87,6 +88,7 @@ pub(crate) enum Tier {
     ZeroWeight,
     /// The call has already failed at this instance. `Tried` and `Lost` instances get no calls.
     Tried,
+    /// The instance's node is unreachable.
     Lost,
 }
 
@@ -111,7 +113,8 @@ pub(crate) struct Pick {
 pub(crate) struct RankedMember<'a> {
     pub(crate) member: &'a Member,
     pub(crate) tier: Tier,
-    /// Whether a healthy instance is nearer, or in the caller's zone while this one is not.
+    /// Whether a healthy instance is nearer than this member, or is in the caller's zone while this member is
+    /// not.
     pub(crate) is_far: bool,
     pub(crate) latency_us: u32,
 }

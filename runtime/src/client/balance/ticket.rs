@@ -22,8 +22,8 @@ use crate::{
 /// evidence than avoiding a stalled instance does.
 const HEDGE_MIN: Duration = Duration::from_millis(500);
 
-/// The balancer's record of an attempt in flight. If a ticket is dropped before the attempt has a result, the
-/// attempt counts as a failure if the instance has stalled, and is ignored otherwise.
+/// The balancer's record of an attempt in flight. A ticket may be dropped before the attempt has a result.
+/// The attempt then counts as a failure if the instance has stalled, and is ignored otherwise.
 #[derive(Debug)]
 pub(crate) struct Ticket {
     instance: Arc<Instance>,
@@ -49,11 +49,14 @@ pub(crate) struct CountedCall {
 /// The reason an instance was chosen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Basis {
+    /// The call probes a suspect or ejected instance.
     Probe,
+    /// The instance was drawn at random, by weight.
     Weight,
     Local,
     LessBusy,
     Faster,
+    /// The preferred instance is slow or has queued calls, so the call goes to a farther instance.
     Spillover,
     /// The call updates the latency of an instance that was avoided.
     Sample,

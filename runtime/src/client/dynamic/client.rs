@@ -46,7 +46,8 @@ pub struct DynamicClient {
     node: Arc<NodeInner>,
     service: Arc<str>,
     selection: Selection,
-    /// Routes to all endpoints. Clients for one node or key share their channels.
+    /// The routes to all endpoints. Clients that select one node or key derive their routes from these
+    /// routes, and so share the channels.
     full: Arc<MethodRoutes>,
     /// The routes to the selected endpoints, if some are selected.
     selected: Arc<MethodRoutes>,

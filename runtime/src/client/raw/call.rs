@@ -120,9 +120,9 @@ async fn call_local<T: Send + 'static>(
     streams: NamedStreams<T>,
     arguments: &[u8],
 ) -> Result<ReplyWithStream<T>, Failure> {
-    let NumberedMethod { number: method, method: known } =
+    let NumberedMethod { number: method, method: declared } =
         negotiate::find(&attempts.route.spec.methods[0], &*endpoint)?;
-    check(known.name, Shape { upload: known.upload, items: known.download }, &streams)?;
+    check(declared.name, Shape { upload: declared.upload, items: declared.download }, &streams)?;
     let head = attempts.terms.begin_attempt(Choice::local(&attempts.node));
     let item_bytes_max = attempts.node.config().limits.message_bytes_max;
     let guest = attempts.route.spec.guest.as_ref();
@@ -146,9 +146,9 @@ async fn call_remote<T: Send + 'static>(
     if codec != streams.codec {
         return Err(unsupported_codec(streams.codec).at(remote.name()));
     }
-    if let Some(known) = open.opened.methods.first() {
+    if let Some(declared) = open.opened.methods.first() {
         let method = &attempts.route.spec.methods[0].name;
-        check(method, Shape { upload: known.upload, items: known.download }, &streams)?;
+        check(method, Shape { upload: declared.upload, items: declared.download }, &streams)?;
     }
     let node = Arc::clone(&attempts.node);
     let choice = Choice::remote(&node, &attempts.route, &remote).after(&attempts.failed_nodes);
@@ -176,12 +176,12 @@ async fn call_remote<T: Send + 'static>(
 /// # Errors
 /// *Not sent*, if the streams do not match.
 fn check<T>(method: &str, shape: Shape, streams: &NamedStreams<T>) -> Result<(), Failure> {
-    let wrong = match (shape, streams.upload.is_some(), streams.has_items) {
+    let mismatch = match (shape, streams.upload.is_some(), streams.has_items) {
         (Shape { upload: true, .. }, false, _) => "takes a stream: pass one with `upload`",
         (Shape { upload: false, .. }, true, _) => "takes no stream: leave `upload` out",
         (Shape { items: true, .. }, _, false) => "returns a stream: request it with `items`",
         (Shape { items: false, .. }, _, true) => "returns no stream: await the call without `items`",
         _ => return Ok(()),
     };
-    Err(Failure::not_sent(Reason::BadArguments, format!("`{method}` {wrong}")))
+    Err(Failure::not_sent(Reason::BadArguments, format!("`{method}` {mismatch}")))
 }

@@ -155,6 +155,7 @@ fn read(
     route: &Route,
 ) -> Result<RawAnswer, RawError> {
     let RawReply { status, mut body } = reply;
+    // The `NOTED` flag marks a reply with response metadata, which the wire protocol calls "notes".
     let ResponseMetadata { text, code, metadata } = if status & status::NOTED == 0 {
         ResponseMetadata::default()
     } else {
@@ -164,6 +165,7 @@ fn read(
     if status::is_value(status) {
         return Ok(RawAnswer { body: items.map_or_else(|| RawBody::Value(body), RawBody::Items), metadata });
     }
+    // `cut` truncates the message to the maximum length.
     let text = text.unwrap_or_else(|| notes::cut(as_json(route.spec.codec, &body)));
     Err(OwnError { value: body, text, code, metadata }.into())
 }

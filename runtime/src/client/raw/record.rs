@@ -73,8 +73,8 @@ impl<'a> CallRecord<'a> {
         StartedRecord { record: Self { node, route, recorded, started_at: Instant::now() }, options }
     }
 
-    /// Finishes the record, and passes the result through, adding the method to a failure. `reply` extracts
-    /// the reply from the result.
+    /// Finishes the record and returns the call's result. If the result is a failure, adds the method's name
+    /// to the failure. `reply` extracts the reply from the result.
     pub(super) fn end<T>(
         self,
         answer: Result<T, Failure>,

@@ -139,6 +139,7 @@ pub(crate) async fn run_local(
     incoming: Option<Incoming>,
     mut reply_sender: oneshot::Sender<AttemptResult>,
 ) {
+    // `withdrawal` signals when the service's policies revoke the caller's permission.
     let LocalStreams { incoming: upload, answer: settled, withdrawal } = service;
 
     let sending = async {
@@ -158,13 +159,13 @@ pub(crate) async fn run_local(
             Ok(RawStreamReply { status, body, items }) => (Ok(RawReply { status, body: body.into() }), items),
             Err(failure) => (Err(failure), None),
         };
-        let is_answer = result.is_ok();
+        let has_reply = result.is_ok();
         let is_wanted =
             reply_sender.send(AttemptResult { result, retries_spent: Some(retries_spent) }).is_ok();
         if let (Some(from), Some(incoming), true) = (items, incoming, is_wanted) {
             pipe::pass(from, incoming, withdrawal.revoked()).await;
         }
-        is_answer && is_wanted
+        has_reply && is_wanted
     };
     tokio::pin!(sending, receiving);
     tokio::select! {
@@ -175,7 +176,7 @@ pub(crate) async fn run_local(
 }
 
 impl<T> PendingReply<T> {
-    /// Waits for the answer. `end` records how the attempt ended.
+    /// Waits for the reply. `end` records how the attempt ended.
     ///
     /// # Errors
     /// Returns the failure of the call.
