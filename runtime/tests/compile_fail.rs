@@ -97,7 +97,8 @@ fn portable(message: &str, case: &Path) -> String {
             lines.push(line.to_owned());
         }
     }
-    // rustc makes the margin as wide as the longest line number, which may have been removed.
+    // rustc makes the margin as wide as the longest line number. That number may have been removed above, so
+    // trim the surplus width.
     let surplus = " ".repeat(margin.saturating_sub(digits_max));
     lines.iter().map(|line| format!("{}\n", line.strip_prefix(&surplus).unwrap_or(line))).collect()
 }

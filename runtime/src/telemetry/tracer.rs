@@ -116,14 +116,16 @@ impl Tracer {
             return Span::new(SpanParent { context, retained: span_parent.retained }, is_exported, None);
         };
         let parent_position = span_parent.position();
-        // The recorder reuses the ids of the exported span, unless the trace started on another node as a
-        // trace that is retained but not exported, and so already has a different id.
-        let sampled = TracePosition::sampled(&context).filter(|own| {
-            is_exported && parent_position.is_none_or(|parent_position| parent_position.trace == own.trace)
+        // The recorder reuses the ids of the exported span, with one exception. A trace that another node
+        // started as retained but not exported already has a different id, which the recorder keeps.
+        let sampled = TracePosition::sampled(&context).filter(|exported_position| {
+            is_exported
+                && parent_position
+                    .is_none_or(|parent_position| parent_position.trace == exported_position.trace)
         });
         let position = sampled.map_or_else(
             || recorder.child_position(parent_position),
-            |own| TracePosition { is_local: true, ..own },
+            |exported_position| TracePosition { is_local: true, ..exported_position },
         );
         let span = RetainedSpan {
             id: position.span,

@@ -1,11 +1,11 @@
 //! Live traffic measurement, which is active only while a control client is *watching*: polling the node for
 //! its traffic or for tapped calls.
 //!
-//! Each traffic query extends the measurement by [`LEASE`]. While it is inactive, a call checks only one
-//! flag. While it is active, up to about [`UNSAMPLED_RATE_MAX`] calls per second are measured individually.
-//! Above that rate, 1 in `weight` calls is sampled, and each sample counts `weight` times. Sampling is
-//! random, so that a periodic load is represented evenly. Calls that handlers wait for are always recorded,
-//! because any of them could be part of a deadlock.
+//! Each traffic query extends the measurement by [`LEASE`]. While the measurement is inactive, a call checks
+//! only one flag. While it is active, up to about [`UNSAMPLED_RATE_MAX`] calls per second are measured
+//! individually. Above that rate, 1 in `weight` calls is sampled, and each sample counts `weight` times.
+//! Sampling is random, so that a periodic load is represented evenly. Calls that handlers wait for are always
+//! recorded, because any of them could be part of a deadlock.
 
 mod called;
 mod flows;
@@ -71,12 +71,14 @@ pub(crate) struct Watch {
     epoch: Instant,
     sample_rate: SampleRate,
     flows: Flows,
+    /// The outgoing calls that handlers are waiting for.
     waits: Waits,
     taps: Taps,
     names: ServiceNames,
     random: Random,
 }
 
+/// The time span for which the node is watched. Each query extends it.
 #[derive(Debug)]
 struct Lease {
     /// When the measurement started.
@@ -167,12 +169,12 @@ impl Watch {
         Some(weight)
     }
 
-    /// Starts or extends the measurement. `tasks` are the node's tasks.
+    /// Starts or extends the measurement. The task that expires the lease is spawned in `tasks`.
     pub(crate) fn extend_measurement(self: &Arc<Self>, tasks: &Tasks) {
         self.extend_lease(MEASURING, tasks);
     }
 
-    /// Starts or extends one kind of watching.
+    /// Starts or extends the kind of watching that `flag` selects: `MEASURING` or `TAPPING`.
     fn extend_lease(self: &Arc<Self>, flag: u8, tasks: &Tasks) {
         let now = Instant::now();
         let mut lease = self.lease.lock();

@@ -123,9 +123,9 @@ impl Ledger {
         make: impl FnOnce(u64) -> F,
     ) -> Result<T, Failure> {
         let ticket = self.start(kind, limit);
-        let answer = make(ticket.id).await;
-        ticket.end(answer.as_ref().map(drop));
-        answer
+        let result = make(ticket.id).await;
+        ticket.end(result.as_ref().map(drop));
+        result
     }
 
     /// Records that a handler started the call with this id.
@@ -246,8 +246,8 @@ impl Ticket {
     }
 
     /// Records the call's result.
-    pub fn end(self, answer: Result<(), &Failure>) {
-        let end = answer.map_or_else(|failure| CallEnd::Failed(failure.outcome()), |()| CallEnd::Answered);
+    pub fn end(self, result: Result<(), &Failure>) {
+        let end = result.map_or_else(|failure| CallEnd::Failed(failure.outcome()), |()| CallEnd::Answered);
         self.ledger.end(self.id, end);
     }
 }

@@ -15,7 +15,7 @@ use tracing::{
     span,
 };
 
-/// The maximum number of entries. Newer ones replace the oldest, which still count in the
+/// The maximum number of entries. New entries replace the oldest ones. Replaced entries still count in the
 /// fingerprint.
 const ENTRIES_MAX: usize = 200_000;
 

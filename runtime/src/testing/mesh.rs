@@ -60,6 +60,7 @@ pub struct Mesh {
 
 /// The slot for one node, which may or may not be running.
 pub(super) struct NodeSlot {
+    /// The node's number, name and injected faults.
     pub(super) site: Site,
     /// The node's known peers, which survive a restart.
     peers: Storage,

@@ -10,9 +10,9 @@ const TAIL_LINES: usize = 40;
 /// Runs `work` in virtual time, on a new current-thread runtime. The clock stands still while any task can
 /// run, and jumps to the next timer when none can. Returns the output of `work` and the nodes' log.
 ///
-/// A simulation can only be replayed if all random numbers come from its seed. In your own code,
-/// take them from the seed, write `tokio::select!` with `biased;`, and do not iterate over a
-/// `HashMap` if the order matters.
+/// A simulation can only be replayed if all random numbers come from its seed. In your own code, derive
+/// random numbers from the seed, write `tokio::select!` with `biased;`, and do not iterate over a `HashMap`
+/// if the order matters.
 ///
 /// # Panics
 /// Panics if `work` panics, or if the runtime cannot be created.
@@ -25,8 +25,9 @@ pub fn simulate<F: Future>(work: F) -> (F::Output, Log) {
 fn run_with_log<F: Future>(log: &Log, work: F) -> F::Output {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     let runtime = runtime.expect("building a runtime without I/O cannot fail");
-    // Register a second subscriber. With only one, `tracing` checks interest on the first thread that reaches
-    // a callsite, and caches a negative result for all threads. With two, it consults both.
+    // Register a second subscriber. With only one subscriber, `tracing` checks interest on the first thread
+    // that reaches a callsite, and caches a negative result for all threads. With two subscribers, it
+    // consults both.
     let _second = tracing::Dispatch::new(log.clone());
     tracing::subscriber::with_default(log.clone(), || {
         let output = runtime.block_on(work);

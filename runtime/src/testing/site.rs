@@ -33,7 +33,9 @@ pub enum Sickness {
 pub struct Site {
     number: usize,
     name: Arc<str>,
+    /// The delay that `be_slow` adds to a handler.
     slowness: Arc<Mutex<Duration>>,
+    /// The injected gray failure, if any.
     sickness: Arc<Mutex<Option<Sickness>>>,
 }
 

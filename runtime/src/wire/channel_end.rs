@@ -30,6 +30,7 @@ pub(crate) fn from_reset(code: ResetCode) -> Option<Failure> {
         ResetCode::REFUSED => {
             Some(Failure::unknown(Reason::Refused, "the policies of the service no longer allow this call"))
         }
+        // Too many large frames of the session were waiting for memory at the peer.
         ResetCode::CROWDED => Some(Failure::unknown(
             Reason::Overloaded,
             "the other node has no memory for further large messages of this session; send fewer at once, or smaller ones",

@@ -1,4 +1,4 @@
-//! Flow control for streams, so that stalled ones cannot fill the window that all channels of a session
+//! Flow control for streams, so that stalled streams cannot fill the window that all channels of a session
 //! share.
 //!
 //! The receiver reports its consumed bytes on the control channel. The sender may run ahead of that count by:
@@ -50,7 +50,7 @@ impl SessionCredit {
         self.ledger.lock().set_budget(bytes);
     }
 
-    /// Whether the peer supports stream credit, so that its streams wait for it.
+    /// Whether the peer supports stream credit, in which case the peer's streams wait for credit.
     pub(super) fn is_supported(&self) -> bool {
         self.ledger.lock().has_budget()
     }

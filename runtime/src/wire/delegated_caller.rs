@@ -4,6 +4,7 @@ use qmesh_transport::NodeId;
 
 use crate::{call::Caller, wire::messages::DelegatedCaller};
 
+/// Encodes the identity of the control client `guest`.
 pub(crate) fn to_wire(guest: &Caller) -> DelegatedCaller {
     DelegatedCaller { id: guest.id().as_bytes().to_vec(), name: guest.name().to_owned() }
 }

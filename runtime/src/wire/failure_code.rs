@@ -55,8 +55,8 @@ fn truncate(detail: &str) -> String {
     format!("{}…", &detail[..detail.floor_char_boundary(DETAIL_MAX)])
 }
 
-/// Decodes a failure. An unknown outcome number counts as *unknown*, the worst case. *Not sent*
-/// becomes *not executed*, since a call that the peer answers was sent.
+/// Decodes a failure. An unknown outcome number counts as *unknown*, the worst case. *Not sent* becomes *not
+/// executed*, because the peer has responded to the call, so the call was sent.
 pub(crate) fn from_wire(wire: WireFailure) -> Failure {
     let outcome = OUTCOMES.iter().find(|(code, _)| *code == wire.outcome);
     let reason = REASONS.iter().find(|(code, _)| *code == wire.reason);

@@ -218,9 +218,9 @@ pub(crate) fn take_u8(payload: &mut &[u8], kind: u8) -> Result<u8, FrameError> {
 /// Limits the memory for one session's large frames, both incomplete frames and frames whose calls are
 /// waiting for a slot.
 ///
-/// While a frame waits for memory, its first bytes occupy the session's flow-control window, which the frames
-/// that have memory also need. Many waiting frames would stall the whole session, so only a few may wait and
-/// further ones are rejected.
+/// While a frame waits for memory, its first bytes occupy the session's flow-control window. The frames that
+/// already have memory need that window too. Many waiting frames would stall the whole session, so only a few
+/// may wait and further ones are rejected.
 #[derive(Debug)]
 pub(crate) struct LargeFrames {
     /// A permit for each byte.
@@ -297,8 +297,8 @@ impl Frames {
         self.next_with(|_| {})
     }
 
-    /// Like [`next`](Self::next), but passes `before_read` the number of bytes received of an incomplete
-    /// frame.
+    /// Like [`next`](Self::next), but calls `before_read` before each read, with the number of bytes of an
+    /// incomplete frame that have arrived so far.
     pub(crate) async fn next_with(
         &mut self,
         mut before_read: impl FnMut(usize),

@@ -166,6 +166,7 @@ impl Head {
             return Err(malformed());
         }
         let mut labels = Labels::new(metadata, key);
+        // The caller is an entity. Record it as the `Waiter` of this call, for deadlock detection.
         if let Some(entity) = head.entity {
             labels.set_waiter(Waiter { entity, work: EntityWork::of(head.entity_work), stopping_hook: None });
         }

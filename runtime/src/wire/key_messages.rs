@@ -45,6 +45,7 @@ pub(crate) struct TakeoverQuestion {
 /// not support that kind of query.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct KeyAnswer {
+    /// The response to a claim, which confirms that the key is released.
     #[prost(message, optional, tag = "1")]
     pub(crate) yielded: Option<Yielded>,
     #[prost(message, optional, tag = "2")]

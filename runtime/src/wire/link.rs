@@ -70,7 +70,7 @@ pub(crate) struct Link {
     /// Memory for the peer's large replies. It is separate from `large_frames`, so that the peer's queued
     /// calls cannot block replies that this node is waiting for.
     large_answers: OnceLock<Arc<LargeFrames>>,
-    /// Answers that the peer has not read yet.
+    /// Replies that the peer has not read yet.
     unread: OnceLock<Arc<Unread>>,
     /// The pacer for this node's streams.
     stream_pace: OnceLock<Arc<StreamPace>>,
@@ -130,6 +130,7 @@ pub(crate) struct SessionId {
 
 #[derive(Debug, Default)]
 struct CallingEnds {
+    /// The channels on which this node calls the peer.
     channels: Vec<Weak<dyn CallingEnd>>,
     /// Whether the session accepts no new calls from this node.
     retired: bool,
@@ -291,8 +292,8 @@ impl Link {
         self.callers.lock().channels.iter().filter_map(Weak::upgrade).map(|caller| caller.written()).sum()
     }
 
-    fn any_caller(&self, is: impl Fn(&dyn CallingEnd) -> bool) -> bool {
-        self.callers.lock().channels.iter().filter_map(Weak::upgrade).any(|caller| is(&*caller))
+    fn any_caller(&self, predicate: impl Fn(&dyn CallingEnd) -> bool) -> bool {
+        self.callers.lock().channels.iter().filter_map(Weak::upgrade).any(|caller| predicate(&*caller))
     }
 
     /// The memory for large frames on all channels that the peer has opened on this session.
@@ -347,7 +348,7 @@ impl ServingGuard {
         &self.0.session
     }
 
-    /// The answers that the peer has not read yet, on all channels of this session.
+    /// The replies that the peer has not read yet, on all channels of this session.
     pub(crate) fn unread(&self, limits: &Limits) -> Arc<Unread> {
         Arc::clone(self.0.unread.get_or_init(|| Arc::new(Unread::new(limits))))
     }

@@ -25,8 +25,8 @@ pub(crate) struct Hello {
     /// Why the sender refuses the session; empty if it accepts.
     #[prost(string, tag = "7")]
     pub(crate) refused: String,
-    /// Increases with every session that the sender dials in its incarnation; 0 if the sender did not dial,
-    /// or is a control client.
+    /// The dial number of this session. It increases with every session that the sender dials in its
+    /// incarnation, and is 0 if the sender did not dial, or is a control client.
     #[prost(uint64, tag = "8")]
     pub(crate) dial: u64,
     /// The dial number of the latest lost session that the sender had dialled to the receiver; 0 if there is
@@ -175,7 +175,7 @@ pub(crate) struct Request {
 pub(crate) struct Response {
     #[prost(uint64, tag = "1")]
     pub(crate) id: u64,
-    /// JSON of the answer.
+    /// The response as JSON.
     #[prost(bytes = "bytes", tag = "2")]
     pub(crate) answer: bytes::Bytes,
 }
@@ -197,8 +197,8 @@ pub(crate) struct Open {
     /// The control client on whose behalf the caller calls.
     #[prost(message, optional, tag = "5")]
     pub(crate) guest: Option<DelegatedCaller>,
-    /// Whether the service may send further [`Opened`] frames when the caller's permissions change. Only
-    /// their `forbidden` fields apply.
+    /// Whether the caller accepts permission updates. If so, the service sends further [`Opened`] frames when
+    /// the caller's permissions change. Only the `forbidden` fields of those frames apply.
     #[prost(bool, tag = "6")]
     pub(crate) takes_news: bool,
     /// The node incarnation that the reference refers to, if the call is by reference.
@@ -325,7 +325,7 @@ pub(crate) struct WireNotes {
     pub(crate) trailers: Vec<WireEntry>,
 }
 
-/// A header or a trailer of an answer.
+/// A header or a trailer of a response.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct WireEntry {
     #[prost(string, tag = "1")]

@@ -13,8 +13,7 @@ pub(crate) fn to_request(contract: &[Method]) -> Vec<OpenMethod> {
         .collect()
 }
 
-/// Describes a method in the service's answer, without the name and the signature, which the caller
-/// knows.
+/// Describes a method for the service's response. Omits the name and the signature, which the caller knows.
 pub(crate) fn to_answer(method: &Method) -> OpenedMethod {
     OpenedMethod {
         one_way: method.one_way,

@@ -17,11 +17,11 @@ use tokio::sync::Notify;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct OutboxClosed;
 
-/// After a larger batch, the buffer is freed instead of being kept for the next batch.
+/// The buffer is kept for the next batch only up to this size. After a larger batch, it is freed.
 const RETAINED_BYTES_MAX: usize = 64 * 1024;
 
-/// A channel's outgoing buffer. `T` is the channel's call state. Each call updates it and appends a frame, so
-/// one lock guards both.
+/// A channel's outgoing buffer. `T` is the channel's call state. Each call updates that state and appends a
+/// frame, so one lock guards both the state and the buffer.
 #[derive(Debug)]
 pub(crate) struct Outbox<T = ()> {
     state: Mutex<(Queued, T)>,
@@ -306,7 +306,7 @@ mod tests {
             async move { outbox.wait_for_room().await }
         });
         tokio::task::yield_now().await;
-        assert!(!waiting.is_finished(), "there is no room yet");
+        assert!(!waiting.is_finished(), "the outbox is still full");
         outbox.take().await.unwrap();
         tokio::task::yield_now().await;
         assert!(waiting.is_finished(), "the writer took everything");

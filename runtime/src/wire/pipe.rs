@@ -11,8 +11,8 @@ use crate::{
     },
 };
 
-/// Forwards items until either side ends, and then ends the other side in the same way. Both are aborted when
-/// `cut` resolves.
+/// Forwards items until either stream ends, and then ends the other stream in the same way. Both streams are
+/// aborted when the future `cut` resolves.
 pub(crate) async fn pass(mut from: Box<dyn Outgoing>, mut to: Incoming, cut: impl Future<Output = Failure>) {
     let mut cut = pin!(cut);
     loop {

@@ -38,8 +38,8 @@ impl Rank {
     /// - Otherwise the session on the cheaper [path](PathKind) wins.
     /// - If both sides dialled simultaneously, the session dialled by the lower id wins, so both sides keep
     ///   the same session.
-    /// - If one side dialled both sessions, the later one wins, because that side may have lost the earlier
-    ///   one.
+    /// - If one side dialled both sessions, the later session wins, because that side may have lost the
+    ///   earlier session.
     ///
     /// The order in which the sessions became ready is ignored, because it may differ between the two sides.
     /// Older nodes that support only QUIC skip the second and third rules. This is compatible: all their

@@ -2,8 +2,8 @@
 //!
 //! A stream written as fast as flow control allows keeps a whole window of bytes in the peer's socket, and
 //! each call waits behind them for milliseconds. Priorities do not help, because they only order unsent data.
-//! So while calls are frequent, streams write small amounts, and wait until a ping sent after their bytes on
-//! the control channel returns. Without calls, streams are not paced.
+//! So while calls are frequent, a stream writes a small amount, sends a ping on the control channel, and
+//! waits for the pong. Without calls, streams are not paced.
 
 mod window;
 

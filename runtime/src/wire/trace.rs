@@ -12,6 +12,7 @@ impl Trace {
         let TraceHeader { ids, state, baggage, retained } = self.header(&head.metadata, metadata_bytes_max);
         let entry = |Baggage { key, value, properties }| BaggageEntry { key, value, properties };
         let baggage = baggage.into_iter().map(entry).collect();
+        // `kept` is the wire field for the ids of the retained trace.
         (head.trace, head.tracestate, head.baggage, head.kept) = (ids, state, baggage, retained);
     }
 

@@ -16,13 +16,13 @@ use crate::{
     config::Limits,
 };
 
-/// The unread answers of one session.
+/// The unread replies of one session.
 #[derive(Debug)]
 pub(crate) struct Unread {
     bytes: AtomicUsize,
     limit: usize,
     /// Maximum reply size. This much must be free for a call to start.
-    answer_bytes_max: usize,
+    reply_bytes_max: usize,
     /// Notified when a maximum-size reply fits again.
     has_room: Notify,
 }
@@ -38,9 +38,9 @@ impl Unread {
     /// Uses the configured limit, but at least two maximum-size replies: one waiting for the peer, and one
     /// that a handler is producing.
     pub(crate) fn new(limits: &Limits) -> Self {
-        let answer_bytes_max = limits.message_bytes_max;
-        let limit = limits.unread_answers_bytes_max.max(2 * answer_bytes_max);
-        Self { bytes: AtomicUsize::new(0), limit, answer_bytes_max, has_room: Notify::new() }
+        let reply_bytes_max = limits.message_bytes_max;
+        let limit = limits.unread_answers_bytes_max.max(2 * reply_bytes_max);
+        Self { bytes: AtomicUsize::new(0), limit, reply_bytes_max, has_room: Notify::new() }
     }
 
     /// Whether a maximum-size reply would not fit.
@@ -51,7 +51,7 @@ impl Unread {
 
     #[inline]
     const fn is_full_with(&self, bytes: usize) -> bool {
-        bytes > self.limit - self.answer_bytes_max
+        bytes > self.limit - self.reply_bytes_max
     }
 
     /// Whether a reply of this size fits.
@@ -100,7 +100,7 @@ impl Unread {
         Failure::not_executed(Reason::Overloaded, self.explain("the call did not begin"))
     }
 
-    /// The failure of a call whose handler ran, but whose answer is dropped.
+    /// The failure of a call whose handler ran, but whose reply is dropped.
     #[cold]
     pub(crate) fn answer_dropped(&self, bytes: usize) -> Failure {
         let detail = self.explain(&format!("the handler ran, but its answer of {bytes} bytes is not kept"));
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn the_budget_is_full_when_the_largest_response_does_not_fit() {
+    fn the_budget_is_full_when_the_largest_reply_does_not_fit() {
         let unread = unread(100);
         unread.add(90);
         assert!(!unread.is_full() && unread.fits(10) && !unread.fits(11));
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn the_smallest_budget_allows_one_unread_response_and_one_in_progress() {
+    fn the_smallest_budget_allows_one_unread_reply_and_one_in_progress() {
         let unread = unread(1);
         unread.add(10);
         assert!(!unread.is_full() && unread.fits(10));

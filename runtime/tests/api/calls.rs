@@ -72,6 +72,7 @@ impl Chat for Rooms {
 
 /// Builds a mesh in which `node-0` serves the chat and `node-1` serves nothing.
 async fn chat_mesh() -> Mesh {
+    // `furnish` configures each node's builder, and `site` identifies the node.
     let mesh = Mesh::builder().nodes(2).furnish(|site, node| match site.number() {
         0 => node.serve(ChatServer::new(Rooms::default)),
         _ => node,

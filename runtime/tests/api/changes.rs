@@ -86,8 +86,9 @@ fn counter_server() -> Server<CounterContract, Count> {
     CounterServer::new(Count::default)
 }
 
-/// A mesh whose `node-0` serves nothing, and whose other nodes serve the counter.
+/// Builds a mesh in which `node-0` serves nothing, and `hosts` further nodes serve the counter.
 async fn mesh_of(hosts: usize, server: fn() -> Server<CounterContract, Count>) -> Mesh {
+    // `furnish` configures each node's builder, and `site` identifies the node.
     let mesh = Mesh::builder().nodes(1 + hosts).furnish(move |site, node| match site.number() {
         0 => node,
         _ => node.serve(server()),

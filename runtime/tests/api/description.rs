@@ -312,6 +312,7 @@ impl Large for Service {
 }
 
 async fn serving() -> Mesh {
+    // `furnish` configures each node's builder, and `site` identifies the node.
     let mesh = Mesh::builder().nodes(2).furnish(|site, node| match site.number() {
         0 => node
             .serve(CounterServer::new(Service::default))

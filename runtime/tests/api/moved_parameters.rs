@@ -80,6 +80,7 @@ fn tags() -> Tags {
 
 /// Builds a mesh whose `node-1` serves `After` if `after` is set, and `Before` otherwise.
 async fn serving(after: bool) -> Mesh {
+    // `furnish` configures each node's builder, and `site` identifies the node.
     let mesh = Mesh::builder().nodes(2).furnish(move |site, node| match (site.number(), after) {
         (0, _) => node,
         (_, false) => node.serve(BeforeServer::new(Bank::default)),

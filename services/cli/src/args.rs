@@ -166,8 +166,8 @@ impl Command {
         }
     }
 
-    /// Returns `None` if the command exports no telemetry. Otherwise returns its metrics address, if it has
-    /// one.
+    /// Returns `None` if the command exports no telemetry. Otherwise returns `Some` with the command's
+    /// optional metrics address.
     pub(crate) const fn exports_telemetry(&self) -> Option<Option<HttpAddress>> {
         match self {
             Self::Dev(dev) => Some(dev.hosting.metrics),

@@ -123,6 +123,7 @@ fn a_retained_trace_propagates_alongside_the_sampling_decision() {
     {
         let mut head = CallHead::default();
         Trace::of(SpanParent { context: sent.clone(), retained: Some(POSITION) }, None).put(&mut head, 0);
+        // `kept` is the wire field for the ids of the retained trace.
         assert_eq!((head.trace.as_ref().map(Vec::len), head.kept.as_ref().map(Vec::len)), (trace, Some(24)));
         let Trace::Of(received) = Trace::take(&mut head) else { panic!("{head:?}") };
         assert_eq!(received.span_parent.retained, Some(TracePosition { is_local: false, ..POSITION }));

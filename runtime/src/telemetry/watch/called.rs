@@ -39,6 +39,7 @@ pub(crate) struct WatchedCall {
     trace: Option<String>,
     /// The number of calls that this call stands for, if it is sampled for measurement.
     weight: Option<u64>,
+    /// The taps that capture this call.
     taps: Vec<Arc<ServiceTap>>,
     payload: Option<Payload>,
     /// `None` once the call has ended.
@@ -70,8 +71,8 @@ pub(crate) struct CalledMethod<'a> {
 }
 
 impl Watch {
-    /// Starts measuring a call. Returns `None` if no client is watching. The trace and the arguments are only
-    /// computed if they are needed.
+    /// Starts measuring a call. Returns `None` if no client is watching. `trace` and `payload`, which returns
+    /// the arguments as JSON, are called only if their results are needed.
     #[cold]
     pub(crate) fn call(
         self: &Arc<Self>,

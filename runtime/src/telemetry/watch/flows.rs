@@ -53,6 +53,7 @@ pub(super) struct FlowKey {
 /// The counts of a flow.
 pub(super) struct FlowCounts {
     calls: AtomicU64,
+    /// The number of failed calls for each status code.
     failed: Mutex<BTreeMap<&'static str, u64>>,
     in_flight: AtomicI64,
     latency: [AtomicU64; BUCKETS as usize],

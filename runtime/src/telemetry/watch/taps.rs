@@ -16,11 +16,12 @@ use crate::{
 
 /// Maximum services tapped concurrently on a node. A further tap is *not executed: overloaded*.
 const TAPS_MAX: usize = 8;
-/// Maximum calls that a tap buffers between queries. Beyond it, the oldest counts as missed.
+/// Maximum calls that a tap buffers between queries. When the buffer is full, the oldest call is dropped and
+/// counts as missed.
 const TAPPED_MAX: usize = 1024;
 /// Maximum calls per second that a tap captures. Further calls count as missed.
 const TAPPED_PER_SECOND: u32 = 200;
-/// Maximum calls with arguments in one reply, to limit its size. The next reply has the rest.
+/// Maximum calls with arguments in one reply, to limit the reply's size. The next reply has the rest.
 const WITH_PAYLOADS_MAX: u32 = 256;
 /// Maximum time that a tap query waits for a call. After it, the reply is empty.
 const WAIT_MAX: Duration = Duration::from_secs(5);

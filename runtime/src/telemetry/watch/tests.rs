@@ -44,7 +44,7 @@ async fn higher_call_rates_are_sampled() {
     let calls = watch.read().flows[0].calls;
     // One in 32 of 200,000 calls is sampled, so 5% is six standard deviations.
     assert!((190_000..=210_000).contains(&calls), "{calls}");
-    // Run two quiet seconds, because a call in the first may still be sampled with a high weight, which keeps
+    // Run two quiet seconds. A call in the first second may still be sampled with a high weight, which keeps
     // the old rate estimate.
     for _ in 0..2 {
         call_for_one_second(&watch, 5).await;
@@ -68,7 +68,7 @@ async fn sampling_covers_every_part_of_a_periodic_load() {
         advance(Duration::from_micros(20)).await;
     }
     let rare = watch.read().flows.into_iter().find(|flow| flow.service == "rare").unwrap().calls;
-    // On average, 500 of 16,000 are sampled.
+    // On average, 500 of the 16,000 calls to `rare` are sampled.
     assert!((11_000..=21_000).contains(&rare), "{rare}");
 }
 

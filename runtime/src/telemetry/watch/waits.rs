@@ -15,6 +15,7 @@ pub(super) struct Waits(Mutex<WaitTable>);
 #[derive(Debug, Default)]
 struct WaitTable {
     calls: Slab<Wait>,
+    /// The number of current waits that were not recorded because the table was full.
     left_out: u64,
     last_handler_id: u64,
 }
@@ -46,7 +47,8 @@ impl Waits {
         table.last_handler_id
     }
 
-    /// Records that a handler waits. If the list is full, the wait is only counted.
+    /// Records that a handler waits, and returns the slot of the wait. If the table is full, only counts the
+    /// wait and returns `None`.
     pub(super) fn begin(&self, wait: Wait) -> Option<usize> {
         let mut table = self.0.lock();
         if table.calls.len() >= WAITING_MAX {

@@ -6,12 +6,12 @@ use crate::call::Reason;
 const LIMIT: Duration = Duration::from_secs(1);
 
 /// Returns the violations for one call of the given `kind`, whose handler starts `began` times and whose
-/// caller gets `answer`.
-fn violations_of(kind: CallKind, began: u32, answer: Result<(), &Failure>) -> Vec<String> {
+/// caller gets `result`.
+fn violations_of(kind: CallKind, began: u32, result: Result<(), &Failure>) -> Vec<String> {
     let ledger = Ledger::default();
     let ticket = ledger.start(kind, LIMIT);
     (0..began).for_each(|_| ledger.began(ticket.id()));
-    ticket.end(answer);
+    ticket.end(result);
     ledger.violations()
 }
 
@@ -20,7 +20,7 @@ async fn outcomes_and_handlers_must_agree() {
     let not_sent = Failure::not_sent(Reason::Unreachable, "");
     let not_executed = Failure::not_executed(Reason::Overloaded, "");
     let unknown = Failure::unknown(Reason::ConnectionLost, "");
-    for (kind, began, answer, is_valid) in [
+    for (kind, began, result, is_valid) in [
         (CallKind::Once, 1, Ok(()), true),
         (CallKind::Once, 0, Ok(()), false),
         (CallKind::Once, 2, Ok(()), false),
@@ -35,8 +35,8 @@ async fn outcomes_and_handlers_must_agree() {
         (CallKind::Once, 1, Err(&not_sent), false),
         (CallKind::Idempotent, 1, Err(&not_executed), false),
     ] {
-        let violations = violations_of(kind, began, answer);
-        assert_eq!(violations.is_empty(), is_valid, "{kind:?} {began} {answer:?}: {violations:?}");
+        let violations = violations_of(kind, began, result);
+        assert_eq!(violations.is_empty(), is_valid, "{kind:?} {began} {result:?}: {violations:?}");
     }
 }
 

@@ -16,7 +16,8 @@ const PROBATION_BYTES: u64 = 2 << 20;
 
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
-    /// `None` until the peer announces it. Older versions announce no budget and send no reports.
+    /// The total bytes that the streams may borrow. `None` until the peer announces its budget. Older
+    /// versions announce no budget and send no reports.
     budget: Option<u64>,
     /// The bytes that all streams together have borrowed from the budget.
     borrowed: u64,
@@ -27,6 +28,7 @@ pub(super) struct Ledger {
 struct Account {
     sent: u64,
     consumed: u64,
+    /// Wakes the stream's sending task when a report arrives.
     sender: Option<Waker>,
 }
 

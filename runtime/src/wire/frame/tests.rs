@@ -9,7 +9,8 @@ use crate::fuzzing::{Peer, all_frames};
 
 type ReadResult = (Vec<(u8, Vec<u8>)>, Option<FrameError>);
 
-/// Reads all frames of a peer that sends pieces of these sizes, and the error that ended them.
+/// Reads `bytes` from a peer that sends them in pieces of the sizes in `pieces`. Returns all frames, and the
+/// error that stopped the reading, if any.
 fn read_in_pieces(bytes: &[u8], pieces: &[usize], limit: usize) -> ReadResult {
     let frames = all_frames(Peer::frames_in(bytes, pieces, limit));
     let (seen, error) = frames.now_or_never().expect("the peer never waits");

@@ -30,8 +30,8 @@ use crate::{
 
 /// Maximum runs queued for the application. Beyond it, the channel is not read.
 const RUNS_MAX: usize = 64;
-/// Maximum bytes queued in large runs. [`RUNS_MAX`] small runs take at most as much again. A run above this
-/// size is queued only after the application has taken all earlier runs.
+/// Maximum bytes queued in large runs. [`RUNS_MAX`] small runs can add at most the same number of bytes. A
+/// run above this size is queued only after the application has taken all earlier runs.
 const RECEIVED_BYTES_MAX: usize = 256 * 1024;
 const SMALL_BYTES: usize = RECEIVED_BYTES_MAX / RUNS_MAX;
 

@@ -30,7 +30,7 @@ pub(super) const WRITE_BYTES: usize = 64 * 1024;
 pub(crate) trait Outgoing: Send {
     /// The frames of all items that are ready.
     fn poll_frames(&mut self, cx: &mut Context<'_>) -> Poll<ItemFrames>;
-    /// Ends the stream because the peer reads no further items.
+    /// Aborts the stream with the failure `why`, because the peer reads no further items.
     fn give_up(self: Box<Self>, why: Failure);
 }
 

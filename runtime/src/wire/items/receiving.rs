@@ -20,10 +20,11 @@ use crate::{
 pub(in crate::wire) enum IncomingEnd {
     /// The sender ended the stream: completely, or early with a reason. No frame may follow.
     Ended(Result<(), Failure>),
-    /// We stopped reading. The code goes to the sender; the failure, if any, to the receiver.
+    /// This node stopped reading. The code is sent to the sender. The failure, if any, is passed to the local
+    /// receiver.
     Stopped(ResetCode, Option<Failure>),
-    /// The channel ended first. The failure goes to the receiver. The result is an error if the
-    /// sender broke the protocol.
+    /// The channel closed before the stream ended. The failure is passed to the local receiver. The result is
+    /// an error if the sender violated the protocol.
     Lost(Failure, Result<(), FrameError>),
 }
 

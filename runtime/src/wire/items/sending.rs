@@ -30,7 +30,9 @@ pub(crate) struct Throttle<'a> {
 
 /// Why a stream was not sent completely.
 enum Interruption {
+    /// This node aborted the stream.
     Cut(Failure),
+    /// The peer stopped reading, or the channel failed.
     Stopped(WriteError),
 }
 
@@ -130,7 +132,7 @@ impl<'a> Throttle<'a> {
         Self { pace, credit: frames.credit.clone().map(SendCredit::new) }
     }
 
-    /// Writes bytes of the stream. If this is cancelled, `bytes` holds those that are not written yet.
+    /// Writes bytes of the stream. If this is cancelled, `bytes` holds the part that is not written yet.
     pub(crate) async fn write(
         &self,
         writer: &mut ChannelWriter,

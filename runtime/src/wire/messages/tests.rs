@@ -71,6 +71,7 @@ fn open() -> impl Strategy<Value = Open> {
     )
 }
 
+/// A control client on whose behalf a node calls.
 fn guest() -> impl Strategy<Value = DelegatedCaller> {
     (text(), vec(any::<u8>(), 0..20)).prop_map(|(name, id)| DelegatedCaller { name, id })
 }

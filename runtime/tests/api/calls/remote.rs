@@ -77,10 +77,12 @@ impl Counter for Count {
 
 /// Builds three nodes that each serve a counter, so that a misrouted call would succeed and be noticed.
 async fn counters() -> Mesh {
+    // `furnish` configures each node's builder.
     Mesh::builder().furnish(|_, node| node.serve(CounterServer::new(Count::default))).build().await
 }
 
-/// Makes a call of every shape, and asserts that each fails immediately as stale. Returns the explanation.
+/// Makes one call of every kind, and asserts that each fails immediately as stale. Returns the detail message
+/// of the first failure.
 async fn assert_stale(counter: &CounterClient) -> String {
     let started_at = Instant::now();
     let failures = [

@@ -86,6 +86,7 @@ async fn a_dropped_callback_finishes_its_running_calls_and_leaves_nothing_behind
     }
     assert_eq!(local_client.bump().try_send().unwrap_err().reason(), Reason::Stale);
     assert_eq!(running.await.unwrap(), Ok(1000));
+    // Poll until the factory is dropped and the callback's channels are closed.
     until(TIMEOUT, || Arc::strong_count(&factory_token) == 1 && channels() == before).await;
     assert!(actors(&mesh.node(0), "callback").is_empty());
     mesh.shutdown().await;
@@ -142,6 +143,7 @@ async fn a_callback_ends_with_the_incarnation_of_its_node() {
     let counter = callback.remote().client(&mesh.node(1));
     counter.add(1).await.unwrap();
     mesh.restart(0).await;
+    // Wait for membership to converge.
     mesh.agree(TIMEOUT).await;
     assert_eq!(assert_stale(&counter).await, "the reference is stale: its node has restarted");
     callback.close().await;

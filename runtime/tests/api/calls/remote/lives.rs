@@ -60,6 +60,7 @@ async fn a_reference_does_not_reach_the_next_incarnation_of_its_node() {
     monitor.ready().await;
 
     mesh.restart(0).await;
+    // Wait for membership to converge.
     mesh.agree(TIMEOUT).await;
     let new_reference = counter_of(&mesh, 0);
     assert!(new_reference.node() == remote.node() && new_reference.incarnation() > remote.incarnation());
@@ -108,6 +109,7 @@ async fn a_reference_works_again_after_a_partition_heals() {
     assert_eq!(counter.add(1).await.unwrap(), 1);
     mesh.cut(0, 1);
     mesh.cut(0, 2);
+    // Poll until node 1 has declared the partitioned node 0 dead.
     until(TIMEOUT, || mesh.node(1).nodes().len() == 2).await;
     assert_stale(&counter).await;
     mesh.heal();
@@ -155,6 +157,7 @@ async fn a_stored_reference_is_stale_for_nodes_that_never_saw_its_incarnation() 
 async fn a_reference_survives_a_panic_but_not_a_permanent_failure() {
     let server =
         || CounterServer::new(Count::default).restart(RestartPolicy { intensity: 1, ..Default::default() });
+    // `furnish` configures each node's builder.
     let mesh = Mesh::builder().furnish(move |_, node| node.serve(server())).build().await;
     let remote = counter_of(&mesh, 0);
     let counter = remote.client(&mesh.node(1));
