@@ -1,5 +1,5 @@
-//! Calls with bytes, and services without a Rust contract. Each test calls from the serving node and from
-//! another one.
+//! Calls with raw bytes, and services without a Rust contract. Each test calls from the serving node and from
+//! another node.
 
 use std::sync::{
     Arc,
@@ -117,6 +117,7 @@ impl Shop for ShopService {
     }
 }
 
+/// Creates a raw client that calls on behalf of the external client `ada`.
 fn client(node: &Node, service: &str, codec: Codec) -> RawClient {
     NodeRef::from(node).raw(service, codec, &Caller::outside("ada").unwrap())
 }
@@ -135,30 +136,32 @@ fn expected_metadata() -> AnswerMetadata {
 }
 
 #[track_caller]
-fn value(answer: Result<RawAnswer, RawError>) -> Bytes {
-    let RawBody::Value(value) = answer.unwrap().body else { panic!("expected a value, not a stream") };
+fn value(response: Result<RawAnswer, RawError>) -> Bytes {
+    let RawBody::Value(value) = response.unwrap().body else { panic!("expected a value, not a stream") };
     value
 }
 
 #[track_caller]
-fn items(answer: RawAnswer) -> Receiver<Bytes> {
-    let RawBody::Items(items) = answer.body else { panic!("expected a stream, not a value") };
+fn items(response: RawAnswer) -> Receiver<Bytes> {
+    let RawBody::Items(items) = response.body else { panic!("expected a stream, not a value") };
     items
 }
 
+/// Extracts the error that the method returned (`OwnError`). Panics on any other result.
 #[track_caller]
-fn service_error(answer: Result<RawAnswer, RawError>) -> OwnError {
-    let Err(RawError::Service(error)) = answer else { panic!("{answer:?}") };
+fn service_error(response: Result<RawAnswer, RawError>) -> OwnError {
+    let Err(RawError::Service(error)) = response else { panic!("{response:?}") };
     error
 }
 
 #[track_caller]
-fn failed(answer: Result<RawAnswer, RawError>) -> (Outcome, Reason) {
-    let Err(RawError::Failed(failure)) = answer else { panic!("{answer:?}") };
+fn outcome_and_reason(response: Result<RawAnswer, RawError>) -> (Outcome, Reason) {
+    let Err(RawError::Failed(failure)) = response else { panic!("{response:?}") };
     (failure.outcome(), failure.reason())
 }
 
 async fn shops(mesh: &TestMesh) -> [Node; 2] {
+    // `host_and_guest` starts the serving node `node-0` and the calling node `guest`.
     mesh.host_and_guest(|host| host.serve(ShopServer::new(ShopService::default))).await
 }
 
@@ -177,19 +180,22 @@ async fn a_call_has_its_caller_key_metadata_trace_and_timeout() {
         assert_eq!(value(shop.call(about).await), format!(r#"["client/ada","cart-1","blue","{TRACE}"]"#));
         let began = Instant::now();
         let late = shop.call(RawRequest { timeout: Some(millis(300)), ..request("hang", "{}") }).await;
-        assert_eq!(failed(late), (Outcome::Unknown, Reason::DeadlineExceeded));
+        assert_eq!(outcome_and_reason(late), (Outcome::Unknown, Reason::DeadlineExceeded));
         assert!(began.elapsed() < millis(400));
         assert_eq!(
-            failed(shop.call(request("buy", "{")).await),
+            outcome_and_reason(shop.call(request("buy", "{")).await),
             (Outcome::NotExecuted, Reason::BadArguments)
         );
         assert_eq!(
-            failed(shop.call(request("steal", "{}")).await),
+            outcome_and_reason(shop.call(request("steal", "{}")).await),
             (Outcome::NotExecuted, Reason::UnknownMethod)
         );
-        assert_eq!(failed(shop.call(request("sum", "{}")).await), (Outcome::NotSent, Reason::BadArguments));
+        assert_eq!(
+            outcome_and_reason(shop.call(request("sum", "{}")).await),
+            (Outcome::NotSent, Reason::BadArguments)
+        );
         let no_stream = RawRequest { download: true, ..request("about", "{}") };
-        assert_eq!(failed(shop.call(no_stream).await), (Outcome::NotSent, Reason::BadArguments));
+        assert_eq!(outcome_and_reason(shop.call(no_stream).await), (Outcome::NotSent, Reason::BadArguments));
         value(shop.call(request("buy", r#"{"item":"pear"}"#)).await);
         assert_eq!(value(shop.call(request("reset", "{}")).await), "null");
         sleep(millis(100)).await;
@@ -238,8 +244,8 @@ async fn service_errors_carry_text_and_code_and_responses_carry_metadata() {
         let expected = OwnError { value: r#""fig""#.into(), text, code, metadata: expected_metadata() };
         assert_eq!(service_error(shop.call(request("buy", r#"{"item":"fig"}"#)).await), expected);
         assert_eq!(shop.call(request("about", "{}")).await.unwrap().metadata, AnswerMetadata::default());
-        for (codec, nothing) in [(Codec::Json, &b"{}"[..]), (Codec::MessagePack, b"\x90")] {
-            let mute = service_error(client(node, service, codec).call(request("mute", nothing)).await);
+        for (codec, no_arguments) in [(Codec::Json, &b"{}"[..]), (Codec::MessagePack, b"\x90")] {
+            let mute = service_error(client(node, service, codec).call(request("mute", no_arguments)).await);
             assert_eq!((mute.text.as_str(), mute.code), (r#"{"left":3}"#, None));
         }
         let refuse = |message: &str| {
@@ -253,9 +259,9 @@ async fn service_errors_carry_text_and_code_and_responses_carry_metadata() {
             (2040..=2048).contains(&long.text.len()) && long.text.ends_with('…') && long.value.len() > 10_000
         );
         for (bytes, fit) in [(1, 64), (1023, 8), (9000, 0)] {
-            let answer = shop.call(request("crowd", format!(r#"{{"bytes":{bytes}}}"#))).await.unwrap();
-            assert_eq!(answer.metadata.headers.len(), fit);
-            assert_eq!(value(Ok(answer)), format!("[{fit},true]"));
+            let response = shop.call(request("crowd", format!(r#"{{"bytes":{bytes}}}"#))).await.unwrap();
+            assert_eq!(response.metadata.headers.len(), fit);
+            assert_eq!(value(Ok(response)), format!("[{fit},true]"));
         }
         let typed = node.client_named::<ShopClient>(service).buy("fig").await;
         assert_eq!(typed, Err(CallError::Service(SoldOut("fig".to_owned()))));
@@ -275,9 +281,9 @@ async fn streams_carry_bytes_and_end_with_a_code() {
             "50005000"
         );
         let texts = [1, 200_000, 3].map(|length| Bytes::from(format!("{:?}", "x".repeat(length))));
-        let answer = shop.call(with_streams("echo", Receiver::of(texts.clone()))).await.unwrap();
-        assert_eq!(answer.metadata, expected_metadata());
-        assert_eq!(items(answer).collect().await.unwrap(), texts);
+        let response = shop.call(with_streams("echo", Receiver::of(texts.clone()))).await.unwrap();
+        assert_eq!(response.metadata, expected_metadata());
+        assert_eq!(items(response).collect().await.unwrap(), texts);
 
         let texts = Receiver::of([r#""a""#.into(), r#""""#.into()]);
         let mut echoes = items(shop.call(with_streams("echo", texts)).await.unwrap());
@@ -308,7 +314,7 @@ async fn policies_apply_to_an_external_caller_and_to_its_open_streams() {
         nodes[0].authorize_by(Rules::new().allow(["node/*"], ["*"]).unwrap());
         assert_eq!(timeout(secs(1), echoes.recv()).await.unwrap().unwrap_err().reason(), Reason::Refused);
         for refused in [request("about", "{}"), with_streams("echo", Receiver::of([]))] {
-            assert_eq!(failed(shop.call(refused).await), (Outcome::NotExecuted, Reason::Refused));
+            assert_eq!(outcome_and_reason(shop.call(refused).await), (Outcome::NotExecuted, Reason::Refused));
         }
         node.client::<ShopClient>().about().await.unwrap();
     }
@@ -416,12 +422,12 @@ async fn a_raw_service_reports_outcomes_and_changes_and_obeys_policies() {
             (request("hang", "{}"), (Outcome::Unknown, Reason::DeadlineExceeded)),
             (request("crowd", "{}"), (Outcome::Unknown, Reason::Panicked)),
         ] {
-            assert_eq!(failed(shop.call(request).await), expected);
+            assert_eq!(outcome_and_reason(shop.call(request).await), expected);
         }
         value(shop.call(request("about", "{}")).await);
         let unknown_codec =
             client(node, "tests.Shop", Codec::MessagePack).call(request("about", &b"\x90"[..])).await;
-        assert_eq!(failed(unknown_codec), (Outcome::NotExecuted, Reason::UnknownCodec));
+        assert_eq!(outcome_and_reason(unknown_codec), (Outcome::NotExecuted, Reason::UnknownCodec));
     }
     TestMesh::shut_down(nodes).await;
 }

@@ -58,11 +58,12 @@ fn rules(calls: &[&str]) -> Rules {
 }
 
 async fn nodes(mesh: &TestMesh) -> [Node; 2] {
+    // `host_and_guest` starts the serving node `node-0` and the calling node `guest`.
     mesh.host_and_guest(|host| host.authorize_by(rules(&["*"])).serve(DeskServer::new(DeskService::default)))
         .await
 }
 
-/// A plain call and a one-way send.
+/// Makes a plain call and a one-way send.
 async fn short_calls(node: &Node) -> [Result<(), Failure>; 2] {
     let desk = node.client::<DeskClient>();
     [desk.read().await.map(drop), desk.knock().await]
@@ -98,10 +99,10 @@ async fn a_permission_can_be_revoked_and_granted_again_on_an_open_channel() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn streams_that_are_now_forbidden_end_and_all_others_go_on() {
+async fn newly_forbidden_streams_are_aborted_and_allowed_streams_continue() {
     let mesh = TestMesh::new();
     let nodes = nodes(&mesh).await;
-    // The host also calls its own service. These streams use no channel.
+    // The serving node also calls its own service. The streams of such local calls use no channel.
     for caller in &nodes {
         assert_only_forbidden_streams_end(&nodes[0], caller).await;
         nodes[0].authorize_by(rules(&["*"]));
@@ -119,12 +120,12 @@ async fn assert_only_forbidden_streams_end(host: &Node, caller: &Node) {
     };
     let (added, ()) = tokio::join!(adding, revoking);
     check_refused(&added.unwrap_err(), Outcome::Unknown, caller);
-    let cut = loop {
-        if let Err(cut) = forbidden.recv().await {
-            break cut;
+    let failure = loop {
+        if let Err(failure) = forbidden.recv().await {
+            break failure;
         }
     };
-    check_refused(&cut, Outcome::Unknown, caller);
+    check_refused(&failure, Outcome::Unknown, caller);
     for _ in 0..100 {
         assert!(allowed.recv().await.unwrap().is_some(), "the other stream goes on");
     }
@@ -141,12 +142,12 @@ async fn forbidden_streams_of_dynamic_calls_end_too() {
         let mut numbers = desk.call("follow", &serde_json::json!({})).items().await.unwrap();
         numbers.recv().await.unwrap();
         nodes[0].authorize_by(rules(&["tests.Desk/read"]));
-        let cut = loop {
-            if let Err(cut) = numbers.recv().await {
-                break cut;
+        let failure = loop {
+            if let Err(failure) = numbers.recv().await {
+                break failure;
             }
         };
-        check_refused(&cut, Outcome::Unknown, caller);
+        check_refused(&failure, Outcome::Unknown, caller);
         nodes[0].authorize_by(rules(&["*"]));
     }
     TestMesh::shut_down(nodes).await;

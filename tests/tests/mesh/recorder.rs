@@ -58,7 +58,8 @@ fn with_trace_rate(builder: NodeBuilder, per_second: u32) -> NodeBuilder {
     builder.config(config)
 }
 
-/// The nodes `back`, `front` and `caller`. `per_second` sets how many traces each retains per second.
+/// Starts three nodes: `node-0` with `tests.Back`, `front` with `tests.Front`, and `caller`. `per_second`
+/// sets how many traces each node retains per second.
 async fn three_nodes(mesh: &TestMesh, per_second: [u32; 3]) -> [Node; 3] {
     let [back, front, caller] = per_second;
     let back = with_trace_rate(mesh.node("node-0"), back).serve(BackServer::new(|| Service));
@@ -270,7 +271,7 @@ async fn a_failed_call_that_was_not_sampled_leaves_one_span() {
     assert_eq!(retained.len(), 1);
     // `qmesh.alone` marks the only retained span of a trace that was not sampled.
     assert_eq!(retained[0].attributes["qmesh.alone"], true);
-    // Further failures replace the oldest ones: the node keeps at most 100 of them.
+    // The node retains at most 100 failed calls. Newer failures replace the oldest.
     for _ in 0..5000 {
         assert!(client.slow().timeout(Duration::ZERO).await.is_err());
     }

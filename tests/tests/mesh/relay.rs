@@ -24,7 +24,7 @@ fn with_relays(relays: &'static [usize], sessions: usize) -> MeshBuilder {
     })
 }
 
-/// Node 1, as another node sees it.
+/// Returns the view that `node` has of node 1, which runs the service.
 fn server(node: &Node) -> Option<NodeInfo> {
     node.nodes().into_iter().find(|info| info.name == "node-1")
 }
@@ -33,8 +33,8 @@ fn path(node: &Node) -> Option<String> {
     server(node)?.path
 }
 
-async fn until_path(node: &Node, wanted: &str, limit: u64) {
-    within(secs(limit), wanted, || path(node).as_deref() == Some(wanted)).await;
+async fn wait_for_path(node: &Node, wanted: &str, limit_secs: u64) {
+    within(secs(limit_secs), wanted, || path(node).as_deref() == Some(wanted)).await;
 }
 
 #[test]
@@ -42,13 +42,13 @@ fn a_session_moves_to_a_relay_and_back_without_a_failed_call() {
     each_seed(seeds(0..4, None), async |seed| {
         let mesh = with_relays(&[2], 8).seed(seed).build().await;
         let (caller, client) = (mesh.node(0), mesh.client::<WorkClient>(0));
-        until_path(&caller, "memory", 3).await;
+        wait_for_path(&caller, "memory", 3).await;
         mesh.cut(0, 1);
-        until_path(&caller, "relay", 3).await;
+        wait_for_path(&caller, "relay", 3).await;
         sleep(secs(10)).await;
         let info = server(&caller).unwrap();
         assert!(info.relay.as_deref() == Some("node-2") && !info.blocked.is_empty(), "{info:?}");
-        // These responses are larger than the windows of both channels.
+        // These responses are larger than the flow-control windows of both channels.
         for text in join_all((0..3).map(|_| client.text(2_000_000, 0).retries(0))).await {
             assert_eq!(text.unwrap().len(), 2_000_000);
         }
@@ -89,14 +89,14 @@ fn a_full_relay_refuses_until_a_session_has_ended() {
     each_seed(seeds(0..2, None), async |seed| {
         let mesh = with_relays(&[2], 1).nodes(4).seed(seed).build().await;
         mesh.cut(0, 1);
-        until_path(&mesh.node(0), "relay", 10).await;
+        wait_for_path(&mesh.node(0), "relay", 10).await;
         let (mut at_relay, mut at_caller) = (mesh.node(2).events(), mesh.node(3).events());
         mesh.cut(3, 1);
         events_until(&mut at_relay, &[], |event| event.kind() == "relay_full").await;
         events_until(&mut at_caller, &[], |event| event.to_string().contains("the relay is full")).await;
         assert_eq!(path(&mesh.node(3)), None);
         mesh.crash(0);
-        until_path(&mesh.node(3), "relay", 15).await;
+        wait_for_path(&mesh.node(3), "relay", 15).await;
         mesh.shutdown().await;
     });
 }

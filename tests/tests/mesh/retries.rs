@@ -26,6 +26,7 @@ pub(crate) trait Risky {
 #[derive(Clone, Default)]
 struct RiskyService {
     panics: bool,
+    /// How many times a handler has run.
     runs: Arc<AtomicU64>,
 }
 
@@ -182,8 +183,8 @@ async fn a_node_that_drains_under_load_fails_no_call() {
     let staying_nodes = [serve("one").await, serve("two").await];
     let guest = mesh.node("guest").start().await.unwrap();
     let client = guest.client::<WorkClient>();
-    // No call may fail, idempotent or not, `&self` or `&mut self`: a refused call was not executed, and an
-    // accepted call is finished.
+    // The load mixes idempotent `&self` calls and non-idempotent `&mut self` calls. No call may fail, because
+    // a draining node either rejects a call without executing it, or finishes it.
     let alternator = Arc::new(AtomicBool::new(false));
     let load = Background::start(32, millis(1), move || {
         let (client, idempotent) = (client.clone(), alternator.fetch_xor(true, Relaxed));

@@ -42,13 +42,13 @@ fn names(node: &Node) -> Vec<String> {
 }
 
 /// Waits until the directory of each node has exactly these nodes.
-async fn until_known(nodes: &[&Node], wanted: &[&str], limit: Duration) {
+async fn wait_for_members(nodes: &[&Node], wanted: &[&str], limit: Duration) {
     let what = format!("all know {wanted:?}");
     watch::within(limit, &what, || nodes.iter().all(|node| names(node) == wanted)).await;
 }
 
 /// Reads an endless stream until it is aborted.
-async fn until_aborted(mut ticks: Receiver<u64>) {
+async fn read_until_aborted(mut ticks: Receiver<u64>) {
     let reading = async { while ticks.recv().await.is_ok_and(|tick| tick.is_some()) {} };
     timeout(EXCLUSION_MAX, reading).await.expect("the stream ends");
 }
@@ -77,12 +77,12 @@ async fn revoke_and_rejoin(protocol: GossipProtocol) {
     let first = node("node-0").start().await.unwrap();
     let second = node("node-1").start().await.unwrap();
     let thief = node("thief").serve(server()).start().await.unwrap();
-    until_known(&[&first, &second, &thief], &["node-0", "node-1", "thief"], secs(10)).await;
+    wait_for_members(&[&first, &second, &thief], &["node-0", "node-1", "thief"], secs(10)).await;
     let ticks = second.client::<TickerClient>().ticks().await.unwrap();
 
     first.revoke(&mesh.authority.revoke("thief", Role::Node).unwrap()).unwrap();
-    until_known(&[&first, &second], &["node-0", "node-1"], EXCLUSION_MAX).await;
-    until_aborted(ticks).await;
+    wait_for_members(&[&first, &second], &["node-0", "node-1"], EXCLUSION_MAX).await;
+    read_until_aborted(ticks).await;
     sleep(REJOIN_WAIT).await;
     assert_eq!([names(&first), names(&second)], [["node-0", "node-1"], ["node-0", "node-1"]]);
     assert_eq!([revocation_events(&first), revocation_events(&second)], [1, 1]);
@@ -92,17 +92,18 @@ async fn revoke_and_rejoin(protocol: GossipProtocol) {
     let key = issued.key().to_pem();
     let identity = Identity::pem(issued.certificate_pem(), &key, issued.authority_pem()).unwrap();
     let renewed = TestMesh::start_once_free(|| node("thief").identity(identity.clone())).await;
-    until_known(&[&first, &second, &renewed], &["node-0", "node-1", "thief"], secs(10)).await;
+    wait_for_members(&[&first, &second, &renewed], &["node-0", "node-1", "thief"], secs(10)).await;
     TestMesh::shut_down([first, second, renewed]).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn streams_to_a_revoked_node_are_aborted() {
     let mesh = TestMesh::new();
+    // `host_and_guest` starts the serving node `node-0` and the calling node `guest`.
     let [host, guest] = mesh.host_and_guest(|host| host.serve(server())).await;
     let ticks = guest.client::<TickerClient>().ticks().await.unwrap();
     host.revoke(&mesh.authority.revoke("guest", Role::Node).unwrap()).unwrap();
-    until_aborted(ticks).await;
+    read_until_aborted(ticks).await;
     TestMesh::shut_down([host, guest]).await;
 }
 
@@ -111,7 +112,7 @@ async fn a_node_learns_from_its_peers_what_was_revoked_before_its_start() {
     let mesh = TestMesh::new();
     let first = mesh.node("node-0").start().await.unwrap();
     let thief = mesh.node("thief").start().await.unwrap();
-    until_known(&[&first], &["node-0", "thief"], secs(10)).await;
+    wait_for_members(&[&first], &["node-0", "thief"], secs(10)).await;
     first.revoke(&mesh.authority.revoke("thief", Role::Node).unwrap()).unwrap();
     let late = mesh.node("late").seed(Address::memory("thief")).start().await.unwrap();
     sleep(REJOIN_WAIT).await;
@@ -125,7 +126,7 @@ async fn a_restarted_node_still_refuses_what_was_revoked() {
     let start = || mesh.node("node-0").data_dir(dir.path());
     let first = start().start().await.unwrap();
     let thief = mesh.node("thief").start().await.unwrap();
-    until_known(&[&first], &["node-0", "thief"], secs(10)).await;
+    wait_for_members(&[&first], &["node-0", "thief"], secs(10)).await;
     first.revoke(&mesh.authority.revoke("thief", Role::Node).unwrap()).unwrap();
     TestMesh::shut_down([first]).await;
     let first = TestMesh::start_once_free(start).await;
@@ -135,7 +136,7 @@ async fn a_restarted_node_still_refuses_what_was_revoked() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_list_of_another_authority_changes_nothing() {
+async fn a_revocation_list_of_another_ca_changes_nothing() {
     let mesh = TestMesh::new();
     let nodes = mesh.host_and_guest(|host| host).await;
     let stranger = Authority::ephemeral("tests").unwrap();
@@ -146,15 +147,16 @@ async fn a_list_of_another_authority_changes_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_member_that_announces_lists_and_withholds_them_causes_no_delay() {
+async fn a_member_that_announces_and_withholds_a_revocation_list_delays_no_revocation() {
     let mesh = TestMesh::new();
     let [host, guest] = mesh.host_and_guest(|host| host).await;
+    // A `Stranger` is a test peer that sends hand-written frames. `introduce` opens its session.
     let liar = Stranger::in_memory(&mesh.network, &mesh.identity, "node-0").unwrap();
     let (_session, mut control) = liar.introduce("tests").await.unwrap();
     let authority = mesh.identity.credentials("node-0").unwrap().authority_ids().remove(0);
     for _ in 0..3 {
         control.writer.write_all(stranger::list_announcement(authority, u64::MAX)).await.unwrap();
-        // The host requests that list, and gets no response.
+        // The host requests the announced list, and gets no response.
         sleep(millis(300)).await;
         let revoked = revocation_events(&host);
         guest.revoke(&mesh.authority.revoke("thief", Role::Node).unwrap()).unwrap();
@@ -183,14 +185,14 @@ async fn revocations_by_two_copies_of_the_ca_apply_to_the_whole_mesh() {
     let first = node("node-0").start().await.unwrap();
     let second = node("node-1").start().await.unwrap();
     let thieves = [node("attic").start().await.unwrap(), node("cellar").start().await.unwrap()];
-    until_known(&[&first, &second], &["attic", "cellar", "node-0", "node-1"], secs(10)).await;
-    // Neither copy has the other's list, and the newer list arrives first.
+    wait_for_members(&[&first, &second], &["attic", "cellar", "node-0", "node-1"], secs(10)).await;
+    // Neither copy of the CA has the revocation list of the other copy, and the newer list arrives first.
     let older = office.revoke("attic", Role::Node).unwrap();
     std::thread::sleep(millis(2));
     first.revoke(&safe.revoke("cellar", Role::Node).unwrap()).unwrap();
-    until_known(&[&first, &second], &["attic", "node-0", "node-1"], EXCLUSION_MAX).await;
+    wait_for_members(&[&first, &second], &["attic", "node-0", "node-1"], EXCLUSION_MAX).await;
     second.revoke(&older).unwrap();
-    until_known(&[&first, &second], &["node-0", "node-1"], EXCLUSION_MAX).await;
+    wait_for_members(&[&first, &second], &["node-0", "node-1"], EXCLUSION_MAX).await;
 
     // A node that holds the CA's key merges the two lists.
     let ca_node = mesh.node("keeper").identity(Identity::open(dir.path().join("office")).unwrap());

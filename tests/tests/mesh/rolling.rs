@@ -95,9 +95,10 @@ fn serve(builder: NodeBuilder, version: Version) -> NodeBuilder {
     }
 }
 
-/// Callers with clients of the old and the new version.
-fn callers(guest: &Node, interval: Duration) -> [Background; 2] {
-    let (old, new) = (guest.client::<old::DepotClient>(), guest.client::<new::DepotClient>());
+/// Starts two background loads on `calling_node`: one with a client of the old version, and one with a client
+/// of the new version.
+fn callers(calling_node: &Node, interval: Duration) -> [Background; 2] {
+    let (old, new) = (calling_node.client::<old::DepotClient>(), calling_node.client::<new::DepotClient>());
     let old = move || {
         let old = old.clone();
         async move {
@@ -126,11 +127,11 @@ async fn rolling_restart(
     for name in ["one", "two", "three"] {
         endpoints.push((name, serve(node(name), from).start().await.unwrap()));
     }
-    let guest = node("guest").start().await.unwrap();
-    watch::endpoints(&guest, "tests.Depot", 3).await;
-    let load = callers(&guest, interval);
-    let call_new_methods = async |guest: &Node| -> Result<(), Failure> {
-        let client = guest.client::<new::DepotClient>();
+    let calling_node = node("guest").start().await.unwrap();
+    watch::endpoints(&calling_node, "tests.Depot", 3).await;
+    let load = callers(&calling_node, interval);
+    let call_new_methods = async |calling_node: &Node| -> Result<(), Failure> {
+        let client = calling_node.client::<new::DepotClient>();
         for _ in 0..20 {
             client.count().await?;
             client.remark("counted").await?;
@@ -143,18 +144,18 @@ async fn rolling_restart(
             load.wait_until_served_by(name).await;
         }
         if from == Version::New {
-            call_new_methods(&guest).await.expect("a remaining endpoint has the method");
+            call_new_methods(&calling_node).await.expect("a remaining endpoint has the method");
         }
         endpoint.shutdown().await;
         drop(endpoint);
         let endpoint = serve(node(name), to).start().await.unwrap();
-        watch::endpoints(&guest, "tests.Depot", 3).await;
+        watch::endpoints(&calling_node, "tests.Depot", 3).await;
         for load in &load {
             load.wait_until_served_by(name).await;
         }
         restarted.push(endpoint);
         if to == Version::New {
-            call_new_methods(&guest).await.expect("a new endpoint has the method");
+            call_new_methods(&calling_node).await.expect("a new endpoint has the method");
         }
     }
     let mut answered = 0;
@@ -163,7 +164,7 @@ async fn rolling_restart(
         tally.assert_no_failure();
         answered += tally.answered();
     }
-    TestMesh::shut_down(restarted.into_iter().chain([guest])).await;
+    TestMesh::shut_down(restarted.into_iter().chain([calling_node])).await;
     answered
 }
 

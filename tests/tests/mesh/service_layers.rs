@@ -27,8 +27,8 @@ use crate::layers::{
 #[tokio::test(start_paused = true)]
 async fn calls_of_every_shape_pass_through_layers_that_may_set_metadata() {
     let (mesh, service_state) = (TestMesh::new(), DeskService::default());
-    let (seen, answers) = (Arc::new(Mutex::new(Vec::new())), Arc::new(Mutex::new(Vec::new())));
-    let (seen_by_layer, answers_by_layer) = (Arc::clone(&seen), Arc::clone(&answers));
+    let (seen, results) = (Arc::new(Mutex::new(Vec::new())), Arc::new(Mutex::new(Vec::new())));
+    let (seen_by_layer, results_by_layer) = (Arc::clone(&seen), Arc::clone(&results));
     let label = MapRequestLayer::new(move |mut request: Request| {
         let caller = request.caller().map(ToString::to_string).unwrap_or_default();
         seen_by_layer.lock().push(format!("{caller} {}", request.method()));
@@ -36,11 +36,11 @@ async fn calls_of_every_shape_pass_through_layers_that_may_set_metadata() {
         request.set_metadata("label", label);
         request
     });
-    let record_result = MapResultLayer::new(move |answer: Result<Response, Failure>| {
-        answers_by_layer
+    let record_result = MapResultLayer::new(move |result: Result<Response, Failure>| {
+        results_by_layer
             .lock()
-            .push(answer.as_ref().map(Response::is_service_error).map_err(Failure::outcome));
-        answer
+            .push(result.as_ref().map(Response::is_service_error).map_err(Failure::outcome));
+        result
     });
     let nodes = nodes(&mesh, server(&service_state).layer(label).layer(record_result)).await;
     for node in &nodes {
@@ -57,7 +57,7 @@ async fn calls_of_every_shape_pass_through_layers_that_may_set_metadata() {
         let (methods, wanted): (Vec<_>, Vec<_>) = before.into_iter().chain(shapes).chain(after).unzip();
         let methods: Vec<_> = methods.iter().map(|method| format!("node/{} {method}", node.name())).collect();
         assert_eq!(*std::mem::take(&mut *seen.lock()), methods);
-        assert_eq!(*std::mem::take(&mut *answers.lock()), wanted);
+        assert_eq!(*std::mem::take(&mut *results.lock()), wanted);
     }
     assert_eq!(*service_state.notes.lock(), [1, 2, 3, 1, 2, 3]);
     TestMesh::shut_down(nodes).await;
@@ -93,8 +93,8 @@ async fn a_call_that_is_not_forwarded_is_not_executed_and_frees_its_slot() {
                 if reason == Reason::Unavailable {
                     let failure = desk.take(items).await.unwrap_err();
                     assert_eq!(outcome_and_reason(&failure), (Outcome::NotExecuted, reason), "{failure}");
-                    // On another node (`guest`), the send itself succeeds. Only that node's counters show the
-                    // refusal.
+                    // When sent from the other node (`guest`), the send itself succeeds. Only that node's
+                    // counters show the rejection.
                     assert_eq!(desk.note(1).await.is_ok(), node.name() == "guest");
                 }
             }

@@ -1,4 +1,5 @@
-//! Nodes with shards: thread placement, restarts, and cleanup after shutdown.
+//! Nodes with shards (worker threads that the node owns): thread placement, restarts, and cleanup after
+//! shutdown.
 
 use std::time::Duration;
 
@@ -45,9 +46,9 @@ impl Thread for ThreadService {
     }
 
     async fn spawned(&self, cx: &Context) -> String {
-        let (to, answer) = tokio::sync::oneshot::channel();
-        cx.spawn(async move { drop(to.send(thread())) });
-        answer.await.unwrap()
+        let (name_tx, name_rx) = tokio::sync::oneshot::channel();
+        cx.spawn(async move { drop(name_tx.send(thread())) });
+        name_rx.await.unwrap()
     }
 
     async fn count(&self, up_to: u64) -> Receiver<u64> {
@@ -81,7 +82,7 @@ fn sharded(builder: NodeBuilder, shards: usize) -> NodeBuilder {
     builder.config(config)
 }
 
-/// A node that serves on its shards, and a node that calls from its shards.
+/// Starts a node that serves on its shards (the host), and a node that calls from its shards (the guest).
 async fn host_and_guest(mesh: &TestMesh, shards: usize) -> [Node; 2] {
     let server = ThreadServer::new(ThreadService::default).on_shard();
     let host = sharded(mesh.quic_node("host", None), shards).serve(server).start().await.unwrap();
@@ -164,12 +165,12 @@ async fn a_sharded_node_frees_its_address_even_if_shut_down_from_a_shard() {
     let mesh = TestMesh::new();
     let [host, guest] = host_and_guest(&mesh, 2).await;
     let (address, client) = (host.addresses().remove(0), guest.client::<ThreadClient>());
-    let ending = host.spawn({
+    let shutdown_task = host.spawn({
         let host = host.clone();
         async move { host.shutdown().await }
     });
     // Ignore the result, because the task is cancelled when its shard stops.
-    drop(timeout(Duration::from_secs(10), ending).await.unwrap());
+    drop(timeout(Duration::from_secs(10), shutdown_task).await.unwrap());
     host.shutdown().await;
     client.shared().timeout(millis(200)).await.unwrap_err();
     // The address is free once the last tasks of the old node are dropped.

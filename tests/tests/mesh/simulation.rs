@@ -10,11 +10,12 @@ use qmesh::testing::{CallKind, Fault, Link, LogEntry, Mesh, MeshBuilder, each_se
 use qmesh_tests::{EXPECTED_PANIC, expect_panics, millis, secs, spawn, swarm, work};
 
 fn mesh(seed: u64) -> MeshBuilder {
+    // `furnish` configures each node whenever that node starts or restarts.
     Mesh::builder().nodes(4).seed(seed).furnish(|_, node| node.serve(work::server()))
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_mesh_that_loses_a_node_and_is_cut_for_ten_minutes_heals_with_either_gossip() {
+async fn a_mesh_heals_after_a_crash_and_a_ten_minute_partition_with_either_gossip_protocol() {
     for builder in [mesh(1), mesh(1).chitchat()] {
         let mesh = builder.build().await;
         let client = mesh.client::<work::WorkClient>(0);
@@ -22,6 +23,7 @@ async fn a_mesh_that_loses_a_node_and_is_cut_for_ten_minutes_heals_with_either_g
 
         mesh.crash(2);
         assert!(mesh.running(2).is_none() && mesh.named("node-2").is_none());
+        // `agree` waits for membership to converge.
         mesh.agree(secs(5)).await;
         mesh.restart(2).await;
         mesh.agree(secs(5)).await;
@@ -119,8 +121,9 @@ async fn leaks_are_reported_at_shutdown() {
     let mesh = mesh(1).build().await;
     let client = mesh.client::<work::WorkClient>(0);
     let forgotten = spawn(std::future::pending::<()>());
-    // Record a call in the ledger of calls, and never record its result.
-    let ticket = mesh.ledger().start(CallKind::Once, secs(1));
+    // Record the start of a call in the ledger, which tracks the calls of a simulation. Never record its
+    // result.
+    let unfinished_call = mesh.ledger().start(CallKind::Once, secs(1));
     let report = mesh.finish().await;
     let message = report.violations.join("; ");
     assert!(message.contains("1 tasks are still running, and 0 ran before"), "{message}");
@@ -128,7 +131,7 @@ async fn leaks_are_reported_at_shutdown() {
     // `lives_held` counts the stopped nodes that are still in memory.
     assert_eq!(report.lives_held, 1, "the client still holds the node's state");
     forgotten.abort();
-    drop((client, ticket));
+    drop((client, unfinished_call));
 }
 
 #[tokio::test(start_paused = true)]

@@ -158,6 +158,7 @@ async fn send_some(sender: &Sender<u64>, count: u64) {
     }
 }
 
+/// Starts a serving node (the host), and a node that only calls (the guest).
 async fn host_and_guest(mesh: &TestMesh) -> [Node; 2] {
     mesh.host_and_guest(|host| host.serve(StreamsServer::new(StreamsService::default))).await
 }
@@ -217,11 +218,11 @@ async fn an_aborted_stream_never_looks_complete() {
         let (sender, numbers) = stream(4);
         sender.send(1).await.unwrap();
         let call = client.sum(0, numbers);
-        let (answer, ()) = tokio::join!(call, async {
+        let (result, ()) = tokio::join!(call, async {
             sleep(millis(50)).await;
             drop(sender);
         });
-        match answer {
+        match result {
             Err(CallError::Service(Refusal::Broken(failure))) => {
                 assert!(failure.detail().contains("dropped before it finished"), "{failure}");
             }
@@ -237,7 +238,7 @@ async fn a_sender_is_notified_when_the_receiver_is_dropped() {
     let nodes = host_and_guest(&mesh).await;
     for node in &nodes {
         let client = node.client::<StreamsClient>();
-        // The service answers without reading the caller's stream.
+        // The service responds without reading the caller's stream.
         let (sender, numbers) = stream(4);
         assert_eq!(client.ignore(numbers).await, Ok(7));
         timeout(secs(1), sender.closed()).await.expect("the sender is notified");
@@ -375,13 +376,13 @@ async fn a_stream_with_progress_or_unread_items_is_not_idle() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn large_items_pass_and_too_large_ones_cut_the_stream() {
+async fn large_items_pass_and_an_oversized_item_aborts_the_stream() {
     let mesh = TestMesh::new();
     let nodes = host_and_guest(&mesh).await;
     let client = nodes[1].client::<StreamsClient>();
     let blobs = client.blobs(8, 1 << 20).await.unwrap().collect().await.unwrap();
     assert!(blobs.len() == 8 && blobs.iter().all(|blob| blob.len() == 1 << 20));
-    // Large and small items are encoded in different places, but must stay in order.
+    // Large and small items are encoded by different code paths, but must stay in order.
     let sizes = [1, 1 << 20, 300_000, 1 << 18, 5, 300_000, 300_001, 0, 7];
     let sized = client.sized(sizes.to_vec()).await.unwrap().collect().await.unwrap();
     assert_eq!(sized.iter().map(Vec::len).collect::<Vec<_>>(), sizes);
@@ -400,7 +401,8 @@ async fn large_items_pass_and_too_large_ones_cut_the_stream() {
 async fn a_stream_outlives_the_replacement_of_its_session() {
     let mesh = TestMesh::new();
     let nodes = host_and_guest(&mesh).await;
-    // A hand-driven peer. Each `introduce` opens a session, which replaces the previous one.
+    // A `Stranger` is a test peer that sends hand-written frames. Each `introduce` opens a session, which
+    // replaces the previous session.
     let stranger = Stranger::in_memory(&mesh.network, &mesh.identity, "node-0").unwrap();
     let (session, _control) = stranger.introduce("tests").await.unwrap();
     let request = open_request("tests.Streams", "json", &[("stall", "")]);
@@ -450,6 +452,7 @@ async fn at_most_eight_replaced_sessions_stay_open() {
         }
     }
     let counts = nodes[0].counts();
+    // Nine sessions were replaced (`retired_sessions`), and one of them was closed early (`cut_sessions`).
     assert_eq!((counts.retired_sessions, counts.cut_sessions), (9, 1));
 
     // Closed sessions free their slots.
@@ -463,7 +466,7 @@ async fn at_most_eight_replaced_sessions_stay_open() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_peer_that_dies_cuts_streams_in_both_directions() {
+async fn the_death_of_a_peer_aborts_streams_in_both_directions() {
     let mesh = TestMesh::new();
     let nodes = host_and_guest(&mesh).await;
     let [host, guest] = nodes;
@@ -551,7 +554,7 @@ async fn unread_large_items_block_no_calls_over_quic() {
 
 /// `Formless` represents all values that serde cannot encode, like a JSON map with non-string keys.
 #[tokio::test(start_paused = true)]
-async fn an_item_that_cannot_be_encoded_cuts_a_stream_that_has_begun() {
+async fn an_item_that_cannot_be_encoded_aborts_a_started_stream() {
     let mesh = TestMesh::new();
     let nodes = host_and_guest(&mesh).await;
     let mut download = nodes[1].client::<StreamsClient>().formless().await.unwrap();

@@ -27,6 +27,7 @@ trait Counter {
 #[derive(Clone, Default)]
 struct Count {
     value: u64,
+    /// The saved value of each key, shared by all nodes.
     store: Arc<Mutex<BTreeMap<String, u64>>>,
 }
 
@@ -71,6 +72,7 @@ impl Count {
 
 async fn start_mesh() -> Mesh {
     let count = Count::default();
+    // `furnish` configures each node whenever that node starts or restarts.
     let mesh = Mesh::builder().link(Link { delay: millis(5), ..Link::default() }).furnish(move |_, node| {
         let count = count.clone();
         node.serve(CounterServer::per_key(move |_| count.clone()).started(Count::load).stopping(Count::save))
@@ -166,7 +168,7 @@ async fn simultaneous_activations_on_three_nodes_have_three_epochs() {
     let mut epochs: Vec<_> = activations.into_iter().map(|life| life.unwrap().1).collect();
     epochs.sort_unstable();
     assert!(stored <= epochs[0] && epochs[0] < epochs[1] && epochs[1] < epochs[2], "{epochs:?}");
-    assert!(epochs[2] < stored + 10_000, "the epochs stay close to those of earlier releases");
+    assert!(epochs[2] < stored + 10_000, "the epochs stay close to the epochs of earlier releases");
     mesh.shutdown().await;
 }
 

@@ -45,11 +45,13 @@ const TRACE: &str = "0af7651916cd43dd8448eb211c80319c";
 #[tokio::test(start_paused = true)]
 async fn all_calls_of_a_request_belong_to_its_trace() {
     let mesh = TestMesh::new();
+    // `host_and_guest` starts the serving node `node-0` and the calling node `guest`.
     let [host, gateway] = mesh.host_and_guest(|host| host.serve(BehindServer::new(|| Service))).await;
     let behind = gateway.client::<BehindClient>();
     for flags in ["00", "01"] {
         let header = format!("00-{TRACE}-b7ad6b7169203331-{flags}");
         let parent = TraceParent::from(&header).tracestate(["shop=7", "till=8"]);
+        // `within` runs the future in the trace of `parent`.
         let seen = within(parent, async {
             sleep(millis(1)).await;
             let items = behind.items().await?.collect().await?;

@@ -90,8 +90,8 @@ impl Below for Service {
     }
 }
 
-/// Starts the nodes `below` (registered in the mesh as `node-0`) with `tests.Below`, `far` with
-/// `tests.Traced`, and `caller`. All of them record spans, and `sampling` applies to `caller`.
+/// Starts three nodes: `node-0` with `tests.Below`, `far` with `tests.Traced`, and `caller`. All three record
+/// spans, and the spans of `node-0` are labelled `below`. `sampling` applies to `caller`.
 async fn three_nodes(mesh: &TestMesh, sampling: Sampling) -> (Spans, [Node; 3]) {
     let mut spans = Spans::default();
     let below = mesh.node("node-0").serve(BelowServer::new(Service::default));

@@ -1,4 +1,4 @@
-//! The traffic that a node reports while someone watches: callers, rates, queues and bytes.
+//! The traffic that a node reports while it is being queried: callers, rates, queues and bytes.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -116,6 +116,7 @@ async fn calls_of_every_shape_are_counted_on_both_sides() {
     let [caller, _, back] = &nodes;
     let client = caller.client::<BackClient>();
     client.ask(1).await.unwrap();
+    // `flows` lists the outgoing calls of a node, and `served` lists its incoming calls.
     assert_eq!(caller.traffic().flows, [], "the first query starts the measurement");
     assert_eq!(back.traffic().served, []);
 
@@ -303,7 +304,7 @@ async fn two_services_that_wait_for_each_other_are_found() {
     sleep(secs(1)).await;
     let found = deadlocks(&snapshots());
     let [deadlock] = found.as_slice() else { panic!("{found:?}") };
-    // `circle` is the cycle of handlers that wait for each other.
+    // The field `circle` is the cycle of handlers that wait for each other.
     let circle = deadlock.circle.iter().map(|(node, wait)| {
         format!(
             "{}/{}@{node} waits for {}/{}@{}",

@@ -71,6 +71,7 @@ async fn a_key_whose_entity_cannot_be_saved_eventually_moves() {
     let mut stuck = None;
     for key in 0..20 {
         let bad = account.by_key(&format!("bad-{key}"));
+        // `life` returns the node and the epoch of the current activation.
         if bad.life().timeout(millis(500)).await.is_err() {
             stuck = Some(bad);
         }

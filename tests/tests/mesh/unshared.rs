@@ -51,14 +51,15 @@ async fn a_state_that_is_not_sync_serves_calls_and_jobs_one_by_one() {
     expect_panics();
     let mesh = TestMesh::new();
     let server = UnsharedServer::new(NotSyncState::default).every(secs(60), NotSyncState::tidy);
+    // `host_and_guest` starts the serving node `node-0` and the calling node `guest`.
     let nodes = mesh.host_and_guest(|host| host.serve(server)).await;
-    let [here, there] = [&nodes[0], &nodes[1]].map(|node| node.client::<UnsharedClient>());
-    let (one, other) = tokio::join!(here.add("one"), there.add(""));
+    let [on_host, on_guest] = [&nodes[0], &nodes[1]].map(|node| node.client::<UnsharedClient>());
+    let (one, other) = tokio::join!(on_host.add("one"), on_guest.add(""));
     assert_eq!([one.unwrap(), other.unwrap()].iter().sum::<usize>(), 3, "the calls run one after the other");
     sleep(secs(61)).await;
-    assert_eq!(there.lines().await.unwrap(), ["one"]);
-    assert_eq!(here.fall().await.unwrap_err().outcome(), Outcome::Unknown);
-    assert!(there.lines().await.unwrap().is_empty(), "the factory has made a new state");
+    assert_eq!(on_guest.lines().await.unwrap(), ["one"]);
+    assert_eq!(on_host.fall().await.unwrap_err().outcome(), Outcome::Unknown);
+    assert!(on_guest.lines().await.unwrap().is_empty(), "the factory has created a new state");
     TestMesh::shut_down(nodes).await;
 
     let local_client = UnsharedClient::local(UnsharedServer::new(NotSyncState::default)).await.unwrap();

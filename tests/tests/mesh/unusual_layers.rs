@@ -51,11 +51,11 @@ fn fn_layer(
 /// Delays each response by `delay_ms` milliseconds.
 fn slow(delay_ms: u64) -> impl tower::Layer<Next, Service = FnService> + Send + Sync {
     fn_layer(move |next, request| {
-        let answering = next.lock().call(request);
+        let response_future = next.lock().call(request);
         async move {
-            let answer = answering.await;
+            let response = response_future.await;
             sleep(millis(delay_ms)).await;
-            answer
+            response
         }
         .boxed()
     })
@@ -65,6 +65,7 @@ fn slow(delay_ms: u64) -> impl tower::Layer<Next, Service = FnService> + Send + 
 async fn a_broken_stream_frees_its_slot() {
     let (mesh, service_state) = (TestMesh::new(), DeskService::default());
     let [host, guest] = nodes(&mesh, server(&service_state).layer(Identity::new()).queue(4)).await;
+    // A `Stranger` is a test peer that sends hand-written frames. `introduce` opens its session.
     let stranger = Stranger::in_memory(&mesh.network, &mesh.identity, "node-0").unwrap();
     let (session, _control) = stranger.introduce("tests").await.unwrap();
     for _ in 0..4 {
@@ -91,7 +92,7 @@ async fn a_nonblocking_send_succeeds_once_the_layer_forwards_it() {
         let plain = nodes[0].client::<DeskClient>();
         let desk = if at_the_client { plain.layer(slow(1)) } else { plain };
         desk.note(1).try_send().unwrap();
-        // The layers delay only answers, and a one-way send has none.
+        // The layers delay only responses, and a one-way send has no response.
         desk.note(2).timeout(millis(0)).await.unwrap();
         sleep(secs(1)).await;
         assert_eq!(*service_state.notes.lock(), [1, 2]);
@@ -127,12 +128,12 @@ async fn an_abandoned_call_is_not_forwarded_later() {
         fn_layer(|next, request| {
             let task = spawn(async move {
                 sleep(millis(20)).await;
-                let answering = next.lock().call(request);
-                answering.await
+                let response_future = next.lock().call(request);
+                response_future.await
             });
             async move {
                 match timeout(millis(10), task).await {
-                    Ok(answer) => answer.unwrap(),
+                    Ok(response) => response.unwrap(),
                     Err(_) => Err(Failure::new(Outcome::Unknown, Reason::DeadlineExceeded, "slow")),
                 }
             }
@@ -190,7 +191,7 @@ async fn a_panic_in_a_layer_fails_only_its_call() {
         let (mesh, service_state) = (TestMesh::new(), DeskService::default());
         let layer = fn_layer(move |next, request| {
             let panics = request.method() == "fail";
-            let answering = next.lock().call(request);
+            let response_future = next.lock().call(request);
             async move {
                 if panics {
                     if !before_waiting {
@@ -198,7 +199,7 @@ async fn a_panic_in_a_layer_fails_only_its_call() {
                     }
                     panic!("{EXPECTED_PANIC}");
                 }
-                answering.await
+                response_future.await
             }
             .boxed()
         });
@@ -222,7 +223,7 @@ async fn a_panic_in_a_layer_fails_only_its_call() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_drain_waits_for_answers_in_the_layers() {
+async fn a_drain_waits_for_responses_that_a_layer_delays() {
     let (mesh, service_state) = (TestMesh::new(), DeskService::default());
     let [host, guest] = nodes(&mesh, server(&service_state).layer(slow(3000))).await;
     let desk = guest.client::<DeskClient>();

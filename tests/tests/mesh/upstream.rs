@@ -53,8 +53,8 @@ impl Orders for OrdersService {
     }
 }
 
-fn upstream(answer: Result<(), CallError<OrderError>>) -> Failure {
-    match answer {
+fn upstream_failure(result: Result<(), CallError<OrderError>>) -> Failure {
+    match result {
         Err(CallError::Service(OrderError::Upstream(failure))) => failure,
         other => panic!("{other:?}"),
     }
@@ -63,13 +63,14 @@ fn upstream(answer: Result<(), CallError<OrderError>>) -> Failure {
 #[tokio::test(start_paused = true)]
 async fn a_caller_learns_why_a_nested_call_failed() {
     let mesh = TestMesh::new();
+    // `host_and_guest` starts the serving node `node-0` and the calling node `guest`.
     let nodes = mesh.host_and_guest(|host| host.serve(OrdersServer::new(|| OrdersService))).await;
     for node in &nodes {
         let orders = node.client::<OrdersClient>();
         for timeout in [millis(100), secs(1), secs(10)] {
             let (placed, sent) =
                 (orders.place().timeout(timeout).await, orders.tell().timeout(timeout).await);
-            for (failure, called) in [(upstream(placed), "place"), (upstream(sent), "tell")] {
+            for (failure, called) in [(upstream_failure(placed), "place"), (upstream_failure(sent), "tell")] {
                 assert_eq!((failure.outcome(), failure.reason()), (Outcome::NotSent, Reason::NoEndpoint));
                 assert_eq!(failure.called_by(), Some(&*format!("tests.Orders/{called}")));
             }

@@ -280,7 +280,7 @@ fn everything() -> impl Strategy<Value = Everything> {
     )
 }
 
-/// The node that serves, and another node.
+/// Starts a serving node and a calling node.
 async fn two_nodes(mesh: &TestMesh) -> [Node; 2] {
     mesh.host_and_guest(|host| host.serve(MirrorServer::new(|| MirrorService))).await
 }
@@ -297,7 +297,7 @@ async fn values_arrive_unchanged_locally_and_remotely() {
         for node in &nodes {
             let mirror = node.client::<MirrorClient>();
             assert_eq!(mirror.told(value.clone()).await.unwrap(), sent, "as an argument, by {}", node.name());
-            assert_eq!(format!("{:?}", mirror.same(value.clone()).await.unwrap()), sent, "as an answer");
+            assert_eq!(format!("{:?}", mirror.same(value.clone()).await.unwrap()), sent, "as a response");
             let Err(CallError::Service(error)) = mirror.fail(value.clone()).await else {
                 panic!("no error came back")
             };
@@ -342,12 +342,12 @@ async fn a_call_by_name_keeps_all_digits_and_takes_the_method_in_either_spelling
             ("Float", "0.9215686321258545"),
         ] {
             let arguments = format!("{{\"value\":{digits}}}").parse().unwrap();
-            let answer = node.call_text("tests.Mirror", method, &arguments, secs(5)).await.unwrap();
-            assert_eq!(answer.as_str(), digits);
+            let response = node.call_text("tests.Mirror", method, &arguments, secs(5)).await.unwrap();
+            assert_eq!(response.as_str(), digits);
         }
-        let answer =
+        let response =
             node.call_json("tests.Mirror", "Float", &json!({"value": 0.9215686321258545}), secs(5)).await;
-        assert_eq!(answer.unwrap(), json!(0.9215686321258545));
+        assert_eq!(response.unwrap(), json!(0.9215686321258545));
         let refused =
             node.call_json("tests.Mirror", "each", &json!({}), secs(5)).await.unwrap_err().to_string();
         assert!(refused.contains("`each` has streams"), "{refused}");

@@ -83,6 +83,7 @@ async fn a_service_is_in_no_directory_until_it_is_warm() {
     assert_eq!((service.nodes.len(), service.warming), (0, vec!["node-0".to_owned()]));
 
     // A peer that opens a channel to the service anyway is refused.
+    // A `Stranger` is a test peer that sends hand-written frames. `introduce` opens its session.
     let stranger = Stranger::in_memory(&mesh.network, &mesh.identity, "node-0").unwrap();
     let (session, _control) = stranger.introduce("tests").await.unwrap();
     let request = open_request("tests.Cache", "msgpack", &[("node", "node() -> String")]);

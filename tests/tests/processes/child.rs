@@ -46,9 +46,9 @@ async fn dial(endpoint: &StdioEndpoint) -> Result<Arc<dyn Session>, DialError> {
 async fn ask(session: &Arc<dyn Session>, word: &'static str) -> String {
     let mut channel = session.open().await.unwrap();
     channel.writer.write_all(Bytes::from_static(word.as_bytes())).await.unwrap();
-    let mut answer = BytesMut::new();
-    while channel.reader.read(&mut answer, 1024).await.is_ok_and(|read| read > 0) {}
-    String::from_utf8_lossy(&answer).into_owned()
+    let mut response = BytesMut::new();
+    while channel.reader.read(&mut response, 1024).await.is_ok_and(|read| read > 0) {}
+    String::from_utf8_lossy(&response).into_owned()
 }
 
 #[tokio::test]
@@ -67,7 +67,7 @@ async fn a_child_may_print_freely_and_exits_with_its_parent() {
 }
 
 #[tokio::test]
-async fn the_end_of_a_child_is_the_end_of_the_session() {
+async fn the_session_closes_when_the_child_exits() {
     let data_dir = DataDir::new();
     let child = data_dir.command().spawn().unwrap();
     let endpoint = StdioEndpoint::of_child(child, data_dir.parent(), StreamConfig::wan()).unwrap();

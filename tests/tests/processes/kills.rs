@@ -29,6 +29,7 @@ struct Server {
 }
 
 impl Server {
+    /// Starts the server process and a client, which connect by the transport `over`.
     async fn start(over: Over) -> Result<Self> {
         let data_dir = tempfile::tempdir()?;
         let process = Process::start_over(BINARY, data_dir.path(), "server", over).await?;
@@ -45,7 +46,7 @@ impl Server {
     }
 
     /// Kills the server, and waits for `outcome`, the result of the call named `what`. Time during which the
-    /// machine was paused does not count towards `OUTCOME_MAX`.
+    /// machine was paused, as measured by `Stalls`, does not count towards `OUTCOME_MAX`.
     async fn kill<T>(self, what: &str, outcome: impl Future<Output = T>) -> Result<T> {
         let (stalls, killed_at) = (Stalls::watch(), Instant::now());
         self.process.kill().await;
@@ -113,7 +114,7 @@ async fn kill_during_one_way(over: Over) -> Result<()> {
 async fn kill_during_upload(over: Over) -> Result<()> {
     let server = Server::start(over).await?;
     let (upload_sender, upload_items) = stream(4);
-    let answer = server.shapes.upload(upload_items);
+    let response = server.shapes.upload(upload_items);
     let sending = async {
         for number in 0.. {
             if let Err(failure) = upload_sender.send(number).await {
@@ -122,11 +123,11 @@ async fn kill_during_upload(over: Over) -> Result<()> {
         }
         unreachable!("numbers have no end");
     };
-    let both = futures_util::future::join(answer, sending);
+    let both = futures_util::future::join(response, sending);
     tokio::pin!(both);
     timeout(millis(300), &mut both).await.expect_err("the upload continues");
-    let (answer, sender) = server.kill("upload", both).await?;
-    assert_eq!(outcome_and_reason(&answer.expect_err("its server was killed")), LOST);
+    let (response, sender) = server.kill("upload", both).await?;
+    assert_eq!(outcome_and_reason(&response.expect_err("its server was killed")), LOST);
     assert_eq!(outcome_and_reason(&sender), LOST, "{sender}");
     Ok(())
 }
@@ -170,8 +171,8 @@ async fn kill_during_bidirectional(over: Over) -> Result<()> {
     Ok(())
 }
 
-/// How long a monitor may take to detect an unresponsive node. It relies on gossip, which detects the failure
-/// later than a call does.
+/// How long a monitor may take to detect an unresponsive node. A monitor relies on gossip, which detects the
+/// failure later than a call does.
 const DETECTION_MAX: std::time::Duration = secs(6);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -208,6 +209,7 @@ async fn kill_caller(
     has_ended: impl Fn(&[HandlerEvent]) -> bool,
 ) -> Result<Vec<HandlerEvent>> {
     let data_dir = tempfile::tempdir()?;
+    // The `Witness` records the events that the handlers observe.
     let (identity, witness) = (Identity::dev(data_dir.path())?, Witness::default());
     let server = Node::builder("server").identity(identity).config(Config::local());
     let server = server.listen(over.address(data_dir.path(), "server").parse()?);

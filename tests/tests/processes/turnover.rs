@@ -21,6 +21,7 @@ const STARTUP_GRACE: Duration = millis(3200);
 
 /// A client with callers in the background, and an endpoint that is never killed.
 struct Fixture {
+    /// The transport between the processes.
     over: Over,
     client: Node,
     load: Background,
@@ -28,7 +29,7 @@ struct Fixture {
     survivor: Process,
 }
 
-/// The measurements of how a killed node was removed.
+/// Measurements of the removal of a killed node from the client's directory.
 struct Removal {
     /// How long the node stayed in the directory.
     after: Duration,
@@ -63,7 +64,7 @@ impl Fixture {
             self.load.wait_until_served_by(name).await;
             watch::session_settled(&self.client, name).await;
 
-            // Reset the survivor's pause measurement.
+            // Read the survivor's longest pause, which resets that measurement.
             self.survivor.longest_pause().await?;
             let stalls = Stalls::watch();
             let killed_at = Instant::now();
@@ -137,8 +138,9 @@ impl Fixture {
     }
 }
 
-// These tests use one thread, so that `Stalls` sees every pause of the callers. It would miss a pause of
-// another worker thread, and a late retry would look like a late pick.
+// These tests use one thread, so that `Stalls`, which measures pauses of the machine, sees every pause of the
+// callers. `Stalls` would miss a pause of another worker thread, and a delayed retry would then look as if
+// the client had picked the dead node too late.
 #[tokio::test]
 async fn twenty_kills_fail_no_idempotent_call() -> Result<()> {
     Box::pin(kill_repeatedly(Over::Quic, 10)).await

@@ -8,6 +8,7 @@ use super::host::{Host, WORKER};
 
 #[tokio::test]
 async fn a_child_serves_its_parent_over_its_standard_streams() {
+    // A `Host` is a temporary directory with this settings file, in which the programs run.
     let host = Host::new("");
     let identity = Identity::dev(host.path().join(".qmesh")).unwrap();
     let parent = Node::builder("parent").identity(identity).start().await.unwrap();

@@ -14,6 +14,7 @@ use super::host::{Host, WORKER};
 
 #[tokio::test]
 async fn sigterm_lets_a_running_call_finish() {
+    // A `Host` is a temporary directory with this settings file, in which the programs run.
     let host = Host::new("");
     let mut worker = host.start(WORKER, &["--name", "w"], &[]).await;
     let client = host.client("client").await;
@@ -25,10 +26,11 @@ async fn sigterm_lets_a_running_call_finish() {
         worker.signal("TERM");
         worker.wait_for_stderr("SIGTERM: waiting for open calls").await;
         worker.wait_for_stderr("waiting node=\"w\" what=\"1 call of tests.Work\"").await;
+        // `ended` waits for the process to exit, and returns its exit code and output.
         worker.ended().await
     };
-    let (answer, ProcessOutput { code, stderr: log, .. }) = tokio::join!(call, end);
-    assert_eq!((answer.unwrap().as_str(), code), ("w", 0), "{log}");
+    let (result, ProcessOutput { code, stderr: log, .. }) = tokio::join!(call, end);
+    assert_eq!((result.unwrap().as_str(), code), ("w", 0), "{log}");
     client.shutdown().await;
 }
 
@@ -47,9 +49,9 @@ async fn a_second_signal_ends_a_program_at_once() {
         worker.signal("TERM");
         worker.ended().await
     };
-    let (answer, ProcessOutput { code, stderr: log, .. }) = tokio::join!(call, end);
+    let (result, ProcessOutput { code, stderr: log, .. }) = tokio::join!(call, end);
     assert_eq!(code, 130, "{log}");
-    assert_eq!(answer.unwrap_err().outcome(), Outcome::Unknown, "whether it ran is unknown");
+    assert_eq!(result.unwrap_err().outcome(), Outcome::Unknown, "whether it ran is unknown");
 }
 
 #[tokio::test]
@@ -60,6 +62,7 @@ async fn a_program_runs_without_a_terminal_and_with_stderr_closed() {
     // Close the reading end of the child's standard error.
     drop(child.stderr.take());
     let address = host.path().join(".qmesh/nodes/w/address");
+    // `until` polls the condition, and panics at the timeout.
     until(STEP_TIMEOUT, || address.exists()).await;
     for name in ["HUP", "TERM"] {
         sleep(millis(200)).await;

@@ -13,7 +13,7 @@ use crate::BINARY;
 
 /// The role that calls `qmesh::run` with a service.
 pub(crate) const WORKER: &str = "worker";
-/// The role that calls `qmesh::run_with` with settings and work of its own.
+/// The role that calls `qmesh::run_with`, with a custom settings table and a custom task.
 pub(crate) const GATEWAY: &str = "gateway";
 
 /// A directory in which programs run.

@@ -15,6 +15,7 @@ fn settings(ends: &str) -> String {
 
 #[tokio::test]
 async fn a_program_ends_when_its_work_has_ended() {
+    // A `Host` is a temporary directory with this settings file, in which the programs run.
     let host = Host::new(&settings("now"));
     let output = host.run(GATEWAY, &[], &[]).await;
     assert!(output.code == 0 && output.stderr.contains("the node has shut down"), "{output:?}");
@@ -33,6 +34,7 @@ async fn work_that_watches_for_shutdown_may_finish_and_still_make_calls() {
     gateway.signal("TERM");
     gateway.wait_for_stderr("what=\"the program's own work\"").await;
     gateway.wait_for_stdout("w").await;
+    // `ended` waits for the process to exit, and returns its exit code and output.
     let ProcessOutput { code, stderr: log, .. } = gateway.ended().await;
     assert_eq!(code, 0, "{log}");
 }

@@ -17,6 +17,7 @@ fn rules(callers: &str) -> String {
 
 #[tokio::test]
 async fn sighup_applies_changed_rules_and_says_what_needs_a_restart() {
+    // A `Host` is a temporary directory with this settings file, in which the programs run.
     let host = Host::new("name = \"w\"\nauthorize = \"rules.toml\"\n");
     host.write("rules.toml", rules("node/first"));
     let mut worker = host.start(WORKER, &[], &[]).await;
@@ -38,6 +39,7 @@ async fn sighup_applies_changed_rules_and_says_what_needs_a_restart() {
     worker.signal("HUP");
     worker.wait_for_stderr("SIGHUP: no setting has changed").await;
     worker.signal("TERM");
+    // `ended` waits for the process to exit, and returns its exit code and output.
     assert_eq!(worker.ended().await.code, 0);
 }
 

@@ -10,6 +10,7 @@ const GATEWAY_TABLE: &str = "[gateway]\ngreeting = \"hello\"\nends = \"now\"\n";
 
 #[tokio::test]
 async fn a_flag_overrides_a_variable_which_overrides_the_file() {
+    // A `Host` is a temporary directory with this settings file, in which the programs run.
     let host = Host::new(
         "name = \"file\"\nzone = \"file\"\nlisten = [\"127.0.0.1:1\", \"127.0.0.1:2\"]\nmdns = true\n",
     );
@@ -35,6 +36,7 @@ async fn a_flag_overrides_a_variable_which_overrides_the_file() {
     let mut worker = host.start(WORKER, &["--name", "flag", "--listen="], &variables).await;
     worker.signal("TERM");
     worker.wait_for_stderr("TERM").await;
+    // `ended` waits for the process to exit, and returns its exit code and output.
     assert_eq!(worker.ended().await.code, 0);
     assert!(host.path().join(".qmesh/nodes/flag").exists());
 }

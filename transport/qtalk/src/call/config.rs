@@ -11,17 +11,18 @@ use crate::Codec;
 pub struct PeerConfig {
     /// The codec of all frames. Default: JSON.
     pub codec: Codec,
-    /// The dialect of outgoing calls. Default: `None`, which follows the latest incoming call, and uses
-    /// [`Dialect::Selector`] until one arrives. A response always uses the dialect of its call.
+    /// The dialect (the spelling of header keys) of outgoing calls. Default: `None`, which follows the latest
+    /// incoming call, and uses [`Dialect::Selector`] until a call arrives. A response always uses the dialect
+    /// of its call.
     pub dialect: Option<Dialect>,
     /// Maximum size of an incoming frame. Default: 16 MiB.
     pub frame_bytes_max: usize,
     /// Memory budget, in bytes, for partial frames and the arguments of running handlers. A frame that
-    /// arrived in several parts counts until its reader reads again or is dropped. A frame that exceeds the
-    /// budget fails its call. Default: 64 MiB.
+    /// arrived in several parts stays charged to the budget until its reader reads again or is dropped. A
+    /// frame that exceeds the budget fails its call. Default: 64 MiB.
     pub held_bytes_max: usize,
     /// A second memory budget, shared by several peers, for the bytes that `held_bytes_max` limits. Small
-    /// frames are exempt, so they still pass when it is exhausted. Default: none.
+    /// frames are exempt, so they still pass when the shared budget is exhausted. Default: none.
     pub shared_room: Option<Room>,
     /// Bytes that this peer may hold even when the shared budget is exhausted. Default: 0.
     pub reserved_bytes: usize,

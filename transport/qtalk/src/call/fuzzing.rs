@@ -38,6 +38,7 @@ pub fn qtalk_frames(bytes: &[u8]) {
 
 /// Returns the frames before the first error.
 fn split(bytes: &[u8], chunk_bytes: usize) -> Vec<Bytes> {
+    // An unlimited memory budget, which only measures how much the splitter reserves.
     let room = Room::new(usize::MAX);
     let (mut splitter, mut frames) = (Splitter::new(Reservation::empty(&room, None, 0)), Vec::new());
     'chunks: for chunk in bytes.chunks(chunk_bytes) {

@@ -19,6 +19,7 @@ pub struct Call {
     /// The selector as the caller wrote it, before it was cleaned.
     pub(super) spelling: String,
     pub(super) dialect: Dialect,
+    /// The first argument frame, not decoded.
     pub(super) arguments: Bytes,
     pub(super) reader: FrameReader,
     pub(super) writer: PendingWriter,

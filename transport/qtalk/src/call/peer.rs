@@ -22,7 +22,7 @@ use crate::{Channel, Codec, Session, SessionError};
 
 /// Calls and serves functions on one session. Clones share the same peer.
 ///
-/// The peer serves calls for as long as a clone exists, and each running call holds one. A server should
+/// The peer serves calls for as long as a clone exists, and each running call holds a clone. A server should
 /// therefore hold the peer and await [`closed`](Self::closed). qtalk has no deadlines, so wrap calls in a
 /// timeout. Dropping a call's future cancels the call.
 #[derive(Clone, Debug)]
@@ -42,7 +42,7 @@ pub(super) struct State {
     /// The memory budget of this peer for incoming frames.
     room: Room,
     /// The task that accepts incoming channels.
-    accepting: OnceLock<AbortOnDropHandle<()>>,
+    accept_task: OnceLock<AbortOnDropHandle<()>>,
 }
 
 impl Peer {
@@ -59,11 +59,11 @@ impl Peer {
             last_call_was_short: AtomicBool::new(false),
             session: session.clone(),
             room: Room::new(config.held_bytes_max),
-            accepting: OnceLock::new(),
+            accept_task: OnceLock::new(),
             config,
         });
         state
-            .accepting
+            .accept_task
             .get_or_init(|| AbortOnDropHandle::new(spawn(accept(session, Arc::downgrade(&state)))));
         Self(state)
     }

@@ -26,6 +26,7 @@ use crate::{ChannelError, ChannelReader, Codec};
 #[derive(Debug)]
 pub struct FrameReader {
     channel: ChannelReader,
+    /// Splits the received bytes into frames.
     splitter: Splitter,
     codec: Codec,
     frame_bytes_max: usize,

@@ -65,8 +65,8 @@ impl Request {
 
     /// Sends the only argument frame, and waits for the response.
     pub(super) async fn finish(mut self, frame: Bytes) -> Result<Reply, CallError> {
-        // Read the reply even if the write fails, because a response may have arrived before the session
-        // ended. If none did, the reader reports the error.
+        // Read the response even if the write fails, because a response may have arrived before the session
+        // ended. If no response arrived, the reader reports the error.
         if let Err(why) = self.writer.write_raw(frame).await {
             tracing::trace!(%why, "the arguments of a call were not sent");
         }

@@ -18,10 +18,12 @@ pub struct Room(Arc<Budget>);
 #[derive(Debug)]
 struct Budget {
     limit: usize,
+    /// The number of bytes in use.
     held: AtomicUsize,
 }
 
-/// A reservation in a peer's own budget and in its shared budget. It is released on drop.
+/// A reservation in a peer's private budget (`own`) and in the budget that it shares with other peers. The
+/// reservation is released on drop.
 #[derive(Debug)]
 pub(super) struct Reservation {
     own: Room,

@@ -14,7 +14,7 @@ use super::{
 use crate::{Channel, ChannelReader};
 
 /// Idle timeout while discarding the rest of a rejected frame. Discarding lets a Go caller finish its write
-/// and read the error. The channel is closed after this timeout, or after `request_timeout`.
+/// and read the error. The channel is closed after this timeout, or after `request_timeout` in total.
 const DISCARD_IDLE_MAX: Duration = Duration::from_secs(1);
 /// Maximum length of a handler's error message. Longer messages are truncated.
 const ERROR_BYTES_MAX: usize = 16 << 10;
@@ -31,11 +31,11 @@ struct Failure {
 pub(super) async fn channel(peer: Peer, channel: Channel) {
     let mut dialect = peer.dialect();
     let Some(Failure { mut writer, text, rest }) = run(&peer, channel, &mut dialect).await else { return };
-    let answer = async {
+    let send_error = async {
         let frames = OutgoingHeader::failure(peer.codec(), dialect, &text)?;
         writer.write_response(frames, peer.0.config.answer_timeout).await
     };
-    if let Err(why) = answer.await {
+    if let Err(why) = send_error.await {
         tracing::debug!(%why, "the error of a call did not reach its caller");
     } else if let Some(rest) = rest {
         writer.close_write();

@@ -27,6 +27,7 @@ fn peers(config: PeerConfig, handlers: Handlers) -> (Peer, Peer) {
     (Peer::new(bare, PeerConfig::new(codec), Handlers::new()), responder)
 }
 
+/// Handlers with one function, `svc.Upper`, which converts a string to upper case.
 fn upper() -> Handlers {
     Handlers::new().function("svc.Upper", |_, (text,): (String,)| async move { Ok(text.to_uppercase()) })
 }

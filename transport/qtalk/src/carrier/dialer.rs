@@ -13,7 +13,9 @@ use crate::{Config, Session};
 #[must_use]
 pub struct Dialer {
     config: Config,
+    /// The trusted CA certificates as PEM, or `None` for the public CAs.
     authorities: Option<String>,
+    /// The bearer token for WebSocket upgrade requests.
     token: Option<String>,
 }
 

@@ -1,4 +1,4 @@
-//! qtalk's binding to QUIC: a channel is a stream, whose opener first writes one byte.
+//! qtalk's binding to QUIC. Each channel is a QUIC stream, and the side that opens it first writes one byte.
 
 mod halves;
 
@@ -24,7 +24,7 @@ use crate::{ChannelError, Config, Session, SessionError, seam};
 const PROTOCOL: &str = "qtalk-quic";
 /// The code with which a stream or the connection is closed.
 const CLOSE_CODE: u32 = 42;
-/// The reason sent when the connection is closed. Go peers recognize a graceful close by it.
+/// The reason sent when the connection is closed. Go peers use this text to recognize a graceful close.
 const CLOSE_REASON: &str = "close connection";
 /// Grace period for sending the packet that closes the connection, before the program may exit.
 const CLOSE_GRACE: Duration = Duration::from_millis(10);
@@ -45,6 +45,7 @@ struct SessionState {
     /// Set if the session closed before the tasks in `finishing` completed, which means that data may be
     /// lost.
     stalled: Arc<OnceLock<()>>,
+    /// How long a task in `finishing` waits for the peer to receive the last bytes.
     stall_timeout: Duration,
     runtime: runtime::Handle,
 }

@@ -9,8 +9,8 @@ type Output = Box<dyn AsyncWrite + Send + Unpin>;
 /// Standard input and output, joined into one stream.
 pub(super) type Streams = Join<Input, Output>;
 
-/// Takes over both streams. From then on, other code reads nothing from standard input, and its standard
-/// output is redirected to standard error, where it cannot corrupt the session.
+/// Takes over both streams. From then on, other code in the process reads nothing from standard input.
+/// Anything that other code prints is redirected to standard error, where it cannot corrupt the session.
 #[cfg(unix)]
 pub(super) fn take() -> io::Result<Streams> {
     use std::{

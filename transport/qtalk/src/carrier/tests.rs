@@ -19,7 +19,8 @@ async fn listen(address: &str, options: ListenOptions) -> Listener {
     Listener::bind(&address.parse().unwrap(), options).await.unwrap()
 }
 
-async fn next(listener: &mut Listener) -> io::Result<Visitor> {
+/// Accepts the next connection, and performs its handshake.
+async fn accept_next(listener: &mut Listener) -> io::Result<Visitor> {
     listener.accept().await.unwrap().handshake(None).await
 }
 
@@ -59,15 +60,15 @@ async fn every_carrier_opens_channels_both_ways_and_closes() {
         let (options, pem) = certificate();
         let mut listener = listen(address, options).await;
         let (dialer, address) = (Dialer::new().authorities(pem).token("sesame"), listener.address().clone());
-        let (ours, theirs) = tokio::join!(dialer.dial(&address), next(&mut listener));
+        let (ours, theirs) = tokio::join!(dialer.dial(&address), accept_next(&mut listener));
         let (ours, theirs) = (ours.unwrap(), theirs.unwrap());
         assert_eq!(theirs.token.as_deref(), address.scheme().starts_with("ws").then_some("sesame"));
         assert!(!format!("{theirs:?} {dialer:?}").contains("sesame"));
         echo(&ours, &theirs.session).await;
         echo(&theirs.session, &ours).await;
 
-        // The peer notices when a channel is closed. It also receives the data that was written just before
-        // the session ended.
+        // The peer notices when a channel is closed. The peer also receives the data that was written just
+        // before the session ended.
         let (opened, accepted) = tokio::join!(ours.open(), theirs.session.accept());
         let (_reader, writer) = accepted.unwrap().split();
         drop(opened.unwrap());
@@ -87,7 +88,7 @@ async fn a_certificate_of_another_authority_is_refused() {
     for scheme in ["tls", "wss", "quic"] {
         let mut listener = listen(&format!("{scheme}://127.0.0.1:0"), certificate().0).await;
         let (dialer, address) = (Dialer::new().authorities(certificate().1), listener.address().clone());
-        let (ours, theirs) = tokio::join!(dialer.dial(&address), next(&mut listener));
+        let (ours, theirs) = tokio::join!(dialer.dial(&address), accept_next(&mut listener));
         assert!(ours.is_err() && theirs.is_err(), "{scheme}");
     }
 }
@@ -107,7 +108,7 @@ async fn quic_is_wire_compatible_with_qtalk() {
     let mut listener = listen("quic://127.0.0.1:0", ListenOptions::default()).await;
     let socket = listener.address().host_port().unwrap().to_string().parse().unwrap();
     let dial = QuicConnection::dial(socket, "localhost", "qtalk-quic", None, 4);
-    let (raw, visitor) = tokio::join!(dial, next(&mut listener));
+    let (raw, visitor) = tokio::join!(dial, accept_next(&mut listener));
     let (raw, session) = (raw.unwrap(), visitor.unwrap().session);
 
     // A stream that lacks its first byte does not block other streams, and the value of that byte is ignored.
@@ -125,6 +126,7 @@ async fn quic_is_wire_compatible_with_qtalk() {
     assert_eq!(first.filled(), b"!");
     session.close();
     raw.closed().await;
+    // `There` means that the other side closed the connection.
     assert!(matches!(raw.end(), Some(QuicEnd::There)));
 }
 
@@ -132,7 +134,7 @@ async fn quic_is_wire_compatible_with_qtalk() {
 async fn over_quic_a_dropped_reader_blocks_nothing_and_a_truncated_write_is_detected() {
     let mut listener = listen("quic://127.0.0.1:0", ListenOptions::default()).await;
     let (dialer, address) = (Dialer::new(), listener.address().clone());
-    let (ours, theirs) = tokio::join!(dialer.dial(&address), next(&mut listener));
+    let (ours, theirs) = tokio::join!(dialer.dial(&address), accept_next(&mut listener));
     let (ours, theirs, large) = (ours.unwrap(), theirs.unwrap().session, Bytes::from(vec![7; 2 << 20]));
 
     let mut opened = ours.open().await.unwrap();
@@ -153,7 +155,7 @@ async fn upgrade(listener: &mut Listener, origin: &str) -> (io::Result<WebSocket
         let headers = HeaderMap::from_iter([(ORIGIN, origin.parse().unwrap())]);
         WebSocket::connect(stream, &address.to_string(), headers, 1 << 20).await
     };
-    tokio::join!(connect, next(listener))
+    tokio::join!(connect, accept_next(listener))
 }
 
 #[tokio::test]

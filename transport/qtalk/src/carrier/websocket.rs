@@ -98,8 +98,8 @@ fn bearer(headers: &HeaderMap) -> Option<&str> {
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
-/// Accepts a request only if it has no origin, or its origin is on loopback or is the listener's own address.
-/// Without this check, any web page could connect to a port on the browser's host.
+/// Accepts a request only if it has no `Origin` header, or if the origin is on loopback or is the listener's
+/// own address. Without this check, any web page could connect to a port on the browser's host.
 fn check_origin(headers: &HeaderMap) -> Result<(), String> {
     let Some(origin) = headers.get(ORIGIN) else { return Ok(()) };
     let origin = Uri::try_from(origin.as_bytes()).unwrap_or_default();

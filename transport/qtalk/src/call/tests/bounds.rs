@@ -10,8 +10,8 @@ const HEADER: &[u8] = br#"{"Selector":"svc.Upper"}"#;
 
 /// Reads the error response from a channel.
 async fn rejection(channel: Channel) -> String {
-    let answer = read_to_end(channel).await;
-    let header = answer[4..].strip_suffix(&framed(b"null\n")[..]).unwrap();
+    let response = read_to_end(channel).await;
+    let header = response[4..].strip_suffix(&framed(b"null\n")[..]).unwrap();
     Codec::Json.decode::<header::ResponseHeader>(header).unwrap().error.unwrap()
 }
 
@@ -83,9 +83,11 @@ async fn incomplete_frames_stay_within_their_budget() {
 
 #[tokio::test(start_paused = true)]
 async fn a_frame_that_is_waiting_to_be_forwarded_keeps_its_budget() {
+    // A `Room` is a memory budget for incoming frames.
     let room = Room::new(usize::MAX);
     let config = PeerConfig { shared_room: Some(room.clone()), ..PeerConfig::default() };
     let echo = Handlers::new().raw("Echo", |call| async {
+        // `proceed` responds with `Continue`, which keeps the channel open for a stream.
         let (mut reader, mut writer) = call.proceed("0".into()).await?;
         while let Some(value) = reader.receive().await? {
             writer.send(value).await?;
@@ -191,7 +193,7 @@ async fn a_rejected_frame_is_drained_until_a_timeout() {
 #[tokio::test]
 async fn a_malformed_response_leaves_the_outcome_unknown() {
     let (session, caller) = session_and_peer(PeerConfig::default(), Handlers::new());
-    for (answer, why) in [
+    for (response, why) in [
         (vec![], "the channel ended before the answer"),
         (framed(b"{}"), "the channel ended before the value"),
         (framed(b"null"), "expected the header of an answer"),
@@ -201,7 +203,7 @@ async fn a_malformed_response_leaves_the_outcome_unknown() {
         let respond = async {
             let mut channel = session.accept().await.unwrap();
             channel.read().await.unwrap();
-            channel.write(answer.into()).await.unwrap();
+            channel.write(response.into()).await.unwrap();
         };
         let (error, ()) = tokio::join!(caller.call::<String>("Any", &()), respond);
         assert!(

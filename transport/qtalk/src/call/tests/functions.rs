@@ -81,6 +81,7 @@ async fn a_call_has_several_frames_of_arguments_and_several_values() {
 async fn a_stream_continues_after_a_half_close_and_can_end_in_an_error() {
     let sum = Handlers::new().raw("Sum", |call| async move {
         let null = call.codec().null();
+        // `proceed` responds with `Continue`, which keeps the channel open for a stream.
         let ((mut reader, mut writer), mut sum) = (call.proceed(null).await?, 0);
         while let Some(number) = reader.receive_value::<u32>().await? {
             sum += number;

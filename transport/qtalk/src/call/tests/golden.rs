@@ -97,16 +97,17 @@ async fn a_responder_reads_all_encodings_and_writes_the_go_encoding() {
         let fails = Handlers::new().raw("", |_| async { Err("boom".into()) });
         let continues = Handlers::new().raw("", |call| async {
             let null = call.codec().null();
+            // `proceed` responds with `Continue`, which keeps the channel open for a stream.
             Ok(call.proceed(null).await?.1.send_value("HI").await?)
         });
-        for (handlers, answer) in [
+        for (handlers, response) in [
             (upper(), joined(&[ours.ok, ours.value])),
             (fails, joined(&[ours.error_header, ours.null])),
             (continues, joined(&[ours.continues, ours.null, ours.value])),
         ] {
             let (session, _responder) = session_and_peer(PeerConfig::new(theirs.codec), handlers);
             let channel = open_and_write(&session, &joined(&[theirs.header, theirs.arguments])).await;
-            assert_eq!(hex(&read_to_end(channel).await), hex(&answer), "{}", theirs.header);
+            assert_eq!(hex(&read_to_end(channel).await), hex(&response), "{}", theirs.header);
         }
     }
 }
@@ -116,17 +117,17 @@ async fn a_caller_writes_the_go_encoding_and_reads_all_encodings() {
     for [theirs, ours] in ENCODINGS {
         let config = PeerConfig { dialect: Some(ours.dialect), ..PeerConfig::new(ours.codec) };
         let (session, caller) = session_and_peer(config, Handlers::new());
-        let respond = async |answer: &[&str]| {
+        let respond = async |response: &[&str]| {
             let mut channel = session.accept().await.unwrap();
-            channel.write(joined(answer).into()).await.unwrap();
+            channel.write(joined(response).into()).await.unwrap();
             assert_eq!(hex(&read_to_end(channel).await), hex(&joined(&[ours.header, ours.arguments])));
         };
         let call = async || caller.call::<String>("svc.Upper", &["hi"]).await;
 
-        let answer = [theirs.ok, theirs.value];
-        assert_eq!(tokio::join!(call(), respond(&answer)).0.unwrap(), "HI");
-        let answer = [theirs.error_header, theirs.null];
-        assert_eq!(remote_error(tokio::join!(call(), respond(&answer)).0), "boom");
+        let response = [theirs.ok, theirs.value];
+        assert_eq!(tokio::join!(call(), respond(&response)).0.unwrap(), "HI");
+        let response = [theirs.error_header, theirs.null];
+        assert_eq!(remote_error(tokio::join!(call(), respond(&response)).0), "boom");
 
         let stream = async {
             let arguments = ours.codec.encode(&["hi"]).unwrap();
@@ -134,8 +135,8 @@ async fn a_caller_writes_the_go_encoding_and_reads_all_encodings() {
             assert_eq!((reply.continues, ours.codec.decode(&reply.value)), (true, Ok(())));
             assert_eq!(reply.reader.receive_value().await.unwrap(), Some("HI".to_owned()));
         };
-        let answer = [theirs.continues, theirs.null, theirs.value];
-        tokio::join!(stream, respond(&answer));
+        let response = [theirs.continues, theirs.null, theirs.value];
+        tokio::join!(stream, respond(&response));
     }
 }
 
@@ -155,7 +156,7 @@ async fn each_response_frame_is_one_qmux_message() {
 
     let (header, value) = ("68 00000007 00000024", "68 00000007 00000009");
     let expected = joined(&[header, GO_JSON.ok, value, GO_JSON.value, "69 00000007", "6a 00000007"]);
-    let mut answer = vec![0; expected.len()];
-    wire.read_exact(&mut answer).await.unwrap();
-    assert_eq!(hex(&answer), hex(&expected));
+    let mut response = vec![0; expected.len()];
+    wire.read_exact(&mut response).await.unwrap();
+    assert_eq!(hex(&response), hex(&expected));
 }
