@@ -179,6 +179,7 @@ impl GatewayArgs {
         let admits_no_peer = |settings: &&ListenAddress| match settings.address {
             _ if settings.peer_name.is_some() => false,
             Address::Ws(..) => self.callers.need_certificates(),
+            // "Proof" is a certificate or a token.
             _ => !settings.carries_proof() && self.callers.without_proof.is_none(),
         };
         let Some(unusable) = self.qtalk.iter().find(admits_no_peer).filter(|_| !trusts_loopback) else {

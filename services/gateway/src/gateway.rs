@@ -36,6 +36,7 @@ use crate::{
 pub struct Gateway {
     callers: Callers,
     access: Access,
+    /// The source of the TLS certificate.
     certificate: Source,
     /// The Protobuf field numbers from `contracts.lock`. Not a mutex.
     lock: Lock,
@@ -146,7 +147,7 @@ impl Gateway {
     /// certificate and metrics.
     ///
     /// # Errors
-    /// As [`listen`](Self::listen). No port stays open then.
+    /// As [`listen`](Self::listen). After an error, no port stays open.
     pub async fn open(
         self,
         node: impl Into<NodeRef>,
@@ -169,6 +170,8 @@ impl Gateway {
         Ok(ports)
     }
 
+    /// Builds the state that all protocols share.
+    ///
     /// # Errors
     /// A setting is invalid.
     pub(crate) fn into_shared(mut self, node: NodeRef) -> Result<Arc<Shared>, String> {

@@ -123,7 +123,7 @@ impl Import {
     /// the Protobuf and JSON codecs, and stays in the directory while the gRPC server is healthy.
     ///
     /// # Errors
-    /// [`ImportError`]. Nothing stays open.
+    /// See [`ImportError`]. After an error, no connection stays open.
     pub async fn server(self, name: &str) -> Result<Server<RawContract, ImportedService>, ImportError> {
         let tls = match (self.target.has_tls(), &self.authorities) {
             (true, authorities) => {

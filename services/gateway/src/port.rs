@@ -49,6 +49,7 @@ pub(crate) struct Frontend {
     pub(crate) certificate: Arc<Certificate>,
     pub(crate) origins: Arc<Origins>,
     pub(crate) files: Files,
+    /// Publishes the services of qtalk peers in the mesh.
     pub(crate) publisher: Publisher,
 }
 
@@ -148,6 +149,7 @@ async fn tcp<F: Future<Output = ()> + Send + 'static>(
     Ok(accepted.map(move |(stream, remote)| serve(stream, remote).boxed()).boxed())
 }
 
+/// Serves all ports until the node has drained. `hold` makes the node's drain wait for this task.
 async fn serve(
     ports: Vec<IncomingConnections>,
     shared: Arc<Shared>,
@@ -170,6 +172,7 @@ async fn serve(
             () = Box::pin(certificate.follow()) => {}
         }
         shared.drain_started.cancel();
+        // Wait for the drain timeout.
         hold.cut().await;
         // The drain has timed out. Abort the streams, which report the error to their callers. The node
         // aborts this task if they take too long.
@@ -183,7 +186,7 @@ async fn serve(
     }
 }
 
-/// Serves the connections of one port until the node drains and they have ended.
+/// Serves the connections of one port until the node drains and all connections have closed.
 async fn serve_port(incoming: IncomingConnections, shared: &Shared) {
     let node = shared.node.clone();
     // `NodeRef::spawn` spreads the connections over the node's shards.

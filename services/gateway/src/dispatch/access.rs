@@ -12,12 +12,13 @@ use crate::dispatch::status::Status;
 
 /// The caller name given to loopback callers without credentials.
 pub(crate) const ANONYMOUS: &str = "anonymous";
-/// Interval at which streams and WebSockets are authorized again. An expired token or certificate, a
-/// revocation or a changed rule then fails them with `PERMISSION_DENIED`.
+/// Interval at which streams and WebSockets are authorized again. If a token or certificate has expired or
+/// was revoked, or the rules no longer allow the call, they fail with `PERMISSION_DENIED`.
 pub(crate) const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// The first byte of a TLS handshake. No HTTP request starts with it.
 const TLS_HANDSHAKE: u8 = 0x16;
-/// Silence after which a connection with open requests is pinged. It is closed if the ping goes unanswered.
+/// Idle time after which a connection with open requests is pinged. The connection is closed if the ping gets
+/// no response.
 pub(crate) const PING_EVERY: Duration = Duration::from_secs(60);
 /// Age after which a connection with a client certificate accepts no further requests. If the certificate
 /// expires earlier, the connection stops accepting requests then.

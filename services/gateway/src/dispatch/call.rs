@@ -46,6 +46,7 @@ pub(crate) struct ExternalCall {
 /// Counts a finished call. A call that is dropped early counts as cancelled.
 struct CallCounter<'a> {
     counters: &'a Counters,
+    /// The status code to count. `None` is success.
     code: Option<Code>,
 }
 
@@ -84,7 +85,7 @@ pub(crate) async fn call(
 ) -> Result<RawAnswer, Status> {
     let mut counter = CallCounter { counters: &shared.counters, code: Some(Code::Cancelled) };
     let until = call.until;
-    let answer = match request(shared, caller, service, method, form, call) {
+    let response = match request(shared, caller, service, method, form, call) {
         Ok(request) if method.upload || method.download => {
             let (shared, caller, service) = (Arc::clone(shared), caller.clone(), Arc::clone(service));
             let streams = Streams { shared, caller, until, service, method: method.clone(), form };
@@ -93,15 +94,15 @@ pub(crate) async fn call(
         Ok(request) => call_unary(shared, caller, service, method, form, request).await,
         Err(status) => Err(status),
     };
-    match &answer {
+    match &response {
         // The response stream counts the call when it finishes.
         Ok(RawAnswer { body: RawBody::Items(_), .. }) => std::mem::forget(counter),
         finished => counter.code = finished.as_ref().err().map(|status| status.code),
     }
-    answer
+    response
 }
 
-/// Checks a call, and converts its arguments.
+/// Checks a call's credentials, rules and size, and converts its arguments to the mesh's encoding.
 fn request(
     shared: &Shared,
     caller: &Caller,
@@ -111,6 +112,7 @@ fn request(
     call: ExternalCall,
 ) -> Result<RawRequest, Status> {
     let contract = &service.contract;
+    // The caller's token or certificate must still be valid.
     shared.check_proof(caller, call.until)?;
     shared.check_rules(caller, contract.name(), &method.name)?;
     // Fail early: otherwise the node would wait for an endpoint until the call times out.
@@ -123,6 +125,7 @@ fn request(
         let text = format!("the arguments have more than {} bytes", shared.limits.message_bytes_max);
         return Err(Status::refusal(Code::ResourceExhausted, text));
     }
+    // `Part` selects which of the call's values is converted.
     let arguments = contract.to_mesh(method, Part::Arguments, form, call.arguments);
     Ok(RawRequest {
         method: Arc::clone(&method.name),
@@ -163,8 +166,8 @@ async fn call_unary(
     let _reservation =
         reservation.ok_or_else(|| Status::overloaded("the gateway has too many calls in flight"))?;
     let _arguments = reserve_arguments(shared, &request)?;
-    let answer = service.client(&shared.node, caller).call(request).await;
-    convert_response(&service.contract, method, form, answer)
+    let response = service.client(&shared.node, caller).call(request).await;
+    convert_response(&service.contract, method, form, response)
 }
 
 /// Converts a response's value or error to the caller's encoding. Stream items are left unchanged.
@@ -172,9 +175,9 @@ fn convert_response(
     contract: &Contract,
     method: &Method,
     form: Form,
-    answer: Result<RawAnswer, RawError>,
+    response: Result<RawAnswer, RawError>,
 ) -> Result<RawAnswer, Status> {
-    let mut answer = answer.map_err(|error| {
+    let mut response = response.map_err(|error| {
         // An error from a newer contract may fail to convert. Its message and code are still reported.
         let value = match &error {
             RawError::Service(own) => {
@@ -184,10 +187,10 @@ fn convert_response(
         };
         Status { error: value, ..error.into() }
     })?;
-    if let RawBody::Value(value) = &mut answer.body {
+    if let RawBody::Value(value) = &mut response.body {
         *value = convert_for_caller(contract, method, form, std::mem::take(value))?;
     }
-    Ok(answer)
+    Ok(response)
 }
 
 /// Converts a response or a stream item to the caller's encoding.

@@ -55,6 +55,7 @@ pub(crate) struct Services {
 /// One version of a service's contract.
 pub(crate) struct Service {
     pub(crate) contract: Contract,
+    /// A cached client for each caller, by the caller's id.
     clients: RwLock<HashMap<NodeId, (Caller, Arc<RawClient>)>>,
 }
 
@@ -112,7 +113,8 @@ impl Catalog {
         self.snapshot().get(name).cloned().ok_or_else(|| self.missing(name))
     }
 
-    /// The error for a missing service: `UNAVAILABLE` if it may still appear, otherwise `UNIMPLEMENTED`.
+    /// The error for a missing service: `UNAVAILABLE` if the service may still appear, otherwise
+    /// `UNIMPLEMENTED`.
     fn missing(&self, name: &str) -> Status {
         let progress = self.progress.borrow();
         if let Some(why) = progress.failures.get(name) {

@@ -8,8 +8,8 @@ use std::sync::{
 use qmesh::Code;
 use qmesh_ingress::Shares;
 
-/// Maximum callbacks across a gateway's sessions: half of the node's limit. One caller may use half of what
-/// other callers leave free. A call that passes more is rejected.
+/// Maximum qtalk callbacks across a gateway's sessions: half of the node's limit. One caller may use half of
+/// the callbacks that other callers leave free. A call whose arguments contain more callbacks is rejected.
 pub(crate) const PEER_CALLBACKS_MAX: usize = 1024;
 
 /// The counters of one gateway.
@@ -28,7 +28,9 @@ pub(crate) struct Counters {
     pub(crate) session_bytes: Usage,
     /// Finished calls, indexed by status code. 0 is success.
     pub(super) ended_calls: [AtomicU64; 17],
+    /// Unauthenticated or cross-site requests.
     pub(super) refused_requests: AtomicU64,
+    /// Connections that failed.
     pub(super) broken_connections: AtomicU64,
 }
 

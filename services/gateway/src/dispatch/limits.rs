@@ -22,9 +22,9 @@ pub struct Limits {
     /// Maximum total size of bodies being read and of in-flight arguments above 16 KiB. Further requests are
     /// rejected. Default: 256 MiB.
     pub bodies_bytes_max: usize,
-    /// Maximum total bytes that browser sessions buffer. A disconnected session counts in full, and a
-    /// connected session counts above 2 MiB. One caller may use as much as it leaves free. A session that
-    /// exceeds the limit is closed. Default: 512 MiB.
+    /// Maximum total bytes that browser sessions buffer. All bytes of a disconnected session count, but only
+    /// the bytes above 2 MiB of a connected session. One caller may use at most half of the capacity that
+    /// other callers leave free. A session that exceeds the limit is closed. Default: 512 MiB.
     pub sessions_bytes_max: usize,
     /// Maximum call timeout, and maximum time that an upload may block other calls. Default: 10 min.
     pub call_time: Duration,

@@ -91,6 +91,7 @@ fn ended_calls(counters: &Counters) -> Vec<Reading> {
     counts.filter(|(number, count)| *number == 0 || *count > 0).map(reading).collect()
 }
 
+/// Returns the current usage as a single reading without labels.
 fn reading(usage: &Usage) -> Vec<Reading> {
     vec![Reading::alone(usage.current() as u64)]
 }

@@ -91,8 +91,8 @@ impl ResolvedMethod {
             .is_some_and(|method| matches!(&method.parameters[..], [only] if only.ty.rust == ALL_ARGUMENTS))
     }
 
-    /// Whether the parameters are the fields of a message. A well-known type is one required parameter
-    /// instead.
+    /// Whether the parameters are the fields of a Protobuf request message. If the request is a well-known
+    /// type, it appears as one required parameter instead.
     fn takes_request(&self) -> bool {
         self.service.contract.description().protobuf.is_some()
             && self.method().parameters.fields.iter().all(|field| !field.required)

@@ -1,8 +1,8 @@
 //! Divides the session memory limit among callers.
 //!
-//! A caller's sessions may grow only while their total size is at most the memory that would still be free.
-//! The first caller therefore gets at most half of the limit and the next gets half of the rest, so capacity
-//! remains for small callers.
+//! A caller's sessions may grow only as long as their total size does not exceed the memory that remains free
+//! afterwards. The first caller therefore gets at most half of the limit and the next gets half of the rest,
+//! so capacity remains for small callers.
 
 use std::sync::Arc;
 

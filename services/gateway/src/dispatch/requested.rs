@@ -23,7 +23,8 @@ impl RequestedMethod<'_> {
         if self.shared.allows(self.caller, service, method) { Ok(()) } else { Err(self.refusal()) }
     }
 
-    /// The error for a failed lookup. Reveals `why` only if the rules would allow the call.
+    /// The error for a failed lookup. Returns `why`, the lookup's own error, only if the rules would allow
+    /// the call. Otherwise returns the rejection for a forbidden call.
     pub(crate) fn missing(&self, why: Status) -> Status {
         let (services, method) = (self.shared.catalog.snapshot(), self.method.to_snake_case());
         // Look up the service's mesh name: rules use mesh names, but a gRPC client may use the Protobuf name.

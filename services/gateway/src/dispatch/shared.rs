@@ -20,6 +20,7 @@ use crate::dispatch::{
 /// The state of one gateway.
 pub(crate) struct Shared {
     pub(crate) node: NodeRef,
+    /// The authentication settings, which map each client to a caller name.
     pub(crate) callers: Callers,
     pub(crate) access: Access,
     pub(crate) catalog: Catalog,
@@ -38,8 +39,8 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    /// Resolves when the node starts draining. The node then waits for all requests and WebSockets, so
-    /// open-ended ones must stop. Cancel safe.
+    /// Resolves when the node starts draining. The node then waits for all requests and WebSockets, so those
+    /// that could run forever must stop. Cancel safe.
     pub(crate) async fn draining(&self) {
         self.drain_started.cancelled().await;
     }
@@ -52,23 +53,28 @@ impl Shared {
     /// Authentication failed.
     pub(crate) fn authenticate(&self, auth: &RequestAuth, token: Option<&str>) -> Result<Named, Status> {
         let (certificate, token) = (auth.peer.certificate.as_ref(), token.or_else(|| auth.bearer()));
-        let named = self.callers.name(certificate, token).and_then(|named| {
+        let authenticated = self.callers.name(certificate, token).and_then(|authenticated| {
             // With `trusts_loopback`, the anonymous caller has all permissions, so reject it from other
             // hosts.
-            let is_remote_anonymous =
-                self.access.trusts_loopback && is_anonymous(&named.caller) && !auth.peer.is_on_loopback;
-            if is_remote_anonymous { Err(Unnamed::NoProof) } else { Ok(named) }
+            let is_remote_anonymous = self.access.trusts_loopback
+                && is_anonymous(&authenticated.caller)
+                && !auth.peer.is_on_loopback;
+            // `NoProof` means that the client has neither a certificate nor a token.
+            if is_remote_anonymous { Err(Unnamed::NoProof) } else { Ok(authenticated) }
         });
-        let named = named.map_err(|why| {
+        let authenticated = authenticated.map_err(|why| {
             let hint =
                 if matches!(why, Unnamed::NoProof) { "; send `Authorization: Bearer TOKEN`" } else { "" };
             Status::refusal(Code::Unauthenticated, format!("{why}{hint}"))
         });
-        let checked = named.and_then(|named| self.check_proof(&named.caller, named.until).map(|()| named));
+        let checked = authenticated.and_then(|authenticated| {
+            self.check_proof(&authenticated.caller, authenticated.until).map(|()| authenticated)
+        });
         checked.inspect_err(|_| self.counters.count_refused_request())
     }
 
-    /// The identity of callers without credentials, at a port that assigns them `name`.
+    /// Returns the identity of callers without credentials, for a port that is configured to admit them as
+    /// `name`.
     ///
     /// # Errors
     /// The name is not valid for this port.
@@ -80,14 +86,14 @@ impl Shared {
         let Some(name) = name else { return Ok(None) };
         let invalid = |why: String| io::Error::new(io::ErrorKind::InvalidInput, why);
         let callers = Callers::new().without_proof(name).map_err(|why| invalid(why.to_string()))?;
-        let named = callers.name(None, None).map_err(|why| invalid(why.to_string()))?;
-        if self.access.trusts_loopback && is_anonymous(&named.caller) && !is_loopback {
+        let authenticated = callers.name(None, None).map_err(|why| invalid(why.to_string()))?;
+        if self.access.trusts_loopback && is_anonymous(&authenticated.caller) && !is_loopback {
             return Err(invalid(
                 "client/anonymous has all rights here, and is for this host alone: choose another name"
                     .into(),
             ));
         }
-        Ok(Some(named))
+        Ok(Some(authenticated))
     }
 
     /// Whether the caller may call the method. The service checks its own policies later.
@@ -100,8 +106,8 @@ impl Shared {
         let has_rule = match &self.access.rules {
             _ if self.access.trusts_loopback && is_anonymous(caller) => true,
             Some(rules) => rules.decide(caller, service, method) == Decision::Allow,
-            // Require the node to have rules: without any, it allows everything, which is meant only for
-            // members.
+            // Require the node to have rules. A node without rules allows every call, a default that is meant
+            // only for members of the mesh.
             None => self.node.has_rules(),
         };
         has_rule && self.node.decide(caller, service, method) == Decision::Allow
@@ -113,6 +119,8 @@ impl Shared {
             || self.access.publishing.decide(caller, service, "publish") == Decision::Allow
     }
 
+    /// Checks that the rules allow the call.
+    ///
     /// # Errors
     /// No rule allows the call.
     pub(crate) fn check_rules(&self, caller: &Caller, service: &str, method: &str) -> Result<(), Status> {
@@ -122,6 +130,8 @@ impl Shared {
         Err(forbidden(caller, service, method))
     }
 
+    /// Checks that the caller's proof of identity, a token or a certificate, is still valid.
+    ///
     /// # Errors
     /// The caller's credentials expired at `until`, or its certificate is revoked.
     pub(crate) fn check_proof(&self, caller: &Caller, until: Option<SystemTime>) -> Result<(), Status> {
@@ -130,9 +140,9 @@ impl Shared {
     }
 
     /// Resolves when the caller's credentials expire or its certificate is revoked. Cancel safe.
-    pub(crate) async fn auth_expiry(&self, named: &Named) -> Status {
+    pub(crate) async fn auth_expiry(&self, authenticated: &Named) -> Status {
         loop {
-            if let Err(status) = self.check_proof(&named.caller, named.until) {
+            if let Err(status) = self.check_proof(&authenticated.caller, authenticated.until) {
                 return status;
             }
             sleep(CHECK_EVERY).await;

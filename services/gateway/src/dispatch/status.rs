@@ -22,6 +22,7 @@ pub(crate) struct Status {
     pub(crate) reason: &'static str,
     /// The service's own error, in `Form::Json`.
     pub(crate) error: Option<Bytes>,
+    /// The response headers and trailers that the service set.
     pub(crate) metadata: AnswerMetadata,
 }
 

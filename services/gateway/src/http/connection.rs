@@ -122,7 +122,7 @@ async fn serve_http(
 ) -> Result<(), BoxError> {
     let shared = &router.shared;
     // Limit the age of a connection with a client certificate, so that the client reconnects with a renewed
-    // one.
+    // certificate.
     let stale_at = peer.certificate.as_ref().map(|certificate| {
         let remaining = certificate.valid_until().map(|until| until.duration_since(shared.node.now()));
         Instant::now()
@@ -137,7 +137,7 @@ async fn serve_http(
     let state = Arc::new(ConnectionState { router, peer, was_used: false.into(), is_http1: false.into() });
     let service = service_fn({
         let state = Arc::clone(&state);
-        move |request| Arc::clone(&state).answer(request)
+        move |request| Arc::clone(&state).respond(request)
     });
     let mut requests = Requests::default();
     let builder = builder(requests.spawner(), &shared.limits);
@@ -204,7 +204,7 @@ fn builder(spawner: Spawner, limits: &Limits) -> Builder<Spawner> {
 }
 
 impl ConnectionState {
-    async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
+    async fn respond(self: Arc<Self>, request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
         self.was_used.store(true, Relaxed);
         self.is_http1.store(request.version() < Version::HTTP_2, Relaxed);
         Ok(self.router.route(&self.peer, request).await)

@@ -30,12 +30,14 @@ const EXPOSED_HEADERS: &str = "grpc-status, grpc-message, grpc-status-details-bi
 /// The origins whose pages may use the port, and the hosts that plaintext requests may name.
 #[derive(Debug)]
 pub(crate) struct Origins {
-    /// Normalized to the form that browsers send.
+    /// The allowed origins, normalized to the form that browsers send.
     origins: Vec<String>,
     hosts: Vec<String>,
 }
 
 impl Origins {
+    /// Parses the allowed origins and hosts.
+    ///
     /// # Errors
     /// An origin or host name is invalid.
     pub(crate) fn new(origins: &[String], hosts: &[String]) -> Result<Self, String> {

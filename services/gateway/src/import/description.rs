@@ -24,14 +24,14 @@ pub(super) fn of(name: &str, service: &ServiceDescriptor) -> Description {
 
 fn describe(method: &MethodDescriptor) -> MethodDescription {
     let name = method.name().to_snake_case();
-    let (request, answer) = (describe_message(&method.input()), describe_message(&method.output()));
+    let (request, response) = (describe_message(&method.input()), describe_message(&method.output()));
     let (has_upload, download) = (method.is_client_streaming(), method.is_server_streaming());
     let input_signature = if has_upload {
         format!("requests: Receiver<{}>", request.rust)
     } else {
         format!("request: {}", request.rust)
     };
-    let returns = if download { format!("Receiver<{}>", answer.rust) } else { answer.rust.clone() };
+    let returns = if download { format!("Receiver<{}>", response.rust) } else { response.rust.clone() };
     let parameter = ParameterDescription { name: "request".to_owned(), ty: request.clone() };
     MethodDescription {
         signature: format!("{name}({input_signature}) -> Result<{returns},Status>"),
@@ -39,7 +39,7 @@ fn describe(method: &MethodDescriptor) -> MethodDescription {
         docs: String::new(),
         parameters: if has_upload { Vec::new() } else { vec![parameter] },
         upload: has_upload.then_some(request),
-        answer,
+        answer: response,
         error: Some(TypeDescription { rust: "Status".to_owned(), schema: None }),
         download,
         one_way: false,

@@ -1,5 +1,5 @@
-//! One gRPC call over HTTP/2, with messages as bytes. Distinguishes a status from the server from a transport
-//! failure.
+//! One gRPC call over HTTP/2, with messages as bytes. A status that the server sent is kept distinct from a
+//! transport failure.
 
 use std::{
     error::Error,
@@ -23,8 +23,8 @@ use tonic::{
 
 use super::{Target, connection::Connection};
 
-/// Maximum size of a message from an imported server. The node's own limit applies too. A larger reply is
-/// *unknown: too large*.
+/// Maximum size of a message from an imported server. The node's own limit applies too. A larger message
+/// fails the call with the outcome *unknown* and the reason *too large*.
 const IMPORTED_BYTES_MAX: usize = 16 << 20;
 
 /// The status details header. It is not forwarded, and tonic panics if it is not valid Base64.
@@ -34,7 +34,7 @@ const DETAILS: &str = "grpc-status-details-bin";
 #[derive(Clone, Copy, Debug)]
 struct Verbatim;
 
-/// A server's response to a call, starting with the headers.
+/// A server's reply to a call: its headers, followed by its messages and trailers.
 #[derive(Debug)]
 pub(super) struct Reply {
     headers: HeaderMap,
@@ -84,7 +84,7 @@ pub(super) fn request(
     Ok(request)
 }
 
-/// The failure of a call that the server may have received.
+/// Builds the failure for a transport error in a call that the server may have received.
 pub(super) fn broken(error: &dyn Error) -> Failure {
     let causes = std::iter::successors(Some(error), |error| (*error).source());
     let why = causes.last().map(ToString::to_string).unwrap_or_default();
@@ -95,7 +95,7 @@ pub(super) fn broken(error: &dyn Error) -> Failure {
     )
 }
 
-/// The failure of a call whose response cannot be decoded.
+/// Builds the failure for a call whose reply cannot be decoded.
 fn bad_reply(why: &str) -> Failure {
     Failure::new(
         Outcome::Unknown,
@@ -105,10 +105,10 @@ fn bad_reply(why: &str) -> Failure {
 }
 
 impl Reply {
-    /// Starts reading a response.
+    /// Starts reading a reply from its HTTP response.
     ///
     /// # Errors
-    /// *Unknown* if the response is not gRPC, for example a proxy's error page.
+    /// Fails with the outcome *unknown* if the response is not gRPC, for example a proxy's error page.
     pub(super) fn read(response: Response<Incoming>, connection: Arc<Connection>) -> Result<Self, Failure> {
         let (head, body) = response.into_parts();
         let (mut headers, trailers) = (head.headers, Arc::new(OnceLock::new()));
@@ -134,7 +134,7 @@ impl Reply {
     /// The next message, or the end.
     ///
     /// # Errors
-    /// *Unknown* if the call failed before the server sent a status.
+    /// Fails with the outcome *unknown* if the call broke before the server sent a status.
     pub(super) async fn next(&mut self) -> Result<Next, Failure> {
         let error = match self.messages.message().await {
             Ok(Some(message)) => return Ok(Next::Message(message)),

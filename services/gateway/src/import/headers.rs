@@ -33,7 +33,7 @@ const TIMEOUT_VALUE_LIMIT: u128 = 100_000_000;
 /// Builds the request headers of a call.
 ///
 /// # Errors
-/// *Not executed* if a metadata value is not a valid header value.
+/// Fails with the outcome *not executed* if a metadata value is not a valid header value.
 pub(super) fn for_request(
     metadata: &Metadata,
     call: &RawCall,

@@ -62,6 +62,7 @@ impl Converter {
             .use_proto_field_name(true)
             .skip_default_fields(false)
             .stringify_64_bit_integers(false);
+        // The `Shallow` formatter fails if objects are nested too deeply.
         let mut json = serde_json::Serializer::with_formatter(Vec::new(), Shallow::default());
         parsed.serialize_with_options(&mut json, &options).map_err(|error| invalid(&error))?;
         Ok(json.into_inner().into())

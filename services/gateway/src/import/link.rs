@@ -100,7 +100,8 @@ impl Link {
     /// Sends a request, and waits for the headers of the reply.
     ///
     /// # Errors
-    /// *Not executed* if no part of the request was sent. Otherwise *unknown*.
+    /// The outcome of the failure is *not executed* if no part of the request was sent, and *unknown*
+    /// otherwise.
     pub(super) async fn send(&self, mut request: Request<Body>) -> Result<Reply, Failure> {
         // A connection that the server is closing only fails at its next request, so retry once on a new
         // connection.
@@ -120,7 +121,7 @@ impl Link {
     /// Returns the open connection, connecting if necessary.
     ///
     /// # Errors
-    /// The server cannot be reached: *not executed*.
+    /// Fails with the outcome *not executed* if the server cannot be reached.
     pub(super) async fn connection(&self) -> Result<Arc<Connection>, Failure> {
         let mut current = self.connection.lock().await;
         if let Some(open) = current.as_ref().filter(|open| !open.is_closed()) {
@@ -183,7 +184,7 @@ impl Link {
             {
                 Err(self.unreachable("its health service says NOT_SERVING"))
             }
-            Ok(Ok(_answer)) => self.connection().await,
+            Ok(Ok(_reply)) => self.connection().await,
             Ok(Err(failure)) => Err(failure),
             Err(_late) => {
                 self.disconnect().await;

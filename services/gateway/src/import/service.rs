@@ -37,8 +37,8 @@ struct ImportedMethod {
 }
 
 /// Notifies the service's watchers that its state may have changed. The gRPC server keeps working after the
-/// handler has returned the response stream, so watchers are notified at each message, and when the stream
-/// ends and drops this value. Holds `None` if the method has no side effects.
+/// handler has returned the response stream. Watchers are therefore notified at each message, and once more
+/// when this value is dropped at the end of the stream. Holds `None` if the method has no side effects.
 #[derive(Debug)]
 struct ChangeNotifier(Option<ChangeSignal>);
 

@@ -80,16 +80,16 @@ impl Browser {
 
     /// Serves one connection: lends it to a session, and closes it afterwards.
     async fn connect(self, auth: RequestAuth, mut socket: WebSocket) {
-        let authenticated = tokio::select! {
+        let auth_result = tokio::select! {
             biased;
             () = self.shared.draining() => Err(Status::refusal(Code::Unavailable, "the gateway is stopping")),
-            authenticated = self.authenticate(&auth, &mut socket) => authenticated,
+            auth_result = self.authenticate(&auth, &mut socket) => auth_result,
         };
-        let (mut socket, refusal, CloseReason { code, reason }) = match authenticated {
+        let (mut socket, refusal, CloseReason { code, reason }) = match auth_result {
             Ok((hello, named)) => {
-                let (link, returned) = Link::new(socket, hello, named);
+                let (link, returned_socket) = Link::new(socket, hello, named);
                 self.attach(link).await;
-                let Ok((socket, close_reason)) = returned.await else { return };
+                let Ok((socket, close_reason)) = returned_socket.await else { return };
                 (socket, None, close_reason)
             }
             Err(status) => {
@@ -110,7 +110,8 @@ impl Browser {
         let _gone_or_late = timeout(CLOSING_TIME_MAX, close).await;
     }
 
-    /// Reads the first frame, and authenticates the caller.
+    /// Reads the first frame, and authenticates the caller. Returns that frame, and the caller with the
+    /// expiry time of its credentials.
     async fn authenticate(
         &self,
         auth: &RequestAuth,

@@ -52,7 +52,7 @@ const UNAUTHENTICATED_REJECTION: &str = "the caller has no name: present a certi
 struct Connection<'a, S> {
     shared: &'a Arc<Shared>,
     /// The authenticated caller, and the expiry time of its credentials.
-    named: Named,
+    authenticated: Named,
     frames: Frames<S>,
     /// Session memory reserved for the frame being read or written.
     quota: Quota,
@@ -111,9 +111,9 @@ async fn handshake_and_serve(
     Box::pin(serve_frames(shared, secured.stream, peer, default_identity)).await
 }
 
-/// Checks every `time`, and resolves once more than half of the connection slots are in use. GopherPipe's
-/// client sends no heartbeats and never reconnects, so an idle connection is kept while there is spare
-/// capacity.
+/// Resolves once more than half of the connection slots are in use, which it checks at intervals of `time`.
+/// GopherPipe's client sends no heartbeats and never reconnects, so an idle connection is kept while there is
+/// spare capacity.
 async fn slots_run_low(shared: &Shared, time: Duration) {
     loop {
         sleep(time).await;
@@ -130,15 +130,15 @@ async fn serve_frames(
     default_identity: Option<Named>,
 ) -> Result<(), FrameError> {
     let frames = Frames::new(stream, &shared.limits);
-    let named = match identify_caller(shared, peer, default_identity) {
-        Ok(named) => named,
+    let authenticated = match identify_caller(shared, peer, default_identity) {
+        Ok(authenticated) => authenticated,
         Err(status) => {
             frames.end(Kind::Error, &status.message_with_outcome()).await;
             return Ok(());
         }
     };
-    let quota = Quota::new(shared, named.caller.to_string());
-    let mut connection = Connection { shared, named, frames, quota };
+    let quota = Quota::new(shared, authenticated.caller.to_string());
+    let mut connection = Connection { shared, authenticated, frames, quota };
     let served = connection.serve().await;
     match &served {
         Ok(()) => connection.frames.end(Kind::Close, "").await,
@@ -154,8 +154,8 @@ fn identify_caller(shared: &Shared, peer: Peer, default_identity: Option<Named>)
         return Err(Status::refusal(Code::Unauthenticated, PLAINTEXT_REJECTION));
     }
     let has_certificate = peer.certificate.is_some();
-    if let Some(named) = default_identity.filter(|_| !has_certificate) {
-        return Ok(named);
+    if let Some(authenticated) = default_identity.filter(|_| !has_certificate) {
+        return Ok(authenticated);
     }
     // Replace the usual message, which asks for a token that the envelope cannot carry.
     let explain = |status| {
@@ -183,12 +183,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 header = self.frames.header() => header?,
                 () = slots_run_low(shared, shared.limits.idle_time) => None,
             };
-            let is_too_old = self.named.caller.identity().is_some() && started.elapsed() > CERTIFIED_AGE_MAX;
+            let is_too_old =
+                self.authenticated.caller.identity().is_some() && started.elapsed() > CERTIFIED_AGE_MAX;
             let Some(header) = header.filter(|_| !is_too_old) else { return Ok(()) };
             match header.kind {
                 Kind::Close => return Ok(()),
-                Kind::Data => self.answer(header).await?,
-                // Send no reply, which GopherPipe's client would mistake for the response to its next call.
+                Kind::Data => self.respond(header).await?,
+                // Send no response to these frames, because GopherPipe's client would mistake it for the
+                // response to its next call.
                 Kind::Heartbeat | Kind::Error | Kind::Register | Kind::LookUp => {
                     self.frames.discard(header).await?
                 }
@@ -196,16 +198,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         }
     }
 
-    async fn answer(&mut self, header: Header) -> Result<(), FrameError> {
-        let answer = match self.frames.payload(header, &mut self.quota).await? {
+    async fn respond(&mut self, header: Header) -> Result<(), FrameError> {
+        let response = match self.frames.payload(header, &mut self.quota).await? {
             Ok(payload) => tokio::select! {
                 biased;
-                answer = Box::pin(call::answer(self.shared, &self.named, payload, &mut self.quota)) => answer,
+                response = Box::pin(
+                    call::answer(self.shared, &self.authenticated, payload, &mut self.quota)
+                ) => response,
                 disconnected = self.frames.disconnected() => return Err(disconnected.into()),
             },
             Err(status) => Err(call::count_rejection(self.shared, status)),
         };
-        match answer {
+        match response {
             Ok(payload) => self.frames.write(Kind::Data, &payload).await?,
             Err(status) => self.frames.write_text(Kind::Error, &status.message_with_outcome()).await?,
         }

@@ -47,6 +47,7 @@ struct Download {
     upload_failure: UploadFailure,
 }
 
+/// The state of a response stream that has not finished.
 struct Running {
     items: Receiver<Bytes>,
     abort_reason: BoxFuture<'static, Failure>,
@@ -59,23 +60,23 @@ impl Streams {
         let reservation =
             reservation.ok_or_else(|| Status::overloaded("the gateway has too many streams in flight"))?;
         let reservation = (reservation, reserve_arguments(&self.shared, &request)?);
-        let answered = CancellationToken::new();
+        let responded = CancellationToken::new();
         if self.may_block_other_calls() {
-            request.upload = request.upload.map(|items| self.limit_upload_time(items, answered.clone()));
+            request.upload = request.upload.map(|items| self.limit_upload_time(items, responded.clone()));
         }
         let (call, upload_failure) = (Arc::new(self), UploadFailure::default());
         request.upload =
             request.upload.map(|items| Arc::clone(&call).upload(items, Arc::clone(&upload_failure)));
         let mut abort_reason = Arc::clone(&call).abort_reason().boxed();
         let client = call.service.client(&call.shared.node, &call.caller);
-        let answer = tokio::select! {
+        let response = tokio::select! {
             biased;
-            answer = client.call(request) => answer,
+            response = client.call(request) => response,
             failure = &mut abort_reason => return Err(failure.into()),
         };
-        answered.cancel();
-        let mut answer = convert_response(&call.service.contract, &call.method, call.form, answer);
-        if let Ok(RawAnswer { body: RawBody::Items(items), .. }) = &mut answer {
+        responded.cancel();
+        let mut response = convert_response(&call.service.contract, &call.method, call.form, response);
+        if let Ok(RawAnswer { body: RawBody::Items(items), .. }) = &mut response {
             let running = Running {
                 items: std::mem::replace(items, Receiver::of([])),
                 abort_reason,
@@ -85,38 +86,39 @@ impl Streams {
         } else if let Some(failure) = upload_failure.get() {
             return Err(failure.clone().into());
         }
-        answer
+        response
     }
 
     /// Whether the handler may block other calls while it reads the upload. This is the case if the service
-    /// has any `&mut self` method: such a method runs exclusively, so calls to it must wait even for a
-    /// `&self` handler to finish.
+    /// has any `&mut self` method. Such a method runs exclusively, so a call to it waits until all running
+    /// handlers have finished, including `&self` handlers.
     fn may_block_other_calls(&self) -> bool {
         self.method.upload
             && self.service.contract.description().methods.iter().any(|method| method.exclusive)
     }
 
     /// Aborts an upload that is idle or runs too long before the handler responds. Cancelling the call is not
-    /// enough, because a `&mut self` handler would keep running.
-    fn limit_upload_time(&self, items: Receiver<Bytes>, answered: CancellationToken) -> Receiver<Bytes> {
+    /// enough, because a `&mut self` handler would keep running. The time limits no longer apply once
+    /// `responded` is cancelled.
+    fn limit_upload_time(&self, items: Receiver<Bytes>, responded: CancellationToken) -> Receiver<Bytes> {
         let Limits { idle_time, call_time, .. } = self.shared.limits;
         let deadline = Instant::now() + call_time;
-        let next = move |(mut items, answered): (Receiver<Bytes>, CancellationToken)| async move {
+        let next = move |(mut items, responded): (Receiver<Bytes>, CancellationToken)| async move {
             let item = tokio::select! {
                 biased;
-                Some(()) = answered.run_until_cancelled(sleep_until(deadline)) => {
+                Some(()) = responded.run_until_cancelled(sleep_until(deadline)) => {
                     let text = format!("the upload has held up other calls for {}", HumanDuration(call_time));
                     Err(Failure::new(Outcome::Unknown, Reason::DeadlineExceeded, text))
                 }
                 item = items.recv() => item,
-                Some(()) = answered.run_until_cancelled(sleep(idle_time)) => {
+                Some(()) = responded.run_until_cancelled(sleep(idle_time)) => {
                     let text = format!("the upload was silent for {}", HumanDuration(idle_time));
                     Err(Failure::new(Outcome::Unknown, Reason::Idle, text))
                 }
             };
-            item.map(|item| item.map(|item| (item, (items, answered))))
+            item.map(|item| item.map(|item| (item, (items, responded))))
         };
-        Receiver::from_stream(stream::try_unfold((items, answered), next))
+        Receiver::from_stream(stream::try_unfold((items, responded), next))
     }
 
     fn upload(self: Arc<Self>, items: Receiver<Bytes>, failed: UploadFailure) -> Receiver<Bytes> {
@@ -143,6 +145,7 @@ impl Streams {
     async fn abort_reason(self: Arc<Self>) -> Failure {
         let Self { shared, caller, until, service, method, .. } = &*self;
         while shared.streams_aborted.run_until_cancelled(sleep(CHECK_EVERY)).await.is_some() {
+            // The caller's credentials must still be valid, and the rules must still allow the call.
             let checked = shared.check_proof(caller, *until);
             if let Err(status) =
                 checked.and_then(|()| shared.check_rules(caller, service.contract.name(), &method.name))

@@ -38,6 +38,7 @@ pub(super) struct Follower<'a> {
     is_changed: bool,
 }
 
+/// The state of one tracked service.
 #[derive(Default)]
 struct Entry {
     service: Option<Arc<Service>>,
@@ -77,6 +78,7 @@ impl<'a> Follower<'a> {
 
     pub(super) async fn run(mut self) {
         let node = self.node;
+        // `knows_mesh` resolves once the node has had time to discover its peers.
         let (mut changes, mut discovery) = (node.directory().watch(), pin!(node.knows_mesh()));
         self.read_directory();
         loop {

@@ -42,14 +42,14 @@ async fn plaintext_is_accepted_only_on_loopback() {
                 .write_all(b"GET /openapi.json HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n")
                 .await
                 .unwrap();
-            let mut answer = String::new();
-            client.read_to_string(&mut answer).await.unwrap();
-            answer
+            let mut response = String::new();
+            client.read_to_string(&mut response).await.unwrap();
+            response
         };
         let served =
             serve(Arc::clone(&router), Arc::clone(&certificate), stream, fake_remote.parse().unwrap());
-        let (answer, ()) = tokio::join!(fetch, served);
-        assert!(answer.contains(expected), "{fake_remote}: {answer}");
+        let (response, ()) = tokio::join!(fetch, served);
+        assert!(response.contains(expected), "{fake_remote}: {response}");
     }
 }
 

@@ -29,7 +29,7 @@ use crate::{
     protocols::cbor,
 };
 
-/// The calls in flight. Dropping this cancels them.
+/// The calls in flight. Dropping this value cancels them.
 pub(super) struct Calls {
     shared: Arc<Shared>,
     running: BTreeMap<u64, Running>,
@@ -58,10 +58,14 @@ pub(super) struct Step {
     progress: Progress,
 }
 
+/// The result of a step.
 enum Progress {
+    /// The service has responded with a stream.
     Opened(Receiver<Bytes>),
+    /// The next item of the response stream, and the rest of the stream.
     Item(Bytes, Receiver<Bytes>),
-    /// The service has accepted an item. `None` means that it accepts no more.
+    /// An uploaded item was passed to the service. Holds the sender for the next item, or `None` if the
+    /// service accepts no more items.
     Uploaded(Option<Sender<Bytes>>),
     Ended(CallResult),
 }
@@ -76,12 +80,13 @@ impl Calls {
         self.running.is_empty()
     }
 
+    /// Starts a call on behalf of an authenticated caller.
     pub(super) fn begin(&mut self, call: Call, named: Named) {
         let (id, shared) = (call.id, Arc::clone(&self.shared));
         let (upload, items) = call.upload.then(|| qmesh::stream(1)).unzip();
-        let begun =
+        let first_step =
             async move { begin(&shared, &named, call, items).await.unwrap_or_else(|status| failed(&status)) };
-        let response_step = Some(start_step(&self.steps, id, begun));
+        let response_step = Some(start_step(&self.steps, id, first_step));
         self.running.insert(id, Running { upload, response_step, ..Running::default() });
     }
 
@@ -173,8 +178,8 @@ async fn begin(
     if shared.drain_started.is_cancelled() {
         return Err(Status::refusal(Code::Unavailable, "the gateway is stopping"));
     }
-    // Check the credentials only when the call starts: the call may outlive them, because the client may
-    // resume with a new token.
+    // Check the caller's token or certificate only when the call starts. The call may outlive these
+    // credentials, because the client may resume with a new token.
     shared.check_proof(&named.caller, named.until)?;
     let requested =
         RequestedMethod { shared, caller: &named.caller, service: &call.service, method: &call.method };
@@ -189,7 +194,7 @@ async fn begin(
     let call =
         ExternalCall { arguments, upload, timeout, key, traceparent, metadata, ..ExternalCall::default() };
     Ok(match Box::pin(call::call(shared, &named.caller, &service, method, Form::Json, call)).await {
-        Ok(answer) => match answer.body {
+        Ok(response) => match response.body {
             RawBody::Value(json) => Progress::Ended(CallResult::Answer(value::answer(
                 service.contract.types(),
                 &method.answer,

@@ -34,6 +34,7 @@ pub(super) struct Driver {
     id: SessionId,
     session: Session,
     calls: Calls,
+    /// The current connection. `None` while the session is parked.
     link: Option<Link>,
     /// Resolves when the credentials of the link's caller expire or are revoked.
     auth_expiry: BoxFuture<'static, Status>,
@@ -44,6 +45,7 @@ pub(super) struct Driver {
 
 enum Event {
     Drain,
+    /// The client has opened a new connection to resume the session.
     Link(Box<Link>),
     AuthExpired(Status),
     Timer,

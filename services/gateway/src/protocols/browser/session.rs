@@ -19,8 +19,8 @@ use super::frame::{Call, Incoming, Outgoing};
 /// Maximum calls per session. A call counts until the client has acknowledged its last frame. The client
 /// queues further calls.
 pub(super) const CALLS_MAX: usize = 100;
-/// Time that a disconnected session can be resumed. After it, its calls are cancelled, and are *unknown* to
-/// the client.
+/// Time during which a disconnected session can be resumed. Afterwards its calls are cancelled, and the
+/// client reports their outcome as *unknown*.
 pub(super) const PARKED_TIME_MAX: Duration = Duration::from_secs(60);
 /// Ping interval. The gateway pings because proxies drop idle connections and hidden tabs have throttled
 /// timers.
@@ -96,7 +96,7 @@ struct Backlog {
     /// Number of `frames` written to the current connection.
     written: usize,
     bytes: usize,
-    /// How many of `frames` are the last of their call.
+    /// The number of `frames` that are the last frame of their call.
     final_frames: usize,
 }
 
@@ -136,6 +136,7 @@ pub(super) enum UploadEvent {
 /// How a call ends.
 #[derive(Debug)]
 pub(super) enum CallResult {
+    /// The method returned this value.
     Answer(Bytes),
     /// The service's stream is complete.
     Complete,

@@ -18,7 +18,7 @@ use crate::{
 /// The integers that a JavaScript number represents exactly.
 const SAFE_INTEGERS: std::ops::RangeInclusive<i64> = 1 - (1 << 53)..=(1 << 53) - 1;
 
-/// Converts a response or an item from `Form::Json`.
+/// Converts a response or a stream item from the contract's JSON (`Form::Json`) to CBOR.
 pub(super) fn answer(types: &Types, ty: &Type, json: &[u8]) -> Result<Bytes, Failure> {
     let value = serde_json::from_slice(json).map_err(|why| {
         Failure::new(Outcome::Unknown, Reason::BadReply, format!("the response is not JSON: {why}"))

@@ -40,8 +40,9 @@ struct Conversion<'a> {
     is_trial: bool,
 }
 
-/// The spelling of field names: styled (`UserID`) or plain (`UserId`). Inside a field with two names, each
-/// copy uses only its own spelling, so a response at most doubles in size.
+/// The spelling of field names: styled (`UserID`) or plain (`UserId`). A field with two names is written
+/// twice, and its nested fields use only the spelling of the copy that contains them. A response therefore at
+/// most doubles in size.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Spelling {
     Both,
@@ -49,7 +50,8 @@ enum Spelling {
     Plain,
 }
 
-/// Encodes a gob stream from a response that `Contract::from_mesh` wrote as `Form::Json`.
+/// Encodes a response as a gob stream. `json` is the response in the contract's JSON (`Form::Json`), as
+/// `Contract::from_mesh` writes it.
 ///
 /// # Errors
 /// The response does not match its type, or its gob value exceeds `bytes_max`.

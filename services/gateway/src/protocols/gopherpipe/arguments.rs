@@ -33,7 +33,8 @@ type ConvertResult = Result<(), ValueError>;
 #[derive(Clone, Copy)]
 pub(super) enum Signature<'a> {
     Parameters(&'a Record),
-    /// This parameter is the list of all arguments, as in a published method that names no parameters.
+    /// A single parameter that receives all arguments as a list. A method has this signature if a qtalk peer
+    /// published it without naming its parameters.
     List(&'a Field),
 }
 

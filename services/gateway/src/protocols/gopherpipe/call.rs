@@ -31,32 +31,35 @@ struct Prepared {
     call_id: u64,
 }
 
-/// Runs the call in `payload`, and returns the response payload. `quota` covers first the request, then the
-/// response.
+/// Runs the call in `payload` on behalf of the `authenticated` caller, and returns the response payload.
+/// `quota` reserves memory first for the request, then for the response.
 ///
 /// # Errors
 /// The call is rejected or fails, or the service returns its own error.
 pub(super) async fn answer(
     shared: &Arc<Shared>,
-    named: &Named,
+    authenticated: &Named,
     payload: Vec<u8>,
     quota: &mut Quota,
 ) -> Result<Vec<u8>, Status> {
-    let prepared = prepare(shared, &named.caller, payload).await;
+    let prepared = prepare(shared, &authenticated.caller, payload).await;
     quota.resize(0);
     let Prepared { resolved, arguments, service, method, call_id } =
         prepared.inspect_err(|status| log_failure("", status))?;
-    let (contract, called) = (&resolved.service.contract, resolved.method());
-    let call = ExternalCall { arguments: arguments.into(), until: named.until, ..ExternalCall::default() };
-    let answer = call::call(shared, &named.caller, &resolved.service, called, Form::Json, call).await;
-    let RawBody::Value(json) = answer.inspect_err(|status| log_failure(&called.name, status))?.body else {
+    let (contract, target_method) = (&resolved.service.contract, resolved.method());
+    let call =
+        ExternalCall { arguments: arguments.into(), until: authenticated.until, ..ExternalCall::default() };
+    let response =
+        call::call(shared, &authenticated.caller, &resolved.service, target_method, Form::Json, call).await;
+    let RawBody::Value(json) = response.inspect_err(|status| log_failure(&target_method.name, status))?.body
+    else {
         unreachable!("a method without streams returns a single value")
     };
     let undeliverable = |reason, why: &str| {
         let text = format!("the call has run, but its answer cannot be sent: {why}");
         Status::from(Failure::new(Outcome::Unknown, reason, text))
     };
-    let body = answer::to_gob(contract.types(), &called.answer, &json, PAYLOAD_BYTES_MAX as usize);
+    let body = answer::to_gob(contract.types(), &target_method.answer, &json, PAYLOAD_BYTES_MAX as usize);
     let body = body.map_err(|why| undeliverable(Reason::BadReply, &why.to_string()))?;
     let payload =
         Envelope { call_type: UNARY, service: &service, method: &method, call_id, body: &body }.encode();
@@ -113,15 +116,18 @@ async fn prepare(shared: &Shared, caller: &Caller, payload: Vec<u8>) -> Result<P
         if status.code == Code::PermissionDenied { status } else { count_rejection(shared, status) }
     };
     let resolved = resolved.map_err(count)?;
-    let (contract, called) = (&resolved.service.contract, resolved.method());
-    if called.upload || called.download {
-        let text =
-            format!("{}/{} has a stream, and GopherPipe has only unary calls", contract.name(), called.name);
+    let (contract, target_method) = (&resolved.service.contract, resolved.method());
+    if target_method.upload || target_method.download {
+        let text = format!(
+            "{}/{} has a stream, and GopherPipe has only unary calls",
+            contract.name(),
+            target_method.name
+        );
         return Err(refusal(Code::Unimplemented, text));
     }
-    let signature = match &called.parameters.fields[..] {
+    let signature = match &target_method.parameters.fields[..] {
         [list] if resolved.takes_all_arguments() => Signature::List(list),
-        _ => Signature::Parameters(&called.parameters),
+        _ => Signature::Parameters(&target_method.parameters),
     };
     let arguments = arguments::to_json(contract.types(), signature, body, shared.limits.message_bytes_max);
     let arguments = arguments.map_err(|why| refusal(Code::InvalidArgument, why.to_string()))?;

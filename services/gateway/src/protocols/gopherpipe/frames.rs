@@ -19,13 +19,13 @@ use crate::dispatch::{limits::Limits, quota::Quota, status::Status};
 const READ_AHEAD_BYTES_MAX: usize = 16 << 10;
 /// Frames up to this size reserve no session memory, so that large calls cannot starve small ones. Larger
 /// frames count against `sessions_bytes_max`, and one caller may use half of what other sessions leave free.
-/// If a frame does not fit, the caller gets an Error frame. If the frame that did not fit was a reply, the
+/// If a frame does not fit, the caller gets an Error frame. If the frame that did not fit was a response, the
 /// outcome is *unknown*.
 const FREE_FRAME_BYTES: usize = 16 << 10;
 /// Maximum length of the message in an Error frame. Longer messages are truncated.
 const ERROR_TEXT_BYTES_MAX: usize = 4 << 10;
 /// Time that calls get to finish after the caller has stopped sending. Also the time that the caller gets to
-/// read the last frame. After it, the connection is closed, and a running call is cancelled.
+/// read the last frame. When this time has passed, the connection is closed, and a running call is cancelled.
 const CLOSE_GRACE_MAX: Duration = Duration::from_millis(500);
 
 /// The frames of one connection.
@@ -216,10 +216,10 @@ mod tests {
         caller.write_all(b"\x01\0\0\0\0").await.unwrap();
         assert!(timeout(Duration::from_hours(1), frames.disconnected()).await.is_err());
         caller.shutdown().await.unwrap();
-        let began = Instant::now();
+        let started = Instant::now();
         assert!(timeout(CLOSE_GRACE_MAX / 2, frames.disconnected()).await.is_err());
         assert_eq!(frames.header().await.unwrap(), Some(Header { kind: Kind::Data, payload_bytes: 0 }));
         frames.disconnected().await;
-        assert_eq!(began.elapsed(), CLOSE_GRACE_MAX);
+        assert_eq!(started.elapsed(), CLOSE_GRACE_MAX);
     }
 }

@@ -107,6 +107,8 @@ impl TypeId {
 // === impl GoTypes ===
 
 impl GoTypes {
+    /// Looks up a type.
+    ///
     /// # Errors
     /// The type is neither built in nor defined.
     pub(super) fn get(&self, id: TypeId) -> Result<&GoType, GobError> {

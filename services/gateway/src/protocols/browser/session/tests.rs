@@ -180,6 +180,7 @@ impl World {
         let Some(frame) = self.to_client.pop_front() else { return };
         let mut reader = Reader::new(&frame);
         let (kind, id) = (reader.unsigned().unwrap(), reader.unsigned().unwrap());
+        // The frame kinds used here: 4 is `Ack`, 7 is `Credit`, 8 is `Item`, and 9 is `End`.
         if kind == 4 {
             return assert!(id <= self.sent.len() as u64, "more was acknowledged than sent");
         }

@@ -11,6 +11,7 @@ use crate::protocols::gopherpipe::{
 
 /// The types of one response.
 pub(super) struct Layout<'a> {
+    /// The gob type definitions.
     pub(super) go: GoTypes,
     /// The response's root type.
     pub(super) ty: TypeId,
@@ -21,6 +22,7 @@ pub(super) struct Layout<'a> {
 /// The numbers of one contract field in its Go struct. The field appears once per spelling of its name.
 #[derive(Clone, Copy)]
 pub(super) struct FieldNumbers {
+    /// The number under the styled spelling, which writes initialisms in capitals (`UserID`).
     pub(super) styled: usize,
     /// The number under the plain spelling (`UserId`), if that differs from the styled spelling (`UserID`).
     pub(super) plain: Option<usize>,

@@ -32,7 +32,7 @@ pub(super) struct Matching {
     pub(super) indexes: BTreeMap<usize, usize>,
     /// The indexes of the required fields that Go's struct does not have.
     pub(super) missing: Vec<usize>,
-    /// The number of the first field that the contract does not have.
+    /// The number of the first Go field that the contract does not have.
     pub(super) unknown: Option<usize>,
 }
 

@@ -46,6 +46,7 @@ impl<'a> Conversion<'a> {
         // field and a missing field, a name is probably misspelled, so reject the struct.
         let is_misspelled =
             !matching.missing.is_empty() || (matching.indexes.is_empty() && !record.fields.is_empty());
+        // A `closed` record rejects all unknown fields.
         if let Some(unknown) = matching.unknown.filter(|_| are_parameters || record.closed || is_misspelled) {
             let known = match &record.fields[..] {
                 [] => "there are none".to_owned(),
@@ -115,8 +116,9 @@ impl<'a> Conversion<'a> {
         Ok(self.gob.end(fields)?)
     }
 
-    /// Converts a struct to an enum with payloads. Its first field names the variant, because gob omits a
-    /// zero payload and may send the payloads of other variants.
+    /// Converts a struct to an enum with payloads. The struct's first field names the variant. The payload
+    /// fields cannot identify it, because gob omits a zero payload and may send the payloads of other
+    /// variants.
     fn union(
         &mut self,
         id: TypeId,

@@ -69,7 +69,8 @@ impl<'a> Stream<'a> {
     }
 }
 
-/// Reads Go's `wireType`: a struct that has one field for each kind of type, and sends one of them.
+/// Reads a type definition. This is Go's `wireType`: a struct with one field for each kind of type, of which
+/// exactly one is sent.
 fn definition(mut message: Reader<'_>) -> Result<GoType, GobError> {
     /// Field counts of the definitions of an array, a slice, a struct, a map, and the three self-encoding
     /// kinds.
