@@ -66,7 +66,7 @@ impl Background {
         assert!(served.is_ok(), "no call was served by {node} within thirty seconds: {}", self.tally);
     }
 
-    /// Waits until `more` further calls have been answered.
+    /// Waits until `more` further calls have succeeded.
     ///
     /// # Panics
     /// Panics if that takes longer than thirty seconds.

@@ -90,9 +90,9 @@ async fn run_measurement(shape: Shape) -> anyhow::Result<Figures> {
     let mut mesh = GossipMesh::start(config, shape.nodes).await?;
     sleep(interval * SETTLING_ROUNDS).await;
 
-    let (before, began) = (mesh.totals(), cpu_time()?);
+    let (before, cpu_before) = (mesh.totals(), cpu_time()?);
     sleep(interval * MEASURED_ROUNDS).await;
-    let (after, cpu) = (mesh.totals(), cpu_time()? - began);
+    let (after, cpu) = (mesh.totals(), cpu_time()? - cpu_before);
     let per_node_s = 1.0 / (shape.nodes as f64 * (interval * MEASURED_ROUNDS).as_secs_f64());
 
     let mut join = Duration::ZERO;

@@ -103,9 +103,9 @@ pub async fn measure(plan: Plan) -> Result<Figures> {
     let agreed_at = agreed.context("the nodes did not discover each other")?;
     sleep(plan.settle).await;
 
-    let (before, began) = (cpu_time(&members)?, Instant::now());
+    let (before, started_at) = (cpu_time(&members)?, Instant::now());
     sleep(plan.measure).await;
-    let cpu = (cpu_time(&members)? - before).as_secs_f64() / began.elapsed().as_secs_f64();
+    let cpu = (cpu_time(&members)? - before).as_secs_f64() / started_at.elapsed().as_secs_f64();
     let resident = members.iter().map(resident_bytes).sum::<Result<u64>>()?;
     while let Ok(report) = reports.try_recv() {
         ensure!(

@@ -148,7 +148,7 @@ impl Witness {
         next.unwrap_or_default()
     }
 
-    /// Sends an item. Returns whether the caller is still reading.
+    /// Sends an item, and records a failure. Returns whether the caller is still reading.
     async fn send(&self, to: &Sender<u64>, number: u64) -> bool {
         let sent = to.send(number).await;
         if let Err(failure) = &sent {

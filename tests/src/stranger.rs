@@ -135,11 +135,11 @@ impl Stranger {
 pub async fn query(control: &mut Channel, question: &serde_json::Value) -> Result<serde_json::Value> {
     let request = [vec![0x08, 1], field(2, question.to_string().as_bytes())].concat();
     control.writer.write_all(frame(kind::CONTROL, &field(4, &request))).await?;
-    let (kind, answer) = read_frame(control).await?.context("the control channel ended")?;
+    let (kind, response) = read_frame(control).await?.context("the control channel ended")?;
     ensure!(kind == kind::CONTROL, "a frame of kind {kind:#04x} on the control channel");
     // The JSON is the last field of the response.
-    let begin = answer.iter().position(|byte| *byte == b'{').context("an answer without JSON")?;
-    Ok(serde_json::from_slice(&answer[begin..])?)
+    let begin = response.iter().position(|byte| *byte == b'{').context("an answer without JSON")?;
+    Ok(serde_json::from_slice(&response[begin..])?)
 }
 
 /// Opens a channel of the session and sends `bytes` on it.

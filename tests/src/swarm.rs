@@ -147,7 +147,8 @@ async fn run_all_meshes(seed: u64, chitchat: bool) -> Run {
 
 async fn run_scenario(scenario: Scenario, connect: impl FnOnce(MeshBuilder) -> MeshBuilder) -> Run {
     let (serving, panics) = (scenario.serving.clone(), scenario.panics);
-    // Created before the mesh, since the handlers of its services write to the same ledger.
+    // The ledger records every call and checks its outcome. It is created before the mesh, since the handlers
+    // of the mesh's services write to it too.
     let ledger = qmesh::testing::Ledger::default();
     let handlers_ledger = ledger.clone();
     let mut config = Config::local();
@@ -199,9 +200,9 @@ async fn run_scenario(scenario: Scenario, connect: impl FnOnce(MeshBuilder) -> M
 /// Checks that every node gets a response once all faults are repaired.
 async fn probe(mesh: &Mesh, number: usize) -> Option<String> {
     let (client, limit) = (mesh.client::<WorkClient>(number), Duration::from_secs(10));
-    let answer =
+    let result =
         mesh.ledger().call(CallKind::Idempotent, limit, |id| client.read(id, 0).timeout(limit)).await;
-    answer
+    result
         .err()
         .map(|failure| format!("node {number} gets no answer after all faults were repaired: {failure}"))
 }

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fmt};
 use parking_lot::Mutex;
 use qmesh::{Failure, Outcome};
 
-/// Counts calls by their outcome: answered, or one of the ways to fail.
+/// Counts calls by their outcome: succeeded (*answered*), or one of the ways to fail.
 #[derive(Debug, Default)]
 pub struct Tally(Mutex<Counts>);
 
@@ -18,13 +18,13 @@ struct Counts {
 }
 
 impl Tally {
-    /// Counts one call and returns its answer.
+    /// Counts one call and returns its result.
     ///
     /// # Errors
     /// Returns the failure after counting it.
-    pub fn count<T>(&self, answer: Result<T, Failure>) -> Result<T, Failure> {
+    pub fn count<T>(&self, result: Result<T, Failure>) -> Result<T, Failure> {
         let mut counts = self.0.lock();
-        match &answer {
+        match &result {
             Ok(_) => counts.answered += 1,
             Err(failure) => {
                 *counts.failed.entry(failure.outcome()).or_default() += 1;
@@ -32,7 +32,7 @@ impl Tally {
                 *counts.reasons.entry(reason).or_default() += 1;
             }
         }
-        answer
+        result
     }
 
     /// The number of calls that were answered.

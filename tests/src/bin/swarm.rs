@@ -56,8 +56,11 @@ struct Totals {
     faults: u64,
     calls: u64,
     one_way: u64,
+    /// Calls under gray faults that had to succeed.
     gray_calls: u64,
+    /// Number of times that a mailbox had to respond while a member was down.
     mailbox_checks: u64,
+    /// Calls and one-way sends without a recorded outcome.
     unaccounted: u64,
     virtual_seconds: f64,
     /// The longest time, in seconds, that the directories took to converge after all faults were repaired.
@@ -143,7 +146,7 @@ fn replay(seed: u64, chitchat: bool) -> anyhow::Result<ExitCode> {
 }
 
 fn run_all(options: Options) -> anyhow::Result<ExitCode> {
-    let (began, first) = (Instant::now(), options.first_seed);
+    let (started_at, first) = (Instant::now(), options.first_seed);
     eprintln!("running {} seeds, the first is {first}", options.seeds);
     let bar = bar(options.seeds);
     let next = AtomicU64::new(0);
@@ -163,7 +166,7 @@ fn run_all(options: Options) -> anyhow::Result<ExitCode> {
     });
     bar.finish_and_clear();
     let totals = totals.into_inner().expect("no thread panics while it holds the lock");
-    totals.print(began.elapsed().as_secs_f64(), options.json)?;
+    totals.print(started_at.elapsed().as_secs_f64(), options.json)?;
     Ok(if totals.failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 

@@ -76,6 +76,7 @@ impl GossipMesh {
         if let Some((parent, node)) =
             self.ids.get(self.ids.len() / 2).and_then(|parent| self.nodes.get_key_value(parent))
         {
+            // `greet` starts gossip with a peer, as a node does when a session opens.
             map.greet(*parent);
             node.map.greet(id);
         }
@@ -95,14 +96,14 @@ impl GossipMesh {
 
     /// Waits until every directory lists exactly the live nodes. Returns how long that took.
     pub(super) async fn wait_for_convergence(&self) -> anyhow::Result<Duration> {
-        let began = Instant::now();
+        let started_at = Instant::now();
         while !self.has_converged() {
-            if began.elapsed() > CONVERGENCE_TIMEOUT {
+            if started_at.elapsed() > CONVERGENCE_TIMEOUT {
                 bail!("directories differ after {CONVERGENCE_TIMEOUT:?}");
             }
             sleep(POLL_INTERVAL).await;
         }
-        Ok(began.elapsed())
+        Ok(started_at.elapsed())
     }
 
     pub(super) fn totals(&self) -> Totals {
@@ -124,7 +125,8 @@ impl GossipMesh {
     }
 }
 
-/// Restarts gossip until it stops gracefully (`InOrder`), as the runtime's supervisor does.
+/// Restarts gossip whenever it stops, until it stops gracefully (`InOrder`). The runtime's supervisor does
+/// the same.
 async fn supervise(map: GopherMap) {
     while map.stopped().await != GossipStopped::InOrder {
         map.restart().await.expect("gossip restarts with the same record");

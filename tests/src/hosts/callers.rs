@@ -24,8 +24,8 @@ pub(super) struct Callers {
 /// A finished call.
 #[derive(Clone, Debug)]
 struct Call {
-    began: Instant,
-    ended: Instant,
+    started_at: Instant,
+    ended_at: Instant,
     /// The name of the host that served the call, or the failure.
     served_by: Result<String, Failure>,
 }
@@ -70,7 +70,7 @@ impl Callers {
             "a caller lost its connection to the node that it calls through"
         );
         let calls = self.calls.lock();
-        let calls = calls.iter().filter(|call| call.ended >= since).cloned().collect();
+        let calls = calls.iter().filter(|call| call.ended_at >= since).cloned().collect();
         Ok(Calls { since, calls })
     }
 }
@@ -85,14 +85,14 @@ impl Drop for Callers {
 
 async fn call_in_loop(mut client: ControlClient, calls: Arc<Mutex<Vec<Call>>>) -> Result<()> {
     loop {
-        let began = Instant::now();
-        let answer = client.call("clock.Clock", "wait", json!({ "millis": WORK_MS }), CALL_TIMEOUT).await?;
-        let served_by = match answer {
+        let started_at = Instant::now();
+        let response = client.call("clock.Clock", "wait", json!({ "millis": WORK_MS }), CALL_TIMEOUT).await?;
+        let served_by = match response {
             Ok(reading) => Ok(reading["node"].as_str().unwrap_or("nobody").to_owned()),
             Err(CallError::Failed(failure)) => Err(failure),
             Err(CallError::Service(error)) => return Err(error.into()),
         };
-        calls.lock().push(Call { began, ended: Instant::now(), served_by });
+        calls.lock().push(Call { started_at, ended_at: Instant::now(), served_by });
         sleep(CALL_INTERVAL).await;
     }
 }
@@ -105,12 +105,12 @@ impl Calls {
     pub(super) fn disturbed_for(&self) -> Duration {
         let disturbed =
             self.calls.iter().filter(|call| call.served_by.is_err() || call.took() > NORMAL_LATENCY_MAX);
-        disturbed.map(|call| call.ended - self.since).max().unwrap_or_default()
+        disturbed.map(|call| call.ended_at - self.since).max().unwrap_or_default()
     }
 
     /// Counts, per host, the successful calls that started at `since + after` or later.
     pub(super) fn served_after(&self, after: Duration) -> BTreeMap<&str, usize> {
-        let later = self.calls.iter().filter(|call| call.began >= self.since + after);
+        let later = self.calls.iter().filter(|call| call.started_at >= self.since + after);
         let mut served = BTreeMap::new();
         for name in later.filter_map(|call| call.served_by.as_ref().ok()) {
             *served.entry(name.as_str()).or_default() += 1;
@@ -161,6 +161,6 @@ impl fmt::Display for Calls {
 
 impl Call {
     fn took(&self) -> Duration {
-        self.ended - self.began
+        self.ended_at - self.started_at
     }
 }

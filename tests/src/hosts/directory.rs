@@ -54,7 +54,7 @@ impl Directory {
         self.history.lock().last().and_then(|(_, reading)| reading.clone())
     }
 
-    /// Whether `holds` was true for every reading since the time `since`.
+    /// Whether `holds` was true for every reading from the instant `since` onwards.
     pub(super) fn always(&self, since: Instant, holds: impl Fn(&Reading) -> bool) -> bool {
         let history = self.history.lock();
         let first = history.partition_point(|(at, _)| *at <= since).saturating_sub(1);

@@ -33,9 +33,9 @@ const NEW_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 33);
 
 /// Runs all scenarios one after the other.
 pub(super) async fn run() -> Result<()> {
-    let began = Instant::now();
+    let started_at = Instant::now();
     let mut world = World::start().await.context("the hosts cannot be set up")?;
-    let result = all(&mut world, began).await;
+    let result = all(&mut world, started_at).await;
     if result.is_err() {
         for host in &world.hosts {
             eprintln!("--- {}:\n{}", host.name(), host.log());
@@ -44,9 +44,11 @@ pub(super) async fn run() -> Result<()> {
     result
 }
 
-async fn all(world: &mut World, began: Instant) -> Result<()> {
-    let starts =
-        async { print("three hosts start", &[("all know each other", world.until_converged(began).await?)]) };
+async fn all(world: &mut World, started_at: Instant) -> Result<()> {
+    let starts = async {
+        print("three hosts start", &[("all know each other", world.until_converged(started_at).await?)])
+    };
+    // `unless_disturbed` runs a scenario, and marks its failure as inconclusive if the machine paused.
     unless_disturbed("the hosts meet", starts).await?;
     sleep(OBSERVATION_PERIOD).await;
     unless_disturbed("a host is cut off", isolate_a(world)).await?;
@@ -58,13 +60,14 @@ async fn all(world: &mut World, began: Instant) -> Result<()> {
     unless_disturbed("an address changes", change_address(world)).await?;
     unless_disturbed("a certificate is revoked", revoke(world)).await?;
     unless_disturbed("a process is killed", kill(world)).await?;
-    print("done", &[("all scenarios", began.elapsed())])
+    print("done", &[("all scenarios", started_at.elapsed())])
 }
 
 /// Partitions `a` from both serving hosts. Calls must fail within their timeout, and succeed again after the
 /// partition heals.
 async fn isolate_a(world: &World) -> Result<()> {
     let cut = world.cut(&[(A, B), (B, A), (A, C), (C, A)])?;
+    // `until` waits for the condition, and returns the time that has elapsed since its first argument.
     let a_detected = world.until(cut, "a sees itself alone", |world| world.sees_exactly(A, &[A])).await?;
     let is_partitioned = |world: &World| {
         world.sees_exactly(A, &[A]) && [B, C].iter().all(|observer| world.sees_exactly(*observer, &[B, C]))
@@ -105,12 +108,12 @@ async fn cut_link_between_a_and_b(world: &World, what: &str, links: &[(usize, us
 /// Heals all links. Once the hosts converge, calls must be as fast as before the fault.
 async fn heal(world: &World, what: &str) -> Result<()> {
     let healed = world.heal()?;
-    let agreed = world.until_converged(healed).await?;
+    let converged_after = world.until_converged(healed).await?;
     sleep(millis(100)).await;
     let settled = Instant::now();
     sleep(OBSERVATION_PERIOD).await;
     let disturbed = world.callers.since(healed)?.disturbed_for();
-    print(what, &[("all agree", agreed), ("calls are as before", disturbed)])?;
+    print(what, &[("all agree", converged_after), ("calls are as before", disturbed)])?;
     let calls = world.callers.since(settled)?;
     calls.check_all_succeeded()?;
     let served: Vec<_> = calls.served_after(Duration::ZERO).into_keys().collect();
@@ -129,13 +132,14 @@ async fn block_udp(world: &mut World) -> Result<()> {
     let joined =
         world.until(on_tcp_since, "c is back over TCP", |world| world.all_sessions_use("tcp")).await?;
     sleep(OBSERVATION_PERIOD).await;
-    let opened = world.heal()?;
-    let back = world.until(opened, "all sessions take QUIC", |world| world.all_sessions_use("quic")).await?;
+    let unblocked_at = world.heal()?;
+    let quic_restored_after =
+        world.until(unblocked_at, "all sessions take QUIC", |world| world.all_sessions_use("quic")).await?;
     sleep(OBSERVATION_PERIOD).await;
     let calls = world.callers.since(on_tcp_since)?;
     print(
         "UDP is blocked",
-        &[("TCP is in use", moved), ("c restarts by TCP", joined), ("QUIC is back", back)],
+        &[("TCP is in use", moved), ("c restarts by TCP", joined), ("QUIC is back", quic_restored_after)],
     )?;
     print_calls(&calls)?;
     calls.check_all_succeeded()?;
@@ -151,7 +155,7 @@ async fn change_address(world: &mut World) -> Result<()> {
     for observer in [A, B] {
         world.hosts[observer].network.count_packets_to(old)?;
     }
-    let began = Instant::now();
+    let started_at = Instant::now();
     sleep(millis(500)).await;
     let packets_before = packets_to_old_address(world)?;
     ensure!(packets_before.iter().all(|packets| *packets > 0), "no packets to {old} were counted");
@@ -159,17 +163,17 @@ async fn change_address(world: &mut World) -> Result<()> {
     world.move_to(C, NEW_ADDRESS)?;
     world.hosts[C].restart().await?;
     let restarted = moved.elapsed();
-    let agreed = world.until_converged(moved).await?;
+    let converged_after = world.until_converged(moved).await?;
     // Wait for dials that are already in progress, which may last until the handshake timeout.
     sleep(secs(5)).await;
     let packets_after_move = packets_to_old_address(world)?;
     sleep(FAULT_DURATION).await;
-    let calls = world.callers.since(began)?;
-    print("c moves, and is restarted", &[("it runs again", restarted), ("all agree", agreed)])?;
+    let calls = world.callers.since(started_at)?;
+    print("c moves, and is restarted", &[("it runs again", restarted), ("all agree", converged_after)])?;
     print_calls(&calls)?;
     ensure!(packets_to_old_address(world)? == packets_after_move, "{old} is still dialled");
     calls.check_all_succeeded()?;
-    ensure!(calls.served_after(agreed + secs(1)).contains_key("c"), "c served no call: {calls}");
+    ensure!(calls.served_after(converged_after + secs(1)).contains_key("c"), "c served no call: {calls}");
     Ok(())
 }
 
@@ -183,8 +187,8 @@ fn packets_to_old_address(world: &World) -> Result<[u64; 2]> {
 async fn revoke(world: &mut World) -> Result<()> {
     let stream = world.stream(A, C).await?;
     let revoked = world.revoke(C, B)?;
-    let out = |world: &World| [A, B].iter().all(|observer| world.sees_exactly(*observer, &[A, B]));
-    let all_detected = world.until(revoked, "a and b see c gone", out).await?;
+    let is_c_removed = |world: &World| [A, B].iter().all(|observer| world.sees_exactly(*observer, &[A, B]));
+    let all_detected = world.until(revoked, "a and b see c gone", is_c_removed).await?;
     let cut = stream.await?.duration_since(revoked);
     sleep(FAULT_DURATION).await;
     let calls = world.callers.since(revoked)?;
@@ -195,10 +199,10 @@ async fn revoke(world: &mut World) -> Result<()> {
         all_detected.max(cut) <= REVOCATION_DELAY_MAX,
         "it took {all_detected:?}, and {cut:?} for the stream"
     );
-    ensure!(out(world), "c came back");
-    let certified = Instant::now();
+    ensure!(is_c_removed(world), "c came back");
+    let reissued_at = Instant::now();
     world.reissue_certificate(C).await?;
-    print("c has a new certificate", &[("all agree", world.until_converged(certified).await?)])?;
+    print("c has a new certificate", &[("all agree", world.until_converged(reissued_at).await?)])?;
     sleep(DETECTOR_WARM_UP).await;
     Ok(())
 }
@@ -208,8 +212,8 @@ async fn kill(world: &mut World) -> Result<()> {
     let killed = Instant::now();
     world.hosts[B].kill().await?;
     let a_detected = world.until(killed, "a sees b gone", |world| world.sees_exactly(A, &[A, C])).await?;
-    let gone = |world: &World| [A, C].iter().all(|observer| world.sees_exactly(*observer, &[A, C]));
-    let all_detected = world.until(killed, "all see b gone", gone).await?;
+    let is_b_removed = |world: &World| [A, C].iter().all(|observer| world.sees_exactly(*observer, &[A, C]));
+    let all_detected = world.until(killed, "all see b gone", is_b_removed).await?;
     sleep(OBSERVATION_PERIOD).await;
     let calls = world.callers.since(killed)?;
     let disturbed = calls.disturbed_for();
@@ -220,7 +224,7 @@ async fn kill(world: &mut World) -> Result<()> {
     print_calls(&calls)?;
     calls.check_all_succeeded()?;
     ensure!(all_detected <= KILL_DETECTION_MAX, "it took {all_detected:?} to notice");
-    ensure!(gone(world), "b came back");
+    ensure!(is_b_removed(world), "b came back");
     Ok(())
 }
 

@@ -82,7 +82,7 @@ impl World {
         Ok(Self { hosts, callers, directories, client_identity })
     }
 
-    /// Revokes the certificates of `host`. The host `by` publishes the revocation to the mesh.
+    /// Revokes the certificates of `host`. The host with the index `by` publishes the revocation to the mesh.
     pub(super) fn revoke(&self, host: usize, by: usize) -> Result<Instant> {
         let now = Instant::now();
         ca(&format!("revoke {} --node {}", self.hosts[host].name(), self.hosts[by].url()))?;
@@ -171,7 +171,7 @@ impl World {
         Ok(())
     }
 
-    /// Waits until `holds` is true. Returns the time since `since`.
+    /// Waits until `holds` is true. Returns the time that has elapsed from the instant `since`.
     pub(super) async fn until(
         &self,
         since: Instant,
@@ -243,7 +243,7 @@ fn ca(arguments: &str) -> Result<()> {
     run_tool(&format!("{} ca {action} --dir {FOLDER}/authority {rest}", qmesh.display())).map(drop)
 }
 
-/// The first address of a host.
+/// The initial address of a host.
 fn address(host: usize) -> Ipv4Addr {
     let last = u8::try_from(host + 1).expect("there are only three hosts");
     Ipv4Addr::new(10, 0, 0, last)

@@ -66,7 +66,7 @@ impl Caller<'_> {
         (pinned, rng): (&mut Pinned, &mut StdRng),
     ) {
         let Self { ledger, client, .. } = self;
-        let answer = match kind {
+        let result = match kind {
             0 => ledger.call(CallKind::Idempotent, limit, |id| client.read(id, millis).timeout(limit)).await,
             1 => ledger.call(CallKind::Once, limit, |id| client.share(id, millis).timeout(limit)).await,
             2 => ledger.call(CallKind::Once, limit, |id| client.alone(id, millis).timeout(limit)).await,
@@ -81,7 +81,7 @@ impl Caller<'_> {
             _ => return self.call_protected(limit, rng.random_bool(0.5)).await,
         };
         // The ledger has recorded the outcome.
-        drop(answer);
+        drop(result);
     }
 
     /// Calls a protected method. An unauthorized node must learn that the call was not executed; an
@@ -132,11 +132,12 @@ async fn store(ledger: &Ledger, client: &WorkClient, limit: Duration, count: u64
         Ok::<_, Failure>(())
     };
     let storing = async {
-        // The timeout of such a call starts when its upload finishes, so the ledger allows more time.
+        // The timeout of a call with an upload starts only when the upload finishes, so the ledger allows
+        // more time. The ticket is the handle for recording the call's result in the ledger.
         let ticket = ledger.start(CallKind::Once, Duration::from_secs(60));
-        let answer = client.store(ticket.id(), receiver).timeout(limit).await;
-        ticket.end(answer.as_ref().map(drop));
-        answer
+        let result = client.store(ticket.id(), receiver).timeout(limit).await;
+        ticket.end(result.as_ref().map(drop));
+        result
     };
     if let (Ok(()), Ok(stored)) = join(sending, storing).await
         && stored != count

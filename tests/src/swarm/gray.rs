@@ -73,6 +73,7 @@ async fn start(scenario: &Scenario, store: &Store, builder: MeshBuilder) -> Mesh
     let (instances, work, store) = (scenario.instances.clone(), scenario.work, store.clone());
     let builder = builder.nodes(scenario.nodes).seed_nodes(1).seed(scenario.seed);
     let builder = builder.config(scenario.preset.config()).link(scenario.link);
+    // `furnish` configures each node whenever it starts. `site` identifies the node across restarts.
     let builder = builder.furnish(move |site, node| {
         if instances.contains(&site.number()) {
             node.serve(service::server(site, work)).serve(accounts::server(&store))

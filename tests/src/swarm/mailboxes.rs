@@ -84,6 +84,7 @@ impl Cluster {
         let members = BTreeSet::from_iter(INSTANCES.into_iter().take(rng.random_range(1..=INSTANCES.len())));
         let members = Arc::new(Mutex::new(members));
         let (stores, serving) = (disks.clone(), Arc::clone(&members));
+        // `furnish` configures each node whenever it starts. `site` identifies the node across restarts.
         let mesh = Mesh::builder().nodes(6).seed_nodes(2).seed(seed).link(link).furnish(move |site, node| {
             let service = MailboxService::new(stores[site.number()].clone()).owners("node/node-0", "*");
             // Allow many delivery attempts: kills use them up, and the check does not track dead letters.
@@ -104,8 +105,8 @@ impl Cluster {
         Self { mesh, disks, members, owner, mailboxes }
     }
 
-    /// Makes a node join or leave, fails a member during the handover, checks availability, and repairs
-    /// everything.
+    /// Makes a node join or leave, kills or pauses a member during the handover, checks availability, and
+    /// repairs everything.
     async fn run_episode(&self, rng: &mut StdRng, result: &mut MailboxResult) {
         // `mover` is the node that joins or leaves, and `victim` is the node that is killed or paused.
         let (mesh, mover) = (&self.mesh, INSTANCES[rng.random_range(0..INSTANCES.len())]);

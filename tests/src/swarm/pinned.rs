@@ -47,8 +47,8 @@ impl Pinned {
             call_once(ledger, &client, &name, (self.last_number, rng.random_bool(0.5)), (limit, millis))
         });
         let burst: Vec<_> = burst.collect();
-        let answers = join_all(burst).await;
-        if answers.iter().flatten().any(is_lost) {
+        let failures = join_all(burst).await;
+        if failures.iter().flatten().any(is_lost) {
             *self = Self { generation: self.generation + 1, ..Self::new(self.caller) };
         }
     }

@@ -37,6 +37,7 @@ pub(super) struct Scenario {
 }
 
 impl Scenario {
+    /// Generates the random scenario of a seed.
     pub(super) fn draw(seed: u64) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
         let nodes = rng.random_range(2..=7);

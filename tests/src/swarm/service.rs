@@ -82,6 +82,7 @@ impl Worker {
 
     async fn work(&self, id: u64, millis: u64) -> u64 {
         self.ledger.began(id);
+        // Sleeps only while a fault slows this node down.
         self.site.be_slow().await;
         if millis > 0 {
             sleep(Duration::from_millis(millis)).await;

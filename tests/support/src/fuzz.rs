@@ -56,8 +56,8 @@ const PREFIXES_MAX: usize = 300;
 /// Runs all targets of one crate. Their names start with `prefix`.
 ///
 /// # Panics
-/// If a target fails; the message has the smallest input that was found. Also if `targets` and
-/// `fuzz/` do not have the same targets, or cargo-fuzz would not run one of them.
+/// If a target fails, in which case the message has the smallest failing input that was found. Also panics if
+/// `targets` and `fuzz/` do not have the same targets, or if cargo-fuzz would not run one of them.
 pub fn try_all(prefix: &str, targets: &[Target]) {
     assert_eq!(
         target_files(prefix),

@@ -8,8 +8,8 @@
 //! - `postgres`: runs a PostgreSQL server for one test
 //! - `service_manager`: reads the notifications that a program sends to systemd
 //!
-//! This crate depends on no qmesh crate. If it did, the unit tests of that qmesh crate, which use these
-//! fixtures, would build the qmesh crate twice.
+//! This crate depends on no qmesh crate. The unit tests of the qmesh crates use these fixtures, so such a
+//! dependency would make cargo build the crate under test twice.
 
 pub mod fuzz;
 pub mod golden;

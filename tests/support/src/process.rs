@@ -24,7 +24,7 @@ pub struct ProcessOutput {
     pub stderr: String,
 }
 
-/// A running program, with those of its standard streams that were configured as pipes. Dropping this kills
+/// A running program, with handles to the standard streams that were configured as pipes. Dropping this kills
 /// the program.
 #[derive(Debug)]
 pub struct Subprocess {

@@ -3,11 +3,12 @@
 /// The intended structure of one crate. Modules are named by their file below `src`, without `.rs`.
 pub(crate) struct Crate {
     pub(crate) name: &'static str,
-    /// From the lowest to the highest. A layer includes its submodules, except those that are listed themselves.
+    /// The layers, from the lowest to the highest. A layer includes its submodules, except submodules that
+    /// are listed as layers of their own.
     pub(crate) layers: &'static [&'static str],
     /// Permitted upward imports: the lower layer, the higher layer that it imports, and the reason.
     pub(crate) exceptions: &'static [(&'static str, &'static str, &'static str)],
-    /// Import cycles: one of the files, and the reason.
+    /// Permitted import cycles: one of the files in the cycle, and the reason.
     pub(crate) cycles: &'static [(&'static str, &'static str)],
 }
 

@@ -83,7 +83,8 @@ impl Resolver<'_> {
         Some(path)
     }
 
-    /// Adds the re-exports of `source` to those of `module`, which has `pub use source::*`.
+    /// Handles `pub use source::*` in `module`, by adding the re-exports of `source` to the re-exports of
+    /// `module`.
     fn expand(&mut self, module: &[String], source: &[String]) {
         for (path, target) in self.exports.clone() {
             if let Some(name) = path.strip_prefix(source) {

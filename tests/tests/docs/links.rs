@@ -13,14 +13,16 @@ fn root() -> PathBuf {
 /// All files of the repository with this extension.
 fn files(wanted: &str) -> Vec<PathBuf> {
     let mut files = Vec::new();
-    let mut folders = vec![root()];
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(&folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display())) {
+    let mut directories = vec![root()];
+    while let Some(directory) = directories.pop() {
+        for entry in
+            fs::read_dir(&directory).unwrap_or_else(|error| panic!("{}: {error}", directory.display()))
+        {
             let path = entry.expect("an entry can be read").path();
             let is_hidden = path.file_name().is_some_and(|name| name.to_string_lossy().starts_with('.'));
             if path.is_dir() {
                 if !is_hidden && !path.ends_with("target") {
-                    folders.push(path);
+                    directories.push(path);
                 }
             } else if path.extension().is_some_and(|extension| extension == wanted) {
                 files.push(path);

@@ -43,14 +43,14 @@ struct Forwarder;
 impl Well for Producer {
     async fn draw(&self, cx: &Context) -> Receiver<String> {
         let (sender, receiver) = stream(16);
-        let own = self.clone();
+        let producer = self.clone();
         cx.spawn(async move {
             for _ in 0..ITEMS {
                 if sender.send("x".repeat(ITEM_BYTES)).await.is_err() {
-                    own.saw_consumer_close.store(true, Relaxed);
+                    producer.saw_consumer_close.store(true, Relaxed);
                     return;
                 }
-                own.produced.fetch_add(1, Relaxed);
+                producer.produced.fetch_add(1, Relaxed);
             }
             sender.finish();
         });
@@ -77,8 +77,8 @@ async fn a_consumer_two_hops_away_that_does_not_read_stops_the_producer() -> Res
     let source = mesh.quic_node("source", None).serve(well).start().await?;
     let between =
         mesh.quic_node("between", Some(&source)).serve(PipeServer::new(|| Forwarder)).start().await?;
-    let guest = mesh.quic_node("guest", Some(&source)).start().await?;
-    let nodes = [source, between, guest];
+    let consumer = mesh.quic_node("guest", Some(&source)).start().await?;
+    let nodes = [source, between, consumer];
     watch::converged(&nodes, secs(10)).await;
     let client = nodes[2].client::<PipeClient>();
     // A first run, so that memory which is allocated only once does not count.

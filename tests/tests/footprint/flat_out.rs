@@ -67,8 +67,8 @@ async fn sends_at_full_speed_are_handled_in_order_in_bounded_memory() -> Result<
     let served = slow_service.clone();
     let belt = BeltServer::new(move || served.clone());
     let serving = mesh.quic_node("serving", None).serve(belt).start().await?;
-    let guest = mesh.quic_node("guest", Some(&serving)).start().await?;
-    let nodes = [serving, guest];
+    let caller = mesh.quic_node("guest", Some(&serving)).start().await?;
+    let nodes = [serving, caller];
     watch::converged(&nodes, secs(10)).await;
     let client = nodes[1].client::<BeltClient>().pinned();
     client.count().await?;

@@ -5,6 +5,7 @@ use std::path::Path;
 use anyhow::{Context, Result, ensure};
 use futures_util::future::join_all;
 use qmesh::{Address, Identity};
+// A `Stranger` is a test peer that can send any bytes.
 use qmesh_tests::{
     Process, millis, secs,
     stranger::{Stranger, frame, header, kind, open, open_request, read_frame},
@@ -193,8 +194,8 @@ async fn unread_responses_stay_within_their_memory_limit() -> Result<()> {
         let mut channel = open(&*session, frame(kind::OPEN, &whoami)).await?;
         read_frame(&mut channel).await?.context("no answer")?;
         channel.writer.write_all(frame(kind::CALL, &[0, 0, 0x90, 0x4e, 0x90])).await?;
-        let (_, answer) = timeout(secs(5), read_frame(&mut channel)).await??.context("no answer")?;
-        ensure!(answer[..2] == [0, 0], "the bystander's call failed: {answer:?}");
+        let (_, response) = timeout(secs(5), read_frame(&mut channel)).await??.context("no answer")?;
+        ensure!(response[..2] == [0, 0], "the bystander's call failed: {response:?}");
         Ok(())
     };
     let growth = target.peak_growth_during(attack).await?;

@@ -180,15 +180,16 @@ async fn denied_calls_that_a_peer_sends_anyway_are_refused_and_counted() {
     let (mesh, handlers) = (TestMesh::new(), CountingVault::default());
     let host = mesh.node("node-0").serve(server(&handlers).authorize_by(rules(&["node/guest"], &["*"])));
     let host = host.start().await.unwrap();
+    // A `Stranger` is a test peer with valid credentials that can send any bytes.
     let stranger = Stranger::in_memory(&mesh.network, &mesh.identity, "node-0").unwrap();
     let (session, _control) = stranger.introduce("tests").await.unwrap();
     let methods = [("knock", "knock() one-way"), ("open", "open() -> String")];
     let request = open_request("tests.Vault", "msgpack", &methods);
     let mut channel = stranger::open(&*session, frame(kind::OPEN, &request)).await.unwrap();
-    let (opened, answer) = read_frame(&mut channel).await.unwrap().unwrap();
+    let (opened, response) = read_frame(&mut channel).await.unwrap().unwrap();
     assert_eq!(opened, kind::OPENED);
     assert!(
-        String::from_utf8_lossy(&answer).contains("may not call tests.Vault/knock"),
+        String::from_utf8_lossy(&response).contains("may not call tests.Vault/knock"),
         "the response to the opening names the denied method"
     );
     let knock = |count| -> Bytes { vec![frame(kind::ONE_WAY, &[0, 0x90]); count].concat().into() };
@@ -218,17 +219,17 @@ async fn denied_calls_that_a_peer_sends_anyway_are_refused_and_counted() {
 
 /// Requests a call through a node, as the CLI does. Returns the response.
 async fn call_as_cli(mesh: &TestMesh, node: &str, method: &str) -> Value {
-    let guest = Stranger::cli_client_in_memory(&mesh.network, &mesh.identity, node).unwrap();
-    let (_session, mut control) = guest.introduce("tests").await.unwrap();
+    let cli_client = Stranger::cli_client_in_memory(&mesh.network, &mesh.identity, node).unwrap();
+    let (_session, mut control) = cli_client.introduce("tests").await.unwrap();
     let call = json!({"service": "tests.Vault", "method": method, "arguments": {}, "timeout_ms": 1000});
-    let answer = stranger::query(&mut control, &json!({"call": call})).await.unwrap();
-    answer["failed"].as_object().map_or_else(|| answer.clone(), |failed| failed["detail"].clone())
+    let response = stranger::query(&mut control, &json!({"call": call})).await.unwrap();
+    response["failed"].as_object().map_or_else(|| response.clone(), |failed| failed["detail"].clone())
 }
 
 /// Like [`call_as_cli`], on a separate channel. Returns the reply as text.
 async fn call_as_cli_on_channel(mesh: &TestMesh, node: &str, method: &str) -> String {
-    let guest = Stranger::cli_client_in_memory(&mesh.network, &mesh.identity, node).unwrap();
-    let (session, _control) = guest.introduce("tests").await.unwrap();
+    let cli_client = Stranger::cli_client_in_memory(&mesh.network, &mesh.identity, node).unwrap();
+    let (session, _control) = cli_client.introduce("tests").await.unwrap();
     let request = open_request("tests.Vault", "json", &[(method, "")]);
     // The request claims to come from another caller. It gives the node a second to find an
     // endpoint.
@@ -246,8 +247,8 @@ async fn call_as_cli_on_channel(mesh: &TestMesh, node: &str, method: &str) -> St
 #[tokio::test(start_paused = true)]
 async fn a_cli_client_of_the_serving_node_calls_under_its_own_name() {
     let (mesh, handlers) = (TestMesh::new(), CountingVault::default());
-    let guests = rules(&["client/stranger"], &["*/look"]);
-    let nodes = nodes(&mesh, server(&handlers).authorize_by(guests)).await;
+    let cli_client_rules = rules(&["client/stranger"], &["*/look"]);
+    let nodes = nodes(&mesh, server(&handlers).authorize_by(cli_client_rules)).await;
     assert_eq!(call_as_cli(&mesh, "node-0", "look").await, json!({"value": "client/stranger for None"}));
     for method in ["open", "knock"] {
         let message = call_as_cli(&mesh, "node-0", method).await.to_string();

@@ -63,6 +63,7 @@ fn chunks(count: usize) -> impl Iterator<Item = Bytes> {
 fn two_nodes(mut config: Config) -> MeshBuilder {
     config.quic.session_window = SESSION_WINDOW;
     config.call_timeout = secs(30);
+    // `furnish` configures each node. Only node 0 serves.
     Mesh::builder().nodes(2).config(config).furnish(|site, node| {
         if site.number() == 0 { node.serve(FilesServer::new(FileService::default)) } else { node }
     })
@@ -80,9 +81,9 @@ async fn count(mut stream: Receiver<Bytes>) -> usize {
 }
 
 async fn time_download(client: &FilesClient, chunks: usize) -> Duration {
-    let began = Instant::now();
+    let started_at = Instant::now();
     assert_eq!(count(client.download(chunks).await.unwrap()).await, chunks);
-    began.elapsed()
+    started_at.elapsed()
 }
 
 /// Stalls downloads that fit into a channel's window, longer downloads, and uploads. Then resumes them in
@@ -128,8 +129,8 @@ async fn stalled_streams_do_not_block_others_over_websocket() {
 #[cfg(unix)]
 #[tokio::test]
 async fn stalled_streams_do_not_block_others_over_a_unix_socket() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().display().to_string();
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().display().to_string();
     stall_and_resume("unix", move |number| format!("unix://{path}/{number}.sock")).await;
 }
 

@@ -143,9 +143,9 @@ async fn only_a_slow_idempotent_call_is_hedged_and_its_first_attempt_continues()
     let cluster = Cluster::of_three().await;
     cluster.load(CALLER, Method::Read, 1, 20).await;
     (0..3).for_each(|number| cluster.set(number, Condition::Takes(secs(8))));
-    let (client, began) = (cluster.client(CALLER), Instant::now());
+    let (client, started_at) = (cluster.client(CALLER), Instant::now());
     client.read().await.unwrap();
-    assert_eq!((cluster.handler_runs(), began.elapsed().as_millis() / 100), (22, 80));
+    assert_eq!((cluster.handler_runs(), started_at.elapsed().as_millis() / 100), (22, 80));
     client.write().await.unwrap();
     client.read().retries(0).await.unwrap();
     assert_eq!(cluster.handler_runs(), 24);
@@ -175,6 +175,7 @@ async fn a_first_call_does_not_wait_for_a_channel_to_a_paused_node() {
     cluster.load(CALLER, Method::Read, 1, 20).await;
     cluster.set(0, Condition::Paused);
     for _ in 0..20 {
+        // `tests.Barn` is the fixture's service.
         let client = cluster.mesh.node(CALLER).dynamic("tests.Barn");
         client.call("write", &json!({})).timeout(secs(1)).await.unwrap();
     }

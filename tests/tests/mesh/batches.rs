@@ -66,7 +66,8 @@ pub(crate) trait Faulty {
 #[derive(Clone, Default)]
 struct Recorder {
     numbers: Arc<Mutex<Vec<u64>>>,
-    /// The node of the service. `Step::CountsSlots` takes it, so that step can run only once.
+    /// The node of the service. `Step::CountsSlots` takes the node out of this field, so a test can use that
+    /// step only once.
     host: Arc<Mutex<Option<Node>>>,
 }
 
@@ -309,13 +310,13 @@ async fn a_call_that_is_cancelled_behind_a_batch_frees_its_slot_for_the_batch() 
 async fn a_waiting_shared_call_does_not_block_later_calls() {
     let (mesh, recorder) = (TestMesh::new(), Recorder::default());
     let (nodes, client) = host_and_guest(&mesh, &recorder).await;
-    let began = Instant::now();
+    let started_at = Instant::now();
     let calls = (0..7).map(async |number| {
         client.shared(number, step_of(number)).await.unwrap();
-        began.elapsed() >= millis(20)
+        started_at.elapsed() >= millis(20)
     });
     assert_eq!(join_all(calls).await, [false, false, false, true, true, false, false]);
-    assert!(began.elapsed() < millis(40), "the two waiting calls did not overlap");
+    assert!(started_at.elapsed() < millis(40), "the two waiting calls did not overlap");
     TestMesh::shut_down(nodes).await;
 }
 
@@ -324,8 +325,8 @@ async fn a_panic_in_a_shared_call_fails_only_that_call() {
     let (mesh, recorder) = (TestMesh::new(), Recorder::default());
     let (nodes, client) = host_and_guest(&mesh, &recorder).await;
     let calls = (5..10).map(async |number| client.shared(number, step_of(number)).await);
-    for (number, answer) in (5..).zip(join_all(calls).await) {
-        let outcome = answer.map_err(|failure| (failure.outcome(), failure.reason()));
+    for (number, result) in (5..).zip(join_all(calls).await) {
+        let outcome = result.map_err(|failure| (failure.outcome(), failure.reason()));
         assert_eq!(outcome, if number == 7 { Err((Outcome::Unknown, Reason::Panicked)) } else { Ok(()) });
     }
     assert_eq!(recorder.numbers(), [5, 6, 8, 9]);

@@ -11,8 +11,8 @@ use qmesh_transport::{StdioEndpoint, StreamConfig};
 
 #[tokio::main]
 pub(crate) async fn main() -> Result<()> {
-    let folder = env::args().nth(1).context("the argument is a data directory")?;
-    let credentials = Identity::dev(folder)?.credentials("child")?;
+    let data_dir = env::args().nth(1).context("the argument is a data directory")?;
+    let credentials = Identity::dev(data_dir)?.credentials("child")?;
     let endpoint = StdioEndpoint::of_parent(credentials, StreamConfig::local())?;
     #[expect(clippy::print_stdout, reason = "checks that printing does not corrupt the session")]
     {
@@ -26,8 +26,8 @@ pub(crate) async fn main() -> Result<()> {
     if word == "exit" {
         exit(3);
     }
-    let answer = format!("{} from {}", String::from_utf8_lossy(&word), parent.peer().name());
-    channel.writer.write_all(Bytes::from(answer)).await?;
+    let response = format!("{} from {}", String::from_utf8_lossy(&word), parent.peer().name());
+    channel.writer.write_all(Bytes::from(response)).await?;
     channel.writer.finish()?;
     parent.closed().await;
     Ok(())

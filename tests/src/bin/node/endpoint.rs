@@ -30,6 +30,7 @@ pub(crate) async fn main() -> Result<()> {
         }
     }
     if shape.is_none() {
+        // The `Witness` records what the handlers observe. This process never reads it.
         builder = builder.serve(work::server()).serve(shapes::server(Witness::default()));
     }
     let node = builder.start().await?;
@@ -59,7 +60,8 @@ async fn report_pauses() -> Result<()> {
     Ok(())
 }
 
-/// Calls the method of this shape. Returns only if the call ends, which is an error.
+/// Calls the method of `tests.Shapes` that is named `shape`. Returns only if the call ends, which is an
+/// error.
 async fn call(shapes: ShapesClient, shape: &str) -> Result<()> {
     let (sender, outgoing) = stream(4);
     let sending = async {

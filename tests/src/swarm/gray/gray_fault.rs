@@ -25,7 +25,9 @@ pub(super) enum GrayFault {
     Paused(usize),
     Crashed(usize),
     Isolated(usize),
+    /// The two nodes are partitioned from each other.
     Cut(usize, usize),
+    /// Traffic from the first node to the second is lost.
     CutOneWay(usize, usize),
     /// The caller downloads continuously from the instance, over a link of this many bytes per second.
     Saturated {
@@ -49,6 +51,7 @@ pub(super) enum GrayFault {
 }
 
 impl GrayFault {
+    /// Picks a random fault.
     pub(super) fn draw(rng: &mut StdRng, nodes: usize, instances: &[usize]) -> Self {
         let instance = instances[rng.random_range(0..instances.len())];
         let other = (instance + rng.random_range(1..nodes)) % nodes;
@@ -143,7 +146,7 @@ impl GrayFault {
     }
 
     pub(super) const fn makes_unhealthy(self, node: usize) -> bool {
-        matches!(self, Self::FailsFast(sick) | Self::Hangs(sick) if sick == node)
+        matches!(self, Self::FailsFast(unhealthy) | Self::Hangs(unhealthy) if unhealthy == node)
     }
 
     /// Whether the fault partitions these two nodes.

@@ -102,7 +102,7 @@ impl<'a> Load<'a> {
 
     async fn call(&self, caller: usize) {
         let Some(node) = self.mesh.running(caller).filter(|_| !self.mesh.is_paused(caller)) else { return };
-        let (Self { scenario, episode, .. }, began) = (self, self.mesh.elapsed());
+        let (Self { scenario, episode, .. }, started_at) = (self, self.mesh.elapsed());
         let is_counted = self.grace_ends_at.get().is_some_and(|from| from <= Instant::now());
         self.number.set(self.number.get() + 1);
         // The hash spreads the kinds of calls and the keys over all nodes.
@@ -121,7 +121,7 @@ impl<'a> Load<'a> {
             tally.calls += 1;
             tally
                 .failures
-                .extend(result.err().map(|why| format!("from node {caller} at {began:.3?}: {why}")));
+                .extend(result.err().map(|why| format!("from node {caller} at {started_at:.3?}: {why}")));
         }
     }
 

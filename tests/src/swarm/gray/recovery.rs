@@ -25,6 +25,7 @@ pub(super) async fn check(
 async fn check_instances(mesh: &Mesh, scenario: &Scenario) -> Result<(), String> {
     for caller in 0..mesh.len() {
         for instance in scenario.instances.iter().map(|number| mesh.site(*number)) {
+            // `level` is the test service's idempotent method.
             let level = mesh.client::<StockClient>(caller).at(instance.name()).level(1_u64).await;
             level.map_err(|error| format!("{} does not answer node {caller}: {error}", instance.name()))?;
         }

@@ -39,6 +39,7 @@ pub(super) struct Episode {
 }
 
 impl Scenario {
+    /// Generates the random scenario of a seed.
     pub(super) fn draw(seed: u64) -> Self {
         let mut rng = StdRng::seed_from_u64(seed ^ 0x64A7);
         let nodes = rng.random_range(3..=5);

@@ -46,6 +46,7 @@ pub(super) fn chunks() -> Receiver<Bytes> {
 impl Stock for StockService {
     async fn level(&self, item: u64) -> Result<u64, Status> {
         assert!(item != POISON, "{EXPECTED_PANIC}");
+        // Simulates a call to a dependency, which an injected fault can make fail or hang.
         self.site.dependency().await?;
         if !self.work.is_zero() {
             sleep(self.work).await;
@@ -58,6 +59,7 @@ impl Stock for StockService {
     }
 
     async fn import(&self, mut chunks: Receiver<Bytes>) -> bool {
+        // Waits while an injected fault stalls this node's readers.
         self.site.before_read().await;
         matches!(chunks.recv().await, Ok(Some(_)))
     }

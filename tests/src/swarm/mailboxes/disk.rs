@@ -56,7 +56,7 @@ impl Disk {
 
     /// Whether the node has marked the mailbox as partly handed over.
     pub(super) fn is_partly_moved(&self, mailbox: &str) -> bool {
-        // These marks are stored as rows of the mailbox with the empty name.
+        // The node stores these marks as rows of a special mailbox whose name is empty.
         self.rows("")
             .iter()
             .any(|row| row.entry.windows(mailbox.len()).any(|text| text == mailbox.as_bytes()))

@@ -31,8 +31,8 @@ impl<'a> Pooler<'a> {
         let process = server.command("/usr/sbin/pgbouncer").args(["--quiet", "pooler.ini"]).spawn();
         let mut pooler = Self { server, process: process.expect("PgBouncer is installed") };
         while UnixStream::connect(server.file(&format!(".s.PGSQL.{PORT}"))).is_err() {
-            let ended = pooler.process.try_wait().expect("PgBouncer's status can be read");
-            assert!(ended.is_none(), "pgbouncer: {:?}", fs::read_to_string(server.file("pooler.log")));
+            let exit_status = pooler.process.try_wait().expect("PgBouncer's status can be read");
+            assert!(exit_status.is_none(), "pgbouncer: {:?}", fs::read_to_string(server.file("pooler.log")));
             sleep(Duration::from_millis(10));
         }
         pooler

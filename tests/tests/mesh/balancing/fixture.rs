@@ -47,6 +47,7 @@ pub(super) enum Condition {
     /// Takes 20 ms.
     #[default]
     Healthy,
+    /// Takes this long.
     Takes(Duration),
     /// Fails after 1 ms.
     Fails(Code),
@@ -71,7 +72,7 @@ pub(super) struct Cluster {
     shared: Instance,
 }
 
-/// The number of calls that each instance answered, and the number that failed.
+/// The number of calls that each instance served successfully, and the number that failed.
 #[derive(Debug, Default)]
 pub(super) struct Tally {
     pub(super) answers: [usize; 3],
@@ -86,6 +87,7 @@ impl Cluster {
     pub(super) async fn start(weights: [u32; 3], zones: [&'static str; 4]) -> Self {
         let shared = Instance::default();
         let all = shared.clone();
+        // `furnish` configures each node.
         let mesh = Mesh::builder().nodes(4).config(Config::lan()).furnish(move |site, node| {
             let number = site.number();
             let node = if zones[number].is_empty() { node } else { node.zone(zones[number]) };
@@ -156,15 +158,15 @@ impl Cluster {
             Method::Stream => client.stream().timeout(secs(1)).await.ok()?.recv().await.unwrap(),
             Method::ByName => {
                 let client = self.mesh.node(caller_node).dynamic("tests.Barn");
-                let answer = client.call("write", &json!({})).timeout(secs(1)).await.ok()?;
-                Some(answer.to_string().parse().unwrap())
+                let response = client.call("write", &json!({})).timeout(secs(1)).await.ok()?;
+                Some(response.to_string().parse().unwrap())
             }
         }
     }
 }
 
 impl Tally {
-    /// The fraction of all calls that this instance answered.
+    /// The fraction of all calls that the instance `number` served successfully.
     pub(super) fn share(&self, number: usize) -> f64 {
         self.answers[number] as f64 / (self.answers.iter().sum::<usize>() + self.failed) as f64
     }
