@@ -16,6 +16,7 @@ const RESPONSE_READ_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Newcomer {
     request: CertificateRequest,
     remote_address: Address,
+    /// Sends the response to the host.
     reply: Box<dyn FnOnce(JoinAnswer) -> BoxFuture<'static, ()> + Send + Sync>,
 }
 

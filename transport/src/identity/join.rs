@@ -109,7 +109,8 @@ fn has_joined(invitation: &Invitation, dir: &Path) -> Result<bool, JoinError> {
     }
     let now = SystemTime::now();
     let is_used_or_expired = host.has_used(invitation) || invitation.expires_at() <= now;
-    // A recently expired certificate still counts, because the mesh renews it.
+    // An expired certificate still counts for the grace period `RETURN_LIFETIME`, in which the mesh renews
+    // it.
     let is_valid = |known: Credentials| is_used_or_expired && known.expires_at() + RETURN_LIFETIME > now;
     Ok(host.can_issue() || host.credentials(invitation.role, &invitation.name).is_ok_and(is_valid))
 }
@@ -137,7 +138,7 @@ async fn request_with_retries(invitation: &Invitation, key: &PrivateKey) -> Resu
     loop {
         let Failures { problems, was_refused, is_retryable } = match request_from_all(invitation, key).await {
             Ok(pems) => return Ok(pems),
-            Err(tried) => tried,
+            Err(failures) => failures,
         };
         match delays.next().filter(|_| is_retryable) {
             Some(delay) => sleep(delay).await,
@@ -161,7 +162,7 @@ async fn request_from_all(invitation: &Invitation, key: &PrivateKey) -> Result<I
     let over_tcp: Vec<_> = invitation.addresses.iter().filter_map(Address::over_tcp).collect();
     let addresses = invitation.addresses.iter().chain(&over_tcp);
     let mut requests: FuturesUnordered<_> = (0..).zip(addresses).map(request_from).collect();
-    let mut tried = Failures::default();
+    let mut failures = Failures::default();
     while let Some((address, result)) = requests.next().await {
         let problem = match result {
             Ok(JoinReply { answer: JoinAnswer::Certificate(certificate), authority }) => {
@@ -172,22 +173,22 @@ async fn request_from_all(invitation: &Invitation, key: &PrivateKey) -> Result<I
                 }
             }
             Ok(JoinReply { answer: JoinAnswer::Refused(why), .. }) => {
-                tried.was_refused = true;
+                failures.was_refused = true;
                 why
             }
             Ok(JoinReply { answer: JoinAnswer::RetryLater(why), .. }) => {
-                (tried.was_refused, tried.is_retryable) = (true, true);
+                (failures.was_refused, failures.is_retryable) = (true, true);
                 why
             }
             // An unresponsive node has already been tried for several seconds, so it is not retried.
             Err(error) => error.to_string(),
         };
-        tried.problems.insert(problem);
+        failures.problems.insert(problem);
     }
-    if tried.problems.is_empty() {
-        tried.problems.insert("the token names no address".to_owned());
+    if failures.problems.is_empty() {
+        failures.problems.insert("the token names no address".to_owned());
     }
-    Err(tried)
+    Err(failures)
 }
 
 // === impl IssuedPems ===

@@ -27,7 +27,9 @@ const RETRY_SUFFIX: u8 = b'\n';
 /// invitation's secret to the nodes that forward it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JoinRequest {
+    /// The id of the invitation.
     pub(super) invitation: [u8; 16],
+    /// An HMAC that binds `public_key` to the invitation's secret.
     pub(super) proof: [u8; 32],
     pub(super) public_key: Vec<u8>,
 }

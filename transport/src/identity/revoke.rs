@@ -27,6 +27,7 @@ impl Authority {
     /// [`IdentityError`]; nothing was revoked.
     pub fn revoke(&self, name: &str, role: Role) -> Result<RevocationList, IdentityError> {
         check_name(name)?;
+        // Only the root CA can revoke, and only an intermediate CA has this expiry time.
         if self.intermediate_expires_at().is_some() {
             return Err(IdentityError::NotTheRoot);
         }
@@ -167,7 +168,8 @@ impl Authority {
         Ok(self.lists()?.iter().any(|list| list.revokes(peer)))
     }
 
-    /// Whether the certificates of this owner were revoked after the list `number`.
+    /// Whether the certificates of the owner (`role`, `name`) were revoked by a list newer than the list
+    /// numbered `number`.
     ///
     /// # Errors
     /// See [`has_revoked`](Self::has_revoked).

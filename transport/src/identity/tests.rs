@@ -52,15 +52,17 @@ fn a_node_id_depends_only_on_the_key() {
 fn untrusted_peers_are_rejected_with_the_reason() {
     let ours = authority();
     let verifier = credentials_from_to(&ours, -1, 1);
-    let refuse = |other: &Credentials| verify(&verifier, other).unwrap_err();
+    let rejection_of = |other: &Credentials| verify(&verifier, other).unwrap_err();
 
     let other_mesh = credentials_from_to(&Authority::ephemeral("prod").unwrap(), -1, 1);
-    assert_eq!(refuse(&other_mesh).to_string(), "it belongs to mesh `prod`, we belong to `dev`");
-    assert_eq!(refuse(&credentials_from_to(&authority(), -1, 1)), CertificateRefused::UnknownAuthority);
+    assert_eq!(rejection_of(&other_mesh).to_string(), "it belongs to mesh `prod`, we belong to `dev`");
+    assert_eq!(rejection_of(&credentials_from_to(&authority(), -1, 1)), CertificateRefused::UnknownAuthority);
     assert!(
-        refuse(&credentials_from_to(&ours, -2, -1)).to_string().starts_with("its certificate expired at 20")
+        rejection_of(&credentials_from_to(&ours, -2, -1))
+            .to_string()
+            .starts_with("its certificate expired at 20")
     );
-    assert!(refuse(&credentials_from_to(&ours, 1, 2)).to_string().contains("check both clocks"));
+    assert!(rejection_of(&credentials_from_to(&ours, 1, 2)).to_string().contains("check both clocks"));
     assert_eq!(verifier.verify_peer(&[], UnixTime::now()), Err(CertificateRefused::Missing));
     let junk = [CertificateDer::from(vec![1, 2, 3])];
     assert_eq!(verifier.verify_peer(&junk, UnixTime::now()), Err(CertificateRefused::Malformed));
@@ -168,6 +170,7 @@ fn replaced_pem_files_are_reloaded() {
 #[test]
 fn meshes_with_the_same_name_are_distinguished_by_their_authorities() {
     let [one, other] = [(); 2].map(|()| Authority::ephemeral("dev").unwrap());
+    // A realm is a string that combines the mesh's name with the id of its CA's key.
     let realms =
         |authority: &Authority| authority.issue("lobby", Role::Node).unwrap().credentials().unwrap().realms();
     assert_eq!(realms(&one), realms(&one));
@@ -251,12 +254,12 @@ fn mismatched_files_have_distinct_error_kinds() {
     let [certificate, key, ca] = authority().issue("a", Role::Node).unwrap().write(dir.path()).unwrap();
     let [_, other_key, other_ca] =
         authority().issue("a", Role::Node).unwrap().write(other_dir.path()).unwrap();
-    let refuse = |certificate, key, ca| Identity::pem_files(certificate, key, ca).unwrap_err();
-    assert!(matches!(refuse(&certificate, &other_key, &ca), IdentityError::KeyMismatch));
-    assert!(matches!(refuse(&key, &key, &ca), IdentityError::Pem("certificate")));
-    assert!(matches!(refuse(&certificate, &ca, &ca), IdentityError::Pem("private key")));
-    assert!(matches!(refuse(&certificate, &key, &key), IdentityError::Pem("authority's certificate")));
-    let externally_issued = refuse(&certificate, &key, &other_ca);
+    let rejection_of = |certificate, key, ca| Identity::pem_files(certificate, key, ca).unwrap_err();
+    assert!(matches!(rejection_of(&certificate, &other_key, &ca), IdentityError::KeyMismatch));
+    assert!(matches!(rejection_of(&key, &key, &ca), IdentityError::Pem("certificate")));
+    assert!(matches!(rejection_of(&certificate, &ca, &ca), IdentityError::Pem("private key")));
+    assert!(matches!(rejection_of(&certificate, &key, &key), IdentityError::Pem("authority's certificate")));
+    let externally_issued = rejection_of(&certificate, &key, &other_ca);
     assert!(matches!(externally_issued, IdentityError::Certificate(CertificateRefused::UnknownAuthority)));
 
     let home = dir.path().join("authority");

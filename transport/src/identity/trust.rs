@@ -86,15 +86,16 @@ impl Trust {
         // Collect the hosts of all presented intermediates, even those that the chain does not need. That is
         // safe: extra hosts grant nothing, and can only cause a rejection.
         let issuers = intermediates.iter().filter_map(IssuingHost::named_by).collect();
-        let mut needed = path.intermediate_certificates();
-        let nearest = path.intermediate_certificates().next();
-        let signer = nearest
+        let mut used_intermediates = path.intermediate_certificates();
+        let signing_intermediate = path.intermediate_certificates().next();
+        let signer = signing_intermediate
             .map(|intermediate| NodeId::of_public_key(&intermediate.subject_public_key_info()))
             .or(authority);
-        let host =
-            nearest.and_then(|intermediate| IssuingHost::named_by(&intermediate.der())).map(|host| host.name);
+        let host = signing_intermediate
+            .and_then(|intermediate| IssuingHost::named_by(&intermediate.der()))
+            .map(|host| host.name);
         let has_unnamed_issuer =
-            needed.any(|certificate| IssuingHost::named_by(&certificate.der()).is_none());
+            used_intermediates.any(|certificate| IssuingHost::named_by(&certificate.der()).is_none());
         Ok(peer.with_verified_chain(VerifiedChain { authority, signer, host, issuers, has_unnamed_issuer }))
     }
 }

@@ -131,8 +131,8 @@ impl Network {
     /// Fires all timers that are due by `now`.
     pub(super) fn advance(&mut self, now: Instant) {
         while self.next_due().is_some_and(|at| at <= now) {
-            let Some(Reverse((at, _, due))) = self.timers.pop() else { return };
-            match due {
+            let Some(Reverse((at, _, timer))) = self.timers.pop() else { return };
+            match timer {
                 Timer::Arrival(side) => self.on_arrival_timer(side, at, now),
                 Timer::Turn(side) => self.take_turn(side, now),
                 Timer::IdleTimeout(side) => self.check_idle_timeout(side, now),
@@ -141,9 +141,9 @@ impl Network {
         }
     }
 
-    fn schedule(&mut self, at: Instant, due: Timer) {
+    fn schedule(&mut self, at: Instant, timer: Timer) {
         let number = self.next_id();
-        self.timers.push(Reverse((at, number, due)));
+        self.timers.push(Reverse((at, number, timer)));
     }
 
     fn next_id(&mut self) -> u64 {

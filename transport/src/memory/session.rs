@@ -55,8 +55,9 @@ impl Drop for SideHandle {
 // === impl SessionPair ===
 
 impl SessionPair {
-    /// Creates a session between the endpoint `acceptor` and the dialer, which holds the name `dialer` with
-    /// `binding`. Returns `None` if either endpoint is closed.
+    /// Creates a session between the endpoint `acceptor` and a dialling endpoint. `dialer`, `binding` and
+    /// `peer` are the dialling endpoint's name, binding and identity. Returns `None` if either endpoint is
+    /// closed.
     pub(super) fn new(
         acceptor: &BoundEndpoint,
         dialer: &str,

@@ -36,6 +36,7 @@ pub(super) struct ReadHalf {
     pub(super) stop: Option<ResetCode>,
     /// Whether the reader handle was dropped.
     pub(super) dropped: bool,
+    /// The task that is waiting to read.
     pub(super) reader: Option<Waker>,
 }
 
@@ -62,10 +63,13 @@ pub(super) struct WriteHalf {
     /// Whether the writer handle was dropped.
     pub(super) dropped: bool,
     pub(super) delivery: Delivery,
+    /// The task that is waiting to write.
     pub(super) writer: Option<Waker>,
     /// Whether the writer is blocked on session capacity, rather than only on channel credit.
     pub(super) is_blocked: bool,
+    /// The task that is waiting for the peer to stop reading.
     pub(super) stop_watcher: Option<Waker>,
+    /// The task that is waiting for the peer to receive the whole stream.
     pub(super) delivery_watcher: Option<Waker>,
 }
 

@@ -20,8 +20,8 @@ pub(crate) fn get_message(mut bytes: &[u8], length_max: usize) -> Result<Option<
         Some(Header::Data { channel: 0, length, is_last: true }) => length,
         Some(_) => return Err(HelloError::Other),
     };
-    let fits = usize::try_from(length).ok().filter(|length| *length <= length_max);
-    Ok(bytes.get(..fits.ok_or(HelloError::Long(length))?))
+    let checked_length = usize::try_from(length).ok().filter(|length| *length <= length_max);
+    Ok(bytes.get(..checked_length.ok_or(HelloError::Long(length))?))
 }
 
 #[cfg(test)]

@@ -91,6 +91,7 @@ impl Mux {
             }
             Header::Stop { channel, code } => self.receive_stop(channel, code),
             Header::Credit { channel, bytes } => self.receive_credit(channel, bytes),
+            // `Room` extends the send window of the whole session.
             Header::Room { bytes } => {
                 let credit = self.outbox.credit.checked_add(bytes);
                 let credit = credit.filter(|credit| bytes > 0 && *credit <= self.theirs.session_window);
@@ -105,8 +106,9 @@ impl Mux {
             }
             Header::Pong { number } => self.receive_pong(number),
             Header::Close { code, length } => {
-                let fits = usize::try_from(length).ok().filter(|length| *length <= REASON_BYTES_MAX);
-                let remaining = fits.ok_or_else(|| format!("a reason of {length} bytes"))?;
+                let checked_length =
+                    usize::try_from(length).ok().filter(|length| *length <= REASON_BYTES_MAX);
+                let remaining = checked_length.ok_or_else(|| format!("a reason of {length} bytes"))?;
                 self.receive_reason(code, remaining, Vec::new());
                 Ok(())
             }

@@ -33,7 +33,8 @@ pub(super) struct Outbox {
     pub(super) close: Option<(CloseCode, String)>,
 }
 
-/// Ping state. A reply shows that the peer is alive and has received everything sent before the ping.
+/// Ping state. The answer to a ping shows that the peer is alive and has received everything sent before the
+/// ping.
 #[derive(Debug, Default)]
 pub(super) struct Pings {
     /// Whether a ping needs to be sent.
@@ -42,10 +43,10 @@ pub(super) struct Pings {
     pub(super) sent: u64,
     /// The number of the last ping that was answered.
     pub(super) answered: u64,
-    /// The number of the peer's last ping, if we still have to reply.
+    /// The number of the peer's last ping, if we still have to answer it.
     pub(super) unanswered: Option<u64>,
-    /// Pairs of a ping number and a channel, where the reply to the ping confirms that the channel was
-    /// delivered.
+    /// Pairs of a ping number and a channel. The answer to that ping confirms that the peer has received the
+    /// channel's whole stream.
     pub(super) deliveries: BTreeSet<(u64, u64)>,
 }
 
@@ -118,7 +119,7 @@ impl Mux {
             || self.inbox.has_window_to_grant()
     }
 
-    /// Schedules a liveness ping. Returns the number that the reply will carry.
+    /// Schedules a liveness ping. Returns the number that the answer will carry.
     pub(crate) fn ping(&mut self) -> u64 {
         if self.ended.is_none() { self.outbox.pings.request_ping() } else { 0 }
     }
@@ -144,6 +145,7 @@ impl Mux {
             batch.put_header(Header::Pong { number });
         }
         if let Some(bytes) = self.inbox.take_credit_grant() {
+            // `Room` extends the peer's send window for the whole session.
             batch.put_header(Header::Room { bytes });
         }
         while let Some(id) = self.outbox.control_queue.pop_front() {

@@ -282,7 +282,7 @@ fn a_hundred_thousand_closed_channels_leak_no_state() {
 }
 
 #[test]
-fn delivery_is_confirmed_by_a_ping_reply() {
+fn delivery_is_confirmed_by_a_pong() {
     let mut pair = pair(LARGE);
     let id = open(&mut pair.dialer).unwrap();
     write(&mut pair.dialer, id, "all of it");
@@ -393,7 +393,7 @@ fn a_million_hostile_opens_stay_within_the_bounds() {
 }
 
 #[test]
-fn a_flood_of_pings_gets_one_answer() {
+fn a_flood_of_pings_gets_one_pong() {
     let mut acceptor = pair(SMALL).acceptor;
     for number in 1..=100_000 {
         acceptor.receive(&bytes_of(&[Header::Ping { number }]));

@@ -103,7 +103,8 @@ impl PortCertificate {
     }
 }
 
-/// Returns the mesh member that a completed handshake authenticated, if any.
+/// Returns the mesh member that a completed handshake authenticated, if any. `verdict` is the result of that
+/// handshake's certificate check.
 pub(crate) fn authenticated_peer(verdict: &Verdict) -> Option<PeerIdentity> {
     verdict.get()?.as_ref().ok().cloned()
 }

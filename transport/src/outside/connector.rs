@@ -38,6 +38,7 @@ impl WebConnector {
     pub async fn connect(&self, host: &str, stream: TcpStream) -> io::Result<VisitorStream> {
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         let secured = Box::pin(TlsConnector::from(Arc::clone(&self.0)).connect(name, stream)).await?;
+        // `VisitorStream` is a boxed byte stream, which also serves for outgoing connections.
         Ok(VisitorStream::new(Box::new(secured)))
     }
 }

@@ -34,6 +34,7 @@ impl PortTls {
     /// # Cancel safety
     /// Cancelling closes the connection.
     pub async fn accept(self, stream: TcpStream) -> io::Result<SecuredStream> {
+        // The handshake stores the result of checking the client's certificate in `verdict`.
         let HandshakeSetup { config, verdict } = self.setup(None)?;
         let stream = Box::pin(TlsAcceptor::from(Arc::new(config)).accept(stream)).await?;
         Ok(SecuredStream { stream: VisitorStream::new(Box::new(stream)), peer: authenticated_peer(&verdict) })

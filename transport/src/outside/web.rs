@@ -29,6 +29,7 @@ pub async fn accept_https(
     mesh: Credentials,
 ) -> io::Result<SecuredStream> {
     let setup = Tls::new(mesh).web_acceptor(certificate.map(PortCertificate::presented));
+    // The handshake stores the result of checking the client's certificate in `verdict`.
     let HandshakeSetup { config, verdict } = setup.map_err(invalid)?;
     let stream = Box::pin(TlsAcceptor::from(Arc::new(config)).accept(stream)).await?;
     Ok(SecuredStream { stream: VisitorStream::new(Box::new(stream)), peer: authenticated_peer(&verdict) })

@@ -15,7 +15,7 @@ const INITIAL_CHANNELS: u32 = 64;
 /// The peer's channel limit in one session, and the number of channels that it has open.
 #[derive(Debug)]
 pub(super) struct Allowance {
-    open: Mutex<Usage>,
+    usage: Mutex<Usage>,
     channels_max: u32,
 }
 
@@ -38,7 +38,7 @@ pub(super) fn initial_limit(channels_max: u32) -> u32 {
 impl Allowance {
     /// Creates the allowance for a new session.
     pub(super) fn new(channels_max: u32) -> Self {
-        Self { open: Mutex::new(Usage { channels: 0, allowed: initial_limit(channels_max) }), channels_max }
+        Self { usage: Mutex::new(Usage { channels: 0, allowed: initial_limit(channels_max) }), channels_max }
     }
 
     /// Counts a new channel, and raises the limit if half of it is now in use.
@@ -50,12 +50,12 @@ impl Allowance {
     }
 
     fn raise_limit(&self) -> Option<u32> {
-        let mut open = self.open.lock();
-        open.channels += 1;
-        let raise = open.allowed < self.channels_max && open.channels >= open.allowed.div_ceil(2);
+        let mut usage = self.usage.lock();
+        usage.channels += 1;
+        let raise = usage.allowed < self.channels_max && usage.channels >= usage.allowed.div_ceil(2);
         raise.then(|| {
-            open.allowed = open.allowed.saturating_mul(2).min(self.channels_max);
-            open.allowed
+            usage.allowed = usage.allowed.saturating_mul(2).min(self.channels_max);
+            usage.allowed
         })
     }
 }
@@ -64,7 +64,7 @@ impl Allowance {
 
 impl Drop for AcceptedChannel {
     fn drop(&mut self) {
-        self.0.open.lock().channels -= 1;
+        self.0.usage.lock().channels -= 1;
     }
 }
 

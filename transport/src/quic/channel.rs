@@ -67,12 +67,12 @@ impl QuicReader {
     }
 
     fn fail_with(&mut self, error: io::Error) -> ReadError {
-        use quinn::ReadError as Quinn;
-        let error = match error.downcast::<Quinn>() {
-            Ok(Quinn::Reset(code)) => ReadError::Reset(reset_code(code)),
-            Ok(Quinn::ConnectionLost(error)) => ReadError::Session(self.connection.end_reason(&error)),
-            Ok(Quinn::ClosedStream) => ReadError::Stopped,
-            Ok(other @ (Quinn::IllegalOrderedRead | Quinn::ZeroRttRejected)) => {
+        use quinn::ReadError as QuinnError;
+        let error = match error.downcast::<QuinnError>() {
+            Ok(QuinnError::Reset(code)) => ReadError::Reset(reset_code(code)),
+            Ok(QuinnError::ConnectionLost(error)) => ReadError::Session(self.connection.end_reason(&error)),
+            Ok(QuinnError::ClosedStream) => ReadError::Stopped,
+            Ok(other @ (QuinnError::IllegalOrderedRead | QuinnError::ZeroRttRejected)) => {
                 ReadError::Session(SessionClosed::Transport(other.to_string()))
             }
             Err(other) => ReadError::Session(SessionClosed::Transport(other.to_string())),
@@ -142,14 +142,14 @@ impl QuicWriter {
 
 impl RawWriter for QuicWriter {
     fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &mut Bytes) -> Poll<Result<(), WriteError>> {
-        use quinn::WriteError as Quinn;
+        use quinn::WriteError as QuinnError;
         let written =
             self.connection.send_buffer.poll_write(cx, &mut self.stream, &mut self.reserve_state, bytes);
         let error = match ready!(written) {
             Ok(()) => return Poll::Ready(Ok(())),
-            Err(Quinn::Stopped(code)) => WriteError::Stopped(reset_code(code)),
-            Err(Quinn::ConnectionLost(error)) => WriteError::Session(self.connection.end_reason(&error)),
-            Err(Quinn::ClosedStream | Quinn::ZeroRttRejected) => WriteError::Ended,
+            Err(QuinnError::Stopped(code)) => WriteError::Stopped(reset_code(code)),
+            Err(QuinnError::ConnectionLost(error)) => WriteError::Session(self.connection.end_reason(&error)),
+            Err(QuinnError::ClosedStream | QuinnError::ZeroRttRejected) => WriteError::Ended,
         };
         Poll::Ready(Err(error))
     }

@@ -12,9 +12,9 @@ pub(super) struct SharedConnection {
     connection: Connection,
     pub(super) send_buffer: SendBuffer,
     /// The code and reason with which we closed the session.
-    closing: OnceLock<(CloseCode, String)>,
+    local_close: OnceLock<(CloseCode, String)>,
     /// The close reason, as first reported.
-    ended: OnceLock<SessionClosed>,
+    reported_reason: OnceLock<SessionClosed>,
 }
 
 // === impl SharedConnection ===
@@ -22,7 +22,7 @@ pub(super) struct SharedConnection {
 impl SharedConnection {
     pub(super) fn new(connection: Connection, send_window: u64) -> Self {
         let send_buffer = SendBuffer::new(connection.clone(), send_window);
-        Self { connection, send_buffer, closing: OnceLock::new(), ended: OnceLock::new() }
+        Self { connection, send_buffer, local_close: OnceLock::new(), reported_reason: OnceLock::new() }
     }
 
     pub(super) fn quinn(&self) -> &Connection {
@@ -36,12 +36,12 @@ impl SharedConnection {
             // connections directly, without going through the sessions.
             ConnectionError::LocallyClosed => {
                 let shut_down = || (CloseCode::SHUTDOWN, "shutting down".to_owned());
-                let (code, reason) = self.closing.get().cloned().unwrap_or_else(shut_down);
+                let (code, reason) = self.local_close.get().cloned().unwrap_or_else(shut_down);
                 SessionClosed::Local { code, reason }
             }
             other => reason::session_closed(other),
         };
-        self.ended.get_or_init(reason).clone()
+        self.reported_reason.get_or_init(reason).clone()
     }
 
     pub(super) fn closed_reason(&self) -> Option<SessionClosed> {
@@ -51,7 +51,7 @@ impl SharedConnection {
     /// Closes the session. A second call does nothing.
     pub(super) fn close(&self, code: CloseCode, reason: &str) {
         let reason = shorten_reason(reason);
-        if self.closed_reason().is_none() && self.closing.set((code, reason.to_owned())).is_ok() {
+        if self.closed_reason().is_none() && self.local_close.set((code, reason.to_owned())).is_ok() {
             self.connection.close(code.0.into(), reason.as_bytes());
         }
     }

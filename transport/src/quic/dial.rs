@@ -73,6 +73,7 @@ impl QuicDialer {
         for socket in self.resolve(address).await? {
             match self.connect(address, socket, JOIN_PROTOCOL, None).await {
                 Ok(VerifiedConnection { connection, .. }) => {
+                    // An empty request means: renew the certificate presented in the handshake.
                     return join_client::send_request(&connection, address, &[]).await;
                 }
                 Err(error) => failure = error,
@@ -90,6 +91,7 @@ impl QuicDialer {
     ) -> Result<VerifiedConnection, DialError> {
         let failed = |reason: String| DialError::Transport { address: address.clone(), reason };
         let dialer = self.0.tls.dialer(protocol, expected);
+        // The handshake stores the result of checking the peer's certificate in `verdict`.
         let HandshakeSetup { config: tls, verdict } = dialer.map_err(|error| failed(error.to_string()))?;
         let mut config = ClientConfig::new(crypto::client(tls).map_err(|error| failed(error.to_string()))?);
         config.transport_config(Arc::clone(&self.0.dialing)).token_store(Arc::new(quinn::NoneTokenStore));

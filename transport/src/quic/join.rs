@@ -9,7 +9,8 @@ use crate::{
     tls::{Admission, ProvenKey},
 };
 
-/// Returns the key and certificates that a joining host presented, if this was a join handshake.
+/// Returns the key and certificates that a joining host presented, if this was a join handshake. `admission`
+/// recorded them during the handshake.
 pub(super) fn proven_key<'a>(admission: &'a Admission, connection: &Connection) -> Option<&'a ProvenKey> {
     let data = connection.handshake_data()?.downcast::<HandshakeData>().ok()?;
     admission.newcomer(data.protocol.as_deref())

@@ -49,8 +49,10 @@ async fn handshake(
     remote: Address,
 ) -> Result<Arrival, HandshakeError> {
     let failed = |reason: String| HandshakeError::Transport { remote: remote.clone(), reason };
+    // If joining hosts are admitted, `admission` records whether this peer is one, and its key.
     let admission = socket.admits_newcomers.load(Relaxed).then(Arc::<Admission>::default);
     let acceptor = socket.tls.acceptor(admission.as_ref());
+    // The handshake stores the result of checking the peer's certificate in `verdict`.
     let HandshakeSetup { config: tls, verdict } = acceptor.map_err(|error| failed(error.to_string()))?;
     let tls = crypto::server(tls).map_err(|error| failed(error.to_string()))?;
     let config = socket.accepting.as_ref().map(|base| {

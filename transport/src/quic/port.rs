@@ -130,6 +130,7 @@ impl QuicPort {
 
 impl PortSettings {
     fn setup(&self, tls: PortTls) -> io::Result<HandshakeSetup<ServerConfig>> {
+        // The handshake stores the result of checking the client's certificate in `verdict`.
         let HandshakeSetup { config, verdict } = tls.setup(Some(&self.protocol))?;
         let mut config = ServerConfig::with_crypto(crypto::server(config).map_err(io::Error::other)?);
         config.transport_config(Arc::clone(&self.transport)).max_incoming(INCOMING_MAX);
