@@ -4,10 +4,11 @@
 //! member list is stored, so an unavailable member keeps its mailboxes. Each member changes only its own
 //! entry.
 //!
-//! An owner serves a mailbox once no other member can hold rows of it. A member confirms this in one of two
-//! ways: it finishes the handover of that mailbox, or it reports that it is *clear*, meaning that it holds no
-//! rows of any mailbox for which the owner outranks it. A clear report stays valid until either member's
-//! entry changes, since only then can the member own such a mailbox again.
+//! An owner serves a mailbox once no other member can hold rows of that mailbox. A member confirms that it
+//! holds none in one of two ways. Either the member finishes the handover of that mailbox, or it reports that
+//! it is *clear*: it holds no rows of any mailbox for which the owner has the higher rank. A clear report
+//! stays valid until the entry of the member or of the owner changes, since only then can the member own such
+//! a mailbox again.
 //!
 //! An entry also identifies the member's store. A node that returns with a different store, or an older copy,
 //! counts as away (unavailable) until an operator forgets it.
@@ -128,6 +129,7 @@ pub(super) enum Location {
     Claim(String),
     /// The mailbox has to be read from a shared store.
     Load,
+    /// The mailbox cannot be served yet. The call waits until the instance's state changes.
     Wait,
 }
 
@@ -142,9 +144,9 @@ pub(super) fn mailbox_hash(mailbox: &str) -> u64 {
 }
 
 impl Member {
-    /// Whether the member has changed its store since the earlier entry, or was forgotten while serving. A
-    /// graceful leave passes through `Leaving`, so going from `Serving` to `Left` in one version means
-    /// forgotten.
+    /// Whether the member has changed its store since the earlier entry, or was forgotten by an operator
+    /// while serving. A graceful leave passes through `Leaving`, so a change from `Serving` to `Left` in one
+    /// version means that the member was forgotten.
     pub(super) fn has_lost_rows_since(&self, earlier: &Self) -> bool {
         let is_next = self.version == earlier.version.saturating_add(1);
         are_different(self.store, earlier.store)
@@ -259,8 +261,8 @@ impl Members {
             .find(|node| self.peers.get(*node).is_some_and(|peer| peer.stands_in_for.contains(&name)))
     }
 
-    /// Locates a mailbox from the members' reports. `sharers` are the members that hold part of it, unless
-    /// they have left.
+    /// Locates a mailbox from the members' reports. `sharers` are the members that hold part of the mailbox.
+    /// Sharers that have left are ignored.
     pub(super) fn locate(&self, mailbox: &str, sharers: &BTreeSet<String>) -> Location {
         match self.owner(mailbox) {
             None => self.unavailable().next().cloned().map_or(Location::Wait, Location::Away),
@@ -370,7 +372,8 @@ impl Members {
             if is_newer {
                 let mut member = *member;
                 // A peer has a newer entry for this node. Only the node itself creates such an entry, and it
-                // stores the entry first, so the local store must be new or an older copy. Mark it as lost.
+                // stores the entry before sending it. The local store must therefore be new or an older copy,
+                // so mark the original store as lost.
                 if is_own && member.standing != Standing::Left && !are_different(member.store, self.store) {
                     member.store = self.store.map(StoreId::other);
                 }
@@ -421,7 +424,8 @@ impl Members {
     }
 
     /// Returns the live peers that need an exchange: they have no valid clear report, or have not received
-    /// this instance's current state.
+    /// this instance's current state. `kept` has the hashes of the mailboxes that this instance serves while
+    /// their owner is away.
     pub(super) fn peers_to_update(&self, kept: &BTreeSet<u64>) -> Vec<String> {
         let is_up_to_date = |name: &String| {
             let Some(Peer { is_clear, last_sent: Some(last_sent), .. }) = self.peers.get(name) else {

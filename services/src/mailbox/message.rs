@@ -16,7 +16,8 @@ use crate::mailbox::{
 pub const PAYLOAD_BYTES_MAX: usize = 4 << 20;
 /// Maximum length in bytes of each of id, key and content type. Longer ones are rejected.
 const LABEL_BYTES_MAX: usize = 256;
-/// Maximum total size in bytes of the headers and the signature. Larger messages are rejected.
+/// Maximum size in bytes of all headers together. The same limit applies separately to the signature. Larger
+/// messages are rejected.
 const HEADER_BYTES_MAX: usize = 16 << 10;
 
 /// A message to send to a mailbox.

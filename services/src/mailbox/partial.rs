@@ -1,9 +1,9 @@
 //! Marks the mailboxes that an instance holds only in part. Pure.
 //!
-//! An instance stores a mark before it sends the first row of a mailbox to another instance, and together
-//! with the first row that it receives from one. An instance that has rows of an unmarked mailbox therefore
-//! has all of them, and is the only such instance. It serves the mailbox even while the owner, or a member
-//! that has not reported, is away.
+//! An instance stores a mark before it sends the first row of a mailbox to another instance. It also stores a
+//! mark together with the first row that it receives from another instance. An instance that has rows of an
+//! unmarked mailbox therefore has all rows of that mailbox. That instance serves the mailbox even while the
+//! owner, or a member that has not reported, is away (unavailable).
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -44,9 +44,9 @@ impl Instance {
         };
         self.flush(store, true).await?;
         self.with(|state| (state.store, state.has_lost_database) = (record.clone(), is_lost));
-        // Remember this store for the next start, unless it is a shared database that replaces a lost one. A
-        // replaced file is still remembered, because this instance's member entry already records the
-        // mismatch.
+        // Record this store for the next start, unless it is a shared database that replaces a lost database.
+        // A file that replaces a lost file is recorded, because this instance's member entry already shows
+        // the mismatch.
         match record.filter(|_| !is_lost) {
             Some(record) => last_store.set(&self.node, record).await,
             None => Ok(()),
@@ -59,9 +59,12 @@ impl Instance {
         let Some(id) = id.map(|id| id.to_string()) else { return Ok(None) };
         // Wait until the directory has been filled.
         self.node.knows_mesh().await;
-        let answers = self.client.each(|one| async move { one.report().timeout(REPORT_MAX).await }).await;
+        let replies = self
+            .client
+            .each(|instance_client| async move { instance_client.report().timeout(REPORT_MAX).await })
+            .await;
         let mut is_lost = None;
-        for report in reports(answers, |_, _| NodeReport::default()) {
+        for report in reports(replies, |_, _| NodeReport::default()) {
             match report
                 .store
                 .filter(|_| report.is_shared == Some(true) && self.instances.allow(&report.node))

@@ -66,6 +66,7 @@ pub struct MailboxService {
     instances: Instances,
     gateways: Vec<String>,
     topics: Option<Topics>,
+    /// Whether the instance keeps its mailboxes at shutdown, instead of handing them over.
     keeps_on_stop: bool,
 }
 
@@ -457,9 +458,12 @@ impl Mailbox for Handler {
     }
 
     async fn overview(&self) -> Vec<NodeReport> {
-        let answers =
-            self.instance().client.each(|one| async move { one.report().timeout(REPORT_MAX).await }).await;
-        reports(answers, |node, why| NodeReport { node, silent: Some(why), ..NodeReport::default() })
+        let replies = self
+            .instance()
+            .client
+            .each(|instance_client| async move { instance_client.report().timeout(REPORT_MAX).await })
+            .await;
+        reports(replies, |node, why| NodeReport { node, silent: Some(why), ..NodeReport::default() })
     }
 
     async fn report(&self) -> NodeReport {

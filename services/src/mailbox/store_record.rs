@@ -55,7 +55,8 @@ impl StoreRecord {
 }
 
 impl LastStore {
-    /// Returns the store that the node last had at this store's location. Warns if the location has changed.
+    /// Returns the identity of the store that the node last had at the location of `current`. Warns if the
+    /// location has changed.
     pub(super) async fn earlier(
         &self,
         node: &NodeRef,

@@ -66,10 +66,9 @@ impl Subscriptions {
         Self { topics, running: Mutex::default() }
     }
 
-    /// Awaits `configure`, which changes the settings of the mailbox named by `configured`, if any. Then
-    /// starts and stops subscriptions to match the settings of all mailboxes. If a subscription is started
-    /// for a filter that `configure` did not add, it may have missed messages, so it starts with a gap
-    /// marker.
+    /// Awaits the future `configure`, and then starts and stops subscriptions to match the settings of all
+    /// mailboxes. `configured` names the mailbox whose settings that future changes, if any. A subscription
+    /// for a filter that `configure` did not add may have missed messages, so it starts with a gap marker.
     pub(super) async fn update(
         &self,
         instance: &Arc<Instance>,

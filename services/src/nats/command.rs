@@ -16,6 +16,7 @@ pub(super) enum Command<'a> {
     Subscribe {
         filter: &'a str,
         group: Option<&'a str>,
+        /// The subscription id, which the client chooses.
         sid: &'a str,
     },
     /// Unsubscribes immediately, or after a total number of messages.

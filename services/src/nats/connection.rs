@@ -54,6 +54,7 @@ pub(super) struct Accepted {
     /// The connection's sequence number on this port.
     pub(super) id: u64,
     pub(super) ip: IpAddr,
+    /// The connection's slot in the port's connection limit.
     pub(super) share: Share,
 }
 
@@ -109,10 +110,11 @@ pub(super) async fn serve(shared: Arc<Shared>, stream: TcpStream, accepted: Acce
     }
 }
 
+/// Sends the `INFO` line, performs the TLS handshake if the port has a certificate, and runs the session.
 async fn greet(shared: Arc<Shared>, mut stream: TcpStream, accepted: Accepted) -> io::Result<()> {
     let (settings, node) = (&shared.settings, &shared.node);
-    // Clients select features by version. With an older version, they ask for a newer server instead of
-    // reporting that JetStream is not enabled.
+    // Clients select features by the server's version. If the server reported an older version, clients would
+    // ask for a newer server instead of reporting that JetStream is not enabled.
     let info = serde_json::json!({
         "server_id": node.id().to_string(), "server_name": node.name(), "version": "2.9.0", "proto": 1, "go": "",
         "host": shared.address.ip(), "port": shared.address.port(), "headers": true, "max_payload": PAYLOAD_BYTES_MAX,
@@ -323,7 +325,7 @@ impl Client {
             .inspect_err(|why| tracing::info!(target: "qmesh::nats", %why, "a client is refused"));
         let name = self
             .authenticated
-            .insert(authenticated.map_err(|_unnamed| Violation::Unauthorized)?)
+            .insert(authenticated.map_err(|_auth_error| Violation::Unauthorized)?)
             .caller
             .to_string();
         self.share = None;

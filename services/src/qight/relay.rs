@@ -45,6 +45,7 @@ pub(super) struct Relay {
 
 /// A connection, and the token of its `HELLO`.
 struct Client {
+    /// The QUIC connection of the external client, after its handshake.
     connection: QuicVisitor,
     token: Mutex<Option<String>>,
 }
@@ -71,7 +72,9 @@ impl Relay {
                 },
                 () = &mut auth_deadline, if self.caller(&client).is_err() => return,
                 stream = client.connection.accept(), if commands.len() < COMMANDS_MAX => match stream {
-                    Some(stream) => commands.push(timeout(COMMAND_MAX, Box::pin(self.answer(&client, stream)))),
+                    Some(stream) => {
+                        commands.push(timeout(COMMAND_MAX, Box::pin(self.handle_command(&client, stream))));
+                    }
                     None => break,
                 },
             }
@@ -81,11 +84,13 @@ impl Relay {
         commands.count().await;
     }
 
+    /// Authenticates the client, and checks that its credentials have not expired or been revoked.
     fn caller(&self, client: &Client) -> Result<Caller, String> {
-        let named = self.settings.callers.name(client.connection.peer(), client.token.lock().as_deref());
-        let named = named.map_err(|why| why.to_string())?;
-        check_proof(&self.node, &named.caller, named.until).map_err(|why| why.to_string())?;
-        Ok(named.caller)
+        let authenticated =
+            self.settings.callers.name(client.connection.peer(), client.token.lock().as_deref());
+        let authenticated = authenticated.map_err(|why| why.to_string())?;
+        check_proof(&self.node, &authenticated.caller, authenticated.until).map_err(|why| why.to_string())?;
+        Ok(authenticated.caller)
     }
 
     /// Returns a mailbox client that acts for this Qight client, if the node's rules let it call this method.
@@ -97,11 +102,11 @@ impl Relay {
         Ok(self.mailboxes.acting(Acting { caller: caller.to_string(), may_receive }))
     }
 
-    async fn answer(&self, client: &Client, mut stream: QuicStream) -> io::Result<()> {
+    async fn handle_command(&self, client: &Client, mut stream: QuicStream) -> io::Result<()> {
         let limit =
             UNAUTHENTICATED_BYTES_MAX + if self.caller(client).is_ok() { PAYLOAD_BYTES_MAX } else { 0 };
         let bytes = stream.read_to_end(limit).await;
-        let answer = match bytes.as_deref().map(Command::parse) {
+        let reply = match bytes.as_deref().map(Command::parse) {
             Err(_) => "ERROR: the command is too large or truncated\n".to_owned(),
             Ok(None) => String::new(),
             Ok(Some(Command::Unknown)) => "ERROR: Unknown command\n".to_owned(),
@@ -126,7 +131,7 @@ impl Relay {
                 .await;
             }
         };
-        stream.write(answer.as_bytes()).await
+        stream.write(reply.as_bytes()).await
     }
 
     async fn send(&self, client: &Client, envelope: &Envelope<'_>) -> Result<(), String> {
@@ -150,8 +155,8 @@ impl Relay {
     }
 }
 
-/// Sends the messages, and acknowledges them once QUIC has confirmed the whole answer. Otherwise they are
-/// dropped, which releases them.
+/// Sends the messages, and acknowledges them once QUIC has confirmed the whole reply. If the reply is not
+/// confirmed, the deliveries are dropped, which releases the messages.
 async fn deliver(deliveries: Vec<Delivery>, mut stream: QuicStream) -> io::Result<()> {
     for delivery in &deliveries {
         let mut bytes = Vec::new();

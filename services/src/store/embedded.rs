@@ -168,11 +168,11 @@ impl Store for Embedded {
         let path = self.path.clone().or_else(|| folder.map(|folder| folder.join(FILE)));
         let path = path
             .ok_or_else(|| StoreError::new("the node has no data directory; name a file: Embedded::file"))?;
-        let until = Instant::now() + IN_USE_MAX;
+        let deadline = Instant::now() + IN_USE_MAX;
         let opened = loop {
             let path = path.clone();
             match blocking(move || open_file(&path)).await? {
-                Err(redb::Error::DatabaseAlreadyOpen) if Instant::now() < until => {
+                Err(redb::Error::DatabaseAlreadyOpen) if Instant::now() < deadline => {
                     sleep(IN_USE_MAX / 100).await
                 }
                 opened => break opened,

@@ -46,6 +46,7 @@ impl MailboxState {
         limits: &Limits,
     ) -> Result<(), MailboxError> {
         let dead = self.dead.usage;
+        // `fate` is the message's state. Dead letters have limits of their own.
         match entry.fate {
             MessageState::Dead(_) if dead.fits(entry.bytes, limits.dead_messages, limits.dead_bytes) => {
                 Ok(())

@@ -21,6 +21,7 @@ impl MailboxState {
 
     /// Adds a dead letter for a row whose entry cannot be read.
     pub(super) fn add_unreadable(&mut self, seq: Seq, why: &str, ctx: &mut StepContext<'_>) {
+        // Build a placeholder entry. `add_damaged` sets its state (`fate`) and marks it as damaged.
         let entry = Entry {
             sender: "node/unknown".into(),
             id: format!("damaged-{}-{}", seq.at, seq.origin).into(),

@@ -81,7 +81,8 @@ impl MailboxState {
         self.check_sender(seq, ctx);
     }
 
-    /// Applies the sender rules to a message that a second (fallback) node accepted without knowing them.
+    /// Applies the mailbox's sender rules to a message that a second (fallback) node accepted. That node did
+    /// not know the rules.
     fn check_sender(&mut self, seq: Seq, ctx: &mut StepContext<'_>) {
         let Some(item) = self.live.items.get(seq).filter(|item| item.entry.unchecked) else { return };
         // Leave the message unchecked for now, since the settings may still come from a third instance.

@@ -17,6 +17,7 @@ pub(super) struct Queue {
     pub(super) usage: Usage,
     /// The messages that may be delivered now, at most one per key.
     ready: Sorted<Seq>,
+    /// The waiting and in-progress messages of each ordering key.
     keys: BTreeMap<Arc<str>, KeyQueue>,
     /// The time at which each message's current phase ends.
     timers: Sorted<(u64, Seq)>,

@@ -60,11 +60,11 @@ impl MailboxState {
 
     /// Gives a receiver no further messages. Its leases stay.
     pub(in crate::mailbox) fn close(&mut self, receiver: u64) {
-        if let Some(receiving) = self.receivers.get_mut(&receiver) {
-            if std::mem::take(&mut receiving.is_open) {
+        if let Some(receiver_state) = self.receivers.get_mut(&receiver) {
+            if std::mem::take(&mut receiver_state.is_open) {
                 self.changed.notify_waiters();
             }
-            if receiving.leased.is_empty() {
+            if receiver_state.leased.is_empty() {
                 self.receivers.remove(&receiver);
             }
         }
@@ -82,7 +82,7 @@ impl MailboxState {
             .receivers
             .get(&receiver)
             .into_iter()
-            .flat_map(|receiving| receiving.leased.difference(&kept));
+            .flat_map(|receiver_state| receiver_state.leased.difference(&kept));
         for seq in leased.copied().collect::<Vec<_>>() {
             self.side_of(seq).into_iter().for_each(|side| self.release(side, seq, ctx));
         }
@@ -111,18 +111,19 @@ impl MailboxState {
             let next = self.queue(side).first_ready().map(|seq| {
                 (seq, self.queue(side).items[seq].entry.bytes, self.queue(side).items[seq].entry.alone)
             });
-            let receiving = self.receivers.get_mut(&receiver).filter(|receiving| receiving.is_open)?;
-            let has_capacity = receiving.usage.fits(0, prefetch.into(), HELD_BYTES_MAX)
+            let receiver_state =
+                self.receivers.get_mut(&receiver).filter(|receiver_state| receiver_state.is_open)?;
+            let has_capacity = receiver_state.usage.fits(0, prefetch.into(), HELD_BYTES_MAX)
                 && read_bytes < ROUND_BYTES
                 && leases.len() < max_count;
-            let is_idle = receiving.leased.is_empty();
+            let is_idle = receiver_state.leased.is_empty();
             let fits = |(_, _, needs_exclusive): &(_, _, bool)| {
-                has_capacity && (is_idle || !(*needs_exclusive || receiving.is_exclusive))
+                has_capacity && (is_idle || !(*needs_exclusive || receiver_state.is_exclusive))
             };
             let Some((seq, bytes, needs_exclusive)) = next.filter(fits) else { return Some(leases) };
-            (receiving.has_held_several, receiving.is_exclusive) = (!is_idle, needs_exclusive);
-            receiving.usage.add(bytes);
-            receiving.leased.insert(seq);
+            (receiver_state.has_held_several, receiver_state.is_exclusive) = (!is_idle, needs_exclusive);
+            receiver_state.usage.add(bytes);
+            receiver_state.leased.insert(seq);
             let holder = Holder { receiver, token: rand::random(), lease_ms };
             self.queue_mut(side).set_phase(seq, Phase::Leased(holder), Some(ctx.now + lease_ms));
             self.change(side, seq, ctx, |entry| {
@@ -142,6 +143,7 @@ impl MailboxState {
         if holder.token != token {
             return false;
         }
+        // `ending` is the action that the receiver requests for the lease.
         match (&settlement.ending, side) {
             (Ending::Ack, _) => {
                 self.delete_message(side, seq, ctx);
@@ -172,12 +174,14 @@ impl MailboxState {
         self.schedule(side, seq, ctx);
     }
 
-    /// Handles an expired lease. Any of the receiver's messages may have crashed it, so each is redelivered
-    /// exclusively. A message is dead-lettered only after an attempt in which the receiver held no other
-    /// message.
+    /// Handles an expired lease. Any message that the receiver held may have crashed the receiver, so each
+    /// such message is redelivered exclusively. A message is dead-lettered only after an attempt in which the
+    /// receiver held no other message.
     pub(super) fn expire_lease(&mut self, side: Side, seq: Seq, holder: Holder, ctx: &mut StepContext<'_>) {
-        let is_one_of_several =
-            self.receivers.get(&holder.receiver).is_some_and(|receiving| receiving.has_held_several);
+        let is_one_of_several = self
+            .receivers
+            .get(&holder.receiver)
+            .is_some_and(|receiver_state| receiver_state.has_held_several);
         if is_one_of_several
             && side == Side::Live
             && self.live.items[seq].entry.attempts >= ctx.limits.attempts
@@ -208,11 +212,11 @@ impl MailboxState {
     pub(super) fn unlease(&mut self, side: Side, seq: Seq) {
         let Some(item) = self.queue(side).items.get(seq) else { return };
         let (Phase::Leased(Holder { receiver, .. }), bytes) = (item.phase, item.entry.bytes) else { return };
-        let Some(receiving) = self.receivers.get_mut(&receiver) else { return };
-        if receiving.leased.remove(&seq) {
-            receiving.usage.remove(bytes);
+        let Some(receiver_state) = self.receivers.get_mut(&receiver) else { return };
+        if receiver_state.leased.remove(&seq) {
+            receiver_state.usage.remove(bytes);
         }
-        if !receiving.is_open {
+        if !receiver_state.is_open {
             self.close(receiver);
         }
     }

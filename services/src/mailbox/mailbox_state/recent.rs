@@ -24,7 +24,7 @@ pub(super) struct RecentIds {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Id {
     hash: IdHash,
-    until: u64,
+    expires_at: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,12 +42,12 @@ impl RecentIds {
             hasher.write_u8(half);
             hasher.finish()
         }));
-        Id { hash, until: entry.at.saturating_add(millis(limits.deduplication)) }
+        Id { hash, expires_at: entry.at.saturating_add(millis(limits.deduplication)) }
     }
 
     /// Whether the id is within its deduplication window and belongs to an earlier message.
     pub(super) fn has_id(&self, id: Id, now: u64) -> bool {
-        id.until > now && self.hashes.contains(&id.hash)
+        id.expires_at > now && self.hashes.contains(&id.hash)
     }
 
     pub(super) fn has_row(&self, seq: Seq) -> bool {
@@ -55,12 +55,20 @@ impl RecentIds {
     }
 
     /// Records the id of a row, unless its window has expired. Returns whether it was recorded.
-    pub(super) fn insert(&mut self, seq: Seq, Id { hash, until }: Id, now: u64, limits: &Limits) -> bool {
-        let is_new = until > now && self.hashes.insert(hash);
+    pub(super) fn insert(
+        &mut self,
+        seq: Seq,
+        Id { hash, expires_at }: Id,
+        now: u64,
+        limits: &Limits,
+    ) -> bool {
+        let is_new = expires_at > now && self.hashes.insert(hash);
         if is_new {
             // Setting the clock back must not extend the window.
-            self.rows
-                .insert(seq, Id { hash, until: until.min(now.saturating_add(millis(limits.deduplication))) });
+            self.rows.insert(
+                seq,
+                Id { hash, expires_at: expires_at.min(now.saturating_add(millis(limits.deduplication))) },
+            );
         }
         is_new
     }
@@ -77,11 +85,11 @@ impl RecentIds {
 
     /// When the first id expires, rounded up to a second so that ids expire in batches.
     pub(super) fn next_timer(&self) -> Option<u64> {
-        self.rows.first().map(|(_, first)| first.until.next_multiple_of(1000))
+        self.rows.first().map(|(_, first)| first.expires_at.next_multiple_of(1000))
     }
 
     pub(super) fn first_due(&self, now: u64) -> Option<Seq> {
-        self.rows.first().filter(|(_, first)| first.until <= now).map(|(seq, _)| seq)
+        self.rows.first().filter(|(_, first)| first.expires_at <= now).map(|(seq, _)| seq)
     }
 }
 

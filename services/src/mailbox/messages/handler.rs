@@ -42,7 +42,7 @@ pub(in crate::mailbox) fn server(gateways: Gateways) -> Server<MessagesContract,
 }
 
 impl Handler {
-    /// Returns a client that acts for the caller, which needs permission to call this method of
+    /// Returns a client that acts for the caller. The caller needs permission to call `method` of
     /// `mailbox.Mailbox`.
     fn client(&self, cx: &Context, method: &str) -> Result<Mailboxes, MailboxError> {
         let acting = self.gateways.acting(cx, method)?;

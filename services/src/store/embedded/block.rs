@@ -28,6 +28,7 @@ pub(super) struct PackedRow<'a> {
     pub(super) has_pieces: bool,
     /// The rest of the body, stored inline.
     pub(super) tail: &'a [u8],
+    /// The checksum of the entry.
     pub(super) entry_sum: u32,
     /// The checksum of the whole body.
     pub(super) body_sum: u32,

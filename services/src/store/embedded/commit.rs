@@ -23,7 +23,9 @@ const BLOCK_BYTES: usize = (32 << 10) - PAGE_OVERHEAD;
 pub(super) struct Totals {
     /// The number of the latest commit.
     pub(super) commit: u64,
+    /// The file's random seed for checksums.
     pub(super) salt: u64,
+    /// A sum over the contents of the tables, which shows whether rows are missing or outdated.
     pub(super) digest: u64,
     /// The bytes of all blocks and bodies.
     pub(super) bytes: u64,
@@ -188,12 +190,13 @@ impl<'t> Writer<'t> {
 
     /// Packs the rows of an earlier format into new blocks. The pieces of their bodies stay where they are.
     pub(super) fn upgrade(&mut self, transaction: &WriteTransaction) -> Result<(), redb::Error> {
-        // Resume after the old block that was taken last. No new block has a later key, so none is upgraded
-        // twice.
-        let mut taken: Option<(String, u64, u32)> = None;
+        // Resume after the old block that was taken last. No new block has a later key, so no block is
+        // upgraded twice.
+        let mut last_taken_key: Option<(String, u64, u32)> = None;
         loop {
-            let after =
-                taken.as_ref().map_or(Unbounded, |(name, at, origin)| Excluded((&**name, *at, *origin)));
+            let after = last_taken_key
+                .as_ref()
+                .map_or(Unbounded, |(name, at, origin)| Excluded((&**name, *at, *origin)));
             let next = self.blocks.range((after, Unbounded))?.next().transpose()?.map(|(key, block)| {
                 let (mailbox, at, origin) = key.value();
                 (mailbox.to_owned(), at, origin, block.value().to_vec())
@@ -201,7 +204,7 @@ impl<'t> Writer<'t> {
             let Some((mailbox, at, origin, block)) = next else { break };
             self.blocks.remove((&*mailbox, at, origin))?;
             legacy_rows(&block)?.into_iter().try_for_each(|row| self.upgrade_row(&mailbox, row))?;
-            taken = Some((mailbox, at, origin));
+            last_taken_key = Some((mailbox, at, origin));
         }
         if transaction.list_tables()?.any(|table| table.name() == ENTRIES.name()) {
             let entries = transaction.open_table(ENTRIES)?;

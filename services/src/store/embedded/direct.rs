@@ -1,8 +1,8 @@
 //! Direct I/O: writes that bypass the page cache.
 //!
-//! Every write is synced soon, so copying it to the page cache only adds time: for large messages, more than
-//! the disk takes. A direct write blocks on the disk, though, so a commit's pages are buffered and coalesced
-//! first.
+//! Every write is synced soon, so copying it to the page cache only adds time. For large messages, the copy
+//! takes longer than the disk write. However, a direct write blocks until the disk has the data, so a
+//! commit's pages are buffered and coalesced first.
 
 use std::{
     collections::BTreeMap,

@@ -22,7 +22,9 @@ pub(super) struct Inspection {
     pub(super) snapshot: Snapshot,
     /// Whether no rows are missing from the snapshot. Their entries and bodies may still be damaged.
     pub(super) has_all_rows: bool,
+    /// The checksums of the pages that the inspection has read.
     pub(super) sums: PageSums,
+    /// The changes in the journal that follow the snapshot.
     pub(super) replay: Replay,
     pub(super) has_damaged_sectors: bool,
     /// Human-readable descriptions of damage whose extent is unknown.

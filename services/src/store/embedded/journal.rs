@@ -62,6 +62,7 @@ enum Sector {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Trailer {
+    /// The table commit that the sector's records follow.
     commit: u64,
     /// Where the sector's records end, counted from the first record of the journal.
     end: usize,

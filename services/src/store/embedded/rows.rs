@@ -191,9 +191,9 @@ impl Rows {
     }
 }
 
-/// Returns changes that rewrite each damaged row, so that the mailbox detects the damage from the row's own
-/// checksums when it reads the row. If those checks would pass, as for a row from before format 4, the entry
-/// is emptied instead.
+/// Returns changes that rewrite each damaged row, so that the mailbox service detects the damage when it
+/// reads the row and verifies the row's own checksums. If a damaged row would pass that verification, as a
+/// row from before format 4 would, its entry is emptied.
 fn rewrites_for_damaged_rows(
     disk: &Disk,
     inspection: &Inspection,

@@ -48,6 +48,7 @@ struct Scan<'a> {
 
 /// Bytes that may hold rows, but that no intact page references.
 struct Orphan {
+    /// The commit that wrote the bytes, or `u64::MAX` for a damaged leaf of the latest commit.
     commit: u64,
     /// `None` if the rows may belong to any mailbox.
     mailbox: Option<Arc<str>>,

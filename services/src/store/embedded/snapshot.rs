@@ -56,6 +56,7 @@ pub(super) struct Snapshot {
 #[derive(Clone, Default)]
 pub(super) struct Leaf {
     pub(super) range: Range<u64>,
+    /// Whether the leaf's checksum is correct.
     pub(super) is_sound: bool,
 }
 

@@ -70,7 +70,7 @@ pub(super) async fn names(client: &Client) -> Result<Vec<String>, Error> {
 }
 
 /// Returns the rows `after` a sequence number, without their bodies. The first page takes ownership of the
-/// mailbox.
+/// mailbox for `holder`, which is the id of the session.
 pub(super) async fn page(
     client: &Client,
     holder: i64,

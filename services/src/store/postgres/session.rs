@@ -1,9 +1,9 @@
 //! Transactions that commit exactly once, even if connections break and servers fail over.
 //!
 //! A session owns mailboxes under one random *holder* id, across any number of reconnections. Each
-//! transaction first increments the session's counter in a row of `qmesh_mailboxes`. The row lock orders it
-//! after any transaction left over from a broken connection, and the counter reveals the outcome of earlier
-//! transactions:
+//! transaction first increments the session's counter in a row of `qmesh_mailboxes`. The row lock orders the
+//! transaction after any transaction left over from a broken connection, and the counter reveals the outcome
+//! of earlier transactions:
 //!
 //! | the count | means |
 //! |---|---|
@@ -46,7 +46,8 @@ const BEGIN: &str = "
 const SYNCED: &str = "SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') <> 'remote_apply'";
 /// Makes the commit asynchronous. If a crash loses the commit, the counter reveals it.
 const BUFFERED: &str = "SET LOCAL synchronous_commit = off";
-/// Returns the number of this transaction, and the identity of the store.
+/// Increments the session's counter. Returns the number of this transaction, and the identity of the store.
+/// Both numbers are kept in the column `holder` of special rows.
 const INCREMENT_COUNTER: &str = "
     INSERT INTO qmesh_mailboxes AS counter VALUES ($1, $2, now())
     ON CONFLICT (name) DO UPDATE SET holder = counter.holder + 1, since = now()
@@ -169,8 +170,8 @@ impl Session {
         };
         let number = with_timeout(async {
             let number = self.begin(&connection.client, is_synced).await?;
-            // Run the work unless the earlier attempt committed. In that case, this attempt's commit only
-            // makes the earlier one durable.
+            // Run the work unless the earlier attempt committed. If the earlier attempt did commit, this
+            // attempt's commit only makes the earlier commit durable.
             if unconfirmed.as_ref().is_none_or(|earlier| earlier.number >= number) {
                 *unconfirmed = None;
                 let result = work(Arc::clone(&connection.client), self.holder).await?;
