@@ -75,10 +75,10 @@ pub async fn shut_down(node: &Node, mut signals: Signals) -> ExitCode {
     await_shutdown_or_abort(node, node.shutdown(), &mut signals).await
 }
 
-/// Waits for a node to shut down. Another signal stops it immediately.
+/// Waits for `shutdown_future`, the node's graceful shutdown. Another signal ends the wait immediately.
 pub(super) async fn await_shutdown_or_abort(
     node: &Node,
-    end: impl Future<Output = ()>,
+    shutdown_future: impl Future<Output = ()>,
     signals: &mut Signals,
 ) -> ExitCode {
     tokio::select! {
@@ -87,7 +87,7 @@ pub(super) async fn await_shutdown_or_abort(
             tracing::warn!(target: "qmesh::run", "{signal} again: exiting immediately");
             ExitCode::from(INTERRUPTED)
         }
-        () = end => {
+        () = shutdown_future => {
             if node.unfinished().is_empty() {
                 tracing::info!(target: "qmesh::run", "the node has shut down");
                 ExitCode::SUCCESS

@@ -37,6 +37,7 @@ pub(super) fn read(add_flags: fn(Command) -> Command) -> Result<ParsedArgs, Exit
     })
 }
 
+/// Prints an error from parsing the command line (`Refused`), and returns the exit code.
 fn report_parse_error(refused: Refused) -> ExitCode {
     match refused {
         Refused::Settings(error) => problem::report(&error),

@@ -36,12 +36,12 @@ impl Exporting {
         }
         let (mut server, mut bound) = (JoinSet::new(), None);
         if let Some((HttpAddress(address), metrics)) = metrics.zip(export.metrics()) {
-            let refused = |error| {
+            let listen_error = |error| {
                 ProgramError::failed(format!("cannot listen on {address} for metrics: {error}"))
                     .hint("choose another address; --metrics 0 lets the system choose a port")
             };
-            let listener = TcpListener::bind(address).await.map_err(refused)?;
-            bound = Some(HttpAddress(listener.local_addr().map_err(refused)?));
+            let listener = TcpListener::bind(address).await.map_err(listen_error)?;
+            bound = Some(HttpAddress(listener.local_addr().map_err(listen_error)?));
             server.spawn(metrics.clone().serve(listener));
         }
         Ok(Self { export, server, address: bound })

@@ -27,7 +27,7 @@ pub fn has_colours(stream: &impl IsTerminal) -> bool {
     is_drawn_on(stream) && env::var_os("NO_COLOR").is_none_or(|set| set.is_empty())
 }
 
-/// Whether a stream is a terminal with colours and a cursor. One with `TERM=dumb` has neither.
+/// Whether a stream is a terminal with colours and a cursor. A terminal with `TERM=dumb` has neither.
 pub fn is_drawn_on(stream: &impl IsTerminal) -> bool {
     stream.is_terminal() && env::var_os("TERM").is_none_or(|terminal| terminal != "dumb")
 }

@@ -49,6 +49,8 @@ const LISTED_START_MAX: Duration = Duration::from_millis(250);
 /// How long a call stays queued while the service fails to restart. Long enough to ride out transient faults.
 const RESTART_WAIT: Duration = Duration::from_millis(500);
 
+/// The ractor actor of a service. `Process` is the node's simulated process, and has no effect outside a
+/// simulation.
 pub(crate) struct ServiceActor<C, S>(Process, PhantomData<fn(S) -> C>);
 
 pub(crate) struct ServiceArguments<C: Contract, S> {
@@ -88,6 +90,7 @@ impl<C: Serve<S>, S: Send + 'static> Actor for ServiceActor<C, S> {
         arguments: ServiceArguments<C, S>,
     ) -> Result<Self::State, ActorProcessingErr> {
         let ServiceArguments { inbox, core, factory, warm_up, lifecycle, restarts_on_demand } = arguments;
+        // `renew` cancels the tasks that the previous state spawned, and allows new tasks.
         core.tasks.renew();
         let created = catch_unwind(AssertUnwindSafe(|| factory("")));
         if restarts_on_demand && !matches!(created, Ok(Ok(_))) {
@@ -202,11 +205,11 @@ impl<C: Serve<S>, S: Send + 'static> ServiceState<C, S> {
                 self.runner.end_wait_for_key(&key, claimed);
                 Ok(())
             }
-            ServiceMessage::WarmUpFinished(warmed) => {
-                if warmed.is_err() && self.restarts_on_demand {
+            ServiceMessage::WarmUpFinished(warm_up_result) => {
+                if warm_up_result.is_err() && self.restarts_on_demand {
                     reject_queued_calls(&self.runner.inbox, &self.runner.core);
                 }
-                warmed.map_err(|why| format!("its warm-up failed: {why}"))?;
+                warm_up_result.map_err(|why| format!("its warm-up failed: {why}"))?;
                 self.start_or_unlist(actor).await
             }
             ServiceMessage::Start => self.start_or_unlist(actor).await,
@@ -234,7 +237,7 @@ impl<C: Serve<S>, S: Send + 'static> ServiceState<C, S> {
     /// Runs the `started` hook, and then accepts calls.
     ///
     /// # Errors
-    /// The job failed or panicked.
+    /// The hook failed or panicked.
     async fn start(&mut self, actor: Mailbox) -> Result<(), ActorProcessingErr> {
         if let Some(NamedJob { name, job }) = self.lifecycle.started.clone() {
             let started = self.runner.run_job(name, &*job).await?;
@@ -283,17 +286,17 @@ impl<C: Serve<S>, S: Send + 'static> ServiceState<C, S> {
     /// already been reported.
     ///
     /// # Errors
-    /// The job panicked.
+    /// The hook panicked.
     pub(super) async fn run_stopping_hook(
         &mut self,
         limit: Duration,
     ) -> Result<Result<(), String>, ActorProcessingErr> {
         let Some(NamedJob { name, job }) = self.lifecycle.stopping.clone() else { return Ok(Ok(())) };
-        let ended = match timeout(limit, self.runner.run_job(name, &*job)).await {
-            Ok(ended) => ended?,
+        let result = match timeout(limit, self.runner.run_job(name, &*job)).await {
+            Ok(result) => result?,
             Err(_elapsed) => Err(format!("it did not finish within {}", HumanDuration(limit))),
         };
-        Ok(ended.inspect_err(|why| self.report_failed_job(name, why.clone())))
+        Ok(result.inspect_err(|why| self.report_failed_job(name, why.clone())))
     }
 
     /// Whether any call is running on the state.
@@ -331,14 +334,14 @@ fn reject_queued_calls<C: Contract>(inbox: &Inbox<C>, core: &ServiceCore) {
 }
 
 /// Runs one startup step, and takes the restarting service out of the directory only if the step is slow or
-/// fails. After a fast step, announcing the service again by gossip would take longer than its calls wait in
-/// the queue.
+/// fails. If the step is fast, it is quicker to let calls wait in the queue than to withdraw the service and
+/// announce it again by gossip.
 async fn unlist_if_slow<E>(
     core: &ServiceCore,
     mut step: impl Future<Output = Result<(), E>> + Unpin,
 ) -> Result<(), E> {
     match timeout(LISTED_START_MAX, &mut step).await {
-        Ok(ended) => ended.inspect_err(|_| leave_directory(core)),
+        Ok(result) => result.inspect_err(|_| leave_directory(core)),
         Err(_elapsed) => {
             leave_directory(core);
             step.await
@@ -352,9 +355,9 @@ fn spawn_warm_up(core: &Arc<ServiceCore>, warm_up: WarmUpHook, actor: ActorRef<S
     let context = WarmUp { host: Arc::clone(&core.host) };
     let log_span = LogSpan::of_job(&core.name, "ready_when");
     task::spawn_in(&core.tasks, async move {
-        let warmed = unlist_if_slow(&service, pin!(log_span.around(warm_up.run(context)))).await;
+        let warm_up_result = unlist_if_slow(&service, pin!(log_span.around(warm_up.run(context)))).await;
         // Ignore a send error, since the actor may have been stopped.
-        drop(actor.cast(ServiceMessage::WarmUpFinished(warmed)));
+        drop(actor.cast(ServiceMessage::WarmUpFinished(warm_up_result)));
     });
 }
 

@@ -180,6 +180,7 @@ impl<C: Contract> Batch<C> {
     #[cold]
     fn move_to(mut self, core: &Arc<ServiceCore>) -> Self {
         if !Arc::ptr_eq(core, &self.scope.core) {
+            // `guest` is the CLI client on whose behalf the caller calls, if any.
             let CallScope { caller, guest, replies, .. } = &*self.scope;
             let (caller, guest, replies) = (caller.clone(), guest.clone(), replies.clone());
             self.scope = Arc::new(CallScope { caller, guest, core: Arc::clone(core), replies });
@@ -217,7 +218,8 @@ impl<C: Contract> Batch<C> {
 
 impl<C: Contract> Drop for Batch<C> {
     /// Reports the remaining calls as rejected. One-way sends are counted here, because they have no reply
-    /// handle that would report a failure when dropped.
+    /// handle that would report a failure when dropped. `unanswered(false)` is the failure for a call that is
+    /// dropped before its handler has started.
     fn drop(&mut self) {
         if self.len() == 0 {
             return;

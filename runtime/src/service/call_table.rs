@@ -43,7 +43,7 @@ impl CallTable {
         Some(Arc::clone(slot.cancel.get_or_insert_default()))
     }
 
-    /// Frees the slot of a call that was answered.
+    /// Frees the slot of a call whose response was sent.
     #[inline]
     pub(super) fn leave(&mut self, call: u32) {
         if let Some(slot) = self.slots.get_mut(call as usize).filter(|slot| slot.is_taken) {
@@ -61,12 +61,12 @@ impl CallTable {
         self.taken == 0
     }
 
-    /// The flag of a call that is queued or running.
+    /// The cancellation flag of a call that is queued or running.
     pub(super) fn flag(&self, call: u32) -> Option<Arc<Cancel>> {
         self.slots.get(call as usize).filter(|slot| slot.is_taken)?.cancel.clone()
     }
 
-    /// The flags of all calls that are queued or running.
+    /// The cancellation flags of all calls that are queued or running.
     pub(super) fn into_flags(self) -> impl Iterator<Item = Arc<Cancel>> {
         self.slots.into_iter().filter(|slot| slot.is_taken).filter_map(|slot| slot.cancel)
     }

@@ -41,10 +41,11 @@ use crate::{
 /// A handler takes the context as its first parameter, `cx: &Context`. The client's method does not
 /// have this parameter.
 ///
-/// Calls made by the handler inherit from the call that it serves, through any client, and even if the
-/// handler takes no context. They expire at its deadline, share its retry budget, and fail when calls are
-/// nested too deeply. When the caller cancels the call, a `&self` handler is dropped together with its nested
-/// calls; a `&mut self` handler continues. Work in a spawned task inherits nothing.
+/// Calls made by the handler inherit limits from the call that the handler serves. This applies to any
+/// client, and even if the handler takes no context. These nested calls expire at the served call's deadline,
+/// share its retry budget, and fail when calls are nested too deeply. When the caller cancels the call, a
+/// `&self` handler is dropped together with its nested calls; a `&mut self` handler continues. Work in a
+/// spawned task inherits nothing.
 #[derive(Debug)]
 pub struct Context {
     scope: Arc<CallScope>,
@@ -146,15 +147,15 @@ impl Context {
     }
 
     /// Evaluates the node's and this service's policies as if the caller had called `method`. A handler that
-    /// does the work of another method should check this first.
+    /// does the work of another method should call this first.
     #[must_use]
     pub fn decide(&self, method: &str) -> Decision {
         self.decide_for(&self.scope.core.name, method)
     }
 
     /// Like [`decide`](Self::decide), but with the name of another service. A
-    /// [companion](crate::Server::companion) shares the policies of its main service, and should check this
-    /// before it does that service's work.
+    /// [companion](crate::Server::companion) shares the policies of its main service, and should call this
+    /// before it does the main service's work.
     #[must_use]
     pub fn decide_for(&self, service: &str, method: &str) -> Decision {
         let CallScope { caller, guest, core, .. } = &*self.scope;
@@ -475,9 +476,9 @@ impl CallScope {
     }
 
     /// Counts finished one-way sends.
-    pub(crate) fn finish_one_way(&self, ended: OneWays) {
+    pub(crate) fn finish_one_way(&self, finished: OneWays) {
         if let Some(replies) = &self.replies {
-            replies.finish_one_way(ended);
+            replies.finish_one_way(finished);
         }
     }
 }

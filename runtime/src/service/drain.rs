@@ -27,6 +27,7 @@ pub(crate) struct Drain {
     node: String,
     /// A flag that is set when the drain begins.
     begun: Arc<Cancel>,
+    /// A flag that is set when the drain aborts the remaining streams.
     streams_aborted: Cancel,
     /// The number of incoming calls that the drain waits for: streaming calls, and calls inside a service's
     /// layers. Calls that this node relays for CLI clients count too.

@@ -78,10 +78,10 @@ impl SendRun {
             && method == first
         {
             let length = HEADER_BYTES + usize::from(length);
-            let alike =
+            let same_prefix_count =
                 frame::count_with_same_prefix::<PREFIX_BYTES>(&frames[bytes..], length, count_max - count);
-            count += alike;
-            bytes += alike * length;
+            count += same_prefix_count;
+            bytes += same_prefix_count * length;
         }
         let method = Head::method_in_one_byte(first)?;
         (count >= RUN_MIN).then_some(Self { method, count, bytes })

@@ -71,8 +71,8 @@ pub(crate) trait Endpoint: fmt::Debug + Send + Sync + 'static {
     fn rights(&self, callers: ChannelCallers, methods: Vec<Option<usize>>) -> ChannelRights;
     /// Re-evaluates the policies for all open channels, and for this node's own calls.
     fn reauthorize(&self);
-    /// Makes one call without a channel, for this node or for the CLI client `guest`. A one-way send
-    /// completes when it is queued.
+    /// Makes one call without a channel, for this node or for the CLI client `guest`. Resolves to the call's
+    /// final result (`Settled`). A one-way send completes when it is queued.
     ///
     /// # Errors
     /// The call was not queued.
@@ -251,8 +251,8 @@ impl<C: Contract> LocalEndpoint<C> {
         Ok(self.send(&self.own_scope, envelope, now))
     }
 
-    /// Queues a call and returns `answer`, or passes the call to the layers. The layered future is boxed
-    /// because it is large, and would otherwise inflate the future of every call.
+    /// Queues a call and returns `answer`, the future of its response, or else passes the call to the layers.
+    /// The layered future is boxed because it is large, and would otherwise inflate the future of every call.
     fn push<T: LayeredAnswer, F>(
         self: &Arc<Self>,
         scope: &Arc<CallScope>,
@@ -282,7 +282,7 @@ impl<C: Contract> LocalEndpoint<C> {
 
     /// Fails if the call comes from a handler of this same service and would deadlock, because the calling
     /// method or the called method takes `&mut self`. The check is skipped for a service with layers, because
-    /// a layer may answer the call itself.
+    /// a layer may respond to the call itself.
     #[inline]
     fn check_deadlock(&self, method: usize, key: Option<&CallKey>) -> Result<(), Failure> {
         let Some(handler) = inherited::handler() else { return Ok(()) };
@@ -307,8 +307,8 @@ impl<C: Contract> LocalEndpoint<C> {
         ))
     }
 
-    /// The failure of a call that was not answered in time. It names the `&mut self` method that
-    /// blocks the service, if there is one.
+    /// The failure of a call that got no response in time. It names the `&mut self` method that blocks the
+    /// service, if there is one.
     #[cold]
     pub(crate) fn unanswered(&self) -> Failure {
         let mut failure = Failure::unanswered_in_time();
@@ -319,7 +319,8 @@ impl<C: Contract> LocalEndpoint<C> {
         failure
     }
 
-    /// Tells the caller on an open channel which one-way methods it is currently not allowed to call.
+    /// Notifies the caller on an open channel of the one-way methods that it is currently not allowed to
+    /// call.
     pub(super) fn send_rights_update(&self, rights: &Rights) {
         if let Some(replies) = rights.rights_update()
             && self.core.methods::<C>().iter().any(|method| method.one_way)

@@ -1,8 +1,8 @@
 //! [`Form`]: the functions that encode and decode a type, as a value that can be passed on. Code
 //! that has a form needs no serde bounds.
 //!
-//! A contract checks once per type that serde supports it. The compiler therefore reports an unsupported
-//! type with a single error, where the contract names the type, instead of also in the generated code.
+//! A contract checks once per type that serde supports the type. The compiler therefore reports an
+//! unsupported type only once, where the contract names the type, and not again in the generated code.
 
 use std::{fmt, marker::PhantomData};
 

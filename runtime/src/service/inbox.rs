@@ -354,8 +354,7 @@ impl<C: Contract> Inbox<C> {
         self.age.store(0, Relaxed);
     }
 
-    /// Puts calls back at the front of the queue, in order. The actor dequeued these calls but did not start
-    /// them.
+    /// Puts calls that the actor dequeued but did not start back at the front of the queue, in order.
     pub(crate) fn put_back(&self, batch: Batch<C>) {
         let mut queue = self.queue.lock();
         let Some(failure) = queue.closed.clone() else {

@@ -89,7 +89,7 @@ pub(crate) struct AgreedCall {
     pub(crate) head: Head,
 }
 
-/// Serves the channel until it closes, and then cancels its unanswered calls.
+/// Serves the channel until it closes, and then cancels the calls that have no response yet.
 ///
 /// # Errors
 /// The caller broke the protocol.
@@ -107,6 +107,7 @@ pub(crate) async fn run<C: Contract>(
         first => first,
     };
     let ServedChannel { link, mut frames, mut writer, caller, guest, agreed } = channel;
+    // Tracks the responses that the caller has not read yet.
     let unread = link.unread(&agreed.limits);
     let replies = Arc::new(Replies::new(Arc::clone(&endpoint.inbox.age), &agreed.limits, unread));
     let scope = Arc::new(CallScope {
@@ -125,13 +126,13 @@ pub(crate) async fn run<C: Contract>(
     let pace = link.stream_pace(&agreed.limits);
     let mut receiver = CallReceiver::new(endpoint, Arc::clone(&replies), scope, agreed, pace);
     let receiving = async {
-        let ended = receiver.receive_all(first, &mut frames).await;
-        if let Err(error) = &ended {
+        let result = receiver.receive_all(first, &mut frames).await;
+        if let Err(error) = &result {
             let (service, caller) = (&*receiver.scope.core.name, receiver.scope.caller.name());
             tracing::debug!(target: "qmesh::service", service, caller, %error, "channel ended");
             if !matches!(error, FrameError::Read(_)) {
                 frames.stop(error.reset_code());
-                return ended;
+                return result;
             }
             return Ok(());
         }
@@ -146,11 +147,11 @@ pub(crate) async fn run<C: Contract>(
             drop(writer.finish());
         }
     };
-    let ended = {
+    let result = {
         let (receiving, writing, closed) = (pin!(receiving), pin!(writing), pin!(link.session().closed()));
         tokio::select! {
             biased;
-            ended = when_woken(receiving) => ended,
+            result = when_woken(receiving) => result,
             () = when_woken(writing) => Ok(()),
             // Watch the session too: a channel that is waiting for the service does not read, so it would not
             // notice that its session closed.
@@ -158,7 +159,7 @@ pub(crate) async fn run<C: Contract>(
         }
     };
     drop(replies_guard);
-    ended.inspect_err(|error| writer.reset(error.reset_code()))
+    result.inspect_err(|error| writer.reset(error.reset_code()))
 }
 
 /// Closes the replies when the channel closes or its future is dropped.
@@ -329,7 +330,7 @@ impl<C: Contract> CallReceiver<C> {
             }
             kind::CANCEL => {
                 let call = frame::take_varint(&mut payload, kind)?;
-                // This has no effect if the call has already been answered.
+                // This has no effect if the call's response has already been sent.
                 if let Ok(call) = u32::try_from(call) {
                     self.replies.cancel(call);
                 }

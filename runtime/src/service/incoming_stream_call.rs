@@ -60,16 +60,19 @@ async fn serve<C: Contract>(
     let (core, number) = (&endpoint.core, method.number);
     let (service, name) = (core.name.to_string().into(), core.method_name::<C>(number));
     let stream = ServedStream { service, method: name.into(), caller: caller.clone() };
-    let drained = endpoint.core.host.drain().track(Some(stream));
+    let drain_guard = endpoint.core.host.drain().track(Some(stream));
+    // Tracks the responses that the caller has not read yet.
     let unread = link.unread(&agreed.limits);
     // This guard cancels the call no matter how the channel closes.
     let _cancelled = CancelOnDrop(conditions.cancel.clone());
     let (to, answer) = oneshot::channel();
     let codec = agreed.codec;
+    // `Ports` connects the call's reply and streams to this channel.
     let mut ports = Ports::new(codec, agreed.limits.message_bytes_max, to)
         .with_response_metadata(&conditions.head.labels);
     let (caller, guest) = (caller.clone(), guest.clone());
     let scope = Arc::new(CallScope { caller, guest, core: Arc::clone(&endpoint.core), replies: None });
+    // Aborts the call if the policies revoke its permission.
     let withdrawal = Withdrawal::new(&scope, &agreed.rights, method.number, name);
     let decoded = if method.is_allowed {
         let arguments = agreed.arguments(number, &arguments);
@@ -102,7 +105,7 @@ async fn serve<C: Contract>(
     drop(ports);
     let pace = link.stream_pace(&agreed.limits);
     let throttle = Throttle::new(frames, pace.as_deref());
-    let interrupted = || withdrawal.revoked_or_drained(&drained);
+    let interrupted = || withdrawal.revoked_or_drained(&drain_guard);
     let receiving = async {
         match incoming {
             Some(items) => items::receive(chunk, frames, items, interrupted()).await,
@@ -115,7 +118,7 @@ async fn serve<C: Contract>(
         }
     };
     let streams =
-        run_both_directions(receiving, send_answer(answer, &unread, writer, throttle, interrupted()));
+        run_both_directions(receiving, send_response(answer, &unread, writer, throttle, interrupted()));
     tokio::select! {
         // Poll the streams first: a stream that detects the closed session itself reports the failure to its
         // other end.
@@ -127,24 +130,25 @@ async fn serve<C: Contract>(
     }
 }
 
-/// Runs both directions of a call until they have ended.
+/// Runs both directions of a call until they have finished. `responding` resolves to whether the response was
+/// sent.
 async fn run_both_directions(
     receiving: impl Future<Output = Result<(), FrameError>>,
-    answering: impl Future<Output = bool>,
+    responding: impl Future<Output = bool>,
 ) -> Result<(), FrameError> {
-    tokio::pin!(receiving, answering);
-    let is_answered = tokio::select! {
+    tokio::pin!(receiving, responding);
+    let has_responded = tokio::select! {
         biased;
         ended = &mut receiving => {
             ended?;
-            answering.await;
+            responding.await;
             return Ok(());
         }
-        is_answered = &mut answering => is_answered,
+        has_responded = &mut responding => has_responded,
     };
-    // If the call was answered, keep receiving, because the handler may still read the rest of the caller's
+    // If the response was sent, keep receiving, because the handler may still read the rest of the caller's
     // stream. Otherwise the caller has abandoned the call.
-    if is_answered { receiving.await } else { Ok(()) }
+    if has_responded { receiving.await } else { Ok(()) }
 }
 
 /// Takes a slot for the call.
@@ -183,7 +187,7 @@ fn take_call(chunk: &mut Chunk, agreed: &Agreed) -> Result<ReceivedCall, FrameEr
 
 /// Sends the response and the stream that follows it. Returns `false` if the caller abandoned the call before
 /// the response.
-async fn send_answer(
+async fn send_response(
     answer: impl Future<Output = SettledStream>,
     unread: &Unread,
     writer: &mut ChannelWriter,

@@ -1,7 +1,7 @@
 //! Key handover between the instances of a service. An instance that gets a call for a key that it does not
 //! hold asks the other instances to release the key, and waits for their last calls.
 //!
-//! `table.rs` makes the decisions. This file does the I/O: it sends requests, waits, and replies.
+//! `table.rs` makes the decisions. This file does the I/O: it sends requests, waits, and responds.
 
 mod table;
 
@@ -87,11 +87,11 @@ pub(crate) struct Member {
     pub(crate) is_instance: bool,
 }
 
-/// A reply from another node.
+/// A response from another node.
 #[derive(Debug)]
 pub(crate) struct Answered {
     pub(crate) answer: KeyAnswer,
-    /// The session on which the reply arrived. `None` if it was relayed by other nodes.
+    /// The session on which the response arrived. `None` if other nodes relayed the response.
     pub(crate) session: Option<SessionId>,
 }
 
@@ -165,7 +165,8 @@ impl Keys {
     /// Acquires the key after all other instances have released it.
     ///
     /// # Errors
-    /// The key belongs to another instance, or another one holds it for too long: *not executed*.
+    /// *Not executed* if the key belongs to another instance, or if another instance holds the key for too
+    /// long.
     ///
     /// # Cancel safety
     /// Cancel safe: the next waiter continues the claim.
@@ -231,8 +232,8 @@ impl Keys {
         }
     }
 
-    /// Releases a key to another instance after the last call for it. Returns whether this instance holds no
-    /// keys that other instances own. Cancel safe.
+    /// Releases a key to the instance on `node` after the key's last call has finished. Returns whether this
+    /// instance holds no keys that other instances own. Cancel safe.
     pub(crate) async fn yield_to(&self, node: NodeId, key: &str, view: u64) -> bool {
         loop {
             let mut changes = self.host.follow_changes();

@@ -7,7 +7,7 @@ use crate::run::parse::names::{self, Match};
 /// A setting of a node.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Setting {
-    /// Its key in the file.
+    /// The setting's key in the settings file.
     pub key: &'static str,
     /// Whether a running node applies a change on SIGHUP.
     pub is_live: bool,
@@ -87,13 +87,13 @@ impl Setting {
         SETTINGS.iter().find(|setting| setting.key == key)
     }
 
-    /// Its flag, without the `--`.
+    /// The setting's command-line flag, without the `--`.
     #[must_use]
     pub fn flag(&self) -> String {
         self.key.replace('_', "-")
     }
 
-    /// Its variable.
+    /// The name of the setting's environment variable.
     #[must_use]
     pub fn variable(&self) -> String {
         variable(self.key)

@@ -44,7 +44,7 @@ impl ServiceCore {
     }
 
     /// Discards the cached reports of which keys other instances hold. The reports go stale while this
-    /// instance accepts no calls, because the others then take over its keys.
+    /// instance accepts no calls, because the other instances then take over its keys.
     pub(crate) fn forget_key_reports(&self) {
         if let Some(keys) = self.keys.get() {
             keys.forget();
@@ -61,6 +61,7 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
         let Some(key) = envelope.conditions.head.labels.key().cloned() else { return };
         let has_waiting_calls =
             self.keyed.as_ref().is_some_and(|keyed| keyed.waiting.0.lock().contains_key(key.text()));
+        // `enter_now` acquires the key if that needs no request to another instance.
         let claimed = if has_waiting_calls { Ok(None) } else { self.core.keys().enter_now(key.text()) };
         if let Ok(Some(held)) = claimed {
             envelope.conditions.head.labels.hold_key(Box::new(held));

@@ -55,6 +55,7 @@ pub(crate) struct CallRunner<C: Serve<S>, S> {
     spare_future: Option<ReusableBoxFuture<'static, bool>>,
     /// The calls waiting for their keys. `None` until the first call has to wait.
     pub(super) keyed: Option<KeyedCalls<C>>,
+    /// When dropped, signals the loss of the state to watchers.
     _loss: StateLoss,
 }
 
@@ -71,7 +72,7 @@ struct ExclusiveTurn<'a, 'scope, C: Contract> {
 
 impl<C: Contract> ExclusiveTurn<'_, '_, C> {
     /// Called when the handler returns `Pending`. Returns the later calls to the queue, releases the slots of
-    /// earlier ones, and records that the handler is blocking the service.
+    /// the earlier calls, and records that the handler is blocking the service.
     #[inline(never)]
     fn on_pending(&mut self) {
         self.taken.hand_back_all_but_current();
@@ -195,6 +196,7 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
         let scope = Arc::clone(&taken.batch.scope);
         let mut context = Context::new(Arc::clone(&scope), Conditions::one_way(Head::USUAL));
         let mut one_way = StartedOneWays::new(&scope);
+        // The deadline, retry budget and trace that a handler's nested calls inherit.
         let mut inherited = Inherited::new(None, Allowance::USUAL);
         while let Some(method) = taken.next_method(true) {
             let number = taken.enter_next(&mut context, &mut inherited);
@@ -227,10 +229,10 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
                     inherited::reset_budget(context.head().allowance);
                 }
             });
-            let ended = poll_fn(|cx| inherited.poll(|| poll_caught(run.as_mut(), cx))).await;
+            let result = poll_fn(|cx| inherited.poll(|| poll_caught(run.as_mut(), cx))).await;
             // After a panic, still signal a change to watchers, because the handler may have saved changes
             // first.
-            ended.inspect_err(|_panic| self.core.changes.record_before_loss())?;
+            result.inspect_err(|_panic| self.core.changes.record_before_loss())?;
             inherited.end();
             if context.is_cancelled() {
                 scope.core.host.counters().ran_cancelled();

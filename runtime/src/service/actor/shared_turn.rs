@@ -67,13 +67,14 @@ pub(super) fn run<C: Serve<S>, S>(
             is_state_intact
         };
         let mut is_state_intact = true;
+        // The deadline, retry budget and trace that a handler's nested calls inherit.
         let mut inherited = Inherited::new(None, Allowance::USUAL);
         while is_state_intact && let Some(method) = taken.next_method(false) {
             one_way.started += u64::from(method.one_way);
             taken.enter_next(&mut context, &mut inherited);
             let mut handler = pin!(C::shared(service, &context, taken.take_entered()));
             let mut poll = |cx: &mut TaskContext<'_>| {
-                inherited.poll(|| poll_caught(handler.as_mut(), cx)).map(|ended| ended.is_ok())
+                inherited.poll(|| poll_caught(handler.as_mut(), cx)).map(|result| result.is_ok())
             };
             let first = poll(&mut TaskContext::from_waker(Waker::noop()));
             if let Poll::Ready(has_returned) = first {

@@ -91,8 +91,9 @@ impl<C: Contract> TakenBatch<C> {
         }
     }
 
-    /// *Enters* the call that [`next_method`](Self::next_method) found: sets `context` and `inherited` for
-    /// it. They are large, so they are updated in place. Returns the method index.
+    /// *Enters* the call that [`next_method`](Self::next_method) found: sets the handler's `context`, and the
+    /// limits that its nested calls inherit (`inherited`). Both are large, so they are updated in place.
+    /// Returns the method index.
     #[inline]
     pub(super) fn enter_next(&mut self, context: &mut Context, inherited: &mut Inherited) -> usize {
         self.batch.begin(self.batch.calls.front().expect("there is a next call"), inherited);
@@ -138,7 +139,8 @@ impl<C: Contract> TakenBatch<C> {
         debug_assert!(
             conditions.cancel.is_none() && conditions.head.is_interchangeable_with(&conditions.head)
         );
-        // Forget the conditions: they own nothing, and dropping them would copy the whole envelope twice.
+        // Skip the destructor of `conditions`: the value owns nothing, and dropping it would copy the whole
+        // envelope twice.
         std::mem::forget(conditions);
         call
     }

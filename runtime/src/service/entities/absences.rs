@@ -94,8 +94,8 @@ impl Absences {
             let is_replaced = member.is_some_and(|member| member.incarnation != known.incarnation);
             let has_left = (member.is_none() || is_replaced) && host.has_left(*node, known.incarnation);
             let (was_unresponsive, is_gone) = (known.unresponsive_since.is_some(), is_replaced || has_left);
-            // Mark entities as possibly stale: this node may have taken over keys, and can no longer be
-            // queried about them.
+            // Mark entities as possibly stale: the node that is gone may have taken over keys, and can no
+            // longer be queried about them.
             if is_gone && known.is_instance && (was_unresponsive || !has_left) {
                 review.staleness = Staleness::Possible;
             }

@@ -105,8 +105,8 @@ impl<C: Serve<S>, S: Send + 'static> Activation<C, S> {
         activation
     }
 
-    /// Stops the activation after running its `stopping` hook. If calls are using the activation or the hook
-    /// fails, the activation stays active and reports that with an event.
+    /// Stops the activation after running its `stopping` hook, whose shared state is `job`. If calls are
+    /// using the activation or the hook fails, the activation stays active and sends `Event::StopDeferred`.
     pub(super) fn end(self: &Arc<Self>, job: Option<Arc<StoppingHook>>) {
         self.task_state.lock().stopping_hook = job;
         let (stopped, _receiver) = oneshot::channel();
@@ -159,7 +159,7 @@ impl<C: Serve<S>, S: Send + 'static> Activation<C, S> {
     /// Handles messages until none is left.
     async fn run(self: Arc<Self>) {
         let mut state = self.task_state.lock().state.take();
-        let ended = loop {
+        let result = loop {
             let Some(message) = self.next_message(&mut state) else { return };
             match self.handle(&mut state, message).await {
                 Ok(false) => {}
@@ -172,7 +172,7 @@ impl<C: Serve<S>, S: Send + 'static> Activation<C, S> {
         drop(catch_unwind(AssertUnwindSafe(move || drop(state))));
         self.core.tasks.end();
         // Ignore a send error, which means that the service has stopped.
-        drop(self.events.send(Event::Ended(Arc::clone(&self.key), ended)).await);
+        drop(self.events.send(Event::Ended(Arc::clone(&self.key), result)).await);
     }
 
     /// Takes the next message. If there is none, stores the state so that the task can exit.
@@ -193,6 +193,7 @@ impl<C: Serve<S>, S: Send + 'static> Activation<C, S> {
         message: ServiceMessage,
     ) -> Result<bool, ActorProcessingErr> {
         if self.definition.has_store() {
+            // Wait while the entity's state may be stale.
             self.signals.gate.pass(&*self.core.host).await;
         }
         if self.core.is_discarded() {

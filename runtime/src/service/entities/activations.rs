@@ -25,7 +25,9 @@ const FAILURES_MAX: usize = 1024;
 /// The activations of a service's entities.
 #[derive(Debug, Default)]
 pub(crate) struct Activations {
+    /// The number of entities.
     entities: AtomicUsize,
+    /// The number of entities that could not be saved.
     unsaved: AtomicUsize,
     /// The most recent error of a `stopping` hook.
     last_save_error: Mutex<String>,
@@ -52,7 +54,8 @@ struct ActivationList {
     /// The number of activations so far, used to assign sequence numbers.
     started_count: u64,
     active: BTreeMap<Arc<str>, ActiveEntry>,
-    /// The most recent monitored activations that failed, with their errors. All others stopped gracefully.
+    /// The most recent monitored activations that failed, with their errors. A monitored activation that is
+    /// not listed here stopped gracefully, unless its entry was evicted.
     failed: VecDeque<FailedActivation>,
     /// The highest sequence number evicted from `failed`.
     highest_evicted: u64,

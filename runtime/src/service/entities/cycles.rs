@@ -1,7 +1,8 @@
 //! Deadlock detection: rejects the call that closes a cycle of entities waiting for each other.
 //!
-//! The newest call of a cycle is always in a queue. Each queued call from an entity therefore runs one
-//! search, across nodes, for the entities that directly or transitively wait for its caller.
+//! The newest call of a cycle is always in a queue. So each queued call from an entity starts one search. The
+//! search crosses nodes, and looks for the entities that directly or transitively wait for the calling
+//! entity.
 
 use std::{
     collections::{BTreeSet, VecDeque},

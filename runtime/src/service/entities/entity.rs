@@ -29,7 +29,7 @@ use crate::{
 /// executed: overloaded*. This keeps one slow entity from taking all slots.
 const ONE_WAYS_MAX: usize = 8192;
 /// Initial backoff after a failed `stopping` hook. It doubles with each failure. While the key moves or the
-/// node shuts down, it stays between 0.5 s and 1 s instead.
+/// node shuts down, the backoff stays between 0.5 s and 1 s instead.
 const SAVE_BACKOFF_MIN: Duration = Duration::from_secs(1);
 /// Maximum backoff after a failed `stopping` hook.
 const SAVE_BACKOFF_MAX: Duration = Duration::from_secs(30);
@@ -140,6 +140,7 @@ struct SaveRetries {
 #[derive(Debug)]
 pub(super) struct UseGuard(Arc<Usage>);
 
+/// The period in which an entity rejects calls after too many failures.
 #[derive(Debug)]
 struct Lockout {
     until: Instant,
@@ -171,7 +172,7 @@ impl<C: Serve<S>, S: Send + 'static> Entity<C, S> {
         }
     }
 
-    /// Stores the hold on the key, and activates the entity.
+    /// Handles a successful claim: stores the hold on the key, and activates the entity.
     pub(super) fn claimed(
         &mut self,
         held: HeldKey,
@@ -197,6 +198,7 @@ impl<C: Serve<S>, S: Send + 'static> Entity<C, S> {
             Some(Activation::begin(&self.key, &self.inbox, parts, (&self.usage.signals, events), terms));
     }
 
+    /// Records that the activation has started successfully.
     pub(super) fn started(&mut self) {
         self.attempts = None;
     }
@@ -212,6 +214,7 @@ impl<C: Serve<S>, S: Send + 'static> Entity<C, S> {
             || self.activation.as_ref().is_none_or(|activation| activation.is_running())
     }
 
+    /// Returns the entity as the target of a call in the wait-for graph.
     pub(super) fn as_called(&self) -> Arc<dyn CalledEntity> {
         Arc::<Usage>::clone(&self.usage)
     }
@@ -329,7 +332,8 @@ impl<C: Serve<S>, S: Send + 'static> Entity<C, S> {
         backoff
     }
 
-    /// Returns the failure for a new call, if the entity cannot accept it.
+    /// Returns the failure for a new call, if the entity cannot accept it. `queue` is the maximum number of
+    /// queued calls.
     pub(super) fn refusal(&self, queue: usize, is_one_way: bool, now: Instant) -> Option<Failure> {
         if let Some(Lockout { until, why }) = &self.lockout
             && now < *until

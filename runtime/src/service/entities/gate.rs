@@ -1,8 +1,8 @@
 //! Blocks entities while their state may be stale.
 //!
 //! The entity manager opens the gate with a short lease, which is valid only for one version of the directory
-//! and sessions. After a process pause or a new session, the lease is therefore invalid, and an entity is
-//! blocked even if it runs before the manager has noticed the change.
+//! and sessions. A process pause or a new session therefore invalidates the lease. This blocks an entity even
+//! if the entity runs before the manager has noticed the change.
 
 use std::sync::Arc;
 
@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use crate::{service::keys::KeyHost, task::Changes};
 
+/// The gate that entities wait at. It is open while its lease is valid.
 #[derive(Debug, Default)]
 pub(super) struct Gate {
     open: Mutex<Option<GateLease>>,

@@ -51,8 +51,9 @@ impl History {
         let mut keys = BTreeMap::new();
         keys.extend(taken_over.by_ref().take(HISTORY_MAX).map(|(key, until)| (key.to_string(), *until)));
         let forgotten = if taken_over.next().is_some() { now } else { self.forgotten };
-        // Cap the epoch of evicted activations at the time when the requester entered the directory. Since
-        // then, this instance has claimed every key from the requester before activating it.
+        // Cap `forgotten`, the epoch of the evicted activations, at the time when the requester entered the
+        // directory. Since then, this instance has claimed every key from the requester before activating the
+        // key's entity.
         Takeovers { keys, forgotten: forgotten.min(self.arrivals.get(&requester).copied().unwrap_or(0)) }
     }
 }

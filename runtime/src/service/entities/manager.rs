@@ -322,6 +322,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         }
     }
 
+    /// Handles the result of claiming an entity's key.
     fn claimed(&mut self, key: &Arc<str>, claimed: Result<HeldKey, Failure>) {
         // Check the phase, because the entity may have been removed during the claim, and may even be active
         // again.
@@ -333,6 +334,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         }
     }
 
+    /// Handles an activation that has stopped, gracefully or with an error.
     fn ended(&mut self, key: &Arc<str>, ended: Result<(), String>) {
         self.passivations.end(key);
         let loss = self.entities.get_mut(key).and_then(Entity::take_loss);
@@ -342,8 +344,8 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         let reloads = entity.take_activation();
         let has_queued_calls = !entity.is_leaving && entity.inbox.waiting() > 0 && entity.depth < DEPTH_MAX;
         match ended {
-            // Reactivate the entity: other `stopping` hooks called it while its own hook ran, and their
-            // one-way sends would not be retried.
+            // Reactivate the entity, because other entities' `stopping` hooks called it while its own hook
+            // ran. Those calls may be one-way sends, which would not be retried if they were rejected.
             Ok(()) if self.is_stopping && has_queued_calls && !entity.must_claim => {
                 entity.depth += 1;
                 self.reactivate(key);

@@ -31,6 +31,7 @@ pub(super) struct Passivations {
     next: VecDeque<Arc<str>>,
     /// The waiting entities whose keys other instances have claimed, in order.
     urgent: VecDeque<Arc<str>>,
+    /// The entities waiting to retry a failed hook, ordered by retry time.
     retries: BTreeSet<(Instant, Arc<str>)>,
     /// The keys for which other instances wait.
     claimed: BTreeSet<Arc<str>>,
@@ -210,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claimed_key_does_not_wait_for_a_shared_slot() {
+    fn a_claimed_key_does_not_wait_for_a_regular_slot() {
         let (mut passivations, now) = (Passivations::default(), Instant::now());
         (0..1000).for_each(|number| passivations.add(key(number)));
         assert_eq!(begin(&mut passivations, now).len(), PASSIVATIONS_MAX);

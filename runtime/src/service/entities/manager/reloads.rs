@@ -115,6 +115,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         }
     }
 
+    /// Sends a takeover query to another instance.
     fn ask(&mut self, mut query: Query) {
         let (core, node) = (&self.parts.core, query.node);
         core.keys().forget();
@@ -124,11 +125,11 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         if query.has_arrived {
             self.parts.activations.history().arrivals.insert(node, core.host.next_epoch(0));
         }
-        // Replace any earlier query, because its reply may predate the cause of this one.
+        // Replace any earlier query, because its reply may predate the event that caused the new query.
         let mut until = Instant::now() + core.host.gossip().silence_min;
         if let Some(earlier) = self.reloads.pending.remove(&node) {
             // Keep the earlier time limit, so that a node that keeps reconnecting cannot keep the gate
-            // closed. After a process pause, that limit has passed, and the new one applies.
+            // closed. After a process pause, the earlier limit has passed, and the new limit applies.
             until = earlier.awaited_until.filter(|earlier| *earlier > Instant::now()).unwrap_or(until);
             query.has_arrived |= earlier.query.has_arrived;
             query.staleness_without_reply =
