@@ -93,9 +93,9 @@ pub struct Limits {
     /// is rejected before it is sent.
     pub metadata_bytes_max: usize,
     /// Maximum bytes buffered per peer for large frames (over 4 KiB) that are still arriving or whose calls
-    /// are waiting for a queue slot. All channels that the peer opened share one such budget, and the peer's
-    /// replies have a second one. Default 64 MiB, and at least one frame. Up to 32 further frames wait;
-    /// beyond that the channel is closed.
+    /// are waiting for a queue slot. All channels that the peer opened share one budget of this size, and the
+    /// peer's replies have a separate budget of the same size. Default 64 MiB, and at least one frame. Up to
+    /// 32 further frames wait; beyond that the channel is closed.
     pub large_frames_bytes_max: usize,
     /// Maximum bytes of replies that one peer may leave unread, across all channels of its session. Default
     /// 64 MiB, and at least two maximum-size replies. When another maximum-size reply would not fit, the node

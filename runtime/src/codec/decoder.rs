@@ -29,9 +29,9 @@ struct Decoder<'de> {
     rest: &'de [u8],
     form: MessagePackForm,
     depth: Depth,
-    /// How many more `Some` levels around an empty value, as in `Some(None)`, may be decoded. They are
-    /// limited because a few bytes can encode many levels, and serde's buffers allocate for each. The limit
-    /// is [`WRAPPERS_MAX`] plus one per byte of the message.
+    /// How many more `Some` levels around an empty value, as in `Some(None)`, may be decoded. These levels
+    /// are limited because a few bytes can encode many of them, and serde's buffers allocate for each level.
+    /// The limit is [`WRAPPERS_MAX`] plus one per byte of the message.
     somes_left: usize,
     stack: Stack,
 }
@@ -316,8 +316,9 @@ impl<'de> Decoder<'de> {
         })
     }
 
-    /// Implements `deserialize_any`. The visitor may be one of serde's buffers, which are later read without
-    /// stack checks, so deep values require the large stack.
+    /// Implements `deserialize_any`. The visitor may fill one of the buffers that serde uses for `flatten`,
+    /// `untagged` and `tag`. serde later reads those buffers without stack checks, so deep values require the
+    /// large stack.
     fn any<V: Visitor<'de>>(&mut self, token: Token<'de>, visitor: V) -> DecodeResult<V::Value> {
         if self.depth.is_deep() {
             self.require_large_stack()?;
@@ -588,8 +589,8 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         }
     }
 
-    /// Also accepts an array, because a call's arguments are encoded as one. They need no names, since the
-    /// caller and the service have already agreed on the parameters.
+    /// Also accepts an array, because a call's arguments are encoded as an array. The arguments need no
+    /// names, since the caller and the service have already agreed on the parameters.
     #[inline]
     fn deserialize_struct<V: Visitor<'de>>(
         self,

@@ -103,8 +103,8 @@ impl Encoder {
 
     #[inline]
     fn array(&mut self, elements: usize) -> WriteResult {
-        if let Ok(few @ ..16) = u8::try_from(elements) {
-            self.out.as_mut_vec().push(Marker::FixArray(few).to_u8());
+        if let Ok(short_length @ ..16) = u8::try_from(elements) {
+            self.out.as_mut_vec().push(Marker::FixArray(short_length).to_u8());
             return Ok(());
         }
         let elements = length(elements)?;
@@ -205,7 +205,7 @@ pub(crate) struct Sequence<'a> {
 enum ElementKind {
     /// No element yet.
     Unknown,
-    /// Only `u8` elements so far. The first one is at this position.
+    /// Only `u8` elements so far. Holds the offset of the first element in the output.
     Octets(usize),
     /// Elements of any type, and their number.
     Any(usize),
@@ -273,7 +273,8 @@ impl<'a> Sequence<'a> {
         self.to.write_element(value)
     }
 
-    /// Rewrites the earlier elements in the general form, after an element that is not a `u8`.
+    /// Rewrites the `u8` elements written so far as a normal array, because an element of another type
+    /// follows. `first` is the offset of the first `u8` in the output.
     #[cold]
     fn rewrite_as_array(&mut self, first: usize) -> WriteResult {
         let octets = self.to.out.as_mut_vec().split_off(first);

@@ -1,5 +1,5 @@
-//! Zero-copy transfer of large `Bytes` values. The sender passes their memory to the transport, and the
-//! receiver gets the buffer into which they were read.
+//! Zero-copy transfer of large `Bytes` values. The sender passes the value's memory to the transport, and the
+//! receiver gets the buffer into which the value was read.
 //!
 //! serde can only copy bytes, so this works only where `Bytes` is the whole value, not within other types.
 

@@ -155,7 +155,7 @@ fn some_of_an_empty_value_is_distinct_from_none() {
     assert_round_trip([None, Some(Limit(None)), Some(Limit(Some(1)))]);
     assert_round_trip([None, Some(serde_json::Value::Null), Some(serde_json::json!([null, 1.5]))]);
     assert_round_trip([None, Some(None), Some(Some(None)), Some(Some(Some(())))]);
-    // This value has two bytes, like the extension for `Some`s, and must not be mistaken for it.
+    // This value has two bytes, like the extension for `Some`s, and must not be mistaken for that extension.
     assert_round_trip([None, Some([0_u8, 1])]);
     assert_round_trip((0..1000).fold(Peano(None), |below, _| Peano(Some(Box::new(below)))));
 }
@@ -428,7 +428,8 @@ const MANY_SOMES: [u8; 4] = [0xd5, 1, 0x10, 0];
 
 #[test]
 fn small_inputs_cannot_exhaust_memory_or_abort() {
-    // Use a small stack, because a normal thread may have only this much left when it decodes a message.
+    // Use a small stack, because a normal thread may have only this much stack left when it decodes a
+    // message.
     let decoding_thread = thread::Builder::new().stack_size(512 << 10).spawn(|| {
         let with_extra_fields: ExtraFields =
             Codec::Exact.decode(&[&[0x81, 0xa1, b'x'][..], &MANY_SOMES].concat()).unwrap();

@@ -32,7 +32,8 @@ struct MeshTraffic {
     deadlocks: Vec<Deadlock>,
 }
 
-/// A response together with the human-readable strings that the CLI shows for it.
+/// The response (`Answer`) to a control query, together with the human-readable strings that the CLI shows
+/// for it.
 #[derive(Serialize)]
 #[serde(rename_all = "snake_case")]
 enum DisplayAnswer<'a> {
@@ -47,7 +48,7 @@ enum DisplayAnswer<'a> {
     Unchanged(&'a Answer),
 }
 
-/// A JSON response, with the trace id if it is the reply to a call.
+/// A JSON response of the API. If the request was a call to a service, `trace` is the id of the call's trace.
 pub(super) struct JsonAnswer {
     pub(super) json: serde_json::Result<Bytes>,
     pub(super) trace: Option<String>,
@@ -67,7 +68,7 @@ pub(super) async fn answer(node: &Arc<NodeInner>, query: Query) -> JsonAnswer {
     if poll.is_some() {
         return JsonAnswer::of(&server::call(node, &caller, call, Trace::Undecided).await);
     }
-    // Retain the call's trace, because the page shows it below the reply.
+    // Retain the call's trace, because the page shows the trace below the call's result.
     let MarkedTrace { trace, id } = Trace::Undecided.into_retained(node.random());
     JsonAnswer { trace: Some(id), ..JsonAnswer::of(&server::call(node, &caller, call, trace).await) }
 }

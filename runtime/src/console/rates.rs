@@ -34,6 +34,7 @@ pub(super) struct Rates(Mutex<Cache>);
 
 #[derive(Debug, Default)]
 struct Cache {
+    /// The recent traffic reports, from which the rates are computed.
     window: Window,
     /// The cached rates as JSON, with their timestamp.
     rates: Option<(Instant, Bytes)>,
@@ -50,6 +51,7 @@ impl Rates {
         }
         let answers = questions::everywhere(node, &Query::Traffic).await;
         let traffic = answers.into_iter().map(|(name, answer)| (name, traffic(answer))).collect();
+        // `asked` names the node through which the mesh was queried.
         let answers = Answers { asked: node.name().to_owned(), nodes: node.node_infos(), traffic };
         let rates = with_texts(&cache.window.add(answers))?;
         let rates = Bytes::from(serde_json::to_vec(&rates)?);

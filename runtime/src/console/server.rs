@@ -78,8 +78,8 @@ impl Server {
         self.publish_url(None);
     }
 
-    /// Passes the console's URL to the node's own listeners, so that they can point a browser to the console.
-    /// `None` withdraws the URL.
+    /// Passes the console's URL to the node's listeners, so that a browser that connects to the node's port
+    /// is shown that URL. `None` withdraws the URL.
     fn publish_url(&self, url: Option<&str>) {
         if let Some(node) = self.node.upgrade() {
             node.sockets().show_console(url);

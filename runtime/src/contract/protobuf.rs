@@ -1,9 +1,9 @@
 //! Passes Protobuf messages through code that is generic over serde.
 //!
 //! The `protobuf` codec is a serializer and a deserializer that accept only encoded messages. A message's
-//! `Serialize` and `Deserialize` implementations recognise them by their error type, and delegate to prost.
-//! With any other serializer, a message is a struct with named fields. The choice is made at compile time, so
-//! other types and codecs have no overhead.
+//! `Serialize` and `Deserialize` implementations recognise this codec by its error type, and delegate to
+//! prost. With any other serializer, a message is a struct with named fields. The choice is made at compile
+//! time, so other types and codecs have no overhead.
 
 mod oneof;
 #[cfg(feature = "node")]

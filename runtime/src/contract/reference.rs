@@ -90,6 +90,7 @@ impl FromStr for Reference {
         let (service, rest) = text.split_once('@').ok_or(ParseRemoteError::Form)?;
         let (node, rest) = rest.split_once('.').ok_or(ParseRemoteError::Form)?;
         let (incarnation, rest) = rest.split_at(rest.find(['/', '#']).unwrap_or(rest.len()));
+        // `wrong_name` returns an error message if the name is invalid.
         if wrong_name(service).is_some() {
             return Err(ParseRemoteError::Service);
         }

@@ -26,8 +26,10 @@ impl NodeInner {
     pub(crate) fn about(&self) -> About {
         let credentials = self.current_credentials();
         let snapshot = self.snapshot();
+        // The names of the live nodes in the directory.
         let mut knows: Vec<_> = snapshot.nodes().map(|record| record.name.clone()).collect();
         knows.sort_unstable();
+        // The services that this node has tried to call, but that no node offers.
         let mut unserved = self.diagnostics().unserved.list();
         unserved.retain(|service, _| snapshot.endpoints(service).is_empty());
         // Omit rejections of addresses that now have a session. Handshakes that were queued while the process
@@ -39,6 +41,8 @@ impl NodeInner {
         // GopherMap is the gossip component. It counts the announcements that it has rejected, by reason.
         let rejected = self.gopher_map().stats().rejected.into_iter();
         let lists = self.revocations().lists().into_iter();
+        // `gone` lists dead nodes. `departures` lists nodes that left gracefully, or were replaced or
+        // forgotten.
         let gone = self.dead_nodes().into_iter().map(|dead| dead.node).collect();
         let departures = self.diagnostics().dead_nodes.lock().departures();
         let draining = snapshot.nodes().filter(|record| record.state == NodeState::Draining);
@@ -56,6 +60,7 @@ impl NodeInner {
             certificate_expires: unix_secs(credentials.expires_at()),
             issuing_hosts: credentials.peer_identity().depends_on().map(str::to_owned).collect(),
             authority_expires: unix_secs(credentials.authority_expires_at()),
+            // The time until which this node can issue certificates, or 0 if it has no CA.
             issues_until: Some(self.issuer().map_or(0, |issuer| {
                 let end = issuer.authority().current().intermediate_expires_at();
                 unix_secs(end.unwrap_or_else(|| credentials.authority_expires_at()))

@@ -50,6 +50,7 @@ pub(crate) async fn admit(
             let query = Query::Admit { request: request.encode() };
             (query, answer_admission(node, request.encode()).await)
         }
+        // A host whose certificate has expired requests a replacement.
         CertificateRequest::Again(certificates) => {
             let query = Query::Return { certificates: certificates.clone() };
             (query, answer_return(node, certificates).await)
@@ -63,8 +64,8 @@ pub(crate) async fn admit(
     let check = |certificate: &str| check(node, certificate, request);
     let others = search.run(node, &|_any| Some(0), &check).await;
     others.map_err(|others| {
-        // If another node refused too, prefer its refusal to a local one that only says that this node has no
-        // CA.
+        // If another node refused too, prefer that node's refusal to a local refusal that only reports that
+        // this node has no CA.
         let refusal = if local.may_change { others.unwrap_or(local) } else { local.or(others) };
         refusal.into_reason()
     })
@@ -75,9 +76,9 @@ pub(crate) async fn renew(node: &Arc<NodeInner>) -> Option<Result<String, String
     let local = node.current_credentials();
     let (peer, request, is_near_end) =
         (local.peer_identity(), local.renewal_request(), local.is_near_end(node.date()));
-    // Prefer the issuer of the current certificate, and use others only when the certificate is about to
-    // expire. Each further issuer is a risk, because revoking any of the issuing hosts invalidates the
-    // certificate.
+    // Prefer the issuer of the current certificate, and use other issuers only when the certificate is about
+    // to expire (`is_near_end`). Each further issuer is a risk, because revoking any of the issuing hosts
+    // invalidates the certificate.
     let rank = |issuing: &IssuerInfo| {
         let is_signer = issuing.signer.is_some() && issuing.signer == peer.signer()
             || peer.signing_host() == Some(&issuing.name);
@@ -283,10 +284,11 @@ impl Refusal {
     }
 
     /// Returns the more informative of two refusals. A final refusal (`ask_others` is false) is the most
-    /// informative, followed by one that a retry cannot change. Unless the result is final, it is retryable
-    /// if either refusal is.
+    /// informative, followed by a refusal that a retry cannot change. Unless the result is final, the result
+    /// is retryable if either refusal is retryable.
     fn or(self, other: Option<Self>) -> Self {
         let Some(other) = other else { return self };
+        // A lower value means a more informative refusal.
         let vagueness = |refusal: &Self| (refusal.ask_others, refusal.may_change);
         let may_change = self.may_change || other.may_change;
         let first = if vagueness(&other) < vagueness(&self) { other } else { self };

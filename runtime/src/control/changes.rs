@@ -40,8 +40,8 @@ struct Watch {
     notifications: Sender<()>,
 }
 
-/// A guard that the poll of each initially known endpoint holds until its first query completes. [`watch`]
-/// returns once all guards are dropped.
+/// Each initially known endpoint has a polling future, which holds one of these guards until its first query
+/// completes. [`watch`] returns once all guards are dropped.
 type StartupGuard = mpsc::Sender<()>;
 
 /// Returns a stream of a service's changes, once every currently known endpoint has been queried.

@@ -51,7 +51,8 @@ use crate::{
     },
 };
 
-/// Extracts a response of the expected kind, and converts any other response to an error.
+/// Expands to a closure that extracts the value from a response (`Answer`) of the expected kind, and converts
+/// any other response to an error.
 macro_rules! extract {
     ($kind:ident) => {
         |answer| match answer {
@@ -71,9 +72,11 @@ pub struct ControlClient {
     last_query_id: u64,
     sockets: Sockets,
     telemetry: Telemetry,
+    /// The key for further calls without streams.
     key: Option<String>,
     /// The source of trace ids.
     random: Random,
+    /// The trace id of the latest call.
     trace: Mutex<Option<String>>,
 }
 
@@ -99,11 +102,12 @@ pub enum ControlError {
     NoAnswer(String, String),
 }
 
-/// Timeout for a node's reply to a control query. After it, the command fails. A call adds its own timeout.
+/// Timeout for a node's response to a control query. When it expires, the command fails. For a call, the
+/// call's own timeout is added.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum tapped calls from one node in one reply.
+/// Maximum tapped calls from one node in one response.
 const TAP_BATCH_MAX: u32 = 1000;
-/// Maximum time that a tap query to all nodes waits for a call. After it, the reply is empty.
+/// Maximum time that a tap query to all nodes waits for a call. When it expires, the response is empty.
 const TAP_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Maximum time to wait for the close message to be sent. Without that message, the node detects the
 /// disconnect itself.
@@ -130,6 +134,7 @@ impl ControlClient {
             |error: Option<DialError>| error.unwrap_or_else(|| DialError::Unreachable(address.clone()));
         let session = dialled.await.into_result().map_err(no_session)?;
         let (incarnation, dial, timeout) = (0, 0, REPLY_TIMEOUT);
+        // A control client does not gossip, and issues no certificates.
         let (gossip, issues) = (None, None);
         let lost = LostDials::default();
         let own = LocalHello { credentials: &credentials, incarnation, dial, lost, gossip, issues, timeout };
@@ -272,6 +277,7 @@ impl ControlClient {
     pub async fn rates(&mut self, window: &mut Window) -> Result<MeshRates, ControlError> {
         let traffic = self.traffic_everywhere().await?;
         let nodes = self.nodes().await?;
+        // `asked` names the node through which the mesh was queried.
         Ok(window.add(Answers { asked: self.node.clone(), nodes, traffic }))
     }
 

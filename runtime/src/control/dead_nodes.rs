@@ -26,6 +26,7 @@ async fn ask_peers(node: Weak<NodeInner>, mut changes: ChangeSubscription) {
     let mut queried = Vec::new();
     while queried.len() < SOURCES_MAX {
         let Some(links) = node.upgrade().map(|node| node.links()) else { return };
+        // The feature `questions` means that the peer supports queries from other nodes.
         let next = links
             .into_iter()
             .find(|link| link.features.questions && !queried.contains(&link.session().peer().id()));

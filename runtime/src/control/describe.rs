@@ -45,8 +45,8 @@ pub(crate) async fn describe(
         let query = Query::Describe { service: service.to_owned(), timeout_ms: 0 };
         match questions::ask_with_timeout(node, record, query).await.and_then(extract) {
             Ok(description) => return Ok(description),
-            // This node is too old to describe contracts. If an earlier node failed too, keep that failure,
-            // which is more informative and may be transient.
+            // The queried node is too old to describe contracts. If an earlier node failed too, keep the
+            // earlier failure, which is more informative and may be transient.
             Err(incompatible)
                 if incompatible.reason() == Reason::Incompatible
                     && failure.reason() != Reason::NoEndpoint => {}

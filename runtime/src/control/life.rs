@@ -47,6 +47,7 @@ async fn entity_run_state(
                     return RunState::Runs { run: number };
                 }
             }
+            // `PutAway` means that the entity was passivated.
             ActivationStatus::Ended(Ok(())) => return RunState::PutAway,
             ActivationStatus::Ended(Err(why)) => return RunState::Failed { why: events::why(why) },
             ActivationStatus::NotActive => return RunState::NotServed,

@@ -104,8 +104,8 @@ async fn wait_for_instance_end(
     record: &NodeRecord,
     target: Monitored,
 ) -> Ended {
-    // Set if the instance's node (its host) is too old to report that the service has stopped, so that the
-    // directory must be used instead.
+    // Set if the node that hosts the instance is too old to report that the service has stopped. The monitor
+    // must then rely on the directory instead.
     let host_lacks_support = AtomicBool::new(false);
     let mut by_directory = pin!(wait_for_end_in_directory(node, watched, record, &host_lacks_support));
     let by_host = tokio::select! {
@@ -141,7 +141,8 @@ impl DirectoryEvidence {
     }
 }
 
-/// Waits until the node's incarnation ends or, with `watch_services`, until the node withdraws the service.
+/// Waits until the incarnation in `record` ends. If `watch_services` is set, also returns when that node
+/// withdraws the service.
 async fn wait_for_end_in_directory(
     node: &NodeInner,
     watched: &Watched,

@@ -13,8 +13,8 @@ use crate::{
     wire::{control::send, messages::control::Kind},
 };
 
-/// Timeout for any data from a peer after a ping. After it, the two nodes are reported to have no path
-/// between them.
+/// How long to wait for any data from a peer after a ping. If none arrives, the two nodes are reported to
+/// have no path between them.
 const PING_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval for polling the count of received bytes after a ping.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

@@ -31,15 +31,16 @@ use crate::{
 
 /// Maximum nodes queried concurrently. The rest wait.
 const CONCURRENT_QUERIES_MAX: usize = 128;
-/// Maximum size of one node's reply. A larger reply is replaced by an error.
+/// Maximum size of one node's response. A larger response is replaced by an error.
 const ANSWER_BYTES_MAX: usize = 2 * 1024 * 1024;
-/// Maximum size of all nodes' replies to one query. Further nodes are omitted and listed by name.
+/// Maximum size of all nodes' responses to one query. Further nodes are listed by name, without their
+/// responses.
 const ANSWERS_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Maximum size of a contract's description as JSON, so that it fits into a reply. Beyond it, `describe`
-/// fails.
+/// Maximum size of a contract's description as JSON, so that it fits into a response. `describe` fails for a
+/// larger description.
 const DESCRIPTION_BYTES_MAX: usize = 2_000_000;
-/// Timeout for one node's reply, and for all replies to a query, in addition to any long poll. Late nodes are
-/// reported by name.
+/// Timeout for one node's response, and for all responses to a query, in addition to any long poll. Late
+/// nodes are reported by name.
 pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A node's response, and the name under which it is listed.

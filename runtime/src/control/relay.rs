@@ -112,6 +112,7 @@ async fn route(
         caller: guest.clone(),
     };
     let drained = node.drain().track(Some(stream));
+    // `patience_ms` is how long the control client allows this node to wait for an endpoint.
     let terms = match client::terms_by_name(node, query::timeout(request.patience_ms)) {
         Ok(terms) => terms,
         Err(failure) => return accept::refuse(node, &mut writer, &failure).await,
@@ -210,6 +211,7 @@ async fn forward_frames(
         to.reset(error.reset_code());
         return Ok(());
     }
+    // Wait until the receiver has consumed the bytes that this stream borrowed from the session's budget.
     throttle.settle(to).await;
     // `finish` fails if the session is closed, in which case no half-close is needed.
     if to.finish().is_ok() {

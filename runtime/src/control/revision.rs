@@ -10,8 +10,8 @@ use crate::{
     node::NodeInner,
 };
 
-/// Returns the service's revision. If the requester has already seen it, first waits up to `wait_max` for a
-/// change.
+/// Returns the service's revision. If the requester has already seen the current revision, first waits up to
+/// `wait_max` for a change.
 pub(super) async fn answer(node: &NodeInner, request: &RevisionQuery, wait_max: Duration) -> Answer {
     let Some(endpoint) = node.service(&request.service).filter(|_| request.incarnation == node.incarnation())
     else {
@@ -21,5 +21,6 @@ pub(super) async fn answer(node: &NodeInner, request: &RevisionQuery, wait_max: 
     if let Some(seen) = request.seen {
         let _unchanged = timeout(wait_max, revision.differs_from(seen)).await;
     }
+    // `see` returns the revision and marks it as seen, so that the next change creates a new revision.
     Answer::Revision(revision.see())
 }

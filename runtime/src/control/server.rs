@@ -114,7 +114,8 @@ pub(crate) async fn answer_to(node: &Arc<NodeInner>, control_client: &Caller, qu
         }
         Query::Call { service, method, arguments, timeout_ms, head, .. } => {
             let timeout = query::timeout(timeout_ms);
-            // A head that cannot be decoded is ignored, like an unknown message.
+            // The head carries the call's trace and key. A head that cannot be decoded is ignored, like an
+            // unknown message.
             let mut head = CallHead::decode(&head[..]).unwrap_or_default();
             let (trace, key) = (Trace::take(&mut head), head.key.as_deref());
             let json = JsonCall { service: &service, method: &method, arguments: &arguments, timeout, key };

@@ -65,6 +65,7 @@ pub(crate) fn services(node: &NodeInner) -> Vec<ServiceLoad> {
             oldest_ms: millis(oldest),
             running: runs.map(|runs| runs.method.to_owned()),
             running_ms: runs.map_or(0, |runs| millis(now.saturating_duration_since(runs.since))),
+            // The `&mut self` method that is blocked until the running `&self` methods finish.
             held_up: queued_call.map(|queued_call| queued_call.method.to_owned()),
             restarts: actors.get(endpoint.name()).map_or(0, |actor| actor.restarts),
         }

@@ -119,8 +119,8 @@ impl<'a> Origin<'a> {
         (is_own && is_plain).then_some(Self { name, id })
     }
 
-    /// Returns the name including type arguments, each qualified by `modules` path segments: `PageOfItem`
-    /// with 0, `ShopPageOfCartItem` with 1.
+    /// Returns the type's name including its type arguments. `modules` is the number of module names to put
+    /// before each type name: `PageOfItem` with 0, `ShopPageOfCartItem` with 1.
     fn qualified_name(self, modules: usize) -> String {
         let (path, arguments) = self.id.split_once('<').unwrap_or((self.id, ""));
         let mut name = last_segments(path.rsplit_once("::").map_or("", |(module, _)| module), modules);

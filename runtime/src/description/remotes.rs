@@ -35,8 +35,8 @@ impl Description {
     /// Returns the description of the named contract, if this description contains a
     /// [`Remote`](crate::Remote) to it.
     ///
-    /// That description is embedded because the contract may not be served by any node. References inside it
-    /// only name their contracts.
+    /// The contract's description is embedded because the contract may not be served by any node. References
+    /// inside an embedded description only name their contracts, without describing them.
     #[must_use]
     pub fn remote_contract(&self, name: &str) -> Option<Self> {
         let format = format!("{REMOTE_FORMAT}{name}");

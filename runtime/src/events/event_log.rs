@@ -38,8 +38,8 @@ pub(crate) struct EventLog {
     base: u64,
     buffer: Mutex<EventRing>,
     changes: Arc<Changes>,
-    /// Rate limits for events about rejected peers, channels, gossip, certificates for other hosts, and
-    /// sessions.
+    /// Rate limits, one for each kind of event: rejected peers, broken channels, rejected gossip,
+    /// certificates for other hosts, and sessions.
     pub(crate) refused_peers: RateLimit,
     pub(crate) broken_channels: RateLimit,
     pub(crate) rejected_records: RateLimit,

@@ -1,5 +1,5 @@
-//! Deserializes a `oneof` in codecs with named fields. As in Protobuf, an unknown choice from a newer peer is
-//! skipped, which leaves the `oneof` unset.
+//! Deserializes a `oneof` in codecs with named fields. A *choice* is one field of the `oneof`. As in
+//! Protobuf, an unknown choice from a newer peer is skipped, which leaves the `oneof` unset.
 
 use std::{fmt, marker::PhantomData};
 

@@ -148,6 +148,7 @@ impl ControlClient {
             service: method.service.clone(),
             codec: Codec::Json.name().to_owned(),
             methods: vec![OpenMethod { name: method.name.clone(), signature: method.signature.clone() }],
+            // How long the node may wait for an endpoint.
             patience_ms: millis(deadline.saturating_duration_since(Instant::now())).max(1),
             ..Open::default()
         };
