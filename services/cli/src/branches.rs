@@ -2,8 +2,8 @@
 
 /// Returns the prefix of each row, such as `│  └─ `. `depths` is each row's number of ancestors.
 pub(crate) fn branches(depths: impl DoubleEndedIterator<Item = usize>) -> Vec<String> {
-    // For each depth, whether a later sibling exists. The rows are visited last to first, so that this is
-    // known.
+    // For each depth, whether a later sibling exists. The rows are visited last to first, so that each row's
+    // later siblings have already been seen.
     let mut has_next = Vec::new();
     let lines = depths.rev().map(|depth| {
         has_next.resize(depth + 1, false);

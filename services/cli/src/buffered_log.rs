@@ -12,7 +12,7 @@ use tokio::time::sleep;
 
 /// Maximum time that a node on a terminal buffers its log, so that its summary appears first.
 const BUFFER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum size of the buffered log. Beyond it, the log is printed.
+/// Maximum size of the buffered log. If the log grows larger, it is printed immediately.
 const BUFFER_BYTES_MAX: usize = 64 * 1024;
 
 /// A log writer that buffers until released, and then writes to standard error.

@@ -33,6 +33,7 @@ pub(crate) struct Parsed {
 /// Returns the exit code if the command must not run, after printing the help or an error.
 pub(crate) fn parse() -> Result<Parsed, ExitCode> {
     let words = normalize(env::args_os().collect());
+    // `lenient` ignores empty environment variables, and accepts negative numbers as values.
     let command = lenient(Args::command());
     let parsed = Settings::read(command.clone(), words.clone()).and_then(|read| {
         let args = Args::from_arg_matches(&read.matches)?;
@@ -58,6 +59,7 @@ fn normalize(words: Vec<OsString>) -> Vec<OsString> {
         command.make_ascii_lowercase();
     }
     let next = cleaned.iter().skip(1).map(Some).chain(iter::once(None));
+    // `stock::parse` accepts the names of the built-in services.
     let are_services = |word: &str| word.split(',').all(|name| stock::parse(name).is_ok());
     let lacks_value = |(word, next): (&OsString, Option<&OsString>)| {
         word == "--console" && next.and_then(|next| next.to_str()).is_some_and(are_services)
@@ -87,7 +89,7 @@ fn print_error(mut error: Error, command: Command, words: &[OsString]) -> ExitCo
     }
     let words: Vec<_> = words.iter().skip(1).filter_map(|word| word.to_str()).collect();
     if error.get(ContextKind::Usage).is_some() {
-        // Replace the usage line. Clap's own shows values from environment variables as if they had to be
+        // Replace clap's usage line, which shows values from environment variables as if they had to be
         // typed.
         error.insert(ContextKind::Usage, ContextValue::StyledStr(usage(command, &words)));
     }

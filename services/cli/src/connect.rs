@@ -101,7 +101,7 @@ impl Target {
     /// the user named a node.
     ///
     /// # Errors
-    /// As [`connect`](Self::connect). If the user named a node, the error is `lost`.
+    /// As [`connect`](Self::connect). If the user named a node, returns the original error, `lost`.
     pub(crate) async fn reconnect(
         &self,
         lost: ControlError,
@@ -159,6 +159,7 @@ impl Target {
         let nodes = any.nodes().await?;
         let Some(node) = find_node(&nodes, name) else {
             let about = any.about().await.ok();
+            // `about` is the queried node's report on itself. Its `gone` lists the dead nodes.
             let gone = about.as_ref().map(|about| &about.gone[..]).unwrap_or_default();
             let problem = match (find_node(gone, name), last_address) {
                 (Some(gone), _) => unresponsive_node_error(gone),
@@ -176,7 +177,7 @@ impl Target {
 /// Looks up the node `name` through `client`, and opens a new connection to it.
 ///
 /// # Errors
-/// The node is unknown, or does not answer.
+/// The node is unknown, or does not respond.
 pub(crate) async fn to_node_known_by(
     client: &mut ControlClient,
     caller: &NamedIdentity,

@@ -88,6 +88,7 @@ pub(crate) struct Args {
 
 /// A finished run, and its mesh, which is still running.
 struct FinishedRun {
+    /// The calling node, the worker processes and the input.
     setup: Setup,
     /// The console, for exploring the mesh after the run.
     console: Option<OpenConsole>,

@@ -142,8 +142,8 @@ async fn call_service(
         known => {
             check_idle(args.idle, known.as_ref())?;
             let Method { service, name } = &wanted;
-            let answer = client.call_text(service, name, arguments, time_limit).await;
-            print_result(answer, &wanted, output)
+            let response = client.call_text(service, name, arguments, time_limit).await;
+            print_result(response, &wanted, output)
         }
     };
     let trace = client.last_trace();
@@ -185,27 +185,27 @@ fn check_idle(idle: Option<Duration>, method: Option<&MethodInfo>) -> anyhow::Re
 }
 
 fn print_result(
-    answer: Result<Result<Json, CallError<ServiceError<Json>>>, ControlError>,
+    response: Result<Result<Json, CallError<ServiceError<Json>>>, ControlError>,
     method: &Method,
     output: OutputFormat,
 ) -> anyhow::Result<()> {
-    let result = answer.map_err(|error| {
+    let result = response.map_err(|error| {
         Problem::new(Exit::Unknown, error.to_string())
             .hint("the call may have run: retry only if running it twice does no harm")
     })?;
     print_answer(&result.map_err(|error| problem(&method.service, &method.name, error))?, output)
 }
 
-fn print_answer(answer: &Json, output: OutputFormat) -> anyhow::Result<()> {
+fn print_answer(response: &Json, output: OutputFormat) -> anyhow::Result<()> {
     match output {
-        OutputFormat::Json => output::json(answer)?,
-        OutputFormat::Table => output::line(pretty::pretty(answer))?,
+        OutputFormat::Json => output::json(response)?,
+        OutputFormat::Table => output::line(pretty::pretty(response))?,
     }
     Ok(())
 }
 
-/// How long to wait for a service whose name is similar to a known one, before it counts as
-/// mistyped.
+/// How long to wait for an unknown service to appear if its name is similar to a known service's name. After
+/// this time, the name counts as mistyped.
 const TYPO_GRACE_PERIOD: Duration = Duration::from_secs(1);
 
 /// Resolves the full name of the service. If it is unknown, prints a notice, because the call will wait for
@@ -249,8 +249,8 @@ fn no_endpoint_error(failure: Failure, waited: Duration) -> Problem {
     Problem::from(failure).with_message(what)
 }
 
-/// Looks up `method` in `known`. If the names differ only in spelling style, such as case, `method` gets the
-/// known name.
+/// Looks up `method` in `known`. If a known name differs only in spelling style, such as case, `method.name`
+/// is replaced by the known name.
 fn find_method(method: &mut Method, known: Vec<MethodInfo>) -> Option<MethodInfo> {
     if let Match::Same(name) = names::find(&method.name, known.iter().map(|known| known.name.as_str())) {
         method.name = name.to_owned();

@@ -38,7 +38,7 @@ enum Action {
 /// Runs the command.
 ///
 /// # Errors
-/// No node answers, a contract is unknown, or a file cannot be read or written.
+/// No node responds, a contract is unknown, or a file cannot be read or written.
 pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
     match args.action {
         Action::Show(args) => Box::pin(show::run(args, output)).await,

@@ -65,6 +65,7 @@ pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> a
     let mut signals = Signals::listen()?;
     let identity = args.data_dir.identity()?;
     let name = names::get_with_notice(&args.name, output);
+    // A `Plan` holds all parameters for starting a node, except its services.
     let plan = Plan {
         name: &name,
         is_numbered: false,

@@ -33,7 +33,7 @@ const INDENT: usize = 9;
 /// Queries all nodes, and prints the findings.
 ///
 /// # Errors
-/// No node answers.
+/// No node responds.
 pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let mut client = args.target.connect().await?;
     if let Some(name) = &args.forget {
@@ -66,12 +66,15 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
 }
 
 async fn forget(mut client: ControlClient, name: &str, output: OutputFormat) -> anyhow::Result<ExitCode> {
-    let answers = client.forget(name).await?;
+    let responses = client.forget(name).await?;
     client.close().await;
-    let forgotten_by: Vec<_> =
-        answers.iter().filter(|(_, was_known)| matches!(was_known, Ok(true))).map(|(node, _)| node).collect();
+    let forgotten_by: Vec<_> = responses
+        .iter()
+        .filter(|(_, was_known)| matches!(was_known, Ok(true)))
+        .map(|(node, _)| node)
+        .collect();
     if forgotten_by.is_empty() {
-        let what = if answers.contains_key(name) {
+        let what = if responses.contains_key(name) {
             format!("{name} is still a member of the mesh")
         } else {
             format!("no node remembers a dead node `{name}`")
@@ -80,9 +83,9 @@ async fn forget(mut client: ControlClient, name: &str, output: OutputFormat) -> 
             .hint(text::with_program_name("`qmesh doctor` names the dead nodes"))
             .into());
     }
-    let unresponsive: BTreeMap<_, _> = answers
+    let unresponsive: BTreeMap<_, _> = responses
         .iter()
-        .filter_map(|(node, answer)| Some((node, answer.as_ref().err()?.to_string())))
+        .filter_map(|(node, response)| Some((node, response.as_ref().err()?.to_string())))
         .collect();
     match output {
         OutputFormat::Json => {

@@ -53,7 +53,7 @@ const UNRESPONSIVE_NAMES_MAX: usize = 8;
 /// Prints the events of all nodes in chronological order.
 ///
 /// # Errors
-/// No node answers.
+/// No node responds.
 pub(crate) async fn run(mut args: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let mut client = args.target.connect().await?;
     let (mut merge, mut columns) = (EventMerger::new(), Columns::default());
@@ -85,7 +85,8 @@ pub(crate) async fn run(mut args: Args, output: OutputFormat) -> anyhow::Result<
     Ok(ExitCode::SUCCESS)
 }
 
-/// Fetches unread events from all nodes, and sorts them by time.
+/// Fetches unread events from all nodes, and sorts them by time. A `Happened` is an event with its timestamp
+/// and the node that observed it.
 ///
 /// # Errors
 /// The first query fails.
@@ -99,7 +100,7 @@ async fn read_new(
     // rest.
     for _query in 0..QUERIES_MAX {
         let more = match client.events_everywhere(merge.cursors(), merge.batch_size()).await {
-            Ok(answers) => merge.record_responses(answers),
+            Ok(responses) => merge.record_responses(responses),
             Err(error) if unread.is_empty() => return Err(error),
             // Return the events read so far. The next call will report the error.
             Err(_) => break,

@@ -25,7 +25,7 @@ pub(crate) struct Args {
 /// Checks that a node and its services are ready, and that other nodes accept it.
 ///
 /// # Errors
-/// The node is not ready, or does not answer.
+/// The node is not ready, or does not respond.
 pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let mut client = args.target.connect().await?;
     let (nodes, tree, about) = (client.nodes().await, client.tree().await, client.about().await);
@@ -34,6 +34,7 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
     let (nodes, tree, about) = (nodes?, tree?, about?);
     let own_node = nodes.iter().find(|node| node.name == name);
     let state = own_node.map_or("gone", |node| node.state.as_str());
+    // `about` is the node's report on itself. Its `given_up` lists the services that have failed permanently.
     let (expected, reasons): (_, Vec<_>) = if args.live {
         (
             "alive",
@@ -44,6 +45,7 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
                 .collect(),
         )
     } else {
+        // A node is shut out if it has no sessions because its handshakes are rejected.
         let shut_out = about.reason_shut_out().map(|why| format!("the node is shut out: {why}"));
         ("ready", health::reasons_not_ready(state, &tree).into_iter().chain(shut_out).collect())
     };

@@ -117,6 +117,7 @@ pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> a
         .map(|name| names::get_with_notice(&name, output))
         .or(certificate_name)
         .unwrap_or_else(|| "load".to_owned());
+    // A `Plan` holds all parameters for starting a node, except its services.
     let plan = Plan {
         name: &name,
         is_numbered: false,

@@ -19,7 +19,7 @@ const OTHER_REPORTS_TIMEOUT: Duration = Duration::from_millis(500);
 /// Lists the nodes.
 ///
 /// # Errors
-/// No node answers.
+/// No node responds.
 pub(crate) async fn run(target: Target, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let mut client = target.connect().await?;
     let mut nodes = client.nodes().await?;
@@ -37,6 +37,7 @@ pub(crate) async fn run(target: Target, output: OutputFormat) -> anyhow::Result<
     client.close().await;
     let other_reports: Vec<_> = other_reports.into_values().filter_map(Result::ok).collect();
     let refused = health::count_refused(about.iter().chain(&other_reports));
+    // `about` is the connected node's report on itself. Its `gone` lists the dead nodes.
     nodes.extend(about.map(|about| about.gone).unwrap_or_default());
     let headings = ["NODE", "STATE", "ID", "ADDRESS", "SERVICES", "ZONE", "PATH", "RTT"];
     let mut table = Table::new(headings).droppable(&["ID", "ZONE", "RTT", "PATH", "ADDRESS", "SERVICES"]);

@@ -44,6 +44,7 @@ pub(crate) async fn run(mut args: Args, process: Process, output: OutputFormat) 
             })?;
         return rules::check(&read(file)?, caller, call, output);
     }
+    // Each `Stock` is one of the built-in services.
     args.services.sort_unstable();
     args.services.dedup();
     let services: Vec<_> = args.services.iter().map(|stock| stock.name()).collect();

@@ -30,7 +30,7 @@ const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Lists the services, or the methods of one.
 ///
 /// # Errors
-/// No node answers, or none serves the service.
+/// No node responds, or no node serves the service.
 pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let client = args.target.connect().await?;
     match &args.service {
@@ -72,7 +72,7 @@ pub(crate) struct UnknownService {
     pub(crate) similar: Option<String>,
 }
 
-/// Finds the full name of a service from the typed one.
+/// Resolves the service name that the user typed to the service's full name.
 ///
 /// # Errors
 /// The outer error means that the node does not respond. The inner error means that no node serves the

@@ -55,7 +55,7 @@ struct TapState {
 /// Prints the calls of all nodes until interrupted, or until the count is reached.
 ///
 /// # Errors
-/// No node answers, or all refuse to show their calls.
+/// No node responds, or all nodes refuse to show their calls.
 pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let mut client = args.target.connect().await?;
     let mut service = args.service.clone().or_else(|| args.only.clone()).unwrap_or_default();

@@ -40,7 +40,7 @@ const KEY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Shows the dashboard until the user quits, or prints one snapshot as JSON.
 ///
 /// # Errors
-/// No node answers, or there is no terminal.
+/// No node responds, or there is no terminal.
 pub(crate) async fn run(target: Target, output: OutputFormat) -> anyhow::Result<ExitCode> {
     if output == OutputFormat::Json {
         return print_snapshot(&target).await;
@@ -54,6 +54,7 @@ pub(crate) async fn run(target: Target, output: OutputFormat) -> anyhow::Result<
         return Err(Problem::usage(what).hint("set the size, for example: stty cols 80 rows 24").into());
     }
     let mut client = target.connect().await?;
+    // The `Window` holds the nodes' recent reports, from which the rates are computed.
     let mut window = Window::new();
     let first = client.rates(&mut window).await?;
     let mut screen = TerminalGuard(ratatui::try_init()?);
@@ -190,8 +191,8 @@ async fn poll_findings(target: &Target, sender: mpsc::Sender<Update>) {
 }
 
 /// Reads key presses until the receiver is dropped.
-fn read_keys(to: &mpsc::Sender<Update>) {
-    while !to.is_closed() {
+fn read_keys(sender: &mpsc::Sender<Update>) {
+    while !sender.is_closed() {
         let event = match event::poll(KEY_POLL_INTERVAL) {
             Ok(false) => continue,
             Ok(true) => event::read(),
@@ -199,7 +200,7 @@ fn read_keys(to: &mpsc::Sender<Update>) {
         };
         // Exit if the terminal is gone.
         let Ok(event) = event else { return };
-        if to.blocking_send(Update::Key(event)).is_err() {
+        if sender.blocking_send(Update::Key(event)).is_err() {
             return;
         }
     }

@@ -242,6 +242,7 @@ async fn list(target: Target, output: OutputFormat) -> anyhow::Result<ExitCode> 
         output::json(&reports)?;
         return Ok(ExitCode::SUCCESS);
     }
+    // `silent` is the error of a node that returned no report.
     if reports
         .iter()
         .all(|report| report.topics.is_empty() && report.subscribers.is_empty() && report.silent.is_none())

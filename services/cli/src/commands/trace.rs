@@ -69,7 +69,7 @@ pub(crate) struct Args {
 /// Shows a trace, or lists traces.
 ///
 /// # Errors
-/// No node answers, or none keeps the trace.
+/// No node responds, or no node has retained the trace.
 pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let mut client = args.target.connect().await?;
     let done = match &args.id {

@@ -171,6 +171,7 @@ fn row(line: String, row: &ActorRow) -> [TableCell; 7] {
     let oldest = actor.oldest_ms.filter(|_| actor.queue_depth.is_some_and(|depth| depth > 0));
     [
         TableCell::new(line, Shade::Plain),
+        // `doing` is the human-readable state, such as `running` or `warming up`.
         TableCell::new(row.doing.clone(), shade),
         TableCell::new(text::duration_ms(actor.since_ms), Shade::Faint),
         TableCell::new(actor.restarts.to_string(), restarts),

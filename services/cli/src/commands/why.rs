@@ -33,7 +33,7 @@ pub(crate) struct Args {
 /// Explains the calls of a trace.
 ///
 /// # Errors
-/// No node answers, or none keeps the trace.
+/// No node responds, or no node has retained the trace.
 pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let mut client = args.target.connect().await?;
     let spans = retained::spans(&mut client, &args.id, output).await;
@@ -60,8 +60,8 @@ fn explain(call: &Call) -> anyhow::Result<()> {
     if !call.detail.is_empty() {
         output::prose(format!("  {}", call.detail))?;
     }
-    // A call that a CLI client (`guest`) made, and that only the serving node reports, may be a streaming
-    // call. The status of such a call does not cover its stream.
+    // If a CLI client (`guest`) made the call and only the serving node reports it, it may be a streaming
+    // call. The status of a streaming call does not cover its stream.
     if call.status == "ok" && call.node.is_none() && call.guest.is_some() {
         output::prose("  ok means that the method returned; a stream may have failed afterwards")?;
     }

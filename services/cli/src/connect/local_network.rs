@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{identity::NamedIdentity, race::Candidate};
 
-/// How often to check for answers.
+/// How often to check for responses.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Waits up to `time_limit` for nodes of the client's mesh. Returns as soon as at least one is found.

@@ -30,9 +30,9 @@ pub(super) struct FailedAttempt {
 
 #[derive(Clone, Debug)]
 enum Cause {
-    /// A node answered, and refused this command.
+    /// A node responded, but refused this command's connection.
     RefusedByNode(String),
-    /// A node answered, and this command refused it.
+    /// A node responded, but this command refused the node.
     RefusedByCommand(String),
     Other(String),
 }

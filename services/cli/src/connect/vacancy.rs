@@ -28,13 +28,13 @@ async fn is_refused(address: &Address) -> bool {
         Ok(()) => socket.send(&[]).await,
         Err(_) => return false,
     };
-    let answer = match sent {
+    let received = match sent {
         Ok(_) => socket.recv(&mut [0; 1]).await.map(drop),
         Err(error) => Err(error),
     };
     let is_refused = |error: std::io::Error| error.kind() == ErrorKind::ConnectionRefused;
     // Check TCP too, since a node may listen on TCP alone.
-    answer.is_err_and(is_refused) && TcpStream::connect(remote).await.is_err_and(is_refused)
+    received.is_err_and(is_refused) && TcpStream::connect(remote).await.is_err_and(is_refused)
 }
 
 #[cfg(test)]

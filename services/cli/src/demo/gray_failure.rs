@@ -27,7 +27,7 @@ pub(crate) struct GrayFailure {
     /// resent all of them.
     pub(crate) resent: u64,
     /// The number of calls with an empty batch. The caller detects an unhealthy worker only through calls, so
-    /// the demo adds empty ones when the text runs out.
+    /// the demo makes empty calls when the text runs out.
     pub(crate) empty_calls: u64,
 }
 

@@ -8,6 +8,7 @@ use crate::demo::words::{Counted, Counts};
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
     workers: BTreeMap<String, Worker>,
+    /// The numbers of the batches that have a response.
     answered: BTreeSet<u64>,
     /// The reason for each failed call, by batch number.
     failures: BTreeMap<u64, String>,
@@ -17,7 +18,7 @@ pub(crate) struct Ledger {
 /// The batches of one worker.
 #[derive(Debug, Default)]
 struct Worker {
-    /// Batches that this worker began and has not answered.
+    /// Batches that this worker has started and not yet answered.
     in_flight: BTreeSet<u64>,
     answered: BTreeSet<u64>,
 }
@@ -58,7 +59,7 @@ impl Ledger {
         &self.failures
     }
 
-    /// The sum of all answers.
+    /// The sum of all responses.
     pub(crate) const fn sum(&self) -> &Counts {
         &self.sum
     }
@@ -69,7 +70,7 @@ impl Ledger {
         self.workers.get(worker).map_or(&NONE, |worker| &worker.answered).iter().copied()
     }
 
-    /// How many batches a worker began and has not answered, as far as known.
+    /// How many batches a worker has started and not yet answered, according to the reports so far.
     pub(crate) fn in_flight_at(&self, worker: &str) -> usize {
         self.workers.get(worker).map_or(0, |worker| worker.in_flight.len())
     }
@@ -100,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_counts_once() {
+    fn a_response_counts_once() {
         let mut ledger = Ledger::default();
         assert!(ledger.record_response(1, counted("a")));
         assert!(!ledger.record_response(1, counted("b")));

@@ -108,8 +108,8 @@ pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
     Ok(if propagation.lagging.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(Exit::Failed as u8) })
 }
 
-/// Adopts the mesh's revocation list if it is newer, which happens when another copy of the CA issued it.
-/// Otherwise the next list from this CA would omit those revocations.
+/// Adopts the mesh's revocation list if it is newer than this CA's list, which happens when another copy of
+/// the CA issued it. Otherwise the next list from this CA would omit the other copy's revocations.
 async fn adopt_newer_list(
     authority: &Authority,
     node: &mut ControlClient,

@@ -92,7 +92,8 @@ impl Arguments {
     /// none were given and the method needs some.
     ///
     /// # Errors
-    /// The arguments are not a JSON object, or contain a stream, which has to be sent on its own.
+    /// The arguments are not a JSON object, or include a stream parameter, whose items must come from
+    /// standard input.
     pub(super) async fn resolve(
         self,
         method: Option<&MethodInfo>,
@@ -213,7 +214,8 @@ fn names(arguments: &Json) -> BTreeMap<String, IgnoredAny> {
 }
 
 /// Returns a hint if required arguments are missing, or if arguments were given to a method that takes none.
-/// Returns `None` if some are missing but an unknown one was given, or if neither case applies.
+/// Returns `None` if any given argument is unknown to a method that has parameters, because the service's own
+/// error is then more helpful.
 pub(super) fn explain(arguments: &Json, method: &MethodInfo) -> Option<String> {
     let given = names(arguments);
     let mut all = parameters(&method.signature);

@@ -39,7 +39,7 @@ struct Exported {
     /// `new`, `changed`, `unchanged`, `removed`, or `kept` for a contract that stays in the file but was not
     /// part of this export.
     state: &'static str,
-    /// The methods that work from Rust only.
+    /// The methods that only Rust clients can call.
     rust_only: Vec<String>,
 }
 

@@ -23,7 +23,8 @@ pub(super) struct EventMerger {
     node_count: usize,
 }
 
-/// Sorts events by time, preserving the order of each node's events.
+/// Sorts events by time, preserving the order of each node's events. A `Happened` is an event with its
+/// timestamp and the node that observed it.
 pub(super) fn sort_by_time(events: &mut [Happened]) {
     events.sort_by(|one, other| {
         (one.unix_ms, &one.node, one.seq).cmp(&(other.unix_ms, &other.node, other.seq))
@@ -49,12 +50,12 @@ impl EventMerger {
     /// Processes the responses of all nodes, and returns their events.
     pub(super) fn record_responses(
         &mut self,
-        answers: BTreeMap<String, Result<EventsAnswer, Failure>>,
+        responses: BTreeMap<String, Result<EventsAnswer, Failure>>,
     ) -> Vec<Happened> {
-        self.node_count = answers.len();
+        self.node_count = responses.len();
         let mut unread = Vec::new();
-        for (node, answer) in answers {
-            match answer {
+        for (node, response) in responses {
+            match response {
                 Ok(EventsAnswer { events, missed, .. }) => {
                     self.unresponsive.remove(&node);
                     if missed > 0 {
@@ -95,7 +96,7 @@ mod tests {
         serde_json::from_value(event).unwrap()
     }
 
-    fn answer(events: &[Happened], missed: u64) -> Result<EventsAnswer, Failure> {
+    fn response(events: &[Happened], missed: u64) -> Result<EventsAnswer, Failure> {
         Ok(serde_json::from_value(json!({"events": events, "missed": missed})).unwrap())
     }
 
@@ -103,8 +104,8 @@ mod tests {
     fn events_are_merged_by_time_and_keep_their_per_node_order() {
         let mut merge = EventMerger::new();
         let mut unread = merge.record_responses(BTreeMap::from([
-            ("a".to_owned(), answer(&[logged("a", 7, 20), logged("a", 8, 20)], 0)),
-            ("b".to_owned(), answer(&[logged("b", 1, 15)], 5)),
+            ("a".to_owned(), response(&[logged("a", 7, 20), logged("a", 8, 20)], 0)),
+            ("b".to_owned(), response(&[logged("b", 1, 15)], 5)),
         ]));
         sort_by_time(&mut unread);
         let order: Vec<_> = unread.iter().map(|event| (event.node.as_str(), event.seq)).collect();
@@ -112,7 +113,7 @@ mod tests {
         assert_eq!(merge.cursors(), &BTreeMap::from([("a".to_owned(), 8), ("b".to_owned(), 1)]));
         assert_eq!(merge.take_missed(), BTreeMap::from([("b".to_owned(), 5)]));
         assert!(merge.take_missed().is_empty());
-        assert!(merge.record_responses(BTreeMap::from([("a".to_owned(), answer(&[], 0))])).is_empty());
+        assert!(merge.record_responses(BTreeMap::from([("a".to_owned(), response(&[], 0))])).is_empty());
         assert_eq!(merge.cursors()["a"], 8);
     }
 

@@ -152,6 +152,7 @@ fn service_error(error: DynamicError) -> MailboxError {
 /// behind.
 pub(super) fn explain(error: &BackupError, resulting_state: &str) -> Problem {
     let (exit, hint) = match error {
+        // A node that holds mailboxes is unavailable.
         BackupError::Away(_) => {
             (Exit::Failed, Some("start that node; if it is lost for good: qmesh mailbox forget NODE"))
         }

@@ -122,8 +122,9 @@ impl MailboxConnection {
         }
     }
 
-    /// Prepares a retry if `error` says that the mailbox is on another node (by connecting to that node) or
-    /// is moving (by waiting). Returns any other error, and any error after `deadline`.
+    /// Prepares a retry after a redirect. If `error` says that the mailbox is on another node, connects to
+    /// that node. If it says that the mailbox is moving, waits briefly. Returns any other error, and any
+    /// error after `deadline`.
     async fn follow_redirect(&mut self, error: DynamicError, deadline: Instant) -> anyhow::Result<()> {
         let error = match error {
             CallError::Failed(failure) => MailboxError::Failed(failure),
@@ -176,6 +177,7 @@ pub(super) fn problem(error: MailboxError) -> Problem {
         MailboxError::Full(_) => {
             (Exit::NotExecuted, "nothing was stored; `qmesh mailbox list` shows the mailboxes")
         }
+        // The node that holds the mailbox is unavailable.
         MailboxError::Away(_) => (
             Exit::NotExecuted,
             "start that node, or send with --or-second-node\nif it runs, it has lost its store: see `qmesh doctor`\n\

@@ -43,7 +43,8 @@ impl Exec {
         Self { command, running: None, last_could_not_run: false }
     }
 
-    /// Runs the command to completion.
+    /// Runs the command to completion. Returns the `Ending`, which says how to settle the message:
+    /// acknowledge, reject or fail it.
     ///
     /// # Errors
     /// The command cannot be run, so that all further messages would fail too.
@@ -145,7 +146,8 @@ async fn signal(group: u32, name: &str) -> anyhow::Result<bool> {
     Ok(kill.stderr(Stdio::null()).status().await.context("the command cannot be stopped")?.success())
 }
 
-/// The environment for a message. A variable without a value is removed, so that none is inherited.
+/// The environment variables for a message. A variable whose value is `None` is removed, so that the command
+/// does not inherit it from this process.
 fn variables(
     envelope: &Envelope,
     signer: Option<String>,

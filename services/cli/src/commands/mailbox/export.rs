@@ -83,7 +83,7 @@ fn create_temporary(file: &Path, force: bool) -> Result<NamedTempFile, Problem> 
 fn persist(temporary: NamedTempFile, file: &Path, force: bool) -> std::io::Result<()> {
     temporary.as_file().sync_all()?;
     if force { temporary.persist(file) } else { temporary.persist_noclobber(file) }?;
-    // Sync the directory too. Only Unix can open one.
+    // Sync the directory too. Only Unix can open a directory as a file.
     if cfg!(unix) { std::fs::File::open(parent_directory(file))?.sync_all() } else { Ok(()) }
 }
 

@@ -207,6 +207,7 @@ pub(super) async fn peek(args: PeekArgs, suffix: &str, output: OutputFormat) -> 
     let Reader { mut connection, mailbox, mut sink, .. } = Reader::open(args.reading, output).await?;
     let mailbox = format!("{}{suffix}", mailbox.strip_suffix(suffix).unwrap_or(&mailbox));
     let mut parts = connection.download("peek", &json!({ "mailbox": mailbox, "max": args.max })).await?;
+    // The `Assembler` reassembles messages from the parts of the stream.
     let (mut assembler, mut is_empty) = (Assembler::default(), true);
     while !sink.is_closed
         && let Some(part) = parts.recv().await.map_err(Problem::from)?

@@ -67,11 +67,11 @@ pub(crate) async fn spans(
 }
 
 /// Merges the responses of all nodes, and reports the nodes that did not respond.
-fn merge_responses<T>(answers: BTreeMap<String, Result<Vec<T>, Failure>>, output: OutputFormat) -> Vec<T> {
-    let answers = answers.into_iter().filter_map(|(node, answer)| {
-        answer.inspect_err(|failure| notice(&format!("no answer from {node}: {failure}"), output)).ok()
+fn merge_responses<T>(responses: BTreeMap<String, Result<Vec<T>, Failure>>, output: OutputFormat) -> Vec<T> {
+    let responses = responses.into_iter().filter_map(|(node, response)| {
+        response.inspect_err(|failure| notice(&format!("no answer from {node}: {failure}"), output)).ok()
     });
-    answers.flatten().collect()
+    responses.flatten().collect()
 }
 
 #[cfg(test)]

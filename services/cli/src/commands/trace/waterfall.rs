@@ -28,7 +28,7 @@ struct Line {
     label: String,
     node: String,
     /// The span's start, in microseconds since the start of the trace.
-    from: u64,
+    from_us: u64,
     took_us: u64,
     /// The status of a failed span, or an empty string.
     failure: String,
@@ -72,7 +72,7 @@ fn lines(waterfall: &Waterfall) -> Vec<Line> {
         Line {
             label: format!("{branch}{label}"),
             node: row.span.node.clone(),
-            from: row.from_us,
+            from_us: row.from_us,
             took_us: row.span.duration_us,
             failure: failure_text(&row.span),
         }
@@ -114,8 +114,8 @@ fn render(lines: &[Line], width: usize) -> Vec<String> {
     let bars = width.saturating_sub(other_columns).max(BARS_MIN);
     let total_us = end_us(lines);
     let row = |line: &Line| {
-        let Line { from, took_us, failure, .. } = line;
-        let bar = bar(*from, *took_us, total_us, bars);
+        let Line { from_us, took_us, failure, .. } = line;
+        let bar = bar(*from_us, *took_us, total_us, bars);
         let (name, at) = (fit_to_width(&line.label, label), fit_to_width(&line.node, node));
         let row = format!("{name}  {at}  {:>6}  {bar}  {failure}", text::duration_us(*took_us));
         row.trim_end().to_owned()
@@ -124,12 +124,12 @@ fn render(lines: &[Line], width: usize) -> Vec<String> {
 }
 
 /// Draws a span's bar within `width` columns. The bar is never empty.
-fn bar(from: u64, took_us: u64, total_us: u64, width: usize) -> String {
+fn bar(from_us: u64, took_us: u64, total_us: u64, width: usize) -> String {
     let column = |time: u64| {
         let column = u128::from(time) * width as u128 / u128::from(total_us.max(1));
         usize::try_from(column).unwrap_or(width).min(width)
     };
-    let (begin, end) = (column(from), column(from.saturating_add(took_us)));
+    let (begin, end) = (column(from_us), column(from_us.saturating_add(took_us)));
     let start = begin.min(width - 1);
     let bar = if end > begin { "█".repeat(end - start) } else { "▏".to_owned() };
     let after = width - start - bar.chars().count();
@@ -147,7 +147,7 @@ fn fit_to_width(text: &str, width: usize) -> String {
 
 /// Returns the end time of the last span.
 fn end_us(lines: &[Line]) -> u64 {
-    lines.iter().map(|line| line.from.saturating_add(line.took_us)).max().unwrap_or_default()
+    lines.iter().map(|line| line.from_us.saturating_add(line.took_us)).max().unwrap_or_default()
 }
 
 #[cfg(test)]

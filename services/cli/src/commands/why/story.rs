@@ -18,8 +18,8 @@ pub(super) struct Call {
     pub(super) detail: String,
     pub(super) duration_us: u64,
     pub(super) is_one_way: bool,
-    /// Whether this span is the only one known of its trace: the call was not sampled, and was retained only
-    /// because it failed.
+    /// Whether the call's span is the only known span of its trace. The call was then not sampled, and was
+    /// retained only because it failed.
     pub(super) is_alone: bool,
     pub(super) attempts: Vec<Attempt>,
     /// The serving node's report, used if there are no attempts.
