@@ -18,7 +18,7 @@ pub use self::parse::ParseAddressError;
 /// | `unix:///path` | a Unix socket of this host |
 /// | `ws://host/path`, `wss://host/path` | WebSocket, through HTTP proxies |
 /// | `stdio:` | standard input and output, between a process and its child |
-/// | `relay://name` | a channel through the named node, which announces this address if it is a relay |
+/// | `relay://name` | a channel through the relay node `name`; each relay announces such an address |
 /// | `memory://name` | an in-process network: both nodes are in this process |
 ///
 /// A host is an IP address (IPv6 in brackets) or a DNS name. Parsing is lenient: `host:port` means QUIC, the

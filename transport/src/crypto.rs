@@ -1,4 +1,5 @@
-//! Selects the cryptography library: aws-lc or ring. No other module in this crate names either.
+//! Selects the cryptography library: aws-lc or ring. No other module in this crate refers to either library
+//! by name.
 //!
 //! If both features are enabled, aws-lc wins, so a dependency that enables ring does not affect a program
 //! that chose aws-lc.

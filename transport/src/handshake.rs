@@ -1,7 +1,8 @@
 //! Mutual verification during the handshake, and how a rejected side learns the reason.
 //!
 //! The rejecting side has the full reason, a [`Refusal`]. On every transport, the rejected side receives only
-//! one byte, a TLS alert. [`describe_alert`] turns that alert into a hint for its operator.
+//! one byte, a TLS alert. [`describe_alert`] turns that alert into a hint for the operator of the rejected
+//! side.
 
 use std::sync::Arc;
 

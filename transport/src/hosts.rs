@@ -22,8 +22,8 @@ pub(crate) async fn resolve(address: &Address, limit: Duration) -> Result<Vec<So
     Ok(found.map_err(|source| DialError::Resolve { address: address.clone(), source })?.collect())
 }
 
-/// Tries the addresses of one host until an attempt succeeds. The next attempt starts when one fails or is
-/// slow.
+/// Tries the addresses of one host until an attempt succeeds. The next attempt starts when an earlier attempt
+/// fails or is slow.
 pub(crate) async fn race_attempts<T, F>(
     address: &Address,
     sockets: Vec<SocketAddr>,
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_first_address_that_answers_wins_and_a_rejection_is_reported_over_a_timeout() {
+    async fn the_first_responding_address_wins_and_a_rejection_is_reported_rather_than_no_response() {
         let address: Address = "tcp://mesh.example:1".parse().unwrap();
         let sockets = |ports: &[u16]| ports.iter().map(|port| ([127, 0, 0, 1], *port).into()).collect();
         let attempt = |socket: SocketAddr| {

@@ -1,7 +1,7 @@
 //! qtalk's qmux: multiplexes channels over one byte stream, compatible with the Go and JavaScript
 //! implementations.
 //!
-//! It is unrelated to the QMux protocol that carries QUIC streams over TCP.
+//! This protocol is unrelated to the QMux protocol that carries QUIC streams over TCP.
 //!
 //! Most programs need only [`Session`](crate::Session) and [`Channel`](crate::Channel), which run on tokio.
 //! This module has their sans-I/O core: the seven [messages](Message), the [`Decoder`] and the [`Machine`].
@@ -20,9 +20,9 @@
 //! | sends DATA after EOF | delivers it |
 //! | blocks all channels while one waits for `accept` | confirms immediately, or sends OPEN_FAILURE if the queue is full or the application has stopped accepting |
 //! | hangs on a CLOSE without EOF (JavaScript) | sends EOF before it closes |
-//! | returns from a call only after CLOSE (JavaScript) | answers CLOSE at once |
+//! | returns from a call only after CLOSE (JavaScript) | responds to CLOSE at once |
 //! | reads a frame only from a single DATA (JavaScript) | lets a write wait for window instead of splitting it |
-//! | continues a split write only after WINDOW_ADJUST (JavaScript) | sends one when a full packet has been read |
+//! | continues a split write only after WINDOW_ADJUST (JavaScript) | sends WINDOW_ADJUST when a full packet has been read |
 //! | expects a message in one read | writes only whole messages, and one message per WebSocket item |
 //!
 //! A write is sent as one message if it fits the peer's packet size and initial window. Some peers replenish
@@ -35,9 +35,9 @@
 //!
 //! # Memory
 //!
-//! The existing implementations advertise a window of 1 GiB per channel. This one advertises only what it can
-//! buffer, so a slow application never forces it to end a session. The peer's writes can still have any
-//! length. The figures below are for the default [`Config`](crate::Config).
+//! The existing implementations advertise a window of 1 GiB per channel. This implementation advertises only
+//! what it can buffer, so a slow application never forces it to end a session. The peer's writes can still
+//! have any length. The figures below are for the default [`Config`](crate::Config).
 //!
 //! - **Input: 64 MiB** for all channels that the peer opens. Each of 4096 channels has 8 KiB, and all
 //!   channels share another 32 MiB. The first channel starts with 2 MiB, and the nth with 1/n of that. A

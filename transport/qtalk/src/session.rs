@@ -122,8 +122,9 @@ impl Session {
     /// Waits until the session has ended and has dropped its byte stream, and returns the reason. After
     /// [`close`](Self::close), [`SessionError::Closed`] means that all queued data was written.
     ///
-    /// Await this before the program exits. If the peer has not acknowledged the close of every channel, this
-    /// waits until the peer has been idle for a second, up to another [`Config::close_timeout`].
+    /// Await this method before the program exits. If the peer has not acknowledged the close of every
+    /// channel, the method also waits until the peer has been idle for a second. That additional wait is
+    /// limited to [`Config::close_timeout`].
     pub async fn closed(&self) -> SessionError {
         self.handle.closed().await
     }

@@ -45,11 +45,12 @@ struct Inner {
     certificate: CertificateDer<'static>,
     /// The id of the root CA's key.
     id: NodeId,
+    /// The signing key and the issuer name, in the form that rcgen needs.
     issuer: Issuer<'static, KeyPair>,
     /// This CA's own certificate, if it is an intermediate CA.
     intermediate: Option<Intermediate>,
     /// Where the latest revocation list is stored.
-    revoked: StoredRevocations,
+    revocation_storage: StoredRevocations,
 }
 
 /// A CA certificate and the id of its key.
@@ -92,8 +93,8 @@ impl Authority {
     /// # Errors
     /// [`IdentityError::Name`] if `mesh` is not a valid name.
     pub fn ephemeral(mesh: &str) -> Result<Self, IdentityError> {
-        let revoked = StoredRevocations::default();
-        Self::generate(mesh, revoked).map(|generated| generated.authority)
+        let revocation_storage = StoredRevocations::default();
+        Self::generate(mesh, revocation_storage).map(|generated| generated.authority)
     }
 
     /// Creates a CA in `dir`: `authority.pem` and `authority.key.pem`, both with mode 0600. If `dir` is
@@ -245,7 +246,7 @@ impl Authority {
 
     /// The CA directory, or `None` for an in-memory CA.
     pub(super) fn dir(&self) -> Option<&Path> {
-        match &self.0.revoked {
+        match &self.0.revocation_storage {
             StoredRevocations::Directory(dir) => Some(dir),
             StoredRevocations::Memory(_) => None,
         }
@@ -269,11 +270,11 @@ impl Authority {
 
     /// The storage of the latest revocation list.
     pub(super) fn stored_revocations(&self) -> &StoredRevocations {
-        &self.0.revoked
+        &self.0.revocation_storage
     }
 
-    /// Signs `text`. It must not start like a certificate, or the signature could be mistaken for a
-    /// certificate's.
+    /// Signs `text`, which must not start like a certificate. Otherwise the signature could be mistaken for
+    /// the signature of a certificate.
     pub(super) fn sign(&self, text: &[u8]) -> Result<Vec<u8>, IdentityError> {
         Ok(self.0.issuer.key().sign(text)?)
     }
@@ -288,7 +289,10 @@ impl Authority {
     }
 
     /// Generates a CA, and returns it with its key as PEM.
-    fn generate(mesh: &str, revoked: StoredRevocations) -> Result<GeneratedAuthority, IdentityError> {
+    fn generate(
+        mesh: &str,
+        revocation_storage: StoredRevocations,
+    ) -> Result<GeneratedAuthority, IdentityError> {
         check_name(mesh)?;
         let now = SystemTime::now();
         let validity = Validity { not_before: now - CLOCK_SKEW, not_after: now + AUTHORITY_LIFETIME };
@@ -301,7 +305,8 @@ impl Authority {
         let (certificate_pem, certificate) = (signed.pem(), signed.der().clone());
         let issuer = Issuer::new(params, key);
         let (mesh, id) = (mesh.to_owned(), authority_id(&certificate).ok_or(IdentityError::NotAnAuthority)?);
-        let inner = Inner { mesh, certificate_pem, certificate, id, issuer, intermediate: None, revoked };
+        let inner =
+            Inner { mesh, certificate_pem, certificate, id, issuer, intermediate: None, revocation_storage };
         Ok(GeneratedAuthority { authority: Self(Arc::new(inner)), key_pem })
     }
 }
@@ -322,10 +327,18 @@ impl AuthorityFiles {
         let certificate = first_certificate(&certificate_pem)?;
         let mesh = mesh_of(&certificate).ok_or(IdentityError::NotAnAuthority)?;
         let id = authority_id(&certificate).ok_or(IdentityError::NotAnAuthority)?;
-        let revoked = StoredRevocations::Directory(dir.to_owned());
+        let revocation_storage = StoredRevocations::Directory(dir.to_owned());
         if let Some(key_pem) = files::read(&dir.join(KEY_FILE))? {
             let issuer = issuer_of(&key_pem, &certificate)?;
-            let inner = Inner { mesh, certificate_pem, certificate, id, issuer, intermediate: None, revoked };
+            let inner = Inner {
+                mesh,
+                certificate_pem,
+                certificate,
+                id,
+                issuer,
+                intermediate: None,
+                revocation_storage,
+            };
             return Ok(Self::Complete(Authority(Arc::new(inner))));
         }
         let Some(key_pem) = files::read(&dir.join(INTERMEDIATE_KEY_FILE))? else {
@@ -336,7 +349,8 @@ impl AuthorityFiles {
         let issuer = issuer_of(&key_pem, &own)?;
         let (host, validity) = (IssuingHost::named_by(&own), Validity::of(&own)?);
         let intermediate = Some(Intermediate { host, certificate_pem: own_pem, certificate: own, validity });
-        let inner = Inner { mesh, certificate_pem, certificate, id, issuer, intermediate, revoked };
+        let inner =
+            Inner { mesh, certificate_pem, certificate, id, issuer, intermediate, revocation_storage };
         Ok(Self::Complete(Authority(Arc::new(inner))))
     }
 }

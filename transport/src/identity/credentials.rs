@@ -40,8 +40,10 @@ struct Inner {
     peer: PeerIdentity,
     /// Our certificate chain and signing key.
     certified: Arc<CertifiedKey>,
+    /// Verifies certificate chains and revocation lists against the trusted CAs.
     trust: Trust,
     validity: Validity,
+    /// The latest expiry time among the trusted CAs.
     authority_not_after: SystemTime,
     /// The trusted CA certificates.
     authorities: Vec<CertificateDer<'static>>,
@@ -207,7 +209,7 @@ impl Credentials {
     }
 
     /// The latest expiry time among the trusted CAs. After this time, peers still accept the certificates
-    /// that the CA has already issued, but the CA cannot issue any that are valid for longer.
+    /// that the CA has already issued, but the CA cannot issue certificates that are valid for longer.
     #[must_use]
     pub fn authority_expires_at(&self) -> SystemTime {
         self.inner.authority_not_after
@@ -277,6 +279,7 @@ impl Credentials {
     ) -> Result<(), IdentityError> {
         let requested_id = match request {
             CertificateRequest::New(request) => NodeId::of_public_key(&request.public_key),
+            // A renewal, which contains the requester's current certificate chain.
             CertificateRequest::Again(chain) => {
                 let own = chain.first().ok_or(CertificateRefused::Missing)?;
                 PeerIdentity::claimed_by(&CertificateDer::from(&own[..]))?.id()
@@ -286,7 +289,7 @@ impl Credentials {
         if issued.id() == requested_id { Ok(()) } else { Err(IdentityError::OtherKey) }
     }
 
-    /// Builds the request with which our node asks for a new certificate for the same key.
+    /// Builds the renewal request of our node, which requests a new certificate for the same key.
     #[must_use]
     pub fn renewal_request(&self) -> CertificateRequest {
         CertificateRequest::Again(self.certificate_chain().iter().map(|der| der.to_vec()).collect())

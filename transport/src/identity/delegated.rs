@@ -75,6 +75,7 @@ impl Authority {
         let host = IssuingHost::named_by(&certificate).filter(|host| host.name == owner);
         let host = host.filter(|_| self.has_issued_authority(&certificate));
         let host = host.ok_or(IdentityError::Certificate(CertificateRefused::UnknownAuthority))?;
+        // `issued_under` is the number of the latest revocation list when the intermediate CA was created.
         if self.has_revoked_since(Role::Node, owner, host.issued_under)? {
             return Err(IdentityError::Revoked { role: Role::Node, name: owner.to_owned() });
         }
@@ -94,8 +95,9 @@ impl Authority {
         intermediate.validity.is_half_over(now).then_some(&intermediate.certificate_pem)
     }
 
-    /// Stores the certificate that the root CA returned from [`extend`](Self::extend) in this CA's directory,
-    /// unless the current certificate expires later.
+    /// Installs a renewed certificate for this intermediate CA. `certificate_pem` is the result of
+    /// [`extend`](Self::extend) at the root CA. It is stored in this CA's directory, unless the current
+    /// certificate expires later.
     ///
     /// # Errors
     /// The certificate belongs to another CA, or cannot be stored. The old certificate is then kept.
@@ -136,6 +138,8 @@ impl Authority {
         self.intermediate().is_none() && is_signed_authority(certificate, self.trusted().certificate)
     }
 
+    /// Issues the certificate of an intermediate CA. For a renewal, `first_issued_under` is the revocation
+    /// list number that the first certificate of that CA recorded.
     fn certify_authority(
         &self,
         owner: &str,

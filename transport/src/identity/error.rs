@@ -127,8 +127,8 @@ pub enum IdentityError {
         /// The name of the owner.
         name: String,
     },
-    /// This CA will not renew the certificate, because it could not later revoke the CAs in the certificate's
-    /// lineage.
+    /// This CA will not renew the certificate. The certificate depends on other CAs (its lineage), and this
+    /// CA could not revoke those CAs later.
     #[error(
         "the certificate of {role} `{name}` comes from an authority that this one cannot revoke: renew it there, \
          or let the host join again, with a token of `qmesh ca invite {name}`"

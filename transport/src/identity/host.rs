@@ -327,8 +327,8 @@ fn needs_renewal(existing: &Credentials, authority: &Authority, name: &str) -> R
     if is_revoked {
         return Err(IdentityError::Revoked { role: Role::Node, name: name.to_owned() });
     }
-    // A CA that has expired, or expires no later than the certificate, cannot issue a longer-lived one.
-    // Another CA in the mesh may be able to.
+    // A CA that has expired, or expires no later than the certificate, cannot issue a longer-lived
+    // certificate. Another CA in the mesh may still be able to issue such a certificate.
     let authority_expiry = authority.intermediate_expires_at();
     let can_extend = authority_expiry
         .is_none_or(|authority_expiry| authority_expiry > existing.expires_at() && authority_expiry > now);

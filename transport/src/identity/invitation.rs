@@ -166,7 +166,7 @@ impl Invitation {
     }
 
     /// Verifies that a node belongs to this invitation's mesh, and returns the CA certificate. `chain` is the
-    /// chain that a node presents to joining hosts: its own certificates, followed by the CA certificate.
+    /// chain that a node presents to joining hosts: the node's certificates, followed by the CA certificate.
     pub(crate) fn verify_node(
         &self,
         chain: &[CertificateDer<'_>],

@@ -24,8 +24,9 @@ pub struct IssueOptions {
     pub not_after: SystemTime,
     /// The owner's key. Reusing an existing key keeps the owner's id. Default: a new key.
     pub key: Option<PrivateKey>,
-    /// The lineage inherited from the certificate that this one replaces. It determines which revocations
-    /// apply to the new certificate.
+    /// The lineage inherited from the certificate that is being replaced: the issuing hosts that the
+    /// certificate depends on, and its revocation list number. The lineage determines which revocations apply
+    /// to the new certificate.
     pub(super) lineage: IssuerLineage,
 }
 
@@ -58,7 +59,7 @@ impl IssueOptions {
 
     /// Options for renewing a certificate: the same owner, and the default lifetime. Set [`key`](Self::key)
     /// to the old key, so that the owner keeps its id. Any revocation that applies to the old certificate
-    /// also applies to the new one, even if a different CA issues it.
+    /// also applies to the new certificate, even if a different CA issues it.
     ///
     /// # Errors
     /// [`IdentityError::Origin`] if that guarantee cannot be kept.

@@ -100,8 +100,9 @@ impl Issuer {
     }
 
     /// Creates an invitation for a new node or client, valid for [`INVITATION_LIFETIME`]. `addresses` lists
-    /// up to eight nodes for the joining host to contact. Some node of the mesh, not necessarily one of those
-    /// listed, must use this issuer's directory, because the invitation is stored there.
+    /// up to eight nodes for the joining host to contact. The invitation is stored in this issuer's
+    /// directory, so some node of the mesh must use that directory. That node need not be listed in
+    /// `addresses`.
     ///
     /// # Errors
     /// [`IdentityError::Name`] if `name` is not valid.
@@ -127,6 +128,7 @@ impl Issuer {
         };
         let _lock = files::lock(&self.invitations)?;
         self.remove_expired();
+        // Record the current revocation list number, so that `admit` can detect a later revocation.
         let line = format!("{} {}", invitation.token(), self.authority.number_for_certificates());
         files::write(&self.path(invitation.id()), &line)?;
         Ok(invitation)

@@ -54,6 +54,7 @@ pub(super) struct Writer {
 /// An open list or map whose length will be filled in later.
 #[derive(Debug)]
 pub(super) struct OpenCollection {
+    /// The offset of the four length bytes in the output.
     length_at: usize,
 }
 
@@ -174,7 +175,8 @@ fn text(bytes: Cow<'_, [u8]>) -> Result<Cow<'_, str>, CodecError> {
 /// integers beyond 32 bits as floats.
 #[expect(clippy::cast_possible_truncation, reason = "the float is whole and in range")]
 fn float_item(float: f64) -> Item<'static> {
-    // Exclude both ends of the range, because integers wider than 64 bits round to them.
+    // Exclude `u64::MAX` and `i64::MIN` themselves, because integers wider than 64 bits round to those two
+    // floats.
     match float {
         _ if float.fract() != 0.0 => Item::Float(float),
         _ if float.is_sign_positive() && float < u64::MAX as f64 => Item::Unsigned(float as u128),

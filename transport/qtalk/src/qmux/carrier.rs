@@ -19,7 +19,7 @@ pub(crate) trait Carrier: Send + 'static {
     /// Returns the next bytes from the peer, or `None` at EOF.
     fn poll_receive(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Option<&[u8]>>>;
 
-    /// Sends and flushes `batch`, which holds complete messages. Advances it past the bytes sent.
+    /// Sends and flushes `batch`, which holds complete messages. Advances `batch` past the bytes sent.
     fn poll_send(&mut self, cx: &mut Context<'_>, batch: &mut Bytes) -> Poll<io::Result<()>>;
 
     /// Shuts down the write direction.

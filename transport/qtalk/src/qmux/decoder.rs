@@ -10,6 +10,7 @@ const HEADER_BYTES: usize = 17;
 #[derive(Debug, Default)]
 pub struct Decoder {
     header: [u8; HEADER_BYTES],
+    /// The number of bytes of the current header that have arrived.
     header_filled: usize,
     /// The channel of the last DATA.
     recipient: u32,

@@ -30,6 +30,7 @@ struct Driver<C> {
     has_received: bool,
     sending: SendState,
     tick: Pin<Box<Sleep>>,
+    /// Whether the timer `tick` is running.
     is_ticking: bool,
 }
 
@@ -38,6 +39,7 @@ enum SendState {
     /// The state machine has output. The driver yields first, so that messages from other tasks are batched
     /// into one write.
     Coalescing,
+    /// The unsent bytes of the batch that is being written.
     Batch(Bytes),
     /// The write direction has ended, cleanly or with an error. Further output is discarded.
     Ended(Result<(), SessionError>),
@@ -137,6 +139,7 @@ impl<C: Carrier> Driver<C> {
         }
     }
 
+    /// Like `drive_until`, but for at most `LINGER_MAX`.
     async fn linger(&mut self, is_done: impl Fn(&Self, &Machine) -> bool + Send) {
         if timeout(LINGER_MAX, self.drive_until(is_done)).await.is_err() {
             tracing::trace!("a qmux peer did not close its write half in time");
@@ -235,8 +238,8 @@ impl<C: Carrier> Driver<C> {
         if let SendState::Ended(Err(failure)) = &self.sending { Some(failure.clone()) } else { None }
     }
 
-    /// Ends the session, and returns the recorded reason. If the session had already ended, this may differ
-    /// from `reason`.
+    /// Ends the session, and returns the recorded reason. If the session had already ended, the recorded
+    /// reason may differ from the argument `reason`.
     fn end(&self, reason: SessionError) -> SessionError {
         self.shared.update(|state| state.machine.end(reason));
         self.reason()

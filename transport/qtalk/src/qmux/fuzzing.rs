@@ -10,7 +10,7 @@ use crate::Config;
 const CHANNELS: usize = 4;
 
 /// Treats the input as a byte stream. The decoder's output and the state machine's responses must not depend
-/// on how it is chunked.
+/// on how the stream is split into chunks.
 ///
 /// # Panics
 /// If the decoder or the state machine has a bug.

@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_wrap_around_and_skip_those_in_use() {
+    fn ids_wrap_around_and_skip_ids_that_are_in_use() {
         let mut ids = Ids { allocated: u32::MAX.into() };
         assert!(!ids.was_allocated(ChannelId(u32::MAX)));
         assert_eq!(ids.next(|id| id.0 < 2), ChannelId(u32::MAX));

@@ -54,6 +54,7 @@ pub struct Machine {
     output: Output,
     events: VecDeque<Event>,
     ids: Ids,
+    /// The memory that the receive windows of all channels share.
     pool: Pool,
     channels: IdMap<Entry>,
     /// How many of `channels` this side opened.
@@ -72,7 +73,7 @@ pub struct Machine {
     output_full_for: Duration,
     /// Why the session ended, or `None` while it is open.
     reason: Option<SessionError>,
-    /// Whether the session has stopped receiving and generating messages. `shut_down` does not set this,
+    /// Whether the session has stopped receiving and generating messages. `shut_down` does not set this flag,
     /// because queued data is still sent.
     is_terminated: bool,
 }

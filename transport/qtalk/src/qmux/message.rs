@@ -31,7 +31,7 @@ pub enum Message {
     Data { recipient: u32, length: u32 },
     /// 105: the sender has finished writing. The other direction stays open.
     Eof { recipient: u32 },
-    /// 106: the sender sends nothing more for this channel. The recipient answers with CLOSE.
+    /// 106: the sender sends nothing more for this channel. The recipient responds with CLOSE.
     Close { recipient: u32 },
 }
 

@@ -24,6 +24,7 @@ pub(super) struct State {
     pub(super) machine: Machine,
     /// One entry per channel that the application holds.
     pub(super) waiters: IdMap<Waiters>,
+    /// The driver task, while it is parked.
     pub(super) driver: Option<ParkedDriver>,
     /// Set before `finished` is cancelled.
     pub(super) outcome: Option<SessionError>,
@@ -40,11 +41,14 @@ pub(super) struct Waiters {
     pub(super) is_half_dropped: bool,
 }
 
-/// A parked driver, and the work that it already knew about when it parked. Only new work wakes it.
+/// A parked driver, and the work that was already pending when the driver parked. Only new work wakes the
+/// driver.
 #[derive(Debug)]
 pub(super) struct ParkedDriver {
     pub(super) waker: Waker,
+    /// Whether the state machine already had output.
     pub(super) had_output: bool,
+    /// Whether the driver's timer was running.
     pub(super) is_ticking: bool,
 }
 

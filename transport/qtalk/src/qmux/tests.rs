@@ -19,6 +19,7 @@ use crate::Config;
 const OPEN_7: &str = "64 00000007 40000000 01000000";
 /// The confirmation of `OPEN_7`. This side's first channel has a window of 2 MiB and packets of 1 MiB.
 const CONFIRM_7: &str = "65 00000007 00000000 00200000 00100000";
+/// This side's id for its first channel.
 const FIRST: ChannelId = ChannelId(0);
 
 fn hex(text: &str) -> Vec<u8> {
@@ -52,6 +53,7 @@ fn ready<T, E: std::fmt::Debug>(poll: Poll<Result<T, E>>) -> T {
 }
 
 impl Machine {
+    /// Creates a machine with the default settings.
     fn fresh() -> Self {
         Self::new(Config::default())
     }

@@ -22,6 +22,7 @@ const JS_WINDOW_BYTES: u32 = 1 << 30;
 pub(super) struct Pool {
     total: u32,
     free: u32,
+    /// The window that each channel has without borrowing from the pool.
     per_channel: u32,
     window_max: u32,
     packet_max: u32,
@@ -33,6 +34,7 @@ pub(super) struct Pool {
 pub(super) struct ReceiveWindow {
     size: u32,
     packet_max: u32,
+    /// Bytes that the peer may still send.
     available: u32,
     /// Bytes that DATA headers have announced and the application has not read, whether they have arrived or
     /// not.
@@ -72,8 +74,8 @@ impl Pool {
     }
 
     /// Allocates the window of a new channel. `others` is the number of existing channels. A granted window
-    /// cannot be revoked, so the nth channel gets 1/n of the first one's share, and idle channels never drain
-    /// the pool.
+    /// cannot be revoked, so the nth channel gets only 1/n of the first channel's share. Idle channels
+    /// therefore never exhaust the pool.
     pub(super) fn allocate(&mut self, others: usize) -> ReceiveWindow {
         let rank = u32::try_from(others + 1).unwrap_or(u32::MAX);
         let wanted = (self.total / 16 / rank).clamp(self.per_channel, self.window_max);
@@ -178,8 +180,8 @@ impl SendWindow {
         }
     }
 
-    /// Returns the length of the next DATA message for a writer that buffers the rest itself. It waits for
-    /// more window only if the peer is qtalk-js.
+    /// Returns the length of the next DATA message for a writer that buffers the rest itself. Such a write
+    /// waits for a window that fits all of it only if the peer is qtalk-js.
     pub(super) fn next_data_length_unbuffered(&self, bytes: usize) -> usize {
         self.next_data_length(bytes, self.initial >= JS_WINDOW_BYTES && self.should_send_unsplit(bytes))
             as usize
@@ -190,8 +192,8 @@ impl SendWindow {
     }
 
     /// Records how long a write has been blocked. A peer may withhold credit until its window is exhausted,
-    /// so the write is eventually split. Writes to qtalk-js are exempt, because its window is large enough
-    /// for 64 packets of the maximum size.
+    /// so the write is eventually split. Writes to qtalk-js are exempt, because the window of qtalk-js is
+    /// large enough for 64 packets of the maximum size.
     pub(super) fn record_wait(&mut self, time: Duration) {
         self.always_splits |= time >= WHOLE_WAIT_MAX && self.available > 0 && self.initial < JS_WINDOW_BYTES;
     }

@@ -7,7 +7,8 @@ use crate::{Credentials, Identity, IssueOptions, Issuer};
 
 const DAY: Duration = Duration::from_hours(24);
 
-/// Returns the root CA of the mesh `home`, and an intermediate CA created `days` days ago.
+/// Returns the root CA of the mesh `home`, and an intermediate CA for the host `attic`, created `days` days
+/// ago.
 fn delegated(dir: &Path, days: u32) -> (Authority, Authority) {
     let root = Authority::init(&dir.join("root"), "home").unwrap();
     let attic = root.delegate_at("attic", &dir.join("attic/authority"), SystemTime::now() - DAY * days);
@@ -53,7 +54,7 @@ fn a_host_with_an_expired_ca_uses_certificates_renewed_by_the_mesh() {
     let invited = Issuer::open(&home.join("authority")).unwrap().invite("loft", Role::Node, Vec::new());
     assert!(matches!(invited, Err(IdentityError::AuthorityEnded { .. })));
 
-    // The host accepts a certificate issued by the mesh just like one that it issued itself.
+    // The host accepts a certificate issued by the mesh, just as it accepts a certificate from its own CA.
     let key = std::fs::read_to_string(home.join("nodes/attic/key.pem")).unwrap();
     let options = IssueOptions {
         key: Some(crate::PrivateKey::from_pem(&key).unwrap()),

@@ -14,6 +14,7 @@ pub(super) struct Entry {
     pub(super) is_released: bool,
 
     pub(super) receive_window: ReceiveWindow,
+    /// Received data that the application has not read yet.
     pub(super) unread: VecDeque<u8>,
     /// The application has stopped reading, so input is discarded.
     pub(super) discards_input: bool,
@@ -37,15 +38,18 @@ pub(super) struct Entry {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// OPEN has no response yet. Go may send any message before that response, even CLOSE.
+    /// This side has sent OPEN, and has no response yet. A Go peer may send any message before that response,
+    /// even CLOSE.
     Opening {
         has_peer_closed: bool,
     },
     Refused,
     Open {
+        /// The peer's id for this channel.
         remote: u32,
     },
-    /// The peer's CLOSE has been answered. Data that arrived before it can still be read.
+    /// The peer has sent CLOSE, and this side has responded. Data that arrived before the CLOSE can still be
+    /// read.
     Closed,
 }
 

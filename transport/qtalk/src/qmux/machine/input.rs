@@ -97,6 +97,7 @@ impl Machine {
             return Ok(());
         };
         let Stage::Opening { has_peer_closed } = entry.stage else {
+            // The peer responded to an OPEN that is not pending.
             return Err(Violation::UnaskedAnswer(id.0));
         };
         entry.send_window.init(window, packet_max)?;

@@ -17,6 +17,7 @@ const RETAINED_BYTES_MAX: usize = 64 << 10;
 #[derive(Debug, Default)]
 pub(super) struct Output {
     bytes: BytesMut,
+    /// The size of the control messages in `bytes`.
     control_bytes: usize,
 }
 

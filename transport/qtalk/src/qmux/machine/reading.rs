@@ -62,7 +62,8 @@ impl Machine {
     }
 
     /// Records that the application consumed `bytes`, and replenishes the window if the peer may be blocked
-    /// on it. Smaller amounts are deferred to `elapse`, so a short call needs no WINDOW_ADJUST at all.
+    /// on it. Otherwise the window is replenished later, by `elapse`, so a short call needs no WINDOW_ADJUST
+    /// at all.
     pub(super) fn on_consumed(&mut self, id: ChannelId, bytes: usize) {
         let Some(entry) = self.channels.get_mut(&id) else { return };
         entry.receive_window.consume(bytes);

@@ -144,7 +144,8 @@ impl Machine {
         }
     }
 
-    /// Sends one DATA message if the window allows it. Returns true if it sent one and more data remains.
+    /// Sends one DATA message if the window allows it. Returns true if a message was sent and more data
+    /// remains.
     fn send_packet(&mut self, id: ChannelId) -> bool {
         let Some(entry) = self.channels.get_mut(&id) else { return false };
         let Stage::Open { remote } = entry.stage else { return false };

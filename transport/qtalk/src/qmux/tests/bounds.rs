@@ -25,8 +25,8 @@ fn filling_all_windows_uses_64_mib() {
         let mut machine = Machine::fresh();
         machine.receive(&hex(OPEN_7).repeat(5000));
         let mut refused = 0;
-        for answer in messages(&machine.take_output()) {
-            let Message::OpenConfirmation { sender, mut window, packet_max, .. } = answer else {
+        for response in messages(&machine.take_output()) {
+            let Message::OpenConfirmation { sender, mut window, packet_max, .. } = response else {
                 refused += 1;
                 continue;
             };
@@ -59,7 +59,7 @@ fn tiny_messages_use_memory_only_for_their_payload() {
     let mut machine = Machine::accepted(OPEN_7);
     let flood = hex("68 00000000 00000001 2a 68 00000000 00000000 69 00000000").repeat(30_000);
     let peak = peak_bytes(|| machine.receive(&flood));
-    // While a buffer grows, the old one and the new one both exist.
+    // While a buffer grows, the old and the new allocation both exist.
     assert!(peak < 2 * 30_000, "{peak}");
     assert_eq!(ready(machine.read(FIRST)).unwrap().len(), 30_000);
 }

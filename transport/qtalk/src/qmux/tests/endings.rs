@@ -30,6 +30,8 @@ async fn queued_data_arrives_after_the_last_handle_is_dropped() {
 
 #[tokio::test(start_paused = true)]
 async fn closed_waits_until_data_blocked_on_flow_control_is_written() {
+    // `accepted` returns a session that has accepted this OPEN message, the channel, and the raw stream on
+    // which the test acts as the peer.
     let (session, mut channel, mut peer) = accepted("64 00000007 00000000 01000000").await;
     assert!(channel.write("zz".into()).now_or_never().is_none());
     channel.close_write();

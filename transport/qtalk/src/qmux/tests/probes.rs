@@ -163,9 +163,9 @@ fn the_header_of_data_above_16_mib_ends_the_session() {
 }
 
 #[test]
-fn an_answer_to_open_for_an_inbound_channel_ends_the_session() {
-    for answer in ["65 00000000 00000007 40000000 01000000", "66 00000000"] {
-        Machine::accepted(OPEN_7).receives(answer).assert_violation(Violation::UnaskedAnswer(0));
+fn a_response_to_open_for_an_inbound_channel_ends_the_session() {
+    for response in ["65 00000000 00000007 40000000 01000000", "66 00000000"] {
+        Machine::accepted(OPEN_7).receives(response).assert_violation(Violation::UnaskedAnswer(0));
     }
 }
 

@@ -45,6 +45,7 @@ pub(super) async fn accepted(open: &str) -> (Session, Channel, DuplexStream) {
     (session, channel, peer)
 }
 
+/// Asserts that the next bytes from `peer` are `text`, which is in hexadecimal.
 pub(super) async fn expect(peer: &mut DuplexStream, text: &str) {
     let mut found = hex(text);
     timeout(LONG, peer.read_exact(&mut found)).await.unwrap().unwrap();
@@ -166,7 +167,7 @@ async fn a_cancelled_write_is_finished_before_the_next_one_but_not_after_a_drop(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dropped_reader_lets_the_peer_finish_its_write_and_get_the_answer() {
+async fn a_dropped_reader_lets_the_peer_finish_its_write_and_get_the_response() {
     let (left, right) = pair(Config { window_bytes_max: 100, ..Config::default() });
     let (mut near, far) = channel(&left, &right).await;
     let (_, mut writer) = far.split();

@@ -3,6 +3,7 @@
 use super::hex;
 use crate::qmux::{Decoder, Message, Piece};
 
+/// Each entry has a message, its payload, and the encoding of both in hexadecimal.
 const VECTORS: [(Message, &str, &str); 9] = [
     (Message::Open { sender: 10, window: 1024, packet_max: 1 << 31 }, "", "64 0000000a 00000400 80000000"),
     (Message::Open { sender: 0, window: 1 << 30, packet_max: 1 << 24 }, "", "64 00000000 40000000 01000000"),
@@ -32,9 +33,9 @@ fn each_message_is_written_as_its_vector() {
 #[test]
 fn the_vectors_are_read_wherever_the_stream_is_split() {
     let stream = hex(&VECTORS.map(|(_, _, vector)| vector).concat());
-    for cut in 1..=stream.len() {
+    for chunk_bytes in 1..=stream.len() {
         let (mut decoder, mut messages, mut payload) = (Decoder::default(), Vec::new(), Vec::<u8>::new());
-        for mut part in stream.chunks(cut) {
+        for mut part in stream.chunks(chunk_bytes) {
             while let Some(piece) = decoder.decode(&mut part).unwrap() {
                 match piece {
                     Piece::Message(message) => messages.push(message),
