@@ -58,7 +58,7 @@ pub struct StdioEndpoint(Arc<EndpointState>);
 /// State shared by the listener, the dialer and the session of one endpoint.
 struct EndpointState {
     sessions: Sessions,
-    other: Mutex<OtherProcess>,
+    other_process: Mutex<OtherProcess>,
     closed: CancellationToken,
 }
 
@@ -136,12 +136,16 @@ impl StdioEndpoint {
         Self::new(OtherProcess::Running(Box::new(Pipes::new(input, output))), credentials, config)
     }
 
-    fn new(other: OtherProcess, credentials: Credentials, config: StreamConfig) -> Result<Self, BindError> {
+    fn new(
+        other_process: OtherProcess,
+        credentials: Credentials,
+        config: StreamConfig,
+    ) -> Result<Self, BindError> {
         config.validate()?;
         let sessions = Sessions::new(Arc::new(Tls::new(credentials)), config);
         Ok(Self(Arc::new(EndpointState {
             sessions,
-            other: Mutex::new(other),
+            other_process: Mutex::new(other_process),
             closed: CancellationToken::new(),
         })))
     }
@@ -188,7 +192,7 @@ fn bind_error(source: io::Error) -> BindError {
     BindError::Socket { address: Address::Stdio, source }
 }
 
-/// Returns the local and remote addresses of a stream over pipes.
+/// Returns the local and remote addresses (the two ends) of a stream over pipes.
 fn ends() -> Ends {
     Ends { local: Address::Stdio, remote: Address::Stdio, process: None }
 }
@@ -198,14 +202,14 @@ fn ends() -> Ends {
 impl EndpointState {
     /// Takes the stream to the other process, or spawns the child.
     fn take_stream(&self) -> Result<Box<dyn ByteStream>, String> {
-        let mut other = self.other.lock();
-        if let OtherProcess::Command(command) = &mut *other {
+        let mut other_process = self.other_process.lock();
+        if let OtherProcess::Command(command) = &mut *other_process {
             let program = command.as_std().get_program().to_string_lossy().into_owned();
             let child = command.spawn().map_err(|error| format!("`{program}` failed to start: {error}"))?;
             let stream = ChildStream::new(child).expect("the command has piped input and output");
             return Ok(Box::new(stream));
         }
-        match std::mem::replace(&mut *other, OtherProcess::Taken) {
+        match std::mem::replace(&mut *other_process, OtherProcess::Taken) {
             OtherProcess::Running(stream) => Ok(stream),
             OtherProcess::Command(_) | OtherProcess::Taken => {
                 Err("these pipes have already been used for a session".to_owned())
@@ -225,8 +229,8 @@ impl fmt::Debug for EndpointState {
 #[async_trait]
 impl Listener for StdioListener {
     async fn accept(&self) -> Option<Incoming> {
-        let is_waiting =
-            matches!(&*self.0.other.lock(), OtherProcess::Running(_)) && !self.0.closed.is_cancelled();
+        let is_waiting = matches!(&*self.0.other_process.lock(), OtherProcess::Running(_))
+            && !self.0.closed.is_cancelled();
         let stream = is_waiting.then(|| self.0.take_stream().ok()).flatten();
         let Some(stream) = stream else {
             self.0.closed.cancelled().await;

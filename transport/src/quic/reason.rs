@@ -27,7 +27,8 @@ pub(super) fn session_closed(error: &ConnectionError) -> SessionClosed {
     }
 }
 
-/// Converts the error of a failed dial to `address`.
+/// Converts the error of a failed dial to `address`. `verdict` is the result of our check of the peer's
+/// certificate, and a rejection in it takes precedence over `error`.
 pub(super) fn dial_error(error: &ConnectionError, verdict: &Verdict, address: &Address) -> DialError {
     if let Some(Err(refusal)) = verdict.get() {
         return refusal.clone().into_dial_error(address);

@@ -58,8 +58,8 @@ impl Session for QuicSession {
     async fn accept(&self) -> Result<Channel, SessionClosed> {
         let accepted = self.shared.quinn().accept_bi().await;
         let (send, recv) = accepted.map_err(|error| self.shared.end_reason(&error))?;
-        let counted = self.allowance.accept(self.shared.quinn());
-        Ok(self.channel(send, recv, Some(counted)))
+        let accepted_channel = self.allowance.accept(self.shared.quinn());
+        Ok(self.channel(send, recv, Some(accepted_channel)))
     }
 
     fn close(&self, code: CloseCode, reason: &str) {

@@ -42,6 +42,7 @@ pub(crate) struct Dispatcher {
     /// The URL of this node's console.
     pub(crate) console: RwLock<Option<String>>,
     pub(crate) tls: Arc<Tls>,
+    /// The WebSocket settings, including the certificate for `wss`.
     #[cfg(feature = "websocket")]
     pub(crate) web: Web,
 }
@@ -137,6 +138,7 @@ impl Dispatcher {
 
     /// Returns the peer if it requests a session. All other connections are fully handled here.
     pub(super) async fn receive(&self, stream: Box<dyn ByteStream>, ends: Ends) -> Option<SessionRequest> {
+        // `ends` holds the local and remote addresses of the stream.
         let remote = ends.remote.clone();
         match self.dispatch(stream, ends).await {
             Ok(session_request) => Some(session_request),
@@ -267,6 +269,7 @@ impl Dispatcher {
         stream: Box<dyn ByteStream>,
         protocol: &[u8],
     ) -> Result<CustomClient, NotASession> {
+        // The handshake stores the result of checking the peer's certificate in `verdict`.
         let HandshakeSetup { config, verdict } = self.tls.visitor_acceptor(protocol)?;
         let stream = TlsAcceptor::from(Arc::new(config)).accept(stream).await?;
         let peer = verdict.get().and_then(|verdict| verdict.clone().ok());

@@ -70,8 +70,8 @@ async fn serve_one(stream: &mut impl ByteStream) -> io::Result<bool> {
     stream.read_exact(&mut header).await?;
     let Some(header) = Header::decode(header) else { return Ok(false) };
     copy(&mut (&mut *stream).take(header.payload_bytes.into()), &mut sink()).await?;
-    if let Some(answer) = header.kind.answer() {
-        stream.write_all(&answer).await?;
+    if let Some(response) = header.kind.answer() {
+        stream.write_all(&response).await?;
         stream.flush().await?;
     }
     Ok(header.kind != Kind::Close)

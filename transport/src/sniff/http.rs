@@ -68,18 +68,18 @@ fn has_header_value(head: &[u8], name: &str, value: &str) -> bool {
 
 /// Responds with an explanation of what this port is for, and closes the connection.
 pub(super) async fn answer(stream: &mut impl ByteStream, console: Option<&str>) -> io::Result<()> {
-    let answer = answer_text(console);
-    let answering = async {
-        stream.write_all(answer.as_bytes()).await?;
+    let response = response_text(console);
+    let responding = async {
+        stream.write_all(response.as_bytes()).await?;
         stream.shutdown().await?;
         // Discard the rest of the request. Closing a connection with unread bytes makes the OS reset it,
         // which would lose the response.
         copy(&mut (&mut *stream).take(BODY_BYTES_MAX), &mut sink()).await
     };
-    timeout(RESPONSE_TIMEOUT, answering).await?.map(drop)
+    timeout(RESPONSE_TIMEOUT, responding).await?.map(drop)
 }
 
-fn answer_text(console: Option<&str>) -> String {
+fn response_text(console: Option<&str>) -> String {
     let console = console.map_or_else(String::new, |url| format!("The console of this node is at {url}\n"));
     let text = format!("This port is for nodes of a qmesh mesh, and serves no pages.\n{console}");
     let length = text.len();

@@ -99,6 +99,7 @@ enum Matcher {
 #[derive(Debug)]
 struct Entry {
     protocol: Protocol,
+    /// Sends the connections of this protocol to its `Visitors` queue.
     handler: mpsc::Sender<Visitor>,
 }
 

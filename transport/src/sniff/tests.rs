@@ -53,9 +53,9 @@ impl Port {
         let mut peer = self.connect();
         self.serve(async {
             peer.write_all(bytes).await.unwrap();
-            let mut answer = Vec::new();
-            peer.read_to_end(&mut answer).await.unwrap();
-            answer
+            let mut response = Vec::new();
+            peer.read_to_end(&mut response).await.unwrap();
+            response
         })
         .await
     }
@@ -69,14 +69,14 @@ impl Port {
 async fn a_browser_gets_a_notice_with_the_console_url() {
     let mut port = Port::new();
     let request = b"GET / HTTP/1.1\r\nHost: localhost\r\n\r\n";
-    let answer = String::from_utf8(port.exchange(request).await).unwrap();
-    let (head, text) = answer.split_once("\r\n\r\n").unwrap();
+    let response = String::from_utf8(port.exchange(request).await).unwrap();
+    let (head, text) = response.split_once("\r\n\r\n").unwrap();
     assert!(head.starts_with("HTTP/1.1 400 Bad Request\r\n"), "{head}");
     assert!(head.contains(&format!("Content-Length: {}\r\n", text.len())), "{head}");
     assert_eq!(text, "This port is for nodes of a qmesh mesh, and serves no pages.\n");
     *port.dispatcher.console.write() = Some("http://127.0.0.1:9090/".to_owned());
-    let answer = String::from_utf8(port.exchange(request).await).unwrap();
-    assert!(answer.ends_with("\nThe console of this node is at http://127.0.0.1:9090/\n"), "{answer}");
+    let response = String::from_utf8(port.exchange(request).await).unwrap();
+    assert!(response.ends_with("\nThe console of this node is at http://127.0.0.1:9090/\n"), "{response}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -96,7 +96,7 @@ async fn gopher_pipe_gets_a_heartbeat_reply_and_an_error_for_calls() {
 #[tokio::test(start_paused = true)]
 async fn a_peer_that_sends_too_little_is_disconnected_after_five_seconds() {
     let mut port = Port::new();
-    let slowly = |mut peer: DuplexStream, bytes: &'static [u8]| async move {
+    let send_slowly = |mut peer: DuplexStream, bytes: &'static [u8]| async move {
         let started = Instant::now();
         for byte in bytes {
             sleep(Duration::from_secs(1)).await;
@@ -109,7 +109,7 @@ async fn a_peer_that_sends_too_little_is_disconnected_after_five_seconds() {
     };
     for bytes in [&b""[..], b"GET / HTTP/1.1", b"\x16\x03\x01\x01\0\x01\0\0\xfc", b"\x02\0\0\0"] {
         let peer = port.connect();
-        let elapsed = port.serve(slowly(peer, bytes)).await;
+        let elapsed = port.serve(send_slowly(peer, bytes)).await;
         assert!((5..=6).contains(&elapsed.as_secs()), "{bytes:?}: after {elapsed:?}");
     }
 }
@@ -182,7 +182,7 @@ impl ResolvesClientCert for NoCertificate {
 #[tokio::test]
 async fn a_custom_protocol_gets_the_identity_of_an_authenticated_peer() {
     let mut port = Port::new();
-    let mut visitors = port.dispatcher.protocols.read().add(Protocol::alpn("chat/1")).unwrap();
+    let mut custom_clients = port.dispatcher.protocols.read().add(Protocol::alpn("chat/1")).unwrap();
     for has_certificate in [true, false] {
         let dialer = port.dialer("attic");
         let lobby: NodeId = port.mesh.credentials("lobby").unwrap().id();
@@ -195,7 +195,7 @@ async fn a_custom_protocol_gets_the_identity_of_an_authenticated_peer() {
             let connector = TlsConnector::from(Arc::new(config));
             let mut stream = connector.connect("qmesh".try_into().unwrap(), peer).await.unwrap();
             stream.write_all(b"hello").await.unwrap();
-            let mut visitor = visitors.accept().await.unwrap();
+            let mut visitor = custom_clients.accept().await.unwrap();
             let mut greeting = [0; 5];
             visitor.stream.read_exact(&mut greeting).await.unwrap();
             assert_eq!(&greeting, b"hello");
@@ -209,9 +209,10 @@ async fn a_custom_protocol_gets_the_identity_of_an_authenticated_peer() {
 #[tokio::test]
 async fn a_custom_protocol_gets_matching_connections_until_it_is_removed() {
     let mut port = Port::new();
-    let mut visitors = port.dispatcher.protocols.read().add(Protocol::first_bytes("SSH-")).unwrap();
-    let mut pages = port.dispatcher.protocols.read().add(Protocol::http()).unwrap();
-    for (handler, sent) in [(&mut visitors, &b"SSH-2.0-any\r\n"[..]), (&mut pages, b"GET / HTTP/1.1\r\n\r\n")]
+    let mut custom_clients = port.dispatcher.protocols.read().add(Protocol::first_bytes("SSH-")).unwrap();
+    let mut http_clients = port.dispatcher.protocols.read().add(Protocol::http()).unwrap();
+    for (handler, sent) in
+        [(&mut custom_clients, &b"SSH-2.0-any\r\n"[..]), (&mut http_clients, b"GET / HTTP/1.1\r\n\r\n")]
     {
         let mut peer = port.connect();
         let client_task = async {
@@ -223,10 +224,10 @@ async fn a_custom_protocol_gets_matching_connections_until_it_is_removed() {
         };
         assert_eq!(port.serve(client_task).await, (None, sent.to_vec()));
     }
-    drop(visitors);
+    drop(custom_clients);
     assert_eq!(port.exchange(b"SSH-2.0-any\r\n").await, b"", "the protocol was unregistered");
     port.dispatcher.protocols.read().close();
-    assert!(pages.accept().await.is_none());
+    assert!(http_clients.accept().await.is_none());
 }
 
 #[test]

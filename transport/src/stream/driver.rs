@@ -30,7 +30,9 @@ use crate::{
 const LARGE_READ_BYTES: u64 = 32 << 10;
 
 pub(super) struct Driver {
+    /// The byte stream, with its TLS state.
     wire: Wire,
+    /// The multiplexer state, shared with the handles of the session.
     side: StreamSide,
     /// The batch that is being sent.
     batch: Batch,

@@ -25,6 +25,7 @@ use crate::{
 #[derive(Clone, Debug)]
 pub struct StreamEndpoint {
     sessions: Arc<Sessions>,
+    /// The listening socket, if this endpoint has one.
     listening: Arc<Listening>,
     dispatcher: Arc<Dispatcher>,
 }

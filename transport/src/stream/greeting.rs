@@ -41,9 +41,10 @@ pub(super) async fn exchange_as_dialer(
     let hello = receive_hello(wire, &mut received).await?;
     if hello.has_verified_process {
         let switches_to_plaintext = process.is_some() && hello.process == process;
-        let mut answer = BytesMut::new();
-        put_plain(&mut answer, switches_to_plaintext);
-        wire.write(&answer);
+        let mut decision = BytesMut::new();
+        // Tell the acceptor whether the stream continues without TLS.
+        put_plain(&mut decision, switches_to_plaintext);
+        wire.write(&decision);
         if switches_to_plaintext {
             wire.switch_to_plaintext();
         }
@@ -63,7 +64,8 @@ pub(super) async fn exchange_as_acceptor(
     let has_verified_process = process.is_some() && hello.process == process;
     send_hello(wire, limits, process, has_verified_process);
     if has_verified_process {
-        // Read one TLS record at a time, because the bytes after the dialer's reply may be plaintext.
+        // Read one TLS record at a time, because the bytes after the dialer's decision about TLS may be
+        // plaintext.
         wire.read_one_record_at_a_time();
         let switches_to_plaintext = loop {
             match get_plain(&received)? {

@@ -83,7 +83,9 @@ pub(super) async fn request_renewal(
     let failed = |reason: String| DialError::Transport { address: address.clone(), reason };
     connect_and_handshake(address, config, |connected| async {
         let dialer = tls.dialer(JOIN_PROTOCOL, None);
+        // The handshake stores the result of checking the peer's certificate in `verdict`.
         let HandshakeSetup { config, verdict } = dialer.map_err(|error| failed(error.to_string()))?;
+        // An empty request means: renew the certificate presented in the handshake.
         send_request(connected, config, &verdict, address, &[]).await
     })
     .await

@@ -174,6 +174,7 @@ impl Socket {
             Self::Unix { listener, .. } => {
                 let (stream, _) = listener.accept().await?;
                 let connected = match unix::ends(&stream, local, crate::mux::SideRole::Acceptor)? {
+                    // `QuietStream` wraps the socket to avoid spurious wake-ups.
                     Ok(ends) => Ok(Connected { stream: Box::new(QuietStream::new(stream)?), ends }),
                     Err(reason) => Err(HandshakeError::Refused { remote: local.clone(), reason }),
                 };

@@ -32,7 +32,8 @@ pub(super) fn session_closed(error: &WireError) -> SessionClosed {
     }
 }
 
-/// Converts the error of a dial to `address` that failed after receiving `received` bytes.
+/// Converts the error of a dial to `address` that failed after receiving `received` bytes. `verdict` is the
+/// result of our check of the peer's certificate, and a rejection in it takes precedence over `error`.
 pub(super) fn dial_error(
     error: &SetupError,
     verdict: &Verdict,

@@ -74,7 +74,8 @@ impl RelayedChannel {
         Incoming { remote_address: address, handshake }
     }
 
-    /// Returns the ends of this stream. They have no peer process id, so TLS stays on after the handshake.
+    /// Returns the local and remote addresses of this stream. The result has no peer process id, so TLS stays
+    /// on after the handshake.
     fn ends(&self) -> Ends {
         Ends { local: self.address.clone(), remote: self.address.clone(), process: None }
     }

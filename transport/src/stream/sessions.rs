@@ -49,6 +49,7 @@ pub(crate) struct Sessions {
 /// The sessions that may still be open.
 #[derive(Default)]
 struct OpenSessions {
+    /// A weak reference to our side of each session.
     sides: Vec<WeakSide>,
     /// The length of `sides` after closed sessions were last removed.
     pruned_len: usize,
@@ -101,6 +102,7 @@ impl Sessions {
         expected: Option<NodeId>,
     ) -> Result<Arc<dyn Session>, DialError> {
         let failed = |reason: String| DialError::Transport { address: address.clone(), reason };
+        // The handshake stores the result of checking the peer's certificate in `verdict`.
         let HandshakeSetup { config, verdict } =
             self.tls.dialer(PROTOCOL, expected).map_err(|error| failed(error.to_string()))?;
         let tls = client(config).map_err(|error| failed(error.to_string()))?;
@@ -130,6 +132,7 @@ impl Sessions {
     ) -> Result<Arrival, HandshakeError> {
         let remote = &ends.remote;
         let failed = |reason: String| HandshakeError::Transport { remote: remote.clone(), reason };
+        // If joining hosts are admitted, `admission` records whether this peer is one, and its key.
         let admission = self.admits_newcomers.load(Relaxed).then(Arc::<Admission>::default);
         let acceptor = self.tls.acceptor(admission.as_ref());
         let HandshakeSetup { config, verdict } = acceptor.map_err(|error| failed(error.to_string()))?;

@@ -80,13 +80,14 @@ pub(super) fn connect(address: &Address, path: &str) -> Result<Connected, DialEr
         |error: io::Error| DialError::Transport { address: address.clone(), reason: error.to_string() };
     let stream = UnixStream::from_std(stream.into()).map_err(failed)?;
     match ends(&stream, address, SideRole::Dialer).map_err(failed)? {
+        // `QuietStream` wraps the socket to avoid spurious wake-ups.
         Ok(ends) => Ok(Connected { stream: Box::new(QuietStream::new(stream).map_err(failed)?), ends }),
         Err(reason) => Err(DialError::RefusedPeer { address: address.clone(), reason }),
     }
 }
 
-/// Returns the ends of a connection if the peer process belongs to a trusted user, and otherwise the reason
-/// for rejecting it.
+/// Returns the connection's addresses and the peer's process id, if the peer process belongs to a trusted
+/// user. Otherwise returns the reason for rejecting the peer.
 pub(super) fn ends(
     stream: &UnixStream,
     address: &Address,

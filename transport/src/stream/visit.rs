@@ -29,6 +29,7 @@ pub(super) async fn dial(
     let failed = |reason: String| DialError::Transport { address: address.clone(), reason };
     connect_and_handshake(address, &sessions.config, |Connected { stream, ends }| async {
         let dialer = sessions.tls.dialer(protocol, expected);
+        // The handshake stores the result of checking the peer's certificate in `verdict`.
         let HandshakeSetup { config, verdict } = dialer.map_err(|error| failed(error.to_string()))?;
         let name = ServerName::try_from(SERVER_NAME).expect("the server name is valid");
         let connecting = TlsConnector::from(Arc::new(config)).connect(name, stream);

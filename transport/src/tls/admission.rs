@@ -106,6 +106,7 @@ impl ProvenKey {
     /// own.
     pub(crate) fn request(&self, bytes: &[u8]) -> Option<CertificateRequest> {
         if bytes.is_empty() {
+            // An empty request asks to renew the certificate that the host presented.
             return Some(CertificateRequest::Again(self.certificates.clone()));
         }
         let request = JoinRequest::decode(bytes).filter(|request| request.is_for(&self.public_key));

@@ -51,13 +51,13 @@ impl HttpProxy {
         let request = format!("CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n{user}\r\n");
         proxy.write_all(request.as_bytes()).await?;
         proxy.flush().await?;
-        let mut answer = BytesMut::new();
+        let mut response = BytesMut::new();
         let head = loop {
-            if let Some(end) = answer.windows(4).position(|window| window == b"\r\n\r\n") {
-                break answer.split_to(end + 4);
+            if let Some(end) = response.windows(4).position(|window| window == b"\r\n\r\n") {
+                break response.split_to(end + 4);
             }
-            let bytes_left = ANSWER_BYTES_MAX.saturating_sub(answer.len());
-            if (&mut proxy).take(bytes_left as u64).read_buf(&mut answer).await? == 0 {
+            let bytes_left = ANSWER_BYTES_MAX.saturating_sub(response.len());
+            if (&mut proxy).take(bytes_left as u64).read_buf(&mut response).await? == 0 {
                 return Err(io::Error::other("the proxy sent an invalid response"));
             }
         };
@@ -65,7 +65,7 @@ impl HttpProxy {
             String::from_utf8_lossy(head[..].split(|byte| *byte == b'\r').next().unwrap_or_default());
         let status = status.split_once(' ').map_or("", |(_version, status)| status);
         if status.starts_with('2') {
-            return Ok(Rewound::new(answer.freeze(), proxy));
+            return Ok(Rewound::new(response.freeze(), proxy));
         }
         let hint = match (status.starts_with("407"), &self.user) {
             (true, None) => ": write http://user:password@host:port",

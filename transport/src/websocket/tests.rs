@@ -86,7 +86,7 @@ async fn a_web_server_without_a_trusted_certificate_is_refused() {
 #[tokio::test]
 async fn a_rejection_by_a_proxy_or_web_server_is_reported() {
     let proxied = WebConfig { proxy: Some("10.0.0.1:3128".parse().unwrap()), ..WebConfig::default() };
-    for (config, answer, expected) in [
+    for (config, status, expected) in [
         (
             &proxied,
             "407 Proxy Authentication Required",
@@ -100,7 +100,7 @@ async fn a_rejection_by_a_proxy_or_web_server_is_reported() {
         let refuse = async {
             let _request = head(&mut server).await;
             server
-                .write_all(format!("HTTP/1.1 {answer}\r\nContent-Length: 0\r\n\r\n").as_bytes())
+                .write_all(format!("HTTP/1.1 {status}\r\nContent-Length: 0\r\n\r\n").as_bytes())
                 .await
                 .unwrap();
         };

@@ -18,7 +18,8 @@ use tokio::time::timeout;
 
 use crate::insecure_tls;
 
-/// The host that holds the CA of the mesh `home`, with its node `cellar`.
+/// The host that holds the CA of the mesh `home`, with its node `cellar`. In the tests, `attic` is the
+/// joining host.
 struct CaHost {
     _dir: TempDir,
     issuer: Issuer,
@@ -45,7 +46,7 @@ impl CaHost {
         self.issuer.invite(name, Role::Node, vec![self.cellar.local_address()]).unwrap().token()
     }
 
-    /// Responds to one joining host (a `Newcomer`) with the issuer's decision.
+    /// Answers one joining host (a `Newcomer`) with the issuer's decision.
     async fn answer_one(&self) {
         let arrived = self.cellar.listener().accept().await.unwrap().arrival().await.unwrap();
         let Arrival::Newcomer(newcomer) = arrived else { panic!("{arrived:?} has a certificate") };
@@ -87,13 +88,13 @@ async fn a_token_can_be_retried_only_with_the_same_key() {
     let (ca_host, attic, thief) =
         (CaHost::open(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let token = ca_host.invite("attic");
-    let lose_response = async {
+    let lose_answer = async {
         let arrived = ca_host.cellar.listener().accept().await.unwrap().arrival().await.unwrap();
         let Arrival::Newcomer(newcomer) = arrived else { panic!("{arrived:?}") };
         let CertificateRequest::New(request) = newcomer.request() else { panic!("expected an invitation") };
         ca_host.issuer.admit(request).unwrap();
     };
-    let (lost, ()) = tokio::join!(Identity::join(&token, attic.path()), lose_response);
+    let (lost, ()) = tokio::join!(Identity::join(&token, attic.path()), lose_answer);
     assert!(matches!(lost, Err(JoinError::Unreachable { .. })), "{lost:?}");
 
     let refused = ca_host.join(&token, thief.path()).await.unwrap_err();
@@ -155,8 +156,9 @@ async fn a_refused_host_tries_the_other_nodes_and_reports_all_refusals() {
     };
     let addresses = vec![second.local_address(), ca_host.cellar.local_address()];
     let token = ca_host.issuer.invite("attic", Role::Node, addresses).unwrap().token();
-    let (both, ()) = tokio::join!(ca_host.join(&token, attic.path()), refusing("I know nothing of it"));
-    both.unwrap();
+    let (joined_despite_refusal, ()) =
+        tokio::join!(ca_host.join(&token, attic.path()), refusing("I know nothing of it"));
+    joined_despite_refusal.unwrap();
 
     let (used, thief) = (token, tempfile::tempdir().unwrap());
     let (joined, ()) = tokio::join!(ca_host.join(&used, thief.path()), refusing("I know nothing of it"));
@@ -173,6 +175,7 @@ async fn a_host_retries_after_a_temporary_failure() {
     let deferring = async {
         let arrived = ca_host.cellar.listener().accept().await.unwrap().arrival().await.unwrap();
         let Arrival::Newcomer(newcomer) = arrived else { panic!("{arrived:?}") };
+        // `put_off` answers with a temporary failure.
         newcomer.put_off("too many ask at once".to_owned()).await;
         ca_host.answer_one().await;
     };
@@ -266,6 +269,7 @@ async fn an_expired_certificate_is_renewed_only_within_the_grace_period() {
         let answering = async {
             let arrived = accept(&ca_host.cellar).await.unwrap();
             let Arrival::Newcomer(newcomer) = arrived else { panic!("{arrived:?}") };
+            // `Again` is a request to renew an expired certificate.
             let CertificateRequest::Again(chain) = newcomer.request() else { panic!("{newcomer:?}") };
             let verdict = verifier.verify_returning(chain, now).map_err(|refused| refused.to_string());
             newcomer.answer(verdict.map(|peer| ca_host.issuer.renew(&peer).unwrap().certificate)).await;

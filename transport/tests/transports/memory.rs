@@ -277,7 +277,7 @@ async fn ten_minutes_of_fifty_nodes_are_simulated_in_seconds() {
             sessions.push((dialed.unwrap(), accepted.unwrap()));
         }
     }
-    let real = std::time::SystemTime::now();
+    let real_start = std::time::SystemTime::now();
     let start = Instant::now();
     while start.elapsed() < Duration::from_secs(600) {
         sleep(Duration::from_secs(10)).await;
@@ -290,7 +290,7 @@ async fn ten_minutes_of_fifty_nodes_are_simulated_in_seconds() {
             .iter()
             .all(|(a, b)| a.closed().now_or_never().is_none() && b.closed().now_or_never().is_none())
     );
-    assert!(real.elapsed().unwrap() < Duration::from_secs(60));
+    assert!(real_start.elapsed().unwrap() < Duration::from_secs(60));
 }
 
 #[tokio::test(start_paused = true)]

@@ -227,6 +227,7 @@ async fn a_new_host_gets_its_certificate_and_renews_it_over_a_stream() {
         let attic = StreamEndpoint::client(joined, config()).unwrap();
         let answering = async {
             let Arrival::Newcomer(newcomer) = arrival(&cellar).await else { panic!("expected a renewal") };
+            // `Again` is a request to renew a certificate.
             assert!(matches!(newcomer.request(), CertificateRequest::Again(_)));
             newcomer.answer(Err("not today".to_owned())).await;
         };

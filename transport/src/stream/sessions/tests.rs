@@ -73,11 +73,11 @@ async fn capture_traffic(dialer: Option<u32>, acceptor: Option<u32>) -> Vec<u8> 
 #[tokio::test]
 async fn only_directly_connected_processes_skip_encryption() {
     let own = Some(std::process::id());
-    for (dialer, acceptor, secrets) in
+    for (dialer, acceptor, visible_secrets) in
         [(own, own, 2), (own, Some(1), 0), (Some(1), own, 0), (own, None, 0), (None, own, 0), (None, None, 0)]
     {
         let captured = capture_traffic(dialer, acceptor).await;
         let found = captured.windows(8).filter(|bytes| *bytes == b"a secret").count();
-        assert_eq!(found, secrets, "{dialer:?} {acceptor:?}");
+        assert_eq!(found, visible_secrets, "{dialer:?} {acceptor:?}");
     }
 }

@@ -27,7 +27,7 @@ impl WebSocket {
         check: impl FnOnce(&Request<()>) -> Result<(), String> + Unpin,
     ) -> io::Result<Self> {
         #[expect(clippy::result_large_err, reason = "the library names the type")]
-        let answer = |request: &Request<()>, response: Response| {
+        let respond = |request: &Request<()>, response: Response| {
             check(request).map(|()| response).map_err(|why| {
                 let mut refusal = ErrorResponse::new(Some(why));
                 *refusal.status_mut() = StatusCode::FORBIDDEN;
@@ -36,7 +36,7 @@ impl WebSocket {
             })
         };
         let accepted =
-            accept_hdr_async_with_config(Metered::new(stream), answer, Some(config(message_bytes_max)));
+            accept_hdr_async_with_config(Metered::new(stream), respond, Some(config(message_bytes_max)));
         let messages = Box::pin(accepted).await.map_err(|error| match error {
             tokio_tungstenite::tungstenite::Error::Http(refusal) => {
                 let why = String::from_utf8_lossy(refusal.body().as_deref().unwrap_or_default());

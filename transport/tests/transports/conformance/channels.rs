@@ -194,7 +194,7 @@ pub(crate) async fn opening_beyond_the_limit_waits_for_a_channel_to_close<F: Fix
     }
     let task = Arc::new(WakeFlag::default());
     assert!(pair.dialed.open().poll_unpin(&mut Context::from_waker(&Arc::clone(&task).into())).is_pending());
-    assert_eq!(Arc::strong_count(&task), 1, "the session still has the waker of a cancelled open");
+    assert_eq!(Arc::strong_count(&task), 1, "a cancelled open must release its waker");
     drop(open);
     pair.dialed.open().await.unwrap();
 }

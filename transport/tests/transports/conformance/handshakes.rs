@@ -201,18 +201,18 @@ pub(crate) async fn dropping_an_incoming_peer_fails_its_dial(fixture: &impl Fixt
 pub(crate) async fn a_stalled_handshake_times_out_and_blocks_no_other(fixture: &impl Fixture) {
     let mesh = mesh();
     let [a, b]: [Endpoint; 2] = ["a", "b"].map(|name| fixture.bind(name, mesh.credentials(name).unwrap()));
-    let (listener, (taken_tx, taken_rx)) = (Arc::clone(&b.listener), oneshot::channel());
-    let hanging = b.runtime.spawn(async move {
-        let silent = listener.accept().await.unwrap();
-        taken_tx.send(()).unwrap();
-        silent.handshake().await
+    let (listener, (accepted_tx, accepted_rx)) = (Arc::clone(&b.listener), oneshot::channel());
+    let stalled_handshake = b.runtime.spawn(async move {
+        let stalled_peer = listener.accept().await.unwrap();
+        accepted_tx.send(()).unwrap();
+        stalled_peer.handshake().await
     });
     fixture.stall_handshake(&b.address()).await;
     // Wait until the stalled peer is accepted, because two concurrent accepts may get their peers in either
     // order.
-    taken_rx.await.unwrap();
+    accepted_rx.await.unwrap();
     let (dialed, accepted) = b.connect_from(&a, None).await;
     assert_delivers(&dialed.unwrap(), &accepted.unwrap(), "hello").await;
-    let error = hanging.await.unwrap().unwrap_err();
+    let error = stalled_handshake.await.unwrap().unwrap_err();
     assert!(matches!(error, HandshakeError::TimedOut { .. }), "{error}");
 }

@@ -13,7 +13,7 @@ use super::{Endpoint, Fixture, MemoryFixture, TcpFixture, mesh, tcp::config, web
 pub(crate) struct RelayedFixture {
     network: MemoryFixture,
     /// Issues the credentials of the carrier sessions.
-    carriers: Identity,
+    carrier_mesh: Identity,
 }
 
 /// Listens and dials over channels of the carrier's sessions.
@@ -32,7 +32,7 @@ fn name_in(address: &Address) -> Result<&str, DialError> {
 
 impl Default for RelayedFixture {
     fn default() -> Self {
-        Self { network: MemoryFixture::default(), carriers: mesh() }
+        Self { network: MemoryFixture::default(), carrier_mesh: mesh() }
     }
 }
 
@@ -46,7 +46,7 @@ impl Fixture for RelayedFixture {
 
     fn bind(&self, name: &str, credentials: Credentials) -> Endpoint {
         let Endpoint { listener, dialer, runtime, kill } =
-            self.network.bind(name, self.carriers.credentials(name).unwrap());
+            self.network.bind(name, self.carrier_mesh.credentials(name).unwrap());
         let relayed = Arc::new(Relayed { name: name.to_owned(), credentials, listener, dialer });
         Endpoint { listener: relayed.clone(), dialer: relayed, runtime, kill }
     }
@@ -60,7 +60,7 @@ impl Fixture for RelayedFixture {
     }
 
     async fn stall_handshake(&self, address: &Address) {
-        let silent = self.network.bind("silent", self.carriers.credentials("silent").unwrap());
+        let silent = self.network.bind("silent", self.carrier_mesh.credentials("silent").unwrap());
         let carrier = silent.dial(&Address::memory(name_in(address).unwrap()), None).await.unwrap();
         let mut channel = carrier.open().await.unwrap();
         channel.writer.write_all(mesh_client_hello().into()).await.unwrap();

@@ -111,14 +111,14 @@ pub(crate) async fn a_cancelled_wait_releases_its_waker(fixture: &impl Fixture) 
     let mut cx = Context::from_waker(&waker);
     assert!(pair.dialed.closed().as_mut().poll(&mut cx).is_pending());
     assert!(pair.dialed.accept().as_mut().poll(&mut cx).is_pending());
-    assert_eq!(Arc::strong_count(&task), 2, "the session still has the task's waker");
+    assert_eq!(Arc::strong_count(&task), 2, "the session must release the task's waker");
 
     // Cancelling one `closed()` future does not affect another `closed()` future of the same task.
     let mut closed = pair.dialed.closed();
     assert!(closed.as_mut().poll(&mut cx).is_pending());
     assert!(pair.dialed.closed().as_mut().poll(&mut cx).is_pending());
     pair.dialed.close(CODE, "");
-    assert!(task.0.load(Relaxed), "the task was not woken");
+    assert!(task.0.load(Relaxed), "closing the session must wake the task");
 }
 
 pub(crate) async fn a_killed_peer_is_detected<F: Fixture>(fixture: &F) {
@@ -150,6 +150,7 @@ pub(crate) async fn an_idle_session_stays_open<F: Fixture>(fixture: &F) {
 pub(crate) async fn two_nodes_dial_each_other(fixture: &impl Fixture) {
     let mesh = mesh();
     let [a, b] = ["a", "b"].map(|name| fixture.bind(name, mesh.credentials(name).unwrap()));
+    // `ab` is the session that `a` dialled to `b`, and `at_b` is the side of it that `b` accepted.
     let ((ab, at_b), (ba, at_a)) = tokio::join!(b.connect_from(&a, None), a.connect_from(&b, None));
     assert_delivers(&ab.unwrap(), &at_b.unwrap(), "from a").await;
     assert_delivers(&ba.unwrap(), &at_a.unwrap(), "from b").await;

@@ -93,9 +93,9 @@ async fn start_handshake(mut stream: impl AsyncRead + AsyncWrite + Unpin) {
                    Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\
                    Sec-WebSocket-Protocol: qmesh-node.v1\r\n\r\n";
     stream.write_all(request.as_bytes()).await.unwrap();
-    let mut answer = Vec::new();
-    while !answer.ends_with(b"\r\n\r\n") {
-        answer.push(stream.read_u8().await.unwrap());
+    let mut response = Vec::new();
+    while !response.ends_with(b"\r\n\r\n") {
+        response.push(stream.read_u8().await.unwrap());
     }
     let client_hello = mesh_client_hello();
     let length = u16::try_from(client_hello.len()).unwrap().to_be_bytes();
