@@ -48,7 +48,7 @@ pub fn run_with(work: impl AsyncFnOnce(Program) -> ProgramResult) -> ExitCode {
         let node = tokio::select! {
             biased;
             node = program.started() => node,
-            ended = &mut work => return ended,
+            result = &mut work => return result,
         };
         let Some(ports) = args.open(&node, false).await?.map(Arc::new) else { return work.await };
         for address in ports.addresses() {
@@ -63,7 +63,7 @@ pub fn run_with(work: impl AsyncFnOnce(Program) -> ProgramResult) -> ExitCode {
         });
         tokio::select! {
             biased;
-            ended = work => ended,
+            result = work => result,
             () = ports.input_ended() => Ok(()),
         }
     })

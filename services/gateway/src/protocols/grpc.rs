@@ -106,7 +106,8 @@ impl Grpc {
     }
 
     /// Authenticates the caller, looks up the method, and checks the rules. If several services share the
-    /// name in `uri`, rewrites it to the mesh name so that `connectrpc` finds the same method.
+    /// Protobuf name in `uri`, replaces that name with the chosen service's mesh name, so that `connectrpc`
+    /// finds the same method.
     async fn admit(&self, auth: &RequestAuth, uri: &mut Uri) -> Result<Admitted, Status> {
         let Dispatch { shared, routes } = self.protocols.dispatcher();
         let path = uri.path().strip_prefix('/').unwrap_or_else(|| uri.path());
@@ -114,8 +115,8 @@ impl Grpc {
         // Admit health checks without a token, for Kubernetes and load balancer probes. Such callers get no
         // information about services.
         if matches!(route, Some(Route::HealthCheck)) && auth.authorization.is_none() {
-            let has_name = shared.callers.name(auth.peer.certificate.as_ref(), None).is_ok();
-            let named = has_name.then(|| shared.authenticate(auth, None).ok()).flatten();
+            let is_identified = shared.callers.name(auth.peer.certificate.as_ref(), None).is_ok();
+            let named = is_identified.then(|| shared.authenticate(auth, None).ok()).flatten();
             return Ok(Admitted { route: Route::HealthCheck, named });
         }
         let named = shared.authenticate(auth, None)?;

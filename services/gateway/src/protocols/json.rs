@@ -50,10 +50,12 @@ impl Json {
 
     pub(crate) async fn serve(&self, auth: RequestAuth, request: Request<Incoming>) -> Response<Body> {
         let (head, body) = request.into_parts();
-        let mut unread = Some(body);
-        let mut response =
-            self.answer(&auth, &head, &mut unread).await.unwrap_or_else(|status| status.problem());
-        if let Some(body) = unread {
+        let mut unread_body = Some(body);
+        let mut response = self
+            .handle_request(&auth, &head, &mut unread_body)
+            .await
+            .unwrap_or_else(|status| status.problem());
+        if let Some(body) = unread_body {
             Box::pin(body::discard(body)).await;
         }
         let headers = response.headers_mut();
@@ -63,25 +65,31 @@ impl Json {
     }
 
     /// Handles a request. Consumes the body only once the request has passed its checks.
-    async fn answer(
+    async fn handle_request(
         &self,
         auth: &RequestAuth,
         head: &Parts,
         body: &mut Option<Incoming>,
     ) -> Result<Response<Body>, Status> {
-        let named = self.shared.authenticate(auth, None)?;
+        let authenticated = self.shared.authenticate(auth, None)?;
         if head.uri.path() == OPENAPI_PATH {
             let is_read = head.method == http::Method::GET || head.method == http::Method::HEAD;
-            return Ok(if is_read { self.openapi(&named.caller) } else { wrong_http_method("GET, HEAD") });
+            return Ok(if is_read {
+                self.openapi(&authenticated.caller)
+            } else {
+                wrong_http_method("GET, HEAD")
+            });
         }
         let Some((service, method)) = head.uri.path().strip_prefix('/').and_then(|path| path.split_once('/'))
         else {
             let text = format!("a call is POST /SERVICE/METHOD; GET {OPENAPI_PATH} lists them");
             return Err(Status::refusal(Code::Unimplemented, text));
         };
-        let requested = RequestedMethod { shared: &self.shared, caller: &named.caller, service, method };
+        let requested =
+            RequestedMethod { shared: &self.shared, caller: &authenticated.caller, service, method };
         let service = self.shared.catalog.service(service).await.map_err(|why| requested.missing(why))?;
-        let method = self.method(&named.caller, &service, method).map_err(|why| requested.missing(why))?;
+        let method =
+            self.method(&authenticated.caller, &service, method).map_err(|why| requested.missing(why))?;
         // Check the rules first, so that no body is buffered for an unauthorized caller.
         requested.check(&service, method)?;
         if head.method != http::Method::POST {
@@ -99,21 +107,22 @@ impl Json {
             return Ok(status.problem_as(StatusCode::UNSUPPORTED_MEDIA_TYPE));
         }
         let mut call = ExternalCall::from_headers(&head.headers)?;
-        (call.timeout, call.until) = (timeout(&head.headers)?, named.until);
+        (call.timeout, call.until) = (timeout(&head.headers)?, authenticated.until);
         let body = body.take().expect("the body is taken only here");
         if method.upload {
             Box::pin(upload::read(&self.shared.limits, method, body, &mut call)).await?;
         } else {
             call.arguments = body::read(&self.shared, body, self.shared.limits.message_bytes_max).await?;
         }
-        let answer = call::call(&self.shared, &named.caller, &service, method, Form::Json, call).await?;
-        let mut response = match answer.body {
+        let result =
+            call::call(&self.shared, &authenticated.caller, &service, method, Form::Json, call).await?;
+        let mut response = match result.body {
             RawBody::Value(_) if method.one_way => body::empty(StatusCode::ACCEPTED),
             RawBody::Value(value) => body::typed(StatusCode::OK, JSON, body::full(value)),
             RawBody::Items(items) => download::response(Framing::accepted(&head.headers), items),
         };
-        metadata::add_to(response.headers_mut(), "", &answer.metadata.headers);
-        metadata::add_to(response.headers_mut(), "trailer-", &answer.metadata.trailers);
+        metadata::add_to(response.headers_mut(), "", &result.metadata.headers);
+        metadata::add_to(response.headers_mut(), "trailer-", &result.metadata.trailers);
         Ok(response)
     }
 

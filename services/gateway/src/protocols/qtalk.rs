@@ -4,8 +4,9 @@
 //! describes calls, values and streams from a peer's point of view.
 //!
 //! In reading order: `address` is a listener's address, `session` is one peer, `exchange` is one call, and
-//! `streams` handles the streams after `Continue`. `arguments` and `values` convert frame contents. `offers`,
-//! [`publish`] and `callbacks` are the other direction, in which the mesh calls a peer.
+//! `streams` handles the streams that follow qtalk's `Continue` response. `arguments` and `values` convert
+//! frame contents. `offers`, [`publish`] and `callbacks` are the other direction, in which the mesh calls a
+//! peer.
 
 mod address;
 mod arguments;

@@ -83,19 +83,19 @@ async fn a_rejection_does_not_reveal_whether_a_hidden_service_or_method_exists()
     let gateway = Gateway::new(callers()).authorize_by(allow("client/billing", &["*/total", "*/new_total"]));
     let mesh = Fixture::start(gateway, with_cart).await;
     for protocol in [("accept", "*/*"), ("connect-protocol-version", "1")] {
-        let ask = async |path| mesh.post_with(path, &[BILLING[0], protocol], "{}").await;
-        let hidden = ask("/shop.Cart/Items").await;
+        let send_request = async |path| mesh.post_with(path, &[BILLING[0], protocol], "{}").await;
+        let hidden = send_request("/shop.Cart/Items").await;
         assert_eq!(hidden.status, StatusCode::FORBIDDEN);
-        for (path, named) in [
+        for (path, call_name) in [
             ("/shop.Cart/Other", "shop.Cart/other"),
             ("/shop.Cart/Audit", "shop.Cart/audit"),
             ("/shop.Till/Items", "shop.Till/items"),
         ] {
-            let refused = ask(path).await;
+            let refused = send_request(path).await;
             assert_eq!(refused.status, hidden.status, "{path}");
-            assert_eq!(refused.text(), hidden.text().replace("shop.Cart/items", named));
+            assert_eq!(refused.text(), hidden.text().replace("shop.Cart/items", call_name));
         }
-        let allowed = ask("/shop.Cart/NewTotal").await;
+        let allowed = send_request("/shop.Cart/NewTotal").await;
         assert!(allowed.text().to_lowercase().contains("unimplemented"), "{allowed:?}");
     }
 }
@@ -141,9 +141,9 @@ async fn cross_site_requests_are_rejected() {
         (&[("sec-fetch-site", "same-site"), ("sec-fetch-dest", "document")], 403),
     ];
     for (headers, status) in cases {
-        let answer = mesh.post_with("/shop.Cart/Total", headers, "{}").await;
+        let response = mesh.post_with("/shop.Cart/Total", headers, "{}").await;
         assert_eq!(
-            (answer.status.as_u16(), answer.header("access-control-allow-origin")),
+            (response.status.as_u16(), response.header("access-control-allow-origin")),
             (status, ""),
             "{headers:?}"
         );
@@ -154,20 +154,20 @@ async fn cross_site_requests_are_rejected() {
 async fn cors_is_enabled_only_for_allowed_origins() {
     let mesh = Fixture::start(open_gateway().allow_origin("HTTPS://Shop.example:443/"), with_cart).await;
     let wanted = "content-type,authorization,x-grpc-web,grpc-timeout,connect-timeout-ms";
-    let ask = async |origin| {
+    let send_request = async |origin| {
         let request = http::Request::options("/shop.Cart/Total").header("origin", origin);
         let request = request.header("access-control-request-method", "POST");
         mesh.send(request.header("access-control-request-headers", wanted).body(Full::default()).unwrap())
             .await
     };
-    let allowed = ask("https://shop.example").await;
+    let allowed = send_request("https://shop.example").await;
     assert_eq!(
         (allowed.status, allowed.header("access-control-allow-headers")),
         (StatusCode::NO_CONTENT, wanted)
     );
     assert_eq!(allowed.header("access-control-allow-origin"), "https://shop.example");
     for other in ["http://shop.example", "https://shop.example.other.example"] {
-        assert_eq!(ask(other).await.status, StatusCode::FORBIDDEN);
+        assert_eq!(send_request(other).await.status, StatusCode::FORBIDDEN);
     }
     let failed =
         mesh.post_with("/shop.Cart/RemoveItem", &[("origin", "https://shop.example")], r#"{"id":1}"#).await;

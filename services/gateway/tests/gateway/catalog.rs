@@ -80,15 +80,15 @@ async fn a_service_is_unknown_then_served_then_unavailable_then_served_again() {
 async fn the_contract_follows_an_upgrade_and_its_rollback_and_no_call_fails() {
     let mesh = Fixture::start(open_gateway(), old::serve).await;
     let profile = async || {
-        let answer = mesh.post("/tests.Profiles/Profile", "{}").await;
-        assert_eq!(answer.status, StatusCode::OK, "{answer:?}");
-        answer.json()
+        let response = mesh.post("/tests.Profiles/Profile", "{}").await;
+        assert_eq!(response.status, StatusCode::OK, "{response:?}");
+        response.json()
     };
     assert_eq!(profile().await, json!({ "age": 0 }));
     let upgraded = mesh.join("upgraded", new::serve).await;
     eventually("responses have the new field", async || profile().await.get("visits").is_some()).await;
     eventually("the new field is described", async || openapi_contains(&mesh, "visits").await).await;
-    // Both versions answer now.
+    // Both versions serve calls now.
     for _ in 0..20 {
         assert_eq!(profile().await["age"], 0);
     }

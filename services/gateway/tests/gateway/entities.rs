@@ -27,8 +27,8 @@ async fn lots() -> Fixture {
 
 #[tokio::test]
 async fn the_error_for_a_missing_key_names_the_header() {
-    let answer = lots().await.post("/test.Lot/Label", r#"{"key":"a"}"#).await;
-    assert!(answer.text().contains("the header `qmesh-key`"), "{}", answer.text());
+    let response = lots().await.post("/test.Lot/Label", r#"{"key":"a"}"#).await;
+    assert!(response.text().contains("the header `qmesh-key`"), "{}", response.text());
 }
 
 #[tokio::test]
@@ -37,6 +37,6 @@ async fn one_query_reads_several_entities_and_the_header_is_the_default() {
         a: testLot_label(key: "a", _key: "vase") b: testLot_label(key: "b", _key: $lot)
         c: testLot_label(key: "c") d: testLot_label(key: "d", _key: null) }"#;
     let body = json!({"query": query, "variables": {"lot": "lamp"}}).to_string();
-    let answer = lots().await.post_with("/graphql", &[("qmesh-key", "rug")], &body).await;
-    assert_eq!(answer.json(), json!({"data": {"a": "vase a", "b": "lamp b", "c": "rug c", "d": "rug d"}}));
+    let response = lots().await.post_with("/graphql", &[("qmesh-key", "rug")], &body).await;
+    assert_eq!(response.json(), json!({"data": {"a": "vase a", "b": "lamp b", "c": "rug c", "d": "rug d"}}));
 }

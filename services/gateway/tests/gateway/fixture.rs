@@ -31,7 +31,7 @@ pub(crate) struct Fixture {
     pub(crate) network: MemoryNetwork,
 }
 
-/// A whole response.
+/// A fully read HTTP response.
 #[derive(Debug)]
 pub(crate) struct Answer {
     pub(crate) status: StatusCode,
@@ -98,7 +98,7 @@ impl Fixture {
         self.port.address()
     }
 
-    /// `POST` with JSON, by HTTP/1.1.
+    /// Sends a `POST` with JSON over HTTP/1.1.
     pub(crate) async fn post(&self, path: &str, json: &str) -> Answer {
         self.post_with(path, &[], json).await
     }
@@ -114,7 +114,7 @@ impl Fixture {
         self.send(request.body(Full::default()).unwrap()).await
     }
 
-    /// Sends a request by HTTP/1.1, and reads the whole response.
+    /// Sends a request over HTTP/1.1, and reads the whole response.
     pub(crate) async fn send(&self, request: Request<Full<Bytes>>) -> Answer {
         Answer::read(self.http1(request).await).await
     }

@@ -68,7 +68,7 @@ fn gopher() -> Callers {
 }
 
 #[tokio::test]
-async fn the_call_of_the_real_client_gets_the_answer_of_the_real_server() {
+async fn the_request_of_the_real_client_gets_the_response_of_the_real_server() {
     let real = "010000007d55ff8503010108456e76656c6f706501ff86000105010752504354797065010600010b536572766963654e616d\
                 65010c00010a4d6574686f644e616d65010c00010643616c6c49440106000104426f6479010a00000026ff860101010b4368\
                 61745365727669636501054c6f67696e01010109080c0005616c69636500";
@@ -78,16 +78,20 @@ async fn the_call_of_the_real_client_gets_the_answer_of_the_real_server() {
     for byte in login(1) {
         client.send(&[byte]).await;
     }
-    let answer = client.frame().await;
-    assert!(answer.ends_with(b"\x01\x04\x03\x02\0\x01\0") && answer == login_response(1), "{answer:x?}");
+    let response = client.frame().await;
+    assert!(
+        response.ends_with(b"\x01\x04\x03\x02\0\x01\0") && response == login_response(1),
+        "{response:x?}"
+    );
 }
 
 #[tokio::test]
 async fn responses_keep_their_order_and_an_error_fails_only_its_call() {
+    // `Signals` serves the `Probe` service, and lets the test observe and release its `Wait` calls.
     let signals = Signals::new();
     let harness = Harness::start(open_gateway(), |node| with_chat(signals.serve()(node))).await;
     let mut client = harness.connect().await;
-    let unanswered =
+    let ignored_frames =
         [frame(HEARTBEAT, b""), frame(ERROR, b"oh"), frame(5, b"name"), frame(6, b"name")].concat();
     let refused = [
         (frame(DATA, b"abc"), "not sent: the frame has no envelope: the gob ends too early"),
@@ -99,7 +103,7 @@ async fn responses_keep_their_order_and_an_error_fails_only_its_call() {
         (call("Probe", "Relay", 5, b""), "not sent: tests.Probe/relay has a stream"),
         (call("Probe", "Panic", 6, b""), "the handler panicked"),
     ];
-    client.send(&[call("Probe", "Wait", 1, b""), unanswered].concat()).await;
+    client.send(&[call("Probe", "Wait", 1, b""), ignored_frames].concat()).await;
     for (bytes, _) in &refused {
         client.send(bytes).await;
     }

@@ -1,5 +1,5 @@
-//! Tests of envelopes, values, and connections from other hosts. They run on loopback with a fake remote
-//! address.
+//! Tests of envelopes, values, and connections from other hosts. The connection tests run on loopback with a
+//! fake remote address.
 
 use std::collections::BTreeMap;
 
@@ -24,9 +24,11 @@ use super::{
 };
 use crate::{gateway::Gateway, http::certificate::Source};
 
+/// The payload of a `ChatService.Login` call from GopherPipe's own client, in hex.
 const LOGIN: &str = "55ff8503010108456e76656c6f706501ff86000105010752504354797065010600010b536572766963654e616d\
                      65010c00010a4d6574686f644e616d65010c00010643616c6c49440106000104426f6479010a00000026ff8601\
                      01010b436861745365727669636501054c6f67696e01010109080c0005616c69636500";
+/// The gob of a Go struct with the fields `ID`, `From` and `Body`, in hex.
 const MESSAGE: &str = "2eff83030101074d65737361676501ff8400010301024944010400010446726f6d010c000104426f647901\
                        0c00000012ff840154010474657374010568656c6c6f00";
 
@@ -206,16 +208,16 @@ async fn plaintext_is_accepted_only_on_loopback() {
         let (stream, _) = listener.accept().await.unwrap();
         let send_call = async move {
             client.write_all(b"\x01\0\0\0\x03abc\x04\0\0\0\0").await.unwrap();
-            let mut answer = Vec::new();
-            client.read_to_end(&mut answer).await.unwrap();
-            answer
+            let mut response = Vec::new();
+            client.read_to_end(&mut response).await.unwrap();
+            response
         };
         let served =
             serve(Arc::clone(&shared), Arc::clone(&certificate), None, stream, fake_remote.parse().unwrap());
-        let (answer, ()) = tokio::join!(send_call, served);
+        let (response, ()) = tokio::join!(send_call, served);
         assert!(
-            answer[0] == 3 && String::from_utf8_lossy(&answer).contains(expected),
-            "{fake_remote}: {answer:?}"
+            response[0] == 3 && String::from_utf8_lossy(&response).contains(expected),
+            "{fake_remote}: {response:?}"
         );
     }
 }

@@ -20,8 +20,8 @@ use crate::dispatch::{access::CHECK_EVERY, shared::Shared};
 const CALLERS_MAX: usize = 4096;
 /// Maximum cached schemas, one per set of permissions. The oldest is evicted, and rebuilt on demand.
 const VIEWS_MAX: usize = 64;
-/// Maximum total weight of prepared operations: the bytes of their documents, plus a weight per selection.
-/// The least recently used operation is evicted.
+/// Maximum total weight of prepared operations. An operation's weight is the size of its document in bytes,
+/// plus a fixed weight per selection. The least recently used operation is evicted.
 const DOCUMENTS_WEIGHT_MAX: usize = 2 << 20;
 /// Fixed weight of an operation and of each selection, in addition to the document's size.
 const SELECTION_WEIGHT: usize = 32;

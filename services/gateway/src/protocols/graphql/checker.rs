@@ -1,8 +1,8 @@
 //! An async-graphql schema, used for validation and introspection.
 //!
-//! The gateway does not use async-graphql to execute calls. Its executor for dynamic schemas runs a mutation
-//! field twice if it is named twice, omits failed fields, orders the response by completion time, and
-//! revalidates every request.
+//! The gateway does not use async-graphql to execute calls, because the library's executor for dynamic
+//! schemas has several drawbacks. It runs a mutation field twice if the field is named twice, omits failed
+//! fields, orders the response by completion time, and revalidates every request.
 
 use std::sync::Arc;
 
@@ -85,7 +85,7 @@ fn request(document: &ExecutableDocument, name: Option<&str>) -> Request {
 }
 
 /// Sets the description of any part of a dynamic schema. A macro, because the parts share no trait.
-macro_rules! described {
+macro_rules! with_docs {
     ($part:expr, $docs:expr) => {
         if $docs.is_empty() { $part } else { $part.description(&$docs) }
     };
@@ -96,9 +96,9 @@ fn object(schema: &Schema, definition: &Definition) -> dynamic::Type {
         let builder =
             dynamic::Field::new(&field.name, type_ref(schema, &field.ty), |_| FieldFuture::Value(None));
         let arguments = field.arguments.iter().map(|argument| input_value(schema, argument));
-        arguments.fold(described!(builder, field.docs), dynamic::Field::argument)
+        arguments.fold(with_docs!(builder, field.docs), dynamic::Field::argument)
     });
-    fields.fold(described!(Object::new(&definition.name), definition.docs), Object::field).into()
+    fields.fold(with_docs!(Object::new(&definition.name), definition.docs), Object::field).into()
 }
 
 fn subscriptions(schema: &Schema, definition: &Definition) -> dynamic::Type {
@@ -107,24 +107,24 @@ fn subscriptions(schema: &Schema, definition: &Definition) -> dynamic::Type {
             SubscriptionFieldFuture::new(async { Ok(stream::empty::<async_graphql::Result<Value>>()) })
         });
         let arguments = field.arguments.iter().map(|argument| input_value(schema, argument));
-        arguments.fold(described!(builder, field.docs), SubscriptionField::argument)
+        arguments.fold(with_docs!(builder, field.docs), SubscriptionField::argument)
     });
     fields.fold(Subscription::new(&definition.name), Subscription::field).into()
 }
 
 fn input(schema: &Schema, definition: &Definition) -> dynamic::Type {
-    let builder = described!(InputObject::new(&definition.name), definition.docs);
+    let builder = with_docs!(InputObject::new(&definition.name), definition.docs);
     let builder = if definition.kind == Kind::OneOf { builder.oneof() } else { builder };
     definition.fields.iter().map(|field| input_value(schema, field)).fold(builder, InputObject::field).into()
 }
 
 fn enumeration(definition: &Definition) -> dynamic::Type {
-    let items = definition.fields.iter().map(|value| described!(EnumItem::new(&value.name), value.docs));
-    described!(Enum::new(&definition.name), definition.docs).items(items).into()
+    let items = definition.fields.iter().map(|value| with_docs!(EnumItem::new(&value.name), value.docs));
+    with_docs!(Enum::new(&definition.name), definition.docs).items(items).into()
 }
 
 fn input_value(schema: &Schema, field: &Field) -> InputValue {
-    described!(InputValue::new(&field.name, type_ref(schema, &field.ty)), field.docs)
+    with_docs!(InputValue::new(&field.name, type_ref(schema, &field.ty)), field.docs)
 }
 
 fn type_ref(schema: &Schema, ty: &Type) -> TypeRef {

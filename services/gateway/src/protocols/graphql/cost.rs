@@ -95,7 +95,8 @@ fn check_brackets(mut text: &[u8]) -> Result<(), Error> {
             [b'#', rest @ ..] => {
                 &rest[rest.iter().position(|byte| b"\r\n".contains(byte)).unwrap_or(rest.len())..]
             }
-            // Reject an unterminated block string, whose start the parser would read as two strings.
+            // Reject an unterminated block string. The parser would read its three opening quotes as an empty
+            // string and the start of another string.
             [b'"', b'"', b'"', rest @ ..] => after_block_string(rest)
                 .ok_or_else(|| Error::invalid(r#"a block string has no closing """"#))?,
             [b'"', rest @ ..] => after_string(rest),

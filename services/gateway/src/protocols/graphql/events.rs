@@ -56,8 +56,9 @@ pub(super) fn events(
     start_stream.flatten_stream().boxed()
 }
 
-/// Stops a subscription when `closing` is cancelled. If the caller's credentials are no longer valid, cancels
-/// `closing` to close the socket, because a client would not retry a subscription that merely failed.
+/// Stops a subscription when `closing` is cancelled. If the caller's credentials are no longer valid
+/// (`check_proof` fails), cancels `closing` to close the socket, because a client would not retry a
+/// subscription that merely failed.
 fn until_closing(
     events: impl Stream<Item = Event> + Send + 'static,
     context: Arc<RequestContext>,

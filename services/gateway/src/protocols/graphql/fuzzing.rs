@@ -60,10 +60,10 @@ static TREES: LazyLock<(Contract, Schema, Checker)> = LazyLock::new(|| {
 pub fn gateway_graphql_document(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     let (document, variables) = text.split_once('\0').unwrap_or((&text, "{}"));
-    let _refused = answer(document, variables);
+    let _refused = run_document(document, variables);
 }
 
-fn answer(document: &str, variables: &str) -> Result<(), Refusal> {
+fn run_document(document: &str, variables: &str) -> Result<(), Refusal> {
     let (contract, schema, checker) = &*TREES;
     let limits = Limits { graphql_calls: 3, graphql_depth: 5, graphql_selections: 100, ..Limits::default() };
     let costed = cost::parse(document, &limits)?;
@@ -87,8 +87,8 @@ fn answer(document: &str, variables: &str) -> Result<(), Refusal> {
         contract
             .to_mesh(&contract.methods()[0], Part::Arguments, Form::Json, json)
             .expect("the contract accepts the arguments");
-        let answer = Ok(Bytes::from(arguments["tree"].to_string()));
-        let response = output::response(schema, None, std::slice::from_ref(call), &[answer]);
+        let result = Ok(Bytes::from(arguments["tree"].to_string()));
+        let response = output::response(schema, None, std::slice::from_ref(call), &[result]);
         let response: BTreeMap<String, serde::de::IgnoredAny> =
             serde_json::from_slice(&response).expect("JSON");
         assert!(response.keys().eq(["data"]));
@@ -104,8 +104,8 @@ fn depth(plan: &[PlannedField]) -> usize {
     plan.iter().map(|selected| 1 + depth(&selected.children)).max().unwrap_or(0)
 }
 
-/// The input is an `Accept` header, a URL query and a body. Checks that both ways of sending a document
-/// agree.
+/// The same input is parsed as an `Accept` header, as a URL query and as a JSON body. Checks that a parsed
+/// document is unchanged after a round trip through a URL.
 ///
 /// # Panics
 /// The query parsed from a URL differs from the original.

@@ -50,6 +50,7 @@ impl Input<'_> {
             (Some(Value::Null), Type::Optional(_)) => Ok(Some(Json::Null)),
             (None | Some(Value::Null), _) if ty.is_nullable() => Ok(None),
             (None | Some(Value::Null), _) => {
+                // `written` formats the type in GraphQL syntax.
                 Err(ValueError::new(format!("a value of the type `{}` is needed", self.schema.written(ty))))
             }
             (Some(value), _) => self.non_null(value, ty).map(Some),

@@ -1,5 +1,5 @@
-//! A live query: reruns a part (one top-level field) when its service changes, and sends the new response if
-//! it differs from the previous one.
+//! Live queries. Each top-level field of a live query is called a part. A part is rerun when its service
+//! changes, and the new response is sent if it differs from the previous response.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -31,7 +31,7 @@ pub(super) struct Live {
     /// Keyed by service name.
     watchers: BTreeMap<String, Watcher>,
     /// The latest result of each part.
-    answers: Vec<Answer>,
+    results: Vec<Answer>,
     last_run: Option<Instant>,
     backoff: Duration,
     /// The hash of the last response sent.
@@ -43,8 +43,8 @@ impl Live {
         let names = operation.services().flatten().map(|service| service.contract.name());
         let watchers =
             names.map(|name| (name.to_owned(), watches.watcher(&context.shared.node, name))).collect();
-        let answers = operation.services().map(|_| Ok(Bytes::new())).collect();
-        Self { watchers, answers, last_run: None, backoff: RETRY_FIRST, last_sent_hash: None }
+        let results = operation.services().map(|_| Ok(Bytes::new())).collect();
+        Self { watchers, results, last_run: None, backoff: RETRY_FIRST, last_sent_hash: None }
     }
 
     /// Waits for the next response that differs from the previous one.
@@ -65,15 +65,15 @@ impl Live {
             for (part, service) in operation.services().enumerate() {
                 let has_changed = service
                     .is_some_and(|service| changed.iter().any(|name| *name == service.contract.name()));
-                if has_changed || is_transient_failure(&self.answers[part]) {
+                if has_changed || is_transient_failure(&self.results[part]) {
                     due.push(part);
                 }
             }
-            let answers = join_all(due.iter().map(|&part| operation.answer(part, context))).await;
-            for (part, answer) in due.into_iter().zip(answers) {
-                self.answers[part] = answer;
+            let results = join_all(due.iter().map(|&part| operation.answer(part, context))).await;
+            for (part, result) in due.into_iter().zip(results) {
+                self.results[part] = result;
             }
-            let response = operation.response(&self.answers);
+            let response = operation.response(&self.results);
             let hash = xxh3_128(&response);
             if self.last_sent_hash.replace(hash) != Some(hash) {
                 return Ok(response);
@@ -87,7 +87,7 @@ impl Live {
             // Before the first run, wait until every service is watched, so that no change is missed.
             return try_join_all(self.watchers.values_mut().map(Watcher::changed)).await.map(drop);
         };
-        let has_failed = self.answers.iter().any(is_transient_failure);
+        let has_failed = self.results.iter().any(is_transient_failure);
         if !has_failed {
             self.backoff = RETRY_FIRST;
         }
@@ -103,8 +103,8 @@ impl Live {
 }
 
 /// Whether a failure is transient, and may clear without a change in the service.
-fn is_transient_failure(answer: &Answer) -> bool {
-    answer.as_ref().is_err_and(|status| {
+fn is_transient_failure(result: &Answer) -> bool {
+    result.as_ref().is_err_and(|status| {
         let transient_codes =
             [Code::Unavailable, Code::Unknown, Code::DeadlineExceeded, Code::ResourceExhausted];
         status.outcome.is_some() && transient_codes.contains(&status.code)

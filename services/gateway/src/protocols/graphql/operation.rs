@@ -75,7 +75,8 @@ impl RequestContext {
         Self { shared: Arc::clone(shared), named, metadata, traceparent, tracestate, key }
     }
 
-    /// Fails if the token or the certificate has expired, or the certificate is revoked.
+    /// Fails if the caller's proof of identity is no longer valid: its token or certificate has expired, or
+    /// its certificate is revoked.
     pub(super) fn check_proof(&self) -> Result<(), Status> {
         self.shared.check_proof(&self.named.caller, self.named.until)
     }
@@ -140,15 +141,15 @@ impl Operation {
     /// Runs a query or a mutation, and returns the response.
     pub(super) async fn run(&self, context: &RequestContext) -> Vec<u8> {
         let parts = 0..self.parts.len();
-        let mut answers = Vec::new();
+        let mut results = Vec::new();
         if self.kind == OperationType::Mutation || parts.len() == 1 {
             for part in parts {
-                answers.push(self.answer(part, context).await);
+                results.push(self.answer(part, context).await);
             }
         } else {
-            answers = join_all(parts.map(|part| self.answer(part, context))).await;
+            results = join_all(parts.map(|part| self.answer(part, context))).await;
         }
-        self.response(&answers)
+        self.response(&results)
     }
 
     /// Runs one non-streaming part.
@@ -180,8 +181,8 @@ impl Operation {
     }
 
     /// Builds the response from each part's result.
-    pub(super) fn response(&self, answers: &[Answer]) -> Vec<u8> {
-        output::response(self.schema(), self.live(), prepared::parts(&self.plan, self.schema()), answers)
+    pub(super) fn response(&self, results: &[Answer]) -> Vec<u8> {
+        output::response(self.schema(), self.live(), prepared::parts(&self.plan, self.schema()), results)
     }
 
     /// The field `live`, if the operation is a live query.

@@ -20,7 +20,7 @@ const RESPONSE_BYTES_MAX: usize = 16 << 20;
 /// Maximum type mismatch errors per response. Further mismatched values become null without an error.
 const MISMATCHES_MAX: usize = 16;
 
-/// The JSON of a root field, or its call's error.
+/// The result of one top-level field: its JSON, or its call's error.
 pub(super) type Answer = Result<Bytes, Arc<Status>>;
 
 struct Output<'a> {
@@ -41,7 +41,7 @@ enum PathSegment<'a> {
 enum WriteError {
     /// The value does not match its type. The nearest enclosing nullable value becomes null.
     Mismatch,
-    /// The response is full. The field at the root becomes null.
+    /// The response has reached its size limit. The top-level field becomes null.
     Full,
 }
 
@@ -51,7 +51,7 @@ pub(super) fn response(
     schema: &Schema,
     live: Option<&PlannedField>,
     parts: &[PlannedField],
-    answers: &[Answer],
+    results: &[Answer],
 ) -> Vec<u8> {
     let json = Vec::with_capacity(256);
     let mut output = Output { schema, json, errors: Vec::new(), path: Vec::new(), mismatches: 0 };
@@ -60,9 +60,9 @@ pub(super) fn response(
         output.key(0, live);
         output.put("{");
     }
-    for (index, (part, answer)) in parts.iter().zip(answers).enumerate() {
+    for (index, (part, result)) in parts.iter().zip(results).enumerate() {
         output.key(index, part);
-        output.part(part, answer);
+        output.part(part, result);
         output.path.pop();
     }
     output.put(if live.is_some() { "}}" } else { "}" });
@@ -76,9 +76,9 @@ pub(super) fn response(
 }
 
 impl<'a> Output<'a> {
-    fn part(&mut self, part: &'a PlannedField, answer: &Answer) {
+    fn part(&mut self, part: &'a PlannedField, result: &Answer) {
         let (length, depth) = (self.json.len(), self.path.len());
-        let error = match (answer, part.field(self.schema)) {
+        let error = match (result, part.field(self.schema)) {
             (Err(status), _) => Error::from(&**status),
             (Ok(_), None) if part.target == Target::TypeName => return self.type_name(part),
             (Ok(json), None) if length + json.len() > RESPONSE_BYTES_MAX => Error::unsendable_result(
@@ -213,6 +213,7 @@ impl<'a> Output<'a> {
         self.mismatches += 1;
         if self.mismatches <= MISMATCHES_MAX {
             let text =
+                // `written` formats the type in GraphQL syntax.
                 format!("the method returned a value that is not a valid `{}`", self.schema.written(ty));
             self.report(Error::unsendable_result(Code::Internal, text));
         }

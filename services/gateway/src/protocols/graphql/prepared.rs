@@ -19,6 +19,7 @@ use super::{
 
 pub(super) struct Prepared {
     pub(super) document: ExecutableDocument,
+    /// The name of the requested operation.
     pub(super) name: Option<String>,
     pub(super) kind: OperationType,
     pub(super) variables: Variables,

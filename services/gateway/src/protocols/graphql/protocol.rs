@@ -29,7 +29,7 @@ pub(super) struct ProtocolState {
 pub(super) enum Step {
     Nothing,
     Send(String),
-    /// Authenticate the caller, then send [`acknowledgement`] or close.
+    /// Authenticate the caller, then send [`acknowledgement`] or close the socket.
     Admit {
         token: Option<String>,
     },

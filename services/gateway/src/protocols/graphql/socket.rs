@@ -146,8 +146,8 @@ impl Socket {
     ) -> Result<(), End> {
         match self.receive(message)? {
             Step::Send(text) => return self.send(Message::Text(text)).await,
-            // Close the socket instead of starting the operation, so that the client retries with a new
-            // token.
+            // If the caller's credentials are no longer valid, close the socket instead of starting the
+            // operation, so that the client retries with a new token.
             Step::Start { .. } if context.check_proof().is_err() => closing.cancel(),
             Step::Start { id, parameters, stop } => {
                 let events =

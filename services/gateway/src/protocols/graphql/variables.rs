@@ -65,6 +65,7 @@ impl Variables {
                 let given = if has_default { variable.ty.non_null() } else { &variable.ty };
                 match expected.filter(|expected| !fits(given, expected, schema)) {
                     Some(expected) => {
+                        // `written` formats a type in GraphQL syntax.
                         let (given, needed) = (schema.written(&variable.ty), schema.written(expected));
                         Err(format!(
                             "`${name}` has the type `{given}`, but stands where `{needed}` is needed"

@@ -20,7 +20,7 @@ pub(super) struct View {
     pub(super) checker: Checker,
     /// The services, at the indexes that the schema refers to.
     pub(super) services: Vec<Arc<Service>>,
-    /// The JSON for the field `services`.
+    /// The names of the visible services as JSON, which is the value of the GraphQL field `services`.
     pub(super) names: Bytes,
 }
 

@@ -32,7 +32,7 @@ enum State {
 /// Tracks one service's changes for one live query.
 pub(super) struct Watcher {
     state: watch::Receiver<State>,
-    /// The number of changes when the query last began to read the service.
+    /// The number of changes when the query last started to read the service.
     seen: Option<u64>,
     _watch: Arc<Watch>,
 }
@@ -88,7 +88,9 @@ impl Watcher {
         match self.state.wait_for(is_update).await.map(|state| state.clone()) {
             Ok(State::Failed(failure)) => Err(failure.into()),
             Ok(_) => Ok(()),
-            Err(_ended) => Err(Status::refusal(Code::Unavailable, "the node of the gateway has stopped")),
+            Err(_sender_dropped) => {
+                Err(Status::refusal(Code::Unavailable, "the node of the gateway has stopped"))
+            }
         }
     }
 

@@ -32,18 +32,20 @@ pub(super) enum Media {
 enum Rejection {
     /// The request is well-formed, but its document or variables are rejected.
     Document(Refusal),
+    /// The HTTP request is malformed, or uses an unsupported media type.
     Request(StatusCode, Error),
-    /// The operation requires one of these HTTP methods.
+    /// The operation requires another HTTP method. The string lists the allowed methods.
     Method(&'static str, Error),
+    /// The gateway rejected the request, for example because authentication failed.
     Gateway(Status),
 }
 
 pub(super) async fn serve(engine: &Engine, auth: &RequestAuth, request: Request<Incoming>) -> Response<Body> {
     let (head, body) = request.into_parts();
-    let mut unread = Some(body);
+    let mut unread_body = Some(body);
     let accepted = head.headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
     let mut response = match Media::accepted(accepted) {
-        Some(media) => match answer(engine, auth, &head, &mut unread).await {
+        Some(media) => match handle_request(engine, auth, &head, &mut unread_body).await {
             Ok(json) => body::typed(StatusCode::OK, media.name(), body::full(json)),
             Err(rejection) => rejection.response(media),
         },
@@ -52,7 +54,7 @@ pub(super) async fn serve(engine: &Engine, auth: &RequestAuth, request: Request<
             Rejection::Request(StatusCode::NOT_ACCEPTABLE, error).response(Media::Json)
         }
     };
-    if let Some(body) = unread {
+    if let Some(body) = unread_body {
         Box::pin(body::discard(body)).await;
     }
     let headers = response.headers_mut();
@@ -61,19 +63,19 @@ pub(super) async fn serve(engine: &Engine, auth: &RequestAuth, request: Request<
     response
 }
 
-async fn answer(
+async fn handle_request(
     engine: &Engine,
     auth: &RequestAuth,
     head: &Parts,
-    unread: &mut Option<Incoming>,
+    unread_body: &mut Option<Incoming>,
 ) -> Result<Vec<u8>, Rejection> {
     let shared = &engine.shared;
-    let named = shared.authenticate(auth, None)?;
+    let authenticated = shared.authenticate(auth, None)?;
     let parameters = match head.method {
         Method::GET => Parameters::from_url(head.uri.query().unwrap_or_default()),
         Method::POST => {
             // Require JSON, because browsers send other media types cross-site without a preflight.
-            let Some(body) = unread.take_if(|_| is_json(&head.headers)) else {
+            let Some(body) = unread_body.take_if(|_| is_json(&head.headers)) else {
                 let text = "send `Content-Type: application/json`, in UTF-8 and not compressed";
                 return Err(Rejection::Request(StatusCode::UNSUPPORTED_MEDIA_TYPE, Error::invalid(text)));
             };
@@ -82,7 +84,7 @@ async fn answer(
         _ => return Err(Rejection::Method("GET, POST", Error::invalid("GraphQL takes GET and POST"))),
     };
     let parameters = parameters.map_err(|error| Rejection::Request(StatusCode::BAD_REQUEST, error))?;
-    let context = RequestContext::new(shared, named, ExternalCall::from_headers(&head.headers)?);
+    let context = RequestContext::new(shared, authenticated, ExternalCall::from_headers(&head.headers)?);
     let operation = Operation::new(&engine.cache, &context, parameters).await.map_err(Rejection::Document)?;
     match operation.kind {
         OperationType::Mutation if head.method == Method::GET => {

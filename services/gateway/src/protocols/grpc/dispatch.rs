@@ -77,8 +77,8 @@ impl Dispatch {
         Call { shared: Arc::clone(&self.shared), target, named, context, form }
     }
 
-    /// Wraps a stream of the gateway's own services. It counts against the stream limit, and ends when the
-    /// caller's credentials expire or are revoked.
+    /// Wraps a stream of one of the gateway's own services. The stream counts against the stream limit, and
+    /// ends when the caller's credentials expire or are revoked.
     fn built_in_stream(&self, named: Named, items: EncodedStream) -> ServiceResult<EncodedStream> {
         let shared = Arc::clone(&self.shared);
         let reservation = shared.counters.streams.reserve(1, shared.limits.streams);
@@ -211,7 +211,7 @@ impl Call {
         Ok(response.map_body(|()| items.boxed()))
     }
 
-    /// Makes the call. Returns the result, and a response with its metadata.
+    /// Makes the call. Returns the result, and a response without a body that holds the headers and trailers.
     async fn invoke(&self, input: Input) -> Result<(RawBody, Response<()>), Status> {
         let mut call = ExternalCall::from_headers(self.context.headers())?;
         let is_gzip = self.context.header(ENCODING).is_some_and(|encoding| encoding == GZIP);

@@ -47,7 +47,7 @@ pub(super) fn check(
         ServingStatus::SERVICE_UNKNOWN => {
             Err(Status::refusal(Code::NotFound, format!("the gateway knows no service {service}")).into())
         }
-        status => answer(status, format),
+        status => encode_status(status, format),
     }
 }
 
@@ -63,7 +63,7 @@ pub(super) fn watch(
     let watch = Watch { shared, caller, service, catalog, directory, last_sent: None };
     Ok(Box::pin(stream::unfold(watch, move |mut watch| async move {
         let status = watch.next().await?;
-        Some((answer(status, format).map(|answer| answer.body), watch))
+        Some((encode_status(status, format).map(|response| response.body), watch))
     })))
 }
 
@@ -118,9 +118,9 @@ fn health(shared: &Shared, caller: Option<&Caller>, name: &str) -> ServingStatus
     }
 }
 
-fn answer(status: ServingStatus, format: CodecFormat) -> Result<EncodedResponse, ConnectError> {
-    let answer = HealthCheckResponse { status: status.into(), ..Default::default() };
-    Response::new(answer).encode::<HealthCheckResponse>(format)
+fn encode_status(status: ServingStatus, format: CodecFormat) -> Result<EncodedResponse, ConnectError> {
+    let message = HealthCheckResponse { status: status.into(), ..Default::default() };
+    Response::new(message).encode::<HealthCheckResponse>(format)
 }
 
 /// The service's file descriptor, for reflection. `connectrpc-health` provides only the messages.

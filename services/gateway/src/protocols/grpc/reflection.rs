@@ -30,6 +30,7 @@ struct Reflection {
 
 /// A cached reflector, and the inputs it was built from.
 struct CachedReflector {
+    /// The catalog version.
     version: u64,
     callable: BTreeSet<String>,
     router: Router,
@@ -51,16 +52,16 @@ pub(super) fn answers(
                 Err(Status::refusal(Code::Unavailable, "the gateway is stopping").into())
             }
         };
-        let answer = match request {
-            Ok(request) => reflection.answer(request).await,
+        let response = match request {
+            Ok(request) => reflection.respond(request).await,
             Err(error) => Err(error),
         };
-        Some((answer, (reflection, requests)))
+        Some((response, (reflection, requests)))
     }))
 }
 
 impl Reflection {
-    async fn answer(&mut self, request: Bytes) -> Result<EncodedBody, ConnectError> {
+    async fn respond(&mut self, request: Bytes) -> Result<EncodedBody, ConnectError> {
         let services = self.shared.catalog.snapshot();
         let (version, callable) = (services.version(), self.callable(&services));
         let cached = match self.cached.take() {
@@ -71,9 +72,14 @@ impl Reflection {
             }
         };
         let (context, request) = (RequestContext::default(), Box::pin(stream::iter([Ok(request)])));
-        let answers =
+        let responses =
             self.cached.insert(cached).router.call_bidi_streaming(&self.path, context, request, self.format);
-        answers.await?.body.next().await.ok_or_else(|| ConnectError::internal("reflection has no answer"))?
+        responses
+            .await?
+            .body
+            .next()
+            .await
+            .ok_or_else(|| ConnectError::internal("reflection has no answer"))?
     }
 
     /// The full names of the methods that the caller may call now.
@@ -97,7 +103,8 @@ fn reflector(services: &Services, callable: &BTreeSet<String>) -> Result<Reflect
         if !described.methods().any(|method| callable.contains(method.full_name())) {
             continue;
         }
-        // If two files have the same name, the pool keeps the first. A client could not load both either.
+        // If two files have the same name, the pool keeps the first. A client would not be able to load both
+        // files anyway.
         if let Err(error) =
             pool.add_file_descriptor_protos(described.parent_pool().file_descriptor_protos().cloned())
         {

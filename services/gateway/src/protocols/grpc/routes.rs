@@ -105,9 +105,9 @@ pub(super) fn resolve_service<'a>(
     if let Some(service) = services.get(name) {
         return Ok(Some(service).filter(is_visible));
     }
-    let named = services.iter().filter(|service| service.contract.protobuf().full_name() == name);
+    let matching = services.iter().filter(|service| service.contract.protobuf().full_name() == name);
     let (offered, unserved): (Vec<_>, Vec<_>) =
-        named.filter(is_visible).partition(|service| shared.catalog.is_offered(service));
+        matching.filter(is_visible).partition(|service| shared.catalog.is_offered(service));
     if offered.len() > 1 {
         let names = offered.iter().map(|service| service.contract.name()).collect::<Vec<_>>().join(" and ");
         let text = format!(
@@ -125,8 +125,8 @@ impl Table {
         for service in services.iter() {
             by_name.entry(service.contract.protobuf().full_name()).or_default().push(service);
         }
-        by_name.retain(|name, named| named.len() == 1 && services.get(name).is_none());
-        let in_protobuf = by_name.into_iter().map(|(name, named)| (name, named[0]));
+        by_name.retain(|name, matching| matching.len() == 1 && services.get(name).is_none());
+        let in_protobuf = by_name.into_iter().map(|(name, matching)| (name, matching[0]));
         let in_mesh = services.iter().map(|service| (service.contract.name(), service));
         let mut by_path = HashMap::new();
         for (name, service) in in_protobuf.chain(in_mesh) {

@@ -1,5 +1,6 @@
-//! Lets a handler exempt individual stream items from compression. `connectrpc` compresses all items or none,
-//! so its compression is disabled and this file compresses the remaining items.
+//! Lets a handler exempt individual stream items from compression. `connectrpc` compresses either all items
+//! or none. Its compression is therefore disabled for such a stream, and this module compresses the items
+//! that are not exempt.
 
 use std::collections::BTreeSet;
 

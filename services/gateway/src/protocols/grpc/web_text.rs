@@ -10,7 +10,8 @@ use crate::{dispatch::status::Status, http::body::Body};
 
 const TEXT: &str = "application/grpc-web-text";
 
-/// Rewrites a text request's content type to that of its frames. Returns whether the request is text.
+/// If a request uses gRPC-Web as text, rewrites its content type to binary gRPC-Web. Returns whether the
+/// request is text.
 pub(super) fn unwrap_headers(headers: &mut HeaderMap) -> bool {
     let rest = headers.get(CONTENT_TYPE).and_then(|value| value.as_bytes().strip_prefix(TEXT.as_bytes()));
     let is_text = rest.is_some_and(|rest| matches!(rest, [] | [b';', ..]) || rest.starts_with(b"+proto"));

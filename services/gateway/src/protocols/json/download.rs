@@ -59,8 +59,9 @@ impl Framing {
     /// Picks the first supported framing in `Accept`. Defaults to JSON lines.
     pub(super) fn accepted(headers: &HeaderMap) -> Self {
         let lists = headers.get_all(ACCEPT).into_iter().filter_map(|list| list.to_str().ok());
-        let mut named = lists.flat_map(|list| list.split(',')).filter_map(|entry| entry.split(';').next());
-        let framing = named.find_map(|named| match named.trim().to_ascii_lowercase().as_str() {
+        let mut requested =
+            lists.flat_map(|list| list.split(',')).filter_map(|entry| entry.split(';').next());
+        let framing = requested.find_map(|requested| match requested.trim().to_ascii_lowercase().as_str() {
             EVENT_STREAM => Some(Self::Events),
             JSON_LINES => Some(Self::Lines(JSON_LINES)),
             NDJSON => Some(Self::Lines(NDJSON)),

@@ -56,6 +56,7 @@ impl FromStr for ListenAddress {
                 "bytes=frames" => parsed.frames_bytes = true,
                 _ => {
                     let name = setting.strip_prefix("as=").map(|name| name.trim_start_matches("client/"));
+                    // `Caller::outside` returns `None` if the name is not valid for an external client.
                     let name = name.filter(|name| qmesh::Caller::outside(name).is_some());
                     parsed.peer_name =
                         Some(name.ok_or_else(|| ListenAddressError::Setting(setting.to_owned()))?.to_owned());

@@ -60,7 +60,9 @@ pub(super) fn item(
 fn takes_object(types: &Types, ty: &Type) -> bool {
     match ty {
         Type::Optional(inner) => takes_object(types, inner),
-        Type::Named(name) => types.get(name).is_some_and(|named| !matches!(named.shape, Shape::Enum(_))),
+        Type::Named(name) => {
+            types.get(name).is_some_and(|definition| !matches!(definition.shape, Shape::Enum(_)))
+        }
         _ => matches!(ty, Type::Map(..) | Type::Any),
     }
 }
@@ -84,17 +86,17 @@ fn replace_nulls(types: &Types, ty: &Type, value: &mut Value) -> bool {
         (Type::Map(..), Value::Null) => Value::Object(Map::new()),
         (Type::Bytes, Value::Null) => Value::String(String::new()),
         (Type::List(..) | Type::Tuple(_), Value::Array(items)) => {
-            let filled = items
+            let changes = items
                 .iter_mut()
                 .enumerate()
                 .map(|(index, item)| replace_nulls(types, item_type(ty, index), item));
-            return filled.filter(|is_changed| *is_changed).count() > 0;
+            return changes.filter(|is_changed| *is_changed).count() > 0;
         }
         (Type::Map(..) | Type::Named(_), Value::Object(object)) => {
             let member_types: Vec<_> = object.keys().map(|key| field_type(types, ty, object, key)).collect();
-            let filled =
+            let changes =
                 object.values_mut().zip(member_types).map(|(member, ty)| replace_nulls(types, ty, member));
-            return filled.filter(|is_changed| *is_changed).count() > 0;
+            return changes.filter(|is_changed| *is_changed).count() > 0;
         }
         _ => return false,
     };

@@ -39,7 +39,7 @@ const CALLBACK_ID_BYTES_MAX: usize = 128;
 /// The key of the object that stands for a function.
 const FUNCTION_KEY: &str = "$fnptr";
 
-/// The callbacks of one session. Dropping this stops them.
+/// The callbacks of one session. Dropping this value stops them.
 #[derive(Debug, Default)]
 pub(super) struct Callbacks(Mutex<BTreeMap<Function, Running>>);
 
@@ -202,14 +202,14 @@ fn id_of(value: &Value) -> Option<&str> {
 }
 
 impl Function {
-    /// The callback's contract, as described by the service that receives the function.
-    fn description(&self, called: &Description) -> Result<Description, Status> {
+    /// Returns the callback's contract. `target_service` describes the service that receives the function.
+    fn description(&self, target_service: &Description) -> Result<Description, Status> {
         if self.id.is_empty() || self.id.len() > CALLBACK_ID_BYTES_MAX {
             let text = format!("the id of a function has 1 to {CALLBACK_ID_BYTES_MAX} bytes");
             return Err(Status::refusal(Code::InvalidArgument, text));
         }
-        called.remote_contract(&self.contract).ok_or_else(|| {
-            let text = format!("{} does not describe the contract {}", called.service, self.contract);
+        target_service.remote_contract(&self.contract).ok_or_else(|| {
+            let text = format!("{} does not describe the contract {}", target_service.service, self.contract);
             Status::refusal(Code::FailedPrecondition, text)
         })
     }
@@ -255,9 +255,9 @@ impl PeerCallback {
 impl RawService for PeerCallback {
     async fn call(&self, cx: &Context, mut call: RawCall) -> Result<RawAnswer, RawError> {
         let CallbackMethod { method, returns_nothing } = &self.methods[call.method];
-        let answer = exchange::call(cx, &self.peer, method, &mut call, self.session_calls.token()).await?;
+        let response = exchange::call(cx, &self.peer, method, &mut call, self.session_calls.token()).await?;
         if !returns_nothing {
-            return Ok(answer);
+            return Ok(response);
         }
         Ok(RawBody::Value(call.codec.encode(&()).expect("these codecs have a null").into()).into())
     }

@@ -19,10 +19,11 @@ use crate::dispatch::{
     status::Status,
 };
 
-/// Maximum length of a selector. A longer one gets `not resolved`.
+/// Maximum length of a selector, which is qtalk's name for a method path. A call with a longer selector fails
+/// with `not found`.
 const SELECTOR_BYTES_MAX: usize = 512;
-/// Outgoing frames up to this size do not count towards `sessions_bytes_max`, so that large replies cannot
-/// starve small ones. A larger frame that does not fit fails its call as *unknown*.
+/// Outgoing frames up to this size do not count towards `sessions_bytes_max`, so that large responses cannot
+/// starve small ones. If a larger frame does not fit, its call fails with the outcome *unknown*.
 const FREE_FRAME_BYTES: usize = 16 << 10;
 
 /// A call whose method is known and allowed.
@@ -36,7 +37,7 @@ pub(super) async fn answer(state: Arc<SessionState>, call: Call) -> Result<(), H
     tokio::select! {
         biased;
         () = call.cancelled() => Ok(()),
-        answered = Box::pin(run(state, call)) => answered,
+        result = Box::pin(run(state, call)) => result,
     }
 }
 
@@ -46,21 +47,21 @@ async fn run(state: Arc<SessionState>, call: Call) -> Result<(), HandlerError> {
     };
     let (peer, selector, frame) = (call.peer(), call.selector(), call.arguments());
     let control_result = offers.handle_control_call(&state, peer, selector, frame).await;
-    let begun = match control_result {
+    let prepared = match control_result {
         Some(Ok(())) => return Ok(call.answer(&()).await?),
         Some(Err(text)) => Err(text),
         None => Exchange::begin(state, &offers, peer, selector, frame).await,
     };
     drop(offers);
-    let (exchange, arguments) = match begun {
-        Ok(begun) => begun,
+    let (exchange, arguments) = match prepared {
+        Ok(prepared) => prepared,
         Err(text) => return Ok(call.fail(&text).await?),
     };
     let method = exchange.resolved.method();
     if method.upload || method.download {
         return Box::pin(streams::run(Arc::new(exchange), arguments, call)).await;
     }
-    let frames = exchange.call(arguments).await.and_then(|answer| match answer.body {
+    let frames = exchange.call(arguments).await.and_then(|response| match response.body {
         RawBody::Value(value) => Ok(exchange.return_values(value)?),
         RawBody::Items(_) => unreachable!("only a method that returns a stream has items"),
     });
@@ -86,6 +87,7 @@ impl Exchange {
         if shared.drain_started.is_cancelled() {
             return Err(refused(Status::refusal(Code::Unavailable, "the gateway is stopping")));
         }
+        // The caller's credentials must still be valid.
         shared.check_proof(&named.caller, named.until).map_err(refused)?;
         let not_found =
             || format!("not found: {}", &selector[..selector.floor_char_boundary(SELECTOR_BYTES_MAX)]);

@@ -5,7 +5,7 @@ use qmesh_qtalk::Peer;
 
 use super::{callbacks::Callbacks, publish::request::Publications, session::SessionState, values::to_json};
 
-/// The services and callbacks of one session. Dropping this stops them.
+/// The services and callbacks of one session. Dropping this value stops them.
 #[derive(Debug, Default)]
 pub(super) struct Offers {
     publications: Publications,
@@ -29,6 +29,7 @@ impl Offers {
         };
         let (shared, named) = (&state.listener_state.shared, &state.named);
         let handled = async {
+            // The caller's credentials must still be valid.
             shared.check_proof(&named.caller, named.until).map_err(|status| status.message_with_outcome())?;
             let arguments = to_json(peer.codec(), frame)?;
             if is_publish {

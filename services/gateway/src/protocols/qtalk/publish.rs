@@ -43,9 +43,9 @@ use self::{
     pool::{Member, Pool},
 };
 
-/// Maximum bytes of published services in a node's record, which has 4 KiB for all services. A service counts
-/// as the length of its name plus 16 bytes. One caller may use half of what other callers leave free. Further
-/// services are rejected.
+/// Maximum bytes of published services in a node's directory record, which has 4 KiB for all services. A
+/// service counts as the length of its name plus 16 bytes. One caller may use half of the bytes that other
+/// callers leave free. Further services are rejected.
 const PUBLISHED_BYTES_MAX: usize = 2048;
 /// A service's overhead in the node's directory record, in addition to its name.
 const RECORD_OVERHEAD_BYTES: usize = 16;
@@ -70,6 +70,7 @@ struct State {
 
 struct Published {
     description: Description,
+    /// The peers that publish the service.
     pool: Pool,
     /// The handle of the running mesh service.
     served: Served,
@@ -80,6 +81,7 @@ struct Published {
 /// A peer's request to publish a service.
 struct Offer {
     description: Description,
+    /// The peer, as an entry for the service's pool.
     member: Arc<Member>,
     /// The caller whose budget is charged. `None` if the application that runs the node publishes the peer.
     caller: Option<String>,
@@ -108,7 +110,7 @@ pub enum PublishError {
     /// The name is invalid, or the methods conflict.
     #[error(transparent)]
     Description(#[from] RawServerError),
-    /// Another peer has this name at this node, with other methods.
+    /// Another peer has published this name at this node, with different methods.
     #[error(
         "another peer publishes {0} at this node with other methods: end that peer first, or use another node"
     )]
@@ -164,8 +166,8 @@ impl Publisher {
         self.node.spawn(async move {
             let _ended = ended;
             let joined = publisher.join(&offer).await;
-            // Ignore a send failure: it means that the caller was cancelled, which has already withdrawn the
-            // peer.
+            // Ignore a send failure. It means that the future of `accept` was dropped, which has already
+            // withdrawn the peer.
             let _cancelled = result_tx.send(joined.clone());
             if joined.is_ok() {
                 withdrawn.run_until_cancelled(offer.member.peer().closed()).await;
@@ -181,8 +183,8 @@ impl Publisher {
         if member.peer().session().is_closed() {
             return Err(PublishError::SessionEnded);
         }
-        // Stop a service without live peers first: a program that restarts with new methods may reconnect
-        // before its old session is cleaned up.
+        // First stop the service if it has no live peers: a program that restarts with new methods may
+        // reconnect before its old session is cleaned up.
         state.stop_if_no_live_peers(name).await;
         if let Some(published) = state.services.get(name) {
             if published.description != *description {

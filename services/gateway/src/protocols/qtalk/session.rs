@@ -20,9 +20,10 @@ use crate::dispatch::{
 /// Maximum frame size for an unauthenticated peer. A larger call is not read.
 const UNAUTHENTICATED_FRAME_BYTES_MAX: usize = 16 << 10;
 
-/// Frames above 16 KiB share the listener's budget of `bodies_bytes_max`. Even when that budget is used up,
-/// each session may hold `bodies_bytes_max` divided by this number. A call that needs more then fails. A
-/// session never holds more than four times `message_bytes_max`.
+/// Determines each session's reserved memory. Frames above 16 KiB share the listener's budget of
+/// `bodies_bytes_max`. Even when that budget is used up, each session may hold `bodies_bytes_max /
+/// RESERVE_DIVISOR` bytes, and only a call that needs more fails. A session never holds more than four times
+/// `message_bytes_max`.
 const RESERVE_DIVISOR: usize = 256;
 
 /// State shared by the calls of one session.
@@ -32,8 +33,8 @@ pub(super) struct SessionState {
     pub(super) named: Named,
     /// The calls in flight. The drain waits for them.
     pub(super) calls: TaskTracker,
-    /// The peer's services and callbacks. Weak to avoid a cycle: they hold the peer, whose handlers hold this
-    /// state.
+    /// The peer's services and callbacks. Weak to avoid a reference cycle: the services and callbacks hold
+    /// the peer, whose handlers hold this state.
     pub(super) offers: Weak<Offers>,
     /// Whether a call has arrived since the last idle check.
     was_used: AtomicBool,
@@ -66,13 +67,14 @@ pub(super) async fn serve(listener_state: Arc<ListenerState>, incoming: Arrival)
     };
     let session_guard = CloseOnDrop(accepted.session.clone());
     match identify_caller(&listener_state, &accepted) {
-        Ok(named) => Box::pin(answer_calls(Arc::clone(&listener_state), accepted.session, named)).await,
+        Ok(named) => Box::pin(serve_calls(Arc::clone(&listener_state), accepted.session, named)).await,
         Err(status) => Box::pin(refuse(&listener_state, accepted.session, status)).await,
     }
     session_guard.0.close();
     session_guard.0.closed().await;
 }
 
+/// Authenticates the peer. `accepted` holds its session and the credentials that it presented.
 fn identify_caller(listener_state: &ListenerState, accepted: &Visitor) -> Result<Named, Status> {
     if let (Some(named), None, None) = (&listener_state.without_proof, &accepted.certificate, &accepted.token)
     {
@@ -118,7 +120,7 @@ async fn refuse(listener_state: &ListenerState, session: Session, why: Status) {
 }
 
 /// Serves calls. Returns when the session has ended, or must be closed.
-async fn answer_calls(listener_state: Arc<ListenerState>, session: Session, named: Named) {
+async fn serve_calls(listener_state: Arc<ListenerState>, session: Session, named: Named) {
     let (offers, calls) = (Arc::<Offers>::default(), TaskTracker::new());
     let state = Arc::new(SessionState {
         listener_state,

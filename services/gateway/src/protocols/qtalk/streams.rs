@@ -1,4 +1,5 @@
-//! A call with streams: `Continue`, and then items in both directions, as frames or as raw bytes.
+//! A call with streams. The gateway sends qtalk's `Continue` response, which keeps the channel open. Items
+//! then flow in both directions, as frames or as raw bytes.
 //!
 //! A Go or JavaScript peer can only use the channel after `Continue`, so it cannot send or end an upload
 //! earlier. If the service's response may depend on the upload, the gateway therefore sends `Continue`
@@ -27,8 +28,8 @@ use crate::dispatch::{call::ExternalCall, status::Status};
 /// Maximum time that `Continue` is delayed while the gateway waits for a bidirectional method's response. An
 /// error within that time is sent instead of `Continue`. A later error arrives as the last frame.
 const ANSWER_WAIT_MAX: Duration = Duration::from_millis(100);
-/// Like [`ANSWER_WAIT_MAX`], for methods that return raw bytes. These cannot carry an error, so a later error
-/// looks like an empty stream.
+/// Like [`ANSWER_WAIT_MAX`], for methods that return raw bytes. A raw stream cannot carry an error, so a
+/// later error looks like an empty stream.
 const RAW_ANSWER_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Maximum raw bytes per upload item.
 const RAW_ITEM_BYTES_MAX: usize = 32 << 10;
@@ -47,7 +48,9 @@ struct Upload {
 
 /// The reason a response was not fully delivered.
 enum DeliveryError {
+    /// The call failed, or its response cannot be sent.
     Call(Status),
+    /// Writing to the peer failed.
     Peer(FrameError),
 }
 
@@ -60,7 +63,7 @@ pub(super) async fn run(
     let (reader_tx, reader_rx) = oneshot::channel();
     arguments.upload = method.upload.then(|| Upload::items(&exchange, reader_rx, call.cancelled().boxed()));
     let is_raw = method.download && exchange.is_raw(&method.answer);
-    let mut answer = pin!(exchange.call(arguments));
+    let mut response = pin!(exchange.call(arguments));
     let continue_due = async {
         match (method.upload, method.download) {
             (true, true) => sleep(if is_raw { RAW_ANSWER_WAIT_MAX } else { ANSWER_WAIT_MAX }).await,
@@ -70,22 +73,23 @@ pub(super) async fn run(
     };
     // Poll the call first: the gateway's own rejections are ready at the first poll, and must precede
     // `Continue`.
-    let early_answer = tokio::select! {
+    let early_response = tokio::select! {
         biased;
-        answer = &mut answer => Some(answer),
+        response = &mut response => Some(response),
         () = continue_due => None,
     };
-    if let Some(Err(status)) = early_answer {
+    if let Some(Err(status)) = early_response {
         return Ok(call.fail(&status.message_with_outcome()).await?);
     }
+    // Send `Continue`.
     let (reader, mut writer) = call.proceed(exchange.codec().null()).await?;
     // Ignore a failure: without an upload, the receiver is already dropped.
     drop(reader_tx.send(reader));
-    let answer = match early_answer {
-        Some(answer) => answer,
-        None => answer.await,
+    let response = match early_response {
+        Some(response) => response,
+        None => response.await,
     };
-    match send(&exchange, answer, &mut writer).await {
+    match send(&exchange, response, &mut writer).await {
         Ok(()) => {}
         Err(DeliveryError::Peer(error)) => return Err(error.into()),
         Err(DeliveryError::Call(status)) if is_raw => {
@@ -102,11 +106,11 @@ pub(super) async fn run(
 /// complete.
 async fn send(
     exchange: &Exchange,
-    answer: Result<RawAnswer, Status>,
+    response: Result<RawAnswer, Status>,
     writer: &mut FrameWriter,
 ) -> Result<(), DeliveryError> {
     let (types, ty) = (exchange.resolved.service.contract.types(), &exchange.resolved.method().answer);
-    match answer.map_err(DeliveryError::Call)?.body {
+    match response.map_err(DeliveryError::Call)?.body {
         RawBody::Value(value) => {
             let frames = exchange.return_values(value)?;
             let _quota = exchange.quota_for(frames.iter().map(Bytes::len).sum())?;
@@ -190,6 +194,7 @@ impl Upload {
             match timeout(body_time, self.reader.receive()).await {
                 Ok(frame) => return frame.map_err(upload_aborted),
                 Err(_) if is_partial => return Err(upload_aborted("an item has stalled")),
+                // `waiting` counts the received bytes of an incomplete frame.
                 Err(_) => is_partial = self.reader.waiting() > 0,
             }
         }

@@ -16,7 +16,7 @@ use crate::protocols::{
     value_types::{field_type, item_type, type_of},
 };
 
-/// A value of `Form::Json`, which serializes as a peer expects it.
+/// A JSON value with its contract type. Serializes in the representation that a peer expects.
 #[derive(Clone, Copy)]
 struct Typed<'a> {
     codec: Codec,

@@ -119,7 +119,7 @@ impl Client {
         assert!(frame[0] == ERROR && message.contains(words), "expected {words:?}, found {message:?}");
     }
 
-    /// All bytes until the gateway closes the connection.
+    /// Reads all remaining bytes, until the gateway closes the connection.
     pub(super) async fn rest(mut self) -> Vec<u8> {
         let mut rest = Vec::new();
         timeout(STEP_TIMEOUT, self.0.read_to_end(&mut rest)).await.unwrap().unwrap();

@@ -1,4 +1,4 @@
-//! A gateway in front of two instances of the board, and a client of `graphql-transport-ws`.
+//! A gateway in front of two services with the `Board` contract, and a client of `graphql-transport-ws`.
 
 use std::{
     sync::Arc,
@@ -102,6 +102,7 @@ impl Harness {
         eventually(service, async || services().await.as_array().unwrap().contains(&json!(service))).await;
     }
 
+    /// Sends a query without variables over HTTP, and returns the JSON response.
     pub(super) async fn ask(&self, query: &str) -> Value {
         self.query_with(query, json!({})).await
     }
@@ -122,11 +123,11 @@ impl Harness {
         code: &str,
         expected_text: &str,
     ) {
-        let answer = self.query_with(query, variables).await;
+        let response = self.query_with(query, variables).await;
         let (error, failure_message) =
-            (&answer["errors"][0], format!("{query:.200} gave {:.400}", answer.to_string()));
+            (&response["errors"][0], format!("{query:.200} gave {:.400}", response.to_string()));
         assert!(
-            answer.get("data").is_none() && error["message"].as_str().unwrap().contains(expected_text),
+            response.get("data").is_none() && error["message"].as_str().unwrap().contains(expected_text),
             "{failure_message}"
         );
         assert_eq!(error["extensions"], json!({"code": code, "outcome": "not_sent"}), "{failure_message}");

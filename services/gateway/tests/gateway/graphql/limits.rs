@@ -151,14 +151,14 @@ async fn deep_nesting_does_not_overflow_the_stack() {
 }
 
 #[tokio::test]
-async fn aliases_cannot_multiply_an_answer_past_the_size_of_a_response() {
+async fn aliases_cannot_multiply_a_result_past_the_response_size_limit() {
     let harness = Harness::new().await;
     let texts = repeated(16, |number| format!("t{number}: text"));
-    let answer = harness
+    let response = harness
         .ask(&format!("{{ testBoard_tree(texts: [], bytes: 1200000) {{ {texts} }} testBoard_total }}"))
         .await;
-    assert_eq!(answer["data"], json!({"testBoard_tree": null, "testBoard_total": 0}));
-    assert_eq!(answer["errors"][0]["extensions"], json!({"code": EXHAUSTED}));
+    assert_eq!(response["data"], json!({"testBoard_tree": null, "testBoard_total": 0}));
+    assert_eq!(response["errors"][0]["extensions"], json!({"code": EXHAUSTED}));
 }
 
 #[tokio::test]
@@ -170,6 +170,7 @@ async fn the_limits_are_configurable_and_introspection_is_exempt_from_the_depth_
     harness
         .assert_rejected("{ testBoard_total testOther_total }", json!({}), EXHAUSTED, "more than 1 calls")
         .await;
-    let answer = harness.ask("{ __schema { types { fields { args { type { ofType { name } } } } } } }").await;
-    assert_eq!(answer.get("errors"), None);
+    let response =
+        harness.ask("{ __schema { types { fields { args { type { ofType { name } } } } } } }").await;
+    assert_eq!(response.get("errors"), None);
 }

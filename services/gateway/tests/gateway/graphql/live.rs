@@ -138,6 +138,6 @@ async fn a_live_query_reports_an_unavailable_service_and_recovers() {
     assert_eq!(response["data"], json!({"live": {"total": null}}));
     assert_eq!(response["errors"][0]["path"], json!(["live", "total"]));
     assert_eq!(response["errors"][0]["extensions"]["code"], "UNAVAILABLE");
-    let _back = harness.serve("test.Late").await;
+    let _restarted = harness.serve("test.Late").await;
     while next(&mut client).await != json!({"total": 0}) {}
 }

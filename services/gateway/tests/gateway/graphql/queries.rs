@@ -86,8 +86,8 @@ async fn root_fields_run_concurrently_and_keep_their_order_in_the_response() {
     let harness = Harness::new().await;
     let query =
         json!({"query": "{ z: testBoard_meet y: testOther_meet a: testBoard_total x: testBoard_meet }"});
-    let answer = harness.post(&[], &query.to_string()).await;
-    assert_eq!(answer.text(), r#"{"data":{"z":true,"y":true,"a":0,"x":true}}"#);
+    let response = harness.post(&[], &query.to_string()).await;
+    assert_eq!(response.text(), r#"{"data":{"z":true,"y":true,"a":0,"x":true}}"#);
 }
 
 #[tokio::test]
@@ -115,16 +115,16 @@ async fn skip_and_include_follow_the_variables_of_each_request() {
 #[tokio::test]
 async fn a_failed_call_is_null_and_its_error_has_a_code_and_an_outcome() {
     let harness = Harness::new().await;
-    let answer = harness.ask("{ testBoard_find(id: 7) bang: testOther_explode testBoard_total }").await;
-    assert_eq!(answer["data"], json!({"testBoard_find": null, "bang": null, "testBoard_total": 0}));
+    let response = harness.ask("{ testBoard_find(id: 7) bang: testOther_explode testBoard_total }").await;
+    assert_eq!(response["data"], json!({"testBoard_find": null, "bang": null, "testBoard_total": 0}));
     let service_error = json!({
         "message": "7 is not on the board", "locations": [{"line": 1, "column": 3}], "path": ["testBoard_find"],
         "extensions": {"code": "NOT_FOUND", "reason": "service_error", "error": {"wanted": "7"}},
     });
-    assert_eq!(answer["errors"][0], service_error);
-    assert_eq!(answer["errors"][1]["path"], json!(["bang"]));
+    assert_eq!(response["errors"][0], service_error);
+    assert_eq!(response["errors"][1]["path"], json!(["bang"]));
     assert_eq!(
-        answer["errors"][1]["extensions"],
+        response["errors"][1]["extensions"],
         json!({"code": "UNKNOWN", "outcome": "unknown", "reason": "panicked"})
     );
 }
@@ -133,11 +133,11 @@ async fn a_failed_call_is_null_and_its_error_has_a_code_and_an_outcome() {
 async fn a_call_carries_the_caller_and_metadata_of_its_request() {
     let harness = Harness::new().await;
     let (query, bearer) = (r#"{"query":"{ testBoard_who }"}"#, format!("Bearer {TOKEN}"));
-    let answer = harness.post(&[("authorization", &bearer), ("x-tenant", "eu")], query).await;
-    assert_eq!(answer.json(), json!({"data": {"testBoard_who": "client/reader eu"}}));
-    let answer = harness.post(&[("authorization", "Bearer 0123456789abcdef0")], query).await;
-    assert_eq!((answer.status.as_u16(), answer.header("www-authenticate")), (401, "Bearer"));
-    assert_eq!(answer.json()["errors"][0]["extensions"]["code"], "UNAUTHENTICATED");
+    let response = harness.post(&[("authorization", &bearer), ("x-tenant", "eu")], query).await;
+    assert_eq!(response.json(), json!({"data": {"testBoard_who": "client/reader eu"}}));
+    let response = harness.post(&[("authorization", "Bearer 0123456789abcdef0")], query).await;
+    assert_eq!((response.status.as_u16(), response.header("www-authenticate")), (401, "Bearer"));
+    assert_eq!(response.json()["errors"][0]["extensions"]["code"], "UNAUTHENTICATED");
 }
 
 #[tokio::test]
@@ -152,10 +152,10 @@ async fn media_types_and_methods_decide_the_status() {
         ("text/html", 406, "application/json"),
         ("*/*, application/json;q=0", 406, "application/json"),
     ] {
-        let answer = harness.post(&[("accept", accept)], r#"{"query":"{ nothing }"}"#).await;
+        let response = harness.post(&[("accept", accept)], r#"{"query":"{ nothing }"}"#).await;
         let media_type = format!("{media_type}; charset=utf-8");
         assert_eq!(
-            (answer.status.as_u16(), answer.header("content-type")),
+            (response.status.as_u16(), response.header("content-type")),
             (status, &*media_type),
             "{accept}"
         );
@@ -171,10 +171,10 @@ async fn media_types_and_methods_decide_the_status() {
     }
     assert_eq!(harness.post(&[], &format!("[{failing}]")).await.status.as_u16(), 400);
 
-    let answer = harness.fixture.get("/graphql?query=mutation%7BtestBoard_add(amount:1)%7D", &[]).await;
-    assert_eq!((answer.status.as_u16(), answer.header("allow")), (405, "POST"));
-    let answer = harness.fixture.get("/graphql?query=%7BtestBoard_total%7D", &[]).await;
-    assert_eq!((answer.status.as_u16(), answer.json()), (200, json!({"data": {"testBoard_total": 0}})));
-    let answer = harness.fixture.send(Request::put("/graphql").body(failing.into()).unwrap()).await;
-    assert_eq!((answer.status.as_u16(), answer.header("allow")), (405, "GET, POST"));
+    let response = harness.fixture.get("/graphql?query=mutation%7BtestBoard_add(amount:1)%7D", &[]).await;
+    assert_eq!((response.status.as_u16(), response.header("allow")), (405, "POST"));
+    let response = harness.fixture.get("/graphql?query=%7BtestBoard_total%7D", &[]).await;
+    assert_eq!((response.status.as_u16(), response.json()), (200, json!({"data": {"testBoard_total": 0}})));
+    let response = harness.fixture.send(Request::put("/graphql").body(failing.into()).unwrap()).await;
+    assert_eq!((response.status.as_u16(), response.header("allow")), (405, "GET, POST"));
 }

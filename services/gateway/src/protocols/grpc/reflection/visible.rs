@@ -16,7 +16,7 @@ const NESTED_ENUMS: i32 = 4;
 
 /// Removes the hidden declarations from one file.
 struct Pruner<'a> {
-    /// The full names of services, methods and types.
+    /// The full names of the services, methods and types to remove.
     hidden: &'a BTreeSet<String>,
     /// The paths that the removed declarations had.
     removed: Vec<Vec<i32>>,
@@ -50,9 +50,9 @@ fn hidden(
     let messages = pool.all_messages().map(|message| (message.parent_file(), Kind::Message(message)));
     let enums = pool.all_enums().map(|values| (values.parent_file(), Kind::Enum(values)));
     let all: Vec<_> = messages.chain(enums).collect();
-    // Keep each type from a handwritten file unless a hidden method uses it, because it may be sent in an
-    // `Any`. This does not apply to Rust contracts: there, a type that no method uses belongs to an error,
-    // and errors are sent as JSON.
+    // Keep a type from a handwritten file even if no method uses it, because it may be sent in an `Any`.
+    // Remove it only if it is used by hidden methods alone. In a file generated from a Rust contract, a type
+    // that no method uses belongs to an error. Errors are sent as JSON, so such a type is not needed.
     let handwritten =
         all.iter().filter(|(file, _)| !rust_files.contains(file.name())).map(|(_, kind)| kind.clone());
     let standalone = handwritten.filter(|kind| name(kind).is_some_and(|name| !used_by_denied.contains(name)));

@@ -18,9 +18,11 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::{PeerMethod, method::excerpt, values::Converter};
 
-/// Maximum values that a function may return. With more, the call is *unknown: too large*.
+/// Maximum values that a function may return. With more, the call fails with the outcome *unknown* and the
+/// reason *too large*.
 const RETURN_VALUES_MAX: usize = 64;
-/// Maximum total size of a function's return values. Beyond it, the call is *unknown: too large*.
+/// Maximum total size of a function's return values. Beyond it, the call fails with the outcome *unknown* and
+/// the reason *too large*.
 const RETURN_BYTES_MAX: usize = 16 << 20;
 /// Maximum length of a peer's error message. Longer messages are truncated.
 const ERROR_BYTES_MAX: usize = 4096;
@@ -29,7 +31,8 @@ const ONE_WAY_MAX: Duration = Duration::from_secs(60);
 /// Timeout for sending the frame that reports an aborted upload. After it, the channel is closed.
 const ABORT_NOTICE_MAX: Duration = Duration::from_secs(1);
 
-/// Reads a peer's frames after Continue, while the caller's stream is sent to the peer.
+/// Reads the frames that a peer sends after its `Continue` response, while the caller's stream is sent to the
+/// peer.
 struct Frames {
     reader: FrameReader,
     /// The task that sends the caller's stream. `None` once that stream is complete.
@@ -53,9 +56,9 @@ pub(crate) async fn call(
 ) -> Result<RawAnswer, RawError> {
     let has_streams = method.upload || method.download;
     let deadline = cx.deadline().or_else(|| (!has_streams).then(|| Instant::now() + ONE_WAY_MAX));
-    let answer = exchange(cx, peer, method, call, in_flight_guard);
-    let Some(deadline) = deadline else { return answer.await };
-    timeout_at(deadline, answer).await.unwrap_or_else(|_| {
+    let response = exchange(cx, peer, method, call, in_flight_guard);
+    let Some(deadline) = deadline else { return response.await };
+    timeout_at(deadline, response).await.unwrap_or_else(|_| {
         Err(unknown_outcome(Reason::DeadlineExceeded, "the peer has not answered within the call's time")
             .into())
     })
@@ -74,9 +77,9 @@ async fn exchange(
             let detail = format!("the service cannot read the arguments of `{}`: {why}", method.name);
             Failure::new(Outcome::NotExecuted, Reason::BadArguments, detail)
         })?;
-    let replied = peer.call_frame(&method.selector, arguments).await;
+    let reply = peer.call_frame(&method.selector, arguments).await;
     let Reply { value, continues, reader, writer, .. } =
-        replied.map_err(|error| call_error(error, peer, converter))?;
+        reply.map_err(|error| call_error(error, peer, converter))?;
     if continues && !method.upload && !method.download {
         let detail =
             "the peer has answered with Continue, but the method has no streams: publish it with one";
@@ -90,7 +93,7 @@ async fn exchange(
         None => (None, Some(writer)),
     };
     let frames = Frames { reader, uploading, _abort_upload_on_drop: call_ended.drop_guard() };
-    // Continue comes with a value, which is null unless it is an item.
+    // `Continue` carries a value. For a method with streams, that value is null unless it is the first item.
     let is_null = |value: &Bytes| matches!(peer.codec().decode::<Option<IgnoredAny>>(value), Ok(None));
     let first = Some(value).filter(|value| !(method.upload || method.download) || !is_null(value));
     if method.download {
@@ -209,7 +212,7 @@ fn call_error(error: CallError, peer: &Peer, converter: Converter) -> RawError {
     }
 }
 
-/// The failure of a call that the peer may have received.
+/// Builds the failure for a frame error in a call that the peer may have received.
 fn frame_failure(error: &FrameError) -> Failure {
     let reason = match error {
         FrameError::Session(_) | FrameError::Channel(_) | FrameError::Missing(_) | FrameError::Cut => {

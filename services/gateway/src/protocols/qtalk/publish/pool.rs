@@ -12,8 +12,8 @@ use tokio_util::task::TaskTracker;
 
 use super::{PeerMethod, exchange};
 
-/// Maximum number of this node's peers that one call tries. If none accepts it, the call fails as *not
-/// executed*.
+/// Maximum number of this node's peers that one call tries. If no peer accepts the call, it fails with the
+/// outcome *not executed*.
 const OFFERS_MAX: usize = 8;
 
 /// The handler of a published service. Clones share the pool.
@@ -89,7 +89,7 @@ impl RawService for Pool {
                 {
                     refusal = Some(failure);
                 }
-                answer => return answer,
+                result => return result,
             }
             tried.push(member);
         }

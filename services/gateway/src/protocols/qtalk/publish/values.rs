@@ -106,8 +106,8 @@ fn json_array(parameters: Option<&[String]>, arguments: &[u8]) -> Result<Bytes, 
     }
 }
 
-/// Builds the array for a method without named parameters. Object members are unordered, so at most one is
-/// allowed.
+/// Builds the argument array for a method without named parameters. The members of the `given` object are
+/// unordered, so at most one member is allowed.
 fn any_arguments(given: &BTreeMap<String, &RawValue>) -> Result<Bytes, String> {
     let only = given.first_key_value().map(|(name, value)| (name.as_str(), value.get()));
     match (given.len(), only) {
