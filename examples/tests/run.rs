@@ -76,10 +76,10 @@ async fn members_chat_from_separate_processes() -> Result<()> {
     expect_line(&mut grace, "ada: hello").await?;
     grace.write_line("who is there?").await;
     expect_line(&mut ada, "grace: who is there?").await?;
-    // `ended` closes the standard input of the process, and waits for it to exit.
-    assert_eq!(ada.ended().await.code, 0);
-    assert_eq!(room.ended().await.code, 0);
+    // `exited` closes the standard input of the process, and waits for it to exit.
+    assert_eq!(ada.exited().await.code, 0);
+    assert_eq!(room.exited().await.code, 0);
     expect_line(&mut grace, "the room is closed").await?;
-    assert_eq!(grace.ended().await.code, 0);
+    assert_eq!(grace.exited().await.code, 0);
     Ok(())
 }

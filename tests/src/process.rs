@@ -120,7 +120,7 @@ impl Process {
     /// # Errors
     /// Fails if the process exits with an error.
     pub async fn shut_down(self) -> Result<()> {
-        let code = self.child.ended().await.code;
+        let code = self.child.exited().await.code;
         ensure!(code == 0, "the process exited with code {code}");
         Ok(())
     }

@@ -134,7 +134,7 @@ impl Subprocess {
     }
 
     /// Closes the standard input, and waits for the exit.
-    pub async fn ended(mut self) -> ProcessOutput {
+    pub async fn exited(mut self) -> ProcessOutput {
         self.stdin = None;
         self.wait_for_exit().await
     }

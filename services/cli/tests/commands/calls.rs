@@ -105,7 +105,7 @@ async fn a_killed_node_does_not_fail_the_next_command() {
     let _second = host.start(&["serve", "echo.Echo", "--name", "b"]).await;
     host.eventually(&["nodes", "--node", "b"], |nodes| names(nodes, "name").len() == 2).await;
     first.signal("KILL");
-    assert_eq!(first.ended().await, -1);
+    assert_eq!(first.exited().await, -1);
     assert!(host.path().join(".qmesh/nodes/dev/address").exists(), "a killed node leaves its address file");
     let reply = host.json(&["call", "echo.Echo/Say", r#"{"text":"still"}"#]).await;
     assert_eq!(reply, "still");

@@ -34,7 +34,7 @@ async fn a_flipped_bit_loses_one_message_and_a_lost_page_needs_salvage() {
     let in_use = host.run(&["mailbox", "verify", &file]).await;
     assert!(in_use.code == 1 && in_use.stderr.contains("in use"), "{in_use:?}");
     first.signal("KILL");
-    first.ended().await;
+    first.exited().await;
     assert_eq!(verify(&host, &[&file]).await.0, 0);
 
     let mut bytes = std::fs::read(&file).unwrap();
@@ -47,7 +47,7 @@ async fn a_flipped_bit_loses_one_message_and_a_lost_page_needs_salvage() {
     assert_eq!(count(&host, &["receive", "--count", "19"]).await, 19);
     assert_eq!((count(&host, &["peek"]).await, count(&host, &["dead"]).await), (0, 1));
     second.signal("TERM");
-    assert_eq!(second.ended().await, 0);
+    assert_eq!(second.exited().await, 0);
 
     bytes.truncate(3 << 20);
     std::fs::write(&truncated, &bytes).unwrap();

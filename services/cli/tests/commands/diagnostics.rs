@@ -58,7 +58,7 @@ async fn events_of_all_nodes_are_listed_and_followed() {
 
     let mut follower = host.spawn(&["events", "--follow", "-o", "json", "--node", "dev", "--of", "b"]);
     second.signal("KILL");
-    second.ended().await;
+    second.exited().await;
     wait_for_event(&mut follower, &json!({"node": "dev", "event": "died", "peer": "b"})).await;
     // Event sequence numbers continue after the node's restart.
     let _again = host.start(&["serve", "echo.Echo", "--name", "b"]).await;
@@ -66,7 +66,7 @@ async fn events_of_all_nodes_are_listed_and_followed() {
     let before = all.iter().filter(|event| event["node"] == "b").map(|event| event["seq"].as_u64().unwrap());
     assert!(started["seq"].as_u64() > before.max(), "{started}");
     follower.signal("INT");
-    assert_eq!(follower.ended().await.code, 130);
+    assert_eq!(follower.exited().await.code, 130);
 }
 
 /// Calls `node` until `qmesh tap -o json` prints one of the calls.
@@ -102,15 +102,15 @@ async fn events_and_tap_fail_over_when_their_node_dies() {
     let _second = host.start(&["serve", "echo.Echo", "--name", "b"]).await;
     wait_for_event(&mut events, &json!({"node": "b", "event": "joined", "peer": "dev"})).await;
     dev.signal("KILL");
-    dev.ended().await;
+    dev.exited().await;
     wait_for_event(&mut events, &json!({"node": "b", "event": "died", "peer": "dev"})).await;
     call_until_tapped(&host, &mut calls, "b").await;
     for follower in [events, calls] {
         follower.signal("INT");
-        let run = follower.ended().await;
+        let run = follower.exited().await;
         assert!(run.stderr.contains("; asking b instead"), "{run:?}");
     }
-    let run = pinned_to_dev.ended().await;
+    let run = pinned_to_dev.exited().await;
     assert!(run.code == 1 && run.stderr.contains("dev gave no answer"), "{run:?}");
 }
 
@@ -140,7 +140,7 @@ async fn doctor_passes_a_healthy_mesh_and_reports_an_unreachable_seed() {
     let paths = host.run(&["doctor", "--paths"]).await;
     assert!(paths.stdout.starts_with("b talks to dev over unix\ndev talks to b over unix\n"), "{paths:?}");
     second.signal("TERM");
-    assert_eq!(second.ended().await, 0);
+    assert_eq!(second.exited().await, 0);
 
     let _third = host.start(&["serve", "echo.Echo", "--name", "c", "--seed", "quic://127.0.0.1:9"]).await;
     host.eventually(&["nodes", "--node", "c"], |nodes| names(nodes, "name").len() == 2).await;

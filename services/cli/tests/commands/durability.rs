@@ -142,7 +142,7 @@ async fn run_with_kills(
         sleep(Duration::from_millis(random.random_range(0..300))).await;
         before(&mut random).await;
         mailbox_node.signal("KILL");
-        mailbox_node.ended().await;
+        mailbox_node.exited().await;
         after(&mut random);
         (mailbox_node, kills) = (host.start(&serve).await, kills + 1);
     }
@@ -287,7 +287,7 @@ async fn receipts_before_their_sync(prepare: fn(Message) -> Message) -> EarlyRec
         sends.join_all().await;
     }
     mailbox_node.signal("TERM");
-    mailbox_node.ended().await;
+    mailbox_node.exited().await;
 
     let (mut written, mut synced, mut receipts, mut early) =
         (BTreeSet::new(), BTreeSet::new(), 0, EarlyReceipts::default());

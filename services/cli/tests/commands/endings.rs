@@ -16,7 +16,7 @@ async fn sigterm_lets_calls_in_flight_finish() {
     let stop_node = async {
         host.eventually(&["tree"], is_busy).await;
         dev.signal("TERM");
-        dev.ended().await
+        dev.exited().await
     };
     let (response, code) = tokio::join!(call, stop_node);
     assert_eq!(response["node"], "dev");
@@ -54,7 +54,7 @@ async fn sigterm_lets_streams_finish() {
     }
     let run = endless.wait_for_exit().await;
     assert_eq!((run.code, run.stderr.as_str()), (0, ""), "the clock finishes the stream");
-    assert_eq!((dev.ended().await, forwarder.ended().await), (0, 0));
+    assert_eq!((dev.exited().await, forwarder.exited().await), (0, 0));
 }
 
 #[tokio::test]
@@ -68,7 +68,7 @@ async fn a_second_signal_stops_a_node_immediately() {
         // Wait before the second signal, since signals merge if they arrive faster than they are handled.
         tokio::time::sleep(std::time::Duration::from_millis(300)).await;
         dev.signal("TERM");
-        dev.ended().await
+        dev.exited().await
     };
     let (call, code) = tokio::join!(call, stop_node);
     assert_eq!(code, 130);
@@ -81,7 +81,7 @@ async fn a_node_keeps_its_id_across_restarts() {
     let first = host.dev().await;
     let id = first.summary["id"].clone();
     first.signal("KILL");
-    first.ended().await;
+    first.exited().await;
     let second = host.dev().await;
     assert_eq!(second.summary["id"], id);
     assert_eq!(names(&host.json(&["nodes"]).await, "name"), ["dev"]);

@@ -38,7 +38,7 @@ async fn a_dev_node_accepts_any_local_caller() {
     let dev = host.start(&["dev", "--no-mdns", "--gateway", "0"]).await;
     assert_eq!(say(&dev, None).await, hello());
     dev.signal("INT");
-    assert_eq!(dev.ended().await, 0);
+    assert_eq!(dev.exited().await, 0);
 }
 
 #[tokio::test]

@@ -197,13 +197,13 @@ impl NodeProcess {
     }
 
     /// Waits until the node exits, and returns the exit code.
-    pub(crate) async fn ended(self) -> i32 {
+    pub(crate) async fn exited(self) -> i32 {
         self.wait_with_output().await.0
     }
 
     /// Waits until the node exits, and returns the exit code and the standard output.
     pub(crate) async fn wait_with_output(self) -> (i32, String) {
-        let run = self.process.ended().await;
+        let run = self.process.exited().await;
         (run.code, run.stdout)
     }
 }

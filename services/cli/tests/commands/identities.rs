@@ -38,7 +38,7 @@ async fn nodes_of_two_hosts_find_each_other_by_a_seed() {
     assert_eq!(now["node"], "beta", "reached through the other node");
     for node in [alpha, beta] {
         node.signal("TERM");
-        assert_eq!(node.ended().await, 0);
+        assert_eq!(node.exited().await, 0);
     }
 }
 

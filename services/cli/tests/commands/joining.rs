@@ -47,7 +47,7 @@ async fn a_host_joins_by_a_token_and_its_node_needs_no_flags() {
     attic.eventually(&query, |nodes| names(nodes, "name") == ["attic", "cellar"]).await;
     for node in [node, cellar] {
         node.signal("TERM");
-        assert_eq!(node.ended().await, 0);
+        assert_eq!(node.exited().await, 0);
     }
 }
 
@@ -68,7 +68,7 @@ async fn an_unusable_token_gets_a_hint() {
         invite(&ca_host, &["loft", "--node", &silent.local_addr().unwrap().to_string()]).await;
     check(thief.run(&["join", &unreachable_token]).await, 3, "no node of mesh `home` has answered");
     cellar.signal("TERM");
-    assert_eq!(cellar.ended().await, 0);
+    assert_eq!(cellar.exited().await, 0);
     let run = Host::new().run(&["ca", "invite", "attic"]).await;
     check(run, 1, "qmesh ca init");
     check(ca_host.run(&["ca", "invite", "attic"]).await, 3, "no node is running here");
@@ -125,6 +125,6 @@ async fn an_intermediate_ca_invites_hosts_without_the_root_key() {
     loft.eventually(&query, |nodes| names(nodes, "name") == ["attic", "cellar", "loft"]).await;
     for node in [third, node, cellar] {
         node.signal("TERM");
-        assert_eq!(node.ended().await, 0);
+        assert_eq!(node.exited().await, 0);
     }
 }

@@ -54,7 +54,7 @@ async fn a_backup_of_two_nodes_restores_another_mesh_from_a_file_or_a_pipe() {
 
     let (backup, killed) = (fs::read(&file).unwrap(), nodes.remove(1));
     killed.signal("KILL");
-    killed.ended().await;
+    killed.exited().await;
     let failed = old.run(&["mailbox", "export", "mail.jsonl", "--force", "--wait", "1s"]).await;
     assert!(failed.code == 1 && failed.stderr.starts_with("error: b"), "{failed:?}");
     assert!(files(&old) == ["mail.jsonl"] && fs::read(&file).unwrap() == backup);
@@ -77,7 +77,7 @@ async fn damage_in_a_backup_or_in_the_store_is_reported() {
     send(&host).await;
     let backup = host.run(&["mailbox", "export", "-"]).await.stdout;
     node.signal("TERM");
-    assert_eq!(node.ended().await, 0);
+    assert_eq!(node.exited().await, 0);
     for (wrong, why) in [
         (backup.replace("300-EUR", "900-EUR"), "damaged in line 4"),
         (backup[..backup.len() - 1].to_owned(), "truncated after line 5"),

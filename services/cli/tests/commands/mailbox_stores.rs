@@ -28,7 +28,7 @@ async fn a_single_node_distinguishes_a_missing_file_from_a_first_start() {
     let first = serve(&host, "post", &["--file", "mail.db"]).await;
     host.json(&["mailbox", "set", "bob", "--as", "bob", "--sender", "client/ada"]).await;
     first.signal("TERM");
-    assert_eq!(first.ended().await, 0);
+    assert_eq!(first.exited().await, 0);
     std::fs::remove_file(host.path().join("mail.db")).unwrap();
 
     let _second = serve(&host, "post", &["--file", "mail.db"]).await;
@@ -48,10 +48,10 @@ async fn an_unfinished_handover_exits_with_an_error_but_on_stop_keep_does_not() 
     host.eventually(&["mailbox", "list"], |reports| reports.as_array().unwrap().iter().all(has_two_members))
         .await;
     keeping.signal("TERM");
-    assert_eq!(keeping.ended().await, 0);
+    assert_eq!(keeping.exited().await, 0);
     leaving.signal("TERM");
-    let ended = leaving.ended().await;
-    assert!(ended.code == 1 && ended.stderr.contains("handover of mailboxes is unfinished"), "{ended:?}");
+    let exited = leaving.exited().await;
+    assert!(exited.code == 1 && exited.stderr.contains("handover of mailboxes is unfinished"), "{exited:?}");
 }
 
 #[tokio::test]
@@ -79,7 +79,7 @@ async fn a_worker_continues_when_its_node_restarts_during_its_first_command() {
         host.spawn(&["mailbox", "receive", "bob", "--as", "bob", "--count", "1", "--exec", command]);
     assert_eq!(worker.read_line().await.unwrap(), "begun");
     first.signal("TERM");
-    assert_eq!(first.ended().await, 0);
+    assert_eq!(first.exited().await, 0);
     let _second = serve(&host, "post", &[]).await;
     std::fs::write(host.path().join("restarted"), "").unwrap();
     assert_eq!(worker.read_line().await.unwrap(), "begun");

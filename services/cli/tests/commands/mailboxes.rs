@@ -27,7 +27,7 @@ async fn a_message_survives_a_restart_and_only_its_owner_reads_it() {
     assert_eq!((&receipt["durability"], &receipt["is_repeat"]), (&json!("synced"), &json!(false)));
     assert_eq!(repeated["is_repeat"], true);
     first.signal("TERM");
-    assert_eq!(first.ended().await, 0);
+    assert_eq!(first.exited().await, 0);
 
     let _second = start_mailbox_node(&host, &[]).await;
     let refused = host.run(&["mailbox", "fetch", "bob", "--as", "eve"]).await;
@@ -101,7 +101,7 @@ async fn mixing_file_and_postgres_stores_is_reported_by_the_log_and_by_doctor() 
         .await;
     assert_ne!(code, 0);
     file.signal("TERM");
-    let log = file.ended().await.stderr;
+    let log = file.exited().await.stderr;
     assert_eq!(log.matches("may end up in two stores").count(), 1, "{log}");
 }
 

@@ -72,7 +72,7 @@ async fn another_node_at_the_same_address_is_not_mistaken_for_a_dead_one() {
     let down = host.start(&["serve", "echo.Echo", "--name", "rack-11-2"]).await;
     let listen = down.url().to_owned();
     down.signal("KILL");
-    down.ended().await;
+    down.exited().await;
     // Another node listens at the same address.
     let _other = host.start(&["serve", "echo.Echo", "--name", "rack-1-12", "--listen", &listen]).await;
     let run = host.run(&["health", "--node", "rack-11-2"]).await;

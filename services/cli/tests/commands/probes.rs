@@ -74,7 +74,7 @@ async fn a_service_manager_gets_ready_watchdog_and_stopping_notifications() {
             last => break assert_eq!(last, "STOPPING=1"),
         }
     }
-    assert_eq!(node.ended().await, 0);
+    assert_eq!(node.exited().await, 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -85,7 +85,7 @@ async fn without_a_watchdog_a_node_sends_no_periodic_notifications() {
     assert_eq!(manager.receive_one(), "READY=1");
     assert_eq!(manager.collect_for(Duration::from_secs(1)), [""; 0]);
     node.signal("TERM");
-    assert_eq!(node.ended().await, 0);
+    assert_eq!(node.exited().await, 0);
 }
 
 #[tokio::test]
@@ -105,13 +105,13 @@ async fn a_probe_distinguishes_ready_draining_and_stopped_nodes() {
     let draining = host.run(&health).await;
     assert_eq!(host.run(&[&health[..], &["--live"]].concat()).await.code, 0, "a draining node is still live");
     let in_json = host.run(&[&health[..], &["-o", "json"]].concat()).await;
-    let stream = stream.ended().await;
+    let stream = stream.exited().await;
     assert_eq!(stream.code, 0, "{stream:?}");
     assert_eq!(draining.code, 1, "{draining:?}");
     assert!(draining.stderr.contains("the node is draining"), "{draining:?}");
     assert!(in_json.stderr.contains(r#""complaints":["the node is draining"]"#), "{in_json:?}");
     let url = dev.url().to_owned();
-    assert_eq!(dev.ended().await, 0);
+    assert_eq!(dev.exited().await, 0);
     assert_eq!(host.run(&["health", "--node", &url]).await.code, 3);
 }
 

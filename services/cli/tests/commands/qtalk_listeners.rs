@@ -46,7 +46,7 @@ async fn a_dev_node_prints_its_listeners_and_counts_their_sessions_in_one_metric
         metrics.lines().filter(|line| line.starts_with("qmesh_gateway_qtalk_sessions")).collect();
     assert!(matches!(sessions[..], [line] if line.ends_with(" 2")), "{metrics}");
     dev.signal("INT");
-    assert_eq!(dev.ended().await, 0);
+    assert_eq!(dev.exited().await, 0);
 }
 
 #[tokio::test]

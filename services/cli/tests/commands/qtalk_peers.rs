@@ -166,7 +166,7 @@ async fn an_imported_program_is_published_only_while_it_is_reachable() {
     host.eventually(&["services"], |services| names(services, "name") == ["text.Tools"]).await;
     assert_eq!(host.json(&upper).await, "HI");
     node.signal("INT");
-    assert_eq!(node.ended().await, 0);
+    assert_eq!(node.exited().await, 0);
 }
 
 #[tokio::test]

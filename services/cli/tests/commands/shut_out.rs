@@ -25,9 +25,9 @@ async fn a_killed_node_is_reported_as_gone_and_one_that_left_is_not() {
     let nodes = ["nodes", "--node", dev.url()];
     host.eventually(&nodes, |nodes| names(nodes, "name").len() == 3).await;
     left.signal("TERM");
-    assert_eq!(left.ended().await, 0);
+    assert_eq!(left.exited().await, 0);
     killed.signal("KILL");
-    killed.ended().await;
+    killed.exited().await;
 
     // JSON output lists only live nodes.
     host.eventually(&nodes, |nodes| names(nodes, "name") == ["dev"]).await;
@@ -96,7 +96,7 @@ async fn a_refused_node_is_unhealthy_but_an_isolated_node_is_healthy() {
     let alone = host.start(&["serve", "echo.Echo", "--name", "alone", "--seed", "quic://127.0.0.1:9"]).await;
     assert_eq!(host.run(&["health", "--node", alone.url()]).await.code, 0);
     alone.signal("TERM");
-    alone.ended().await;
+    alone.exited().await;
 
     let refused = host.start(&["serve", "echo.Echo", "--name", "refused", "--seed", stranger.url()]).await;
     let report = host.eventually_with_code(&["doctor"], |report| kinds(report) == ["shut_out"]).await;
@@ -137,7 +137,7 @@ async fn a_node_killed_before_others_started_is_reported_as_dead_instead_of_unkn
     let killed = host.start(&["serve", "echo.Echo", "--name", "killed"]).await;
     let expected = format!("error: killed ran here, at {}, and no longer answers\n", killed.url());
     killed.signal("KILL");
-    killed.ended().await;
+    killed.exited().await;
     let _dev = host.dev().await;
     for command in [&["nodes", "--node", "killed"][..], &["tree", "killed"]] {
         let run = host.run(command).await;
@@ -189,6 +189,6 @@ async fn a_tree_shows_no_session_with_a_node_that_has_left() {
         host.eventually(&tree, |tree| session(tree).is_some_and(|actor| actor["connected"] == true)).await;
     assert_eq!(session(&up).unwrap()["state"], "running");
     other.signal("TERM");
-    other.ended().await;
+    other.exited().await;
     host.eventually(&tree, |tree| session(tree).is_none()).await;
 }

@@ -124,7 +124,7 @@ async fn a_bidirectional_stream_is_interactive() {
                 );
             }
         }
-        let run = child.ended().await;
+        let run = child.exited().await;
         assert_eq!((run.code, run.stdout.as_str(), run.stderr.as_str()), (0, "", ""), "{node}: {run:?}");
         let counted = host.run_with_input(&["call", "echo.Echo/count", "--node", node], "\"a\"\n\"b\"").await;
         assert_eq!((counted.code, counted.stdout.as_str()), (0, "2\n"), "{node}: {counted:?}");

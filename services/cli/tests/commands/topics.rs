@@ -22,7 +22,7 @@ async fn a_subscriber_gets_retained_and_live_messages_from_another_node() {
     assert_eq!(published, json!({ "nodes": 1, "subscribers": 1 }));
     let live: Value = serde_json::from_str(&subscriber.read_line().await.unwrap()).unwrap();
     assert!(["orders.us", "live", "ada"].iter().all(|text| live.to_string().contains(text)), "{live}");
-    assert_eq!(subscriber.ended().await.code, 0);
+    assert_eq!(subscriber.exited().await.code, 0);
 
     let metrics = ada.metrics().await;
     let mut counts = metrics.lines().filter(|line| line.starts_with("qmesh_topics_messages"));
@@ -44,7 +44,7 @@ async fn the_nats_port_warns_unless_rules_restrict_its_clients() {
         let mut node = host.spawn(&[&serve[..], flags].concat());
         while !node.read_line().await.unwrap().contains(r#""protocol":"nats""#) {}
         node.signal("INT");
-        let run = node.ended().await;
+        let run = node.exited().await;
         assert_eq!(run.stderr.contains("--nats-allow"), warns, "{flags:?}: {run:?}");
     }
     let run = host.run(&[&serve[..], &["--nats-allow", "echo.Echo"]].concat()).await;

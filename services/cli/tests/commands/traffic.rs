@@ -81,8 +81,8 @@ async fn tap_prints_calls_live() {
     let cells: Vec<_> = line.split("  ").map(str::trim).filter(|cell| !cell.is_empty()).collect();
     let [trace, _at, "echo.Echo/say", "client/cli", "dev", _took, "ok"] = cells[..] else { panic!("{line}") };
     assert!(trace.len() == 12 && trace.chars().all(|c| c.is_ascii_hexdigit()), "{line}");
-    assert_eq!(tap.ended().await.code, 0);
-    assert_eq!(table_tap.ended().await.code, 0);
+    assert_eq!(tap.exited().await.code, 0);
+    assert_eq!(table_tap.exited().await.code, 0);
 }
 
 #[tokio::test]

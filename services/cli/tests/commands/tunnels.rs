@@ -39,7 +39,7 @@ async fn a_server_is_reached_by_name_and_shutdown_lets_open_connections_finish()
     client.read_to_end(&mut response).await.unwrap();
     assert_eq!(response, b"bye");
     drop(client);
-    assert_eq!(forwarder.ended().await, 0);
+    assert_eq!(forwarder.exited().await, 0);
     let counted = host.json(&["call", "db/connections"]).await;
     assert_eq!((&counted["sent_bytes"], &counted["received_bytes"]), (&json!(5), &json!(3)), "{counted}");
 }

@@ -116,17 +116,17 @@ impl Grpc {
         // information about services.
         if matches!(route, Some(Route::HealthCheck)) && auth.authorization.is_none() {
             let is_identified = shared.callers.name(auth.peer.certificate.as_ref(), None).is_ok();
-            let named = is_identified.then(|| shared.authenticate(auth, None).ok()).flatten();
-            return Ok(Admitted { route: Route::HealthCheck, named });
+            let authenticated = is_identified.then(|| shared.authenticate(auth, None).ok()).flatten();
+            return Ok(Admitted { route: Route::HealthCheck, authenticated });
         }
-        let named = shared.authenticate(auth, None)?;
+        let authenticated = shared.authenticate(auth, None)?;
         let (service, method) = path.split_once('/').unwrap_or((path, ""));
-        let requested = RequestedMethod { shared, caller: &named.caller, service, method };
+        let requested = RequestedMethod { shared, caller: &authenticated.caller, service, method };
         let (route, rewritten_path) = match route {
             Some(route) => (route, None),
             None => {
                 let services = shared.catalog.snapshot();
-                let resolved = routes::resolve_service(shared, &services, &named.caller, service)?;
+                let resolved = routes::resolve_service(shared, &services, &authenticated.caller, service)?;
                 let path =
                     format!("{}/{method}", resolved.map_or(service, |resolved| resolved.contract.name()));
                 let route = Box::pin(routes.wait_for(&path)).await.map_err(|why| requested.missing(why))?;
@@ -142,7 +142,7 @@ impl Grpc {
                 Status::refusal(Code::InvalidArgument, format!("the path and query are not valid: {error}"))
             })?;
         }
-        Ok(Admitted { route, named: Some(named) })
+        Ok(Admitted { route, authenticated: Some(authenticated) })
     }
 
     /// Reads the body of a single-message request, within the gateway's time and memory limits.

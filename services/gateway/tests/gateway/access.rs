@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::{
     basket::Basket,
     contract::CartServer,
-    fixture::{Answer, Fixture, open_gateway, post, with_cart},
+    fixture::{Fixture, FullResponse, open_gateway, post, with_cart},
 };
 
 const BILLING: [(&str, &str); 1] = [("authorization", "Bearer 5f1c0e7a9b3d4e2f8a6c")];
@@ -109,7 +109,7 @@ async fn changed_node_rules_apply_immediately_and_abort_streams() {
     assert_eq!(stream.status(), StatusCode::OK);
     mesh.front.authorize_by(allow("*", &["*/total"]));
     assert_eq!(paths(&mesh, &BILLING).await, ["/shop.Cart/Total"]);
-    let last: Value = Answer::read(stream).await.json();
+    let last: Value = FullResponse::read(stream).await.json();
     assert_eq!([&last["error"]["code"], &last["error"]["outcome"]], ["PERMISSION_DENIED", "unknown"]);
 }
 

@@ -33,7 +33,7 @@ pub(crate) struct Fixture {
 
 /// A fully read HTTP response.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct FullResponse {
     pub(crate) status: StatusCode,
     pub(crate) headers: HeaderMap,
     pub(crate) body: Bytes,
@@ -99,24 +99,24 @@ impl Fixture {
     }
 
     /// Sends a `POST` with JSON over HTTP/1.1.
-    pub(crate) async fn post(&self, path: &str, json: &str) -> Answer {
+    pub(crate) async fn post(&self, path: &str, json: &str) -> FullResponse {
         self.post_with(path, &[], json).await
     }
 
     /// Like [`post`](Self::post), with extra headers, which may override the content type.
-    pub(crate) async fn post_with(&self, path: &str, headers: &[(&str, &str)], body: &str) -> Answer {
+    pub(crate) async fn post_with(&self, path: &str, headers: &[(&str, &str)], body: &str) -> FullResponse {
         self.send(post(path, headers, Full::new(Bytes::from(body.to_owned())))).await
     }
 
-    pub(crate) async fn get(&self, path: &str, headers: &[(&str, &str)]) -> Answer {
+    pub(crate) async fn get(&self, path: &str, headers: &[(&str, &str)]) -> FullResponse {
         let request =
             headers.iter().fold(Request::get(path), |request, (name, value)| request.header(*name, *value));
         self.send(request.body(Full::default()).unwrap()).await
     }
 
     /// Sends a request over HTTP/1.1, and reads the whole response.
-    pub(crate) async fn send(&self, request: Request<Full<Bytes>>) -> Answer {
-        Answer::read(self.http1(request).await).await
+    pub(crate) async fn send(&self, request: Request<Full<Bytes>>) -> FullResponse {
+        FullResponse::read(self.http1(request).await).await
     }
 
     /// Sends a request on a new HTTP/1.1 connection, and returns once the response head arrives.
@@ -169,7 +169,7 @@ fn builder(name: &str, identity: &Identity, network: &MemoryNetwork) -> NodeBuil
     Node::builder(name).identity(identity.clone()).config(config).memory(network)
 }
 
-impl Answer {
+impl FullResponse {
     pub(crate) async fn read(response: Response<Incoming>) -> Self {
         let (head, body) = response.into_parts();
         let body = timeout(STEP_TIMEOUT, body.collect()).await.unwrap().unwrap();

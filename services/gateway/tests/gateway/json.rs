@@ -6,7 +6,7 @@ use http_body::Frame;
 use http_body_util::{BodyExt as _, Full, StreamBody};
 use serde_json::{Value, json};
 
-use crate::fixture::{Answer, Fixture, eventually, post};
+use crate::fixture::{Fixture, FullResponse, eventually, post};
 
 const LINES: [(&str, &str); 1] = [("content-type", "application/jsonl")];
 
@@ -15,7 +15,7 @@ fn item(id: u64, name: &str) -> Value {
 }
 
 /// Parses the body of an HTTP response as JSON Lines.
-fn lines(answer: &Answer) -> Vec<Value> {
+fn lines(answer: &FullResponse) -> Vec<Value> {
     answer.text().lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
@@ -33,7 +33,8 @@ async fn values_round_trip() {
     );
     // A 64-bit integer is also accepted as a JSON number.
     assert_eq!(mesh.post("/shop.Cart/Item", r#"{"id":18446744073709551615}"#).await.json(), sent);
-    let total = Answer::read(mesh.http2(post("/shop.Cart/Total", &[], Full::<Bytes>::default())).await).await;
+    let total =
+        FullResponse::read(mesh.http2(post("/shop.Cart/Total", &[], Full::<Bytes>::default())).await).await;
     assert_eq!(total.text(), r#""-9007199254740993""#);
 
     assert_eq!(mesh.post("/shop.Cart/Clear", "{}").await.status, StatusCode::ACCEPTED);
@@ -133,7 +134,7 @@ async fn the_last_line_of_a_stream_reports_a_node_failure() {
     let response =
         mesh.http1(post("/shop.Cart/Count", &[], Full::from(r#"{"to":100000,"every_ms":10}"#))).await;
     drop(mesh.back);
-    let last = lines(&Answer::read(response).await).pop().unwrap();
+    let last = lines(&FullResponse::read(response).await).pop().unwrap();
     assert_eq!(
         (&last["error"]["code"], &last["error"]["outcome"]),
         (&json!("UNKNOWN"), &json!("unknown")),

@@ -4,12 +4,12 @@ use http::StatusCode;
 use serde_json::{Value, json};
 
 use crate::{
-    fixture::{Answer, Fixture, open_gateway},
+    fixture::{Fixture, FullResponse, open_gateway},
     probe::Signals,
 };
 
 /// The HTTP status, the gRPC code and the outcome of an error response.
-fn status_code_and_outcome(answer: &Answer) -> Value {
+fn status_code_and_outcome(answer: &FullResponse) -> Value {
     let problem = answer.json();
     json!([answer.status.as_u16(), problem["code"], problem["outcome"]])
 }

@@ -14,7 +14,7 @@ use tokio::{
 };
 
 use crate::{
-    fixture::{Answer, Fixture, STEP_TIMEOUT, eventually, open_gateway, post, with_cart},
+    fixture::{Fixture, FullResponse, STEP_TIMEOUT, eventually, open_gateway, post, with_cart},
     probe::Signals,
 };
 
@@ -54,7 +54,7 @@ async fn a_call_may_outlast_the_idle_timeout() {
     let slow = || post("/shop.Cart/Count", &[], Full::from(r#"{"to":1,"every_ms":5500}"#));
     let (first, second) = tokio::join!(mesh.http1(slow()), mesh.http2(slow()));
     for response in [first, second] {
-        assert_eq!(Answer::read(response).await.text(), "{\"item\":1}\n{\"end\":true}\n");
+        assert_eq!(FullResponse::read(response).await.text(), "{\"item\":1}\n{\"end\":true}\n");
     }
 }
 
@@ -82,7 +82,7 @@ async fn a_disconnected_or_stalled_caller_loses_its_stream() {
 #[tokio::test]
 async fn calls_and_streams_beyond_the_limit_are_unavailable_and_not_sent() {
     let (mesh, signals) = start_with_limits(|limits| (limits.calls, limits.streams) = (1, 1)).await;
-    let assert_overloaded = |answer: Answer| {
+    let assert_overloaded = |answer: FullResponse| {
         let problem = answer.json();
         assert_eq!(
             [&problem["code"], &problem["reason"], &problem["outcome"]],
@@ -120,7 +120,8 @@ async fn bodies_are_limited_in_size_total_size_and_read_time() {
         let (sender, frames) = qmesh::stream(1);
         sender.send(Frame::data(Bytes::from(" ".repeat(bytes)))).await.unwrap();
         let answer =
-            Answer::read(mesh.http2(post("/shop.Cart/Total", &[], StreamBody::new(frames))).await).await;
+            FullResponse::read(mesh.http2(post("/shop.Cart/Total", &[], StreamBody::new(frames))).await)
+                .await;
         assert_eq!([&answer.json()["reason"], &answer.json()["outcome"]], [reason, "not_sent"]);
     }
 }
@@ -189,7 +190,7 @@ async fn a_drain_closes_the_port_finishes_calls_and_fails_streams() {
     };
     assert_eq!(tokio::join!(mesh.post("/tests.Probe/Wait", "{}"), Box::pin(drain)).0.text(), "true");
     for stream in streams {
-        let problem = Answer::read(stream).await.json()["error"].take();
+        let problem = FullResponse::read(stream).await.json()["error"].take();
         assert_eq!([&problem["code"], &problem["reason"]], ["UNKNOWN", "unavailable"], "{problem}");
     }
 }

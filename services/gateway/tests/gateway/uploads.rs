@@ -10,7 +10,7 @@ use qmesh::prelude::*;
 use qmesh_gateway::Limits;
 use tokio::time::sleep;
 
-use crate::fixture::{Answer, Fixture, open_gateway, post};
+use crate::fixture::{Fixture, FullResponse, open_gateway, post};
 
 const SHORT: Duration = Duration::from_millis(300);
 
@@ -76,7 +76,7 @@ async fn assert_upload_fails(mesh: &Fixture, reason: &str) {
     for path in ["/tests.Tally/Add", "/tests.Tally/Peek"] {
         let (sender, lines) = qmesh::stream(1);
         sender.send(Frame::data(Bytes::from("1\n"))).await.unwrap();
-        let problem = Answer::read(mesh.http2(upload(path, lines)).await).await.json();
+        let problem = FullResponse::read(mesh.http2(upload(path, lines)).await).await.json();
         assert_eq!([&problem["reason"], &problem["outcome"]], [reason, "unknown"], "{path}");
         assert_eq!(mesh.post("/tests.Tally/Touch", "{}").await.status, StatusCode::OK);
     }
@@ -111,7 +111,7 @@ async fn an_upload_that_blocks_no_other_call_may_be_idle() {
             sender.send(Frame::data(Bytes::from("7\n"))).await.unwrap();
             sender.finish();
         };
-        let read = async { Answer::read(mesh.http2(upload(path, lines)).await).await };
+        let read = async { FullResponse::read(mesh.http2(upload(path, lines)).await).await };
         tokio::join!(read, send).0
     };
     let (added, echoed) = tokio::join!(

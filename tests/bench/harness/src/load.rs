@@ -12,6 +12,6 @@ pub(crate) use self::{
 };
 pub use self::{
     counter::{Counter, Tally},
-    flow::{Flow, Order},
+    flow::{Flow, ItemsRequest},
     lifetimes::{LifetimeGuard, Lifetimes},
 };

@@ -10,7 +10,7 @@ use crate::{
     args,
     certificates::Certificates,
     host::{self, Host},
-    load::{Counter, Flow, Lifetimes, Order},
+    load::{Counter, Flow, ItemsRequest, Lifetimes},
     pair,
     scenarios::Scenario,
 };
@@ -33,7 +33,7 @@ pub trait System: 'static {
     type Client: Client;
 
     /// Listens on loopback, passes the port to [`Host::ready`], and serves until the future is dropped. The
-    /// server echoes calls, passes one-way messages to a [`Host::counter`], and responds to an [`Order`] with
+    /// server echoes calls, passes one-way messages to a [`Host::counter`], and responds to an [`ItemsRequest`] with
     /// the requested items.
     fn serve(host: Host) -> impl Future<Output = Result<()>> + Send;
 
@@ -82,15 +82,15 @@ pub trait Client: Clone + Send + 'static {
         }
     }
 
-    /// Requests the items that `order` describes and receives all of them, on a stream separate from the
+    /// Requests the items that `items_request` describes and receives all of them, on a stream separate from the
     /// calls.
     fn receive_all(
         &mut self,
-        order: Order,
+        items_request: ItemsRequest,
         counter: &mut Counter,
     ) -> impl Future<Output = Result<()>> + Send {
         async move {
-            let _nothing_to_count = (order, counter);
+            let _nothing_to_count = (items_request, counter);
             Err(anyhow!("this system has no streams of items"))
         }
     }

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use qmesh::{Authority, Identity, MemoryNetwork, Node, ServiceClient as _};
 use qmesh_bench_harness::{
     host::Host,
-    load::{Counter, Flow, Lifetimes, Order},
+    load::{Counter, Flow, ItemsRequest, Lifetimes},
     scenarios,
     system::{Client, System, Target, Threads},
 };
@@ -129,8 +129,9 @@ impl Client for Caller {
         Ok(())
     }
 
-    async fn receive_all(&mut self, order: Order, counter: &mut Counter) -> Result<()> {
-        let mut items = self.peer.items(order.item_bytes, order.length_ms).timeout(OPEN_TIMEOUT).await?;
+    async fn receive_all(&mut self, items_request: ItemsRequest, counter: &mut Counter) -> Result<()> {
+        let mut items =
+            self.peer.items(items_request.item_bytes, items_request.length_ms).timeout(OPEN_TIMEOUT).await?;
         while let Some(item) = items.recv().await? {
             counter.count(&item);
         }

@@ -20,7 +20,7 @@ use http::uri::PathAndQuery;
 use qmesh_bench_harness::{
     certificates::{Certificates, HOST_NAME, Side},
     host::Host,
-    load::{Counter, Flow, Order},
+    load::{Counter, Flow, ItemsRequest},
     scenarios::OVER_A_NETWORK,
     system::{Client, System, Target, Threads},
 };
@@ -121,11 +121,11 @@ impl Client for Caller {
         Ok(())
     }
 
-    async fn receive_all(&mut self, order: Order, counter: &mut Counter) -> Result<()> {
+    async fn receive_all(&mut self, items_request: ItemsRequest, counter: &mut Counter) -> Result<()> {
         self.grpc.ready().await?;
         let path = PathAndQuery::from_static(ITEMS);
         let mut items =
-            self.grpc.server_streaming(Request::new(order.encode()), path, Raw).await?.into_inner();
+            self.grpc.server_streaming(Request::new(items_request.encode()), path, Raw).await?.into_inner();
         while let Some(item) = items.message().await? {
             counter.count(&item);
         }
@@ -214,7 +214,7 @@ impl server::ServerStreamingService<Bytes> for Items {
     type Future = Ready<Result<Response<Self::ResponseStream>, Status>>;
 
     fn call(&mut self, request: Request<Bytes>) -> Self::Future {
-        let flow = Order::decode(request.get_ref()).and_then(Order::flow);
+        let flow = ItemsRequest::decode(request.get_ref()).and_then(ItemsRequest::flow);
         ready(match flow {
             Ok(flow) => Ok(Response::new(Box::pin(stream::iter(flow.into_messages().map(Ok))))),
             Err(error) => Err(Status::invalid_argument(error.to_string())),

@@ -26,8 +26,8 @@ async fn sigterm_lets_a_running_call_finish() {
         worker.signal("TERM");
         worker.wait_for_stderr("SIGTERM: waiting for open calls").await;
         worker.wait_for_stderr("waiting node=\"w\" what=\"1 call of tests.Work\"").await;
-        // `ended` waits for the process to exit, and returns its exit code and output.
-        worker.ended().await
+        // `exited` waits for the process to exit, and returns its exit code and output.
+        worker.exited().await
     };
     let (result, ProcessOutput { code, stderr: log, .. }) = tokio::join!(call, end);
     assert_eq!((result.unwrap().as_str(), code), ("w", 0), "{log}");
@@ -47,7 +47,7 @@ async fn a_second_signal_ends_a_program_at_once() {
         worker.signal("INT");
         worker.wait_for_stderr("SIGINT: waiting for open calls").await;
         worker.signal("TERM");
-        worker.ended().await
+        worker.exited().await
     };
     let (result, ProcessOutput { code, stderr: log, .. }) = tokio::join!(call, end);
     assert_eq!(code, 130, "{log}");

@@ -34,8 +34,8 @@ async fn work_that_watches_for_shutdown_may_finish_and_still_make_calls() {
     gateway.signal("TERM");
     gateway.wait_for_stderr("what=\"the program's own work\"").await;
     gateway.wait_for_stdout("w").await;
-    // `ended` waits for the process to exit, and returns its exit code and output.
-    let ProcessOutput { code, stderr: log, .. } = gateway.ended().await;
+    // `exited` waits for the process to exit, and returns its exit code and output.
+    let ProcessOutput { code, stderr: log, .. } = gateway.exited().await;
     assert_eq!(code, 0, "{log}");
 }
 
@@ -48,7 +48,7 @@ async fn work_that_outlasts_the_drain_timeout_is_aborted() {
     gateway.wait_for_stdout("hello").await;
     gateway.signal("TERM");
     gateway.wait_for_stderr("the program's own work was aborted after the drain timeout").await;
-    assert_eq!(gateway.ended().await.code, 0);
+    assert_eq!(gateway.exited().await.code, 0);
 }
 
 #[tokio::test]
@@ -58,6 +58,6 @@ async fn work_that_ignores_shutdown_does_not_delay_it() {
     gateway.wait_for_stdout("hello").await;
     let begun = Instant::now();
     gateway.signal("TERM");
-    assert_eq!(gateway.ended().await.code, 0);
+    assert_eq!(gateway.exited().await.code, 0);
     assert!(begun.elapsed() < Duration::from_secs(15), "{:?}", begun.elapsed());
 }

@@ -39,8 +39,8 @@ async fn sighup_applies_changed_rules_and_says_what_needs_a_restart() {
     worker.signal("HUP");
     worker.wait_for_stderr("SIGHUP: no setting has changed").await;
     worker.signal("TERM");
-    // `ended` waits for the process to exit, and returns its exit code and output.
-    assert_eq!(worker.ended().await.code, 0);
+    // `exited` waits for the process to exit, and returns its exit code and output.
+    assert_eq!(worker.exited().await.code, 0);
 }
 
 #[tokio::test]
@@ -52,7 +52,7 @@ async fn a_change_of_the_programs_own_settings_needs_a_restart() {
     gateway.signal("HUP");
     gateway.wait_for_stderr("gateway.greeting has changed; restart the program to apply it").await;
     gateway.signal("TERM");
-    let ProcessOutput { code, stderr: log, .. } = gateway.ended().await;
+    let ProcessOutput { code, stderr: log, .. } = gateway.exited().await;
     assert!(code == 0 && !log.contains("others"), "{log}");
 }
 
@@ -114,5 +114,5 @@ async fn the_service_manager_is_notified_of_each_step() {
     assert_eq!(notification(), "READY=1\n");
     worker.signal("TERM");
     assert_eq!(notification(), "STOPPING=1\n");
-    assert_eq!(worker.ended().await.code, 0);
+    assert_eq!(worker.exited().await.code, 0);
 }

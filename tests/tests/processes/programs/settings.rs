@@ -36,8 +36,8 @@ async fn a_flag_overrides_a_variable_which_overrides_the_file() {
     let mut worker = host.start(WORKER, &["--name", "flag", "--listen="], &variables).await;
     worker.signal("TERM");
     worker.wait_for_stderr("TERM").await;
-    // `ended` waits for the process to exit, and returns its exit code and output.
-    assert_eq!(worker.ended().await.code, 0);
+    // `exited` waits for the process to exit, and returns its exit code and output.
+    assert_eq!(worker.exited().await.code, 0);
     assert!(host.path().join(".qmesh/nodes/flag").exists());
 }
 
@@ -70,7 +70,7 @@ async fn with_the_json_log_format_every_line_is_json() {
     worker.signal("TERM");
     let line: Value = serde_json::from_str(&worker.wait_for_stderr("qmesh::event").await).unwrap();
     assert_eq!((&line["target"], &line["level"]), (&json!("qmesh::event"), &json!("INFO")), "{line}");
-    assert_eq!(worker.ended().await.code, 0);
+    assert_eq!(worker.exited().await.code, 0);
     host.write("qmesh.toml", format!("log_format = \"json\"\n{GATEWAY_TABLE}"));
     let output = host.run(GATEWAY, &["--console"], &[]).await;
     assert!(

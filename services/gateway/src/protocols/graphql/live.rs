@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::{
     operation::{Operation, RequestContext},
-    output::Answer,
+    output::PartResult,
     watches::{Watcher, Watches},
 };
 use crate::dispatch::status::Status;
@@ -31,7 +31,7 @@ pub(super) struct Live {
     /// Keyed by service name.
     watchers: BTreeMap<String, Watcher>,
     /// The latest result of each part.
-    results: Vec<Answer>,
+    results: Vec<PartResult>,
     last_run: Option<Instant>,
     backoff: Duration,
     /// The hash of the last response sent.
@@ -103,7 +103,7 @@ impl Live {
 }
 
 /// Whether a failure is transient, and may clear without a change in the service.
-fn is_transient_failure(result: &Answer) -> bool {
+fn is_transient_failure(result: &PartResult) -> bool {
     result.as_ref().is_err_and(|status| {
         let transient_codes =
             [Code::Unavailable, Code::Unknown, Code::DeadlineExceeded, Code::ResourceExhausted];

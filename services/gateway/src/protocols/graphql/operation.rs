@@ -18,7 +18,7 @@ use super::{
     cost,
     error::{Error, Refusal},
     input::{Arguments, Input},
-    output::{self, Answer},
+    output::{self, PartResult},
     parameters::Parameters,
     plan::{PlannedField, Target},
     prepared::{self, Prepared},
@@ -36,7 +36,7 @@ use crate::dispatch::{
 pub(super) struct RequestContext {
     pub(super) shared: Arc<Shared>,
     /// The authenticated caller, and when its credentials expire.
-    pub(super) named: Named,
+    pub(super) authenticated: Named,
     metadata: Vec<(String, String)>,
     traceparent: Option<String>,
     tracestate: Option<String>,
@@ -70,15 +70,15 @@ enum Part {
 impl RequestContext {
     /// Takes the metadata, trace context and key from `call_headers`, which was built from the request
     /// headers.
-    pub(super) fn new(shared: &Arc<Shared>, named: Named, call_headers: ExternalCall) -> Self {
+    pub(super) fn new(shared: &Arc<Shared>, authenticated: Named, call_headers: ExternalCall) -> Self {
         let ExternalCall { metadata, traceparent, tracestate, key, .. } = call_headers;
-        Self { shared: Arc::clone(shared), named, metadata, traceparent, tracestate, key }
+        Self { shared: Arc::clone(shared), authenticated, metadata, traceparent, tracestate, key }
     }
 
     /// Fails if the caller's proof of identity is no longer valid: its token or certificate has expired, or
     /// its certificate is revoked.
     pub(super) fn check_proof(&self) -> Result<(), Status> {
-        self.shared.check_proof(&self.named.caller, self.named.until)
+        self.shared.check_proof(&self.authenticated.caller, self.authenticated.until)
     }
 
     fn call(&self, arguments: &Arguments) -> ExternalCall {
@@ -89,7 +89,7 @@ impl RequestContext {
             traceparent: self.traceparent.clone(),
             tracestate: self.tracestate.clone(),
             key: arguments.key.as_ref().or(self.key.as_ref()).cloned(),
-            until: self.named.until,
+            until: self.authenticated.until,
             ..ExternalCall::default()
         }
     }
@@ -105,7 +105,7 @@ impl Operation {
         parameters: Parameters,
     ) -> Result<Self, Refusal> {
         let Parameters { query, operation_name, variables, .. } = parameters;
-        let view = cache.lock().view(&context.shared, &context.named.caller)?;
+        let view = cache.lock().view(&context.shared, &context.authenticated.caller)?;
         let document = Document { view: view.number, text: query, operation_name };
         let cached = cache.lock().prepared(&document);
         let prepared = match cached {
@@ -153,7 +153,7 @@ impl Operation {
     }
 
     /// Runs one non-streaming part.
-    pub(super) async fn answer(&self, part: usize, context: &RequestContext) -> Answer {
+    pub(super) async fn answer(&self, part: usize, context: &RequestContext) -> PartResult {
         match self.call(part, context).await? {
             RawBody::Value(json) => Ok(json),
             RawBody::Items(_) => {
@@ -170,7 +170,7 @@ impl Operation {
         let method = &service.contract.methods()[method];
         Ok(call::call(
             &context.shared,
-            &context.named.caller,
+            &context.authenticated.caller,
             service,
             method,
             Form::Json,
@@ -181,7 +181,7 @@ impl Operation {
     }
 
     /// Builds the response from each part's result.
-    pub(super) fn response(&self, results: &[Answer]) -> Vec<u8> {
+    pub(super) fn response(&self, results: &[PartResult]) -> Vec<u8> {
         output::response(self.schema(), self.live(), prepared::parts(&self.plan, self.schema()), results)
     }
 

@@ -21,7 +21,7 @@ const RESPONSE_BYTES_MAX: usize = 16 << 20;
 const MISMATCHES_MAX: usize = 16;
 
 /// The result of one top-level field: its JSON, or its call's error.
-pub(super) type Answer = Result<Bytes, Arc<Status>>;
+pub(super) type PartResult = Result<Bytes, Arc<Status>>;
 
 struct Output<'a> {
     schema: &'a Schema,
@@ -51,7 +51,7 @@ pub(super) fn response(
     schema: &Schema,
     live: Option<&PlannedField>,
     parts: &[PlannedField],
-    results: &[Answer],
+    results: &[PartResult],
 ) -> Vec<u8> {
     let json = Vec::with_capacity(256);
     let mut output = Output { schema, json, errors: Vec::new(), path: Vec::new(), mismatches: 0 };
@@ -76,7 +76,7 @@ pub(super) fn response(
 }
 
 impl<'a> Output<'a> {
-    fn part(&mut self, part: &'a PlannedField, result: &Answer) {
+    fn part(&mut self, part: &'a PlannedField, result: &PartResult) {
         let (length, depth) = (self.json.len(), self.path.len());
         let error = match (result, part.field(self.schema)) {
             (Err(status), _) => Error::from(&**status),

@@ -77,12 +77,12 @@ pub(super) fn open(engine: &Arc<Engine>, auth: RequestAuth, request: Request<Inc
 impl Socket {
     async fn serve(&mut self, auth: &RequestAuth, call_headers: ExternalCall) -> End {
         let shared = Arc::clone(&self.engine.shared);
-        let named = match timeout(INITIALISATION_MAX, self.admit(auth)).await {
-            Ok(Ok(named)) => named,
+        let authenticated = match timeout(INITIALISATION_MAX, self.admit(auth)).await {
+            Ok(Ok(authenticated)) => authenticated,
             Ok(Err(end)) => return end,
             Err(_late) => return Close::InitialisationTimeout.into(),
         };
-        let context = Arc::new(RequestContext::new(&shared, named, call_headers));
+        let context = Arc::new(RequestContext::new(&shared, authenticated, call_headers));
         match self.run_operations(&context).await {
             Ok(()) if shared.drain_started.is_cancelled() => Close::Stopping.into(),
             Ok(()) => Close::Expired.into(),
@@ -95,11 +95,11 @@ impl Socket {
             let message = self.socket.next().await;
             match self.receive(message)? {
                 Step::Admit { token } => {
-                    let named =
+                    let authenticated =
                         self.engine.shared.authenticate(auth, token.as_deref()).or(Err(Close::Forbidden))?;
                     self.send(Message::Text(protocol::acknowledgement())).await?;
                     self.socket.limit_reading(None);
-                    return Ok(named);
+                    return Ok(authenticated);
                 }
                 Step::Send(text) => self.send(Message::Text(text)).await?,
                 Step::Nothing | Step::Start { .. } => {}
@@ -116,7 +116,7 @@ impl Socket {
         pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut bytes_read = 0;
         let closing = context.shared.drain_started.child_token();
-        let mut auth_expiry = pin!(context.shared.auth_expiry(&context.named));
+        let mut auth_expiry = pin!(context.shared.auth_expiry(&context.authenticated));
         loop {
             let is_idle = operations.is_empty();
             tokio::select! {

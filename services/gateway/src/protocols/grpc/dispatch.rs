@@ -47,7 +47,7 @@ pub(super) struct Dispatch {
 pub(super) struct Admitted {
     pub(super) route: Route,
     /// The authenticated caller. `None` only for a health check.
-    pub(super) named: Option<Named>,
+    pub(super) authenticated: Option<Named>,
 }
 
 /// One call of a method.
@@ -55,7 +55,7 @@ struct Call {
     shared: Arc<Shared>,
     target: Target,
     /// The authenticated caller, and when its credentials expire.
-    named: Named,
+    authenticated: Named,
     context: RequestContext,
     /// The client's encoding: binary Protobuf or Protobuf JSON.
     form: Form,
@@ -72,21 +72,27 @@ impl Dispatch {
         Self { shared: Arc::clone(shared), routes: Routes::new(shared) }
     }
 
-    fn call(&self, target: Target, named: Named, context: RequestContext, format: CodecFormat) -> Call {
+    fn call(
+        &self,
+        target: Target,
+        authenticated: Named,
+        context: RequestContext,
+        format: CodecFormat,
+    ) -> Call {
         let form = if format == CodecFormat::Json { Form::ProtoJson } else { Form::Protobuf };
-        Call { shared: Arc::clone(&self.shared), target, named, context, form }
+        Call { shared: Arc::clone(&self.shared), target, authenticated, context, form }
     }
 
     /// Wraps a stream of one of the gateway's own services. The stream counts against the stream limit, and
     /// ends when the caller's credentials expire or are revoked.
-    fn built_in_stream(&self, named: Named, items: EncodedStream) -> ServiceResult<EncodedStream> {
+    fn built_in_stream(&self, authenticated: Named, items: EncodedStream) -> ServiceResult<EncodedStream> {
         let shared = Arc::clone(&self.shared);
         let reservation = shared.counters.streams.reserve(1, shared.limits.streams);
         let reservation =
             reservation.ok_or_else(|| Status::overloaded("the gateway has too many streams in flight"))?;
         let auth_expiry = stream::once(async move {
             let _reservation = reservation;
-            Some(Err(shared.auth_expiry(&named).await.into()))
+            Some(Err(shared.auth_expiry(&authenticated).await.into()))
         });
         let with_end_marker = stream::select(items.map(Some).chain(stream::iter([None])), auth_expiry);
         Response::stream_ok(with_end_marker.scan((), |(), item| ready(item)))
@@ -95,8 +101,8 @@ impl Dispatch {
 
 /// Returns a request's route and caller, if the method is of the kind that `connectrpc` invoked.
 fn admitted(context: &mut RequestContext, kind: MethodKind) -> Option<(Route, Option<Named>)> {
-    let Admitted { route, named } = context.extensions_mut().remove()?;
-    (route.descriptor().kind == kind).then_some((route, named))
+    let Admitted { route, authenticated } = context.extensions_mut().remove()?;
+    (route.descriptor().kind == kind).then_some((route, authenticated))
 }
 
 /// The error for a request whose kind (unary or streaming) does not match the method. Either the client
@@ -123,11 +129,11 @@ impl Dispatcher for Dispatch {
         format: CodecFormat,
     ) -> UnaryResult {
         match admitted(&mut cx, MethodKind::Unary) {
-            Some((Route::Method(target), Some(named))) => {
-                Box::pin(self.call(target, named, cx, format).value(Input::Message(request.bytes().clone())))
-            }
-            Some((Route::HealthCheck, named)) => {
-                let caller = named.as_ref().map(|named| &named.caller);
+            Some((Route::Method(target), Some(authenticated))) => Box::pin(
+                self.call(target, authenticated, cx, format).value(Input::Message(request.bytes().clone())),
+            ),
+            Some((Route::HealthCheck, authenticated)) => {
+                let caller = authenticated.as_ref().map(|authenticated| &authenticated.caller);
                 Box::pin(ready(health::check(&self.shared, caller, request)))
             }
             _ => wrong_method_kind(path),
@@ -142,13 +148,13 @@ impl Dispatcher for Dispatch {
         format: CodecFormat,
     ) -> StreamingResult {
         match admitted(&mut cx, MethodKind::ServerStreaming) {
-            Some((Route::Method(target), Some(named))) => {
-                Box::pin(self.call(target, named, cx, format).items(Input::Message(request)))
+            Some((Route::Method(target), Some(authenticated))) => {
+                Box::pin(self.call(target, authenticated, cx, format).items(Input::Message(request)))
             }
-            Some((Route::HealthWatch, Some(named))) => {
-                let (shared, caller) = (Arc::clone(&self.shared), named.caller.clone());
+            Some((Route::HealthWatch, Some(authenticated))) => {
+                let (shared, caller) = (Arc::clone(&self.shared), authenticated.caller.clone());
                 let statuses = health::watch(shared, caller, Payload::new(request, format));
-                Box::pin(ready(statuses.and_then(|statuses| self.built_in_stream(named, statuses))))
+                Box::pin(ready(statuses.and_then(|statuses| self.built_in_stream(authenticated, statuses))))
             }
             _ => wrong_method_kind(path),
         }
@@ -162,8 +168,8 @@ impl Dispatcher for Dispatch {
         format: CodecFormat,
     ) -> UnaryResult {
         match admitted(&mut cx, MethodKind::ClientStreaming) {
-            Some((Route::Method(target), Some(named))) => {
-                Box::pin(self.call(target, named, cx, format).value(Input::Messages(requests)))
+            Some((Route::Method(target), Some(authenticated))) => {
+                Box::pin(self.call(target, authenticated, cx, format).value(Input::Messages(requests)))
             }
             _ => wrong_method_kind(path),
         }
@@ -177,14 +183,15 @@ impl Dispatcher for Dispatch {
         format: CodecFormat,
     ) -> StreamingResult {
         match admitted(&mut cx, MethodKind::BidiStreaming) {
-            Some((Route::Method(target), Some(named))) => {
-                Box::pin(self.call(target, named, cx, format).items(Input::Messages(requests)))
+            Some((Route::Method(target), Some(authenticated))) => {
+                Box::pin(self.call(target, authenticated, cx, format).items(Input::Messages(requests)))
             }
-            Some((Route::Reflection, Some(named))) => {
-                let (shared, caller) = (Arc::clone(&self.shared), named.caller.clone());
-                Box::pin(ready(
-                    self.built_in_stream(named, reflection::answers(shared, caller, path, requests, format)),
-                ))
+            Some((Route::Reflection, Some(authenticated))) => {
+                let (shared, caller) = (Arc::clone(&self.shared), authenticated.caller.clone());
+                Box::pin(ready(self.built_in_stream(
+                    authenticated,
+                    reflection::answers(shared, caller, path, requests, format),
+                )))
             }
             _ => wrong_method_kind(path),
         }
@@ -230,9 +237,10 @@ impl Call {
             .context
             .time_remaining()
             .map(|remaining| remaining - (remaining / 16).min(DEADLINE_MARGIN_MAX));
-        call.until = self.named.until;
+        call.until = self.authenticated.until;
 
-        let (caller, service, method) = (&self.named.caller, &self.target.service, self.target.method());
+        let (caller, service, method) =
+            (&self.authenticated.caller, &self.target.service, self.target.method());
         let RawAnswer { body, metadata } =
             call::call(&self.shared, caller, service, method, self.form, call).await?;
         let mut response = Response::new(());

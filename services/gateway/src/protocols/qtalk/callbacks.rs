@@ -222,7 +222,7 @@ impl Running {
         handler: PeerCallback,
     ) -> Result<Self, Status> {
         let shared = &state.listener_state.shared;
-        let share = shared.counters.qtalk_callback_shares.take(state.named.caller.name(), 1);
+        let share = shared.counters.qtalk_callback_shares.take(state.authenticated.caller.name(), 1);
         let reservation = share.zip(shared.counters.qtalk_callbacks.reserve(1, PEER_CALLBACKS_MAX));
         let (share, counted) = reservation
             .ok_or_else(|| Status::overloaded("this caller has its share of the gateway's callbacks"))?;

@@ -82,19 +82,20 @@ impl Exchange {
         selector: &str,
         frame: &Bytes,
     ) -> Result<(Self, ExternalCall), String> {
-        let (shared, named) = (&state.listener_state.shared, &state.named);
+        let (shared, authenticated) = (&state.listener_state.shared, &state.authenticated);
         let refused = |status: Status| status.message_with_outcome();
         if shared.drain_started.is_cancelled() {
             return Err(refused(Status::refusal(Code::Unavailable, "the gateway is stopping")));
         }
         // The caller's credentials must still be valid.
-        shared.check_proof(&named.caller, named.until).map_err(refused)?;
+        shared.check_proof(&authenticated.caller, authenticated.until).map_err(refused)?;
         let not_found =
             || format!("not found: {}", &selector[..selector.floor_char_boundary(SELECTOR_BYTES_MAX)]);
         let names = selector.strip_prefix('/').and_then(|path| path.rsplit_once('/'));
         let (service, method) =
             names.filter(|_| selector.len() <= SELECTOR_BYTES_MAX).ok_or_else(not_found)?;
-        let resolved = positional::find(shared, &named.caller, &service.replace('/', "."), method).await;
+        let resolved =
+            positional::find(shared, &authenticated.caller, &service.replace('/', "."), method).await;
         let resolved = resolved.map_err(|status| {
             if status.code == Code::Unimplemented { not_found() } else { refused(status) }
         })?;
@@ -102,7 +103,7 @@ impl Exchange {
             arguments::parameters(&resolved, state.listener_state.settings.codec, frame).map_err(refused)?;
         let arguments = offers.callbacks.replace_functions(&state, &resolved, peer, arguments);
         let arguments = Box::pin(arguments).await.map_err(refused)?;
-        let call = ExternalCall { arguments, until: named.until, ..ExternalCall::default() };
+        let call = ExternalCall { arguments, until: authenticated.until, ..ExternalCall::default() };
         Ok((Self { state, resolved }, call))
     }
 
@@ -116,7 +117,7 @@ impl Exchange {
 
     /// Makes the call in the mesh.
     pub(super) async fn call(&self, call: ExternalCall) -> Result<RawAnswer, Status> {
-        let (caller, resolved) = (&self.state.named.caller, &self.resolved);
+        let (caller, resolved) = (&self.state.authenticated.caller, &self.resolved);
         Box::pin(call::call(self.shared(), caller, &resolved.service, resolved.method(), Form::Json, call))
             .await
     }
@@ -135,7 +136,7 @@ impl Exchange {
         if bytes <= FREE_FRAME_BYTES {
             return Ok(None);
         }
-        let mut quota = Quota::new(self.shared(), self.state.named.caller.to_string());
+        let mut quota = Quota::new(self.shared(), self.state.authenticated.caller.to_string());
         if quota.resize(bytes) {
             return Ok(Some(quota));
         }

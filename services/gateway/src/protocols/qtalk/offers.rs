@@ -27,14 +27,16 @@ impl Offers {
             "/qmesh/Release" => false,
             _ => return None,
         };
-        let (shared, named) = (&state.listener_state.shared, &state.named);
+        let (shared, authenticated) = (&state.listener_state.shared, &state.authenticated);
         let handled = async {
             // The caller's credentials must still be valid.
-            shared.check_proof(&named.caller, named.until).map_err(|status| status.message_with_outcome())?;
+            shared
+                .check_proof(&authenticated.caller, authenticated.until)
+                .map_err(|status| status.message_with_outcome())?;
             let arguments = to_json(peer.codec(), frame)?;
             if is_publish {
                 self.publications
-                    .publish(&state.listener_state, &named.caller, peer, &state.calls, &arguments)
+                    .publish(&state.listener_state, &authenticated.caller, peer, &state.calls, &arguments)
                     .await
             } else {
                 self.callbacks.release(&arguments).await

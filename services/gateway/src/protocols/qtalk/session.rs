@@ -30,7 +30,7 @@ const RESERVE_DIVISOR: usize = 256;
 pub(super) struct SessionState {
     pub(super) listener_state: Arc<ListenerState>,
     /// The authenticated caller, and when its credentials expire.
-    pub(super) named: Named,
+    pub(super) authenticated: Named,
     /// The calls in flight. The drain waits for them.
     pub(super) calls: TaskTracker,
     /// The peer's services and callbacks. Weak to avoid a reference cycle: the services and callbacks hold
@@ -67,7 +67,9 @@ pub(super) async fn serve(listener_state: Arc<ListenerState>, incoming: Arrival)
     };
     let session_guard = CloseOnDrop(accepted.session.clone());
     match identify_caller(&listener_state, &accepted) {
-        Ok(named) => Box::pin(serve_calls(Arc::clone(&listener_state), accepted.session, named)).await,
+        Ok(authenticated) => {
+            Box::pin(serve_calls(Arc::clone(&listener_state), accepted.session, authenticated)).await
+        }
         Err(status) => Box::pin(refuse(&listener_state, accepted.session, status)).await,
     }
     session_guard.0.close();
@@ -76,9 +78,10 @@ pub(super) async fn serve(listener_state: Arc<ListenerState>, incoming: Arrival)
 
 /// Authenticates the peer. `accepted` holds its session and the credentials that it presented.
 fn identify_caller(listener_state: &ListenerState, accepted: &Visitor) -> Result<Named, Status> {
-    if let (Some(named), None, None) = (&listener_state.without_proof, &accepted.certificate, &accepted.token)
+    if let (Some(authenticated), None, None) =
+        (&listener_state.without_proof, &accepted.certificate, &accepted.token)
     {
-        return Ok(named.clone());
+        return Ok(authenticated.clone());
     }
     let peer = access::Peer {
         is_on_loopback: accepted.address.is_none_or(|address| address.ip().to_canonical().is_loopback()),
@@ -87,8 +90,8 @@ fn identify_caller(listener_state: &ListenerState, accepted: &Visitor) -> Result
     };
     let auth = RequestAuth { peer: Arc::new(peer), authorization: None };
     let takes_tokens = matches!(listener_state.settings.address, Address::Ws(..) | Address::Wss(..));
-    let named = listener_state.shared.authenticate(&auth, accepted.token.as_deref());
-    named.map_err(|status| match accepted.certificate {
+    let authenticated = listener_state.shared.authenticate(&auth, accepted.token.as_deref());
+    authenticated.map_err(|status| match accepted.certificate {
         None if !takes_tokens => {
             Status::refusal(Code::Unauthenticated, "a certificate of the mesh is needed")
         }
@@ -120,11 +123,11 @@ async fn refuse(listener_state: &ListenerState, session: Session, why: Status) {
 }
 
 /// Serves calls. Returns when the session has ended, or must be closed.
-async fn serve_calls(listener_state: Arc<ListenerState>, session: Session, named: Named) {
+async fn serve_calls(listener_state: Arc<ListenerState>, session: Session, authenticated: Named) {
     let (offers, calls) = (Arc::<Offers>::default(), TaskTracker::new());
     let state = Arc::new(SessionState {
         listener_state,
-        named,
+        authenticated,
         calls,
         offers: Arc::downgrade(&offers),
         was_used: false.into(),
@@ -136,7 +139,7 @@ async fn serve_calls(listener_state: Arc<ListenerState>, session: Session, named
             state.calls.track_future(exchange::answer(Arc::clone(&state), call))
         }
     });
-    let (shared, caller) = (&state.listener_state.shared, &state.named.caller);
+    let (shared, caller) = (&state.listener_state.shared, &state.authenticated.caller);
     let peer = Peer::new(session, config(&state.listener_state), handlers);
     state.calls.close();
     let drained = async {
@@ -144,7 +147,7 @@ async fn serve_calls(listener_state: Arc<ListenerState>, session: Session, named
         state.calls.wait().await;
     };
     let auth_expired = async {
-        let status = shared.auth_expiry(&state.named).await;
+        let status = shared.auth_expiry(&state.authenticated).await;
         // Streams detect invalid credentials themselves, so give them time to report it. New calls are
         // already rejected.
         sleep(2 * CHECK_EVERY).await;

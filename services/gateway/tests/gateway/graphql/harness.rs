@@ -20,7 +20,7 @@ use tokio::{
 };
 
 use super::board::{BoardServer, Instance, Internals};
-use crate::fixture::{Answer, Fixture, STEP_TIMEOUT, eventually};
+use crate::fixture::{Fixture, FullResponse, STEP_TIMEOUT, eventually};
 
 /// The token of `client/reader`, who may call two methods. `client/anonymous` may call all.
 pub(super) const TOKEN: &str = "5f1c0e7a9b3d4e2f8a6c";
@@ -111,7 +111,7 @@ impl Harness {
         self.post(&[], &json!({"query": query, "variables": variables}).to_string()).await.json()
     }
 
-    pub(super) async fn post(&self, headers: &[(&str, &str)], body: &str) -> Answer {
+    pub(super) async fn post(&self, headers: &[(&str, &str)], body: &str) -> FullResponse {
         self.fixture.post_with("/graphql", headers, body).await
     }
 

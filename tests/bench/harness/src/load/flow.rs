@@ -38,7 +38,7 @@ pub(crate) enum End {
 
 /// A driver's request that a server stream items of a given size for a given duration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Order {
+pub struct ItemsRequest {
     /// The size of an item.
     pub item_bytes: u32,
     /// How long to send, in milliseconds.
@@ -86,9 +86,9 @@ impl Flow {
     }
 }
 
-// === impl Order ===
+// === impl ItemsRequest ===
 
-impl Order {
+impl ItemsRequest {
     pub(crate) fn new(item_bytes: usize, length: Duration) -> Result<Self> {
         Ok(Self { item_bytes: item_bytes.try_into()?, length_ms: length.as_millis().try_into()? })
     }
@@ -145,8 +145,8 @@ mod tests {
 
     #[test]
     fn a_request_for_items_survives_an_encoding_round_trip() {
-        let order = Order::new(100, Duration::from_secs(3)).unwrap();
-        assert_eq!(Order::decode(&order.encode()).unwrap(), order);
-        assert!(Order::decode(&order.encode()[..7]).is_err());
+        let items_request = ItemsRequest::new(100, Duration::from_secs(3)).unwrap();
+        assert_eq!(ItemsRequest::decode(&items_request.encode()).unwrap(), items_request);
+        assert!(ItemsRequest::decode(&items_request.encode()[..7]).is_err());
     }
 }

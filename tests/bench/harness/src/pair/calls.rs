@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::{LENGTH, Pair, WARM_UP, Work, megabytes};
 use crate::{
-    load::{self, Counter, Order, Window},
+    load::{self, Counter, ItemsRequest, Window},
     sample::{Figures, Sample},
     system::Client,
 };
@@ -30,7 +30,7 @@ async fn bulk(mut client: impl Client, bytes: Option<usize>, length: Duration) -
     let begin = Instant::now();
     // `false`: the counter does not simulate a slow receiver.
     let mut counter = Counter::new(std::sync::Arc::default(), false);
-    client.receive_all(Order::new(bytes, length)?, &mut counter).await?;
+    client.receive_all(ItemsRequest::new(bytes, length)?, &mut counter).await?;
     let tally = counter.tally();
     ensure!(
         tally.received > 0 && tally.order_breaks == 0,

@@ -7,18 +7,18 @@ use tokio::time::Instant;
 
 use super::{LENGTH, Pair, Work};
 use crate::{
-    load::{Counter, Order},
+    load::{Counter, ItemsRequest},
     sample::{Delivery, Sample},
     system::Client,
 };
 
 pub(super) async fn measure(mut client: impl Client, pair: &Pair) -> Result<Sample> {
-    let order = Order::new(pair.scenario.payload_bytes, LENGTH)?;
+    let items_request = ItemsRequest::new(pair.scenario.payload_bytes, LENGTH)?;
     // `false`: the counter does not simulate a slow receiver.
     let mut counter = Counter::new(Arc::default(), false);
     let (cpu_before, begin) = (pair.cpu()?, Instant::now());
     let receiving = client.task_runtime().spawn(async move {
-        client.receive_all(order, &mut counter).await?;
+        client.receive_all(items_request, &mut counter).await?;
         anyhow::Ok(counter)
     });
     let counter = receiving.await??;

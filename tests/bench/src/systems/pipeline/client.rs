@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use qmesh_bench_harness::{
-    load::{Counter, Flow, Order},
+    load::{Counter, Flow, ItemsRequest},
     system::Client,
 };
 use slab::Slab;
@@ -84,10 +84,10 @@ impl<W: Wire> Client for Pipelines<W> {
         Ok(())
     }
 
-    async fn receive_all(&mut self, order: Order, counter: &mut Counter) -> Result<()> {
+    async fn receive_all(&mut self, items_request: ItemsRequest, counter: &mut Counter) -> Result<()> {
         let (reader, mut writer) = self.first()?.0.open().await?;
         let mut request = bytes::BytesMut::new();
-        frames::put(&mut request, ORDER, &order.encode());
+        frames::put(&mut request, ORDER, &items_request.encode());
         writer.write(request.freeze()).await?;
         let mut frames = Frames::new(reader);
         while frames.fill().await? {

@@ -6,7 +6,7 @@ use anyhow::Result;
 use bytes::BytesMut;
 use qmesh_bench_harness::{
     host::Host,
-    load::{Counter, Order},
+    load::{Counter, ItemsRequest},
 };
 use tokio::{io::AsyncRead, task::JoinSet};
 
@@ -57,7 +57,7 @@ where
         while let Some((id, payload)) = frames.next() {
             match id {
                 ONE_WAY => counter.get_or_insert_with(|| host.counter()).handle(&payload).await,
-                ORDER => return deliver(Order::decode(&payload)?, writer).await,
+                ORDER => return deliver(ItemsRequest::decode(&payload)?, writer).await,
                 id => frames::put(&mut replies, id, &payload),
             }
         }
@@ -69,8 +69,8 @@ where
 }
 
 /// Streams the items that the client requested.
-async fn deliver(order: Order, mut writer: impl Writer) -> Result<()> {
-    let (mut flow, mut items) = (order.flow()?, BytesMut::new());
+async fn deliver(items_request: ItemsRequest, mut writer: impl Writer) -> Result<()> {
+    let (mut flow, mut items) = (items_request.flow()?, BytesMut::new());
     while let Some(item) = flow.next() {
         frames::put(&mut items, ITEM, item);
         if items.len() >= WRITE_BYTES {

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use qmesh::{NodeBuilder, Receiver};
 use qmesh_bench_harness::{
     host::Host,
-    load::{Counter, Order},
+    load::{Counter, ItemsRequest},
 };
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteArray;
@@ -84,7 +84,8 @@ impl Peer for Service {
     }
 
     async fn items(&self, item_bytes: u32, length_ms: u32) -> Result<Receiver<Bytes>, BadOrder> {
-        let flow = Order { item_bytes, length_ms }.flow().map_err(|error| BadOrder(error.to_string()))?;
+        let flow =
+            ItemsRequest { item_bytes, length_ms }.flow().map_err(|error| BadOrder(error.to_string()))?;
         Ok(Receiver::of(flow.into_messages()))
     }
 }
