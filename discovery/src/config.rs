@@ -1,4 +1,5 @@
-//! Gossip settings: intervals, failure detection and limits.
+//! Gossip settings: intervals, failure detection and limits. chitchat, which is named throughout, is the
+//! third-party gossip crate behind the default protocol.
 
 use std::{fmt, time::Duration};
 
@@ -94,8 +95,8 @@ pub struct Config {
     /// Heartbeat intervals longer than this are excluded from the mean. Default 10 s.
     pub gap_max: Duration,
     /// How long a dead node is tracked and occasionally sent gossip. Default 5 min. Dead nodes and earlier
-    /// generations of a node count towards [`nodes_max`](Self::nodes_max) for this long, unless they are
-    /// evicted for a new node.
+    /// generations of a node (one per start of its gossip) count towards [`nodes_max`](Self::nodes_max) for
+    /// this long, unless they are evicted for a new node.
     pub dead_grace: Duration,
     /// Maximum nodes in the mesh. At the limit, dead nodes and earlier generations are evicted for a new
     /// node. If there are none, the new node is rejected and counted. The default and maximum is 1,100,
@@ -168,26 +169,26 @@ impl Config {
         let check = |is_valid: bool, setting, problem| {
             if is_valid { Ok(()) } else { Err(ConfigError { setting, problem }) }
         };
-        check(self.interval >= Duration::from_millis(10), "interval", "is under 10 ms")?;
+        check(self.interval >= Duration::from_millis(10), "interval", "must be at least 10 ms")?;
         check(
             self.phi_threshold.is_finite() && self.phi_threshold >= 2.0,
             "phi_threshold",
-            "is under 2 or not a number",
+            "must be a finite number of at least 2",
         )?;
         check(
             self.silence_min <= self.silence() * 2,
             "silence_min",
-            "is more than twice the silence that phi_threshold allows",
+            "must be at most 2 * interval * phi_threshold",
         )?;
-        check(self.window >= 5, "window", "is under 5")?;
-        check(self.gap_max >= self.interval * 2, "gap_max", "is under two intervals")?;
+        check(self.window >= 5, "window", "must be at least 5")?;
+        check(self.gap_max >= self.interval * 2, "gap_max", "must be at least 2 * interval")?;
         check(
             self.dead_grace >= self.silence() * 4,
             "dead_grace",
-            "is under four times the silence that phi_threshold allows",
+            "must be at least 4 * interval * phi_threshold",
         )?;
-        check((2..=NODES_MAX).contains(&self.nodes_max), "nodes_max", "is not 2 to 1,100")?;
-        check(self.inbox_messages_max > 0, "inbox_messages_max", "is 0")
+        check((2..=NODES_MAX).contains(&self.nodes_max), "nodes_max", "must be between 2 and 1,100")?;
+        check(self.inbox_messages_max > 0, "inbox_messages_max", "must be at least 1")
     }
 
     /// The silence after which a node is declared dead, assuming one heartbeat per interval.

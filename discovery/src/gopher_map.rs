@@ -94,6 +94,7 @@ struct Node {
     /// The gossip protocol.
     membership: Arc<dyn Membership>,
     own: Mutex<OwnRecord>,
+    /// Prevents concurrent calls of `restart`.
     restart_lock: tokio::sync::Mutex<()>,
     /// The number of calls to `suspect`, for the statistics.
     suspicions: AtomicU64,
@@ -141,10 +142,11 @@ impl GopherMap {
     /// Starts gossip. At first no other node is known: call [`greet`](Self::greet) for every peer
     /// that you have a session with.
     ///
-    /// `incarnation` must increase with each start of the node: use `max(stored + 1, Unix time in ms)`. It is
-    /// also the first *generation*, the number that increases each time gossip starts. If it did not increase
-    /// (nothing was stored, and the clock went back), the mesh reports a newer generation and
-    /// [`stopped`](Self::stopped) returns that generation.
+    /// `incarnation` must increase with each start of the node: use `max(stored + 1, Unix time in ms)`, where
+    /// `stored` is the previous incarnation. `incarnation` is also the first *generation*, the number that
+    /// increases each time gossip starts. If `incarnation` did not increase (nothing was stored, and the
+    /// clock went back), the mesh reports a newer generation and [`stopped`](Self::stopped) returns that
+    /// generation.
     ///
     /// # Errors
     /// [`StartError`]; nothing was started.
@@ -285,6 +287,7 @@ impl GopherMap {
     pub async fn restart(&self) -> Result<(), StartError> {
         let node = &*self.node;
         let _one_at_a_time = node.restart_lock.lock().await;
+        // Sign ("seal") our record with the new generation.
         let sealed = {
             let mut own = node.own.lock();
             own.check_not_left().map_err(|_left| StartError::Left)?;

@@ -80,9 +80,11 @@ struct Shared {
     directory: Directory,
     /// Checks every received message before chitchat sees it.
     filter: Mutex<Filter>,
-    /// Our newest record. The driver passes it to chitchat if the driver's run has the record's generation.
+    /// Our newest record, signed and encoded. The driver passes it to chitchat only if the record belongs to
+    /// the driver's own generation.
     announcement: Mutex<Option<Sealed>>,
     wake_driver: Notify,
+    /// The peers whose session was lost, or whose process is known to have exited.
     suspicions: Mutex<Suspicions>,
     /// When data last arrived from each peer. An entry is removed once it is too old to prove that the peer
     /// is alive.
@@ -140,7 +142,7 @@ impl Gossip {
     fn start_exchange(&self, peer: NodeId) {
         if let Some(run) = &*self.run.lock() {
             self.shared.pace.lock().exempt_once(peer);
-            // This fails only if the loop has ended. A restart greets the peers again.
+            // This fails only if chitchat's loop has stopped. A restart contacts the peers again.
             let _ended = run.handle.gossip(address_of(peer));
         }
     }

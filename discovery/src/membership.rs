@@ -38,7 +38,7 @@ pub enum GossipStopped {
     Broken,
     /// Another node reported a higher generation of this node, because the clock went back. A restart picks a
     /// generation above it, and needs no backoff.
-    #[error("the mesh knows a newer incarnation of this node ({generation})")]
+    #[error("a peer reported a newer generation of this node ({generation})")]
     Superseded {
         /// The reported generation.
         generation: u64,

@@ -89,7 +89,7 @@ mod tests {
                 let next: Vec<_> = reached.iter().flat_map(|id| graph[id].clone()).collect();
                 reached.extend(next);
                 hops += 1;
-                assert!(hops <= 12, "{count} nodes are not connected, or far apart");
+                assert!(hops <= 12, "the graph of {count} nodes is disconnected, or its paths are too long");
             }
             for (id, adjacent) in &graph {
                 assert!(adjacent.len() <= 4 && !adjacent.contains(id), "{adjacent:?}");

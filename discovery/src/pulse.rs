@@ -18,8 +18,8 @@
 //! long-silent node, it notifies its neighbours immediately, since other nodes may be about to declare that
 //! node dead.
 //!
-//! **Records** are forwarded from neighbour to neighbour as soon as they arrive. The hashes in a pulse reveal
-//! missed records, so the size of a pulse is independent of the size of the records.
+//! **Records** are forwarded from neighbour to neighbour as soon as they arrive. A pulse contains only hashes
+//! of the records, which reveal missed updates. Its size is therefore independent of the size of the records.
 //!
 //! **Trust.** Records are signed, but ages are not, so a malicious member can make a dead node appear alive
 //! while it keeps lying. It cannot make a live node appear dead, since the most recent report wins. Every

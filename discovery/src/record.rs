@@ -13,9 +13,9 @@ pub(crate) use self::sealed::{Order, RecordError, Sealed, is_revoked, open};
 
 /// Maximum size of a signed record in bytes, including the signature and the certificate chain.
 ///
-/// chitchat silently stops all updates of a node if one value does not fit into a message. Records are
-/// therefore checked when they are created. The limit leaves room for 40 to 60 services. `announce` fails for
-/// a larger record.
+/// chitchat, the gossip crate, silently stops all updates of a node if one value does not fit into a message.
+/// Records are therefore checked when they are created. The limit leaves room for 40 to 60 services.
+/// `announce` fails for a larger record.
 pub const RECORD_BYTES_MAX: usize = 4096;
 
 /// The state that a node reports about itself.

@@ -7,9 +7,9 @@ use std::{collections::BTreeMap, fmt, time::Duration};
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GossipStats {
-    /// Messages handed to the carrier.
+    /// Messages passed to the transport (`Carrier`) for sending.
     pub messages_out: u64,
-    /// Bytes handed to the carrier.
+    /// Bytes passed to the transport for sending.
     pub bytes_out: u64,
     /// Messages received.
     pub messages_in: u64,
@@ -28,8 +28,8 @@ pub struct GossipStats {
     pub heartbeats_overtaken: u64,
     /// How often a node became suspected because this node or another one lost a session with it.
     pub suspicions: u64,
-    /// The number of nodes that gossip tracks, including earlier generations. Limited by
-    /// [`Config::nodes_max`](crate::Config::nodes_max).
+    /// The number of nodes that gossip tracks. A restarted node counts once for each generation (start of its
+    /// gossip) that is still tracked. Limited by [`Config::nodes_max`](crate::Config::nodes_max).
     pub digest_nodes: usize,
     /// The size in bytes of our digest (the list of all nodes). Every message of a gossip exchange contains a
     /// digest, except the last message.
@@ -60,7 +60,8 @@ pub enum Rejection {
     Identity,
     /// Another node sent an update about this node that this node did not sign.
     AboutUs,
-    /// An entry is marked as deleted. Nodes of this mesh never delete entries.
+    /// An entry (a key-value pair in a node's gossip state) is marked as deleted. Nodes of this mesh never
+    /// delete entries.
     Tombstone,
     /// An entry has a limited lifetime. Entries of this mesh never expire.
     TimeToLive,
@@ -73,7 +74,7 @@ pub enum Rejection {
     Version,
     /// The record is not signed by its owner, or its owner is not a member.
     Unverified,
-    /// The heartbeat is higher than a node of that age can have reached.
+    /// The heartbeat counter is higher than the node can have reached since its gossip started.
     Heartbeat,
     /// The mesh has reached its limit of nodes, or one node has too many earlier generations.
     Full,

@@ -22,6 +22,7 @@ pub(crate) struct Suspicions {
 struct Exit {
     /// The generation that exited. A later generation is unaffected.
     generation: u64,
+    /// When this entry expires.
     until: Instant,
 }
 

@@ -81,8 +81,8 @@ impl Reducer {
         if id == self.own || self.alive.contains(&id) {
             return false;
         }
-        // Report no change: the node was already invisible. Removing its record only discards the information
-        // whether the node left gracefully or died.
+        // Report no change, because the node was already absent from the snapshot. The removed record only
+        // showed whether the node left gracefully or died.
         self.records.remove(&id);
         false
     }

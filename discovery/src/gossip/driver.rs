@@ -44,6 +44,7 @@ pub(super) const TRUSTED_SILENCE_DELAYS: u32 = 30;
 
 /// Updates chitchat and the directory while chitchat waits for its next message.
 pub(super) struct Driver {
+    /// The state shared with `Gossip`, including the message filter and the exchange rate limiter (`pace`).
     shared: Arc<Shared>,
     generation: u64,
     inbox: mpsc::Receiver<QueuedMessage>,
@@ -162,8 +163,8 @@ impl Driver {
     }
 
     /// Evicts dead nodes to free capacity. chitchat cannot drop a node early, so this replaces chitchat's
-    /// state with a new instance that has only the remaining nodes. The message filter tracks when each node
-    /// was last heard from, so the set of live nodes is unaffected.
+    /// state with a new instance that has only the remaining nodes. The message filter (`Shared::filter`)
+    /// tracks when each node was last heard from, so the set of live nodes is unaffected.
     async fn evict(&mut self) {
         let now = Instant::now();
         let config = &self.shared.config;
@@ -323,7 +324,7 @@ impl SingleSocketTransport {
 #[async_trait]
 impl Transport for SingleSocketTransport {
     async fn open(&self, _synthetic: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
-        let socket = self.0.lock().take().context("the socket is open already")?;
+        let socket = self.0.lock().take().context("the socket is already open")?;
         Ok(Box::new(socket))
     }
 }

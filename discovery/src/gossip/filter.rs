@@ -8,10 +8,10 @@
 //!
 //! | part of a message | passes if |
 //! |---|---|
-//! | a record | its owner signed exactly this, in this generation and version; a record is the only key of a node and is never deleted |
+//! | a record | its owner signed exactly this record, with this generation and version; the record is the node's only key-value entry and is never deleted |
 //! | a node in a digest | a record of that generation has been verified, or the node itself sent the message on its own session |
 //! | a heartbeat | it is plausible for the age of the run |
-//! | an update about this node | never; but our own record with a newer generation restarts gossip |
+//! | an update about the local node | never; but our own record with a newer generation restarts gossip |
 //!
 //! **Heartbeats are not signed.** A malicious member can make a dead node look alive for as long as the
 //! member keeps lying. It cannot make a live node look dead by reporting too high a heartbeat: the affected
@@ -110,7 +110,7 @@ pub(super) struct Eviction {
 pub(super) struct SilenceLimits {
     /// After this time, the node is certainly dead.
     pub(super) silence: Duration,
-    /// After this time, the node may be dropped even if there is spare capacity.
+    /// After this time, the node may be evicted even if there is spare capacity.
     pub(super) retention: Duration,
 }
 
@@ -567,8 +567,8 @@ fn only_entry(node: &NodeDelta) -> Result<Option<&Entry>, Rejection> {
     }
 }
 
-/// The highest heartbeat that a run can have reached. Generations are milliseconds since 1970
-/// wherever possible.
+/// The highest heartbeat that a run can have reached. The run's age is computed from its generation, which is
+/// normally its start time in Unix milliseconds.
 fn heartbeat_max(generation: u64, clock_error: Duration, now: UnixTime) -> u64 {
     let age = Duration::from_secs(now.as_secs()).saturating_sub(Duration::from_millis(generation));
     let age = u64::try_from((age + clock_error).as_millis()).unwrap_or(u64::MAX);

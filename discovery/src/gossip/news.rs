@@ -1,5 +1,5 @@
-//! Immediate forwarding of new records. Without it, a record in a partially connected mesh would wait for the
-//! next exchange at every hop.
+//! Immediate forwarding of new records. Without it, a record in a partially connected mesh would wait at
+//! every hop for the next exchange (a periodic round of gossip between two peers).
 
 use std::{collections::BTreeSet, time::Duration};
 

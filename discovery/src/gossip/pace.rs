@@ -26,6 +26,7 @@ const EXCHANGES_PER_INTERVAL: f64 = 3.0;
 pub(super) struct Pace {
     /// The mean time between two exchanges in a small mesh.
     spacing: Duration,
+    /// The available tokens. Starting an exchange uses one.
     tokens: f64,
     refilled_at: Instant,
     /// When the mesh starts to count as idle, unless another change occurs first.
@@ -46,7 +47,7 @@ impl Pace {
         self.idle_at = now + IDLE_AFTER;
     }
 
-    /// Allows one exchange with this peer regardless of the limit.
+    /// Allows one exchange with this peer regardless of the rate limit.
     pub(super) fn exempt_once(&mut self, peer: NodeId) {
         self.exempt.insert(peer);
     }

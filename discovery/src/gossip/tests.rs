@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::*;
 use crate::{Announcement, NodeState, record::Order};
 
-/// A carrier that drops every message.
+/// A carrier (the transport of gossip messages) that drops every message.
 struct NullCarrier;
 
 impl Carrier for NullCarrier {

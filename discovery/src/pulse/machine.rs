@@ -1,5 +1,5 @@
-//! The protocol as a pure state machine: it takes messages and the time, and returns messages and
-//! events.
+//! The pulse protocol as a pure state machine: it takes messages and the time, and returns messages and
+//! events. A *pulse* is the periodic message that reports when each live node was last heard from.
 
 use std::{collections::BTreeSet, ops::Bound, sync::Arc, time::Duration};
 
@@ -24,8 +24,8 @@ use crate::{
 /// How many pulses a node sends per interval, each to a different peer.
 const PULSES_PER_INTERVAL: u32 = 3;
 
-/// The number of intervals that an urgent liveness report may take to reach the farthest node. This time is
-/// added to the allowed silence.
+/// The number of gossip intervals that an urgent liveness report (one that ends a node's long silence) may
+/// take to reach the farthest node. This time is added to the allowed silence.
 const TRAVEL_INTERVALS: u32 = 1;
 
 /// The grace period after a start or a pause, in intervals. During it, no silent node is declared dead.
@@ -103,8 +103,8 @@ pub(super) struct Effects {
 }
 
 impl Effects {
-    /// Adds a message unless one is already queued for the peer, because a carrier holds only one message per
-    /// peer.
+    /// Adds a message unless one is already queued for the peer, because the transport (`Carrier`) queues
+    /// only one message per peer.
     fn push_if_first(&mut self, peer: NodeId, message: &Message) {
         if self.messages.iter().all(|(to, _)| *to != peer) {
             self.messages.push((peer, message.clone()));
@@ -180,6 +180,7 @@ impl Machine {
     /// Why the run stopped; `None` while it is running.
     pub(super) fn stop_reason(&self) -> Option<GossipStopped> {
         match &self.run {
+            // `InOrder` means a graceful stop.
             None => Some(GossipStopped::InOrder),
             Some(run) if run.is_superseded => {
                 Some(GossipStopped::Superseded { generation: self.newest_own_generation })
@@ -328,8 +329,9 @@ impl Machine {
         effects
     }
 
-    /// Handles a pulse. Merges its ages for the buckets in which both sides have the same members, and
-    /// responds with a `Detail` message for the buckets whose members or records differ.
+    /// Handles a pulse, which groups the live nodes into buckets by id. Merges its ages for the buckets in
+    /// which both sides have the same members, and responds with a `Detail` message for the buckets whose
+    /// members or records differ.
     fn handle_pulse(&mut self, from: NodeId, pulse: &Pulse, now: Instant, effects: &mut Effects) {
         let prefix_bits = u8::try_from(pulse.buckets.len().ilog2()).expect("there are 256 buckets at most");
         let ours = self.members.buckets(prefix_bits, self.unit, now);
@@ -403,6 +405,7 @@ impl Machine {
                 break;
             }
         }
+        // Forward the records that were pushed as updates (`News`), and the sender's own record.
         let to_forward: Vec<_> = new_records
             .iter()
             .map(|record| record.id)
@@ -443,6 +446,7 @@ impl Machine {
         if known.is_none() && age.is_none_or(|age| age >= self.timeouts.silence) {
             return Ok(None);
         }
+        // Decode the record and verify its signature.
         let opened = match record::open(&text, &self.credentials, now.wall) {
             Ok(opened) => opened,
             // Do not count this as a rejection: honest nodes keep forwarding the record until they learn of

@@ -15,7 +15,7 @@ use super::wire::{Age, AgeUnit, BUCKETS_MAX, Bucket, Entry, SentRecord};
 use crate::{NodeRecord, NodeState, neighbours, record::Sealed, suspicions::Suspicions};
 
 /// The approximate number of nodes in a bucket, a group of nodes whose ids share a prefix. If two peers
-/// disagree about a bucket's members, neither can use the ages in that bucket.
+/// disagree about a bucket's members, neither can use the other's liveness reports for that bucket.
 const BUCKET_NODES: usize = 64;
 
 /// All known nodes. This node is included while its gossip runs.
@@ -58,9 +58,9 @@ pub(super) struct Member {
     is_alive: bool,
     /// When the node's record was last forwarded.
     pub(super) relayed_at: Option<Instant>,
-    /// A hash of the id and the generation.
+    /// A hash of the id and the generation. It contributes to the bucket's `members_hash`.
     members_hash: u64,
-    /// A hash of the id, the generation and the version.
+    /// A hash of the id, the generation and the version. It contributes to the bucket's `records_hash`.
     records_hash: u64,
 }
 
@@ -103,6 +103,7 @@ impl Members {
 
     /// Stores a verified record. A known node keeps its liveness state.
     pub(super) fn store_record(&mut self, sealed: Sealed, now: Instant) {
+        // `Sealed` holds the record in both its decoded and its signed form.
         let Sealed { record, text } = sealed;
         let run = [&record.id.as_bytes()[..], &record.generation.to_be_bytes()].concat();
         let members_hash = xxh3_64_with_seed(&run, 0);

@@ -8,8 +8,8 @@ use qmesh_transport::NodeId;
 
 use crate::{Rejection, config::MESSAGE_BYTES_MAX};
 
-/// Maximum number of buckets. The first byte of an id determines its bucket. A pulse with more buckets is
-/// dropped and counted.
+/// Maximum number of buckets (groups of nodes whose ids share a prefix). The first byte of an id determines
+/// its bucket. A pulse with more buckets is dropped and counted.
 pub(super) const BUCKETS_MAX: usize = 256;
 
 /// Maximum `prefix_bits`, the number of leading bits of an id that determine its bucket. A message with a
@@ -44,8 +44,8 @@ pub(super) struct Pulse {
     pub(super) buckets: Vec<Bucket>,
 }
 
-/// The live nodes of a bucket, in the order of their ids. A receiver that knows the same nodes
-/// needs no ids.
+/// The live nodes of a bucket, in the order of their ids. The ids are not sent, because a receiver with the
+/// same members can identify each node by its position.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Bucket {
     /// A hash of the ids and generations, which identifies the bucket's members.

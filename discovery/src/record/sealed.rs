@@ -58,7 +58,7 @@ pub(crate) enum RecordError {
     TooLarge(#[from] RecordTooLarge),
     #[error("the record does not decode")]
     Malformed,
-    #[error("the record's certificate does not belong to a node of this mesh, has expired, or is broken")]
+    #[error("the record's certificate does not belong to a node of this mesh, has expired, or is invalid")]
     Certificate,
     #[error("the record's certificate was revoked")]
     Revoked,

@@ -85,7 +85,7 @@ fn the_golden_record_is_read() {
     let Announcement { state, addresses, zone, services } = announcement();
     assert_eq!((record.state, record.addresses, record.zone), (state, addresses, zone));
     assert_eq!(record.services, services);
-    // The signature covers exactly the context and the record.
+    // The signature covers exactly the context (a fixed prefix) and the record.
     let signature = golden::vector("record", "record_signature");
     let message = [&b"qmesh record 1\0"[..], &golden::vector("record", "record")].concat();
     assert!(credentials.peer_identity().verify_signature(&message, &signature));

@@ -16,6 +16,7 @@ use qmesh_transport::Address;
 
 use super::SeedError;
 
+/// Returns a QUIC address with `port` for each IP address of `host`.
 pub(super) async fn resolve(
     host: &str,
     port: u16,

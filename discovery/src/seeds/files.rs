@@ -78,7 +78,7 @@ fn read_address_file(path: &Path) -> Vec<Address> {
     let read = fs::File::open(path)
         .and_then(|file| io::Read::read_to_string(&mut io::Read::take(file, FILE_BYTES_MAX), &mut text));
     if let Err(error) = read {
-        tracing::debug!(target: "qmesh::discovery", path = %path.display(), %error, "no addresses");
+        tracing::debug!(target: "qmesh::discovery", path = %path.display(), %error, "cannot read the address file");
     }
     addresses_in(&text).collect()
 }

@@ -30,6 +30,7 @@ struct Inner {
     /// The hashes that identify our mesh. There are several during a CA rotation.
     meshes: Vec<String>,
     id: NodeId,
+    /// The other nodes that have been discovered.
     found: Mutex<Discovered>,
 }
 

@@ -39,6 +39,8 @@ async fn check(rejection: Rejection, lie: impl Fn(NodeId) -> Vec<u8>) {
 /// victim).
 async fn assert_stays_healthy(mut mesh: Mesh, ids: &[NodeId]) {
     let [viewer, _, victim, _] = ids[..] else { panic!("four nodes") };
+    // `throughout` asserts that a condition stays true for the given time, and `until` waits for a condition
+    // to become true.
     mesh.throughout("all nodes see each other", Duration::from_secs(3), |mesh| mesh.all_see_exactly(ids))
         .await;
     mesh.map(victim).announce(|own| own.services.push(service("still.Here"))).unwrap();

@@ -7,7 +7,8 @@ use tokio::time::sleep;
 
 use crate::network::Mesh;
 
-/// How many bytes each of fifty nodes sends per second, and the size of a digest.
+/// Returns how many bytes each of fifty nodes sends per second, and the size of a digest (the list of all
+/// nodes).
 async fn measure_traffic(protocol: Protocol) -> (u64, usize) {
     let (mesh, ids) = Mesh::of(protocol, 50).await;
     // `map` returns a node's membership handle.
@@ -30,6 +31,7 @@ async fn chitchat_sends_six_digests_an_interval() {
 async fn about_three_pulses_of_one_byte_per_node_are_sent_per_interval() {
     let (bytes_per_second, digest) = measure_traffic(Protocol::Pulse).await;
     assert_eq!(digest, 7 + 10 + 50);
+    // Three pulses per interval are 15 per second. Allow 20 % more or less.
     let (least, most) = (15 * 4 / 5 * digest as u64, 18 * digest as u64);
     assert!((least..=most).contains(&bytes_per_second), "{bytes_per_second} B/s, not {least} to {most}");
 }

@@ -2,7 +2,7 @@
 
 use qmesh_transport::NodeId;
 
-/// A builder for a delta about one generation of a node.
+/// A builder for a delta, the part of a message that carries updates about one generation of a node.
 pub(crate) struct Delta(Vec<u8>);
 
 /// The status of a normal entry. `DELETED` marks a tombstone, and `EXPIRING` an entry with a time to live.

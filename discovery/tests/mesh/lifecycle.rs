@@ -17,6 +17,8 @@ pub(crate) async fn fifty_nodes_detect_a_killed_node_within_two_seconds(protocol
     assert_eq!(snapshot.endpoints("chat.Chat").len(), 50);
     assert_eq!(snapshot.service_names().collect::<Vec<_>>(), ["chat.Chat"]);
 
+    // `throughout` asserts that a condition stays true for the given time, and `until` waits for a condition
+    // to become true.
     mesh.throughout("all nodes stay alive", 3 * SECOND, |mesh| mesh.all_see_exactly(&ids)).await;
     for _ in 0..5 {
         let dead = ids.swap_remove(ids.len() / 2);
@@ -108,7 +110,7 @@ pub(crate) async fn only_ready_nodes_are_endpoints(protocol: Protocol) {
     let (mesh, ids) = Mesh::of(protocol, 3).await;
     mesh.map(ids[1]).announce(|own| own.state = NodeState::Draining).unwrap();
     let endpoints = |mesh: &Mesh| mesh.map(ids[0]).directory().snapshot().endpoints("chat.Chat").len();
-    mesh.until("the draining node is no endpoint", SECOND, |mesh| endpoints(mesh) == 2).await;
+    mesh.until("the draining node stops being an endpoint", SECOND, |mesh| endpoints(mesh) == 2).await;
     assert_eq!(mesh.view(ids[0], ids[1]).unwrap().state, NodeState::Draining);
 }
 
@@ -325,7 +327,7 @@ pub(crate) async fn failure_detection_tolerates_five_percent_loss(protocol: Prot
     let dead = ids.swap_remove(20);
     mesh.kill(dead);
     let took = mesh.until("the dead node is removed", 2 * SECOND, |mesh| mesh.all_see_exactly(&ids)).await;
-    println!("with losses a killed node is gone everywhere after {took:?}");
+    println!("with message loss, all nodes removed the killed node after {took:?}");
 }
 
 pub(crate) async fn failure_detection_tolerates_high_latency(protocol: Protocol) {
@@ -335,5 +337,5 @@ pub(crate) async fn failure_detection_tolerates_high_latency(protocol: Protocol)
     let dead = ids.swap_remove(20);
     mesh.kill(dead);
     let took = mesh.until("the dead node is removed", 4 * SECOND, |mesh| mesh.all_see_exactly(&ids)).await;
-    println!("in a slow network a killed node is gone everywhere after {took:?}");
+    println!("with high latency, all nodes removed the killed node after {took:?}");
 }

@@ -132,7 +132,7 @@ impl Mesh {
         Self { config, identity, links, nodes: BTreeMap::new(), tasks }
     }
 
-    /// A mesh of `count` nodes that have joined through the first one and know each other.
+    /// Creates a mesh of `count` nodes that have joined through the first node and know each other.
     pub(crate) async fn of(protocol: Protocol, count: usize) -> (Self, Vec<NodeId>) {
         Self::new(protocol).start_nodes(count).await
     }

@@ -15,12 +15,14 @@ async fn partition_and_heal(mesh: &Mesh, ids: &[NodeId], count: usize, time: Dur
     mesh.isolate(isolated);
     let (left, right): (BTreeSet<_>, BTreeSet<_>) =
         (isolated.iter().copied().collect(), rest.iter().copied().collect());
+    // `until` advances time until the condition is true, and fails after the time limit.
     mesh.until("each half sees only its own nodes", Duration::from_secs(4), |mesh| {
         isolated.iter().all(|id| mesh.sees(*id, &left)) && rest.iter().all(|id| mesh.sees(*id, &right))
     })
     .await;
     sleep(time).await;
     mesh.isolate(&[]);
+    // Open a session between the two halves.
     mesh.greet(isolated[0], rest[0]);
     let took = mesh
         .until("all nodes see each other again", Duration::from_secs(2), |mesh| mesh.all_see_exactly(ids))

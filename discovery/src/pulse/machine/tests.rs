@@ -1,4 +1,4 @@
-//! Several machines that exchange messages in simulated time.
+//! Tests of several pulse state machines that exchange messages in simulated time.
 
 mod liars;
 mod links;
@@ -25,7 +25,7 @@ struct World {
     queue: VecDeque<(Instant, NodeId, NodeId, Bytes)>,
     /// The nodes on one side of a partition.
     partitioned: BTreeSet<NodeId>,
-    /// A remote node and its gateway. The remote node exchanges messages only with the gateway.
+    /// A remote node, and the only node with which it can exchange messages (its gateway).
     remote: Option<(NodeId, NodeId)>,
     /// Nodes that receive no message.
     cannot_receive: BTreeSet<NodeId>,
@@ -83,7 +83,7 @@ impl World {
         world
     }
 
-    /// Starts a node that has a session with one of the existing nodes.
+    /// Starts a node, and opens a session (`greet`) between it and one of the existing nodes.
     fn join(&mut self, name: &str, generation: u64) -> NodeId {
         let credentials = self.identity.credentials(name).unwrap();
         let id = credentials.id();
