@@ -158,7 +158,11 @@ impl Config {
             (self.kept_traces_per_second <= 1_000_000, "kept_traces_per_second", "at most 1,000,000"),
             (self.shards <= SHARDS_MAX, "shards", "at most 64"),
             (!self.seed_interval.is_zero(), "seed_interval", "more than 0"),
-            (!self.redial.0.is_zero() && self.redial.0 <= self.redial.1, "redial", "more than 0, and rising"),
+            (
+                !self.redial.0.is_zero() && self.redial.0 <= self.redial.1,
+                "redial",
+                "more than 0, with the first value at most the second",
+            ),
         ];
         let violated = checks.into_iter().find(|(is_valid, ..)| !is_valid);
         violated.map_or(Ok(()), |(_, setting, allowed)| Err(ConfigError { setting, allowed }))

@@ -90,8 +90,8 @@ struct Seed<'a>(ReadCallback<'a>);
 /// Holds the functions of a codec as a constant.
 struct FunctionsOf<C>(PhantomData<C>);
 
-/// Wraps the deserializer of a binary format to read a call's arguments by position, because such a format
-/// stores them without their names.
+/// Wraps the deserializer of a binary format so that a call's arguments are read by position. A binary format
+/// stores the arguments without their names.
 struct Positional<D>(D);
 
 impl<C: CustomCodec> FunctionsOf<C> {

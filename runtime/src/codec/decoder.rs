@@ -420,7 +420,7 @@ fn too_many_elements(count: usize, left: usize) -> DecodeFailed {
 
 #[cold]
 fn unknown_extension(kind: i8, length: usize) -> DecodeFailed {
-    DecodeFailed::custom(format!("there is no extension type {kind} of {length} bytes"))
+    DecodeFailed::custom(format!("unknown extension type {kind} with {length} bytes"))
 }
 
 #[cold]

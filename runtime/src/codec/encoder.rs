@@ -318,8 +318,8 @@ impl<'a> Fields<'a> {
         self.to.write_element(value)?;
         self.to.wide = match (before, self.to.wide) {
             // Track the name of the argument type that contains a 128-bit integer, because such a type may
-            // fail to decode. A bare `i128` or `u128` argument always decodes, so keep the name recorded for
-            // an earlier argument in that case.
+            // fail to decode. A bare `i128` or `u128` argument always decodes, so it does not replace the
+            // type name that was recorded for an earlier argument.
             (Some(before), Some(_)) if ["i128", "u128"].contains(&type_name::<T>()) => Some(before),
             (_, Some(_)) => Some(type_name::<T>()),
             (before, None) => before,

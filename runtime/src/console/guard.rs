@@ -35,8 +35,8 @@ const UNKNOWN_HOST: &str = "this is not a name of the console's host; a console 
                            proxy, needs a token: --console-token-file FILE";
 /// The rejection message for a cross-origin request. The usual cause is not an attack but a proxy that puts
 /// its own name in `Host`.
-const CROSS_ORIGIN: &str = "only the console's own pages may send requests; a proxy in front of it has to pass on the header Host as the \
-                       browser sends it, in nginx: proxy_set_header Host $http_host;";
+const CROSS_ORIGIN: &str = "only the console's own pages may send requests; a proxy in front of the console must forward the \
+                       Host header unchanged; in nginx: proxy_set_header Host $http_host;";
 const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 /// Names of this host that need no DNS lookup.
 const LOOPBACK: [&str; 3] = ["127.0.0.1", "localhost", "[::1]"];

@@ -23,6 +23,7 @@ pub(super) struct ListFilter {
     service: Option<String>,
     /// The outcome to select, or `None` for all.
     outcome: Option<String>,
+    /// The minimum duration of a listed call, in milliseconds.
     min_ms: u64,
     /// Only calls that failed or were slow.
     is_notable: bool,

@@ -309,9 +309,9 @@ impl<E> CallError<E> {
 impl<E> CallError<CallError<E>> {
     /// Flattens a nested `CallError` into one level: `customer.order(1).await.map_err(CallError::flatten)?`.
     ///
-    /// A service with no errors of its own can return `Result<T, CallError<StockError>>`, which holds either
-    /// the stock service's error or the failure of the call to it. In the second case, the flattened outcome
-    /// is *unknown*, because the outer service ran.
+    /// A service with no errors of its own can return `Result<T, CallError<StockError>>`. That error holds
+    /// either the stock service's error or the failure of the call to the stock service. In the second case,
+    /// the flattened outcome is *unknown*, because the outer service ran.
     pub fn flatten(self) -> CallError<E> {
         match self {
             Self::Service(CallError::Service(error)) => CallError::Service(error),

@@ -39,7 +39,7 @@ pub(crate) struct CallbackId(pub(crate) u128);
 #[non_exhaustive]
 pub enum ParseRemoteError {
     /// The string lacks the `@` or the `.`.
-    #[error("a reference reads SERVICE@NODE.INCARNATION, and may end with /KEY or #CALLBACK")]
+    #[error("a reference has the form SERVICE@NODE.INCARNATION, and may end with /KEY or #CALLBACK")]
     Form,
     /// The service name is invalid.
     #[error("a reference begins with the name of a service: up to 100 letters, digits, `_` and `.`")]

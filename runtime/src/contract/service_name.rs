@@ -19,7 +19,8 @@ pub(crate) fn wrong_name(name: &str) -> Option<String> {
     let length = name.len();
     (length > NAME_CHARACTERS_MAX).then(|| {
         format!(
-            "`{}…` is not a valid service name: it has {length} of {NAME_CHARACTERS_MAX} characters",
+            "`{}…` is not a valid service name: it has {length} characters, and the limit is \
+             {NAME_CHARACTERS_MAX}",
             printable_prefix(name)
         )
     })

@@ -82,6 +82,7 @@ impl NodeInner {
             restart_loops: self.restart_loops(),
             refused,
             revocations: Some(lists.map(|list| (list.authority().to_string(), list.number())).collect()),
+            // Whether this node's own certificate is revoked. `revoke` only queries the lists.
             revoked: self.revocations().revoke(&credentials.peer_identity()),
             unserved: unserved.keys().cloned().collect(),
             unserved_callers: unserved,

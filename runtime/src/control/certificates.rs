@@ -64,8 +64,7 @@ pub(crate) async fn admit(
     let check = |certificate: &str| check(node, certificate, request);
     let others = search.run(node, &|_any| Some(0), &check).await;
     others.map_err(|others| {
-        // If another node refused too, prefer that node's refusal to a local refusal that only reports that
-        // this node has no CA.
+        // If the local refusal only reports that this node has no CA, prefer another node's refusal.
         let refusal = if local.may_change { others.unwrap_or(local) } else { local.or(others) };
         refusal.into_reason()
     })
@@ -149,7 +148,7 @@ pub(crate) async fn answer_extension(
     certificate: String,
 ) -> Answer {
     if peer.role() != Role::Node {
-        return Refusal::permanent("only nodes have an authority").into();
+        return Refusal::permanent("only nodes may extend an intermediate CA").into();
     }
     let now = node.date();
     let Some(issuer) = node.issuer().cloned() else { return no_issuer().into() };
@@ -164,20 +163,20 @@ pub(crate) async fn answer_extension(
 /// Issues a certificate, if this node has a CA.
 async fn issue(
     node: &Arc<NodeInner>,
-    renewed: bool,
+    is_renewal: bool,
     sign: impl FnOnce(&Issuer) -> Result<Certified, Refusal> + Send + 'static,
 ) -> Answer {
     let Some(issuer) = node.issuer().cloned() else { return no_issuer().into() };
     match task::offload(move || sign(&issuer)).await.unwrap_or_else(|| Err(no_issuer())) {
-        Ok(certified) => Answer::Certificate(report_issued(node, certified, renewed)),
+        Ok(certified) => Answer::Certificate(report_issued(node, certified, is_renewal)),
         Err(refusal) => refusal.into(),
     }
 }
 
 /// Emits the event for an issued certificate, and returns the certificate.
-fn report_issued(node: &NodeInner, certified: Certified, renewed: bool) -> String {
+fn report_issued(node: &NodeInner, certified: Certified, is_renewal: bool) -> String {
     let Certified { name, role, certificate, .. } = certified;
-    let event = || MeshEvent::CertificateIssued { owner: format!("{role}/{name}"), renewed };
+    let event = || MeshEvent::CertificateIssued { owner: format!("{role}/{name}"), renewed: is_renewal };
     node.events().emit_limited(&node.events().certificates, event);
     certificate
 }

@@ -133,6 +133,8 @@ impl ControlClient {
         let no_session =
             |error: Option<DialError>| error.unwrap_or_else(|| DialError::Unreachable(address.clone()));
         let session = dialled.await.into_result().map_err(no_session)?;
+        // The hello is the first message of a session. A control client has no incarnation and no dial
+        // sequence number, so it sends 0 for both.
         let (incarnation, dial, timeout) = (0, 0, REPLY_TIMEOUT);
         // A control client does not gossip, and issues no certificates.
         let (gossip, issues) = (None, None);

@@ -66,7 +66,7 @@ pub(super) fn extract(answer: Answer) -> Result<Description, Failure> {
         Answer::Failed(failure) => Err(failure),
         Answer::Unknown(why) if why.starts_with("unknown variant `describe`") => Err(Failure::not_executed(
             Reason::Incompatible,
-            "the node runs a version that describes no contracts; update qmesh there",
+            "the node runs a version that cannot describe contracts; update qmesh there",
         )),
         Answer::Unknown(why) => Err(Failure::not_executed(Reason::Protocol, why)),
         _ => Err(Failure::not_executed(Reason::Protocol, "the node sent an unexpected response")),

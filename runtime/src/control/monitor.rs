@@ -34,6 +34,8 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(500);
 
 /// Waits until the monitored target stops.
 pub(super) async fn run(node: Arc<NodeInner>, watched: Watched) -> Ended {
+    // `target` identifies the service or instance in the result. The result (`Ended`) also states whether the
+    // stop is proven or only presumed.
     let target = watched.to_monitored();
     let is_local_instance = watched.instance.as_ref().is_some_and(|record| record.id == node.id());
     let ended = async {

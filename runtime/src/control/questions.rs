@@ -106,7 +106,8 @@ pub(super) fn description(node: &NodeInner, service: &str) -> Answer {
         Ok(bytes) if bytes <= DESCRIPTION_BYTES_MAX => Answer::Description(Box::new(description)),
         Ok(bytes) => {
             let detail = format!(
-                "the description has {bytes} bytes; {DESCRIPTION_BYTES_MAX} is the limit: split the contract"
+                "the description of {bytes} bytes exceeds the limit of {DESCRIPTION_BYTES_MAX}: \
+                 split the contract"
             );
             Answer::Failed(Failure::not_executed(Reason::TooLarge, detail))
         }
@@ -119,9 +120,10 @@ pub(crate) fn encode(answer: &Answer, bytes_max: usize) -> Vec<u8> {
     let unknown = |why: String| serde_json::to_vec(&Answer::Unknown(why)).unwrap_or_default();
     match serde_json::to_vec(answer) {
         Ok(encoded) if encoded.len() <= bytes_max => encoded,
-        Ok(encoded) => {
-            unknown(format!("the answer has {} bytes; {bytes_max} is the limit: ask for less", encoded.len()))
-        }
+        Ok(encoded) => unknown(format!(
+            "the response of {} bytes exceeds the limit of {bytes_max}: request less",
+            encoded.len()
+        )),
         Err(error) => unknown(error.to_string()),
     }
 }
@@ -139,7 +141,7 @@ pub(crate) async fn ask_named(node: &Arc<NodeInner>, name: &str, query: Query) -
         }
         let mut known: Vec<_> = snapshot.nodes().map(|record| record.name.as_str()).collect();
         known.sort_unstable();
-        let detail = format!("there is no node {name}; known are {}", known.join(", "));
+        let detail = format!("there is no node {name}; known nodes: {}", known.join(", "));
         return Answer::Failed(Failure::not_sent(Reason::NoEndpoint, detail));
     };
     let answer = ask_with_timeout(node, record, query).await;
@@ -175,7 +177,7 @@ pub(crate) async fn everywhere(node: &Arc<NodeInner>, query: &Query) -> BTreeMap
         let answer = match answer {
             Err(failure) => Answer::Failed(failure),
             Ok(answer) if answer.len() > bytes_left => {
-                Answer::Unknown(format!("left out: the answers have more than {ANSWERS_BYTES_MAX} bytes"))
+                Answer::Unknown(format!("left out: all responses together exceed {ANSWERS_BYTES_MAX} bytes"))
             }
             Ok(answer) => {
                 bytes_left -= answer.len();
@@ -192,7 +194,8 @@ fn full_name(name: &str, id: NodeId) -> String {
     format!("{name} ({id})")
 }
 
-/// Queries one node. Nodes that share a name are listed under their full names.
+/// Queries one node, and returns its response with the name to list it under. Nodes that share a name are
+/// listed under their full names.
 async fn ask_for_listing(
     node: &Arc<NodeInner>,
     snapshot: &Snapshot,
@@ -225,7 +228,7 @@ async fn ask(
     }
     let link = node.peer(record.id).link(node, deadline).await?;
     if !link.features.questions {
-        return Err(Failure::not_sent(Reason::Incompatible, "it runs a version that supports no queries"));
+        return Err(Failure::not_sent(Reason::Incompatible, "the node's version does not support queries"));
     }
     ask_on(&link, &query, deadline).await
 }

@@ -1,9 +1,9 @@
 //! Forwards the channels that a control client opens. Each carries one streaming call, which this node makes
 //! on the client's behalf.
 //!
-//! If the balancer picks the local endpoint, this node serves the call. Otherwise the channel is connected to
-//! a channel to a remote endpoint. Frames are forwarded unchanged, so backpressure, end of stream, resets and
-//! connection loss all propagate to the other side.
+//! If the balancer picks the local endpoint, this node serves the call. Otherwise this node opens a second
+//! channel, to the remote endpoint, and connects the two channels. Frames are forwarded unchanged, so
+//! backpressure, end of stream, resets and connection loss all propagate to the other side.
 
 use std::sync::Arc;
 
@@ -111,6 +111,7 @@ async fn route(
         method: method.into(),
         caller: guest.clone(),
     };
+    // A drain of this node waits for this guard, and aborts the call when the drain times out.
     let drained = node.drain().track(Some(stream));
     // `patience_ms` is how long the control client allows this node to wait for an endpoint.
     let terms = match client::terms_by_name(node, query::timeout(request.patience_ms)) {
@@ -142,6 +143,7 @@ async fn route(
     frames.set_shared_memory(link.large_frames(&node.config().limits));
     if writer.write_all(framed::encode(kind::OPENED, &opened)).await.is_ok() {
         let forwarding = async {
+            // Each direction has a throttle, which applies the flow control and pacing of its stream.
             let (up, down) = (Throttle::new(&remote_frames, None), Throttle::new(&frames, None));
             tokio::join!(
                 forward(&mut frames, &mut remote_writer, up, None),
@@ -161,8 +163,9 @@ async fn route(
     drop(streams);
 }
 
-/// Forwards frames until either side closes, then closes the other side in the same way. If `unanswered` is
-/// given, the first frame is the call's reply, and completes that attempt.
+/// Forwards frames until either side closes, then closes the other side in the same way. `unanswered` is
+/// given for the direction from the endpoint to the control client. The first frame is then the call's reply,
+/// which completes the call's current attempt.
 async fn forward(
     from: &mut Frames,
     to: &mut ChannelWriter,

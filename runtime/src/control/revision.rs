@@ -15,7 +15,10 @@ use crate::{
 pub(super) async fn answer(node: &NodeInner, request: &RevisionQuery, wait_max: Duration) -> Answer {
     let Some(endpoint) = node.service(&request.service).filter(|_| request.incarnation == node.incarnation())
     else {
-        return Answer::Failed(Failure::not_executed(Reason::UnknownService, "the node does not serve it"));
+        return Answer::Failed(Failure::not_executed(
+            Reason::UnknownService,
+            "the node does not serve this service",
+        ));
     };
     let revision = endpoint.revision();
     if let Some(seen) = request.seen {

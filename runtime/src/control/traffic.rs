@@ -15,6 +15,7 @@ use crate::{
 
 /// Returns the node's traffic, and starts or extends the measurement.
 pub(crate) fn traffic(node: &NodeInner) -> Traffic {
+    // The `watch` is the part of the node's telemetry that measures traffic on demand.
     let measured = node.telemetry().watch().map(|watch| {
         watch.extend_measurement(node.tasks());
         watch.read()
@@ -35,10 +36,8 @@ pub(crate) fn traffic(node: &NodeInner) -> Traffic {
 /// The node does not allow the requested tap.
 pub(crate) async fn tap(node: &NodeInner, request: &TapQuery) -> Result<Tap, Failure> {
     if request.payload && !node.config().tap_payloads {
-        let detail = format!(
-            "{} shows no arguments: its configuration has to allow it (Config::tap_payloads)",
-            node.name()
-        );
+        let detail =
+            format!("{} shows no arguments: allow it with Config::tap_payloads on that node", node.name());
         return Err(Failure::not_executed(Reason::Refused, detail));
     }
     match node.telemetry().watch() {

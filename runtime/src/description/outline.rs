@@ -65,7 +65,9 @@ pub struct RustOnly;
 struct Generators {
     reading: SchemaGenerator,
     writing: SchemaGenerator,
+    /// The stable names for the definitions of `reading`.
     read_names: Names,
+    /// The stable names for the definitions of `writing`.
     written_names: Names,
 }
 

@@ -37,6 +37,7 @@ pub(crate) struct EventLog {
     /// The sequence number before the first event.
     base: u64,
     buffer: Mutex<EventRing>,
+    /// Wakes waiting readers when an event is added or the log is closed.
     changes: Arc<Changes>,
     /// Rate limits, one for each kind of event: rejected peers, broken channels, rejected gossip,
     /// certificates for other hosts, and sessions.

@@ -91,6 +91,7 @@ impl ControlClient {
     ) -> Result<StreamAnswer<T>, DynamicError<T>> {
         let target = MethodName { service: &method.service, method: &method.name };
         let CallTrace { trace, recorded } = self.begin(target);
+        // The head of the call has default values, plus the trace context.
         let head = Head::USUAL.traced(trace);
         let result_or_failure = self.start(method, &head, arguments, upload, times).await;
         if let Some(recorded) = recorded {
@@ -127,6 +128,7 @@ impl ControlClient {
         let (has_items, handler_deadline) = (method.download, None);
         let streams = NamedStreams {
             codec: Codec::Json,
+            // The functions that encode and decode the stream items.
             form: stream_form(),
             upload,
             has_items,
