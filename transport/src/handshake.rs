@@ -26,7 +26,7 @@ pub(crate) enum Refusal {
 
 /// The error for a node at `address` that does not support the join protocol.
 pub(crate) fn join_unsupported(address: &Address) -> DialError {
-    let reason = "it admits no new hosts: its version is older, or this is switched off there".to_owned();
+    let reason = "it admits no new hosts: its version is too old, or joining is disabled there".to_owned();
     DialError::RefusedByPeer { address: address.clone(), reason }
 }
 
@@ -68,7 +68,7 @@ pub(crate) fn describe_alert(alert: AlertDescription) -> String {
         AlertDescription::CertificateRequired => "we presented no certificate",
         AlertDescription::BadCertificate => "it expected another node at this address",
         AlertDescription::UnsupportedCertificate => {
-            "our certificate was not issued for this: a client cannot be dialled"
+            "our certificate was not issued for this purpose: a client cannot be dialled"
         }
         AlertDescription::CertificateUnknown => "it cannot read our certificate",
         AlertDescription::NoApplicationProtocol => "it does not speak our protocol",

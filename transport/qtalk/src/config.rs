@@ -28,9 +28,9 @@ pub struct Config {
     /// Maximum number of incoming channels queued for `accept`. With 0, the session rejects every channel.
     /// Default: 4096.
     pub accept_queue_max: usize,
-    /// Timeout for three kinds of stall: the application does not accept queued channels, the peer triggers
-    /// replies but does not read them, or a write left unfinished by
-    /// [`Machine::close`](crate::qmux::Machine::close) gets no window. Default: 30 s.
+    /// Timeout for three kinds of stall: the application does not accept queued channels, the peer does not
+    /// read the replies to its own messages, or the peer grants no window for a write that was unfinished at
+    /// [`Machine::close`](crate::qmux::Machine::close). Default: 30 s.
     pub stall_timeout: Duration,
     /// Timeout for sending queued data after the session is closed. Default: 5 s.
     pub close_timeout: Duration,

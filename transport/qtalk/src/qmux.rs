@@ -43,8 +43,9 @@
 //!   channels share another 32 MiB. The first channel starts with 2 MiB, and the nth with 1/n of that. A
 //!   window grows up to 4 MiB if the application reads quickly. Each locally opened channel adds its own 8
 //!   KiB.
-//! - **Replies: about 2 MiB.** The session stops reading when 1 MiB of replies is queued behind the write in
-//!   flight, and ends if that lasts for 30 s.
+//! - **Replies: about 2 MiB.** Replies are the control messages, such as OPEN_CONFIRMATION and CLOSE, that
+//!   the peer's messages trigger. The session stops reading when 1 MiB of replies is queued behind the write
+//!   in flight, and ends if that lasts for 30 s.
 //! - **Output: twice 256 KiB, plus one DATA message** of at most 16 MiB. Each channel also holds its one
 //!   pending write.
 //! - **Channels: a few hundred bytes each.** A dropped channel is freed once its last data is sent, even if

@@ -74,7 +74,7 @@ impl FromStr for Address {
                 .map_err(|BadSocketPath { problem, example }| parse_error(text, problem, example));
         }
         if let Some(rest) = after_prefix("stdio:") {
-            let parse_error = || parse_error(text, "this scheme is the whole address", Self::Stdio);
+            let parse_error = || parse_error(text, "nothing may follow this scheme", Self::Stdio);
             return if rest.trim_matches('/').is_empty() { Ok(Self::Stdio) } else { Err(parse_error()) };
         }
         let Some(SchemeAndLocation { scheme, location }) = HostScheme::split_off(input) else {
@@ -195,10 +195,7 @@ fn unix(rest: &str) -> Result<Address, BadSocketPath> {
     }
     if !path.starts_with('/') {
         let absolute = format!("/{}", path.trim_start_matches("./"));
-        return Err(BadSocketPath {
-            problem: "its path does not begin at the root",
-            example: Address::unix(absolute),
-        });
+        return Err(BadSocketPath { problem: "its path is not absolute", example: Address::unix(absolute) });
     }
     Ok(Address::unix(path))
 }

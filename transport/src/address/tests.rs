@@ -74,9 +74,9 @@ fn an_invalid_address_is_rejected_with_the_problem_and_a_suggestion() {
         ("wss://user@a/", "host", "wss://10.0.0.5/"),
         ("unix://", "no path", "unix:///run/qmesh.sock"),
         ("unix:///run/\u{1b}[2J", "control character", "unix:///run/qmesh.sock"),
-        ("unix://run/a.sock", "root", "unix:///run/a.sock"),
-        ("unix:./a.sock", "root", "unix:///a.sock"),
-        ("stdio://a:1", "whole", "stdio:"),
+        ("unix://run/a.sock", "not absolute", "unix:///run/a.sock"),
+        ("unix:./a.sock", "not absolute", "unix:///a.sock"),
+        ("stdio://a:1", "nothing may follow", "stdio:"),
         ("memory://", "no name", "memory://lobby"),
     ] {
         let error = text.parse::<Address>().unwrap_err().to_string();

@@ -222,6 +222,8 @@ impl Authority {
         }
         let validity = Validity { not_before, not_after };
         let mut params = template(&options.name, &spiffe.to_string(), validity)?;
+        // For a renewal, `lineage` holds the revocation list number and the issuing hosts of the old
+        // certificate.
         record_list_number(&mut params, self.number_for_renewal(options.lineage.issued_under))?;
         let issuer = self.0.intermediate.as_ref().and_then(|intermediate| intermediate.host.as_ref());
         options.lineage.write(&mut params, issuer);

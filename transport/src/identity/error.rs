@@ -22,7 +22,7 @@ pub enum IdentityError {
     NoAuthority(PathBuf),
     /// The directory has a CA certificate, but not its key.
     #[error(
-        "{} has no key of an authority, so nothing can be issued here; use the host on which the authority was created",
+        "{} has no authority key, so nothing can be issued here; use the host on which the authority was created",
         .0.display()
     )]
     NoAuthorityKey(PathBuf),
@@ -127,11 +127,11 @@ pub enum IdentityError {
         /// The name of the owner.
         name: String,
     },
-    /// This CA will not renew the certificate. The certificate depends on other CAs (its lineage), and this
-    /// CA could not revoke those CAs later.
+    /// This CA will not renew the certificate, because revoking one of the CAs that the old certificate
+    /// depends on would not revoke the new certificate.
     #[error(
-        "the certificate of {role} `{name}` comes from an authority that this one cannot revoke: renew it there, \
-         or let the host join again, with a token of `qmesh ca invite {name}`"
+        "the certificate of {role} `{name}` was issued by an authority that this authority cannot revoke: \
+         renew it at its issuer, or join the host again with a token from `qmesh ca invite {name}`"
     )]
     Origin {
         /// The role of the owner.
@@ -166,7 +166,9 @@ pub enum IdentityError {
     #[error(transparent)]
     Revoke(RevocationError),
     /// The validity period of a certificate is out of range, or ends before it starts.
-    #[error("a certificate must begin before it ends, between the years 1970 and 9999")]
+    #[error(
+        "a certificate's validity period must start before it ends, and be within the years 1970 to 9999"
+    )]
     Validity,
     /// A key or certificate could not be generated.
     #[error("cannot generate a key or certificate: {0}")]

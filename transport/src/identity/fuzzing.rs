@@ -72,7 +72,7 @@ pub fn transport_join_request(bytes: &[u8]) {
     }
 }
 
-/// Fuzzes the join response decoder.
+/// Fuzzes the decoder of `JoinAnswer`, the response to a join request.
 pub fn transport_join_answer(bytes: &[u8]) {
     if let Some(answer) = JoinAnswer::decode(bytes) {
         let again = answer.encode();

@@ -24,9 +24,9 @@ pub struct IssueOptions {
     pub not_after: SystemTime,
     /// The owner's key. Reusing an existing key keeps the owner's id. Default: a new key.
     pub key: Option<PrivateKey>,
-    /// The lineage inherited from the certificate that is being replaced: the issuing hosts that the
-    /// certificate depends on, and its revocation list number. The lineage determines which revocations apply
-    /// to the new certificate.
+    /// The lineage inherited from the certificate that is being replaced: the hosts whose intermediate CAs
+    /// that certificate depends on, and the number of the revocation list under which it was issued. The
+    /// lineage determines which revocations apply to the new certificate.
     pub(super) lineage: IssuerLineage,
 }
 

@@ -72,7 +72,7 @@ async fn an_unusable_token_gets_a_hint() {
     let run = Host::new().run(&["ca", "invite", "attic"]).await;
     check(run, 1, "qmesh ca init");
     check(ca_host.run(&["ca", "invite", "attic"]).await, 3, "no node is running here");
-    check(attic.run(&["ca", "invite", "attic"]).await, 1, "has no key of an authority");
+    check(attic.run(&["ca", "invite", "attic"]).await, 1, "has no authority key");
 }
 
 /// Joins a host as the node `attic`, and gives it an intermediate CA.

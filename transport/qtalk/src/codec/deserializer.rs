@@ -94,7 +94,7 @@ impl<'de> Deserializer<'de> {
         let mut compound = Compound { deserializer: self, remaining };
         let value = read(&mut compound)?;
         if compound.has_next() {
-            return Err(CodecError::custom("a list or map has more parts than its type"));
+            return Err(CodecError::custom("a list or map has more items than expected"));
         }
         self.depth -= 1;
         Ok(value)

@@ -87,7 +87,7 @@ impl Visitor<'_> for KeyTranscoder<'_> {
     type Value = ();
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("a text, an integer or a boolean as the key of a map")
+        formatter.write_str("a string, an integer or a boolean as the key of a map")
     }
 
     visit! {

@@ -39,7 +39,7 @@ enum SendState {
     /// The state machine has output. The driver yields first, so that messages from other tasks are batched
     /// into one write.
     Coalescing,
-    /// The unsent bytes of the batch that is being written.
+    /// The unsent bytes of the batch that is being written. A batch is the result of one `take_output` call.
     Batch(Bytes),
     /// The write direction has ended, cleanly or with an error. Further output is discarded.
     Ended(Result<(), SessionError>),

@@ -16,7 +16,7 @@ pub enum SessionError {
     #[error("the connection failed: {0}")]
     Io(Arc<io::Error>),
     /// The peer violated the protocol, so this side closed the byte stream.
-    #[error("the peer broke a rule of qtalk's qmux: {0}")]
+    #[error("the peer violated qtalk's qmux protocol: {0}")]
     Protocol(#[from] Violation),
     /// The peer did not read in time, so this side closed the byte stream. Queued data is lost.
     #[error("the peer did not read in time, so the connection was closed with data unsent")]
@@ -53,7 +53,7 @@ pub enum Violation {
     #[error("no message begins with the byte {0}; check that the peer speaks qtalk's qmux")]
     UnknownType(u8),
     /// A message refers to a channel id that was never allocated.
-    #[error("there never was a channel {0}")]
+    #[error("channel {0} was never opened")]
     UnknownChannel(u32),
     /// DATA is longer than the packet size that this side advertised.
     #[error("DATA has {length} bytes, but the packet size is {packet_max}")]
@@ -78,7 +78,7 @@ pub enum Violation {
     #[error("the packet size {0} is not between 9 and 2^31")]
     PacketSize(u32),
     /// OPEN_CONFIRMATION or OPEN_FAILURE refers to a channel with no pending OPEN.
-    #[error("channel {0} got an answer to OPEN, but waits for none")]
+    #[error("channel {0} received a response to OPEN, but has no pending OPEN")]
     UnaskedAnswer(u32),
 }
 

@@ -69,7 +69,7 @@ pub struct Machine {
     has_pending_timer: bool,
     /// How long channels have been queued since the application last called `accept`.
     unaccepted_for: Duration,
-    /// How long the output has been too full for replies.
+    /// How long the output has been too full to accept more control messages.
     output_full_for: Duration,
     /// Why the session ended, or `None` while it is open.
     reason: Option<SessionError>,

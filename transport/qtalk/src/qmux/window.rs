@@ -14,7 +14,7 @@ const PER_CHANNEL_WINDOW_BYTES: u32 = 8 << 10;
 /// How long a write waits for a window large enough for all of it. The write is then split, unless the peer's
 /// initial window was [`JS_WINDOW_BYTES`].
 const WHOLE_WAIT_MAX: Duration = Duration::from_secs(1);
-/// The initial window of qtalk-js, which cannot read a split frame.
+/// The initial window of qtalk-js, which cannot read an RPC frame that is split across DATA messages.
 const JS_WINDOW_BYTES: u32 = 1 << 30;
 
 /// The bytes that the receive windows of a session share.

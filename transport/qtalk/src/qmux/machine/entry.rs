@@ -9,6 +9,7 @@ use crate::qmux::window::{ReceiveWindow, SendWindow};
 #[derive(Debug)]
 pub(super) struct Entry {
     pub(super) stage: Stage,
+    /// Whether this side opened the channel.
     pub(super) is_opened_here: bool,
     /// The application has closed the channel. The entry is kept only until `unsent` is empty.
     pub(super) is_released: bool,

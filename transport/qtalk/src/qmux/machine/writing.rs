@@ -76,8 +76,8 @@ impl Machine {
         self.close_write(id);
     }
 
-    /// Takes the outgoing bytes, which are always complete messages. Call this only after the previous batch
-    /// is sent, because a full output is what applies backpressure to writers.
+    /// Takes the outgoing bytes, which are always complete messages. Call this only after the bytes from the
+    /// previous call are sent, because a full output is what applies backpressure to writers.
     pub fn take_output(&mut self) -> Bytes {
         let bytes = self.output.take();
         self.output_full_for = Duration::ZERO;

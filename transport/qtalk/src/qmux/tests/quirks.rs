@@ -9,6 +9,7 @@ use crate::{
     qmux::{ChannelId, Event, Machine, Message, Violation},
 };
 
+/// DATA, WINDOW_ADJUST, EOF and CLOSE for the first channel, which the tests send after it is closed.
 const LATE_MESSAGES: &str = "68 00000000 00000002 7a7a 67 00000000 00000001 69 00000000 6a 00000000";
 const CONFIRMATION: &str = "65 00000000 00000007 40000000 01000000";
 
