@@ -140,7 +140,7 @@ impl Store {
         if cx.epoch() < account.epoch {
             state.rejected_writes += 1;
             cx.discard_entity();
-            return Err("a later life has written".to_owned());
+            return Err("a later activation has written".to_owned());
         }
         *account = SavedAccount { epoch: cx.epoch(), receipts: receipts.clone() };
         Ok(())

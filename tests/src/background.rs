@@ -66,7 +66,7 @@ impl Background {
         assert!(served.is_ok(), "no call was served by {node} within thirty seconds: {}", self.tally);
     }
 
-    /// Waits until `more` further calls have succeeded.
+    /// Waits until `more` further calls have succeeded ("answered", as the tally calls it).
     ///
     /// # Panics
     /// Panics if that takes longer than thirty seconds.
@@ -81,7 +81,7 @@ impl Background {
         });
         assert!(
             answered.await.is_ok(),
-            "fewer than {more} calls were answered in thirty seconds: {}",
+            "fewer than {more} calls succeeded within thirty seconds: {}",
             self.tally
         );
     }

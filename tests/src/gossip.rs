@@ -162,7 +162,9 @@ mod named {
     pub(super) fn deserialize<'a, D: Deserializer<'a>>(deserializer: D) -> Result<Protocol, D::Error> {
         let name = String::deserialize(deserializer)?;
         let known = PROTOCOLS.into_iter().find(|(_, known)| *known == name);
-        known.map(|(protocol, _)| protocol).ok_or_else(|| D::Error::custom(format!("no protocol: {name}")))
+        known
+            .map(|(protocol, _)| protocol)
+            .ok_or_else(|| D::Error::custom(format!("unknown protocol: {name}")))
     }
 }
 

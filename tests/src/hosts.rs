@@ -48,7 +48,7 @@ pub fn enter() -> Error {
     };
     let mut unshare = Command::new("unshare");
     unshare.args(["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "--"]);
-    Error::new(unshare.arg(program).arg(INSIDE).exec()).context("unshare (util-linux) does not start")
+    Error::new(unshare.arg(program).arg(INSIDE).exec()).context("unshare (util-linux) failed to start")
 }
 
 /// Runs all scenarios, and prints their figures.
@@ -61,7 +61,7 @@ pub async fn run() -> Result<()> {
         biased;
         stopped = tokio::signal::ctrl_c() => Err(stopped.err().map_or_else(|| Error::msg("interrupted"), Error::new)),
         result = timeout(RUN_TIMEOUT, scenarios::run()) => {
-            result.with_context(|| format!("not done within {RUN_TIMEOUT:?}")).flatten()
+            result.with_context(|| format!("the scenarios did not finish within {RUN_TIMEOUT:?}")).flatten()
         }
     }
 }

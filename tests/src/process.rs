@@ -74,8 +74,8 @@ impl Process {
         Self::run(Command::new(binary).arg(data_dir).args([name, LONG_TIMEOUTS]), name).await
     }
 
-    /// Starts `binary` as the node `name`, which makes an endless call to the method `shape` of
-    /// [`shapes`](crate::shapes).
+    /// Starts `binary` as the node `name`, which makes an endless call to a method of
+    /// [`shapes`](crate::shapes). `shape` is the name of that method.
     ///
     /// # Errors
     /// See [`start`](Self::start).
@@ -88,7 +88,7 @@ impl Process {
         command.env(ROLE, "endpoint").stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = Subprocess::start(command);
         let first_line = child.read_line().await;
-        ensure!(first_line.as_deref() == Some(READY), "{name} said {first_line:?}");
+        ensure!(first_line.as_deref() == Some(READY), "{name} printed {first_line:?} instead of `{READY}`");
         Ok(Self { child })
     }
 

@@ -212,7 +212,7 @@ fn start(data_dir: &Path, number: usize, report_sender: mpsc::Sender<CountReport
     let mut command = Command::new(std::env::current_exe()?);
     command.arg(MEMBER).arg(data_dir).arg(format!("node-{number}"));
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
-    let mut child = command.spawn().context("a node does not start")?;
+    let mut child = command.spawn().context("a node failed to start")?;
     let (stdin, stdout) = (child.stdin.take(), child.stdout.take());
     let mut lines = BufReader::new(stdout.context("the output is not piped")?).lines();
     crate::spawn(async move {
@@ -262,7 +262,8 @@ fn cpu_time(members: &[Member]) -> Result<Duration> {
         // Skip the program name, which is in brackets and may contain spaces.
         let fields = stat.rsplit_once(')').context("no program name")?.1;
         let fields: Vec<_> = fields.split_whitespace().collect();
-        let field = |at: usize| fields.get(at).context("too few fields")?.parse::<u64>().context("no number");
+        let field =
+            |at: usize| fields.get(at).context("too few fields")?.parse::<u64>().context("not a number");
         Ok(field(11)? + field(12)?)
     };
     let ticks = members.iter().map(ticks).sum::<Result<u64>>()?;

@@ -138,7 +138,7 @@ pub async fn query(control: &mut Channel, question: &serde_json::Value) -> Resul
     let (kind, response) = read_frame(control).await?.context("the control channel ended")?;
     ensure!(kind == kind::CONTROL, "a frame of kind {kind:#04x} on the control channel");
     // The JSON is the last field of the response.
-    let begin = response.iter().position(|byte| *byte == b'{').context("an answer without JSON")?;
+    let begin = response.iter().position(|byte| *byte == b'{').context("a response without JSON")?;
     Ok(serde_json::from_slice(&response[begin..])?)
 }
 
@@ -175,7 +175,8 @@ pub fn hello(protocol: u8, mesh: &str) -> Vec<u8> {
     [&[0x08, protocol][..], &text(2, mesh), &text(3, "stranger"), &[0x20, 1]].concat()
 }
 
-/// Encodes the announcement that the sender has the revocation list with this number.
+/// Encodes the announcement that the sender has the revocation list of the CA `authority` with this sequence
+/// number.
 #[must_use]
 pub fn list_announcement(authority: NodeId, number: u64) -> Bytes {
     let mut list = field(1, authority.as_bytes());

@@ -162,6 +162,7 @@ async fn run_scenario(scenario: Scenario, connect: impl FnOnce(MeshBuilder) -> M
     });
     let mesh = Arc::new(connect(builder).build().await);
     let callers = (0..scenario.callers).map(|number| callers::run(&mesh, &scenario, number));
+    // `play` injects each fault of the plan at its time, while the callers run.
     join(mesh.play(&scenario.plan), join_all(callers)).await;
     // `mend` repairs all faults, and returns how long the directories then take to converge.
     let agreed_after = mesh.mend().await.as_secs_f64();
@@ -204,7 +205,7 @@ async fn probe(mesh: &Mesh, number: usize) -> Option<String> {
         mesh.ledger().call(CallKind::Idempotent, limit, |id| client.read(id, 0).timeout(limit)).await;
     result
         .err()
-        .map(|failure| format!("node {number} gets no answer after all faults were repaired: {failure}"))
+        .map(|failure| format!("node {number} gets no response after all faults were repaired: {failure}"))
 }
 
 /// Checks that no node acknowledges a one-way send that was never accepted, or counts a send as handled when

@@ -75,8 +75,8 @@ pub fn session_age(node: &Node, peer: &str) -> Option<Duration> {
         .map(|session| Duration::from_millis(session.up_ms))
 }
 
-/// Reads events until `wanted` is true for one of them. Returns the events that were read and whose kind is
-/// in `kinds`. The wanted event is included if its kind is.
+/// Reads events until `wanted` is true for one of them. Returns all events up to and including that event,
+/// filtered to the kinds in `kinds`.
 ///
 /// # Panics
 /// If no such event arrives within thirty seconds, or the node stops first.

@@ -139,11 +139,11 @@ fn nodes(text: &str) -> anyhow::Result<usize> {
 fn protocol(text: &str) -> anyhow::Result<Protocol> {
     let known = PROTOCOLS.into_iter().find(|(_, name)| *name == text);
     let (protocol, _) =
-        known.with_context(|| format!("`{text}` is not a protocol; there are chitchat and pulse"))?;
+        known.with_context(|| format!("`{text}` is not a protocol; use chitchat or pulse"))?;
     Ok(protocol)
 }
 
 fn preset(text: &str) -> anyhow::Result<Preset> {
     let known = Preset::ALL.into_iter().find(|preset| preset.name() == text);
-    known.with_context(|| format!("`{text}` is not a preset; there are local, lan and wan"))
+    known.with_context(|| format!("`{text}` is not a preset; use local, lan or wan"))
 }

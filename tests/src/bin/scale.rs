@@ -32,7 +32,8 @@ async fn main() -> anyhow::Result<()> {
     let mut is_json = false;
     while let Some(argument) = arguments.next() {
         let mut value = || arguments.next().with_context(|| format!("{argument} needs a value"));
-        let seconds = |text: String| text.parse().map(Duration::from_secs).context("a number of seconds");
+        let seconds =
+            |text: String| text.parse().map(Duration::from_secs).context("expected a number of seconds");
         match argument.as_str() {
             MEMBER => return scale::member(&value()?, &value()?).await,
             "--nodes" => plan.nodes = value()?.parse().context("--nodes needs a number")?,
@@ -45,7 +46,7 @@ async fn main() -> anyhow::Result<()> {
         }
     }
     if !(3..=NODES_MAX).contains(&plan.nodes) {
-        bail!("--nodes is 3 to {NODES_MAX}");
+        bail!("--nodes must be between 3 and {NODES_MAX}");
     }
     let figures = scale::measure(plan).await?;
     let shown = if is_json { serde_json::to_string(&figures)? } else { figures.to_string() };

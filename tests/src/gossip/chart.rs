@@ -25,7 +25,7 @@ const WIDTHS: [u32; 2] = [1, 3];
 
 type Area<'a> = DrawingArea<SVGBackend<'a>, Shift>;
 
-/// One line in each diagram.
+/// One line in each of the two charts: the figures of one protocol with one preset.
 struct Line<'a> {
     label: String,
     style: ShapeStyle,

@@ -111,7 +111,7 @@ impl ServeArgs {
         let stderr_text = || fs::read_to_string(self.log()).unwrap_or_default();
         ensure!(
             first_line.is_some_and(|first_line| first_line.contains(&url)),
-            "{name} does not start: {}",
+            "{name} failed to start: {}",
             stderr_text()
         );
         Ok(process)

@@ -20,7 +20,7 @@ pub(super) fn run_tool(line: &str) -> Result<String> {
     let mut words = line.split_whitespace();
     let program = words.next().context("the command line is empty")?;
     let output = Command::new(program).args(words).output();
-    let output = output.with_context(|| format!("{program} does not start"))?;
+    let output = output.with_context(|| format!("{program} failed to start"))?;
     let stderr_text = String::from_utf8_lossy(&output.stderr);
     ensure!(output.status.success(), "`{line}` ended with {}: {}", output.status, stderr_text.trim());
     Ok(String::from_utf8(output.stdout)?)

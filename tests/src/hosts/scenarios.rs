@@ -49,7 +49,7 @@ async fn all(world: &mut World, started_at: Instant) -> Result<()> {
         print("three hosts start", &[("all know each other", world.until_converged(started_at).await?)])
     };
     // `unless_disturbed` runs a scenario, and marks its failure as inconclusive if the machine paused.
-    unless_disturbed("the hosts meet", starts).await?;
+    unless_disturbed("the hosts discover each other", starts).await?;
     sleep(OBSERVATION_PERIOD).await;
     unless_disturbed("a host is cut off", isolate_a(world)).await?;
     let one_way = cut_link_between_a_and_b(world, "what b sends to a is lost", &[(B, A)]);
@@ -80,7 +80,7 @@ async fn isolate_a(world: &World) -> Result<()> {
     ensure!(calls.served_after(all_detected).is_empty(), "calls succeeded during the partition: {calls}");
     print("a is cut off from b and c", &[("a knows", a_detected), ("all know", all_detected)])?;
     print_calls(&calls)?;
-    ensure!(all_detected <= PARTITION_DETECTION_MAX, "it took {all_detected:?} to notice");
+    ensure!(all_detected <= PARTITION_DETECTION_MAX, "detecting the partition took {all_detected:?}");
     heal(world, "a is back").await
 }
 
@@ -126,7 +126,7 @@ async fn heal(world: &World, what: &str) -> Result<()> {
 /// out.
 async fn block_udp(world: &mut World) -> Result<()> {
     let blocked = world.block_udp()?;
-    let moved = world.until(blocked, "all sessions take TCP", |world| world.all_sessions_use("tcp")).await?;
+    let moved = world.until(blocked, "all sessions use TCP", |world| world.all_sessions_use("tcp")).await?;
     let on_tcp_since = Instant::now();
     world.hosts[C].restart().await?;
     let joined =
@@ -134,7 +134,7 @@ async fn block_udp(world: &mut World) -> Result<()> {
     sleep(OBSERVATION_PERIOD).await;
     let unblocked_at = world.heal()?;
     let quic_restored_after =
-        world.until(unblocked_at, "all sessions take QUIC", |world| world.all_sessions_use("quic")).await?;
+        world.until(unblocked_at, "all sessions use QUIC", |world| world.all_sessions_use("quic")).await?;
     sleep(OBSERVATION_PERIOD).await;
     let calls = world.callers.since(on_tcp_since)?;
     print(
@@ -197,7 +197,7 @@ async fn revoke(world: &mut World) -> Result<()> {
     calls.check_all_succeeded()?;
     ensure!(
         all_detected.max(cut) <= REVOCATION_DELAY_MAX,
-        "it took {all_detected:?}, and {cut:?} for the stream"
+        "removing c took {all_detected:?}, and ending its stream took {cut:?}"
     );
     ensure!(is_c_removed(world), "c came back");
     let reissued_at = Instant::now();
@@ -223,7 +223,7 @@ async fn kill(world: &mut World) -> Result<()> {
     )?;
     print_calls(&calls)?;
     calls.check_all_succeeded()?;
-    ensure!(all_detected <= KILL_DETECTION_MAX, "it took {all_detected:?} to notice");
+    ensure!(all_detected <= KILL_DETECTION_MAX, "detecting the kill took {all_detected:?}");
     ensure!(is_b_removed(world), "b came back");
     Ok(())
 }

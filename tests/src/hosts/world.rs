@@ -98,13 +98,14 @@ impl World {
         self.hosts[host].restart().await
     }
 
-    /// Opens a `clock.Clock` stream through one host, served by another. The returned task yields the time at
-    /// which the stream ended.
+    /// Opens a `clock.Clock` stream that goes through the host `through` and is served by the host
+    /// `served_by`. The returned task yields the time at which the stream ended.
     pub(super) async fn stream(&self, through: usize, served_by: usize) -> Result<JoinHandle<Instant>> {
         let through: Address = self.hosts[through].url().parse()?;
         let mut client = ControlClient::connect(&through, &self.client_identity, CLIENT_NAME).await?;
         let methods = client.methods("clock.Clock", RESPONSE_TIMEOUT).await??;
         let ticks = methods.into_iter().find(|method| method.name == "ticks").context("no method ticks")?;
+        // Timeouts: one for the response that opens the stream, and none between its items.
         let times = StreamTimes { answer: RESPONSE_TIMEOUT, idle: None };
         for _ in 0..STREAMS_MAX {
             let opened = client.call_with_streams(&ticks, &json!({ "every_ms": 10 }), None, times).await?;
@@ -118,7 +119,7 @@ impl World {
                 }));
             }
         }
-        bail!("{} serves no stream", self.hosts[served_by].name())
+        bail!("none of the streams was served by {}", self.hosts[served_by].name())
     }
 
     /// Drops all packets from the first to the second host of each pair. Returns the time at which all links
@@ -153,7 +154,7 @@ impl World {
         })
     }
 
-    /// Heals all links. Returns the time at which it started.
+    /// Heals all links. Returns the time just before the first link was healed.
     pub(super) fn heal(&self) -> Result<Instant> {
         let now = Instant::now();
         for host in &self.hosts {

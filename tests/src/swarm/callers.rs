@@ -52,7 +52,8 @@ pub(super) async fn run(mesh: &Mesh, scenario: &Scenario, number: usize) {
 struct Caller<'a> {
     ledger: &'a Ledger,
     client: WorkClient,
-    /// Whether its node may call the protected methods.
+    /// Whether the caller's node may call the protected methods, which only some nodes are authorized to
+    /// call.
     is_trusted: bool,
 }
 
@@ -97,11 +98,11 @@ impl Caller<'_> {
         let refused = failed.as_ref().is_some_and(|failure| failure.reason() == Reason::Refused);
         match &failed {
             None if !is_trusted => {
-                ledger.violate("a protected method answered a caller without the right to call it")
+                ledger.violate("a protected method accepted a call from an unauthorized node")
             }
             Some(failure) if refused && (*is_trusted || failure.outcome() != Outcome::NotExecuted) => {
                 ledger.violate(format!(
-                    "a protected method refused a caller (who may call it: {is_trusted}): {failure}"
+                    "a protected method refused a caller (authorized: {is_trusted}): {failure}"
                 ));
             }
             _ => {}

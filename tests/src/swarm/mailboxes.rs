@@ -1,11 +1,11 @@
-//! The third mesh of a swarm run: mailbox nodes join and leave, and are killed or paused while they hand
-//! mailboxes over.
+//! The third mesh of a swarm run: members (nodes that serve mailboxes) join and leave, and are killed or
+//! paused while they hand mailboxes over.
 //!
 //! - **Safety.** Every message with a receipt is delivered, first deliveries are in order, and no message is
 //!   delivered after its acknowledgement. The access rule for senders always holds.
-//! - **Availability.** A mailbox responds if all of its rows are on one healthy node. The exception is a
-//!   handover in which the other node failed after a batch of rows was sent and before it was confirmed. The
-//!   healthy node then cannot know that it has all rows.
+//! - **Availability.** A mailbox responds if all of its stored rows are on one healthy node. There is one
+//!   exception: during a handover, the other node may fail after a batch of rows was sent but before the
+//!   batch was confirmed. The healthy node then cannot know that it has all rows.
 //! - **Recovery.** When all members are back, no mailbox stays half moved.
 
 mod disk;
@@ -47,6 +47,7 @@ struct Cluster {
     members: Arc<Mutex<BTreeSet<usize>>>,
     /// The mailbox client of `node-0`, which owns all mailboxes.
     owner: Mailboxes,
+    /// The senders and the receiver of each mailbox.
     mailboxes: Vec<Traffic>,
 }
 

@@ -42,7 +42,7 @@ pub trait Work {
 
 #[derive(Clone, Debug)]
 pub(super) struct Worker {
-    /// The node's place in the test mesh, through which a fault can slow down the handlers.
+    /// Identifies the node in the test mesh. The handlers read from it whether a fault slows the node down.
     site: Site,
     ledger: Ledger,
     /// One call in this many panics.
@@ -125,6 +125,7 @@ impl Work for Worker {
     }
 
     async fn step(&self, id: u64, client: String, number: u64, millis: u64) -> u64 {
+        // `in_order` records a violation if the numbers from this client do not increase.
         self.ledger.in_order(&client, number);
         self.work_or_panic(id, millis).await
     }

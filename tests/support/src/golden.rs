@@ -25,10 +25,10 @@ pub const TIME: u64 = 1_800_000_000;
 /// Explains what to do about a difference.
 const ADVICE: &str = "\
 These bytes are what other versions and other implementations of the protocol send and expect. If you did not mean to
-change them, the code is wrong: leave docs/protocol/vectors.txt alone. If you did, then say so: a field that old nodes skip needs
-a new vector and its line in docs/protocol/nodes.md or docs/protocol/gossip.md; what an old node would misread raises PROTOCOL
-in runtime/src/wire/messages.rs, changes the vector here and its example on those pages, and stands under `Changed` in
-CHANGELOG.md.";
+change them, the code is wrong: leave docs/protocol/vectors.txt alone. If the change is intended, document it. For a field
+that old nodes skip, add a vector, and describe it in docs/protocol/nodes.md or docs/protocol/gossip.md. For a change that old
+nodes would misread, raise PROTOCOL in runtime/src/wire/messages.rs, update the vector and its example on those pages, and add
+an entry under `Changed` in CHANGELOG.md.";
 
 /// All vectors of a section, by name.
 ///
@@ -153,6 +153,6 @@ mod tests {
         bytes.push(0);
         let compared = std::panic::catch_unwind(|| compare("transport", [(name.as_str(), bytes.clone())]));
         let message = *compared.unwrap_err().downcast::<String>().unwrap();
-        assert!(message.contains(&name) && message.contains("raises PROTOCOL"), "{message}");
+        assert!(message.contains(&name) && message.contains("raise PROTOCOL"), "{message}");
     }
 }

@@ -45,7 +45,7 @@ pub async fn run(mut command: Command, input: &[u8]) -> ProcessOutput {
     // A write error is ignored, because a program that reads no input may have exited already.
     let _exited = child.stdin.take().expect("the input is piped").write_all(input).await;
     let output = timeout(STEP_TIMEOUT, child.wait_with_output()).await;
-    let output = output.unwrap_or_else(|_| panic!("{command:?} does not exit")).expect("the output is read");
+    let output = output.unwrap_or_else(|_| panic!("{command:?} did not exit")).expect("the output is read");
     let text = |bytes| String::from_utf8(bytes).expect("the output is UTF-8");
     ProcessOutput {
         code: output.status.code().unwrap_or(-1),
@@ -73,7 +73,7 @@ pub fn signal(id: u32, name: &str) {
 }
 
 fn spawn(command: &mut Command) -> Child {
-    command.kill_on_drop(true).spawn().unwrap_or_else(|error| panic!("{command:?} does not start: {error}"))
+    command.kill_on_drop(true).spawn().unwrap_or_else(|error| panic!("{command:?} failed to start: {error}"))
 }
 
 // === impl Subprocess ===

@@ -18,7 +18,8 @@ fn graphs() -> Vec<(&'static Crate, Graph)> {
     CRATES.iter().map(|each| (each, graph(&sources(&packages, &[each.name])))).collect()
 }
 
-/// The position and the name of a module's layer: the longest entry that is the module or one of its ancestors.
+/// The position and the name of a module's layer. That layer is the longest entry of `layers` that names the
+/// module or one of its ancestors.
 fn layer_of(layers: &[&'static str], module: &str) -> Option<(usize, &'static str)> {
     let contains =
         |layer: &str| module.strip_prefix(layer).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));

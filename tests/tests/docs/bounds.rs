@@ -132,7 +132,8 @@ fn settings() -> BTreeMap<(String, String), Defaults> {
     settings
 }
 
-/// The libraries' top-level constants: paths such as `::runtime::config::TIMEOUT_MAX`, and expressions.
+/// The path and the value expression of each top-level constant of the libraries. A path looks like
+/// `::runtime::config::TIMEOUT_MAX`.
 fn constants() -> Vec<(String, String)> {
     let mut constants = Vec::new();
     let mut directories =

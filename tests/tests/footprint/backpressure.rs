@@ -103,7 +103,7 @@ async fn a_consumer_two_hops_away_that_does_not_read_stops_the_producer() -> Res
         peak_growth / 1024
     );
     ensure!(peak_growth < GROWTH_MAX, "memory grew by {peak_growth} bytes");
-    ensure!(produced < ITEMS / 50, "{produced} items were drawn though none was read");
+    ensure!(produced < ITEMS / 50, "{produced} items were produced although none was read");
     sleep(millis(500)).await;
     ensure!(producer.produced.load(Relaxed) - produced_before == produced, "the producer was not blocked");
 

@@ -109,8 +109,8 @@ async fn a_peer_without_a_certificate_uses_less_than_a_megabyte() -> Result<()> 
     target.process.shut_down().await
 }
 
-/// A member opens as many channels as allowed, starts a maximum-size call on each, finishes none, and reads
-/// nothing.
+/// A member of the mesh (a peer with a valid certificate) opens as many channels as allowed, starts a
+/// maximum-size call on each, finishes none, and reads nothing.
 #[tokio::test]
 async fn a_member_uses_no_more_memory_than_its_limit() -> Result<()> {
     // The limits of `QuicConfig::local`, and the allowance per channel from docs/reference/limits.md.
@@ -131,7 +131,7 @@ async fn a_member_uses_no_more_memory_than_its_limit() -> Result<()> {
         let end = Instant::now() + secs(40);
         while opened < CHANNELS - 1 && Instant::now() < end {
             let mut channel = open(&*session, request.clone()).await?;
-            let (kind, _) = read_frame(&mut channel).await?.context("no answer")?;
+            let (kind, _) = read_frame(&mut channel).await?.context("no response")?;
             ensure!(kind == kind::OPENED, "the channel was refused");
             opened += 1;
             held.push(channel);
@@ -181,7 +181,7 @@ async fn unread_responses_stay_within_their_memory_limit() -> Result<()> {
         let mut held = Vec::new();
         for _ in 0..CHANNELS {
             let mut channel = open(&*session, request.clone()).await?;
-            let (kind, _) = read_frame(&mut channel).await?.context("no answer")?;
+            let (kind, _) = read_frame(&mut channel).await?.context("no response")?;
             ensure!(kind == kind::OPENED, "the channel was refused");
             channel.writer.write_all(calls.clone().into()).await?;
             held.push(channel);
@@ -192,9 +192,9 @@ async fn unread_responses_stay_within_their_memory_limit() -> Result<()> {
         let (session, _control) = bystander.introduce("dev").await?;
         let whoami = open_request("tests.Work", "msgpack", &[("whoami", "whoami() -> String")]);
         let mut channel = open(&*session, frame(kind::OPEN, &whoami)).await?;
-        read_frame(&mut channel).await?.context("no answer")?;
+        read_frame(&mut channel).await?.context("no response")?;
         channel.writer.write_all(frame(kind::CALL, &[0, 0, 0x90, 0x4e, 0x90])).await?;
-        let (_, response) = timeout(secs(5), read_frame(&mut channel)).await??.context("no answer")?;
+        let (_, response) = timeout(secs(5), read_frame(&mut channel)).await??.context("no response")?;
         ensure!(response[..2] == [0, 0], "the bystander's call failed: {response:?}");
         Ok(())
     };
@@ -223,10 +223,10 @@ async fn finished_large_calls_release_their_memory() -> Result<()> {
         let mut held = Vec::new();
         for _ in 0..CHANNELS {
             let mut channel = open(&*session, frame(kind::OPEN, &whoami)).await?;
-            let (kind, _) = read_frame(&mut channel).await?.context("no answer")?;
+            let (kind, _) = read_frame(&mut channel).await?.context("no response")?;
             ensure!(kind == kind::OPENED, "the channel was refused");
             channel.writer.write_all(large.clone()).await?;
-            let (_, refused) = read_frame(&mut channel).await?.context("no answer")?;
+            let (_, refused) = read_frame(&mut channel).await?.context("no response")?;
             ensure!(refused[..2] == [0, 2], "expected an error for undecodable arguments: {refused:?}");
             held.push(channel);
         }

@@ -190,7 +190,7 @@ async fn denied_calls_that_a_peer_sends_anyway_are_refused_and_counted() {
     assert_eq!(opened, kind::OPENED);
     assert!(
         String::from_utf8_lossy(&response).contains("may not call tests.Vault/knock"),
-        "the response to the opening names the denied method"
+        "the response to the OPEN frame names the denied method"
     );
     let knock = |count| -> Bytes { vec![frame(kind::ONE_WAY, &[0, 0x90]); count].concat().into() };
     channel.writer.write_all(knock(3)).await.unwrap();
@@ -231,7 +231,7 @@ async fn call_as_cli_on_channel(mesh: &TestMesh, node: &str, method: &str) -> St
     let cli_client = Stranger::cli_client_in_memory(&mesh.network, &mesh.identity, node).unwrap();
     let (session, _control) = cli_client.introduce("tests").await.unwrap();
     let request = open_request("tests.Vault", "json", &[(method, "")]);
-    // The request claims to come from another caller. It gives the node a second to find an
+    // The request claims to come from another caller, `ops`. It also gives the node a second to find an
     // endpoint.
     let forged_caller =
         [&[0x2a, 0x17, 0x0a, 0x10][..], &[7; 16], &[0x12, 0x03], b"ops", &[0x20, 0xe8, 0x07]].concat();

@@ -186,8 +186,8 @@ async fn a_node_that_saturates_its_link_stays_alive_and_its_gossip_arrives() {
         let reading: Vec<_> = streams.into_iter().map(|stream| spawn(count(stream))).collect();
         let is_offered = || !mesh.node(1).directory().snapshot().endpoints("tests.Files").is_empty();
         for _ in 0..40 {
-            // Sending one piece of each stream takes 200 ms in total, and the first call needs two round
-            // trips.
+            // Over this link, sending one piece of each of the 16 streams takes 200 ms in total. The first
+            // call needs two round trips, so the timeout allows 500 ms.
             timeout(millis(500), client.sent()).await.expect("the streams do not delay a call").unwrap();
             assert!(is_offered());
             sleep(millis(100)).await;

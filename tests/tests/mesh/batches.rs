@@ -17,7 +17,7 @@ pub(crate) enum Step {
     Waits,
     /// Takes 10 µs without waiting.
     Computes,
-    /// Records how many of the service's slots are in use.
+    /// Records how many of the service's queue slots are in use.
     CountsSlots,
     Panics,
     /// Starts a call to `tests.Faulty` and drops it, without returning that call's share of the retry budget.
@@ -390,7 +390,7 @@ async fn quick_calls_are_batched_to_one_endpoint_and_slow_calls_are_spread() {
     }
     assert!(
         (90..=510).contains(&calls_at_second),
-        "one endpoint got nearly all groups: {calls_at_second} of 600"
+        "one endpoint got nearly all batches: {calls_at_second} of 600"
     );
     TestMesh::shut_down(nodes).await;
 }

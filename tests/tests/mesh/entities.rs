@@ -285,7 +285,7 @@ async fn a_partition_may_cause_two_activations_and_the_store_rejects_the_older_o
     // `pay_safely` saves the payment immediately.
     at_other_node.pay_safely(2).await.unwrap();
     let refused = at_owner.pay_safely(3).await.unwrap_err().to_string();
-    assert!(refused.contains("a later life has written"), "{refused}");
+    assert!(refused.contains("a later activation has written"), "{refused}");
     assert_eq!((store.rejected_writes(), store.receipts("ada").len()), (1, 1));
     mesh.heal();
     // `agree` waits for membership to converge.

@@ -11,7 +11,7 @@ use qmesh_transport::{StdioEndpoint, StreamConfig};
 
 #[tokio::main]
 pub(crate) async fn main() -> Result<()> {
-    let data_dir = env::args().nth(1).context("the argument is a data directory")?;
+    let data_dir = env::args().nth(1).context("expected a data directory")?;
     let credentials = Identity::dev(data_dir)?.credentials("child")?;
     let endpoint = StdioEndpoint::of_parent(credentials, StreamConfig::local())?;
     #[expect(clippy::print_stdout, reason = "checks that printing does not corrupt the session")]

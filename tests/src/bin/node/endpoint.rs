@@ -19,7 +19,8 @@ use tokio::io::{AsyncBufReadExt as _, BufReader, stdin};
 #[tokio::main(flavor = "current_thread")]
 pub(crate) async fn main() -> Result<()> {
     let mut arguments = std::env::args().skip(1);
-    let (data_dir, name) = arguments.next().zip(arguments.next()).context("a data directory and a name")?;
+    let (data_dir, name) =
+        arguments.next().zip(arguments.next()).context("expected a data directory and a name")?;
     let mut builder = Node::builder(name).identity(Identity::dev(data_dir)?).config(Config::local());
     let mut shape = None;
     for word in arguments {

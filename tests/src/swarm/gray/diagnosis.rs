@@ -34,7 +34,8 @@ pub(super) async fn check_findings_clear(mesh: &Mesh) -> Option<String> {
     }
 }
 
-/// Checks that each persistent fault of an episode appears in a finding. Queries a node that is not isolated.
+/// Checks that each persistent fault of an episode (faults that start and end together) appears in a finding.
+/// Queries a node that is not isolated.
 pub(super) async fn check_reported(mesh: &Mesh, episode: &Episode) -> Vec<String> {
     let is_connected = |node| (0..mesh.len()).any(|other| other != node && episode.connects(node, other));
     let observer = (0..mesh.len()).rev().find(|node| is_connected(*node));
@@ -56,7 +57,7 @@ async fn unreported(mesh: &Mesh, episode: &Episode, observer: usize) -> Vec<Stri
     let reported: Vec<_> = findings.iter().map(|finding| &finding.what).collect();
     unreported
         .map(|gray_fault| {
-            format!("diagnosis: node {observer} does not report {gray_fault:?}, but {reported:?}")
+            format!("diagnosis: node {observer} does not report {gray_fault:?}; it reports {reported:?}")
         })
         .collect()
 }

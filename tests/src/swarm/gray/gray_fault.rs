@@ -1,4 +1,5 @@
-//! The faults of an episode: how each is injected, the traffic that it needs, and the nodes that it affects.
+//! The gray faults (partial failures, such as a node that hangs): how each is injected, the traffic that it
+//! needs, and the nodes that it affects.
 
 use std::{future::pending, num::NonZeroU64};
 

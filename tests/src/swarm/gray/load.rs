@@ -152,7 +152,7 @@ impl<'a> Load<'a> {
         let violations = tallies.iter().filter_map(|(service, Tally { calls, failures })| {
             let (failed, first) = (failures.len() as u64, failures.first()?);
             (failed * CALLS_PER_FAILURE > *calls).then(|| {
-                format!("availability: {failed} of {calls} calls of {service} failed, the first {first}")
+                format!("availability: {failed} of {calls} calls of {service} failed; first failure: {first}")
             })
         });
         violations.collect()

@@ -1,4 +1,5 @@
-//! The recovery check: after a repair, everything responds, and with current state.
+//! The recovery check: after a repair, every instance and every key responds, and the responses have current
+//! state.
 
 use qmesh::{ServiceClient as _, testing::Mesh};
 

@@ -27,7 +27,7 @@ pub(super) trait Stock {
 
 #[derive(Clone, Debug)]
 pub(super) struct StockService {
-    /// The node's place in the test mesh, through which faults are injected into the handlers.
+    /// Identifies the node in the test mesh. The handlers read the node's injected faults from it.
     site: Site,
     /// How long `level` takes.
     work: Duration,

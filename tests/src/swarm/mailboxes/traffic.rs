@@ -30,7 +30,8 @@ pub(super) struct Traffic {
 }
 
 impl Traffic {
-    /// Creates a mailbox to which only its owner may send, with a backlog of messages of this size.
+    /// Creates a mailbox to which only its owner may send, and fills it with `backlog` messages of `bytes`
+    /// bytes each.
     pub(super) async fn begin(name: String, owner: &Mailboxes, backlog: u32, bytes: usize) -> Self {
         owner.configure(&name, Settings::default().sender("node/shop")).await.expect("the mesh is healthy");
         for number in 0..backlog {
@@ -66,7 +67,8 @@ impl Traffic {
         join(send, receive).await;
     }
 
-    /// Handles one batch. Returns whether it had a message.
+    /// Fetches one batch of messages, and checks and acknowledges each. Returns whether the batch had any
+    /// message.
     async fn receive(&self, owner: &Mailboxes) -> Result<bool, MailboxError> {
         let batch = owner.fetch(Receive::of(&self.name), Duration::ZERO).await?;
         let handle = async |delivery: Delivery| {

@@ -15,7 +15,7 @@ pub struct Pooler<'a> {
 }
 
 impl<'a> Pooler<'a> {
-    /// Starts a pooler that uses up to `connections` to the server in rotation.
+    /// Starts a pooler that opens up to `connections` connections to the server, and uses them in rotation.
     ///
     /// # Panics
     /// If PgBouncer is not installed, or does not start.
