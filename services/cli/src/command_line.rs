@@ -40,7 +40,9 @@ pub(crate) fn parse() -> Result<Parsed, ExitCode> {
         Ok(Parsed { args, settings: read.settings })
     });
     parsed.map_err(|refused| match refused {
+        // The arguments are invalid, or request help.
         Refused::Words(error) => print_error(*error, command, &words),
+        // The environment or the settings file is invalid.
         Refused::Settings(error) => {
             let words: Vec<_> = words.iter().filter_map(|word| word.to_str()).collect();
             let output = if wants_json(&words) { OutputFormat::Json } else { OutputFormat::Table };

@@ -139,8 +139,8 @@ impl Target {
             Ok(_other) => None,
             Err(tried) => refusal(&tried, "runs here, at"),
         };
-        // Other nodes may know another address for this node. If that fails too, report the refusal, which is
-        // more useful than "unknown node".
+        // Other nodes may know another address for this node. If connecting through them fails too, report
+        // the refusal, which is more useful than "unknown node".
         match (self.connect_through_directory(caller, name, last_address).await, refusal) {
             (Err(_), Some(refusal)) => Err(refusal.into()),
             (found, _) => found,

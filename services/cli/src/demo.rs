@@ -3,9 +3,9 @@
 //!
 //! This process starts three workers. Each is a separate process and node, with a service that counts words.
 //! This process calls the service by name, once per batch of lines. Midway, it kills one worker with SIGKILL
-//! and starts a new one. Then it makes another worker fail every call until that worker is ejected
-//! (`gray_failure`). Finally, it checks the sum of the responses against its own count, and the responses
-//! against the workers' records.
+//! and starts a new one. Then it makes another worker fail every call until the load balancer ejects that
+//! worker (`gray_failure`). Finally, it checks the sum of the responses against its own count, and the
+//! responses against the files in which the workers record their batches.
 //!
 //! In reading order: `input` is the text, `words` the service, `worker` a worker process and `record` its
 //! file. `processes` starts and kills workers, `run` is the main loop, and `ledger` tracks the calls.

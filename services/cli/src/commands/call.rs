@@ -136,6 +136,7 @@ async fn call_service(
     let result = match method {
         Some(method) if method.upload || method.download => {
             check_key(args.by_key.as_ref(), &method)?;
+            // `answer` is the timeout for the response.
             let times = StreamTimes { answer: time_limit, idle: args.idle };
             streams::run(&client, &method, &arguments, times, output).await
         }

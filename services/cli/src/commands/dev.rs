@@ -82,6 +82,7 @@ pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> a
     hosting::finish_announcement(&process.log.buffer, output)?;
     tokio::select! {
         () = signals::work_until_signal(&node, &mut signals, || {}, pending()) => {}
+        // A qtalk peer on standard input has disconnected.
         () = hosting::input_ended(gateway.as_ref()) => {}
     }
     Ok(signals::shut_down(&node, signals).await)
@@ -106,6 +107,7 @@ async fn start(
     }
     let node = started.map_err(Problem::from)?;
     let console = console.map(|console| console.open(&node)).transpose()?.flatten();
+    // `true`: the gateway trusts callers on the loopback interface.
     let gateway = gateway.open(&node, true).await?;
     StartupSummary::new(&plan, &Stock::ALL.map(Stock::name), &node, console.as_ref(), gateway.as_ref())
         .announce(output)?;

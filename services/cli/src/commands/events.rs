@@ -159,6 +159,7 @@ fn line(entry: &Happened, columns: &Columns, colours: bool) -> String {
         columns.gap(0, &entry.node),
         coloured(&entry.event.to_string(), shade, colours)
     );
+    // `left_out` counts the earlier events of this kind that rate limiting dropped.
     if entry.left_out > 0 {
         let left_out = format!(" (and {} more of this kind before)", entry.left_out);
         line.push_str(&coloured(&left_out, Shade::Faint, colours));

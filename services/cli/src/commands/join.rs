@@ -63,7 +63,7 @@ fn problem(error: JoinError) -> Problem {
             "check that these addresses are reachable over UDP; you can retry with this token until it expires\n\
              or create a token for other nodes: qmesh ca invite NAME --node HOST:PORT",
         ),
-        JoinError::OtherMesh { .. } => Problem::new(Exit::Failed, what).hint("--data-dir DIR"),
+        JoinError::OtherMesh { .. } => Problem::new(Exit::Failed, what).hint("name one with --data-dir DIR"),
         _ => Problem::new(Exit::Failed, what),
     }
 }

@@ -217,7 +217,7 @@ impl OutcomeCounts {
                 self.log(&kind, &failure);
                 kind
             }
-            Ok(None) => "cancelled at the end, since no node served the service".to_owned(),
+            Ok(None) => "cancelled at shutdown, since no node served the service".to_owned(),
             Err(panic) => panic.to_string(),
         };
         self.failed += 1;

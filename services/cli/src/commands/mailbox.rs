@@ -180,9 +180,9 @@ async fn call_once<T: serde::de::DeserializeOwned>(
     arguments: serde_json::Value,
 ) -> anyhow::Result<T> {
     let mut connection = MailboxConnection::open(target).await?;
-    let answer = connection.call(method, &arguments).await;
+    let response = connection.call(method, &arguments).await;
     connection.close().await;
-    answer
+    response
 }
 
 fn print_count(count: usize, verb: &str, output: OutputFormat) -> anyhow::Result<()> {

@@ -61,6 +61,7 @@ pub(crate) async fn run(target: Target, output: OutputFormat) -> anyhow::Result<
 
 /// If the session to `node` does not use the best path that both sides support, explains why.
 fn explain_path(node: &NodeInfo, connected_node: &str) -> Option<String> {
+    // `blocked` lists the better paths that were tried without success.
     if node.blocked.is_empty() {
         return None;
     }

@@ -70,7 +70,7 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
     let waiting =
         format!("waiting for calls; press Ctrl-C to stop; to explain one: {} why TRACE", text::program());
     output::notice_on_terminal(&waiting, output);
-    let mut has_headings = !io::stdout().is_terminal();
+    let mut are_headings_printed = !io::stdout().is_terminal();
     loop {
         let query = || Query { service: &service, cursors: state.cursors.clone(), payload: args.payload };
         let taps = match poll(&mut client, query()).await {
@@ -102,9 +102,9 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
         }
         // Repeat the headings when a column widens, so that rows stay aligned with them.
         let is_wider = update.calls.iter().fold(false, |wider, call| widen(&mut columns, call) | wider);
-        has_headings &= !is_wider || !io::stdout().is_terminal();
-        if !has_headings && !update.calls.is_empty() && output == OutputFormat::Table {
-            has_headings = true;
+        are_headings_printed &= !is_wider || !io::stdout().is_terminal();
+        if !are_headings_printed && !update.calls.is_empty() && output == OutputFormat::Table {
+            are_headings_printed = true;
             printer.line(&headings(&mut columns)).await?;
         }
         for call in &update.calls {

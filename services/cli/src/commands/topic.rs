@@ -158,9 +158,9 @@ async fn publish(args: Publish, output: OutputFormat) -> anyhow::Result<ExitCode
     }
     let mut client = connect(&args.target).await?;
     let arguments = json!({ "topic": args.topic, "payload": Content::of(&payload), "headers": args.payload.headers, "retain": args.retain });
-    let answer = client.call(SERVICE, "publish", arguments, CALL_TIMEOUT).await;
+    let response = client.call(SERVICE, "publish", arguments, CALL_TIMEOUT).await;
     client.close().await;
-    let published: Published = serde_json::from_value(answer?.map_err(problem)?)?;
+    let published: Published = serde_json::from_value(response?.map_err(problem)?)?;
     let count = |number: u32, singular| text::count(number as usize, singular);
     match output {
         OutputFormat::Json => output::json(&published)?,
@@ -235,9 +235,9 @@ fn describe_event(event: &Event, filter: &str) -> String {
 
 async fn list(target: Target, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let mut client = connect(&target).await?;
-    let answer = client.call(SERVICE, "overview", json!({}), CALL_TIMEOUT).await;
+    let response = client.call(SERVICE, "overview", json!({}), CALL_TIMEOUT).await;
     client.close().await;
-    let reports: Vec<NodeReport> = serde_json::from_value(answer?.map_err(problem)?)?;
+    let reports: Vec<NodeReport> = serde_json::from_value(response?.map_err(problem)?)?;
     if output == OutputFormat::Json {
         output::json(&reports)?;
         return Ok(ExitCode::SUCCESS);

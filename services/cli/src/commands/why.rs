@@ -60,11 +60,12 @@ fn explain(call: &Call) -> anyhow::Result<()> {
     if !call.detail.is_empty() {
         output::prose(format!("  {}", call.detail))?;
     }
-    // If a CLI client (`guest`) made the call and only the serving node reports it, it may be a streaming
-    // call. The status of a streaming call does not cover its stream.
+    // `call.guest` is the CLI client that made the call, if any. If only the serving node reports such a
+    // call, it may be a streaming call, whose status does not cover its stream.
     if call.status == "ok" && call.node.is_none() && call.guest.is_some() {
         output::prose("  ok means that the method returned; a stream may have failed afterwards")?;
     }
+    // The call's span is the only span of its trace.
     if call.is_alone {
         return Ok(output::prose(faint("  the call was not sampled: only its outcome is known"))?);
     }
@@ -113,7 +114,7 @@ fn explain_attempt(attempt: &Attempt, call: &Call) -> anyhow::Result<()> {
         output::prose(faint(&format!("    started {} after {what}", text::duration_us(attempt.after_us))))?;
     }
     for why in &attempt.blocked {
-        output::prose(faint(&format!("    no cheaper path: {why}")))?;
+        output::prose(faint(&format!("    a better path does not work: {why}")))?;
     }
     output::prose(format!("    {}", explain_selection(attempt)))?;
     if attempt.candidates.len() > 1 {
@@ -144,7 +145,7 @@ fn print_times(served: &story::ServerReport, took_us: u64, indent: &str) -> anyh
         return Ok(output::prose(faint(&format!("{indent}{why}")))?);
     };
     let rest = took_us.saturating_sub(queue).saturating_sub(handler);
-    let times = [("queue", queue), ("handler", handler), ("network and rest", rest)];
+    let times = [("queue", queue), ("handler", handler), ("network and other", rest)];
     let times = times.map(|(what, us)| format!("{what} {}", text::duration_us(us)));
     Ok(output::prose(format!("{indent}time: {}", times.join(", ")))?)
 }
@@ -168,11 +169,11 @@ fn explain_selection(attempt: &Attempt) -> String {
     } else if attempt.candidates.len() <= 1 {
         "no other node served it".to_owned()
     } else if connected == 0 && !tried.is_empty() {
-        format!("no other node that serves it had a session, after {tried}")
+        format!("no other node that serves it had a session; tried before: {tried}")
     } else if connected == 0 {
         "no other node that serves it had a session".to_owned()
     } else {
-        let after = if tried.is_empty() { String::new() } else { format!(", {tried} left out") };
+        let after = if tried.is_empty() { String::new() } else { format!(", excluding {tried}") };
         format!("the better of two nodes, picked at random from {} with a session{after}", connected + 1)
     }
 }
@@ -188,8 +189,8 @@ fn explain_choice(choice: &str) -> Option<&'static str> {
             "of two instances drawn at random, the other was much slower or answered only with errors"
         }
         "spillover" => "load spilled over: a nearer instance had a queue, or was slow",
-        "sample" => "the caller had passed this instance over for a while, and measured it again",
-        "batch" => "it went in one write with other quick calls",
+        "sample" => "the caller had not used this instance for a while, and measured its latency again",
+        "batch" => "it was batched with other quick calls to this instance",
         _ => return None,
     })
 }

@@ -40,7 +40,7 @@ enum Cause {
 /// Waits for the first attempt that reaches a node.
 ///
 /// # Errors
-/// All candidates that were tried, in the order in which they failed.
+/// Returns every failed attempt, in the order in which they failed.
 ///
 /// # Cancel safety
 /// Cancelling aborts all attempts.

@@ -1,8 +1,8 @@
 //! Quickly detects that nothing is listening at an address, as after a node was killed.
 //!
 //! A host refuses both UDP datagrams and TCP connections to a closed port, within a millisecond on loopback.
-//! QUIC ignores these refusals because they can be forged, and waits for seconds. Here, a forged refusal only
-//! causes a wrong error message.
+//! QUIC ignores these refusals because they can be forged, and waits for seconds. This module can trust them,
+//! since a forged refusal only causes a wrong error message.
 
 use std::{future::pending, io::ErrorKind, net::SocketAddr};
 
@@ -49,8 +49,8 @@ mod tests {
     async fn a_port_without_a_socket_is_detected_as_closed() {
         let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         let address = Address::quic(socket.local_addr().unwrap());
-        let taken = timeout(Duration::from_millis(100), wait_for_closed_port(&address)).await;
-        assert!(taken.is_err(), "a bound port is not reported as closed");
+        let detected = timeout(Duration::from_millis(100), wait_for_closed_port(&address)).await;
+        assert!(detected.is_err(), "a bound port is not reported as closed");
         drop(socket);
         timeout(Duration::from_secs(5), wait_for_closed_port(&address)).await.unwrap();
     }

@@ -11,7 +11,7 @@ use crate::demo::words::{CountError, CounterClient};
 
 /// Maximum number of calls that the unhealthy worker may fail before the demo aborts.
 const FAILURES_MAX: u64 = 1000;
-/// Maximum number of empty calls before the demo aborts.
+/// Maximum number of calls with an empty batch (see `empty_calls`) before the demo aborts.
 const EMPTY_CALLS_MAX: u64 = 3000;
 
 /// The state of the injected gray failure.

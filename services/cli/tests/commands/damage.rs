@@ -54,7 +54,7 @@ async fn a_flipped_bit_loses_one_message_and_a_lost_page_needs_salvage() {
     let refused = host.run(&["mailbox", "serve", "--name", "post", "--file", &truncated]).await;
     assert!(refused.code == 1 && refused.stderr.contains("qmesh mailbox verify"), "{refused:?}");
     let salvaged = host.run(&["mailbox", "verify", &truncated, "--salvage", &new]).await;
-    assert!(salvaged.code == 1 && salvaged.stdout.contains("settings may be among"), "{salvaged:?}");
+    assert!(salvaged.code == 1 && salvaged.stdout.contains("so may mailbox settings"), "{salvaged:?}");
     assert!(std::fs::read(&truncated).unwrap() == bytes);
     let again = host.run(&["mailbox", "verify", &truncated, "--salvage", &new]).await;
     assert!(again.code == 1 && again.stderr.contains("exists already"), "{again:?}");

@@ -44,7 +44,7 @@ pub(super) fn run(args: &Args, output: OutputFormat) -> anyhow::Result<()> {
         return Ok(output::json(&json!({"name": name, "mesh": root.mesh(), "dir": out}))?);
     }
     output::line(format!(
-        "authority of {} below that of mesh {}, in {}",
+        "intermediate authority for {} of mesh {}, in {}",
         bold(&name),
         bold(root.mesh()),
         text::path(&out)

@@ -44,7 +44,7 @@ pub(super) fn run(args: &Args, output: OutputFormat) -> anyhow::Result<()> {
     if addresses.is_empty() {
         let what = "no node is running here to issue the new host's certificate";
         return Err(Problem::new(Exit::NoNode, what)
-            .hint("start one with `qmesh serve`, or name one of the mesh: --node HOST:PORT")
+            .hint("start one with `qmesh serve`, or name a running node: --node HOST:PORT")
             .into());
     }
     if addresses.iter().all(Address::is_loopback) {

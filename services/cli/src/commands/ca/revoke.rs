@@ -108,8 +108,9 @@ pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
     Ok(if propagation.lagging.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(Exit::Failed as u8) })
 }
 
-/// Adopts the mesh's revocation list if it is newer than this CA's list, which happens when another copy of
-/// the CA issued it. Otherwise the next list from this CA would omit the other copy's revocations.
+/// Adopts the mesh's revocation list if it is newer than this CA's list. That happens when another copy of
+/// the CA issued the mesh's list. Without this step, the next list from this CA would omit the other copy's
+/// revocations.
 async fn adopt_newer_list(
     authority: &Authority,
     node: &mut ControlClient,
@@ -181,7 +182,7 @@ impl Revocation<'_> {
             output::line(format!("all certificates of {role} {name} in mesh {mesh} are revoked"))?;
             if !also_revoked.is_empty() {
                 output::line(format!(
-                    "the authority on {name} has issued those of {}: they are revoked as well, and each needs a \
+                    "the authority on {name} issued the certificates of {}: they are revoked as well, and each node needs a \
                      new token: qmesh ca invite NAME",
                     also_revoked.join(", ")
                 ))?;
@@ -207,6 +208,7 @@ pub(super) fn list(authority: &AuthorityArgs, output: OutputFormat) -> anyhow::R
     let list = authority.revocations()?;
     let revoked: Vec<_> = list.iter().flat_map(RevocationList::revoked).collect();
     if output == OutputFormat::Json {
+        // A `RevokedOwner` is a revoked node or client. Its `number` is the revocation time, in Unix ms.
         let owner = |owner: &qmesh::RevokedOwner| json!({"name": owner.name, "role": owner.role.to_string(), "number": owner.number});
         let number = list.as_ref().map(RevocationList::number);
         let revoked: Vec<_> = revoked.iter().map(owner).collect();

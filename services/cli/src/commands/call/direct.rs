@@ -82,7 +82,7 @@ async fn call(
     if continues {
         // A `Continue` reply, which starts a stream, always has a value. Skip that value if it is null.
         let first = Some(first).filter(|first| first.as_str() != "null");
-        return Box::pin(relay(first, reader, writer, codec, args)).await;
+        return Box::pin(run_stream(first, reader, writer, codec, args)).await;
     }
     print_answer(&first, output)?;
     while let Some(value) =
@@ -94,7 +94,7 @@ async fn call(
 }
 
 /// Runs the bidirectional stream that follows a `Continue` reply.
-async fn relay(
+async fn run_stream(
     first: Option<Json>,
     reader: FrameReader,
     mut writer: FrameWriter,

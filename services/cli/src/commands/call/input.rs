@@ -53,7 +53,8 @@ const OBJECT_HINT: &str = r#"write an object with a field for each parameter: {"
 // === impl Origin ===
 
 impl Origin {
-    /// Returns `prefix` followed by the text, if the text is safe to show.
+    /// Returns `prefix` followed by `text` if the text came from the command line. Otherwise returns an empty
+    /// string, since the text may hold secrets.
     fn quote(self, prefix: &str, text: &str) -> String {
         match self {
             Self::CommandLine => format!("{prefix}{}", shorten(text)),

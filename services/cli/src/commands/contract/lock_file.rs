@@ -19,7 +19,8 @@ const LOCK_FILE_BYTES_MAX: u64 = 256 << 20;
 pub(super) struct Guard {
     /// The path with all symlinks resolved.
     path: PathBuf,
-    /// The parent directory, which stays locked while this handle is open. `None` except on Unix.
+    /// The parent directory, which stays locked while this handle is open. `None` on platforms other than
+    /// Unix.
     _directory: Option<File>,
 }
 

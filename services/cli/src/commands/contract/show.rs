@@ -146,7 +146,7 @@ fn descriptions_in_lock(
 fn single_contract<'a>(contracts: &[&'a Contract]) -> Result<&'a Contract, Problem> {
     let [contract] = contracts else {
         let all = names::join(contracts.iter().map(|contract| contract.name()));
-        return Err(Problem::usage("this language has a file for each contract")
+        return Err(Problem::usage("this language needs a separate file for each contract")
             .hint(format!("name one of {all}"))
             .add_hint("or write all .proto files: --as proto --out-dir DIR"));
     };
@@ -163,7 +163,7 @@ fn write_protos(contracts: &[&Contract], directory: &Path, output: OutputFormat)
         let stays_inside = Path::new(name).components().all(|part| matches!(part, Component::Normal(_)));
         anyhow::ensure!(
             stays_inside && name.ends_with(".proto"),
-            "a contract has a file named {name:?}, which is not written"
+            "cannot write {name:?}: a contract's file must be a .proto file inside the output directory"
         );
     }
     if let Some([file, _]) = files.array_windows().find(|[one, other]| one.name == other.name) {

@@ -1,5 +1,5 @@
-//! Code shared by `qmesh mailbox export` and `import`: connections to all instances, the progress bar, and
-//! errors.
+//! Code shared by `qmesh mailbox export` and `import`: connections to all instances of the mailbox service,
+//! the progress bar, and errors.
 
 use std::{collections::BTreeMap, io, time::Duration};
 
@@ -165,6 +165,7 @@ pub(super) fn explain(error: &BackupError, resulting_state: &str) -> Problem {
             Exit::Failed,
             Some("consume messages, free disk space, or raise the limits of `qmesh mailbox serve`"),
         ),
+        // `Divided`: two nodes disagree about their store or their member list.
         BackupError::Divided(..) | BackupError::HandOver(_) | BackupError::Instance { .. } => {
             (Exit::Failed, Some("`qmesh doctor` says what is wrong"))
         }
@@ -189,7 +190,7 @@ pub(super) fn summarize(contents: &Contents) -> String {
 
 /// Describes the messages missing from a backup.
 pub(super) fn describe_damage(damaged: u64) -> String {
-    format!("the backup lacks {} damaged in the store", count(damaged, "message"))
+    format!("the backup lacks {} because of damage in the store", count(damaged, "message"))
 }
 
 // === impl Connections, ProgressBarGuard ===

@@ -83,7 +83,7 @@ impl MailboxConnection {
         let deadline = Instant::now() + CALL_TIMEOUT;
         loop {
             match self.client.call(SERVICE, method, arguments.clone(), CALL_TIMEOUT).await? {
-                Ok(answer) => return Ok(serde_json::from_value(answer)?),
+                Ok(response) => return Ok(serde_json::from_value(response)?),
                 Err(error) => self.follow_redirect(error, deadline).await?,
             }
         }
@@ -100,7 +100,7 @@ impl MailboxConnection {
             (describe(&mut self.client, SERVICE, method).await?, Instant::now() + CALL_TIMEOUT);
         loop {
             match self.client.call_with_streams(&method_info, arguments, Some(items()), TIMEOUTS).await {
-                Ok(StreamAnswer::Value(answer)) => return Ok(serde_json::from_value(answer)?),
+                Ok(StreamAnswer::Value(response)) => return Ok(serde_json::from_value(response)?),
                 Ok(StreamAnswer::Items(_)) => anyhow::bail!("{SERVICE}/{method} returns a stream"),
                 Err(error) => self.follow_redirect(error, deadline).await?,
             }

@@ -1,5 +1,5 @@
-//! `qmesh mailbox receive --exec`: runs a command for a message, and settles the message according to the
-//! exit code.
+//! `qmesh mailbox receive --exec`: runs a command for a message, and settles the message (acknowledges,
+//! rejects or fails it) according to the exit code.
 //!
 //! No part of a message is interpolated into the command line. The payload goes to standard input, and the
 //! metadata into the environment.

@@ -72,7 +72,7 @@ async fn check(input: impl AsyncRead + Unpin) -> Result<Contents, Problem> {
 fn print_contents(contents: &Contents, output: OutputFormat) -> anyhow::Result<()> {
     match output {
         OutputFormat::Json => output::json(contents)?,
-        OutputFormat::Table => output::line(format!("the backup is whole: {}", summarize(contents)))?,
+        OutputFormat::Table => output::line(format!("the backup is intact: {}", summarize(contents)))?,
     }
     if contents.damaged > 0 {
         output::notice(&describe_damage(contents.damaged), output);
@@ -85,14 +85,14 @@ fn print(imported: &Imported, output: OutputFormat) -> anyhow::Result<()> {
     match output {
         OutputFormat::Json => output::json(imported)?,
         OutputFormat::Table => output::line(format!(
-            "{} stored, {present} already there, {handled} already handled; mailboxes with their settings: {settings}",
+            "{} stored, {present} already there, {handled} already handled; mailboxes whose settings match the backup: {settings}",
             count(stored, "message")
         ))?,
     }
     let remarks = [
         (handled > 0).then(|| {
             "handled messages were acknowledged or purged, and stay deleted; --again brings back those whose \
-             ids are no longer remembered"
+             ids have left the deduplication window"
                 .to_owned()
         }),
         (other_settings > 0).then(|| {

@@ -128,6 +128,7 @@ struct MessageJson<'a> {
 struct Reader {
     connection: MailboxConnection,
     mailbox: String,
+    /// Prints the messages, unless `exec` handles them.
     sink: MessagePrinter,
     /// The command that handles the messages, if they are not printed.
     exec: Option<Exec>,
@@ -137,11 +138,12 @@ struct Reader {
     has_fetched: bool,
 }
 
-/// The batch in progress.
+/// The messages that one fetch has leased. Each lease is then settled: its message is acknowledged, rejected,
+/// failed or released.
 #[derive(Default)]
 struct Batch {
-    /// The receiver id that the batch was fetched with. Reset to `None` once all leases of the batch are
-    /// settled.
+    /// The random receiver id that the batch was fetched with. Reset to `None` once all leases of the batch
+    /// are settled.
     receiver: Option<u64>,
     leases: Vec<Lease>,
     /// How to settle each finished message (acknowledge, reject and so on), in lease order.

@@ -61,9 +61,11 @@ pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<()> 
     (message.is_buffered, message.allows_second_node) = (args.buffered, args.or_second_node);
     message.check().map_err(problem)?;
     let owner = message.recipient.split('/').next().unwrap_or_default();
+    // `Caller::outside` returns `None` if the name is not valid in a certificate.
     if Caller::outside(owner).is_none() {
-        let notice =
-            format!("no node or client can be named {owner}: only an --owner or Qight's port reads this");
+        let notice = format!(
+            "no node or client can be named {owner}: only a caller granted by --owner, or a Qight client, can read this mailbox"
+        );
         output::notice(&notice, output);
     }
     let mut connection = MailboxConnection::open(args.target).await?;
@@ -123,7 +125,7 @@ async fn upload(
 
 fn describe_receipt(Receipt { id, durability, node, is_repeat, is_on_second_node, .. }: &Receipt) -> String {
     let what = match durability {
-        _ if *is_repeat => "was accepted before",
+        _ if *is_repeat => "was already accepted",
         Durability::Synced => "is stored and synced",
         _ => "is buffered",
     };

@@ -94,8 +94,7 @@ impl Report {
         lines.extend(verification.problems.iter().map(|problem| format!("damaged: {problem}")));
         if !verification.problems.is_empty() {
             lines.push(
-                "Further messages and acknowledgements may be lost, and settings may be among the losses."
-                    .to_owned(),
+                "Further messages and acknowledgements may be lost, and so may mailbox settings.".to_owned(),
             );
         }
         // Stray rows are intact rows recovered from a lost part of the file. They may have been changed or
@@ -116,7 +115,7 @@ impl Report {
             } else {
                 " All else is lost. A mailbox without its settings lets everybody send."
             };
-            lines.push(format!("{new_file} has the {sound}, and a new identity.{lost}"));
+            lines.push(format!("{new_file} has the {sound}, and a new store id.{lost}"));
         }
         lines
     }
@@ -128,7 +127,7 @@ impl Report {
                  and check the settings with `qmesh mailbox set`"
             ),
             None if self.verification.problems.is_empty() => {
-                "a node opens the file, and sets the damaged rows aside as dead letters".to_owned()
+                "a node can still open the file, and turns the damaged rows into dead letters".to_owned()
             }
             None => {
                 format!("restore a backup, or run: qmesh mailbox verify {} --salvage NEW_FILE", self.file)

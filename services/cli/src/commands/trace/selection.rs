@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use qmesh::TraceRow;
 
-/// The traces of a list, the latest first.
+/// The traces to list, latest first.
 #[derive(Debug)]
 pub(super) struct Selection {
     pub(super) traces: Vec<TraceRow>,

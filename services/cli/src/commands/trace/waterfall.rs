@@ -44,8 +44,8 @@ pub(super) fn print(spans: &[SpanInfo]) -> anyhow::Result<()> {
     let Some(first) = spans.first() else { return Ok(()) };
     let nodes: BTreeSet<_> = lines.iter().map(|line| line.node.as_str()).collect();
     let (spans_shown, nodes) = (text::count(lines.len(), "span"), text::count(nodes.len(), "node"));
-    let about = format!("{spans_shown} on {nodes}, {}", text::duration_us(waterfall.took_us));
-    output::line(format!("trace {}  {}\n", bold(&first.trace), faint(&about)))?;
+    let summary = format!("{spans_shown} on {nodes}, {}", text::duration_us(waterfall.took_us));
+    output::line(format!("trace {}  {}\n", bold(&first.trace), faint(&summary)))?;
     let width = output::terminal_width().map_or(DEFAULT_WIDTH, usize::from);
     for (line, has_failed) in
         render(&lines, width).into_iter().zip(lines.iter().map(|line| !line.failure.is_empty()))
@@ -156,8 +156,14 @@ mod tests {
 
     use super::*;
 
-    fn span(id: &str, parent: Option<&str>, node: &str, about: (&str, &str), times: (u64, u64)) -> SpanInfo {
-        let ((kind, name), (unix_us, duration_us)) = (about, times);
+    fn span(
+        id: &str,
+        parent: Option<&str>,
+        node: &str,
+        summary: (&str, &str),
+        times: (u64, u64),
+    ) -> SpanInfo {
+        let ((kind, name), (unix_us, duration_us)) = (summary, times);
         let status = if kind == "internal" { "" } else { "ok" };
         let attributes = if id == "2" { json!({"qmesh.attempt": 1, "qmesh.peer": "far"}) } else { json!({}) };
         let info = json!({
