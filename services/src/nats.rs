@@ -58,8 +58,10 @@ struct Shared {
     node: NodeRef,
     topics: Topics,
     address: SocketAddr,
-    /// Keyed by client name, or by IP address until the client is authenticated.
+    /// Each client's share of the connection limit. Keyed by client name, or by IP address until the client
+    /// is authenticated.
     clients: Shares<CLIENTS_MAX>,
+    /// Each client's share of the limit on calls in flight.
     calls: Shares<PORT_CALLS_MAX>,
 }
 
@@ -98,7 +100,8 @@ impl NatsListener {
         address: SocketAddr,
     ) -> io::Result<Port> {
         if self.certificate.is_none() && !address.ip().is_loopback() {
-            let why = "other hosts would reach it without TLS; give it a certificate, or listen on 127.0.0.1";
+            let why =
+                "other hosts could reach the port without TLS; give it a certificate, or listen on 127.0.0.1";
             return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
         }
         topics.wait_until_started().await;
@@ -132,7 +135,7 @@ impl Shared {
             return Err(format!("no rule of the NATS listener lets {caller} call {service}/{method}"));
         }
         if self.node.decide(caller, service, method) != Decision::Allow {
-            return Err(format!("the rules of {} do not let {caller} call this", self.node.name()));
+            return Err(format!("the rules of {} do not let {caller} call this method", self.node.name()));
         }
         Ok(())
     }
@@ -152,6 +155,6 @@ async fn serve(listener: TcpListener, shared: Arc<Shared>) {
         last_id += 1;
         ready(Some(connection::serve(Arc::clone(&shared), stream, Accepted { id: last_id, ip, share })))
     });
-    // This limit is never reached, because the fair shares reject clients earlier.
+    // `CLIENTS_MAX` is never reached here, because `shared.clients` rejects excess clients first.
     accept::serve(clients, CLIENTS_MAX, pending()).await;
 }

@@ -51,7 +51,7 @@ def by_http(here: Post) -> None:
         ("mailbox.Messages/Send", {"mailbox": "billing/full", "payload": TEXT}, 429, "full"),
         ("mailbox.Messages/Fetch", {"mailbox": "billing"}, 403, "client/shop may not read"),
         ("mailbox.Messages/Fetch", {"mailbox": "front"}, 403, "client/shop may not read"),
-        ("mailbox.Messages/Fetch", {"mailbox": "shop", "max": 0}, 400, "`max` is 1 to 256"),
+        ("mailbox.Messages/Fetch", {"mailbox": "shop", "max": 0}, 400, "`max` must be 1 to 256"),
         ("mailbox.Messages/Ack", {"lease": "7"}, 400, "invalid lease"),
         ("mailbox.Messages/Ack", {"lease": dead["lease"]}, 409, "lease lost"),
         ("mailbox.Mailbox/Send", {}, 404, "call /mailbox.Messages/Send"),

@@ -7,11 +7,11 @@
 //! An owner serves a mailbox once no other member can hold rows of that mailbox. A member confirms that it
 //! holds none in one of two ways. Either the member finishes the handover of that mailbox, or it reports that
 //! it is *clear*: it holds no rows of any mailbox for which the owner has the higher rank. A clear report
-//! stays valid until the entry of the member or of the owner changes, since only then can the member own such
-//! a mailbox again.
+//! stays valid until the entry of the member or of the owner changes, because only such a change can make the
+//! member own one of those mailboxes again.
 //!
 //! An entry also identifies the member's store. A node that returns with a different store, or an older copy,
-//! counts as away (unavailable) until an operator forgets it.
+//! counts as *away* (unavailable) until an operator *forgets* the member, which marks it as having left.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -62,8 +62,8 @@ pub struct Meeting {
     /// Hashes of the mailboxes that the sender serves while their owner is away.
     #[serde(default)]
     pub(super) kept: BTreeSet<u64>,
-    /// In a transfer with rows: whether the sender held the whole mailbox until now. In a transfer without
-    /// rows: whether the receiver now holds all of it.
+    /// Used only in a handover of a mailbox. If the transfer has rows: whether the sender held the whole
+    /// mailbox until now. If the transfer has no rows: whether the receiver now holds the whole mailbox.
     #[serde(default)]
     pub(super) is_whole: bool,
 }
@@ -159,8 +159,8 @@ impl Members {
         Self { own_name: own.to_owned(), store, stored, ..Self::default() }
     }
 
-    /// Completes this instance's entry at startup. `earlier` is the store that the node last had at this
-    /// location.
+    /// Fills in the store identity of this instance's entry at startup. `earlier` identifies the store that
+    /// the node last used at the same location, such as the same file path.
     pub(super) fn recognize_store(&mut self, earlier: Option<StoreId>) {
         if let Some(own) = self.stored.members.get_mut(&self.own_name) {
             own.store = own.store.or(self.store);
@@ -354,8 +354,9 @@ impl Members {
             let known = self.stored.members.get(name);
             let is_own = *name == self.own_name;
             let is_newer = match known {
-                // Two stores claim this node name. The new store wins only if its entry is at least two
-                // versions ahead, which means that the old one was forgotten.
+                // The two entries name different stores for the same node. The new store wins only if its
+                // entry is at least two versions ahead, which means that an operator forgot the member with
+                // the old store.
                 Some(known)
                     if are_different(known.store, member.store)
                         && ![known.standing, member.standing].contains(&Standing::Left) =>

@@ -210,7 +210,7 @@ impl Message {
         ];
         for (what, text) in labels {
             if text.is_some_and(|text| !(1..=LABEL_BYTES_MAX).contains(&text.len())) {
-                return invalid(format!("the {what} of a message has 1 to {LABEL_BYTES_MAX} bytes"));
+                return invalid(format!("the {what} of a message must have 1 to {LABEL_BYTES_MAX} bytes"));
             }
         }
         let sizes = [
@@ -220,7 +220,7 @@ impl Message {
         ];
         match sizes.into_iter().find(|(_, bytes, limit)| bytes > limit) {
             Some((what, bytes, limit)) => {
-                invalid(format!("{bytes} bytes of {what} are too many: a message has {limit}"))
+                invalid(format!("the size of the {what} exceeds the limit of {limit} bytes: {bytes} bytes"))
             }
             None => Ok(()),
         }
@@ -287,7 +287,7 @@ impl fmt::Display for Dead {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self.reason {
             DeadReason::Attempts => "all attempts failed",
-            DeadReason::Expired => "its time was over",
+            DeadReason::Expired => "its time to live expired",
             DeadReason::Rejected => "rejected",
             DeadReason::Refused => "its sender is not allowed",
         })?;

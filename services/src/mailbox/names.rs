@@ -34,8 +34,8 @@ impl<'a> Name<'a> {
             return Ok(Self { mailbox, side });
         }
         Err(MailboxError::Invalid(format!(
-            "{:?} is not a mailbox name: write 1 to {NAME_BYTES_MAX} of a-z, A-Z, 0-9 and -_./@: with a letter or \
-             digit first, as in billing/refunds",
+            "{:?} is not a mailbox name: write 1 to {NAME_BYTES_MAX} characters from a-z, A-Z, 0-9 and \
+             -_./@: with a letter or digit first, as in billing/refunds",
             &text[..text.floor_char_boundary(64)]
         )))
     }

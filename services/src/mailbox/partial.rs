@@ -34,11 +34,11 @@ struct Mark {
     extent: Extent,
 }
 
-/// The known location of a mailbox's other parts.
+/// Which members hold the rest of the mailbox, as far as this instance can determine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Extent {
-    /// Any member may have some.
+    /// Any member may hold rows of the mailbox.
     Unknown,
     /// The mailbox was whole when it began to move between this instance and the sharers.
     Split,
@@ -144,7 +144,8 @@ impl InstanceState {
         }
     }
 
-    /// Marks all mailboxes of a forgotten instance, since other members may have recreated them.
+    /// Marks all of this instance's mailboxes after an operator has forgotten the instance (removed it from
+    /// the members), since other members may have recreated those mailboxes.
     pub(super) fn mark_all_as_stale(&mut self) {
         for mailbox in Vec::from_iter(self.held_mailboxes().map(str::to_owned)) {
             self.mark(&mailbox, None, |_| Extent::Unknown);
@@ -219,8 +220,8 @@ impl InstanceState {
         }
     }
 
-    /// Removes the marks of mailboxes that are complete according to the members' reports, or have nothing to
-    /// move.
+    /// Removes two kinds of marks: marks of mailboxes that are complete here according to the members'
+    /// reports, and marks of mailboxes with no rows and no sharers.
     pub(super) fn remove_obsolete_marks(&mut self) {
         let obsolete = self.marks.by_mailbox.values().filter(|Mark { mailbox, sharers, .. }| {
             (sharers.is_empty() && !self.has_rows(mailbox))

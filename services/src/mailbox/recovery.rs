@@ -44,9 +44,9 @@ impl Instance {
         };
         self.flush(store, true).await?;
         self.with(|state| (state.store, state.has_lost_database) = (record.clone(), is_lost));
-        // Record this store for the next start, unless it is a shared database that replaces a lost database.
-        // A file that replaces a lost file is recorded, because this instance's member entry already shows
-        // the mismatch.
+        // Record this store for the next start, with one exception: a shared database that replaces a lost
+        // database is not recorded. A file that replaces a lost file can be recorded, because this instance's
+        // entry in the member list still identifies the lost file.
         match record.filter(|_| !is_lost) {
             Some(record) => last_store.set(&self.node, record).await,
             None => Ok(()),

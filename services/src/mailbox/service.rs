@@ -42,9 +42,10 @@ use crate::{
 const QUEUE: usize = 8192;
 /// Maximum messages in one `send_many` call. Larger calls are rejected.
 const SENT_TOGETHER_MAX: usize = 256;
-/// Maximum chunked payloads that an instance receives concurrently. Further uploads wait.
+/// Maximum uploads that an instance receives concurrently. An upload is a large payload that is streamed in
+/// pieces. Further uploads wait.
 const UPLOADS_MAX: usize = 64;
-/// Timeout for a chunked payload, including its wait for a slot. After it, the send fails with
+/// Timeout for an upload, including its wait for a slot. After the timeout, the send fails with
 /// [`MailboxError::Full`].
 const UPLOAD_MAX: Duration = Duration::from_secs(60);
 /// The shortest deduplication window. It covers the time in which a client repeats a send. With a shorter
@@ -62,8 +63,11 @@ pub struct MailboxService {
     store: SharedStore,
     is_shared: bool,
     limits: Limits,
+    /// The callers that own mailboxes which are not named after them.
     owners: Vec<Owners>,
+    /// The nodes that are accepted as instances.
     instances: Instances,
+    /// Patterns for the nodes that are trusted to identify external clients.
     gateways: Vec<String>,
     topics: Option<Topics>,
     /// Whether the instance keeps its mailboxes at shutdown, instead of handing them over.
@@ -252,7 +256,7 @@ impl Handler {
             cx.spawn(async move {
                 loop {
                     if let Err(error) = subscriptions.update(&instance, None, ready(Ok(()))).await {
-                        tracing::debug!(target: "qmesh::mailbox", %error, "a mailbox has not subscribed");
+                        tracing::debug!(target: "qmesh::mailbox", %error, "a mailbox failed to subscribe");
                     }
                     sleep(SUBSCRIBE_EVERY).await;
                 }
@@ -277,6 +281,8 @@ impl Handler {
         &self.running().instance
     }
 
+    /// Returns the caller's permissions on a mailbox. `acting` identifies the external client on whose behalf
+    /// the call is made, if any.
     fn rights(&self, cx: &Context, mailbox: &str, acting: Option<Acting>) -> Result<Rights, MailboxError> {
         Rights::of(
             cx,
@@ -323,7 +329,7 @@ impl Mailbox for Handler {
     ) -> Result<Vec<Result<bool, MailboxError>>, MailboxError> {
         let Some(Message { recipient, .. }) = messages.first() else { return Ok(Vec::new()) };
         if messages.len() > SENT_TOGETHER_MAX || messages.iter().any(|other| other.recipient != *recipient) {
-            let why = format!("a call sends at most {SENT_TOGETHER_MAX} messages, all to one mailbox");
+            let why = format!("a call may send at most {SENT_TOGETHER_MAX} messages, all to one mailbox");
             return Err(MailboxError::Invalid(why));
         }
         messages.iter().try_for_each(Message::check)?;
@@ -374,7 +380,7 @@ impl Mailbox for Handler {
 
     async fn settle(&self, mailbox: String, settlements: Vec<Settlement>) -> Result<Vec<bool>, MailboxError> {
         if settlements.len() > PREFETCH_MAX as usize {
-            return Err(MailboxError::Invalid(format!("a call settles at most {PREFETCH_MAX} leases")));
+            return Err(MailboxError::Invalid(format!("a call may settle at most {PREFETCH_MAX} leases")));
         }
         let (mailbox, instance) = (Name::parse(&mailbox)?.mailbox, self.instance());
         let settle = |queues: &mut MailboxState, ctx: &mut StepContext<'_>| {
@@ -451,7 +457,10 @@ impl Mailbox for Handler {
             Some(subscriptions) => Box::pin(subscriptions.update(instance, Some(mailbox), configure)).await?,
             None if settings.topics.is_empty() => configure.await?,
             None => {
-                return Err(MailboxError::Invalid(format!("the mailboxes of {} have no topics", cx.node())));
+                return Err(MailboxError::Invalid(format!(
+                    "topics are not enabled for the mailboxes of {}",
+                    cx.node()
+                )));
             }
         }
         Ok(settings)
@@ -497,6 +506,7 @@ impl Mailbox for Handler {
     }
 
     async fn meet(&self, cx: &Context, meeting: Meeting) -> Result<Meeting, MailboxError> {
+        // A `Meeting` is a membership report. Apply the peer's report, and reply with this instance's report.
         let peer = self.instance().instances.caller(cx)?;
         self.instance().apply_report(peer, &meeting)?;
         self.instance().report_for(peer).await

@@ -51,7 +51,7 @@ impl Envelope {
             credentials.verify_peer(&chain, UnixTime::since_unix_epoch(Duration::from_millis(self.unix_ms)));
         let signer = signer.map_err(|why| format!("the certificate of its signature is refused: {why}"))?;
         if Caller::from(signer.clone()).to_string() != self.sender {
-            return Err(format!("{} has signed it, but {} has sent it", signer.name(), self.sender));
+            return Err(format!("the message was signed by {}, but sent by {}", signer.name(), self.sender));
         }
         if !signer.verify_signature(&signed_bytes(self, &self.sender, self.unix_ms), &signature.bytes) {
             return Err("its contents do not match its signature".to_owned());

@@ -113,7 +113,7 @@ fn read(path: &Path) -> io::Result<Option<StoreRecord>> {
     let advice = "delete it to trust the store that the node has now";
     match serde_json::from_slice::<StoreRecord>(&text) {
         Ok(record) if record.format == FORMAT => Ok(Some(record)),
-        Ok(_) => Err(io::Error::other(format!("a later version has written it; {advice}"))),
+        Ok(_) => Err(io::Error::other(format!("the file was written by a later version; {advice}"))),
         Err(why) => Err(io::Error::other(format!("{why}; {advice}"))),
     }
 }

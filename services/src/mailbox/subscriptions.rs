@@ -57,7 +57,7 @@ struct Binding {
 struct Forwarded {
     publisher: String,
     message: Message,
-    /// The original topic message, or `None` for a gap marker that replaces no single message.
+    /// The original topic message. `None` for a gap marker, unless the marker replaces one oversized message.
     published: Option<topics::Message>,
 }
 
@@ -66,9 +66,10 @@ impl Subscriptions {
         Self { topics, running: Mutex::default() }
     }
 
-    /// Awaits the future `configure`, and then starts and stops subscriptions to match the settings of all
-    /// mailboxes. `configured` names the mailbox whose settings that future changes, if any. A subscription
-    /// for a filter that `configure` did not add may have missed messages, so it starts with a gap marker.
+    /// Applies a settings change by awaiting `configure`. Then starts and stops subscriptions to match the
+    /// settings of all mailboxes. `configured` names the mailbox whose settings `configure` changes, if any.
+    /// A subscription for a filter that was already set may have missed messages, so that subscription starts
+    /// with a gap marker.
     pub(super) async fn update(
         &self,
         instance: &Arc<Instance>,
@@ -182,7 +183,7 @@ impl Writer {
     async fn wait_for_capacity(&mut self, why: &str) {
         if self.warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
             self.warned_at = Some(Instant::now());
-            tracing::warn!(target: "qmesh::mailbox", mailbox = &*self.mailbox, why, "a full mailbox holds up the publishers of its topics");
+            tracing::warn!(target: "qmesh::mailbox", mailbox = &*self.mailbox, why, "a full mailbox blocks the publishers of its topics");
         }
         sleep(FULL_RETRY_DELAY).await;
     }

@@ -7,8 +7,9 @@ use qmesh::{
 
 use crate::mailbox::{Envelope, MailboxError, Message};
 
-/// Starts the span of a send, if the current code runs in a trace. The span becomes the message's creation
-/// context, unless the message already has one, is signed, or has no space for the headers.
+/// Starts the span of a send, if the current code runs in a trace. The span is written to the message's
+/// headers as its *creation context* (OpenTelemetry's term), unless the message already has a context, is
+/// signed, or has no space for the headers.
 pub(super) fn begin_send(node: &NodeRef, message: &mut Message) -> Option<Box<MessageSpan>> {
     if TraceParent::current().is_none() {
         return None;

@@ -11,7 +11,7 @@ pub(super) enum Command<'a> {
     /// `CONNECT`, with the client's options as JSON.
     Connect(&'a str),
     Publish(Parts<'a>),
-    /// A publication whose subjects are not UTF-8.
+    /// A `PUB` or `HPUB` command whose subjects are not UTF-8.
     Unreadable,
     Subscribe {
         filter: &'a str,

@@ -79,7 +79,8 @@ struct Client {
     origin: u64,
     certificate: Option<PeerIdentity>,
     options: Options,
-    /// The client's identity, once it has authenticated.
+    /// The client's identity, once it has authenticated. `Named` holds the caller, and in `until` the time at
+    /// which its credentials expire.
     authenticated: Option<Named>,
     may_publish: bool,
     subscriptions: BTreeMap<String, ClientSubscription>,
@@ -342,7 +343,7 @@ impl Client {
             check_topic(reply_to).map_err(|error| error.to_string())?;
         }
         if !(headers.is_empty() || (headers.starts_with(b"NATS/1.0") && headers.ends_with(b"\r\n\r\n"))) {
-            return Err("headers begin with NATS/1.0, and end with an empty line".to_owned());
+            return Err("headers must begin with NATS/1.0, and end with an empty line".to_owned());
         }
         if let Some(request) = Request::of(parts, &self.shared.node)
             && let Some(Named { caller, .. }) = &self.authenticated
@@ -386,7 +387,7 @@ impl Client {
         let authenticated =
             self.authenticated.as_ref().filter(|_| self.is_allowed("subscribe")).ok_or(NOT_ALLOWED)?;
         if sid.len() > SID_BYTES_MAX {
-            return Err(format!("the id of a subscription has at most {SID_BYTES_MAX} bytes"));
+            return Err(format!("the id of a subscription may have at most {SID_BYTES_MAX} bytes"));
         }
         if self.subscriptions.contains_key(sid) {
             return Ok(());

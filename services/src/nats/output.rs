@@ -44,7 +44,8 @@ pub(super) struct SubscriptionSink {
     pub(super) output: Arc<Output>,
     pub(super) sid: String,
     pub(super) supports_headers: bool,
-    /// The client's own origin, if it does not want to receive its own messages.
+    /// The tag that identifies messages published by this client, if the client does not want to receive
+    /// them.
     pub(super) excluded_origin: Option<u64>,
     pub(super) delivered: AtomicU64,
     /// The subscription ends after this many messages.

@@ -95,7 +95,7 @@ impl Reply {
         };
         if headers.len() + payload.len() > PAYLOAD_BYTES_MAX {
             let too_large =
-                Failure::new(Outcome::Unknown, Reason::TooLarge, "the answer has more than 1 MiB");
+                Failure::new(Outcome::Unknown, Reason::TooLarge, "the reply exceeds the limit of 1 MiB");
             return Self::of(reply_to, Err(too_large.into()));
         }
         Self { reply_to, headers, payload }

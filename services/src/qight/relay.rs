@@ -89,6 +89,7 @@ impl Relay {
         let authenticated =
             self.settings.callers.name(client.connection.peer(), client.token.lock().as_deref());
         let authenticated = authenticated.map_err(|why| why.to_string())?;
+        // `check_proof` checks the client's token or certificate, and `until` is its expiry time.
         check_proof(&self.node, &authenticated.caller, authenticated.until).map_err(|why| why.to_string())?;
         Ok(authenticated.caller)
     }

@@ -1,4 +1,5 @@
-//! Mailboxes in one file: a journal in front of the tables of redb.
+//! A store that keeps all mailboxes in one file: a write-ahead journal, and tables in the embedded database
+//! redb.
 
 mod block;
 mod checksum;
@@ -49,8 +50,8 @@ const IN_USE_MAX: Duration = Duration::from_secs(3);
 /// After a failed write or sync, the store cannot be reopened in this process. The OS may have dropped the
 /// unwritten bytes, and a second sync would succeed without them.
 ///
-/// A row whose entry or body is damaged is returned as it is, or with an empty entry. If rows may be missing or out of
-/// date, the store does not open; see [`verify`](Self::verify).
+/// If a row's entry or body is damaged, reads return the row with its damaged bytes, or with an empty entry.
+/// If rows may be missing or out of date, the store does not open; see [`verify`](Self::verify).
 pub struct Embedded {
     path: Option<PathBuf>,
     /// The path and store identity of the most recently opened file.
@@ -166,8 +167,9 @@ impl Store for Embedded {
             return Ok(());
         }
         let path = self.path.clone().or_else(|| folder.map(|folder| folder.join(FILE)));
-        let path = path
-            .ok_or_else(|| StoreError::new("the node has no data directory; name a file: Embedded::file"))?;
+        let path = path.ok_or_else(|| {
+            StoreError::new("the node has no data directory; set a path with Embedded::file")
+        })?;
         let deadline = Instant::now() + IN_USE_MAX;
         let opened = loop {
             let path = path.clone();

@@ -91,7 +91,7 @@ impl Store for Postgres {
         let session = Box::pin(Session::open(Arc::clone(&self.settings), self.id)).await?;
         if self.id.is_none() && self.settings.trusts_any_server() {
             tracing::warn!(
-                "PostgreSQL is on another host, and its certificate need not be valid; set sslmode=verify-full"
+                "PostgreSQL is on another host, and need not present a valid certificate; set sslmode=verify-full"
             );
         }
         self.id = Some(session.id);

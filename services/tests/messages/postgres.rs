@@ -90,7 +90,7 @@ async fn the_identity_in_postgres_survives_a_dump_and_other_tables_are_refused()
     write(&mut first, 2).await;
 
     server.sql("DROP TABLE qmesh_rows");
-    assert_fails(try_write(&mut first, 3).await, "is gone");
+    assert_fails(try_write(&mut first, 3).await, "table is missing");
     assert_fails(try_open(&url).await, "are gone (qmesh_rows)");
     server.sql("DROP TABLE qmesh_format, qmesh_mailboxes");
     assert_fails(first.open(None).await, "are gone");

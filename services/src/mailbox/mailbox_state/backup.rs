@@ -52,7 +52,7 @@ impl MailboxState {
                 Ok(())
             }
             MessageState::Dead(_) => Err(MailboxError::Full(format!(
-                "the mailbox {} has {} dead letters of {} bytes",
+                "the mailbox {} has {} dead letters, with {} bytes in total",
                 self.name, dead.messages, dead.bytes
             ))),
             _ => self.check_capacity(entry, limits),

@@ -19,6 +19,7 @@ impl MailboxState {
             self.restore_settings(row, ctx);
         // Skip a row that is already in memory, such as the dead letter that reports damaged settings.
         } else if self.side_of(row.seq).is_none() {
+            // `unseal` verifies the checksum of the entry, and decodes it.
             match unseal(&row.entry) {
                 Ok(entry) => self.add_entry(row.seq, entry, ctx),
                 Err(why) => self.add_unreadable(row.seq, &why.to_string(), ctx),
@@ -26,14 +27,15 @@ impl MailboxState {
         }
     }
 
-    /// Dead-letters the messages that were stuck when the mailbox was loaded, if the limits now allow it.
+    /// Dead-letters the *stuck* messages of a loaded mailbox, if the limits now allow it. A stuck message is
+    /// undeliverable, and is waiting for space in the dead-letter queue.
     pub(in crate::mailbox) fn end_restore(&mut self, ctx: &mut StepContext<'_>) {
         self.dead_letter_stuck(ctx);
     }
 
     fn add_entry(&mut self, seq: Seq, mut entry: Entry, ctx: &mut StepContext<'_>) {
-        // If the node stopped during an attempt, deliver the message exclusively: it may have caused the
-        // crash.
+        // If the node stopped during a delivery attempt, the message may have caused the crash. Set `alone`,
+        // so that its next receiver holds no other message at the same time.
         entry.alone |= entry.attempts > 0 && entry.due == 0;
         let is_remembered =
             self.recent.insert(seq, self.recent.id_of(&entry, ctx.limits), ctx.now, ctx.limits);
@@ -102,7 +104,8 @@ impl MailboxState {
         let mut rows = Vec::from_iter((self.settings != Settings::default()).then_some(SETTINGS));
         let side = if self.live.items.is_empty() { Side::Dead } else { Side::Live };
         rows.extend(self.first(side, SETTINGS, MOVED_ROWS, MOVED_BYTES));
-        // Add deduplication-only rows once few messages remain. With many messages, the scan would be slow.
+        // Add the tombstones (rows kept only for deduplication) once few messages remain. With many messages,
+        // the scan would be slow.
         if self.live.items.len() + self.dead.items.len() <= MOVED_ROWS {
             let tombstones = self.recent.rows().filter(|seq| self.side_of(*seq).is_none());
             rows.extend(tombstones.take(MOVED_ROWS.saturating_sub(rows.len())));

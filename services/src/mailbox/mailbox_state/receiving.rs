@@ -26,7 +26,8 @@ pub(super) struct ReceiverState {
     pub(super) leased: BTreeSet<Seq>,
     /// Whether the receiver has held more than one message at a time since it was last idle.
     has_held_several: bool,
-    /// Whether the receiver holds a message that must be delivered exclusively. See `Entry::alone`.
+    /// Whether the receiver holds a message that must be delivered *exclusively*, which means that the
+    /// receiver may hold no other message. See `Entry::alone`.
     is_exclusive: bool,
 }
 

@@ -10,7 +10,7 @@ use crate::{
     sorted::Sorted,
 };
 
-/// Hashes of sender and id pairs. The hash has a secret key, so a sender cannot force a collision with
+/// Hashes of (sender, message id) pairs. The hash has a secret key, so a sender cannot force a collision with
 /// another sender's id.
 #[derive(Debug, Default)]
 pub(super) struct RecentIds {

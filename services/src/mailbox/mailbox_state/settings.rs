@@ -69,6 +69,7 @@ impl MailboxState {
 
     /// Decodes the settings, and also returns whether the row is intact.
     fn read_settings(&mut self, row: &Row, ctx: &mut StepContext<'_>) -> (Settings, Origin, bool) {
+        // `unseal` verifies the checksum that `seal` added, and decodes the entry.
         match unseal(&row.entry) {
             Ok(SettingsRow { receivers, senders, topics, set_at, is_lost }) => {
                 (Settings { receivers, senders, topics }, Origin { set_at, is_lost }, true)

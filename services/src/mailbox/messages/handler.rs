@@ -22,8 +22,8 @@ use crate::{
 const QUEUE: usize = 8192;
 /// Maximum messages per fetch. Larger requests are rejected.
 const FETCHED_MAX: u32 = 256;
-/// Size at which a reply takes no further messages, so that it fits into a NATS message. The remaining
-/// messages are released.
+/// Maximum total size of the messages in a reply, so that the reply fits into a NATS message. The first
+/// message is always included. Messages that do not fit are released.
 const BATCH_BYTES_MAX: usize = 1000 << 10;
 /// Maximum size of one message as JSON, so that it fits into a reply. Delivery of a larger message fails.
 const FETCHED_BYTES_MAX: usize = 4090 << 10;
@@ -49,6 +49,7 @@ impl Handler {
         Ok(self.mailboxes.get_or_init(|| Mailboxes::new(cx)).acting(acting))
     }
 
+    /// Applies `ending` to a lease. `Ending` is the action: renew, ack, release, fail or reject.
     async fn settle(&self, cx: &Context, lease: &str, ending: Ending) -> Result<(), MessagesError> {
         let client = self.client(cx, "settle")?;
         let invalid =
@@ -90,7 +91,7 @@ impl Messages for Handler {
     ) -> Result<Vec<Fetched>, MessagesError> {
         let (client, max) = (self.client(cx, "fetch")?, max.unwrap_or(1));
         if !(1..=FETCHED_MAX).contains(&max) {
-            return Err(MailboxError::Invalid(format!("`max` is 1 to {FETCHED_MAX} messages")).into());
+            return Err(MailboxError::Invalid(format!("`max` must be 1 to {FETCHED_MAX} messages")).into());
         }
         let from_ms = |ms: u32| Duration::from_millis(ms.into());
         let request =
@@ -136,7 +137,7 @@ fn build_reply(cx: &Context, mailbox: &str, batch: Vec<Delivery>) -> Vec<Fetched
         let bytes = serde_json::to_vec(&fetched).map_or(usize::MAX, |json| json.len());
         if bytes > FETCHED_BYTES_MAX {
             delivery.settle_later(Ending::fail(
-                "it is too large for mailbox.Messages; use `qmesh mailbox receive`",
+                "the message is too large for mailbox.Messages; use `qmesh mailbox receive`",
             ));
             continue;
         }

@@ -1,8 +1,9 @@
 //! The checksums of rows, and the digest of the tables. Pure.
 //!
-//! redb's checksums detect that a page has changed, but not which data. The *digest* is a sum over the
-//! contents of the tables, except the bytes of entries and bodies. If it matches, the tables contain the
-//! latest version of every row, and the checksums in each row's head identify the damaged rows.
+//! redb's checksums detect that a page has changed, but not which data in the page. The *digest* is a sum of
+//! hashes over the contents of the tables, except the bytes of entries and bodies. If the digest matches, the
+//! tables contain the latest version of every row, and the checksums in each row's head (header) identify the
+//! damaged rows.
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 

@@ -237,8 +237,8 @@ impl<'t> Writer<'t> {
 }
 
 /// Splits off a piece that fills a page, unless the body is small enough to stay in a block. Pieces are cut
-/// to page sizes, because a 16 KiB body stored whole would use a 32 KiB page. A small tail stays in the
-/// block, because between two large pieces it would use a page of its own.
+/// to page sizes, because a 16 KiB body stored whole would use a 32 KiB page. A small remainder of the body
+/// stays in the block. In the `bodies` table, it would sit between two large pieces and use a whole page.
 fn take_piece<'a>(body: &mut &'a [u8]) -> Option<&'a [u8]> {
     if body.len() <= SMALL_BODY_BYTES {
         return None;

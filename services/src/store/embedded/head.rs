@@ -32,8 +32,8 @@ pub(super) struct Head {
 /// The last recorded lifecycle state of the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
-    /// Recovery is in progress. Damaged pages may already have new checksums, and a commit later than the
-    /// head's has no journal yet.
+    /// Recovery is in progress. Recovery may already have given damaged pages new checksums. If the tables
+    /// have a later commit than the head records, no journal records follow that commit yet.
     Opening = 1,
     Open = 2,
     /// The file was closed cleanly, so the journal is empty.

@@ -99,7 +99,7 @@ fn tables_problem(disk: &Disk, snapshot: &Snapshot, salt: Option<u64>) -> io::Re
         (None, _) if snapshot.commit().is_none() => {
             Some("the latest commit of the tables is lost".to_owned())
         }
-        (None, _) if snapshot.meta("salt") != salt => Some("the tables are those of another file".to_owned()),
+        (None, _) if snapshot.meta("salt") != salt => Some("the tables belong to another file".to_owned()),
         (None, _) => None,
         (Some(_), Some(salt)) if snapshot.lost.is_empty() && digest_matches(disk, snapshot, salt)? => None,
         (Some(offset), _) if offset >= disk.pages_end()? => {

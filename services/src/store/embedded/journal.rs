@@ -213,8 +213,8 @@ impl Sectors {
         Replay::of_legacy_format(&self.bytes, epoch)
     }
 
-    /// Returns the maximum length of this commit's records: they stop at the first sector that is outdated or
-    /// not full.
+    /// Returns an upper bound on the total length of the records that follow `commit`. The records end at the
+    /// first sector that is outdated or not full.
     fn written_length(&self, commit: u64) -> usize {
         let mut written = 0;
         for state in &self.states {

@@ -159,7 +159,8 @@ impl Rows {
     /// Moves the recent changes into the tables, and so empties the journal.
     fn commit_memtable(&mut self) -> Result<(), redb::Error> {
         self.head.commit = self.tables.commit(&self.memtable)?;
-        // The head reaches the OS before any receipt is sent. The next sync makes it durable.
+        // Pass the head to the OS before any send is confirmed to its sender. The next sync makes the head
+        // durable.
         self.head.write(&self.disk)?;
         self.memtable.clear();
         self.journal.restart(self.head.commit);
@@ -191,9 +192,9 @@ impl Rows {
     }
 }
 
-/// Returns changes that rewrite each damaged row, so that the mailbox service detects the damage when it
-/// reads the row and verifies the row's own checksums. If a damaged row would pass that verification, as a
-/// row from before format 4 would, its entry is emptied.
+/// Returns changes that rewrite each damaged row. The mailbox service then detects the damage when it reads
+/// the row, because it verifies checksums of its own. Some damaged rows would pass that verification, such as
+/// rows written before format 4. The entry of such a row is emptied.
 fn rewrites_for_damaged_rows(
     disk: &Disk,
     inspection: &Inspection,
@@ -209,7 +210,7 @@ fn rewrites_for_damaged_rows(
         })?;
     }
     if !changes.is_empty() {
-        tracing::warn!(target: "qmesh::mailbox", rows = changes.len(), "the file of the mailboxes has damaged rows; check its disk");
+        tracing::warn!(target: "qmesh::mailbox", rows = changes.len(), "the mailbox file has damaged rows; check its disk");
     }
     Ok(changes)
 }

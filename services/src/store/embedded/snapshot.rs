@@ -32,7 +32,8 @@ const SLOTS_AT: usize = 64;
 const SLOT_BYTES: usize = 128;
 const SLOT_CHECKSUM_AT: usize = 112;
 const TRANSACTION_AT: usize = 104;
-/// The root of the catalog in a slot.
+/// The position, within a slot, of the pointer to the catalog. The catalog is the B-tree that lists the
+/// tables.
 const ROOT: Link = Link { number_at: 8, checksum_at: 16 };
 
 /// One of the two commit slots in redb's header.

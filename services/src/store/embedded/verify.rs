@@ -118,11 +118,12 @@ impl Verification {
 
     /// Counts a row. Returns whether it is intact.
     fn count(&mut self, FoundRow { mailbox, row, damage, is_orphan }: &FoundRow) -> bool {
-        // An orphaned member list counts as damaged: if outdated, it would claim mailboxes that have moved
-        // since.
+        // The rows with an empty mailbox name hold the member list. If such a row is orphaned (recovered from
+        // a lost part of the file), it counts as damaged: an outdated list would claim mailboxes that have
+        // moved since.
         if damage.is_any() || !is_sound(row) || (*is_orphan && mailbox.is_empty()) {
             self.damaged_rows += 1;
-            let problem = "the list of instances, or the mark of a move, is damaged";
+            let problem = "the list of instances, or a record of an unfinished handover, is damaged";
             if mailbox.is_empty() && !self.problems.iter().any(|known| known == problem) {
                 self.problems.push(problem.to_owned());
             }

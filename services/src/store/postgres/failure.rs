@@ -48,7 +48,7 @@ impl From<tokio_postgres::Error> for Failure {
         }
         Self::Permanent(match error.code() {
             Some(&SqlState::UNDEFINED_TABLE) => {
-                format!("a table of the mailboxes is gone ({why}); restore the database")
+                format!("a mailbox table is missing ({why}); restore the database")
             }
             Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {
                 format!(

@@ -18,7 +18,8 @@ pub(super) fn password(settings: &Settings, host: &Host) -> Option<Vec<u8>> {
     find(&file.ok()?, [name, &host.port.to_string(), settings.config.get_dbname().unwrap_or(user), user])
 }
 
-/// Reads a file that only its owner may read, and its group if the owner is root.
+/// Reads a file that holds a secret. Fails if users other than its owner have access to the file. If the
+/// owner is root, the file's group may also have read access.
 pub(super) fn read_secret(path: &Path) -> io::Result<Vec<u8>> {
     #[cfg(unix)]
     {

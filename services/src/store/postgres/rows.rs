@@ -1,7 +1,7 @@
 //! The statements that read and change rows. Each function runs within a transaction.
 //!
-//! The table `qmesh_mailboxes` records which instance owns each mailbox. Each batch locks these rows first,
-//! which fences off an instance that has lost a mailbox.
+//! The table `qmesh_mailboxes` records which instance owns each mailbox. Each batch first locks its
+//! mailboxes' rows in that table, which fences off an instance that has lost a mailbox.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -50,8 +50,8 @@ const PAGE: &str = "
     SELECT at, origin, entry FROM qmesh_rows
     WHERE mailbox = $1 AND at >= $2 AND (at > $2 OR origin & 4294967295 > $3)
     ORDER BY at, origin & 4294967295 LIMIT $4";
-/// Forces an index scan. With statistics from before a mailbox grew, the planner would sort all of it for
-/// each page.
+/// Forces an index scan. If the planner's statistics predate the growth of a mailbox, the planner would
+/// otherwise sort the whole mailbox for each page.
 const BY_INDEX: &str = "SET LOCAL enable_sort = off";
 
 /// Rows as the arrays of a statement.

@@ -188,6 +188,8 @@ impl Session {
     /// Begins a transaction, and returns its number.
     async fn begin(&self, client: &Client, is_synced: bool) -> Result<i64, Failure> {
         let (counter, next) = (format!("qmesh commits of {}", self.holder), self.confirmed + 1);
+        // The initial value of the counter, if its row is missing. After a long idle time the row may have
+        // been deleted, so a missing row is then no evidence of lost commits.
         let first = if self.confirmed_at.elapsed() < COUNTER_LIFETIME { 1 } else { next };
         let parameters: [(&(dyn ToSql + Sync), Type); 3] =
             [(&counter, Type::TEXT), (&first, Type::INT8), (&tables::ID_ROW, Type::TEXT)];
@@ -202,7 +204,7 @@ impl Session {
         if number < next {
             return Err(Failure::Permanent(format!(
                 "the database has lost {} commits of this node, as after a restore, the promotion of an \
-                 asynchronous standby, or a crash just after buffered sends; messages may be missing or come again",
+                 asynchronous standby, or a crash just after buffered sends; messages may be missing or redelivered",
                 next - number
             )));
         }

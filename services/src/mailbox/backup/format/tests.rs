@@ -86,9 +86,9 @@ fn records_are_validated_like_sent_messages() {
         ("seq", json!({ "at": 0, "origin": 0 }), "this seq"),
         ("seq", json!({ "at": u64::MAX, "origin": 0 }), "this seq"),
         ("is_stuck", json!(true), "reason of a dead letter"),
-        ("headers", json!({ "a": "b".repeat(16 << 10) }), "headers are too many"),
+        ("headers", json!({ "a": "b".repeat(16 << 10) }), "headers exceeds the limit"),
         ("payload", json!({ "base64": "?" }), "not base64"),
-        ("payload", json!({ "text": "x".repeat(PAYLOAD_BYTES_MAX + 1) }), "payload are too many"),
+        ("payload", json!({ "text": "x".repeat(PAYLOAD_BYTES_MAX + 1) }), "payload exceeds the limit"),
         ("payload", json!({ "text": "x".repeat(6 << 20) }), "too long"),
         ("novelty", json!(1), "not a record of this format"),
     ];
