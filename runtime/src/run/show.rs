@@ -35,7 +35,7 @@ pub fn print(settings: &Settings, in_json: bool) -> io::Result<()> {
     let text = if in_json {
         json!({ "file": file, "settings": rows }).to_string()
     } else {
-        let file = file.unwrap_or_else(|| "none (qmesh.toml is not here)".to_owned());
+        let file = file.unwrap_or_else(|| "none (no qmesh.toml in the current directory)".to_owned());
         format!("{}\n\nsettings file: {file}", table(&rows))
     };
     match writeln!(io::stdout().lock(), "{text}") {

@@ -30,6 +30,7 @@ const DUPLICATE_WINDOW: Duration = Duration::from_millis(500);
 /// system shutdown.
 #[derive(Debug)]
 pub struct Signals {
+    /// The most recent shutdown signal, for detecting duplicates.
     last: Option<ReceivedSignal>,
     /// Whether SIGHUP may mean that the terminal was closed.
     can_hang_up: bool,
@@ -92,7 +93,7 @@ pub(super) async fn await_shutdown_or_abort(
                 tracing::info!(target: "qmesh::run", "the node has shut down");
                 ExitCode::SUCCESS
             } else {
-                tracing::error!(target: "qmesh::run", "the node has shut down, with the unfinished work above");
+                tracing::error!(target: "qmesh::run", "the node has shut down, but the work logged above did not finish");
                 ExitCode::FAILURE
             }
         }
@@ -206,7 +207,7 @@ impl Signals {
     /// Windows allows only a few seconds for the drain.
     ///
     /// # Errors
-    /// The OS rejects a handler.
+    /// Fails if a handler cannot be installed.
     pub fn listen() -> Result<Self, ProgramError> {
         let failed = |error| ProgramError::failed(format!("cannot listen for console events: {error}"));
         Ok(Self {

@@ -50,16 +50,16 @@ fn wrap_line(line: &str, indent: usize, width: usize) -> String {
 /// most `columns_max` columns.
 fn words(line: &str, columns_max: usize) -> Vec<&str> {
     let (mut words, mut begin) = (Vec::new(), 0);
-    let (mut has_letters, mut is_quoted, mut is_unbreakable) = (false, false, false);
+    let (mut is_in_word, mut is_quoted, mut is_unbreakable) = (false, false, false);
     for (at, c) in line.char_indices() {
         if c == ' ' && !is_unbreakable {
-            if has_letters {
+            if is_in_word {
                 words.push(&line[begin..at]);
-                (begin, has_letters) = (at, false);
+                (begin, is_in_word) = (at, false);
             }
             continue;
         }
-        has_letters = true;
+        is_in_word = true;
         if c == '`' {
             is_quoted = !is_quoted;
             let quote = line[at + 1..].split_once('`').map(|(quote, _)| columns(quote) + 2);

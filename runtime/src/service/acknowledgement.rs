@@ -16,6 +16,7 @@ use tokio::time::Instant;
 pub(crate) struct OneWays {
     pub(crate) handled: u64,
     pub(crate) refused: u64,
+    /// Sends whose handler started but did not finish, so that their outcome is *unknown*.
     pub(crate) unknown: u64,
 }
 

@@ -90,7 +90,8 @@ impl<C: Serve<S>, S: Send + 'static> Actor for ServiceActor<C, S> {
         arguments: ServiceArguments<C, S>,
     ) -> Result<Self::State, ActorProcessingErr> {
         let ServiceArguments { inbox, core, factory, warm_up, lifecycle, restarts_on_demand } = arguments;
-        // `renew` cancels the tasks that the previous state spawned, and allows new tasks.
+        // `renew` cancels the tasks that the previous state spawned, and allows new tasks. The factory's
+        // argument is an entity key, which is empty here.
         core.tasks.renew();
         let created = catch_unwind(AssertUnwindSafe(|| factory("")));
         if restarts_on_demand && !matches!(created, Ok(Ok(_))) {
@@ -320,7 +321,7 @@ impl<C: Serve<S>, S: Send + 'static> ServiceState<C, S> {
 fn leave_directory(core: &ServiceCore) {
     if let Err(why) = core.host.set_ready(core, false) {
         let service = &*core.name;
-        tracing::warn!(target: "qmesh::service", service, why, "stays in the directory while it starts");
+        tracing::warn!(target: "qmesh::service", service, why, "cannot withdraw the starting service from the directory");
     }
 }
 

@@ -20,7 +20,7 @@ use crate::{
 /// be longer.
 pub(crate) const BATCH: usize = 64;
 
-/// A call, its method index, and its deadline, cancellation flag and other properties.
+/// A call, its method index, and its `Conditions`: the deadline, cancellation flag and other properties.
 pub(crate) struct Envelope<C: Contract> {
     pub(crate) call: C::Call,
     method: u16,
@@ -50,7 +50,7 @@ impl<C: Contract> Envelope<C> {
         self.method().is_none_or(|method| method.exclusive)
     }
 
-    /// Whether the call has a key that it does not hold yet.
+    /// Whether the call has a key, and has not yet acquired this instance's hold on that key.
     #[inline]
     pub(super) fn waits_for_key(&self) -> bool {
         self.conditions.head.labels.key().is_some_and(|key| !key.has_hold())
@@ -170,8 +170,8 @@ impl<C: Contract> Batch<C> {
         Some(scope.queued_call(envelope.method_number(), method, trace, self.queued_at, weight))
     }
 
-    /// Moves the batch into the scope of the entity activation that runs it. Has no effect for other
-    /// services.
+    /// Rebinds the batch's `scope` to `core`, if `core` belongs to an entity activation. Has no effect for
+    /// services without entities.
     #[inline]
     pub(super) fn in_scope_of(self, core: &Arc<ServiceCore>) -> Self {
         if core.activation.is_none() { self } else { self.move_to(core) }

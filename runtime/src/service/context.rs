@@ -60,6 +60,7 @@ pub(crate) struct Conditions {
     pub(crate) deadline: Option<Instant>,
     /// None for one-way sends.
     pub(crate) cancel: Option<Arc<Cancel>>,
+    /// The call's metadata, key, trace, nesting limit and retry budget.
     pub(crate) head: Head,
 }
 
@@ -115,9 +116,9 @@ pub(super) struct EntityActivation {
     pub(super) key: Arc<str>,
     /// Increases with each activation.
     pub(super) epoch: u64,
-    /// The entity's id, from [`ServiceCore::address_of`].
+    /// The entity's *address*: a number that identifies it, from [`ServiceCore::address_of`].
     address: usize,
-    /// The id of the entity's service, from [`ServiceCore::service_address`].
+    /// The address of the entity's service, from [`ServiceCore::service_address`].
     service: usize,
     is_discarded: AtomicBool,
     /// Whether the entity has read its epoch.

@@ -106,12 +106,12 @@ impl Drain {
         DrainCallGuard { drain: Arc::clone(self), stream }
     }
 
-    /// The open streams by method and caller, in human-readable form: `1 stream of shop.Orders/sales of
-    /// gateway`.
+    /// The open streams by method and caller, in human-readable form: `1 stream of shop.Orders/sales called
+    /// by gateway`.
     pub(crate) fn streams(&self) -> Vec<String> {
         let mut counts = BTreeMap::new();
         for (_, ServedStream { service, method, caller }) in &*self.streams.lock() {
-            *counts.entry(format!("{service}/{method} of {}", caller.name())).or_insert(0_usize) += 1;
+            *counts.entry(format!("{service}/{method} called by {}", caller.name())).or_insert(0_usize) += 1;
         }
         counts.into_iter().map(|(which, count)| format!("{} of {which}", counted(count, "stream"))).collect()
     }

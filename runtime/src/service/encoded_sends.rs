@@ -1,4 +1,4 @@
-//! A run of consecutive small one-way sends, queued without being decoded.
+//! A *run* is a sequence of consecutive small one-way sends to one method, queued without being decoded.
 //!
 //! The actor decodes each send just before its handler starts. This saves an envelope per send, and most
 //! copies of the arguments.
@@ -26,8 +26,8 @@ const RUN_MAX: usize = 256;
 /// After this time the actor requeues the rest of a long run, so that slow handlers delay neither the actor's
 /// other messages nor the release of slots. The time is checked at least every 64 sends.
 pub(super) const RUN_TIME_MAX: Duration = Duration::from_micros(100);
-/// The number of bytes before the arguments: the frame header, plus one byte for the method and the default
-/// head.
+/// The number of bytes before the arguments: the frame header, plus one byte that holds the method index and
+/// marks the call's `Head` (its metadata, trace and limits) as the default.
 const PREFIX_BYTES: usize = HEADER_BYTES + 1;
 
 /// Consecutive sends to one method, each with the default head and a payload under 256 bytes. The channel
@@ -52,6 +52,7 @@ pub(crate) struct EncodedSends {
     /// The method index in the service's contract.
     pub(super) method: usize,
     codec: Codec,
+    /// The nesting limit and retry budget of each send.
     allowance: Allowance,
     pub(super) queued_at: Instant,
 }
@@ -132,7 +133,7 @@ impl EncodedSends {
         }
     }
 
-    /// The conditions of each send.
+    /// The conditions that all sends of the run share: no deadline, no cancellation and no metadata.
     pub(super) const fn conditions(&self) -> Conditions {
         Conditions::one_way(Head::new(self.allowance, Labels::NONE))
     }

@@ -120,7 +120,7 @@ pub(crate) trait Endpoint: fmt::Debug + Send + Sync + 'static {
 pub(crate) struct LocalEndpoint<C: Contract> {
     pub(crate) inbox: Arc<Inbox<C>>,
     pub(crate) core: Arc<ServiceCore>,
-    /// The scope of calls that this node makes itself.
+    /// The context shared by all calls that this node makes itself.
     own_scope: Arc<CallScope>,
     /// The permissions of this node's own calls.
     own_rights: Arc<ChannelRights>,
@@ -360,8 +360,8 @@ impl<C: Contract> LocalEndpoint<C> {
 #[cold]
 fn would_deadlock(service: &str, caller: &str, called: &str, exclusive: &str) -> Failure {
     let detail = format!(
-        "the service would wait for itself: {service}/{caller} waits for {service}/{called}, which cannot begin before \
-         {caller} has ended, since `{exclusive}` takes `&mut self`; call the method on `self` instead"
+        "the service would wait for itself: {service}/{caller} waits for {service}/{called}, which cannot start before \
+         {caller} has finished, because `{exclusive}` takes `&mut self`; call the method on `self` instead"
     );
     Failure::not_sent(Reason::TooManyHops, detail)
 }

@@ -93,7 +93,8 @@ enum Event {
     Claimed(Arc<str>, Result<HeldKey, Failure>),
     /// The entity is ready for calls.
     Started(Arc<str>),
-    /// Another instance replied to the takeover query with this sequence number.
+    /// Another instance replied to the takeover query with this sequence number. A takeover query asks which
+    /// of this instance's keys the other instance took over.
     Answered { node: NodeId, number: u64, takeovers: Option<Takeovers> },
     /// The activation stopped, gracefully or with an error.
     Ended(Arc<str>, Result<(), String>),

@@ -24,8 +24,8 @@ use crate::{
 /// this limit may last until a deadline expires.
 const LISTED_MAX: usize = 256;
 
-/// The calls from entities that are queued or running at this node's entities. Each holds a slot of its
-/// service.
+/// The calls from entities that are queued or running at this node's entities. Each call holds an inbox slot
+/// of the called service, which limits their number.
 #[derive(Debug, Default)]
 pub(crate) struct EntityWaits {
     calls: Mutex<BTreeMap<WaitId, Wait>>,
@@ -34,7 +34,7 @@ pub(crate) struct EntityWaits {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct WaitId {
-    /// The address of the called entity.
+    /// The address (the numeric id) of the called entity.
     called: u64,
     number: u64,
 }

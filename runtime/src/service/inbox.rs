@@ -154,7 +154,8 @@ impl<C: Contract> Inbox<C> {
         self.capacity.saturating_sub(self.slots.available_permits())
     }
 
-    /// The current maximum length of a long run of one-way sends.
+    /// The current maximum length of a long run of one-way sends. A *run* is a sequence of sends that are
+    /// queued undecoded (see `encoded_sends.rs`), and is *long* if it has more sends than a batch.
     pub(super) fn long_run_count_max(&self) -> usize {
         let nanos_per_call = self.throughput.nanos_per_call.load(Relaxed);
         SendRun::long_count_max(self.capacity, self.slots.available_permits(), nanos_per_call)
@@ -402,7 +403,7 @@ impl<C: Contract> Inbox<C> {
     fn would_miss_deadline(&self, wait: Duration) -> Failure {
         self.report_overload(wait);
         let detail = format!(
-            "{} would begin the call after about {}, too late for its deadline",
+            "{} would start the call only after about {}, too late for its deadline",
             self.name,
             HumanDuration(wait)
         );

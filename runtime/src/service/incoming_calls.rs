@@ -1,5 +1,5 @@
 //! The serving end of a call channel, where calls enter this node. Calls that arrive in one read are queued
-//! together.
+//! together, as a *batch*.
 
 use std::{borrow::Cow, collections::VecDeque, pin::pin, sync::Arc, time::Duration};
 
@@ -49,7 +49,7 @@ pub(crate) struct Agreed {
     pub(crate) rights: Arc<ChannelRights>,
     /// The methods whose arguments the caller sends in another order.
     pub(crate) orders: ArgumentOrders,
-    /// Whether the caller accepts updates of its permissions for one-way methods.
+    /// Whether the caller accepts updates (*news*) of its permissions for one-way methods.
     pub(crate) takes_news: bool,
     pub(crate) limits: Limits,
     /// The maximum nesting depth and retry budget that a call may have.
@@ -64,8 +64,8 @@ struct CallReceiver<C: Contract> {
     agreed: Agreed,
     /// If the service has layers, calls are collected here instead of in `batch`.
     layered: Option<LayeredCalls<C>>,
-    /// Whether sends may be queued undecoded. This requires a typed service without layers, entities or
-    /// argument reordering.
+    /// Whether *runs* of consecutive one-way sends may be queued undecoded. This requires a typed service
+    /// without layers, entities or argument reordering.
     can_queue_runs: bool,
     batch: VecDeque<Envelope<C>>,
     batch_max: usize,
@@ -83,7 +83,7 @@ struct CallReceiver<C: Contract> {
     pace: Option<Arc<StreamPace>>,
 }
 
-/// The head of a call, and its method as agreed on for the channel.
+/// The head of a call (its metadata, trace and limits), and its method as agreed on for the channel.
 pub(crate) struct AgreedCall {
     pub(crate) method: AgreedMethod,
     pub(crate) head: Head,

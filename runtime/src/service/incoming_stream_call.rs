@@ -234,8 +234,8 @@ async fn send_response(
 fn encode_reply(answer: &SettledStream) -> Bytes {
     let mut buffer = BytesMut::new();
     frame::put(&mut buffer, kind::REPLY, |buffer| {
-        // The channel has only one call, so it needs no id. The queue age is 0, because callers use it only
-        // to balance plain calls.
+        // The channel has only one call, so the call id is 0. The reported queueing time is also 0, because
+        // callers use it only to balance plain calls.
         frame::put_varint(buffer, 0);
         match &answer.result {
             Ok(RawStreamReply { status, body, .. }) => {

@@ -1,5 +1,5 @@
 //! Key handover between the instances of a service. An instance that gets a call for a key that it does not
-//! hold asks the other instances to release the key, and waits for their last calls.
+//! hold *claims* the key: it asks the other instances to release the key, and waits for their last calls.
 //!
 //! `table.rs` makes the decisions. This file does the I/O: it sends requests, waits, and responds.
 
@@ -232,8 +232,9 @@ impl Keys {
         }
     }
 
-    /// Releases a key to the instance on `node` after the key's last call has finished. Returns whether this
-    /// instance holds no keys that other instances own. Cancel safe.
+    /// Releases a key to the instance on `node` after the key's last call has finished. `view` is the
+    /// fingerprint of the set of instances that `node` knows. Returns whether this instance holds no keys
+    /// that other instances own. Cancel safe.
     pub(crate) async fn yield_to(&self, node: NodeId, key: &str, view: u64) -> bool {
         loop {
             let mut changes = self.host.follow_changes();

@@ -355,7 +355,7 @@ async fn a_call_that_would_deadlock_its_own_service_fails_immediately() {
                 panic!("expected the handler's own error")
             };
             assert_eq!((failure.outcome(), failure.reason()), (Outcome::NotSent, Reason::TooManyHops));
-            let expected_detail = format!("waits for tests.Mirror/{called}, which cannot begin before");
+            let expected_detail = format!("waits for tests.Mirror/{called}, which cannot start before");
             assert!(failure.detail().contains(&expected_detail), "{failure}");
         }
         assert_eq!(mirror.beside("count").await, Ok(1), "two `&self` calls may overlap");

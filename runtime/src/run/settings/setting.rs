@@ -81,7 +81,8 @@ impl Setting {
         SETTINGS.iter().map(|setting| setting.key)
     }
 
-    /// The setting that matches this key, ignoring differences in spelling style.
+    /// Returns the setting that a key lookup found, or `None` unless the key matched exactly or differed only
+    /// in spelling style.
     pub(in crate::run) fn of(key: Match<'_>) -> Option<&'static Self> {
         let Match::Same(key) = key else { return None };
         SETTINGS.iter().find(|setting| setting.key == key)

@@ -13,9 +13,11 @@ pub(super) struct RunState<C: Contract> {
     /// Notified when a `&self` handler has finished.
     pub(super) handler_ended: Notify,
     pub(super) has_panicked: AtomicBool,
+    /// The destination of messages for the service's actor.
     pub(super) actor: Mailbox,
-    /// The rest of the batch. The future that runs `&self` handlers (a [turn](super::shared_turn)) stores it
-    /// here for the actor during its first poll.
+    /// The calls of the current batch that have not started yet. The future that runs `&self` handlers (a
+    /// [turn](super::shared_turn)) stores them here when it is first polled, and the actor then takes them
+    /// back.
     pub(super) remaining_batch: Mutex<Option<TakenBatch<C>>>,
 }
 

@@ -1,5 +1,6 @@
-//! Keyed calls to a service that has one state for all keys. A keyed call starts once this instance holds the
-//! key. Until then, later calls for the same key queue behind it, while other calls proceed.
+//! Keyed calls to a service that has one state for all keys. A keyed call starts once this instance *holds*
+//! the key, which means that the other instances have released it. Until then, later calls for the same key
+//! queue behind that call, while other calls proceed.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -79,7 +80,7 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
         }
     }
 
-    /// Claims a key from the other instances for as long as calls are waiting for it.
+    /// *Claims* a key: asks the other instances to release it, for as long as calls are waiting for it.
     fn claim(&self, key: Arc<str>) {
         let Some(keyed) = &self.keyed else { return };
         let (waiting, inbox) = (Arc::clone(&keyed.waiting), Arc::clone(&self.inbox));

@@ -59,7 +59,8 @@ pub(crate) struct CallRunner<C: Serve<S>, S> {
     _loss: StateLoss,
 }
 
-/// A turn of `&mut self` handlers, with the resources that the turn releases when a handler has to wait.
+/// A turn of `&mut self` handlers. It holds the batch and the count of one-way sends, because both must be
+/// updated when a handler has to wait.
 struct ExclusiveTurn<'a, 'scope, C: Contract> {
     /// The batch whose calls the turn runs.
     taken: &'a mut TakenBatch<C>,

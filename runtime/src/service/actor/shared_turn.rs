@@ -1,4 +1,5 @@
-//! A turn of `&self` handlers: one future that runs the calls at the front of a batch inline.
+//! A *turn* of `&self` handlers: one future that runs consecutive `&self` calls from the front of a batch,
+//! without spawning a task for each. A batch is a group of calls that the actor dequeued together.
 //!
 //! Most handlers finish on their first poll, and the turn continues with the next call. If a handler has to
 //! wait, the turn returns the rest of the batch to the actor, and becomes the task of that one call.
@@ -49,7 +50,7 @@ pub(super) fn run<C: Serve<S>, S>(
         let SharedStateGuard { service, run_state } = &held;
         let service = service.as_deref().expect("the guard must hold the state until it is dropped");
         let scope = Arc::clone(&taken.batch.scope);
-        // Declare the slot here so that it is released last, after the handler is dropped.
+        // Declare the call's inbox slot here so that it is released last, after the handler is dropped.
         let _slot;
         let mut context = Context::new(Arc::clone(&scope), Conditions::one_way(Head::USUAL));
         let mut one_way = StartedOneWays::new(&scope);

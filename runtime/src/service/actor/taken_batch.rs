@@ -1,4 +1,4 @@
-//! The batch that a service's actor is processing.
+//! The batch (a group of calls that were queued together) that a service's actor is processing.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use crate::{
 pub(super) struct TakenBatch<C: Contract> {
     inbox: Arc<Inbox<C>>,
     pub(super) batch: Batch<C>,
-    /// The number of started or rejected calls whose slots have not been released yet.
+    /// The number of started or rejected calls whose inbox slots have not been released yet.
     pub(super) slots_to_release: usize,
     taken_at: Instant,
     /// Whether no call has started yet.

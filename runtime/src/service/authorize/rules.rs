@@ -92,7 +92,7 @@ pub enum RuleError {
     Callers(String),
     /// The string is not a valid call pattern.
     #[error(
-        "`{0}` names no calls: write SERVICE/METHOD or *, for example shop.Cart/* (the method as in its trait, without capitals: say, not Say)"
+        "`{0}` names no calls: write SERVICE/METHOD or *, for example shop.Cart/* (spell the method as in its trait, without capitals: `list`, not `List`)"
     )]
     Calls(String),
     /// The rule has an empty list.
@@ -171,7 +171,7 @@ impl Rules {
 
     /// As [`explain_call`](Self::explain_call).
     #[must_use]
-    #[deprecated(note = "use `explain_call`, which takes the role and the name apart")]
+    #[deprecated(note = "use `explain_call`, which takes the role and the name as separate arguments")]
     pub fn explain(&self, (role, name): (Role, &str), service: &str, method: &str) -> Verdict {
         self.explain_call(role, name, service, method)
     }

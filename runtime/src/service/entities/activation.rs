@@ -105,10 +105,11 @@ impl<C: Serve<S>, S: Send + 'static> Activation<C, S> {
         activation
     }
 
-    /// Stops the activation after running its `stopping` hook, whose shared state is `job`. If calls are
-    /// using the activation or the hook fails, the activation stays active and sends `Event::StopDeferred`.
-    pub(super) fn end(self: &Arc<Self>, job: Option<Arc<StoppingHook>>) {
-        self.task_state.lock().stopping_hook = job;
+    /// Stops the activation after running its `stopping` hook. `hook` is the state that the hook shares with
+    /// its calls. If calls are using the activation or the hook fails, the activation stays active and sends
+    /// `Event::StopDeferred`.
+    pub(super) fn end(self: &Arc<Self>, hook: Option<Arc<StoppingHook>>) {
+        self.task_state.lock().stopping_hook = hook;
         let (stopped, _receiver) = oneshot::channel();
         let _is_alive = Arc::clone(self).take(ServiceMessage::Stop(stopped));
     }
@@ -254,7 +255,7 @@ impl<C: Serve<S>, S: Send + 'static> Activation<C, S> {
         Ok(true)
     }
 
-    /// Creates the [`Waiter`] that marks a job's calls as coming from this entity.
+    /// Creates the [`Waiter`] that marks a job's calls as coming from this entity, for deadlock detection.
     fn waiter(&self, stopping_hook: Option<Arc<StoppingHook>>) -> Waiter {
         let work = if stopping_hook.is_some() { EntityWork::StoppingHook } else { EntityWork::Exclusive };
         Waiter { entity: self.core.address() as u64, work, stopping_hook }

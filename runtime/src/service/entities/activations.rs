@@ -32,6 +32,7 @@ pub(crate) struct Activations {
     /// The most recent error of a `stopping` hook.
     last_save_error: Mutex<String>,
     list: Mutex<ActivationList>,
+    /// The last epochs of recently stopped entities.
     history: Mutex<History>,
     /// The keys of active entities that other instances have claimed. The entity manager has not handled
     /// these claims yet.
@@ -120,7 +121,8 @@ impl Activations {
         self.history.lock()
     }
 
-    /// As [`History::takeovers`]. `foreign_keys` are the held keys that belong to other instances.
+    /// As [`History::takeovers`]. `foreign_keys` are the keys that this instance still holds although other
+    /// instances own them.
     pub(crate) fn takeovers(
         &self,
         requester: NodeId,
@@ -185,7 +187,7 @@ impl Activations {
     pub(super) fn end_all(&self, epoch: u64) {
         let keys: Vec<_> = self.list.lock().active.keys().cloned().collect();
         for key in keys {
-            self.end(&key, Err("the service failed, and all its entities with it".to_owned()), epoch);
+            self.end(&key, Err("the service failed, which stopped all its entities".to_owned()), epoch);
         }
     }
 
@@ -205,7 +207,7 @@ impl Activations {
         ActivationStatus::Ended(match failed {
             Some(failed) => Err(failed.why.clone()),
             None if number > list.highest_evicted => Ok(()),
-            None => Err("it stopped too long ago for its node to have the reason".to_owned()),
+            None => Err("the entity stopped so long ago that its node no longer has the reason".to_owned()),
         })
     }
 }

@@ -31,12 +31,13 @@ const NAMED_MAX: usize = 8;
 /// A call that transitively waits for the call that started the search.
 struct Step {
     call: WaitingCall,
-    /// The names of the first entities on the path from `call` to the call that started the search.
+    /// The names of the entities on the path from `call` to the call that started the search. Only the first
+    /// `NAMED_MAX` are listed.
     names: Vec<String>,
 }
 
 /// Rejects the call that `wait` describes if, after a delay, it is still queued and closes a cycle. `called`
-/// is the address of the called entity, and `inbox` is that entity's queue.
+/// is the address (the numeric id) of the called entity, and `inbox` is that entity's queue.
 pub(super) async fn watch<C: Contract>(host: Arc<dyn Host>, inbox: Arc<Inbox<C>>, called: u64, wait: Wait) {
     sleep(SEARCH_AFTER).await;
     if inbox.waiting() == 0 {

@@ -346,7 +346,7 @@ impl<C: Serve<S>, S: Send + 'static> Entity<C, S> {
         if self.inbox.waiting() < queue {
             return None;
         }
-        let detail = format!("{queue} calls wait for the entity `{}`", self.key);
+        let detail = format!("the queue of the entity `{}` is full: it has {queue} calls", self.key);
         Some(Failure::not_executed(Reason::Overloaded, detail))
     }
 

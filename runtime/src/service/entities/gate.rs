@@ -20,7 +20,7 @@ pub(super) struct Gate {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct GateLease {
-    /// As [`KeyHost::mesh_version`].
+    /// The version of the directory and sessions ([`KeyHost::mesh_version`]) for which the lease is valid.
     pub(super) version: u64,
     pub(super) until: Instant,
 }

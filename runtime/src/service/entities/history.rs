@@ -1,5 +1,6 @@
-//! The entities that were active on this instance, with their last epochs. Another instance that was declared
-//! dead queries this history to find out which of its entities are stale.
+//! The entities that were active on this instance, each with its last epoch (the time of its last use, as a
+//! fencing token). Another instance that was declared dead queries this history to find out which of its
+//! entities are stale.
 
 use std::{collections::BTreeMap, sync::Arc};
 

@@ -345,7 +345,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         let has_queued_calls = !entity.is_leaving && entity.inbox.waiting() > 0 && entity.depth < DEPTH_MAX;
         match ended {
             // Reactivate the entity, because other entities' `stopping` hooks called it while its own hook
-            // ran. Those calls may be one-way sends, which would not be retried if they were rejected.
+            // ran. Rejecting those calls could lose them, because one-way sends are not retried.
             Ok(()) if self.is_stopping && has_queued_calls && !entity.must_claim => {
                 entity.depth += 1;
                 self.reactivate(key);

@@ -58,6 +58,7 @@ macro_rules! string_methods {
     };
 }
 
+/// Deserializes the value of one settings key.
 impl<'de> Deserializer<'de> for KeyValue<'_> {
     type Error = DeserializeError;
 

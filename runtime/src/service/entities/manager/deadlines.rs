@@ -65,7 +65,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
         let job = if entity.phase == Phase::Stopping { &lifecycle.stopping } else { &lifecycle.started };
         Some(match (entity.start_failure(), job) {
             (Some(why), _) => why,
-            (None, Some(job)) => format!("the entity `{key}` waits for its job `{}`", job.name),
+            (None, Some(job)) => format!("the entity `{key}` is waiting for its job `{}`", job.name),
             (None, None) => format!("the entity `{key}` has not started"),
         })
     }

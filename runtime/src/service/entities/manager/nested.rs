@@ -98,6 +98,6 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
     }
 
     pub(super) fn shutdown_failure(&self) -> Failure {
-        Failure::not_executed(Reason::Unavailable, format!("{} stops", self.parts.core.host.name()))
+        Failure::not_executed(Reason::Unavailable, format!("{} is stopping", self.parts.core.host.name()))
     }
 }

@@ -1,7 +1,8 @@
 //! Finds and reloads the entities that were active elsewhere while this instance was declared dead.
 //!
-//! `absences.rs` decides which instances to query. Entities run no calls until those instances have replied
-//! (see `gate.rs`).
+//! A *review* checks whether this instance may have been declared dead. `absences.rs` then decides which
+//! instances to query. Entities run no calls until those instances have replied: they wait at a *gate*, which
+//! is open only while its lease is valid (see `gate.rs`).
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -26,6 +27,7 @@ use crate::{
 /// The entity manager's state for detecting takeovers.
 #[derive(Debug, Default)]
 pub(super) struct Reloads {
+    /// The state of the other nodes as of the last review.
     absences: Absences,
     /// The gate lease that the last review computed.
     reviewed: Option<GateLease>,
