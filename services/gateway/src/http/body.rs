@@ -71,7 +71,7 @@ async fn collect(shared: &Shared, body: Incoming, bytes_max: usize) -> Result<By
     let mut reservation = shared.counters.body_bytes.reserve(0, usize::MAX).ok_or_else(overloaded)?;
     let (mut body, mut buffer) = (pin!(body), BytesMut::new());
     while let Some(frame) = body.frame().await {
-        let broken = |error| Status::refusal(Code::InvalidArgument, format!("the body broke off: {error}"));
+        let broken = |error| Status::refusal(Code::InvalidArgument, format!("cannot read the body: {error}"));
         let Ok(chunk) = frame.map_err(broken)?.into_data() else { continue };
         if buffer.len() + chunk.len() > bytes_max {
             return Err(too_large());

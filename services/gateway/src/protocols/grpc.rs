@@ -164,7 +164,7 @@ impl Grpc {
             (false, true) => web_text::decode(&body::read(shared, body, web_text::length(bytes_max)).await?)?,
             (true, false) => return Ok(Either::Right(body)),
             (true, true) => {
-                let text = "gRPC-Web as text takes no stream from the client; use gRPC or Connect";
+                let text = "gRPC-Web as text does not support client streaming; use gRPC or Connect";
                 return Err(Status::refusal(Code::Unimplemented, text));
             }
         };

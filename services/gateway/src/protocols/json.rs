@@ -107,6 +107,7 @@ impl Json {
             return Ok(status.problem_as(StatusCode::UNSUPPORTED_MEDIA_TYPE));
         }
         let mut call = ExternalCall::from_headers(&head.headers)?;
+        // `until` is the time at which the caller's credentials expire.
         (call.timeout, call.until) = (timeout(&head.headers)?, authenticated.until);
         let body = body.take().expect("the body is taken only here");
         if method.upload {

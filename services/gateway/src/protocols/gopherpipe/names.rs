@@ -17,7 +17,7 @@ const INITIALISMS: [&str; 36] = [
     "uri", "url", "utf8", "uuid", "vm", "xml", "xss",
 ];
 
-/// An exported name.
+/// The name of a field in Go. It starts with a capital letter, so that Go exports the field.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct GoName {
     /// The idiomatic Go spelling: `UserID`.

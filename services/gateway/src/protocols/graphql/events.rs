@@ -86,6 +86,7 @@ fn live_query_events(
     )
 }
 
+/// Calls the method of a subscription, and turns each item of its stream into an event.
 async fn items(operation: Operation, context: Arc<RequestContext>) -> BoxStream<'static, Event> {
     let items = match operation.call(0, &context).await {
         Ok(RawBody::Items(items)) => items,

@@ -73,6 +73,7 @@ fn run_document(document: &str, variables: &str) -> Result<(), Refusal> {
         .expect("validation completes without waiting")?;
     let values = prepared.variables.bind(serde_json::from_str(variables).unwrap_or_default(), schema)?;
     let plan = prepared.plan(&values, schema)?;
+    // The parts are the top-level fields, which map to calls.
     let parts = prepared::parts(&plan, schema);
     assert!(size(&plan) <= selections && selections <= limits.graphql_selections);
     assert!(depth(parts) <= limits.graphql_depth);

@@ -33,6 +33,7 @@ impl Input<'_> {
             let value = self.field(given.map(|(_, value)| &value.node), argument).map_err(|error| {
                 Error::invalid(error.to_string()).at(given.map_or(selected.at, |(name, _)| name.pos))
             })?;
+            // `source` says where the argument belongs: in the upload, the entity key or the JSON object.
             match (&argument.source, value) {
                 (Source::Upload, Some(Json::Array(items))) => {
                     upload = Some(items.iter().map(bytes).collect())

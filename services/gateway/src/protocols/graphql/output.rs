@@ -83,14 +83,14 @@ impl<'a> Output<'a> {
             (Ok(_), None) if part.target == Target::TypeName => return self.type_name(part),
             (Ok(json), None) if length + json.len() > RESPONSE_BYTES_MAX => Error::unsendable_result(
                 Code::ResourceExhausted,
-                format!("the response would pass {RESPONSE_BYTES_MAX} bytes"),
+                format!("the response would exceed {RESPONSE_BYTES_MAX} bytes"),
             ),
             (Ok(json), None) => return self.json.extend_from_slice(json),
             (Ok(json), Some(field)) => match serde_json::from_slice(json) {
                 Ok(value) if self.value(Some(&value), &field.ty, &part.children).is_ok() => return,
                 Ok(_) => Error::unsendable_result(
                     Code::ResourceExhausted,
-                    format!("the method has run, but the response would pass {RESPONSE_BYTES_MAX} bytes"),
+                    format!("the method has run, but the response would exceed {RESPONSE_BYTES_MAX} bytes"),
                 ),
                 Err(error) => {
                     Error::unsendable_result(Code::Internal, format!("the answer cannot be read: {error}"))

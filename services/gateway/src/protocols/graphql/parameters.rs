@@ -32,8 +32,7 @@ impl Parameters {
     pub(super) fn from_url(url_query: &str) -> Result<Self, Error> {
         let (mut query, mut operation_name, mut variables, mut extensions) = (None, None, None, None);
         for (name, value) in form_urlencoded::parse(url_query.as_bytes()) {
-            let not_an_object =
-                |error| Error::invalid(format!("`{name}` has to be an object in JSON: {error}"));
+            let not_an_object = |error| Error::invalid(format!("`{name}` must be a JSON object: {error}"));
             match &*name {
                 _ if value.is_empty() => {}
                 "query" => query = Some(value.into_owned()),

@@ -116,7 +116,7 @@ impl<'a> Planner<'a> {
         let (key, name) = (first.response_key().node.clone(), first.name.node.as_str());
         // Check for conflicts here, because async-graphql does not check across fragments or merged objects.
         if let Some(other) = group[1..].iter().find(|other| !can_merge(first, &other.node)) {
-            let text = format!("`{key}` stands for different fields or arguments: give one of them an alias");
+            let text = format!("`{key}` refers to different fields or arguments: give one of them an alias");
             return Err(Error::invalid(text).at(*at).at(other.pos));
         }
         let schema = self.schema;

@@ -129,7 +129,7 @@ fn check_part(
         && (part.target == Target::Introspection || part.is(&Source::Services, schema))
     {
         return Err(
-            Error::invalid("a live query follows methods, not the schema: ask in a query").at(part.at)
+            Error::invalid("a live query cannot select the schema or `services`: use a query").at(part.at)
         );
     }
     let arguments = part.field(schema).map_or(&[][..], |field| &field.arguments);

@@ -97,10 +97,10 @@ impl ProtocolState {
         // Require an object, because serde would read the fields from an array too.
         let message = serde_json::from_str(text).ok().filter(|_| text.trim_start().starts_with('{'));
         let Message { kind, id, payload } =
-            message.ok_or(Close::BadMessage("A message is an object in JSON with a type"))?;
+            message.ok_or(Close::BadMessage("A message must be a JSON object with a type"))?;
         let payload = payload.map(RawValue::get);
         if payload.is_some_and(|payload| !payload.starts_with('{')) {
-            return Err(Close::BadMessage("A payload is an object"));
+            return Err(Close::BadMessage("The payload must be an object"));
         }
         let id = id.filter(|id| (1..=ID_BYTES_MAX).contains(&id.len()));
         let id = id.ok_or(Close::BadMessage("The id is missing, empty or too long"));
@@ -118,7 +118,7 @@ impl ProtocolState {
                 self.running.remove(&id?).inspect(AbortHandle::abort);
                 Ok(Step::Nothing)
             }
-            _ => Err(Close::BadMessage("A client sends no message of this type")),
+            _ => Err(Close::BadMessage("This message type is not valid from a client")),
         }
     }
 
@@ -141,7 +141,7 @@ impl ProtocolState {
 
     fn subscribe(&mut self, id: String, payload: &str) -> Result<Step, Close> {
         let Ok(parameters) = Parameters::from_json(payload.as_bytes()) else {
-            return Err(Close::BadMessage("The payload needs a query, and its variables are an object"));
+            return Err(Close::BadMessage("The payload needs a query, and variables must be an object"));
         };
         if !self.is_initialised {
             return Err(Close::NotInitialised);
@@ -151,7 +151,7 @@ impl ProtocolState {
         }
         if self.running.len() == OPERATIONS_MAX {
             let error = Error::limit_exceeded(format!(
-                "{OPERATIONS_MAX} operations run on this socket: end one first"
+                "this socket has reached its limit of {OPERATIONS_MAX} operations: complete one first"
             ));
             return Ok(Step::Send(self.encode_event(&id, Event::Error(error.into()))));
         }

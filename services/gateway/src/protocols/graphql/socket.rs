@@ -90,6 +90,7 @@ impl Socket {
         }
     }
 
+    /// Waits for `connection_init`, and returns the authenticated caller.
     async fn admit(&mut self, auth: &RequestAuth) -> Result<Named, End> {
         loop {
             let message = self.socket.next().await;
@@ -170,7 +171,9 @@ impl Socket {
     fn receive(&mut self, message: Received) -> Result<Step, End> {
         match message {
             Some(Ok(Message::Text(text))) => Ok(self.protocol_state.receive(&text)?),
-            Some(Ok(Message::Binary(_))) => Err(Close::BadMessage("A message is text").into()),
+            Some(Ok(Message::Binary(_))) => {
+                Err(Close::BadMessage("Binary messages are not supported").into())
+            }
             Some(Ok(Message::Ping(_) | Message::Pong(_))) => Ok(Step::Nothing),
             Some(Err(error)) if error.kind() == io::ErrorKind::FileTooLarge => Err(Close::TooLong.into()),
             Some(Ok(Message::Close { .. }) | Err(_)) | None => Err(End::Disconnected),

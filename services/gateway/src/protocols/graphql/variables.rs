@@ -68,7 +68,7 @@ impl Variables {
                         // `written` formats a type in GraphQL syntax.
                         let (given, needed) = (schema.written(&variable.ty), schema.written(expected));
                         Err(format!(
-                            "`${name}` has the type `{given}`, but stands where `{needed}` is needed"
+                            "`${name}` has the type `{given}`, but is used where `{needed}` is needed"
                         ))
                     }
                     None => Ok(()),

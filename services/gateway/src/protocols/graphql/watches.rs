@@ -1,4 +1,5 @@
-//! One watch for each service that live queries read, shared by all of those queries.
+//! Watches services for changes on behalf of live queries. All live queries that read a service share one
+//! watch.
 
 use std::{
     collections::BTreeMap,

@@ -109,7 +109,7 @@ fn admitted(context: &mut RequestContext, kind: MethodKind) -> Option<(Route, Op
 /// called it incorrectly, or the method has just changed.
 fn wrong_method_kind<T: Send + 'static>(path: &str) -> BoxFuture<'static, ServiceResult<T>> {
     let text = format!(
-        "{path} has other streams than the request; Connect has the content type application/connect+proto for streams"
+        "the request does not match the kind of {path} (unary or streaming); Connect streams use the content type application/connect+proto"
     );
     Box::pin(ready(Err(Status::refusal(Code::Unimplemented, text).into())))
 }
@@ -237,6 +237,7 @@ impl Call {
             .context
             .time_remaining()
             .map(|remaining| remaining - (remaining / 16).min(DEADLINE_MARGIN_MAX));
+        // `until` is the time at which the caller's credentials expire.
         call.until = self.authenticated.until;
 
         let (caller, service, method) =
@@ -292,7 +293,7 @@ fn wrong_response_kind() -> ConnectError {
     Status::from(Failure::new(
         Outcome::Unknown,
         Reason::BadReply,
-        "the answer has another shape than the method",
+        "the response does not match the method's kind (unary or streaming)",
     ))
     .into()
 }

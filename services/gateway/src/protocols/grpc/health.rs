@@ -45,7 +45,7 @@ pub(super) fn check(
             Err(Status::refusal(Code::Unauthenticated, text).into())
         }
         ServingStatus::SERVICE_UNKNOWN => {
-            Err(Status::refusal(Code::NotFound, format!("the gateway knows no service {service}")).into())
+            Err(Status::refusal(Code::NotFound, format!("unknown service {service}")).into())
         }
         status => encode_status(status, format),
     }

@@ -32,6 +32,7 @@ struct Reflection {
 struct CachedReflector {
     /// The catalog version.
     version: u64,
+    /// The full names of the methods that the caller may call.
     callable: BTreeSet<String>,
     router: Router,
 }
@@ -79,7 +80,7 @@ impl Reflection {
             .body
             .next()
             .await
-            .ok_or_else(|| ConnectError::internal("reflection has no answer"))?
+            .ok_or_else(|| ConnectError::internal("reflection returned no response"))?
     }
 
     /// The full names of the methods that the caller may call now.

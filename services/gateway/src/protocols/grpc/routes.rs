@@ -14,7 +14,7 @@ use crate::dispatch::{
     status::Status,
 };
 
-/// The handler of a path.
+/// A route: the handler that serves a request path.
 #[derive(Clone)]
 pub(super) enum Route {
     Method(Target),

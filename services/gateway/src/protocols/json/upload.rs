@@ -38,7 +38,7 @@ pub(super) async fn read(
                 format!("a line has more than {bytes_max} bytes"),
             ),
             AnyDelimiterCodecError::Io(error) => {
-                Failure::new(Outcome::NotSent, Reason::BadArguments, format!("the body broke off: {error}"))
+                Failure::new(Outcome::NotSent, Reason::BadArguments, format!("cannot read the body: {error}"))
             }
         });
     if method.opens_with_arguments {

@@ -108,8 +108,8 @@ impl Callbacks {
         functions.retain(|function| !running.contains_key(function));
         if running.len() + functions.len() > SESSION_CALLBACKS_MAX {
             let text = format!(
-                "a session has at most {SESSION_CALLBACKS_MAX} callbacks: pass the same function again, or end \
-                 some by qmesh.Release"
+                "a session may have at most {SESSION_CALLBACKS_MAX} callbacks: reuse a function, or release \
+                 some with qmesh.Release"
             );
             return Err(Status::refusal(Code::ResourceExhausted, text));
         }
@@ -205,7 +205,7 @@ impl Function {
     /// Returns the callback's contract. `target_service` describes the service that receives the function.
     fn description(&self, target_service: &Description) -> Result<Description, Status> {
         if self.id.is_empty() || self.id.len() > CALLBACK_ID_BYTES_MAX {
-            let text = format!("the id of a function has 1 to {CALLBACK_ID_BYTES_MAX} bytes");
+            let text = format!("a function id must have 1 to {CALLBACK_ID_BYTES_MAX} bytes");
             return Err(Status::refusal(Code::InvalidArgument, text));
         }
         target_service.remote_contract(&self.contract).ok_or_else(|| {
@@ -224,8 +224,9 @@ impl Running {
         let shared = &state.listener_state.shared;
         let share = shared.counters.qtalk_callback_shares.take(state.authenticated.caller.name(), 1);
         let reservation = share.zip(shared.counters.qtalk_callbacks.reserve(1, PEER_CALLBACKS_MAX));
-        let (share, counted) = reservation
-            .ok_or_else(|| Status::overloaded("this caller has its share of the gateway's callbacks"))?;
+        let (share, counted) = reservation.ok_or_else(|| {
+            Status::overloaded("this caller has used up its share of the gateway's callbacks")
+        })?;
         let server = RawServer::new(description, &CODECS, move || handler.clone())
             .map_err(|why| Status::refusal(Code::FailedPrecondition, why.to_string()))?;
         let callback = shared.node.callback(server).await.map_err(|why| match why {

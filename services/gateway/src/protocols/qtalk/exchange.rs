@@ -42,8 +42,10 @@ pub(super) async fn answer(state: Arc<SessionState>, call: Call) -> Result<(), H
 }
 
 async fn run(state: Arc<SessionState>, call: Call) -> Result<(), HandlerError> {
+    // `offers` holds the services and callbacks that the peer provides. It is dropped when the session
+    // closes.
     let Some(offers) = state.offers.upgrade() else {
-        return Ok(call.fail("not sent: the session ends").await?);
+        return Ok(call.fail("not sent: the session is closing").await?);
     };
     let (peer, selector, frame) = (call.peer(), call.selector(), call.arguments());
     let control_result = offers.handle_control_call(&state, peer, selector, frame).await;
@@ -141,7 +143,7 @@ impl Exchange {
             return Ok(Some(quota));
         }
         let text =
-            format!("the gateway has no room for an answer of {bytes} bytes; read the earlier answers first");
+            format!("the gateway cannot buffer a response of {bytes} bytes; read earlier responses first");
         Err(Failure::new(Outcome::Unknown, Reason::Overloaded, text))
     }
 }

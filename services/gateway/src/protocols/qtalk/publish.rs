@@ -112,11 +112,11 @@ pub enum PublishError {
     Description(#[from] RawServerError),
     /// Another peer has published this name at this node, with different methods.
     #[error(
-        "another peer publishes {0} at this node with other methods: end that peer first, or use another node"
+        "another peer publishes {0} at this node with other methods: disconnect that peer first, or use another node"
     )]
     OtherMethods(String),
     /// The node's record is full, or the caller has used its share of it.
-    #[error("this node has as many published services as it can announce for this caller: use another node")]
+    #[error("the limit on published services is reached for this caller at this node: use another node")]
     TooManyServices,
     /// Too many distinct services were published, by this caller or in total.
     #[error(

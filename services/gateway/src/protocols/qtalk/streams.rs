@@ -94,7 +94,7 @@ pub(super) async fn run(
         Err(DeliveryError::Peer(error)) => return Err(error.into()),
         Err(DeliveryError::Call(status)) if is_raw => {
             let (service, why) = (exchange.resolved.service.contract.name(), status.message_with_outcome());
-            tracing::debug!(target: "qmesh::gateway", service, why, "raw bytes for a qtalk peer were cut");
+            tracing::debug!(target: "qmesh::gateway", service, why, "a raw byte stream to a qtalk peer was truncated");
         }
         Err(DeliveryError::Call(status)) => writer.fail(&status.message_with_outcome()).await?,
     }
@@ -213,7 +213,7 @@ impl Upload {
 }
 
 fn upload_aborted(why: impl std::fmt::Display) -> Failure {
-    Failure::new(Outcome::Unknown, Reason::Cancelled, format!("the upload broke off: {why}"))
+    Failure::new(Outcome::Unknown, Reason::Cancelled, format!("the upload was aborted: {why}"))
 }
 
 // === impl DeliveryError ===

@@ -87,7 +87,8 @@ impl Harness {
         connect(&self.ports).await
     }
 
-    /// The value of a metric of the gateway, as Prometheus reads it.
+    /// The value of a gateway metric, from the first line of the Prometheus text that has this `name` and
+    /// contains `label`. Zero if there is no such line.
     pub(super) fn metric(&self, name: &str, label: &str) -> u64 {
         let (text, name) =
             (self.export.metrics().unwrap().text().unwrap(), format!("qmesh_gateway_{name}{{"));

@@ -199,12 +199,12 @@ impl Client {
         (first, payload)
     }
 
-    /// Asserts that the next message is a response for this operation.
+    /// Asserts that the next message is a response for the operation `id`, and returns its payload.
     pub(super) async fn next(&mut self, id: &str) -> Value {
         self.payload("next", id).await
     }
 
-    /// Asserts that the next message fails this operation, and returns its first error.
+    /// Asserts that the next message is an `error` for the operation `id`, and returns its first error.
     pub(super) async fn error(&mut self, id: &str) -> Value {
         self.payload("error", id).await[0].take()
     }

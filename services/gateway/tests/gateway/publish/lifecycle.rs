@@ -151,7 +151,7 @@ async fn services_per_session_and_per_caller_are_limited() {
     let harness = Harness::start().await;
     let (mut peers, name) = (Vec::new(), |number: usize| format!("{number:084}"));
     // Each of these names takes 100 bytes of the node's directory record.
-    for (numbers, expected_text) in [(0..8, "at most 8 services"), (8..10, "as many published services")] {
+    for (numbers, expected_text) in [(0..8, "at most 8 services"), (8..10, "limit on published services")] {
         let peer = harness.listeners.dial(Codec::Json, Handlers::new()).await;
         for number in numbers {
             publish(&peer, &name(number), json!(["a"])).await.unwrap();

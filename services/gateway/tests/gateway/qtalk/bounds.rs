@@ -149,7 +149,7 @@ async fn buffered_large_frames_are_limited_in_total_and_small_calls_succeed() {
     let not_reading = harness.peer_at(0, Dialer::new().config(config)).await;
     let _unread = proceed(&not_reading, "tests.Probe.Endless", json!([70_000])).await;
     let is_full =
-        async || refusal("tests.Kinds.Text", json!([20_000])).await.contains("has no room for an answer");
+        async || refusal("tests.Kinds.Text", json!([20_000])).await.contains("cannot buffer a response");
     eventually("the memory budget for responses is used up", is_full).await;
     assert_served(&other).await;
     not_reading.session().close();

@@ -119,13 +119,13 @@ async fn send(
 ) -> Result<(), Failure> {
     let sent = call_ended.run_until_cancelled(send_items(items, &mut writer, converter)).await;
     let sent = sent.unwrap_or_else(|| {
-        Err(unknown_outcome(Reason::Cancelled, "the call has ended before the caller's stream"))
+        Err(unknown_outcome(Reason::Cancelled, "the call ended before the caller's stream was complete"))
     });
     // Send an error frame, because the half-close alone would look like the end of a complete stream.
     if let Err(failure) = &sent
         && !matches!(timeout(ABORT_NOTICE_MAX, writer.fail(failure.detail())).await, Ok(Ok(())))
     {
-        tracing::debug!(target: "qmesh::gateway", "a peer does not learn that its stream was cut");
+        tracing::debug!(target: "qmesh::gateway", "cannot notify a peer that an upload was aborted");
     }
     sent
 }
@@ -136,7 +136,7 @@ async fn send_items(
     converter: Converter,
 ) -> Result<(), Failure> {
     let aborted = |aborted: Failure| {
-        unknown_outcome(aborted.reason(), format!("the caller's stream was cut: {}", aborted.detail()))
+        unknown_outcome(aborted.reason(), format!("the caller's stream was aborted: {}", aborted.detail()))
     };
     let invalid_item = |why: String| {
         unknown_outcome(Reason::BadArguments, format!("an item of the stream cannot be read: {why}"))
@@ -227,7 +227,7 @@ fn frame_failure(error: &FrameError) -> Failure {
         FrameError::NoRoom { .. } => Reason::Overloaded,
         _ => Reason::BadReply,
     };
-    unknown_outcome(reason, format!("the call at the peer broke: {error}"))
+    unknown_outcome(reason, format!("the call to the peer failed: {error}"))
 }
 
 fn unreadable(why: &str) -> Failure {

@@ -141,7 +141,7 @@ impl PeerMethod {
         let MethodObject { name, selector, params, stream, idempotent } = serde_json::from_str(json)
             .map_err(|error| {
                 let error = excerpt(&error.to_string(), 200);
-                MethodError::Syntax(format!("a method is a text, or an object with a name: {error}"))
+                MethodError::Syntax(format!("a method must be a string, or an object with a name: {error}"))
             })?;
         let method = selector.map_or_else(|| Self::new(&name), |selector| Self::new(selector).named(&name));
         Ok(Self {
@@ -233,7 +233,7 @@ impl FromStr for PeerMethod {
 
     fn from_str(text: &str) -> Result<Self, MethodError> {
         let invalid = |what: &str| {
-            MethodError::Syntax(format!("{what}; a method reads like `svc.Add(a,b):idempotent`"))
+            MethodError::Syntax(format!("{what}; write a method like `svc.Add(a,b):idempotent`"))
         };
         let mut parts = text.split(':').map(str::trim);
         let head = parts.next().unwrap_or_default();

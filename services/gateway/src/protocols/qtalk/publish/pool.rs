@@ -93,8 +93,13 @@ impl RawService for Pool {
             }
             tried.push(member);
         }
-        let no_peer =
-            || Failure::new(Outcome::NotExecuted, Reason::Unavailable, "its last peer here is gone");
+        let no_peer = || {
+            Failure::new(
+                Outcome::NotExecuted,
+                Reason::Unavailable,
+                "no peer publishes the service at this node",
+            )
+        };
         Err(refusal.unwrap_or_else(no_peer).into())
     }
 }

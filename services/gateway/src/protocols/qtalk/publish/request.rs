@@ -1,4 +1,4 @@
-//! Handles `qmesh.Publish`, with which a listener's peer publishes itself.
+//! Handles `qmesh.Publish`, which a connected qtalk peer calls to publish its functions as a mesh service.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -44,9 +44,7 @@ impl Publications {
         )?;
         if !shared.may_publish(caller, &name) {
             let name = excerpt(&name, 100);
-            return Err(format!(
-                "{caller} may not publish {name:?}: the node's owner allows it by --qtalk-publish"
-            ));
+            return Err(format!("{caller} may not publish {name:?}: allow it with --qtalk-publish"));
         }
         let methods =
             methods.iter().map(|method| PeerMethod::from_json(method.get())).collect::<Result<_, _>>();
@@ -59,7 +57,7 @@ impl Publications {
             return Err(format!("this session publishes {name} already"));
         }
         if published.len() >= SESSION_SERVICES_MAX {
-            return Err(format!("a session publishes at most {SESSION_SERVICES_MAX} services"));
+            return Err(format!("a session may publish at most {SESSION_SERVICES_MAX} services"));
         }
         let offered = signatures(&offer.description);
         published.insert(name.clone(), publisher.accept(offer).await.map_err(|why| why.to_string())?);

@@ -89,7 +89,7 @@ fn json_array(parameters: Option<&[String]>, arguments: &[u8]) -> Result<Bytes, 
             let given: BTreeMap<String, &RawValue> = serde_json::from_slice(arguments).map_err(error_text)?;
             if let Some(unknown) = given.keys().find(|name| !names.contains(name)) {
                 return Err(format!(
-                    "{:?} is none of its parameters ({})",
+                    "{:?} is not one of the method's parameters ({})",
                     excerpt(unknown, 64),
                     names.join(", ")
                 ));
@@ -99,9 +99,11 @@ fn json_array(parameters: Option<&[String]>, arguments: &[u8]) -> Result<Bytes, 
         }
     };
     match parameters {
-        Some(names) if names.len() != values.len() => {
-            Err(format!("it has the parameters ({}), and got {} arguments", names.join(", "), values.len()))
-        }
+        Some(names) if names.len() != values.len() => Err(format!(
+            "the method has the parameters ({}), but got {} arguments",
+            names.join(", "),
+            values.len()
+        )),
         _ => serde_json::to_vec(&values).map(Bytes::from).map_err(error_text),
     }
 }
