@@ -229,6 +229,7 @@ impl ChannelCaller {
 
 /// The bytes that a service sends on a call channel, to a caller with two calls and a one-way send in flight.
 pub fn runtime_caller(bytes: &[u8]) {
+    // `Opened` is the service's response that accepts a channel.
     let opened = Opened {
         methods: vec![OpenedMethod::default(); 2],
         one_way_window: 4,

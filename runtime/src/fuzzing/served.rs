@@ -230,6 +230,7 @@ impl Fixture {
                 codec: Codec::MessagePack,
                 rights: Arc::new(self.endpoint.rights(callers, methods)),
                 orders: ArgumentOrders::new(),
+                // The caller does not accept updates of its permissions.
                 takes_news: false,
                 limits: self.limits.clone(),
                 allowance: Allowance::USUAL,

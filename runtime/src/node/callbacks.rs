@@ -63,7 +63,7 @@ pub enum CallbackError {
     #[error("the node has {CALLBACKS_MAX} callbacks, which is its limit: drop those that are not needed")]
     TooMany,
     /// The server has [entities](crate::Server::per_key).
-    #[error("a callback has one state: create its server with `new`, not with `per_key`")]
+    #[error("a callback cannot have entities: create its server with `new`, not with `per_key`")]
     Entities,
     /// The node is shutting down or has stopped.
     #[error("the node is stopping")]
@@ -92,6 +92,7 @@ impl NodeInner {
         let callback =
             self.add_callback(id, &endpoint).inspect_err(|_| endpoint.revoke(self.callback_gone()))?;
         let guard = CallbackGuard { id, node: Arc::clone(self), callback: Arc::clone(&callback) };
+        // The supervisor calls `on_permanent_stop` when it no longer restarts the callback.
         let (failed, node_name) = (Arc::clone(&callback), self.name().to_owned());
         let on_permanent_stop = move |_reason: &str| {
             let detail = format!("the callback failed too often on {node_name} and is no longer restarted");

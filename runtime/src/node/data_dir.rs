@@ -91,8 +91,8 @@ impl DataDir {
         self.write("address", &lines.join("\n"))
     }
 
-    /// Releases the directory after the node has stopped, so that it can restart while old handles still
-    /// exist.
+    /// Releases the directory after the node has stopped, so that the node can be started again while old
+    /// handles still exist.
     pub(crate) fn release(&self) {
         // Ignore errors. If removal fails, other processes merely dial a dead address, and closing the file
         // releases the lock anyway.

@@ -51,9 +51,12 @@ impl NodeInner {
             |member: &NodeRecord| (new_from_ms..=self.clock().now_ms()).contains(&member.incarnation);
         let snapshot = self.snapshot();
         let members = snapshot.nodes().filter(|member| !is_new(member));
-        // Whether the dead node issued certificates.
-        let issued = self.issuers.list(|_any| true).contains(&record.id);
-        self.diagnostics().dead_nodes.lock().record(node, issued, members.map(|member| member.name.as_str()));
+        let was_issuer = self.issuers.list(|_any| true).contains(&record.id);
+        self.diagnostics().dead_nodes.lock().record(
+            node,
+            was_issuer,
+            members.map(|member| member.name.as_str()),
+        );
     }
 
     /// The nodes that died, and were neither replaced nor forgotten.

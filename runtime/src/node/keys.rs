@@ -31,7 +31,8 @@ impl NodeInner {
         Owners::new(candidates, self.service(service).map(|_served_here| self.id()))
     }
 
-    /// Whether this node has been running long enough to treat any node that it has not heard of as dead.
+    /// Whether this node has been running long enough to assume that every node missing from its directory is
+    /// dead.
     pub(crate) fn has_full_membership(&self) -> bool {
         self.since().elapsed() >= self.config().gossip.silence_min && self.discovery_time_left().is_zero()
     }
@@ -51,6 +52,7 @@ impl NodeInner {
         let interval = self.config().gossip.interval;
         match self.links().iter().map(|link| link.age()).max() {
             Some(age) => (interval * INTERVALS_TO_LEARN).saturating_sub(age),
+            // The node has no discovery and no listeners, so there is nothing to wait for.
             None if self.parts.is_alone => Duration::ZERO,
             None => (interval * INTERVALS_ALONE).saturating_sub(self.since().elapsed()),
         }

@@ -182,7 +182,7 @@ async fn handle_event(node: &Arc<NodeInner>, event: PeerEvent) {
             start_connection(node, &peer, &greeted.name).await;
             if let Err(error) = peer.adoptions.try_send(Box::new(greeted)) {
                 let link = error.into_inner().link;
-                link.close(CloseCode::LIMIT, "too many sessions of one node at a time");
+                link.close(CloseCode::LIMIT, "too many new sessions with one node at a time");
             }
         }
         PeerEvent::Unused(id) => {

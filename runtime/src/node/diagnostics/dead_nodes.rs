@@ -93,8 +93,8 @@ impl DeadNodes {
         let same = self.dead.iter().position(|(_, dead)| dead.node.name == record.name);
         if let Some(at) = same.or_else(|| self.dead.iter().position(|(_, dead)| is_replaced(dead))) {
             // Record a departure for the replaced node, to inform nodes that detect the death only after the
-            // replacement has joined. Skip this if the replacement is this node, which cannot tell whether it
-            // is new or restarted.
+            // replacement has joined. Skip this if the replacement is the local node, which cannot tell
+            // whether it is itself new or restarted.
             if let Some((_, dead)) = self.dead.remove(at).filter(|_| same.is_none() && record.id != own) {
                 self.record_departure(dead.into_departure());
             }

@@ -1,5 +1,5 @@
-//! Carries queries about keys. Each query has its own channel, so closing the channel cancels it. If there is
-//! no session with the destination, other nodes forward the query.
+//! Carries queries about keys between the instances of a service. Each query has its own channel, so closing
+//! the channel cancels the query. If there is no session with the destination, other nodes forward the query.
 
 use std::{sync::Arc, time::Duration};
 
@@ -109,7 +109,7 @@ fn connection_lost(why: impl std::fmt::Display) -> Failure {
     Failure::unknown(Reason::ConnectionLost, why.to_string())
 }
 
-/// Responds to a peer's claim once this node has released the key.
+/// Responds to a peer's *claim*, a request to take over a key, once this node has released the key.
 pub(crate) fn answer_claim(node: &Arc<NodeInner>, peer: NodeId, claim: Claim, writer: ChannelWriter) -> Work {
     let node = Arc::clone(node);
     write_response(
@@ -161,6 +161,8 @@ async fn answer_locally(node: &NodeInner, requester: NodeId, body: KeyQuestionBo
 /// Releases the claimed key to the node `to`, and returns the response to the claim (`Yielded`).
 async fn yield_key(node: &NodeInner, to: NodeId, claim: Claim) -> Yielded {
     node.epochs.lock().observe(claim.epoch);
+    // `is_clear` means that this instance sees the same instances as the requester (`view`), and holds no key
+    // that belongs to another instance.
     let is_clear = match node.endpoint_with_keys(&claim.service) {
         Some(endpoint) => endpoint.yield_key(to, claim.key.into(), claim.view).await,
         None => true,

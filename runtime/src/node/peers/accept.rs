@@ -93,6 +93,7 @@ async fn receive(node: &Arc<NodeInner>, peer: &Peer, link: &Arc<Link>, channel: 
             }
             Err(error) => error.to_string(),
         },
+        // The peer asks this node to relay (`carry`) a session to a third node.
         Ok(Ok(Some(RawFrame { kind: kind::RELAY, payload }))) if is_direct => match Relay::decode(payload) {
             Ok(request) => return report_broken(node, peer, node.carry(link, request, frames, writer).await),
             Err(error) => error.to_string(),

@@ -47,7 +47,7 @@ const FORGET_AFTER: Duration = Duration::from_secs(30);
 const IDLE_LINGER: Duration = Duration::from_secs(5);
 
 /// The close reason for the loser of two sessions between the same nodes.
-const DUPLICATE_SESSION: &str = "the two nodes had two sessions, and keep the other one";
+const DUPLICATE_SESSION: &str = "duplicate session: the two nodes keep their other session";
 /// The close reason for an idle session.
 const NOT_NEEDED: &str = "neither node needs it; the next call dials again";
 
@@ -77,8 +77,8 @@ struct LoopGuard<'a> {
     adopted: MutexGuard<'a, mpsc::Receiver<Box<GreetedSession>>>,
 }
 
-/// Maintains the session with `peer` for as long as the connection's actor lives. `adopted` delivers the
-/// sessions that were established outside this loop, such as incoming ones.
+/// Maintains the session with `peer` for as long as the connection's actor lives. `peer.adopted` is a queue
+/// of the sessions that were established outside this loop, such as incoming ones.
 pub(crate) async fn run(node: Arc<NodeInner>, peer: Arc<Peer>) -> Result<(), String> {
     let mut guard = LoopGuard { node: &node, peer: &peer, adopted: peer.adopted.lock().await };
     let adopted = &mut *guard.adopted;
@@ -204,8 +204,8 @@ fn report_dial_failure(node: &NodeInner, peer: &Peer, problem: &DialProblem) {
 ///
 /// If both nodes dialled simultaneously and each abandoned its dial for the other's session, both sessions
 /// would close. So the node with the lower id, whose session wins, waits briefly for its own dial. A node
-/// also waits if it dialled the adopted session itself, through a seed address. In that case the peer may
-/// prefer this function's dial, which is newer and still in flight.
+/// also waits if the adopted session came from its own earlier dial of a seed address. In that case the peer
+/// may prefer the dial that this function started, which is newer and still in flight.
 async fn dial_or_adopt(
     node: &Arc<NodeInner>,
     peer: &Peer,

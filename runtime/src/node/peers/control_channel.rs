@@ -113,6 +113,7 @@ async fn read(
     link: &Link,
     frames: &mut Frames,
 ) -> Result<(), FrameError> {
+    // The identity of the other side. It is used only if that side is a control client.
     let guest = Caller::proven(link.session().peer().clone());
     let mut answers = FuturesUnordered::new();
     loop {
@@ -146,7 +147,9 @@ async fn read(
             Some(Kind::Revocations(announced)) if peer.is_some() => {
                 node.handle_announced_lists(link, announced)
             }
+            // An offer to close the idle session, or the acceptance of such an offer.
             Some(Kind::Rest(agrees)) => link.idle_close.handle_message(agrees),
+            // The peer reports that it has lost its session with another node.
             Some(Kind::Ended(ended)) if peer.is_some() => {
                 node.handle_loss_report(link.session().peer().id(), &ended)
             }

@@ -70,6 +70,7 @@ impl NodeInner {
         // Ignore the report if this node has a live session with the reported node.
         let is_connected = self.known_peer(id).is_some_and(|peer| peer.is_connected());
         if id != self.id() && !is_connected && self.ends.received.insert(record) {
+            // `GopherMap`, the gossip component, contains the failure detector.
             self.gopher_map().suspect(id);
             self.verify_loss(record, Some(from));
         }
@@ -96,7 +97,7 @@ impl NodeInner {
     fn declare_dead(&self, record: &NodeRecord) {
         // Declare only this incarnation dead, because the node may have restarted in the meantime.
         if self.snapshot().node(record.id).is_some_and(|now| now.incarnation == record.incarnation) {
-            // `bury` marks the node as dead in `GopherMap`, the gossip component.
+            // `bury` marks the node as dead in `GopherMap`.
             self.gopher_map().bury(record.id);
         }
     }

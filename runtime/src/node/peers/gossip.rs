@@ -35,7 +35,7 @@ impl Carrier for GossipCarrier {
         match peer.current() {
             Some(link) => link.gossip.put(message),
             // Do not dial just for gossip. The peer gets the message from the nodes that have a session with
-            // it.
+            // the peer.
             None if !peer.is_persistent() && node.snapshot().node(to).is_some() => {}
             None => peer.request_session(&node),
         }
@@ -106,6 +106,7 @@ pub(crate) async fn read(node: Arc<NodeInner>, peer: NodeId, mut frames: Frames)
                 frames.stop(ResetCode::PROTOCOL);
                 return Err(broken(FrameError::Unexpected(kind)));
             }
+            // Pass the message to `GopherMap`, the gossip component.
             node.gopher_map().received(peer, chunk.bytes.slice(payload));
         }
         frames.free_buffer();

@@ -82,7 +82,7 @@ pub(crate) enum HelloError {
     /// This node has a session with another process that uses the same certificate and started
     /// later.
     #[error(
-        "two processes use the certificate of {0}, and another one started later: issue one for each, `qmesh ca issue NAME`"
+        "two processes use the certificate of {0}, and the other one started later: issue a certificate for each with `qmesh ca issue NAME`"
     )]
     SameKey(String),
     #[error("a node does not talk to itself")]
@@ -144,6 +144,7 @@ pub(crate) async fn receive(
             session.closed().await;
             return Err(refused);
         }
+        // The hello lists the lost sessions from the dialler's perspective. Convert them to this node's.
         let lost = LostDials { ours: theirs.lost, theirs: theirs.lost_of_receiver }.seen_by_peer();
         let rank = rank(&*session, &theirs, Dial::Theirs(theirs.dial), lost);
         Ok(greeted_session(Arc::clone(&session), rank, theirs, frames, writer))

@@ -213,7 +213,8 @@ impl KnownPeers {
     }
 
     /// Picks the peer to evict. Unresponsive peers may keep half of the slots, because they may be on the
-    /// other side of a partition. Each node keeps a different sample of the present peers.
+    /// other side of a partition. Peers that are in the directory are evicted by a hash that includes this
+    /// node's id, so that each node keeps a different sample of them.
     fn eviction_candidate(&self) -> Option<NodeId> {
         let oldest = self.missing().min_by_key(|(_, peer)| (!peer.has_left, peer.missing_since_ms));
         let oldest = oldest.filter(|(_, peer)| peer.has_left || self.missing().count() > PEERS_MAX / 2);

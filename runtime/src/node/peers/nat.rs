@@ -1,5 +1,6 @@
 //! NAT traversal state: this node's observed address, the hole punching backoff, and the rendezvous messages
-//! already seen. Used by the modules `observed` and `punch`.
+//! already seen. Two nodes exchange *rendezvous* messages through other members to coordinate their dials.
+//! Used by the modules `observed` and `punch`.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 

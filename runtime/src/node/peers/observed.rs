@@ -1,8 +1,8 @@
 //! Observed addresses: nodes report to each other the source address of the packets that they receive. Behind
 //! a NAT, this is the router's address.
 //!
-//! Observed addresses are not published in records, because a dial that `punch` has not coordinated would
-//! break hole punching.
+//! Observed addresses are not published in the nodes' records. Other nodes would dial them without
+//! coordinating through the `punch` module, and such a dial would break hole punching.
 
 use std::net::IpAddr;
 use std::{cmp::Reverse, collections::BTreeMap, convert::Infallible, future::pending, time::Duration};
@@ -22,7 +22,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum observed addresses used per node. Addresses that the most peers report are preferred.
 pub(super) const OBSERVED_MAX: usize = 4;
 
-/// Reports the peer's observed address to it, initially and on every change.
+/// Reports to the peer the address at which this node sees it, initially and on every change.
 pub(super) async fn report(node: &NodeInner, link: &Link) -> Infallible {
     let (id, mut reported) = (link.session().peer().id(), None);
     while let Some(address) = observed_on(link) {

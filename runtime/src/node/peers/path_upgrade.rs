@@ -1,4 +1,4 @@
-//! Path upgrade: looks for a cheaper path to a connected peer.
+//! Path upgrade: looks for a cheaper path to a connected peer, for example QUIC instead of TCP or a relay.
 
 use std::{sync::Arc, time::Duration};
 
@@ -47,7 +47,7 @@ pub(crate) async fn find(node: &Arc<NodeInner>, peer: &Peer, link: &Link) -> Gre
         if link.is_replaced_by(&newer.link, node.id() < peer.id()) {
             return newer;
         }
-        const WHY: &str = "the two nodes had two sessions, and keep the other one";
+        const WHY: &str = "duplicate session: the two nodes keep their other session";
         newer.link.close(CloseCode::REPLACED, WHY);
         peer.paths.lock().back_off(newer.link.rank().path, WHY.to_owned(), Instant::now(), jitter(node));
     }

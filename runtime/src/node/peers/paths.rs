@@ -1,4 +1,5 @@
-//! Tracks the blocked paths to a peer, with the reason and the retry time of each.
+//! Tracks the blocked paths to a peer, with the reason and the retry time of each. A *path* is a kind of
+//! transport. Cheaper paths are preferred: for example, QUIC is cheaper than TCP.
 
 use std::{collections::BTreeMap, time::Duration};
 

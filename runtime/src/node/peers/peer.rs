@@ -199,8 +199,8 @@ impl Peer {
         self.requested.store(false, Relaxed);
     }
 
-    /// Keeps a replaced session open for its calls. Returns whether the oldest was closed to stay within the
-    /// limit.
+    /// Keeps a replaced session open for its calls. Returns whether the oldest replaced session was closed to
+    /// stay within the limit.
     pub(crate) fn retire_session(&self, link: &Arc<Link>) -> bool {
         link.retire();
         let mut retired = self.retired.lock();
@@ -397,7 +397,7 @@ impl Peer {
         let spawn = looper(executor.clone(), move || {
             let work = work.lock().take();
             let restarted =
-                || -> Work { Box::pin(std::future::ready(Err("a channel starts once".to_owned()))) };
+                || -> Work { Box::pin(std::future::ready(Err("a channel cannot be restarted".to_owned()))) };
             work.map_or_else(restarted, |work| -> Work { Box::pin(work) })
         });
         let spec = ChildSpec {

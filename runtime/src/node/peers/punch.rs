@@ -2,8 +2,8 @@
 //!
 //! ```text
 //! initiator                                 peer
-//!   |--- Ask, with its observed addresses --->|  opens its own NAT, with a packet that expires behind it
-//!   |<-- Ready, with the peer's --------------|
+//!   |--- Ask, with its observed addresses --->|  opens its own NAT, with a packet that expires just past it
+//!   |<-- Ready, with its observed addresses --|
 //!   |=== dials, which opens its own NAT =====>|
 //!   |--- Dialling --------------------------->|
 //!   |<== dials too, if no session has come ===|  for a peer behind several NATs, or with random ports
@@ -46,8 +46,8 @@ const CANDIDATES_MAX: usize = 12;
 
 type DialResult = Dialled<GreetedSession, DialProblem>;
 
-/// Dials a peer, and starts hole punching if it does not respond. A punched session reaches the peer's
-/// connection like an incoming one.
+/// Dials a peer, and starts hole punching if the peer does not respond. A session that results from hole
+/// punching is not returned, but passed to the peer's connection loop like an incoming session.
 pub(super) async fn dial(node: &NodeInner, peer: &Peer, addresses: Vec<Address>) -> DialResult {
     let mut dialling = pin!(node.dial(addresses, Some(peer.id())));
     let Ok(dialled) = timeout(PUNCH_DELAY, &mut dialling).await else {
@@ -182,7 +182,10 @@ impl NodeInner {
             match session {
                 Some(greeted) => node.adopt_session(greeted).await,
                 None => {
-                    tracing::debug!(target: "qmesh::runtime", peer = %peer.id(), missed = ?failed, "no hole")
+                    tracing::debug!(
+                        target: "qmesh::runtime", peer = %peer.id(), missed = ?failed,
+                        "hole punching failed"
+                    )
                 }
             }
         });

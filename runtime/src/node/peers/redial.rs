@@ -98,7 +98,8 @@ impl NodeInner {
         }
     }
 
-    /// Whether a peer shares this node's data directory, through which they discover each other anyway.
+    /// Whether a peer shares this node's data directory, through which the two nodes discover each other
+    /// anyway.
     fn shares_data_dir(&self, record: &NodeRecord) -> bool {
         let has_folder = |root: &Path| root.join("nodes").join(&record.name).join("running").exists();
         record.addresses.iter().any(Address::is_loopback) && self.data_dir().is_some_and(has_folder)

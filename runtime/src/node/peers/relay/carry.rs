@@ -77,6 +77,7 @@ impl NodeInner {
         dialler.start_channel(from.executor(), work).await
     }
 
+    /// Opens a channel to the node `to`, for a session that the node `from` has requested.
     async fn open_to_target(&self, from: NodeId, to: NodeId) -> Result<TargetChannel, &'static str> {
         const NO_SESSION: &str = "the relay has no session with the peer";
         if !self.config().relay || self.is_draining() {
