@@ -64,7 +64,7 @@ async fn main() -> Result<()> {
     let (names, ()) = tokio::join!(responders(&client, Duration::from_secs(1)), red.shutdown());
     names?;
     let names = responders(&client, Duration::from_millis(300)).await?;
-    println!("red was drained; no call failed, and they are answered by {names:?}");
+    println!("red was drained; no call failed, and calls now go to {names:?}");
     ensure!(!names.contains("red"), "a drained node gets no calls: {names:?}");
 
     // Dropping a node stops it immediately, as if its process were killed. Its calls are retried on other
@@ -72,7 +72,7 @@ async fn main() -> Result<()> {
     let (names, ()) = tokio::join!(responders(&client, Duration::from_secs(1)), async { drop(green) });
     names?;
     let names = responders(&client, Duration::from_millis(300)).await?;
-    println!("green was killed; no call failed, and they are answered by {names:?}");
+    println!("green was killed; no call failed, and calls now go to {names:?}");
     ensure!(names == BTreeSet::from(["blue".to_owned()]), "only blue should respond: {names:?}");
 
     caller.shutdown().await;

@@ -29,7 +29,7 @@ async fn main() -> Result<()> {
     for message in [paid.clone(), misaddressed, shipped] {
         let receipt = outgoing.send(message).await?;
         println!("{} is on the disk of {}", receipt.id, receipt.node);
-        ensure!(receipt.durability == Durability::Synced, "a receipt follows the sync: {receipt:?}");
+        ensure!(receipt.durability == Durability::Synced, "the message should be synced: {receipt:?}");
     }
 
     // A sender that is unsure of the outcome can resend: messages are deduplicated by id.

@@ -43,7 +43,7 @@ async fn main() -> Result<()> {
     let start = Instant::now();
     for page in 1..=5 {
         let printed = limited.print(page).await?;
-        println!("page {page} after {} ms: {printed} are printed", start.elapsed().as_millis());
+        println!("page {page} after {} ms: {printed} pages printed so far", start.elapsed().as_millis());
     }
     ensure!(start.elapsed() >= 2 * window, "five calls span three windows");
 

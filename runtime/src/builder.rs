@@ -87,7 +87,7 @@ pub struct NodeBuilder {
 #[non_exhaustive]
 pub enum StartError {
     /// The builder was given no identity.
-    #[error("node `{0}` has no identity: for development, .identity(Identity::dev(\"./.qmesh\")?)")]
+    #[error("node `{0}` has no identity: for development, add .identity(Identity::dev(\"./.qmesh\")?)")]
     NoIdentity(String),
     /// A setting is out of range.
     #[error(transparent)]
@@ -108,7 +108,7 @@ pub enum StartError {
     #[error(transparent)]
     DataDir(#[from] DataDirError),
     /// A thread for one of the [`shards`](Config::shards) could not be started.
-    #[error("a shard cannot start: {0}")]
+    #[error("cannot start a shard thread: {0}")]
     Shards(#[source] std::io::Error),
     /// Gossip cannot start.
     #[error(transparent)]
@@ -327,6 +327,7 @@ impl NodeBuilder {
         let supervisor = SupervisorRef::root(ROOT, Arc::clone(&tree)).await;
         let supervisor = supervisor.map_err(|error| StartError::Part(error.to_string()))?;
         let (peer_events, events) = mpsc::channel(peers::EVENTS);
+        // A node is alone if it has no seeds and no operating system sockets (`bound.bound`).
         let (listeners, is_alone) = (bound.listeners.clone(), seeds.is_empty() && bound.bound.is_empty());
         let recorder = Recorder::new(&self.name, &config, &self.random);
         let rules = Arc::new(NodeRules::new(std::mem::take(&mut self.rules)));
@@ -360,6 +361,7 @@ impl NodeBuilder {
         #[cfg(feature = "opentelemetry")]
         crate::node::observe(&inner);
         gossip_carrier.connect(&inner);
+        // Stop the node if its tokio runtime shuts down.
         runtime_guard::watch(&inner);
         // Load the stored certificate revocation lists.
         inner.read_stored_lists();
@@ -370,6 +372,7 @@ impl NodeBuilder {
             Box::pin(renewal::run(node, identity.clone()))
         })
         .await?;
+        // Fetch the list of dead nodes from the first peers, in the background.
         crate::control::dead_nodes::fetch(&inner);
         publish_addresses(&inner, initial_addresses).await?;
         Ok(node)
@@ -506,7 +509,7 @@ fn issuer(root: &Path, credentials: &Credentials) -> Option<Issuer> {
         Ok(issuer) => Some(issuer).filter(|issuer| credentials.trusts(issuer.authority())),
         Err(IdentityError::NoAuthority(_) | IdentityError::NoAuthorityKey(_)) => None,
         Err(error) => {
-            tracing::warn!(target: "qmesh::runtime", %error, "this node issues no certificates for others");
+            tracing::warn!(target: "qmesh::runtime", %error, "cannot load the CA, so this node will not issue certificates");
             None
         }
     }

@@ -32,7 +32,7 @@ async fn main() -> Result<()> {
         ["serve", directory] => serve(directory).await,
         ["join", name] => member::join(name, DATA_DIRECTORY).await,
         ["join", name, directory] => member::join(name, directory).await,
-        _ => bail!("write `serve [DIRECTORY]`, `join NAME [DIRECTORY]`, or nothing"),
+        _ => bail!("usage: chat [serve [DIRECTORY] | join NAME [DIRECTORY]]"),
     }
 }
 
@@ -103,7 +103,7 @@ async fn run_members(directory: &Path) -> Result<()> {
         () = keep_sending => bail!("the room is closed"),
     };
     println!("mute reads again: {heard} lines were buffered for it, and it missed {missed}");
-    ensure!(missed > 0 && heard + missed >= 601, "no line is unaccounted for: {heard} and {missed}");
+    ensure!(missed > 0 && heard + missed >= 601, "lines were lost: {heard} received, {missed} missed");
 
     for sender in [ada, grace, mute] {
         sender.finish();

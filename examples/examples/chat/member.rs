@@ -13,7 +13,7 @@ pub(crate) async fn join(name: &str, directory: &str) -> Result<()> {
     let node = Node::builder(name).identity(Identity::dev(directory)?).start().await?;
     let (outgoing, said) = stream(1);
     let joined = node.client::<RoomClient>().join(name, said).await;
-    let mut heard = joined.context("no room is open: `serve` opens one")?;
+    let mut heard = joined.context("no room is open: start one with `serve`")?;
     println!("{name} is in the room; Ctrl-D leaves it");
     let send_input = async {
         let mut input = BufReader::new(tokio::io::stdin()).lines();
@@ -35,7 +35,7 @@ pub(crate) async fn join(name: &str, directory: &str) -> Result<()> {
         anyhow::Ok(())
     };
     tokio::pin!(print_incoming);
-    // The room finishes this stream when the member leaves or the room closes.
+    // The room finishes the incoming stream when the member leaves or the room closes.
     tokio::select! {
         sent = send_input => {
             sent?;

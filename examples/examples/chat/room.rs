@@ -34,6 +34,7 @@ pub(crate) struct Members(Arc<Mutex<BTreeMap<String, Member>>>);
 /// A member, and the number of lines it has missed since the last successful delivery.
 #[derive(Debug)]
 struct Member {
+    /// The stream to this member.
     to: Sender<Heard>,
     missed: u64,
 }

@@ -91,7 +91,7 @@ pub enum CartError {
     #[error("the cart is full: it takes {0} items")]
     Full(u32),
     /// The stream of items was aborted.
-    #[error("the items broke off")]
+    #[error("the stream of items was aborted")]
     Incomplete,
 }
 

@@ -28,7 +28,7 @@ async fn find_slow_stock(shop: &mut Shop, guest: &mut Guest) -> Result<()> {
     let slowest = spans.iter().filter(|span| span.name == "handler").max_by_key(|span| span.unix_us);
     let slowest = slowest.context("the trace has no handler span")?;
     println!("  {} ms of that in a handler on {}", slowest.duration_us / 1000, slowest.node);
-    ensure!(slowest.node == "cellar", "the cellar is the slow one: {slowest:?}");
+    ensure!(slowest.node == "cellar", "`cellar` should be the slow node: {slowest:?}");
     Ok(())
 }
 
@@ -58,9 +58,9 @@ async fn find_partition(shop: &Shop, guest: &mut Guest) -> Result<()> {
             |event| matches!(event, MeshEvent::Died { peer, .. } if is_cellar(peer)),
         )
         .await?;
-    println!("the cable is pulled: {}", died.event);
+    println!("the cable is unplugged: {}", died.event);
     let placed = shop.nodes[0].client::<OrdersClient>().place(1).await?;
-    ensure!(placed == "storeroom", "the other stock takes over: {placed}");
+    ensure!(placed == "storeroom", "the other stock instance should take over: {placed}");
     shop.cables.plug_in(shop.cellar);
     let joined = guest
         .event(

@@ -14,10 +14,10 @@ use crate::{
     },
 };
 
-/// The time that the slow stock takes per item.
+/// The time that the slow instance of the stock service takes per item.
 const SLOW: Duration = Duration::from_millis(250);
 
-/// The nodes, their cables, and the tasks that place orders and pay.
+/// The nodes, their simulated network cables, and the tasks that place orders and pay.
 pub(crate) struct Shop {
     pub(crate) nodes: Vec<Node>,
     pub(crate) cables: Cables,

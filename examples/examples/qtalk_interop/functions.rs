@@ -11,6 +11,7 @@ enum Stream {
     Bytes,
 }
 
+/// Builds the handlers. The `dialect` determines the names of the functions that they call back.
 pub(crate) fn handlers(dialect: Option<Dialect>) -> Handlers {
     let [unary, frames, bytes] = match dialect {
         Some(Dialect::Short) => ["UnaryCallback", "StreamCallback", "BytesCallback"],

@@ -1,4 +1,5 @@
-//! The qtalk interop service: functions that call back into their caller, for testing other implementations.
+//! The interop service for qtalk, a bidirectional RPC protocol. Its functions call back into their caller, to
+//! test other implementations.
 //!
 //! ```text
 //! qtalk_interop stdio | tcp ADDR | unix PATH | ws ADDR | quic ADDR [--codec json|cbor] [--dialect selector|short]

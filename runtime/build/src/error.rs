@@ -8,10 +8,10 @@ use std::{fmt, io, path::PathBuf};
 #[non_exhaustive]
 pub enum BuildError {
     /// The build script specified no file.
-    #[error("no .proto file is named: call `file` before `write`")]
+    #[error("no .proto file was specified: call `file` before `write`")]
     NoFiles,
     /// A file was not found in any of the search directories.
-    #[error("{} is not in {folders:?}: name a file by its path below one of these folders", .file.display())]
+    #[error("{} is not in {folders:?}: give a path relative to one of these directories", .file.display())]
     NotFound {
         /// The file, as the build script names it.
         file: PathBuf,

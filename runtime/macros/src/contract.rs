@@ -126,7 +126,7 @@ fn check_header(declaration: &ItemTrait, problems: &mut Problems) {
     if !declaration.generics.params.is_empty() {
         problems.at(
             &declaration.generics,
-            "a contract cannot be generic: its methods have one form on the wire; write the types out",
+            "a contract cannot be generic: its methods need a fixed wire format; use concrete types",
         );
     }
     if let Some(clause) = &declaration.generics.where_clause {
@@ -172,7 +172,7 @@ fn refuse_item(item: &TraitItem, problems: &mut Problems) {
         TraitItem::Const(item) => problems.at(
             &item.ident,
             "a contract has no associated constants: callers know the service by its methods alone; \
-             write a constant beside the trait",
+             define the constant outside the trait",
         ),
         TraitItem::Type(item) => problems.at(
             &item.ident,

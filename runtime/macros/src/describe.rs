@@ -21,7 +21,7 @@ pub(crate) fn derive(item: TokenStream) -> syn::Result<TokenStream> {
             if !option.path.is_ident("crate") {
                 return Err(option.error(
                     "the only option is `crate`, the path of the crate `qmesh`: \
-                     write all else into `#[schemars(…)]`",
+                     put all other options in `#[schemars(…)]`",
                 ));
             }
             runtime = option.value()?.call(Path::parse_mod_style)?;

@@ -43,8 +43,8 @@ pub(crate) fn service(attribute: TokenStream, item: TokenStream) -> TokenStream 
     expansion
 }
 
-/// A contract, and the names of the items that are generated from it. The examples in this module assume a
-/// trait `Chat`.
+/// A contract, and the names of the items that are generated from it. The comments in this module show
+/// example output for a trait `Chat`.
 struct Expansion<'a> {
     contract: &'a Contract,
     /// `::qmesh::__private`, which contains everything that generated code needs.

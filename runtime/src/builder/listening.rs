@@ -104,8 +104,8 @@ fn without_wildcard(local: Address, interfaces: &Interfaces) -> Vec<Address> {
     if found.is_empty() { vec![local] } else { found }
 }
 
-/// Listens on TCP at the port of each UDP socket, unless a TCP address is configured. With `any_port`, falls
-/// back to another port.
+/// Listens on TCP at the port of each UDP socket, unless a TCP address is configured. If that port cannot be
+/// bound and `any_port` is set, falls back to an ephemeral port.
 fn bind_tcp(bound: &mut Sockets, bind: &impl Fn(&Address) -> Result<Socket, BindError>, any_port: bool) {
     let listed: Vec<_> = bound.listeners.iter().map(|listener| listener.local_address()).collect();
     if listed.iter().any(|address| matches!(address, Address::Tcp { .. })) {

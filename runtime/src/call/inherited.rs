@@ -61,7 +61,8 @@ pub(crate) struct Handler {
     pub(crate) service: usize,
     /// The id of the state that the handler runs on: equal to `service`, or the entity's address.
     pub(crate) at: usize,
-    /// Identifies the handler among the waiting handlers of a node. 0 until a number is needed.
+    /// Identifies the handler among the node's handlers that are waiting for a nested call. 0 until a number
+    /// is needed.
     pub(crate) number: u64,
 }
 
@@ -168,7 +169,7 @@ impl Inherited {
         Self { current: HandlerState::new(deadline, allowance), observer: None }
     }
 
-    /// Resets all fields for the handler of the next call.
+    /// Resets all fields, so that this value can be reused for the handler of the next call.
     #[inline]
     pub(crate) fn renew(
         &mut self,

@@ -28,11 +28,11 @@ pub(crate) struct CallKey(Arc<Inner>);
 
 struct Inner {
     text: Arc<str>,
-    /// The guard that keeps the key at this instance. Set once the call may run here.
+    /// The guard that prevents the key from moving to another instance. Set once the call may run here.
     hold: Option<KeyHold>,
 }
 
-/// A guard that keeps the key at this instance. It is dropped when the call finishes.
+/// A guard that prevents the key from moving to another instance. It is dropped when the call finishes.
 pub(crate) type KeyHold = Box<dyn Any + Send + Sync>;
 
 /// An instance of a service that may own keys.
@@ -88,7 +88,7 @@ impl CallKey {
         match self.text().len() {
             1..=KEY_BYTES_MAX => Ok(()),
             length => {
-                let detail = format!("the key has {length} bytes; a key has 1 to {KEY_BYTES_MAX}");
+                let detail = format!("the key has {length} bytes; it must have 1 to {KEY_BYTES_MAX}");
                 Err(Failure::not_sent(Reason::BadArguments, detail))
             }
         }

@@ -102,7 +102,7 @@ impl Labels {
         Arc::make_mut(inner.metadata.get_or_insert_default()).set(key, value);
     }
 
-    /// Attaches the guard that keeps the key at this instance, if the call has a key.
+    /// If the call has a key, attaches the guard that prevents the key from moving to another instance.
     pub(crate) fn hold_key(&mut self, hold: KeyHold) {
         if let Some(key) = self.key() {
             let key = key.with_hold(hold);

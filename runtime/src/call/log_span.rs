@@ -10,12 +10,12 @@ use tracing::{
 
 use crate::call::Caller;
 
-/// The span of one call or one job. It may be empty.
+/// The span of one call, or of one job (a lifecycle hook or periodic task). It may be empty.
 #[derive(Clone, Debug)]
 pub(crate) struct LogSpan(Span);
 
-/// The target of the span that ractor enters while an actor runs. The fields of that span are of no use to
-/// qmesh users.
+/// The target of the span that ractor, the actor library, enters while an actor runs. The fields of that span
+/// are of no use to qmesh users.
 const RACTOR_TARGET: &str = "ractor";
 
 impl LogSpan {

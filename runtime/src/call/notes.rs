@@ -39,7 +39,7 @@ pub enum AnswerMetadataError {
     Value(String),
     /// The entry would exceed the response's limit on entries or total size.
     #[error(
-        "an answer has at most {ENTRIES_MAX} headers and trailers, of {ANSWER_METADATA_BYTES_MAX} bytes in all"
+        "a response is limited to {ENTRIES_MAX} headers and trailers, and {ANSWER_METADATA_BYTES_MAX} bytes in total"
     )]
     Full,
 }

@@ -105,7 +105,7 @@ fn no_order_is_lost_under_faults() {
                 }
             });
         }
-        // Nodes 0 to 3 are killed, stopped, partitioned and slowed down.
+        // Run a random fault plan, in which nodes 0 to 3 are killed, stopped, partitioned and slowed down.
         mesh.play(&FaultPlan::draw(seed, 4, 10, Duration::from_secs(10))).await;
         // Undo all faults.
         mesh.mend().await;

@@ -64,6 +64,7 @@ impl Method {
         let exclusive = check_receiver(&signature, problems);
         let Parameters { context, sent } = Parameters::parse(&signature, problems);
         let output = Output::parse(&signature.output, parsed_attributes.one_way.is_some(), problems);
+        // The upload is the stream that the caller sends, if any.
         let upload = sent.iter().find(|parameter| parameter.item.is_some());
         check_stream_conflicts(&parsed_attributes, upload, output.as_ref(), problems);
         let variant = variant?;
@@ -121,14 +122,14 @@ fn check_stream_conflicts(
     if let (Some(attribute), Some(_)) = (&parsed_attributes.one_way, upload) {
         problems.at(
             attribute,
-            "a one-way method takes no stream, because the caller would not learn that it broke: remove `#[oneway]`",
+            "a one-way method takes no stream, because the caller would not learn that the stream failed: remove `#[oneway]`",
         );
     }
     let streams = upload.is_some() || output.is_some_and(|output| output.item.is_some());
     if let (Some(attribute), true) = (&parsed_attributes.idempotent, streams) {
         problems.at(
             attribute,
-            "a call with streams cannot be retried, because its items are gone: remove `#[idempotent]`",
+            "a call with streams cannot be retried, because its items are consumed: remove `#[idempotent]`",
         );
     }
 }
@@ -162,7 +163,7 @@ fn check_qualifiers(signature: &Signature, problems: &mut Problems) {
         problems.at(
             signature.fn_token,
             format!(
-                "a method of a contract is async, because its answer comes from another task: write `async fn {name}`"
+                "a method of a contract must be async, because its reply comes from another task: write `async fn {name}`"
             ),
         );
     }
@@ -172,12 +173,12 @@ fn check_generics(generics: &Generics, problems: &mut Problems) {
     if generics.params.iter().any(|parameter| !matches!(parameter, syn::GenericParam::Lifetime(_))) {
         problems.at(
             generics,
-            "a method of a contract cannot be generic: it has one form on the wire; write the types out",
+            "a method of a contract cannot be generic: it needs a fixed wire format; use concrete types",
         );
     } else if !generics.params.is_empty() {
         problems.at(
             generics,
-            "a method of a contract has no lifetimes: arguments and answers are sent, so they cannot borrow; \
+            "a method of a contract has no lifetimes: arguments and replies are sent, so they cannot borrow; \
              take and return owned types",
         );
     }
@@ -205,8 +206,8 @@ fn check_name(ident: &Ident, name: &str, problems: &mut Problems) -> Option<Iden
         None => problems.at(
             ident,
             format!(
-                "the name `{name}` has no form in CamelCase, which the enum of calls needs: \
-                 begin it with a letter and a word of its own"
+                "the name `{name}` does not convert to a valid CamelCase variant name: \
+                 start it with a letter and avoid keywords"
             ),
         ),
     }
@@ -216,19 +217,18 @@ fn check_name(ident: &Ident, name: &str, problems: &mut Problems) -> Option<Iden
 /// Returns whether the receiver is `&mut self`. Returns `None`, after reporting why, if the receiver is
 /// missing or invalid.
 fn check_receiver(signature: &Signature, problems: &mut Problems) -> Option<bool> {
-    const CHOICE: &str = "write `&self`, which runs beside other calls, or `&mut self`, which runs alone";
+    const CHOICE: &str = "write `&self` to run concurrently, or `&mut self` to run exclusively";
     let Some(FnArg::Receiver(receiver)) = signature.inputs.first() else {
-        problems.at(&signature.ident, format!("a method of a contract is called on the service: {CHOICE}"));
+        problems.at(&signature.ident, format!("a method of a contract needs a receiver: {CHOICE}"));
         return None;
     };
     parameter::refuse_attributes(&receiver.attrs, problems);
     let Receiver { kind: ReceiverKind::Reference(_, lifetime, mutability), .. } = receiver else {
-        problems
-            .at(receiver, format!("a call cannot consume the service or change how it is held: {CHOICE}"));
+        problems.at(receiver, format!("a method of a contract must take `self` by reference: {CHOICE}"));
         return None;
     };
     if let Some(lifetime) = lifetime {
-        problems.at(lifetime, format!("a receiver of a contract has no lifetime: {CHOICE}"));
+        problems.at(lifetime, format!("the receiver cannot have a lifetime: {CHOICE}"));
     }
     Some(mutability.is_some())
 }

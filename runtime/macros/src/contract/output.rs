@@ -28,7 +28,7 @@ impl Output {
         if one_way && !is_unit(ty) {
             problems.at(
                 output,
-                "a one-way method returns nothing, because nobody waits for it: remove the return type or `#[oneway]`",
+                "a one-way method returns nothing, because the caller does not wait: remove the return type or `#[oneway]`",
             );
             return None;
         }

@@ -184,7 +184,7 @@ fn refuse_context(typed: &PatType, position: usize, problems: &mut Problems) {
     } else {
         problems.at(
             typed,
-            "the context comes once, as the first parameter, because callers do not send it: write `cx: &Context` right after the receiver",
+            "only the first parameter can be the context, which callers do not send: write `cx: &Context` right after the receiver",
         );
     }
 }

@@ -39,7 +39,7 @@ impl Position {
     fn subject_clause(self) -> &'static str {
         match self {
             Self::Parameter => "arguments are sent",
-            Self::Return => "answers are sent",
+            Self::Return => "replies are sent",
         }
     }
 }
@@ -56,14 +56,10 @@ impl<'ast> Visit<'ast> for SendableCheck<'_> {
             Type::Ptr(pointer) => self.refuse_borrowed(ty, "a pointer", &signature::of(&pointer.elem)),
             Type::ImplTrait(_) => self.refuse_unencodable(ty, "`impl Trait`", "a named type"),
             Type::TraitObject(_) => self.refuse_unencodable(ty, "a trait object", "an enum or a struct"),
-            Type::FnPtr(_) => self.refuse_unencodable(ty, "a function", "data that says what to do"),
-            Type::Macro(_) => {
-                self.refuse_unencodable(ty, "a type made by a macro", "a type that you write out")
-            }
-            Type::Infer(_) => {
-                self.refuse_unencodable(ty, "a type that is left out", "a type that you write out")
-            }
-            Type::Never(_) => self.refuse_unencodable(ty, "the type without values", "`()`"),
+            Type::FnPtr(_) => self.refuse_unencodable(ty, "a function", "data that describes the action"),
+            Type::Macro(_) => self.refuse_unencodable(ty, "a macro-generated type", "an explicit type"),
+            Type::Infer(_) => self.refuse_unencodable(ty, "an inferred type", "an explicit type"),
+            Type::Never(_) => self.refuse_unencodable(ty, "the never type", "`()`"),
             Type::Verbatim(_) => {
                 self.refuse_unencodable(ty, "this type", "a struct or an enum that you name")
             }
@@ -76,7 +72,7 @@ impl<'ast> Visit<'ast> for SendableCheck<'_> {
         if is_stream(path) {
             self.problems.at(
                 ty,
-                "a stream is sent beside the data: take one parameter of type `Receiver<T>`, \
+                "a stream is not allowed here: take one parameter of type `Receiver<T>`, \
                  or return `Receiver<T>` or `Result<Receiver<T>, E>`",
             );
         } else if path.is_ident("str") {

@@ -162,8 +162,8 @@ impl Expansion<'_> {
         let value = readable(value);
         paragraphs.push(match error {
             _ if method.one_way => format!(
-                " Sends {wire}, which runs {link}. Awaiting it waits for room in the \
-                 service's queue. There is no answer, so it stays unknown whether the service has run it."
+                " Sends {wire}, which runs {link}. Awaiting it waits for capacity in the \
+                 service's queue. There is no reply, so the caller does not learn whether the method ran."
             ),
             Some(error) => format!(
                 " Calls {wire}, which runs {link}. Awaiting it gives `{value}`, or `CallError::Service` with the \

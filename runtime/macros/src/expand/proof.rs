@@ -106,7 +106,8 @@ fn types(method: &Method) -> impl Iterator<Item = &Type> {
     parameters.chain([item.as_ref().unwrap_or(value)]).chain(error)
 }
 
-/// Returns the key of a type in `TypeLocations`. Types that contain the same unproven type share one key.
+/// Returns the key of a type in `TypeLocations`. Types that contain the same unproven type (one that is not
+/// known to be sendable) share one key.
 fn key(ty: &Type) -> String {
     single_unproven_type(ty).unwrap_or(ty).to_token_stream().to_string()
 }

@@ -12,11 +12,11 @@ impl Expansion<'_> {
         let Self { private, visibility, service, contract_type, server, implementation, .. } = self;
         let name = self.contract.name.value();
         let about = format!("Serves `{name}` from a node, with an implementation of [`{service}`].");
-        let new = "A server whose state `factory` makes: at the start, and again after each panic.";
+        let new = "Creates a server. `factory` builds the state at startup, and again after each panic.";
         let try_new =
-            "As [`new`](Self::new), with a factory that may fail, since it opens a database, for example.";
-        let per_key = "A server with an entity for each key. `factory` makes its state when the first call for the key \
-                       arrives; a client from `by_key` reaches it.";
+            "Like [`new`](Self::new), but the factory may fail, for example when it opens a database.";
+        let per_key = "Creates a server with one entity per key. `factory` builds an entity's state when the \
+                       first call for its key arrives. Clients select the entity with `by_key`.";
         generate! {
             #[doc = #about]
             #[derive(::core::fmt::Debug)]

@@ -104,7 +104,7 @@ fn a_trait_has_a_plain_header() {
         "unsafe trait Chat<T> where T: Send { async fn sound(&self); }",
         &[
             "a contract cannot be an unsafe trait: its callers are remote; remove `unsafe`",
-            "a contract cannot be generic: its methods have one form on the wire; write the types out",
+            "a contract cannot be generic: its methods need a fixed wire format; use concrete types",
             "a contract cannot have a where clause: write bounds of the service as supertraits",
         ],
     );
@@ -117,7 +117,7 @@ fn a_trait_contains_only_methods() {
         "const LIMIT: u32; type Line; lines!(); pub async fn a(&self);",
         &[
             "a contract has no associated constants: callers know the service by its methods alone; \
-             write a constant beside the trait",
+             define the constant outside the trait",
             "a contract has no associated types: both sides must know the same types; write the type out",
             "a contract cannot call macros: this attribute does not see what they expand to; write the methods out",
             "a contract holds only methods: write `async fn name(&self, …) -> …;`",
@@ -142,8 +142,8 @@ fn method_names_are_unique_and_not_reserved() {
     );
     for name in ["self_", "__", "_1"] {
         let complaint = format!(
-            "the name `{name}` has no form in CamelCase, which the enum of calls needs: \
-             begin it with a letter and a word of its own"
+            "the name `{name}` does not convert to a valid CamelCase variant name: \
+             start it with a letter and avoid keywords"
         );
         method(&format!("async fn {name}(&self);"), &[&complaint]);
     }
@@ -164,7 +164,9 @@ fn a_contract_has_at_most_256_methods() {
 fn a_method_is_a_plain_async_fn_without_a_body() {
     method(
         "fn a(&self) -> u8;",
-        &["a method of a contract is async, because its answer comes from another task: write `async fn a`"],
+        &[
+            "a method of a contract must be async, because its reply comes from another task: write `async fn a`",
+        ],
     );
     method(
         "async fn a(&self) {}",
@@ -184,11 +186,11 @@ fn a_method_is_a_plain_async_fn_without_a_body() {
     );
     method(
         "async fn a<T>(&self);",
-        &["a method of a contract cannot be generic: it has one form on the wire; write the types out"],
+        &["a method of a contract cannot be generic: it needs a fixed wire format; use concrete types"],
     );
     method(
         "async fn a<'a>(&self);",
-        &["a method of a contract has no lifetimes: arguments and answers are sent, so they cannot borrow; \
+        &["a method of a contract has no lifetimes: arguments and replies are sent, so they cannot borrow; \
            take and return owned types"],
     );
     method(
@@ -200,15 +202,15 @@ fn a_method_is_a_plain_async_fn_without_a_body() {
 
 #[test]
 fn a_method_borrows_the_service() {
-    const CHOICE: &str = "write `&self`, which runs beside other calls, or `&mut self`, which runs alone";
-    let consumes = format!("a call cannot consume the service or change how it is held: {CHOICE}");
+    const CHOICE: &str = "write `&self` to run concurrently, or `&mut self` to run exclusively";
+    let consumes = format!("a method of a contract must take `self` by reference: {CHOICE}");
     for source in ["self", "mut self", "self: Box<Self>", "self: &Self"] {
         method(&format!("async fn a({source});"), &[&consumes]);
     }
-    let missing = format!("a method of a contract is called on the service: {CHOICE}");
+    let missing = format!("a method of a contract needs a receiver: {CHOICE}");
     method("async fn a();", &[&missing]);
     method("async fn a(a: u8);", &[&missing]);
-    method("async fn a(&'static self);", &[&format!("a receiver of a contract has no lifetime: {CHOICE}")]);
+    method("async fn a(&'static self);", &[&format!("the receiver cannot have a lifetime: {CHOICE}")]);
 }
 
 #[test]
@@ -228,7 +230,7 @@ fn duplicate_and_conflicting_attributes_are_rejected() {
     method(
         "#[oneway] async fn a(&self) -> u8;",
         &[
-            "a one-way method returns nothing, because nobody waits for it: remove the return type or `#[oneway]`",
+            "a one-way method returns nothing, because the caller does not wait: remove the return type or `#[oneway]`",
         ],
     );
 }
@@ -262,7 +264,7 @@ fn parameters_are_plain_names() {
 fn the_context_is_borrowed_and_comes_first() {
     let borrows = "a handler borrows the context of its call: write `cx: &Context`; \
                    to send a type of your own that is called `Context`, give it another name";
-    let first = "the context comes once, as the first parameter, because callers do not send it: write `cx: &Context` right after the receiver";
+    let first = "only the first parameter can be the context, which callers do not send: write `cx: &Context` right after the receiver";
     method("async fn a(&self, cx: Context);", &[borrows]);
     method("async fn a(&self, cx: &mut qmesh::Context);", &[borrows]);
     method("async fn a(&self, a: u8, cx: &Context);", &[first]);
@@ -292,7 +294,7 @@ fn arguments_must_be_owned() {
     );
     method(
         "async fn a(&self) -> Result<&str, E>;",
-        &["answers are sent, so they must own their data: return `String` instead of `&str`"],
+        &["replies are sent, so they must own their data: return `String` instead of `&str`"],
     );
 }
 
@@ -301,9 +303,9 @@ fn unencodable_types_are_rejected() {
     for (source, complaint) in [
         ("impl Into<String>", "`impl Trait` cannot be encoded: take a named type"),
         ("Box<dyn Fn()>", "a trait object cannot be encoded: take an enum or a struct"),
-        ("fn(u8) -> u8", "a function cannot be encoded: take data that says what to do"),
-        ("line!()", "a type made by a macro cannot be encoded: take a type that you write out"),
-        ("Vec<_>", "a type that is left out cannot be encoded: take a type that you write out"),
+        ("fn(u8) -> u8", "a function cannot be encoded: take data that describes the action"),
+        ("line!()", "a macro-generated type cannot be encoded: take an explicit type"),
+        ("Vec<_>", "an inferred type cannot be encoded: take an explicit type"),
         ("Self", "`Self` is the service, which cannot be sent: take a named type"),
         ("Vec<Self::Line>", "`Self` is the service, which cannot be sent: take a named type"),
         ("&Self", "`Self` is the service, which cannot be sent: take a named type"),
@@ -314,13 +316,13 @@ fn unencodable_types_are_rejected() {
         "async fn a(&self) -> impl Stream<Item = u8>;",
         &["`impl Trait` cannot be encoded: return a named type"],
     );
-    method("async fn a(&self) -> !;", &["the type without values cannot be encoded: return `()`"]);
+    method("async fn a(&self) -> !;", &["the never type cannot be encoded: return `()`"]);
 }
 
 #[test]
 fn streams_are_allowed_only_at_the_top_level() {
     method("async fn a(&self, said: Receiver<String>) -> Result<qmesh::Receiver<Line>, E>;", &[]);
-    let complaint = "a stream is sent beside the data: take one parameter of type `Receiver<T>`, \
+    let complaint = "a stream is not allowed here: take one parameter of type `Receiver<T>`, \
                      or return `Receiver<T>` or `Result<Receiver<T>, E>`";
     method("async fn a(&self, a: Option<Sender<u8>>) -> Sender<u8>;", &[complaint, complaint]);
     method("async fn a(&self, a: Vec<Receiver<u8>>);", &[complaint]);
@@ -336,12 +338,12 @@ fn streams_are_allowed_only_at_the_top_level() {
     method(
         "#[oneway] async fn a(&self, a: Receiver<u8>);",
         &[
-            "a one-way method takes no stream, because the caller would not learn that it broke: remove `#[oneway]`",
+            "a one-way method takes no stream, because the caller would not learn that the stream failed: remove `#[oneway]`",
         ],
     );
     method(
         "#[idempotent] async fn a(&self) -> Receiver<u8>;",
-        &["a call with streams cannot be retried, because its items are gone: remove `#[idempotent]`"],
+        &["a call with streams cannot be retried, because its items are consumed: remove `#[idempotent]`"],
     );
 }
 
@@ -367,14 +369,14 @@ fn all_mistakes_are_reported_at_once() {
             "there is no option `nam`: the options are `name`, the service's name in the mesh, \
              and `crate`, the path of the crate `qmesh`",
             "a service needs a name, by which the mesh finds it: write `#[qmesh::service(name = \"chat.Chat\")]`",
-            "a method of a contract is async, because its answer comes from another task: write `async fn a`",
-            "a call cannot consume the service or change how it is held: \
-             write `&self`, which runs beside other calls, or `&mut self`, which runs alone",
+            "a method of a contract must be async, because its reply comes from another task: write `async fn a`",
+            "a method of a contract must take `self` by reference: \
+             write `&self` to run concurrently, or `&mut self` to run exclusively",
             "arguments are sent, so they must own their data: take `String` instead of `&str`",
             "this `Result` hides its error type, which callers must know: \
              write the error type out, as in `Result<u8, ChatError>`",
             "a contract has no associated constants: callers know the service by its methods alone; \
-             write a constant beside the trait",
+             define the constant outside the trait",
         ],
     );
 }

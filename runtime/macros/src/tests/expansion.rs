@@ -125,7 +125,7 @@ fn parameter_names_do_not_clash_with_generated_names() {
     for name in names {
         assert!(
             expansion.contains(&format!("arguments.{name},")),
-            "read as a field, never bound: {name}\n{expansion}"
+            "a parameter must be read as a field: {name}\n{expansion}"
         );
     }
 }

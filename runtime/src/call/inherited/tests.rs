@@ -4,10 +4,12 @@ use std::time::Duration;
 
 use super::*;
 
+/// Computes the deadline and retry budget (`Terms`) of a call that starts now.
 fn begin(timeout: Option<Duration>, retries: Option<u32>) -> Result<Terms, Failure> {
     Terms::begin(&Config::local(), timeout, retries, Instant::now())
 }
 
+/// Creates the inherited limits of a handler: one second, three nesting levels, and `retries`.
 fn handler(retries: u32) -> Inherited {
     let deadline = Instant::now() + Duration::from_secs(1);
     Inherited::new(Some(deadline), Allowance { hops: 3, retries })
@@ -22,6 +24,8 @@ async fn a_first_attempt_gets_the_default_allowance() {
 #[tokio::test(start_paused = true)]
 async fn unused_retries_are_returned() {
     let mut terms = begin(None, Some(8)).unwrap();
+    // `grant` gives half of the retries to an attempt, `settle` returns those that the attempt did not use,
+    // and `withdraw` takes one retry for the call itself.
     assert_eq!(terms.grant().retries, 4);
     terms.settle(Some(1));
     assert_eq!(terms.available_retries(), 7);
