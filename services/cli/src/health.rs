@@ -13,6 +13,7 @@ pub(crate) fn count_refused<'a>(reports: impl IntoIterator<Item = &'a About>) ->
         if about.reason_shut_out().is_some() {
             refused.insert(&about.node);
         } else {
+            // `about.refused` lists the nodes whose connections this node rejects.
             refused.extend(about.refused.iter().map(|other| other.peer.as_ref().unwrap_or(&other.address)));
         }
     }

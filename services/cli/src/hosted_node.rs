@@ -35,6 +35,7 @@ pub(crate) struct HostedNode {
     pub(crate) node: Node,
     summary: StartupSummary,
     signals: Signals,
+    /// Reloads the settings on SIGHUP.
     reloader: Reloader,
     /// Keeps the web console open as long as the node runs.
     _console: Option<OpenConsole>,
@@ -68,7 +69,8 @@ impl HostedNode {
         let NodeIdentity { identity, name: certificate_name } = args.identity.of_node()?;
         let chosen_name =
             args.name.as_ref().map(|name| names::get_with_notice(name, output)).or(certificate_name);
-        // The parameters for starting the node.
+        // A `Plan` holds the parameters for starting the node. `is_numbered` appends a number to a name that
+        // is in use.
         let plan = Plan {
             is_numbered: chosen_name.is_none(),
             name: chosen_name.as_deref().unwrap_or(spec.name),
@@ -81,6 +83,7 @@ impl HostedNode {
         };
         let node = plan.start(serve).await.map_err(|error| problem(error, &plan))?;
         let console = args.console.open(&node)?;
+        // `false`: the gateway does not trust callers just because they are on the loopback interface.
         let gateway = spec.gateway.open(&node, false).await?;
         let summary = StartupSummary::new(&plan, spec.services, &node, console.as_ref(), gateway.as_ref());
         let reloader =
@@ -135,7 +138,7 @@ impl HostedNode {
 fn problem(error: StartError, plan: &Plan<'_>) -> Problem {
     match &error {
         StartError::DataDir(DataDirError::InUse { .. }) if plan.is_numbered => {
-            let what = format!("too many nodes named after {} are running here", plan.name);
+            let what = format!("too many nodes with the default name {} are running here", plan.name);
             Problem::usage(what).hint("choose a name: --name NAME")
         }
         _ => error.into(),

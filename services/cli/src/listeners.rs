@@ -62,6 +62,7 @@ impl ListenerArgs {
     /// A file cannot be read, or no client could authenticate at a port.
     pub(crate) fn callers(&self, has_port: bool) -> Result<Callers, Problem> {
         let callers = self.gateway.callers.read().map_err(|error| Problem::from(&error))?;
+        // True if no other authentication is configured, so that clients need a mesh certificate.
         let needs_certificates = self.gateway.callers.need_certificates();
         if needs_certificates && self.nats.is_some() && self.nats_cert.is_none() {
             let hint = "name its clients: --tokens FILE or --jwt-keys FILE\nor allow anonymous clients: --without-proof anonymous";

@@ -4,8 +4,8 @@
 //! over its control channel (`connect`), and never join the mesh.
 //!
 //! # Modules
-//! - The command line: `args` has the commands and flags, `command_line` parses them with `parse`,
-//!   and `commands` has a file for each command
+//! - The command line: `args` defines the commands and flags, `command_line` parses them, `parse` has the
+//!   parsers for single values, and `commands` has a file for each command
 //! - Commands that query a node: `connect`; for mailboxes and topics, `stock_calls` and `payload`
 //! - Commands that dial a qtalk peer: `peer`
 //! - Commands that run a node: `process`, `hosting`, `hosted_node`, `listeners`, `rules`, `signals`, `health`. Most of their work is done by

@@ -146,22 +146,22 @@ pub(crate) fn bytes(bytes: &[u8]) -> io::Result<()> {
 #[derive(Debug)]
 pub(crate) struct Printer(tokio::io::Stdout);
 
-/// A text in bold, if standard output has colours.
+/// Makes `text` bold, if standard output has colours.
 pub(crate) fn bold(text: &str) -> String {
     shaded(text, Shade::Name)
 }
 
-/// A faint text, if standard output has colours.
+/// Makes `text` faint, if standard output has colours.
 pub(crate) fn faint(text: &str) -> String {
     shaded(text, Shade::Faint)
 }
 
-/// A text in a shade, if standard output has colours.
+/// Applies `shade` to `text`, if standard output has colours.
 pub(crate) fn shaded(text: &str, shade: Shade) -> String {
     coloured(text, shade, has_colours(&io::stdout()))
 }
 
-/// A text in a shade, if `colours` is set.
+/// Applies `shade` to `text`, if `colours` is set.
 pub(crate) fn coloured(text: &str, shade: Shade, colours: bool) -> String {
     let code = match shade {
         Shade::Plain => return text.to_owned(),

@@ -51,7 +51,7 @@ pub(crate) fn check(
         call.parse().map_err(|how| Problem::usage(format!("`{call}` is not a method: {how}")))?;
     // Resolve the name among the built-in services, since `qmesh serve` serves no others.
     stock::parse(&method.service).map_err(Problem::usage)?.name().clone_into(&mut method.service);
-    // Some rule matches callers by id.
+    // `name_ids` returns whether any rule matches callers by id.
     if rules.name_ids() {
         notice("--check ignores the rules for id/ID in this file, since it matches only names", output);
     }

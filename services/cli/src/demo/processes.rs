@@ -74,7 +74,7 @@ impl Processes {
 
     /// Starts another worker.
     pub(crate) fn start(&mut self, name: &str) -> anyhow::Result<()> {
-        let program = std::env::current_exe().context("cannot find this program to start it again")?;
+        let program = std::env::current_exe().context("cannot find the path of this executable")?;
         let log =
             File::create(log_path(&self.data, name)).context("cannot write into the demo's directory")?;
         let mut command = Command::new(&program);
@@ -90,7 +90,7 @@ impl Processes {
         #[cfg(unix)]
         command.process_group(0);
         let mut child = command.spawn().with_context(|| format!("cannot start {}", program.display()))?;
-        let stdout = child.stdout.take().context("a service process has no standard output")?;
+        let stdout = child.stdout.take().context("a worker has no standard output")?;
         self.readers.spawn(forward_messages(name.to_owned(), stdout, self.message_sender.clone()));
         self.children.insert(name.to_owned(), child);
         Ok(())
@@ -135,7 +135,7 @@ impl Processes {
         for (name, child) in &mut self.children {
             let stopped = timeout(START_STOP_TIMEOUT, child.wait()).await;
             if stopped.is_err() {
-                child.kill().await.with_context(|| format!("cannot end {name}"))?;
+                child.kill().await.with_context(|| format!("cannot kill {name}"))?;
             }
         }
         Ok(())

@@ -67,7 +67,7 @@ impl Progress {
         Self { started_at: Instant::now(), total, answered: BTreeMap::new(), view }
     }
 
-    /// Prints a line about the worker `who`. `what` names the event in one word, such as `joined`.
+    /// Prints a line about `who`, usually a worker. `what` names the event in one word, such as `joined`.
     pub(crate) fn event(&self, tone: Tone, who: &str, what: &str, detail: &str) {
         let text = format!("{who:<8} {what:<9}");
         self.line(&format!("{} {detail}", self.paint(tone, &text)));
@@ -158,7 +158,7 @@ impl Bars {
         let bar = self.workers.entry(by.to_owned()).or_insert_with(|| {
             let style = style("{prefix:<8} ", "green", self.tail, |state, _| format!("{:>6}", state.pos()));
             // Set the bar's length to half of all calls. The bar only serves to compare workers, and no
-            // worker answers that many calls.
+            // worker answers more than half.
             let total = self.calls.length().unwrap_or_default().div_ceil(2);
             self.all.add(ProgressBar::new(total).with_style(style).with_prefix(by.to_owned()))
         });

@@ -74,7 +74,7 @@ struct Row {
 
 impl Report {
     /// Verifies the responses against `expected`, which was counted in this process, and against the record
-    /// files in `data` of the workers `names`.
+    /// file of each worker in `names`. The files are in the directory `data`.
     pub(crate) fn new(
         outcome: &RunOutcome,
         expected: Counts,
@@ -216,7 +216,7 @@ fn find_problems(outcome: &RunOutcome, expected: &Counts, rows: &[Row]) -> Vec<S
     if outcome.ledger.sum() != expected {
         let (sum, expected) = (outcome.ledger.sum(), expected);
         problems.push(format!(
-            "the answers add up to {} lines, {} words and {} bytes, this process counts {}, {} and {}",
+            "the answers add up to {} lines, {} words and {} bytes, but this process counts {}, {} and {}",
             sum.lines, sum.words, sum.bytes, expected.lines, expected.words, expected.bytes
         ));
     }
@@ -229,7 +229,7 @@ fn find_problems(outcome: &RunOutcome, expected: &Counts, rows: &[Row]) -> Vec<S
     }
     if let Some((batch, why)) = outcome.ledger.failures().first_key_value() {
         let failed = with_noun(outcome.ledger.failures().len(), "call");
-        problems.push(format!("{failed} failed, first batch {batch}: {why}"));
+        problems.push(format!("{failed} failed; the first was batch {batch}: {why}"));
     }
     problems
 }

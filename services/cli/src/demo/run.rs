@@ -27,7 +27,8 @@ use crate::demo::{
 /// Maximum number of calls in flight. A run with few calls uses a lower limit.
 const IN_FLIGHT_MAX: usize = 64;
 
-/// Interval between empty calls.
+/// Interval between calls with an empty batch. They keep traffic flowing after the text has run out, until
+/// the unhealthy worker is ejected.
 const EMPTY_CALL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// After this time without any event, the run is stuck.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use qmesh::{Code, ErrorCode};
 use serde::{Deserialize, Serialize};
 
-/// The counts of some lines. The sum over all batches is that of the whole text.
+/// The counts of some lines. The counts of all batches add up to the counts of the whole text.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Counts {
     pub(crate) lines: u64,

@@ -93,7 +93,8 @@ pub(crate) fn node(name: &str, data: &Path) -> anyhow::Result<qmesh::NodeBuilder
     Ok(Node::builder(name).identity(identity).data_dir(data.join(name)).config(config))
 }
 
-/// Returns a call duration between 0.5 and 1.5 times the pace, so that calls do not finish together.
+/// Returns a call duration between 0.5 and 1.5 times the average, `pace`, so that calls do not finish
+/// together.
 fn call_time(pace: Duration, batch: u64) -> Duration {
     pace.mul_f64(0.5 + (batch * 37 % 101) as f64 / 100.0)
 }
@@ -107,8 +108,8 @@ fn send(message: &Message) {
 // === impl Worker ===
 
 impl Counter for Worker {
-    /// Half of the time passes before the batch is recorded and half after it, so that a kill can
-    /// hit either part.
+    /// Sleeps for half of the call's duration before recording the batch and for half afterwards, so that a
+    /// kill can come before or after the batch is recorded.
     async fn count(&self, batch: u64, lines: Vec<String>) -> Result<Counted, CountError> {
         if self.is_unhealthy.load(Relaxed) {
             return Err(CountError::Unavailable { by: self.name.clone() });

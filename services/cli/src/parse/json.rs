@@ -51,7 +51,8 @@ struct Recorder<R> {
     text: Rc<RefCell<PendingText>>,
 }
 
-/// Accepts any value except an object with duplicate keys, which would be ambiguous.
+/// A deserialization target that accepts any JSON value, except an object with duplicate keys, which would be
+/// ambiguous.
 struct UniqueKeys;
 
 // === impl Values ===

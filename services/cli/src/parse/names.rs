@@ -10,7 +10,7 @@ use crate::{
     output::{OutputFormat, notice},
 };
 
-/// Resolves `typed` to a known name.
+/// Resolves `typed` to a known name. `kind` is the noun for the error message, such as `node`.
 ///
 /// # Errors
 /// No name matches. The error lists the known names.
@@ -32,7 +32,9 @@ pub(crate) fn parse_exact(typed: &str) -> Result<Name, String> {
     if let Some((role, name)) = typed.trim().split_once('/') {
         let name = to_node_name(name).unwrap_or_else(|_none| "ops".to_owned());
         let (flag, role) = if role == "node" { ("", "node") } else { (" --client", "client") };
-        return Err(format!("write the name alone; `qmesh ca issue {name}{flag}` makes {role}/{name}"));
+        return Err(format!(
+            "write the name alone; `qmesh ca issue {name}{flag}` issues a certificate for {role}/{name}"
+        ));
     }
     let name = Name::parse(typed)?;
     if name.as_str() != typed.trim().to_ascii_lowercase() {
@@ -58,8 +60,8 @@ mod tests {
         let named = |typed| parse_exact(typed).map(|name| name.as_str().to_owned());
         assert_eq!(named(" Ops-1.local "), Ok("ops-1.local".to_owned()));
         for (typed, expected) in [
-            ("client/ops", "`qmesh ca issue ops --client` makes client/ops"),
-            ("node/web", "`qmesh ca issue web` makes node/web"),
+            ("client/ops", "`qmesh ca issue ops --client` issues a certificate for client/ops"),
+            ("node/web", "`qmesh ca issue web` issues a certificate for node/web"),
             ("Jörg", "type j-rg"),
             ("my node", "type my-node"),
             ("_x", "type x"),

@@ -92,7 +92,7 @@ macro_rules! call_column {
         number(
             header("ERRORS", 7),
             |row| error_percentage(&row.$calls),
-            // Scaled to thousandths, because sorting compares whole numbers.
+            // Scale the error fraction to thousandths, because sorting compares whole numbers.
             |row| SortKey::Number(row.$calls.errors * 1000.0),
             |row| error_tone(&row.$calls),
         )
@@ -139,6 +139,7 @@ impl TableRow for ServiceRow {
         call_column!(p99 of called),
         number(
             header("OPEN", 5).drop_priority(2),
+            // `depth` counts the queued and running calls.
             |row| count(row.depth),
             |row| SortKey::Number(row.depth as f64),
             |_| Tone::Plain,
@@ -190,6 +191,7 @@ impl TableRow for NodeRow {
         },
         number(
             header("SERVES/S", 8),
+            // `serves` is the rate of incoming calls, and `makes` is the rate of outgoing calls.
             |row| rate(row.serves),
             |row| SortKey::Number(row.serves),
             |_| Tone::Plain,
@@ -225,6 +227,7 @@ impl TableRow for NodeRow {
     }
 }
 
+// An edge is a pair of a caller and the service that it calls.
 impl TableRow for EdgeRow {
     const COLUMNS: &'static [Column<Self>] = &[
         name(header("FROM", 12), |row| caller(&row.from), |row| SortKey::Name(row.from.clone())),
@@ -385,7 +388,7 @@ fn activity(row: &EndpointRow) -> String {
     }
 }
 
-/// Returns the display name of a caller.
+/// Returns the display name of a caller. `from` is empty for a call that no service made.
 pub(super) fn caller(from: &str) -> String {
     if from.is_empty() { "(program)".to_owned() } else { from.to_owned() }
 }

@@ -25,9 +25,9 @@ const SIDE_BY_SIDE_WIDTH_MIN: u16 = 120;
 /// The width of the trend column.
 const TREND_WIDTH: u16 = 12;
 
-/// A visible column, and its index (`at`) among all columns.
+/// A visible column, and its index among all columns.
 struct ShownColumn<R: 'static> {
-    at: usize,
+    index: usize,
     column: &'static Column<R>,
 }
 
@@ -76,7 +76,7 @@ fn draw_header(frame: &mut Frame<'_>, area: Rect, view: &ViewState, snapshot: &M
         line.extend([Span::from("paused").style(tone(Tone::Warning)).bold(), dot()]);
     }
     if let Some(last_error) = &view.last_error {
-        line.push(Span::from(format!("old numbers: {last_error}")).style(tone(Tone::Bad)));
+        line.push(Span::from(format!("stale data: {last_error}")).style(tone(Tone::Bad)));
     } else {
         line.extend([
             Span::from(text::count(snapshot.nodes.len(), "node")),
@@ -112,7 +112,7 @@ fn draw_deadlocks(frame: &mut Frame<'_>, area: Rect, snapshot: &MeshRates) {
         }
         line.push(Span::from(format!("  for {}", text::duration_ms(deadlock.for_ms))));
         if deadlock.held_up > 0 {
-            line.push(Span::from(format!(", {} more calls wait", deadlock.held_up)));
+            line.push(Span::from(format!(", {} more calls blocked", deadlock.held_up)));
         }
         Line::from(line).style(tone(Tone::Bad))
     });
@@ -210,8 +210,8 @@ fn draw_table<R: TableRow>(frame: &mut Frame<'_>, area: Rect, shown: &TableConte
     let mut widths: Vec<_> = columns.iter().map(|shown| width(shown.column)).collect();
     let mut header: Vec<_> = columns
         .iter()
-        .map(|ShownColumn { at, column }| {
-            let arrow = if *at != table.sort || focus == Focus::Nowhere {
+        .map(|ShownColumn { index, column }| {
+            let arrow = if *index != table.sort || focus == Focus::Nowhere {
                 ""
             } else if table.is_reversed {
                 "▲"
@@ -248,14 +248,16 @@ fn draw_table<R: TableRow>(frame: &mut Frame<'_>, area: Rect, shown: &TableConte
 /// Returns the columns that fit, dropping the least important first.
 fn fitting_columns<R: TableRow>(available: u16) -> Vec<ShownColumn<R>> {
     let mut shown: Vec<_> =
-        R::COLUMNS.iter().enumerate().map(|(at, column)| ShownColumn { at, column }).collect();
+        R::COLUMNS.iter().enumerate().map(|(index, column)| ShownColumn { index, column }).collect();
     while shown.iter().map(|shown| shown.column.width + 1).sum::<u16>() > available + 1 {
         let least_important = shown
             .iter()
             .enumerate()
-            .max_by_key(|(at, ShownColumn { column, .. })| (column.drop_priority, *at));
+            .max_by_key(|(index, ShownColumn { column, .. })| (column.drop_priority, *index));
         match least_important {
-            Some((at, ShownColumn { column, .. })) if column.drop_priority > 0 => drop(shown.remove(at)),
+            Some((index, ShownColumn { column, .. })) if column.drop_priority > 0 => {
+                drop(shown.remove(index))
+            }
             _ => break,
         }
     }
@@ -354,7 +356,7 @@ fn draw_footer(frame: &mut Frame<'_>, area: Rect, view: &ViewState) {
     } else {
         let mut line = [
             key(" ↑↓", " select  "),
-            key("enter", " look into  "),
+            key("enter", " details  "),
             key("tab", " next table  "),
             key("s", " sort  "),
             key("/", " filter  "),

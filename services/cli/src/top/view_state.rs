@@ -81,6 +81,7 @@ impl ViewState {
         let by = |sort| Table { sort, ..Table::default() };
         Self {
             pane: Pane::Services,
+            // The argument of `by` is the index of the sort column.
             tables: [by(1), by(0), by(4)],
             filter: String::new(),
             is_typing: false,

@@ -36,6 +36,7 @@ struct Ledger {
     refused: BTreeSet<String>,
     delivered: BTreeSet<String>,
     acknowledged: BTreeSet<String>,
+    /// Messages that were redelivered although they were acknowledged. This set must stay empty.
     delivered_after_ack: BTreeSet<String>,
 }
 
@@ -223,8 +224,8 @@ async fn a_nearly_full_disk_rejects_sends_but_accepts_acks() {
     }
 }
 
-/// Uses payloads of two sizes. Updating an entry rewrites its block, which holds all of a small payload but
-/// only the tail of a large one.
+/// Uses payloads of two sizes. Moving a message to the dead letters rewrites its storage block, which holds
+/// all of a small payload but only the tail of a large one.
 #[tokio::test]
 #[ignore = "mounts a file system, which needs root"]
 async fn on_a_nearly_full_disk_all_messages_can_become_dead_letters() {
@@ -291,7 +292,8 @@ async fn receipts_before_their_sync(prepare: fn(Message) -> Message) -> EarlyRec
 
     let (mut written, mut synced, mut receipts, mut early) =
         (BTreeSet::new(), BTreeSet::new(), 0, EarlyReceipts::default());
-    // For each thread: the system call in progress, and the writes that preceded it.
+    // For each thread: the system call in progress, and the ids of the messages that were written before it
+    // started.
     let mut in_progress = BTreeMap::new();
     let trace = fs::read_to_string(host.path().join("trace")).unwrap();
     for (thread, line) in trace.lines().filter_map(|line| line.split_once(' ')) {

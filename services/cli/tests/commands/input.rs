@@ -33,7 +33,7 @@ async fn arguments_are_read_in_any_common_encoding() {
 async fn stream_items_need_no_line_breaks_between_them() {
     let host = Host::new();
     let _dev = host.dev().await;
-    // The last input consists of two joined files.
+    // The last input consists of two concatenated files.
     for input in ["\"one\" \"two\"", "\"one\"\"two\"", "\u{feff}\"one\"\r\n\u{feff}\"two\"\r\n"] {
         for saved in [input.as_bytes().to_vec(), utf16(input)] {
             let run = host.run_with_bytes(&["call", "echo.Echo/Repeat"], &saved).await;

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::host::{Host, NodeProcess, names};
 
-/// Starts a mailbox node named `start_mailbox_node`, and waits until it serves mailboxes.
+/// Starts a mailbox node named `post`, and waits until it serves mailboxes.
 async fn start_mailbox_node(host: &Host, flags: &[&str]) -> NodeProcess {
     let node = host.start(&[&["mailbox", "serve", "--name", "post"], flags].concat()).await;
     host.eventually(&["services"], |services| services.to_string().contains("mailbox.Mailbox")).await;

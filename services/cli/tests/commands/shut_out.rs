@@ -1,4 +1,5 @@
-//! What commands report about nodes that are dead, alone or refused.
+//! What commands report about nodes that are dead, isolated or refused. A node is "shut out" if it has no
+//! sessions because its handshakes are rejected.
 
 use serde_json::Value;
 

@@ -271,8 +271,8 @@ async fn a_call_with_idle_streams_times_out() {
     let _clock = fixture.host.start(&["serve", "clock.Clock", "--name", "far"]).await;
     let lists_far_node = |services: &Value| services.to_string().contains("\"far\"");
     fixture.host.eventually(&["services", "--node", "dev"], lists_far_node).await;
-    // A response stream with one tick, then none for an hour. `lists_far_node` serves it directly, and `flow` forwards
-    // it.
+    // A response stream with one tick, then none for an hour. The node `far` serves it directly, and the node
+    // `flow` forwards it.
     for node in ["far", "flow"] {
         let arguments = r#"{"every_ms":3600000}"#;
         let run =

@@ -16,7 +16,7 @@ fn screen(view: &ViewState, snapshot: &MeshRates, (width, height): (u16, u16)) -
     (0..height).map(line).collect()
 }
 
-/// The first line that holds a text.
+/// The first line that contains `text`.
 fn line<'a>(screen: &'a [String], text: &str) -> &'a str {
     screen.iter().find(|line| line.contains(text)).unwrap_or_else(|| panic!("no {text} in {screen:#?}"))
 }
@@ -133,7 +133,7 @@ fn a_deadlock_is_shown_at_the_top() {
         "DEADLOCK",
         "shop.Cart/work on b → shop.Stock/work on b → shop.Cart",
         "for 4.2s",
-        "7 more calls wait",
+        "7 more calls blocked",
     ];
     assert!(has_in_order(&rendered[1], &words), "{}", rendered[1]);
 }
@@ -151,7 +151,7 @@ fn errors_and_the_paused_state_are_shown_at_the_top() {
     view.record_error("a gave no answer".to_owned());
     view.is_paused = true;
     let rendered = screen(&view, &shop(), (60, 30));
-    assert!(has_in_order(&rendered[0], &["paused", "old numbers", "a gave no answer"]), "{}", rendered[0]);
+    assert!(has_in_order(&rendered[0], &["paused", "stale data", "a gave no answer"]), "{}", rendered[0]);
     assert!(!shows(&rendered, "no errors"), "stale numbers are not shown as current: {rendered:#?}");
 }
 
@@ -167,7 +167,7 @@ fn without_colours_a_row_is_inverted_as_a_whole() {
     let buffer = frame.unwrap().buffer;
     assert!(buffer.content.iter().all(|cell| (cell.fg, cell.bg) == (Color::Reset, Color::Reset)));
     let inverted = buffer.content.iter().filter(|cell| cell.modifier.contains(Modifier::REVERSED)).count();
-    assert!(inverted > 90, "the title and the row that is selected: {inverted}");
+    assert!(inverted > 90, "the title and the selected row are inverted: {inverted}");
 }
 
 #[test]
