@@ -50,7 +50,7 @@ pub struct Certified {
 pub enum AdmitError {
     /// This issuer did not create the invitation. Another issuer may have.
     #[error(
-        "no authority in the mesh knows this token: create one with `qmesh ca invite NAME`, where a node runs"
+        "no authority in the mesh knows this token: create one with `qmesh ca invite NAME` on a host that runs a node"
     )]
     Unknown,
     /// The invitation has expired.
@@ -87,8 +87,8 @@ impl Issuer {
 
     /// Whether this issuer should renew the peer's certificate. It renews certificates from its own CA at any
     /// time. It renews certificates from another CA only in the last third of their lifetime, because that CA
-    /// has then evidently failed to renew them. Revoking a host therefore normally affects only the members
-    /// that this host admitted.
+    /// has then evidently failed to renew them. A certificate depends on every CA that has renewed it, so
+    /// this rule normally keeps the revocation of a host from affecting members that other hosts admitted.
     #[must_use]
     pub fn renews(&self, peer: &PeerIdentity, now: SystemTime) -> bool {
         let authority = self.authority.current();

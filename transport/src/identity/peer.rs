@@ -26,7 +26,9 @@ struct Inner {
     id: NodeId,
     spiffe: SpiffeId,
     certificate: CertificateDer<'static>,
+    /// The number of the latest revocation list when the certificate was issued.
     issued_under: u64,
+    /// The hosts whose CAs issued the certificates that this certificate replaced.
     lineage: IssuerLineage,
     verified_chain: VerifiedChain,
 }
@@ -116,8 +118,8 @@ impl PeerIdentity {
         self.0.verified_chain.issuers.iter().chain(self.0.lineage.hosts())
     }
 
-    /// The number of the CA's latest [`RevocationList`](super::RevocationList) when it issued the
-    /// certificate; 0 if there was none.
+    /// The number of the CA's latest [`RevocationList`](super::RevocationList) when the CA issued the
+    /// certificate; 0 if there was no list.
     pub(super) fn issued_under(&self) -> u64 {
         self.0.issued_under
     }

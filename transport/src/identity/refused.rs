@@ -31,7 +31,7 @@ pub enum CertificateRefused {
     #[error("its certificate does not come from our authority")]
     UnknownAuthority,
     /// The certificate has expired.
-    #[error("its certificate expired at {}, and here it is {}", utc(*not_after), utc(*now))]
+    #[error("its certificate expired at {}, and the time here is {}", utc(*not_after), utc(*now))]
     Expired {
         /// The last second in which the certificate was valid.
         not_after: UnixTime,
@@ -40,7 +40,7 @@ pub enum CertificateRefused {
     },
     /// The certificate is not valid yet.
     #[error(
-        "its certificate is not valid yet, as here it is {}: check both clocks, which differ by about {} or more",
+        "its certificate is not valid yet, as the time here is {}: check both clocks, which differ by about {} or more",
         utc(*now), clock_difference(*not_before, *now)
     )]
     NotYetValid {
@@ -76,7 +76,7 @@ fn utc(time: UnixTime) -> String {
     let moment =
         i64::try_from(time.as_secs()).ok().and_then(|secs| OffsetDateTime::from_unix_timestamp(secs).ok());
     moment.map_or_else(
-        || format!("second {} of 1970", time.as_secs()),
+        || format!("Unix time {}", time.as_secs()),
         |t| format!("{} {:02}:{:02}:{:02} UTC", t.date(), t.hour(), t.minute(), t.second()),
     )
 }

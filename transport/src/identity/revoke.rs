@@ -190,15 +190,16 @@ impl Authority {
         match self.revocations() {
             Ok(list) => list.map_or(0, |list| list.number()),
             Err(error) => {
-                tracing::warn!(target: "qmesh::transport", %error, "revoked certificates are not known");
+                tracing::warn!(target: "qmesh::transport", %error, "cannot read the list of revoked certificates");
                 unix_ms()
             }
         }
     }
 
     /// Returns the list number for a renewed certificate. A renewal keeps `first`, the number in the key's
-    /// first certificate, if it had one. A number in the future is clamped, because this CA cannot have issued
-    /// that number, and a certificate with it would escape every revocation.
+    /// first certificate. If `first` is `None`, the number of the latest list is used. A number in the future
+    /// is clamped, because this CA cannot have issued that number, and a certificate with it would escape
+    /// every revocation.
     pub(super) fn number_for_renewal(&self, first: Option<u64>) -> u64 {
         let newest = self.number_for_certificates();
         first.map_or(newest, |first| first.min(newest.max(unix_ms())))

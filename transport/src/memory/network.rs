@@ -63,12 +63,13 @@ pub(super) struct Network {
 }
 
 struct SideState {
+    /// The channel multiplexer of this side.
     mux: Mux,
     owner: Participant,
     /// The endpoint crashed: this side neither receives nor sends.
     crashed: bool,
-    /// Batches that were sent but not delivered yet, each with its arrival time. A partition can delay them
-    /// further.
+    /// Batches of frames that were sent but not delivered yet, each with its arrival time. A partition can
+    /// delay them further.
     in_flight: VecDeque<(Instant, Batch)>,
     /// When a timer next checks `in_flight`.
     arrival_due: Option<Instant>,

@@ -15,8 +15,8 @@ const ZERO_COPY_BYTES_MIN: usize = 4096;
 pub(super) struct ChannelState {
     pub(super) incoming: ReadHalf,
     pub(super) outgoing: WriteHalf,
-    /// Whether the channel is queued to send control frames for `ReadHalf::stop`, `ReadHalf::ungranted` or
-    /// `WriteHalf::reset`.
+    /// Whether the channel is in the queue of channels that have a control frame to send: a stop, new credit
+    /// or a reset.
     pub(super) has_pending_control: bool,
 }
 
@@ -57,6 +57,7 @@ pub(super) struct WriteHalf {
     pub(super) priority: i32,
     /// Whether the channel is in the send schedule.
     pub(super) is_scheduled: bool,
+    /// How far closing this direction has progressed.
     pub(super) end: WriteEnd,
     /// Set when the peer has stopped reading.
     pub(super) stopped: Option<ResetCode>,

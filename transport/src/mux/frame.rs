@@ -43,7 +43,7 @@ pub(crate) enum Header {
 pub(crate) enum FrameError {
     #[error("there is no frame kind {0}")]
     Kind(u8),
-    #[error("a number of a frame is malformed or too large")]
+    #[error("a number in a frame is malformed or too large")]
     Number,
 }
 

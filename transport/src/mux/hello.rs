@@ -29,7 +29,7 @@ pub(crate) struct Limits {
 pub(crate) struct Hello {
     version: u64,
     pub(crate) limits: Limits,
-    /// The sender's process id, on a local socket.
+    /// The sender's process id. Sent only over a local socket.
     pub(crate) process: Option<u32>,
     /// Whether the sender has verified that the peer's process is directly at the other end of the socket.
     pub(crate) has_verified_process: bool,
@@ -40,9 +40,9 @@ pub(crate) struct Hello {
 pub(crate) enum HelloError {
     #[error(transparent)]
     Frame(#[from] FrameError),
-    #[error("the first frame is not the expected one")]
+    #[error("the first frame has an unexpected kind")]
     Other,
-    #[error("a first frame of {0} bytes")]
+    #[error("a first frame of {0} bytes exceeds the limit")]
     Long(u64),
     #[error("the hello has no version")]
     Version,

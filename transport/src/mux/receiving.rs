@@ -85,7 +85,7 @@ impl Mux {
             Header::Data { channel, length, is_last } => self.receive_data(channel, length, is_last),
             Header::Reset { channel, code } => {
                 let open = self.channel_for_frame(channel)?.filter(|channel| channel.incoming.end.is_none());
-                open.ok_or_else(|| format!("a second end of channel {channel}"))?;
+                open.ok_or_else(|| format!("a reset after the end of channel {channel}"))?;
                 self.receive_end(channel, StreamEnd::Reset(code));
                 Ok(())
             }
@@ -96,7 +96,7 @@ impl Mux {
                 let credit = self.outbox.credit.checked_add(bytes);
                 let credit = credit.filter(|credit| bytes > 0 && *credit <= self.theirs.session_window);
                 self.outbox.credit =
-                    credit.ok_or_else(|| format!("{bytes} more bytes for the session's window"))?;
+                    credit.ok_or_else(|| format!("an invalid credit of {bytes} bytes for the session"))?;
                 self.unblock();
                 Ok(())
             }
@@ -108,7 +108,8 @@ impl Mux {
             Header::Close { code, length } => {
                 let checked_length =
                     usize::try_from(length).ok().filter(|length| *length <= REASON_BYTES_MAX);
-                let remaining = checked_length.ok_or_else(|| format!("a reason of {length} bytes"))?;
+                let remaining = checked_length
+                    .ok_or_else(|| format!("a close reason of {length} bytes exceeds the limit"))?;
                 self.receive_reason(code, remaining, Vec::new());
                 Ok(())
             }
@@ -209,7 +210,7 @@ impl Mux {
         let outgoing = &mut channel.outgoing;
         let credit = outgoing.credit.checked_add(bytes).filter(|credit| bytes > 0 && *credit <= window);
         outgoing.credit =
-            credit.ok_or_else(|| format!("{bytes} more bytes for the window of channel {id}"))?;
+            credit.ok_or_else(|| format!("an invalid credit of {bytes} bytes for channel {id}"))?;
         let writer = outgoing.writer.take();
         self.woken.extend(writer);
         Ok(())
@@ -218,7 +219,7 @@ impl Mux {
     fn receive_pong(&mut self, number: u64) -> Result<(), String> {
         let pings = &mut self.outbox.pings;
         if number > pings.sent || number <= pings.answered {
-            return Err(format!("an answer to ping {number}, which was not asked"));
+            return Err(format!("a pong for ping {number}, which is not pending"));
         }
         pings.answered = number;
         while let Some((_, id)) = pings.deliveries.first().copied().filter(|(ping, _)| *ping <= number) {

@@ -41,7 +41,8 @@ pub(super) struct QuicWriter {
     _accepted: Option<Arc<AcceptedChannel>>,
     /// Whether we have neither finished nor reset the stream.
     open: bool,
-    /// This stream's state for using the reserve capacity of the session's send buffer.
+    /// This stream's state for using the send buffer's reserve: extra capacity that streams take turns using
+    /// once the session's send window is full.
     reserve_state: ReserveState,
     /// The pending future from `SendStream::stopped`, kept between polls.
     stopped: Option<StoppedFuture>,

@@ -71,7 +71,8 @@ async fn request_from(
         Ok(Err(error)) => return Err(reason::join_error(&error, verifier.verdict(), address)),
         Err(_elapsed) => return Err(DialError::Unreachable(address.clone())),
     };
-    let authority = verifier.authority().ok_or_else(|| failed("it was not checked".to_owned()))?;
+    let authority =
+        verifier.authority().ok_or_else(|| failed("the node's certificate was not checked".to_owned()))?;
     let request = invitation.request(&key.public_key()).encode();
     Ok(JoinReply { answer: send_request(&connection, address, &request).await?, authority })
 }
@@ -85,8 +86,9 @@ pub(super) async fn send_request(
     let failed = |reason: String| DialError::Transport { address: address.clone(), reason };
     let answer = timeout(RESPONSE_TIMEOUT, exchange(connection, request)).await;
     connection.close(crate::CloseCode::DROPPED.0.into(), b"");
-    let answer = answer.map_err(|_elapsed| failed("it has not answered in time".to_owned()))?;
-    JoinAnswer::decode(&answer.map_err(failed)?).ok_or_else(|| failed("its answer cannot be read".to_owned()))
+    let answer = answer.map_err(|_elapsed| failed("the node did not respond in time".to_owned()))?;
+    JoinAnswer::decode(&answer.map_err(failed)?)
+        .ok_or_else(|| failed("the node's response is malformed".to_owned()))
 }
 
 /// Sends the request, and reads the response.

@@ -176,7 +176,7 @@ fn is_resolved(wait: &WritableWait) -> bool {
 async fn wait_until_writable(socket: Arc<OwnedFd>) {
     let waited = async { register(socket, Interest::WRITABLE)?.writable().await.map(drop) };
     if let Err(error) = waited.await {
-        tracing::debug!(target: "qmesh::transport", %error, "cannot wait for room in the UDP buffer");
+        tracing::debug!(target: "qmesh::transport", %error, "cannot wait for space in the UDP buffer");
         sleep(FALLBACK_DELAY).await;
     }
 }

@@ -68,7 +68,9 @@ pub(crate) async fn ask_for_certificate(
             joining(invitation, key).map_err(|error| failed(error.to_string()))?;
         let request = invitation.request(&key.public_key()).encode();
         let answer = send_request(connected, tls, verifier.verdict(), address, &request).await?;
-        let authority = verifier.authority().ok_or_else(|| failed("it was not checked".to_owned()))?;
+        let authority = verifier
+            .authority()
+            .ok_or_else(|| failed("the node's certificate was not checked".to_owned()))?;
         Ok(JoinReply { answer, authority })
     })
     .await
@@ -107,9 +109,9 @@ async fn send_request(
     let mut received = handshake.map_err(|error| refused(error, wire.received))?;
     write(&mut wire, request);
     let answer = timeout(RESPONSE_TIMEOUT, read(&mut wire, &mut received, ANSWER_BYTES_MAX)).await;
-    let answer = answer.map_err(|_elapsed| failed("it has not answered in time".to_owned()))?;
+    let answer = answer.map_err(|_elapsed| failed("the node did not respond in time".to_owned()))?;
     let answer = answer.map_err(|error| refused(error, wire.received))?;
-    JoinAnswer::decode(&answer).ok_or_else(|| failed("its answer cannot be read".to_owned()))
+    JoinAnswer::decode(&answer).ok_or_else(|| failed("the node's response is malformed".to_owned()))
 }
 
 // === messages ===

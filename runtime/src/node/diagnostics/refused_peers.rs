@@ -94,10 +94,10 @@ mod tests {
     async fn a_refusal_is_reported_once_per_reason_and_a_repeatedly_refused_node_is_listed() {
         let (peers, address) = (RefusedPeers::default(), Address::memory("a"));
         let record = |why| peers.record(&address, refused(why));
-        assert_eq!(record("it expired, and here it is 23:59:59 UTC"), Novelty::First);
-        assert_eq!(record("it expired, and here it is 0:00:00 UTC"), Novelty::Known);
+        assert_eq!(record("it expired, and the time here is 23:59:59 UTC"), Novelty::First);
+        assert_eq!(record("it expired, and the time here is 0:00:00 UTC"), Novelty::Known);
         assert!(peers.list().is_empty(), "two attempts do not identify a node");
-        assert_eq!(record("it expired, and here it is 0:00:01 UTC"), Novelty::Known);
+        assert_eq!(record("it expired, and the time here is 0:00:01 UTC"), Novelty::Known);
         assert_eq!(peers.list().iter().map(|refused| refused.times).collect::<Vec<_>>(), [3]);
         assert_eq!(record("it belongs to another mesh"), Novelty::NewReason);
         tokio::time::advance(RECENT).await;

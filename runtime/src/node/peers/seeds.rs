@@ -351,8 +351,8 @@ mod tests {
             unresponsive.record("hub", SeedFailure { why, is_configured: true })
         };
         let (before, after) = (
-            "its certificate is not valid yet, as here it is 23:49:56",
-            "its certificate is not valid yet, as here it is 23:49:57",
+            "its certificate is not valid yet, as the time here is 23:49:56",
+            "its certificate is not valid yet, as the time here is 23:49:57",
         );
         assert_eq!(record(before, DialFailureKind::Refused), Novelty::First);
         assert_eq!(record(after, DialFailureKind::Refused), Novelty::Known);

@@ -48,7 +48,7 @@ impl Lists {
         let excess = self.lists.len().saturating_sub(LISTS_MAX);
         if excess > 0 {
             let authority = list.authority();
-            tracing::warn!(target: "qmesh::transport", %authority, "too many copies of this authority revoke certificates: merge their lists with `qmesh ca revoke`");
+            tracing::warn!(target: "qmesh::transport", %authority, "too many copies of this authority have diverging revocation lists: merge their lists with `qmesh ca revoke`");
         }
         self.lists.drain(..excess);
         Some(newly_revoked)

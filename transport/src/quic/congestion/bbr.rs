@@ -40,8 +40,8 @@ impl Round {
         Self { started_at, delivered: 0, lost: 0 }
     }
 
-    /// Computes the cap after this round trip, given the `window` used in it. The cap at most halves, because
-    /// an outage delivers nothing and so says nothing about the path's capacity.
+    /// Computes the cap after this round trip, given the `window` used in it. The cap falls to no less than
+    /// half of `window`, because an outage delivers nothing and so says nothing about the path's capacity.
     fn next_cap(&self, cap: u64, window: u64) -> u64 {
         if self.lost > FEW_PACKETS_BYTES.max((self.delivered + self.lost) / HEAVY_LOSS_DIVISOR) {
             self.delivered.max(window / 2).max(CAP_BYTES_MIN)
