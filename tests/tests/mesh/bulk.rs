@@ -157,7 +157,8 @@ async fn receivers_abandoned_while_decoding_a_large_item_block_no_other_stream()
     TestMesh::shut_down(nodes).await;
 }
 
-/// Makes a call every millisecond, regardless of latency.
+/// Makes a call every millisecond, without waiting for the responses. While calls are this frequent, the node
+/// paces its streams: it slows them down, so that they do not delay the calls.
 async fn call_forever(client: &BulkClient) -> ! {
     loop {
         let client = client.clone();

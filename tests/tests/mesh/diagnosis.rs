@@ -66,7 +66,7 @@ async fn subjects(node: &Node, kind: &str) -> Vec<String> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_rolling_restart_under_load_and_application_errors_are_no_findings() {
+async fn a_rolling_restart_under_load_and_application_errors_cause_no_findings() {
     let mesh = mesh(Config::lan()).await;
     let (work, stock) = (mesh.client::<work::WorkClient>(3), mesh.client::<StockClient>(3));
     // The calls last seven seconds, so that each drain spans several checks.

@@ -266,7 +266,7 @@ async fn a_finished_stream_arrives_whole_over_quic() {
     sleep(secs(1)).await;
     assert!(!shutdown_task.is_finished(), "the shutdown did not wait for the stream");
     for number in 0..200 {
-        let bucket = buckets.recv().await.unwrap_or_else(|cut| panic!("cut after {number}: {cut}"));
+        let bucket = buckets.recv().await.unwrap_or_else(|cut| panic!("aborted after {number}: {cut}"));
         assert_eq!(bucket.map(|bucket| bucket.len()), Some(50_000));
     }
     assert_eq!(buckets.recv().await, Ok(None));

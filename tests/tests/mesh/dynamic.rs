@@ -168,12 +168,12 @@ async fn a_dropped_or_idle_stream_is_aborted_on_the_other_side() {
         sender.send(json!(1)).await.unwrap();
         assert_eq!(doubled.recv().await.unwrap(), Some(json!(2)));
         drop(sender);
-        doubled.recv().await.expect_err("the caller's stream was cut");
+        doubled.recv().await.expect_err("the caller's stream was aborted");
 
         let (sender, upload) = stream(1);
         let doubled = client.call("double", &json!({})).upload(upload).items().await.unwrap();
         drop(doubled);
-        timeout(secs(5), sender.closed()).await.expect("the service learns that nobody reads");
+        timeout(secs(5), sender.closed()).await.expect("the service learns that the caller stopped reading");
 
         let idle = client.call("never", &json!({})).idle_timeout(secs(2)).items().await.unwrap();
         assert_eq!(idle.collect().await.unwrap_err().reason(), Reason::Idle);

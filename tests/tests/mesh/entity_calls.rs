@@ -85,10 +85,11 @@ const ONE_WAY: &str = "one-way";
 /// Enough keys that each of two nodes has more entities than it may passivate at once.
 const KEYS: usize = 700;
 
-/// Selects the entity that an entity calls in its `stopping` hook.
+/// Maps the key of an entity to the service and the key of the entity that it calls in its `stopping` hook.
 type Creditor = fn(usize) -> (&'static str, usize);
 
-/// The call patterns: all to one entity, all to an entity of another service, a ring, and pairs.
+/// The call patterns: all entities call one entity, all call an entity of another service, each calls the
+/// next in a ring, and pairs call each other.
 const CALL_PATTERNS: [Creditor; 4] =
     [|_| (PURSE, KEYS), |_| (BANK, KEYS + 1), |key| (PURSE, (key + 1) % KEYS), |key| (PURSE, key ^ 1)];
 
@@ -136,7 +137,7 @@ async fn stopping_hooks_can_call_entities_in_a_drain_and_on_the_last_node() {
         let (mesh, coins) = start_mesh(2).await;
         assign_debts(&mesh, creditor).await;
         stop_all(mesh, secs(4)).await;
-        assert_eq!(coins.store.lock().values().sum::<usize>(), KEYS, "shape {pattern}");
+        assert_eq!(coins.store.lock().values().sum::<usize>(), KEYS, "call pattern {pattern}");
     }
 }
 
@@ -195,7 +196,7 @@ async fn a_call_cycle_fails_quickly_and_the_error_lists_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_long_wait_for_a_busy_entity_is_no_cycle() {
+async fn a_long_wait_for_a_busy_entity_is_not_a_cycle() {
     let (mesh, _) = start_mesh(3).await;
     let visits = (0..6).map(|key| purse(&mesh, key).visit(vec![(key + 1).to_string()], 600_u64));
     join_all(visits).await.into_iter().for_each(Result::unwrap);

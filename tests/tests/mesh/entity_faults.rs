@@ -1,4 +1,4 @@
-//! Entities under rolling restarts and killed nodes: without a partition no entity has two activations, no
+//! Entities under rolling restarts and killed nodes. Without a partition, no entity has two activations, no
 //! retryable call fails, and no saved state is lost.
 
 use std::{collections::BTreeSet, sync::Arc};

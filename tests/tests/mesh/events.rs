@@ -179,6 +179,7 @@ async fn refusal_events_are_rate_limited_and_report_how_many_were_suppressed() {
         service: "tests.Eventful".to_owned(),
         method: "secret".to_owned(),
         caller: "node/guest".to_owned(),
+        // The CLI client on whose behalf the call was made, if any. It is unrelated to the node `guest`.
         guest: None,
     };
     // `left_out` is the number of events that the rate limit suppressed before each reported one.
@@ -298,8 +299,8 @@ async fn nodes_that_refuse_each_other_report_it_once() {
 
 /// Queries a node as the CLI does, and returns the response.
 async fn query_as_cli(mesh: &TestMesh, node: &str, question: Value) -> Value {
-    let guest = Stranger::cli_client_in_memory(&mesh.network, &mesh.identity, node).unwrap();
-    let (_session, mut control) = guest.introduce("tests").await.unwrap();
+    let cli_client = Stranger::cli_client_in_memory(&mesh.network, &mesh.identity, node).unwrap();
+    let (_session, mut control) = cli_client.introduce("tests").await.unwrap();
     stranger::query(&mut control, &question).await.unwrap()
 }
 
@@ -312,7 +313,8 @@ async fn two_partitioned_nodes_report_each_other_unreachable() {
         nodes.push(mesh.node(name).serve(work::server()).start().await.unwrap());
     }
     watch::converged(&nodes, secs(10)).await;
-    // `About` is the status report of a node. `knows` lists the live nodes in its directory.
+    // `About` is the status report of a node. `knows` lists the live nodes in its directory, and `given_up`
+    // lists the services that were stopped because they failed too often.
     let about: About =
         serde_json::from_value(query_as_cli(&mesh, "node-0", json!("about")).await["about"].take()).unwrap();
     assert_eq!(

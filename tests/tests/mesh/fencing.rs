@@ -82,6 +82,7 @@ fn cart(mesh: &Mesh, node: usize, key: &str) -> CartClient {
 }
 
 async fn owner(mesh: &Mesh, key: &str) -> usize {
+    // `remote` returns a reference to the endpoint that serves the key, which identifies its node.
     let id = cart(mesh, 3, key).remote().await.unwrap().node();
     (0..3).find(|node| mesh.node(*node).id() == id).unwrap()
 }

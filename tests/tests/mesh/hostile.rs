@@ -44,11 +44,11 @@ const WHOAMI: (&str, &str) = ("whoami", "whoami() -> String");
 /// Malformed data sent at the start of a session, instead of a hello.
 fn bad_hellos() -> Vec<(&'static str, Bytes)> {
     vec![
-        ("a frame of no known kind", frame(0xff, b"what?")),
-        ("a frame that has no place here", frame(kind::CALL, &[0, 0, 0])),
+        ("a frame of an unknown kind", frame(0xff, b"what?")),
+        ("a frame that is not a hello", frame(kind::CALL, &[0, 0, 0])),
         ("random bytes", Bytes::from_static(&[0xa5; 64])),
         ("a frame larger than allowed", header(kind::HELLO, u32::MAX, b"short")),
-        ("a hello that is no Protobuf", frame(kind::HELLO, &[0xff; 16])),
+        ("a hello that is not valid Protobuf", frame(kind::HELLO, &[0xff; 16])),
         ("half a hello", header(kind::HELLO, 64, &hello(1, "tests"))),
         ("half a header", Bytes::from_static(&[kind::HELLO, 0])),
         ("another version of the protocol", frame(kind::HELLO, &hello(99, "tests"))),
@@ -82,12 +82,12 @@ async fn sessions_without_a_valid_hello_are_closed(scene: Scene) {
 /// Malformed data sent at the start of a channel, instead of an `OPEN` frame.
 fn bad_openings() -> Vec<(&'static str, Bytes)> {
     vec![
-        ("a frame of no known kind", frame(0xff, b"what?")),
-        ("a call before the opening", frame(kind::CALL, &[0, 0, 0])),
+        ("a frame of an unknown kind", frame(0xff, b"what?")),
+        ("a call before the OPEN frame", frame(kind::CALL, &[0, 0, 0])),
         ("random bytes", Bytes::from_static(&[0xa5; 64])),
         ("a frame larger than allowed", header(kind::OPEN, u32::MAX, b"short")),
-        ("an opening that is no Protobuf", frame(kind::OPEN, &[0xff; 16])),
-        ("half an opening", header(kind::OPEN, 64, b"half")),
+        ("an OPEN frame that is not valid Protobuf", frame(kind::OPEN, &[0xff; 16])),
+        ("half an OPEN frame", header(kind::OPEN, 64, b"half")),
         ("half a header", Bytes::from_static(&[kind::OPEN])),
         (
             "gossip, then something else",
@@ -131,16 +131,16 @@ async fn channels_without_a_valid_open_frame_are_closed(scene: Scene) {
 /// Malformed frames on a call channel that was opened properly.
 fn bad_calls() -> Vec<(&'static str, Bytes)> {
     vec![
-        ("a frame of no known kind", frame(0xff, b"what?")),
+        ("a frame of an unknown kind", frame(0xff, b"what?")),
         ("a hello", frame(kind::HELLO, &hello(1, "tests"))),
         ("a frame larger than allowed", header(kind::CALL, u32::MAX, b"short")),
         ("a call of a method that was not agreed", call(1, 1)),
         ("a call of a method that was refused", call(1, 7)),
         ("a call without its fields", frame(kind::CALL, &[])),
-        ("a call whose number has no end", frame(kind::CALL, &[0xff; 12])),
-        ("two calls of one number", [slow_call(1), slow_call(1)].concat().into()),
-        ("an answer", frame(kind::REPLY, &[1, 0, 0])),
-        ("an item of no stream", frame(kind::ITEM, &[1])),
+        ("a call whose number is an unterminated varint", frame(kind::CALL, &[0xff; 12])),
+        ("two calls with the same number", [slow_call(1), slow_call(1)].concat().into()),
+        ("a reply", frame(kind::REPLY, &[1, 0, 0])),
+        ("an item without a stream", frame(kind::ITEM, &[1])),
         (
             "a call with streams behind another call",
             [call(1, 0), frame(kind::STREAM, &[0, 0, 0x90])].concat().into(),
@@ -333,11 +333,11 @@ async fn a_cli_client_that_breaks_the_protocol_loses_its_channel() {
     let stranger = Stranger::cli_client_over_quic(&mesh.identity, host.addresses().remove(0)).unwrap();
     let (session, _control) = stranger.introduce("tests").await.unwrap();
     let attacks = [
-        ("a frame of no known kind", frame(0xff, b"what?")),
+        ("a frame of an unknown kind", frame(0xff, b"what?")),
         ("gossip, which is for members", frame(kind::GOSSIP, b"what?")),
-        ("a call on no channel", call(1, 0)),
+        ("a call before the OPEN frame", call(1, 0)),
         ("a frame larger than allowed", header(kind::OPEN, u32::MAX, b"short")),
-        ("an opening that is no Protobuf", frame(kind::OPEN, &[0xff; 16])),
+        ("an OPEN frame that is not valid Protobuf", frame(kind::OPEN, &[0xff; 16])),
     ];
     let count = attacks.len();
     for (what, bytes) in attacks {

@@ -79,7 +79,7 @@ async fn a_departure_promptly_reaches_nodes_without_a_session() {
     assert!(nodes.iter().all(|node| sessions(node) <= 6), "idle sessions have closed");
     nodes[5].shutdown().await;
     for node in nodes.iter().filter(|node| node.name() != "node-5") {
-        watch::until(node, secs(1), "that the node has left", |seen| seen.nodes().len() == NODES - 1).await;
+        watch::until(node, secs(1), "node-5 has left", |seen| seen.nodes().len() == NODES - 1).await;
     }
     TestMesh::shut_down(nodes).await;
 }

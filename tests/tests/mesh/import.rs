@@ -24,7 +24,8 @@ mod generated {
     qmesh::include_protos!("shapes");
 }
 
-/// Reports the progress of uploads to `total`: each item, and how the stream ended.
+/// Reports the progress of each upload to the method `total`: `item` for each item, and then `whole` if the
+/// stream finished or `cut` if it was aborted.
 struct DepotService(mpsc::Sender<&'static str>);
 
 impl Depot for DepotService {
@@ -38,16 +39,16 @@ impl Depot for DepotService {
     }
 
     async fn total(&self, cx: &Context, mut parcels: Receiver<Parcel>) -> Result<Money, Status> {
-        let (progress, (done, is_done)) = (self.0.clone(), tokio::sync::oneshot::channel());
+        let (progress, (done_sender, done_receiver)) = (self.0.clone(), tokio::sync::oneshot::channel());
         // Read in a task, which keeps running if the handler is dropped.
         cx.spawn(async move {
             while let Ok(Some(_)) = parcels.recv().await {
                 progress.send("item").await.unwrap();
             }
             progress.send(if parcels.recv().await.is_ok() { "whole" } else { "cut" }).await.unwrap();
-            let _may_be_gone = done.send(());
+            let _may_be_gone = done_sender.send(());
         });
-        is_done.await.unwrap();
+        done_receiver.await.unwrap();
         Ok(Money { cents: 5, currency: "EUR".into() })
     }
 
@@ -109,7 +110,7 @@ async fn a_generated_client_calls_all_shapes_of_an_imported_service() {
 
         // The call returns its response stream before the caller has sent the first item.
         let (sender, parcels) = stream(1);
-        // `changes` notifies when the state of the service may have changed.
+        // `changes` yields an item whenever the state of the service may have changed.
         let mut changes = node.changes("legacy.Depot").await.unwrap();
         let mut moved = depot.r#move(parcels).await.unwrap();
         drain_notifications(&mut changes).await;

@@ -216,7 +216,7 @@ async fn a_certificate_is_renewed_by_its_issuer_unless_that_issuer_stays_unreach
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_renewal_whose_answer_is_lost_is_tried_again_within_a_minute() {
+async fn a_renewal_whose_response_is_lost_is_retried_within_a_minute() {
     let ((ca_dir, issuer), attic, mesh) = (create_ca(), tempfile::tempdir().unwrap(), TestMesh::new());
     let identity = certificate_of_age(issuer.authority(), "attic", 50, attic.path());
     let attic = quiet_node(&mesh, "attic").identity(identity).start().await.unwrap();

@@ -269,7 +269,7 @@ async fn moving_keys(mesh: &TestMesh, queue: usize) -> [Node; 3] {
     let guest = mesh.node("guest").start().await.unwrap();
     watch::endpoints(&guest, "tests.Journal", 1).await;
     let journal = guest.client::<JournalClient>();
-    // After this call, the instance accepts keys immediately.
+    // After this first keyed call, the instance serves further keys without a delay.
     journal.by_key("first").notes(0_u64).await.unwrap();
     for key in 0..20 {
         drop(spawn(journal.by_key(&format!("key-{key}")).notes(3000_u64)));
@@ -313,7 +313,7 @@ async fn cancelled_calls_leave_the_queue_while_their_key_moves() {
     }
     assert!(cancelled >= 4, "{cancelled} calls had to wait");
     sleep(millis(100)).await;
-    journal.at("new").notes(0_u64).timeout(millis(50)).retries(0).await.expect("the queue has room");
+    journal.at("new").notes(0_u64).timeout(millis(50)).retries(0).await.expect("the queue has a free slot");
     TestMesh::shut_down(nodes).await;
 }
 
@@ -325,7 +325,7 @@ async fn a_slow_call_blocks_only_its_own_key() {
     let guest = mesh.node("guest").start().await.unwrap();
     watch::endpoints(&guest, "tests.Work", 1).await;
     let work = guest.client::<WorkClient>();
-    // After this call, the instance accepts keys immediately.
+    // After this first keyed call, the instance serves further keys without a delay.
     work.by_key("first").whoami().await.unwrap();
     let slow: Vec<_> = (0..20).map(|key| spawn(work.by_key(&format!("key-{key}")).pause(4000_u64))).collect();
     sleep(millis(100)).await;

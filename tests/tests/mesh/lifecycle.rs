@@ -147,7 +147,7 @@ async fn a_restarted_service_loads_its_state_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_service_that_cannot_load_its_state_takes_no_calls() {
+async fn a_service_that_cannot_load_its_state_accepts_no_calls() {
     let (mesh, store) = (TestMesh::new(), Store::default());
     let fails = async |_till: &mut TillService, _cx: &Context| Err::<(), _>("the disk is full");
     let never = RestartPolicy { intensity: 0, ..RestartPolicy::default() };

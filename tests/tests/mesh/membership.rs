@@ -70,8 +70,9 @@ async fn nodes_that_dial_each_other_at_once_settle_on_one_session() {
     }
 }
 
-/// The session of the later dial must win. If the order of the hellos decided, the two sides could disagree,
-/// and each would retire the session that the other uses.
+/// Each hello carries the sequence number of its dial, and the session of the later dial must win. If the
+/// arrival order of the hellos decided, the two sides could disagree, and each would retire the session that
+/// the other uses.
 #[tokio::test(start_paused = true)]
 async fn the_later_of_two_dials_wins_regardless_of_the_order_of_their_hellos() {
     let mesh = TestMesh::new();

@@ -88,11 +88,11 @@ fn exported(read: &ResourceMetrics) -> BTreeMap<String, Exported> {
             let (kind, points) = match metric.data() {
                 AggregatedMetrics::U64(data) => points(data, |number| *number as f64),
                 AggregatedMetrics::F64(data) => points(data, |number| *number),
-                AggregatedMetrics::I64(_) => panic!("{} counts below 0", metric.name()),
+                AggregatedMetrics::I64(_) => panic!("{} has a signed integer type", metric.name()),
             };
             let metrics = Exported { kind, unit: metric.unit().to_owned(), points };
             let duplicate = all.insert(metric.name().to_owned(), metrics);
-            assert!(duplicate.is_none(), "{} is there twice", metric.name());
+            assert!(duplicate.is_none(), "{} is exported twice", metric.name());
         }
     }
     all

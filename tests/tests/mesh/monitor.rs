@@ -41,6 +41,7 @@ async fn observer_and_two_hosts(mesh: &TestMesh) -> [Node; 3] {
     nodes
 }
 
+/// Checks a monitor's result: the target that stopped (`what`), the reason, and whether that is certain.
 fn assert_ended(ended: &Ended, node: Option<&str>, why: &EndReason, certainty: Certainty) {
     assert_eq!((ended.what.service.as_str(), ended.what.node.as_deref()), ("tests.Mortal", node), "{ended}");
     assert_eq!((&ended.why, ended.certainty), (why, certainty), "{ended}");
@@ -143,7 +144,7 @@ async fn an_unresponsive_instance_makes_the_termination_of_a_service_uncertain()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_service_that_fails_too_often_has_ended() {
+async fn a_service_that_fails_too_often_is_reported_as_terminated() {
     expect_panics();
     let mesh = TestMesh::new();
     let policy = RestartPolicy { intensity: 0, ..RestartPolicy::default() };

@@ -73,7 +73,7 @@ async fn one_node_serves_one_contract_under_several_names() {
 async fn failures_traces_and_traffic_have_the_name_of_the_service() {
     let mesh = TestMesh::new();
     let nodes = mesh.host_and_guest(regions).await;
-    // The node measures its calls from here on.
+    // The first call of `traffic` makes the node start measuring its calls.
     assert_eq!(nodes[0].traffic().flows, []);
     let region = nodes[1].client_named::<RegionClient>("region.eu");
     region.ask("region.us").await.unwrap();
@@ -93,7 +93,7 @@ async fn entities_call_under_the_name_of_their_service() {
     let (saved, others) = (Store::default(), Store::default());
     let node = TestMesh::new().node("node-0").serve(accounts::server(&saved).named("bank.eu"));
     let node = node.serve(accounts::server(&others)).start().await.unwrap();
-    // The node measures its calls from here on.
+    // The first call of `traffic` makes the node start measuring its calls.
     assert_eq!(node.traffic().flows, []);
     let ada = node.client_named::<AccountClient>("bank.eu").by_key("ada");
     assert_eq!(ada.ask("bob").await.unwrap(), 0);

@@ -118,7 +118,7 @@ async fn start_nodes(mesh: &TestMesh, chain: &Chain) -> Vec<Node> {
     expect_panics();
     let mut config = Config::local();
     // Make the node's retry rate too high to matter, since these tests are about the retry limit of a call
-    // tree.
+    // tree (a call together with all of its nested calls).
     config.retries_per_second = 1_000_000;
     let restart = RestartPolicy {
         intensity: u32::MAX,
@@ -289,7 +289,8 @@ async fn a_nested_upload_times_out_before_the_outer_call() {
             recorder.time_left.lock().is_some_and(|time_left| time_left <= millis(500)),
             "the handler of `fill` inherits the deadline"
         );
-        watch::within(millis(100), "the well stops", || recorder.was_dropped.load(Relaxed)).await;
+        watch::within(millis(100), "the handler of `fill` is dropped", || recorder.was_dropped.load(Relaxed))
+            .await;
         TestMesh::shut_down(nodes).await;
     }
 }

@@ -97,7 +97,7 @@ async fn two_nodes_with_one_data_directory_and_name_are_refused_with_a_reason() 
     assert!(message.contains("`twin` is already running") && message.contains("another name"), "{message}");
 
     // Nodes of one data directory find each other without a seed.
-    watch::until(&other, secs(10), "both", |view| view.nodes().len() == 2).await;
+    watch::until(&other, secs(10), "both nodes are listed", |view| view.nodes().len() == 2).await;
     first.shutdown().await;
     let again = builder("twin").start().await.unwrap();
     again.shutdown().await;

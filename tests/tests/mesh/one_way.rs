@@ -156,7 +156,8 @@ async fn a_call_frame_for_a_one_way_method_is_rejected() {
         "{message}"
     );
 
-    // A tool calls a method by name, without knowing that it is one-way. This works from either node.
+    // A tool such as the CLI calls a method by name, without knowing that it is one-way. This works from
+    // either node.
     for node in &nodes {
         let answer = node.call_json("tests.Notes", "note", &json!({"number": 5}), secs(1)).await.unwrap();
         assert_eq!(answer, Value::Null);

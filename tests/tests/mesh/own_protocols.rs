@@ -20,8 +20,8 @@ async fn a_protocol_selected_by_alpn_gets_the_authenticated_name_of_its_caller()
     let mut stream = guest.visit("host", "chat/1").await?;
     stream.write_u8(7).await?;
     stream.flush().await?;
-    let mut connection = listener.accept().await.context("the node runs")?;
-    assert_eq!(connection.peer.context("the guest is authenticated")?.name(), "guest");
+    let mut connection = listener.accept().await.context("the node has stopped")?;
+    assert_eq!(connection.peer.context("the guest is not authenticated")?.name(), "guest");
     assert_eq!(connection.stream.read_u8().await?, 7);
 
     for (node, protocol) in [("host", "chat/2"), ("nobody", "chat/1")] {
@@ -38,7 +38,8 @@ async fn a_protocol_selected_by_its_first_bytes_also_receives_those_bytes() -> R
     let host = TestMesh::new().quic_node("host", None).start().await?;
     let mut listener = host.speak(Protocol::first_bytes("CHAT"))?;
     connect(&host).await?.write_all(b"CHAT hello").await?;
-    let (mut connection, mut received) = (listener.accept().await.context("the node runs")?, String::new());
+    let (mut connection, mut received) =
+        (listener.accept().await.context("the node has stopped")?, String::new());
     connection.stream.read_to_string(&mut received).await?;
     assert_eq!(received, "CHAT hello");
     assert!(connection.peer.is_none(), "no peer is authenticated without TLS");
@@ -48,6 +49,6 @@ async fn a_protocol_selected_by_its_first_bytes_also_receives_those_bytes() -> R
 
 async fn connect(node: &Node) -> Result<TcpStream> {
     let tcp = node.addresses().into_iter().find(|address| address.scheme() == "tcp");
-    let tcp = tcp.context("a node listens on TCP by itself")?;
-    Ok(TcpStream::connect(tcp.host_and_port().context("the address has a port")?).await?)
+    let tcp = tcp.context("the node has no TCP address")?;
+    Ok(TcpStream::connect(tcp.host_and_port().context("the address has no port")?).await?)
 }

@@ -71,7 +71,7 @@ fn a_session_leaves_a_blocked_path_and_comes_back_without_a_failed_call() {
 }
 
 #[test]
-fn both_nodes_keep_the_same_session_on_whatever_paths_they_dial() {
+fn both_nodes_keep_the_same_session_regardless_of_the_paths_they_dial() {
     each_seed(seeds(0..12, None), async |seed| {
         let mesh = mesh(seed).build().await;
         // The nodes detect the failure at different times, and both redial.

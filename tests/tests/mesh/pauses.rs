@@ -38,7 +38,8 @@ impl Ticks {
     }
 }
 
-/// Pauses node 1 for ten seconds while an actor, an entity, their tasks and a task of the program tick on it.
+/// Pauses node 1 for ten seconds while five loops on it increment the tick counter: the handlers of an actor
+/// and of an entity, a task of each, and a task of the program.
 async fn paused() -> (Mesh, Ticks) {
     let ticks = Ticks::default();
     let served = ticks.clone();

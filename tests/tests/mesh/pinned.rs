@@ -343,7 +343,8 @@ async fn a_call_behind_a_retired_channel_times_out_at_its_deadline() {
     let client = guest.client::<DiaryClient>();
     let pinned = client.pinned();
     pinned.pages().await.unwrap();
-    // Keep the shared channel open during the drain, with the calls of another client.
+    // Keep the channel, which both clients share, open during the drain: the unpinned client has calls in
+    // flight on it.
     client.slow_note(0, 20_000).await.unwrap();
     let busy = spawn({
         let client = client.clone();

@@ -1,4 +1,5 @@
-//! Under the default restart policy, a poison request fails no other request.
+//! Under the default restart policy, a poison request (one that makes its handler panic) fails no other
+//! request.
 
 use std::{
     pin::pin,

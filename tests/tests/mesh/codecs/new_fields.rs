@@ -170,8 +170,8 @@ async fn an_old_caller_calls_a_new_service() {
     TestMesh::shut_down(nodes).await;
 }
 
-/// Decodes directly, because an echo from the new service has only defaults in its new fields, and Protobuf
-/// omits defaults.
+/// Decodes directly instead of making a call. An echo from the new service would have only defaults in its
+/// new fields, and Protobuf omits defaults.
 #[test]
 fn an_old_caller_reads_responses_whose_new_fields_are_set() {
     for codec in SERDE_CODECS {

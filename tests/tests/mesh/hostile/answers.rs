@@ -1,4 +1,4 @@
-//! A member that responds to calls with arbitrary bytes.
+//! A member of the mesh that responds to calls with arbitrary bytes.
 
 use std::sync::Arc;
 
@@ -30,19 +30,19 @@ const RESPONSE_BYTES_MAX: usize = 1 << 20;
 fn bad_responses() -> Vec<(&'static str, Bytes)> {
     let reply = frame(kind::REPLY, &[0, 0, 0, 0xa1, b'x']);
     vec![
-        ("an answer to a call that nobody made", frame(kind::REPLY, &[9, 0, 0])),
+        ("a response to a call that was never made", frame(kind::REPLY, &[9, 0, 0])),
         (
-            "an answer to a call of an impossible number",
+            "a response with an impossible call number",
             frame(kind::REPLY, &[0xff, 0xff, 0xff, 0xff, 0x7f, 0, 0]),
         ),
-        ("two answers", [&reply[..], &reply[..]].concat().into()),
-        ("an answer of no known status", frame(kind::REPLY, &[0, 9, 0])),
-        ("an answer without its fields", frame(kind::REPLY, &[])),
-        ("a failure that is no Protobuf", frame(kind::REPLY, &[0, 2, 0, 0xff, 0xff])),
-        ("an acknowledgement of what was never sent", frame(kind::ACKNOWLEDGE, &[1, 0, 0])),
-        ("an acknowledgement without end", frame(kind::ACKNOWLEDGE, &[0xff; 33])),
-        ("an answer of 4 GiB", header(kind::REPLY, u32::MAX, b"short")),
-        ("a frame of no known kind", frame(0xff, b"what?")),
+        ("two responses", [&reply[..], &reply[..]].concat().into()),
+        ("a response with an unknown status", frame(kind::REPLY, &[0, 9, 0])),
+        ("a response without its fields", frame(kind::REPLY, &[])),
+        ("a failure that is not valid Protobuf", frame(kind::REPLY, &[0, 2, 0, 0xff, 0xff])),
+        ("an acknowledgement of a send that was never made", frame(kind::ACKNOWLEDGE, &[1, 0, 0])),
+        ("an acknowledgement with an unterminated varint", frame(kind::ACKNOWLEDGE, &[0xff; 33])),
+        ("a response of 4 GiB", header(kind::REPLY, u32::MAX, b"short")),
+        ("a frame of an unknown kind", frame(0xff, b"what?")),
         ("a call", frame(kind::CALL, &[0, 0, 1, 0x90])),
         ("an item", frame(kind::ITEM, &[1])),
     ]
@@ -154,7 +154,7 @@ async fn responses_that_break_the_protocol_close_only_their_own_channel() {
                 assert_eq!(stopped, Ok(WriteError::Stopped(ResetCode::PROTOCOL)), "{what}");
             };
             let (called, ()) = tokio::join!(client.add(1, 0), responding);
-            if what != "two answers" {
+            if what != "two responses" {
                 let failure = called.expect_err(what);
                 let outcome_and_reason = (failure.outcome(), failure.reason());
                 assert!(
@@ -220,7 +220,8 @@ async fn a_peer_that_closes_every_session_is_redialled_with_backoff_and_not_susp
 #[tokio::test(start_paused = true)]
 async fn incomplete_responses_stay_within_the_memory_limit() {
     const CALLS: usize = 36;
-    /// One response fits, and 32 wait for capacity.
+    /// Number of channels that are not reset: one response fits into the memory limit, and 32 more may wait
+    /// for capacity.
     const HELD: usize = 33;
     let mesh = TestMesh::new();
     let (caller, impostor) = caller_and_impostor(&mesh).await;

@@ -76,7 +76,7 @@ async fn incomplete_frames_block_no_other_calls(scene: Scene) {
     assert_eq!(
         crowded.count(),
         100 - 16 - 32,
-        "channels beyond 16 with memory and 32 waiting are reset: {stopped:?}"
+        "16 channels get memory, 32 wait for it, and the rest are reset: {stopped:?}"
     );
     drop(held);
     scene.finish().await;

@@ -77,7 +77,8 @@ const SUM: (&str, &str) = ("sum", "sum(numbers: Receiver<u64>) -> u64");
 const FULL: (&str, &str) = ("full", "full(blobs: Receiver<Vec<u8>>) -> u64");
 const FLOW: (&str, &str) = ("flow", "flow() -> Receiver<Vec<u8>>");
 
-/// Malformed frames in a stream, each with the method whose call it belongs to.
+/// Malformed frames in a stream, each with the method whose call it belongs to. A `CUT` frame aborts a
+/// stream.
 fn bad_streams() -> Vec<(&'static str, (&'static str, &'static str), Bytes)> {
     let (item, end, cut) = (frame(kind::ITEM, &[7]), frame(kind::END, b""), frame(kind::CUT, &[8, 3, 16, 3]));
     let both = |one: &Bytes, other: &Bytes| Bytes::from([&one[..], &other[..]].concat());
@@ -88,9 +89,9 @@ fn bad_streams() -> Vec<(&'static str, (&'static str, &'static str), Bytes)> {
         ("an item after the end", SUM, both(&end, &item)),
         ("a cut after the end", SUM, both(&end, &cut)),
         ("a flood of cuts", SUM, cut.repeat(1000).into()),
-        ("a cut that is no Protobuf", SUM, frame(kind::CUT, &[0xff; 9])),
+        ("a cut that is not valid Protobuf", SUM, frame(kind::CUT, &[0xff; 9])),
         ("an item that cannot be read", SUM, frame(kind::ITEM, &[0xc1])),
-        ("a frame of no known kind", SUM, frame(0xff, b"what?")),
+        ("a frame of an unknown kind", SUM, frame(0xff, b"what?")),
         ("a second call", SUM, frame(kind::STREAM, &[0, 0, 0x90])),
         ("a reply", SUM, frame(kind::REPLY, &[0, 0, 0])),
         ("an item of 4 GiB", SUM, header(kind::ITEM, u32::MAX, b"short")),
