@@ -267,7 +267,7 @@ struct DiskState {
     cached: Vec<u8>,
     /// The contents at the last successful sync.
     synced: Vec<u8>,
-    /// The number of the sync that fails.
+    /// Which sync fails, counted from 1.
     fails_at: Option<u32>,
     syncs: u32,
     /// Whether the disk never loses power, so that `synced` is not needed.

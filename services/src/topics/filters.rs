@@ -39,7 +39,7 @@ pub(crate) fn check_topic(topic: &str) -> Result<(), TopicError> {
 pub(crate) fn check_filter(filter: &str) -> Result<(), TopicError> {
     check_levels(filter)?;
     if filter.rsplit('.').skip(1).any(|level| level == REMAINING_LEVELS) {
-        return Err(invalid(filter, "`>` stands for all further levels, so it comes last"));
+        return Err(invalid(filter, "`>` stands for all further levels, so it must come last"));
     }
     Ok(())
 }
@@ -48,7 +48,9 @@ pub(crate) fn check_filter(filter: &str) -> Result<(), TopicError> {
 /// 1.
 pub(crate) fn check_short_filter(filter: &str) -> Result<(), TopicError> {
     if !is_short(filter) {
-        let rule = format!("this filter has at most {SHORT_BYTES_MAX} bytes and {SHORT_LEVELS_MAX} levels");
+        let rule = format!(
+            "a mailbox's filter may have at most {SHORT_BYTES_MAX} bytes and {SHORT_LEVELS_MAX} levels"
+        );
         return Err(invalid(filter, &rule));
     }
     check_filter(filter)
@@ -61,7 +63,7 @@ pub(super) fn is_short(name: &str) -> bool {
 
 fn check_levels(name: &str) -> Result<(), TopicError> {
     if name.len() > NAME_BYTES_MAX || name.split('.').count() > LEVELS_MAX {
-        let rule = format!("a name has at most {NAME_BYTES_MAX} bytes and {LEVELS_MAX} levels");
+        let rule = format!("a name may have at most {NAME_BYTES_MAX} bytes and {LEVELS_MAX} levels");
         return Err(invalid(name, &rule));
     }
     if name.split('.').any(str::is_empty) || name.bytes().any(|byte| byte <= b' ' || byte == 0x7f) {

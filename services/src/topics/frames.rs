@@ -24,7 +24,8 @@ pub(super) enum Frame<'a> {
     /// Precedes all frames about subscriptions. If an earlier stream had the same `epoch`, its message counts
     /// continue on this stream. `has_published` says whether the sender has published any message yet.
     Hello { epoch: u64, has_published: bool },
-    /// Confirms a subscription, and reports how many messages were offered to it so far.
+    /// Confirms a subscription, and reports how many messages were routed to it so far, including dropped
+    /// ones.
     Count { id: u64, offered: u64 },
     /// A message. It goes to every confirmed subscription that matches and is not in a queue group, and to
     /// the group members whose ids are in `picked` (eight bytes per id).

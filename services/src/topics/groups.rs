@@ -11,7 +11,8 @@ use crate::topics::{
     table::{ABSENCE_MAX, SUBSCRIPTIONS_MAX},
 };
 
-/// The groups of members that left recently. Other nodes may still send messages for them.
+/// The queue group of each member that left recently, by subscription id. Other nodes may still send messages
+/// for these members.
 #[derive(Default)]
 pub(super) struct DepartedMembers {
     groups: BTreeMap<u64, String>,

@@ -33,8 +33,8 @@ use crate::{
 
 /// Time that a new subscription waits for other nodes to confirm it. Late nodes are reported as unconfirmed.
 pub(crate) const CONFIRMATION_MAX: Duration = Duration::from_secs(1);
-/// Maximum time that a publisher waits for a blocking subscriber, after which the message is not published.
-/// It also limits the wait for the node to start.
+/// Maximum time that a publisher waits for a *blocking* subscriber (one with `WhenSlow::Wait`), after which
+/// the message is not published. It also limits the wait for the node to start.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// A handle for publishing and subscribing on one node. Pass its [`server`](Self::server) to the node. Cheap
@@ -354,7 +354,8 @@ impl Hub {
     }
 
     /// Starts sending all of this node's subscriptions to the node behind `link`. `has_last_values` says
-    /// whether the subscription with a given id has already received that node's last values.
+    /// whether the subscription with a given id has already received that node's last values (retained
+    /// messages).
     pub(super) fn open(
         &self,
         link: &Link,
@@ -363,8 +364,8 @@ impl Hub {
     ) {
         let add = |(id, subscriber): (&u64, &Arc<Subscriber>)| {
             let request = subscriber.request.clone();
-            // Request no last values for an established subscription: they could be older than what it has
-            // already read.
+            // Request no last values once `subscribe` has returned: they could be older than messages that
+            // the subscriber has already read.
             let is_live_only = has_last_values(*id) || subscriber.is_established.load(Relaxed);
             Interest::Add { id: *id, request: if is_live_only { request.live_only() } else { request } }
         };

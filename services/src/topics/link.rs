@@ -165,7 +165,7 @@ impl ChangeStream {
             }
             Interest::Add { id, .. } if self.announced >= OLD_SUBSCRIPTIONS_MAX => {
                 if !std::mem::replace(&mut self.has_warned, true) {
-                    tracing::warn!(target: "qmesh::topics", node = &*self.node, "further subscriptions get no messages from this node, whose version supports only {OLD_SUBSCRIPTIONS_MAX}: update it");
+                    tracing::warn!(target: "qmesh::topics", node = &*self.node, "further subscriptions get no messages from this node, whose version supports only {OLD_SUBSCRIPTIONS_MAX} subscriptions: update it");
                 }
                 self.withheld.insert(*id);
                 return false;

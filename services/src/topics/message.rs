@@ -36,7 +36,7 @@ pub struct Publication {
 pub struct Message(Arc<Shared>);
 
 struct Shared {
-    /// The four parts, concatenated.
+    /// The topic, the reply topic, the headers and the payload, concatenated.
     bytes: Bytes,
     topic_end: usize,
     reply_end: usize,
@@ -99,7 +99,7 @@ impl Publication {
 
     pub(crate) fn parts(&self) -> Result<Parts<'_>, TopicError> {
         if let Some(name) = &self.invalid_header {
-            let rule = "its name has no spaces and no `:`, and its value has no line break";
+            let rule = "its name must have no spaces and no `:`, and its value must have no line break";
             return Err(TopicError::Invalid(format!("the header {name:?} is not valid: {rule}")));
         }
         let Self { topic, reply_to, headers, payload, .. } = self;
@@ -191,8 +191,9 @@ impl Message {
 
     /// The name of the node that published the message, from its certificate.
     ///
-    /// If a group member on node `bob` left and `bob` redirected the message to another node, this is `ada
-    /// via bob`. Only `bob` is verified in that case.
+    /// Suppose that node `ada` published the message to a queue group member on node `bob`. If that member
+    /// left and `bob` redirected the message to another node, this returns `ada via bob`. Only `bob` is
+    /// verified in that case.
     #[must_use]
     pub fn publisher(&self) -> &str {
         &self.0.publisher

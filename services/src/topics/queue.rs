@@ -14,7 +14,7 @@ pub(super) struct Queue<C> {
     when_slow: WhenSlow,
     capacity: usize,
     entries: VecDeque<Entry<C>>,
-    /// The weight of all entries.
+    /// The total weight of all entries. A message weighs 1, plus 1 for each full 64 KiB.
     weight: usize,
     /// Messages that were dropped before the first entry.
     missed: u64,

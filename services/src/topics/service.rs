@@ -1,4 +1,5 @@
-//! A node's topics service. It follows the other nodes and serves its own followers.
+//! A node's topics service. It *follows* the other nodes (receives their messages for its subscriptions), and
+//! sends messages to the nodes that follow it.
 
 use std::{
     collections::{BTreeMap, btree_map::Entry},
@@ -32,8 +33,8 @@ use crate::{
     },
 };
 
-/// Maximum polling subscriptions per node, as used by consoles, shared fairly among callers. Further ones are
-/// rejected.
+/// Maximum polling subscriptions (*watches*) per node, as used by consoles, shared fairly among callers.
+/// Further ones are rejected.
 const WATCHES_MAX: usize = 128;
 /// Maximum subscription capacity for an external client. Larger requests are rejected.
 const OUTSIDE_CAPACITY_MAX: usize = 1024;

@@ -15,7 +15,7 @@ use crate::topics::{
     queue::{Popped, Queue},
 };
 
-/// Receives a subscription's messages synchronously, instead of a queue.
+/// Receives a subscription's messages synchronously. A subscription with a sink does not queue its messages.
 pub(crate) trait Sink: Send + Sync {
     /// Whether the sink wants a message that was published by the client connection `origin`. 0 means that
     /// the message did not come from a client connection.

@@ -131,18 +131,22 @@ impl Subscribe {
     pub(super) fn check(&self) -> Result<(), TopicError> {
         check_filter(&self.filter)?;
         if !(1..=CAPACITY_MAX).contains(&self.capacity) {
-            return Err(TopicError::Invalid(format!("the capacity is 1 to {CAPACITY_MAX} messages")));
+            return Err(TopicError::Invalid(format!("the capacity must be 1 to {CAPACITY_MAX} messages")));
         }
         if self.when_slow == WhenSlow::Newest && self.capacity > NEWEST_MAX {
             return Err(TopicError::Invalid(format!(
-                "newest values are kept for at most {NEWEST_MAX} topics"
+                "newest values are kept for at most {NEWEST_MAX} topics; lower the capacity"
             )));
         }
         if self.group.as_ref().is_some_and(|group| !(1..=GROUP_BYTES_MAX).contains(&group.len())) {
-            return Err(TopicError::Invalid(format!("the name of a group has 1 to {GROUP_BYTES_MAX} bytes")));
+            return Err(TopicError::Invalid(format!(
+                "the name of a group must have 1 to {GROUP_BYTES_MAX} bytes"
+            )));
         }
         if self.owner.as_ref().is_some_and(|owner| owner.len() > SHORT_BYTES_MAX) {
-            return Err(TopicError::Invalid(format!("an owner has at most {SHORT_BYTES_MAX} bytes")));
+            return Err(TopicError::Invalid(format!(
+                "an owner's name may have at most {SHORT_BYTES_MAX} bytes"
+            )));
         }
         Ok(())
     }

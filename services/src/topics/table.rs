@@ -30,8 +30,8 @@ use crate::{
 /// Maximum subscriptions per node, shared fairly among callers. Further ones are rejected. A subscription
 /// counts once per 8 levels or 256 bytes of its filter.
 pub(super) const SUBSCRIPTIONS_MAX: usize = 100_000;
-/// How long this node keeps counting the messages that an unreachable follower misses. After that, the
-/// follower's subscribers learn of the gap but not of its size.
+/// How long this node keeps counting the messages that an unreachable *follower* (a node that subscribes to
+/// this node's messages) misses. After that, the follower's subscribers learn of the gap but not of its size.
 pub(super) const ABSENCE_MAX: Duration = Duration::from_secs(60);
 /// Maximum topics whose subscribers are cached.
 pub(super) const ROUTES_MAX: usize = 1024;
@@ -42,7 +42,7 @@ const COUNTED_MAX: usize = 1000;
 #[derive(Default)]
 pub(super) struct Table {
     targets: Slab<Target>,
-    /// The keys of `targets`, by filter.
+    /// The keys of `targets`, by filter. A *target* is a local or remote subscription.
     tree: FilterTree<usize>,
     /// The targets on this node, by the ids of their subscriptions.
     local_targets: BTreeMap<u64, usize>,
@@ -57,7 +57,7 @@ pub(super) struct Table {
     reached: Vec<usize>,
     /// The number of streams to followers started so far.
     streams: u64,
-    /// A logical clock that orders the picks in groups, for round robin.
+    /// A logical clock that records when each queue group member was last picked, for round robin.
     pick_clock: u64,
     pub(super) published: u64,
 }
@@ -69,7 +69,8 @@ struct Target {
     location: Location,
     /// The number of messages routed to this target, including those that were dropped.
     offered: u64,
-    /// The weight of its unread messages, if it is a blocking subscription.
+    /// The weight of its unread messages, if it is a blocking subscription. A message weighs 1, plus 1 for
+    /// each full 64 KiB.
     unread: usize,
     /// Whether the target is local, or its node has announced it on the current stream.
     is_live: bool,
@@ -276,8 +277,8 @@ impl Table {
         FollowerStream { follower, number: self.streams }
     }
 
-    /// Closes a stream. If it was aborted, messages for the node's subscriptions are still counted for a
-    /// while.
+    /// Closes a stream to a follower. If the stream was aborted, the messages that the follower misses are
+    /// still counted for `ABSENCE_MAX`.
     pub(super) fn detach(&mut self, stream: FollowerStream, aborted_at: Option<Instant>) {
         let Some(follower) = self.follower(stream) else { return };
         match aborted_at {
@@ -344,7 +345,8 @@ impl Table {
         }
         let follower = &mut self.followers[at];
         if !follower.is_complete {
-            // Send the hello again, because this node may have published since the stream began.
+            // Send the `Hello` frame again, because this node may have published its first message since the
+            // stream began.
             follower.put_hello(self.published > 0);
         }
         let mut dropped = 0;

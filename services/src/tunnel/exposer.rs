@@ -218,7 +218,7 @@ impl Backend {
         let (tunnel, address) = (&self.tunnel, &self.exposure.address);
         tracing::warn!(
             target: "qmesh::tunnel", tunnel, %address, %error,
-            "the server accepts no connections; the tunnel is in the directory as soon as it does"
+            "the server accepts no connections; the tunnel will be listed in the directory once it does"
         );
         while self.check().await.is_err() {
             sleep(RETRY_EVERY).await;

@@ -61,7 +61,7 @@ pub(super) struct ConnectionGuard {
 pub(super) enum ConnectFailure {
     #[error("no node exposes {0}")]
     NoExposer(String),
-    #[error("{exposer} has no connection for {tunnel}: {why}")]
+    #[error("{exposer} failed to connect {tunnel} to its server: {why}")]
     Failed { tunnel: String, exposer: String, why: CallError<ConnectError> },
     #[error("{exposer} did not connect {tunnel} with its server in time")]
     TimedOut { tunnel: String, exposer: String },

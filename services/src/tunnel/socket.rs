@@ -236,7 +236,7 @@ impl Listener {
             }
             _ => {
                 let socket = address.listening_socket().ok_or_else(|| {
-                    let what = "it names no address of this host: write an IP address";
+                    let what = "cannot listen on a host name: write an IP address";
                     io::Error::new(ErrorKind::InvalidInput, what)
                 })?;
                 Ok(Self::Tcp(TcpListener::bind(socket).await?))

@@ -48,7 +48,8 @@ async fn report(user: &User, node: &str) -> NodeReport {
     user.node.client::<MailboxClient>().at(node).report().await.unwrap()
 }
 
-/// Fills a mailbox so that it moves in several transfers, over a link that takes a second for each.
+/// Fills a mailbox so that moving it needs several transfers, and slows the link so that each transfer takes
+/// a second.
 async fn make_slow_to_move(scene: &Scene, user: &User, mailbox: &str) {
     try_join_all((0..40).map(|_| user.mail.send(Message::to(mailbox, vec![0; 500_000])))).await.unwrap();
     scene.network.set_link("post", "north", Link { delay: Duration::from_millis(20), ..Link::default() });
@@ -73,7 +74,7 @@ async fn after_a_crash_while_leaving_only_the_half_moved_mailbox_is_unavailable(
     let north = nodes.remove(1);
     tokio::select! {
         biased;
-        () = north.shutdown() => panic!("the hand-over was too quick"),
+        () = north.shutdown() => panic!("the handover finished before the crash"),
         () = sleep(secs(3)) => {}
     }
     scene.crash(north).await;

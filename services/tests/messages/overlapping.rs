@@ -117,7 +117,8 @@ async fn when_the_instance_crashes_before_its_reply_arrives_each_outcome_is_unkn
         scene.crash(post).await;
     };
     let (results, ()) = tokio::join!(send_all(&ada, 1..100), crash);
-    // The outcome stays unknown, although the retries were not executed because the instance is down.
+    // The retries were not executed, because the instance is down. The outcome stays unknown, because the
+    // first attempt may have run.
     assert!(
         results.iter().all(|result| result.as_ref().is_err_and(|error| error.outcome() == Outcome::Unknown))
     );

@@ -91,9 +91,9 @@ async fn the_identity_in_postgres_survives_a_dump_and_other_tables_are_refused()
 
     server.sql("DROP TABLE qmesh_rows");
     assert_fails(try_write(&mut first, 3).await, "table is missing");
-    assert_fails(try_open(&url).await, "are gone (qmesh_rows)");
+    assert_fails(try_open(&url).await, "are missing (qmesh_rows)");
     server.sql("DROP TABLE qmesh_format, qmesh_mailboxes");
-    assert_fails(first.open(None).await, "are gone");
+    assert_fails(first.open(None).await, "tables are missing");
     let mut second = open(&url).await;
     assert_ne!(second.id(), first.id());
     assert_fails(first.open(None).await, "not the database that the node started with");

@@ -122,7 +122,7 @@ async fn postgres_is_configured_by_variables_and_verified_by_a_system_ca() {
     };
     let serve = ["mailbox", "serve", "--postgres", "postgres://ada@db.test/postgres?sslrootcert=system"];
     let refused = host.run_with(&serve, &variables(&*other)).await;
-    assert!(refused.code != 0 && refused.stderr.contains("sslrootcert has to name"), "{refused:?}");
+    assert!(refused.code != 0 && refused.stderr.contains("sslrootcert must name"), "{refused:?}");
     let _node = host.start_with(&serve, &variables(&*root)).await;
     host.eventually(&["services"], |services| services.to_string().contains("mailbox.Mailbox")).await;
     assert_eq!(host.json(&["mailbox", "send", "bob", "hello"]).await["durability"], "synced");

@@ -45,7 +45,7 @@ pub(super) async fn open(client: &Client, known: Option<u64>) -> Result<u64, Fai
     if !missing.is_empty() {
         let missing = missing.join(", ");
         return Err(Failure::Permanent(format!(
-            "tables of the mailboxes are gone ({missing}); restore the database"
+            "mailbox tables are missing ({missing}); restore the database"
         )));
     }
     let new: u64 = rand::random();
@@ -59,7 +59,7 @@ pub(super) async fn open(client: &Client, known: Option<u64>) -> Result<u64, Fai
 /// Returns the identity that was `found`, or fails if it differs from `known`.
 pub(super) fn check_id(found: Option<i64>, known: Option<u64>) -> Result<u64, Failure> {
     found.map(i64::cast_unsigned).filter(|found| known.is_none_or(|known| known == *found)).ok_or_else(|| {
-        let why = "this is not the database that the node started with; bring that one back, or \
+        let why = "this is not the database that the node started with; restore the original database, or \
                    check the hosts of the URL and restart the node";
         Failure::Permanent(why.to_owned())
     })

@@ -78,9 +78,9 @@ pub(super) fn with_advice(why: String, is_local: bool) -> String {
     let advice = if why.contains("does not support TLS") && !is_local {
         "messages never travel unencrypted to another host: turn on ssl at the server, or use `qmesh forward`"
     } else if why.contains("UnknownIssuer") {
-        "sslrootcert has to name the authority of the server"
+        "sslrootcert must name the server's certificate authority"
     } else if why.contains("not valid for name") || why.contains("NotValidForName") {
-        "sslmode=verify-full needs the host among the certificate's subjectAltName"
+        "sslmode=verify-full needs the host name in the certificate's subjectAltName"
     } else if why.contains("UnsupportedCertVersion") {
         "issue the server's certificate again with a subjectAltName, which makes it X.509 version 3"
     } else {
@@ -121,8 +121,8 @@ impl Tls {
         let mode = parameters.choice("sslmode", &modes)?.unwrap_or(default);
         if is_system && mode != Mode::VerifyFull {
             return Err(
-                "sslrootcert=system needs sslmode=verify-full: anybody can get a certificate from these \
-                        authorities"
+                "sslrootcert=system needs sslmode=verify-full: anyone can get a certificate from public \
+                        certificate authorities"
                     .to_owned(),
             );
         }
@@ -175,7 +175,7 @@ impl Tls {
 
     fn authorities(&self) -> Result<Option<Authorities>, String> {
         let Some(path) = self.authorities.clone().or_else(|| self.default_file("root.crt")) else {
-            let why = "sslmode asks to verify the server, and there is no ~/.postgresql/root.crt; set \
+            let why = "sslmode requires verifying the server, but there is no ~/.postgresql/root.crt; set \
                        sslrootcert=FILE, or sslrootcert=system for a public authority";
             return if self.requires_ca() { Err(why.to_owned()) } else { Ok(None) };
         };
@@ -192,7 +192,7 @@ impl Tls {
         roots.add_parsable_certificates(certificates.iter().cloned());
         if roots.is_empty() {
             let why = load_errors.first().map(|why| format!(": {why}")).unwrap_or_default();
-            return Err(file_error(&path, format!("it has no usable authority{why}")));
+            return Err(file_error(&path, format!("it has no usable CA certificate{why}")));
         }
         Ok(Some(Authorities { roots, certificates }))
     }

@@ -22,7 +22,8 @@ const CONGESTED_BYTES: usize = 1 << 20;
 const WAITING_BYTES_MAX: usize = 16 << 20;
 /// The size of the *reserve*: extra capacity beyond a full queue, for publishers that did not fill the queue.
 const RESERVE_BYTES_MAX: usize = 8 << 20;
-/// A publisher may no longer use the reserve once it has added this many bytes to a half-full queue.
+/// A publisher may no longer use the reserve once it has added this many bytes while the queue was at least
+/// half full.
 const RESERVE_SHARE_BYTES: usize = 1 << 20;
 /// How many publishers may use the reserve.
 const RESERVE_USERS_MAX: usize = 1024;
@@ -127,7 +128,7 @@ impl Follower {
     pub(super) fn check_capacity(&self) -> Result<(), TopicError> {
         if self.targets.len() >= 2 * SUBSCRIPTIONS_MAX || self.full_item_bytes >= 2 * WAITING_BYTES_MAX {
             return Err(TopicError::Full(format!(
-                "{} has too many subscriptions, or does not read",
+                "{} has too many subscriptions, or is not reading its messages",
                 self.node
             )));
         }
@@ -145,7 +146,8 @@ impl Follower {
             && added.map_or(self.added.len() < RESERVE_USERS_MAX, |added| *added < RESERVE_SHARE_BYTES)
     }
 
-    /// Records that a message for the node was dropped, so the node must later be sent new counts.
+    /// Records that a message for the node was dropped. The node must later be sent the message counts of its
+    /// subscriptions, from which it computes how many messages were missed.
     pub(super) fn owe_counts(&mut self) {
         self.owes_counts = true;
         self.wake();

@@ -1,4 +1,4 @@
-//! The last values that this node has published, for subscribers that come later.
+//! The last values (retained messages) that this node has published, for subscribers that come later.
 
 use std::collections::BTreeMap;
 
@@ -37,8 +37,9 @@ impl LastValues {
             || (old_bytes.is_none() && self.values.len() >= LAST_VALUES_MAX)
         {
             let (count, bytes) = (self.values.len(), self.bytes);
-            let why =
-                format!("this node keeps {count} last values of {bytes} bytes; an empty payload removes one");
+            let why = format!(
+                "this node keeps {count} last values, {bytes} bytes in total; an empty payload removes one"
+            );
             return Err(TopicError::Full(why));
         }
         self.bytes = other_bytes + parts.len();

@@ -18,7 +18,7 @@ use crate::tunnel::{
 /// The PostgreSQL sessions that were opened through one port.
 #[derive(Debug, Default)]
 pub(in crate::tunnel) struct Sessions {
-    /// The exposer behind each open session, by the session's key.
+    /// The exposer (the node in front of a server) of each open session, by the session's cancel key.
     keys: Mutex<BTreeMap<Vec<u8>, NodeId>>,
     /// The exposer of all encrypted sessions. Their keys are not visible, so they must all use one server.
     encrypted_exposer: Mutex<Option<NodeId>>,

@@ -74,7 +74,7 @@ async fn a_store_reconnects_to_postgres_and_stays_fenced() {
     let server = Server::start();
     server.sql("ALTER DATABASE postgres SET idle_session_timeout = '300ms'");
     let mut store = open(&format!("{} application_name=store", server.url())).await;
-    eventually(secs(60), "the store has no connection", async || {
+    eventually(secs(60), "the server has closed the store's idle connection", async || {
         server.query("SELECT count(*) FROM pg_stat_activity WHERE application_name = 'store'") == "0"
     })
     .await;

@@ -31,7 +31,7 @@ async fn each_sslmode_verifies_a_tls_only_postgres_as_documented() {
         for host in ["db.test", "wrong.test"] {
             assert_fails(
                 connect(host, &format!("sslmode={mode}&sslrootcert=@other.crt")).await,
-                "name the authority",
+                "name the server's certificate authority",
             );
         }
         let wrong_name = connect("wrong.test", &format!("sslmode={mode}&sslrootcert=@root.crt")).await;
@@ -104,7 +104,7 @@ async fn postgres_settings_and_credentials_come_from_variables_and_the_home_dire
 
     fs::create_dir(home.path().join(".postgresql")).unwrap();
     put(".postgresql/root.crt", read_server_file("other.crt"), 0o644);
-    assert_fails(connect("sslmode=require", &[password]).await, "name the authority");
+    assert_fails(connect("sslmode=require", &[password]).await, "name the server's certificate authority");
     put(".postgresql/root.crt", read_server_file("root.crt"), 0o644);
     connect("postgres://", &[password]).await.unwrap();
 
