@@ -30,7 +30,7 @@ pub(crate) use tree::{ActorKind, ActorProbe, ActorReport, Tree};
 pub(crate) type Spawn =
     Box<dyn Fn(ActorCell) -> BoxFuture<'static, Result<ActorCell, SpawnErr>> + Send + Sync + 'static>;
 
-/// A callback that runs when a child is stopped permanently. It receives the reason.
+/// A function that runs when a child is stopped permanently. It receives the reason.
 pub(crate) type OnPermanentStop = Box<dyn Fn(&str) + Send + Sync + 'static>;
 
 /// The description of a child.

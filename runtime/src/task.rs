@@ -1,4 +1,5 @@
-//! Task ownership and placement ([`executor`]). No other module of this crate spawns tasks.
+//! Task ownership, and the choice of the runtime that runs a task ([`executor`]). No other module of this
+//! crate spawns tasks.
 
 mod changes;
 mod executor;
@@ -76,7 +77,7 @@ pub(crate) fn spawn_at(executor: &Executor, work: impl Future<Output = ()> + Sen
     Owned(executor.start(Process::current().run(work)))
 }
 
-/// Runs `work` in its own task, until it is done or the group is ended or renewed.
+/// Runs `work` in its own task, until it is done or the group `tasks` is cancelled by `end` or `renew`.
 pub(crate) fn spawn_in(tasks: &Tasks, work: impl Future<Output = ()> + Send + 'static) {
     spawn_boxed_in(tasks, Box::pin(work));
 }

@@ -114,7 +114,8 @@ impl Telemetry {
         self
     }
 
-    /// Binds the telemetry to a named node, and to its recorder if it has one.
+    /// Binds the telemetry to a named node, and to the node's flight recorder if it has one. The recorder
+    /// retains some traces in memory.
     pub(crate) fn of_node(self, name: &str, recorder: Option<Recorder>) -> Self {
         let node = StringValue::from(Arc::<str>::from(name));
         let recorder = recorder.map(Arc::new);

@@ -135,7 +135,7 @@ impl LayeredSend {
 
 #[cold]
 fn not_forwarded(reason: Reason) -> Failure {
-    Failure::not_sent(reason, "layers of the service held the one-way send back")
+    Failure::not_sent(reason, "the service's layers did not forward the one-way send")
 }
 
 /// The failure of a one-way send that waited for a slot until its deadline.

@@ -89,7 +89,7 @@ impl<C: Contract> LayeredCalls<C> {
         self.arrived.push_back(ArrivedCall { envelope, response: None });
     }
 
-    /// Passes the calls to the layers in order, each as soon as it has a slot.
+    /// Passes the calls to the layers in order, each as soon as it has a slot in the service's inbox.
     pub(super) async fn dispatch(&mut self, now: Instant) {
         while let Some(ArrivedCall { envelope, response }) = self.arrived.pop_front() {
             if let Err(failure) = admit(&self.endpoint.inbox, &envelope.conditions, now).await {

@@ -18,7 +18,7 @@ use crate::service::Context;
     message = "this is not a job for a service with the state `{S}`",
     label = "not a job",
     note = "write `async fn job(&mut self, cx: &Context)` in `impl {S}`, or `async |state: &mut {S}, cx: &Context| {{ … }}`",
-    note = "an async closure that captures a value is no job: let the factory put the value into the state",
+    note = "an async closure that captures a value is not a job: have the factory put the value into the state",
     note = "a job returns `()` or `Result<(), E>` with `E: Display`"
 )]
 pub trait Job<'a, S: 'a>: Send + Sync {

@@ -177,7 +177,7 @@ pub(crate) fn find(requested: &OpenMethod, endpoint: &dyn Endpoint) -> Result<Nu
     let is_same = requested.signature.is_empty() || requested.signature == method.to_string();
     if !is_same && !untyped::takes(method, &requested.signature) {
         let detail = format!(
-            "the method differs: the caller means `{}`, the service has `{method}`",
+            "the method differs: the caller expects `{}`, the service has `{method}`",
             requested.signature
         );
         return Err(Failure::not_executed(Reason::Incompatible, detail));

@@ -98,7 +98,7 @@ impl RawServer {
     ///
     /// # Errors
     /// [`RawServerError`].
-    #[expect(clippy::new_ret_no_self, reason = "as with the servers that `#[qmesh::service]` writes")]
+    #[expect(clippy::new_ret_no_self, reason = "matches the servers that `#[qmesh::service]` generates")]
     pub fn new<S: RawService>(
         description: Description,
         codecs: &[Codec],

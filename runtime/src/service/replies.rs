@@ -175,7 +175,7 @@ impl Replies {
             })
         });
         if pushed.is_err() {
-            tracing::trace!(target: "qmesh::service", call, "the channel ended before the answer was sent");
+            tracing::trace!(target: "qmesh::service", call, "the channel ended before the reply was sent");
         }
     }
 
@@ -187,7 +187,7 @@ impl Replies {
     /// Notifies the caller of the one-way methods that it may not use now.
     pub(crate) fn send_rights_update(&self, rights_update: &Opened) {
         if self.push(kind::OPENED, |buffer| rights_update.encode_raw(buffer)).is_err() {
-            tracing::trace!(target: "qmesh::service", "the channel ended before its caller learned its rights");
+            tracing::trace!(target: "qmesh::service", "the channel ended before the permission update was sent");
         }
     }
 

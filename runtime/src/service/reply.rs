@@ -44,6 +44,7 @@ pub(crate) type LocalAnswer<T, E> = Settled<Result<T, E>>;
 pub struct Reply<T, E> {
     /// `None` once the response is sent.
     target: Option<ReplyTarget<T, E>>,
+    /// Whether the handler has started.
     has_begun: bool,
 }
 
@@ -214,8 +215,10 @@ pub(super) fn retries_spent_by(has_begun: bool) -> u32 {
 pub(super) fn unanswered(has_begun: bool) -> Failure {
     match (has_begun, thread::panicking()) {
         (true, true) => Failure::unknown(Reason::Panicked, "the handler panicked"),
-        (true, false) => Failure::unknown(Reason::Cancelled, "the handler was dropped before it answered"),
-        (false, _) => Failure::not_executed(Reason::Unavailable, "the service stopped before the call began"),
+        (true, false) => Failure::unknown(Reason::Cancelled, "the handler was dropped before it responded"),
+        (false, _) => {
+            Failure::not_executed(Reason::Unavailable, "the service stopped before the call started")
+        }
     }
 }
 

@@ -96,8 +96,9 @@ impl StateChanges {
         &self.revision
     }
 
-    /// Reports a change that the actor has made. A relaxed load suffices: if a watcher's read ran before the
-    /// change, the service's queue already orders the watcher's [`SEEN`] mark before this load.
+    /// Reports a change that the actor has made. A relaxed load suffices: a watcher sets [`SEEN`] before it
+    /// queues the call that reads the state. If that call ran before the change, the queue guarantees that
+    /// this load sees the bit.
     #[inline]
     pub(super) fn made(&self) {
         self.is_fresh_entity.store(false, Relaxed);

@@ -119,7 +119,7 @@ impl OpenChannels {
                     && guest.as_ref().is_none_or(|guest| admits(guest, method.number));
                 method.is_allowed.store(is_allowed, Relaxed);
             }
-            // Repeat if another re-evaluation has started meanwhile, because the loop above may have
+            // Repeat if another re-evaluation has started in the meantime, because the loop above may have
             // overwritten the newer results.
             if self.rounds.load(SeqCst) == round {
                 return round;

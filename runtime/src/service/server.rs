@@ -67,7 +67,7 @@ pub struct Server<C, S> {
     warm_up: Option<WarmUpHook>,
     lifecycle: Lifecycle<S>,
     layers: Option<Layers>,
-    /// Whether the service runs on one of the node's shards.
+    /// Whether the service runs on one of the node's shards (threads with a single-threaded runtime).
     on_shard: bool,
     /// Set for a service without a Rust contract.
     described: Option<Arc<Described>>,

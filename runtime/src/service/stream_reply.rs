@@ -24,6 +24,7 @@ use crate::{
 pub struct StreamReply<A: Answers> {
     /// `None` once the response is sent.
     target: Option<StreamReplyTarget<A>>,
+    /// Whether the handler has started.
     has_begun: bool,
 }
 

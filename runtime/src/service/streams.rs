@@ -42,7 +42,7 @@ pub trait Answers: Sized + 'static {
     /// and the state that the client keeps until the response arrives.
     fn expect(form: Self::Form, codec: Codec) -> (Option<IncomingItems>, Self::Coming);
 
-    /// Applies the call's idle limit to the value, if the value is a stream.
+    /// Applies the call's idle timeout to the value, if the value is a stream.
     fn watched(value: Self::Value, idle: &Idle) -> Self::Value;
 
     /// If the value is a local stream, aborts it when the policies revoke the call's permission.
@@ -88,7 +88,7 @@ pub trait Upload: Send + 'static {
     /// Registers `on_end` to be notified when the stream has ended. Returns `false` if there is no stream.
     fn tell_end(&mut self, on_end: &Arc<Notify>) -> bool;
 
-    /// Applies the call's idle limit to the stream.
+    /// Applies the call's idle timeout to the stream.
     #[must_use]
     fn watched(self, idle: &Idle) -> Self;
 

@@ -38,7 +38,7 @@ pub(crate) struct LocalStreams {
     pub(crate) withdrawal: Withdrawal,
 }
 
-/// Queues the call.
+/// Queues a streaming call at `endpoint`.
 ///
 /// # Errors
 /// The call was not queued.

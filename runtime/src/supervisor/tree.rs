@@ -25,6 +25,7 @@ pub(crate) enum ActorReport {
         depth: usize,
         /// How long the oldest queued call has waited.
         oldest: Duration,
+        /// Whether the service is still warming up.
         is_warming: bool,
         /// How many entities there are, if the service has entities.
         entities: Option<usize>,

@@ -87,8 +87,8 @@ impl Executor {
         }
     }
 
-    /// Runs `work` to completion on this executor. Dropping the future drops the work. Never resolves if the
-    /// shard stops first.
+    /// Runs `work` to completion on this executor. Dropping the returned future drops the work. Never
+    /// resolves if the shard stops first.
     ///
     /// # Panics
     /// If the work panics.

@@ -95,7 +95,7 @@ impl CallShape {
 
 /// The sampling decision for a call.
 pub(crate) enum TraceDecision {
-    /// The call propagates its handler's context, and is not recorded.
+    /// The call propagates the trace context of the handler that makes it, and is not recorded.
     Inherited,
     /// There is no trace, and nothing else to propagate.
     Unsampled,
@@ -132,7 +132,8 @@ pub(crate) fn begin(
     CallTrace { trace, recorded: is_recorded.then(|| RecordedCall { span, measured, watched_call: None }) }
 }
 
-/// Like [`begin`], for a call that this node makes on behalf of another caller.
+/// Like [`begin`], for a call that this node makes on behalf of another caller. `incoming` is that caller's
+/// trace context.
 pub(crate) fn begin_on_behalf(
     telemetry: &Telemetry,
     incoming: Trace,

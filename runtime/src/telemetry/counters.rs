@@ -30,8 +30,8 @@ pub(crate) struct Counters {
 pub struct Counts {
     /// Retries of this node's calls: all attempts after the first.
     pub retries: u64,
-    /// Retries that were skipped because the retry budget of the call tree or of the service's route was
-    /// exhausted.
+    /// Retries that were skipped because a retry budget was exhausted: either the budget that a call shares
+    /// with its nested calls, or the client's budget for the called service.
     #[serde(default)]
     pub refused_retries: u64,
     /// Calls that this node's services completed after the caller had cancelled them: `&mut self` handlers,

@@ -40,8 +40,9 @@ impl LoggedHandler {
             let current = Context::current();
             let is_traced = traced == Traced::Context;
             let trace = is_traced.then(|| SpanParent::of(current.clone()).trace_id()).flatten();
-            // A program may export its `tracing` spans. They belong to the call's trace, and are omitted if
-            // that trace is not sampled.
+            // A program may export its `tracing` spans. Those spans belong to the call's trace, so if that
+            // trace is not sampled, attach an empty span context to keep them from being exported as part of
+            // it.
             let is_unsampled = traced == Traced::Unsampled || current.get::<Unsampled>().is_some();
             let _unsampled =
                 is_unsampled.then(|| current.with_remote_span_context(SpanContext::NONE).attach());

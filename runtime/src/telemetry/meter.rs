@@ -104,7 +104,7 @@ impl CallMetrics {
         &self.meter.totals
     }
 
-    /// Records how long a call took.
+    /// Records how long a call took. `method` is the index of the call's method.
     pub(crate) fn record_duration(&self, method: usize, status: Status, time: Duration) {
         let Some(measured) = self.methods.get(method) else { return };
         let bound = measured.durations[status.index()].get_or_init(|| self.bind(measured.name, status));

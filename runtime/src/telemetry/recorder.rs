@@ -74,7 +74,7 @@ pub(crate) enum RetentionDecision {
     No,
     /// The call starts a new, retained trace.
     StartsTrace,
-    /// The call is retained if its handler's trace is.
+    /// The call is retained if it is made by a handler whose trace is retained.
     Inherits,
 }
 

@@ -74,12 +74,14 @@ pub(crate) struct QueuedCall<'a> {
 
 /// A handler's trace state and observer.
 pub(crate) struct HandlerTrace {
+    /// The tracing decision for the calls that the handler makes.
     pub(crate) traced: Traced,
     pub(crate) observer: Option<Box<dyn Observer>>,
 }
 
-/// A call's entry in the traffic statistics that a control client is watching. `since` is the call's arrival
-/// time, and `flow` is the guard that counts the call.
+/// A call's entry in the traffic statistics that a control client is watching. The statistics group calls
+/// into *flows* by caller and method. `since` is the call's arrival time, and `flow` is the guard that counts
+/// the call.
 struct ServedFlow {
     since: Instant,
     flow: FlowGuard,

@@ -58,7 +58,7 @@ pub(crate) struct TraceHeader {
     /// W3C's `tracestate`.
     pub(crate) state: String,
     pub(crate) baggage: Vec<Baggage>,
-    /// The ids of the retained trace, if they differ from `ids`.
+    /// The ids of the trace that the nodes' flight recorders retain, if they differ from `ids`.
     pub(crate) retained: Option<Vec<u8>>,
 }
 
@@ -74,7 +74,7 @@ pub(crate) struct Baggage {
 #[derive(Debug)]
 pub(crate) struct Unsampled;
 
-/// Records the attempts of a call.
+/// The state needed to create a span for each attempt of a call.
 #[derive(Debug)]
 pub(crate) struct Attempts {
     pub(crate) tracer: Arc<Tracer>,

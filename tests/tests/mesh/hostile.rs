@@ -219,7 +219,7 @@ async fn unknown_services_codecs_and_methods_are_refused_with_a_reason(scene: Sc
     assert_eq!(kind, kind::OPENED, "{reply}");
     for message in [
         "tests.Work has no method `vanish`; it has whoami, pause, add, text",
-        "the caller means `add(amount: i8) -> u64`, the service has `add(amount: u64, millis: u64) -> u64`",
+        "the caller expects `add(amount: i8) -> u64`, the service has `add(amount: u64, millis: u64) -> u64`",
     ] {
         assert!(reply.contains(message), "`{message}` is not in: {reply}");
     }

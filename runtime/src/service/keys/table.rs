@@ -13,8 +13,8 @@
 //!
 //! Usually no request is needed: an instance that holds no foreign keys reports that it is *clear*, and is
 //! not queried again. The report is valid only within the same session, and while both nodes know the same
-//! set of instances. If the sets differ, any key may have another owner, and that owner may still hold the
-//! key.
+//! set of instances (have the same *view*). If the sets differ, any key may have another owner, and that
+//! owner may still hold the key.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -60,6 +60,7 @@ pub(super) struct KeyTable {
     held: BTreeMap<Arc<str>, Held>,
     /// How many of the held keys belong to other instances.
     foreign_keys: usize,
+    /// The set of instances that this table currently knows.
     view: View,
     /// The instances that hold no foreign keys, and the session in which each reported that.
     clear: BTreeMap<NodeId, SessionId>,
@@ -109,7 +110,8 @@ pub(super) enum Release {
     Free { is_clear: bool },
     /// The last call for the key must finish first, which sets this flag.
     Held(Arc<Cancel>),
-    /// This instance owns the key according to its own directory.
+    /// The key cannot be released yet: according to its own directory, this instance still owns the key, or
+    /// the claiming instance is not listed.
     NotYet,
 }
 

@@ -177,7 +177,7 @@ fn add_metadata(cx: &Context, metadata: AnswerMetadata) {
     for (section, entries) in [(Section::Headers, metadata.headers), (Section::Trailers, metadata.trailers)] {
         for (key, value) in entries {
             if let Err(error) = cx.add_to_answer(section, key, value) {
-                tracing::debug!(target: "qmesh::service", %error, "a header or a trailer of an answer is left out");
+                tracing::debug!(target: "qmesh::service", %error, "omitted a response header or trailer");
             }
         }
     }

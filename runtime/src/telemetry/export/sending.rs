@@ -13,7 +13,8 @@ use opentelemetry_sdk::{
 
 use crate::{task::Shards, telemetry::export::variables::ExportTarget};
 
-/// The exporters' thread. It exits when the last exporter is dropped.
+/// The exporters' thread, which is a single shard (a thread with its own runtime). It exits when the last
+/// exporter is dropped.
 #[derive(Debug)]
 pub(super) struct ExportThread(Arc<Shards>);
 

@@ -88,7 +88,7 @@ impl Variables {
         let name = "OTEL_PROPAGATORS";
         let is_known = |requested: &str| ["tracecontext", "baggage", ""].contains(&requested.trim());
         if self.keyword(name).is_some_and(|requested| !requested.split(',').all(is_known)) {
-            self.ignore(name, "nodes always pass on tracecontext and baggage");
+            self.ignore(name, "nodes always propagate tracecontext and baggage");
         }
     }
 

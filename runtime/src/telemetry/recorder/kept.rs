@@ -1,4 +1,4 @@
-//! A retained span, with a limited size.
+//! A span that the flight recorder retains in memory, with a limited size.
 
 use std::{
     borrow::Cow,

@@ -1,4 +1,4 @@
-//! An uninhabited tracer type, since the program cannot provide a tracer.
+//! An uninhabited tracer type. Without the `opentelemetry` feature, the program cannot provide a tracer.
 
 use crate::telemetry::{
     stand_in::Context,

@@ -1,4 +1,4 @@
-//! Uninhabited meter types, since the program cannot provide a meter.
+//! Uninhabited meter types. Without the `opentelemetry` feature, the program cannot provide a meter.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 

@@ -1,4 +1,5 @@
-//! Tests of trace propagation and its size limits.
+//! Tests of trace propagation and its size limits. The trace context travels in a call's *head*, together
+//! with the call's metadata.
 
 use opentelemetry::baggage::KeyValueMetadata;
 

@@ -52,7 +52,7 @@ struct Mesh {
     waiting: Vec<Call>,
     requests: Vec<Request>,
     updates: Vec<Update>,
-    /// The number of calls so far.
+    /// The number of calls so far, used to number them.
     calls: usize,
 }
 

@@ -13,10 +13,11 @@ fn endpoints_for(given: &[(&str, &str)]) -> ([Option<String>; 2], Vec<String>) {
     let mut variables = variables(given);
     let endpoints =
         ["TRACES", "METRICS"].map(|signal| variables.target(signal).map(|target| target.endpoint));
-    (endpoints, names(variables))
+    (endpoints, ignored_names(variables))
 }
 
-fn names(variables: Variables) -> Vec<String> {
+/// The names of the variables that were ignored.
+fn ignored_names(variables: Variables) -> Vec<String> {
     let name = |ignored| match ignored {
         ExportError::Variable { variable, .. } => variable,
         other => panic!("{other:?}"),
@@ -57,7 +58,7 @@ fn unsupported_exporters_are_ignored() {
     assert!(traces("otpl"));
     let mut scraped =
         Variables { are_scraped: true, ..variables(&[ENDPOINT, ("OTEL_METRICS_EXPORTER", "prometheus")]) };
-    assert_eq!((scraped.target("METRICS"), names(scraped).len()), (None, 0));
+    assert_eq!((scraped.target("METRICS"), ignored_names(scraped).len()), (None, 0));
 }
 
 #[test]
@@ -109,7 +110,7 @@ fn sampler_variables_select_the_sampling() {
     let sampling = |sampler, share| {
         let mut variables =
             variables(&[("OTEL_TRACES_SAMPLER", sampler), ("OTEL_TRACES_SAMPLER_ARG", share)]);
-        (variables.sampling(), names(variables).len())
+        (variables.sampling(), ignored_names(variables).len())
     };
     assert_eq!(sampling("", ""), (Sampling::Always, 0));
     assert_eq!(sampling("ParentBased_Always_Off", ""), (Sampling::Never, 0));
@@ -146,7 +147,7 @@ fn unsupported_propagators_and_switches_are_reported_and_ignored() {
     let report = |name, value| {
         let mut variables = variables(&[(name, value)]);
         variables.check_propagators();
-        (variables.is_disabled(), names(variables).len())
+        (variables.is_disabled(), ignored_names(variables).len())
     };
     for supported in ["tracecontext, Baggage", "baggage", ""] {
         assert_eq!(report("OTEL_PROPAGATORS", supported), (false, 0), "{supported}");
