@@ -111,7 +111,7 @@ impl Callers {
                 })?;
             if token.len() < TOKEN_BYTES_MIN {
                 return Err(line_error(
-                    "a token has at least 16 characters; generate one with `openssl rand -hex 16`",
+                    "a token must have at least 16 characters; generate one with `openssl rand -hex 16`",
                 ));
             }
             if token.starts_with(['"', '\'']) {
@@ -136,7 +136,10 @@ impl Callers {
     /// The set cannot be read, or has no key that can check a signature.
     pub fn jwt(mut self, key_set: &str, issuer: &str, audience: &str) -> Result<Self, CallersError> {
         let set: JwkSet = serde_json::from_str(key_set.trim_start_matches('\u{feff}')).map_err(|error| {
-            CallersError(format!("line {} is not part of a key set such as {{\"keys\":[…]}}", error.line()))
+            CallersError(format!(
+                "line {} is invalid; expected a key set such as {{\"keys\":[…]}}",
+                error.line()
+            ))
         })?;
         let keys: Vec<_> = set.keys.iter().filter_map(|key| DecodingKey::from_jwk(key).ok()).collect();
         if keys.is_empty() {
@@ -215,6 +218,7 @@ pub fn check_proof(node: &NodeRef, caller: &Caller, until: Option<SystemTime>) -
     match caller.identity() {
         None if has_expired => Err(Lapsed::TokenExpired),
         Some(_) if has_expired => Err(Lapsed::CertificateExpired),
+        // `revoke` is a query: it returns whether a revocation list covers the certificate.
         Some(peer) if node.credentials().revocations().revoke(peer) => Err(Lapsed::Revoked),
         _ => Ok(()),
     }

@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
 
-/// A pool of `TOTAL` units. A holder cannot acquire units if it would then hold more than remain free. So the
-/// first holder can get half of the pool, the next a quarter, and so on.
+/// A pool of `TOTAL` units. A holder cannot acquire units if it would then hold more units than are left
+/// free. So the first holder can get half of the pool, the next a quarter, and so on.
 #[derive(Debug, Default)]
 pub struct Shares<const TOTAL: usize>(Arc<Mutex<Usage>>);
 

@@ -21,8 +21,8 @@ use crate::{Contract, ContractError, Lock, Method};
 pub struct Break {
     /// The name of the service.
     pub service: String,
-    /// The changed item: a method `add_item`, a parameter `add_item(count)` or a field `Item.sku`. Empty if
-    /// the change affects the whole service.
+    /// The place of the change: a method `add_item`, a parameter `add_item(count)` or a field `Item.sku`.
+    /// Empty if the change affects the whole service.
     pub place: String,
     /// The change, such as `is removed`.
     pub change: String,

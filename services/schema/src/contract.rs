@@ -94,14 +94,15 @@ pub struct RustOnly {
 pub enum ContractError {
     /// The description exceeds a limit.
     #[error(
-        "the contract is too large: it may have {CONTRACT_METHODS_MAX} methods, about {TYPE_STEPS_MAX} types \
-         and fields, and schemas of {SCHEMA_DEPTH_MAX} levels; split it into several contracts"
+        "the contract is too large: it may have at most {CONTRACT_METHODS_MAX} methods, about \
+         {TYPE_STEPS_MAX} types and fields, and schemas of {SCHEMA_DEPTH_MAX} levels; split it into several \
+         contracts"
     )]
     TooLarge,
     /// Two methods, or two parameters of a method, have the same name.
     #[error("the description has the name {0:?} twice")]
     Duplicate(String),
-    /// The Protobuf files do not have the service or the method of that name.
+    /// The Protobuf files do not define the service or method with the given name.
     #[error("the Protobuf files of the description do not have {0:?}")]
     NotInFiles(String),
     /// The Protobuf files are not valid.

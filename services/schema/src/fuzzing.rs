@@ -61,7 +61,7 @@ pub fn schema_lock(bytes: &[u8]) {
 /// Resolves a description in JSON, as another node sends it.
 ///
 /// # Panics
-/// A Rust contract gives descriptors that are not valid.
+/// The descriptors generated for a Rust contract are not valid Protobuf.
 pub fn schema_description(bytes: &[u8]) {
     let Ok(description) = serde_json::from_slice::<Description>(bytes) else { return };
     // Exempt names that start with `google`, which Protobuf reserves.

@@ -31,9 +31,7 @@ pub enum LockError {
     #[error("this is not a lock file of contracts: {0}; restore the file from version control")]
     Malformed(String),
     /// The input contains merge conflict markers.
-    #[error(
-        "line {line} has the marker of a merge conflict: keep the numbers of both sides, then export again"
-    )]
+    #[error("line {line} has a merge conflict marker: keep the numbers of both sides, then export again")]
     Conflict {
         /// The line of the first marker, from 1.
         line: usize,
@@ -43,8 +41,8 @@ pub enum LockError {
     Version(u64),
     /// A number is used twice, or Protobuf does not allow it.
     #[error(
-        "the number {number} of {owner:?} in {service:?} cannot be used: a number is from 1 to 536870911, \
-         is not from 19000 to 19999, and a type has each number and each name once"
+        "the number {number} of {owner:?} in {service:?} cannot be used: it must be from 1 to 536870911 \
+         and outside 19000 to 19999, and numbers and names must be unique within a type"
     )]
     Number {
         /// The contract.

@@ -15,8 +15,8 @@ fn item(id: u64, name: &str) -> Value {
 }
 
 /// Parses the body of an HTTP response as JSON Lines.
-fn lines(answer: &FullResponse) -> Vec<Value> {
-    answer.text().lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+fn lines(response: &FullResponse) -> Vec<Value> {
+    response.text().lines().map(|line| serde_json::from_str(line).unwrap()).collect()
 }
 
 #[tokio::test]
@@ -64,7 +64,7 @@ async fn a_service_error_has_a_message_and_a_value_but_no_outcome() {
 async fn an_invalid_request_gets_a_hint() {
     let mesh = Fixture::cart().await;
     let form = [("content-type", "application/x-www-form-urlencoded")];
-    for (answer, status, hint) in [
+    for (response, status, hint) in [
         (
             mesh.post("/shop.Cart/AddItem", r#"{"item":{"id":"x","name":"a","cents":1}}"#).await,
             400,
@@ -80,8 +80,12 @@ async fn an_invalid_request_gets_a_hint() {
         (mesh.post_with("/shop.Cart/Total", &form, "{}").await, 415, "application/json"),
         (mesh.post("/shop.Cart/AddMany", "{}").await, 415, "application/jsonl"),
     ] {
-        let problem = answer.json();
-        assert_eq!((answer.status.as_u16(), &problem["outcome"]), (status, &json!("not_sent")), "{problem}");
+        let problem = response.json();
+        assert_eq!(
+            (response.status.as_u16(), &problem["outcome"]),
+            (status, &json!("not_sent")),
+            "{problem}"
+        );
         assert!(problem["detail"].as_str().unwrap().contains(hint), "{problem}");
     }
 }

@@ -34,7 +34,8 @@ pub trait Gate {
     async fn medium(&self) -> String;
 }
 
-/// Each call in flight holds a clone of the inner `Arc`.
+/// The `Gate` service. The test releases calls of `pass` by adding permits to the semaphore. Each call in
+/// flight holds a clone of the inner `Arc`.
 #[derive(Clone, Debug)]
 #[expect(clippy::redundant_allocation, reason = "the inner `Arc`'s reference count tracks the calls")]
 struct GateService(Arc<Arc<Semaphore>>);
@@ -347,8 +348,8 @@ async fn a_wrong_hello_is_refused_with_its_reason() {
         );
         assert_eq!(client.close_code().await, 1008);
     }
-    let answer = fixture.get("/qmesh/socket", &[("upgrade", "websocket")]).await;
-    assert!(answer.status == StatusCode::BAD_REQUEST && answer.text().contains("qmesh.v1"));
+    let response = fixture.get("/qmesh/socket", &[("upgrade", "websocket")]).await;
+    assert!(response.status == StatusCode::BAD_REQUEST && response.text().contains("qmesh.v1"));
     let foreign =
         fixture.get("/qmesh/socket", &[("upgrade", "websocket"), ("origin", "https://a.test")]).await;
     assert_eq!(foreign.status, StatusCode::FORBIDDEN);

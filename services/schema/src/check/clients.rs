@@ -24,6 +24,7 @@ pub enum Client {
     TypeScript,
 }
 
+/// A set of `Client` kinds, with one bit per kind.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct Clients(u8);
 
@@ -63,6 +64,7 @@ impl Clients {
         if condition { self } else { Self::NONE }
     }
 
+    /// Whether this set contains every kind in `others`.
     pub(super) const fn has(self, others: Self) -> bool {
         self.0 & others.0 == others.0
     }

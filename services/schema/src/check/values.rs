@@ -39,6 +39,7 @@ struct Location<'a> {
     new: &'a Type,
 }
 
+/// Compares the types of the `old` and `new` contract, and records the breaking changes in `findings`.
 pub(super) struct Comparison<'a> {
     pub(super) old: &'a Contract,
     pub(super) new: &'a Contract,
@@ -342,6 +343,7 @@ fn removal_impact(field: &Field, other: &Record, flow: Flow) -> Impact {
     impact
 }
 
+/// Whether the reader of a value can rely on `field` being present.
 fn is_mandatory(field: &Field, flow: Flow) -> bool {
     if flow == Flow::ToService { field.required } else { field.always_sent }
 }

@@ -17,6 +17,7 @@ pub(super) fn resolve(description: Description, mut numbers: Numbers) -> Result<
         // Reserve the name even for a Rust-only method, so that adding a derive never renames another method.
         let pascal_name = names.take(&pascal_case(&described.name, "Method"));
         let undescribed = type_descriptions(described).filter(|ty| ty.schema.is_none());
+        // The types that do not derive `Describe`. Any such type makes the method Rust-only.
         let mut lacking: Vec<_> = undescribed.map(|ty| ty.rust.clone()).collect();
         lacking.sort();
         lacking.dedup();

@@ -51,6 +51,7 @@ fn record(
     reader.record(record, tag, json, |member, json| field(reader, member.number, &member.ty, json, out))
 }
 
+/// Writes a field of any type. A list or map may produce several occurrences, and `None` produces none.
 fn field(
     reader: &Reader<'_>,
     number: u32,
@@ -85,7 +86,7 @@ fn field(
     }
 }
 
-/// Writes one value with its key.
+/// Writes one value, preceded by its Protobuf key (field number and wire type).
 fn single(
     reader: &Reader<'_>,
     number: u32,

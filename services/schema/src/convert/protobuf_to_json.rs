@@ -68,8 +68,8 @@ fn unwrap_envelope<'m>(message: &[Occurrence<'m>], number: u32) -> Result<Vec<Oc
     let occurrences = Fields::of(message)?.get(number).to_vec();
     match number {
         _ if !occurrences.is_empty() => Ok(occurrences),
-        ARGUMENTS => Err(ValueError::new("the first message of the stream has to have `arguments`")),
-        _ => Err(ValueError::new("each message after the first has to have `item`")),
+        ARGUMENTS => Err(ValueError::new("the first message of the stream must have `arguments`")),
+        _ => Err(ValueError::new("each message after the first must have `item`")),
     }
 }
 
@@ -283,7 +283,7 @@ fn last<'m>(wire_type: WireType, occurrences: &[Occurrence<'m>]) -> Result<&'m [
         None => Ok(&[]),
         Some(occurrence) if occurrence.wire_type == wire_type => Ok(occurrence.bytes),
         Some(occurrence) => Err(ValueError::new(format!(
-            "expected the wire type {wire_type:?}, found {:?}: generate the client from the present contract",
+            "expected the wire type {wire_type:?}, found {:?}: generate the client from the current contract",
             occurrence.wire_type
         ))),
     }

@@ -142,7 +142,7 @@ fn an_invalid_file_gets_a_specific_error() {
         ("", "not a lock file"),
         (r#"{"version":2,"other":[]}"#, "has version 2"),
         (r#"{"version":1,"numbers":{},"contracts":{},"notes":1}"#, "unknown field `notes`"),
-        ("{\n<<<<<<< HEAD\n", "line 2 has the marker of a merge conflict"),
+        ("{\n<<<<<<< HEAD\n", "line 2 has a merge conflict marker"),
     ] {
         let error = Lock::parse(text).unwrap_err().to_string();
         assert!(error.contains(why), "{error}");

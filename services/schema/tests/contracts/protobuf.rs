@@ -184,7 +184,7 @@ fn a_message_that_does_not_fit_is_refused_with_its_path() {
             .starts_with("unit: the string is not")
     );
     assert!(arguments("solve", b"").starts_with("maze: no known variant is set"));
-    assert_eq!(arguments("feed", &nested(2, b"")), "the first message of the stream has to have `arguments`");
+    assert_eq!(arguments("feed", &nested(2, b"")), "the first message of the stream must have `arguments`");
     assert!(refusal("feed", Part::UploadItem, Form::Protobuf, &nested(1, b"")).contains("`item`"));
     assert!(
         refusal("measure", Part::Arguments, Form::ProtoJson, br#"{"size":{"centimetres":[]}}"#)

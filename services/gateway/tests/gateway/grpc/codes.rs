@@ -29,6 +29,7 @@ async fn a_service_error_has_its_declared_code_or_else_aborted() {
 
 #[tokio::test]
 async fn a_crash_makes_the_running_call_unknown_and_later_calls_unavailable() {
+    // `events` records what the handlers of the `test.Probe` service do.
     let (fixture, events) = EventLog::start().await;
     let crash = async {
         events.wait_for("began").await;

@@ -10,8 +10,8 @@ use super::{
 };
 use crate::fixture::{Fixture, open_gateway};
 
-/// A method that counts the items of an upload. It records the event `complete` or `cut` when the upload
-/// finishes or fails.
+/// A method that counts the items of an upload. It records the event `complete` when the upload finishes, or
+/// `cut` when the upload fails.
 const TALLY: &str = "/test.Probe/Tally";
 
 #[tokio::test]

@@ -29,8 +29,8 @@ use tokio::{
 use super::harness::{Harness, Listeners, dial, endpoints, publish};
 use crate::fixture::{STEP_TIMEOUT, eventually, open_gateway};
 
-/// Environment variables that make the test binary a peer: the address to dial, and the file that logs its
-/// calls.
+/// Environment variables that turn the test binary into a peer: the address to dial, and the ledger, a file
+/// in which the peer logs the id of each call.
 const ADDRESS: &str = "TEST_PEER_ADDRESS";
 const LEDGER: &str = "TEST_PEER_LEDGER";
 const TEST: &str = "publish::killed::callers_of_a_killed_peer_fail_over_or_get_a_true_outcome";

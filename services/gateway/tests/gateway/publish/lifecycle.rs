@@ -87,7 +87,7 @@ async fn a_peer_restarts_with_other_methods_and_old_clients_reach_it() {
     assert_eq!(
         new.call::<String>("peer.Who.Also", &[0; 0]).await.unwrap(),
         "new",
-        "the gateway knows the method"
+        "the gateway must serve the new method"
     );
     assert_eq!(who.name().await.unwrap(), "new");
 }

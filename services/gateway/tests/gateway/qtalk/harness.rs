@@ -121,7 +121,7 @@ pub(super) async fn with_timeout<T>(work: impl Future<Output = T>) -> T {
 pub(super) async fn call(peer: &Peer, selector: &str, arguments: Value) -> Result<Value, String> {
     with_timeout(peer.call(selector, &arguments)).await.map_err(|error| match error {
         CallError::Remote(text) => text,
-        other => panic!("{selector} has no answer: {other}"),
+        other => panic!("{selector} got no response: {other}"),
     })
 }
 

@@ -121,6 +121,7 @@ async fn an_upload_outlives_the_download_and_is_complete_only_after_eof() {
 async fn a_close_without_eof_aborts_an_upload() {
     let mut harness = Harness::open(&[TCP]).await;
     let mut socket = TcpStream::connect(harness.socket()).await.unwrap();
+    // Raw qmux messages: 0x64 opens a channel, 0x68 carries data, and 0x6a closes the channel.
     socket.write_all(b"\x64\0\0\0\0\x40\0\0\0\x01\0\0\0").await.unwrap();
     let mut confirmation = [0; 17];
     with_timeout(socket.read_exact(&mut confirmation)).await.unwrap();
