@@ -145,7 +145,7 @@ pub enum SessionClosed {
 impl fmt::Display for CloseCode {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match *self {
-            Self::DROPPED => "not used any more",
+            Self::DROPPED => "no longer used",
             Self::SHUTDOWN => "shutdown",
             Self::REPLACED => "replaced by another session",
             Self::PROTOCOL => "protocol error",
@@ -179,7 +179,7 @@ mod tests {
                 "the node is stopping",
                 "closed by the peer (shutdown): the node is stopping",
             ),
-            (CloseCode::DROPPED, "", "closed by the peer (not used any more)"),
+            (CloseCode::DROPPED, "", "closed by the peer (no longer used)"),
             (CloseCode(77), "of a newer version", "closed by the peer (code 77): of a newer version"),
         ] {
             assert_eq!(SessionClosed::Peer { code, reason: reason.to_owned() }.to_string(), message);

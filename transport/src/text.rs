@@ -70,7 +70,7 @@ impl<R: Read> Utf8Reader<R> {
         let units: Vec<_> = [Some(first), second].into_iter().flatten().collect();
         String::from_utf16(&units).map(String::into_bytes).map_err(|_half| {
             self.next_unit = second;
-            io::Error::new(ErrorKind::InvalidData, "the text is UTF-16, but contains half a character")
+            io::Error::new(ErrorKind::InvalidData, "the text is UTF-16, but contains an unpaired surrogate")
         })
     }
 

@@ -46,7 +46,7 @@ pub(crate) const PROTOCOL: &[u8] = b"qmesh/1";
 pub(crate) const JOIN_PROTOCOL: &[u8] = b"qmesh-join/1";
 
 /// Builds the TLS configuration for each handshake. Every handshake has its own configuration, so that the
-/// verdicts of different handshakes cannot be mixed up.
+/// certificate check results (verdicts) of different handshakes cannot be mixed up.
 pub(crate) struct Tls {
     /// Replaced when the certificate is renewed.
     credentials: RwLock<Credentials>,

@@ -67,10 +67,10 @@ impl Web {
         config.validate()?;
         let config_error = |field, rule| move |_unusable| ConfigError { field, rule };
         let dialing = tls::client(config.authorities.as_deref(), tls::PROTOCOL)
-            .map_err(config_error("web.authorities", "must be certificates of authorities"))?;
+            .map_err(config_error("web.authorities", "must be CA certificates"))?;
         let accepting = config.certificate.as_ref().map(tls::server).transpose();
-        let accepting =
-            accepting.map_err(config_error("web.certificate", "must be a certificate with its own key"))?;
+        let accepting = accepting
+            .map_err(config_error("web.certificate", "must be a certificate with a matching key"))?;
         Ok(Self { proxy: config.proxy.clone(), dialing, accepting })
     }
 
@@ -149,21 +149,21 @@ pub(crate) async fn accept(connection: impl ByteStream) -> io::Result<impl ByteS
 fn outer_tls_error(error: &io::Error) -> io::Error {
     let hint = match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         Some(rustls::Error::InvalidCertificate(_)) => {
-            "; it needs the certificate of a server (CA:FALSE) for this host, from a public authority or from \
-             one of --web-authority"
+            "; the web server needs a server certificate (CA:FALSE) for this host, issued by a public \
+             authority or by one given with --web-authority"
         }
         _ => "",
     };
-    io::Error::new(error.kind(), format!("the TLS of its web server: {error}{hint}"))
+    io::Error::new(error.kind(), format!("TLS with its web server failed: {error}{hint}"))
 }
 
 fn upgrade_error(error: tungstenite::Error) -> io::Error {
     match error {
         tungstenite::Error::Io(error) => error,
         tungstenite::Error::Http(response) => {
-            io::Error::other(format!("its web server answered `{}`, not with a WebSocket", response.status()))
+            io::Error::other(format!("its web server answered `{}` instead of upgrading", response.status()))
         }
-        other => io::Error::other(format!("no WebSocket: {other}")),
+        other => io::Error::other(format!("the WebSocket upgrade failed: {other}")),
     }
 }
 

@@ -28,8 +28,9 @@ pub(super) struct SendBuffer {
 pub(super) struct ReserveState {
     /// Whether the channel's priority is above the default.
     pub(super) is_urgent: bool,
-    /// Whether the channel has used its turn, by writing one quantum of bulk data into the reserve since it
-    /// last waited. quinn wakes all waiting writers when the reserve is empty again, so they take turns.
+    /// Whether the channel has used its turn, by writing up to `QUANTUM_BYTES` of bulk data into the reserve
+    /// since it last waited. quinn wakes all waiting writers when the reserve is empty again, so they take
+    /// turns.
     had_turn: bool,
 }
 

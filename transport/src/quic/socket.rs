@@ -45,7 +45,10 @@ pub(super) fn bind_any(buffer: usize) -> io::Result<UdpSocket> {
 pub(super) fn check_route(local: SocketAddr, remote: SocketAddr) -> io::Result<()> {
     let remote = match (local, remote.ip()) {
         (SocketAddr::V4(_), IpAddr::V6(_)) => {
-            return Err(io::Error::new(io::ErrorKind::Unsupported, "an IPv4 socket reaches no IPv6 address"));
+            return Err(io::Error::new(
+                io::ErrorKind::Unsupported,
+                "an IPv4 socket cannot reach an IPv6 address",
+            ));
         }
         (SocketAddr::V6(_), IpAddr::V4(ip)) => SocketAddr::new(ip.to_ipv6_mapped().into(), remote.port()),
         _ => remote,

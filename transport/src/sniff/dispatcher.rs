@@ -52,15 +52,15 @@ pub(crate) struct Dispatcher {
 enum NotASession {
     #[error("protocol detection timed out")]
     TimedOut,
-    #[error("it closed")]
+    #[error("the peer closed the connection")]
     Closed,
-    #[error("it speaks no protocol of this port")]
+    #[error("the peer uses a protocol that this port does not serve")]
     Unknown,
-    #[error("it was sent a notice that this port is for nodes")]
+    #[error("the peer was sent a notice that this port is for nodes")]
     NoticeSent,
-    #[error("it was handed to a program")]
+    #[error("the connection was passed to a custom protocol handler")]
     PassedToHandler,
-    #[error("the program did not accept it in time")]
+    #[error("the custom protocol handler did not accept the connection in time")]
     NotAccepted,
     #[error("the connection broke: {0}")]
     Broken(#[from] io::Error),
@@ -143,7 +143,7 @@ impl Dispatcher {
         match self.dispatch(stream, ends).await {
             Ok(session_request) => Some(session_request),
             Err(why) => {
-                debug!(target: "qmesh::transport", %remote, %why, "a connection was not for a session");
+                debug!(target: "qmesh::transport", %remote, %why, "a connection did not request a session");
                 None
             }
         }

@@ -207,13 +207,15 @@ impl Matcher {
     fn validate(&self) -> Result<(), &'static str> {
         match self {
             Self::Http => Ok(()),
-            Self::Alpn(name) if name.is_empty() || name.len() > 255 => Err("a name has 1 to 255 bytes"),
+            Self::Alpn(name) if name.is_empty() || name.len() > 255 => {
+                Err("the name must have 1 to 255 bytes")
+            }
             Self::Alpn(name) if name.starts_with(RESERVED_PREFIX) => {
-                Err("names in `qmesh` belong to qmesh itself")
+                Err("names that start with `qmesh` belong to qmesh itself")
             }
             Self::Alpn(_) => Ok(()),
             Self::FirstBytes(prefix) if prefix.is_empty() || prefix.len() > PREFIX_BYTES_MAX => {
-                Err("first bytes are 1 to 64 bytes")
+                Err("the prefix must have 1 to 64 bytes")
             }
             Self::FirstBytes(prefix) if prefixes_overlap(prefix, &TLS) => {
                 Err("TLS starts with these bytes: use `Protocol::alpn`")

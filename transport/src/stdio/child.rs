@@ -55,7 +55,7 @@ fn not_a_node(read: &[u8]) -> io::Error {
     let excerpt = excerpt.replace(char::is_control, " ");
     io::Error::new(
         io::ErrorKind::InvalidData,
-        format!("the child wrote `{excerpt}` to its standard output, where only its session may write"),
+        format!("the child wrote `{excerpt}` to its standard output, which is reserved for the session"),
     )
 }
 

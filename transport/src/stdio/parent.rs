@@ -21,7 +21,7 @@ pub(super) fn take() -> io::Result<Pipes<Receiver, Sender>> {
         io::Error::new(error.kind(), format!("{why} ({error})"))
     };
     if Handle::try_current().is_err() {
-        return Err(io::Error::other("this needs a running tokio runtime"));
+        return Err(io::Error::other("a stdio session needs a running tokio runtime"));
     }
     let input = Receiver::from_owned_fd(io::stdin().as_fd().try_clone_to_owned()?).map_err(no_pipe)?;
     let output = Sender::from_owned_fd(io::stdout().as_fd().try_clone_to_owned()?).map_err(no_pipe)?;

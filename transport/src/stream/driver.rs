@@ -34,7 +34,7 @@ pub(super) struct Driver {
     wire: Wire,
     /// The multiplexer state, shared with the handles of the session.
     side: StreamSide,
-    /// The batch that is being sent.
+    /// The batch of multiplexer frames that is being sent.
     batch: Batch,
     /// The tasks to wake after a read. Empty between reads.
     woken: Vec<Waker>,

@@ -32,6 +32,7 @@ struct ChannelStream {
     reader: ChannelReader,
     writer: ChannelWriter,
     received: BytesMut,
+    /// Dropped with the channel. It can keep the session with the relay open until then.
     _guard: Box<dyn fmt::Debug + Send>,
 }
 

@@ -132,7 +132,8 @@ impl Sessions {
     ) -> Result<Arrival, HandshakeError> {
         let remote = &ends.remote;
         let failed = |reason: String| HandshakeError::Transport { remote: remote.clone(), reason };
-        // If joining hosts are admitted, `admission` records whether this peer is one, and its key.
+        // If joining hosts are admitted, `admission` records whether this peer is a joining host, and the key
+        // that it presented.
         let admission = self.admits_newcomers.load(Relaxed).then(Arc::<Admission>::default);
         let acceptor = self.tls.acceptor(admission.as_ref());
         let HandshakeSetup { config, verdict } = acceptor.map_err(|error| failed(error.to_string()))?;

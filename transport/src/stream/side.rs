@@ -35,7 +35,7 @@ struct State {
     mux: Mux,
     /// The driver's waker. `None` while the driver is running.
     driver: Option<Waker>,
-    /// Whether the driver is blocked on writing its current batch to the stream.
+    /// Whether the driver is blocked on writing its current batch of frames to the stream.
     is_blocked: bool,
 }
 

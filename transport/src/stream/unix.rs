@@ -70,7 +70,7 @@ pub(super) fn connect(address: &Address, path: &str) -> Result<Connected, DialEr
         ErrorKind::NotFound | ErrorKind::ConnectionRefused => DialError::NobodyListens(address.clone()),
         ErrorKind::PermissionDenied => DialError::RefusedByPeer {
             address: address.clone(),
-            reason: "its socket is for processes of its own user".to_owned(),
+            reason: "its socket accepts only processes of the user who owns it".to_owned(),
         },
         // The listener's backlog is full.
         ErrorKind::WouldBlock => DialError::Unreachable(address.clone()),
@@ -222,7 +222,7 @@ impl ShortPath {
         }
         let length = path.as_os_str().len();
         let why =
-            format!("the path of a socket has at most {PATH_BYTES_MAX} bytes, and this one has {length}");
+            format!("a socket path may have at most {PATH_BYTES_MAX} bytes, but this path has {length}");
         Err(io::Error::new(ErrorKind::InvalidInput, why))
     }
 

@@ -1,4 +1,5 @@
-//! A byte stream with TLS, which can switch to plaintext after the handshake.
+//! A byte stream with TLS, which can switch to plaintext after the handshake. Output is sent in batches:
+//! groups of multiplexer frames that are written together.
 
 use std::{
     future::poll_fn,

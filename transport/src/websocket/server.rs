@@ -99,7 +99,7 @@ impl WebSocket {
         match Pin::new(&mut *self).poll_flush(cx) {
             Poll::Ready(flushed) => flushed,
             Poll::Pending if self.waiting_pongs <= WAITING_PONGS_MAX => Ok(()),
-            Poll::Pending => Err(io::Error::other("the client sends pings, and does not read the answers")),
+            Poll::Pending => Err(io::Error::other("the client sends pings, but does not read the pongs")),
         }
     }
 }

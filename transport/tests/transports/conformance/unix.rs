@@ -47,7 +47,7 @@ impl Fixture for UnixFixture {
     }
 
     async fn stall_handshake(&self, address: &Address) {
-        let Address::Unix(path) = address else { panic!("{address} is no Unix socket") };
+        let Address::Unix(path) = address else { panic!("{address} is not a Unix socket") };
         // Intercept the dialer's first bytes and forward only those.
         let interceptor = self.address("middle");
         let Address::Unix(interceptor_path) = &interceptor else { unreachable!() };
