@@ -124,6 +124,7 @@ fn launch(add_flags: fn(Command) -> Command, work: impl AsyncFnOnce(Program) -> 
         Ok(parsed) => parsed,
         Err(code) => return code,
     };
+    // `OF_A_NODE` is the default log filter of a node.
     let filter = parsed.args.log.as_deref().unwrap_or(logs::OF_A_NODE);
     let logs = logs::install(filter, parsed.args.log_format, BoxMakeWriter::new(io::stderr));
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {

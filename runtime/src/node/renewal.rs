@@ -79,8 +79,8 @@ async fn renew_by_mesh(node: &Arc<NodeInner>, identity: &Identity) -> Result<Cre
             let stored = identity.replace_certificate(node.name(), &response?);
             return stored.map_err(|error| error.to_string());
         }
-        // Poll as well: without a valid certificate there are no sessions, whose changes would wake this
-        // loop.
+        // Also retry on a timer. Session changes normally wake this loop, but a node without a valid
+        // certificate has no sessions.
         let _elapsed = timeout(RETRY_INTERVAL, changes.changed()).await;
     }
 }
@@ -117,6 +117,7 @@ impl NodeInner {
         for socket in self.sockets().bound {
             socket.renew(credentials.clone()).map_err(|error| error.to_string())?;
         }
+        // `GopherMap`, the gossip component, also uses the certificate.
         self.gopher_map().renew(credentials.clone()).map_err(|error| error.to_string())?;
         *self.renewed.lock() = Some(credentials);
         Ok(())
@@ -151,8 +152,8 @@ impl NodeInner {
         refused
     }
 
-    /// Renews this host's delegated CA, if it has one. The certificates that a delegated CA issues expire no
-    /// later than the CA itself.
+    /// Renews this host's delegated (intermediate) CA, if it has one. The certificates that a delegated CA
+    /// issues expire no later than the CA itself.
     async fn extend_authority(self: &Arc<Self>) {
         let Some(authority) = self.issuer().map(|issuer| issuer.authority().current()) else { return };
         let Some(certificate) = authority.due_for_extension(self.date()) else { return };
@@ -174,7 +175,7 @@ impl NodeInner {
             let (days, name) = (remaining.as_secs() / (24 * 60 * 60), self.name());
             let why = format!(
                 "the authority on this host expires in {days} days, and with it all certificates that it has issued: {why}; \
-                 start one, or create a new authority on the host with the root authority: `qmesh ca delegate {name}`"
+                 start a node with the root authority, or run this on its host: `qmesh ca delegate {name}`"
             );
             self.events().emit(MeshEvent::CertificateNotRenewed { why: events::why(why) });
         }

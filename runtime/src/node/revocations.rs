@@ -63,9 +63,9 @@ pub(crate) async fn run(node: Arc<NodeInner>) -> Result<(), String> {
         links.retain(|link| !queried.iter().any(|queried| Arc::ptr_eq(queried, link)));
         links.sort_by_key(|link| (link.announced_lists.lock().failures, node.random().next()));
         for link in links {
-            let turn = u32::try_from(queried.len()).unwrap_or(u32::MAX).min(TURNS_MAX);
+            let position = u32::try_from(queried.len()).unwrap_or(u32::MAX).min(TURNS_MAX);
             let delay = match link.announced_lists.lock().failures {
-                0 => HEAD_START * turn,
+                0 => HEAD_START * position,
                 failures => BACKOFF_MIN * (1 << (failures - 1).min(DOUBLINGS_MAX)),
             };
             queried.push(Arc::clone(&link));
@@ -123,7 +123,8 @@ impl NodeInner {
     pub(crate) fn adopt_list(&self, text: &str) -> Result<(), RevocationError> {
         let list = self.credentials().read_revocations(text)?;
         let Some(newly_revoked) = self.revocations().replace(&list) else { return Ok(()) };
-        // Remove the revoked nodes' records from the directory first, so that nothing redials these nodes.
+        // Have `GopherMap`, the gossip component, remove the revoked nodes' records from the directory first,
+        // so that nothing redials these nodes.
         self.gopher_map().recheck();
         if !newly_revoked.is_empty() {
             self.events().emit(MeshEvent::Revoked { owners: owners(&newly_revoked) });

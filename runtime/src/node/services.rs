@@ -43,8 +43,8 @@ pub(crate) struct Services {
 struct OfferedService {
     endpoint: Arc<dyn Endpoint>,
     record: ServiceRecord,
-    /// For a companion service, the name of its main service. The companion accepts calls only while the main
-    /// service does.
+    /// For a *companion* service, which runs alongside a main service, the name of that main service. The
+    /// companion accepts calls only while the main service does.
     main: Option<Arc<str>>,
 }
 
@@ -201,7 +201,10 @@ impl NodeInner {
         endpoint.revoke(Failure::not_executed(Reason::Unavailable, detail));
         self.services_changed();
         if let Err(error) = self.announce_services() {
-            tracing::debug!(target: "qmesh::runtime", name, %error, "the service stays in the directory");
+            tracing::debug!(
+                target: "qmesh::runtime", name, %error,
+                "cannot remove the service from the directory"
+            );
         }
         self.parts.supervisor.stop(&format!("service/{name}")).await;
     }
@@ -232,7 +235,10 @@ impl NodeInner {
         ));
         self.services_changed();
         if let Err(error) = self.announce_services() {
-            tracing::error!(target: "qmesh::runtime", name, %error, "the service stays in the directory");
+            tracing::error!(
+                target: "qmesh::runtime", name, %error,
+                "cannot remove the service from the directory"
+            );
         }
     }
 

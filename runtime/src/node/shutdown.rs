@@ -68,6 +68,7 @@ impl NodeInner {
     /// Whether the node has stopped.
     #[inline]
     pub(crate) fn has_ended(&self) -> bool {
+        // `end` is the node's `ShutdownProgress`.
         self.end.has_ended.load(Relaxed)
     }
 
@@ -123,6 +124,7 @@ impl NodeInner {
     /// Drains the node, leaves the mesh, and closes all sessions.
     async fn leave_mesh(&self) {
         self.wait_for_calls().await;
+        // `GopherMap`, the gossip component, announces that this node has left.
         self.gopher_map().leave().await;
         self.stop_now();
         self.parts.supervisor.end().await;

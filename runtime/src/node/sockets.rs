@@ -92,7 +92,7 @@ impl Sockets {
             if let Socket::Quic(endpoint) = socket
                 && let Err(error) = endpoint.punch(peer)
             {
-                tracing::debug!(target: "qmesh::runtime", %peer, %error, "a socket punches no hole");
+                tracing::debug!(target: "qmesh::runtime", %peer, %error, "a socket cannot punch a hole");
             }
         }
     }
@@ -165,6 +165,7 @@ impl Socket {
             Address::Stdio => Self::Parent(StdioEndpoint::of_parent(credentials, config.streams())?),
             _ => Self::Stream(StreamEndpoint::bind(address, credentials, config.streams())?),
         };
+        // Set whether joining hosts ("newcomers") may request a certificate on this socket.
         match &socket {
             Self::Quic(endpoint) => endpoint.admit_newcomers(config.invitations),
             Self::Stream(endpoint) => endpoint.admit_newcomers(config.invitations),

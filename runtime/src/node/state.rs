@@ -199,6 +199,7 @@ impl NodeInner {
     pub(crate) fn local_hello(&self) -> LocalHello<'_> {
         let Parts { config, credentials, incarnation, .. } = &self.parts;
         let (gossip, timeout) = (Some(config.gossip.protocol), config.limits.opening_timeout);
+        // The id of the key with which this node issues certificates, if it has a CA.
         let issues = self.parts.issuer.as_ref().map(|issuer| issuer.authority().signer());
         let (incarnation, lost) = (*incarnation, LostDials::default());
         LocalHello { credentials, incarnation, dial: 0, lost, gossip, issues, timeout }

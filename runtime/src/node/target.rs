@@ -119,8 +119,8 @@ impl Target {
         })
     }
 
-    /// Checks that a session is with the target's incarnation. The caller must check, because a peer with an
-    /// older qmesh version does not.
+    /// Checks that a session is with the target's incarnation. The calling node must check this itself,
+    /// because a peer with an older qmesh version does not.
     ///
     /// # Errors
     /// *Not executed* if the session is with a later incarnation, and *not sent* if it is with an earlier

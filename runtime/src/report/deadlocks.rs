@@ -11,8 +11,8 @@ use crate::report::{Traffic, Waiting};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Deadlock {
-    /// Each handler's node, and the call that it is waiting for. Each handler runs at the service and node
-    /// that the previous handler is calling, and the last handler calls the first.
+    /// The cycle: each handler's node, and the call that the handler is waiting for. Each handler runs at the
+    /// service and node that the previous handler is calling, and the last handler calls the first.
     pub circle: Vec<(String, Waiting)>,
     /// The number of other handlers' calls that are blocked by the cycle.
     pub held_up: u64,

@@ -100,7 +100,7 @@ impl fmt::Display for EndReason {
             Self::Replaced => "its node has restarted",
             Self::Silent => "its node stopped responding",
             Self::Withdrawn => "its node no longer offers it",
-            Self::NotThere => "it was not there",
+            Self::NotThere => "it did not exist",
             Self::Unwatched => "the node that monitored it has ended",
         })
     }

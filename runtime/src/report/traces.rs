@@ -63,7 +63,7 @@ pub struct SpanInfo {
     pub parent: Option<String>,
     /// The node that retained the span.
     pub node: String,
-    /// The method that is called, `queue` or `handler`.
+    /// The name of the method that is called, or else the literal `queue` or `handler`.
     pub name: String,
     /// `client`, `server`, `producer`, `consumer` or `internal`.
     pub kind: String,

@@ -215,7 +215,8 @@ impl Hosting {
         config
     }
 
-    /// Listens on this host's private address, unless `--listen` is set.
+    /// Listens on this host's private address, unless `--listen` is set. Logs a warning if other hosts will
+    /// not be able to reach the node.
     pub fn listen_in_the_network(&mut self) {
         if !self.listen.iter().flatten().all(Address::is_loopback) {
             return;

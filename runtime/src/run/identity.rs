@@ -111,7 +111,7 @@ impl IdentityArgs {
             let orphan_flag =
                 self.key.as_ref().map(|_| "--key").or_else(|| self.authority.as_ref().map(|_| "--authority"));
             return orphan_flag.map_or(Ok(None), |flag| {
-                let what = format!("{flag} belongs to a certificate, and no certificate is named");
+                let what = format!("{flag} requires a certificate, but none is given");
                 Err(ProgramError::usage(what).hint("name the certificate: --cert FILE"))
             });
         };

@@ -29,6 +29,7 @@ pub(super) async fn run_to_exit(
     work: impl AsyncFnOnce(Program) -> ProgramResult,
 ) -> ExitCode {
     let ParsedArgs { mut args, settings } = parsed;
+    // Warn about environment variables that look like misspelled settings.
     settings.warn();
     let prepared = async {
         let signals = Signals::listen()?.with_reload()?;

@@ -104,7 +104,7 @@ impl Program {
     /// Fails if a setting is invalid, if the node cannot start, or if the program has already started a node.
     pub async fn start(&self, serve: impl FnOnce(NodeBuilder) -> NodeBuilder) -> Result<Node, ProgramError> {
         let already_started = || {
-            ProgramError::failed("a program starts one node")
+            ProgramError::failed("a program can start only one node")
                 .hint("serve all services in one call of `Program::start`")
         };
         if self.0.started.initialized() {

@@ -74,6 +74,7 @@ impl Reloader {
             let value = value.as_deref().unwrap_or("its default");
             changes.extend(match key {
                 "authorize" => None,
+                // `OF_A_NODE` is the default log filter of a node.
                 "log" if self.logs.set(args.log.as_deref().unwrap_or(OF_A_NODE)) => {
                     Some(format!("the log shows {value} now"))
                 }

@@ -42,7 +42,7 @@ pub(super) async fn keep_notified(node: &Node) -> Infallible {
         if health::is_alive(&node.tree()) {
             notify(State::Alive);
         } else {
-            tracing::error!(target: "qmesh::run", "the node does not work, so the watchdog is not notified");
+            tracing::error!(target: "qmesh::run", "the node is unhealthy, so the watchdog is not notified");
         }
     }
 }

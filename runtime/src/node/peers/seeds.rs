@@ -92,13 +92,15 @@ impl NodeInner {
     /// Returns the interval between dial rounds that look for the other side of a partition. In a large mesh
     /// the members share this work, because one successful dial is enough.
     pub(super) fn round_interval(&self) -> Duration {
-        let share = u32::try_from(self.snapshot().nodes().len() / MEMBERS_PER_ROUND).unwrap_or(u32::MAX);
-        self.config().seed_interval.saturating_mul(share.max(1))
+        let interval_factor =
+            u32::try_from(self.snapshot().nodes().len() / MEMBERS_PER_ROUND).unwrap_or(u32::MAX);
+        self.config().seed_interval.saturating_mul(interval_factor.max(1))
     }
 }
 
-/// Returns the addresses of a source that this node can send to. If there are none, returns the unreachable
-/// addresses, so that dialling them reports the reason. Literal addresses are always returned.
+/// Returns the addresses of a seed source that this node's sockets can send to. If there are none, returns
+/// the source's other addresses, so that dialling them reports the reason. Literal addresses are always
+/// returned.
 async fn resolve(node: &NodeInner, source: &SeedSource) -> Result<Vec<Address>, DialFailure> {
     let failed = |why: String| DialFailure { why: events::why(why), kind: DialFailureKind::Other };
     let found = source.resolve().await.map_err(|error| failed(error.to_string()))?;
@@ -297,7 +299,8 @@ async fn contact(
         }
         _ => {}
     }
-    // Do not dial the address of a known member, because that member's connection already does.
+    // Do not dial the address of a known member, because the connection loop for that member already dials
+    // it.
     let snapshot = node.snapshot();
     let announced = snapshot.nodes().find(|record| record.addresses.contains(address));
     if let Some(record) = announced

@@ -83,8 +83,9 @@ pub(super) fn issuers(mesh_reports: &MeshReports) -> Vec<Finding> {
         if let Some(end) = about.issues_until.filter(|end| *end > 0 && *end < about.authority_expires) {
             let subject = format!("the authority with which {node} issues certificates");
             let advice = format!(
-                "certificates that it issues expire with it: run a node with the mesh's own authority for an hour or two, which \
-                 extends it, or create a new one there: qmesh ca delegate {node}"
+                "certificates that this authority issues expire with it: to extend it, run a node with the \
+                 mesh's root authority for an hour or two, or create a new one on that node's host: \
+                 qmesh ca delegate {node}"
             );
             let expiry = Expiry { about: node, now, end, days: ISSUER_DAYS };
             found.extend(expiry.finding("issuer", &subject, &advice));

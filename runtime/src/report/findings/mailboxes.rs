@@ -41,6 +41,7 @@ struct MailboxRow {
     stuck: u64,
     /// The number of dead letters that represent corrupt rows of the store.
     damaged: u64,
+    /// Whether the mailbox's stored settings are corrupt.
     has_lost_settings: bool,
     /// The reason, if the mailbox has rejected a message because it is full.
     full: Option<String>,
@@ -84,7 +85,7 @@ fn mailbox_findings(
             format!("import a backup, or set them again with `qmesh mailbox set {name} --as {owner}`");
         found.push(warning("mailbox_damaged", name, what, advice));
     } else if *damaged > 0 {
-        let what = format!("the store has damaged {} of {name}", count(*damaged, "row"));
+        let what = format!("the store has {} of {name}", count(*damaged, "damaged row"));
         let advice = format!(
             "check the disk, and import a backup; or `qmesh mailbox dead {name} --as {owner}` shows what is left, and \
              `qmesh mailbox purge {name}.dead --as {owner}` deletes it with the other dead letters"
@@ -146,8 +147,8 @@ fn store_mismatch(reports: &[MailboxReport]) -> Option<Finding> {
         let other = sharing.find(|report| report.store.is_some() && report.store != first.store)?;
         (&other.node, format!("{} and {} keep mailboxes in different databases", first.node, other.node))
     };
-    let advice =
-        "stop one of the two nodes; all nodes that serve mailboxes need files, or all the same database";
+    let advice = "stop one of the two nodes; the nodes that serve mailboxes must all use files, \
+                  or all use the same database";
     Some(warning(
         "mailbox_stores_differ",
         node,

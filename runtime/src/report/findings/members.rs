@@ -24,6 +24,7 @@ pub(super) fn silent(mesh_reports: &MeshReports) -> Vec<Finding> {
 
 /// Finds dead nodes that are not listed as live by any node.
 pub(super) fn gone(mesh_reports: &MeshReports) -> Vec<Finding> {
+    // `knows` lists the live nodes in each node's directory.
     let live: BTreeSet<_> = mesh_reports.by_node.values().flat_map(|about| &about.knows).collect();
     let mut dead: BTreeMap<&str, &NodeInfo> = BTreeMap::new();
     for about in mesh_reports.by_node.values().filter(|about| about.reason_shut_out().is_none()) {
@@ -135,7 +136,7 @@ pub(super) fn directories(mesh_reports: &MeshReports) -> Vec<Finding> {
         if !unaware.is_empty() && !mesh_reports.is_draining(name) {
             let by: Vec<_> = unaware.iter().map(|about| about.node.as_str()).collect();
             let what =
-                format!("{name} is missing in the directory of {}; other nodes know it", by.join(", "));
+                format!("{name} is missing from the directory of {}; other nodes know it", by.join(", "));
             let advice = "if this lasts, the mesh is split: check sessions and seeds";
             found.push(warning("split", name, what, advice));
         }

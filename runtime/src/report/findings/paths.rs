@@ -8,12 +8,14 @@ use crate::report::UnreachableInfo;
 /// Maximum addresses listed in a finding.
 const DIALLED_MAX: usize = 4;
 /// The advice for two live nodes that cannot reach each other.
-const NO_PATH: &str = "nothing comes back: check that it runs, that UDP or TCP passes both ways, and what it \
-                       advertises; or start a node that both sides reach with --relay";
+const NO_PATH: &str = "nothing comes back: check that the node runs, that UDP or TCP passes both ways, \
+                       and which address it advertises; or start a node that both sides reach with --relay";
 
 /// Finds live nodes that do not respond to pings. Skips a node if dialling it has also failed, because
 /// [`unreachable()`] reports such a node together with the reason.
 pub(super) fn unresponsive(mesh_reports: &MeshReports) -> Vec<Finding> {
+    // For each unresponsive node, the nodes that pinged it. Nodes that are excluded from the mesh ("shut
+    // out") have a finding of their own.
     let mut targets: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for (node, about) in mesh_reports.by_node.iter().filter(|(_, about)| about.reason_shut_out().is_none()) {
         for peer in &about.unresponsive {
@@ -88,7 +90,8 @@ pub(super) fn unreachable(mesh_reports: &MeshReports) -> Vec<Finding> {
         let advice = if *silent && peer.is_some() {
             NO_PATH
         } else if *silent {
-            "nothing comes back: check that it runs, that UDP passes to that address, and what it advertises"
+            "nothing comes back: check that the seed runs, that UDP passes to that address, and which \
+             address the seed advertises"
         } else if refused.unwrap_or(true) {
             "a node answers there: fix the reason above, for example a certificate or a version"
         } else {

@@ -23,7 +23,8 @@ pub(super) fn find(mesh_reports: &MeshReports) -> Vec<Finding> {
         }
         let Some(lists) = &about.revocations else {
             if !newest.is_empty() {
-                let what = format!("{node} accepts revoked certificates: its version does not know them");
+                let what =
+                    format!("{node} accepts revoked certificates: its version does not support revocation");
                 found.push(warning("revocations", node, what, "update qmesh on that node"));
             }
             continue;

@@ -74,8 +74,8 @@ pub(super) fn unsaved(mesh_reports: &MeshReports) -> Vec<Finding> {
             "{} {entities} of {service} on {node} could not be saved: {}",
             unsaved.count, unsaved.why
         );
-        let advice = "repair the store where they save their state: they keep it and try again, \
-                      but it is lost if the node stops, or after 5 min if another node needs them";
+        let advice = "repair their store: the entities keep their state in memory and try again, \
+                      but the state is lost if the node stops, or after 5 min if another node needs them";
         warning("unsaved", format!("{service} on {node}"), what, advice)
     };
     all.map(finding).collect()

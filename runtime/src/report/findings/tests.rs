@@ -228,7 +228,7 @@ fn a_one_sided_session_indicates_a_one_way_partition() {
 fn directories_that_differ_are_reported() {
     let split = mesh_reports(|all| all.get_mut("hall").unwrap()["knows"] = json!(["cellar", "hall"]));
     let found = check(&split, &[("split", false, "attic")]);
-    assert_eq!(found[0].what, "attic is missing in the directory of hall; other nodes know it");
+    assert_eq!(found[0].what, "attic is missing from the directory of hall; other nodes know it");
 }
 
 #[test]

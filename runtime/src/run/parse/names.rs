@@ -31,7 +31,9 @@ pub fn to_node_name(typed: &str) -> Result<String, String> {
         typed.trim().chars().map(|c| if legal(c) { c.to_ascii_lowercase() } else { '-' }).collect();
     let name = name.trim_start_matches(|c: char| !c.is_ascii_alphanumeric());
     if name.is_empty() {
-        return Err("a name has 1 to 63 of a-z, 0-9, `-`, `_` and `.`, for example lobby-1".to_owned());
+        return Err(
+            "a name has 1 to 63 characters of a-z, 0-9, `-`, `_` and `.`, for example lobby-1".to_owned()
+        );
     }
     if name.len() <= NODE_CHARS_MAX {
         return Ok(name.to_owned());
@@ -49,7 +51,10 @@ impl Name {
     /// Fails if the string has no valid character, or contains a `/`, as in `client/ops`.
     pub fn parse(typed: &str) -> Result<Self, String> {
         if let Some((_, name)) = typed.rsplit_once('/') {
-            return Err(format!("a name has no `/`: write the name alone, for example {}", example(name)));
+            return Err(format!(
+                "a name cannot contain `/`: write the name alone, for example {}",
+                example(name)
+            ));
         }
         let name = to_node_name(typed)?;
         let typed = (name != typed).then(|| typed.to_owned());
