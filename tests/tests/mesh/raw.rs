@@ -406,7 +406,7 @@ async fn a_raw_service_reports_outcomes_and_changes_and_obeys_policies() {
         let shop = client(node, "tests.Shop", Codec::Json);
         let mut changes = node.changes("tests.Shop").await.unwrap();
         value(shop.call(request("about", "{}")).await);
-        assert!(timeout(secs(1), changes.recv()).await.is_err(), "a method that reads changes nothing");
+        assert!(timeout(secs(1), changes.recv()).await.is_err(), "a read-only method reports no change");
         let gone = service_error(shop.call(request("buy", "{}")).await);
         assert_eq!(
             (gone.text.as_str(), gone.code, gone.metadata),
@@ -452,8 +452,8 @@ fn invalid_descriptions_are_rejected_and_equal_ones_are_stored_once() {
         let wrong = changed(&|all| all.methods[0].signature = signature.to_owned());
         assert_eq!(wrong, Err(RawServerError::Signature("about".to_owned())), "{signature}");
     }
-    // Three distinct signatures of 1 MiB fit within the process-wide limit, and leave capacity for the other
-    // tests.
+    // The process stores each distinct description once, within a process-wide memory limit. Three distinct
+    // signatures of 1 MiB fit within that limit, and leave capacity for the other tests.
     let large = |letter: &str| {
         changed(&|all| all.methods[0].signature = format!("about() -> {}", letter.repeat(1 << 20)))
     };

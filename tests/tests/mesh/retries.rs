@@ -106,7 +106,7 @@ async fn a_call_of_unknown_outcome_is_retried_only_if_idempotent() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_that_was_not_executed_is_repeated_elsewhere_for_any_method() {
+async fn a_call_that_was_not_executed_is_retried_elsewhere_for_any_method() {
     let mesh = TestMesh::new();
     let narrow = mesh.node("node-0").serve(work::server().queue(1)).start().await.unwrap();
     let wide = mesh.node("wide").serve(work::server()).start().await.unwrap();
@@ -131,7 +131,7 @@ async fn a_call_that_was_not_executed_is_repeated_elsewhere_for_any_method() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_budget_bounds_the_retries() {
+async fn a_budget_limits_the_retries() {
     let mesh = TestMesh::new();
     let bad = RiskyService { panics: true, ..RiskyService::default() };
     let mut config = Config::local();

@@ -43,7 +43,7 @@ fn names(node: &Node) -> Vec<String> {
 
 /// Waits until the directory of each node has exactly these nodes.
 async fn wait_for_members(nodes: &[&Node], wanted: &[&str], limit: Duration) {
-    let what = format!("all know {wanted:?}");
+    let what = format!("all directories list {wanted:?}");
     watch::within(limit, &what, || nodes.iter().all(|node| names(node) == wanted)).await;
 }
 

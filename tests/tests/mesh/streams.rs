@@ -249,7 +249,7 @@ async fn a_sender_is_notified_when_the_receiver_is_dropped() {
         let download = client.double(uploaded, 2).await.unwrap();
         drop(download);
         let until_closed = async { while upload.send(1).await.is_ok() {} };
-        timeout(secs(5), until_closed).await.expect("the service's mapping has ended");
+        timeout(secs(5), until_closed).await.expect("the service stops reading the upload");
     }
     TestMesh::shut_down(nodes).await;
 }

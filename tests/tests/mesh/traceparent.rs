@@ -77,7 +77,7 @@ async fn all_calls_of_a_request_belong_to_its_trace() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_bad_header_begins_a_new_trace() {
+async fn a_bad_header_starts_a_new_trace() {
     let mesh = TestMesh::new();
     let [host, gateway] = mesh.host_and_guest(|host| host.serve(BehindServer::new(|| Service))).await;
     let behind = gateway.client::<BehindClient>();

@@ -246,7 +246,7 @@ async fn baggage_of_the_size_that_w3c_requires_is_propagated() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_repeated_call_has_a_span_for_each_attempt() {
+async fn a_retried_call_has_a_span_for_each_attempt() {
     expect_panics();
     let mesh = TestMesh::new();
     let (mut spans, [below, far, caller]) = three_nodes(&mesh, Sampling::Always).await;

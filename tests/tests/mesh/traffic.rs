@@ -96,7 +96,8 @@ async fn three_nodes(mesh: &TestMesh) -> [Node; 3] {
     nodes
 }
 
-/// For each method: the number of finished calls, their failures, and the number in flight.
+/// For each method: the number of finished calls, their failures, and the number in flight. The key has the
+/// form `calling service>called service/method@node`.
 fn counts_by_method(flows: &[Flow]) -> BTreeMap<String, (u64, BTreeMap<String, u64>, u64)> {
     let counts_by_method = flows.iter().map(|flow| {
         let Flow { from, node, service, method, calls, failed, in_flight, .. } = flow.clone();
@@ -327,6 +328,7 @@ async fn two_services_that_wait_for_each_other_are_found() {
     shut_down(&nodes).await;
 }
 
+/// A request for the tap of `tests.Back`. A tap lists the individual calls that a node has finished.
 fn tap_request(after: u64, max: u32, payload: bool, wait: Duration) -> TapRequest {
     TapRequest { service: "tests.Back".to_owned(), after, max, payload, wait }
 }

@@ -332,7 +332,7 @@ async fn a_byte_vector_of_three_mebibytes_fits_into_a_message() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_by_name_keeps_all_digits_and_takes_the_method_in_either_spelling() {
+async fn a_call_by_name_keeps_all_digits_and_accepts_either_spelling_of_the_method() {
     let mesh = TestMesh::new();
     let nodes = two_nodes(&mesh).await;
     for node in &nodes {

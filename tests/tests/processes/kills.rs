@@ -38,8 +38,11 @@ impl Server {
         let client = client.listen(over.address(data_dir.path(), "client").parse()?).start().await?;
         watch::endpoints(&client, "tests.Shapes", 1).await;
         watch::session_settled(&client, "server").await;
-        let session =
-            client.nodes().into_iter().find(|node| node.name == "server").context("the server is known")?;
+        let session = client
+            .nodes()
+            .into_iter()
+            .find(|node| node.name == "server")
+            .context("the server is not in the directory")?;
         assert_eq!(session.path, Some(format!("{over:?}").to_lowercase()));
         let shapes = client.client();
         Ok(Self { process, client, shapes, _data_dir: data_dir })
@@ -54,7 +57,7 @@ impl Server {
         let (took, paused) = (killed_at.elapsed(), stalls.total());
         assert!(
             took < OUTCOME_MAX + paused,
-            "{what}: known after {took:?}, of which the machine paused for {paused:?}"
+            "{what}: the outcome was reported after {took:?}, of which the machine paused for {paused:?}"
         );
 
         // After the kill, a new call must fail as not sent.
@@ -96,7 +99,8 @@ async fn kill_during_unary(over: Over) -> Result<()> {
     Ok(())
 }
 
-/// Sends until the server's credit is exhausted. The send that then blocks must fail as not sent.
+/// Sends until the flow-control credit that the server granted is exhausted. The send that then blocks must
+/// fail as not sent.
 async fn kill_during_one_way(over: Over) -> Result<()> {
     let server = Server::start(over).await?;
     let shapes = server.shapes.clone();
@@ -191,11 +195,11 @@ async fn kill_monitored(over: Over) -> Result<()> {
     let (stalls, killed_at) = (Stalls::watch(), Instant::now());
     server.process.kill().await;
     for monitor in [instance, service] {
-        let ended = timeout(secs(30), monitor).await.context("the termination is reported")?;
+        let ended = timeout(secs(30), monitor).await.context("the termination was not reported")?;
         assert_eq!((&ended.why, ended.certainty), (&EndReason::Silent, Certainty::Presumed), "{ended}");
     }
     let took = killed_at.elapsed();
-    assert!(took < DETECTION_MAX + stalls.total(), "known after {took:?}");
+    assert!(took < DETECTION_MAX + stalls.total(), "the termination was reported after {took:?}");
     server.client.shutdown().await;
     Ok(())
 }
@@ -216,24 +220,26 @@ async fn kill_caller(
     let server = server.serve(shapes::server(witness.clone())).start().await?;
     let caller = Process::call(BINARY, data_dir.path(), "caller", shape, over).await?;
     let begun = timeout(secs(20), witness.until(has_started)).await;
-    begun.with_context(|| format!("{shape} does not begin: {:?}", witness.events()))?;
+    begun.with_context(|| format!("{shape} did not start: {:?}", witness.events()))?;
     tokio::time::sleep(millis(200)).await;
 
     let (stalls, killed_at) = (Stalls::watch(), Instant::now());
     caller.kill().await;
     let known = timeout(secs(20), witness.until(has_ended)).await;
-    known.with_context(|| format!("{shape}: {:?} is all that is known", last_events(&witness)))?;
+    known.with_context(|| {
+        format!("{shape}: the handlers did not notice the kill; last events: {:?}", last_events(&witness))
+    })?;
     let (took, paused) = (killed_at.elapsed(), stalls.total());
     assert!(
         took < OUTCOME_MAX + paused,
-        "{shape}: known after {took:?}, of which the machine paused for {paused:?}"
+        "{shape}: the handlers noticed the kill after {took:?}, of which the machine paused for {paused:?}"
     );
     // Give any remaining events time to reach the handlers.
     tokio::time::sleep(millis(200)).await;
     // Drop the server without a drain, because one-way sends may remain in its queue.
     drop(server);
     let events = witness.events();
-    assert!(!events.contains(&HandlerEvent::UploadFinished), "{shape}: a cut stream looks complete");
+    assert!(!events.contains(&HandlerEvent::UploadFinished), "{shape}: an aborted stream looks complete");
     Ok(events)
 }
 

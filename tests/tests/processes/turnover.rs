@@ -33,8 +33,8 @@ struct Fixture {
 struct Removal {
     /// How long the node stayed in the directory.
     after: Duration,
-    /// The number of retries until the node could no longer be picked. A dead node does not respond, so each
-    /// pick is a failed attempt and causes a retry.
+    /// The client's total number of retries at the moment when the node could no longer be picked. A dead
+    /// node does not respond, so any later pick would be a failed attempt and would increase that number.
     retries: u64,
 }
 
@@ -70,7 +70,8 @@ impl Fixture {
             let killed_at = Instant::now();
             victim.kill().await;
             let gone = timeout(secs(10), self.wait_for_removal(name, &stalls)).await;
-            let Removal { after, retries } = gone.with_context(|| format!("{name} stays for ten seconds"))?;
+            let Removal { after, retries } =
+                gone.with_context(|| format!("{name} was not removed within ten seconds"))?;
             let paused = stalls.total();
             assert!(
                 after < secs(2) + paused,
@@ -99,7 +100,8 @@ impl Fixture {
     async fn wait_for_removal(&self, name: &str, stalls: &Stalls) -> Removal {
         let killed_at = Instant::now();
         let mut known_at = killed_at;
-        // The time of the first poll that found no session, and the machine's pauses until then.
+        // `disconnected` holds the time of the first poll that found no session, and the machine's pauses
+        // until then.
         let (mut disconnected, mut retries) = (None, None);
         loop {
             let is_known = self.client.nodes().iter().any(|node| node.name == name);
@@ -111,8 +113,8 @@ impl Fixture {
             } else {
                 let (ended_at, paused_before) =
                     *disconnected.get_or_insert_with(|| (Instant::now(), stalls.total()));
-                // The delay must have passed in two consecutive polls, because `stalls` may detect a pause
-                // later than this loop does.
+                // `PICK_DELAY_MAX` must have passed in two consecutive polls, because `stalls` may detect a
+                // pause later than this loop does.
                 match retries {
                     _ if ended_at.elapsed() < PICK_DELAY_MAX + (stalls.total() - paused_before) => {
                         retries = None

@@ -2,7 +2,8 @@
 //!
 //! - `address`: address parsing
 //! - `dialer`, `listener`: the client and server sides
-//! - `tcp`, `websocket`, `child`, `stdio`: byte streams and messages, which carry qtalk's qmux
+//! - `tcp`, `websocket`, `child`, `stdio`: byte streams and messages, which carry qmux, qtalk's protocol for
+//!   multiplexing channels
 //! - `quic`: qtalk's binding to QUIC, whose streams are the channels
 
 mod address;

@@ -16,7 +16,7 @@ fn rules(callers: &str) -> String {
 }
 
 #[tokio::test]
-async fn sighup_applies_changed_rules_and_says_what_needs_a_restart() {
+async fn sighup_applies_changed_rules_and_reports_settings_that_need_a_restart() {
     // A `Host` is a temporary directory with this settings file, in which the programs run.
     let host = Host::new("name = \"w\"\nauthorize = \"rules.toml\"\n");
     host.write("rules.toml", rules("node/first"));

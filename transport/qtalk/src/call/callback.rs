@@ -1,4 +1,5 @@
-//! Functions passed as values: `{"$fnptr": id}`, where the id is a selector served by the sender.
+//! Functions passed as values: `{"$fnptr": id}`. The id is a selector (the name by which a call addresses a
+//! function) that the sender serves.
 
 use std::sync::{Arc, Weak};
 

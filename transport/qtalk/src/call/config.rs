@@ -30,8 +30,8 @@ pub struct PeerConfig {
     pub calls_max: usize,
     /// Timeout for receiving the header and the first argument frame of a call. Default: 30 s.
     pub request_timeout: Duration,
-    /// Timeout for writing a response to a slow caller. Frames after `Continue` have no timeout. Default: 30
-    /// s.
+    /// Timeout for writing a response to a slow caller. It does not apply to the frames of a stream, which
+    /// follow a response that sets `Continue`. Default: 30 s.
     pub answer_timeout: Duration,
 }
 

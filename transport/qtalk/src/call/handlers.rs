@@ -1,4 +1,4 @@
-//! Routes incoming calls to handlers by selector.
+//! Routes incoming calls to handlers by selector, which is qtalk's name of the called function.
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
 
@@ -74,7 +74,7 @@ impl Handlers {
 
     fn add(mut self, pattern: &str, handler: Handler) -> Self {
         let replaced = Arc::make_mut(&mut self.0).insert(clean_selector(pattern), handler);
-        assert!(replaced.is_none(), "the pattern `{pattern}` has a handler already");
+        assert!(replaced.is_none(), "the pattern `{pattern}` already has a handler");
         self
     }
 }

@@ -30,7 +30,7 @@ pub(super) struct CallHeader<Text = String> {
 
 /// The first frame from the responder. JavaScript omits keys that have no value.
 #[derive(Debug, Deserialize, PartialEq)]
-#[serde(expecting = "the header of an answer")]
+#[serde(expecting = "the header of a response")]
 pub(super) struct ResponseHeader {
     #[serde(rename = "Error", alias = "E")]
     pub(super) error: Option<String>,

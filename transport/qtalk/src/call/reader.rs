@@ -18,8 +18,8 @@ use super::{
 };
 use crate::{ChannelError, ChannelReader, Codec};
 
-/// Receives the frames of a call. After `Continue` it can also read raw bytes, including through
-/// [`AsyncRead`].
+/// Receives the frames of a call. After a response that sets `Continue`, which keeps the channel open, it can
+/// also read raw bytes, including through [`AsyncRead`].
 ///
 /// The channel closes when this half and the [`FrameWriter`](super::FrameWriter) are dropped. All methods are
 /// cancel safe.

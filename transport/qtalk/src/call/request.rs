@@ -52,14 +52,14 @@ impl Request {
     /// [`CallError::Remote`] or [`CallError::Unknown`].
     pub async fn reply(self) -> Result<Reply, CallError> {
         let Self { mut reader, writer } = self;
-        let header = reader.require("the answer", usize::MAX).await.map_err(CallError::Unknown)?;
+        let header = reader.require("the response", usize::MAX).await.map_err(CallError::Unknown)?;
         let header = reader.codec().decode(&header).map_err(|why| CallError::Unknown(why.into()))?;
         let ResponseHeader { error, continues } = header;
         if let Some(text) = error {
             return Err(CallError::Remote(text));
         }
         let value =
-            reader.require("the value of the answer", usize::MAX).await.map_err(CallError::Unknown)?;
+            reader.require("the value of the response", usize::MAX).await.map_err(CallError::Unknown)?;
         Ok(Reply { value, continues: continues == Some(true), reader, writer })
     }
 

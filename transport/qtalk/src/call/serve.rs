@@ -94,10 +94,10 @@ async fn run(peer: &Peer, channel: Channel, dialect: &mut Dialect) -> Option<Fai
     match (returned_writer.await, error) {
         (Ok(writer), Some(text)) => Some(Failure { writer, text, rest: None }),
         (Ok(writer), None) => {
-            Some(Failure { writer, text: "the function ended without an answer".to_owned(), rest: None })
+            Some(Failure { writer, text: "the function ended without a response".to_owned(), rest: None })
         }
         (Err(_), Some(why)) => {
-            tracing::debug!(why, "a handler failed after it began to answer");
+            tracing::debug!(why, "a handler failed after it started to respond");
             None
         }
         (Err(_), None) => None,

@@ -14,8 +14,8 @@ use tokio::io::AsyncWrite;
 use super::{FrameError, frame};
 use crate::{ChannelWriter, Codec};
 
-/// Sends the frames of a call. After `Continue` it can also write raw bytes, including through
-/// [`AsyncWrite`].
+/// Sends the frames of a call. After a response that sets `Continue`, which keeps the channel open, it can
+/// also write raw bytes, including through [`AsyncWrite`].
 ///
 /// Dropping it closes this direction. The channel closes once the [`FrameReader`](super::FrameReader) is
 /// dropped too. If a send is cancelled, its frame is still sent in full before the next one.

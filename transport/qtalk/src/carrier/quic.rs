@@ -51,6 +51,7 @@ struct SessionState {
 }
 
 pub(super) fn bind(address: SocketAddr, config: &Config) -> io::Result<QuicPort> {
+    // `bind_lasting` binds a port for long-lived connections, on which both sides open streams.
     QuicPort::bind_lasting(address, PROTOCOL, streams_max(config))
 }
 

@@ -1,4 +1,5 @@
-//! qtalk's qmux over WebSocket: each qmux message is one binary WebSocket message.
+//! qmux, qtalk's protocol for multiplexing channels, over WebSocket. Each qmux message is one binary
+//! WebSocket message.
 
 use std::{future::ready, io, sync::Arc};
 
@@ -78,7 +79,7 @@ fn session(socket: WebSocket, config: Config) -> Session {
             WebSocketMessage::Binary(bytes) => Ok(Some(bytes)),
             WebSocketMessage::Text(_) => Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                "the peer sent text; qtalk has binary messages",
+                "the peer sent text; qtalk accepts only binary messages",
             )),
             WebSocketMessage::Ping(_) | WebSocketMessage::Pong(_) | WebSocketMessage::Close { .. } => {
                 Ok(None)
@@ -111,5 +112,5 @@ fn check_origin(headers: &HeaderMap) -> Result<(), String> {
     if is_this_port || origin.host().is_some_and(is_loopback) {
         return Ok(());
     }
-    Err("only pages of this host may use this port".to_owned())
+    Err("only web pages served from this host may use this port".to_owned())
 }

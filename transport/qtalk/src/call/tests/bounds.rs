@@ -194,9 +194,9 @@ async fn a_rejected_frame_is_drained_until_a_timeout() {
 async fn a_malformed_response_leaves_the_outcome_unknown() {
     let (session, caller) = session_and_peer(PeerConfig::default(), Handlers::new());
     for (response, why) in [
-        (vec![], "the channel ended before the answer"),
+        (vec![], "the channel ended before the response"),
         (framed(b"{}"), "the channel ended before the value"),
-        (framed(b"null"), "expected the header of an answer"),
+        (framed(b"null"), "expected the header of a response"),
         ([framed(b"{}"), vec![0xff; 4]].concat(), "longer than the limit"),
         ([framed(b"{}"), framed(b"7")].concat(), "expected a string"),
     ] {

@@ -43,7 +43,7 @@ async fn handler_failures_become_remote_errors_and_the_session_survives() {
     for (selector, arguments, text) in [
         ("Panic", "null", "panic: at 7"),
         ("PanicAtOnce", "null", "panic: at once"),
-        ("Forget", "null", "the function ended without an answer"),
+        ("Forget", "null", "the function ended without a response"),
         ("Fail", "null", ""),
         ("NoJson", "[]", "key must be a string"),
         ("svc.Upper", r#"["a", "b"]"#, "fn: expected 1 params, got 2"),
@@ -194,7 +194,7 @@ async fn dropping_a_call_cancels_the_remote_function() {
 }
 
 #[tokio::test]
-async fn an_error_says_whether_the_function_may_have_run() {
+async fn an_error_indicates_whether_the_function_may_have_run() {
     let (handlers, mut starts) = never_returning_handler();
     let (caller, responder) = peers(PeerConfig::default(), handlers);
     let no_json = std::collections::BTreeMap::from([([1], 1)]);

@@ -33,7 +33,8 @@ struct Stream {
 #[derive(Debug)]
 pub(crate) struct Reader {
     stream: Arc<Stream>,
-    /// Whether the opener's first byte is still to be skipped.
+    /// Whether the stream's first byte has yet to be skipped. The side that opens a stream writes that byte,
+    /// which carries no data.
     awaits_first_byte: bool,
 }
 
