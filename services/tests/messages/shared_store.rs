@@ -83,7 +83,7 @@ async fn an_instance_on_a_different_postgres_database_serves_nothing_until_the_l
     sleep(secs(3)).await;
     assert!(bob.node.client::<MailboxClient>().at("south").report().await.unwrap().has_lost_store);
     south.shutdown().await;
-    // `forget` accepts the loss of the node's previous store.
+    // With `forget`, the operator accepts the loss of the node's previous store.
     bob.node.client::<MailboxClient>().at("post").forget("post").await.unwrap();
     bob.send(&["2"]).await;
 }

@@ -124,7 +124,7 @@ async fn the_clock_ticks_until_its_node_drains() {
     tokio::time::sleep(Duration::from_secs(1)).await;
     let (endless, counted, ()) = tokio::join!(endless.collect(), counted.collect(), lobby.shutdown());
     assert!((10..13).contains(&endless.unwrap().len()), "the endless stream completes at the drain");
-    assert_eq!(counted.unwrap().len(), 30, "the counted stream delivers all ticks");
+    assert_eq!(counted.unwrap().len(), 30, "the stream with a fixed count delivers all ticks");
 }
 
 #[tokio::test(start_paused = true)]

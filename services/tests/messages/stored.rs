@@ -13,7 +13,8 @@ use crate::scene::{Scene, secs, text};
 
 const FOREVER: Duration = Duration::from_secs(1000 * 365 * 24 * 60 * 60);
 
-/// A payload whose last bytes (its tail) the embedded store keeps in a shared block, from format 3 onwards.
+/// A payload whose last bytes (its tail) the embedded store packs into a block together with other rows, from
+/// format 3 onwards.
 fn payload_with_tail() -> Vec<u8> {
     (0..251).cycle().take(16 << 10).collect()
 }
@@ -156,6 +157,6 @@ async fn a_clock_that_jumps_loses_and_reorders_nothing() {
     assert_eq!(
         peek("node-1.dead").await,
         ["2", "3"],
-        "the messages expired by the new clock, and became dead letters"
+        "the clock jump expired the messages, which became dead letters"
     );
 }

@@ -65,8 +65,8 @@ impl World {
     /// node calls itself.
     #[must_use]
     pub fn new(remote: bool, configure: impl FnOnce(MeshBuilder) -> MeshBuilder) -> Self {
-        // The nodes retain one trace per second. The first call uses that budget, and since virtual time
-        // stands still, no other trace is retained.
+        // The nodes retain one trace per second. The first call uses up that allowance, and since virtual
+        // time stands still, no other trace is retained.
         Self::retaining_traces(1, remote, configure)
     }
 

@@ -67,7 +67,7 @@ pub struct Loopback {
 }
 
 impl Loopback {
-    /// Starts one server and its caller, and warms them up with `path`.
+    /// Starts one server and its caller, and warms them up by running `path`, the code to be measured.
     #[must_use]
     pub fn warmed_by(path: fn(&Self, u64)) -> Self {
         Self::with_servers(1, path)

@@ -100,7 +100,7 @@ impl TestService for Interop {
     }
 
     async fn unimplemented_call(&self, _: &Context, _: Empty) -> Result<Empty, Status> {
-        Err(Status::new(Code::Unimplemented, "the tests ask that this method is not implemented"))
+        Err(Status::new(Code::Unimplemented, "the interop tests require this method to be unimplemented"))
     }
 }
 

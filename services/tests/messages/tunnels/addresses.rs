@@ -1,4 +1,4 @@
-//! Passing the client's identity to the server, and other kinds of addresses.
+//! The PROXY protocol header, which passes the client's identity to the server, and addresses other than TCP.
 
 use std::io::ErrorKind;
 
@@ -24,7 +24,7 @@ async fn the_proxy_header_has_the_clients_address_and_identity() {
         loop {
             let (mut stream, _) = server.accept().await.unwrap();
             stream.read_exact(&mut header).await.unwrap();
-            // Skip health checks, which are marked in the header.
+            // Skip health checks. Their header has the command LOCAL instead of PROXY (0x21).
             if header[12] == 0x21 {
                 return stream;
             }

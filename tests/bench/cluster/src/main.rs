@@ -77,7 +77,8 @@ fn group(number: usize) -> String {
     format!("bench-{number}")
 }
 
-/// Returns a port that was free a moment ago. A node cannot bind port 0, since it does not report its port.
+/// Returns a port that was free a moment ago. A ractor node cannot use port 0, since it does not report the
+/// port that it gets.
 fn free_port() -> Result<u16> {
     Ok(TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port())
 }
@@ -116,11 +117,11 @@ impl Client for Caller {
         let mut pending_ack = None;
         for number in 1.. {
             let Some(message) = flow.next() else { break };
-            actor.send_message(Message::Tell(message.to_vec())).ok().context("the actor has ended")?;
+            actor.send_message(Message::Tell(message.to_vec())).ok().context("the actor has stopped")?;
             if number % MESSAGES_PER_ACK == 0 {
                 let (ack_sender, response) = oneshot();
                 let ack_request = Message::Echo(Vec::new(), ack_sender.into());
-                actor.send_message(ack_request).ok().context("the actor has ended")?;
+                actor.send_message(ack_request).ok().context("the actor has stopped")?;
                 if let Some(earlier) = pending_ack.replace(response) {
                     earlier.await.context("the actor did not answer")?;
                 }

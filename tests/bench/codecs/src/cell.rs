@@ -35,7 +35,11 @@ impl Cell {
     pub(crate) fn new(system: &'static System, message: &'static str, order: Order) -> Result<Self> {
         let mut encoded = Vec::new();
         (system.encode)(&order, &mut encoded)?;
-        ensure!((system.decode)(&encoded)? == order, "{} changes the {message} message", system.name);
+        ensure!(
+            (system.decode)(&encoded)? == order,
+            "a round trip through {} changes the {message} message",
+            system.name
+        );
         Ok(Self { system, message, order, encoded, encode_ns: Vec::new(), decode_ns: Vec::new() })
     }
 

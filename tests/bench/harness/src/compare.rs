@@ -39,7 +39,7 @@ pub(crate) struct Cell {
 /// Runs the comparison and shows the results.
 pub(crate) fn run(systems: &'static [Entry], options: &Compare) -> Result<()> {
     let mut contenders = contenders(systems, options)?;
-    ensure!(!contenders.is_empty(), "none of these systems can do any of these scenarios");
+    ensure!(!contenders.is_empty(), "none of these systems supports any of these scenarios");
     Builder::new_current_thread().enable_all().build()?.block_on(measure_rounds(&mut contenders, options));
     let cells: Vec<_> =
         contenders.iter().filter(|contender| !contender.failed).map(Contender::cell).collect();
@@ -88,7 +88,7 @@ fn chosen_scenarios(names: &[String]) -> Result<Vec<&'static Scenario>> {
     for name in names {
         let ids = || SCENARIOS.iter().map(|scenario| scenario.id).collect::<Vec<_>>().join(", ");
         let known = SCENARIOS.iter().any(|scenario| scenario.is_named(name));
-        ensure!(known, "no scenario {name}; there are {}", ids());
+        ensure!(known, "unknown scenario {name}; the scenarios are {}", ids());
     }
     let chosen = |scenario: &&Scenario| names.is_empty() || names.iter().any(|name| scenario.is_named(name));
     Ok(SCENARIOS.iter().filter(chosen).collect())
@@ -147,7 +147,8 @@ fn folder(options: &Compare) -> Result<PathBuf> {
         return Ok(folder.clone());
     }
     let program = env::current_exe()?;
-    let target = program.parent().and_then(Path::parent).context("the binary is in no target directory")?;
+    let target =
+        program.parent().and_then(Path::parent).context("the binary is not in a target directory")?;
     Ok(target.join("results"))
 }
 

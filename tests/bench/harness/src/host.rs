@@ -1,8 +1,9 @@
 //! The server process. It runs the server of one system and counts one-way messages.
 //!
-//! The process communicates with its driver over standard input and output, not over the measured connection.
-//! It prints [`Ready`] on one line and responds to each line of input with a [`Tally`], both as JSON. It
-//! exits when its input is closed, so that no server outlives its driver.
+//! The process communicates with its driver (the process that started it and generates the load) over
+//! standard input and output, not over the measured connection. It prints [`Ready`] on one line and responds
+//! to each line of input with a [`Tally`], both as JSON. It exits when its input is closed, so that no server
+//! outlives its driver.
 
 use std::{
     io::{self, BufRead, Write},

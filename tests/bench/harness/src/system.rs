@@ -167,7 +167,7 @@ pub(crate) fn find(systems: &'static [Entry], name: &str) -> Result<&'static Ent
     systems
         .iter()
         .find(|system| system.name == name)
-        .ok_or_else(|| anyhow!("no system {name}; there are {}", names()))
+        .ok_or_else(|| anyhow!("unknown system {name}; the systems are {}", names()))
 }
 
 fn unsupported<S: System + ?Sized>() -> anyhow::Error {

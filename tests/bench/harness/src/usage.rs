@@ -24,7 +24,7 @@ pub(crate) fn pin_to_one_core() -> Result<()> {
     let core = (0..CpuSet::count())
         .rev()
         .find(|core| allowed.is_set(*core) == Ok(true))
-        .context("this process may run on no core")?;
+        .context("this process is not allowed to run on any core")?;
     let mut only = CpuSet::new();
     only.set(core)?;
     Ok(sched_setaffinity(this, &only)?)

@@ -44,6 +44,6 @@ pub(crate) enum Output {
 fn seconds(text: &str) -> Result<Duration> {
     let seconds: f64 = text.parse()?;
     // The upper limit exists because a mailbox stores everything that is sent during a measurement.
-    ensure!((0.1..=30.0).contains(&seconds), "a measurement takes 0.1 to 30 seconds");
+    ensure!((0.1..=30.0).contains(&seconds), "a measurement must take 0.1 to 30 seconds");
     Ok(Duration::from_secs_f64(seconds))
 }

@@ -68,14 +68,17 @@ impl Child {
             .stdout(Stdio::piped())
             .kill_on_drop(true)
             .spawn()?;
-        let lines = BufReader::new(process.stdout.take().context("a child without output")?).lines();
-        let usage = Process::new(process.id().context("a child ended at once")?)?;
+        let lines =
+            BufReader::new(process.stdout.take().context("the child process has no standard output")?)
+                .lines();
+        let usage = Process::new(process.id().context("the child process exited immediately")?)?;
         Ok(Self { usage, lines, _process: process })
     }
 
     /// Receives the next message that the child sent with [`send_report`].
     pub(crate) async fn receive_report<T: DeserializeOwned>(&mut self) -> Result<T> {
-        let line = self.lines.next_line().await?.context("a child has ended; see its error above")?;
+        let line =
+            self.lines.next_line().await?.context("the child process has exited; see its error above")?;
         Ok(serde_json::from_str(&line)?)
     }
 }

@@ -51,14 +51,17 @@ pub(crate) fn run(args: &Args) -> Result<()> {
     }
     // Avoid the temporary directory: it is often in memory, where a sync is free.
     let program = env::current_exe()?;
-    let parent = args.folder.as_deref().or_else(|| program.parent()).context("name a --folder")?;
+    let parent =
+        args.folder.as_deref().or_else(|| program.parent()).context("specify a directory with --folder")?;
     let begin = Instant::now();
     for round in 1..=args.rounds.get() {
         for (load, cell) in &mut cells {
             let folder = tempfile::tempdir_in(parent)?;
             let trial = Trial { system: cell.system, time: args.secs, folder: folder.path() };
             let measured = block_on(async {
-                timeout(args.secs * 4 + TIMEOUT, load.measure(trial)).await.context("the cell hangs")?
+                timeout(args.secs * 4 + TIMEOUT, load.measure(trial))
+                    .await
+                    .context("the measurement timed out")?
             });
             // Sync the removal now, so that it does not slow down the next cell.
             drop(folder);
@@ -91,7 +94,10 @@ fn chosen(args: &Args) -> Result<Vec<(Load, Cell)>> {
     let (comparisons, systems): (Vec<_>, Vec<_>) = (args.only.iter().map(String::as_str))
         .partition(|name| cells.iter().any(|(_, cell)| cell.comparison == *name));
     for name in &systems {
-        ensure!(cells.iter().any(|(_, cell)| cell.system == *name), "`{name}` is no comparison or system");
+        ensure!(
+            cells.iter().any(|(_, cell)| cell.system == *name),
+            "`{name}` is neither a comparison nor a system"
+        );
     }
     cells.retain(|(_, cell)| {
         (comparisons.is_empty() || comparisons.contains(&cell.comparison))

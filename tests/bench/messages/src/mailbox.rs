@@ -129,7 +129,7 @@ async fn full_speed<S: System>(
         "{} receipts, but the server holds {stored} messages",
         warm_up_sent + sent
     );
-    ensure!(disk >= stored * bytes as u64, "{stored} messages cannot be in {disk} bytes of files");
+    ensure!(disk >= stored * bytes as u64, "{stored} messages cannot fit in {disk} bytes of files");
     Ok(Figures::from([
         (Figure::SyncedPerS, figures::per_second(sent, time)),
         (Figure::ServerCpuUs, figures::micros_each(sent, cpu)),
@@ -177,7 +177,7 @@ async fn paced(system: &impl System, bytes: usize, time: Duration) -> Result<Fig
             let header = Header::of(&payload, bytes)?;
             times_ns.extend(header.age_ns());
             let Ok(at) = missing.binary_search(&header.number) else {
-                bail!("message {} came twice", header.number)
+                bail!("message {} was delivered twice", header.number)
             };
             missing.remove(at);
             acks.spawn_local(ack);

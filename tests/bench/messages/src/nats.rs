@@ -26,7 +26,7 @@ pub(crate) async fn start(folder: &Path, settings: &str) -> Result<Server> {
 
 pub(crate) fn port(server: &Server) -> Result<u16> {
     let line = server.log.lines().find_map(|line| line.split_once("client connections on 127.0.0.1:"));
-    Ok(line.context("nats-server names no port")?.1.trim().parse()?)
+    Ok(line.context("nats-server did not log its port")?.1.trim().parse()?)
 }
 
 pub(crate) async fn connect(port: u16) -> Result<Client> {

@@ -30,7 +30,10 @@ fn address(port: u16) -> Address {
 }
 
 pub(crate) fn port(node: &Node) -> Result<u16> {
-    node.addresses().iter().find_map(|address| Some(address.host_and_port()?.1)).context("no socket")
+    node.addresses()
+        .iter()
+        .find_map(|address| Some(address.host_and_port()?.1))
+        .context("the node has no address with a port")
 }
 
 /// Waits until `node` knows at least `endpoints` endpoints of `service`, and all its sessions use the

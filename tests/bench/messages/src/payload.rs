@@ -40,7 +40,7 @@ pub(crate) fn size(bytes: usize) -> String {
 impl Header {
     /// Parses the header of a payload, and checks that the payload has the expected size.
     pub(crate) fn of(payload: &[u8], bytes: usize) -> Result<Self> {
-        ensure!(payload.len() == bytes, "a message of {bytes} bytes came with {}", payload.len());
+        ensure!(payload.len() == bytes, "expected a message of {bytes} bytes, got {}", payload.len());
         let word = |at: usize| u64::from_le_bytes(payload.as_chunks().0[at]);
         Ok(Self { sender: word(0), number: word(1), sent_ns: word(2) })
     }

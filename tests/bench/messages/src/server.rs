@@ -60,11 +60,11 @@ impl ServerProgram {
             .stderr(log)
             .kill_on_drop(true)
             .spawn()?;
-        let usage = Process::new(process.id().context("the server ended at once")?)?;
+        let usage = Process::new(process.id().context("the server exited immediately")?)?;
         loop {
             let has_ended = process.try_wait()?.is_some();
             let log = fs::read_to_string(&path)?;
-            ensure!(!has_ended, "{} has ended: {log}", self.name);
+            ensure!(!has_ended, "{} has exited: {log}", self.name);
             if log.contains(self.ready_text) {
                 return Ok(Server { usage, log, _process: process });
             }

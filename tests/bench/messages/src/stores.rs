@@ -82,7 +82,7 @@ fn run<S: Store>(folder: &Path, Load { batch, bytes }: Load, time: Duration) -> 
         store.commit(oldest.start + BACKLOG..oldest.end + BACKLOG, &sent, Bodies::Insert(&mut payload))?;
         store.commit(oldest.clone(), &leased, Bodies::Keep)?;
         for (number, body) in oldest.clone().zip(store.read(oldest.clone())?) {
-            ensure!(Header::of(&body, bytes)?.number == number, "message {number} has another body");
+            ensure!(Header::of(&body, bytes)?.number == number, "message {number} has the wrong body");
         }
         store.commit(oldest, &done, Bodies::Remove)?;
         first += batch;

@@ -1,4 +1,4 @@
-//! The comparison of topics: the loads, and the driver, which publishes.
+//! The comparison of topics: the loads, and the driver (the parent process), which publishes.
 
 mod nats;
 mod qmesh;
@@ -182,7 +182,7 @@ async fn collect_reports(child: &mut Child, process: usize, window: &Window) -> 
         match child.receive_report().await? {
             Report::Steps(steps) => window.advance(process, steps),
             Report::Done(tallies) => return Ok(tallies),
-            Report::Ready => bail!("the subscribers began twice"),
+            Report::Ready => bail!("the subscribers reported twice that they are ready"),
         }
     }
 }

@@ -69,7 +69,7 @@ impl<P: Placement> System for Qmesh<P> {
         let node = peer::serve(builder, &host).start().await?;
         node::poll_traffic(&node, P::IS_WATCHED);
         let port = node.addresses().iter().find_map(|address| Some(address.host_and_port()?.1));
-        host.ready(port.context("no socket")?)?;
+        host.ready(port.context("the node has no address with a port")?)?;
         pending().await
     }
 

@@ -1,5 +1,5 @@
-//! qtalk's qmux and qtalk's calls over TCP with CBOR, without a mesh and without TLS. Each call opens
-//! a channel, as the protocol demands.
+//! qtalk's calls, encoded as CBOR, over its stream multiplexer qmux on TCP, without a mesh and without TLS.
+//! Each call opens a channel, as the protocol demands.
 
 use std::net::Ipv4Addr;
 

@@ -135,7 +135,7 @@ impl Client for Caller {
         for number in 1.. {
             let Some(message) = flow.next() else { break };
             let message = *message.first_chunk().context("the message is shorter than 64 bytes")?;
-            self.actor.cast(Message::Tell(message)).ok().context("the actor has ended")?;
+            self.actor.cast(Message::Tell(message)).ok().context("the actor has stopped")?;
             if number % MESSAGES_PER_WAIT == 0 {
                 self.call(Bytes::new()).await?;
             }

@@ -29,8 +29,8 @@ pub(super) fn is_installed(command: &str) -> bool {
 /// Builds the binary of `package` into the directory of `current_exe`, with the same profile, and returns its
 /// path. Cargo does nothing if the binary is up to date.
 fn built(package: &str, current_exe: &Path) -> Result<PathBuf> {
-    let folder = current_exe.parent().context("the binary is in no directory")?;
-    let target = folder.parent().context("the binary is in no target directory")?;
+    let folder = current_exe.parent().context("the binary has no parent directory")?;
+    let target = folder.parent().context("the binary is not in a target directory")?;
     let release = folder.file_name().is_some_and(|profile| profile == "release");
     let built = Command::new(env!("CARGO"))
         .args(["build", "--quiet", "--package", package])

@@ -59,7 +59,11 @@ impl Caller {
         let mut started = Instant::now();
         loop {
             let response = client.call(payload.clone()).await?;
-            ensure!(response.len() == payload.len(), "a reply of {} bytes", response.len());
+            ensure!(
+                response.len() == payload.len(),
+                "the response has the wrong length: {} bytes",
+                response.len()
+            );
             let ended = Instant::now();
             if ended >= window.end {
                 self.flush();

@@ -56,7 +56,7 @@ pub(crate) fn sequence(payload: &[u8]) -> Option<u64> {
 impl Flow {
     /// Creates a flow of messages of this size, and a counter of the messages that it has generated.
     pub(crate) fn new(payload_bytes: usize, end: End) -> Result<(Self, Arc<AtomicU64>)> {
-        ensure!(payload_bytes >= size_of::<u64>(), "a message is too small for its number");
+        ensure!(payload_bytes >= size_of::<u64>(), "a message is too small to hold its sequence number");
         let generated = Arc::<AtomicU64>::default();
         let messages_per_clock_read = if payload_bytes < LARGE_BYTES { MESSAGES_PER_CLOCK_READ } else { 1 };
         let message = vec![0x5a; payload_bytes];

@@ -56,9 +56,9 @@ impl Lifetimes {
         timings.stops.count == timings.starts.count
     }
 
-    /// Returns a number of actors, and the time that it took to start and stop them. The time is the span
-    /// from the first to the last start, plus the span from the first to the last stop. These spans do not
-    /// cover the work for the first actor, so the number excludes it.
+    /// Returns the number of measured actors, and the time that it took to start and stop them. The time is
+    /// the span from the first to the last start, plus the span from the first to the last stop. These spans
+    /// do not cover the work for the first actor, so that actor is not counted.
     pub(crate) fn took(&self) -> (u64, Duration) {
         let timings = self.timings.lock();
         (timings.starts.count.saturating_sub(1), timings.starts.span() + timings.stops.span())

@@ -51,8 +51,8 @@ impl Server {
             .spawn()?;
         let requests = child.stdin.take().context("the server has no input")?;
         let mut responses = BufReader::new(child.stdout.take().context("the server has no output")?).lines();
-        let id = child.id().context("the server ended at once")?;
-        let ready = responses.next_line().await?.context("the server ended before it listened")?;
+        let id = child.id().context("the server exited immediately")?;
+        let ready = responses.next_line().await?.context("the server exited before it was listening")?;
         let Ready { port, helpers } = serde_json::from_str(&ready)?;
         let processes = [id].into_iter().chain(helpers).map(Process::new).collect::<Result<_>>()?;
         Ok(Self { address: (Ipv4Addr::LOCALHOST, port).into(), processes, child, requests, responses })
@@ -61,7 +61,7 @@ impl Server {
     /// The counts of all messages that have arrived so far.
     pub(super) async fn tally(&mut self) -> Result<Tally> {
         self.requests.write_all(b"tally\n").await?;
-        let response = self.responses.next_line().await?.context("the server ended")?;
+        let response = self.responses.next_line().await?.context("the server exited")?;
         Ok(serde_json::from_str(&response)?)
     }
 

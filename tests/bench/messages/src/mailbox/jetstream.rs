@@ -67,14 +67,14 @@ impl System for JetStream {
 
     async fn stored(&self) -> Result<u64> {
         let info = self.call_api(&format!("STREAM.INFO.{NAME}"), json!({})).await?;
-        info["state"]["messages"].as_u64().context("the stream has no number of messages")
+        info["state"]["messages"].as_u64().context("the stream info has no message count")
     }
 }
 
 impl Sender for Client {
     async fn send(&self, payload: Bytes) -> Result<()> {
         let receipt = self.request(NAME, payload).await?.payload;
-        ensure!(receipt.starts_with(br#"{"stream":"#), "JetStream answers {receipt:?}");
+        ensure!(receipt.starts_with(br#"{"stream":"#), "unexpected JetStream reply: {receipt:?}");
         Ok(())
     }
 }

@@ -70,7 +70,11 @@ impl System for Qmesh {
 impl Sender for Mailboxes {
     async fn send(&self, payload: Bytes) -> Result<()> {
         let receipt = Self::send(self, Message::to(NAME, payload)).await?;
-        ensure!(receipt.durability == Durability::Synced, "a receipt says {:?}", receipt.durability);
+        ensure!(
+            receipt.durability == Durability::Synced,
+            "expected a synced receipt, got {:?}",
+            receipt.durability
+        );
         Ok(())
     }
 }

@@ -80,7 +80,7 @@ impl Connection {
                     value.truncate(value.len() - 2);
                     values.push_back(value.into());
                 }
-                _ => bail!("Redis answers {line:?}"),
+                _ => bail!("unexpected Redis reply: {line:?}"),
             }
         }
         Ok(values)
@@ -137,7 +137,7 @@ impl Receiver for Consumer {
             let _stream = self.read_ahead.pop_front();
         }
         let [Some(id), _field, Some(payload)] = [(); 3].map(|()| self.read_ahead.pop_front()) else {
-            bail!("Redis delivers a part of an entry")
+            bail!("Redis returned an incomplete entry")
         };
         let acks = Rc::clone(&self.acks);
         let ack =

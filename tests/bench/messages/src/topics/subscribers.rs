@@ -71,7 +71,7 @@ async fn read(
             }
             tally.times_ns.extend(header.age_ns());
             let next = numbers.get_mut(usize::try_from(header.sender)?).context("an unknown publisher")?;
-            ensure!(header.number == *next, "message {} came in the place of {next}", header.number);
+            ensure!(header.number == *next, "expected message {next}, got {}", header.number);
             *next += 1;
             tally.received += 1;
         }

@@ -46,7 +46,7 @@ impl Broker {
             .kill_on_drop(true)
             .spawn()
             .context("cannot start nats-server")?;
-        let process = child.id().context("nats-server ended at once")?;
+        let process = child.id().context("nats-server exited immediately")?;
         let file = folder.join(format!("nats-server_{process}.ports"));
         Ok(Self { port: port(&file).await?, process, _child: child })
     }
@@ -61,7 +61,7 @@ async fn port(file: &PathBuf) -> Result<u16> {
             let (_, port) = url.rsplit_once(':').context("a URL without a port")?;
             return Ok(port.parse()?);
         }
-        ensure!(begin.elapsed() < START_TIMEOUT, "nats-server does not listen");
+        ensure!(begin.elapsed() < START_TIMEOUT, "nats-server did not start listening in time");
         sleep(POLL_INTERVAL).await;
     }
 }

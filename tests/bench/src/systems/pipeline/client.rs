@@ -87,6 +87,7 @@ impl<W: Wire> Client for Pipelines<W> {
     async fn receive_all(&mut self, items_request: ItemsRequest, counter: &mut Counter) -> Result<()> {
         let (reader, mut writer) = self.first()?.0.open().await?;
         let mut request = bytes::BytesMut::new();
+        // `ORDER` is the frame id of a request for items.
         frames::put(&mut request, ORDER, &items_request.encode());
         writer.write(request.freeze()).await?;
         let mut frames = Frames::new(reader);

@@ -57,6 +57,7 @@ where
         while let Some((id, payload)) = frames.next() {
             match id {
                 ONE_WAY => counter.get_or_insert_with(|| host.counter()).handle(&payload).await,
+                // `ORDER` is the frame id of a request for items.
                 ORDER => return deliver(ItemsRequest::decode(&payload)?, writer).await,
                 id => frames::put(&mut replies, id, &payload),
             }

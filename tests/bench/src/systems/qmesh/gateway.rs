@@ -79,7 +79,8 @@ async fn serve(host: Host) -> Result<()> {
 }
 
 async fn channel(target: &Target) -> Result<Channel> {
-    let folder = node::identity(&target.certificates)?.authority_dir().context("no authority")?;
+    let folder =
+        node::identity(&target.certificates)?.authority_dir().context("the identity has no CA directory")?;
     let issued = Authority::open(&folder)?.issue("bench", Role::Client)?;
     tonic_mtls::channel(target, Identity::from_pem(issued.certificate_pem(), issued.key().to_pem())).await
 }
@@ -142,7 +143,7 @@ impl Client for GrpcCaller {
         let request = tonic::Request::new(message.freeze());
         let response = self.grpc.unary(request, self.path.clone(), Raw).await?.into_inner();
         // The response has one field too, so it must end with the payload.
-        ensure!(response.ends_with(&payload), "the answer is not the payload");
+        ensure!(response.ends_with(&payload), "the response does not echo the payload");
         Ok(payload)
     }
 }
@@ -174,7 +175,10 @@ impl Client for GraphQlCaller {
         std::future::poll_fn(|cx| self.channel.poll_ready(cx)).await?;
         let body = self.channel.call(request).await?.into_body().collect().await?.to_bytes();
         let response: Value = serde_json::from_slice(&body)?;
-        ensure!(response["data"][ECHO_FIELD] == text.as_str(), "the answer is not the payload: {response}");
+        ensure!(
+            response["data"][ECHO_FIELD] == text.as_str(),
+            "the response does not echo the payload: {response}"
+        );
         Ok(payload)
     }
 }

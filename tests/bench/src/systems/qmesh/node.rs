@@ -72,7 +72,7 @@ pub(super) async fn wait_for(node: &Node, service: &str, endpoints: usize) -> Re
     };
     timeout(DISCOVERY_TIMEOUT, discovered)
         .await
-        .with_context(|| format!("no {endpoints} endpoints of {service}"))
+        .with_context(|| format!("timed out waiting for {endpoints} endpoints of {service}"))
 }
 
 /// Waits until every session uses `path`.
