@@ -148,7 +148,7 @@ impl GatewayArgs {
         }
         if trusts_loopback {
             if self.callers.without_proof.is_some() {
-                let what = "here, callers without proof are client/anonymous, and come from this host alone";
+                let what = "this command admits callers without credentials only from this host, as client/anonymous";
                 return Err(
                     ProgramError::usage(what).hint("leave out --without-proof, or run `qmesh gateway`")
                 );
@@ -156,7 +156,7 @@ impl GatewayArgs {
             gateway = gateway.trust_loopback();
         } else if self.callers.need_certificates() && !addresses.iter().any(PortAddress::has_default_identity)
         {
-            tracing::warn!(target: "qmesh::gateway", "only callers with a certificate of the mesh get in; see --tokens and --without-proof");
+            tracing::warn!(target: "qmesh::gateway", "only callers with a certificate of the mesh are accepted; see --tokens and --without-proof");
         }
         if let Some(chain) = &self.gateway_cert {
             gateway = gateway.tls_files(chain, self.gateway_key.as_ref().unwrap_or(chain));
@@ -179,15 +179,16 @@ impl GatewayArgs {
         let admits_no_peer = |settings: &&ListenAddress| match settings.address {
             _ if settings.peer_name.is_some() => false,
             Address::Ws(..) => self.callers.need_certificates(),
-            // "Proof" is a certificate or a token.
+            // `carries_proof`: whether a peer can present a certificate or a token at this address.
             _ => !settings.carries_proof() && self.callers.without_proof.is_none(),
         };
         let Some(unusable) = self.qtalk.iter().find(admits_no_peer).filter(|_| !trusts_loopback) else {
             return Ok(());
         };
-        let hint = "name its peers: ?as=NAME behind the address, or --without-proof NAME for all ports, makes them client/NAME\n\
-                    or listen where they can show proof: a certificate at tls:// and quic://, --tokens at ws://";
-        Err(ProgramError::usage(format!("no qtalk peer could get in at {}", unusable.address)).hint(hint))
+        let hint = "admit its peers as client/NAME: append ?as=NAME to the address, or use --without-proof NAME for all ports\n\
+                    or listen where peers can authenticate: a certificate at tls:// and quic://, --tokens at ws://";
+        Err(ProgramError::usage(format!("no qtalk peer could authenticate at {}", unusable.address))
+            .hint(hint))
     }
 
     fn allow_publishing(&self, gateway: Gateway) -> Result<Gateway, ProgramError> {

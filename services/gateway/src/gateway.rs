@@ -38,7 +38,7 @@ pub struct Gateway {
     access: Access,
     /// The source of the TLS certificate.
     certificate: Source,
-    /// The Protobuf field numbers from `contracts.lock`. Not a mutex.
+    /// The Protobuf field numbers from the lock file, `contracts.lock`.
     lock: Lock,
     origins: Vec<String>,
     hosts: Vec<String>,

@@ -172,7 +172,7 @@ async fn serve(
             () = Box::pin(certificate.follow()) => {}
         }
         shared.drain_started.cancel();
-        // Wait for the drain timeout.
+        // `cut` resolves when the drain timeout has passed.
         hold.cut().await;
         // The drain has timed out. Abort the streams, which report the error to their callers. The node
         // aborts this task if they take too long.

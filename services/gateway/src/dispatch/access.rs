@@ -24,7 +24,7 @@ pub(crate) const PING_EVERY: Duration = Duration::from_secs(60);
 /// expires earlier, the connection stops accepting requests then.
 pub(crate) const CERTIFIED_AGE_MAX: Duration = Duration::from_hours(1);
 
-/// The access rules that are configured on the gateway, as opposed to those of its node.
+/// The access rules that are configured on the gateway. The gateway's node has separate rules.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Access {
     /// Rules for calls. If `None`, only the node's rules apply.

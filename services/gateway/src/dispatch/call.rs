@@ -117,6 +117,7 @@ fn request(
     shared.check_rules(caller, contract.name(), &method.name)?;
     // Fail early: otherwise the node would wait for an endpoint until the call times out.
     if !shared.catalog.is_offered(service) {
+        // Record the missing service, so that `qmesh doctor` reports it.
         shared.node.note_unserved(contract.name());
         let text = format!("no node serves {} at present", contract.name());
         return Err(Failure::new(Outcome::NotSent, Reason::NoEndpoint, text).into());
@@ -125,7 +126,7 @@ fn request(
         let text = format!("the arguments have more than {} bytes", shared.limits.message_bytes_max);
         return Err(Status::refusal(Code::ResourceExhausted, text));
     }
-    // `Part` selects which of the call's values is converted.
+    // `Part` selects which of the call's values is converted: here, the arguments.
     let arguments = contract.to_mesh(method, Part::Arguments, form, call.arguments);
     Ok(RawRequest {
         method: Arc::clone(&method.name),
@@ -180,6 +181,7 @@ fn convert_response(
     let mut response = response.map_err(|error| {
         // An error from a newer contract may fail to convert. Its message and code are still reported.
         let value = match &error {
+            // `own` is the service's own error, as opposed to a failure of the call.
             RawError::Service(own) => {
                 contract.from_mesh(method, Part::Error, Form::Json, own.value.clone()).ok()
             }

@@ -26,7 +26,7 @@ const CLIENTS_MAX: usize = 1024;
 /// The gateway's cache of service contracts.
 pub(crate) struct Catalog {
     node: NodeRef,
-    /// The Protobuf field numbers from `contracts.lock`. Not a mutex.
+    /// The Protobuf field numbers from the lock file, `contracts.lock`.
     lock: Lock,
     /// The latest snapshot, which requests read without locking.
     newest: ArcSwap<Services>,
@@ -118,7 +118,10 @@ impl Catalog {
     fn missing(&self, name: &str) -> Status {
         let progress = self.progress.borrow();
         if let Some(why) = progress.failures.get(name) {
-            Status::refusal(Code::Unavailable, format!("the gateway has no contract of {name}: {why}"))
+            Status::refusal(
+                Code::Unavailable,
+                format!("the gateway cannot load the contract of {name}: {why}"),
+            )
         } else if self.may_appear(name, &progress) {
             Status::refusal(Code::Unavailable, format!("the gateway does not know {name} yet"))
         } else {

@@ -25,8 +25,8 @@ pub(crate) struct ResolvedMethod {
 /// Finds a method by any of its names, such as `GetURL` for `get_url`, and checks the rules.
 ///
 /// # Errors
-/// No rule allows the call, whether or not the method exists. Otherwise, the service is unavailable or the
-/// method does not exist (`Code::Unimplemented`).
+/// If no rule allows the call, that is the error, whether or not the method exists. Otherwise, fails if the
+/// service is unavailable or the method does not exist (`Code::Unimplemented`).
 pub(crate) async fn find(
     shared: &Shared,
     caller: &Caller,

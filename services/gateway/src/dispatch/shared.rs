@@ -46,8 +46,8 @@ impl Shared {
     }
 
     /// Authenticates a caller. Uses the first of these that is present: the peer's certificate, the `token`
-    /// argument, the bearer token in `auth`, or the rule for callers without credentials. Returns the caller
-    /// and the expiry time of its credentials, as a `Named`.
+    /// argument, the bearer token in `auth`, or the rule for callers without credentials. Returns a `Named`,
+    /// which holds the caller and the expiry time of its credentials (`until`).
     ///
     /// # Errors
     /// Authentication failed.
@@ -89,7 +89,7 @@ impl Shared {
         let authenticated = callers.name(None, None).map_err(|why| invalid(why.to_string()))?;
         if self.access.trusts_loopback && is_anonymous(&authenticated.caller) && !is_loopback {
             return Err(invalid(
-                "client/anonymous has all rights here, and is for this host alone: choose another name"
+                "client/anonymous may call everything here, so it is allowed only on a loopback port: choose another name"
                     .into(),
             ));
         }

@@ -64,7 +64,7 @@ pub(crate) async fn read(shared: &Shared, body: Incoming, bytes_max: usize) -> R
 async fn collect(shared: &Shared, body: Incoming, bytes_max: usize) -> Result<Bytes, Status> {
     let too_large =
         || Status::refusal(Code::ResourceExhausted, format!("the body has more than {bytes_max} bytes"));
-    let overloaded = || Status::overloaded("the gateway reads too many large bodies");
+    let overloaded = || Status::overloaded("the gateway is reading too many large bodies");
     if body.size_hint().lower() > bytes_max as u64 {
         return Err(too_large());
     }

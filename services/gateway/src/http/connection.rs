@@ -104,7 +104,7 @@ async fn handshake_and_serve(
         return Box::pin(serve_http(router, stream, peer)).await;
     }
     timeout_at(deadline, refuse_plaintext(&mut stream)).await??;
-    Err(io::Error::other("another host speaks plaintext").into())
+    Err(io::Error::other("a client on another host connected without TLS").into())
 }
 
 async fn refuse_plaintext(stream: &mut TcpStream) -> io::Result<()> {

@@ -82,8 +82,8 @@ impl Origins {
         // at 127.0.0.1. TLS requests need no check, because the browser would reject the certificate.
         if is_plaintext && !self.is_allowed_host(authority) {
             return Err(refused(format!(
-                "this port takes plaintext only for localhost and IP addresses, not for `{authority}`; \
-                 behind a proxy, allow the name by --gateway-host"
+                "this port accepts plaintext only for localhost and IP addresses, not for `{authority}`; \
+                 behind a proxy, allow the name with --gateway-host"
             )));
         }
         let Some(origin) = headers.get(ORIGIN) else { return check_without_origin(request).map(|()| None) };
@@ -102,7 +102,7 @@ impl Origins {
             return Ok(None);
         }
         Err(refused(format!(
-            "pages of `{origin}` may not use this port; allow the origin by --gateway-origin"
+            "pages of `{origin}` may not use this port; allow the origin with --gateway-origin"
         )))
     }
 

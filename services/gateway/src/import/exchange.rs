@@ -159,7 +159,8 @@ impl Reply {
     /// Reads a single message and the status.
     ///
     /// # Errors
-    /// As [`next`](Self::next), and if the server returns `OK` without a message, or sends several.
+    /// Fails as [`next`](Self::next) does. Also fails if the server returns `OK` without a message, or sends
+    /// several messages.
     pub(super) async fn single(mut self) -> Result<UnaryReply, Failure> {
         let mut first = None;
         let result = loop {

@@ -48,8 +48,9 @@ pub(super) fn for_request(
         let (Ok(name), Ok(value), true) =
             (HeaderName::try_from(key), HeaderValue::try_from(value), value.is_ascii())
         else {
-            let detail =
-                format!("gRPC takes only printable ASCII as metadata, and the value of `{key}` is none");
+            let detail = format!(
+                "gRPC accepts only printable ASCII as metadata, but the value of `{key}` has other characters"
+            );
             return Err(Failure::new(Outcome::NotExecuted, Reason::BadArguments, detail));
         };
         headers.insert(name, value);

@@ -49,14 +49,15 @@ impl Converter {
             .and_then(|parsed| json.end().map(|()| parsed));
         parsed
             .map(|parsed| parsed.encode_to_vec().into())
-            .map_err(|error| format!("no {}: {error}", descriptor.full_name()))
+            .map_err(|error| format!("not a valid {}: {error}", descriptor.full_name()))
     }
 
     /// Converts a server's message to the caller's codec. As in the JSON of other services, fields keep their
     /// `.proto` names, none is omitted, and 64-bit integers are numbers.
     pub(super) fn for_caller(&self, message: Bytes) -> Result<Bytes, String> {
         let Some(descriptor) = &self.json else { return Ok(message) };
-        let invalid = |error: &dyn std::fmt::Display| format!("no {}: {error}", descriptor.full_name());
+        let invalid =
+            |error: &dyn std::fmt::Display| format!("not a valid {}: {error}", descriptor.full_name());
         let parsed = DynamicMessage::decode(descriptor.clone(), message).map_err(|error| invalid(&error))?;
         let options = SerializeOptions::new()
             .use_proto_field_name(true)

@@ -115,7 +115,7 @@ impl Link {
                 },
             }
         }
-        Err(self.unreachable("it closes its connections"))
+        Err(self.unreachable("it closed two connections in a row"))
     }
 
     /// Returns the open connection, connecting if necessary.
@@ -153,7 +153,7 @@ impl Link {
         loop {
             let read = self.read_token().await;
             if let (Err(error), true) = (&read, had_token) {
-                tracing::warn!(target: "qmesh::import", %error, "the token's file cannot be read; the last token stays");
+                tracing::warn!(target: "qmesh::import", %error, "the token's file cannot be read; the previous token stays in use");
             }
             let checked = self.check().await;
             readiness.set(checked.is_ok());

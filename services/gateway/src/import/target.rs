@@ -22,7 +22,7 @@ pub enum ParseTargetError {
     #[error("write grpcs://HOST:PORT/SERVICE, or grpc://localhost:PORT/SERVICE without TLS")]
     Form,
     /// The URL has a user or a password.
-    #[error("a URL shows in logs, so it takes no user or password: put a token into a file")]
+    #[error("URLs appear in logs, so a user or password is not allowed: put a token into a file")]
     Credentials,
     /// The port is missing or invalid.
     #[error("the port must be a number from 1 to 65535")]
@@ -31,7 +31,7 @@ pub enum ParseTargetError {
     #[error("the path must be the full name of a service, such as /orders.v1.Orders")]
     Service,
     /// The URL uses plaintext for a remote host.
-    #[error("grpc:// has no TLS, so it is for localhost alone: write grpcs://")]
+    #[error("grpc:// has no TLS, so it is allowed only for localhost: write grpcs://")]
     Plaintext,
 }
 

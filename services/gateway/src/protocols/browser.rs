@@ -78,7 +78,8 @@ impl Browser {
         })
     }
 
-    /// Serves one connection: lends it to a session, and closes it afterwards.
+    /// Serves one connection. Authenticates it, passes it to a session as a `Link`, and closes the socket
+    /// when the session hands it back.
     async fn connect(self, auth: RequestAuth, mut socket: WebSocket) {
         let auth_result = tokio::select! {
             biased;
@@ -138,7 +139,7 @@ impl Browser {
                 _ => Status::refusal(Code::InvalidArgument, error.to_string()),
             }),
             Ok(Err(refusal)) => Err(refusal),
-            Err(_late) => Err(Status::refusal(Code::Unavailable, "no hello has come in time")),
+            Err(_late) => Err(Status::refusal(Code::Unavailable, "no hello arrived in time")),
         };
         let mut hello = hello.inspect_err(|_| self.shared.counters.count_broken_connection())?;
         let named = self.shared.authenticate(auth, hello.token.take().as_deref())?;

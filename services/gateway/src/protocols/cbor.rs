@@ -61,7 +61,7 @@ impl<'a> Reader<'a> {
     }
 
     pub(crate) fn unsigned(&mut self) -> Result<u64, Malformed> {
-        self.expect_head(UNSIGNED, "an integer without a sign")
+        self.expect_head(UNSIGNED, "an unsigned integer")
     }
 
     pub(crate) fn boolean(&mut self) -> Result<bool, Malformed> {

@@ -45,8 +45,8 @@ use crate::{
 };
 
 const PLAINTEXT_REJECTION: &str = "this port speaks TLS to other hosts: use tls.Dial";
-const UNAUTHENTICATED_REJECTION: &str = "the caller has no name: present a certificate of the mesh, \
-    or let the owner of the port name callers with ?as=NAME or --without-proof NAME";
+const UNAUTHENTICATED_REJECTION: &str = "the caller is unauthenticated: present a certificate of the mesh, \
+    or configure the port to admit such callers with ?as=NAME or --without-proof NAME";
 
 /// An authenticated connection.
 struct Connection<'a, S> {
@@ -111,7 +111,7 @@ async fn handshake_and_serve(
     Box::pin(serve_frames(shared, secured.stream, peer, default_identity)).await
 }
 
-/// Resolves once more than half of the connection slots are in use, which it checks at intervals of `time`.
+/// Resolves once more than half of the connection slots are in use. Checks at intervals of `time`.
 /// GopherPipe's client sends no heartbeats and never reconnects, so an idle connection is kept while there is
 /// spare capacity.
 async fn slots_run_low(shared: &Shared, time: Duration) {

@@ -149,7 +149,7 @@ async fn a_call_needs_authentication_and_a_rule() {
     let harness = Harness::start(Gateway::new(Callers::new()).authorize_by(everything), with_chat).await;
     let mut client = harness.connect().await;
     client.send(&login(1)).await;
-    client.expect_error("not sent: the caller has no name").await;
+    client.expect_error("not sent: the caller is unauthenticated").await;
     assert_eq!(client.rest().await, b"");
     assert_eq!(harness.metric("requests_refused_total", ""), 1);
 

@@ -334,7 +334,7 @@ async fn a_wrong_hello_is_refused_with_its_reason() {
     for (opcode, first, expected_text) in [
         (BINARY, hello("nobody-has-this", None, 1), "UNAUTHENTICATED"),
         (BINARY, vec![0, 2, 3], "the gateway speaks version 1"),
-        (BINARY, call(1, "pass"), "has no place here"),
+        (BINARY, call(1, "pass"), "is not allowed here"),
         (1, b"hello".to_vec(), "a binary hello"),
     ] {
         let mut client = Client::connect(&fixture).await;

@@ -107,12 +107,12 @@ impl Streams {
             let item = tokio::select! {
                 biased;
                 Some(()) = responded.run_until_cancelled(sleep_until(deadline)) => {
-                    let text = format!("the upload has held up other calls for {}", HumanDuration(call_time));
+                    let text = format!("the upload has blocked other calls for {}", HumanDuration(call_time));
                     Err(Failure::new(Outcome::Unknown, Reason::DeadlineExceeded, text))
                 }
                 item = items.recv() => item,
                 Some(()) = responded.run_until_cancelled(sleep(idle_time)) => {
-                    let text = format!("the upload was silent for {}", HumanDuration(idle_time));
+                    let text = format!("the upload was idle for {}", HumanDuration(idle_time));
                     Err(Failure::new(Outcome::Unknown, Reason::Idle, text))
                 }
             };
@@ -158,8 +158,9 @@ impl Streams {
     }
 }
 
-/// Changes a failure's outcome to *unknown*, because the call has started. Otherwise, if the handler made a
-/// nested call that was *not sent*, the stream could report that outcome as the outcome of the outer call.
+/// Changes a failure's outcome to *unknown*, because the call has started. Suppose that the handler made a
+/// nested call that was *not sent*, and failed its stream with that error. Without this change, the caller
+/// would read *not sent* as the outcome of its own call.
 fn with_unknown_outcome(failure: Failure) -> Failure {
     if failure.outcome() == Outcome::Unknown || failure.code().is_some() {
         return failure;

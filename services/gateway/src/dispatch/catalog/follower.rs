@@ -85,7 +85,8 @@ impl<'a> Follower<'a> {
             let now = Instant::now();
             self.evict_and_query(now);
             self.publish();
-            // Ignore overdue entries: they are queried when a running query finishes.
+            // Ignore overdue entries when choosing the wake-up time: they are queried when a running query
+            // finishes.
             let due = self.entries.values().filter_map(|entry| entry.due).filter(|due| *due > now).min();
             tokio::select! {
                 biased;

@@ -21,7 +21,7 @@ const WAITING_MAX: usize = 256;
 #[derive(Default)]
 pub(super) struct Requests {
     /// Requests that hyper has handed over, and that have not started yet.
-    new: Spawner,
+    queued: Spawner,
     running: FuturesUnordered<BoxFuture<'static, ()>>,
 }
 
@@ -31,16 +31,16 @@ pub(super) struct Spawner(Arc<Mutex<VecDeque<BoxFuture<'static, ()>>>>);
 
 impl Requests {
     pub(super) fn spawner(&self) -> Spawner {
-        self.new.clone()
+        self.queued.clone()
     }
 
     /// Starts the next requests. Call this after each poll of the connection.
     pub(super) fn start_next(&mut self, cx: &mut Context<'_>) {
-        let mut new = self.new.0.lock();
-        let count = new.len().saturating_sub(WAITING_MAX).max(START_BATCH_SIZE).min(new.len());
-        self.running.extend(new.drain(..count));
-        let has_more = !new.is_empty();
-        drop(new);
+        let mut queued = self.queued.0.lock();
+        let count = queued.len().saturating_sub(WAITING_MAX).max(START_BATCH_SIZE).min(queued.len());
+        self.running.extend(queued.drain(..count));
+        let has_more = !queued.is_empty();
+        drop(queued);
         self.drive(cx);
         if has_more {
             // Wake this task only after `drive`, so that the services that `drive` woke run first.
@@ -54,7 +54,7 @@ impl Requests {
     }
 
     pub(super) fn are_done(&self) -> bool {
-        self.running.is_empty() && self.new.0.lock().is_empty()
+        self.running.is_empty() && self.queued.0.lock().is_empty()
     }
 }
 

@@ -37,7 +37,8 @@ pub(super) struct Calls {
     is_draining: bool,
 }
 
-/// A call in flight. Each of its streams is either stored here or owned by a pending step.
+/// A call in flight. A *step* is one asynchronous operation of a call, such as reading the next item. Each of
+/// the call's streams is either stored here or owned by a pending step.
 #[derive(Default)]
 struct Running {
     has_response_stream: bool,
@@ -52,7 +53,7 @@ struct Running {
 /// Aborts a step on drop.
 struct AbortGuard(AbortHandle);
 
-/// A completed asynchronous operation of a call.
+/// A completed step of the call `id`.
 pub(super) struct Step {
     id: u64,
     progress: Progress,
@@ -80,7 +81,8 @@ impl Calls {
         self.running.is_empty()
     }
 
-    /// Starts a call on behalf of an authenticated caller.
+    /// Starts a call on behalf of an authenticated caller. `named` holds the caller and the expiry time of
+    /// its credentials.
     pub(super) fn begin(&mut self, call: Call, named: Named) {
         let (id, shared) = (call.id, Arc::clone(&self.shared));
         let (upload, items) = call.upload.then(|| qmesh::stream(1)).unzip();

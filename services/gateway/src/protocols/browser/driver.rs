@@ -121,7 +121,7 @@ impl Driver {
             Event::AuthExpired(status) => self.disconnect(Some(CloseReason::auth_expired(&status.text))),
             Event::Timer => match self.session.tick(now) {
                 Some(TimerEvent::Deadline(id)) => {
-                    self.fail(id, Reason::DeadlineExceeded, "the time of the call is over")
+                    self.fail(id, Reason::DeadlineExceeded, "the deadline of the call has passed")
                 }
                 Some(TimerEvent::Unresponsive) => self.disconnect(None),
                 Some(TimerEvent::Expiry) => return Break(()),
@@ -166,7 +166,7 @@ impl Driver {
         self.calls.fail(id, &Failure::new(Outcome::Unknown, reason, text).into(), &mut self.session);
     }
 
-    /// Switches to a new connection, and drops the previous one.
+    /// Switches to a new connection, queues the welcome frame on it, and drops the previous connection.
     fn welcome(&mut self, mut link: Link) {
         let welcome = Welcome {
             session: self.id,

@@ -40,7 +40,8 @@ pub(super) struct Hello {
     pub session: Option<SessionId>,
     /// Increases with each of the client's connections.
     pub attempt: u64,
-    /// Number of counted frames (see [`Incoming`]) that the client has received in that session.
+    /// Number of frames that the client has received in that session, not counting handshake frames, pings
+    /// and acks. These are the *counted frames* (see [`Incoming`]).
     pub received: u64,
 }
 
@@ -109,7 +110,7 @@ pub(super) struct Welcome {
 pub(super) enum FrameError {
     #[error("a frame is malformed: {0}")]
     Malformed(#[from] Malformed),
-    #[error("a frame of kind {0} has no place here")]
+    #[error("a frame of kind {0} is not allowed here")]
     Kind(u64),
     #[error("the client speaks versions {lowest} to {highest}, and the gateway speaks version {VERSION}")]
     Version { lowest: u64, highest: u64 },

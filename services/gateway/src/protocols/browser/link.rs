@@ -133,7 +133,7 @@ impl CloseReason {
 
     /// The session exceeds the session memory limit.
     pub(super) fn full() -> Self {
-        Self::new(1013, "the gateway has no room for what the session holds")
+        Self::new(1013, "the session exceeds the gateway's memory limit")
     }
 
     pub(super) fn auth_expired(why: &str) -> Self {

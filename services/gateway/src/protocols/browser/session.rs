@@ -2,9 +2,10 @@
 //! produces frames and commands.
 //!
 //! Each side counts the call frames that it receives (the *counted frames*), and buffers the frames that it
-//! sends until they are acknowledged. After a reconnect, each side reports its count and the other
-//! retransmits the rest. Every frame therefore arrives exactly once and in order, and reconnects are
-//! invisible to calls.
+//! sends until they are acknowledged. After a reconnect, each side reports its count, and the other side
+//! retransmits the missing frames. Every frame therefore arrives exactly once and in order, and reconnects
+//! are invisible to calls. Streams use credit-based flow control: *credit* is the number of bytes that a
+//! sender may still send.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -146,7 +147,7 @@ pub(super) enum CallResult {
 /// A protocol violation by the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Violation {
-    #[error("the id of a call has to be greater than all ids before")]
+    #[error("the id of a call has to be greater than all earlier ids")]
     OldId,
     #[error("a frame names a call that has not begun")]
     UnknownId,
@@ -158,7 +159,7 @@ pub(super) enum Violation {
     NoCredit,
     #[error("the count of received frames is less than before, or more than were sent")]
     WrongCount,
-    #[error("a newer connection of the client has the session")]
+    #[error("a newer connection of the client has taken over the session")]
     OldAttempt,
 }
 
@@ -263,7 +264,8 @@ impl Session {
         Ok(None)
     }
 
-    /// Takes the next piece of the client's stream for the service, and grants the client credit for it.
+    /// Takes the next item, or the end, of the client's stream for the service, and grants the client credit
+    /// for the item.
     pub(super) fn take_upload(&mut self, id: u64) -> Option<UploadEvent> {
         let upload = self.calls.get_mut(&id)?.upload.as_mut()?;
         let item = upload.items.pop_front();

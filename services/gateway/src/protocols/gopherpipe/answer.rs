@@ -83,8 +83,8 @@ impl Conversion<'_> {
             // `Form::Json` encodes only wide integers as strings.
             Type::Integer(integer) if integer.is_wide() => self.integer(*integer, parse(json)?)?,
             Type::Integer(integer) => self.integer(*integer, json)?,
-            // Parse as `f32` first: parsed as 64 bits, the digits may be slightly out of range, and Go would
-            // reject the float32.
+            // Parse as `f32` first. If the digits were parsed as `f64`, the value could be slightly outside
+            // the range of float32, and Go would reject it.
             Type::Float => self.gob.float(self.float::<f32>(json)?.into()),
             Type::Double => self.gob.float(self.float(json)?),
             Type::String(_) => self.gob.bytes(parse::<String>(json)?.as_bytes()),
@@ -127,7 +127,7 @@ impl Conversion<'_> {
             }
         };
         match integer {
-            _ if !fits => return Err(mismatch("no such integer")),
+            _ if !fits => return Err(mismatch("the integer is invalid or out of range")),
             Integer { bits: 65.., .. } => self.gob.bytes(digits.as_bytes()),
             Integer { signed: true, .. } => self.gob.int(digits.parse().map_err(mismatch)?),
             Integer { .. } => self.gob.uint(digits.parse().map_err(mismatch)?),
@@ -254,8 +254,8 @@ impl Conversion<'_> {
         Ok(())
     }
 
-    /// Writes a struct field. Omits `None` and, as Go does, zero values. `Some(0)` is sent, so that Go sets
-    /// its pointer.
+    /// Writes the struct field `number`. `next` is the previous field's number plus one. Omits `None` and, as
+    /// Go does, zero values. `Some(0)` is sent, so that Go sets its pointer.
     fn field(&mut self, next: &mut usize, number: usize, ty: &Type, json: &str) -> WriteResult {
         if matches!(ty, Type::Optional(_)) && json == "null" {
             return Ok(());

@@ -202,7 +202,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
 }
 
 fn unexpected_eof() -> io::Error {
-    io::Error::new(io::ErrorKind::UnexpectedEof, "the peer has left in the middle of a call")
+    io::Error::new(io::ErrorKind::UnexpectedEof, "the peer disconnected in the middle of a call")
 }
 
 #[cfg(test)]

@@ -73,7 +73,7 @@ pub(super) struct GoTypes(BTreeMap<TypeId, GoType>);
 pub(super) enum GobError {
     #[error("the gob ends too early")]
     Truncated,
-    #[error("the gob goes on after its value")]
+    #[error("the gob has trailing bytes after its value")]
     TrailingBytes,
     #[error("this is not gob: {0}")]
     Malformed(&'static str),

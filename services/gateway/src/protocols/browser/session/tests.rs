@@ -38,7 +38,7 @@ struct World {
     to_gateway: VecDeque<Incoming>,
     to_client: VecDeque<Bytes>,
     attempt: u64,
-    /// All counted frames of the client.
+    /// All counted frames that the client has sent, which are all frames except pings and acks.
     sent: Vec<Incoming>,
     received: u64,
     /// The client's state of each call, by call id.

@@ -24,7 +24,8 @@ pub(super) struct Matcher {
     comparisons: usize,
 }
 
-/// The mapping between a Go struct and a contract's fields or variants.
+/// The mapping between a Go struct and a contract's fields or variants. A *number* is a position in the Go
+/// struct, and an *index* is a position in the contract's type.
 pub(super) struct Matching {
     /// The Go field number of each field or variant of the contract.
     pub(super) numbers: Vec<Option<usize>>,

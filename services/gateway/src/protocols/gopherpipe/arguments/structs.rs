@@ -33,7 +33,8 @@ impl<'a> Conversion<'a> {
         }
     }
 
-    /// Writes the members of a record, without its braces.
+    /// Writes the members of a record, without its braces. `go` is the fields of the Go struct `id`.
+    /// `are_parameters` is true if the record is the method's parameter list.
     pub(super) fn members(
         &mut self,
         id: TypeId,

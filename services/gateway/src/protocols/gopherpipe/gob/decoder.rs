@@ -44,7 +44,7 @@ impl<'a> Stream<'a> {
                 let ty = TypeId(id);
                 // A non-struct value is encoded as the only field of a struct.
                 if !matches!(types.get(ty)?, GoType::Struct { .. }) && message.uint()? != 0 {
-                    return Err(GobError::Malformed("no zero stands before a single value"));
+                    return Err(GobError::Malformed("a non-struct value lacks its leading zero"));
                 }
                 return Ok(Self { types, ty, value: message, has_trailing_bytes: !rest.0.is_empty() });
             }
