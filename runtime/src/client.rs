@@ -106,6 +106,7 @@ pub struct Client<C: Contract> {
 #[derive(Clone)]
 struct ClientCore {
     node: Arc<NodeInner>,
+    /// The endpoints of the service, and the channels to them.
     route: Arc<Route>,
     pinning: Option<Arc<Pinning>>,
     /// The private node of a [`ServiceClient::local`] client.
@@ -195,9 +196,9 @@ pub trait ServiceClient: Sized {
         each::each(client.node(), client.route(), call_one)
     }
 
-    /// Waits until the service has no instance left anywhere. After [`at`](Self::at), waits until that
-    /// instance stops; after [`by_key`](Self::by_key), until the entity or the instance that owns the key
-    /// stops. The returned future resolves once.
+    /// Waits until the service has no instance left anywhere. For a client from [`at`](Self::at), waits until
+    /// that instance stops. For a client from [`by_key`](Self::by_key), waits until the entity or the
+    /// instance that owns the key stops. The returned future resolves once.
     ///
     /// An instance counts as stopped when it fails, because it loses its state even though it restarts. It
     /// also counts as stopped when its node leaves, restarts or becomes unresponsive. [`Ended`](crate::Ended)
@@ -250,8 +251,9 @@ pub trait ServiceClient: Sized {
     }
 
     /// Returns a [reference](Remote) to the endpoint that this client would call now, including the client's
-    /// [key](Self::by_key). After [`at`](Self::at), it refers to the instance on that node; after
-    /// [`pinned`](Self::pinned), to the pinned endpoint. Like a call, this waits for an endpoint.
+    /// [key](Self::by_key). For a client from [`at`](Self::at), the reference is to the instance on that
+    /// node. For a [`pinned`](Self::pinned) client, it is to the pinned endpoint. Like a call, this waits for
+    /// an endpoint.
     ///
     /// # Errors
     /// No endpoint was reached in time, or the key is invalid.

@@ -25,7 +25,7 @@ pub(crate) struct Waiter {
 pub(crate) enum EntityWork {
     /// A `&self` handler.
     Shared = 0,
-    /// A `&mut self` handler, or a job.
+    /// A `&mut self` handler, or a job (a lifecycle hook or periodic task).
     Exclusive = 1,
     StoppingHook = 2,
 }

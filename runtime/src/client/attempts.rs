@@ -34,7 +34,9 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct CallAttempts {
     pub(super) node: Arc<NodeInner>,
+    /// The endpoints of the service, and the channels to them.
     pub(super) route: Arc<Route>,
+    /// The deadline, retry allowance, metadata and trace, which all attempts share.
     pub(super) terms: CallTerms,
     /// Nodes where the call has failed since its last backoff. They are skipped until after the next backoff.
     pub(super) failed_nodes: Vec<NodeId>,
@@ -66,7 +68,8 @@ pub(super) struct SentAttempt {
 pub(super) enum Purpose {
     /// A call. The balancer records its result.
     Call,
-    /// A one-way send, a pin or a reference. The balancer records no result.
+    /// A one-way send, or selecting an endpoint for a pinned client or a reference. The balancer records no
+    /// result.
     Other,
 }
 
@@ -104,6 +107,7 @@ pub(super) enum ReplySource {
     Answered,
     /// Another instance replied first, or replied after the original attempt reported a server fault.
     Replaced(RawReply),
+    /// There is no final reply yet, and the call should be retried.
     Retry,
 }
 
@@ -273,7 +277,7 @@ impl CallAttempts {
 
     fn local_method(&self, local: &dyn Endpoint) -> Result<NumberedMethod, Failure> {
         let requested = self.route.spec.methods.get(self.terms.method).ok_or_else(|| {
-            Failure::not_sent(Reason::Protocol, "the contract has no method of this number")
+            Failure::not_sent(Reason::Protocol, "the contract has no method with this index")
         })?;
         negotiate::find(requested, local)
     }
@@ -286,7 +290,8 @@ impl CallAttempts {
         self.terms.record_attempt_end(None, kind);
     }
 
-    /// Performs a one-way send. Returns once the service's window has capacity for it.
+    /// Performs a one-way send. Returns once the service's flow control window has capacity for it. `head`
+    /// holds the send's hop limit, metadata, key and trace.
     pub(crate) async fn send(
         &mut self,
         head: &Head,
@@ -358,7 +363,7 @@ impl CallAttempts {
 /// The failure for a call by name that lacks the streams that its method requires.
 fn streams_required(method: &str) -> Failure {
     let detail = format!(
-        "`{method}` has streams, and this call has none: use `upload` and `items` of `Node::dynamic`, or `qmesh call`"
+        "`{method}` is a streaming method: use `upload` and `items` of `Node::dynamic`, or `qmesh call`"
     );
     Failure::not_sent(Reason::BadArguments, detail)
 }

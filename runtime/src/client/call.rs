@@ -59,6 +59,7 @@ enum State<A, R: Returns> {
         remote: Arc<PeerEndpoint>,
         /// Encoded again if the call is retried.
         arguments: A,
+        /// The deadline, retry allowance, metadata and trace, which all attempts share.
         terms: CallTerms,
     },
     /// A call that is local, waiting, being retried, or going through layers.
@@ -110,6 +111,7 @@ where
         let now = Instant::now();
         self.invocation.started_at = Some(now);
         let client = &self.invocation.client;
+        // The route holds the service's endpoints and a retry budget, to which each call contributes.
         client.route().budget.deposit();
         let node = client.node();
         if node.has_ended() {
@@ -221,6 +223,7 @@ where
         }
         let (pinning, mut attempts) = (Arc::clone(pinning), self.invocation.client.new_attempts(terms));
         State::Boxed(Box::pin(async move {
+            // The client's next call waits until `turn` is dropped.
             let PinnedTurn { turn, endpoint } = pinning.wait_for_turn(&mut attempts).await?;
             match endpoint {
                 ReachedEndpoint::Local(local) if local.is_raw() => {

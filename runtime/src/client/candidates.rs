@@ -20,9 +20,9 @@ use crate::{
 pub struct Candidate<T> {
     /// The node of the instance.
     pub node: Arc<NodeRecord>,
-    /// The balancer's rank; lower is better. An instance whose probe is due comes first, then healthy near
-    /// instances, then far ones, and finally ejected or unreachable ones. Only the order of the values is
-    /// meaningful.
+    /// The balancer's rank; lower is better. A failing instance that is due for a probe (a test call) comes
+    /// first, then healthy near instances, then far ones, and finally ejected or unreachable ones. Only the
+    /// order of the values is meaningful.
     pub rank: u32,
     /// A client for only this instance. Its failures count towards outlier ejection.
     pub client: T,

@@ -103,7 +103,7 @@ pub(crate) async fn call_json(
     call_on(node, &route, call.arguments, options).await
 }
 
-/// Calls the only method of a route.
+/// Calls the only method of `route`, which holds the service's endpoints and the channels to them.
 async fn call_on(
     node: &Arc<NodeInner>,
     route: &Arc<Route>,

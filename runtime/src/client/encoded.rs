@@ -38,12 +38,13 @@ impl EncodedArguments {
         self.last_tried
     }
 
-    /// Sets the codec of the expected reply, for an attempt that was encoded and sent elsewhere.
+    /// Sets the codec of the expected reply. Used when the first attempt was encoded and sent before this
+    /// value was created.
     pub(crate) const fn expect_answer_in(&mut self, codec: Codec) {
         self.last_tried = codec;
     }
 
-    /// The bytes for the endpoint on this node, in the codec of the route.
+    /// The bytes for the endpoint on this node, in their original codec.
     pub(crate) fn for_local_endpoint(&mut self) -> Bytes {
         self.last_tried = self.codec;
         self.bytes.clone()
@@ -79,7 +80,7 @@ fn transcode<A: Serialize + DeserializeOwned>(
     codec: Codec,
 ) -> Result<Vec<u8>, Failure> {
     let arguments: A = encoded.codec.arguments(&encoded.bytes).map_err(|error| {
-        let detail = format!("the arguments cannot be written as {}: {error}", codec.name());
+        let detail = format!("the arguments cannot be encoded as {}: {error}", codec.name());
         Failure::not_sent(Reason::BadArguments, detail)
     })?;
     Ok(codec.encode_arguments(&arguments)?)

@@ -21,11 +21,11 @@ use crate::{
     service::RawReply,
 };
 
-/// An attempt in flight. It stores its reply in a variable of the calling function, and resolves to only the
-/// reply's kind.
+/// An attempt in flight. The future resolves to only the kind of the reply (value or error). The reply itself
+/// is stored in a variable of the function that created the future.
 pub(super) type RunningAttempt<'a> = Pin<&'a mut (dyn Future<Output = AttemptResult<AnswerKind>> + Send)>;
 
-const STALLED: &str = "the instance stalled, and another one answered first";
+const STALLED: &str = "the instance stalled, and another instance replied first";
 
 impl CallAttempts {
     /// Waits for the attempt in flight, and records its result.
@@ -80,8 +80,9 @@ impl CallAttempts {
         pending().await
     }
 
-    /// Spends a retry on a hedge, if a node other than `node` has a healthy or suspect instance. Suspects
-    /// qualify because a repeated bad request turns every instance into a suspect.
+    /// Spends a retry on a hedge, if a node other than `node` has a healthy or suspect (recently failing)
+    /// instance. Returns whether the hedge may start. Suspects qualify because a repeated bad request turns
+    /// every instance into a suspect.
     fn allow_hedge(&mut self, node: NodeId) -> bool {
         if !matches!(self.best_tier_without(node), Tier::Healthy | Tier::Suspect)
             || self.spend_retry(true).is_err()

@@ -42,8 +42,8 @@ impl<C: Contract> Invocation<C> {
         C::METHODS.get(self.method).map_or("", |method| method.name)
     }
 
-    /// Makes the sampling decision, and records the invocation if it is traced or shown in the traffic view.
-    /// Must be called before the invocation starts.
+    /// Makes the sampling decision, and records the invocation if it is traced or a control client is
+    /// watching the traffic. Must be called before the invocation starts.
     #[inline]
     pub(crate) fn record<A: Serialize>(&mut self, arguments: &A) {
         if self.is_below_layers {

@@ -13,9 +13,9 @@ pub(super) const QUICK_CALL_MAX: Duration = Duration::from_millis(1);
 /// A call that takes longer than `QUICK_CALL_MAX`, but at most this time, is *late*: one of the two processes
 /// may have paused. A call that takes even longer is *slow*, and its method no longer counts as quick.
 const LATE_CALL_MAX: Duration = Duration::from_millis(10);
-/// A method stops being quick after this many consecutive channel reads that contain late replies. With a
-/// limit of one, a brief pause would spread the calls over all endpoints. The calls would then need more
-/// packets, and their replies would stay late as a result.
+/// A method stops being quick after this many consecutive reads from the channel that contain late replies.
+/// With a limit of one, a brief pause would spread the calls over all endpoints. The calls would then need
+/// more packets, and their replies would stay late as a result.
 const LATE_READS_MAX: u8 = 8;
 
 /// An endpoint's load, estimated from the replies on a channel.

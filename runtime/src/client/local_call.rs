@@ -32,6 +32,7 @@ use crate::{
 /// Builds the typed call for a local endpoint.
 pub type Make<C, A, R> = fn(A, Reply<<R as Returns>::Value, <R as Returns>::Error>) -> <C as Contract>::Call;
 
+/// A call to the local endpoint that has not started yet.
 pub(super) struct LocalCall<C: Contract, A, R: Returns> {
     pub(super) local: Arc<LocalEndpoint<C>>,
     pub(super) arguments: A,

@@ -36,7 +36,7 @@ enum State {
 }
 
 impl Monitor {
-    /// Creates a monitor for the target of a route.
+    /// Creates a monitor for the service, instance or entity that a client with this `route` calls.
     pub(super) fn new(node: &Arc<NodeInner>, route: &Route) -> Self {
         let (service, selection) = (Arc::clone(&route.spec.service), &route.selection);
         let (snapshot, key) = (node.snapshot(), selection.key().map(|key| Arc::clone(key.text())));
@@ -109,6 +109,7 @@ async fn wait_for_target_stop(node: Arc<NodeInner>, target: Target, watched: Wat
         Ok(TargetLiveness::Alive(record)) => {
             node.control().monitor(Arc::clone(&node), Watched { instance: Some(record), ..watched }).await
         }
+        // `Silent` means that the node was declared dead. It may only be partitioned.
         Ok(TargetLiveness::Stopped(EndReason::Silent)) => {
             Ended::presumed(watched.to_monitored(), EndReason::Silent)
         }

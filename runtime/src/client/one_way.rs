@@ -41,6 +41,7 @@ use crate::{
 pub struct OneWay<C: Contract, A> {
     /// `invocation.started_at` is set only when the send has to wait for a slot or an endpoint.
     invocation: Invocation<C>,
+    /// Builds the typed call for a local endpoint.
     make: fn(A) -> C::Call,
     state: SendState<A>,
 }
@@ -158,7 +159,7 @@ where
     fn send_local_now(&self, arguments: A) -> Result<(), Failure> {
         let Invocation { client, method, options, .. } = &self.invocation;
         let not_ready = || {
-            // `referred` returns the target of the route, if the client was created from a reference.
+            // If the client was created from a reference, `referred` returns the reference's target.
             let end =
                 client.route().referred().and_then(|referred| referred.permanent_failure(client.node()));
             end.unwrap_or_else(|| Failure::not_sent(Reason::Unreachable, "no endpoint has been reached yet"))
@@ -288,6 +289,7 @@ where
     ) -> BoxFuture<'static, Result<(), Failure>> {
         let (method, make) = (self.invocation.method, self.make);
         Box::pin(async move {
+            // The client's next call or send waits until `turn` is dropped.
             let PinnedTurn { turn, endpoint } = pinning.wait_for_turn(&mut attempts).await?;
             match endpoint {
                 ReachedEndpoint::Local(local) if local.is_raw() => {
@@ -337,7 +339,7 @@ where
 }
 
 fn queue_full() -> Failure {
-    Failure::not_sent(Reason::Overloaded, "the service's queue has no slot for a one-way send now")
+    Failure::not_sent(Reason::Overloaded, "the service's queue has no free slot for a one-way send")
 }
 
 async fn wait_for_slot<C: Contract>(local: &LocalEndpoint<C>, deadline: Instant) -> Result<(), Failure> {

@@ -7,8 +7,9 @@ use parking_lot::Mutex;
 
 use crate::wire::messages::Opened;
 
-/// Maximum size of an update about permissions for one-way methods. A larger one closes the channel. A
-/// contract has at most 256 methods, and each reason names two callers and a method.
+/// Maximum size of an update about permissions for one-way methods. A larger update closes the channel. The
+/// limit fits one refusal reason for each of a contract's up to 256 methods, where each reason names two
+/// callers and a method.
 pub(super) const UPDATE_BYTES_MAX: usize = 128 * 1024;
 
 /// The service's reasons for refusing a channel's one-way methods, by method index.

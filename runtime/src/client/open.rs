@@ -26,7 +26,7 @@ pub(crate) struct OpenChannel {
     pub(crate) opened: Opened,
     pub(crate) frames: Frames,
     pub(crate) writer: qmesh_transport::ChannelWriter,
-    /// The pacer for the session's streams, if any.
+    /// The pacer that slows the session's streams in favour of calls, if any.
     pub(crate) pace: Option<Arc<StreamPace>>,
 }
 
@@ -97,7 +97,7 @@ pub(crate) fn check(opened: &Opened, method: usize) -> Result<(), Failure> {
 #[cold]
 fn refused(opened_method: Option<&OpenedMethod>) -> Failure {
     let Some(opened_method) = opened_method else {
-        return Failure::not_sent(Reason::Protocol, "the service did not answer for this method");
+        return Failure::not_sent(Reason::Protocol, "the service's response does not list this method");
     };
     let reason = if opened_method.unknown { Reason::UnknownMethod } else { Reason::Incompatible };
     Failure::not_executed(reason, opened_method.refused.clone())
@@ -118,5 +118,8 @@ pub(crate) fn check_size(opened: &Opened, head: &Head, arguments: usize) -> Resu
 
 #[cold]
 fn too_large(what: &str, length: usize, limit: u64) -> Failure {
-    Failure::not_sent(Reason::TooLarge, format!("the {what} are {length} bytes; the limit is {limit}"))
+    Failure::not_sent(
+        Reason::TooLarge,
+        format!("the size of the {what} is {length} bytes; the limit is {limit}"),
+    )
 }

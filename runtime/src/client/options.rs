@@ -37,7 +37,8 @@ pub(crate) struct CallOptions {
     pub(crate) watched: Option<Arc<WatchedCall>>,
 }
 
-/// The *terms* of a call: its deadline, retry allowance, labels and trace, which all its attempts share.
+/// The *terms* of a call, which all its attempts share: its deadline, retry allowance, labels (metadata and
+/// key) and trace.
 #[derive(Debug)]
 pub(crate) struct CallTerms {
     pub(crate) method: usize,
@@ -135,7 +136,7 @@ impl CallOptions {
             && inherited::traced() == Traced::Undecided
     }
 
-    /// Records the destination node for the traffic view.
+    /// Records the destination node, if the call's traffic is being watched.
     #[inline]
     pub(crate) fn set_destination(&self, node: &str) {
         if let Some(called) = &self.watched {
@@ -191,7 +192,7 @@ impl CallTerms {
         self.limits.withdraw()
     }
 
-    /// Records the next attempt's destination node for the traffic view.
+    /// Records the next attempt's destination node, if the call's traffic is being watched.
     #[inline]
     pub(crate) fn set_destination(&self, node: &str) {
         if let Some(called) = &self.watched {

@@ -1,8 +1,8 @@
 //! The caller's end of a call channel, which sends calls to another node.
 //!
-//! Calls are encoded on the caller's task and appended to the outbox. The channel's loop writes the outbox,
-//! delivers the replies to their callers in batches called *turns* (`turns.rs`), and enforces the calls'
-//! [`deadlines`].
+//! Calls are encoded on the caller's task and appended to the outbox, the channel's write buffer. The
+//! channel's loop writes the outbox, delivers the replies to their callers in batches called *turns*
+//! (`turns.rs`), and enforces the calls' [`deadlines`].
 
 mod deadlines;
 
@@ -86,7 +86,7 @@ impl SendMode {
 pub(crate) struct ChannelCaller {
     outbox: Outbox<PendingCalls>,
     /// Wakes the loop that checks the deadlines: a new call has the earliest deadline, or the channel is
-    /// retired.
+    /// retired (see `retired`).
     deadline_wakeup: Notify,
     /// Notified when one-way sends were acknowledged, when a retired channel has received the reply to its
     /// last call, and when the channel has ended.
@@ -97,12 +97,14 @@ pub(crate) struct ChannelCaller {
     opened: Opened,
     /// One bit for each of the first 64 methods, set if the service accepts the method.
     accepted_methods: u64,
+    /// The one-way methods that the service does not allow this caller to use.
     refusals: Refusals,
     codec: Codec,
     load: Arc<Load>,
     /// The pacer for the session's streams, which is notified of replies.
     pace: Option<Arc<StreamPace>>,
     turns: Turns,
+    /// Whether the channel has closed.
     ended: AtomicBool,
     /// Set when a newer session replaces this channel's session. Calls in flight continue, but no new call
     /// starts.
@@ -258,7 +260,7 @@ impl ChannelCaller {
             }
             let calls_max = self.opened.calls_max;
             if pending.len() as u64 >= calls_max {
-                let detail = format!("{calls_max} calls are unanswered on this channel, its limit");
+                let detail = format!("the channel has reached its limit of {calls_max} calls in flight");
                 return Err(Failure::not_sent(Reason::Overloaded, detail));
             }
             if queued.len() > QUEUED_MAX {
@@ -304,8 +306,8 @@ impl ChannelCaller {
         }
     }
 
-    /// Fast path for a one-way send with the default head. Returns whether it succeeded; if not,
-    /// [`try_send`](Self::try_send) reports the reason.
+    /// Fast path for a one-way send whose `Head` (hop limit, metadata, key and trace) has the default value.
+    /// Returns whether it succeeded; if not, [`try_send`](Self::try_send) reports the reason.
     #[inline]
     pub(crate) fn send_fast_path(&self, method: usize, arguments: &[u8]) -> bool {
         let Some(first) = Head::encode_in_one_byte(method) else { return false };

@@ -24,6 +24,7 @@ use crate::{
 pub(crate) struct StreamCaller {
     pub(crate) frames: Frames,
     pub(crate) writer: ChannelWriter,
+    /// The pacer that slows the session's streams in favour of calls, if any.
     pub(crate) pace: Option<Arc<StreamPace>>,
     /// The stream that the caller sends, if any.
     pub(crate) outgoing: Option<Box<dyn Outgoing>>,
@@ -129,7 +130,7 @@ pub(crate) async fn first_reply(frames: &mut Frames) -> Result<FirstReply, Failu
     let chunk = match frames.next().await {
         Ok(Some(chunk)) => chunk,
         Ok(None) => {
-            return Err(channel_end::connection_lost("the peer closed the channel without an answer"));
+            return Err(channel_end::connection_lost("the peer closed the channel without a reply"));
         }
         Err(error) => {
             frames.stop(error.reset_code());

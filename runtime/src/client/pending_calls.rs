@@ -38,7 +38,7 @@ pub(super) struct PendingCalls {
 #[derive(Debug)]
 pub(super) struct ResultSlot(usize);
 
-/// A call that is queued in the outbox or already written.
+/// A call that is queued in the outbox (the channel's write buffer) or already written.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SentCall {
     pub(super) method: usize,
@@ -60,10 +60,8 @@ struct WaitingCall {
 
 #[derive(Debug)]
 enum ResultState {
-    Awaited {
-        id: usize,
-        caller: Waker,
-    },
+    /// The call with this `id` has no result yet. `caller` is woken when the result arrives.
+    Awaited { id: usize, caller: Waker },
     /// The call has finished, but the caller has not fetched the result yet.
     Known(AttemptResult),
 }

@@ -22,7 +22,7 @@ use crate::{
 const TICK: Duration = Duration::from_millis(1);
 
 impl CallAttempts {
-    /// Like [`reach`](Self::reach), for a one-way send, a pin or a reference.
+    /// Like [`reach`](Self::reach), but for a one-way send, for pinning a client or for creating a reference.
     pub(crate) async fn reach_endpoint(&mut self) -> Result<ReachedEndpoint, Failure> {
         self.reach(Purpose::Other).await
     }
@@ -50,6 +50,8 @@ impl CallAttempts {
         loop {
             let picked = self.pick_endpoint(Purpose::Call).await?;
             if let Some(ticket) = self.terms.ticket_mut() {
+                // The ticket is the balancer's record of the attempt. Do not measure the latency of a call
+                // with streams, because its duration depends on the caller.
                 ticket.skip_sample();
             }
             let remote = match picked {
@@ -133,6 +135,7 @@ impl CallAttempts {
             if all_failed && let Some(failure) = self.take_permanent_failure() {
                 return Err(failure);
             }
+            // `referred` is the reference's target, if the client was created from a reference.
             let referred = self.route.referred();
             if let Some(end) = referred.and_then(|referred| referred.permanent_failure(&self.node)) {
                 return Err(end.after(self.last_failure.as_ref()));
@@ -141,9 +144,9 @@ impl CallAttempts {
                 return Err(Failure::not_sent(Reason::NoEndpoint, name_problem));
             }
             // `qmesh doctor` lists a missing service only if this node's program calls the service, not if a
-            // user typed its name on the command line. A route belongs to a tool if the route calls on behalf
-            // of a control client (`guest`). A route without methods also belongs to a tool, which only
-            // requests the service's method list.
+            // user typed its name on the command line. A call comes from such a tool if it is made on behalf
+            // of a control client (`guest`), or if it names no method and only requests the service's method
+            // list.
             let is_by_tool = self.route.spec.guest.is_some() || self.route.spec.methods.is_empty();
             if !is_by_tool && !is_offered && referred.is_none() {
                 let caller = self.node.telemetry().calling_service();
@@ -197,7 +200,7 @@ impl CallAttempts {
 fn discovery_hint(node: &NodeInner) -> String {
     let how = node.data_dir().map(|path| {
         format!(
-            ": nodes on one host find each other by the same data directory, here {}; others by a seed",
+            ": nodes on one host find each other through a shared data directory (here {}), and other nodes need a seed",
             path.display()
         )
     });

@@ -15,7 +15,7 @@ use crate::{
     node::{NodeInner, Target},
 };
 
-/// The reference to the endpoint that a call on this route would go to now.
+/// Returns a reference to the endpoint that a call would go to now. `route` holds the client's endpoints.
 ///
 /// # Errors
 /// No endpoint was reached within the call timeout, or the key is invalid.

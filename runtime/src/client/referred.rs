@@ -1,4 +1,5 @@
-//! Resolves the endpoint of a route that was created from a reference, or explains why it has none.
+//! Resolves the endpoint of a route that was created from a reference, or explains why it has none. A route
+//! is the set of endpoints that a client may call.
 
 use std::{sync::Arc, time::Duration};
 
@@ -51,7 +52,10 @@ impl Referred<'_> {
         }
         let Some(key) = self.selection.key() else {
             let detail = || {
-                format!("the client was made from a reference to {}, and calls no other node", record.name)
+                format!(
+                    "the client was created from a reference to {}, so it cannot call another node",
+                    record.name
+                )
             };
             let is_excluded = !self.selection.admits(&record.name, record.id);
             return is_excluded.then(|| Failure::not_sent(Reason::NoEndpoint, detail()));
@@ -77,7 +81,7 @@ impl Referred<'_> {
         let is_old = age >= UNKNOWN_AGE_MAX || self.target.incarnation < node.incarnation();
         let link = node.known_peer(self.target.node).and_then(|peer| peer.current());
         let is_connected = link.is_some_and(|link| link.incarnation() == self.target.incarnation);
-        let detail = "the reference is stale: the mesh does not know that incarnation of its node";
+        let detail = "the reference is stale: the referenced incarnation of the node is unknown";
         (is_old && !is_connected && node.has_full_membership())
             .then(|| Failure::not_executed(Reason::Stale, detail))
     }

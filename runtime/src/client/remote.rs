@@ -40,7 +40,7 @@ pub(crate) struct PeerEndpoint {
     opening: Mutex<()>,
 }
 
-/// The path of the session with an endpoint's node.
+/// The network path (such as QUIC or a Unix socket) of the session with an endpoint's node.
 pub(crate) struct SessionPath {
     pub(crate) name: &'static str,
     pub(crate) round_trip_us: i64,
@@ -183,7 +183,8 @@ impl PeerEndpoint {
 
     /// Waits for a session with the node, which is dialled if there is none.
     ///
-    /// A failure is *not sent*, or *not executed* if the route refers to an earlier incarnation of the node.
+    /// A failure is *not sent*, or *not executed* if the client's reference names an earlier incarnation of
+    /// the node.
     pub(crate) async fn wait_for_session(
         &self,
         node: &Arc<NodeInner>,

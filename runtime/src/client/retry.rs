@@ -34,6 +34,7 @@ impl CallAttempts {
     pub(super) fn may_retry_local(&self, local: &dyn Endpoint) -> bool {
         let wanted = self.route.spec.methods.get(self.terms.method);
         let is_wanted = |method: &&Method| wanted.is_some_and(|wanted| wanted.name == method.name);
+        // An attempt has a ticket (the balancer's record of it) if there are several instances.
         self.terms.ticket().is_some()
             || self.terms.key().is_some()
             || local.methods().iter().find(is_wanted).is_some_and(untyped::is_untyped)
@@ -60,8 +61,9 @@ impl CallAttempts {
         // load.
         let spends_retry =
             outcome != Outcome::NotSent && reason != Reason::Moving && !self.waits_for_warm_up(&failure);
-        // Retries after the reasons below bypass the route's retry budget. During a rollout, instances differ
-        // in their rules and methods, so more calls need a retry than that budget allows.
+        // Retries after the reasons below bypass the retry budget that this node's clients of the service
+        // share (the route's budget). During a rollout, instances differ in their rules and methods, so more
+        // calls need a retry than that budget allows.
         let adds_load = !matches!(reason, Reason::Refused | Reason::Incompatible | Reason::UnknownMethod);
         let mut failure = failure.at(at.name).after(self.last_failure.as_ref());
         if !may_retry || Instant::now() >= self.deadline() {
@@ -116,7 +118,7 @@ impl CallAttempts {
         self.failed_nodes.push(node);
     }
 
-    /// Returns the best tier available if `node` is excluded.
+    /// Returns the best tier (the balancer's priority class) among the instances on nodes other than `node`.
     pub(super) fn best_tier_without(&self, node: NodeId) -> Tier {
         let table = self.route.table(&self.node);
         let mut ranked_members =

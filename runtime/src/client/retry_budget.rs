@@ -1,4 +1,5 @@
-//! A route's retry budget: a fraction of its calls, plus a fixed number per second.
+//! The retry budget of a route, which is shared by a node's clients of one service. The budget is a fraction
+//! of their calls, plus a fixed number per second.
 
 use std::{
     sync::atomic::{AtomicU32, Ordering::Relaxed},
@@ -8,8 +9,8 @@ use std::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Calls per deposit. A deposit reads the clock and takes a lock, which is too expensive to do for every
-/// call.
+/// Calls per deposit, which credits the budget with the retries that those calls earn. A deposit reads the
+/// clock and takes a lock, which is too expensive to do for every call.
 const CALLS_PER_DEPOSIT: u32 = 8;
 /// The sliding window over which calls and retries are counted.
 const WINDOW: Duration = Duration::from_secs(10);

@@ -63,7 +63,7 @@ pub(crate) struct RouteSpec {
 /// only some endpoints uses a [subset](Route::subset) of that route.
 pub(crate) struct Route {
     pub(crate) spec: Arc<RouteSpec>,
-    /// The latency slot of each method.
+    /// For each method, the index of its latency statistics in the balancer.
     slots: Arc<[MethodSlot]>,
     table: ArcSwap<EndpointTable>,
     /// Locked while the table is rebuilt.
@@ -73,6 +73,7 @@ pub(crate) struct Route {
     /// The call metrics, created at the first call.
     metrics: Arc<OnceLock<Option<Arc<CallMetrics>>>>,
     pub(crate) budget: Arc<RetryBudget>,
+    /// Coordinates when the route's channels deliver their batches of replies ("turns").
     pub(crate) turns: Arc<RouteTurns>,
     pub(crate) selection: Selection,
     last_use: Mutex<LastUse>,

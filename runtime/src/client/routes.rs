@@ -1,4 +1,5 @@
-//! The routes of a node's clients. All clients of one service with one contract and codec share one route.
+//! The routes of a node's clients. A route holds a service's endpoints and the channels to them. All clients
+//! of one service with one contract and codec share one route.
 
 use std::{any::Any, sync::Arc, time::Duration};
 

@@ -1,4 +1,4 @@
-//! A snapshot of a route's endpoints, from which calls pick one.
+//! A snapshot of a service's endpoints, from which each call picks one.
 
 use std::sync::Arc;
 
@@ -35,7 +35,7 @@ pub(crate) struct EndpointTable {
     pub(super) pool: Option<Pool>,
     /// The only instance, if the program has chosen it from a pool.
     pub(super) chosen: Option<Arc<Instance>>,
-    /// The group of quick calls that the next call may join.
+    /// The group of quick calls (those that take under a millisecond) that the next call may join.
     pub(super) group: Mutex<Option<CallGroup>>,
 }
 
@@ -64,6 +64,7 @@ pub(crate) struct Picked<'a> {
     pub(crate) remote: Option<&'a RemoteEndpoint>,
     /// The instance whose statistics record the attempt, if there was a choice.
     pub(crate) instance: Option<&'a Arc<Instance>>,
+    /// Why the balancer chose the endpoint, if there was a choice.
     pub(crate) basis: Option<Basis>,
 }
 

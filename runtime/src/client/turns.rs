@@ -14,13 +14,13 @@ use std::{
 
 use tokio::task::yield_now;
 
-/// Maximum quick calls that may reuse a call's endpoint, to be sent in the same write. The next call picks an
-/// endpoint again.
+/// Maximum quick calls (those that take under a millisecond) that may reuse an earlier call's endpoint, to be
+/// sent in the same write. The next call picks an endpoint again.
 pub(super) const FOLLOWERS_MAX: usize = 31;
 /// Minimum and maximum number of replies from one read in a turn.
 const REPLIES_PER_TURN: RangeInclusive<usize> = 16..=128;
 
-/// Turn state shared by the channels of one route.
+/// Turn state shared by the channels of one route, that is, by the channels to all endpoints of one service.
 #[derive(Debug, Default)]
 pub(crate) struct RouteTurns {
     /// Whether a channel has begun a turn, and no call has picked an endpoint since.

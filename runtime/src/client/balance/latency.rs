@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// Number of per-method slots. A method's slot is a hash of its name, because method indices differ between
-/// routes.
+/// clients.
 pub(super) const METHOD_SLOTS: usize = 32;
 /// An instance has stalled if it has pending calls and has not replied for this multiple of the usual
 /// latency.

@@ -8,9 +8,10 @@
 //! ```
 //!
 //! Failures alone do not prove that an instance is at fault: the requests may be bad, or a shared database
-//! may be down. So a suspect is only deprioritized, and gets a probe after every few calls to other
-//! instances. This is a controlled experiment with the same traffic at the same time, and a likelihood-ratio
-//! test decides whether to eject. If all instances are suspects, they rank equally and all get calls.
+//! may be down. So a failing instance first becomes a *suspect*, which is only deprioritized. After every few
+//! calls to other instances, the suspect gets one call as a *probe*. This is a controlled experiment with the
+//! same traffic at the same time, and a likelihood-ratio test decides whether to eject. If all instances are
+//! suspects, they rank equally and all get calls.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -44,6 +45,7 @@ struct History {
     failures: u32,
     last_failure: Instant,
     reason: String,
+    /// Set while the instance is a suspect or ejected.
     probation: Option<Probation>,
 }
 

@@ -1,6 +1,6 @@
 //! Chooses among several instances of a service.
 //!
-//! 1. An avoided instance gets the call if its probe is due.
+//! 1. An instance that is avoided because of its failures gets the call if a probe (a test call) is due.
 //! 2. The candidates are narrowed to the healthiest instances, then to the caller's zone, then to near
 //!    instances.
 //! 3. One candidate is drawn at random, by weight.
@@ -97,7 +97,7 @@ pub(crate) enum Tier {
 pub(crate) struct PickRequest<'a> {
     pub(crate) excluded: &'a [NodeId],
     pub(crate) skips_local: bool,
-    /// `None` if no reply will be recorded, as for one-way sends, pins and references.
+    /// The call to record. `None` if no reply will be recorded, as for one-way sends, pinning and references.
     pub(crate) call: Option<CountedCall>,
 }
 

@@ -60,7 +60,7 @@ pub(crate) enum Basis {
     Spillover,
     /// The call updates the latency of an instance that was avoided.
     Sample,
-    /// The call joins a batch with another call issued at the same moment.
+    /// The call goes to the same instance as a simultaneous call, so that both are sent in one write.
     Batch,
 }
 

@@ -46,8 +46,8 @@ pub struct DynamicClient {
     node: Arc<NodeInner>,
     service: Arc<str>,
     selection: Selection,
-    /// The routes to all endpoints. Clients that select one node or key derive their routes from these
-    /// routes, and so share the channels.
+    /// The routes to all endpoints. A route holds a service's endpoints and the channels to them. Clients
+    /// that select one node or key derive their routes from these routes, and so share the channels.
     full: Arc<MethodRoutes>,
     /// The routes to the selected endpoints, if some are selected.
     selected: Arc<MethodRoutes>,

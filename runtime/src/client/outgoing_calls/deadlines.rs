@@ -18,7 +18,8 @@ use crate::config::deadline_after;
 const TICK: Duration = Duration::from_millis(5);
 
 impl ChannelCaller {
-    /// Fails calls whose deadline has passed. Returns when a retired channel is idle.
+    /// Fails calls whose deadline has passed. Returns once the channel is retired (accepts no new calls) and
+    /// idle.
     pub(super) async fn watch_deadlines(&self) {
         let mut checked_at = Instant::now();
         loop {
@@ -98,6 +99,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn each_call_times_out_at_the_first_tick_after_its_deadline() {
         let (caller, began) = (caller_for(9), Instant::now());
+        // Returns the time in milliseconds at which a call fails.
         let end_of = async |call: InFlight| {
             timeout(Duration::from_secs(60), call).await.unwrap().result.unwrap_err();
             began.elapsed().as_millis()

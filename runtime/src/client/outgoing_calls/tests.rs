@@ -65,7 +65,8 @@ fn replies(ids: impl IntoIterator<Item = u64>) -> Chunk {
     Chunk::of(bytes.freeze())
 }
 
-/// Returns how many of `count` calls complete in the first turn, if one read contains all their replies.
+/// Returns how many of `count` calls complete in the first turn, if one read contains all their replies. A
+/// turn is one batch of replies that the channel delivers to its callers.
 fn first_turn(caller: &Arc<ChannelCaller>, count: u64) -> usize {
     let mut calls = Vec::from_iter((0..count).map(|_| start(caller).unwrap()));
     let mut chunk = replies(0..count);

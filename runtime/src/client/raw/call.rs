@@ -42,7 +42,8 @@ struct Shape {
     items: bool,
 }
 
-/// Calls the only method of a route, or performs a one-way send to it.
+/// Calls the only method of `route`, or performs a one-way send to it. The route holds the service's
+/// endpoints and the channels to them.
 pub(crate) async fn call(
     node: &Arc<NodeInner>,
     route: &Arc<Route>,

@@ -1,4 +1,5 @@
-//! Routes for calls by name. Each leads to one method, whose signature the caller does not know.
+//! Routes for calls by name. A route holds a service's endpoints and the channels to them. Each route here is
+//! for one method, whose signature the caller does not know.
 
 use std::{borrow::Cow, sync::Arc, time::Duration};
 
@@ -35,7 +36,7 @@ impl MethodRoutes {
     }
 }
 
-/// Returns the terms for a call of the channel's first method.
+/// Returns the terms (deadline and retry budget) for a call of a route's first method.
 ///
 /// # Errors
 /// *Not sent*, if the call may not start.

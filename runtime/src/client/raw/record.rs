@@ -28,7 +28,7 @@ pub(super) struct StartedRecord<'a> {
     pub(super) options: CallOptions,
 }
 
-/// Returns the service and method names of a single-method route.
+/// Returns the service and method names of a call by name. The `route` of such a call has only one method.
 pub(crate) fn names(route: &Route) -> MethodName<'_> {
     let method = route.spec.methods.first().map_or("", |method| &method.name);
     MethodName { service: &route.spec.service, method }

@@ -149,7 +149,7 @@ async fn a_stored_reference_is_stale_for_nodes_that_never_saw_its_incarnation() 
     let (counter, started_at) = (stored.client(&mesh.node(1)), Instant::now());
     assert_eq!(counter.bump().await.unwrap_err().reason(), Reason::Stale);
     assert!(started_at.elapsed() < Duration::from_secs(2), "the send waits only for the first sync");
-    assert!(assert_stale(&counter).await.contains("does not know that incarnation"));
+    assert!(assert_stale(&counter).await.contains("incarnation of the node is unknown"));
     mesh.shutdown().await;
 }
 
