@@ -35,5 +35,6 @@ pub(crate) const fn request_bytes_max(limits: &Limits) -> usize {
     limits.message_bytes_max + FRAME_OVERHEAD + head::bytes_max(limits)
 }
 
-/// Allowance for the bytes in a frame's payload other than the call's head and its arguments or reply.
+/// Allowance for the bytes in a frame's payload other than the call's head (its metadata, trace and limits)
+/// and its arguments or reply.
 pub(crate) const FRAME_OVERHEAD: usize = 64;

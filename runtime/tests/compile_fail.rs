@@ -35,7 +35,7 @@ fn invalid_contracts_get_helpful_errors() {
     });
     assert!(
         wrong.is_empty(),
-        "{}\nrun the test with TRYBUILD=overwrite if the change is meant",
+        "{}\nrun the test with TRYBUILD=overwrite if the change is intended",
         wrong.join("\n")
     );
 }

@@ -1,5 +1,5 @@
-//! Creates spans with the program's tracer, the node's recorder, or both, and decides whether a trace that
-//! starts here is recorded.
+//! Creates spans with the program's tracer (which exports them), the node's recorder (which retains them in
+//! memory), or both. Also decides whether a trace that starts here is recorded.
 
 use std::{borrow::Cow, fmt, sync::Arc, time::Duration};
 

@@ -70,9 +70,11 @@ pub(crate) struct Watch {
     /// The origin of the timestamps in traffic reports.
     epoch: Instant,
     sample_rate: SampleRate,
+    /// The call rates and latencies, per caller and method.
     flows: Flows,
     /// The outgoing calls that handlers are waiting for.
     waits: Waits,
+    /// The taps, which capture individual calls for `qmesh tap`.
     taps: Taps,
     names: ServiceNames,
     random: Random,

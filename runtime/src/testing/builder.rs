@@ -121,7 +121,7 @@ impl MeshBuilder {
     /// Panics if a node fails to start, if the nodes do not converge within 20 seconds, or if there are more
     /// than 64 nodes.
     pub async fn build(self) -> Mesh {
-        assert!(self.nodes <= 64, "a mesh for tests has 64 nodes at most");
+        assert!(self.nodes <= 64, "a test mesh has at most 64 nodes");
         let tasks_before = tokio::runtime::Handle::current().metrics().num_alive_tasks();
         let log = Log::current();
         log.note(format!("mesh of {} nodes, seed {}", self.nodes, self.seed));

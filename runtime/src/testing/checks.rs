@@ -66,7 +66,7 @@ impl Mesh {
     pub async fn agree(&self, limit: Duration) -> Duration {
         let start = Instant::now();
         if timeout(limit, self.wait_for_convergence()).await.is_err() {
-            panic!("the nodes do not agree within {limit:?}: {}", self.views());
+            panic!("the nodes did not converge within {limit:?}: {}", self.views());
         }
         start.elapsed()
     }
@@ -113,7 +113,7 @@ impl Mesh {
         let alive = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
         if !wait_until(SETTLE_TIMEOUT, || alive() <= self.tasks_before).await {
             violations.push(format!(
-                "{} tasks are still running, and {} ran before",
+                "{} tasks are still running, but {} were running before the mesh started",
                 alive(),
                 self.tasks_before
             ));

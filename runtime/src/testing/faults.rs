@@ -17,7 +17,7 @@ pub enum Fault {
     Crash(usize),
     /// Shuts a node down gracefully.
     Stop(usize),
-    /// Starts a node. If it runs, it is killed first.
+    /// Starts a node. If the node is running, it is killed first.
     Restart(usize),
     /// Partitions two nodes from each other.
     Cut(usize, usize),

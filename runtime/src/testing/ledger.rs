@@ -134,7 +134,7 @@ impl Ledger {
         state.log_entry(|| format!("call {id} is handled"));
         match state.entries.get_mut(&id) {
             Some(entry) => entry.began += 1,
-            None => state.violations.push(format!("call {id} was handled and never started")),
+            None => state.violations.push(format!("call {id} was handled, but no caller started it")),
         }
     }
 
@@ -190,7 +190,7 @@ impl Ledger {
         let violated = state.entries.iter().filter_map(|(id, entry)| {
             let rule = entry.violated_rule()?;
             Some(format!(
-                "call {id} ({:?}, {:?}, began {} times): {rule}",
+                "call {id} ({:?}, {:?}, handled {} times): {rule}",
                 entry.kind, entry.end, entry.began
             ))
         });
@@ -227,7 +227,7 @@ impl LedgerEntry {
         match self.end {
             None => Some("it never finished"),
             Some(CallEnd::Answered) if self.began == 0 && self.kind != CallKind::OneWay => {
-                Some("it was answered and not handled")
+                Some("it got a reply, but was never handled")
             }
             Some(end) if self.began > 0 && not_handled_ends.contains(&end) => {
                 Some("it was handled, but its caller saw it as not executed")

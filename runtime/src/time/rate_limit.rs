@@ -17,6 +17,7 @@ pub(crate) struct RateLimit {
     created_at: Instant,
     /// The interval between events at the regular rate, in nanoseconds.
     every: u64,
+    /// How far ahead of the regular rate a burst may run, in nanoseconds.
     burst_nanos: u64,
     /// The time at which all events so far would have passed at the regular rate, in nanoseconds since
     /// `created_at`. An event may pass up to `burst_nanos` before this time.

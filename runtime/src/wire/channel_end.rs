@@ -33,7 +33,7 @@ pub(crate) fn from_reset(code: ResetCode) -> Option<Failure> {
         // Too many large frames of the session were waiting for memory at the peer.
         ResetCode::CROWDED => Some(Failure::unknown(
             Reason::Overloaded,
-            "the other node has no memory for further large messages of this session; send fewer at once, or smaller ones",
+            "the other node has no memory for further large messages of this session; send smaller messages, or fewer at once",
         )),
         _ => None,
     }

@@ -105,7 +105,7 @@ pub(crate) mod status {
 /// A protocol violation or a read error. The channel is closed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FrameError {
-    #[error("a frame of {length} bytes; the limit is {limit}")]
+    #[error("a frame of {length} bytes exceeds the limit of {limit}")]
     TooLarge { length: usize, limit: usize },
     #[error("the channel ended in the middle of a frame")]
     Truncated,
@@ -115,7 +115,7 @@ pub(crate) enum FrameError {
     Malformed(u8),
     #[error("the caller sent more than {0} unacknowledged one-way sends")]
     OneWayWindowExceeded(u64),
-    #[error("too many large frames of the session wait for memory")]
+    #[error("too many large frames of the session are waiting for memory")]
     Crowded,
     #[error(transparent)]
     Read(#[from] ReadError),
@@ -216,7 +216,7 @@ pub(crate) fn take_u8(payload: &mut &[u8], kind: u8) -> Result<u8, FrameError> {
 }
 
 /// Limits the memory for one session's large frames, both incomplete frames and frames whose calls are
-/// waiting for a slot.
+/// waiting for a slot in a service's queue.
 ///
 /// While a frame waits for memory, its first bytes occupy the session's flow-control window. The frames that
 /// already have memory need that window too. Many waiting frames would stall the whole session, so only a few

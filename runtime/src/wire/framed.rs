@@ -25,7 +25,8 @@ pub(crate) async fn read_request(frames: &mut Frames) -> Result<Option<Open>, Fr
     }
 }
 
-/// Decodes an update that a service sends on an open channel.
+/// Decodes an update that a service sends on an open channel: the caller's permissions have changed, or the
+/// service has stopped.
 pub(crate) fn decode_update(payload: &[u8]) -> Result<Opened, FrameError> {
     Opened::decode(payload).map_err(|_bad| FrameError::Malformed(kind::OPENED))
 }

@@ -23,7 +23,7 @@ pub(crate) enum KeyQuestionBody {
     Claim(Claim),
     #[prost(message, tag = "4")]
     Takeovers(TakeoverQuestion),
-    /// Asks which entities are waiting for the entity with this address.
+    /// Asks which entities are waiting for the entity with this address, which is the entity's numeric id.
     #[prost(fixed64, tag = "5")]
     Waiters(u64),
 }

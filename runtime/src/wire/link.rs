@@ -50,6 +50,7 @@ pub(crate) struct Link {
     least_round_trip: Mutex<Option<Duration>>,
     /// The executor for the tasks of the session and its channels.
     executor: Executor,
+    /// The properties that decide between this session and another with the same peer.
     rank: Rank,
     /// When this link was created.
     since: Instant,
@@ -125,6 +126,7 @@ pub(crate) struct PeerFeatures {
 pub(crate) struct SessionId {
     /// The incarnation of the peer.
     pub(crate) incarnation: u64,
+    /// The side that dialled the session, and the number of that dial.
     pub(crate) dial: Dial,
 }
 

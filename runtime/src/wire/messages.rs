@@ -302,7 +302,7 @@ pub(crate) struct CallHead {
     /// Whether the caller accepts response metadata ([`WireNotes`]) in the reply.
     #[prost(bool, tag = "9")]
     pub(crate) takes_notes: bool,
-    /// The address of the entity that makes this keyed call.
+    /// The address (the numeric id) of the entity that makes this keyed call.
     #[prost(fixed64, optional, tag = "10")]
     pub(crate) entity: Option<u64>,
     /// The kind of work that the entity is running. See [`EntityWork`](crate::call::waiter::EntityWork).
@@ -363,7 +363,8 @@ pub(crate) struct Claim {
 /// The response to a claim, sent when the last call for the key has finished.
 #[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(crate) struct Yielded {
-    /// Whether the instance has the same view, and holds no key that belongs to another instance.
+    /// Whether the instance knows the same set of instances as the claimant (the same `view`), and holds no
+    /// key that belongs to another instance.
     #[prost(bool, tag = "1")]
     pub(crate) is_clear: bool,
     /// The latest epoch that the instance has seen.

@@ -1,7 +1,7 @@
 //! A channel's buffer for outgoing frames.
 //!
-//! Any task can append a frame. A single writer takes all accumulated frames and writes them together, so
-//! tasks do not wait for each other and a busy channel batches its writes.
+//! Any task can append a frame. A single writer takes all accumulated frames (a *batch*) and writes them
+//! together, so tasks do not wait for each other and a busy channel needs fewer writes.
 
 use std::{
     mem,
@@ -209,7 +209,8 @@ impl<T: Default> Outbox<T> {
 }
 
 impl Queued {
-    /// Appends what `write` writes. Returns its position in the stream of all bytes of the channel.
+    /// Calls `write` to append bytes to the buffer. Returns the offset of those bytes among all bytes of the
+    /// channel.
     #[inline]
     pub(crate) fn push(&mut self, write: impl FnOnce(&mut BytesMut)) -> Result<u64, OutboxClosed> {
         if self.closed || self.ending {

@@ -1,4 +1,5 @@
-//! Writes a trace into the head of a call, and reads it from there.
+//! Writes a trace context into the head of a call (the message with its optional fields), and reads it from
+//! there.
 
 use crate::{
     telemetry::{Baggage, Trace, TraceHeader},

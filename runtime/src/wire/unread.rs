@@ -97,19 +97,19 @@ impl Unread {
     /// The failure for a call that is not started because the caller has too many unread replies.
     #[cold]
     pub(crate) fn call_refused(&self) -> Failure {
-        Failure::not_executed(Reason::Overloaded, self.explain("the call did not begin"))
+        Failure::not_executed(Reason::Overloaded, self.explain("the call was not started"))
     }
 
     /// The failure of a call whose handler ran, but whose reply is dropped.
     #[cold]
     pub(crate) fn answer_dropped(&self, bytes: usize) -> Failure {
-        let detail = self.explain(&format!("the handler ran, but its answer of {bytes} bytes is not kept"));
+        let detail = self.explain(&format!("the handler ran, but its reply of {bytes} bytes was dropped"));
         Failure::unknown(Reason::Overloaded, detail)
     }
 
     fn explain(&self, what: &str) -> String {
         let unread = self.bytes.load(Acquire);
-        format!("{what}: the caller has {unread} bytes of unread answers; the limit is {}", self.limit)
+        format!("{what}: the caller has {unread} bytes of unread replies; the limit is {}", self.limit)
     }
 }
 

@@ -179,7 +179,7 @@ async fn all_instances_are_watched_as_they_come_and_go() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn entities_are_watched_and_reading_them_is_no_change() {
+async fn entities_are_watched_and_reading_them_is_not_a_change() {
     let mesh = mesh_of(2, || CounterServer::per_key(|_| Count::default()).idle_timeout(secs(10))).await;
     // Wait for the service, because a service with entities enters the directory later than its node.
     sleep(secs(30)).await;
@@ -187,7 +187,7 @@ async fn entities_are_watched_and_reading_them_is_no_change() {
     for key in ["a", "b", "c", "d"] {
         let entity = counter.by_key(key);
         entity.read().await.unwrap();
-        assert_eq!(count_changes(&mut changes).await, 0, "activation and passivation are no changes");
+        assert_eq!(count_changes(&mut changes).await, 0, "activation and passivation are not changes");
         entity.add().await.unwrap();
         assert_eq!(count_changes(&mut changes).await, 2, "the call and the passivation are changes");
         assert_eq!(entity.read().await, Ok(0));

@@ -41,7 +41,7 @@ fn loopback() -> SocketAddr {
     ([127, 0, 0, 1], 0).into()
 }
 
-/// A response: its status, its head in lower case, and its body.
+/// A response: its status, its status line and headers in lower case, and its body.
 struct HttpResponse(u16, String, String);
 
 /// Sends a request, and blocks the thread until the response arrives.
@@ -61,6 +61,7 @@ fn get(console: &OpenConsole, path: &str) -> HttpResponse {
     exchange(console, &format!("GET {path} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n"))
 }
 
+/// Posts `query` to the console's API, with the additional header lines `headers`.
 fn ask(console: &OpenConsole, query: &str, headers: &str) -> HttpResponse {
     let (host, length) = (console.address(), query.len());
     exchange(

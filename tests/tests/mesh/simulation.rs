@@ -126,7 +126,10 @@ async fn leaks_are_reported_at_shutdown() {
     let unfinished_call = mesh.ledger().start(CallKind::Once, secs(1));
     let report = mesh.finish().await;
     let message = report.violations.join("; ");
-    assert!(message.contains("1 tasks are still running, and 0 ran before"), "{message}");
+    assert!(
+        message.contains("1 tasks are still running, but 0 were running before the mesh started"),
+        "{message}"
+    );
     assert!(message.contains("it never finished"), "{message}");
     // `lives_held` counts the stopped nodes that are still in memory.
     assert_eq!(report.lives_held, 1, "the client still holds the node's state");

@@ -39,7 +39,7 @@ pub(crate) struct WatchedCall {
     trace: Option<String>,
     /// The number of calls that this call stands for, if it is sampled for measurement.
     weight: Option<u64>,
-    /// The taps that capture this call.
+    /// The taps that capture this call. A *tap* shows individual calls to a control client (`qmesh tap`).
     taps: Vec<Arc<ServiceTap>>,
     payload: Option<Payload>,
     /// `None` once the call has ended.
@@ -51,7 +51,7 @@ pub(crate) struct WatchedCall {
 struct CallProgress {
     /// The node of the current attempt. Empty if there is none yet.
     node: String,
-    /// The flow in which the call is counted.
+    /// The guard that counts the call in its *flow*: the statistics for its caller, method and target node.
     flow: Option<FlowGuard>,
     /// The call's slot in the list of handler waits. `None` if no handler waits for the call, and
     /// `Some(None)` if the list was full.
@@ -182,7 +182,8 @@ impl WatchedCall {
     }
 }
 
-/// Serializes a call's arguments as JSON for a tap, up to the size limit.
+/// Serializes a call's arguments as JSON for a tap, up to the size limit. The error is displayed after "no
+/// arguments: ", so its "they" refers to the arguments.
 pub(crate) fn tap_payload(arguments: &impl Serialize) -> Payload {
     let mut bytes = LimitedWriter(Vec::new());
     let mut json = serde_json::Serializer::new(&mut bytes);

@@ -67,7 +67,8 @@ pub(crate) struct FlowGuard {
 }
 
 impl Flows {
-    /// Records the start of a call in a flow, with its weight.
+    /// Records the start of a call in a flow. `weight` is the number of calls that this sampled call
+    /// represents.
     pub(super) fn begin(&self, direction: Direction, key: FlowKey, weight: u64) -> FlowGuard {
         let counts = self.counts(direction, key);
         counts.in_flight.fetch_add(signed(weight), Relaxed);

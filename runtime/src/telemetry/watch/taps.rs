@@ -85,7 +85,7 @@ impl Taps {
         let service_tap = match known {
             Some(known) => known,
             None if service_taps.len() >= TAPS_MAX => {
-                let detail = format!("{TAPS_MAX} other services are tapped on this node now");
+                let detail = format!("{TAPS_MAX} other services are already being tapped on this node");
                 return Err(Failure::not_executed(Reason::Overloaded, detail));
             }
             None => {

@@ -1,4 +1,5 @@
-//! Decides how many bytes each stream of a session may send.
+//! Decides how many bytes each stream of a session may send. Each stream has its own window, and may *borrow*
+//! further bytes from a *budget* that all streams share (see `credit.rs`).
 
 use std::{
     collections::BTreeMap,

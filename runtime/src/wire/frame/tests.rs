@@ -51,9 +51,9 @@ fn an_end_in_the_middle_of_a_frame_is_an_error() {
 
 #[test]
 fn a_length_past_the_limit_is_refused_before_it_is_read() {
-    let claim = [kind::CALL, 0xff, 0xff, 0xff, 0xff];
+    let oversized_header = [kind::CALL, 0xff, 0xff, 0xff, 0xff];
     let large = FrameError::TooLarge { length: 0xffff_ffff, limit: 16 };
-    assert_eq!(read_in_pieces(&claim, &[64], 16), (vec![], Some(large)));
+    assert_eq!(read_in_pieces(&oversized_header, &[64], 16), (vec![], Some(large)));
 }
 
 #[tokio::test]

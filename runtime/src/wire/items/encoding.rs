@@ -228,5 +228,5 @@ fn not_encoded(error: &EncodeError) -> Failure {
 }
 
 fn runtime_ended() -> Failure {
-    Failure::unknown(Reason::Cancelled, "the tokio runtime of this node has ended")
+    Failure::unknown(Reason::Cancelled, "the tokio runtime of this node has shut down")
 }

@@ -63,8 +63,9 @@ impl<'a> StreamReader<'a> {
         Ok(chunk.inspect(|chunk| self.taken += chunk.bytes.len() as u64))
     }
 
-    /// Waits for the consumer. If the consumer stalls, reads ahead by the stream's own window, so that these
-    /// bytes stop occupying the session's window.
+    /// Waits for the consumer. If the consumer stalls, reads ahead by up to the stream's own window (the
+    /// bytes that it may always have in flight). These bytes then stop occupying the window that all channels
+    /// of the session share.
     pub(crate) async fn wait_for<T>(&mut self, consumer: impl Future<Output = T>) -> T {
         let read_ahead = async {
             if self.credit.is_some() {

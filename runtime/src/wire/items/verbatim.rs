@@ -34,7 +34,8 @@ pub(crate) fn incoming(unreadable: Reason) -> (Incoming, Receiver<Bytes>) {
             if let Some(RawFrame { payload, .. }) = run.next() {
                 return Poll::Ready(Some(Ok(run.bytes.slice(payload))));
             }
-            // Free the memory now, because the next run may not arrive for a long time.
+            // Free the memory now, because the next run (the items of one read) may not arrive for a long
+            // time.
             run = Chunk::default();
             let Some(next) = ready!(runs.poll_recv(cx))? else { return Poll::Ready(None) };
             run = Chunk::of(next);

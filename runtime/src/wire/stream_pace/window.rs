@@ -40,7 +40,8 @@ pub(super) struct StreamWindow {
     written: u64,
     pinged: u64,
     confirmed: u64,
-    /// The unanswered pings, with their positions and send times.
+    /// The unanswered pings, each with its number and send time. A ping's number is the value of `written`
+    /// when the ping was sent.
     pings: VecDeque<(u64, Instant)>,
     cycle: Cycle,
 }

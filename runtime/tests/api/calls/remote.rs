@@ -1,6 +1,6 @@
 //! References to services, entities and callbacks: the contracts and the mesh that their tests share.
 
-#![expect(clippy::disallowed_methods, reason = "a call runs while the test ends its endpoint")]
+#![expect(clippy::disallowed_methods, reason = "a spawned call runs while the test stops its endpoint")]
 
 mod callbacks;
 mod lives;

@@ -121,7 +121,7 @@ async fn unread_responses_stay_within_the_limit(scene: Scene) {
     assert!(bytes < UNREAD_BYTES_MAX + WINDOW_BYTES, "{bytes} bytes of responses were kept");
     assert!(failures.len() > 40, "only {} were refused", failures.len());
     for failure in &failures {
-        assert!(failure.contains("the call did not begin: the caller has"), "{failure}");
+        assert!(failure.contains("the call was not started: the caller has"), "{failure}");
     }
     // These calls run concurrently. Responses beyond the limit are dropped.
     channel.writer.write_all(large_calls(60, 100)).await.unwrap();
@@ -130,7 +130,7 @@ async fn unread_responses_stay_within_the_limit(scene: Scene) {
     let (bytes, failures) = replies(&mut channel, 60).await;
     assert!(bytes < UNREAD_BYTES_MAX + WINDOW_BYTES, "{bytes} bytes of responses were kept");
     assert!(
-        failures.iter().any(|message| message.contains("bytes is not kept: the caller has")),
+        failures.iter().any(|message| message.contains("bytes was dropped: the caller has")),
         "{failures:?}"
     );
     // After the responses were read, calls succeed again.
@@ -151,7 +151,7 @@ async fn channels_share_the_limit_for_unread_responses(scene: Scene) {
     streaming.writer.write_all([begin, frame(kind::END, b"")].concat().into()).await.unwrap();
     let (_, reply) = read_frame(&mut streaming).await.unwrap().unwrap();
     let message = String::from_utf8_lossy(&reply);
-    assert!(message.contains("the call did not begin: the caller has"), "{message}");
+    assert!(message.contains("the call was not started: the caller has"), "{message}");
     let mut other = open_channel(&*session, "tests.Depot", &[HAUL]).await;
     for call in 0..2 {
         let small = frame(kind::CALL, &[call, 0, 0x90, 0x4e, 0x92, 1, 0]);
