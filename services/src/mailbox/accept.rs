@@ -24,6 +24,7 @@ const OVERHEAD_BYTES: usize = 160;
 
 /// An accepted message that is waiting for the store before its receipt can be returned.
 pub(super) struct Accepted {
+    /// Resolves once the store has the message.
     commit: Commit,
     receipt: Receipt,
 }
@@ -99,7 +100,7 @@ impl Instance {
         });
         if bodies.clone().any(|body| body.unix_ms.abs_diff(stored_ms) > millis(SKEW_MAX)) {
             return Err(MailboxError::Invalid(format!(
-                "the time of the signature is more than 5 min from the clock of {}",
+                "the signature's timestamp differs by more than 5 min from the clock of {}",
                 self.node.name()
             )));
         }
@@ -118,6 +119,7 @@ impl Submission<'_> {
         let Self { mailbox, messages, rights, .. } = *self;
         rights.check_send(mailbox, state.settings(mailbox))?;
         if is_on_second_node {
+            // Record that this instance holds rows of a mailbox that another instance owns.
             state.mark_stray(mailbox);
         }
         let (sender, default_ttl) = (Arc::from(rights.caller.as_str()), millis(state.limits.time_to_live));

@@ -87,7 +87,7 @@ impl Settings {
     pub(super) fn check(&self) -> Result<(), MailboxError> {
         if [&self.receivers, &self.senders, &self.topics].iter().any(|list| list.len() > ENTRIES_MAX) {
             return Err(MailboxError::Invalid(format!(
-                "a list of settings has at most {ENTRIES_MAX} entries"
+                "a list in the settings may have at most {ENTRIES_MAX} entries"
             )));
         }
         let mut callers = self.receivers.iter().chain(&self.senders);
@@ -140,8 +140,8 @@ impl Gateways {
             && !self.instances.is_caller_an_instance(cx)
         {
             return Err(MailboxError::Refused(format!(
-                "{node} calls for {client}, and the mailboxes of {} do not trust it to name callers; start them \
-                 with `--trust-gateway {node}`, or `MailboxService::gateways`",
+                "{node} calls on behalf of {client}, but the mailboxes of {} do not trust it as a gateway; \
+                 start them with `--trust-gateway {node}`, or `MailboxService::gateways`",
                 cx.node()
             )));
         }
@@ -226,6 +226,7 @@ impl Rights {
         self.check(false, "configure", mailbox)
     }
 
+    /// Fails unless `is_allowed` is set or the caller owns the mailbox.
     fn check(&self, is_allowed: bool, action: &str, mailbox: &str) -> Result<(), MailboxError> {
         if is_allowed || self.is_owner {
             return Ok(());

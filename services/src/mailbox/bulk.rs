@@ -60,7 +60,8 @@ impl Instance {
                 Ok(true) => return step_error.filter(|_| count == 0).map_or(Ok(count), Err),
                 Err(error) if count == 0 => return Err(error),
                 Err(error) => {
-                    let why = format!("interrupted after about {count} messages; repeat it ({error})");
+                    let why =
+                        format!("interrupted after about {count} messages; repeat the operation ({error})");
                     return Err(Failure::new(Outcome::Unknown, Reason::Unavailable, why).into());
                 }
             }

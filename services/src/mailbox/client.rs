@@ -269,7 +269,7 @@ impl Mailboxes {
     /// Returns a report on the mailboxes of every instance.
     ///
     /// # Errors
-    /// No instance answers.
+    /// No instance replies.
     pub async fn overview(&self) -> Result<Vec<NodeReport>, MailboxError> {
         Ok(self.any_instance.overview().await?)
     }

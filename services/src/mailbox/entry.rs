@@ -57,8 +57,8 @@ pub(super) struct Entry {
     /// Whether the message is a dead letter because its row was damaged. Such a message is never sent again.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) damaged: bool,
-    /// Whether the message must be delivered exclusively, to a receiver that holds no other message. Set when
-    /// an attempt was never settled, since the message may have crashed its receiver.
+    /// Whether the message must be delivered alone, to a receiver that holds no other message. Set when an
+    /// attempt was never settled, since the message may have crashed its receiver.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) alone: bool,
 }

@@ -327,6 +327,7 @@ impl InstanceState {
             self.write_instance_row(SETTINGS, change);
             self.pending.batch.is_synced = true;
         }
+        // A member's `standing` is its membership status.
         let had_left = before.members.get(&self.name).is_some_and(|own| own.standing == Standing::Left);
         if !had_left && self.members.own_standing() == Some(Standing::Left) {
             self.mark_all_as_stale();
@@ -370,7 +371,7 @@ impl InstanceState {
         }
     }
 
-    /// Computes the rates, and drops empty mailboxes from memory.
+    /// Updates the send and acknowledgement rates of each mailbox, and drops empty mailboxes from memory.
     pub(super) fn tick(&mut self) {
         self.mailboxes.retain(|_, queues| queues.tick());
         for (name, at) in self.scheduled.extract_if(.., |name, _| !self.mailboxes.contains_key(name)) {
@@ -455,6 +456,6 @@ impl InstanceState {
 
 impl Commit {
     pub(super) async fn wait(self) -> Result<Vec<Option<Row>>, MailboxError> {
-        self.0.await.unwrap_or_else(|_dropped| Err(MailboxError::Store("the service has ended".to_owned())))
+        self.0.await.unwrap_or_else(|_dropped| Err(MailboxError::Store("the service has stopped".to_owned())))
     }
 }

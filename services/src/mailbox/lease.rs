@@ -126,10 +126,10 @@ impl Receive {
 
     pub(super) fn check(&self) -> Result<(), MailboxError> {
         if !(1..=PREFETCH_MAX).contains(&self.prefetch) {
-            return Err(MailboxError::Invalid(format!("the prefetch is 1 to {PREFETCH_MAX} messages")));
+            return Err(MailboxError::Invalid(format!("the prefetch must be 1 to {PREFETCH_MAX} messages")));
         }
         if !(LEASE_MIN..=LEASE_MAX).contains(&Duration::from_millis(self.lease_ms)) {
-            return Err(MailboxError::Invalid("a lease lasts 100 ms to 12 h".to_owned()));
+            return Err(MailboxError::Invalid("a lease must last 100 ms to 12 h".to_owned()));
         }
         Ok(())
     }

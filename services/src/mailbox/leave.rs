@@ -16,6 +16,7 @@ const TIME_TO_CLOSE: Duration = Duration::from_secs(1);
 
 /// Whether the instance is no longer a member, and holds no mailbox.
 fn has_left(state: &InstanceState) -> bool {
+    // `own_standing` is the membership status of this instance.
     state.members.own_standing().is_none_or(|own| own == Standing::Left)
         && state.held_mailboxes().next().is_none()
 }
@@ -42,15 +43,15 @@ impl Instance {
         } else {
             let time_left = self.node.time_to_stop().saturating_sub(TIME_TO_CLOSE);
             match timeout(time_left, self.hand_all_over()).await {
-                Ok(()) => "no other instance takes them".to_owned(),
+                Ok(()) => "no other instance accepts them".to_owned(),
                 Err(_late) => "the drain timeout has passed".to_owned(),
             }
         };
         let (is_finished, mailboxes) = self.with(|state| (has_left(state), state.held_mailboxes().count()));
         if !is_finished {
             self.node.note_unfinished(format!(
-                "the handover of mailboxes is unfinished, since {why}: {mailboxes} stay on this node, and its share \
-                 is closed until it runs again; keep its file"
+                "the handover of mailboxes is unfinished, since {why}: {mailboxes} stay on this node, and the \
+                 mailboxes that it owns are unavailable until it restarts; keep its file"
             ));
         }
     }

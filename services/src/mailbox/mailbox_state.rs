@@ -401,7 +401,7 @@ impl MailboxState {
         }
     }
 
-    /// Computes the rates. Returns whether the mailbox has to stay in memory.
+    /// Updates the send and acknowledgement rates. Returns whether the mailbox has to stay in memory.
     pub(super) fn tick(&mut self) -> bool {
         self.sent.tick();
         self.acked.tick();

@@ -27,7 +27,7 @@ pub(crate) fn decode(files: &[u8]) -> Result<DescriptorPool, ContractError> {
     }
     if !public_imports_are_finite(&set) {
         return Err(invalid(&format_args!(
-            "its public imports form a circle, or more than {PUBLIC_IMPORTS_MAX} chains"
+            "its public imports form a cycle, or more than {PUBLIC_IMPORTS_MAX} chains"
         )));
     }
     let pool = DescriptorPool::decode(files).map_err(|error| invalid(&error))?;
@@ -63,7 +63,7 @@ fn public_imports_are_finite(set: &FileDescriptorSet) -> bool {
 
 fn check_file(file: &FileDescriptorProto) -> Result<(), String> {
     if !matches!(file.syntax.as_deref(), None | Some("proto2" | "proto3")) {
-        return Err(format!("the syntax {:?}; proto2 and proto3 are known", file.syntax()));
+        return Err(format!("the syntax {:?}; only proto2 and proto3 are supported", file.syntax()));
     }
     if !file.package().is_empty() {
         file.package().split('.').try_for_each(check_name)?;

@@ -67,6 +67,7 @@ impl<'a> Reader<'a> {
         if self.enclosing.len() >= TYPE_DEPTH_MAX || self.enclosing.contains(&address) {
             return Type::Any;
         }
+        // The class is the outermost level of the type, such as a list, a map or a reference.
         let class = self.classifier.class(schema);
         if self.classifier.is_exhausted() {
             return Type::Any;

@@ -173,7 +173,7 @@ fn descriptors_that_would_crash_the_process_are_rejected() {
     assert!(refusal(|file| file.syntax = Some(String::new())).contains("syntax"));
     let imports_itself =
         refusal(|file| (file.dependency, file.public_dependency) = (vec![file.name().to_owned()], vec![0]));
-    assert!(imports_itself.contains("circle"));
+    assert!(imports_itself.contains("cycle"));
 }
 
 #[test]

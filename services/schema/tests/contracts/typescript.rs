@@ -109,5 +109,5 @@ fn contracts_become_the_types_that_tsc_checks() {
         [Description::of::<CartContract>(), Description::of::<NamesakeContract>(), from_proto()];
     let contracts = descriptions.map(|description| Contract::new(description, &Lock::default()).unwrap());
     let written = typescript(&contracts.each_ref());
-    assert!(written == include_str!("../typescript/contracts.ts"), "contracts.ts has to be:\n{written}");
+    assert!(written == include_str!("../typescript/contracts.ts"), "contracts.ts must contain:\n{written}");
 }

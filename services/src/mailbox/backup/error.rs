@@ -47,13 +47,13 @@ pub enum BackupError {
     #[error("{0} does not serve {SERVICE}; update it to a version of qmesh with backups")]
     Unsupported(String),
     /// The named nodes disagree about their store or their member list.
-    #[error("{0} and {1} differ in their stores, or in the instances that they know")]
+    #[error("{0} and {1} disagree about their store or their member list")]
     Divided(String, String),
     /// The named node holds another node's messages, and the handover has stalled.
     #[error("{0} has not finished its handover")]
     HandOver(String),
     /// The named node was forgotten during the export, or its store was replaced.
-    #[error("{0} was forgotten during the export, or has another store now")]
+    #[error("{0} was forgotten during the export, or its store was replaced")]
     Lost(String),
     /// An instance rejected a call or did not reply.
     #[error("{node}: {error}")]

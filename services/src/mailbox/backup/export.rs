@@ -113,7 +113,8 @@ impl Remaining {
         self.mailboxes.make_contiguous()[partly_read..].sort_by_cached_key(|mailbox| view.owner(mailbox));
     }
 
-    /// Returns the node to call next, and the request for its mailboxes at the front of the queue.
+    /// Returns the node to call next, and a request for the mailboxes at the front of the queue that this
+    /// node owns.
     fn next<'a>(&self, view: &'a View) -> Option<(&'a str, Wanted)> {
         let node = view.owner(self.mailboxes.front()?);
         let same_owner =

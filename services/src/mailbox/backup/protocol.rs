@@ -130,7 +130,9 @@ pub(super) async fn join<T: DeserializeOwned>(mut pieces: Receiver<String>) -> R
     let mut text = String::new();
     while let Some(piece) = pieces.recv().await? {
         if text.len() + piece.len() > PAGE_TEXT_BYTES_MAX {
-            return Err(MailboxError::Invalid(format!("a page has at most {PAGE_TEXT_BYTES_MAX} bytes")));
+            return Err(MailboxError::Invalid(format!(
+                "a page exceeds the limit of {PAGE_TEXT_BYTES_MAX} bytes"
+            )));
         }
         text.push_str(&piece);
     }

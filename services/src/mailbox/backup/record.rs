@@ -174,7 +174,7 @@ impl Record {
     fn check_name(&self) -> Result<(), MailboxError> {
         match Name::parse(self.position().0)?.side {
             Side::Live => Ok(()),
-            Side::Dead => Err(invalid("the name of a mailbox does not end with .dead")),
+            Side::Dead => Err(invalid("a mailbox name must not end with .dead")),
         }
     }
 }
@@ -187,7 +187,7 @@ impl MessageRecord {
         }
         let name = self.sender.strip_prefix("node/").or_else(|| self.sender.strip_prefix("client/"));
         if name.is_none_or(str::is_empty) || self.sender.len() > TEXT_BYTES_MAX {
-            return Err(invalid("a sender is node/NAME or client/NAME"));
+            return Err(invalid("a sender must be node/NAME or client/NAME"));
         }
         if self.dead.as_ref().map_or(self.is_stuck, |dead| dead.detail.len() > TEXT_BYTES_MAX) {
             return Err(invalid("the reason of a dead letter is missing or too long"));
@@ -211,6 +211,7 @@ impl MessageRecord {
 
     fn row(&self, message: &Message) -> Restored {
         let body = encode(&Body { unix_ms: self.unix_ms, message });
+        // In an entry, `ends` is the expiry time, `fate` is the state, and `sum` is the checksum of the body.
         let entry = Entry {
             sender: self.sender.as_str().into(),
             id: self.id.as_str().into(),

@@ -74,7 +74,7 @@ impl Handler {
             }
             Record::Settings { mailbox, topics, .. } if !topics.is_empty() => {
                 Err(MailboxError::Invalid(format!(
-                    "{mailbox} subscribes to topics, and the mailboxes of {} have none; see MailboxService::topics",
+                    "{mailbox} subscribes to topics, but topics are not enabled for the mailboxes of {}; see MailboxService::topics",
                     cx.node()
                 )))
             }
@@ -188,6 +188,6 @@ impl Backup for Handler {
             let _permit = permit;
             instance.write_page(&records, &run, &checkpoints).await
         });
-        writing.await.map_err(|_ended| MailboxError::Store("the service has ended".to_owned()))?
+        writing.await.map_err(|_ended| MailboxError::Store("the service has stopped".to_owned()))?
     }
 }

@@ -35,6 +35,7 @@ const CHECKPOINTS_MAX: usize = 100_000;
 pub(super) struct Checkpoints {
     instance: Weak<Instance>,
     members: BTreeMap<String, Member>,
+    /// The name of the import that the checkpoints belong to.
     run: String,
     /// For each mailbox, the last record that the store has confirmed.
     last_stored: BTreeMap<String, Seq>,

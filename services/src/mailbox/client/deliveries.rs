@@ -127,7 +127,7 @@ impl Reader {
                         return self.update_buffer(|buffer| buffer.final_error = Some(error));
                     }
                     Err(error) => {
-                        tracing::debug!(target: "qmesh::mailbox", mailbox = request.mailbox, %error, "the receiver waits")
+                        tracing::debug!(target: "qmesh::mailbox", mailbox = request.mailbox, %error, "the receiver cannot reconnect, and will retry")
                     }
                 }
                 backoff = (backoff * 2).min(BACKOFF_RANGE[1]);

@@ -260,7 +260,7 @@ impl Shared {
     /// A lease that cannot be settled or renewed expires. Its receiver gets an error when it acks.
     fn log_failure<T>(&self, result: Result<T, MailboxError>) {
         if let Err(error) = result {
-            tracing::debug!(target: "qmesh::mailbox", mailbox = self.mailbox, %error, "leases run out");
+            tracing::debug!(target: "qmesh::mailbox", mailbox = self.mailbox, %error, "cannot settle or renew leases");
         }
     }
 }

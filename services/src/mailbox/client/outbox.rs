@@ -171,7 +171,7 @@ impl BatchingTask {
 impl BatchedCall {
     pub(super) async fn wait(self) -> BatchResult {
         let ended =
-            || Failure::new(Outcome::Unknown, Reason::Cancelled, "the sender's node or runtime has ended");
+            || Failure::new(Outcome::Unknown, Reason::Cancelled, "the sender's node or runtime has stopped");
         self.0.await.unwrap_or_else(|_dropped| BatchResult::Completed(Err(ended().into())))
     }
 }

@@ -79,7 +79,7 @@ fn a_later_format_is_rejected_even_if_the_rest_of_its_header_is_unknown() {
 fn records_are_validated_like_sent_messages() {
     let wrong = [
         ("mailbox", json!("a b"), "not a mailbox name"),
-        ("mailbox", json!("a.dead"), "does not end with .dead"),
+        ("mailbox", json!("a.dead"), "must not end with .dead"),
         ("id", json!(""), "the id of a message"),
         ("key", json!("k".repeat(257)), "the key of a message"),
         ("sender", json!("ada"), "node/NAME"),
