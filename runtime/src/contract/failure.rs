@@ -119,6 +119,9 @@ struct FailureInner {
     /// The status code with which a sender ended its stream. Older nodes do not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     code: Option<Code>,
+    /// An encoded `google.rpc.Status` with error details, or empty. Only the wire protocol carries it.
+    #[serde(skip)]
+    status_details: Vec<u8>,
 }
 
 /// The error that a client receives from a method that returns `Result<T, E>`.
@@ -149,7 +152,17 @@ impl Failure {
             trace: None,
             caller: None,
             code: None,
+            status_details: Vec::new(),
         }))
+    }
+
+    /// Attaches gRPC error details, as an encoded `google.rpc.Status`. A gateway forwards them to its client
+    /// if this failure ends a stream or a raw call. More than 4 KiB are not sent to other nodes, and
+    /// serializing the failure omits them.
+    #[must_use]
+    pub fn with_status_details(mut self, status: Vec<u8>) -> Self {
+        self.0.status_details = status;
+        self
     }
 
     pub(crate) fn not_sent(reason: Reason, detail: impl Into<String>) -> Self {
@@ -243,6 +256,12 @@ impl Failure {
     #[must_use]
     pub fn code(&self) -> Option<Code> {
         self.0.code
+    }
+
+    /// Returns the [gRPC error details](Self::with_status_details). Empty if there are none.
+    #[must_use]
+    pub fn status_details(&self) -> &[u8] {
+        &self.0.status_details
     }
 
     /// Returns a human-readable explanation.

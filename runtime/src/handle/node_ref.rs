@@ -16,6 +16,7 @@ use crate::{
     call::{Caller, Failure, stream::Receiver},
     client::{self, Client, DynamicError, JsonCall, RawClient, ServiceClient},
     codec::{Codec, Json},
+    config::Limits,
     control::{changes, describe},
     description::Description,
     handle::{Node, drain_hold::DrainHold},
@@ -126,6 +127,12 @@ impl NodeRef {
     pub fn decide(&self, caller: &Caller, service: &str, method: &str) -> Decision {
         let is_admitted = Policies::new(self.0.policies().to_vec()).admits(caller, service, method);
         if is_admitted { Decision::Allow } else { Decision::Deny }
+    }
+
+    /// Returns the node's limits.
+    #[must_use]
+    pub fn limits(&self) -> &Limits {
+        &self.0.config().limits
     }
 
     /// Returns whether the node has node-wide [`Rules`](crate::Rules). If so, [`decide`](Self::decide) allows

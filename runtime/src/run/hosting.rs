@@ -1,6 +1,6 @@
 //! A node's network settings, and starting a node with them.
 
-use std::{net::IpAddr, path::Path};
+use std::{net::IpAddr, path::Path, time::Duration};
 
 use clap::{ArgAction, Args, ValueEnum};
 use if_addrs::Interface;
@@ -17,7 +17,7 @@ use crate::{
         identity,
         parse::{
             addresses::{self, HttpAddress, List},
-            switches,
+            durations, switches,
         },
     },
     service::authorize::Rules,
@@ -55,6 +55,13 @@ pub struct Hosting {
     /// else `cubic`).
     #[arg(long, value_enum, ignore_case = true, value_name = "NAME")]
     congestion_control: Option<Controller>,
+    /// The timeout of calls that set none, including calls through this node's gateway (default: 10s).
+    #[arg(long, value_name = "TIME", value_parser = durations::parse_nonzero_seconds)]
+    call_timeout: Option<Duration>,
+    /// Maximum size of a call's arguments, reply or stream item in MiB (default: 4). The calling and the
+    /// serving node need the same value.
+    #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u16).range(4..=1024))]
+    message_mib_max: Option<u16>,
     /// Let `qmesh tap --payload` show the arguments of the calls that this node makes.
     #[arg(long, action = ArgAction::Set, value_parser = switches::parse)]
     #[arg(num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true")]
@@ -205,6 +212,10 @@ impl Hosting {
             Some(Controller::NewReno) => CongestionControl::NewReno,
             None => config.quic.congestion_control,
         };
+        config.call_timeout = self.call_timeout.unwrap_or(config.call_timeout);
+        if let Some(mib) = self.message_mib_max {
+            config.limits.message_bytes_max = usize::from(mib) << 20;
+        }
         config.tap_payloads = self.show_payloads;
         config.invitations = self.invitations;
         config.relay = self.relay;
@@ -272,8 +283,6 @@ fn network_address(interfaces: &[Interface]) -> Option<IpAddr> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use if_addrs::{IfAddr, IfOperStatus, Ifv4Addr};
 
     use clap::Parser;

@@ -41,12 +41,20 @@ pub(crate) fn to_wire(failure: &Failure) -> WireFailure {
         reason: reason.map_or(0, |(code, _)| *code),
         detail: truncate(failure.detail()),
         code: failure.code().map_or(0, Code::number),
+        status_details: within_limit(failure.status_details()),
     }
 }
 
 /// Maximum length in bytes of a failure's detail, which may quote a whole payload. Longer details are
 /// truncated.
 const DETAIL_MAX: usize = 1024;
+
+/// Maximum size of a failure's gRPC error details. Larger details are omitted.
+const STATUS_DETAILS_BYTES_MAX: usize = 4 << 10;
+
+fn within_limit(status_details: &[u8]) -> Vec<u8> {
+    if status_details.len() <= STATUS_DETAILS_BYTES_MAX { status_details.to_vec() } else { Vec::new() }
+}
 
 fn truncate(detail: &str) -> String {
     if detail.len() <= DETAIL_MAX {
@@ -70,6 +78,7 @@ pub(crate) fn from_wire(wire: WireFailure) -> Failure {
         detail,
     )
     .with_code(code)
+    .with_status_details(within_limit(&wire.status_details))
 }
 
 #[cfg(test)]
@@ -91,8 +100,18 @@ mod tests {
 
     #[test]
     fn unknown_codes_decode_as_an_unknown_outcome_with_reason_other() {
-        let strange = WireFailure { outcome: 99, reason: 99, detail: "new".into(), code: 99 };
+        let strange =
+            WireFailure { outcome: 99, reason: 99, detail: "new".into(), code: 99, ..WireFailure::default() };
         assert_eq!(from_wire(strange), Failure::unknown(Reason::Other, "new"));
+    }
+
+    #[test]
+    fn status_details_are_sent_unless_they_exceed_the_limit() {
+        let plain = Failure::unknown(Reason::Cancelled, "no");
+        let with_details = |bytes| plain.clone().with_status_details(vec![7; bytes]);
+        let largest = with_details(STATUS_DETAILS_BYTES_MAX);
+        assert_eq!(from_wire(to_wire(&largest)), largest);
+        assert_eq!(from_wire(to_wire(&with_details(STATUS_DETAILS_BYTES_MAX + 1))), plain);
     }
 
     /// The reasons of version 0.1.0.

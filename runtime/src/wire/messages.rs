@@ -395,6 +395,9 @@ pub(crate) struct WireFailure {
     /// The status code of gRPC with which a sender ends its stream; 0 if there is none.
     #[prost(uint32, tag = "4")]
     pub(crate) code: u32,
+    /// An encoded `google.rpc.Status` with error details, or empty.
+    #[prost(bytes = "vec", tag = "5")]
+    pub(crate) status_details: Vec<u8>,
 }
 
 #[cfg(test)]

@@ -28,6 +28,8 @@ pub const SETTINGS: &[Setting] = &[
     Setting::fixed("zone"),
     Setting::fixed("preset"),
     Setting::fixed("congestion_control"),
+    Setting::fixed("call_timeout"),
+    Setting::fixed("message_mib_max"),
     Setting::fixed("show_payloads"),
     Setting::fixed("invitations"),
     Setting::fixed("relay"),

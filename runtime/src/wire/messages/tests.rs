@@ -121,7 +121,13 @@ fn head() -> impl Strategy<Value = CallHead> {
 
 fn failure() -> impl Strategy<Value = WireFailure> {
     let parts = (any::<u32>(), any::<u32>(), text());
-    parts.prop_map(|(outcome, reason, detail)| WireFailure { outcome, reason, detail, code: reason % 20 })
+    parts.prop_map(|(outcome, reason, detail)| WireFailure {
+        outcome,
+        reason,
+        detail,
+        code: reason % 20,
+        status_details: vec![7; outcome as usize % 3],
+    })
 }
 
 /// Checks that a message round-trips, that unknown fields are skipped, and that a truncated message decodes
