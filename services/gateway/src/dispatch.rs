@@ -14,6 +14,7 @@ pub(crate) mod built_in;
 pub(crate) mod call;
 pub(crate) mod catalog;
 pub(crate) mod counters;
+pub(crate) mod details;
 pub(crate) mod limits;
 pub(crate) mod metadata;
 pub(crate) mod metrics;

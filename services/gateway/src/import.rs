@@ -16,9 +16,11 @@ mod exchange;
 mod headers;
 mod json;
 mod link;
+mod pool;
 mod reflection;
 mod service;
 mod target;
+mod upload;
 
 use std::{convert::Infallible, io, path::PathBuf, sync::Arc, time::Duration};
 
@@ -138,7 +140,7 @@ impl Import {
         }
         let found = reflection::find(&link, self.target.service()).await?;
         // Close the discovery connection, so that the node reconnects on its own runtime.
-        link.disconnect().await;
+        link.disconnect();
         let service = ImportedService::new(Arc::clone(&link), &found, self.check_every);
         let codecs = [Codec::Protobuf, Codec::Json];
         let server = RawServer::new(description::of(name, &found), &codecs, move || service.clone())?;

@@ -163,6 +163,19 @@ fn problem() -> Value {
                 "description": "Whether the call may have run. The service's own error has no outcome.",
             },
             "error": { "description": "The service's own error." },
+            "details": {
+                "type": "array",
+                "description": "The error details of a gRPC server, such as google.rpc.BadRequest.",
+                "items": {
+                    "type": "object",
+                    "required": ["type", "value"],
+                    "properties": {
+                        "type": { "type": "string" },
+                        "value": { "type": "string", "description": "The Protobuf message, in Base64." },
+                        "debug": { "description": "The message as JSON, if it has a standard type." },
+                    },
+                },
+            },
         },
     })
 }

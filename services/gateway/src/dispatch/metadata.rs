@@ -5,12 +5,16 @@ use qmesh::Code;
 
 use crate::dispatch::status::Status;
 
+/// The header with a caller's credentials for an imported gRPC server. The gateway forwards it unread.
+pub(crate) const SERVER_AUTHORIZATION: &str = "qmesh-server-authorization";
+
 /// Whether a lowercase header is forwarded between caller and service. Other headers contain secrets, or
 /// belong to HTTP, the browser or a gateway protocol.
 pub(crate) fn is_metadata(name: &str) -> bool {
     let first_word = name.split_once('-').map_or(name, |(first, _)| first);
     let has_reserved_prefix =
-        matches!(first_word, "accept" | "connect" | "content" | "grpc" | "proxy" | "qmesh" | "sec");
+        matches!(first_word, "accept" | "connect" | "content" | "grpc" | "proxy" | "qmesh" | "sec")
+            && name != SERVER_AUTHORIZATION;
     let is_http_header = matches!(
         name,
         "alt-svc"

@@ -1,10 +1,13 @@
 //! Errors of external calls. This is the only place that maps failures to status codes.
 
 use bytes::Bytes;
+use connectrpc::ErrorDetail;
 use qmesh::{
     Code, Failure, Outcome, Reason,
     raw::{AnswerMetadata, RawError},
 };
+
+use crate::dispatch::details::{self, ErrorDetails};
 
 /// The `reason` label for an error that the service itself returned.
 const SERVICE_ERROR: &str = "service_error";
@@ -49,6 +52,12 @@ impl Status {
 
     fn new(code: Code, text: String, outcome: Option<Outcome>, reason: &'static str) -> Self {
         Self { code, text, outcome, reason, error: None, metadata: AnswerMetadata::default() }
+    }
+
+    /// The gRPC error details that the service attached.
+    pub(crate) fn error_details(&self) -> Vec<ErrorDetail> {
+        let trailer = self.metadata.trailers.iter().find(|(name, _)| name == details::TRAILER);
+        trailer.map(|(_, value)| ErrorDetails::from_trailer(value).rendered()).unwrap_or_default()
     }
 
     /// The message for protocols whose errors are plain strings. The message starts with the outcome, unless
@@ -125,8 +134,10 @@ const fn reason_name(reason: Reason) -> &'static str {
 
 impl From<Failure> for Status {
     fn from(failure: Failure) -> Self {
+        let trailers = Vec::from_iter(details::trailer(failure.status_details()));
+        let metadata = AnswerMetadata { trailers, ..AnswerMetadata::default() };
         if let Some(code) = failure.code() {
-            return Self::new(code, failure.detail().to_owned(), None, SERVICE_ERROR);
+            return Self { metadata, ..Self::new(code, failure.detail().to_owned(), None, SERVICE_ERROR) };
         }
         let (reason, outcome) = (failure.reason(), failure.outcome());
         // A panic message may contain anything, so it stays in the service's log.
@@ -134,7 +145,7 @@ impl From<Failure> for Status {
             Reason::Panicked => format!("{outcome}: the handler panicked"),
             _ => failure.to_string(),
         };
-        Self::new(code_of(reason, outcome), text, Some(outcome), reason_name(reason))
+        Self { metadata, ..Self::new(code_of(reason, outcome), text, Some(outcome), reason_name(reason)) }
     }
 }
 

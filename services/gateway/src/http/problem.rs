@@ -1,5 +1,6 @@
 //! Renders a [`Status`] as an HTTP response with problem details.
 
+use connectrpc::ErrorDetail;
 use http::{
     HeaderValue, Response, StatusCode,
     header::{RETRY_AFTER, WWW_AUTHENTICATE},
@@ -29,6 +30,8 @@ struct Problem<'a> {
     outcome: Option<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<&'a RawValue>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    details: Vec<ErrorDetail>,
 }
 
 impl Status {
@@ -63,6 +66,7 @@ impl Status {
             reason: self.reason,
             outcome: self.outcome.map(outcome_name),
             error: self.error.as_ref().and_then(|error| serde_json::from_slice(error).ok()),
+            details: self.error_details(),
         };
         serde_json::to_vec(&problem).expect("strings and numbers serialize")
     }

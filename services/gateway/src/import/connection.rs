@@ -1,47 +1,79 @@
-//! One HTTP/2 connection to a gRPC server, and the tasks that run it.
+//! One HTTP/2 connection to a gRPC server, and the streams that are reserved on it.
 
 use std::{
+    future::poll_fn,
     io,
     net::SocketAddr,
-    sync::{Arc, Weak},
+    pin::Pin,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    task::{Context, Poll, Waker},
     time::Duration,
 };
 
-use hyper::client::conn::http2::{self, SendRequest};
-use hyper_util::rt::TokioIo;
-use parking_lot::Mutex;
+use bytes::Bytes;
+use h2::{
+    SendStream,
+    client::{self, ResponseFuture, SendRequest},
+};
+use http::Request;
 use qmesh::outside::WebConnector;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpStream, lookup_host},
+    sync::Notify,
     task::JoinSet,
 };
 use tokio_util::sync::CancellationToken;
-use tonic::body::Body;
 
 use super::Target;
 
 /// Idle time before TCP keepalive probes start. HTTP/2 pings are not used, because gRPC servers close
 /// connections that ping this often.
 const KEEPALIVE: Duration = Duration::from_secs(10);
+/// Maximum unread bytes per connection. Each stream has an equal part as its flow control window, so a slow
+/// reader stalls only its own stream.
+const UNREAD_BYTES_MAX: u32 = 8 << 20;
+/// Unsent bytes of a stream above which its upload waits.
+const UNSENT_BYTES_MAX: usize = 64 << 10;
+/// Maximum size of a response's headers, and of its trailers. With more, the call fails.
+const HEADERS_BYTES_MAX: u32 = 64 << 10;
 
-/// An open connection. Dropping it aborts its tasks and all of its calls.
+/// The address of a server, and the TLS settings for it.
 #[derive(Debug)]
-pub(super) struct Connection {
-    sender: SendRequest<Body>,
-    /// Cancelled when the connection stops accepting calls. Calls in flight may continue.
-    closed: CancellationToken,
-    _tasks: Arc<Mutex<JoinSet<()>>>,
+pub(super) struct Dialer {
+    pub(super) target: Target,
+    pub(super) tls: Option<WebConnector>,
 }
 
-/// Spawns hyper's tasks into the connection's task set.
-#[derive(Clone, Debug)]
-struct Executor(Weak<Mutex<JoinSet<()>>>);
+/// An open connection. Dropping it closes the socket.
+#[derive(Debug)]
+pub(super) struct Connection {
+    sender: SendRequest<Bytes>,
+    /// The number of slots in use.
+    streams: AtomicUsize,
+    /// The number of streams among which [`UNREAD_BYTES_MAX`] is divided.
+    streams_max: usize,
+    /// Notified when a slot is released, and when the connection stops accepting calls.
+    vacancy: Arc<Notify>,
+    /// Cancelled when the connection stops accepting calls. Calls in flight may continue.
+    closed: CancellationToken,
+    _driver: JoinSet<()>,
+}
 
-impl Connection {
-    /// Connects to the server, without a timeout.
-    pub(super) async fn open(target: &Target, tls: Option<&WebConnector>) -> io::Result<Self> {
+/// A permit for one stream. It keeps its connection open.
+#[derive(Debug)]
+pub(super) struct Slot(Arc<Connection>);
+
+// === impl Dialer ===
+
+impl Dialer {
+    /// Opens a connection for up to `streams_max` concurrent streams, without a timeout.
+    pub(super) async fn open(&self, streams_max: u32, vacancy: Arc<Notify>) -> io::Result<Connection> {
+        let Self { target, tls } = self;
         // Allow plaintext only to loopback addresses, because a resolver may return any address for
         // `localhost`.
         let is_allowed = |addr: &SocketAddr| tls.is_some() || addr.ip().is_loopback();
@@ -50,50 +82,109 @@ impl Connection {
         stream.set_nodelay(true)?;
         SockRef::from(&stream)
             .set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE))?;
-        match tls {
-            Some(tls) => Self::handshake(tls.connect(target.host(), stream).await?).await,
-            None => Self::handshake(stream).await,
-        }
-    }
-
-    async fn handshake(stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) -> io::Result<Self> {
-        let tasks = Arc::new(Mutex::new(JoinSet::new()));
-        let executor = Executor(Arc::downgrade(&tasks));
-        let (sender, running) =
-            http2::handshake(executor, TokioIo::new(stream)).await.map_err(io::Error::other)?;
-        let closed = CancellationToken::new();
-        let closing = closed.clone().drop_guard();
-        tasks.lock().spawn(async move {
-            if let Err(error) = running.await {
-                tracing::debug!(target: "qmesh::import", %error, "the connection to the server has ended");
+        let opened = match tls {
+            Some(tls) => {
+                Connection::handshake(tls.connect(target.host(), stream).await?, streams_max, vacancy).await
             }
-            drop(closing);
-        });
-        Ok(Self { sender, closed, _tasks: tasks })
+            None => Connection::handshake(stream, streams_max, vacancy).await,
+        };
+        opened.map_err(|error| io::Error::other(format!("the HTTP/2 handshake failed: {error}")))
+    }
+}
+
+// === impl Connection ===
+
+impl Connection {
+    /// Resolves when the server has announced its stream limit.
+    async fn handshake(
+        stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+        streams_max: u32,
+        vacancy: Arc<Notify>,
+    ) -> Result<Self, h2::Error> {
+        let (sender, mut running) = client::Builder::new()
+            .enable_push(false)
+            .initial_max_send_streams(0)
+            .initial_window_size(UNREAD_BYTES_MAX / streams_max)
+            .initial_connection_window_size(2 * UNREAD_BYTES_MAX)
+            // By default, h2 closes the connection if many small frames are queued, which a stream of small
+            // messages causes. Each call's task empties that queue even if its reader is slow.
+            .data_frame_budget(usize::MAX)
+            .max_send_buffer_size(UNSENT_BYTES_MAX)
+            .max_header_list_size(HEADERS_BYTES_MAX)
+            .handshake::<_, Bytes>(stream)
+            .await?;
+        poll_fn(|cx| match Pin::new(&mut running).poll(cx) {
+            Poll::Ready(ended) => Poll::Ready(ended.and(Err(h2::Reason::REFUSED_STREAM.into()))),
+            Poll::Pending if running.max_concurrent_send_streams() > 0 => Poll::Ready(Ok(())),
+            Poll::Pending => Poll::Pending,
+        })
+        .await?;
+
+        let (closed, mut driver) = (CancellationToken::new(), JoinSet::new());
+        let (probe, closing, waiters) = (sender.clone(), closed.clone(), Arc::clone(&vacancy));
+        driver.spawn(poll_fn(move |cx| {
+            let ended = Pin::new(&mut running).poll(cx);
+            if !closing.is_cancelled() && (ended.is_ready() || !accepts_calls(&probe)) {
+                closing.cancel();
+                waiters.notify_one();
+            }
+            ended.map(|result| {
+                if let Err(error) = result {
+                    tracing::debug!(target: "qmesh::import", %error, "the connection to the server failed");
+                }
+            })
+        }));
+        let (streams, streams_max) = (AtomicUsize::new(0), streams_max as usize);
+        Ok(Self { sender, streams, streams_max, vacancy, closed, _driver: driver })
     }
 
-    pub(super) fn sender(&self) -> SendRequest<Body> {
-        self.sender.clone()
+    /// The number of concurrent streams that the server allows on this connection.
+    pub(super) fn server_limit(&self) -> usize {
+        self.sender.current_max_send_streams()
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.streams.load(Relaxed) >= self.streams_max.min(self.server_limit())
+    }
+
+    pub(super) fn is_idle(&self) -> bool {
+        self.streams.load(Relaxed) == 0
     }
 
     /// Whether the connection has stopped accepting calls.
     pub(super) fn is_closed(&self) -> bool {
-        self.sender.is_closed() || self.closed.is_cancelled()
-    }
-
-    /// Resolves when the connection stops accepting calls. Cancel safe.
-    pub(super) async fn closed(&self) {
-        self.closed.cancelled().await;
+        self.closed.is_cancelled() || !accepts_calls(&self.sender)
     }
 }
 
-// === impl Executor ===
+/// Returns `false` after GOAWAY, after an error, and when the stream ids are exhausted.
+fn accepts_calls(sender: &SendRequest<Bytes>) -> bool {
+    // A new handle has no pending stream, so the poll never waits.
+    matches!(sender.clone().poll_ready(&mut Context::from_waker(Waker::noop())), Poll::Ready(Ok(())))
+}
 
-impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Executor {
-    fn execute(&self, work: F) {
-        let Some(tasks) = self.0.upgrade() else { return };
-        let mut tasks = tasks.lock();
-        while tasks.try_join_next().is_some() {}
-        tasks.spawn(work);
+// === impl Slot ===
+
+impl Slot {
+    pub(super) fn on(connection: &Arc<Connection>) -> Self {
+        connection.streams.fetch_add(1, Relaxed);
+        Self(Arc::clone(connection))
+    }
+
+    /// Opens the stream. After an error, nothing was sent.
+    pub(super) fn open(&self, head: Request<()>) -> Result<(ResponseFuture, SendStream<Bytes>), h2::Error> {
+        self.0.sender.clone().send_request(head, false)
+    }
+
+    /// A token that is cancelled when the connection stops accepting calls.
+    pub(super) fn closed(&self) -> CancellationToken {
+        self.0.closed.clone()
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        self.0.streams.fetch_sub(1, Relaxed);
+        self.0.vacancy.notify_one();
     }
 }

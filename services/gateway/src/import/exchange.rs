@@ -1,48 +1,73 @@
-//! One gRPC call over HTTP/2, with messages as bytes. A status that the server sent is kept distinct from a
-//! transport failure.
+//! One attempt of a gRPC call over HTTP/2, with messages as bytes. A status that the server sent is kept
+//! distinct from a transport failure.
 
-use std::{
-    error::Error,
-    sync::{Arc, OnceLock},
+use std::{fmt::Display, sync::Arc};
+
+use bytes::{Bytes, BytesMut};
+use connectrpc::{
+    CompressionProvider as _, ConnectError, ErrorCode, GzipProvider,
+    envelope::{Envelope, flags},
 };
-
-use bytes::{Buf as _, BufMut as _, Bytes};
-use futures_util::TryStreamExt as _;
+use h2::{RecvStream, SendStream};
 use http::{
-    HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version,
+    HeaderMap, HeaderValue, Method, Response, StatusCode, Uri, Version,
     header::{CONTENT_TYPE, TE},
 };
-use http_body_util::BodyExt as _;
-use hyper::body::Incoming;
+use percent_encoding::percent_decode;
 use qmesh::{Code, Failure, Outcome, Reason, Receiver, Status};
-use tonic::{
-    Streaming,
-    body::Body,
-    codec::{DecodeBuf, Decoder, EncodeBody, EncodeBuf, Encoder},
-};
+use tokio::{sync::mpsc, task::JoinSet};
 
-use super::{Target, connection::Connection};
+use super::{Target, connection::Slot, upload::Upload};
 
-/// Maximum size of a message from an imported server. The node's own limit applies too. A larger message
-/// fails the call with the outcome *unknown* and the reason *too large*.
+/// Maximum size of a message from an imported server after decompression, unless the node's own limit is
+/// higher. A larger message fails the call with the outcome *unknown* and the reason *too large*.
 const IMPORTED_BYTES_MAX: usize = 16 << 20;
+/// Maximum bytes that a reader takes from its stream's flow control window at once.
+const CHUNK_BYTES_MAX: usize = 16 << 10;
 
-/// The status details header. It is not forwarded, and tonic panics if it is not valid Base64.
-const DETAILS: &str = "grpc-status-details-bin";
+/// The header that names the compression of a call's messages.
+pub(super) const ENCODING: &str = "grpc-encoding";
+/// The header that lists the encodings that its sender can decompress.
+pub(super) const ACCEPT_ENCODING: &str = "grpc-accept-encoding";
+pub(super) const GZIP: &str = "gzip";
+const STATUS: &str = "grpc-status";
 
-/// A pass-through codec for encoded messages.
-#[derive(Clone, Copy, Debug)]
-struct Verbatim;
+/// A call that the server has not accepted yet.
+#[derive(Debug)]
+pub(super) struct Request {
+    head: http::Request<()>,
+    upload: Upload,
+    gzip: Arc<GzipProvider>,
+    /// Maximum size of a response message.
+    message_bytes_max: usize,
+}
 
-/// A server's reply to a call: its headers, followed by its messages and trailers.
+/// The result of an attempt.
+#[derive(Debug)]
+pub(super) enum Attempt {
+    Accepted(Box<Reply>),
+    /// The server did not process the call. Holds the request if it can be sent again.
+    Refused {
+        why: h2::Error,
+        request: Option<Box<Request>>,
+    },
+}
+
+/// A server's reply to a call: its headers, followed by its messages and trailers. Dropping it cancels the
+/// call.
 #[derive(Debug)]
 pub(super) struct Reply {
     headers: HeaderMap,
-    messages: Streaming<Bytes>,
-    /// Set once the server has ended the call.
-    trailers: Arc<OnceLock<HeaderMap>>,
-    /// Keeps the connection alive during the call.
-    _connection: Arc<Connection>,
+    /// Empty until the server has ended the call.
+    trailers: HeaderMap,
+    chunks: mpsc::Receiver<Bytes>,
+    /// The task that runs both directions of the stream, and returns the trailers. Empty if the response had
+    /// only trailers.
+    transfer: JoinSet<Result<HeaderMap, Failure>>,
+    /// The start of the next message.
+    buffer: BytesMut,
+    gzip: Arc<GzipProvider>,
+    message_bytes_max: usize,
 }
 
 /// The next event of a reply.
@@ -61,99 +86,155 @@ pub(super) struct UnaryReply {
     pub(super) trailers: HeaderMap,
 }
 
-/// Builds the request for the method at `path`. If `messages` is aborted, the call is reset, so that the
-/// server never mistakes a truncated stream for a complete one.
-pub(super) fn request(
-    target: &Target,
-    path: &str,
-    mut headers: HeaderMap,
-    messages: Receiver<Bytes>,
-) -> Result<Request<Body>, Failure> {
-    let scheme = if target.has_tls() { "https" } else { "http" };
-    let uri =
-        Uri::builder().scheme(scheme).authority(target.authority().clone()).path_and_query(path).build();
-    let uri = uri.map_err(|error| {
-        Failure::new(Outcome::NotExecuted, Reason::UnknownMethod, format!("the method has no path: {error}"))
-    })?;
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-    headers.insert(TE, HeaderValue::from_static("trailers"));
-    let messages = messages.map_err(|aborted| tonic::Status::cancelled(aborted.to_string()));
-    let mut request = Request::new(Body::new(EncodeBody::new_client(Verbatim, messages, None, None)));
-    (*request.method_mut(), *request.version_mut()) = (Method::POST, Version::HTTP_2);
-    (*request.uri_mut(), *request.headers_mut()) = (uri, headers);
-    Ok(request)
-}
+// === impl Request ===
 
-/// Builds the failure for a transport error in a call that the server may have received.
-pub(super) fn broken(error: &dyn Error) -> Failure {
-    let causes = std::iter::successors(Some(error), |error| (*error).source());
-    let why = causes.last().map(ToString::to_string).unwrap_or_default();
-    Failure::new(
-        Outcome::Unknown,
-        Reason::ConnectionLost,
-        format!("the call to the gRPC server broke: {why}"),
-    )
-}
+impl Request {
+    /// Builds the request for the method at `path`. Its messages are compressed if `headers` has
+    /// [`ENCODING`].
+    pub(super) fn new(
+        target: &Target,
+        path: &str,
+        mut headers: HeaderMap,
+        messages: Receiver<Bytes>,
+        gzip: Arc<GzipProvider>,
+    ) -> Result<Self, Failure> {
+        let scheme = if target.has_tls() { "https" } else { "http" };
+        let uri = Uri::builder().scheme(scheme).authority(target.authority().clone()).path_and_query(path);
+        let uri = uri.build().map_err(|error| {
+            let detail = format!("the method has no path: {error}");
+            Failure::new(Outcome::NotExecuted, Reason::UnknownMethod, detail)
+        })?;
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+        headers.insert(TE, HeaderValue::from_static("trailers"));
+        headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("identity,gzip"));
+        let upload = Upload::new(messages, headers.contains_key(ENCODING).then(|| Arc::clone(&gzip)));
+        let mut head = http::Request::new(());
+        (*head.method_mut(), *head.version_mut()) = (Method::POST, Version::HTTP_2);
+        (*head.uri_mut(), *head.headers_mut()) = (uri, headers);
+        Ok(Self { head, upload, gzip, message_bytes_max: IMPORTED_BYTES_MAX })
+    }
 
-/// Builds the failure for a call whose reply cannot be decoded.
-fn bad_reply(why: &str) -> Failure {
-    Failure::new(
-        Outcome::Unknown,
-        Reason::BadReply,
-        format!("the gRPC server's answer cannot be read: {why}"),
-    )
-}
+    /// Raises the size limit of response messages to at least `bytes`.
+    pub(super) fn allow_messages_of(&mut self, bytes: usize) {
+        self.message_bytes_max = self.message_bytes_max.max(bytes);
+    }
 
-impl Reply {
-    /// Starts reading a reply from its HTTP response.
+    /// Sends the request, and waits for the headers of the reply.
     ///
     /// # Errors
-    /// Fails with the outcome *unknown* if the response is not gRPC, for example a proxy's error page.
-    pub(super) fn read(response: Response<Incoming>, connection: Arc<Connection>) -> Result<Self, Failure> {
+    /// Fails with the outcome *unknown* if the stream breaks, or if the response is not gRPC, for example a
+    /// proxy's error page.
+    pub(super) async fn attempt(mut self: Box<Self>, slot: Slot) -> Result<Attempt, Failure> {
+        let why = match slot.open(self.head.clone()) {
+            Ok((response, mut stream)) => {
+                let response = tokio::select! {
+                    biased;
+                    failure = self.upload.run(&mut stream) => return Err(broken(&failure)),
+                    response = response => response,
+                };
+                match response {
+                    Ok(response) => return self.accepted(response, stream, slot).map(Attempt::Accepted),
+                    Err(error) if was_not_processed(&error) => error,
+                    Err(error) => return Err(broken(&error)),
+                }
+            }
+            Err(unsent) => unsent,
+        };
+        Ok(Attempt::Refused { why, request: self.upload.rewind().then_some(self) })
+    }
+
+    fn accepted(
+        self,
+        response: Response<RecvStream>,
+        mut stream: SendStream<Bytes>,
+        slot: Slot,
+    ) -> Result<Box<Reply>, Failure> {
+        let Self { mut upload, gzip, message_bytes_max, .. } = self;
         let (head, body) = response.into_parts();
-        let (mut headers, trailers) = (head.headers, Arc::new(OnceLock::new()));
-        headers.remove(DETAILS);
+        let (mut headers, mut trailers, mut transfer) = (head.headers, HeaderMap::new(), JoinSet::new());
+        let (sender, chunks) = mpsc::channel(1);
         let content_type = headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
-        if headers.contains_key("grpc-status") {
-            trailers.get_or_init(|| std::mem::take(&mut headers));
+        if headers.contains_key(STATUS) {
+            trailers = std::mem::take(&mut headers);
         } else if head.status != StatusCode::OK || !content_type.starts_with(b"application/grpc") {
             return Err(bad_reply(&format!("it is not gRPC, and has the HTTP status {}", head.status)));
+        } else {
+            upload.commit();
+            transfer.spawn(async move {
+                let _slot = slot;
+                tokio::select! {
+                    biased;
+                    failure = upload.run(&mut stream) => Err(broken(&failure)),
+                    trailers = receive(body, sender) => trailers.map_err(|error| broken(&error)),
+                }
+            });
         }
-        let received_trailers = Arc::clone(&trailers);
-        let body = body.map_frame(move |mut frame| {
-            if let Some(trailers) = frame.trailers_mut() {
-                trailers.remove(DETAILS);
-                received_trailers.get_or_init(|| trailers.clone());
+        let buffer = BytesMut::new();
+        Ok(Box::new(Reply { headers, trailers, chunks, transfer, buffer, gzip, message_bytes_max }))
+    }
+}
+
+/// Whether the error guarantees that the server did not process the stream (RFC 9113, section 8.7). h2
+/// reports a received GOAWAY only to streams above its last stream id.
+fn was_not_processed(error: &h2::Error) -> bool {
+    error.is_remote() && (error.is_go_away() || error.reason() == Some(h2::Reason::REFUSED_STREAM))
+}
+
+/// Forwards the body of a response, and returns its trailers. Frames are merged as they arrive, because many
+/// small ones use far more memory than their bytes. The window opens only as the reader takes the bytes.
+async fn receive(mut body: RecvStream, chunks: mpsc::Sender<Bytes>) -> Result<HeaderMap, h2::Error> {
+    let (mut unread, mut end) = (BytesMut::new(), None);
+    loop {
+        tokio::select! {
+            biased;
+            Ok(permit) = chunks.reserve(), if !unread.is_empty() => {
+                let chunk = unread.split_to(unread.len().min(CHUNK_BYTES_MAX));
+                body.flow_control().release_capacity(chunk.len())?;
+                permit.send(chunk.freeze());
             }
-            frame
-        });
-        let messages = Streaming::new_response(Verbatim, body, head.status, None, Some(IMPORTED_BYTES_MAX));
-        Ok(Self { headers, messages, trailers, _connection: connection })
+            data = body.data(), if end.is_none() => match data {
+                Some(Ok(data)) => unread.extend_from_slice(&data),
+                Some(Err(error)) => end = Some(Err(error)),
+                None => end = Some(body.trailers().await),
+            },
+            else => return Ok(end.transpose()?.flatten().unwrap_or_default()),
+        }
+    }
+}
+
+// === impl Reply ===
+
+impl Reply {
+    pub(super) const fn headers(&self) -> &HeaderMap {
+        &self.headers
+    }
+
+    /// The trailers. They are complete after [`Next::End`].
+    pub(super) const fn trailers(&self) -> &HeaderMap {
+        &self.trailers
     }
 
     /// The next message, or the end.
     ///
     /// # Errors
-    /// Fails with the outcome *unknown* if the call broke before the server sent a status.
+    /// Fails with the outcome *unknown* if a message is invalid, or if the call broke before the server sent
+    /// a status.
     pub(super) async fn next(&mut self) -> Result<Next, Failure> {
-        let error = match self.messages.message().await {
-            Ok(Some(message)) => return Ok(Next::Message(message)),
-            Ok(None) => None,
-            Err(error) => Some(error),
-        };
-        if let Some(status) = self.trailers.get().and_then(tonic::Status::from_header_map) {
-            let code = Code::from_number(i32::from(status.code()).unsigned_abs());
-            return Ok(Next::End(code.map_or(Ok(()), |code| Err(Status::new(code, status.message())))));
-        }
-        Err(match error {
-            Some(error) if error.source().is_some() => broken(&error),
-            Some(error) if error.code() == tonic::Code::OutOfRange => {
-                let detail = format!("a message of the gRPC server has more than {IMPORTED_BYTES_MAX} bytes");
-                Failure::new(Outcome::Unknown, Reason::TooLarge, detail)
+        loop {
+            let decoded = Envelope::decode_with_limit(&mut self.buffer, self.message_bytes_max);
+            if let Some(envelope) = decoded.map_err(|error| self.unreadable(&error))? {
+                return self.decompress(envelope).map(Next::Message);
             }
-            Some(error) => bad_reply(error.message()),
-            None => bad_reply("it has no status"),
-        })
+            let Some(chunk) = self.chunks.recv().await else { break };
+            self.buffer.extend_from_slice(&chunk);
+        }
+        if let Some(ended) = self.transfer.join_next().await {
+            self.trailers = ended.map_err(|error| broken(&error))??;
+        }
+        match status_of(&self.trailers).ok_or_else(|| bad_reply("it has no status"))? {
+            Ok(()) if !self.buffer.is_empty() => Err(bad_reply("its last message is truncated")),
+            status => Ok(Next::End(status)),
+        }
     }
 
     /// Reads a single message and the status.
@@ -171,31 +252,51 @@ impl Reply {
                 Next::End(Err(status)) => break Err(status),
             }
         };
-        Ok(UnaryReply {
-            result,
-            headers: self.headers,
-            trailers: self.trailers.get().cloned().unwrap_or_default(),
-        })
+        Ok(UnaryReply { result, headers: self.headers, trailers: self.trailers })
+    }
+
+    fn decompress(&self, envelope: Envelope) -> Result<Bytes, Failure> {
+        match (envelope.flags, self.headers.get(ENCODING)) {
+            (flags::DATA, _) => Ok(envelope.data),
+            (flags::COMPRESSED, Some(encoding)) if encoding == GZIP => self
+                .gzip
+                .decompress_with_limit(&envelope.data, self.message_bytes_max)
+                .map_err(|error| self.unreadable(&error)),
+            (flags::COMPRESSED, Some(encoding)) => {
+                Err(bad_reply(&format!("it is compressed with {encoding:?}; configure the server for gzip")))
+            }
+            (other, _) => Err(bad_reply(&format!("a message has the unexpected flags {other:#04x}"))),
+        }
+    }
+
+    fn unreadable(&self, error: &ConnectError) -> Failure {
+        if error.code != ErrorCode::ResourceExhausted {
+            return bad_reply(error.message.as_deref().unwrap_or_default());
+        }
+        let detail = format!("a message of the gRPC server has more than {} bytes", self.message_bytes_max);
+        Failure::new(Outcome::Unknown, Reason::TooLarge, detail)
     }
 }
 
-// === impl Verbatim ===
-
-impl Encoder for Verbatim {
-    type Item = Bytes;
-    type Error = tonic::Status;
-
-    fn encode(&mut self, message: Bytes, buffer: &mut EncodeBuf<'_>) -> Result<(), tonic::Status> {
-        buffer.put(message);
-        Ok(())
+/// Reads the status from the trailers. A code that gRPC does not define counts as `UNKNOWN`.
+fn status_of(trailers: &HeaderMap) -> Option<Result<(), Status>> {
+    let number = trailers.get(STATUS)?.to_str().ok().and_then(|number| number.parse::<u32>().ok());
+    if number == Some(0) {
+        return Some(Ok(()));
     }
+    let code = number.and_then(Code::from_number).unwrap_or(Code::Unknown);
+    let message = trailers.get("grpc-message").map(HeaderValue::as_bytes).unwrap_or_default();
+    Some(Err(Status::new(code, percent_decode(message).decode_utf8_lossy())))
 }
 
-impl Decoder for Verbatim {
-    type Item = Bytes;
-    type Error = tonic::Status;
+/// Builds the failure for a transport error in a call that the server may have received.
+fn broken(why: &dyn Display) -> Failure {
+    let detail = format!("the call to the gRPC server broke: {why}");
+    Failure::new(Outcome::Unknown, Reason::ConnectionLost, detail)
+}
 
-    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, tonic::Status> {
-        Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
-    }
+/// Builds the failure for a call whose reply cannot be decoded.
+fn bad_reply(why: &str) -> Failure {
+    let detail = format!("the gRPC server's answer cannot be read: {why}");
+    Failure::new(Outcome::Unknown, Reason::BadReply, detail)
 }

@@ -1,37 +1,49 @@
-//! The client for one gRPC server: its current connection, token and health check.
+//! The client for one gRPC server: its connections, token and health check. All services of the server share
+//! it.
 
 use std::{
     io,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
-use http::{HeaderMap, HeaderValue, Request, header::AUTHORIZATION};
+use connectrpc::GzipProvider;
+use http::{HeaderMap, HeaderValue, header::AUTHORIZATION};
 use prost::Message;
-use qmesh::{Failure, Outcome, Readiness, Reason, Receiver, outside::WebConnector};
+use qmesh::{Code, Failure, Outcome, Readiness, Reason, Receiver, outside::WebConnector};
 use tokio::{
     fs::File,
     io::AsyncReadExt as _,
-    sync::Mutex,
+    sync::{Mutex, watch},
     time::{sleep, timeout},
 };
-use tonic::body::Body;
+use tokio_util::sync::CancellationToken;
 
 use super::{
     Target,
-    connection::Connection,
-    exchange::{self, Reply, UnaryReply},
+    connection::{Dialer, Slot},
+    exchange::{ACCEPT_ENCODING, Attempt, ENCODING, GZIP, Reply, Request},
+    pool::{Pool, ReserveError},
 };
+use crate::dispatch::metadata::SERVER_AUTHORIZATION;
 
-/// Timeout for connecting to the server, and for a health check. After it, the endpoint is withdrawn.
+/// Timeout for a health check. After it, the endpoint is withdrawn.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay before an unresponsive server is checked again.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 /// Minimum delay between checks, so that a server that closes every connection is not flooded.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(100);
+/// Maximum resends of a call that the server refuses with GOAWAY or `REFUSED_STREAM`. The call is then *not
+/// executed*.
+const RESENDS_MAX: u32 = 4;
+/// The first resend is immediate, and each further one waits this much longer than the previous one.
+const RESEND_BACKOFF: Duration = Duration::from_millis(10);
 /// Maximum length of the bearer token. A longer one is rejected.
 const TOKEN_BYTES_MAX: u64 = 16 * 1024;
 /// `ServingStatus.NOT_SERVING` of gRPC's health service.
@@ -40,13 +52,21 @@ const NOT_SERVING: i32 = 2;
 /// The client for one gRPC server.
 #[derive(Debug)]
 pub(super) struct Link {
-    target: Target,
-    tls: Option<WebConnector>,
+    dialer: Dialer,
     token_file: Option<PathBuf>,
     /// The value of the header `authorization`, which is marked as sensitive.
     authorization: ArcSwapOption<HeaderValue>,
-    /// Locked while a call connects, so that other calls wait for the same connection.
-    connection: Mutex<Option<Arc<Connection>>>,
+    calls: Pool,
+    /// The connection for health checks. It is separate, so that a check never waits for a free stream.
+    checks: Pool,
+    /// Held by the service that runs the health checks for all.
+    checker: Mutex<()>,
+    is_healthy: watch::Sender<bool>,
+    /// The calls that found no free stream since the last health check.
+    shed_calls: AtomicU64,
+    gzip: Arc<GzipProvider>,
+    /// Whether the server has announced that it accepts gzip.
+    accepts_gzip: AtomicBool,
 }
 
 /// `grpc.health.v1.HealthCheckResponse`.
@@ -58,7 +78,18 @@ struct Health {
 
 impl Link {
     pub(super) fn new(target: Target, tls: Option<WebConnector>, token_file: Option<PathBuf>) -> Self {
-        Self { target, tls, token_file, authorization: ArcSwapOption::empty(), connection: Mutex::default() }
+        Self {
+            dialer: Dialer { target, tls },
+            token_file,
+            authorization: ArcSwapOption::empty(),
+            calls: Pool::default(),
+            checks: Pool::default(),
+            checker: Mutex::default(),
+            is_healthy: watch::Sender::new(false),
+            shed_calls: AtomicU64::new(0),
+            gzip: Arc::default(),
+            accepts_gzip: AtomicBool::new(false),
+        }
     }
 
     pub(super) fn token_file(&self) -> Option<&Path> {
@@ -84,117 +115,192 @@ impl Link {
         Ok(())
     }
 
-    /// The request for a call of the method at `path`, with the token.
+    /// The request for a call of the method at `path`. The configured token takes precedence over a caller's.
     pub(super) fn request(
         &self,
         path: &str,
         mut headers: HeaderMap,
         messages: Receiver<Bytes>,
-    ) -> Result<Request<Body>, Failure> {
-        if let Some(authorization) = self.authorization.load().as_deref() {
-            headers.insert(AUTHORIZATION, authorization.clone());
+    ) -> Result<Box<Request>, Failure> {
+        let configured = self.authorization.load().as_deref().cloned();
+        if let Some(authorization) = configured.or_else(|| headers.remove(SERVER_AUTHORIZATION)) {
+            headers.insert(AUTHORIZATION, authorization);
         }
-        exchange::request(&self.target, path, headers, messages)
+        if !self.accepts_gzip.load(Relaxed) {
+            headers.remove(ENCODING);
+        }
+        Request::new(&self.dialer.target, path, headers, messages, Arc::clone(&self.gzip)).map(Box::new)
+    }
+
+    /// Reserves a stream for a call.
+    ///
+    /// # Errors
+    /// Fails with the outcome *not executed* if the server cannot be reached, or has no free stream.
+    pub(super) async fn reserve(&self) -> Result<Slot, Failure> {
+        self.reserve_in(&self.calls).await
     }
 
     /// Sends a request, and waits for the headers of the reply.
     ///
     /// # Errors
-    /// The outcome of the failure is *not executed* if no part of the request was sent, and *unknown*
-    /// otherwise.
-    pub(super) async fn send(&self, mut request: Request<Body>) -> Result<Reply, Failure> {
-        // A connection that the server is closing only fails at its next request, so retry once on a new
-        // connection.
-        for _ in 0..2 {
-            let connection = self.connection().await?;
-            match connection.sender().try_send_request(request).await {
-                Ok(response) => return Reply::read(response, connection),
-                Err(mut error) => match error.take_message() {
-                    Some(unsent) => request = unsent,
-                    None => return Err(exchange::broken(&error.into_error())),
-                },
-            }
-        }
-        Err(self.unreachable("it closed two connections in a row"))
+    /// The outcome of the failure is *not executed* if the server has not processed the request, and
+    /// *unknown* otherwise.
+    pub(super) async fn send(&self, request: Box<Request>) -> Result<Reply, Failure> {
+        self.send_on(self.reserve().await?, request).await
     }
 
-    /// Returns the open connection, connecting if necessary.
-    ///
-    /// # Errors
-    /// Fails with the outcome *not executed* if the server cannot be reached.
-    pub(super) async fn connection(&self) -> Result<Arc<Connection>, Failure> {
-        let mut current = self.connection.lock().await;
-        if let Some(open) = current.as_ref().filter(|open| !open.is_closed()) {
-            return Ok(Arc::clone(open));
-        }
-        *current = None;
-        match timeout(RESPONSE_TIMEOUT, Box::pin(Connection::open(&self.target, self.tls.as_ref()))).await {
-            Ok(Ok(open)) => Ok(Arc::clone(current.insert(Arc::new(open)))),
-            Ok(Err(error)) => Err(self.unreachable(&error.to_string())),
-            Err(_late) => Err(self.unreachable("no connection in time")),
-        }
+    /// Like [`send`](Self::send), on a stream that is already reserved.
+    pub(super) async fn send_on(&self, slot: Slot, request: Box<Request>) -> Result<Reply, Failure> {
+        self.send_in(&self.calls, slot, request).await
     }
 
     /// Makes the next call reconnect. Calls in flight keep their connection.
-    pub(super) async fn disconnect(&self) {
-        *self.connection.lock().await = None;
+    pub(super) fn disconnect(&self) {
+        self.calls.clear();
+        self.checks.clear();
     }
 
     /// Resolves when a health check succeeds.
     pub(super) async fn wait_until_healthy(&self) {
-        while self.check().await.is_err() {
+        let mut is_logged = false;
+        while let Err(failure) = self.check().await {
+            if !is_logged {
+                tracing::warn!(target: "qmesh::import", why = failure.detail(), "waiting for the server");
+            }
+            is_logged = true;
             sleep(RETRY_AFTER).await;
         }
     }
 
-    /// Keeps the endpoint in the directory only while the server is healthy.
+    /// Keeps an endpoint in the directory only while the server is healthy. One of the watching services runs
+    /// the checks, and another takes over if that service stops.
     pub(super) async fn watch(&self, readiness: Readiness, check_every: Duration) {
+        let mut results = self.is_healthy.subscribe();
+        let following = async {
+            while results.changed().await.is_ok() {
+                let is_healthy = *results.borrow_and_update();
+                readiness.set(is_healthy);
+            }
+        };
+        let checking = async {
+            let _checker = self.checker.lock().await;
+            self.keep_checking(check_every).await;
+        };
+        tokio::join!(following, checking);
+    }
+
+    async fn keep_checking(&self, check_every: Duration) {
         let (mut was_healthy, mut had_token) = (true, true);
+        let server = self.dialer.target.authority().as_str();
         loop {
             let read = self.read_token().await;
             if let (Err(error), true) = (&read, had_token) {
                 tracing::warn!(target: "qmesh::import", %error, "the token's file cannot be read; the previous token stays in use");
             }
             let checked = self.check().await;
-            readiness.set(checked.is_ok());
+            self.is_healthy.send_replace(checked.is_ok());
             if let (Err(failure), true) = (&checked, was_healthy) {
-                let (server, why) = (self.target.to_string(), failure.detail());
+                let why = failure.detail();
                 tracing::warn!(target: "qmesh::import", server, why, "the endpoint is withdrawn");
             }
+            if let calls @ 1.. = self.shed_calls.swap(0, Relaxed) {
+                tracing::warn!(target: "qmesh::import", server, calls, "calls found no free stream; raise the server's limit of concurrent streams, or add replicas");
+            }
+            self.calls.shrink();
             (was_healthy, had_token) = (checked.is_ok(), read.is_ok());
             match checked {
-                Ok(connection) => {
-                    drop(tokio::join!(sleep(CHECK_INTERVAL_MIN), timeout(check_every, connection.closed())));
+                Ok(closed) => {
+                    drop(tokio::join!(sleep(CHECK_INTERVAL_MIN), timeout(check_every, closed.cancelled())));
                 }
                 Err(_) => sleep(RETRY_AFTER).await,
             }
         }
     }
 
-    /// Queries the server's health service. A server that does not implement that service counts as healthy.
-    async fn check(&self) -> Result<Arc<Connection>, Failure> {
-        let querying = async {
-            let request =
-                self.request("/grpc.health.v1.Health/Check", HeaderMap::new(), Receiver::of([Bytes::new()]))?;
-            self.send(request).await?.single().await
-        };
-        match timeout(RESPONSE_TIMEOUT, querying).await {
-            Ok(Ok(UnaryReply { result: Ok(health), .. }))
-                if Health::decode(&health[..]).is_ok_and(|health| health.status == NOT_SERVING) =>
-            {
-                Err(self.unreachable("its health service says NOT_SERVING"))
+    /// Checks the server's health. Returns a token that is cancelled when the server closes the connection.
+    async fn check(&self) -> Result<CancellationToken, Failure> {
+        let checked = timeout(RESPONSE_TIMEOUT, self.query_health()).await.unwrap_or_else(|_late| {
+            self.disconnect();
+            Err(self.unreachable("no answer in time"))
+        });
+        // The server that comes back may be a different version.
+        checked.inspect_err(|_| self.accepts_gzip.store(false, Relaxed))
+    }
+
+    /// Queries the server's health service. A server that does not implement that service counts as healthy,
+    /// but a proxy without a backend, which returns `UNAVAILABLE`, does not.
+    async fn query_health(&self) -> Result<CancellationToken, Failure> {
+        let path = "/grpc.health.v1.Health/Check";
+        let request = self.request(path, HeaderMap::new(), Receiver::of([Bytes::new()]))?;
+        let reply = self.send_in(&self.checks, self.reserve_in(&self.checks).await?, request).await?;
+        match reply.single().await?.result {
+            Ok(health) if Health::decode(&health[..]).is_ok_and(|health| health.status == NOT_SERVING) => {
+                return Err(self.unreachable("its health service says NOT_SERVING"));
             }
-            Ok(Ok(_reply)) => self.connection().await,
-            Ok(Err(failure)) => Err(failure),
-            Err(_late) => {
-                self.disconnect().await;
-                Err(self.unreachable("no answer in time"))
+            Err(status) if status.code == Code::Unavailable => {
+                let why = format!("its health check returns UNAVAILABLE: {}", status.message.escape_debug());
+                return Err(self.unreachable(&why));
             }
+            _ => {}
+        }
+        // Connect in advance, because a call's deadline may be shorter than a handshake.
+        if !self.calls.is_connected() {
+            self.reserve().await?;
+        }
+        Ok(self.reserve_in(&self.checks).await?.closed())
+    }
+
+    async fn reserve_in(&self, pool: &Pool) -> Result<Slot, Failure> {
+        pool.reserve(&self.dialer).await.map_err(|error| match error {
+            ReserveError::Full => {
+                self.shed_calls.fetch_add(1, Relaxed);
+                self.not_executed(Reason::Overloaded, &format!("is overloaded: {error}"))
+            }
+            ReserveError::TimedOut | ReserveError::Connect(_) => self.unreachable(&error.to_string()),
+        })
+    }
+
+    async fn send_in(
+        &self,
+        pool: &Pool,
+        mut slot: Slot,
+        mut request: Box<Request>,
+    ) -> Result<Reply, Failure> {
+        let mut resends = 0;
+        loop {
+            match Box::pin(request.attempt(slot)).await? {
+                Attempt::Accepted(reply) => {
+                    self.note_encodings(&reply);
+                    return Ok(*reply);
+                }
+                Attempt::Refused { why, request: Some(refused) } if resends < RESENDS_MAX => {
+                    tracing::debug!(target: "qmesh::import", %why, "resending a call that the server refused");
+                    request = refused;
+                }
+                Attempt::Refused { why, .. } => {
+                    return Err(self.not_executed(Reason::Unavailable, &format!("refused the call: {why}")));
+                }
+            }
+            sleep(RESEND_BACKOFF * resends).await;
+            resends += 1;
+            slot = self.reserve_in(pool).await?;
+        }
+    }
+
+    /// Records whether the server accepts gzip, if the reply lists its encodings.
+    fn note_encodings(&self, reply: &Reply) {
+        let list = reply.headers().get(ACCEPT_ENCODING).or_else(|| reply.trailers().get(ACCEPT_ENCODING));
+        if let Some(list) = list.and_then(|list| list.to_str().ok()) {
+            self.accepts_gzip.store(list.split(',').any(|encoding| encoding.trim() == GZIP), Relaxed);
         }
     }
 
     fn unreachable(&self, why: &str) -> Failure {
-        let detail = format!("the gRPC server at {} cannot be reached: {why}", self.target.authority());
-        Failure::new(Outcome::NotExecuted, Reason::Unavailable, detail)
+        self.not_executed(Reason::Unavailable, &format!("cannot be reached: {why}"))
+    }
+
+    fn not_executed(&self, reason: Reason, what: &str) -> Failure {
+        let detail = format!("the gRPC server at {} {what}", self.dialer.target.authority());
+        Failure::new(Outcome::NotExecuted, reason, detail)
     }
 }

@@ -4,17 +4,17 @@ use std::{future::ready, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{TryFutureExt as _, TryStreamExt as _, stream::try_unfold};
-use http::Request;
+use http::HeaderMap;
 use prost_reflect::{MethodDescriptor, ServiceDescriptor};
 use qmesh::{
     ChangeSignal, Code, Codec, Context, Failure, Outcome, Reason, Receiver, Status,
     raw::{AnswerMetadata, OwnError, RawAnswer, RawBody, RawCall, RawError, RawService},
 };
-use tonic::body::Body;
 
 use super::{
+    connection::Slot,
     description,
-    exchange::{Next, Reply, UnaryReply},
+    exchange::{Next, Reply, Request, UnaryReply},
     headers,
     json::Converter,
     link::Link,
@@ -62,13 +62,13 @@ impl ImportedService {
     ///
     /// A server may delay its headers until its first message, which may depend on the caller's messages. The
     /// stream is therefore returned before the server responds, and an error status fails the stream.
-    async fn download(
+    fn download(
         &self,
-        request: Request<Body>,
+        slot: Slot,
+        request: Box<Request>,
         response_converter: Converter,
         changes: ChangeNotifier,
-    ) -> Result<Receiver<Bytes>, Failure> {
-        self.link.connection().await?;
+    ) -> Receiver<Bytes> {
         let link = Arc::clone(&self.link);
         let next = |(mut reply, response_converter, changes): (Reply, Converter, ChangeNotifier)| async move {
             match reply.next().await? {
@@ -79,13 +79,14 @@ impl ImportedService {
                         (reply, response_converter, changes),
                     )))
                 }
-                Next::End(Err(status)) if status.code == Code::Unavailable => Err(unavailable(&status)),
-                Next::End(status) => status.map(|()| None).map_err(Failure::from),
+                Next::End(Ok(())) => Ok(None),
+                Next::End(Err(status)) => Err(failure_of(status, reply.trailers())),
             }
         };
-        let replying =
-            async move { Ok(try_unfold((link.send(request).await?, response_converter, changes), next)) };
-        Ok(Receiver::from_stream(replying.try_flatten_stream()))
+        let replying = async move {
+            Ok(try_unfold((link.send_on(slot, request).await?, response_converter, changes), next))
+        };
+        Receiver::from_stream(replying.try_flatten_stream())
     }
 }
 
@@ -119,11 +120,16 @@ fn for_caller(response_converter: &Converter, message: Bytes) -> Result<Bytes, F
     response_converter.for_caller(message).map_err(unreadable)
 }
 
-/// Maps the server's `UNAVAILABLE` to a failure with an unknown outcome. In the mesh, that code guarantees
+/// Converts a server's status to a failure. `UNAVAILABLE` loses its code: in the mesh, that code guarantees
 /// that the call did not run, but proxies and servers also send it for calls that did.
-fn unavailable(status: &Status) -> Failure {
-    let detail = format!("the gRPC server answered UNAVAILABLE: {}", status.message);
-    Failure::new(Outcome::Unknown, Reason::ConnectionLost, detail)
+fn failure_of(status: Status, trailers: &HeaderMap) -> Failure {
+    let failure = if status.code == Code::Unavailable {
+        let detail = format!("the gRPC server answered UNAVAILABLE: {}", status.message);
+        Failure::new(Outcome::Unknown, Reason::ConnectionLost, detail)
+    } else {
+        status.into()
+    };
+    failure.with_status_details(headers::error_details(trailers))
 }
 
 /// Converts a server's status to a service error.
@@ -142,18 +148,20 @@ impl RawService for ImportedService {
     async fn call(&self, cx: &Context, call: RawCall) -> Result<RawAnswer, RawError> {
         let (ImportedMethod { path, descriptor }, codec) = (&self.methods[call.method], call.codec);
         let has_download = descriptor.is_server_streaming();
+        let slot = self.link.reserve().await?;
         // Send no deadline if the response is a stream: the mesh deadline covers only the start of the
         // response, but a gRPC deadline would also cover all its items.
-        let headers = headers::for_request(cx.metadata(), &call, cx.remaining().filter(|_| !has_download))?;
+        let headers = headers::for_request(cx, &call, cx.remaining().filter(|_| !has_download))?;
         let messages = messages(call, Converter::new(codec, || descriptor.input()))?;
-        let request = self.link.request(path, headers, messages)?;
+        let mut request = self.link.request(path, headers, messages)?;
+        request.allow_messages_of(cx.node_ref().limits().message_bytes_max);
         let response_converter = Converter::new(codec, || descriptor.output());
         if has_download {
             let changes =
                 ChangeNotifier(description::may_have_side_effects(descriptor).then(|| cx.change_signal()));
-            return Ok(RawBody::Items(self.download(request, response_converter, changes).await?).into());
+            return Ok(RawBody::Items(self.download(slot, request, response_converter, changes)).into());
         }
-        let unary_reply = self.link.send(request).and_then(Reply::single).await.map_err(|failure| {
+        let unary_reply = self.link.send_on(slot, request).and_then(Reply::single).await.map_err(|failure| {
             // Report a timeout if the deadline has passed, because some servers reset an expired call without
             // sending a status.
             if cx.remaining() == Some(Duration::ZERO) {
@@ -168,7 +176,7 @@ impl RawService for ImportedService {
             Ok(message) => {
                 Ok(RawAnswer { body: RawBody::Value(for_caller(&response_converter, message)?), metadata })
             }
-            Err(status) if status.code == Code::Unavailable => Err(unavailable(&status).into()),
+            Err(status) if status.code == Code::Unavailable => Err(failure_of(status, &trailers).into()),
             Err(status) => Err(service_error(status, codec, metadata)),
         }
     }

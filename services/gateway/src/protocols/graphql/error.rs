@@ -1,6 +1,7 @@
 //! GraphQL errors, with the code and outcome in their extensions.
 
 use async_graphql::{Pos, ServerError};
+use connectrpc::ErrorDetail;
 use qmesh::{Code, Outcome};
 use serde::Serialize;
 use serde_json::Value;
@@ -32,6 +33,9 @@ struct Extensions {
     /// The service's own error.
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<Value>,
+    /// The gRPC error details that the service attached.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    details: Vec<ErrorDetail>,
 }
 
 /// A request that was rejected before anything ran. Contains at least one error.
@@ -60,7 +64,13 @@ impl Error {
 
     fn new(code: Code, outcome: Option<Outcome>, message: String) -> Self {
         let outcome = outcome.map(outcome_name);
-        let extensions = Box::new(Extensions { code: code.name(), outcome, reason: None, error: None });
+        let extensions = Box::new(Extensions {
+            code: code.name(),
+            outcome,
+            reason: None,
+            error: None,
+            details: Vec::new(),
+        });
         Self { message, locations: Vec::new(), path: Vec::new(), extensions }
     }
 
@@ -81,6 +91,7 @@ impl From<&Status> for Error {
         let mut error = Self::new(status.code, status.outcome, status.text.clone());
         error.extensions.reason = Some(status.reason);
         error.extensions.error = status.error.as_ref().and_then(|json| serde_json::from_slice(json).ok());
+        error.extensions.details = status.error_details();
         error
     }
 }

@@ -15,7 +15,7 @@ use qmesh::Outcome;
 
 use crate::{
     dispatch::{
-        metadata,
+        details, metadata,
         status::{OVERLOADED, Status},
     },
     http::body::Body,
@@ -106,7 +106,7 @@ impl ErrorInfo {
             Some(Outcome::Unknown) => "UNKNOWN",
         };
         let metadata = BTreeMap::from([("reason".to_owned(), reason.to_owned())]);
-        Self { reason: outcome.to_owned(), domain: "qmesh".to_owned(), metadata }
+        Self { reason: outcome.to_owned(), domain: details::DOMAIN.to_owned(), metadata }
     }
 
     fn detail(&self) -> ErrorDetail {
@@ -119,6 +119,7 @@ impl ErrorInfo {
 
 impl From<Status> for ConnectError {
     fn from(status: Status) -> Self {
+        let service_details = status.error_details();
         let mut info = ErrorInfo::new(status.outcome, status.reason);
         if let Some(error) = status.error.filter(|error| error.len() <= ERROR_BYTES_MAX) {
             info.metadata.insert("error".to_owned(), String::from_utf8_lossy(&error).into_owned());
@@ -126,7 +127,8 @@ impl From<Status> for ConnectError {
         // Trim the message, because a header value must not have leading or trailing spaces.
         let text = status.text[..status.text.floor_char_boundary(ERROR_BYTES_MAX)].trim_matches(' ');
         let code = ErrorCode::from_grpc_code(status.code.number()).unwrap_or(ErrorCode::Unknown);
-        let mut error = Self::new(code, text).with_detail(info.detail());
+        let error = Self::new(code, text).with_detail(info.detail());
+        let mut error = service_details.into_iter().fold(error, Self::with_detail);
         metadata::add_to(error.response_headers_mut(), "", &status.metadata.headers);
         metadata::add_to(error.trailers_mut(), "", &status.metadata.trailers);
         if status.reason == OVERLOADED && code == ErrorCode::Unavailable {
