@@ -12,7 +12,7 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use qmesh_transport::{Credentials, NodeId};
+use qmesh_transport::{Credentials, NodeId, PeerIdentity};
 use tokio::time::{Instant, timeout};
 
 #[cfg(feature = "chitchat")]
@@ -214,6 +214,14 @@ impl GopherMap {
         let mut own = self.node.own.lock();
         let announcement = own.announcement.clone();
         self.node.publish(&mut own, Some(credentials), announcement)
+    }
+
+    /// Returns the identity in the newest record of another node, if its certificate is valid now.
+    #[must_use]
+    pub fn identity_of(&self, id: NodeId) -> Option<PeerIdentity> {
+        let text = self.node.membership.signed_record(id)?;
+        let credentials = self.node.own.lock().credentials.clone();
+        crate::record::signer(&text, &credentials, crate::now::Now::read().wall)
     }
 
     /// Removes nodes from the directory if their certificates have been revoked since verification. Call it

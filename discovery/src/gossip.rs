@@ -282,6 +282,10 @@ impl Membership for Gossip {
         self.shared.filter.lock().renew(credentials);
     }
 
+    fn signed_record(&self, id: NodeId) -> Option<Arc<str>> {
+        Some(self.shared.filter.lock().newest(id)?.text.as_str().into())
+    }
+
     fn recheck(&self) {
         let revoked = self.shared.filter.lock().forget_revoked(Now::read().wall);
         if !revoked.is_empty() {

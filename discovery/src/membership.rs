@@ -84,6 +84,9 @@ pub(crate) trait Membership: Send + Sync + 'static {
     /// Replaces this node's credentials, which are used to verify peers.
     fn renew(&self, credentials: Credentials);
 
+    /// The newest record of another node, in its signed form.
+    fn signed_record(&self, id: NodeId) -> Option<Arc<str>>;
+
     /// Checks the known records again, after certificates were revoked.
     fn recheck(&self);
 

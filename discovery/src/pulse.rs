@@ -155,6 +155,10 @@ impl Membership for Pulses {
         self.machine.lock().renew(credentials);
     }
 
+    fn signed_record(&self, id: NodeId) -> Option<Arc<str>> {
+        self.machine.lock().signed_record(id)
+    }
+
     fn recheck(&self) {
         self.step_locally(|machine| machine.forget_revoked(Now::read().wall));
     }

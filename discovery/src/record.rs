@@ -9,7 +9,7 @@ mod wire;
 use qmesh_transport::{Address, NodeId};
 
 pub use self::sealed::RecordTooLarge;
-pub(crate) use self::sealed::{Order, RecordError, Sealed, is_revoked, open};
+pub(crate) use self::sealed::{Order, RecordError, Sealed, is_revoked, open, signer};
 
 /// Maximum size of a signed record in bytes, including the signature and the certificate chain.
 ///

@@ -334,6 +334,7 @@ impl NodeBuilder {
         self.policies.push(rules.policy());
         let inner = Arc::new(NodeInner::new(Parts {
             peer_store: self.peer_store(&credentials, data_dir.as_ref()),
+            is_renewed_externally: identity.is_managed_externally(),
             has_joined: data_dir.as_ref().is_some_and(DataDir::has_joined),
             credentials,
             config,

@@ -493,13 +493,20 @@ mesh_events! {
         expires: u64,
     } => "the certificate was renewed";
 
+    /// The node trusts another set of CAs.
+    INFO "trust_changed" TrustChanged {
+        /// The key ids of the CAs that are trusted now.
+        authorities: Vec<String>,
+    } => "the trusted authorities are now {}", authorities.join(", ");
+
     /// The node's certificate expires soon and has not been renewed.
     WARN "certificate_expires" CertificateExpires {
         /// The expiry, as Unix time in seconds.
         expires: u64,
         /// The number of days left.
         days: u64,
-    } => "the certificate expires in {days} days: issue a new one";
+    } => "the certificate expires in {}: issue a new one",
+        if *days == 0 { "less than a day".to_owned() } else { format!("{days} days") };
 
     /// This node issued a certificate, either to a joining host or to a node whose certificate is past half
     /// its lifetime.

@@ -47,8 +47,8 @@ use crate::{
         link::CallingEnd,
         messages::{
             BaggageEntry, CallHead, Claim, Consumed, Control, Ended, Hello, ListNumber, Open, OpenMethod,
-            Opened, OpenedMethod, Relay, Rendezvous, Request, Response, Revocations, Step, WireFailure,
-            Yielded, control::Kind,
+            Opened, OpenedMethod, Proof, Relay, Rendezvous, Request, Response, Revocations, Step,
+            WireFailure, Yielded, control::Kind,
         },
         notes,
         outbox::Outbox,
@@ -101,6 +101,7 @@ fn control_messages() -> Vec<Vector> {
         ("ended", control(Kind::Ended(Ended { node: (0..16).collect(), incarnation: 300 }))),
         ("observed", control(Kind::Observed("quic://1.2.3.4:5".to_owned()))),
         ("rendezvous", control(Kind::Rendezvous(rendezvous()))),
+        ("proof", control(Kind::Proof(Proof { certificates: vec![vec![1, 2]], signature: vec![3] }))),
         ("relay", framed::encode(kind::RELAY, &Relay { node: (0..16).collect() }).into()),
         ("relayed", framed::encode(kind::RELAYED, &()).into()),
         ("relay_ready", framed::encode(kind::RELAY_READY, &()).into()),
@@ -432,7 +433,10 @@ fn read<M: Message + Default>(name: &str, kind: u8) -> M {
 fn the_golden_messages_are_read() {
     assert_eq!(read::<Hello>("hello", kind::HELLO).dial, 3);
     let hello: Hello = read("hello_refused", kind::HELLO);
-    assert_eq!(hello.features, ["gossip/chitchat", "questions", "keys/1", "keys/asks", "rest", "relayed"]);
+    assert_eq!(
+        hello.features,
+        ["gossip/chitchat", "questions", "keys/1", "keys/asks", "rest", "relayed", "proofs"]
+    );
     assert_eq!(read::<Claim>("claim", kind::CLAIM).key, "ada");
     assert_eq!(read::<Yielded>("yielded", kind::YIELDED), Yielded { is_clear: true, epoch: 301 });
     assert_eq!(payload("question", kind::QUESTION), &br#""nodes""#[..]);

@@ -15,6 +15,7 @@
 
 pub(crate) mod addresses;
 mod callbacks;
+mod credentials;
 pub(crate) mod data_dir;
 mod deaths;
 pub(crate) mod diagnostics;

@@ -5,6 +5,7 @@ mod about;
 mod actors;
 mod deadlocks;
 mod ended;
+pub(crate) mod expiry;
 pub(crate) mod findings;
 mod instances;
 mod latency;

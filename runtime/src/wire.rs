@@ -19,6 +19,7 @@ pub(crate) mod outbox;
 pub(crate) mod path_kind;
 pub(crate) mod pipe;
 pub(crate) mod priority;
+pub(crate) mod proofs;
 pub(crate) mod rank;
 pub(crate) mod stream_pace;
 mod trace;

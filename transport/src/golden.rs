@@ -68,6 +68,7 @@ fn encodings_match_the_golden_vectors() {
         CloseCode::LIMIT,
         CloseCode::UNEXPECTED_PEER,
         CloseCode::REVOKED,
+        CloseCode::UNTRUSTED,
     ];
     let reset = [
         ResetCode::DROPPED,

@@ -98,9 +98,10 @@ impl Refusal {
             CertificateRefused::NotYetValid { .. } => CertificateError::NotValidYet,
             CertificateRefused::Revoked => CertificateError::Revoked,
             CertificateRefused::Purpose | CertificateRefused::NotANode => CertificateError::InvalidPurpose,
-            CertificateRefused::Missing | CertificateRefused::Malformed | CertificateRefused::Anonymous => {
-                CertificateError::Other(OtherError(Arc::new(self.clone())))
-            }
+            CertificateRefused::Missing
+            | CertificateRefused::Malformed
+            | CertificateRefused::Anonymous
+            | CertificateRefused::Succession => CertificateError::Other(OtherError(Arc::new(self.clone()))),
         }
     }
 

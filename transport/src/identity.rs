@@ -30,6 +30,7 @@ mod pem_files;
 mod refused;
 pub(crate) mod revocation;
 mod revoke;
+mod succession;
 mod trust;
 
 #[cfg(feature = "testing")]
@@ -44,7 +45,9 @@ use std::{
 use parking_lot::Mutex;
 
 pub use self::name::is_name;
-pub(crate) use self::pem::{certificates as pem_certificates, private_key as pem_private_key};
+pub(crate) use self::pem::{
+    certificates as pem_certificates, private_key as pem_private_key, text as pem_text,
+};
 pub use self::{
     authority::Authority,
     credentials::Credentials,
@@ -145,9 +148,9 @@ impl Identity {
     }
 
     /// Loads an identity from three PEM files: the certificate (followed by any intermediate certificates),
-    /// its private key, and the CA certificate. A running node reloads the files every hour, so replacing
-    /// them renews the certificate. If the files have the names that `qmesh ca issue` gave them and the mesh
-    /// can issue certificates, the node also replaces them itself.
+    /// its private key, and the CA certificate. A running node applies a new certificate, key or set of CAs
+    /// within seconds, and keeps its id until it restarts. If the files have the names that `qmesh ca issue`
+    /// gave them and the mesh can issue certificates, the node also replaces the certificate itself.
     ///
     /// # Errors
     /// A file cannot be read, or the files do not match each other.
@@ -243,6 +246,19 @@ impl Identity {
     /// See [`credentials`](Self::credentials).
     pub fn client_credentials(&self, name: &str) -> Result<Credentials, IdentityError> {
         self.issue(Role::Client, name)
+    }
+
+    /// Whether the credentials come from [files](Self::pem_files), which may be replaced at any time.
+    #[must_use]
+    pub fn is_in_files(&self) -> bool {
+        matches!(&*self.0, Source::Files(_))
+    }
+
+    /// Whether another tool manages the [files](Self::pem_files), which is assumed unless they have the names
+    /// that `qmesh ca issue` gives them.
+    #[must_use]
+    pub fn is_managed_externally(&self) -> bool {
+        matches!(&*self.0, Source::Files(files) if !files.have_issued_names())
     }
 
     /// Whether the mesh renews the certificate of the node `name`, so that the certificate can be

@@ -62,7 +62,7 @@ impl MemoryNetwork {
     pub fn bind(&self, name: &str, credentials: Credentials) -> Result<MemoryEndpoint, BindError> {
         let bound = self.0.update_with_time(|network, now| network.bind(name, credentials.id(), now));
         let binding = bound.ok_or_else(|| BindError::Taken(Address::memory(name)))?;
-        let shared = self.0.clone();
+        let (shared, credentials) = (self.0.clone(), credentials.into());
         Ok(MemoryEndpoint(Arc::new(BoundEndpoint { shared, name: name.to_owned(), binding, credentials })))
     }
 

@@ -99,6 +99,8 @@ impl CloseCode {
     pub const UNEXPECTED_PEER: Self = Self(5);
     /// The certificate of the peer was revoked.
     pub const REVOKED: Self = Self(6);
+    /// The certificate of the peer has expired, or its CA is no longer trusted.
+    pub const UNTRUSTED: Self = Self(7);
 }
 
 /// The reason why a session closed. The session is no longer usable, but a new one may be dialled.

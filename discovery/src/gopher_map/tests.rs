@@ -60,6 +60,10 @@ impl Membership for FakeProtocol {
         self.calls.lock().push(Call::Renew);
     }
 
+    fn signed_record(&self, _id: NodeId) -> Option<Arc<str>> {
+        None
+    }
+
     fn recheck(&self) {}
 
     fn newest_generation(&self) -> u64 {

@@ -203,6 +203,10 @@ impl Machine {
         self.credentials = credentials;
     }
 
+    pub(super) fn signed_record(&self, id: NodeId) -> Option<Arc<str>> {
+        Some(Arc::clone(&self.members.get(id)?.text))
+    }
+
     /// Forgets the nodes whose certificates were revoked.
     pub(super) fn forget_revoked(&mut self, now: UnixTime) -> Effects {
         let credentials = &self.credentials;

@@ -130,6 +130,11 @@ pub(crate) fn is_revoked(text: &str, credentials: &Credentials, now: UnixTime) -
     matches!(verified, Err(RecordError::Revoked))
 }
 
+/// Returns the identity that signed a verified record, if its certificate is still valid.
+pub(crate) fn signer(text: &str, credentials: &Credentials, now: UnixTime) -> Option<PeerIdentity> {
+    verify(&decode(text).ok()?, credentials, now).ok()
+}
+
 fn decode(text: &str) -> Result<wire::Envelope, RecordError> {
     let bytes = text.len() / 4 * 3;
     if bytes > RECORD_BYTES_MAX {

@@ -28,7 +28,9 @@ pub struct Mdns {
 struct Inner {
     daemon: ServiceDaemon,
     /// The hashes that identify our mesh. There are several during a CA rotation.
-    meshes: Vec<String>,
+    meshes: Mutex<Vec<String>>,
+    /// The addresses that were announced last.
+    addresses: Mutex<Vec<Address>>,
     id: NodeId,
     /// The other nodes that have been discovered.
     found: Mutex<Discovered>,
@@ -56,7 +58,8 @@ impl Mdns {
         Ok(Self {
             inner: Arc::new(Inner {
                 daemon,
-                meshes: realms.iter().map(|realm| hash(realm)).collect(),
+                meshes: Mutex::new(hashes(realms)),
+                addresses: Mutex::default(),
                 id,
                 found,
             }),
@@ -71,6 +74,7 @@ impl Mdns {
     /// [`SeedError::Mdns`]: the daemon is busy or has stopped. The previous announcement stays
     /// valid.
     pub fn announce(&self, addresses: &[Address]) -> Result<(), SeedError> {
+        *self.inner.addresses.lock() = addresses.to_vec();
         // Announce only the QUIC addresses. A peer that finds the node also tries the same port over TCP.
         let quic = addresses.iter().filter(|address| matches!(address, Address::Quic { .. }));
         let sockets: Vec<_> = quic.filter_map(Address::socket).collect();
@@ -81,12 +85,27 @@ impl Mdns {
         let announced = if is_wildcard { &[] } else { &ips[..] };
         let name = self.inner.id.to_string();
         let host = format!("{name}.local.");
-        let meshes = self.inner.meshes.join(",");
+        let meshes = self.inner.meshes.lock().join(",");
         let properties = [("id", name.as_str()), ("mesh", meshes.as_str())];
         let info =
             ServiceInfo::new(SERVICE, &name, &host, announced, port, &properties[..]).map_err(seed_error)?;
         let info = if is_wildcard { info.enable_addr_auto() } else { info };
         self.inner.daemon.register(info).map_err(seed_error)
+    }
+
+    /// Announces and looks for the CAs that `credentials` trust, if they have changed.
+    ///
+    /// # Errors
+    /// [`SeedError::Mdns`]: the daemon is busy or has stopped.
+    pub fn renew(&self, credentials: &Credentials) -> Result<(), SeedError> {
+        let meshes = hashes(&credentials.realms());
+        if std::mem::replace(&mut *self.inner.meshes.lock(), meshes.clone()) == meshes {
+            return Ok(());
+        }
+        // Subscribe again, to receive the announcements that were ignored so far.
+        self.inner.found.lock().events = self.inner.daemon.browse(SERVICE).map_err(seed_error)?;
+        let addresses = self.inner.addresses.lock().clone();
+        self.announce(&addresses)
     }
 
     /// The addresses of the other nodes that are announced now.
@@ -122,7 +141,7 @@ impl Inner {
     fn is_peer(&self, service: &ResolvedService) -> bool {
         let id = service.get_property_val_str("id").and_then(|id| id.parse::<NodeId>().ok());
         let meshes = service.get_property_val_str("mesh").unwrap_or_default();
-        meshes.split(',').any(|mesh| self.meshes.iter().any(|own| own == mesh))
+        meshes.split(',').any(|mesh| self.meshes.lock().iter().any(|own| own == mesh))
             && id.is_some_and(|id| id != self.id)
     }
 }
@@ -135,6 +154,10 @@ fn addresses(service: &ResolvedService) -> Vec<Address> {
     };
     let ips = service.addresses.iter().map(mdns_sd::ScopedIp::to_ip_addr).filter(is_dialable);
     ips.map(|ip| Address::quic(SocketAddr::new(ip, service.port))).collect()
+}
+
+fn hashes(realms: &[String]) -> Vec<String> {
+    realms.iter().map(|realm| hash(realm)).collect()
 }
 
 /// Hashes a realm (the mesh's name and CA), so that observers can distinguish meshes but not learn their

@@ -37,6 +37,7 @@ impl NodeBuilder {
             let endpoint = network.bind(credentials.name(), credentials.clone())?;
             bound.listeners.push(endpoint.listener());
             bound.dialers.push(endpoint.dialer());
+            bound.memory.push(endpoint);
         }
         // A `Stdio` address reaches only the parent process, so on its own it does not replace the default
         // listeners.
@@ -50,7 +51,9 @@ impl NodeBuilder {
         for address in &self.listen {
             match (address, &network) {
                 (Address::Memory(name), Some(network)) => {
-                    bound.listeners.push(network.bind(name, credentials.clone())?.listener());
+                    let endpoint = network.bind(name, credentials.clone())?;
+                    bound.listeners.push(endpoint.listener());
+                    bound.memory.push(endpoint);
                 }
                 _ => bound.add(bind(address)?),
             }

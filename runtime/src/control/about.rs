@@ -58,6 +58,9 @@ impl NodeInner {
             up_ms: millis(self.since().elapsed()),
             addresses: self.addresses().iter().map(Address::to_string).collect(),
             certificate_expires: unix_secs(credentials.expires_at()),
+            certificate_begins: Some(unix_secs(credentials.begins_at())),
+            renewed_externally: self.is_renewed_externally(),
+            authority_begins: Some(unix_secs(credentials.authority_begins_at())),
             issuing_hosts: credentials.peer_identity().depends_on().map(str::to_owned).collect(),
             authority_expires: unix_secs(credentials.authority_expires_at()),
             // The time until which this node can issue certificates, or 0 if it has no CA.

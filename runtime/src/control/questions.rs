@@ -282,7 +282,7 @@ pub(crate) async fn answer_peer(
         accept::refuse(node, &mut writer, &Failure::not_executed(Reason::Overloaded, detail)).await;
         return None;
     };
-    let (node, peer) = (Arc::clone(node), link.session().peer().clone());
+    let (node, peer) = (Arc::clone(node), link.peer());
     Some(Box::pin(async move {
         let answering = async {
             match query {

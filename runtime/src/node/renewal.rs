@@ -1,63 +1,77 @@
-//! The loop that renews the node's certificate. The key is unchanged, so the node keeps its id and its
-//! sessions.
+//! The loop that renews the node's certificate. The node keeps its id and its sessions.
+
+mod files;
 
 use std::{
+    convert::Infallible,
     pin::pin,
     sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use qmesh_transport::{Credentials, Identity};
-use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::{
     events::{self, MeshEvent},
     node::NodeInner,
+    report::expiry::CERTIFICATE,
     time::wall_clock::unix_secs,
 };
 
-/// Interval between checks for a newer certificate. A CA on this host or in the mesh issues one after half of
-/// the current certificate's lifetime. If the certificate comes from files, each check rereads them.
+/// Maximum interval between checks for a newer certificate. A CA on this host or in the mesh issues one after
+/// half of the current certificate's lifetime.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60 * 60);
+/// Minimum number of checks during a certificate's lifetime, unless they would be less than
+/// [`RETRY_INTERVAL`] apart.
+const CHECKS_PER_LIFETIME: u32 = 24;
 /// Time after startup to find a node that can issue certificates, before logging a warning.
 const FIRST_WAIT: Duration = Duration::from_secs(60);
 /// Interval at which a node with an expired certificate asks its seeds for a new one. It is also the initial
 /// backoff after a failed renewal, which doubles up to [`CHECK_INTERVAL`].
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
-/// Time before expiry at which the node warns about a certificate that was not renewed.
+/// Time before expiry at which the node warns about an intermediate CA that was not extended.
 const WARN_BEFORE: Duration = Duration::from_secs(14 * 24 * 60 * 60);
 
 pub(crate) async fn run(node: Arc<NodeInner>, identity: Identity) -> Result<(), String> {
+    node.warn_of_early_expiry();
+    tokio::select! {
+        biased;
+        never = files::follow(&node, &identity) => match never {},
+        never = keep_renewed(&node, &identity) => match never {},
+    }
+}
+
+async fn keep_renewed(node: &Arc<NodeInner>, identity: &Identity) -> Infallible {
     let mut backoff = RETRY_INTERVAL;
+    let mut requested = node.renewal_checks.follow();
     loop {
-        let mut next_check = Instant::now() + CHECK_INTERVAL;
+        let interval = node.current_credentials().lifetime() / CHECKS_PER_LIFETIME;
+        let mut next_check = Instant::now() + interval.clamp(RETRY_INTERVAL, CHECK_INTERVAL);
         node.extend_authority().await;
-        match identity.credentials(node.name()) {
-            Ok(newer) => node.use_if_newer(newer)?,
-            Err(error) => {
-                node.events().emit(MeshEvent::CertificateNotRenewed { why: events::why(error) });
-            }
+        if !identity.is_in_files() {
+            node.report_renewal(node.reload_credentials(identity));
         }
-        if needs_renewal_by_mesh(&node, &identity) {
-            let mut renewing = pin!(renew_by_mesh(&node, &identity));
+        if needs_renewal_by_mesh(node, identity) {
+            let mut renewing = pin!(renew_by_mesh(node, identity));
             let first = timeout(FIRST_WAIT, renewing.as_mut()).await;
             let is_pending = first.is_err();
-            node.apply_renewal(first.ok())?;
+            node.apply_renewal(first.ok());
             node.warn_before_expiry();
             if is_pending {
-                node.apply_renewal(timeout_at(next_check, renewing).await.ok())?;
+                node.apply_renewal(timeout_at(next_check, renewing).await.ok());
             }
         } else {
             node.warn_before_expiry();
         }
         // Retry with backoff, because a response can be lost, for example when its session is replaced.
-        if needs_renewal_by_mesh(&node, &identity) {
+        if needs_renewal_by_mesh(node, identity) {
             next_check = next_check.min(Instant::now() + backoff);
             backoff = (backoff * 2).min(CHECK_INTERVAL);
         } else {
             backoff = RETRY_INTERVAL;
         }
-        sleep_until(next_check).await;
+        let _elapsed = timeout_at(next_check, requested.changed()).await;
     }
 }
 
@@ -87,46 +101,18 @@ async fn renew_by_mesh(node: &Arc<NodeInner>, identity: &Identity) -> Result<Cre
 
 impl NodeInner {
     /// Applies the mesh's response to a renewal request. `response` is `None` if no response arrived in time.
-    fn apply_renewal(&self, response: Option<Result<Credentials, String>>) -> Result<(), String> {
-        match response {
-            Some(Ok(newer)) => self.use_if_newer(newer),
-            Some(Err(why)) => {
-                self.events().emit(MeshEvent::CertificateNotRenewed { why: events::why(why) });
-                Ok(())
-            }
-            None => Ok(()),
+    fn apply_renewal(&self, response: Option<Result<Credentials, String>>) {
+        if let Some(response) = response {
+            self.report_renewal(response.and_then(|newer| self.use_credentials(&newer)));
         }
     }
 
-    /// Uses these credentials from now on, if they are newer than the current ones.
-    fn use_if_newer(&self, credentials: Credentials) -> Result<(), String> {
-        let is_later = credentials.expires_at() > self.current_credentials().expires_at();
-        // Peers refuse a certificate that is not yet valid, such as one issued by a host whose clock is
-        // ahead.
-        if is_later && credentials.begins_at() <= self.date() {
-            self.renew(&credentials)?;
-            let expires = unix_secs(credentials.expires_at());
-            self.events().emit(MeshEvent::CertificateRenewed { expires });
-        }
-        Ok(())
-    }
-
-    /// Uses a newer certificate of the same key from now on.
-    pub(crate) fn renew(&self, credentials: &Credentials) -> Result<(), String> {
-        let credentials = credentials.clone().with_revocations(self.revocations());
-        for socket in self.sockets().bound {
-            socket.renew(credentials.clone()).map_err(|error| error.to_string())?;
-        }
-        // `GopherMap`, the gossip component, also uses the certificate.
-        self.gopher_map().renew(credentials.clone()).map_err(|error| error.to_string())?;
-        *self.renewed.lock() = Some(credentials);
-        Ok(())
-    }
-
-    /// The certificate and key that the node uses now.
-    pub(crate) fn current_credentials(&self) -> Credentials {
-        let renewed = self.renewed.lock().clone();
-        renewed.unwrap_or_else(|| self.credentials().clone())
+    /// Reports a failed renewal. Returns whether the credentials have changed.
+    pub(crate) fn report_renewal(&self, renewed: Result<bool, String>) -> bool {
+        renewed.unwrap_or_else(|why| {
+            self.events().emit(MeshEvent::CertificateNotRenewed { why: events::why(why) });
+            false
+        })
     }
 
     /// Requests a new certificate from the seeds and known peers that refuse this node because its
@@ -182,9 +168,10 @@ impl NodeInner {
     }
 
     fn warn_before_expiry(&self) {
-        let expires = self.current_credentials().expires_at();
+        let credentials = self.current_credentials();
+        let expires = credentials.expires_at();
         let remaining = expires.duration_since(self.date()).unwrap_or_default();
-        if remaining < WARN_BEFORE {
+        if remaining <= CERTIFICATE.scaled_to(Some(credentials.lifetime())).warning {
             let days = remaining.as_secs() / (24 * 60 * 60);
             self.events().emit(MeshEvent::CertificateExpires { expires: unix_secs(expires), days });
         }

@@ -14,7 +14,7 @@ use futures_util::{
     stream::{FuturesUnordered, StreamExt},
 };
 use qmesh_transport::{
-    Authority, CloseCode, Issuer, NodeId, RevocationError, RevocationList, Revocations, RevokedOwner,
+    Authority, Issuer, NodeId, RevocationError, RevocationList, Revocations, RevokedOwner,
 };
 use tokio::time::sleep;
 
@@ -42,9 +42,6 @@ const DOUBLINGS_MAX: u32 = 5;
 const ANNOUNCED_MAX: usize = 32;
 /// Maximum owners of revoked certificates listed in an event. The rest are counted.
 const OWNERS_MAX: usize = 8;
-
-/// The close reason for sessions of a peer whose certificate was revoked.
-const REVOKED: &str = "the certificate of this peer was revoked";
 
 /// Fetches newer lists as peers announce them.
 pub(crate) async fn run(node: Arc<NodeInner>) -> Result<(), String> {
@@ -99,10 +96,10 @@ impl NodeInner {
         self.credentials().revocations()
     }
 
-    /// Reads the stored lists when the node starts.
+    /// Reads the stored lists when the node starts, or trusts a new CA.
     pub(crate) fn read_stored_lists(&self) {
         let Some(dir) = &self.parts.revocations_dir else { return };
-        for stored in self.credentials().stored_revocations(dir) {
+        for stored in self.current_credentials().stored_revocations(dir) {
             match stored {
                 Ok(list) => drop(self.revocations().replace(&list)),
                 // Only warn, because the list can be fetched from a peer.
@@ -113,6 +110,7 @@ impl NodeInner {
             }
         }
         self.check_own_certificate();
+        self.lists_replaced.bump();
     }
 
     /// Adopts a list if it is newer than the current one: closes the sessions of revoked peers, removes their
@@ -121,7 +119,7 @@ impl NodeInner {
     /// # Errors
     /// Fails if the list is not signed by any CA that this node trusts.
     pub(crate) fn adopt_list(&self, text: &str) -> Result<(), RevocationError> {
-        let list = self.credentials().read_revocations(text)?;
+        let list = self.current_credentials().read_revocations(text)?;
         let Some(newly_revoked) = self.revocations().replace(&list) else { return Ok(()) };
         // Have `GopherMap`, the gossip component, remove the revoked nodes' records from the directory first,
         // so that nothing redials these nodes.
@@ -152,7 +150,7 @@ impl NodeInner {
             .filter(can_sign)
             .and_then(|authority| authority.merge_revocations(list).inspect_err(|error| failed(error)).ok());
         if let Some(dir) = &self.parts.revocations_dir {
-            let stored = self.credentials().store_revocations(merged.as_ref().unwrap_or(list), dir);
+            let stored = self.current_credentials().store_revocations(merged.as_ref().unwrap_or(list), dir);
             stored.unwrap_or_else(|error| failed(&error));
         }
         merged
@@ -183,13 +181,15 @@ impl NodeInner {
 
     /// Handles a peer's announcement of its lists.
     pub(crate) fn handle_announced_lists(&self, link: &Link, announced: messages::Revocations) {
-        let authorities = self.credentials().authority_ids();
+        let authorities = self.current_credentials().authority_ids();
         let list = |ListNumber { authority, number, is_older }: ListNumber| {
             let authority = NodeId::from_bytes(authority.try_into().ok()?);
-            authorities.contains(&authority).then_some(AnnouncedList { authority, number, is_older })
+            Some(AnnouncedList { authority, number, is_older })
         };
-        link.announced_lists.lock().lists =
-            announced.lists.into_iter().filter_map(list).take(ANNOUNCED_MAX).collect();
+        // Keep the lists of other CAs too, which this node may trust later.
+        let mut lists: Vec<_> = announced.lists.into_iter().filter_map(list).collect();
+        lists.sort_by_key(|list| !authorities.contains(&list.authority));
+        link.announced_lists.lock().lists = lists.iter().copied().take(ANNOUNCED_MAX).collect();
         if self.lacks_list_from(link) {
             self.lists_announced.bump();
         }
@@ -200,6 +200,7 @@ impl NodeInner {
         let announced = link.announced_lists.lock();
         announced.lists.iter().any(|announced| {
             self.revocations().lack(announced.authority, announced.number, announced.is_older)
+                && self.current_credentials().authority_ids().contains(&announced.authority)
         })
     }
 
@@ -227,16 +228,6 @@ impl NodeInner {
             let event = || MeshEvent::RecordRejected { from: peer.to_owned(), reason: error.to_string() };
             self.events().emit_limited(&self.events().rejected_records, event);
         }
-    }
-
-    /// Waits until the peer's certificate is revoked, and then closes the session. Returns the reason.
-    pub(crate) async fn close_when_revoked(&self, link: &Link) -> String {
-        let mut replaced = self.lists_replaced.follow();
-        while !self.revocations().revoke(link.session().peer()) {
-            replaced.changed().await;
-        }
-        link.close(CloseCode::REVOKED, REVOKED);
-        "its certificate was revoked".to_owned()
     }
 }
 

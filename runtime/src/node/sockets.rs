@@ -7,8 +7,8 @@ use futures_util::future::join_all;
 #[cfg(all(unix, feature = "stdio"))]
 use qmesh_transport::StdioEndpoint;
 use qmesh_transport::{
-    Address, BindError, Credentials, DialError, Dialer, IdentityError, Listener, NodeId, Protocols,
-    QuicEndpoint, Session, StreamEndpoint, VisitorStream,
+    Address, BindError, Credentials, DialError, Dialer, IdentityError, Listener, MemoryEndpoint, NodeId,
+    Protocols, QuicEndpoint, Session, StreamEndpoint, VisitorStream,
 };
 
 use crate::{config::Config, wire::path_kind::PathKind};
@@ -20,6 +20,8 @@ pub(crate) struct Sockets {
     pub(crate) dialers: Vec<Arc<dyn Dialer>>,
     /// All operating system sockets, for operations that are not specific to one session.
     pub(crate) bound: Vec<Socket>,
+    /// The endpoints in an in-memory network.
+    pub(crate) memory: Vec<MemoryEndpoint>,
     /// Custom protocols served on the byte-stream sockets.
     pub(crate) protocols: Protocols,
 }
@@ -132,6 +134,12 @@ impl Sockets {
         }
     }
 
+    /// Uses renewed credentials from the next handshake on.
+    pub(crate) fn renew(&self, credentials: &Credentials) -> Result<(), IdentityError> {
+        self.bound.iter().try_for_each(|socket| socket.renew(credentials.clone()))?;
+        self.memory.iter().try_for_each(|endpoint| endpoint.renew(credentials.clone()))
+    }
+
     /// Closes all sessions of these sockets.
     pub(crate) fn close(&self) {
         for socket in &self.bound {
@@ -185,8 +193,7 @@ impl Socket {
         }
     }
 
-    /// Uses a renewed certificate from the next handshake on.
-    pub(crate) fn renew(&self, credentials: Credentials) -> Result<(), IdentityError> {
+    fn renew(&self, credentials: Credentials) -> Result<(), IdentityError> {
         match self {
             Self::Quic(endpoint) => endpoint.renew(credentials),
             Self::Stream(endpoint) => endpoint.renew(credentials),

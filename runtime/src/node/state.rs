@@ -47,7 +47,10 @@ use crate::{
 
 /// The components that the builder passes to a node.
 pub(crate) struct Parts {
+    /// The credentials with which the node started.
     pub(crate) credentials: Credentials,
+    /// Whether another tool renews the certificate.
+    pub(crate) is_renewed_externally: bool,
     pub(crate) config: Config,
     pub(crate) incarnation: u64,
     /// The discovery component, which gossips this node's record and maintains the directory.
@@ -137,6 +140,12 @@ pub(crate) struct NodeInner {
     since: Instant,
     /// The renewed certificate, once there is one.
     pub(super) renewed: Mutex<Option<Credentials>>,
+    /// Held while the credentials are replaced.
+    pub(super) renewing: Mutex<()>,
+    /// Notified when the certificate, the key or the trusted CAs have changed.
+    pub(crate) credentials_changed: Arc<Changes>,
+    /// Makes the renewal loop check the certificate now.
+    pub(crate) renewal_checks: Arc<Changes>,
     /// Notified when a revocation list is replaced.
     pub(super) lists_replaced: Arc<Changes>,
     /// Notified when a peer announces a newer revocation list.
@@ -179,6 +188,9 @@ impl NodeInner {
             diagnostics: Diagnostics::default(),
             since: Instant::now(),
             renewed: Mutex::default(),
+            renewing: Mutex::default(),
+            credentials_changed: Arc::default(),
+            renewal_checks: Arc::default(),
             lists_replaced: Arc::default(),
             lists_announced: Arc::default(),
             tasks: Arc::default(),
@@ -336,6 +348,12 @@ impl NodeInner {
         &self.parts.policies
     }
 
+    /// Whether another tool renews the certificate.
+    pub(crate) const fn is_renewed_externally(&self) -> bool {
+        self.parts.is_renewed_externally
+    }
+
+    /// The credentials with which the node started. See [`current_credentials`](Self::current_credentials).
     pub(crate) const fn credentials(&self) -> &Credentials {
         &self.parts.credentials
     }

@@ -30,6 +30,12 @@ pub struct About {
     pub addresses: Vec<String>,
     /// The expiry of the node's certificate, as Unix time in seconds.
     pub certificate_expires: u64,
+    /// The start of the certificate's validity, as Unix time in seconds. Older versions do not report this.
+    #[serde(default)]
+    pub certificate_begins: Option<u64>,
+    /// Whether another tool, such as cert-manager, renews the certificate.
+    #[serde(default)]
+    pub renewed_externally: bool,
     /// The nodes whose intermediate CAs the certificate depends on. Revoking any of them invalidates the
     /// certificate. Empty if the root CA issued it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -37,6 +43,9 @@ pub struct About {
     /// The latest expiry among the node's trusted CAs, as Unix time in seconds. After that time, peers still
     /// accept the certificates that the CA has issued, but the CA cannot issue new certificates.
     pub authority_expires: u64,
+    /// The start of that CA's validity, as Unix time in seconds. Older versions do not report this.
+    #[serde(default)]
+    pub authority_begins: Option<u64>,
     /// The Unix time in seconds until which the node can issue certificates, or 0 if it has no CA. Older
     /// versions do not report this.
     #[serde(default)]

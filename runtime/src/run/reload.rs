@@ -4,7 +4,6 @@ use clap::FromArgMatches as _;
 use qmesh_transport::Identity;
 
 use crate::{
-    events::{self, MeshEvent},
     handle::Node,
     run::{
         args::NodeArgs,
@@ -14,7 +13,6 @@ use crate::{
         service_manager::{self, State},
         settings::Settings,
     },
-    time::wall_clock::unix_secs,
 };
 
 /// Reloads the settings of a running node.
@@ -90,24 +88,11 @@ impl Reloader {
         Ok(changes)
     }
 
-    /// Installs the certificate on disk if it is newer than the one in use.
+    /// Applies the certificate, key and trusted CAs on disk, and starts a renewal if one is due.
     fn renew(&self) -> Option<String> {
         let node = self.node.inner();
-        let renewed = self.identity.credentials(node.name()).map_err(|error| error.to_string());
-        let renewed = renewed.and_then(|newer| {
-            let is_newer = newer.expires_at() > node.current_credentials().expires_at();
-            if is_newer {
-                node.renew(&newer)?;
-                node.events().emit(MeshEvent::CertificateRenewed { expires: unix_secs(newer.expires_at()) });
-            }
-            Ok(is_newer)
-        });
-        match renewed {
-            Ok(is_newer) => is_newer.then(|| "the new certificate applies now".to_owned()),
-            Err(why) => {
-                node.events().emit(MeshEvent::CertificateNotRenewed { why: events::why(why) });
-                None
-            }
-        }
+        let has_changed = node.report_renewal(node.reload_credentials(&self.identity));
+        node.renewal_checks.bump();
+        has_changed.then(|| "the new certificate applies now".to_owned())
     }
 }

@@ -12,7 +12,7 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use qmesh_transport::{CloseCode, NodeId, Session};
+use qmesh_transport::{CloseCode, NodeId, PeerIdentity, Session};
 use tokio::{
     sync::{Notify, Semaphore},
     time::Instant,
@@ -28,6 +28,7 @@ use crate::{
         idle_close_offers::IdleCloseOffers,
         outbox::Outbox,
         path_kind::PathKind,
+        proofs::Proofs,
         rank::{Dial, Rank},
         request_bytes_max,
         stream_pace::StreamPace,
@@ -59,6 +60,7 @@ pub(crate) struct Link {
     /// Frames that leave on the control channel.
     pub(crate) control: Arc<Outbox>,
     pub(crate) idle_close: IdleCloseOffers,
+    pub(crate) proofs: Proofs,
     pub(crate) credit: Arc<SessionCredit>,
     /// The channels on which this node calls.
     callers: Mutex<CallingEnds>,
@@ -119,6 +121,8 @@ pub(crate) struct PeerFeatures {
     pub(crate) idle_close: bool,
     /// The peer accepts relayed sessions, and takes part in hole punching.
     pub(crate) relayed: bool,
+    /// The peer accepts renewed certificates on an open session, and ids that a new key has inherited.
+    pub(crate) proofs: bool,
 }
 
 /// Identifies one of the sessions with a peer.
@@ -180,6 +184,7 @@ impl Link {
             credit: Arc::new(SessionCredit::new(Arc::clone(&control))),
             control,
             idle_close: IdleCloseOffers::default(),
+            proofs: Proofs::default(),
             callers: Mutex::default(),
             served: AtomicUsize::new(0),
             streams: AtomicUsize::new(0),
@@ -195,6 +200,11 @@ impl Link {
 
     pub(crate) const fn session(&self) -> &Arc<dyn Session> {
         &self.session
+    }
+
+    /// The peer's most recently proven identity. The session has the identity from the handshake.
+    pub(crate) fn peer(&self) -> PeerIdentity {
+        self.proofs.accepted().unwrap_or_else(|| self.session.peer().clone())
     }
 
     pub(crate) const fn executor(&self) -> &Executor {

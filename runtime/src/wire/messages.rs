@@ -41,7 +41,7 @@ pub(crate) struct Hello {
 /// All messages on the control channel after the `Hello`.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Control {
-    #[prost(oneof = "control::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 12, 13")]
+    #[prost(oneof = "control::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 12, 13, 14")]
     pub(crate) kind: Option<control::Kind>,
 }
 
@@ -79,7 +79,20 @@ pub(crate) mod control {
         Observed(String),
         #[prost(message, tag = "13")]
         Rendezvous(super::Rendezvous),
+        #[prost(message, tag = "14")]
+        Proof(super::Proof),
     }
+}
+
+/// The sender's renewed certificate, which extends the session.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(crate) struct Proof {
+    /// The certificate chain, as in a handshake.
+    #[prost(bytes = "vec", repeated, tag = "1")]
+    pub(crate) certificates: Vec<Vec<u8>>,
+    /// The certified key's signature over the receiver's id.
+    #[prost(bytes = "vec", tag = "2")]
+    pub(crate) signature: Vec<u8>,
 }
 
 /// Reports that the sender, or one of its peers, lost its session with a node. The receiver verifies for

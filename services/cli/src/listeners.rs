@@ -1,9 +1,6 @@
 //! Listeners for external clients: authentication, and the NATS port.
 
-use std::{
-    net::SocketAddr,
-    path::{Path, PathBuf},
-};
+use std::{net::SocketAddr, path::PathBuf};
 
 use qmesh::{Node, outside::PortCertificate};
 use qmesh_gateway::__cli::{GatewayArgs, parse_address, parse_rules};
@@ -14,7 +11,7 @@ use crate::{
     exit::Problem,
     hosted_node::HostedNode,
     output::{self, OutputFormat, bold},
-    parse::{encoding, paths},
+    parse::paths,
 };
 
 /// Flags for external listeners and their authentication.
@@ -44,14 +41,6 @@ pub(crate) struct OpenPort {
     /// Its protocol, as a scheme.
     pub(crate) protocol: &'static str,
     pub(crate) port: Port,
-}
-
-fn file_error(path: &Path, why: impl std::fmt::Display) -> Problem {
-    Problem::usage(format!("{}: {why}", path.display()))
-}
-
-fn read(path: &Path) -> Result<String, Problem> {
-    encoding::read_file(path).map_err(|error| file_error(path, error))
 }
 
 impl ListenerArgs {
@@ -91,8 +80,8 @@ impl ListenerArgs {
             listener = listener.authorize_by(rules.map_err(|error| Problem::from(&error))?);
         }
         if let (Some(chain), Some(key)) = (&self.nats_cert, &self.nats_key) {
-            let certificate = PortCertificate::from_pem(&read(chain)?, &read(key)?);
-            listener = listener.tls(certificate.map_err(|why| file_error(chain, why))?);
+            let certificate = PortCertificate::from_files(chain, key);
+            listener = listener.tls(certificate.map_err(|why| Problem::usage(why.to_string()))?);
         }
         let port = listener.listen(node, topics, address).await;
         let port =

@@ -155,7 +155,7 @@ impl Gateway {
     ) -> io::Result<Ports> {
         let addresses = addresses.into_iter().collect();
         let (node, invalid) = (node.into(), |why: String| io::Error::new(io::ErrorKind::InvalidInput, why));
-        let certificate = Arc::new(Certificate::open(self.certificate.clone()).await?);
+        let certificate = Arc::new(Certificate::open(self.certificate.clone())?);
         self.files.validate().map_err(invalid)?;
         let frontend = Frontend {
             certificate,

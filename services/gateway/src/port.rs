@@ -79,7 +79,7 @@ impl Ports {
             let bound = bind(address, Arc::clone(shared), &frontend).await;
             ports.push(bound.map_err(|why| io::Error::new(why.kind(), format!("{address}: {why}")))?);
         }
-        let serving = serve(ports, Arc::clone(shared), frontend.certificate, shared.node.hold_drain());
+        let serving = serve(ports, Arc::clone(shared), shared.node.hold_drain());
         Ok(Self {
             addresses,
             input_ended: shared.input_ended.clone(),
@@ -150,12 +150,7 @@ async fn tcp<F: Future<Output = ()> + Send + 'static>(
 }
 
 /// Serves all ports until the node has drained. `hold` makes the node's drain wait for this task.
-async fn serve(
-    ports: Vec<IncomingConnections>,
-    shared: Arc<Shared>,
-    certificate: Arc<Certificate>,
-    hold: DrainHold,
-) {
+async fn serve(ports: Vec<IncomingConnections>, shared: Arc<Shared>, hold: DrainHold) {
     let _close_on_drop = shared.closed.clone().drop_guard();
     let mut finished = pin!(async {
         join_all(ports.into_iter().map(|incoming| serve_port(incoming, &shared))).await;
@@ -169,7 +164,6 @@ async fn serve(
             biased;
             () = hold.begun() => {}
             () = Box::pin(shared.catalog.follow()) => {}
-            () = Box::pin(certificate.follow()) => {}
         }
         shared.drain_started.cancel();
         // `cut` resolves when the drain timeout has passed.

@@ -8,7 +8,7 @@ use std::{
 
 use aws_lc_rs::digest::{SHA256, digest};
 use jsonwebtoken::{DecodingKey, Validation, jwk::JwkSet};
-use qmesh::{Caller, NodeRef, PeerIdentity};
+use qmesh::{Caller, NodeRef, PeerIdentity, identity::CertificateRefused};
 use serde::Deserialize;
 
 /// The name reserved for unauthenticated callers. No token can have it.
@@ -72,6 +72,9 @@ pub enum Lapsed {
     /// The token has expired.
     #[error("the token has expired")]
     TokenExpired,
+    /// The certificate comes from a CA that the node no longer trusts.
+    #[error("the authority of the certificate is no longer trusted")]
+    Untrusted,
     /// The certificate has expired.
     #[error("the certificate has expired")]
     CertificateExpired,
@@ -218,9 +221,12 @@ pub fn check_proof(node: &NodeRef, caller: &Caller, until: Option<SystemTime>) -
     match caller.identity() {
         None if has_expired => Err(Lapsed::TokenExpired),
         Some(_) if has_expired => Err(Lapsed::CertificateExpired),
-        // `revoke` is a query: it returns whether a revocation list covers the certificate.
-        Some(peer) if node.credentials().revocations().revoke(peer) => Err(Lapsed::Revoked),
-        _ => Ok(()),
+        Some(peer) => node.credentials().check_peer(peer, node.now()).map_err(|refused| match refused {
+            CertificateRefused::Revoked => Lapsed::Revoked,
+            CertificateRefused::Expired { .. } => Lapsed::CertificateExpired,
+            _ => Lapsed::Untrusted,
+        }),
+        None => Ok(()),
     }
 }
 

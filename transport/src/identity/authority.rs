@@ -228,6 +228,8 @@ impl Authority {
         let issuer = self.0.intermediate.as_ref().and_then(|intermediate| intermediate.host.as_ref());
         options.lineage.write(&mut params, issuer);
         params.use_authority_key_identifier_extension = true;
+        // SPIFFE requires basic constraints with `cA` false.
+        params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         // Set both key usages, as SPIFFE requires for every certificate. A client cannot be dialled because
         // of its role, not because of its key usage.

@@ -2,17 +2,21 @@
 
 use std::{
     fmt,
-    path::{Path, PathBuf},
+    path::Path,
     sync::Arc,
-    time::SystemTime,
+    time::{Duration, SystemTime},
 };
 
-use rustls::{SignatureScheme, sign::CertifiedKey};
+use rustls::sign::CertifiedKey;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 
 use super::{
     Authority, CertificateRefused, IdentityError, PeerIdentity, RETURN_LIFETIME, RevocationError,
-    RevocationList, Revocations, Role, fields::Validity, files, peer::SIGNATURE_CONTEXT, pem, revocation,
+    RevocationList, Revocations, Role, check_owner,
+    fields::Validity,
+    peer::SCHEMES,
+    pem, revocation,
+    succession::{self, Successors},
     trust::Trust,
 };
 use crate::{
@@ -20,31 +24,30 @@ use crate::{
     crypto::{any_supported_type, hmac},
 };
 
-/// The signature schemes supported for node keys.
-const SCHEMES: [SignatureScheme; 3] = [
-    SignatureScheme::ED25519,
-    SignatureScheme::ECDSA_NISTP256_SHA256,
-    SignatureScheme::ECDSA_NISTP384_SHA384,
-];
-
 /// A certificate, its private key, and the CAs used to verify peers. Cheap to clone; `Debug` does not show
 /// the key.
 #[derive(Clone)]
 pub struct Credentials {
     inner: Arc<Inner>,
     revocations: Revocations,
+    successors: Successors,
 }
 
+#[derive(Clone)]
 struct Inner {
     /// Our own identity, as our peers see it.
     peer: PeerIdentity,
     /// Our certificate chain and signing key.
     certified: Arc<CertifiedKey>,
+    /// The key that our id comes from, if `certified` has another one. The chain then ends with a succession
+    /// certificate.
+    first_key: Option<Arc<CertifiedKey>>,
     /// Verifies certificate chains and revocation lists against the trusted CAs.
     trust: Trust,
+    /// The period in which our certificate and its intermediate CAs are valid.
     validity: Validity,
-    /// The latest expiry time among the trusted CAs.
-    authority_not_after: SystemTime,
+    /// The validity of the trusted CA that expires last.
+    authority_validity: Validity,
     /// The trusted CA certificates.
     authorities: Vec<CertificateDer<'static>>,
     /// An HMAC key for deriving further secrets from the private key.
@@ -64,12 +67,6 @@ impl Credentials {
         Self::new(chain, &key, certificates(authority, "authority's certificate")?)
     }
 
-    /// Loads credentials from a certificate file, a key file and a CA file.
-    pub(super) fn from_files(paths: &[PathBuf; 3]) -> Result<Self, IdentityError> {
-        let [certificate, key, authority] = paths.each_ref().map(|path| files::read_existing(path));
-        Self::from_pem(&certificate?, &key?, &authority?)
-    }
-
     fn new(
         chain: Vec<CertificateDer<'static>>,
         key: &PrivateKeyDer<'_>,
@@ -77,14 +74,15 @@ impl Credentials {
     ) -> Result<Self, IdentityError> {
         let leaf = chain.first().ok_or(IdentityError::Pem("certificate"))?;
         let claimed = PeerIdentity::claimed_by(leaf)?;
-        let validity = Validity::of(leaf)?;
+        let mut validity = Validity::of(leaf)?;
         let trust = Trust::new(claimed.mesh(), &authorities)?;
-        let peer = trust.verify(&chain, unix(validity.not_after))?;
+        let peer = trust.verify_at_end(&chain, unix(validity.not_after))?;
+        validity.not_after = peer.valid_until().unwrap_or(validity.not_after);
         let signing = any_supported_type(key).map_err(|_unknown| IdentityError::UnsupportedKey)?;
         signing.choose_scheme(&SCHEMES).ok_or(IdentityError::UnsupportedKey)?;
-        let expiry_times = authorities.iter().map(|authority| Ok(Validity::of(authority)?.not_after));
-        let expiry_times = expiry_times.collect::<Result<Vec<_>, IdentityError>>()?;
-        let authority_not_after = expiry_times.into_iter().max().unwrap_or(validity.not_after);
+        let periods = authorities.iter().map(Validity::of).collect::<Result<Vec<_>, _>>()?;
+        let authority_validity =
+            periods.into_iter().max_by_key(|period| period.not_after).unwrap_or(validity);
         let derivation_key = hmac::Key::new(hmac::HMAC_SHA256, key.secret_der());
         let certified = CertifiedKey::new(chain, signing);
         certified.keys_match().map_err(|_other| IdentityError::KeyMismatch)?;
@@ -92,13 +90,53 @@ impl Credentials {
         let inner = Arc::new(Inner {
             peer,
             certified,
+            first_key: None,
             trust,
             validity,
-            authority_not_after,
+            authority_validity,
             authorities,
             derivation_key,
         });
-        Ok(Self { inner, revocations: Revocations::default() })
+        Ok(Self { inner, revocations: Revocations::default(), successors: Successors::default() })
+    }
+
+    /// Returns the credentials with which a running node continues: the certificate, key and trusted CAs of
+    /// `newer`, with our id and our revocations.
+    ///
+    /// If `newer` has another key, the chain gets one more certificate, in which the key that our id comes from
+    /// names its successor. Older versions ignore that certificate, and see a node with another id.
+    ///
+    /// # Errors
+    /// `newer` belongs to another owner or mesh, or is a client's certificate with another key.
+    pub fn followed_by(&self, newer: &Self) -> Result<Self, IdentityError> {
+        if newer.mesh() != self.mesh() {
+            let (theirs, ours) = (newer.mesh().to_owned(), self.mesh().to_owned());
+            return Err(CertificateRefused::OtherMesh { theirs, ours }.into());
+        }
+        let mut inner = Inner::clone(&check_owner(newer.clone(), self.role(), self.name())?.inner);
+        if newer.id() != self.id() {
+            let first_key = self.inner.first_key.as_ref().unwrap_or(&self.inner.certified);
+            let chain = [newer.issued_chain(), &[succession::certify(first_key, &inner.certified)?]].concat();
+            inner.peer = inner.trust.verify(&chain, unix(inner.validity.not_after))?;
+            inner.certified = Arc::new(CertifiedKey::new(chain, Arc::clone(&inner.certified.key)));
+            inner.first_key = Some(Arc::clone(first_key));
+        }
+        if inner.peer.id() != self.id() {
+            return Err(IdentityError::OtherKey);
+        }
+        Ok(Self { inner: Arc::new(inner), ..self.clone() })
+    }
+
+    /// Whether `other` has the same certificate, intermediate CAs and trusted CAs.
+    #[must_use]
+    pub fn has_same_certificates(&self, other: &Self) -> bool {
+        self.issued_chain() == other.issued_chain() && self.authorities() == other.authorities()
+    }
+
+    /// Our chain without the succession certificate.
+    fn issued_chain(&self) -> &[CertificateDer<'static>] {
+        let chain = self.certificate_chain();
+        &chain[..chain.len() - usize::from(self.inner.first_key.is_some())]
     }
 
     /// Makes these credentials reject peers whose certificates are revoked in `revocations`. Later changes to
@@ -146,7 +184,7 @@ impl Credentials {
         authorities.flat_map(|authority| revocation::read_all(dir, authority, read)).collect()
     }
 
-    /// The id of our key.
+    /// Our id, which is the id of our key unless that key has [replaced](Self::followed_by) another.
     #[must_use]
     pub fn id(&self) -> NodeId {
         self.inner.peer.id()
@@ -183,7 +221,8 @@ impl Credentials {
         self.inner.trust.realms()
     }
 
-    /// Our certificate, followed by any intermediate certificates.
+    /// Our certificate, followed by any intermediate certificates and any [succession](Self::followed_by)
+    /// certificate.
     #[must_use]
     pub fn certificate_chain(&self) -> &[CertificateDer<'static>] {
         &self.inner.certified.cert
@@ -202,17 +241,36 @@ impl Credentials {
         self.inner.validity.not_before
     }
 
-    /// The expiry time of our certificate. Peers reject the certificate from then on.
+    /// The expiry time of our certificate, or of its intermediate CA if that is earlier. Peers reject the
+    /// certificate from then on.
     #[must_use]
     pub fn expires_at(&self) -> SystemTime {
         self.inner.validity.not_after
+    }
+
+    /// The time from [`begins_at`](Self::begins_at) to [`expires_at`](Self::expires_at).
+    #[must_use]
+    pub fn lifetime(&self) -> Duration {
+        self.expires_at().duration_since(self.begins_at()).unwrap_or_default()
+    }
+
+    /// Whether an intermediate CA expires before the date in our certificate.
+    #[must_use]
+    pub fn outlives_issuer(&self) -> bool {
+        self.inner.peer.outlives_issuer()
+    }
+
+    /// The start of the validity period of the trusted CA that expires last.
+    #[must_use]
+    pub fn authority_begins_at(&self) -> SystemTime {
+        self.inner.authority_validity.not_before
     }
 
     /// The latest expiry time among the trusted CAs. After this time, peers still accept the certificates
     /// that the CA has already issued, but the CA cannot issue certificates that are valid for longer.
     #[must_use]
     pub fn authority_expires_at(&self) -> SystemTime {
-        self.inner.authority_not_after
+        self.inner.authority_validity.not_after
     }
 
     /// Signs a message with our key, for [`PeerIdentity::verify_signature`].
@@ -226,7 +284,7 @@ impl Credentials {
         let signer =
             self.inner.certified.key.choose_scheme(&SCHEMES).expect("the key was checked when it was read");
         signer
-            .sign(&[SIGNATURE_CONTEXT, message].concat())
+            .sign(&self.inner.peer.signed_bytes(message))
             .expect("signing fails only without random numbers")
     }
 
@@ -242,7 +300,53 @@ impl Credentials {
     ) -> Result<PeerIdentity, CertificateRefused> {
         let peer = self.inner.trust.verify(chain, now)?;
         // Despite its name, `revoke` only checks whether the peer is revoked.
-        if self.revocations.revoke(&peer) { Err(CertificateRefused::Revoked) } else { Ok(peer) }
+        if self.revocations.revoke(&peer) {
+            return Err(CertificateRefused::Revoked);
+        }
+        self.successors.admit(&peer).map(|()| peer)
+    }
+
+    /// Like [`verify_peer`](Self::verify_peer), for DER-encoded certificates.
+    ///
+    /// # Errors
+    /// See [`verify_peer`](Self::verify_peer).
+    pub fn verify_chain(
+        &self,
+        certificates: &[Vec<u8>],
+        now: SystemTime,
+    ) -> Result<PeerIdentity, CertificateRefused> {
+        let chain: Vec<_> = certificates.iter().map(|der| CertificateDer::from(&der[..])).collect();
+        self.verify_peer(&chain, unix(now))
+    }
+
+    /// Verifies the chain of a peer again. If the trusted CAs have changed, it may lead to another root.
+    ///
+    /// # Errors
+    /// See [`verify_peer`](Self::verify_peer).
+    pub fn reverify(&self, peer: &PeerIdentity, now: SystemTime) -> Result<PeerIdentity, CertificateRefused> {
+        let chain = [std::slice::from_ref(peer.certificate()), &peer.verified_chain().intermediates].concat();
+        self.verify_peer(&chain, unix(now))
+    }
+
+    /// Checks that a peer that was verified earlier would still be accepted at the time `now`. This is cheap
+    /// enough for every call, because it verifies signatures only if the peer's root CA has been removed.
+    ///
+    /// # Errors
+    /// The certificate was revoked, its root CA is no longer trusted, or a certificate in its chain has expired.
+    pub fn check_peer(&self, peer: &PeerIdentity, now: SystemTime) -> Result<(), CertificateRefused> {
+        if self.revocations.revoke(peer) {
+            return Err(CertificateRefused::Revoked);
+        }
+        if peer
+            .authority()
+            .is_some_and(|root| self.inner.trust.authority_ids().all(|trusted| trusted != root))
+        {
+            return self.reverify(peer, now).map(drop);
+        }
+        match (peer.valid_until().map(unix), unix(now)) {
+            (Some(not_after), now) if now > not_after => Err(CertificateRefused::Expired { not_after, now }),
+            _ => Ok(()),
+        }
     }
 
     /// Like [`verify_peer`](Self::verify_peer), for a peer that requests a renewal: its certificate may have
@@ -308,7 +412,8 @@ impl Credentials {
     }
 
     /// The trusted CA certificates.
-    pub(crate) fn authorities(&self) -> &[CertificateDer<'static>] {
+    #[must_use]
+    pub fn authorities(&self) -> &[CertificateDer<'static>] {
         &self.inner.authorities
     }
 

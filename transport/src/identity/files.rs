@@ -38,7 +38,12 @@ pub(super) fn read(path: &Path) -> Result<Option<String>, IdentityError> {
 
 /// Reads a file that must exist into a string.
 pub(super) fn read_existing(path: &Path) -> Result<String, IdentityError> {
-    fs::read(path).map(|bytes| pem::text(&bytes)).map_err(|source| file_error(path, source))
+    read_bytes(path).map(|bytes| pem::text(&bytes))
+}
+
+/// Reads a file that must exist.
+pub(super) fn read_bytes(path: &Path) -> Result<Vec<u8>, IdentityError> {
+    fs::read(path).map_err(|source| file_error(path, source))
 }
 
 /// Writes a file atomically with mode 0600. Readers see either the old or the new contents.

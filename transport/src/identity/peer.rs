@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::SystemTime};
 
+use rustls::SignatureScheme;
 use rustls_pki_types::CertificateDer;
 use webpki::EndEntityCert;
 
@@ -15,7 +16,17 @@ use crate::{NodeId, crypto::signatures};
 
 /// The prefix of every message that a node signs outside of TLS, so that a signature cannot be reused for
 /// another purpose.
-pub(super) const SIGNATURE_CONTEXT: &[u8] = b"qmesh signed message v1\0";
+const SIGNATURE_CONTEXT: &[u8] = b"qmesh signed message v1\0";
+/// The prefix for a node that has inherited its id. The id follows, so that a signature is invalid if the
+/// succession certificate is removed from the chain.
+const SUCCESSOR_CONTEXT: &[u8] = b"qmesh successor message v1\0";
+
+/// The signature schemes supported for node keys.
+pub(super) const SCHEMES: [SignatureScheme; 3] = [
+    SignatureScheme::ED25519,
+    SignatureScheme::ECDSA_NISTP256_SHA256,
+    SignatureScheme::ECDSA_NISTP384_SHA384,
+];
 
 /// The identity of a peer, from its verified certificate. Cheap to clone.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,6 +35,9 @@ pub struct PeerIdentity(Arc<Inner>);
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Inner {
     id: NodeId,
+    key_id: NodeId,
+    /// The expiry time of the certificate itself.
+    not_after: Option<SystemTime>,
     spiffe: SpiffeId,
     certificate: CertificateDer<'static>,
     /// The number of the latest revocation list when the certificate was issued.
@@ -46,6 +60,10 @@ pub(super) struct VerifiedChain {
     pub(super) issuers: Vec<IssuingHost>,
     /// Whether an intermediate CA names no host, and therefore cannot be revoked.
     pub(super) has_unnamed_issuer: bool,
+    /// The earliest expiry time among the intermediate CAs.
+    pub(super) issuers_not_after: Option<SystemTime>,
+    /// The certificates that followed the leaf, so that the chain can be verified against other CAs.
+    pub(super) intermediates: Vec<CertificateDer<'static>>,
 }
 
 /// The subject attribute that holds the revocation list number: `dnQualifier` (RFC 5280, section 4.1.2.4),
@@ -53,10 +71,17 @@ pub(super) struct VerifiedChain {
 pub(super) const DN_QUALIFIER: [u64; 4] = [2, 5, 4, 46];
 
 impl PeerIdentity {
-    /// The id of the peer's key.
+    /// The id of the peer, which is the id of the key with which it started.
     #[must_use]
     pub fn id(&self) -> NodeId {
         self.0.id
+    }
+
+    /// The id of the key in the certificate. It differs from [`id`](Self::id) if the peer has [changed its
+    /// key](super::Credentials::followed_by) since it started.
+    #[must_use]
+    pub fn key_id(&self) -> NodeId {
+        self.0.key_id
     }
 
     /// The mesh of the peer. For a verified peer, this is always our own.
@@ -83,10 +108,23 @@ impl PeerIdentity {
         &self.0.certificate
     }
 
-    /// The expiry time of the peer's certificate, or `None` if its dates cannot be parsed.
+    /// The earliest expiry time among the peer's certificate and its intermediate CAs, or `None` if the
+    /// certificate's dates cannot be parsed.
     #[must_use]
     pub fn valid_until(&self) -> Option<SystemTime> {
-        Some(CertificateFields::of(&self.0.certificate)?.validity()?.not_after)
+        let own = self.0.not_after?;
+        Some(self.0.verified_chain.issuers_not_after.map_or(own, |issuers| issuers.min(own)))
+    }
+
+    /// Whether an intermediate CA expires before the certificate does.
+    pub(super) fn outlives_issuer(&self) -> bool {
+        self.valid_until() < self.0.not_after
+    }
+
+    /// The key id of the root CA that the certificate comes from. `None` if the certificate was not verified.
+    #[must_use]
+    pub fn authority(&self) -> Option<NodeId> {
+        self.0.verified_chain.authority
     }
 
     /// Facts about the certificate's verified chain.
@@ -128,7 +166,15 @@ impl PeerIdentity {
     /// [`Credentials::sign`](super::Credentials::sign).
     #[must_use]
     pub fn verify_signature(&self, message: &[u8], signature: &[u8]) -> bool {
-        is_signed_by(&self.0.certificate, &[SIGNATURE_CONTEXT, message].concat(), signature)
+        is_signed_by(&self.0.certificate, &self.signed_bytes(message), signature)
+    }
+
+    /// The bytes that this peer's signature of `message` covers.
+    pub(super) fn signed_bytes(&self, message: &[u8]) -> Vec<u8> {
+        if self.id() == self.key_id() {
+            return [SIGNATURE_CONTEXT, message].concat();
+        }
+        [SUCCESSOR_CONTEXT, self.id().as_bytes(), message].concat()
     }
 
     /// The public key, as DER `SubjectPublicKeyInfo`.
@@ -151,14 +197,23 @@ impl PeerIdentity {
             EndEntityCert::try_from(certificate).map_err(|_bad_der| CertificateRefused::Malformed)?;
         let mut uris = parsed.valid_uri_names();
         let spiffe = uris.next().and_then(SpiffeId::parse).filter(|_| uris.next().is_none());
+        let id = NodeId::of_public_key(&parsed.subject_public_key_info());
         Ok(Self(Arc::new(Inner {
-            id: NodeId::of_public_key(&parsed.subject_public_key_info()),
+            id,
+            key_id: id,
+            not_after: fields.validity().map(|validity| validity.not_after),
             spiffe: spiffe.ok_or(CertificateRefused::Anonymous)?,
             certificate: certificate.clone().into_owned(),
             issued_under: issued_under(fields),
             lineage: IssuerLineage::named_by(fields),
             verified_chain: VerifiedChain::default(),
         })))
+    }
+
+    /// Sets the id that the peer has inherited from an earlier key.
+    pub(super) fn with_id(mut self, id: NodeId) -> Self {
+        Arc::make_mut(&mut self.0).id = id;
+        self
     }
 
     /// Attaches the verified chain to the identity.

@@ -30,7 +30,7 @@ pub(crate) fn private_key(text: &str) -> Option<PrivateKeyDer<'static>> {
 }
 
 /// Decodes file contents as UTF-8 or UTF-16. PEM is ASCII, so undecodable characters cannot be part of it.
-pub(super) fn text(bytes: &[u8]) -> String {
+pub(crate) fn text(bytes: &[u8]) -> String {
     let (mut reader, mut text) = (Utf8Reader::new(bytes), Vec::new());
     // Retry after an error: each error skips one invalid character, and reading continues after it.
     while reader.read_to_end(&mut text).is_err() {}

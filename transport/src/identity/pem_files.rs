@@ -2,36 +2,53 @@
 
 use std::path::PathBuf;
 
-use super::{Credentials, IdentityError, check_owner, files};
+use parking_lot::Mutex;
+
+use super::{Credentials, IdentityError, Revocations, check_owner, files, pem};
+use crate::crypto::digest;
 
 /// The certificate, key and CA certificate files.
 pub(super) struct PemFiles {
     paths: [PathBuf; 3],
     /// The credentials as first loaded.
     pub(super) initial: Credentials,
+    /// The most recent valid contents. A node polls the files, and verifying them each time would be wasteful.
+    cache: Mutex<Parsed>,
+}
+
+/// Credentials, and the hash of the files that they were parsed from.
+#[derive(Clone)]
+struct Parsed {
+    hash: digest::Digest,
+    credentials: Credentials,
 }
 
 impl PemFiles {
     pub(super) fn read(paths: [PathBuf; 3]) -> Result<Self, IdentityError> {
-        let initial = Credentials::from_files(&paths)?;
-        Ok(Self { paths, initial })
+        let parsed = Parsed::read(&paths, None)?;
+        Ok(Self { paths, initial: parsed.credentials.clone(), cache: Mutex::new(parsed) })
     }
 
     /// Reloads the credentials from the files.
     pub(super) fn credentials(&self) -> Result<Credentials, IdentityError> {
-        Credentials::from_files(&self.paths)
+        let mut cache = self.cache.lock();
+        *cache = Parsed::read(&self.paths, Some(&cache))?;
+        // Nodes that share an identity must not share their revocation lists.
+        Ok(cache.credentials.clone().with_revocations(&Revocations::default()))
     }
 
-    /// Whether the certificate file may be replaced: the certificate and key files have the names that `qmesh
-    /// ca issue` gives them, and this process can write the certificate file. Files with other names are
-    /// managed externally.
-    pub(super) fn can_be_replaced(&self) -> bool {
+    /// Whether the certificate and key files have the names that `qmesh ca issue` gives them. Files with other
+    /// names are managed externally.
+    pub(super) fn have_issued_names(&self) -> bool {
         let [certificate, key, _] = &self.paths;
         let name = self.initial.name();
         let is_named = |path: &PathBuf, file: String| path.file_name().is_some_and(|name| *name == *file);
-        is_named(certificate, format!("{name}.pem"))
-            && is_named(key, format!("{name}.key.pem"))
-            && files::is_replaceable(certificate)
+        is_named(certificate, format!("{name}.pem")) && is_named(key, format!("{name}.key.pem"))
+    }
+
+    /// Whether this process may replace the certificate file, and can write it.
+    pub(super) fn can_be_replaced(&self) -> bool {
+        self.have_issued_names() && files::is_replaceable(&self.paths[0])
     }
 
     /// Replaces the certificate, unless the stored certificate expires later.
@@ -47,5 +64,21 @@ impl PemFiles {
                 Ok(credentials)
             }
         }
+    }
+}
+
+// === impl Parsed ===
+
+impl Parsed {
+    /// Reads the files, and parses them unless they equal `previous`.
+    fn read(paths: &[PathBuf; 3], previous: Option<&Self>) -> Result<Self, IdentityError> {
+        let [certificate, key, authority] = paths.each_ref().map(|path| files::read_bytes(path));
+        let contents = [certificate?, key?, authority?];
+        let hash = digest::digest(&digest::SHA256, &contents.join(&0));
+        if let Some(previous) = previous.filter(|previous| previous.hash.as_ref() == hash.as_ref()) {
+            return Ok(previous.clone());
+        }
+        let [certificate, key, authority] = contents.map(|bytes| pem::text(&bytes));
+        Ok(Self { hash, credentials: Credentials::from_pem(&certificate, &key, &authority)? })
     }
 }

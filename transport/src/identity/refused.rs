@@ -58,6 +58,9 @@ pub enum CertificateRefused {
     /// We dialled a node, but the certificate belongs to a client.
     #[error("it is a client, and only a node can be dialled")]
     NotANode,
+    /// The peer claims the id of an earlier key, and its proof is invalid or its key has claimed too many ids.
+    #[error("it claims the id of an earlier key without a valid proof: restart it")]
+    Succession,
 }
 
 /// Formats the minimum skew between our clock and the CA's clock, given a new certificate that is not valid

@@ -6,17 +6,22 @@ use webpki::{ALL_VERIFICATION_ALGS, EndEntityCert, KeyUsage, anchor_from_trusted
 
 use super::{
     CertificateRefused, IdentityError, PeerIdentity, RevocationError, RevocationList,
-    fields::CertificateFields, lineage::IssuingHost, peer::VerifiedChain,
+    fields::{CertificateFields, Validity},
+    lineage::IssuingHost,
+    peer::VerifiedChain,
+    succession,
 };
 use crate::NodeId;
 
 /// The mesh and the CAs that a node trusts.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Trust {
     mesh: String,
     anchors: Vec<TrustAnchor<'static>>,
     /// The certificates of the CAs in `anchors`, in the same order.
     authorities: Vec<CertificateDer<'static>>,
+    /// The key ids of the CAs.
+    authority_ids: Vec<NodeId>,
 }
 
 // === impl Trust ===
@@ -29,8 +34,10 @@ impl Trust {
         if anchors.is_empty() {
             return Err(IdentityError::Pem("authority"));
         }
-        let authorities = authorities.iter().map(|certificate| certificate.clone().into_owned()).collect();
-        Ok(Self { mesh: mesh.to_owned(), anchors, authorities })
+        let authorities: Vec<_> =
+            authorities.iter().map(|certificate| certificate.clone().into_owned()).collect();
+        let authority_ids = authorities.iter().filter_map(authority_id).collect();
+        Ok(Self { mesh: mesh.to_owned(), anchors, authorities, authority_ids })
     }
 
     /// Parses a revocation list signed by a trusted CA.
@@ -40,7 +47,7 @@ impl Trust {
 
     /// The key ids of the trusted CAs.
     pub(super) fn authority_ids(&self) -> impl Iterator<Item = NodeId> {
-        self.authorities.iter().filter_map(authority_id)
+        self.authority_ids.iter().copied()
     }
 
     /// Returns one string per trusted CA: the name of the mesh, combined with the id of that CA's key. The
@@ -96,7 +103,45 @@ impl Trust {
             .map(|host| host.name);
         let has_unnamed_issuer =
             used_intermediates.any(|certificate| IssuingHost::named_by(&certificate.der()).is_none());
-        Ok(peer.with_verified_chain(VerifiedChain { authority, signer, host, issuers, has_unnamed_issuer }))
+        let issuers_not_after = path
+            .intermediate_certificates()
+            .filter_map(|intermediate| Some(Validity::of(&intermediate.der()).ok()?.not_after))
+            .min();
+        let id = succession::inherited_id(&peer, intermediates)?.unwrap_or_else(|| peer.id());
+        let intermediates =
+            intermediates.iter().map(|certificate| certificate.clone().into_owned()).collect();
+        let verified = VerifiedChain {
+            authority,
+            signer,
+            host,
+            issuers,
+            has_unnamed_issuer,
+            issuers_not_after,
+            intermediates,
+        };
+        Ok(peer.with_id(id).with_verified_chain(verified))
+    }
+
+    /// Like [`verify`](Self::verify), at the last time at which the whole chain is valid. `not_after` is the
+    /// expiry time of its first certificate.
+    pub(super) fn verify_at_end(
+        &self,
+        chain: &[CertificateDer<'_>],
+        not_after: UnixTime,
+    ) -> Result<PeerIdentity, CertificateRefused> {
+        let mut verdict = self.verify(chain, not_after);
+        // Each intermediate CA may expire earlier.
+        for _ in chain {
+            let Err(CertificateRefused::Expired { not_after, .. }) = verdict else { break };
+            verdict = match self.verify(chain, not_after) {
+                // The CA expired before the certificate began, so the chain was never valid.
+                Err(CertificateRefused::NotYetValid { .. }) => {
+                    return Err(CertificateRefused::Expired { not_after, now: UnixTime::now() });
+                }
+                verdict => verdict,
+            };
+        }
+        verdict
     }
 }
 

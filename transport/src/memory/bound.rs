@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use parking_lot::Mutex;
+
 use super::{
     binding::{Binding, IncomingDial},
     shared::Shared,
@@ -13,7 +15,8 @@ pub(super) struct BoundEndpoint {
     pub(super) shared: Shared,
     pub(super) name: String,
     pub(super) binding: Binding,
-    pub(super) credentials: Credentials,
+    /// Replaced when the certificate is renewed.
+    pub(super) credentials: Mutex<Credentials>,
 }
 
 /// The result of polling for an incoming dial.
@@ -28,6 +31,10 @@ pub(super) enum NextDial {
 impl BoundEndpoint {
     pub(super) fn address(&self) -> Address {
         Address::memory(self.name.clone())
+    }
+
+    pub(super) fn credentials(&self) -> Credentials {
+        self.credentials.lock().clone()
     }
 
     /// Dequeues the next incoming dial.
@@ -57,6 +64,6 @@ impl Drop for BoundEndpoint {
 
 impl fmt::Debug for BoundEndpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "BoundEndpoint({} {:?})", self.name, self.credentials)
+        write!(f, "BoundEndpoint({} {:?})", self.name, self.credentials())
     }
 }

@@ -8,7 +8,9 @@ use super::{
     bound::{BoundEndpoint, NextDial},
     handshake,
 };
-use crate::{Address, Arrival, DialError, Dialer, Incoming, Listener, NodeId, Session};
+use crate::{
+    Address, Arrival, Credentials, DialError, Dialer, IdentityError, Incoming, Listener, NodeId, Session,
+};
 
 /// A named endpoint in a [`MemoryNetwork`](super::MemoryNetwork), with both a listener and a dialer. Cheap to
 /// clone.
@@ -37,6 +39,19 @@ impl MemoryEndpoint {
     #[must_use]
     pub fn dialer(&self) -> Arc<dyn Dialer> {
         Arc::new(MemoryDialer(Arc::clone(&self.0)))
+    }
+
+    /// Uses renewed credentials from the next handshake on.
+    ///
+    /// # Errors
+    /// [`IdentityError::OtherKey`] if the credentials have another id.
+    pub fn renew(&self, credentials: Credentials) -> Result<(), IdentityError> {
+        let mut current = self.0.credentials.lock();
+        if credentials.id() != current.id() {
+            return Err(IdentityError::OtherKey);
+        }
+        *current = credentials;
+        Ok(())
     }
 
     /// The endpoint's address: `memory://<name>`.

@@ -99,7 +99,7 @@ async fn dial_without_timeout(
     };
     let chain = hello_chain(&wire.receive().await.map_err(failed)?)
         .ok_or_else(|| failed(ReceiveError::Unexpected))?;
-    if let Err(refusal) = verify_acceptor(&ours.credentials, &chain, expected, UnixTime::now()) {
+    if let Err(refusal) = verify_acceptor(&ours.credentials(), &chain, expected, UnixTime::now()) {
         wire.refuse(&refusal).await;
         return Err(refusal.into_dial_error(address));
     }
@@ -168,7 +168,7 @@ async fn accept_without_timeout(
     }
     let their_hello = Frame::decode(their_hello).map_err(|error| failed(&error.to_string()))?;
     let chain = hello_chain(&their_hello).ok_or_else(|| failed("an unexpected frame"))?;
-    let peer = match verify_dialer(&ours.credentials, &chain, UnixTime::now()) {
+    let peer = match verify_dialer(&ours.credentials(), &chain, UnixTime::now()) {
         Ok(peer) => peer,
         Err(refusal) => {
             wire.refuse(&refusal).await;
@@ -209,7 +209,7 @@ impl HandshakeWire {
 // === helpers ===
 
 fn hello(ours: &BoundEndpoint) -> Bytes {
-    Frame::Hello { chain: ours.credentials.certificate_chain().to_vec() }.encode()
+    Frame::Hello { chain: ours.credentials().certificate_chain().to_vec() }.encode()
 }
 
 fn hello_chain(frame: &Frame) -> Option<Vec<CertificateDer<'static>>> {

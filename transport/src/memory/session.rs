@@ -68,12 +68,12 @@ impl SessionPair {
             network.bound(acceptor.binding)?;
             network.bound(binding)?;
             let dialer = Participant { name: binding.name, node: peer.id() };
-            let acceptor = Participant { name: acceptor.binding.name, node: acceptor.credentials.id() };
+            let acceptor = Participant { name: acceptor.binding.name, node: acceptor.credentials().id() };
             Some(network.connect(dialer, acceptor))
         })?;
         let [theirs, ours] = ids.map(|id| SideHandle { shared: acceptor.shared.clone(), id });
         let (acceptor_address, dialer_address) = (acceptor.address(), Address::memory(dialer));
-        let acceptor_identity = acceptor.credentials.peer_identity();
+        let acceptor_identity = acceptor.credentials().peer_identity();
         Some(Self {
             dialer: MuxSession {
                 side: theirs,

@@ -129,7 +129,7 @@ pub(crate) async fn negotiate_channel(
     mut writer: ChannelWriter,
 ) -> Option<Work> {
     let limits = node.config().limits.clone();
-    let caller = Caller::proven(link.session().peer().clone());
+    let caller = Caller::proven(link.peer());
     // `guest` is the control client on whose behalf the peer calls, if any.
     let negotiated = delegated_caller_of(&request).and_then(|guest| {
         let endpoint = endpoint(node, &request)?;

@@ -10,7 +10,10 @@ use qmesh_transport::{CertificateRequest, ChannelWriter};
 use crate::{
     call::{Caller, Failure},
     config::Limits,
-    node::{NodeInner, Peer, Watched, peers::admissions::NoCertificate},
+    node::{
+        NodeInner, Peer, Watched,
+        peers::{admissions::NoCertificate, proof},
+    },
     report::Ended,
     supervisor::Work,
     wire::{
@@ -103,7 +106,7 @@ pub(crate) async fn run(
             Ok(()) => "the control channel was closed here".to_owned(),
             Err(error) => error.to_string(),
         },
-        why = node.close_when_revoked(link) => why,
+        why = proof::close_when_invalid(node, link) => why,
     }
 }
 
@@ -159,6 +162,7 @@ async fn read(
             Some(Kind::Rendezvous(message)) => {
                 peer.inspect(|peer| node.handle_rendezvous(peer.id(), message));
             }
+            Some(Kind::Proof(proof)) => link.proofs.handle_message(proof),
             // Ignore the rest. Members send queries on dedicated channels, and unknown kinds come from newer
             // versions.
             Some(Kind::Request(_) | Kind::Response(_) | Kind::Revocations(_) | Kind::Ended(_)) | None => {}

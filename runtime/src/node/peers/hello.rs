@@ -43,6 +43,9 @@ const KEY_QUESTIONS: &str = "keys/asks";
 const IDLE_CLOSE: &str = "rest";
 /// A node with this feature accepts relayed sessions, and takes part in hole punching.
 const RELAYED: &str = "relayed";
+/// A node with this feature accepts renewed certificates on an open session, and ids that a new key has
+/// inherited.
+const PROOFS: &str = "proofs";
 
 /// A session whose peer has sent its hello, with the control channel.
 #[derive(Debug)]
@@ -185,6 +188,7 @@ pub(crate) fn hello(own: LocalHello<'_>, refused: String) -> Hello {
             KEY_QUESTIONS.to_owned(),
             IDLE_CLOSE.to_owned(),
             RELAYED.to_owned(),
+            PROOFS.to_owned(),
         ]
     };
     let issues = own.issues.into_iter().flat_map(|signer| [ISSUES.to_owned(), format!("{ISSUES}/{signer}")]);
@@ -256,6 +260,7 @@ fn greeted_session(
         key_questions: has(KEY_QUESTIONS),
         idle_close: has(IDLE_CLOSE),
         relayed: has(RELAYED),
+        proofs: has(PROOFS),
         exact: theirs.codecs.iter().any(|codec| codec == Codec::Exact.name()),
     };
     GreetedSession { link: Arc::new(Link::new(session, rank, features)), name, frames, writer }

@@ -103,6 +103,10 @@ impl NodeInner {
 /// returned.
 async fn resolve(node: &NodeInner, source: &SeedSource) -> Result<Vec<Address>, DialFailure> {
     let failed = |why: String| DialFailure { why: events::why(why), kind: DialFailureKind::Other };
+    #[cfg(feature = "mdns")]
+    if let SeedSource::Mdns(mdns) = source {
+        mdns.renew(&node.current_credentials()).map_err(|error| failed(error.to_string()))?;
+    }
     let found = source.resolve().await.map_err(|error| failed(error.to_string()))?;
     if found.is_empty() && !source.is_known().await {
         return Err(failed("the name does not exist in DNS".to_owned()));

@@ -1,28 +1,11 @@
 //! Findings about expiring certificates, and whether the mesh can issue new ones.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use super::{Finding, MeshReports, duration_ms, warning};
+use crate::report::expiry::{AUTHORITY, CERTIFICATE, ISSUER, Thresholds, UNRENEWED};
 
 pub(super) const DAY: u64 = 24 * 60 * 60;
-/// Days before expiry at which a certificate is reported. A CA is reported earlier, because replacing a CA
-/// requires a new certificate for every node.
-const CERTIFICATE_DAYS: Thresholds = Thresholds { warning: 14, error: 3 };
-const AUTHORITY_DAYS: Thresholds = Thresholds { warning: 30, error: 7 };
-/// Days before expiry at which an intermediate CA is reported. In the CA's last 90 days, newly issued
-/// certificates get shorter lifetimes, because they cannot outlive the CA.
-const ISSUER_DAYS: Thresholds = Thresholds { warning: 90, error: 14 };
-/// Days before expiry at which certificates are reported if no node can renew them. They should have been
-/// renewed by then.
-const RENEWED_DAYS: u64 = 30;
-
-/// How many days before expiry a finding is reported as a warning, and how many days before expiry as an
-/// error.
-#[derive(Clone, Copy, Debug)]
-struct Thresholds {
-    warning: u64,
-    error: u64,
-}
 
 pub(super) fn certificates(mesh_reports: &MeshReports) -> Vec<Finding> {
     let mut found = Vec::new();
@@ -30,19 +13,32 @@ pub(super) fn certificates(mesh_reports: &MeshReports) -> Vec<Finding> {
     for (node, about) in &mesh_reports.by_node {
         let now = about.unix_ms / 1000;
         let subject = format!("the certificate of {node}");
-        let advice = "issue a new one with `qmesh ca issue`; a running node loads it within an hour";
-        let expiry = Expiry { about: node, now, end: about.certificate_expires, days: CERTIFICATE_DAYS };
+        let advice = if about.renewed_externally {
+            "check the tool that renews the node's certificate files, and the node's log for `certificate_not_renewed`"
+        } else {
+            "issue a new one with `qmesh ca issue`, and replace the node's files"
+        };
+        let end = about.certificate_expires;
+        let thresholds = CERTIFICATE.scaled_to(lifetime(about.certificate_begins, end));
+        let expiry = Expiry { about: node, now, end, thresholds };
         found.extend(expiry.finding("certificate", &subject, advice));
-        authorities.insert(about.authority_expires, (now, &about.mesh));
+        authorities.insert(about.authority_expires, (now, about));
     }
-    for (expires, (now, mesh)) in authorities {
+    for (expires, (now, about)) in authorities {
+        let (mesh, thresholds) =
+            (&about.mesh, AUTHORITY.scaled_to(lifetime(about.authority_begins, expires)));
         let subject = format!("the authority of mesh {mesh}");
         let advice =
             "create a new authority, and issue new certificates while all nodes trust both authorities";
-        let expiry = Expiry { about: mesh, now, end: expires, days: AUTHORITY_DAYS };
+        let expiry = Expiry { about: mesh, now, end: expires, thresholds };
         found.extend(expiry.finding("authority", &subject, advice));
     }
     found
+}
+
+/// The length of a validity period. Older versions do not report its start.
+fn lifetime(begins: Option<u64>, expires: u64) -> Option<Duration> {
+    begins.map(|begins| Duration::from_secs(expires.saturating_sub(begins)))
 }
 
 /// The expiry of a node's or a CA's certificate. `about` is the subject of the finding, and the times are
@@ -51,14 +47,14 @@ struct Expiry<'a> {
     about: &'a str,
     now: u64,
     end: u64,
-    days: Thresholds,
+    thresholds: Thresholds,
 }
 
 impl Expiry<'_> {
     /// Returns a finding if the expiry is near.
     fn finding(&self, kind: &'static str, subject: &str, advice: &str) -> Option<Finding> {
         let secs_left = self.end.saturating_sub(self.now);
-        if secs_left >= self.days.warning * DAY {
+        if secs_left >= self.thresholds.warning.as_secs().max(1) {
             return None;
         }
         let what = match secs_left {
@@ -66,7 +62,7 @@ impl Expiry<'_> {
             _ => format!("{subject} expires in {}", duration_ms(secs_left.saturating_mul(1000))),
         };
         let finding = warning(kind, self.about, what, advice);
-        Some(if secs_left < self.days.error * DAY { finding.error() } else { finding })
+        Some(if secs_left < self.thresholds.error.as_secs().max(1) { finding.error() } else { finding })
     }
 }
 
@@ -77,7 +73,8 @@ pub(super) fn issuers(mesh_reports: &MeshReports) -> Vec<Finding> {
         let now = about.unix_ms / 1000;
         // Older versions do not report whether they can issue certificates.
         has_no_issuer &= about.issues_until.is_some_and(|end| end <= now);
-        if about.certificate_expires < now + RENEWED_DAYS * DAY {
+        let unrenewed = UNRENEWED.scaled_to(lifetime(about.certificate_begins, about.certificate_expires));
+        if !about.renewed_externally && about.certificate_expires < now + unrenewed.warning.as_secs() {
             expiring.push(node.as_str());
         }
         if let Some(end) = about.issues_until.filter(|end| *end > 0 && *end < about.authority_expires) {
@@ -87,14 +84,15 @@ pub(super) fn issuers(mesh_reports: &MeshReports) -> Vec<Finding> {
                  mesh's root authority for an hour or two, or create a new one on that node's host: \
                  qmesh ca delegate {node}"
             );
-            let expiry = Expiry { about: node, now, end, days: ISSUER_DAYS };
+            let expiry = Expiry { about: node, now, end, thresholds: ISSUER };
             found.extend(expiry.finding("issuer", &subject, &advice));
         }
     }
     if has_no_issuer && !expiring.is_empty() {
         let what = format!(
-            "no node of the mesh can issue certificates, and the certificates of {} expire within {RENEWED_DAYS} days",
-            expiring.join(", ")
+            "no node of the mesh can issue certificates, and the certificates of {} expire within {} days",
+            expiring.join(", "),
+            UNRENEWED.warning.as_secs() / DAY
         );
         let advice = "start a node whose data directory holds the authority, or give a host an authority of its own: \
                       qmesh ca delegate NAME; or renew each by hand: qmesh ca issue NAME --renew";

@@ -250,6 +250,30 @@ fn expiring_certificates_are_reported_in_time() {
 }
 
 #[test]
+fn short_lived_certificates_are_judged_by_the_fraction_of_their_lifetime_that_is_left() {
+    // One-hour certificates from another tool, under a root that lasts a day and is half through it.
+    let with_minutes_left = |minutes: u64| {
+        mesh_reports(|all| {
+            for about in all.values_mut() {
+                let end = NOW_MS / 1000 + minutes * 60;
+                about["certificate_begins"] = json!(end - 3600);
+                about["certificate_expires"] = json!(end);
+                about["authority_begins"] = json!(NOW_MS / 1000 - DAY / 2);
+                about["authority_expires"] = json!(NOW_MS / 1000 + DAY / 2);
+                about["renewed_externally"] = json!(true);
+                about["issues_until"] = json!(0);
+            }
+        })
+    };
+    let for_every_node = |is_error| ["attic", "cellar", "hall"].map(|node| ("certificate", is_error, node));
+    check(&with_minutes_left(60), &[]);
+    check(&with_minutes_left(10), &[]);
+    let found = check(&with_minutes_left(9), &for_every_node(false));
+    assert!(found[0].advice.starts_with("check the tool that renews"), "{}", found[0].advice);
+    check(&with_minutes_left(1), &for_every_node(true));
+}
+
+#[test]
 fn a_mesh_without_an_authority_is_reported_before_its_certificates_expire() {
     // Only `cellar` can issue certificates, until the time `until`. All certificates expire in `days`.
     let with_issuer_until = |until: u64, days: u64| {

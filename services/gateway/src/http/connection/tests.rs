@@ -26,7 +26,7 @@ async fn plaintext_is_accepted_only_on_loopback() {
     let origins = Arc::new(Origins::new(&[], &[]).unwrap());
     let (router, certificate) = (
         Arc::new(Router::new(&shared, origins, Files::default())),
-        Arc::new(Certificate::open(Source::Mesh).await.unwrap()),
+        Arc::new(Certificate::open(Source::Mesh).unwrap()),
     );
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     for (fake_remote, expected) in [

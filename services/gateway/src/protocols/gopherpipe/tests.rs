@@ -196,7 +196,7 @@ async fn plaintext_is_accepted_only_on_loopback() {
     let node = Box::pin(node.start()).await.unwrap();
     let gateway = Gateway::new(Callers::new().without_proof("gopher").unwrap());
     let shared = gateway.into_shared((&node).into()).unwrap();
-    let certificate = Arc::new(Certificate::open(Source::Mesh).await.unwrap());
+    let certificate = Arc::new(Certificate::open(Source::Mesh).unwrap());
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     for (fake_remote, expected) in [
         ("127.0.0.1:1", "no envelope"),

@@ -1,0 +1,117 @@
+//! Replaces the certificate, key and trusted CAs of a running node. The node keeps its id and its sessions.
+
+use std::time::{Duration, SystemTime};
+
+use qmesh_transport::{Credentials, Identity};
+
+use crate::{
+    events::MeshEvent,
+    node::NodeInner,
+    time::{duration::HumanDuration, wall_clock::unix_secs},
+};
+
+/// A node with peers that predate key succession keeps its old key until the lifetime of its certificate,
+/// divided by this number, is left.
+const LAST_CHANCE_DIVISOR: u32 = 30;
+
+impl NodeInner {
+    /// The certificate, key and trusted CAs that the node uses now.
+    pub(crate) fn current_credentials(&self) -> Credentials {
+        let renewed = self.renewed.lock().clone();
+        renewed.unwrap_or_else(|| self.credentials().clone())
+    }
+
+    /// The time at which handshakes verify certificates. Unlike [`date`](Self::date), it is never simulated.
+    pub(crate) fn handshake_time(&self) -> SystemTime {
+        SystemTime::now()
+    }
+
+    /// Loads the node's credentials from `identity`, and returns whether they replaced the current ones.
+    pub(crate) fn reload_credentials(&self, identity: &Identity) -> Result<bool, String> {
+        let loaded = identity.credentials(self.name()).map_err(|error| error.to_string())?;
+        // An identity in memory may issue an equivalent certificate on every call.
+        let is_stored = identity.is_in_files() || identity.data_dir().is_some();
+        let is_later = || {
+            loaded.expires_at() > self.current_credentials().expires_at() && loaded.begins_at() <= self.date()
+        };
+        if is_stored || is_later() { self.use_credentials(&loaded) } else { Ok(false) }
+    }
+
+    /// Uses these credentials from now on, and returns whether they differ from the current ones.
+    ///
+    /// # Errors
+    /// Peers would reject the new certificate. The current credentials stay in use.
+    pub(crate) fn use_credentials(&self, offered: &Credentials) -> Result<bool, String> {
+        let _one_at_a_time = self.renewing.lock();
+        let current = self.current_credentials();
+        if current.has_same_certificates(offered) {
+            return Ok(false);
+        }
+        let is_renewed = !current.certificate_chain().starts_with(offered.certificate_chain());
+        if is_renewed {
+            self.check_renewal(&current, offered)?;
+        }
+        let newer = current.followed_by(offered).map_err(|error| error.to_string())?;
+        // Start with gossip, which fails if the new chain does not fit into the node's record.
+        self.gopher_map().renew(newer.clone()).map_err(|error| error.to_string())?;
+        self.sockets().renew(&newer).map_err(|error| error.to_string())?;
+        *self.renewed.lock() = Some(newer.clone());
+        self.credentials_changed.bump();
+        self.renewal_checks.bump();
+        if is_renewed {
+            self.events().emit(MeshEvent::CertificateRenewed { expires: unix_secs(newer.expires_at()) });
+            self.warn_of_early_expiry();
+        }
+        if newer.authorities() != current.authorities() {
+            let authorities = newer.authority_ids().iter().map(ToString::to_string).collect();
+            self.events().emit(MeshEvent::TrustChanged { authorities });
+            // The revocation lists of a new CA were ignored until now.
+            self.read_stored_lists();
+            self.lists_announced.bump();
+        }
+        Ok(true)
+    }
+
+    /// Checks that the peers will accept the `offered` certificate.
+    fn check_renewal(&self, current: &Credentials, offered: &Credentials) -> Result<(), String> {
+        let (now, peer) = (self.handshake_time(), offered.peer_identity());
+        if let Ok(wait) = offered.begins_at().duration_since(now) {
+            return Err(format!("the new certificate is not valid for another {}", whole_seconds(wait)));
+        }
+        let checked = offered.clone().with_revocations(self.revocations()).check_peer(&peer, now);
+        checked.map_err(|refused| format!("peers would refuse this node: {refused}"))?;
+        if [current.id(), current.peer_identity().key_id()].contains(&peer.key_id()) {
+            return Ok(());
+        }
+        if self.revocations().revoke(&current.peer_identity()) {
+            return Err(
+                "the new certificate has a new key, and the old key was revoked: restart the node".into()
+            );
+        }
+        let can_wait = now + current.lifetime() / LAST_CHANCE_DIVISOR < current.expires_at();
+        match self.links().iter().find(|link| can_wait && !link.features.proofs) {
+            Some(link) => Err(format!(
+                "the new certificate has a new key, and {} runs an older version that would take this node \
+                 for another one: upgrade that node, or restart this one",
+                link.session().peer().name()
+            )),
+            None => Ok(()),
+        }
+    }
+
+    /// Warns if an intermediate CA expires before the node's certificate does.
+    pub(crate) fn warn_of_early_expiry(&self) {
+        let credentials = self.current_credentials();
+        if credentials.outlives_issuer() {
+            let left = credentials.expires_at().duration_since(self.handshake_time()).unwrap_or_default();
+            tracing::warn!(
+                target: "qmesh::runtime", node = self.name(),
+                "the certificate outlives its intermediate CA, and expires with it in {}", whole_seconds(left)
+            );
+        }
+    }
+}
+
+const fn whole_seconds(time: Duration) -> HumanDuration {
+    HumanDuration(Duration::from_secs(time.as_secs() + 1))
+}

@@ -1,0 +1,60 @@
+//! Follows the files with a node's certificate, key and trusted CAs.
+//!
+//! The files are polled by path, which also detects the symlink swap of a Kubernetes volume. A change applies
+//! once two polls agree. A file that is still being written may be valid but incomplete, and a CA that is
+//! missing for only a moment would close sessions.
+
+use std::{convert::Infallible, future::pending, time::Duration};
+
+use qmesh_transport::{Credentials, Identity};
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    events::{self, MeshEvent},
+    node::{NodeInner, diagnostics::is_same_reason},
+};
+
+/// Interval at which certificate files are read.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// Interval at which the warning about unusable certificate files is repeated.
+const REMINDER_INTERVAL: Duration = Duration::from_hours(1);
+
+/// The most recent warning.
+struct Warning {
+    why: String,
+    at: Instant,
+}
+
+/// Applies changes of the identity's files, if it has any.
+pub(super) async fn follow(node: &NodeInner, identity: &Identity) -> Infallible {
+    if !identity.is_in_files() {
+        return pending().await;
+    }
+    let (mut previous, mut warning) = (Ok(node.current_credentials()), None::<Warning>);
+    loop {
+        sleep(POLL_INTERVAL).await;
+        let loaded = identity.credentials(node.name()).map_err(|error| error.to_string());
+        if !agree(&previous, &loaded) {
+            previous = loaded;
+            continue;
+        }
+        let Err(why) = loaded.and_then(|loaded| node.use_credentials(&loaded)) else {
+            warning = None;
+            continue;
+        };
+        let is_recent =
+            |last: &Warning| is_same_reason(&last.why, &why) && last.at.elapsed() < REMINDER_INTERVAL;
+        if !warning.as_ref().is_some_and(is_recent) {
+            node.events().emit(MeshEvent::CertificateNotRenewed { why: events::why(&why) });
+            warning = Some(Warning { why, at: Instant::now() });
+        }
+    }
+}
+
+fn agree(one: &Result<Credentials, String>, other: &Result<Credentials, String>) -> bool {
+    match (one, other) {
+        (Ok(one), Ok(other)) => one.has_same_certificates(other),
+        (Err(one), Err(other)) => one == other,
+        _ => false,
+    }
+}
