@@ -58,8 +58,8 @@ pub(crate) use crate::client::pending_calls::AttemptResult;
 /// Maximum bytes of calls queued for a peer that is not reading. Further calls are *not sent: overloaded*.
 const QUEUED_MAX: usize = 32 << 20;
 
-/// Above this many queued bytes, an awaited one-way send waits until they are written. The service can then
-/// process them in parallel, and they are still in the CPU cache.
+/// Above this many queued bytes, an awaited one-way send waits until they are written. The service then
+/// works while the sender continues, and the bytes are written while they are still in the sender's CPU cache.
 const AWAITED_BYTES_MAX: usize = 128 * 1024;
 
 /// Selects the limit on queued bytes that applies to a one-way send.

@@ -109,8 +109,8 @@ async fn a_failed_call_across_three_nodes_is_retained_by_each_node() {
     assert!(nodes[2].client::<FrontClient>().breaks().await.is_err());
     sleep(millis(10)).await;
     let failed = nodes[1].traces(&with_outcome("panicked"));
-    // The call from `front` to `tests.Back` failed. `front` itself returned an application error, which does
-    // not count as a failure.
+    // The panic happened in `tests.Back`. The handler of `front` returned an application error, so its node
+    // lists no panicked call.
     assert!(failed.is_empty(), "{failed:#?}");
     let failed = nodes[0].traces(&with_outcome("failed"));
     assert_eq!(failed.len(), 1, "{failed:#?}");

@@ -11,8 +11,8 @@ use qmesh_transport::ChannelId;
 use super::OWN_WINDOW_BYTES;
 
 /// Until the receiver has consumed this many bytes of a stream, the stream may borrow only from the first
-/// half of the budget. A receiver that never reads buffers fewer bytes than this, so the second half stays
-/// free for active streams.
+/// half of the budget. A stalled receiver never reaches this number, so the second half stays free for active
+/// streams.
 const PROBATION_BYTES: u64 = 2 << 20;
 
 #[derive(Debug, Default)]

@@ -1,4 +1,4 @@
-//! The mesh, the load and the gray faults of a seed, and which calls have to succeed under them.
+//! Derives a mesh, a load and gray faults from a random seed, and decides which calls have to succeed.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::{millis, secs};
 pub(super) struct Scenario {
     pub(super) seed: u64,
     pub(super) nodes: usize,
-    /// The nodes that serve. All nodes call, and node 0 is the only seed.
+    /// The nodes that serve. All nodes call, and all join through node 0.
     pub(super) instances: Vec<usize>,
     pub(super) preset: Preset,
     pub(super) link: Link,
