@@ -258,7 +258,6 @@ def in_plaintext(mesh: Servers) -> None:
         agree("a call without a server", call(mesh, "legacy.Orders/get_order", {}, "--timeout", "300ms")[0], NOT_SENT)
         server.process.kill()
         server.process.wait()
-        refused(mesh, "cannot be reached", url)
         server = start_server(mesh, "plain", server.port)
         wait("the endpoint is back", lambda: is_offered(mesh, "legacy.Orders"))
     agree("a call after that", call(mesh, "legacy.Orders/get_order", {})[0], 0)

@@ -1,6 +1,7 @@
 //! Fuzz targets: one function for each decoder of this crate. The module exists only in tests and with the
 //! feature `__fuzzing`, which is for `fuzz/` alone.
 
+pub use crate::import::fuzzing::gateway_descriptors;
 pub use crate::protocols::{
     browser::fuzzing::gateway_socket,
     gopherpipe::fuzzing::gateway_gob,
@@ -10,7 +11,8 @@ pub use crate::protocols::{
 
 #[cfg(test)]
 qmesh_test_support::fuzz_test! {
-    "gateway_";
+    "gateway_", setup = prost_reflect::DescriptorPool::global();
+    gateway_descriptors: 4 << 20,
     gateway_gob: 2 << 20,
     gateway_graphql_document: 1 << 20,
     gateway_graphql_request: 16 << 10,

@@ -1,4 +1,5 @@
-//! Imports a gRPC server's service as a mesh endpoint. Its methods are discovered through server reflection.
+//! Imports a gRPC server's services as mesh endpoints. Their methods come from server reflection, `.proto`
+//! files or descriptor sets.
 //!
 //! ```no_run
 //! # async fn start(builder: qmesh::NodeBuilder) -> Result<(), Box<dyn std::error::Error>> {
@@ -12,25 +13,44 @@
 
 mod connection;
 mod description;
+mod descriptors;
 mod exchange;
+#[cfg(any(test, feature = "__fuzzing"))]
+pub(crate) mod fuzzing;
 mod headers;
 mod json;
 mod link;
 mod pool;
 mod reflection;
 mod service;
+mod sources;
+mod startup;
 mod target;
 mod upload;
 
-use std::{convert::Infallible, io, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    convert::Infallible,
+    io,
+    panic::resume_unwind,
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
 
+use prost_reflect::ServiceDescriptor;
 use qmesh::{
     Codec, Server,
     outside::WebConnector,
     raw::{RawContract, RawServer, RawServerError},
 };
 
-use self::link::Link;
+use self::{
+    connection::Dialer,
+    descriptors::{Files, InvalidFiles, Selection},
+    link::Link,
+    sources::Sources,
+};
 pub use self::{
     service::ImportedService,
     target::{ParseTargetError, Target},
@@ -39,13 +59,16 @@ pub use self::{
 /// Default health check interval.
 const CHECK_EVERY: Duration = Duration::from_secs(10);
 
-/// A builder that imports a gRPC server's service into the mesh.
+/// A builder that imports a gRPC server's services into the mesh.
 #[derive(Clone, Debug)]
 pub struct Import {
     target: Target,
     authorities: Option<String>,
     token_file: Option<PathBuf>,
     check_every: Duration,
+    sources: Sources,
+    selection: Selection,
+    waits: bool,
 }
 
 /// An error from importing a service.
@@ -70,7 +93,9 @@ pub enum ImportError {
     #[error("{0}")]
     Unreachable(String),
     /// The server supports neither version of reflection.
-    #[error("the server has no reflection: add grpc.reflection.v1 or v1alpha to it")]
+    #[error(
+        "the server has no reflection: add grpc.reflection.v1 or v1alpha to it, or supply its .proto files"
+    )]
     NoReflection,
     /// Server reflection returned an error, for example because it requires a token.
     #[error("the server's reflection answers {}: {}", .0.code, .0.message.escape_debug())]
@@ -84,8 +109,22 @@ pub enum ImportError {
         known: Vec<String>,
     },
     /// The service's file descriptors are invalid or too large.
-    #[error("the server's description of the service cannot be used: {0}")]
+    #[error("the Protobuf files cannot be used: {0}")]
     Descriptors(String),
+    /// A `.proto` file or a descriptor set cannot be read.
+    #[error("cannot read {}", path.display())]
+    File {
+        /// The file.
+        path: PathBuf,
+        /// The underlying error.
+        source: io::Error,
+    },
+    /// Neither reflection nor the files describe a service to import.
+    #[error("there is no service to import")]
+    NoService,
+    /// One name in the mesh was given for several services. Contains their names.
+    #[error("one name cannot stand for several services: choose one of {}", .0.join(", "))]
+    SeveralServices(Vec<String>),
     /// The mesh cannot serve these methods.
     #[error(transparent)]
     Methods(#[from] RawServerError),
@@ -96,7 +135,68 @@ impl Import {
     /// CA.
     #[must_use]
     pub const fn of(target: Target) -> Self {
-        Self { target, authorities: None, token_file: None, check_every: CHECK_EVERY }
+        Self {
+            target,
+            authorities: None,
+            token_file: None,
+            check_every: CHECK_EVERY,
+            sources: Sources::new(),
+            selection: Selection::new(),
+            waits: false,
+        }
+    }
+
+    /// Selects a service by its full name, in addition to any that the target names. If none is selected, all
+    /// services are imported, except gRPC's own for health, reflection and channelz.
+    #[must_use]
+    pub fn service(mut self, name: impl Into<String>) -> Self {
+        self.selection.services.push(name.into());
+        self
+    }
+
+    /// Reads the services from this `.proto` file instead of server reflection. The well-known types and
+    /// `google/api/annotations.proto` are built in. An import that only defines options may be missing.
+    #[must_use]
+    pub fn proto(mut self, path: impl Into<PathBuf>) -> Self {
+        self.sources.protos.push(path.into());
+        self
+    }
+
+    /// Searches this directory for `.proto` files and their imports, as `protoc -I` does.
+    #[must_use]
+    pub fn proto_path(mut self, directory: impl Into<PathBuf>) -> Self {
+        self.sources.includes.push(directory.into());
+        self
+    }
+
+    /// Reads the services from this binary `FileDescriptorSet` instead of server reflection.
+    #[must_use]
+    pub fn descriptor_set(mut self, path: impl Into<PathBuf>) -> Self {
+        self.sources.descriptor_sets.push(path.into());
+        self
+    }
+
+    /// Requests this type from reflection, so that it can be converted to JSON inside an `Any`. Types in the
+    /// files of the server's services, and in their imports, are found without this.
+    #[must_use]
+    pub fn any_type(mut self, full_name: impl Into<String>) -> Self {
+        self.selection.any_types.push(full_name.into());
+        self
+    }
+
+    /// Declares that a method has no side effects, as `idempotency_level = NO_SIDE_EFFECTS` does. It is then
+    /// retried, and is a query in GraphQL. Write `package.Service/Method`, or `Method` for all services.
+    #[must_use]
+    pub fn read_only(mut self, method: impl Into<String>) -> Self {
+        self.selection.read_only.push(method.into());
+        self
+    }
+
+    /// Waits without a time limit for a server that is not up yet, and logs why. A TLS error still fails.
+    #[must_use]
+    pub const fn wait_for_server(mut self) -> Self {
+        self.waits = true;
+        self
     }
 
     /// Trusts these CA certificates, as PEM, instead of the public CAs.
@@ -126,7 +226,38 @@ impl Import {
     ///
     /// # Errors
     /// See [`ImportError`]. After an error, no connection stays open.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
     pub async fn server(self, name: &str) -> Result<Server<RawContract, ImportedService>, ImportError> {
+        let (link, services) = Box::pin(self.discover()).await?;
+        match &services[..] {
+            [service] => self.server_of(&link, name, service),
+            _ => Err(ImportError::SeveralServices(
+                services.iter().map(|it| it.full_name().to_owned()).collect(),
+            )),
+        }
+    }
+
+    /// Like [`server`](Self::server), for all selected services, each under its full name. They share their
+    /// connections and health checks.
+    ///
+    /// # Errors
+    /// See [`ImportError`]. After an error, no connection stays open.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn servers(
+        self,
+    ) -> Result<BTreeMap<String, Server<RawContract, ImportedService>>, ImportError> {
+        let (link, services) = Box::pin(self.discover()).await?;
+        let named = |service: &ServiceDescriptor| {
+            Ok((service.full_name().to_owned(), self.server_of(&link, service.full_name(), service)?))
+        };
+        services.iter().map(named).collect()
+    }
+
+    async fn discover(&self) -> Result<(Arc<Link>, Vec<ServiceDescriptor>), ImportError> {
         let tls = match (self.target.has_tls(), &self.authorities) {
             (true, authorities) => {
                 Some(WebConnector::new(authorities.as_deref(), "h2").map_err(ImportError::Authorities)?)
@@ -134,16 +265,43 @@ impl Import {
             (false, Some(_)) => return Err(ImportError::AuthoritiesWithoutTls),
             (false, None) => None,
         };
-        let link = Arc::new(Link::new(self.target.clone(), tls, self.token_file));
-        if let Some(path) = link.token_file() {
-            link.read_token().await.map_err(|source| ImportError::Token { path: path.to_owned(), source })?;
+        let link = Arc::new(Link::new(self.target.clone(), tls.clone(), self.token_file.clone()));
+        read_token(&link).await?;
+        let mut selection = self.selection.clone();
+        selection.services.extend(Some(self.target.service().to_owned()).filter(|name| !name.is_empty()));
+        // Read the files first, so that their errors appear without a wait for the server.
+        let from_files = if self.sources.is_empty() {
+            None
+        } else {
+            let (sources, selection) = (self.sources.clone(), selection.clone());
+            Some(blocking(move || describe_sources(&sources, selection)).await?)
+        };
+        if self.waits {
+            startup::wait(&link, &Dialer { target: self.target.clone(), tls }).await?;
+            read_token(&link).await?;
         }
-        let found = reflection::find(&link, self.target.service()).await?;
+        let services = match from_files {
+            Some(services) => services,
+            None => {
+                let files = reflection::fetch(&link, &mut selection).await?;
+                blocking(move || describe(files, selection)).await?
+            }
+        };
         // Close the discovery connection, so that the node reconnects on its own runtime.
         link.disconnect();
-        let service = ImportedService::new(Arc::clone(&link), &found, self.check_every);
+        Ok((link, services))
+    }
+
+    fn server_of(
+        &self,
+        link: &Arc<Link>,
+        name: &str,
+        descriptor: &ServiceDescriptor,
+    ) -> Result<Server<RawContract, ImportedService>, ImportError> {
+        let service = ImportedService::new(Arc::clone(link), descriptor, self.check_every);
         let codecs = [Codec::Protobuf, Codec::Json];
-        let server = RawServer::new(description::of(name, &found), &codecs, move || service.clone())?;
+        let server = RawServer::new(description::of(name, descriptor), &codecs, move || service.clone())?;
+        let link = Arc::clone(link);
         let warm_up = move |_| {
             let link = Arc::clone(&link);
             async move {
@@ -152,5 +310,53 @@ impl Import {
             }
         };
         Ok(server.ready_when(warm_up).started(ImportedService::watch))
+    }
+}
+
+// === impl ImportError ===
+
+impl From<InvalidFiles> for ImportError {
+    fn from(InvalidFiles(why): InvalidFiles) -> Self {
+        Self::Descriptors(why)
+    }
+}
+
+async fn read_token(link: &Link) -> Result<(), ImportError> {
+    let Some(path) = link.token_file() else { return Ok(()) };
+    link.read_token().await.map_err(|source| ImportError::Token { path: path.to_owned(), source })
+}
+
+fn describe_sources(
+    sources: &Sources,
+    mut selection: Selection,
+) -> Result<Vec<ServiceDescriptor>, ImportError> {
+    let mut files = Files::default();
+    let declared = sources.read(&mut files)?;
+    if let Some(unknown) = selection.services.iter().find(|service| !files.has_service(service)) {
+        let why = format!("they define no service {unknown}; they define: {}", declared.join(", "));
+        return Err(ImportError::Descriptors(why));
+    }
+    if selection.services.is_empty() {
+        selection.services = declared.into_iter().filter(|name| reflection::is_application(name)).collect();
+    }
+    describe(files, selection)
+}
+
+fn describe(files: Files, mut selection: Selection) -> Result<Vec<ServiceDescriptor>, ImportError> {
+    selection.services = BTreeSet::from_iter(selection.services).into_iter().collect();
+    if selection.services.is_empty() {
+        return Err(ImportError::NoService);
+    }
+    Ok(files.describe(&selection)?)
+}
+
+/// Runs work that reads or compiles files outside of the runtime's threads.
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, ImportError> + Send + 'static,
+) -> Result<T, ImportError> {
+    match tokio::task::spawn_blocking(work).await.map_err(tokio::task::JoinError::try_into_panic) {
+        Ok(result) => result,
+        Err(Ok(panic)) => resume_unwind(panic),
+        Err(Err(cancelled)) => Err(ImportError::Descriptors(cancelled.to_string())),
     }
 }

@@ -26,5 +26,8 @@ pub use graphql::graphql;
 pub use json_schema::json_schema;
 pub use lock::{Lock, LockError};
 pub use openapi::{openapi, openapi_of};
-pub use protobuf::text::{ProtoFile, proto, proto_files};
+pub use protobuf::{
+    soundness::descriptor_pool,
+    text::{ProtoFile, proto, proto_files, proto_files_of},
+};
 pub use typescript::typescript;

@@ -4,7 +4,7 @@ mod follower;
 
 use std::{
     collections::{BTreeMap, HashMap},
-    sync::Arc,
+    sync::{Arc, atomic::AtomicBool},
     time::Duration,
 };
 
@@ -55,6 +55,8 @@ pub(crate) struct Services {
 /// One version of a service's contract.
 pub(crate) struct Service {
     pub(crate) contract: Contract,
+    /// Whether the log has reported that reflection omits this service.
+    pub(crate) is_omission_logged: AtomicBool,
     /// A cached client for each caller, by the caller's id.
     clients: RwLock<HashMap<NodeId, (Caller, Arc<RawClient>)>>,
 }
@@ -168,7 +170,7 @@ impl Services {
 
 impl Service {
     fn new(contract: Contract) -> Self {
-        Self { contract, clients: RwLock::default() }
+        Self { contract, is_omission_logged: AtomicBool::new(false), clients: RwLock::default() }
     }
 
     /// Returns the client that makes calls on behalf of `caller`.

@@ -1,19 +1,18 @@
-//! Fetches a service's file descriptors through gRPC server reflection.
+//! Fetches the files that describe a server's services through gRPC server reflection.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeSet, time::Duration};
 
 use bytes::Bytes;
 use http::HeaderMap;
-use prost::Message;
-use prost_reflect::{DescriptorPool, ServiceDescriptor};
-use prost_types::FileDescriptorProto;
+use prost::{Message, Oneof};
 use qmesh::{Code, Failure, Receiver, Status};
 use tokio::time::timeout;
 
-use super::{ImportError, link::Link};
+use super::{
+    ImportError,
+    descriptors::{FileSet, Files, IMPORTED_FILES_MAX, Selection},
+    link::Link,
+};
 
 /// The paths of both reflection versions, which use the same messages.
 const REFLECTION_PATHS: [&str; 2] = [
@@ -22,38 +21,36 @@ const REFLECTION_PATHS: [&str; 2] = [
 ];
 /// Timeout for server reflection. After it, the import fails.
 const REFLECTION_MAX: Duration = Duration::from_secs(30);
-/// Maximum files that describe a service. With more, the import fails.
-const IMPORTED_FILES_MAX: usize = 512;
-/// Maximum total size of the files that describe a service. Beyond it, the import fails.
-const IMPORTED_FILES_BYTES_MAX: usize = 2 << 20;
+/// The packages of the services that gRPC libraries add to a server. They are imported only by name.
+const INFRASTRUCTURE: [&str; 3] = ["grpc.channelz.", "grpc.health.", "grpc.reflection."];
 
-/// `ServerReflectionRequest`, with one field set.
+/// The field that is set in a `ServerReflectionRequest`.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Oneof)]
+enum Query {
+    #[prost(string, tag = "3")]
+    File(String),
+    #[prost(string, tag = "4")]
+    Symbol(String),
+    #[prost(string, tag = "7")]
+    Services(String),
+}
+
+/// `ServerReflectionRequest`.
 #[derive(Clone, Message)]
 struct ReflectionRequest {
-    #[prost(string, optional, tag = "3")]
-    file_by_filename: Option<String>,
-    #[prost(string, optional, tag = "4")]
-    file_containing_symbol: Option<String>,
-    #[prost(string, optional, tag = "7")]
-    list_services: Option<String>,
+    #[prost(oneof = "Query", tags = "3, 4, 7")]
+    query: Option<Query>,
 }
 
 /// `ServerReflectionResponse`.
 #[derive(Clone, Message)]
 struct ReflectionResponse {
     #[prost(message, optional, tag = "4")]
-    files: Option<Files>,
+    files: Option<FileSet>,
     #[prost(message, optional, tag = "6")]
     services: Option<Services>,
     #[prost(message, optional, tag = "7")]
     error: Option<ErrorResponse>,
-}
-
-/// `FileDescriptorResponse`. A `FileDescriptorSet` has the same bytes.
-#[derive(Clone, Message)]
-struct Files {
-    #[prost(bytes = "bytes", repeated, tag = "1")]
-    encoded: Vec<Bytes>,
 }
 
 /// `ListServiceResponse`.
@@ -78,25 +75,20 @@ struct ErrorResponse {
 }
 
 /// A client for one version of the server's reflection service.
-#[derive(Clone, Copy)]
 struct Reflection<'a> {
     link: &'a Link,
     path: &'a str,
+    files: Files,
+    /// The files and symbols requested so far. None is requested twice.
+    requested: BTreeSet<Query>,
 }
 
-/// The files that a server has sent so far.
-#[derive(Default)]
-struct FetchedFiles {
-    files: BTreeMap<String, Bytes>,
-    /// The names of the files that `files` import.
-    imports: BTreeSet<String>,
-}
-
-/// Fetches a service's descriptor, in a pool with all of its dependencies.
-pub(super) async fn find(link: &Link, service: &str) -> Result<ServiceDescriptor, ImportError> {
+/// Fetches the files of the selected services. An empty selection is filled with all services of the server.
+pub(super) async fn fetch(link: &Link, selection: &mut Selection) -> Result<Files, ImportError> {
     let querying = async {
         for path in REFLECTION_PATHS {
-            match (Reflection { link, path }).find(service).await {
+            let reflection = Reflection { link, path, files: Files::default(), requested: BTreeSet::new() };
+            match reflection.fetch(selection).await {
                 Err(ImportError::Refused(Status { code: Code::Unimplemented, .. })) => {}
                 found => return found,
             }
@@ -105,72 +97,109 @@ pub(super) async fn find(link: &Link, service: &str) -> Result<ServiceDescriptor
     };
     let timed_out =
         |_elapsed| ImportError::Unreachable("the server's reflection does not answer in time".to_owned());
-    timeout(REFLECTION_MAX, querying).await.map_err(timed_out)?
+    timeout(REFLECTION_MAX, Box::pin(querying)).await.map_err(timed_out)?
+}
+
+/// Whether a service belongs to the application, rather than to its gRPC library.
+pub(super) fn is_application(service: &str) -> bool {
+    !INFRASTRUCTURE.iter().any(|package| service.starts_with(package))
+}
+
+/// Sends one message, and returns the single reply.
+pub(super) async fn call(link: &Link, path: &str, message: Bytes) -> Result<Bytes, ImportError> {
+    let calling = async {
+        link.send(link.request(path, HeaderMap::new(), Receiver::of([message]))?).await?.single().await
+    };
+    let reply =
+        calling.await.map_err(|failure: Failure| ImportError::Unreachable(failure.detail().to_owned()))?;
+    reply.result.map_err(ImportError::Refused)
 }
 
 impl Reflection<'_> {
-    async fn find(self, service: &str) -> Result<ServiceDescriptor, ImportError> {
-        let mut fetched = FetchedFiles::default();
-        match self
-            .query(ReflectionRequest {
-                file_containing_symbol: Some(service.to_owned()),
-                ..ReflectionRequest::default()
-            })
-            .await
+    async fn fetch(mut self, selection: &mut Selection) -> Result<Files, ImportError> {
+        if selection.services.is_empty() {
+            selection.services = self.list().await?.into_iter().filter(|name| is_application(name)).collect();
+        }
+        for service in &selection.services {
+            self.request(Query::Symbol(service.clone())).await?;
+            if !self.files.has_service(service) {
+                let known = self.list().await?;
+                return Err(if known.contains(service) {
+                    ImportError::Descriptors(format!("the server lists {service}, but sends no file for it"))
+                } else {
+                    ImportError::UnknownService { service: service.clone(), known }
+                });
+            }
+        }
+        for name in &selection.any_types {
+            self.request(Query::Symbol(name.clone())).await?;
+        }
+        self.complete().await?;
+        if self.files.uses_any()
+            && let Err(error) = self.fetch_other_services().await
         {
-            Err(ImportError::Refused(Status { code: Code::NotFound, .. })) => {
-                return Err(self.unknown_service_error(service).await);
-            }
-            response => fetched.add(response?)?,
+            tracing::warn!(target: "qmesh::import", %error, "some files are not available for `Any` payloads");
         }
-        while let Some(name) = fetched.missing() {
-            fetched.add(
-                self.query(ReflectionRequest {
-                    file_by_filename: Some(name.clone()),
-                    ..ReflectionRequest::default()
-                })
-                .await?,
-            )?;
-            if !fetched.files.contains_key(&name) {
-                return Err(invalid_descriptors(&format!("the server does not send the file {name:?}")));
-            }
+        Ok(self.files)
+    }
+
+    /// Fetches the files of all services, because reflection cannot list a server's files or types.
+    async fn fetch_other_services(&mut self) -> Result<(), ImportError> {
+        for service in self.list().await?.into_iter().filter(|name| is_application(name)) {
+            self.request(Query::Symbol(service)).await?;
         }
-        let set = Files { encoded: fetched.files.into_values().collect() }.encode_to_vec();
-        let pool = DescriptorPool::decode(&set[..]).map_err(|error| invalid_descriptors(&error))?;
-        match pool.get_service_by_name(service) {
-            Some(found) => Ok(found),
-            None => Err(self.unknown_service_error(service).await),
+        self.complete().await
+    }
+
+    /// Requests all missing imports, and then the missing types, whose file may be known by another name.
+    async fn complete(&mut self) -> Result<(), ImportError> {
+        loop {
+            let is_new = |query: &Query| !self.requested.contains(query);
+            let mut queries: Vec<_> =
+                self.files.missing_imports().into_iter().map(Query::File).filter(is_new).collect();
+            if queries.is_empty() {
+                queries = self.files.missing_types().into_iter().map(Query::Symbol).filter(is_new).collect();
+            }
+            if queries.is_empty() {
+                return Ok(());
+            }
+            for query in queries {
+                self.request(query).await?;
+            }
         }
     }
 
-    /// The error for a service that the server does not have.
-    async fn unknown_service_error(self, service: &str) -> ImportError {
-        match self
-            .query(ReflectionRequest { list_services: Some(String::new()), ..ReflectionRequest::default() })
-            .await
-        {
-            Ok(response) => {
-                let known = response.services.unwrap_or_default().all.into_iter().map(|service| service.name);
-                ImportError::UnknownService { service: service.to_owned(), known: known.collect() }
-            }
-            Err(error) => error,
+    /// Requests a file, and adds the files in the response. The server need not have the file.
+    async fn request(&mut self, query: Query) -> Result<(), ImportError> {
+        if self.requested.len() >= 2 * IMPORTED_FILES_MAX {
+            return Err(ImportError::Descriptors("the files refer to too many other files".to_owned()));
         }
+        if !self.requested.insert(query.clone()) {
+            return Ok(());
+        }
+        match self.query(query).await {
+            // Servers differ in whether they report this in the response or as the status of the call.
+            Err(ImportError::Refused(Status { code: Code::NotFound, .. })) => {}
+            response => {
+                for file in &response?.files.unwrap_or_default().files {
+                    self.files.add(file)?;
+                }
+            }
+        }
+        Ok(())
     }
 
-    async fn query(self, reflection_request: ReflectionRequest) -> Result<ReflectionResponse, ImportError> {
-        let querying = async {
-            let reflection_request = Receiver::of([Bytes::from(reflection_request.encode_to_vec())]);
-            self.link
-                .send(self.link.request(self.path, HeaderMap::new(), reflection_request)?)
-                .await?
-                .single()
-                .await
-        };
-        let unary_reply = querying
-            .await
-            .map_err(|failure: Failure| ImportError::Unreachable(failure.detail().to_owned()))?;
-        let response = ReflectionResponse::decode(unary_reply.result.map_err(ImportError::Refused)?)
-            .map_err(|error| invalid_descriptors(&error))?;
+    /// The full names of the server's services.
+    async fn list(&self) -> Result<Vec<String>, ImportError> {
+        let services = self.query(Query::Services(String::new())).await?.services.unwrap_or_default();
+        let names: BTreeSet<_> = services.all.into_iter().map(|service| service.name).collect();
+        Ok(names.into_iter().collect())
+    }
+
+    async fn query(&self, query: Query) -> Result<ReflectionResponse, ImportError> {
+        let request = ReflectionRequest { query: Some(query) }.encode_to_vec();
+        let response = ReflectionResponse::decode(call(self.link, self.path, request.into()).await?)
+            .map_err(|error| ImportError::Descriptors(error.to_string()))?;
         match response.error {
             Some(ErrorResponse { code, message }) => {
                 let code = Code::from_number(code.unsigned_abs()).unwrap_or(Code::Unknown);
@@ -179,33 +208,4 @@ impl Reflection<'_> {
             None => Ok(response),
         }
     }
-}
-
-impl FetchedFiles {
-    fn add(&mut self, response: ReflectionResponse) -> Result<(), ImportError> {
-        for encoded in response.files.unwrap_or_default().encoded {
-            let bytes: usize = self.files.values().map(Bytes::len).sum();
-            if self.files.len() >= IMPORTED_FILES_MAX || bytes + encoded.len() > IMPORTED_FILES_BYTES_MAX {
-                let limits = format!(
-                    "it has more than {IMPORTED_FILES_MAX} files or {IMPORTED_FILES_BYTES_MAX} bytes"
-                );
-                return Err(invalid_descriptors(&limits));
-            }
-            let file =
-                FileDescriptorProto::decode(&encoded[..]).map_err(|error| invalid_descriptors(&error))?;
-            // Copy, because a slice would keep the whole response alive.
-            self.files.insert(file.name().to_owned(), Bytes::copy_from_slice(&encoded));
-            self.imports.extend(file.dependency);
-        }
-        Ok(())
-    }
-
-    /// Returns an imported file that the server has not sent yet.
-    fn missing(&self) -> Option<String> {
-        self.imports.iter().find(|name| !self.files.contains_key(*name)).cloned()
-    }
-}
-
-fn invalid_descriptors(why: &dyn std::fmt::Display) -> ImportError {
-    ImportError::Descriptors(why.to_string())
 }

@@ -1,4 +1,4 @@
-//! The address of a service of a gRPC server: `grpcs://HOST:PORT/SERVICE`.
+//! The address of a gRPC server or one of its services: `grpcs://HOST:PORT/SERVICE`.
 
 use std::{fmt, net::IpAddr, str::FromStr};
 
@@ -36,36 +36,12 @@ pub enum ParseTargetError {
 }
 
 impl Target {
-    /// The full name of the service, as in its `.proto` file.
-    #[must_use]
-    pub fn service(&self) -> &str {
-        &self.service
-    }
-
-    pub(super) const fn has_tls(&self) -> bool {
-        self.has_tls
-    }
-
-    /// The host, without the brackets of an IPv6 address.
-    pub(super) fn host(&self) -> &str {
-        self.authority.host().trim_matches(['[', ']'])
-    }
-
-    pub(super) const fn port(&self) -> u16 {
-        self.port
-    }
-
-    pub(super) const fn authority(&self) -> &Authority {
-        &self.authority
-    }
-}
-
-// === impl Target ===
-
-impl FromStr for Target {
-    type Err = ParseTargetError;
-
-    fn from_str(text: &str) -> Result<Self, ParseTargetError> {
+    /// Parses a URL whose path is optional. Without a path, the target is the whole server. [`FromStr`]
+    /// requires a service.
+    ///
+    /// # Errors
+    /// See [`ParseTargetError`].
+    pub fn of_server(text: &str) -> Result<Self, ParseTargetError> {
         let uri: Uri = text.parse().map_err(|_no_url| ParseTargetError::Form)?;
         let has_tls = match uri.scheme_str() {
             Some("grpcs") => true,
@@ -84,7 +60,7 @@ impl FromStr for Target {
         let is_word = |word: &str| {
             !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
         };
-        if !service.split('.').all(is_word) || text.contains(['?', '#']) {
+        if !(service.is_empty() || service.split('.').all(is_word)) || text.contains(['?', '#']) {
             return Err(ParseTargetError::Service);
         }
         let target = Self { has_tls, authority, port, service: service.to_owned() };
@@ -92,10 +68,49 @@ impl FromStr for Target {
             || target.host().parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
         if has_tls || is_local { Ok(target) } else { Err(ParseTargetError::Plaintext) }
     }
+
+    /// The full name of the service, as in its `.proto` file. Empty if the target is the whole server.
+    #[must_use]
+    pub fn service(&self) -> &str {
+        &self.service
+    }
+
+    pub(super) const fn has_tls(&self) -> bool {
+        self.has_tls
+    }
+
+    /// The host, without the brackets of an IPv6 address.
+    #[must_use]
+    pub fn host(&self) -> &str {
+        self.authority.host().trim_matches(['[', ']'])
+    }
+
+    /// The port.
+    #[must_use]
+    pub const fn port(&self) -> u16 {
+        self.port
+    }
+
+    pub(super) const fn authority(&self) -> &Authority {
+        &self.authority
+    }
+}
+
+// === impl Target ===
+
+impl FromStr for Target {
+    type Err = ParseTargetError;
+
+    fn from_str(text: &str) -> Result<Self, ParseTargetError> {
+        let target = Self::of_server(text)?;
+        if target.service.is_empty() { Err(ParseTargetError::Service) } else { Ok(target) }
+    }
 }
 
 impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}://{}/{}", if self.has_tls { "grpcs" } else { "grpc" }, self.authority, self.service)
+        let (scheme, slash) =
+            (if self.has_tls { "grpcs" } else { "grpc" }, if self.service.is_empty() { "" } else { "/" });
+        write!(f, "{scheme}://{}{slash}{}", self.authority, self.service)
     }
 }

@@ -13,7 +13,7 @@ pub(super) fn resolve(
     origin: &ProtobufOrigin,
     numbers: Numbers,
 ) -> Result<Contract, ContractError> {
-    let pool: DescriptorPool = soundness::decode(&origin.files)?;
+    let pool: DescriptorPool = soundness::descriptor_pool(&origin.files)?;
     let service = pool
         .get_service_by_name(&origin.service)
         .ok_or_else(|| ContractError::NotInFiles(origin.service.clone()))?;

@@ -15,8 +15,11 @@ const DESCRIPTOR_BYTES_MAX: usize = 16 << 20;
 /// even a cyclic one, so a contract with more chains is rejected.
 const PUBLIC_IMPORTS_MAX: usize = 1000;
 
-/// The pool of an encoded `FileDescriptorSet`.
-pub(crate) fn decode(files: &[u8]) -> Result<DescriptorPool, ContractError> {
+/// Decodes a `FileDescriptorSet` from an untrusted source, as [`Contract::new`](crate::Contract::new) does.
+///
+/// # Errors
+/// [`ContractError::Protobuf`] if the files are invalid, too large, or neither proto2 nor proto3.
+pub fn descriptor_pool(files: &[u8]) -> Result<DescriptorPool, ContractError> {
     let invalid = |error: &dyn std::fmt::Display| ContractError::Protobuf(error.to_string());
     if files.len() > DESCRIPTOR_BYTES_MAX {
         return Err(invalid(&format_args!("its descriptors have more than {DESCRIPTOR_BYTES_MAX} bytes")));
@@ -30,7 +33,8 @@ pub(crate) fn decode(files: &[u8]) -> Result<DescriptorPool, ContractError> {
             "its public imports form a cycle, or more than {PUBLIC_IMPORTS_MAX} chains"
         )));
     }
-    let pool = DescriptorPool::decode(files).map_err(|error| invalid(&error))?;
+    // Only the `Debug` form has the file, line and column.
+    let pool = DescriptorPool::decode(files).map_err(|error| invalid(&format_args!("{error:?}")))?;
     for entry in pool.all_messages().filter(|message| message.is_map_entry()) {
         let is_single =
             |number| entry.get_field(number).is_some_and(|field| !field.is_list() && !field.is_map());

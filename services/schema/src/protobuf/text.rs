@@ -1,18 +1,31 @@
 //! The `.proto` text of a contract, written from its descriptors.
 //!
-//! The output includes comments and everything that affects the binary and JSON encodings. It omits the
-//! extensions and other options of the original `.proto` file.
+//! The output includes comments, everything that affects the binary and JSON encodings, and the options that
+//! name generated code. It omits the extensions and other options of the original `.proto` file.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use prost_reflect::{
     Cardinality, DescriptorPool, EnumDescriptor, FieldDescriptor, FileDescriptor, Kind, MessageDescriptor,
-    ServiceDescriptor, Syntax,
+    ServiceDescriptor, Syntax, Value,
 };
 use prost_types::method_options::IdempotencyLevel;
 
 use super::comments::Comments;
 use crate::Contract;
+
+/// The file options that determine the packages and names of generated code.
+const NAMING_OPTIONS: [&str; 9] = [
+    "csharp_namespace",
+    "go_package",
+    "java_multiple_files",
+    "java_outer_classname",
+    "java_package",
+    "objc_class_prefix",
+    "php_namespace",
+    "ruby_package",
+    "swift_prefix",
+];
 
 /// One `.proto` file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,6 +36,9 @@ pub struct ProtoFile {
     /// The contents.
     pub text: String,
 }
+
+/// The text of each service to print, by the name of its file and its full name.
+type Services = BTreeMap<(String, String), String>;
 
 struct Printer<'a> {
     pool: &'a DescriptorPool,
@@ -47,22 +63,48 @@ pub fn proto(contract: &Contract) -> String {
 
 /// Returns the contract's file, followed by the files that it imports, except those in `google/protobuf/`.
 pub fn proto_files(contract: &Contract) -> Vec<ProtoFile> {
-    let pool = contract.protobuf().parent_pool();
-    let comments = Comments::of(pool);
-    let mut queue = vec![contract.protobuf().parent_file()];
-    let (mut files, mut seen) = (Vec::new(), BTreeSet::from([queue[0].index()]));
-    while let Some(file) = queue.pop() {
-        let imports = file.dependencies().filter(|import| !import.name().starts_with("google/protobuf/"));
-        queue.extend(imports.filter(|import| seen.insert(import.index())));
-        let mut printer = Printer { pool, comments: &comments, file, text: String::new(), depth: 0 };
-        printer.file(contract);
-        files.push(ProtoFile { name: printer.file.name().to_owned(), text: printer.text });
+    proto_files_of(&[contract])
+}
+
+/// Returns the files of several contracts, without duplicates. Services that share a file are printed
+/// together. Two different files may have the same name.
+pub fn proto_files_of(contracts: &[&Contract]) -> Vec<ProtoFile> {
+    let comments: Vec<_> = contracts.iter().map(|it| Comments::of(it.protobuf().parent_pool())).collect();
+    let mut services = Services::new();
+    for (contract, comments) in contracts.iter().zip(&comments) {
+        let service = contract.protobuf();
+        let mut printer = Printer::new(contract, comments, service.parent_file());
+        printer.service(service, contract);
+        services.entry(key(service)).or_insert(printer.text);
+    }
+    let mut files = Vec::new();
+    for (contract, comments) in contracts.iter().zip(&comments) {
+        let mut queue = vec![contract.protobuf().parent_file()];
+        let mut seen = BTreeSet::from([queue[0].index()]);
+        while let Some(file) = queue.pop() {
+            let imports = file.dependencies().filter(|import| !import.name().starts_with("google/protobuf/"));
+            queue.extend(imports.filter(|import| seen.insert(import.index())));
+            let mut printer = Printer::new(contract, comments, file);
+            printer.file(&services);
+            let file = ProtoFile { name: printer.file.name().to_owned(), text: printer.text };
+            if !files.contains(&file) {
+                files.push(file);
+            }
+        }
     }
     files
 }
 
-impl Printer<'_> {
-    fn file(&mut self, contract: &Contract) {
+fn key(service: &ServiceDescriptor) -> (String, String) {
+    (service.parent_file().name().to_owned(), service.full_name().to_owned())
+}
+
+impl<'a> Printer<'a> {
+    fn new(contract: &'a Contract, comments: &'a Comments<'a>, file: FileDescriptor) -> Self {
+        Self { pool: contract.protobuf().parent_pool(), comments, file, text: String::new(), depth: 0 }
+    }
+
+    fn file(&mut self, services: &Services) {
         let file = self.file.clone();
         self.line(if file.syntax() == Syntax::Proto3 {
             "syntax = \"proto3\";"
@@ -79,15 +121,24 @@ impl Printer<'_> {
                 if file.public_dependencies().any(|public| public == import) { "public " } else { "" };
             self.line(&format!("import {public}{};", quoted(import.name())));
         }
-        if file == contract.protobuf().parent_file() {
-            self.service(contract.protobuf(), contract);
+        self.blank_line();
+        let options = file.options();
+        for name in NAMING_OPTIONS.into_iter().filter(|name| options.has_field_by_name(name)) {
+            match options.get_field_by_name(name).as_deref() {
+                Some(Value::String(text)) => self.line(&format!("option {name} = {};", quoted(text))),
+                Some(Value::Bool(is_set)) => self.line(&format!("option {name} = {is_set};")),
+                _ => {}
+            }
+        }
+        for text in file.services().filter_map(|service| services.get(&key(&service))) {
+            self.blank_line();
+            self.text.push_str(text);
         }
         file.messages().for_each(|message| self.message(&message));
         file.enums().for_each(|enumeration| self.enumeration(&enumeration));
     }
 
     fn service(&mut self, service: &ServiceDescriptor, contract: &Contract) {
-        self.blank_line();
         self.comment(service.path());
         self.open(&format!("service {}", service.name()));
         for rpc in service.methods() {
@@ -202,10 +253,10 @@ impl Printer<'_> {
         self.close();
     }
 
-    fn reserved<'a>(
+    fn reserved<'n>(
         &mut self,
         ranges: impl Iterator<Item = (i64, i64)>,
-        names: impl Iterator<Item = &'a str>,
+        names: impl Iterator<Item = &'n str>,
     ) {
         let range = |(first, last): (i64, i64)| {
             if first == last { first.to_string() } else { format!("{first} to {last}") }
@@ -320,8 +371,8 @@ fn options(field: &FieldDescriptor) -> String {
     let (declared, mut options) = (field.field_descriptor_proto(), Vec::new());
     if let Some(default) = &declared.default_value {
         options.push(match field.default_value() {
-            prost_reflect::Value::String(text) => format!("default = {}", quoted(text)),
-            prost_reflect::Value::Bytes(bytes) => format!("default = {}", quoted(bytes)),
+            Value::String(text) => format!("default = {}", quoted(text)),
+            Value::Bytes(bytes) => format!("default = {}", quoted(bytes)),
             _ => format!("default = {}", default.escape_default()),
         });
     }

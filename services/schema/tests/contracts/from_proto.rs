@@ -5,7 +5,9 @@ use qmesh::{
     Codec,
     description::{Description, MethodDescription, ProtobufOrigin},
 };
-use qmesh_schema::{Client, Contract, ContractError, Form, Lock, Part, ProtoFile, check, proto, proto_files};
+use qmesh_schema::{
+    Client, Contract, ContractError, Form, Lock, Part, ProtoFile, check, proto, proto_files, proto_files_of,
+};
 use serde_json::json;
 
 use crate::{
@@ -120,6 +122,23 @@ fn the_proto_source_compiles_and_matches_the_descriptors() {
     let names: Vec<_> = proto_files(&contract).into_iter().map(|file| file.name).collect();
     assert_eq!(names, ["post.proto", "old/stamp.proto"]);
     assert!(proto(&contract).contains("// One letter.\nmessage Letter {\n  // Who gets it.\n"));
+}
+
+#[test]
+fn two_services_of_one_file_are_exported_as_one_file_with_its_go_package() {
+    let text = format!(
+        "{POST} option go_package = \"example.com/post\"; service Desk {{ rpc Send(Letter) returns (Letter); }}"
+    );
+    let (post, mut desk) = (description_of(&text), description_of(&text));
+    desk.protobuf.as_mut().unwrap().service = "post.v1.Desk".to_owned();
+    desk.methods.truncate(1);
+    let [post, desk] = [post, desk].map(|it| Contract::new(it, &Lock::default()).unwrap());
+    let files = proto_files_of(&[&post, &desk]);
+    assert_eq!(files.iter().map(|file| &file.name).collect::<Vec<_>>(), ["post.proto", "old/stamp.proto"]);
+    let pool = compile(&files);
+    assert_eq!(pool.services().map(|it| it.name().to_owned()).collect::<Vec<_>>(), ["Post", "Desk"]);
+    assert!(files[0].text.contains("option go_package = \"example.com/post\";"));
+    assert!(!proto(&post).contains("Desk"));
 }
 
 #[test]

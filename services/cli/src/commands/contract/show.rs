@@ -154,10 +154,8 @@ fn single_contract<'a>(contracts: &[&'a Contract]) -> Result<&'a Contract, Probl
 }
 
 fn write_protos(contracts: &[&Contract], directory: &Path, output: OutputFormat) -> anyhow::Result<()> {
-    let mut files: Vec<_> =
-        contracts.iter().flat_map(|contract| qmesh_schema::proto_files(contract)).collect();
+    let mut files = qmesh_schema::proto_files_of(contracts);
     files.sort_by(|one, other| one.name.cmp(&other.name));
-    files.dedup();
     // The file names come from other nodes, so check that they stay inside the directory.
     for ProtoFile { name, .. } in &files {
         let stays_inside = Path::new(name).components().all(|part| matches!(part, Component::Normal(_)));

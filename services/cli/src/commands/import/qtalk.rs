@@ -51,8 +51,9 @@ pub(super) async fn run(
     process: Process,
     output: OutputFormat,
 ) -> anyhow::Result<ExitCode> {
-    let Args { service, methods, peer_format, server_ca, server_token, check_every, node, gateway, .. } =
-        args;
+    let Args {
+        service, methods, peer_format, server_ca, server_token, check_every, grpc, node, gateway, ..
+    } = args;
     let Some(name) = service.filter(|_| !methods.is_empty()) else {
         let what = "a qtalk program does not describe itself, so it needs --as and --method";
         return Err(Problem::usage(what)
@@ -61,6 +62,9 @@ pub(super) async fn run(
     };
     if check_every.is_some() {
         return Err(Problem::usage("--check-every applies only to gRPC; qtalk has no health checks").into());
+    }
+    if let Some(flag) = grpc.first_given() {
+        return Err(Problem::usage(format!("{flag} applies only to gRPC, not to a qtalk program")).into());
     }
     let dialer = match &program {
         QtalkProgram::Listening(address) => {

@@ -1,8 +1,12 @@
 //! Server reflection, v1 and v1alpha, limited to the methods that the caller may call.
 
+mod merge;
 mod visible;
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
 
 use bytes::Bytes;
 use connectrpc::{
@@ -104,13 +108,11 @@ fn reflector(services: &Services, callable: &BTreeSet<String>) -> Result<Reflect
         if !described.methods().any(|method| callable.contains(method.full_name())) {
             continue;
         }
-        // If two files have the same name, the pool keeps the first. A client would not be able to load both
-        // files anyway.
-        if let Err(error) =
-            pool.add_file_descriptor_protos(described.parent_pool().file_descriptor_protos().cloned())
+        if let Err(error) = merge::add(&mut pool, described.parent_pool())
+            && !service.is_omission_logged.swap(true, Relaxed)
         {
             let service = service.contract.name();
-            tracing::debug!(target: "qmesh::gateway", service, %error, "reflection leaves out a service whose names clash");
+            tracing::warn!(target: "qmesh::gateway", service, %error, "reflection leaves out a service whose types differ from another service's");
         }
     }
     // Add the file that declares `ErrorInfo` last. It is only an excerpt, and a service may supply the
@@ -121,8 +123,8 @@ fn reflector(services: &Services, callable: &BTreeSet<String>) -> Result<Reflect
         tracing::debug!(target: "qmesh::gateway", %error, "reflection leaves out the details of errors");
     }
     let rust_services = services.iter().filter(|service| service.contract.description().protobuf.is_none());
-    let rust_files =
-        rust_services.map(|service| service.contract.protobuf().parent_file().name().to_owned()).collect();
+    let merged = rust_services.filter_map(|it| pool.get_service_by_name(it.contract.protobuf().full_name()));
+    let rust_files = merged.map(|service| service.parent_file().name().to_owned()).collect();
     Reflector::from_descriptor_set_bytes(&visible::files(&pool, callable, &rust_files).encode_to_vec())
         .map_err(|error| ConnectError::internal(format!("the services cannot be described: {error}")))
 }

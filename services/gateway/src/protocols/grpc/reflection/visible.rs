@@ -10,6 +10,7 @@ use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorProto, Fil
 const FILE_MESSAGES: i32 = 4;
 const FILE_ENUMS: i32 = 5;
 const FILE_SERVICES: i32 = 6;
+const FILE_EXTENSIONS: i32 = 7;
 const SERVICE_METHODS: i32 = 2;
 const NESTED_MESSAGES: i32 = 3;
 const NESTED_ENUMS: i32 = 4;
@@ -30,9 +31,12 @@ pub(super) fn files(
     rust_files: &BTreeSet<String>,
 ) -> FileDescriptorSet {
     let hidden = hidden(pool, callable, rust_files);
-    let pruned =
-        |file: &FileDescriptorProto| Pruner { hidden: &hidden, removed: Vec::new() }.file(file.clone());
-    FileDescriptorSet { file: pool.file_descriptor_protos().map(pruned).collect() }
+    FileDescriptorSet { file: pool.file_descriptor_protos().map(|file| without(file, &hidden)).collect() }
+}
+
+/// Returns a file without the declarations whose full names are in `hidden`.
+pub(super) fn without(file: &FileDescriptorProto, hidden: &BTreeSet<String>) -> FileDescriptorProto {
+    Pruner { hidden, removed: Vec::new() }.file(file.clone())
 }
 
 /// Returns the full names to hide from the caller.
@@ -101,6 +105,7 @@ impl Pruner<'_> {
             });
         }
         self.remove(&mut file.service, &package, &[FILE_SERVICES], |it| it.name());
+        self.remove(&mut file.extension, &package, &[FILE_EXTENSIONS], |it| it.name());
         self.remove(&mut file.enum_type, &package, &[FILE_ENUMS], EnumDescriptorProto::name);
         self.messages(&mut file.message_type, &package, &[FILE_MESSAGES]);
         if let Some(comments) = &mut file.source_code_info {
