@@ -19,6 +19,6 @@ pub use caller::Caller;
 pub(crate) use cancel::{Cancel, CancelOnDrop};
 pub(crate) use labels::Labels;
 pub(crate) use log_span::LogSpan;
-pub(crate) use metadata::ENTRIES_MAX;
 pub use metadata::Metadata;
+pub(crate) use metadata::{ENTRIES_MAX, trim as trim_metadata};
 pub use method::{Method, Parameter};

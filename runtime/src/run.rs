@@ -51,6 +51,7 @@ pub use self::telemetry::Exporting;
 pub use self::{
     problem::{ProgramError, with_causes},
     program::Program,
+    web::https_proxy,
 };
 
 /// The result of a program's *work*, the async closure passed to [`run_with`]. `?` converts any error into

@@ -13,12 +13,13 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::RwLock;
 use rustls::{
-    ClientConfig, DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureScheme,
+    ClientConfig, DEFAULT_VERSIONS, DigitallySignedStruct, DistinguishedName, Error, ServerConfig,
+    SignatureScheme, SupportedProtocolVersion,
     client::{
         Resumption,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
     },
-    crypto::{CryptoProvider, verify_tls13_signature},
+    crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature},
     server::{
         NoServerSessionStorage, ResolvesServerCert,
         danger::{ClientCertVerified, ClientCertVerifier},
@@ -44,6 +45,12 @@ use crate::{
 pub(crate) const PROTOCOL: &[u8] = b"qmesh/1";
 /// The ALPN name of the join protocol, with which hosts request a certificate.
 pub(crate) const JOIN_PROTOCOL: &[u8] = b"qmesh-join/1";
+
+/// The TLS versions of sessions, and of all protocols that are selected by ALPN.
+const MESH_VERSIONS: &[&SupportedProtocolVersion] = &[&TLS13];
+/// The TLS versions of TCP ports for external clients. With the feature `websocket`, they include TLS 1.2, the
+/// newest version that many reverse proxies offer to a backend by default.
+static EXTERNAL_VERSIONS: &[&SupportedProtocolVersion] = DEFAULT_VERSIONS;
 
 /// Builds the TLS configuration for each handshake. Every handshake has its own configuration, so that the
 /// certificate check results (verdicts) of different handshakes cannot be mixed up.
@@ -97,7 +104,7 @@ impl Tls {
         let verifier = self.verifier(&credentials, expected);
         let verdict = Arc::clone(&verifier.verdict);
         let mut config = ClientConfig::builder_with_provider(Arc::clone(&self.provider))
-            .with_protocol_versions(&[&TLS13])?
+            .with_protocol_versions(MESH_VERSIONS)?
             .dangerous()
             .with_custom_certificate_verifier(verifier)
             .with_client_cert_resolver(presented(&credentials));
@@ -119,9 +126,9 @@ impl Tls {
         let verifier = self.verifier(&credentials, None);
         let verdict = Arc::clone(&verifier.verdict);
         let mut config = match admission {
-            None => self.server(verifier, presented(&credentials))?,
+            None => self.server(verifier, presented(&credentials), MESH_VERSIONS)?,
             Some(admission) => {
-                self.server(admission.verifier(verifier), admission.presented(&credentials))?
+                self.server(admission.verifier(verifier), admission.presented(&credentials), MESH_VERSIONS)?
             }
         };
         config.alpn_protocols = vec![PROTOCOL.to_vec()];
@@ -143,7 +150,9 @@ impl Tls {
     ) -> Result<HandshakeSetup<ServerConfig>, Error> {
         let verifier = self.verifier(&self.credentials(), None);
         let verdict = Arc::clone(&verifier.verdict);
-        let mut config = self.server(Arc::new(VisitorVerifier { verifier, hints: Vec::new() }), presented)?;
+        let versions = if protocol.is_some() { MESH_VERSIONS } else { EXTERNAL_VERSIONS };
+        let mut config =
+            self.server(Arc::new(VisitorVerifier { verifier, hints: Vec::new() }), presented, versions)?;
         config.alpn_protocols = protocol.map(<[u8]>::to_vec).into_iter().collect();
         Ok(HandshakeSetup { config, verdict })
     }
@@ -165,7 +174,8 @@ impl Tls {
             .filter_map(|certificate| anchor_from_trusted_cert(certificate).ok());
         let hints = anchors.map(|anchor| DistinguishedName::in_sequence(&anchor.subject)).collect();
         let certificate = certificate.unwrap_or_else(|| presented(&credentials));
-        let mut config = self.server(Arc::new(VisitorVerifier { verifier, hints }), certificate)?;
+        let mut config =
+            self.server(Arc::new(VisitorVerifier { verifier, hints }), certificate, EXTERNAL_VERSIONS)?;
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         Ok(HandshakeSetup { config, verdict })
     }
@@ -174,9 +184,10 @@ impl Tls {
         &self,
         verifier: Arc<dyn ClientCertVerifier>,
         presented: Arc<dyn ResolvesServerCert>,
+        versions: &[&'static SupportedProtocolVersion],
     ) -> Result<ServerConfig, Error> {
         let mut config = ServerConfig::builder_with_provider(Arc::clone(&self.provider))
-            .with_protocol_versions(&[&TLS13])?
+            .with_protocol_versions(versions)?
             .with_client_cert_verifier(verifier)
             .with_cert_resolver(presented);
         config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -290,11 +301,11 @@ impl ClientCertVerifier for MeshVerifier {
 
     fn verify_tls12_signature(
         &self,
-        _message: &[u8],
-        _certificate: &CertificateDer<'_>,
-        _signed: &DigitallySignedStruct,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        Err(only_tls13())
+        verify_tls12_signature(message, certificate, signed, &self.provider.signature_verification_algorithms)
     }
 
     fn verify_tls13_signature(

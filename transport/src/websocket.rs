@@ -51,8 +51,10 @@ use crate::{
 const PING_EVERY: Duration = Duration::from_secs(25);
 
 /// The configuration with which an endpoint dials and accepts WebSocket connections.
+#[derive(Clone)]
 pub(crate) struct Web {
     proxy: Option<HttpProxy>,
+    preferred_proxy: Option<HttpProxy>,
     /// The client configuration for the outer TLS, used to dial `wss` addresses.
     dialing: Arc<ClientConfig>,
     /// The server configuration for the outer TLS. `None` unless the listener terminates the TLS of `wss`
@@ -71,12 +73,31 @@ impl Web {
         let accepting = config.certificate.as_ref().map(tls::server).transpose();
         let accepting = accepting
             .map_err(config_error("web.certificate", "must be a certificate with a matching key"))?;
-        Ok(Self { proxy: config.proxy.clone(), dialing, accepting })
+        Ok(Self {
+            proxy: config.proxy.clone(),
+            preferred_proxy: config.preferred_proxy.clone(),
+            dialing,
+            accepting,
+        })
     }
 
     /// Whether a listener can terminate the TLS of `wss` itself.
     pub(crate) const fn has_certificate(&self) -> bool {
         self.accepting.is_some()
+    }
+
+    /// Returns the configurations with which to dial `address`, in the order in which to try them. Each has
+    /// only a proxy that applies to this address.
+    pub(crate) fn routes(&self, address: &Address) -> Vec<Self> {
+        let applies = |proxy: &&HttpProxy| {
+            address.host_and_port().is_some_and(|(host, port)| proxy.applies_to(host, port))
+        };
+        let through = |proxy: Option<&HttpProxy>| Self { proxy: proxy.cloned(), ..self.clone() };
+        let may_prefer = self.proxy.is_none() && matches!(address, Address::Wss { .. });
+        match self.preferred_proxy.as_ref().filter(applies).filter(|_| may_prefer) {
+            Some(preferred) => vec![through(Some(preferred)), through(None)],
+            None => vec![through(self.proxy.as_ref().filter(applies))],
+        }
     }
 
     /// Returns the TCP destination for a `ws` or `wss` address, which is the proxy if one is configured.

@@ -77,6 +77,24 @@ impl Metadata {
     }
 }
 
+/// Removes the entries that would fail [`Metadata::check`]: those with invalid keys, and then the largest
+/// until the rest fits. Returns the removed keys.
+pub(crate) fn trim(entries: &mut Vec<(String, String)>, limit: usize) -> Vec<String> {
+    let mut removed: Vec<_> = entries.extract_if(.., |(key, _)| !is_key(key)).map(|(key, _)| key).collect();
+    let size = |(key, value): &(String, String)| key.len() + value.len();
+    let mut bytes: usize = entries.iter().map(size).sum();
+    if bytes > limit || entries.len() > ENTRIES_MAX {
+        entries.sort_by_key(size);
+    }
+    while (bytes > limit || entries.len() > ENTRIES_MAX)
+        && let Some(largest) = entries.pop()
+    {
+        bytes -= size(&largest);
+        removed.push(largest.0);
+    }
+    removed
+}
+
 pub(super) fn is_key(key: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-_.".contains(&byte);
     (1..=KEY_BYTES_MAX).contains(&key.len()) && key.bytes().all(is_allowed)

@@ -87,24 +87,16 @@ impl Guard {
         }
     }
 
-    /// Whether `host` is a loopback name or the listen address itself.
+    /// Whether `host` is a loopback name or the listen address itself. Any port is accepted, because a
+    /// tunnel such as `ssh -L` changes it, and DNS rebinding needs another name.
     fn is_own_host(&self, host: &str) -> bool {
         let listen_ip = match self.address.ip() {
             IpAddr::V4(ip) => ip.to_string(),
             IpAddr::V6(ip) => format!("[{ip}]"),
         };
-        LOOPBACK.into_iter().chain([&*listen_ip]).any(|name| self.matches_host(host, name))
-    }
-
-    /// Whether `host` is `name` with the console's port. Browsers omit port 80.
-    fn matches_host(&self, host: &str, name: &str) -> bool {
-        let Some(prefix) = host.get(..name.len()).filter(|start| start.eq_ignore_ascii_case(name)) else {
-            return false;
-        };
-        match &host[prefix.len()..] {
-            "" => self.address.port() == 80,
-            port => port.strip_prefix(':').is_some_and(|port| port == self.address.port().to_string()),
-        }
+        let name = host.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
+        let name = name.map_or(host, |(name, _port)| name);
+        LOOPBACK.into_iter().chain([&*listen_ip]).any(|own| own.eq_ignore_ascii_case(name))
     }
 }
 
@@ -147,8 +139,10 @@ mod tests {
             ("localhost:4242", 200),
             ("LOCALHOST:4242", 200),
             ("[::1]:4242", 200),
-            ("127.0.0.1", 403),
-            ("127.0.0.1:4243", 403),
+            ("127.0.0.1", 200),
+            ("localhost:9000", 200),
+            ("[::1]", 200),
+            ("localhost:evil.example", 403),
             ("127.0.0.2:4242", 403),
             ("127.0.0.1.evil.example:4242", 403),
             ("localhost.evil.example:4242", 403),
@@ -179,7 +173,7 @@ mod tests {
             ("127.0.0.2:4242", "127.0.0.2:4242", 200),
             ("127.0.0.2:4242", "localhost:4242", 200),
             ("127.0.0.2:4242", "127.0.0.3:4242", 403),
-            ("127.0.0.2:4242", "127.0.0.2:4243", 403),
+            ("127.0.0.2:4242", "127.0.0.2:4243", 200),
             ("127.0.0.2:80", "127.0.0.2", 200),
             ("[::1]:4242", "[::1]:4242", 200),
         ] {

@@ -13,7 +13,7 @@ use qmesh_transport::{Credentials, NodeId};
 #[cfg(feature = "opentelemetry")]
 use crate::telemetry::observe::{Metric, Reading};
 use crate::{
-    call::{Caller, Failure, stream::Receiver},
+    call::{Caller, Failure, stream::Receiver, trim_metadata},
     client::{self, Client, DynamicError, JsonCall, RawClient, ServiceClient},
     codec::{Codec, Json},
     config::Limits,
@@ -140,6 +140,12 @@ impl NodeRef {
     #[must_use]
     pub fn has_rules(&self) -> bool {
         !self.0.rules().is_empty()
+    }
+
+    /// Removes the entries that a call of this node cannot carry as [`Metadata`](crate::Metadata), and returns
+    /// their keys. These are entries with invalid keys, and then the largest until the rest is within the limits.
+    pub fn trim_metadata(&self, entries: &mut Vec<(String, String)>) -> Vec<String> {
+        trim_metadata(entries, self.0.config().limits.metadata_bytes_max)
     }
 
     /// Delays the node's shutdown until the returned guard is dropped. The guard signals when its holder

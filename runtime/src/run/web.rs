@@ -1,7 +1,9 @@
 //! Settings for `ws` and `wss`: the HTTP proxy and web certificates.
 
+use std::env;
+
 use clap::Args;
-use qmesh_transport::{HttpProxy, WebCertificate, WebConfig};
+use qmesh_transport::{HttpProxy, ParseProxyError, WebCertificate, WebConfig};
 
 use crate::run::parse::{encoding, paths};
 
@@ -10,7 +12,8 @@ use crate::run::parse::{encoding, paths};
 #[command(next_help_heading = "WebSocket")]
 pub(super) struct WebArgs {
     /// The HTTP proxy through which this node dials ws:// and wss:// addresses, for example
-    /// http://10.0.0.1:3128 (default: none).
+    /// http://10.0.0.1:3128 (default: wss:// tries HTTPS_PROXY, then a direct connection). Loopback and the
+    /// hosts in NO_PROXY bypass it.
     #[arg(long, value_name = "URL")]
     web_proxy: Option<HttpProxy>,
     /// A PEM file with the CAs to trust for the web servers of wss:// addresses (default: the public CAs).
@@ -35,12 +38,35 @@ fn parse_pem_file(typed: &str) -> Result<Pem, String> {
     encoding::read_pem(path.as_ref()).map(Pem).map_err(|error| format!("the file cannot be read: {error}"))
 }
 
+/// Returns the proxy in `HTTPS_PROXY`, with the exceptions in `NO_PROXY`.
+///
+/// # Errors
+/// The variable is not the address of an HTTP proxy.
+pub fn https_proxy() -> Result<Option<HttpProxy>, ParseProxyError> {
+    variable("HTTPS_PROXY").map(|address| address.parse().map(with_exceptions)).transpose()
+}
+
+fn with_exceptions(proxy: HttpProxy) -> HttpProxy {
+    proxy.except(&variable("NO_PROXY").unwrap_or_default())
+}
+
+/// Reads a proxy variable. As in curl, the name in lower case takes precedence.
+fn variable(name: &str) -> Option<String> {
+    let value = |name: &str| env::var(name).ok().filter(|value| !value.trim().is_empty());
+    value(&name.to_ascii_lowercase()).or_else(|| value(name))
+}
+
 // === impl WebArgs, Pem ===
 
 impl WebArgs {
     pub(super) fn config(&self) -> WebConfig {
         let mut config = WebConfig::default();
-        config.proxy.clone_from(&self.web_proxy);
+        config.proxy = self.web_proxy.clone().map(with_exceptions);
+        // The variable is often meant for other programs, and most nodes never dial `wss`, so do not warn.
+        config.preferred_proxy = https_proxy().unwrap_or_else(|error| {
+            tracing::debug!(target: "qmesh::run", %error, "HTTPS_PROXY is ignored");
+            None
+        });
         config.authorities = self.web_authority.as_ref().map(|Pem(authorities)| authorities.clone());
         config.certificate = self.web_cert.as_ref().map(|certificate| {
             let key = self.web_key.as_ref().unwrap_or(certificate);

@@ -13,7 +13,8 @@ use crate::{
     tls::{HandshakeSetup, Tls, Verdict},
 };
 
-/// The TLS 1.3 configuration of a port for external clients.
+/// The TLS configuration of a port for external clients. It uses TLS 1.3, and a TCP port of a mesh also accepts
+/// TLS 1.2.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum PortTls {

@@ -11,7 +11,7 @@ use crate::{
     tls::{HandshakeSetup, Tls},
 };
 
-/// Performs a TLS 1.3 server handshake that offers `h2` and `http/1.1` with ALPN. `mesh` verifies the
+/// Performs a TLS 1.3 or 1.2 server handshake that offers `h2` and `http/1.1` with ALPN. `mesh` verifies the
 /// client's certificate, if it presents one. There is no timeout.
 ///
 /// Without a `certificate`, the port presents the certificate in `mesh`. That certificate has an Ed25519 key,

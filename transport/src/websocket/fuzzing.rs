@@ -18,9 +18,12 @@ use super::{
 };
 use crate::sniff::ByteStream;
 
-/// Fuzzes proxy address parsing.
+/// Fuzzes the parsing of a proxy's address and of its exceptions.
 pub fn transport_http_proxy(bytes: &[u8]) {
     let Ok(text) = str::from_utf8(bytes) else { return };
+    let proxy = "proxy:1".parse::<HttpProxy>().expect("the URL is valid").except(text);
+    let applies = ["::1", "10.0.0.1", "fd00::1", "a.example", text].map(|host| proxy.applies_to(host, 443));
+    assert!(!applies[0], "loopback bypasses every proxy");
     let Ok(proxy) = text.parse::<HttpProxy>() else { return };
     assert!(proxy.to_string().parse::<HttpProxy>().is_ok_and(|again| again.to_string() == proxy.to_string()));
 }

@@ -1,6 +1,6 @@
 //! HTTP proxies: parsing their addresses, and tunnelling through them with `CONNECT`.
 
-use std::{fmt, io, str::FromStr};
+use std::{fmt, io, net::IpAddr, str::FromStr};
 
 use bytes::BytesMut;
 use data_encoding::BASE64;
@@ -16,13 +16,16 @@ use crate::{
 const ANSWER_BYTES_MAX: usize = 16 << 10;
 
 /// An HTTP proxy, written `http://host:port` or `http://user:password@host:port`. The user name and password
-/// may be percent-encoded, as in `%40`.
+/// may be percent-encoded, as in `%40`. Loopback addresses and the hosts of [`except`](Self::except) are
+/// reached directly.
 #[derive(Clone, PartialEq, Eq)]
 pub struct HttpProxy {
     host: String,
     port: u16,
     /// The user name and password, separated by a colon.
     user: Option<String>,
+    /// The entries of a `NO_PROXY` list, in lower case.
+    exceptions: Vec<String>,
 }
 
 /// An error from parsing the address of an HTTP proxy.
@@ -33,12 +36,39 @@ pub struct ParseProxyError(&'static str);
 // === impl HttpProxy ===
 
 impl HttpProxy {
+    /// Adds hosts that bypass the proxy, as a list in the format of `NO_PROXY`. Commas or spaces separate the
+    /// entries. An entry is a domain, which includes its subdomains, an IP address, a network such as
+    /// `10.0.0.0/8`, or `*`. A domain or an address may have a port.
+    #[must_use]
+    pub fn except(mut self, list: &str) -> Self {
+        let entries = list.split([',', ' ']).filter(|entry| !entry.is_empty());
+        self.exceptions.extend(entries.map(str::to_ascii_lowercase));
+        self
+    }
+
+    /// Whether connections to this host name or IP address go through the proxy.
+    #[must_use]
+    pub fn applies_to(&self, host: &str, port: u16) -> bool {
+        let host = host.trim_end_matches('.').to_ascii_lowercase();
+        let ip = host.parse().ok().map(|ip: IpAddr| ip.to_canonical());
+        let is_loopback = ip.map_or_else(|| is_in_domain(&host, "localhost"), |ip| ip.is_loopback());
+        let covers = |entry: &String| {
+            let entry = without_port(entry, port);
+            entry == "*" || ip.map_or_else(|| is_in_domain(&host, entry), |ip| is_in_network(ip, entry))
+        };
+        !is_loopback && !self.exceptions.iter().any(covers)
+    }
+
+    pub(crate) fn host_and_port(&self) -> (&str, u16) {
+        (&self.host, self.port)
+    }
+
     pub(super) fn address(&self) -> Address {
         Address::Tcp { host: self.host.clone(), port: self.port }
     }
 
     /// Asks the proxy for a connection to `host` and `port`.
-    pub(super) async fn connect<S: ByteStream>(
+    pub(crate) async fn connect<S: ByteStream>(
         &self,
         mut proxy: S,
         host: &str,
@@ -98,8 +128,33 @@ impl FromStr for HttpProxy {
         let port =
             port.parse().map_err(|_no_number| ParseProxyError("its port is not a number up to 65535"))?;
         let user = user.map(percent_decode).transpose()?;
-        Ok(Self { host: host.to_owned(), port, user })
+        Ok(Self { host: host.to_owned(), port, user, exceptions: Vec::new() })
     }
+}
+
+/// Removes `port` from the end of an entry. An entry with another port then matches no host.
+fn without_port(entry: &str, port: u16) -> &str {
+    // The last group of a bare IPv6 address is not a port.
+    let is_host = |host: &str| host.ends_with(']') || !host.contains(':');
+    let parts = entry.rsplit_once(':').filter(|(host, digits)| is_host(host) && digits.parse() == Ok(port));
+    parts.map_or(entry, |(host, _port)| host)
+}
+
+fn is_in_domain(host: &str, domain: &str) -> bool {
+    let subdomain = host.strip_suffix(domain.trim_start_matches('*').trim_matches('.'));
+    subdomain.is_some_and(|subdomain| subdomain.is_empty() || subdomain.ends_with('.'))
+}
+
+/// Whether `network` is this address, or a network in CIDR notation that contains it.
+fn is_in_network(ip: IpAddr, network: &str) -> bool {
+    let (first, length) = network.split_once('/').map_or((network, None), |(ip, bits)| (ip, Some(bits)));
+    let (difference, bits) = match (ip, first.trim_matches(['[', ']']).parse::<IpAddr>()) {
+        (IpAddr::V4(ip), Ok(IpAddr::V4(first))) => (u128::from(ip.to_bits() ^ first.to_bits()), u32::BITS),
+        (IpAddr::V6(ip), Ok(IpAddr::V6(first))) => (ip.to_bits() ^ first.to_bits(), u128::BITS),
+        _ => return false,
+    };
+    let host_bits = length.map_or(Some(0), |length| bits.checked_sub(length.parse().ok()?));
+    host_bits.is_some_and(|host_bits| difference.checked_shr(host_bits).unwrap_or(0) == 0)
 }
 
 /// Decodes percent-encoded characters, such as `%40`.

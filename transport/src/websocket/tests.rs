@@ -47,6 +47,38 @@ async fn assert_echo(mut one: impl ByteStream, mut other: impl ByteStream) {
     }
 }
 
+#[test]
+fn loopback_and_the_exceptions_bypass_a_proxy() {
+    let exceptions =
+        "Corp.example,.svc *.lan,10.0.0.0/8,192.0.2.7,fd00::/8,[2001:db8::1]:80,a.example:80,::443,x/y";
+    let proxy = "proxy:3128".parse::<HttpProxy>().unwrap().except(exceptions);
+    let loopback = ["localhost", "a.localhost", "127.0.0.2", "::1", "::ffff:127.0.0.1"];
+    let listed =
+        ["corp.example", "A.corp.example.", "a.svc", "a.lan", "10.9.8.7", "192.0.2.7", "fd12::1", "::443"];
+    for host in loopback.into_iter().chain(listed) {
+        assert!(!proxy.applies_to(host, 443), "{host}");
+    }
+    for host in ["xcorp.example", "localhost.example", "11.0.0.1", "192.0.2.8", "2001:db8::1", "a.example"] {
+        assert!(proxy.applies_to(host, 443), "{host}");
+    }
+    assert!(!proxy.applies_to("a.example", 80) && !proxy.applies_to("2001:db8::1", 80));
+    assert!(!proxy.except("*").applies_to("b.example", 443));
+}
+
+#[test]
+fn only_a_preferred_proxy_falls_back_to_a_direct_connection() {
+    let hops = |config: &WebConfig, to: &str| {
+        let routes = web(config).routes(&address(to));
+        routes.iter().map(|route| route.next_hop(&address(to))).collect::<Vec<_>>()
+    };
+    let (remote, plain, local) = ("wss://a.example/", "ws://a.example/", "wss://127.0.0.1/");
+    let mut config = WebConfig { preferred_proxy: "first:1".parse().ok(), ..WebConfig::default() };
+    assert_eq!(hops(&config, remote), ["tcp://first:1", remote].map(address));
+    assert_eq!([hops(&config, plain), hops(&config, local)], [[address(plain)], [address(local)]]);
+    config.proxy = "only:1".parse().ok();
+    assert_eq!([hops(&config, remote), hops(&config, local)], [[address("tcp://only:1")], [address(local)]]);
+}
+
 #[tokio::test]
 async fn bytes_pass_an_http_proxy_outer_tls_and_an_upgrade() {
     let (authority, certificate) = certificate();

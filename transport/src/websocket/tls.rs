@@ -29,6 +29,14 @@ pub(crate) fn client(authorities: Option<&str>, protocol: &[u8]) -> Result<Arc<C
         }
         None => roots.extend(webpki_roots::TLS_SERVER_ROOTS.iter().cloned()),
     }
+    client_with_roots(roots, protocol)
+}
+
+/// Builds a client configuration that requests `protocol`, and trusts `roots`.
+pub(crate) fn client_with_roots(
+    roots: RootCertStore,
+    protocol: &[u8],
+) -> Result<Arc<ClientConfig>, rustls::Error> {
     let mut tls = ClientConfig::builder_with_provider(Arc::new(default_provider()))
         // Allow TLS 1.2 as well, because some web proxies do not support TLS 1.3.
         .with_protocol_versions(&[&TLS13, &TLS12])?
