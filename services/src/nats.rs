@@ -26,6 +26,7 @@ use std::{
 };
 
 use futures_util::StreamExt as _;
+use heck::ToSnakeCase as _;
 use qmesh::{Caller, Decision, NodeRef, Rules, outside::PortCertificate};
 use qmesh_ingress::accept;
 use tokio::net::TcpListener;
@@ -131,17 +132,20 @@ impl Shared {
     /// Checks a request against the rules of the listener and of its node. The service's node may have no rules.
     fn check_rules(&self, caller: &Caller, service: &str, method: &str) -> Result<(), String> {
         let allows = |rules: &Rules| rules.decide(caller, service, method) == Decision::Allow;
+        // Spell the call as a rule does, so that an operator can copy it.
+        let call = || format!("{service}/{}", method.to_snake_case());
         if !self.settings.rules.as_ref().is_none_or(allows) {
-            return Err(format!("no rule of the NATS listener lets {caller} call {service}/{method}"));
+            return Err(format!("no rule of the NATS listener lets {caller} call {}", call()));
         }
         if self.node.decide(caller, service, method) != Decision::Allow {
-            return Err(format!("the rules of {} do not let {caller} call this method", self.node.name()));
+            return Err(format!("the rules of {} do not let {caller} call {}", self.node.name(), call()));
         }
         Ok(())
     }
 }
 
 async fn serve(listener: TcpListener, shared: Arc<Shared>) {
+    let _following = shared.settings.callers.follow(&shared.node);
     let accepted = accept::tcp(listener, |error| {
         tracing::debug!(target: "qmesh::nats", %error, "no connection was accepted");
     });

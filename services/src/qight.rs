@@ -73,6 +73,7 @@ impl QightListener {
 }
 
 async fn serve(port: QuicPort, relay: Arc<Relay>) {
+    let _following = relay.follow_callers();
     let incoming_connections =
         stream::unfold(port, |port| async move { port.accept().await.map(|incoming| (incoming, port)) });
     let clients = incoming_connections.map(move |incoming| Arc::clone(&relay).serve(incoming));

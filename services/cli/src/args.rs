@@ -98,6 +98,8 @@ pub(crate) enum Command {
     Config(commands::config::Args),
     /// Join this host to a mesh, using a token from `qmesh ca invite`.
     Join(commands::join::Args),
+    /// Print the caller name of a JWT's subject, for use in rules.
+    Subject(commands::subject::Args),
     /// Run a failover demo: kill one node under load, make another fail, and lose no calls.
     Demo(demo::Args),
     /// Generate a shell completion script.
@@ -196,6 +198,7 @@ impl Command {
             | Self::Ca(_)
             | Self::Config(_)
             | Self::Join(_)
+            | Self::Subject(_)
             | Self::Completions(_)
             | Self::Man(_) => None,
         }

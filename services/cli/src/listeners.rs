@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, path::PathBuf};
 
-use qmesh::{Node, outside::PortCertificate};
+use qmesh::{Node, Rules, outside::PortCertificate};
 use qmesh_gateway::__cli::{GatewayArgs, parse_address, parse_rules};
 use qmesh_services::{Port, nats::NatsListener, outside::Callers, topics::Topics};
 use serde_json::json;
@@ -48,19 +48,26 @@ impl ListenerArgs {
     /// command opens a port of its own, besides the NATS port.
     ///
     /// # Errors
-    /// A file cannot be read, or no client could authenticate at a port.
+    /// A file or a rule is invalid, or no client could authenticate at a port.
     pub(crate) fn callers(&self, has_port: bool) -> Result<Callers, Problem> {
+        // Report an invalid rule now, before the node starts and joins the mesh.
+        self.nats_rules()?;
         let callers = self.gateway.callers.read().map_err(|error| Problem::from(&error))?;
         // True if no other authentication is configured, so that clients need a mesh certificate.
         let needs_certificates = self.gateway.callers.need_certificates();
         if needs_certificates && self.nats.is_some() && self.nats_cert.is_none() {
-            let hint = "name its clients: --tokens FILE or --jwt-keys FILE\nor allow anonymous clients: --without-proof anonymous";
+            let hint = "name its clients: --tokens FILE or --jwt-issuer URL\nor allow anonymous clients: --without-proof anonymous";
             return Err(Problem::usage("no client could authenticate at the NATS port").hint(hint));
         }
         if needs_certificates && (has_port || self.nats.is_some()) {
             tracing::warn!(target: "qmesh::cli", "only clients with a mesh certificate are accepted; see --without-proof");
         }
         Ok(callers)
+    }
+
+    fn nats_rules(&self) -> Result<Option<Rules>, Problem> {
+        let rules = (!self.nats_allow.is_empty()).then(|| parse_rules("--nats-allow", &self.nats_allow));
+        rules.transpose().map_err(|error| Problem::from(&error))
     }
 
     /// Opens the NATS port, if requested.
@@ -75,9 +82,8 @@ impl ListenerArgs {
     ) -> Result<Option<OpenPort>, Problem> {
         let Some(address) = self.nats else { return Ok(None) };
         let mut listener = NatsListener::new(callers);
-        if !self.nats_allow.is_empty() {
-            let rules = parse_rules("--nats-allow", &self.nats_allow);
-            listener = listener.authorize_by(rules.map_err(|error| Problem::from(&error))?);
+        if let Some(rules) = self.nats_rules()? {
+            listener = listener.authorize_by(rules);
         }
         if let (Some(chain), Some(key)) = (&self.nats_cert, &self.nats_key) {
             let certificate = PortCertificate::from_files(chain, key);

@@ -136,6 +136,7 @@ async fn dispatch(args: Args, process: Process) -> anyhow::Result<ExitCode> {
             Box::pin(signals::run_until_interrupted(commands::join::run(join, output))).await
         }
         Command::Demo(demo) => Box::pin(demo::run(demo, telemetry, output)).await,
+        Command::Subject(subject) => commands::subject::run(&subject, output),
         Command::Completions(completions) => commands::completions::run(&completions, &Args::command()),
         Command::Man(man) => commands::man::run(&man, Args::command()),
         Command::DemoWorker(worker) => Box::pin(demo::work(worker, telemetry)).await,

@@ -1,20 +1,24 @@
-//! Command-line flags for the gateway, and for authenticating external clients at any listener.
+//! Command-line flags for the gateway.
+
+pub(crate) mod callers;
 
 use std::{
     fmt::Display,
     net::{Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use qmesh::{
-    __cli::parse::{encoding, paths},
+    __cli::parse::{durations, encoding, paths},
     Node, NodeRef, ProgramError, RuleError, Rules,
 };
-use qmesh_ingress::Callers;
 use qmesh_qtalk::Address;
 use qmesh_schema::Lock;
 
+use self::callers::CallerArgs;
 use crate::{
+    dispatch::limits::Limits,
     gateway::Gateway,
     port::{PortAddress, Ports},
     protocols::qtalk::ListenAddress,
@@ -51,6 +55,10 @@ pub struct GatewayArgs {
     /// Accept plaintext requests for this host name, for a proxy on this host. May be repeated.
     #[arg(long, env = "QMESH_GATEWAY_HOST", value_name = "HOST", value_delimiter = ',')]
     gateway_host: Vec<String>,
+    /// How long an HTTP connection stays open between requests (default: 620s). It must exceed the idle timeout
+    /// of a load balancer in front.
+    #[arg(long, env = "QMESH_GATEWAY_IDLE", value_name = "DURATION", value_parser = durations::parse_nonzero_seconds)]
+    gateway_idle: Option<Duration>,
     /// The file of Protobuf field numbers (default: contracts.lock, if it exists).
     #[arg(long, env = "QMESH_GATEWAY_CONTRACTS", value_name = "FILE", value_parser = paths::parser())]
     gateway_contracts: Option<PathBuf>,
@@ -71,27 +79,6 @@ pub struct GatewayArgs {
     /// Authentication flags.
     #[command(flatten)]
     pub callers: CallerArgs,
-}
-
-/// Command-line flags for authenticating external clients.
-#[derive(Clone, Debug, clap::Args)]
-#[command(next_help_heading = "Callers from outside of the mesh")]
-pub struct CallerArgs {
-    /// A file of bearer tokens. Each line has a name and a token; its bearer is client/NAME.
-    #[arg(long, value_name = "FILE", value_parser = paths::parser())]
-    tokens: Option<PathBuf>,
-    /// A file with a key set (JWKS). The bearer of a JWT that one of its keys has signed is client/SUB.
-    #[arg(long, value_name = "FILE", requires_all = ["jwt_issuer", "jwt_audience"], value_parser = paths::parser())]
-    jwt_keys: Option<PathBuf>,
-    /// The required issuer of a JWT.
-    #[arg(long, value_name = "ISSUER", requires = "jwt_keys")]
-    jwt_issuer: Option<String>,
-    /// The required audience of a JWT.
-    #[arg(long, value_name = "AUDIENCE", requires = "jwt_keys")]
-    jwt_audience: Option<String>,
-    /// Admit clients that have neither a mesh certificate nor a token as client/NAME, for example anonymous.
-    #[arg(long, value_name = "NAME")]
-    without_proof: Option<String>,
 }
 
 /// Parses `PORT` (on 127.0.0.1) or `IP:PORT`.
@@ -139,7 +126,8 @@ impl GatewayArgs {
             return self.reject_flags_without_port().map(|()| None);
         }
         self.check_qtalk(trusts_loopback)?;
-        let mut gateway = Gateway::new(self.callers.read()?).contracts(self.read_lock_file()?);
+        let limits = Limits { keep_alive_time: self.gateway_idle, ..Limits::default() };
+        let mut gateway = Gateway::new(self.callers.read()?).contracts(self.read_lock_file()?).limits(limits);
         if !self.gateway_allow.is_empty() {
             gateway = gateway.authorize_by(parse_rules("--gateway-allow", &self.gateway_allow)?);
         } else if !trusts_loopback && !node.has_rules() && self.qtalk_publish.is_empty() {
@@ -211,6 +199,7 @@ impl GatewayArgs {
             ("cert", self.gateway_cert.is_some()),
             ("origin", !self.gateway_origin.is_empty()),
             ("host", !self.gateway_host.is_empty()),
+            ("idle", self.gateway_idle.is_some()),
             ("contracts", self.gateway_contracts.is_some()),
         ];
         given.iter().find(|(_, is_given)| *is_given).map_or(Ok(()), |(flag, _)| {
@@ -250,32 +239,4 @@ fn parse_gopherpipe(text: &str) -> Result<PortAddress, String> {
     let (socket, peer_name) =
         text.split_once("?as=").map_or((text, None), |(socket, name)| (socket, Some(name)));
     Ok(PortAddress::GopherPipe { socket: parse_address(socket)?, peer_name: peer_name.map(str::to_owned) })
-}
-
-impl CallerArgs {
-    /// Loads the token and key files.
-    ///
-    /// # Errors
-    /// A file or a name is invalid.
-    pub fn read(&self) -> Result<Callers, ProgramError> {
-        let mut callers = Callers::new();
-        if let Some(path) = &self.tokens {
-            callers = callers.tokens(&read(path)?).map_err(|why| file_error(path, why))?;
-        }
-        if let (Some(path), Some(issuer), Some(audience)) =
-            (&self.jwt_keys, &self.jwt_issuer, &self.jwt_audience)
-        {
-            callers = callers.jwt(&read(path)?, issuer, audience).map_err(|why| file_error(path, why))?;
-        }
-        match &self.without_proof {
-            Some(name) => callers.without_proof(name).map_err(|why| ProgramError::usage(why.to_string())),
-            None => Ok(callers),
-        }
-    }
-
-    /// Returns whether a mesh certificate is the only way to authenticate.
-    #[must_use]
-    pub const fn need_certificates(&self) -> bool {
-        self.tokens.is_none() && self.jwt_keys.is_none() && self.without_proof.is_none()
-    }
 }

@@ -181,6 +181,7 @@ impl Gateway {
         }
         Ok(Arc::new(Shared {
             catalog: Catalog::new(node.clone(), self.lock),
+            _following: self.callers.follow(&node),
             node,
             callers: self.callers,
             access: self.access,

@@ -37,7 +37,7 @@ mod run;
 
 pub mod import;
 
-pub use qmesh_ingress::Callers;
+pub use qmesh_ingress::{Callers, JwtIssuer};
 pub use qmesh_schema::Lock;
 
 pub use crate::{
@@ -53,5 +53,5 @@ pub use run::{run, run_with};
 #[cfg(feature = "run")]
 #[doc(hidden)]
 pub mod __cli {
-    pub use crate::args::{CallerArgs, GatewayArgs, parse_address, parse_rules};
+    pub use crate::args::{GatewayArgs, callers::CallerArgs, parse_address, parse_rules};
 }

@@ -1,44 +1,68 @@
 //! Authenticates external clients by certificate, bearer token or JWT.
+//!
+//! - `names`, `tokens`, `keys`, `claims`: the formats and their checks, without I/O
+//! - `fetch`, `origin`, `source`: reloading tokens and keys from files and URLs
+//! - `validity`: the check that a listener repeats while a caller is connected
+
+mod claims;
+mod error;
+mod fetch;
+#[cfg(any(test, feature = "__fuzzing"))]
+pub(crate) mod fuzzing;
+mod issuer;
+mod keys;
+mod names;
+mod origin;
+mod rejection;
+mod source;
+mod tokens;
+mod validity;
 
 use std::{
-    collections::BTreeMap,
-    fmt,
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    fmt, io,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::SystemTime,
 };
 
-use aws_lc_rs::digest::{SHA256, digest};
-use jsonwebtoken::{DecodingKey, Validation, jwk::JwkSet};
-use qmesh::{Caller, NodeRef, PeerIdentity, identity::CertificateRefused};
-use serde::Deserialize;
+use qmesh::{Caller, NodeRef, PeerIdentity};
+use tokio_util::task::AbortOnDropHandle;
 
-/// The name reserved for unauthenticated callers. No token can have it.
-const ANONYMOUS: &str = "anonymous";
-/// The shortest token in bytes.
-const TOKEN_BYTES_MIN: usize = 16;
+use self::{
+    claims::{Expected, Unverified},
+    keys::KeySet,
+    origin::{Reader, TextFile},
+    rejection::{Rejection, RejectionLog},
+    source::{Content as _, Source, Stale},
+    tokens::Tokens,
+    validity::{Credential, Fingerprint, fingerprint},
+};
+pub use self::{
+    error::{CallersError, Unnamed},
+    issuer::JwtIssuer,
+    validity::{Lapsed, Validity, check_proof},
+};
 
 /// The authentication settings of a listener, which map each client to a caller name. A mesh certificate
 /// always authenticates its owner. By default, all other clients are rejected.
+///
+/// Clones share their token file and key set.
 #[derive(Clone, Default)]
 #[must_use]
 pub struct Callers {
-    /// Keyed by the token's digest, so that lookup timing reveals nothing about tokens.
-    tokens: BTreeMap<Vec<u8>, Caller>,
+    tokens: Tokens,
+    token_file: Option<Arc<Source<Tokens>>>,
     jwt: Option<Jwt>,
     /// The name given to clients without credentials, if they are admitted.
     without_proof: Option<Caller>,
+    reader: Option<Reader>,
+    rejections: Arc<RejectionLog>,
 }
 
 #[derive(Clone)]
 struct Jwt {
-    keys: Vec<DecodingKey>,
-    issuer: String,
-    audience: String,
-}
-
-#[derive(Deserialize)]
-struct Claims {
-    sub: String,
-    exp: f64,
+    expected: Expected,
+    keys: Arc<Source<KeySet>>,
 }
 
 /// An authenticated caller.
@@ -50,43 +74,15 @@ pub struct Named {
     pub caller: Caller,
     /// When the caller's token or certificate expires.
     pub until: Option<SystemTime>,
+    credential: Option<Credential>,
 }
 
-/// An authentication failure. The message never contains any part of a token.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-#[doc(alias = "Unauthenticated")]
-pub enum Unnamed {
-    /// The client has neither a certificate nor a token, and anonymous clients are not allowed.
-    #[error("a certificate of the mesh or a token is needed")]
-    NoProof,
-    /// The token is unknown, expired, or for another audience.
-    #[error("the token is unknown, expired or for another audience, or its subject is not a valid name")]
-    WrongToken,
+/// Reloads the token file and the key set until it is dropped. See [`Callers::follow`].
+#[derive(Debug)]
+#[must_use = "tokens and keys are no longer reloaded when this is dropped"]
+pub struct Following {
+    _tasks: Vec<AbortOnDropHandle<()>>,
 }
-
-/// The reason why a caller's credentials are no longer valid.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum Lapsed {
-    /// The token has expired.
-    #[error("the token has expired")]
-    TokenExpired,
-    /// The certificate comes from a CA that the node no longer trusts.
-    #[error("the authority of the certificate is no longer trusted")]
-    Untrusted,
-    /// The certificate has expired.
-    #[error("the certificate has expired")]
-    CertificateExpired,
-    /// The node has received a revocation of the certificate.
-    #[error("the certificate is revoked")]
-    Revoked,
-}
-
-/// An invalid [`Callers`] setting. The message never contains any part of a token.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct CallersError(String);
 
 impl Callers {
     /// Creates settings that accept only mesh certificates.
@@ -100,55 +96,37 @@ impl Callers {
     /// # Errors
     /// A line is malformed, two names have the same token, or there is no token.
     pub fn tokens(mut self, text: &str) -> Result<Self, CallersError> {
-        let (text, tokens_before) =
-            (text.trim_start_matches('\u{feff}').replace("\r\n", "\n"), self.tokens.len());
-        let lines = text.split(['\n', '\r']).map(str::trim).zip(1..);
-        for (line, number) in lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#')) {
-            let line_error = |why: &str| CallersError(format!("line {number}: {why}"));
-            let [name, token] = line.split_whitespace().collect::<Vec<_>>()[..] else {
-                return Err(line_error("write a name, a space and a token"));
-            };
-            let caller =
-                authenticated_caller(name.strip_prefix("client/").unwrap_or(name)).ok_or_else(|| {
-                    line_error("a name has 1 to 63 of a-z, 0-9, `-`, `_` and `.`, and is not `anonymous`")
-                })?;
-            if token.len() < TOKEN_BYTES_MIN {
-                return Err(line_error(
-                    "a token must have at least 16 characters; generate one with `openssl rand -hex 16`",
-                ));
-            }
-            if token.starts_with(['"', '\'']) {
-                return Err(line_error("write the token without quotes"));
-            }
-            if self.tokens.insert(hash(token), caller).is_some() {
-                return Err(line_error("an earlier line has the same token"));
-            }
-        }
-        if self.tokens.len() == tokens_before {
-            return Err(CallersError(
-                "there is no token; write a name, a space and a token on each line".to_owned(),
-            ));
-        }
+        if self.tokens.add(text)? == 0 { Err(CallersError(Tokens::EMPTY.to_owned())) } else { Ok(self) }
+    }
+
+    /// Like [`tokens`](Self::tokens), but reads a file, and replaces any earlier file. Changes apply within
+    /// two seconds, and removing a token closes its streams and sessions. While the file is missing or
+    /// invalid, its last valid content stays in use.
+    ///
+    /// # Errors
+    /// The file cannot be read, or as [`tokens`](Self::tokens).
+    pub fn token_file(mut self, path: impl Into<PathBuf>) -> Result<Self, CallersError> {
+        self.token_file = Some(Arc::new(Source::file(TextFile { path: path.into(), reader: self.reader })?));
         Ok(self)
     }
 
-    /// Accepts JSON Web Tokens from this issuer and for this audience, signed by a key in this set (JWKS). A
-    /// token must have `exp`, and authenticates its bearer as `client/SUB`.
+    /// Like [`jwt_issuer`](Self::jwt_issuer), with the text of a key set (JWKS) that never changes.
     ///
     /// # Errors
     /// The set cannot be read, or has no key that can check a signature.
     pub fn jwt(mut self, key_set: &str, issuer: &str, audience: &str) -> Result<Self, CallersError> {
-        let set: JwkSet = serde_json::from_str(key_set.trim_start_matches('\u{feff}')).map_err(|error| {
-            CallersError(format!(
-                "line {} is invalid; expected a key set such as {{\"keys\":[…]}}",
-                error.line()
-            ))
-        })?;
-        let keys: Vec<_> = set.keys.iter().filter_map(|key| DecodingKey::from_jwk(key).ok()).collect();
-        if keys.is_empty() {
-            return Err(CallersError("the key set has no key that can check a signature".to_owned()));
-        }
-        self.jwt = Some(Jwt { keys, issuer: issuer.to_owned(), audience: audience.to_owned() });
+        let keys = Arc::new(Source::fixed(key_set)?);
+        self.jwt = Some(Jwt { expected: JwtIssuer::new(issuer, audience).expected, keys });
+        Ok(self)
+    }
+
+    /// Accepts the JSON Web Tokens of this issuer, and replaces any earlier issuer. A token must have `exp`,
+    /// and authenticates its bearer as the [caller of its subject](JwtIssuer::caller_of).
+    ///
+    /// # Errors
+    /// A URL, the key file or the CA certificates are invalid. An unreachable issuer is not an error.
+    pub fn jwt_issuer(mut self, issuer: JwtIssuer) -> Result<Self, CallersError> {
+        self.jwt = Some(Jwt { keys: Arc::new(issuer.open_keys(self.reader)?), expected: issuer.expected });
         Ok(self)
     }
 
@@ -165,20 +143,57 @@ impl Callers {
         Ok(self)
     }
 
+    /// Reads the files of later calls with this function. The CLI also accepts UTF-16. Not a stable API.
+    #[doc(hidden)]
+    pub fn read_files_with(mut self, reader: fn(&Path) -> io::Result<String>) -> Self {
+        self.reader = Some(reader);
+        self
+    }
+
+    /// Starts reloading the token file and the key set on `node`. A listener keeps the result while its port
+    /// is open. Listeners that share these settings also share the work.
+    ///
+    /// # Panics
+    /// As [`NodeRef::spawn`].
+    pub fn follow(&self, node: &NodeRef) -> Following {
+        let tokens = self.token_file.clone().map(|tokens| node.spawn(tokens.follow(node.clone())));
+        let keys = self.jwt.as_ref().map(|jwt| node.spawn(Arc::clone(&jwt.keys).follow(node.clone())));
+        Following { _tasks: tokens.into_iter().chain(keys).map(AbortOnDropHandle::new).collect() }
+    }
+
     /// Authenticates a client by its verified certificate, or else by its token, or else as anonymous if that
-    /// is allowed.
+    /// is allowed. If a JWT's key is unknown, waits a few seconds for [`follow`](Self::follow) to reload the
+    /// key set. Logs the check that a token failed, at a limited rate.
+    ///
+    /// # Errors
+    /// Authentication failed. An invalid token does not fall back to anonymous access.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn authenticate(
+        &self,
+        certificate: Option<&PeerIdentity>,
+        token: Option<&str>,
+    ) -> Result<Named, Unnamed> {
+        let (None, Some(token)) = (certificate, token) else { return self.name(certificate, token) };
+        let named = match (self.bearer_of(token), &self.jwt) {
+            (Err(unknown @ Rejection::UnknownKey(_)), Some(jwt)) => {
+                Box::pin(jwt.name_after_load(token, unknown)).await
+            }
+            (named, _) => named,
+        };
+        Ok(named.inspect_err(|rejection| self.rejections.report(rejection))?)
+    }
+
+    /// Like [`authenticate`](Self::authenticate), but uses only the keys that are loaded, and logs nothing.
     ///
     /// # Errors
     /// Authentication failed. An invalid token does not fall back to anonymous access.
     pub fn name(&self, certificate: Option<&PeerIdentity>, token: Option<&str>) -> Result<Named, Unnamed> {
-        let without_expiry = |caller: &Caller| Named { caller: caller.clone(), until: None };
         match (certificate, token) {
-            (Some(peer), _) => Ok(Named { caller: peer.clone().into(), until: peer.valid_until() }),
-            (None, Some(token)) => {
-                let known = self.tokens.get(&hash(token)).map(without_expiry);
-                known.or_else(|| self.jwt.as_ref()?.name(token)).ok_or(Unnamed::WrongToken)
-            }
-            (None, None) => self.without_proof.as_ref().map(without_expiry).ok_or(Unnamed::NoProof),
+            (Some(peer), _) => Ok(Named { until: peer.valid_until(), ..Named::lasting(peer.clone().into()) }),
+            (None, Some(token)) => Ok(self.bearer_of(token)?),
+            (None, None) => self.without_proof.clone().map(Named::lasting).ok_or(Unnamed::NoProof),
         }
     }
 
@@ -186,64 +201,70 @@ impl Callers {
     /// if tokens or JWTs are configured.
     #[must_use]
     pub fn asks_for_proof(&self) -> bool {
-        self.without_proof.is_none() || !self.tokens.is_empty() || self.jwt.is_some()
+        self.without_proof.is_none()
+            || self.tokens.len() > 0
+            || self.token_file.is_some()
+            || self.jwt.is_some()
+    }
+
+    fn bearer_of(&self, token: &str) -> Result<Named, Rejection> {
+        let fingerprint = fingerprint(token.as_bytes());
+        if let Some(caller) = self.tokens.caller(&fingerprint) {
+            return Ok(Named::lasting(caller));
+        }
+        if let Some(file) = &self.token_file
+            && let Some(caller) = file.current().caller(&fingerprint)
+        {
+            let credential = Some(Credential { set: Arc::<Source<Tokens>>::clone(file), fingerprint });
+            return Ok(Named { caller, until: None, credential });
+        }
+        self.jwt.as_ref().ok_or(Rejection::Unknown)?.name(token)
     }
 }
-
-impl Jwt {
-    fn name(&self, token: &str) -> Option<Named> {
-        let claims = self.keys.iter().find_map(|key| {
-            let mut validation = Validation::new_for_family(key.family());
-            validation.set_issuer(&[&self.issuer]);
-            validation.set_audience(&[&self.audience]);
-            validation.set_required_spec_claims(&["exp", "iss", "aud", "sub"]);
-            (validation.validate_nbf, validation.leeway) = (true, 0);
-            jsonwebtoken::decode::<Claims>(token, key, &validation).ok()
-        });
-        let Claims { sub, exp } = claims?.claims;
-        let until = Duration::try_from_secs_f64(exp).ok().and_then(|since| UNIX_EPOCH.checked_add(since));
-        // Reject the subjects `cli` and `console`, which are reserved for operators. An issuer may let its
-        // users choose their own subjects.
-        Some(Named {
-            caller: authenticated_caller(&sub).filter(|_| sub != "cli" && sub != "console")?,
-            until,
-        })
-    }
-}
-
-/// Checks that a caller's credentials are still valid. They expire at [`until`](Named::until), by the clock
-/// of `node`. A listener repeats this check while the caller is connected.
-///
-/// # Errors
-/// The credentials have expired or are revoked.
-pub fn check_proof(node: &NodeRef, caller: &Caller, until: Option<SystemTime>) -> Result<(), Lapsed> {
-    let has_expired = until.is_some_and(|until| until <= node.now());
-    match caller.identity() {
-        None if has_expired => Err(Lapsed::TokenExpired),
-        Some(_) if has_expired => Err(Lapsed::CertificateExpired),
-        Some(peer) => node.credentials().check_peer(peer, node.now()).map_err(|refused| match refused {
-            CertificateRefused::Revoked => Lapsed::Revoked,
-            CertificateRefused::Expired { .. } => Lapsed::CertificateExpired,
-            _ => Lapsed::Untrusted,
-        }),
-        None => Ok(()),
-    }
-}
-
-/// The external caller `client/NAME`. Returns `None` if `name` is invalid or is `anonymous`.
-fn authenticated_caller(name: &str) -> Option<Caller> {
-    Caller::outside(name).filter(|_| name != ANONYMOUS)
-}
-
-fn hash(token: &str) -> Vec<u8> {
-    digest(&SHA256, token.as_bytes()).as_ref().to_vec()
-}
-
-// === impl Callers ===
 
 impl fmt::Debug for Callers {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Callers").field("without_proof", &self.without_proof).finish_non_exhaustive()
+    }
+}
+
+// === impl Jwt ===
+
+impl Jwt {
+    fn name(&self, token: &str) -> Result<Named, Rejection> {
+        let token = self.expected.check(token, SystemTime::now())?;
+        let key = self.keys.current().verify(&token.signed)?;
+        Ok(self.signed_by(key, token))
+    }
+
+    /// Checks a token again with the next key set. Returns `unknown` if that set lacks the key too.
+    async fn name_after_load(&self, token: &str, unknown: Rejection) -> Result<Named, Rejection> {
+        let token = self.expected.check(token, SystemTime::now())?;
+        let verify = |keys: &KeySet| {
+            Some(keys.verify(&token.signed)).filter(|result| !matches!(result, Err(Rejection::UnknownKey(_))))
+        };
+        let verified = self.keys.find_after_load(verify).await.map_err(|Stale| Rejection::KeysUnavailable)?;
+        Ok(self.signed_by(verified.ok_or(unknown)??, token))
+    }
+
+    fn signed_by(&self, key: Fingerprint, token: Unverified<'_>) -> Named {
+        let credential = Credential { set: Arc::<Source<KeySet>>::clone(&self.keys), fingerprint: key };
+        Named { caller: token.caller, until: token.until, credential: Some(credential) }
+    }
+}
+
+// === impl Named ===
+
+impl Named {
+    /// A caller whose credentials neither expire nor can be withdrawn.
+    const fn lasting(caller: Caller) -> Self {
+        Self { caller, until: None, credential: None }
+    }
+
+    /// Returns the conditions under which the caller stays authenticated.
+    #[must_use]
+    pub fn validity(&self) -> Validity {
+        Validity { until: self.until, credential: self.credential.clone() }
     }
 }
 

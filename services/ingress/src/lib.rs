@@ -19,8 +19,13 @@
 
 pub mod accept;
 mod callers;
+#[cfg(any(test, feature = "__fuzzing"))]
+#[doc(hidden)]
+pub mod fuzzing;
 mod shares;
 
-pub use callers::{Callers, CallersError, Lapsed, Named, Unnamed, check_proof};
+pub use callers::{
+    Callers, CallersError, Following, JwtIssuer, Lapsed, Named, Unnamed, Validity, check_proof,
+};
 #[doc(hidden)]
 pub use shares::{Share, Shares};

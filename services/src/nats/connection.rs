@@ -28,7 +28,7 @@ use crate::{
         output::{Output, SubscriptionSink},
         request::{NO_RESPONDERS, Reply, Request},
     },
-    outside::{Lapsed, Named, Share, check_proof},
+    outside::{Lapsed, Named, Share, Unnamed},
     topics::{
         self, CONFIRMATION_MAX, PAYLOAD_BYTES_MAX, Parts, Subscribe, Subscription, check_topic, matches,
     },
@@ -252,13 +252,13 @@ impl Client {
         self.authenticated.as_ref().map(decide) == Some(Decision::Allow)
     }
 
-    /// Checks that the client's credentials have not expired or been revoked.
+    /// Checks that the client's credentials have not expired, or been revoked or withdrawn.
     fn check_proof(&self) -> Result<(), Violation> {
         // A certificate authenticates the client from the handshake on, even if it never sends a command.
         let by_certificate =
             || self.shared.settings.callers.name(Some(self.certificate.as_ref()?), None).ok();
         let Some(authenticated) = self.authenticated.clone().or_else(by_certificate) else { return Ok(()) };
-        check_proof(&self.shared.node, &authenticated.caller, authenticated.until).map_err(|why| match why {
+        authenticated.validity().check(&self.shared.node, &authenticated.caller).map_err(|why| match why {
             Lapsed::TokenExpired | Lapsed::CertificateExpired => Violation::Expired,
             _ => Violation::Unauthorized,
         })
@@ -266,7 +266,7 @@ impl Client {
 
     async fn handle(&mut self, command: Command<'_>) -> Result<(), Violation> {
         if self.authenticated.is_none() {
-            self.authenticate(command)?;
+            Box::pin(self.authenticate(command)).await?;
         }
         // Wait for other nodes to confirm earlier subscriptions only before a command that could depend on
         // them.
@@ -311,7 +311,7 @@ impl Client {
     }
 
     /// Authenticates the client on its first command.
-    fn authenticate(&mut self, first: Command<'_>) -> Result<(), Violation> {
+    async fn authenticate(&mut self, first: Command<'_>) -> Result<(), Violation> {
         if let Command::Connect(options) = first {
             self.options = serde_json::from_str(options).map_err(|_no_json| Violation::Malformed)?;
         }
@@ -321,14 +321,14 @@ impl Client {
             .take()
             .or_else(|| self.options.pass.take())
             .filter(|token| !token.is_empty());
-        let authenticated = self.shared.settings.callers.name(self.certificate.as_ref(), token.as_deref());
-        let authenticated = authenticated
-            .inspect_err(|why| tracing::info!(target: "qmesh::nats", %why, "a client is refused"));
-        let name = self
-            .authenticated
-            .insert(authenticated.map_err(|_auth_error| Violation::Unauthorized)?)
-            .caller
-            .to_string();
+        let authenticated =
+            self.shared.settings.callers.authenticate(self.certificate.as_ref(), token.as_deref()).await;
+        let authenticated = authenticated.map_err(|why| match why {
+            // Clients stop reconnecting after repeated authorization errors, but not after a timeout.
+            Unnamed::KeysUnavailable => Violation::AuthenticationTimeout,
+            _ => Violation::Unauthorized,
+        })?;
+        let name = self.authenticated.insert(authenticated).caller.to_string();
         self.share = None;
         self.share = Some(self.shared.clients.take(&name, 1).ok_or(Violation::TooManyConnections)?);
         self.origin |= xxh3_64(name.as_bytes()) << 32;

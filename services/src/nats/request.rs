@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use heck::ToSnakeCase as _;
 use qmesh::{
     CallError, Caller, Failure, Json, NodeRef, Outcome, Reason, ServiceError,
     trace::{self, TraceParent},
@@ -45,9 +46,11 @@ impl Request {
         let header = |wanted| {
             parts.fields().filter(move |(name, _)| name.eq_ignore_ascii_case(wanted)).map(|(_, value)| value)
         };
+        // The node calls `say` for `Say`. The rules must see that name, or a capital would evade a denial.
+        let is_capitalized = method.starts_with(|first: char| first.is_ascii_uppercase());
         Some(Self {
             service: service.to_owned(),
-            method: method.to_owned(),
+            method: if is_capitalized { method.to_snake_case() } else { method.to_owned() },
             arguments,
             reply_to: parts.reply_to.to_owned(),
             parent: TraceParent::from(header("traceparent").next()).tracestate(header("tracestate")),

@@ -12,11 +12,11 @@ use qmesh::{
     Caller, Decision, NodeRef,
     outside::{QuicArrival, QuicStream, QuicVisitor},
 };
-use tokio::time::timeout;
+use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
 use crate::{
     mailbox::{Acting, Delivery, Mailboxes, PAYLOAD_BYTES_MAX, Receive, SERVICE},
-    outside::check_proof,
+    outside::{Following, Named},
     pattern::any_matches,
     qight::{
         QightListener,
@@ -26,6 +26,8 @@ use crate::{
 
 /// Timeout for the handshake and for authentication. After it, the client is disconnected.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
+/// How often a client's credentials are rechecked.
+const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Timeout for a command, including its reply. After it, the stream is closed.
 const COMMAND_MAX: Duration = Duration::from_secs(60);
 /// Maximum commands read concurrently per client. The rest wait.
@@ -43,16 +45,20 @@ pub(super) struct Relay {
     mailboxes: Mailboxes,
 }
 
-/// A connection, and the token of its `HELLO`.
+/// A connection, and the caller that the token of its `HELLO` authenticates.
 struct Client {
     /// The QUIC connection of the external client, after its handshake.
     connection: QuicVisitor,
-    token: Mutex<Option<String>>,
+    bearer: Mutex<Option<Named>>,
 }
 
 impl Relay {
     pub(super) fn new(settings: QightListener, node: NodeRef) -> Self {
         Self { settings, mailboxes: Mailboxes::new(node.clone()), node }
+    }
+
+    pub(super) fn follow_callers(&self) -> Following {
+        self.settings.callers.follow(&self.node)
     }
 
     /// Serves a connection until it closes, and then finishes its pending commands.
@@ -62,15 +68,18 @@ impl Relay {
             failed => return tracing::debug!(target: "qmesh::qight", ?failed, "a handshake has failed"),
         };
         let (client, mut commands) =
-            (Client { connection, token: Mutex::default() }, FuturesUnordered::new());
-        let mut auth_deadline = std::pin::pin!(tokio::time::sleep(HANDSHAKE_MAX));
+            (Client { connection, bearer: Mutex::default() }, FuturesUnordered::new());
+        let mut checks = interval_at(Instant::now() + HANDSHAKE_MAX, CHECK_EVERY);
+        checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 biased;
                 Some(finished) = commands.next() => if let Ok(Err(error)) = finished {
                     tracing::debug!(target: "qmesh::qight", %error, "a command has failed");
                 },
-                () = &mut auth_deadline, if self.caller(&client).is_err() => return,
+                _ = checks.tick() => if self.caller(&client).is_err() {
+                    return;
+                },
                 stream = client.connection.accept(), if commands.len() < COMMANDS_MAX => match stream {
                     Some(stream) => {
                         commands.push(timeout(COMMAND_MAX, Box::pin(self.handle_command(&client, stream))));
@@ -84,13 +93,13 @@ impl Relay {
         commands.count().await;
     }
 
-    /// Authenticates the client, and checks that its credentials have not expired or been revoked.
+    /// Authenticates the client, and checks that its credentials are still valid.
     fn caller(&self, client: &Client) -> Result<Caller, String> {
-        let authenticated =
-            self.settings.callers.name(client.connection.peer(), client.token.lock().as_deref());
+        let certificate = client.connection.peer();
+        let bearer = client.bearer.lock().clone().filter(|_| certificate.is_none());
+        let authenticated = bearer.map_or_else(|| self.settings.callers.name(certificate, None), Ok);
         let authenticated = authenticated.map_err(|why| why.to_string())?;
-        // `check_proof` checks the client's token or certificate, and `until` is its expiry time.
-        check_proof(&self.node, &authenticated.caller, authenticated.until).map_err(|why| why.to_string())?;
+        authenticated.validity().check(&self.node, &authenticated.caller).map_err(|why| why.to_string())?;
         Ok(authenticated.caller)
     }
 
@@ -114,8 +123,11 @@ impl Relay {
             Ok(Some(Command::Hello(id))) => {
                 // Keep the id only if it is a valid token. Any other id is just a name that the client has
                 // chosen.
-                if self.settings.callers.name(None, Some(id)).is_ok() {
-                    *client.token.lock() = Some(id.to_owned());
+                let callers = &self.settings.callers;
+                if callers.asks_for_proof()
+                    && let Ok(bearer) = callers.authenticate(None, Some(id)).await
+                {
+                    *client.bearer.lock() = Some(bearer);
                 }
                 format!("Welcome, {id:?}")
             }

@@ -49,9 +49,9 @@ async fn a_request_continues_the_trace_of_its_header() {
     }
 }
 
-/// Starts a listener with `rules`, calls `test.Traced/trace` through it as the client `name`, and returns the
-/// status code.
-async fn status(name: &str, rules: Option<Rules>) -> u16 {
+/// Starts a listener with `rules`, requests `test.Traced.METHOD` from it as the client `name`, and returns
+/// the status code.
+async fn status(name: &str, method: &str, rules: Option<Rules>) -> u16 {
     let (scene, topics) = (Scene::new(), Topics::new());
     let node = scene.builder("ada").serve(topics.server()).serve(TracedServer::new(|| Tracer));
     let node = node.start().await.unwrap();
@@ -59,7 +59,9 @@ async fn status(name: &str, rules: Option<Rules>) -> u16 {
     let listener = rules.into_iter().fold(listener, NatsListener::authorize_by);
     let port = listener.listen(&node, &topics, "127.0.0.1:0".parse().unwrap()).await.unwrap();
     let mut client = BufReader::new(TcpStream::connect(port.address()).await.unwrap());
-    let request = "CONNECT {\"headers\":true}\r\nSUB answers 1\r\nPUB test.Traced.trace answers 0\r\n\r\n";
+    let request = format!(
+        "CONNECT {{\"headers\":true}}\r\nSUB answers 1\r\nPUB test.Traced.{method} answers 0\r\n\r\n"
+    );
     client.write_all(request.as_bytes()).await.unwrap();
     loop {
         let mut line = String::new();
@@ -77,11 +79,18 @@ async fn status(name: &str, rules: Option<Rules>) -> u16 {
 #[tokio::test]
 async fn the_rules_of_the_listener_restrict_requests() {
     let allow = |calls| Some(Rules::new().allow(["client/billing"], [calls]).unwrap());
-    assert_eq!(status("billing", None).await, 200);
-    assert_eq!(status("billing", allow("test.Traced/*")).await, 200);
-    assert_eq!(status("billing", allow("shop.Cart/*")).await, 403);
-    assert_eq!(status("anonymous", allow("test.Traced/*")).await, 403);
-    assert_eq!(status("billing", Some(Rules::new())).await, 403);
+    assert_eq!(status("billing", "trace", None).await, 200);
+    assert_eq!(status("billing", "trace", allow("test.Traced/*")).await, 200);
+    assert_eq!(status("billing", "trace", allow("shop.Cart/*")).await, 403);
+    assert_eq!(status("anonymous", "trace", allow("test.Traced/*")).await, 403);
+    assert_eq!(status("billing", "trace", Some(Rules::new())).await, 403);
+}
+
+#[tokio::test]
+async fn rules_apply_however_a_request_spells_the_method() {
+    let allow = |calls| Rules::new().allow(["*"], [calls]).unwrap();
+    assert_eq!(status("billing", "Trace", Some(allow("test.Traced/trace"))).await, 200);
+    assert_eq!(status("billing", "Trace", allow("*").deny(["*"], ["*/trace"]).ok()).await, 403);
 }
 
 #[tokio::test(start_paused = true)]

@@ -66,6 +66,11 @@ impl Peer {
         Ok(Some(Self { is_on_loopback, certificate: None, is_plaintext: first != [TLS_HANDSHAKE] }))
     }
 
+    /// Whether the connection crosses a network without TLS. It may then only check the gateway's health.
+    pub(crate) const fn is_exposed(&self) -> bool {
+        self.is_plaintext && !self.is_on_loopback
+    }
+
     pub(crate) fn is_on_loopback(stream: &TcpStream, remote: SocketAddr) -> io::Result<bool> {
         Ok(is_loopback(remote) && is_loopback(stream.local_addr()?))
     }

@@ -2,10 +2,7 @@
 
 mod streams;
 
-use std::{
-    sync::Arc,
-    time::{Duration, SystemTime},
-};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use http::HeaderMap;
@@ -13,6 +10,7 @@ use qmesh::{
     Caller, Code, Failure, Outcome, Reason, Receiver,
     raw::{RawAnswer, RawBody, RawError, RawRequest},
 };
+use qmesh_ingress::Validity;
 use qmesh_schema::{Contract, Form, Method, Part};
 
 use self::streams::Streams;
@@ -36,11 +34,14 @@ pub(crate) struct ExternalCall {
     /// The response timeout. `None` uses the node's call timeout.
     pub(crate) timeout: Option<Duration>,
     pub(crate) metadata: Vec<(String, String)>,
+    /// Whether the metadata comes from HTTP headers. Proxies add their own, so an entry that a call cannot carry
+    /// is left out instead of failing the call.
+    pub(crate) has_headers: bool,
     pub(crate) traceparent: Option<String>,
     pub(crate) tracestate: Option<String>,
     pub(crate) key: Option<String>,
-    /// Expiry time of the caller's token or certificate. The call's streams fail at that time.
-    pub(crate) until: Option<SystemTime>,
+    /// The call's streams fail when the caller's credentials lapse.
+    pub(crate) validity: Validity,
 }
 
 /// Counts a finished call. A call that is dropped early counts as cancelled.
@@ -54,15 +55,17 @@ impl ExternalCall {
     /// Creates a call with the metadata, trace context and key from `headers`.
     ///
     /// # Errors
-    /// A value is not UTF-8.
+    /// The key is not UTF-8. Other headers that are not UTF-8 are left out.
     pub(crate) fn from_headers(headers: &HeaderMap) -> Result<Self, Status> {
-        let mut call = Self::default();
+        let mut call = Self { has_headers: true, ..Self::default() };
         for name in headers.keys() {
             match name.as_str() {
-                "traceparent" => call.traceparent = Some(text_of(headers, name)?),
-                "tracestate" => call.tracestate = Some(text_of(headers, name)?),
+                "traceparent" => call.traceparent = text_of(headers, name).ok(),
+                "tracestate" => call.tracestate = text_of(headers, name).ok(),
                 "qmesh-key" => call.key = Some(text_of(headers, name)?),
-                key if is_metadata(key) => call.metadata.push((key.to_owned(), text_of(headers, name)?)),
+                key if is_metadata(key) => {
+                    call.metadata.extend(text_of(headers, name).ok().map(|value| (key.to_owned(), value)));
+                }
                 _ => {}
             }
         }
@@ -84,11 +87,11 @@ pub(crate) async fn call(
     call: ExternalCall,
 ) -> Result<RawAnswer, Status> {
     let mut counter = CallCounter { counters: &shared.counters, code: Some(Code::Cancelled) };
-    let until = call.until;
+    let validity = call.validity.clone();
     let response = match request(shared, caller, service, method, form, call) {
         Ok(request) if method.upload || method.download => {
             let (shared, caller, service) = (Arc::clone(shared), caller.clone(), Arc::clone(service));
-            let streams = Streams { shared, caller, until, service, method: method.clone(), form };
+            let streams = Streams { shared, caller, validity, service, method: method.clone(), form };
             Box::pin(streams.call(request)).await
         }
         Ok(request) => call_unary(shared, caller, service, method, form, request).await,
@@ -109,11 +112,11 @@ fn request(
     service: &Service,
     method: &Method,
     form: Form,
-    call: ExternalCall,
+    mut call: ExternalCall,
 ) -> Result<RawRequest, Status> {
     let contract = &service.contract;
     // The caller's token or certificate must still be valid.
-    shared.check_proof(caller, call.until)?;
+    shared.check_proof(caller, &call.validity)?;
     shared.check_rules(caller, contract.name(), &method.name)?;
     // Fail early: otherwise the node would wait for an endpoint until the call times out.
     if !shared.catalog.is_offered(service) {
@@ -125,6 +128,11 @@ fn request(
     if call.arguments.len() > shared.limits.message_bytes_max {
         let text = format!("the arguments have more than {} bytes", shared.limits.message_bytes_max);
         return Err(Status::refusal(Code::ResourceExhausted, text));
+    }
+    if call.has_headers {
+        for header in shared.node.trim_metadata(&mut call.metadata) {
+            tracing::debug!(target: "qmesh::gateway", header, "a header does not fit into the metadata");
+        }
     }
     // `Part` selects which of the call's values is converted: here, the arguments.
     let arguments = contract.to_mesh(method, Part::Arguments, form, call.arguments);

@@ -2,6 +2,12 @@
 
 use std::time::Duration;
 
+/// The default of `idle_time`.
+const IDLE_TIME: Duration = Duration::from_secs(60);
+/// The default time that an HTTP connection stays open between requests. Google's load balancers reuse a
+/// connection for 600 s, and fail a request if the backend closes it first.
+const KEEP_ALIVE_TIME: Duration = Duration::from_secs(620);
+
 /// Resource limits of a gateway. Start from [`Limits::default`] and change its fields.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
@@ -32,9 +38,13 @@ pub struct Limits {
     pub handshake_time: Duration,
     /// Timeout for reading a JSON body. Default: 30 s.
     pub body_time: Duration,
-    /// Timeout for a connection that has no request, is sending a request head, or has stopped reading. Also
-    /// the idle timeout of an upload that blocks other calls. Default: 60 s.
+    /// Timeout for a connection that has not sent its first request, or has stopped reading. Also the idle
+    /// timeout of an upload that blocks other calls. Default: 60 s.
     pub idle_time: Duration,
+    /// How long an HTTP connection stays open between requests. It must exceed the idle timeout of a load
+    /// balancer in front. While nine tenths of `connections` are in use, `idle_time` applies if it is shorter.
+    /// Default: `None`, which means 620 s, or `idle_time` if that was changed.
+    pub keep_alive_time: Option<Duration>,
     /// Maximum calls per GraphQL operation. Default: 32.
     pub graphql_calls: usize,
     /// Maximum nesting depth of GraphQL fields, excluding introspection. Default: 12.
@@ -59,7 +69,8 @@ impl Default for Limits {
             call_time: Duration::from_mins(10),
             handshake_time: Duration::from_secs(10),
             body_time: Duration::from_secs(30),
-            idle_time: Duration::from_secs(60),
+            idle_time: IDLE_TIME,
+            keep_alive_time: None,
             graphql_calls: 32,
             graphql_depth: 12,
             graphql_selections: 1000,
@@ -69,6 +80,15 @@ impl Default for Limits {
 }
 
 impl Limits {
+    /// The effective `keep_alive_time`.
+    pub(crate) fn keep_alive(&self) -> Duration {
+        self.keep_alive_time.unwrap_or(if self.idle_time == IDLE_TIME {
+            KEEP_ALIVE_TIME
+        } else {
+            self.idle_time
+        })
+    }
+
     /// Rejects limits that would admit no caller or overflow a deadline.
     pub(crate) fn validate(&self) -> Result<(), String> {
         let counts = [
@@ -90,6 +110,7 @@ impl Limits {
             ("handshake_time", self.handshake_time),
             ("body_time", self.body_time),
             ("idle_time", self.idle_time),
+            ("keep_alive_time", self.keep_alive()),
         ];
         let allowed = Duration::from_millis(1)..=Duration::from_hours(24);
         match times.iter().find(|(_, time)| !allowed.contains(time)) {

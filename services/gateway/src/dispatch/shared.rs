@@ -1,16 +1,16 @@
 //! The state of one gateway, and the access checks that every protocol makes against it.
 
-use std::{collections::HashMap, io, time::SystemTime};
+use std::{collections::HashMap, io};
 
 use parking_lot::Mutex;
 use qmesh::{Caller, Code, Decision, NodeRef, Role};
-use qmesh_ingress::{Callers, Named, Unnamed, check_proof};
+use qmesh_ingress::{Callers, Following, Named, Unnamed, Validity};
 use qmesh_schema::Method;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::dispatch::{
-    access::{ANONYMOUS, Access, CHECK_EVERY, RequestAuth, forbidden},
+    access::{ANONYMOUS, Access, CHECK_EVERY, Peer, RequestAuth, forbidden},
     catalog::{Catalog, Service},
     counters::Counters,
     limits::Limits,
@@ -22,6 +22,7 @@ pub(crate) struct Shared {
     pub(crate) node: NodeRef,
     /// The authentication settings, which map each client to a caller name.
     pub(crate) callers: Callers,
+    pub(crate) _following: Following,
     pub(crate) access: Access,
     pub(crate) catalog: Catalog,
     pub(crate) limits: Limits,
@@ -46,31 +47,45 @@ impl Shared {
     }
 
     /// Authenticates a caller. Uses the first of these that is present: the peer's certificate, the `token`
-    /// argument, the bearer token in `auth`, or the rule for callers without credentials. Returns a `Named`,
-    /// which holds the caller and the expiry time of its credentials (`until`).
+    /// argument, the bearer token in `auth`, or the rule for callers without credentials. May wait for the keys
+    /// of a JWT's issuer. Cancel safe.
     ///
     /// # Errors
     /// Authentication failed.
-    pub(crate) fn authenticate(&self, auth: &RequestAuth, token: Option<&str>) -> Result<Named, Status> {
+    pub(crate) async fn authenticate(
+        &self,
+        auth: &RequestAuth,
+        token: Option<&str>,
+    ) -> Result<Named, Status> {
         let (certificate, token) = (auth.peer.certificate.as_ref(), token.or_else(|| auth.bearer()));
-        let authenticated = self.callers.name(certificate, token).and_then(|authenticated| {
+        let named = self.callers.authenticate(certificate, token).await;
+        self.admit(&auth.peer, named).inspect_err(|_| self.counters.count_refused_request())
+    }
+
+    /// Like [`authenticate`](Self::authenticate), for a peer that sends no token.
+    ///
+    /// # Errors
+    /// Authentication failed. The failure is not counted.
+    pub(crate) fn identify(&self, peer: &Peer) -> Result<Named, Status> {
+        self.admit(peer, self.callers.name(peer.certificate.as_ref(), None))
+    }
+
+    fn admit(&self, peer: &Peer, named: Result<Named, Unnamed>) -> Result<Named, Status> {
+        let named = named.and_then(|named| {
             // With `trusts_loopback`, the anonymous caller has all permissions, so reject it from other
             // hosts.
-            let is_remote_anonymous = self.access.trusts_loopback
-                && is_anonymous(&authenticated.caller)
-                && !auth.peer.is_on_loopback;
-            // `NoProof` means that the client has neither a certificate nor a token.
-            if is_remote_anonymous { Err(Unnamed::NoProof) } else { Ok(authenticated) }
+            let is_remote_anonymous =
+                self.access.trusts_loopback && is_anonymous(&named.caller) && !peer.is_on_loopback;
+            if is_remote_anonymous { Err(Unnamed::NoProof) } else { Ok(named) }
         });
-        let authenticated = authenticated.map_err(|why| {
-            let hint =
-                if matches!(why, Unnamed::NoProof) { "; send `Authorization: Bearer TOKEN`" } else { "" };
-            Status::refusal(Code::Unauthenticated, format!("{why}{hint}"))
-        });
-        let checked = authenticated.and_then(|authenticated| {
-            self.check_proof(&authenticated.caller, authenticated.until).map(|()| authenticated)
-        });
-        checked.inspect_err(|_| self.counters.count_refused_request())
+        let named = named.map_err(|why| match why {
+            Unnamed::NoProof => {
+                Status::refusal(Code::Unauthenticated, format!("{why}; send `Authorization: Bearer TOKEN`"))
+            }
+            Unnamed::KeysUnavailable => Status::refusal(Code::Unavailable, why.to_string()),
+            _ => Status::refusal(Code::Unauthenticated, why.to_string()),
+        })?;
+        self.check_proof(&named.caller, &named.validity()).map(|()| named)
     }
 
     /// Returns the identity of callers without credentials, for a port that is configured to admit them as
@@ -133,16 +148,17 @@ impl Shared {
     /// Checks that the caller's proof of identity, a token or a certificate, is still valid.
     ///
     /// # Errors
-    /// The caller's credentials expired at `until`, or its certificate is revoked.
-    pub(crate) fn check_proof(&self, caller: &Caller, until: Option<SystemTime>) -> Result<(), Status> {
-        check_proof(&self.node, caller, until)
+    /// The caller's credentials have expired, or are revoked or withdrawn.
+    pub(crate) fn check_proof(&self, caller: &Caller, validity: &Validity) -> Result<(), Status> {
+        validity
+            .check(&self.node, caller)
             .map_err(|why| Status::refusal(Code::Unauthenticated, why.to_string()))
     }
 
-    /// Resolves when the caller's credentials expire or its certificate is revoked. Cancel safe.
+    /// Resolves when the caller's credentials lapse. Cancel safe.
     pub(crate) async fn auth_expiry(&self, authenticated: &Named) -> Status {
         loop {
-            if let Err(status) = self.check_proof(&authenticated.caller, authenticated.until) {
+            if let Err(status) = self.check_proof(&authenticated.caller, &authenticated.validity()) {
                 return status;
             }
             sleep(CHECK_EVERY).await;

@@ -6,7 +6,6 @@ mod stall;
 use std::{
     convert::Infallible,
     future::poll_fn,
-    io,
     net::SocketAddr,
     pin::pin,
     sync::{
@@ -24,7 +23,7 @@ use hyper_util::{
 };
 use qmesh::outside::accept_https;
 use tokio::{
-    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
+    io::{AsyncRead, AsyncWrite},
     net::TcpStream,
     time::{Instant, sleep_until, timeout_at},
 };
@@ -37,6 +36,7 @@ use crate::{
     dispatch::{
         access::{CERTIFIED_AGE_MAX, PING_EVERY, Peer},
         limits::Limits,
+        shared::Shared,
     },
     http::{
         body::{Body, BoxError},
@@ -50,10 +50,6 @@ const HEAD_BYTES_MAX: usize = 64 << 10;
 /// Time that a connection without requests gets to close gracefully. The connection is dropped after at most
 /// twice this time.
 const GRACEFUL_CLOSE_MAX: Duration = Duration::from_secs(2);
-
-const PLAINTEXT_REJECTION: &[u8] =
-    b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\nconnection: close\r\n\r\n\
-    This port speaks TLS to other hosts: use https://\n";
 
 /// State shared by the requests of a connection.
 struct ConnectionState {
@@ -82,7 +78,7 @@ pub(crate) async fn serve(
 async fn handshake_and_serve(
     router: &Arc<Router>,
     certificate: &Certificate,
-    mut stream: TcpStream,
+    stream: TcpStream,
     remote: SocketAddr,
 ) -> Result<(), BoxError> {
     let shared = &router.shared;
@@ -100,19 +96,7 @@ async fn handshake_and_serve(
         peer.certificate = secured.peer;
         return Box::pin(serve_http(router, secured.stream, peer)).await;
     }
-    if peer.is_on_loopback {
-        return Box::pin(serve_http(router, stream, peer)).await;
-    }
-    timeout_at(deadline, refuse_plaintext(&mut stream)).await??;
-    Err(io::Error::other("a client on another host connected without TLS").into())
-}
-
-async fn refuse_plaintext(stream: &mut TcpStream) -> io::Result<()> {
-    stream.write_all(PLAINTEXT_REJECTION).await?;
-    stream.shutdown().await?;
-    // Drain the input, because closing with unread bytes would reset the connection and lose the response.
-    tokio::io::copy(&mut stream.take(HEAD_BYTES_MAX as u64), &mut tokio::io::sink()).await?;
-    Ok(())
+    Box::pin(serve_http(router, stream, peer)).await
 }
 
 async fn serve_http(
@@ -121,16 +105,9 @@ async fn serve_http(
     peer: Peer,
 ) -> Result<(), BoxError> {
     let shared = &router.shared;
-    // Limit the age of a connection with a client certificate, so that the client reconnects with a renewed
-    // certificate.
-    let stale_at = peer.certificate.as_ref().map(|certificate| {
-        let remaining = certificate.valid_until().map(|until| until.duration_since(shared.node.now()));
-        Instant::now()
-            + remaining
-                .map_or(CERTIFIED_AGE_MAX, |remaining| remaining.unwrap_or_default().min(CERTIFIED_AGE_MAX))
-    });
+    let stale_at = age_max(shared, &peer).map(|age| Instant::now() + age);
     let next_idle_check = || {
-        let usual = Instant::now() + shared.limits.idle_time;
+        let usual = Instant::now() + shared.limits.idle_time.min(shared.limits.keep_alive());
         stale_at.map_or(usual, |stale_at| stale_at.min(usual))
     };
     let (router, peer) = (Arc::clone(router), Arc::new(peer));
@@ -144,7 +121,7 @@ async fn serve_http(
     let stream = TokioIo::new(StallLimit::new(stream, shared.limits.idle_time));
     let mut connection = pin!(builder.serve_connection_with_upgrades(stream, service));
     let (mut draining, mut idle_check) = (pin!(shared.draining()), pin!(sleep_until(next_idle_check())));
-    let mut is_closing = false;
+    let (mut is_closing, mut last_used_at) = (false, None);
     loop {
         let driven = poll_fn(|cx| {
             requests.drive(cx);
@@ -159,13 +136,16 @@ async fn serve_http(
             }),
             () = &mut draining, if !is_closing => true,
             () = &mut idle_check => {
-                // Never treat an HTTP/1 connection as idle here, because hyper enforces its idle timeout.
-                let is_used = state.was_used.swap(false, Relaxed) || state.is_http1.load(Relaxed);
-                let is_idle = !is_used && requests.are_done();
-                if is_idle && is_closing {
+                let is_idle = !state.was_used.swap(false, Relaxed) && requests.are_done();
+                // An HTTP/1 connection may still be sending a response. hyper closes it after that response,
+                // and also enforces its keep-alive time.
+                let is_http1 = state.is_http1.load(Relaxed);
+                if is_idle && is_closing && !is_http1 {
                     return Ok(());
                 }
-                is_idle || stale_at.is_some_and(|stale_at| stale_at <= Instant::now())
+                last_used_at = if is_idle { last_used_at } else { Some(Instant::now()) };
+                let is_kept = last_used_at.is_some_and(|at| is_http1 || at.elapsed() < shared.limits.keep_alive());
+                (is_idle && (!is_kept || is_crowded(shared))) || stale_at.is_some_and(|stale_at| stale_at <= Instant::now())
             }
         };
         if must_close && !std::mem::replace(&mut is_closing, true) {
@@ -182,6 +162,23 @@ async fn serve_http(
     }
 }
 
+/// The age after which a connection accepts no further requests.
+fn age_max(shared: &Shared, peer: &Peer) -> Option<Duration> {
+    // A probe needs the connection only briefly.
+    if peer.is_exposed() {
+        return Some(shared.limits.handshake_time);
+    }
+    // Make a client with a certificate reconnect, so that it presents its renewed certificate.
+    let until = peer.certificate.as_ref()?.valid_until();
+    let remaining = until.map(|until| until.duration_since(shared.node.now()).unwrap_or_default());
+    Some(remaining.unwrap_or(CERTIFIED_AGE_MAX).min(CERTIFIED_AGE_MAX))
+}
+
+/// Whether so few connection slots are free that idle connections must release theirs.
+fn is_crowded(shared: &Shared) -> bool {
+    shared.counters.connections.current() >= shared.limits.connections - shared.limits.connections / 10
+}
+
 /// Whether hyper closed the connection because the peer was idle.
 fn is_idle_timeout(error: &BoxError) -> bool {
     error.downcast_ref().is_some_and(hyper::Error::is_timeout)
@@ -192,7 +189,7 @@ fn builder(spawner: Spawner, limits: &Limits) -> Builder<Spawner> {
     builder
         .http1()
         .timer(TokioTimer::new())
-        .header_read_timeout(limits.idle_time)
+        .header_read_timeout(limits.keep_alive())
         .max_buf_size(HEAD_BYTES_MAX);
     builder
         .http2()

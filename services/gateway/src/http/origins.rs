@@ -98,7 +98,11 @@ impl Origins {
             (scheme == "https" || (scheme == "http" && is_plaintext))
                 && host.eq_ignore_ascii_case(without_default_port(scheme, authority))
         });
-        if is_same_origin {
+        // A proxy may replace `Host`, as nginx does by default. The browser's own verdict then decides. Pages
+        // cannot set that header, and a page with TLS cannot result from DNS rebinding.
+        let is_proxied_page = origin.starts_with("https://")
+            && headers.get(SEC_FETCH_SITE).is_some_and(|site| site == "same-origin");
+        if is_same_origin || is_proxied_page {
             return Ok(None);
         }
         Err(refused(format!(
@@ -150,7 +154,7 @@ pub(crate) fn preflight<B>(request: &Request<B>) -> Option<Response<Body>> {
     }
     let mut response = body::empty(StatusCode::NO_CONTENT);
     let headers = response.headers_mut();
-    headers.insert(ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET, POST"));
+    headers.insert(ACCESS_CONTROL_ALLOW_METHODS, HeaderValue::from_static("GET, POST, PUT, PATCH, DELETE"));
     // Allow all requested headers, because any header may be metadata. This includes the gRPC-Web and Connect
     // headers.
     if let Some(wanted) = request.headers().get(ACCESS_CONTROL_REQUEST_HEADERS) {

@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use http::{HeaderValue, Request, Response, header::AUTHORIZATION};
+use http::{
+    HeaderValue, Method, Request, Response, StatusCode,
+    header::{AUTHORIZATION, CACHE_CONTROL},
+};
 use hyper::body::Incoming;
 use qmesh::Code;
 
@@ -25,6 +28,10 @@ use crate::{
     },
 };
 
+/// The path at which probes and load balancers check the gateway with `GET`.
+const HEALTH_PATH: &str = "/qmesh/health";
+/// The path at which they check it with gRPC.
+const GRPC_HEALTH_PATH: &str = "/grpc.health.v1.Health/Check";
 /// Query parameters that clients commonly use for tokens.
 const TOKEN_PARAMETERS: [&str; 3] = ["access_token", "authorization", "token"];
 
@@ -53,20 +60,19 @@ impl Router {
     }
 
     pub(crate) async fn route(&self, peer: &Arc<Peer>, request: Request<Incoming>) -> Response<Body> {
+        if request.uri().path() == HEALTH_PATH && matches!(*request.method(), Method::GET | Method::HEAD) {
+            return self.health();
+        }
+        if peer.is_exposed() {
+            return Box::pin(self.serve_exposed(peer, request)).await;
+        }
         // Serve files before any check: they are public, and other sites may link to them.
         if let Some(file) = self.files.serve(&request) {
             return file;
         }
         let origin = match self.check(peer, &request) {
             Ok(origin) => origin,
-            Err(status) => {
-                self.shared.counters.count_refused_request();
-                if Grpc::is_grpc_request(&request) {
-                    return Box::pin(Grpc::refuse(status, request)).await;
-                }
-                Box::pin(body::discard(request.into_body())).await;
-                return status.problem();
-            }
+            Err(status) => return Box::pin(self.refuse(status, request)).await,
         };
         let auth = RequestAuth {
             peer: Arc::clone(peer),
@@ -80,6 +86,40 @@ impl Router {
             origins::add_cors_headers(origin, response.headers_mut());
         }
         response
+    }
+
+    /// Reports whether the gateway accepts calls. Probes send no token, and name any host.
+    fn health(&self) -> Response<Body> {
+        let (status, text) = if self.shared.drain_started.is_cancelled() {
+            (StatusCode::SERVICE_UNAVAILABLE, "NOT_SERVING\n")
+        } else {
+            (StatusCode::OK, "SERVING\n")
+        };
+        let mut response = body::typed(status, "text/plain", body::full(text));
+        response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        response
+    }
+
+    /// Serves plaintext from another host: only the gRPC health check, which Kubernetes sends without TLS.
+    async fn serve_exposed(&self, peer: &Arc<Peer>, request: Request<Incoming>) -> Response<Body> {
+        if request.uri().path() == GRPC_HEALTH_PATH && Grpc::is_grpc_request(&request) {
+            // Ignore any token, so that no client comes to depend on sending one in plaintext.
+            return self
+                .grpc
+                .serve(RequestAuth { peer: Arc::clone(peer), authorization: None }, request)
+                .await;
+        }
+        let text = "this port speaks TLS to other hosts: use https://";
+        self.refuse(Status::refusal(Code::InvalidArgument, text), request).await
+    }
+
+    async fn refuse(&self, status: Status, request: Request<Incoming>) -> Response<Body> {
+        self.shared.counters.count_refused_request();
+        if Grpc::is_grpc_request(&request) {
+            return Grpc::refuse(status, request).await;
+        }
+        body::discard(request.into_body()).await;
+        status.problem()
     }
 
     /// Passes a request to its protocol. Each protocol's future is boxed, so that a request does not carry

@@ -142,7 +142,7 @@ impl Browser {
             Err(_late) => Err(Status::refusal(Code::Unavailable, "no hello arrived in time")),
         };
         let mut hello = hello.inspect_err(|_| self.shared.counters.count_broken_connection())?;
-        let named = self.shared.authenticate(auth, hello.token.take().as_deref())?;
+        let named = self.shared.authenticate(auth, hello.token.take().as_deref()).await?;
         socket.limit_reading(None);
         Ok((hello, named))
     }

@@ -36,7 +36,7 @@ use tokio::{
 use self::frames::{FrameError, Frames};
 use crate::{
     dispatch::{
-        access::{CERTIFIED_AGE_MAX, Peer, RequestAuth},
+        access::{CERTIFIED_AGE_MAX, Peer},
         quota::Quota,
         shared::Shared,
         status::Status,
@@ -149,7 +149,7 @@ async fn serve_frames(
 }
 
 fn identify_caller(shared: &Shared, peer: Peer, default_identity: Option<Named>) -> Result<Named, Status> {
-    if peer.is_plaintext && !peer.is_on_loopback {
+    if peer.is_exposed() {
         shared.counters.count_refused_request();
         return Err(Status::refusal(Code::Unauthenticated, PLAINTEXT_REJECTION));
     }
@@ -165,7 +165,7 @@ fn identify_caller(shared: &Shared, peer: Peer, default_identity: Option<Named>)
             Status::refusal(Code::Unauthenticated, UNAUTHENTICATED_REJECTION)
         }
     };
-    shared.authenticate(&RequestAuth { peer: Arc::new(peer), authorization: None }, None).map_err(explain)
+    shared.identify(&peer).inspect_err(|_| shared.counters.count_refused_request()).map_err(explain)
 }
 
 // === impl Connection ===

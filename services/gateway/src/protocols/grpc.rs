@@ -58,10 +58,9 @@ impl Grpc {
         let headers = request.headers();
         let content_type = headers.get(CONTENT_TYPE).map_or(&[][..], HeaderValue::as_bytes);
         let media_types = ["application/grpc", "application/proto", "application/connect+"];
-        let mut query = request.uri().query().unwrap_or_default().split('&');
         media_types.iter().any(|start| content_type.starts_with(start.as_bytes()))
             || headers.contains_key("connect-protocol-version")
-            || (request.method() == Method::GET && query.any(|parameter| parameter == "connect=v1"))
+            || (request.method() == Method::GET && is_connect_get(request.uri()))
     }
 
     /// Serves one request. Dropping the future or the response body cancels the call.
@@ -115,11 +114,12 @@ impl Grpc {
         // Admit health checks without a token, for Kubernetes and load balancer probes. Such callers get no
         // information about services.
         if matches!(route, Some(Route::HealthCheck)) && auth.authorization.is_none() {
-            let is_identified = shared.callers.name(auth.peer.certificate.as_ref(), None).is_ok();
-            let authenticated = is_identified.then(|| shared.authenticate(auth, None).ok()).flatten();
-            return Ok(Admitted { route: Route::HealthCheck, authenticated });
+            return Ok(Admitted {
+                route: Route::HealthCheck,
+                authenticated: shared.identify(&auth.peer).ok(),
+            });
         }
-        let authenticated = shared.authenticate(auth, None)?;
+        let authenticated = shared.authenticate(auth, None).await?;
         let (service, method) = path.split_once('/').unwrap_or((path, ""));
         let requested = RequestedMethod { shared, caller: &authenticated.caller, service, method };
         let (route, rewritten_path) = match route {
@@ -170,6 +170,19 @@ impl Grpc {
         };
         Ok(Either::Left(Full::new(message)))
     }
+}
+
+/// Whether the URL of a `GET` is that of a Connect call. Clients may omit `connect=v1`.
+fn is_connect_get(uri: &Uri) -> bool {
+    let query = || uri.query().unwrap_or_default().split('&');
+    let names_method = || {
+        let parts = uri.path().strip_prefix('/').and_then(|path| path.split_once('/'));
+        parts.is_some_and(|(_, method)| method.starts_with(char::is_uppercase) && !method.contains('/'))
+    };
+    query().any(|parameter| parameter == "connect=v1")
+        || (query().any(|parameter| matches!(parameter, "encoding=json" | "encoding=proto"))
+            && query().any(|parameter| parameter.starts_with("message="))
+            && names_method())
 }
 
 async fn finish(mut response: Response<ConnectRpcBody>, is_text: bool) -> Response<Body> {

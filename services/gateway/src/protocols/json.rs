@@ -71,7 +71,7 @@ impl Json {
         head: &Parts,
         body: &mut Option<Incoming>,
     ) -> Result<Response<Body>, Status> {
-        let authenticated = self.shared.authenticate(auth, None)?;
+        let authenticated = self.shared.authenticate(auth, None).await?;
         if head.uri.path() == OPENAPI_PATH {
             let is_read = head.method == http::Method::GET || head.method == http::Method::HEAD;
             return Ok(if is_read {
@@ -107,8 +107,7 @@ impl Json {
             return Ok(status.problem_as(StatusCode::UNSUPPORTED_MEDIA_TYPE));
         }
         let mut call = ExternalCall::from_headers(&head.headers)?;
-        // `until` is the time at which the caller's credentials expire.
-        (call.timeout, call.until) = (timeout(&head.headers)?, authenticated.until);
+        (call.timeout, call.validity) = (timeout(&head.headers)?, authenticated.validity());
         let body = body.take().expect("the body is taken only here");
         if method.upload {
             Box::pin(upload::read(&self.shared.limits, method, body, &mut call)).await?;

@@ -124,11 +124,14 @@ async fn trust_loopback_grants_no_rights_to_callers_with_a_token() {
 async fn cross_site_requests_are_rejected() {
     let mesh = Fixture::start(open_gateway().allow_host("api.shop.example"), with_cart).await;
     let own_origin = format!("http://{}", mesh.address());
-    let cases: [(&[(&str, &str)], u16); 13] = [
+    let cases: [(&[(&str, &str)], u16); 15] = [
         (&[("origin", &own_origin), ("sec-fetch-site", "same-origin")], 200),
         (&[("host", "localhost:1"), ("origin", "http://localhost:1")], 200),
         (&[("host", "[::1]:1")], 200),
         (&[("host", "api.shop.example"), ("origin", "https://api.shop.example")], 200),
+        // A proxy has replaced `Host`.
+        (&[("origin", "https://shop.example"), ("sec-fetch-site", "same-origin")], 200),
+        (&[("origin", "http://shop.example"), ("sec-fetch-site", "same-origin")], 403),
         (&[("origin", "https://other.example")], 403),
         (&[("origin", "null")], 403),
         (&[("origin", "http://127.0.0.1:1")], 403),

@@ -49,6 +49,43 @@ async fn a_connection_that_goes_idle_at_any_stage_is_closed() {
 }
 
 #[tokio::test]
+async fn a_used_connection_outlasts_the_idle_timeout_unless_slots_are_scarce() {
+    for (connections, keep_alive, is_kept) in
+        [(8, 20 * STEP_TIMEOUT, true), (1, 20 * STEP_TIMEOUT, false), (8, SHORT, false)]
+    {
+        let (mesh, _) = start_with_limits(|limits| {
+            (limits.connections, limits.idle_time, limits.keep_alive_time) =
+                (connections, SHORT, Some(keep_alive));
+        })
+        .await;
+        let mut stream = TcpStream::connect(mesh.address()).await.unwrap();
+        stream.write_all(b"GET /qmesh/health HTTP/1.1\r\nhost: balancer\r\n\r\n").await.unwrap();
+        let (mut response, patience) = (Vec::new(), if is_kept { 4 * SHORT } else { STEP_TIMEOUT });
+        let closed = timeout(patience, stream.read_to_end(&mut response)).await;
+        assert_eq!(closed.is_err(), is_kept, "{connections} slots for {keep_alive:?}");
+        assert!(is_kept || response.ends_with(b"\r\nSERVING\n"));
+    }
+}
+
+#[tokio::test]
+async fn headers_that_cannot_be_metadata_are_left_out() {
+    let (mesh, _) = start_with_limits(|_| ()).await;
+    let large = "x".repeat(9000);
+    let headers =
+        [("tenant", "blue"), ("x-amzn-oidc-data", &large), ("$wsra", "192.0.2.1"), ("cf-ipcity", "Zürich")];
+    let mut request = post("/tests.Probe/Seen", &headers, Full::<Bytes>::from("{}"));
+    for name in ["x-latin-1", "tracestate"] {
+        request.headers_mut().insert(name, http::HeaderValue::from_bytes(b"Z\xfcrich").unwrap());
+    }
+    let seen = FullResponse::read(mesh.http1(request).await).await.json();
+    let metadata = seen.as_array().unwrap().iter().filter(|entry| entry.as_str().unwrap().contains('='));
+    assert_eq!(metadata.collect::<Vec<_>>(), ["cf-ipcity=Zürich", "tenant=blue"]);
+    let names: Vec<_> = (0..80).map(|number| format!("x-{number}")).collect();
+    let many: Vec<_> = names.iter().map(|name| (name.as_str(), "1")).collect();
+    assert_eq!(mesh.post_with("/tests.Probe/Seen", &many, "{}").await.status, StatusCode::OK);
+}
+
+#[tokio::test]
 async fn a_call_may_outlast_the_idle_timeout() {
     let (mesh, _) = start_with_limits(|limits| limits.idle_time = SHORT).await;
     let slow = || post("/shop.Cart/Count", &[], Full::from(r#"{"to":1,"every_ms":5500}"#));

@@ -1,9 +1,15 @@
 //! Tests of authentication by certificate, token and JWT.
 
+use std::{
+    fs,
+    time::{Duration, UNIX_EPOCH},
+};
+
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
 use data_encoding::BASE64URL_NOPAD;
-use qmesh::{Authority, IssueOptions, Role};
+use qmesh::{Authority, Identity, IssueOptions, MemoryNetwork, Node, Role};
 use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
 
 use super::*;
 
@@ -40,6 +46,7 @@ fn a_token_file_error_names_the_line_but_not_the_token() {
         "TOKEN ada",
         "Ada TOKEN",
         "anonymous TOKEN",
+        "jwt.auth0_123.ibbuixvn53vsuxmillz4cm7wb3 TOKEN",
         "a TOKEN\nb TOKEN",
         "a TOKEN more",
         "# c\ra \"TOKEN\"",
@@ -53,35 +60,185 @@ fn a_token_file_error_names_the_line_but_not_the_token() {
     });
 }
 
+fn key_pair(seed: u8) -> Ed25519KeyPair {
+    Ed25519KeyPair::from_seed_unchecked(&[seed; 32]).unwrap()
+}
+
+/// Returns `object` with the members of `changes`. A null removes a member.
+fn with(mut object: Value, changes: &Value) -> Value {
+    let members = object.as_object_mut().unwrap();
+    members.extend(changes.as_object().unwrap().clone());
+    members.retain(|_, value| !value.is_null());
+    object
+}
+
+/// The public key of `seed`, with the seed as its id.
+fn jwk(seed: u8, changes: &Value) -> Value {
+    let x = BASE64URL_NOPAD.encode(key_pair(seed).public_key().as_ref());
+    with(json!({"kty": "OKP", "crv": "Ed25519", "kid": seed.to_string(), "x": x}), changes)
+}
+
+fn key_set(seeds: &[u8]) -> String {
+    json!({"keys": seeds.iter().map(|seed| jwk(*seed, &json!({}))).collect::<Vec<_>>()}).to_string()
+}
+
+/// A token that the key of `seed` has signed, with changes to a valid header and valid claims.
+fn changed_jwt(seed: u8, header: &Value, claims: &Value) -> String {
+    let header = with(json!({"alg": "EdDSA", "kid": seed.to_string()}), header);
+    let claims = with(json!({"sub": "ada", "iss": "login", "aud": "mesh", "exp": 1_u64 << 33}), claims);
+    let message = [header, claims].map(|part| BASE64URL_NOPAD.encode(part.to_string().as_bytes())).join(".");
+    format!("{message}.{}", BASE64URL_NOPAD.encode(key_pair(seed).sign(message.as_bytes()).as_ref()))
+}
+
+fn jwt(seed: u8) -> String {
+    changed_jwt(seed, &json!({}), &json!({}))
+}
+
+async fn start_node() -> Node {
+    let identity = Identity::issued_by(&Authority::ephemeral("test").unwrap());
+    Box::pin(Node::builder("front").identity(identity).memory(&MemoryNetwork::new(1)).start()).await.unwrap()
+}
+
 #[test]
 fn a_jwt_names_its_subject_if_key_issuer_audience_and_time_are_right() {
-    let [key, other] = [1, 2].map(|seed| Ed25519KeyPair::from_seed_unchecked(&[seed; 32]).unwrap());
-    let set = json!({"keys": [{"kty": "OKP", "crv": "Ed25519", "x": BASE64URL_NOPAD.encode(key.public_key().as_ref())}]});
-    let callers = Callers::new().jwt(&set.to_string(), "login", "mesh").unwrap();
-    let token = |key: &Ed25519KeyPair, algorithm: &str, change: (&str, Value)| {
-        let mut claims = json!({"sub": "ada", "iss": "login", "aud": "mesh", "exp": 1_u64 << 33});
-        claims[change.0] = change.1;
-        let parts = [json!({ "alg": algorithm }), claims]
-            .map(|part| BASE64URL_NOPAD.encode(part.to_string().as_bytes()));
-        let signed = parts.join(".");
-        format!("{signed}.{}", BASE64URL_NOPAD.encode(key.sign(signed.as_bytes()).as_ref()))
-    };
-    let unchanged = || ("sub", json!("ada"));
-    assert_eq!(name(&callers, Some(&token(&key, "EdDSA", unchanged()))).unwrap(), "client/ada");
-    let changes = [("iss", json!("x")), ("aud", json!("x")), ("exp", json!(1)), ("exp", Value::Null)];
-    let changes = changes.into_iter().chain([
-        ("nbf", json!(1_u64 << 32)),
-        ("sub", json!("anonymous")),
-        ("sub", json!("cli")),
-        ("sub", json!("A B")),
-    ]);
-    let wrong = changes.map(|change| token(&key, "EdDSA", change));
-    for token in wrong.chain([
-        token(&other, "EdDSA", unchanged()),
-        token(&key, "none", unchanged()),
-        token(&key, "HS256", unchanged()),
-    ]) {
-        assert_eq!(name(&callers, Some(&token)), Err(Unnamed::WrongToken), "{token}");
+    let callers = Callers::new().jwt(&key_set(&[1, 3]), "login", "mesh").unwrap();
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();
+    for (header, claims) in [
+        (json!({}), json!({})),
+        (json!({"kid": null}), json!({"aud": ["other", "mesh"]})),
+        (json!({}), json!({"nbf": now + 30})),
+    ] {
+        assert_eq!(name(&callers, Some(&changed_jwt(1, &header, &claims))).unwrap(), "client/ada");
+    }
+    let claims = |changes| changed_jwt(1, &json!({}), &changes);
+    let header = |changes| changed_jwt(1, &changes, &json!({}));
+    for (token, reason) in [
+        (claims(json!({"iss": "login/"})), r#"its issuer is "login/", not "login""#),
+        (claims(json!({"aud": ["x\n"]})), r#"is ["x\n"], not "mesh""#),
+        (claims(json!({"aud": null})), "`aud`, is missing"),
+        (claims(json!({"exp": now - 1})), "it expired"),
+        (claims(json!({"exp": null})), "`exp` is missing"),
+        (claims(json!({"nbf": now + 600})), "check the clocks"),
+        (claims(json!({"nbf": "soon"})), "`nbf` is missing or not a number"),
+        (claims(json!({"sub": ""})), "the claim `sub`"),
+        (claims(json!({"sub": 7})), "the claim `sub`"),
+        (header(json!({"alg": "none"})), r#"algorithm "none" is not supported"#),
+        (header(json!({"alg": "HS256"})), r#"is not for the algorithm "HS256""#),
+        (header(json!({"crit": ["b64"]})), "`crit`"),
+        (header(json!({"kid": "3"})), r#"does not match its key "3""#),
+        (jwt(2), r#"its key id is "2""#),
+        (changed_jwt(2, &json!({"kid": null}), &json!({})), "its key id is missing"),
+        (TOKEN.to_owned(), "nor a signed JWT"),
+    ] {
+        assert_eq!(name(&callers, Some(&token)), Err(Unnamed::WrongToken), "{reason}");
+        let logged = callers.bearer_of(&token).unwrap_err().to_string();
+        assert!(logged.contains(reason) && token.split('.').all(|part| !logged.contains(part)), "{logged}");
     }
     assert!(Callers::new().jwt(r#"{"keys":[]}"#, "login", "mesh").is_err());
+}
+
+#[test]
+fn a_key_verifies_only_what_its_members_allow() {
+    for (changes, verifies) in [
+        (json!({"use": "sig", "alg": "EdDSA", "key_ops": ["verify"]}), true),
+        (json!({"kid": null}), true),
+        (json!({"use": "enc"}), false),
+        (json!({"key_ops": ["encrypt"]}), false),
+        (json!({"alg": "RS256"}), false),
+        (json!({"crv": "Ed448"}), false),
+        (json!({"x": 7}), false),
+    ] {
+        let keys = json!({"keys": [{"kty": "future"}, jwk(1, &changes), jwk(2, &json!({}))]});
+        let callers = Callers::new().jwt(&keys.to_string(), "login", "mesh").unwrap();
+        assert_eq!(name(&callers, Some(&jwt(1))).is_ok(), verifies, "{changes}");
+    }
+    let secret = r#"{"keys":[{"kty":"oct","k":"c2VjcmV0"}]}"#;
+    assert_eq!([false, true].map(|is_public| KeySet::parse(secret, is_public).unwrap().len()), [1, 0]);
+}
+
+#[test]
+fn every_subject_has_its_own_stable_name() {
+    let name = |subject: &str| JwtIssuer::caller_of(subject).name().to_owned();
+    for kept in ["ann", "108204268033311374519", "0b9a1c52-6f0e-4c1b-9d57-3f6f0e2a7c11", "jwt.a.b"] {
+        assert_eq!(name(kept), kept);
+    }
+    let derived = "jwt.auth0_123.ibbuixvn53vsuxmillz4cm7wb3";
+    assert_eq!(name("auth0|123"), derived);
+    let long = ["a", "b"].map(|end| "x".repeat(70) + end);
+    let others = ["auth0|123", "auth0:123", derived, "Ann", "ANN", "cli", "console", "anonymous", "é", "-"];
+    let names: std::collections::BTreeSet<_> =
+        others.into_iter().chain([&*long[0], &*long[1]]).map(name).collect();
+    assert!(names.len() == 12 && names.iter().all(|name| names::is_derived(name)), "{names:?}");
+}
+
+#[test]
+fn a_key_set_is_fetched_only_with_tls_or_on_loopback() {
+    let open = |url| Callers::new().jwt_issuer(JwtIssuer::new("login", "mesh").keys_url(url));
+    for url in ["https://login.example/keys?app=1", "http://localhost:1/keys", "http://[::1]:1"] {
+        assert!(open(url).is_ok(), "{url}");
+    }
+    for url in
+        ["http://login.example", "ftp://localhost", "https://a:secret@login.example", "https://a:99999"]
+    {
+        assert!(!open(url).unwrap_err().to_string().contains("secret"));
+    }
+    let error = Callers::new().jwt_issuer(JwtIssuer::new("login", "mesh")).unwrap_err();
+    assert!(error.to_string().contains("cannot be discovered"), "{error}");
+    let document = r#"{"issuer":"https://login.example","jwks_uri":"http://127.0.0.1:1/"}"#;
+    assert!(fetch::key_set_url(document, "https://login.example", true).is_err());
+}
+
+#[test]
+fn a_flood_of_one_rejection_hides_no_other() {
+    let (log, now) = (RejectionLog::default(), Instant::now());
+    assert_eq!((0..100).filter_map(|_| log.pass(&Rejection::Unknown, now)).count(), 1);
+    assert_eq!(log.pass(&Rejection::Expired(1), now), Some(0));
+    assert_eq!(log.pass(&Rejection::Unknown, now + Duration::from_secs(5)), Some(99));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_token_that_leaves_its_file_is_withdrawn() {
+    let (node, file) = (start_node().await, tempfile::NamedTempFile::new().unwrap());
+    fs::write(&file, format!("ada {TOKEN}")).unwrap();
+    let (node, callers) = (NodeRef::from(&node), Callers::new().token_file(file.path()).unwrap());
+    // The second listener takes over when the first closes.
+    let (first, _second) = (callers.follow(&node), callers.follow(&node));
+    let ada = callers.authenticate(None, Some(TOKEN)).await.unwrap();
+    sleep(Duration::from_secs(2)).await;
+    drop(first);
+    for (text, validity, bearer) in [
+        ("# another\nbob fedcba9876543210\nada TOKEN", Ok(()), Some("client/ada")),
+        ("half a line of", Ok(()), Some("client/ada")),
+        ("bob TOKEN", Err(Lapsed::Withdrawn), Some("client/bob")),
+        ("", Err(Lapsed::Withdrawn), None),
+    ] {
+        fs::write(&file, text.replace("TOKEN", TOKEN)).unwrap();
+        sleep(Duration::from_secs(2)).await;
+        assert_eq!(ada.validity().check(&node, &ada.caller), validity, "{text}");
+        assert_eq!(name(&callers, Some(TOKEN)).ok().as_deref(), bearer, "{text}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_first_token_of_a_new_key_succeeds_and_only_removed_keys_lapse() {
+    let (node, file) = (start_node().await, tempfile::NamedTempFile::new().unwrap());
+    fs::write(&file, key_set(&[1, 2])).unwrap();
+    let callers = Callers::new().jwt_issuer(JwtIssuer::new("login", "mesh").keys_file(file.path())).unwrap();
+    let (_following, node) = (callers.follow(&NodeRef::from(&node)), NodeRef::from(&node));
+    let authenticate = async |seed| callers.authenticate(None, Some(&jwt(seed))).await;
+    let earlier = [authenticate(1).await.unwrap(), authenticate(2).await.unwrap()];
+    assert_eq!(authenticate(3).await.unwrap_err(), Unnamed::WrongToken);
+    fs::write(&file, key_set(&[2, 3])).unwrap();
+    assert_eq!(authenticate(3).await.unwrap().caller.name(), "ada");
+    let checked = earlier.map(|named| named.validity().check(&node, &named.caller));
+    assert_eq!(checked, [Err(Lapsed::Withdrawn), Ok(())]);
+}
+
+#[test]
+fn the_stored_key_set_keeps_its_file_name_and_format() {
+    let remote = fetch::Remote::new(Some("https://login.example/keys"), "login", None, None).unwrap();
+    let stored = origin::Origin::Remote(Box::new(remote)).stored_copy(Path::new("front")).unwrap();
+    assert_eq!(stored.path, Path::new("front/jwks-3c7e3e953c4d471bf3041e7066883d54.json"));
+    let sample = r#"{"keys":[{"kty":"OKP","crv":"Ed25519","kid":"1","x":"iojj3XQJ8ZX9UtstPLpdcspnCb8dlBIb83SIAbQPb1w"}]}"#;
+    assert!(name(&Callers::new().jwt(sample, "login", "mesh").unwrap(), Some(&jwt(1))).is_ok());
 }

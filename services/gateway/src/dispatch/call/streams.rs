@@ -5,7 +5,6 @@ use std::{
     pin::Pin,
     sync::{Arc, OnceLock},
     task::{Context, Poll, ready},
-    time::SystemTime,
 };
 
 use bytes::Bytes;
@@ -14,6 +13,7 @@ use qmesh::{
     Caller, Code, Failure, HumanDuration, Outcome, Reason, Receiver,
     raw::{RawAnswer, RawBody, RawRequest},
 };
+use qmesh_ingress::Validity;
 use qmesh_schema::{Form, Method, Part};
 use tokio::time::{Instant, sleep, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -28,8 +28,7 @@ use crate::dispatch::{
 pub(super) struct Streams {
     pub(super) shared: Arc<Shared>,
     pub(super) caller: Caller,
-    /// Expiry time of the caller's token or certificate.
-    pub(super) until: Option<SystemTime>,
+    pub(super) validity: Validity,
     pub(super) service: Arc<Service>,
     pub(super) method: Method,
     /// The caller's encoding: Protobuf or a kind of JSON.
@@ -143,10 +142,10 @@ impl Streams {
     /// Resolves when the streams must be aborted: the caller is no longer authorized, or the drain has timed
     /// out.
     async fn abort_reason(self: Arc<Self>) -> Failure {
-        let Self { shared, caller, until, service, method, .. } = &*self;
+        let Self { shared, caller, validity, service, method, .. } = &*self;
         while shared.streams_aborted.run_until_cancelled(sleep(CHECK_EVERY)).await.is_some() {
             // The caller's credentials must still be valid, and the rules must still allow the call.
-            let checked = shared.check_proof(caller, *until);
+            let checked = shared.check_proof(caller, validity);
             if let Err(status) =
                 checked.and_then(|()| shared.check_rules(caller, service.contract.name(), &method.name))
             {

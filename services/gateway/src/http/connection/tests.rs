@@ -2,11 +2,14 @@
 
 use qmesh::{Authority, Identity, MemoryNetwork, Node};
 use qmesh_ingress::Callers;
-use tokio::net::TcpListener;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _},
+    net::TcpListener,
+};
 
 use super::*;
 use crate::{
-    dispatch::{access::RequestAuth, shared::Shared},
+    dispatch::access::RequestAuth,
     gateway::Gateway,
     http::{certificate::Source, files::Files, origins::Origins},
 };
@@ -21,7 +24,7 @@ async fn gateway_that_trusts_loopback() -> (Node, Arc<Shared>) {
 }
 
 #[tokio::test]
-async fn plaintext_is_accepted_only_on_loopback() {
+async fn plaintext_from_other_hosts_reaches_only_the_health_check() {
     let (_node, shared) = gateway_that_trusts_loopback().await;
     let origins = Arc::new(Origins::new(&[], &[]).unwrap());
     let (router, certificate) = (
@@ -29,17 +32,20 @@ async fn plaintext_is_accepted_only_on_loopback() {
         Arc::new(Certificate::open(Source::Mesh).unwrap()),
     );
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    for (fake_remote, expected) in [
-        ("127.0.0.1:1", "200 OK"),
-        ("[::ffff:127.0.0.1]:1", "200 OK"),
-        ("198.51.100.7:1", "use https://"),
-        ("[::ffff:198.51.100.7]:1", "use https://"),
+    for (fake_remote, path, expected) in [
+        ("127.0.0.1:1", "/openapi.json", "200 OK"),
+        ("[::ffff:127.0.0.1]:1", "/openapi.json", "200 OK"),
+        ("198.51.100.7:1", "/openapi.json", "use https://"),
+        ("[::ffff:198.51.100.7]:1", "/openapi.json", "use https://"),
+        ("198.51.100.7:1", "/qmesh/health", "200 OK"),
     ] {
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (stream, _) = listener.accept().await.unwrap();
         let fetch = async move {
             client
-                .write_all(b"GET /openapi.json HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n")
+                .write_all(
+                    format!("GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n").as_bytes(),
+                )
                 .await
                 .unwrap();
             let mut response = String::new();
@@ -59,7 +65,7 @@ async fn the_anonymous_caller_is_trusted_only_on_loopback() {
     for is_on_loopback in [true, false] {
         let peer = Arc::new(Peer { is_on_loopback, certificate: None, is_plaintext: false });
         assert_eq!(
-            shared.authenticate(&RequestAuth { peer, authorization: None }, None).is_ok(),
+            shared.authenticate(&RequestAuth { peer, authorization: None }, None).await.is_ok(),
             is_on_loopback
         );
     }

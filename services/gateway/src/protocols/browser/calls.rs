@@ -182,7 +182,7 @@ async fn begin(
     }
     // Check the caller's token or certificate only when the call starts. The call may outlive these
     // credentials, because the client may resume with a new token.
-    shared.check_proof(&named.caller, named.until)?;
+    shared.check_proof(&named.caller, &named.validity())?;
     let requested =
         RequestedMethod { shared, caller: &named.caller, service: &call.service, method: &call.method };
     let service = shared.catalog.service(&call.service).await.map_err(|why| requested.missing(why))?;

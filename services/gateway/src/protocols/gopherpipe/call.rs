@@ -47,8 +47,11 @@ pub(super) async fn answer(
     let Prepared { resolved, arguments, service, method, call_id } =
         prepared.inspect_err(|status| log_failure("", status))?;
     let (contract, target_method) = (&resolved.service.contract, resolved.method());
-    let call =
-        ExternalCall { arguments: arguments.into(), until: authenticated.until, ..ExternalCall::default() };
+    let call = ExternalCall {
+        arguments: arguments.into(),
+        validity: authenticated.validity(),
+        ..ExternalCall::default()
+    };
     let response =
         call::call(shared, &authenticated.caller, &resolved.service, target_method, Form::Json, call).await;
     let RawBody::Value(json) = response.inspect_err(|status| log_failure(&target_method.name, status))?.body

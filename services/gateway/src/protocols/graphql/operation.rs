@@ -78,7 +78,7 @@ impl RequestContext {
     /// Fails if the caller's proof of identity is no longer valid: its token or certificate has expired, or
     /// its certificate is revoked.
     pub(super) fn check_proof(&self) -> Result<(), Status> {
-        self.shared.check_proof(&self.authenticated.caller, self.authenticated.until)
+        self.shared.check_proof(&self.authenticated.caller, &self.authenticated.validity())
     }
 
     fn call(&self, arguments: &Arguments) -> ExternalCall {
@@ -86,10 +86,11 @@ impl RequestContext {
             arguments: arguments.json.clone(),
             upload: arguments.upload.clone().map(Receiver::of),
             metadata: self.metadata.clone(),
+            has_headers: true,
             traceparent: self.traceparent.clone(),
             tracestate: self.tracestate.clone(),
             key: arguments.key.as_ref().or(self.key.as_ref()).cloned(),
-            until: self.authenticated.until,
+            validity: self.authenticated.validity(),
             ..ExternalCall::default()
         }
     }

@@ -96,8 +96,12 @@ impl Socket {
             let message = self.socket.next().await;
             match self.receive(message)? {
                 Step::Admit { token } => {
-                    let authenticated =
-                        self.engine.shared.authenticate(auth, token.as_deref()).or(Err(Close::Forbidden))?;
+                    let authenticated = self
+                        .engine
+                        .shared
+                        .authenticate(auth, token.as_deref())
+                        .await
+                        .or(Err(Close::Forbidden))?;
                     self.send(Message::Text(protocol::acknowledgement())).await?;
                     self.socket.limit_reading(None);
                     return Ok(authenticated);

@@ -70,7 +70,7 @@ async fn handle_request(
     unread_body: &mut Option<Incoming>,
 ) -> Result<Vec<u8>, Rejection> {
     let shared = &engine.shared;
-    let authenticated = shared.authenticate(auth, None)?;
+    let authenticated = shared.authenticate(auth, None).await?;
     let parameters = match head.method {
         Method::GET => Parameters::from_url(head.uri.query().unwrap_or_default()),
         Method::POST => {

@@ -237,8 +237,7 @@ impl Call {
             .context
             .time_remaining()
             .map(|remaining| remaining - (remaining / 16).min(DEADLINE_MARGIN_MAX));
-        // `until` is the time at which the caller's credentials expire.
-        call.until = self.authenticated.until;
+        call.validity = self.authenticated.validity();
 
         let (caller, service, method) =
             (&self.authenticated.caller, &self.target.service, self.target.method());

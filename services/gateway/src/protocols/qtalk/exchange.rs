@@ -90,7 +90,7 @@ impl Exchange {
             return Err(refused(Status::refusal(Code::Unavailable, "the gateway is stopping")));
         }
         // The caller's credentials must still be valid.
-        shared.check_proof(&authenticated.caller, authenticated.until).map_err(refused)?;
+        shared.check_proof(&authenticated.caller, &authenticated.validity()).map_err(refused)?;
         let not_found =
             || format!("not found: {}", &selector[..selector.floor_char_boundary(SELECTOR_BYTES_MAX)]);
         let names = selector.strip_prefix('/').and_then(|path| path.rsplit_once('/'));
@@ -105,7 +105,7 @@ impl Exchange {
             arguments::parameters(&resolved, state.listener_state.settings.codec, frame).map_err(refused)?;
         let arguments = offers.callbacks.replace_functions(&state, &resolved, peer, arguments);
         let arguments = Box::pin(arguments).await.map_err(refused)?;
-        let call = ExternalCall { arguments, until: authenticated.until, ..ExternalCall::default() };
+        let call = ExternalCall { arguments, validity: authenticated.validity(), ..ExternalCall::default() };
         Ok((Self { state, resolved }, call))
     }
 

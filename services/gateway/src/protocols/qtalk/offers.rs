@@ -31,7 +31,7 @@ impl Offers {
         let handled = async {
             // The caller's credentials must still be valid.
             shared
-                .check_proof(&authenticated.caller, authenticated.until)
+                .check_proof(&authenticated.caller, &authenticated.validity())
                 .map_err(|status| status.message_with_outcome())?;
             let arguments = to_json(peer.codec(), frame)?;
             if is_publish {

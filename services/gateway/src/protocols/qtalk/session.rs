@@ -66,7 +66,7 @@ pub(super) async fn serve(listener_state: Arc<ListenerState>, incoming: Arrival)
         }
     };
     let session_guard = CloseOnDrop(accepted.session.clone());
-    match identify_caller(&listener_state, &accepted) {
+    match Box::pin(identify_caller(&listener_state, &accepted)).await {
         Ok(authenticated) => {
             Box::pin(serve_calls(Arc::clone(&listener_state), accepted.session, authenticated)).await
         }
@@ -77,7 +77,7 @@ pub(super) async fn serve(listener_state: Arc<ListenerState>, incoming: Arrival)
 }
 
 /// Authenticates the peer. `accepted` holds its session and the credentials that it presented.
-fn identify_caller(listener_state: &ListenerState, accepted: &Visitor) -> Result<Named, Status> {
+async fn identify_caller(listener_state: &ListenerState, accepted: &Visitor) -> Result<Named, Status> {
     if let (Some(authenticated), None, None) =
         (&listener_state.without_proof, &accepted.certificate, &accepted.token)
     {
@@ -90,7 +90,7 @@ fn identify_caller(listener_state: &ListenerState, accepted: &Visitor) -> Result
     };
     let auth = RequestAuth { peer: Arc::new(peer), authorization: None };
     let takes_tokens = matches!(listener_state.settings.address, Address::Ws(..) | Address::Wss(..));
-    let authenticated = listener_state.shared.authenticate(&auth, accepted.token.as_deref());
+    let authenticated = listener_state.shared.authenticate(&auth, accepted.token.as_deref()).await;
     authenticated.map_err(|status| match accepted.certificate {
         None if !takes_tokens => {
             Status::refusal(Code::Unauthenticated, "a certificate of the mesh is needed")
