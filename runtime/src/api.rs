@@ -123,5 +123,5 @@ pub mod outside {
     #[cfg(feature = "websocket")]
     pub use qmesh_transport::outside::{WebSocket, WebSocketMessage};
 
-    pub use crate::handle::drain_hold::DrainHold;
+    pub use crate::{handle::drain_hold::DrainHold, time::rate_limit::RateLimit};
 }

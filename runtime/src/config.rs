@@ -115,6 +115,10 @@ pub struct Limits {
     pub openings: usize,
     /// Timeout for a peer to send the first frame of a session or channel. Default 5 s.
     pub opening_timeout: Duration,
+    /// The memory budget, in bytes, for everything that the node buffers for external clients, on all its
+    /// listeners and tunnels. Requests that do not fit are rejected. Default `None`: a third of the process's
+    /// memory limit on Linux, and 1 GiB elsewhere. Set it if several nodes with listeners share a process.
+    pub memory_budget_bytes: Option<usize>,
 }
 
 /// The maximum number of shards. `validate` rejects more.
@@ -148,6 +152,11 @@ impl Config {
             (counts.iter().all(|count| *count > 0), "limits", "at least 1 each"),
             (limits.message_bytes_max <= 1 << 30, "limits.message_bytes_max", "at most 1 GiB"),
             (limits.metadata_bytes_max <= 1 << 20, "limits.metadata_bytes_max", "at most 1 MiB"),
+            (
+                limits.memory_budget_bytes.is_none_or(|bytes| bytes >= 1 << 20),
+                "limits.memory_budget_bytes",
+                "at least 1 MiB",
+            ),
             (limits.one_way_window > 0, "limits.one_way_window", "at least 1"),
             (
                 self.retry_share.is_finite() && (0.0..=1000.0).contains(&self.retry_share),
@@ -245,6 +254,7 @@ impl Default for Limits {
             relayed_sessions: 1024,
             openings: 64,
             opening_timeout: Duration::from_secs(5),
+            memory_budget_bytes: None,
         }
     }
 }

@@ -17,8 +17,10 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::Notify,
-    time::sleep,
+    time::{Instant, sleep},
 };
+
+use crate::time::rate_limit::RateLimit;
 
 /// Timeout for the head of a request. After it, the connection is closed. Each connection serves one request.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(5);
@@ -26,6 +28,8 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(5);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Backoff after a failed `accept`, for example because the process is out of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
+/// Minimum interval between warnings about failed `accept` calls.
+const WARN_EVERY: Duration = Duration::from_secs(10);
 
 /// The value of the `Allow` header for routes that accept only the methods of [`is_read`].
 pub(crate) const READS: &str = "GET, HEAD";
@@ -46,11 +50,11 @@ pub(crate) async fn serve<F>(
 ) where
     F: Future<Output = Response<Full<Bytes>>>,
 {
-    let mut connections = FuturesUnordered::new();
+    let (mut connections, warnings) = (FuturesUnordered::new(), RateLimit::new(1, WARN_EVERY));
     loop {
         tokio::select! {
             biased;
-            stream = accept(listener), if connections.len() < connections_max => {
+            stream = accept(listener, &warnings), if connections.len() < connections_max => {
                 connections.push(serve_connection(stream, &respond, RESPONSE_TIMEOUT));
             }
             Some(()) = connections.next() => {}
@@ -59,12 +63,14 @@ pub(crate) async fn serve<F>(
 }
 
 /// Waits for the next connection.
-async fn accept(listener: &TcpListener) -> TcpStream {
+async fn accept(listener: &TcpListener, warnings: &RateLimit) -> TcpStream {
     loop {
         match listener.accept().await {
             Ok((stream, _)) => return stream,
             Err(error) => {
-                tracing::warn!(target: "qmesh::runtime", %error, "cannot accept an HTTP connection");
+                if warnings.pass(Instant::now()).is_some() {
+                    tracing::warn!(target: "qmesh::runtime", %error, "cannot accept an HTTP connection");
+                }
                 sleep(ACCEPT_BACKOFF).await;
             }
         }

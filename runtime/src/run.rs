@@ -5,12 +5,15 @@
 //!
 //! In reading order: `parse` parses single values, `args` defines the flags, `settings` merges them with the
 //! environment and the file, and `show` prints the result with `secrets` redacted. `identity`, `hosting`,
-//! `web`, `rules`, `console`, `telemetry` and `logs` apply the settings. `start` parses the command line,
+//! `web`, `rules`, `console`, `telemetry` and `logs` apply the settings, and `descriptors` raises the limit on
+//! open files. `start` parses the command line,
 //! `program` is the application's handle, and `lifetime` runs the program from startup to exit, using
 //! `signals`, `reload` and `service_manager`.
 
 pub mod args;
 pub mod console;
+#[cfg(unix)]
+mod descriptors;
 pub mod health;
 pub mod hosting;
 pub mod identity;

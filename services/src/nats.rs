@@ -15,6 +15,7 @@ mod command;
 mod connection;
 #[cfg(any(test, feature = "__fuzzing"))]
 pub(crate) mod fuzzing;
+mod input;
 mod output;
 mod request;
 
@@ -28,7 +29,7 @@ use std::{
 use futures_util::StreamExt as _;
 use heck::ToSnakeCase as _;
 use qmesh::{Caller, Decision, NodeRef, Rules, outside::PortCertificate};
-use qmesh_ingress::accept;
+use qmesh_ingress::{Descriptors, accept, budget::Budget};
 use tokio::net::TcpListener;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -59,6 +60,7 @@ struct Shared {
     node: NodeRef,
     topics: Topics,
     address: SocketAddr,
+    budget: Budget,
     /// Each client's share of the connection limit. Keyed by client name, or by IP address until the client
     /// is authenticated.
     clients: Shares<CLIENTS_MAX>,
@@ -121,6 +123,7 @@ impl NatsListener {
             node: node.clone(),
             topics: topics.clone(),
             address,
+            budget: Budget::of(&node),
             clients: Shares::default(),
             calls: Shares::default(),
         });
@@ -146,9 +149,8 @@ impl Shared {
 
 async fn serve(listener: TcpListener, shared: Arc<Shared>) {
     let _following = shared.settings.callers.follow(&shared.node);
-    let accepted = accept::tcp(listener, |error| {
-        tracing::debug!(target: "qmesh::nats", %error, "no connection was accepted");
-    });
+    let _descriptors = Descriptors::expect(&shared.node, CLIENTS_MAX);
+    let accepted = accept::tcp(listener);
     let mut last_id = 0;
     let clients = accepted.filter_map(move |(stream, from)| {
         let ip = from.ip().to_canonical();

@@ -122,6 +122,19 @@ impl NodeRef {
         Arc::clone(&self.0).wait_for_discovery().await;
     }
 
+    /// Returns the node's value of type `T`, which `init` creates on first use. Listeners and services use this
+    /// to share state across a node. The value lives as long as the node, so it must not hold a `NodeRef`.
+    /// `init` must not call this method.
+    pub fn extension<T: Send + Sync + 'static>(&self, init: impl FnOnce() -> T) -> Arc<T> {
+        let mut extensions = self.0.extensions.lock();
+        let existing = extensions.iter().find_map(|extension| Arc::clone(extension).downcast().ok());
+        existing.unwrap_or_else(|| {
+            let created = Arc::new(init());
+            extensions.push(Arc::<T>::clone(&created));
+            created
+        })
+    }
+
     /// Evaluates the node-wide authorization policies for a call.
     #[must_use]
     pub fn decide(&self, caller: &Caller, service: &str, method: &str) -> Decision {

@@ -154,6 +154,8 @@ pub(crate) struct NodeInner {
     tasks: Arc<Tasks>,
     /// Application tasks that stop with the node.
     entrusted: AwaitedTasks,
+    /// State that other crates attach to the node, one value per type.
+    pub(crate) extensions: Mutex<Vec<Arc<dyn Any + Send + Sync>>>,
     /// The simulated process of this node. Outside a simulation it has no effect.
     pub(crate) process: Process,
 }
@@ -195,6 +197,7 @@ impl NodeInner {
             lists_announced: Arc::default(),
             tasks: Arc::default(),
             entrusted: AwaitedTasks::default(),
+            extensions: Mutex::default(),
             process: Process::current(),
         }
     }

@@ -79,6 +79,10 @@ pub struct Hosting {
     #[arg(num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true")]
     #[arg(hide_default_value = true, hide_possible_values = true, value_name = "BOOL")]
     relay: bool,
+    /// The memory that the node may use to buffer data for external clients, in MiB (default: a third of the
+    /// process's memory limit).
+    #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u32).range(1..))]
+    memory_budget_mib: Option<u32>,
     /// Serve metrics for Prometheus at http://ADDRESS/metrics. A port alone is only reachable from
     /// this host.
     #[arg(long, value_name = "ADDRESS", value_parser = addresses::parse_metrics)]
@@ -140,6 +144,8 @@ impl Plan<'_> {
     /// # Errors
     /// Returns [`StartError`] if the node fails to start. Nothing is left running.
     pub async fn start(&self, serve: impl FnOnce(NodeBuilder) -> NodeBuilder) -> Result<Node, StartError> {
+        #[cfg(unix)]
+        crate::run::descriptors::raise_limit();
         let node = serve(self.builder()).start().await.map_err(|error| match error {
             // Name the key file in the error. Unless `--cert` is given, the node's key is in the data
             // directory.
@@ -219,6 +225,8 @@ impl Hosting {
         config.tap_payloads = self.show_payloads;
         config.invitations = self.invitations;
         config.relay = self.relay;
+        config.limits.memory_budget_bytes =
+            self.memory_budget_mib.map(|mib| (mib as usize).saturating_mul(1 << 20));
         #[cfg(feature = "websocket")]
         {
             config.web = self.web.config();

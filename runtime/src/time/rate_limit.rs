@@ -13,7 +13,7 @@ use tokio::time::Instant;
 /// A lock-free rate limiter. It allows a burst of `burst` events, then one per `every`, and counts the events
 /// that it suppresses.
 #[derive(Debug)]
-pub(crate) struct RateLimit {
+pub struct RateLimit {
     created_at: Instant,
     /// The interval between events at the regular rate, in nanoseconds.
     every: u64,
@@ -26,7 +26,9 @@ pub(crate) struct RateLimit {
 }
 
 impl RateLimit {
-    pub(crate) fn new(burst: u32, every: Duration) -> Self {
+    /// Creates a limiter that allows a whole burst at once.
+    #[must_use]
+    pub fn new(burst: u32, every: Duration) -> Self {
         let every = nanos(every);
         Self {
             created_at: Instant::now(),
@@ -38,7 +40,7 @@ impl RateLimit {
     }
 
     /// If an event may pass now, returns the number of events suppressed before it.
-    pub(crate) fn pass(&self, now: Instant) -> Option<u64> {
+    pub fn pass(&self, now: Instant) -> Option<u64> {
         let now = nanos(now.saturating_duration_since(self.created_at));
         let taken = self.due.fetch_update(AcqRel, Relaxed, |due| {
             (due <= now.saturating_add(self.burst_nanos)).then(|| due.max(now) + self.every)

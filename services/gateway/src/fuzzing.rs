@@ -1,13 +1,13 @@
 //! Fuzz targets: one function for each decoder of this crate. The module exists only in tests and with the
 //! feature `__fuzzing`, which is for `fuzz/` alone.
 
-pub use crate::import::fuzzing::gateway_descriptors;
 pub use crate::protocols::{
     browser::fuzzing::gateway_socket,
     gopherpipe::fuzzing::gateway_gob,
     graphql::fuzzing::{gateway_graphql_document, gateway_graphql_request, gateway_graphql_socket},
     qtalk::publish::fuzzing::gateway_publish,
 };
+pub use crate::{http::items::fuzzing::gateway_upload, import::fuzzing::gateway_descriptors};
 
 #[cfg(test)]
 qmesh_test_support::fuzz_test! {
@@ -15,8 +15,9 @@ qmesh_test_support::fuzz_test! {
     gateway_descriptors: 4 << 20,
     gateway_gob: 2 << 20,
     gateway_graphql_document: 1 << 20,
-    gateway_graphql_request: 16 << 10,
-    gateway_graphql_socket: 16 << 10,
+    gateway_graphql_request: 64 << 10,
+    gateway_graphql_socket: 64 << 10,
     gateway_publish: 64 << 10,
     gateway_socket: 16 << 10,
+    gateway_upload: 64 << 10,
 }

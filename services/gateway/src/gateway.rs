@@ -3,7 +3,6 @@
 use std::{io, net::SocketAddr, path::PathBuf, sync::Arc};
 
 use bytes::Bytes;
-use parking_lot::Mutex;
 use qmesh::{NodeRef, RuleError, Rules, outside::PortCertificate};
 use qmesh_ingress::Callers;
 use qmesh_schema::Lock;
@@ -15,6 +14,7 @@ use crate::{
         catalog::Catalog,
         counters::Counters,
         limits::Limits,
+        memory::Memory,
         metrics,
         shared::Shared,
     },
@@ -182,12 +182,12 @@ impl Gateway {
         Ok(Arc::new(Shared {
             catalog: Catalog::new(node.clone(), self.lock),
             _following: self.callers.follow(&node),
+            memory: Memory::new(&node, &self.limits),
             node,
             callers: self.callers,
             access: self.access,
             limits: self.limits,
             counters: Counters::default(),
-            shares: Mutex::default(),
             drain_started: CancellationToken::new(),
             streams_aborted: CancellationToken::new(),
             closed: CancellationToken::new(),

@@ -1,7 +1,7 @@
 //! The HTTP server.
 //!
 //! # Modules, in reading order
-//! - `body`, `problem`, `websocket`: bodies, error responses and upgrades, which the protocols use
+//! - `body`, `items`, `problem`, `websocket`: bodies, uploads, error responses and upgrades, which the protocols use
 //! - `certificate`, `origins`, `files`: the TLS certificate, CORS and host checks, and static files
 //! - `router`, `connection`: select the protocol for each request, and drive one connection
 
@@ -9,6 +9,7 @@ pub(crate) mod body;
 pub(crate) mod certificate;
 pub(crate) mod connection;
 pub(crate) mod files;
+pub(crate) mod items;
 pub(crate) mod origins;
 mod problem;
 pub(crate) mod router;

@@ -6,7 +6,8 @@ use std::{future::pending, io, net::SocketAddr, pin::pin, sync::Arc, time::Durat
 
 use futures_util::{FutureExt as _, StreamExt as _, future::join_all};
 use qmesh::outside::DrainHold;
-use qmesh_ingress::accept;
+use qmesh_ingress::{Descriptors, accept};
+use qmesh_qtalk::Address;
 use tokio::{
     net::{TcpListener, TcpStream},
     time::sleep,
@@ -15,7 +16,7 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 pub use self::address::PortAddress;
 use crate::{
-    dispatch::shared::Shared,
+    dispatch::{limits::Limits, shared::Shared},
     http::{certificate::Certificate, connection, files::Files, origins::Origins, router::Router},
     protocols::{
         IncomingConnections, gopherpipe,
@@ -42,6 +43,7 @@ pub struct Ports {
     addresses: Vec<PortAddress>,
     input_ended: CancellationToken,
     _serving: AbortOnDropHandle<()>,
+    _descriptors: Descriptors,
 }
 
 /// The resources that all ports of a gateway share, apart from the state in `dispatch`.
@@ -81,6 +83,7 @@ impl Ports {
         }
         let serving = serve(ports, Arc::clone(shared), shared.node.hold_drain());
         Ok(Self {
+            _descriptors: Descriptors::expect(&shared.node, sockets_max(&addresses, &shared.limits)),
             addresses,
             input_ended: shared.input_ended.clone(),
             _serving: AbortOnDropHandle::new(shared.node.spawn(serving)),
@@ -100,6 +103,18 @@ impl Ports {
     pub async fn input_ended(&self) {
         self.input_ended.cancelled().await;
     }
+}
+
+/// The number of sockets that the clients of these ports may open.
+fn sockets_max(addresses: &[PortAddress], limits: &Limits) -> usize {
+    let has_socket_per_client = |address: &&PortAddress| match address {
+        PortAddress::Qtalk(settings) => !matches!(settings.address, Address::Quic(_) | Address::Stdio),
+        PortAddress::Http(_) | PortAddress::GopherPipe { .. } => true,
+    };
+    let has_websockets = addresses.iter().any(|address| matches!(address, PortAddress::Http(_)));
+    let connections =
+        addresses.iter().filter(has_socket_per_client).count().saturating_mul(limits.connections);
+    connections.saturating_add(if has_websockets { limits.websockets } else { 0 })
 }
 
 /// Binds one port, and updates `address` with the bound address.
@@ -143,9 +158,7 @@ async fn tcp<F: Future<Output = ()> + Send + 'static>(
 ) -> io::Result<IncomingConnections> {
     let listener = TcpListener::bind(*address).await?;
     *address = listener.local_addr()?;
-    let accepted = accept::tcp(listener, |error| {
-        tracing::debug!(target: "qmesh::gateway", %error, "no connection was accepted");
-    });
+    let accepted = accept::tcp(listener);
     Ok(accepted.map(move |(stream, remote)| serve(stream, remote).boxed()).boxed())
 }
 

@@ -9,7 +9,7 @@
 //!
 //! # async fn run(shutdown: impl Future<Output = ()>) -> std::io::Result<()> {
 //! let listener = TcpListener::bind("127.0.0.1:7000").await?;
-//! let accepted = accept::tcp(listener, |error| eprintln!("accept failed: {error}"));
+//! let accepted = accept::tcp(listener);
 //! let connections = accepted.map(|(mut stream, remote)| async move {
 //!     if let Err(error) = stream.write_all(b"hello\n").await {
 //!         eprintln!("{remote}: {error}");
@@ -23,14 +23,17 @@
 use std::{io, net::SocketAddr, pin::pin, time::Duration};
 
 use futures_util::{Stream, StreamExt as _, stream};
+use qmesh::outside::RateLimit;
 use tokio::{
     net::{TcpListener, TcpStream},
     task::JoinSet,
-    time::sleep,
+    time::{Instant, sleep},
 };
 
 /// The delay after a failed `accept`. An error such as running out of file descriptors repeats at once.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
+/// Minimum interval between warnings about failed `accept` calls.
+const WARN_EVERY: Duration = Duration::from_secs(10);
 
 /// Runs each connection as a task on the current runtime, at most `limit` at a time. At the limit, `connections`
 /// is not polled, so further clients wait in the listener's backlog. A panic closes only its own connection.
@@ -78,12 +81,16 @@ pub fn with_backoff<T>(
     })
 }
 
-/// The connections of a TCP listener with their remote addresses. Errors are handled as in [`with_backoff`].
-pub fn tcp(
-    listener: TcpListener,
-    report: impl FnMut(io::Error),
-) -> impl Stream<Item = (TcpStream, SocketAddr)> {
-    with_backoff(stream::poll_fn(move |cx| listener.poll_accept(cx).map(Some)), report)
+/// The connections of a TCP listener with their remote addresses. Errors are handled as in [`with_backoff`], and
+/// logged as rate-limited warnings.
+pub fn tcp(listener: TcpListener) -> impl Stream<Item = (TcpStream, SocketAddr)> {
+    let (address, warnings) = (listener.local_addr().ok(), RateLimit::new(1, WARN_EVERY));
+    with_backoff(stream::poll_fn(move |cx| listener.poll_accept(cx).map(Some)), move |error| {
+        if let Some(suppressed) = warnings.pass(Instant::now()) {
+            let address = address.map(tracing::field::display);
+            tracing::warn!(target: "qmesh::ingress", address, %error, suppressed, "cannot accept a connection");
+        }
+    })
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! The parts that every qmesh listener for external clients shares: authentication and the accept loop.
+//! The parts that every qmesh listener for external clients shares: authentication, the memory budget and the
+//! accept loop.
 //!
 //! ```
 //! use qmesh_ingress::Callers;
@@ -15,10 +16,14 @@
 //! # Modules, in reading order
 //! - `callers`: [`Callers`] authenticates a client and gives it a name
 //! - `shares`: fair shares of a limited resource
+//! - [`budget`]: the memory that a node may hold for external clients
+//! - `descriptors`: [`Descriptors`] checks the limit on open files
 //! - [`accept`]: the accept loop, with a connection limit, backoff and drain
 
 pub mod accept;
+pub mod budget;
 mod callers;
+mod descriptors;
 #[cfg(any(test, feature = "__fuzzing"))]
 #[doc(hidden)]
 pub mod fuzzing;
@@ -27,5 +32,6 @@ mod shares;
 pub use callers::{
     Callers, CallersError, Following, JwtIssuer, Lapsed, Named, Unnamed, Validity, check_proof,
 };
+pub use descriptors::Descriptors;
 #[doc(hidden)]
 pub use shares::{Share, Shares};

@@ -3,7 +3,7 @@
 use crate::topics::{PAYLOAD_BYTES_MAX, Parts};
 
 /// The longest line. It has room for a large token. A longer line disconnects the client.
-const LINE_BYTES_MAX: usize = 16 << 10;
+pub(super) const LINE_BYTES_MAX: usize = 16 << 10;
 
 /// One command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,6 +52,9 @@ pub(super) enum Violation {
     /// Not reported to the client, which would otherwise close permanently instead of reconnecting.
     #[error("Slow Consumer")]
     SlowConsumer,
+    /// The client's unfinished command does not fit into the node's memory budget. Not reported either.
+    #[error("Out Of Memory")]
+    OutOfMemory,
 }
 
 /// Parses and consumes one command. Returns `None`, consuming nothing, if the command is incomplete.

@@ -9,12 +9,12 @@ use std::{
     time::Duration,
 };
 
-use bytes::{Buf as _, BytesMut};
 use futures_util::FutureExt as _;
 use qmesh::{Decision, PeerIdentity};
+use qmesh_ingress::budget::{Account, Reservation};
 use serde::Deserialize;
 use tokio::{
-    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
+    io::{AsyncRead, AsyncWrite, AsyncWriteExt as _},
     net::TcpStream,
     task::JoinSet,
     time::{Instant, MissedTickBehavior, interval, timeout},
@@ -25,6 +25,7 @@ use crate::{
     nats::{
         Shared,
         command::{self, Command, Violation},
+        input::{Input, READ_BYTES},
         output::{Output, SubscriptionSink},
         request::{NO_RESPONDERS, Reply, Request},
     },
@@ -46,7 +47,10 @@ const IDLE_MAX: Duration = Duration::from_secs(120);
 const CALLS_MAX: usize = 256;
 /// Maximum length of a subscription id. Longer ones are rejected.
 const SID_BYTES_MAX: usize = 256;
-const READ_BYTES: usize = 32 << 10;
+/// Memory reserved for each client: its task and its input buffer.
+const CLIENT_BYTES: usize = READ_BYTES + (16 << 10);
+/// Memory reserved for each subscription, apart from the copies of its filter.
+const SUBSCRIPTION_BYTES: usize = 1 << 10;
 const NOT_ALLOWED: &str = "the rules of this node do not allow it";
 
 /// A connection that the port has accepted.
@@ -73,6 +77,8 @@ struct Options {
 struct Client {
     shared: Arc<Shared>,
     output: Arc<Output>,
+    /// The account of the client, or of its address until it has authenticated.
+    account: Account,
     /// The client's slot in the port's connection limit.
     share: Option<Share>,
     /// Tags this client's messages. The upper 32 bits are a hash of the client's name.
@@ -102,6 +108,7 @@ struct ClientSubscription {
     group: Option<String>,
     sink: Arc<SubscriptionSink>,
     _subscription: Subscription,
+    _reservation: Reservation,
 }
 
 /// Serves a connection until it ends.
@@ -113,7 +120,8 @@ pub(super) async fn serve(shared: Arc<Shared>, stream: TcpStream, accepted: Acce
 
 /// Sends the `INFO` line, performs the TLS handshake if the port has a certificate, and runs the session.
 async fn greet(shared: Arc<Shared>, mut stream: TcpStream, accepted: Accepted) -> io::Result<()> {
-    let (settings, node) = (&shared.settings, &shared.node);
+    let (settings, node, account) = (&shared.settings, &shared.node, shared.budget.address(accepted.ip));
+    let _reservation = account.clone().lasting().reserve(CLIENT_BYTES).map_err(io::Error::other)?;
     // Clients select features by the server's version. If the server reported an older version, clients would
     // ask for a newer server instead of reporting that JetStream is not enabled.
     let info = serde_json::json!({
@@ -125,10 +133,10 @@ async fn greet(shared: Arc<Shared>, mut stream: TcpStream, accepted: Accepted) -
     stream.set_nodelay(true)?;
     timeout(GREETING_MAX, stream.write_all(format!("INFO {info}\r\n").as_bytes())).await??;
     let Some(certificate) = &settings.certificate else {
-        return run_session(shared, stream, None, accepted.share).await;
+        return run_session(shared, stream, None, accepted.share, account).await;
     };
     let secured = timeout(GREETING_MAX, certificate.accept(stream, node.credentials())).await??;
-    run_session(shared, secured.stream, secured.peer, accepted.share).await
+    run_session(shared, secured.stream, secured.peer, accepted.share, account).await
 }
 
 async fn run_session(
@@ -136,14 +144,16 @@ async fn run_session(
     stream: impl AsyncRead + AsyncWrite,
     certificate: Option<PeerIdentity>,
     share: Share,
+    account: Account,
 ) -> io::Result<()> {
     let ((reading, writing), output, now) =
-        (tokio::io::split(stream), Arc::<Output>::default(), Instant::now());
+        (tokio::io::split(stream), Arc::new(Output::new(account.clone())), Instant::now());
     let mut client = Client {
         share: Some(share),
         origin: (shared.node.random() >> 32) | 1,
         shared,
         output: Arc::clone(&output),
+        account,
         certificate,
         options: Options::default(),
         authenticated: None,
@@ -167,37 +177,41 @@ async fn run_session(
     };
     if let Some(violation) = violation {
         let caller = client.authenticated.as_ref().map(|authenticated| authenticated.caller.to_string());
-        if matches!(violation, Violation::SlowConsumer | Violation::TooManyConnections) {
+        if matches!(
+            violation,
+            Violation::SlowConsumer | Violation::OutOfMemory | Violation::TooManyConnections
+        ) {
             tracing::info!(target: "qmesh::nats", caller, %violation, "a client is disconnected");
         } else {
             tracing::debug!(target: "qmesh::nats", caller, %violation, "a client is disconnected");
         }
     }
     drop(client);
-    output.end(violation.filter(|violation| *violation != Violation::SlowConsumer));
+    output.end(
+        violation.filter(|violation| !matches!(violation, Violation::SlowConsumer | Violation::OutOfMemory)),
+    );
     timeout(FLUSH_MAX, written).await?
 }
 
 impl Client {
     /// Handles commands until the client closes its side of the connection.
     async fn read(&mut self, mut stream: impl AsyncRead + Unpin) -> Result<(), Violation> {
-        let (mut buffer, mut checks) = (BytesMut::new(), interval(CHECK_EVERY));
+        let (mut input, mut checks) = (Input::new(), interval(CHECK_EVERY));
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            buffer.reserve(READ_BYTES);
             tokio::select! {
                 biased;
-                _ = checks.tick() => self.check()?,
+                _ = checks.tick() => input.check_time().and_then(|()| self.check())?,
                 // Unsubscribe promptly, or other nodes keep sending messages that no subscriber accepts.
                 () = self.output.exhausted.notified() => self.drop_exhausted(),
                 Some(reply) = self.calls.join_next() => {
                     reply.iter().for_each(|reply| self.reply(reply.parts()));
                 }
-                read = stream.read_buf(&mut buffer) => {
+                read = input.read(&mut stream) => {
                     if !read.is_ok_and(|bytes| bytes > 0) {
                         return Ok(());
                     }
-                    let mut rest = &buffer[..];
+                    let mut rest = input.bytes();
                     while let Some(command) = command::take(&mut rest)? {
                         self.handle(command).await?;
                         // Run the checks here too, because a command may block for seconds and a buffer holds
@@ -207,7 +221,7 @@ impl Client {
                             self.check()?;
                         }
                     }
-                    buffer.advance(buffer.len() - rest.len());
+                    input.keep(rest.len(), &self.account)?;
                     (self.last_received_at, self.is_pinged) = (Instant::now(), false);
                 }
             }
@@ -328,6 +342,8 @@ impl Client {
             Unnamed::KeysUnavailable => Violation::AuthenticationTimeout,
             _ => Violation::Unauthorized,
         })?;
+        self.account = self.shared.budget.caller(&authenticated.caller);
+        self.output.charge_to(self.account.clone());
         let name = self.authenticated.insert(authenticated).caller.to_string();
         self.share = None;
         self.share = Some(self.shared.clients.take(&name, 1).ok_or(Violation::TooManyConnections)?);
@@ -345,7 +361,7 @@ impl Client {
         if !(headers.is_empty() || (headers.starts_with(b"NATS/1.0") && headers.ends_with(b"\r\n\r\n"))) {
             return Err("headers must begin with NATS/1.0, and end with an empty line".to_owned());
         }
-        if let Some(request) = Request::of(parts, &self.shared.node)
+        if let Some(request) = Request::of(parts, &self.shared.node, &self.account)
             && let Some(Named { caller, .. }) = &self.authenticated
         {
             match self.shared.calls.take(&caller.to_string(), 1).filter(|_| self.calls.len() < CALLS_MAX) {
@@ -392,6 +408,9 @@ impl Client {
         if self.subscriptions.contains_key(sid) {
             return Ok(());
         }
+        // The filter is copied into the tables of this node, and into the updates for other nodes.
+        let bytes = SUBSCRIPTION_BYTES + 4 * (filter.len() + group.map_or(0, str::len));
+        let _reservation = self.account.clone().lasting().reserve(bytes).map_err(|why| why.to_string())?;
         let sink = Arc::new(SubscriptionSink {
             output: Arc::clone(&self.output),
             sid: sid.to_owned(),
@@ -409,8 +428,10 @@ impl Client {
         let subscription = subscribed.await.map_err(|error| error.to_string())?;
         self.unconfirmed = Some(subscription.id());
         let (filter, group) = (filter.to_owned(), group.map(str::to_owned));
-        self.subscriptions
-            .insert(sid.to_owned(), ClientSubscription { filter, group, sink, _subscription: subscription });
+        self.subscriptions.insert(
+            sid.to_owned(),
+            ClientSubscription { filter, group, sink, _subscription: subscription, _reservation },
+        );
         Ok(())
     }
 

@@ -9,6 +9,7 @@ use std::{
 };
 
 use parking_lot::{Mutex, MutexGuard};
+use qmesh_ingress::budget::{Account, Reservation};
 use tokio::{
     io::{AsyncWrite, AsyncWriteExt as _},
     sync::Notify,
@@ -16,11 +17,13 @@ use tokio::{
 
 use crate::topics::{Message, Parts, Sink};
 
-/// Maximum bytes buffered for a client. Beyond it, the client is disconnected as a slow consumer.
+/// Maximum bytes buffered for a client. Beyond it, or if the node's memory budget is exhausted, the client is
+/// disconnected as a slow consumer.
 const UNWRITTEN_BYTES_MAX: usize = 32 << 20;
+/// Upper limit on the bytes of a line apart from its variable parts.
+const LINE_OVERHEAD_BYTES: usize = 64;
 
 /// The output buffer of one client.
-#[derive(Default)]
 pub(super) struct Output {
     state: Mutex<State>,
     has_data: Notify,
@@ -31,9 +34,11 @@ pub(super) struct Output {
     pub(super) exhausted: Notify,
 }
 
-#[derive(Default)]
 struct State {
     bytes: Vec<u8>,
+    /// The memory for the capacity of `bytes`.
+    reservation: Reservation,
+    account: Account,
     /// The ids of the subscriptions that have reached their message limit.
     exhausted: Vec<String>,
     is_closed: bool,
@@ -53,13 +58,42 @@ pub(super) struct SubscriptionSink {
 }
 
 impl Output {
-    /// Locks the state, or returns `None` if the output is closed or has overflowed.
-    fn lock_if_writable(&self) -> Option<MutexGuard<'_, State>> {
-        let state = self.state.lock();
-        if state.bytes.len() > UNWRITTEN_BYTES_MAX && !self.has_overflowed.swap(true, Relaxed) {
-            self.overflowed.notify_one();
+    pub(super) fn new(account: Account) -> Self {
+        let reservation = account.clone().into_reservation();
+        Self {
+            state: Mutex::new(State {
+                bytes: Vec::new(),
+                reservation,
+                account,
+                exhausted: Vec::new(),
+                is_closed: false,
+            }),
+            has_data: Notify::new(),
+            has_overflowed: AtomicBool::new(false),
+            overflowed: Notify::new(),
+            exhausted: Notify::new(),
         }
+    }
+
+    /// Charges later output to another account.
+    pub(super) fn charge_to(&self, account: Account) {
+        let mut state = self.state.lock();
+        if state.bytes.capacity() == 0 {
+            state.reservation = account.clone().into_reservation();
+        }
+        state.account = account;
+    }
+
+    /// Locks the state, with room for a line that has `bytes` of variable parts. Returns `None` if the output is
+    /// closed or has overflowed.
+    fn lock_if_writable(&self, bytes: usize) -> Option<MutexGuard<'_, State>> {
+        let mut state = self.state.lock();
         if self.has_overflowed.load(Relaxed) || state.is_closed {
+            return None;
+        }
+        if state.bytes.len() > UNWRITTEN_BYTES_MAX || !state.make_room(bytes + LINE_OVERHEAD_BYTES) {
+            self.has_overflowed.store(true, Relaxed);
+            self.overflowed.notify_one();
             return None;
         }
         if state.bytes.is_empty() {
@@ -69,7 +103,7 @@ impl Output {
     }
 
     pub(super) fn line(&self, line: &str) {
-        if let Some(mut state) = self.lock_if_writable() {
+        if let Some(mut state) = self.lock_if_writable(line.len()) {
             put_line(&mut state.bytes, format_args!("{line}"));
         }
     }
@@ -92,6 +126,7 @@ impl Output {
         if self.has_overflowed.load(Relaxed) {
             // Drop the backlog. The buffer holds only whole messages, so the stream stays well formed.
             state.bytes = Vec::new();
+            state.reservation.release();
         }
         reason.into_iter().for_each(|reason| put_line(&mut state.bytes, format_args!("-ERR '{reason}'")));
         state.is_closed = true;
@@ -102,9 +137,14 @@ impl Output {
     pub(super) async fn write_to(&self, mut stream: impl AsyncWrite + Unpin) -> io::Result<()> {
         loop {
             self.has_data.notified().await;
-            let (bytes, is_closed) = {
+            let (bytes, _reservation, is_closed) = {
                 let mut state = self.state.lock();
-                (std::mem::take(&mut state.bytes), state.is_closed)
+                let empty = state.account.clone().into_reservation();
+                (
+                    std::mem::take(&mut state.bytes),
+                    std::mem::replace(&mut state.reservation, empty),
+                    state.is_closed,
+                )
             };
             stream.write_all(&bytes).await?;
             if is_closed {
@@ -112,6 +152,21 @@ impl Output {
             }
             stream.flush().await?;
         }
+    }
+}
+
+impl State {
+    /// Grows the buffer so that `more` bytes fit. Returns false if the memory budget does not allow it.
+    fn make_room(&mut self, more: usize) -> bool {
+        let (needed, capacity) = (self.bytes.len() + more, self.bytes.capacity());
+        if needed <= capacity {
+            return true;
+        }
+        let capacity = (2 * capacity).min(UNWRITTEN_BYTES_MAX).max(needed);
+        self.reservation
+            .resize(capacity)
+            .map(|()| self.bytes.reserve_exact(capacity - self.bytes.len()))
+            .is_ok()
     }
 }
 
@@ -130,8 +185,10 @@ impl SubscriptionSink {
         let headers = if self.supports_headers { headers } else { &[] };
         let (sid, space, bytes) =
             (&self.sid, if reply_to.is_empty() { "" } else { " " }, headers.len() + payload.len());
+        let line_bytes = topic.len() + sid.len() + reply_to.len() + bytes;
         // Count the message under the lock, so that no message follows the `PONG` after an `UNSUB`.
-        let Some(mut state) = self.output.lock_if_writable().filter(|_| !self.is_exhausted()) else {
+        let Some(mut state) = self.output.lock_if_writable(line_bytes).filter(|_| !self.is_exhausted())
+        else {
             return false;
         };
         self.delivered.fetch_add(1, Relaxed);

@@ -7,6 +7,7 @@ use qmesh::{
     CallError, Caller, Failure, Json, NodeRef, Outcome, Reason, ServiceError,
     trace::{self, TraceParent},
 };
+use qmesh_ingress::budget::{Account, Reservation, json_tree_bytes};
 
 use super::Shared;
 use crate::topics::{PAYLOAD_BYTES_MAX, Parts};
@@ -14,11 +15,15 @@ use crate::topics::{PAYLOAD_BYTES_MAX, Parts};
 /// The headers that tell a client that no subscriber got its request.
 pub(super) const NO_RESPONDERS: &[u8] = b"NATS/1.0 503\r\n\r\n";
 
+/// Memory reserved for each request, apart from its arguments.
+const REQUEST_OVERHEAD_BYTES: usize = 8 << 10;
+
 /// A call made on behalf of a client.
 pub(super) struct Request {
     service: String,
     method: String,
-    arguments: Result<Json, Failure>,
+    /// The arguments, with the memory for them and for their encoded copies.
+    arguments: Result<(Json, Reservation), Failure>,
     reply_to: String,
     parent: TraceParent,
 }
@@ -32,17 +37,11 @@ pub(super) struct Reply {
 
 impl Request {
     /// Returns the call that a message requests, if it expects a reply and names a mesh service.
-    pub(super) fn of(parts: Parts<'_>, node: &NodeRef) -> Option<Self> {
+    pub(super) fn of(parts: Parts<'_>, node: &NodeRef, account: &Account) -> Option<Self> {
         let (service, method) = parts.topic.rsplit_once('.').filter(|_| !parts.reply_to.is_empty())?;
         node.directory().snapshot().endpoints(service).first()?;
         let text = if parts.payload.trim_ascii().is_empty() { b"{}" } else { parts.payload };
-        let arguments = serde_json::from_slice(text).map_err(|error| {
-            Failure::new(
-                Outcome::NotSent,
-                Reason::BadArguments,
-                format!("the arguments are not JSON: {error}"),
-            )
-        });
+        let arguments = parse(text, account);
         let header = |wanted| {
             parts.fields().filter(move |(name, _)| name.eq_ignore_ascii_case(wanted)).map(|(_, value)| value)
         };
@@ -69,7 +68,7 @@ impl Request {
             checked.map(|()| arguments).map_err(|why| Failure::new(Outcome::NotSent, Reason::Refused, why))
         });
         let result = match allowed {
-            Ok(arguments) => {
+            Ok((arguments, _reservation)) => {
                 trace::within(self.parent, node.call_for(&caller, &self.service, &self.method, &arguments))
                     .await
             }
@@ -77,6 +76,16 @@ impl Request {
         };
         Reply::of(self.reply_to, result)
     }
+}
+
+fn parse(text: &[u8], account: &Account) -> Result<(Json, Reservation), Failure> {
+    let reservation = account
+        .reserve(REQUEST_OVERHEAD_BYTES + json_tree_bytes(text) + 2 * text.len())
+        .map_err(|why| Failure::new(Outcome::NotExecuted, why.reason(), why.to_string()))?;
+    let not_json = |error| {
+        Failure::new(Outcome::NotSent, Reason::BadArguments, format!("the arguments are not JSON: {error}"))
+    };
+    Ok((serde_json::from_slice(text).map_err(not_json)?, reservation))
 }
 
 impl Reply {

@@ -33,7 +33,7 @@ pub(super) struct Envelope<'a> {
     sender: &'a str,
     unix_secs: u64,
     ttl_secs: u32,
-    payload: &'a [u8],
+    pub(super) payload: &'a [u8],
 }
 
 /// The id and recipient of an envelope: binary keys in the current format, strings in the older one.

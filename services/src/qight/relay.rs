@@ -12,6 +12,7 @@ use qmesh::{
     Caller, Decision, NodeRef,
     outside::{QuicArrival, QuicStream, QuicVisitor},
 };
+use qmesh_ingress::budget::{Account, Budget, Buffer};
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
 use crate::{
@@ -37,12 +38,17 @@ const COMMANDS_MAX: usize = 4;
 const UNAUTHENTICATED_BYTES_MAX: usize = 16 << 10;
 /// Maximum messages that one `FETCH` returns. The rest need another `FETCH`.
 const FETCHED_MAX: u32 = 1000;
+/// Memory reserved for each client: its task and its connection.
+const CLIENT_BYTES: usize = 64 << 10;
+/// The unread commands that a client's connection may hold while they wait: its receive window.
+const WAITING_COMMANDS_BYTES: usize = 2 << 20;
 
 /// The state shared by a port's connections.
 pub(super) struct Relay {
     settings: QightListener,
     node: NodeRef,
     mailboxes: Mailboxes,
+    budget: Budget,
 }
 
 /// A connection, and the caller that the token of its `HELLO` authenticates.
@@ -50,11 +56,13 @@ struct Client {
     /// The QUIC connection of the external client, after its handshake.
     connection: QuicVisitor,
     bearer: Mutex<Option<Named>>,
+    /// The account of the client's address.
+    address_account: Account,
 }
 
 impl Relay {
     pub(super) fn new(settings: QightListener, node: NodeRef) -> Self {
-        Self { settings, mailboxes: Mailboxes::new(node.clone()), node }
+        Self { settings, mailboxes: Mailboxes::new(node.clone()), budget: Budget::of(&node), node }
     }
 
     pub(super) fn follow_callers(&self) -> Following {
@@ -63,24 +71,33 @@ impl Relay {
 
     /// Serves a connection until it closes, and then finishes its pending commands.
     pub(super) async fn serve(self: Arc<Self>, incoming: QuicArrival) {
+        let address_account = self.budget.address(incoming.remote_address().ip()).lasting();
+        let Ok(_reservation) = address_account.reserve(CLIENT_BYTES) else { return };
         let connection = match timeout(HANDSHAKE_MAX, incoming.handshake(self.node.credentials())).await {
             Ok(Ok(connection)) => connection,
             failed => return tracing::debug!(target: "qmesh::qight", ?failed, "a handshake has failed"),
         };
         let (client, mut commands) =
-            (Client { connection, bearer: Mutex::default() }, FuturesUnordered::new());
+            (Client { connection, bearer: Mutex::default(), address_account }, FuturesUnordered::new());
         let mut checks = interval_at(Instant::now() + HANDSHAKE_MAX, CHECK_EVERY);
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
+            let is_full = commands.len() == COMMANDS_MAX;
+            let next_finished = async {
+                let waiting_bytes = if is_full { WAITING_COMMANDS_BYTES } else { 0 };
+                client.address_account.while_blocked(waiting_bytes, commands.next()).await.transpose()
+            };
             tokio::select! {
                 biased;
-                Some(finished) = commands.next() => if let Ok(Err(error)) = finished {
-                    tracing::debug!(target: "qmesh::qight", %error, "a command has failed");
+                Some(finished) = next_finished => match finished {
+                    Ok(Ok(Err(error))) => tracing::debug!(target: "qmesh::qight", %error, "a command has failed"),
+                    Ok(_) => {}
+                    Err(why) => return tracing::debug!(target: "qmesh::qight", %why, "a client is disconnected"),
                 },
                 _ = checks.tick() => if self.caller(&client).is_err() {
                     return;
                 },
-                stream = client.connection.accept(), if commands.len() < COMMANDS_MAX => match stream {
+                stream = client.connection.accept(), if !is_full => match stream {
                     Some(stream) => {
                         commands.push(timeout(COMMAND_MAX, Box::pin(self.handle_command(&client, stream))));
                     }
@@ -113,11 +130,13 @@ impl Relay {
     }
 
     async fn handle_command(&self, client: &Client, mut stream: QuicStream) -> io::Result<()> {
-        let limit =
-            UNAUTHENTICATED_BYTES_MAX + if self.caller(client).is_ok() { PAYLOAD_BYTES_MAX } else { 0 };
-        let bytes = stream.read_to_end(limit).await;
+        let (account, limit) = match self.caller(client) {
+            Ok(caller) => (self.budget.caller(&caller), UNAUTHENTICATED_BYTES_MAX + PAYLOAD_BYTES_MAX),
+            Err(_) => (client.address_account.clone(), UNAUTHENTICATED_BYTES_MAX),
+        };
+        let bytes = read_command(&mut stream, &account, limit).await;
         let reply = match bytes.as_deref().map(Command::parse) {
-            Err(_) => "ERROR: the command is too large or truncated\n".to_owned(),
+            Err(why) => format!("ERROR: {why}\n"),
             Ok(None) => String::new(),
             Ok(Some(Command::Unknown)) => "ERROR: Unknown command\n".to_owned(),
             Ok(Some(Command::Hello(id))) => {
@@ -132,7 +151,7 @@ impl Relay {
                 format!("Welcome, {id:?}")
             }
             Ok(Some(Command::Send(envelope))) => self
-                .send(client, &envelope)
+                .send(client, &envelope, &account)
                 .await
                 .map_or_else(|why| format!("ERROR: {why}\n"), |()| "OK\n".to_owned()),
             // The reply cannot carry an error, so on failure the stream closes without its end marker.
@@ -140,6 +159,7 @@ impl Relay {
                 return deliver(
                     self.fetch(client, &mailbox_of(recipient)).await.map_err(io::Error::other)?,
                     stream,
+                    &account,
                 )
                 .await;
             }
@@ -147,11 +167,13 @@ impl Relay {
         stream.write(reply.as_bytes()).await
     }
 
-    async fn send(&self, client: &Client, envelope: &Envelope<'_>) -> Result<(), String> {
+    async fn send(&self, client: &Client, envelope: &Envelope<'_>, account: &Account) -> Result<(), String> {
         let mailboxes = self.mailboxes(client, "send", false)?;
         if !envelope.has_valid_signature() {
             return Err("Invalid signature".to_owned());
         }
+        // The message is copied, and then encoded for the call.
+        let _copies = account.reserve(2 * envelope.payload.len()).map_err(|why| why.to_string())?;
         let now = self.node.now().duration_since(UNIX_EPOCH).unwrap_or_default();
         mailboxes.send(envelope.to_message(now.as_secs())).await.map(drop).map_err(|why| why.to_string())
     }
@@ -168,9 +190,25 @@ impl Relay {
     }
 }
 
+/// Reads a command of at most `limit` bytes. The error is the message for the client.
+async fn read_command(stream: &mut QuicStream, account: &Account, limit: usize) -> Result<Buffer, String> {
+    const UNREADABLE: &str = "the command is too large or truncated";
+    let mut command = Buffer::new(account.clone());
+    while let Some(chunk) = stream.read().await.or(Err(UNREADABLE))? {
+        if command.len() + chunk.len() > limit {
+            return Err(UNREADABLE.to_owned());
+        }
+        command.extend(&chunk, limit).map_err(|why| why.to_string())?;
+    }
+    Ok(command)
+}
+
 /// Sends the messages, and acknowledges them once QUIC has confirmed the whole reply. If the reply is not
 /// confirmed, the deliveries are dropped, which releases the messages.
-async fn deliver(deliveries: Vec<Delivery>, mut stream: QuicStream) -> io::Result<()> {
+async fn deliver(deliveries: Vec<Delivery>, mut stream: QuicStream, account: &Account) -> io::Result<()> {
+    // Each payload is also copied into its envelope, and into the connection's send buffer.
+    let payload_bytes: usize = deliveries.iter().map(|delivery| Envelope::of(delivery).payload.len()).sum();
+    let _reservation = account.reserve(3 * payload_bytes).map_err(io::Error::other)?;
     for delivery in &deliveries {
         let mut bytes = Vec::new();
         Envelope::of(delivery).put(&mut bytes);

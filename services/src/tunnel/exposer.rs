@@ -14,6 +14,7 @@ use std::{
 
 use bytes::Bytes;
 use qmesh::{Address, Caller, Context, Receiver, Server, stream};
+use qmesh_ingress::{Descriptors, budget::Budget};
 use tokio::{
     sync::{Notify, Semaphore},
     time::{sleep, timeout},
@@ -130,7 +131,9 @@ impl Exposer {
     /// Starts the server's health checks.
     fn watch(&mut self, cx: &Context) -> Ready<()> {
         let (backend, readiness) = (Arc::clone(&self.0), cx.readiness());
+        let descriptors = Descriptors::expect(&cx.node_ref(), backend.exposure.connections_max);
         cx.spawn(async move {
+            let _descriptors = descriptors;
             loop {
                 backend.wait_for_failure().await;
                 readiness.set(false);
@@ -160,9 +163,9 @@ impl Tunnel for Exposer {
         backend.has_accepted.store(true, Relaxed);
         let client = origin.client.map(|client| client.to_string());
         let stats = backend.ledger.begin(cx.caller().to_string(), client);
-        let (to, received) = stream(CHUNKS);
+        let ((to, received), account) = (stream(CHUNKS), Budget::of(&cx.node_ref()).caller(cx.caller()));
         cx.spawn(async move {
-            let end = relay::join(socket, Streams { to, from: sent }, Side::Server, &stats).await;
+            let end = relay::join(socket, Streams { to, from: sent }, Side::Server, &stats, account).await;
             stats.close(end);
             drop(permit);
         });

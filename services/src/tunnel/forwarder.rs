@@ -6,7 +6,7 @@ use bytes::BytesMut;
 use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use qmesh::{Address, CallError, Node, Reason};
-use qmesh_ingress::accept;
+use qmesh_ingress::{Descriptors, accept, budget::Budget};
 use tokio::{
     sync::Notify,
     task::JoinHandle,
@@ -61,6 +61,8 @@ pub struct Forwarder {
 struct Port {
     forwarding: Forwarding,
     exposers: Exposers,
+    budget: Budget,
+    _descriptors: Descriptors,
     /// The PostgreSQL sessions, tracked to route cancel requests.
     sessions: Arc<Sessions>,
     /// The connection statistics.
@@ -120,6 +122,8 @@ impl Forwarding {
         let listener = Listener::bind(address).await?;
         let address = listener.address()?;
         let port = Arc::new(Port {
+            budget: Budget::of(&node.into()),
+            _descriptors: Descriptors::expect(&node.into(), self.connections_max),
             forwarding: self,
             exposers: Exposers::new(node.clone()),
             sessions: Arc::default(),
@@ -212,7 +216,8 @@ impl Port {
         let Connected { exposer, streams, guard } = connected;
         let client = origin.client.map(|client| client.to_string());
         let stats = self.ledger.begin(format!("node/{}", exposer.name), client);
-        let end = relay::join(socket, streams, Side::Client, &stats).await;
+        let account = self.budget.account(origin.client.map(|client| client.ip()));
+        let end = relay::join(socket, streams, Side::Client, &stats, account).await;
         stats.close(end);
         drop(guard);
     }

@@ -64,8 +64,8 @@ pub enum End {
     ServerReset,
     /// One side finished sending, and the other was idle for an hour.
     HalfOpen,
-    /// The mesh aborted it: a node stopped, became unreachable or reached its drain timeout, or the rules now
-    /// deny it.
+    /// The mesh aborted it: a node stopped, became unreachable or reached its drain timeout, the rules now
+    /// deny it, or it stalled while a node's memory budget was exhausted.
     Cut,
 }
 

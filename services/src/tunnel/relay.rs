@@ -8,6 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use qmesh::{Failure, Reason, Receiver, Sender};
+use qmesh_ingress::budget::{Account, STALLED_STREAM_BYTES};
 use tokio::time::{sleep, timeout};
 
 use crate::tunnel::{
@@ -42,6 +43,14 @@ pub(super) struct Streams {
     pub(super) from: Receiver<Bytes>,
 }
 
+/// The state that the two directions share.
+struct Relay<'a> {
+    socket: &'a Socket,
+    side: Side,
+    stats: &'a ConnectionStats,
+    account: Account,
+}
+
 /// Why a connection ended before both directions did.
 enum Abort {
     /// The connection at this end was reset.
@@ -49,14 +58,23 @@ enum Abort {
     /// The other end aborted, with its reason if it gave one.
     Remote(Option<Failure>),
     HalfOpen,
+    /// A direction has stalled, and its backlog does not fit into the node's memory budget.
+    OutOfMemory,
 }
 
 /// Relays bytes in both directions until both have finished, or either end aborts the connection.
-pub(super) async fn join(socket: Socket, streams: Streams, side: Side, stats: &ConnectionStats) -> End {
+/// `account` is charged for the backlog of a blocked direction.
+pub(super) async fn join(
+    socket: Socket,
+    streams: Streams,
+    side: Side,
+    stats: &ConnectionStats,
+    account: Account,
+) -> End {
     let outcome = {
         let is_reset = AtomicBool::new(false);
-        let reading = read(&socket, streams.to, side, stats, &is_reset);
-        let writing = write(&socket, streams.from, side, stats);
+        let relay = Relay { socket: &socket, side, stats, account: account.lasting() };
+        let (reading, writing) = (relay.read(streams.to, &is_reset), relay.write(streams.from));
         tokio::pin!(reading, writing);
         tokio::select! {
             biased;
@@ -97,6 +115,7 @@ pub(super) async fn join(socket: Socket, streams: Streams, side: Side, stats: &C
         (Err(Abort::Local), Side::Client) => End::ClientReset,
         (Err(Abort::Local), Side::Server) => End::ServerReset,
         (Err(Abort::HalfOpen), _) => End::HalfOpen,
+        (Err(Abort::OutOfMemory), _) => End::Cut,
         (Err(Abort::Remote(why)), _) => match (why.map(|why| why.reason()), side) {
             // When the socket at the other end is reset, that end drops its streams, which cancels them.
             (None | Some(Reason::Cancelled), Side::Client) => End::ServerReset,
@@ -106,45 +125,40 @@ pub(super) async fn join(socket: Socket, streams: Streams, side: Side, stats: &C
     }
 }
 
-/// Forwards data from the socket to the other end. If a failed write has set `is_reset`, EOF is treated as a
-/// reset, since the write consumed the socket's error.
-async fn read(
-    socket: &Socket,
-    to: Sender<Bytes>,
-    side: Side,
-    stats: &ConnectionStats,
-    is_reset: &AtomicBool,
-) -> Result<(), Abort> {
-    let mut buffer = ReadBuffer::new();
-    loop {
-        let read = tokio::select! {
-            biased;
-            read = socket.read(&mut buffer) => read,
-            () = to.closed() => return Err(Abort::Remote(None)),
-        };
-        let Some(bytes) = read.map_err(|_reset| Abort::Local)? else { break };
-        stats.count(side, bytes.len());
-        to.send(bytes).await.map_err(|why| Abort::Remote(Some(why)))?;
+impl Relay<'_> {
+    /// Forwards data from the socket to the other end. If a failed write has set `is_reset`, EOF is treated as a
+    /// reset, since the write consumed the socket's error.
+    async fn read(&self, to: Sender<Bytes>, is_reset: &AtomicBool) -> Result<(), Abort> {
+        let mut buffer = ReadBuffer::new();
+        loop {
+            let read = tokio::select! {
+                biased;
+                read = self.socket.read(&mut buffer) => read,
+                () = to.closed() => return Err(Abort::Remote(None)),
+            };
+            let Some(bytes) = read.map_err(|_reset| Abort::Local)? else { break };
+            self.stats.count(self.side, bytes.len());
+            self.charge_backlog(to.send(bytes)).await?.map_err(|why| Abort::Remote(Some(why)))?;
+        }
+        if is_reset.load(Relaxed) {
+            return Err(Abort::Local);
+        }
+        to.finish();
+        Ok(())
     }
-    if is_reset.load(Relaxed) {
-        return Err(Abort::Local);
-    }
-    to.finish();
-    Ok(())
-}
 
-/// Forwards data from the other end to the socket.
-async fn write(
-    socket: &Socket,
-    mut from: Receiver<Bytes>,
-    side: Side,
-    stats: &ConnectionStats,
-) -> Result<(), Abort> {
-    while let Some(bytes) = from.recv().await.map_err(|why| Abort::Remote(Some(why)))? {
-        socket.write_all(&bytes).await.map_err(|_reset| Abort::Local)?;
-        stats.count(side.other(), bytes.len());
+    /// Forwards data from the other end to the socket.
+    async fn write(&self, mut from: Receiver<Bytes>) -> Result<(), Abort> {
+        while let Some(bytes) = from.recv().await.map_err(|why| Abort::Remote(Some(why)))? {
+            self.charge_backlog(self.socket.write_all(&bytes)).await?.map_err(|_reset| Abort::Local)?;
+            self.stats.count(self.side.other(), bytes.len());
+        }
+        self.socket.end_writing().map_err(|_reset| Abort::Local)
     }
-    socket.end_writing().map_err(|_reset| Abort::Local)
+
+    async fn charge_backlog<F: Future>(&self, write: F) -> Result<F::Output, Abort> {
+        self.account.while_blocked(STALLED_STREAM_BYTES, write).await.or(Err(Abort::OutOfMemory))
+    }
 }
 
 /// Resolves when the connection has carried nothing for [`HALF_OPEN_MAX`].

@@ -191,7 +191,7 @@ const RUNTIME: Crate = Crate {
 
 const INGRESS: Crate = Crate {
     name: "qmesh-ingress",
-    layers: &["callers", "shares", "accept", "lib"],
+    layers: &["callers", "shares", "budget", "descriptors", "accept", "lib"],
     exceptions: &[],
     cycles: &[],
 };

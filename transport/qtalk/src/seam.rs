@@ -69,6 +69,15 @@ impl Handle {
         dispatch!(self, handle => handle.closed().await)
     }
 
+    pub(crate) async fn flushed(&self) {
+        match self {
+            Self::Qmux(handle) => handle.flushed().await,
+            // A write to a QUIC stream goes straight to the transport.
+            #[cfg(feature = "carriers")]
+            Self::Quic(_) => {}
+        }
+    }
+
     pub(crate) fn is_closed(&self) -> bool {
         dispatch!(self, handle => handle.is_closed())
     }

@@ -129,6 +129,15 @@ impl Session {
         self.handle.closed().await
     }
 
+    /// Waits until the data of all completed writes has left the session's buffers, or the session has ended.
+    ///
+    /// # Cancel safety
+    ///
+    /// Cancel safe.
+    pub async fn flushed(&self) {
+        self.handle.flushed().await;
+    }
+
     /// Whether the session has ended. It may still be sending its queued data.
     pub fn is_closed(&self) -> bool {
         self.handle.is_closed()

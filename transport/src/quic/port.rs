@@ -2,6 +2,7 @@
 
 use std::{io, net::SocketAddr, sync::Arc};
 
+use bytes::Bytes;
 use quinn::{Connection, Endpoint, Incoming, RecvStream, SendStream, ServerConfig, TransportConfig};
 
 use super::{
@@ -201,6 +202,14 @@ impl QuicStream {
     /// The stream was aborted, or has more than `limit` bytes.
     pub async fn read_to_end(&mut self, limit: usize) -> io::Result<Vec<u8>> {
         self.receive.read_to_end(limit).await.map_err(io::Error::other)
+    }
+
+    /// Reads the next bytes. Returns `None` once the client has finished its half of the stream.
+    ///
+    /// # Errors
+    /// The stream was aborted.
+    pub async fn read(&mut self) -> io::Result<Option<Bytes>> {
+        Ok(self.receive.read_chunk(usize::MAX, true).await?.map(|chunk| chunk.bytes))
     }
 
     /// Writes part of the response.

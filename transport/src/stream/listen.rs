@@ -6,7 +6,11 @@ use async_trait::async_trait;
 use parking_lot::Mutex;
 #[cfg(unix)]
 use tokio::net::UnixListener;
-use tokio::{net::TcpListener, sync::Mutex as AsyncMutex, time::sleep};
+use tokio::{
+    net::TcpListener,
+    sync::Mutex as AsyncMutex,
+    time::{Instant, sleep},
+};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
@@ -23,6 +27,8 @@ use crate::{
 /// Backoff after `accept` fails, usually because this process has too many open files. Peers wait in the OS
 /// backlog.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
+/// Minimum interval between warnings while `accept` keeps failing.
+const WARN_EVERY: Duration = Duration::from_secs(10);
 
 /// The socket on which an endpoint listens.
 #[derive(Debug)]
@@ -125,6 +131,7 @@ impl Listening {
             return None;
         };
         let mut acceptor = self.acceptor.lock().await;
+        let mut warned_at: Option<Instant> = None;
         loop {
             let accepted = tokio::select! {
                 biased;
@@ -144,7 +151,10 @@ impl Listening {
                 Ok(refused) => return Some(refused),
                 Err(error) if affects_one_peer(&error) => {}
                 Err(error) => {
-                    warn!(target: "qmesh::transport", address = %self.local, %error, "cannot accept a connection");
+                    if warned_at.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
+                        warned_at = Some(Instant::now());
+                        warn!(target: "qmesh::transport", address = %self.local, %error, "cannot accept a connection");
+                    }
                     sleep(ACCEPT_BACKOFF).await;
                 }
             }

@@ -3,9 +3,15 @@
 
 #![expect(clippy::missing_panics_doc, reason = "a fuzz target panics where something is wrong")]
 
-use std::io::Cursor;
+use std::{
+    io::Cursor,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+};
 
-use futures_util::FutureExt as _;
+use futures_util::{FutureExt as _, StreamExt as _};
 use tokio::{
     io::{AsyncReadExt as _, join, sink},
     runtime::Builder,
@@ -15,6 +21,7 @@ use tokio_tungstenite::{WebSocketStream, tungstenite::protocol::Role};
 use super::{
     HttpProxy, PING_EVERY,
     messages::{self, MessageBytes},
+    server::{WebSocket, WebSocketMessage},
 };
 use crate::sniff::ByteStream;
 
@@ -39,7 +46,7 @@ pub fn transport_proxy_answer(bytes: &[u8]) {
     }
 }
 
-/// Fuzzes the WebSocket messages that an acceptor reads from a peer.
+/// Fuzzes the WebSocket messages that an acceptor reads from a peer, and a server from an external client.
 pub fn transport_websocket(bytes: &[u8]) {
     let runtime = Builder::new_current_thread().enable_time().build().expect("the runtime starts");
     runtime.block_on(async {
@@ -49,6 +56,19 @@ pub fn transport_websocket(bytes: &[u8]) {
         // Most inputs end in an error.
         drop(stream.read_to_end(&mut read).await);
         assert!(read.len() <= bytes.len());
+
+        let (mut socket, granted) =
+            (WebSocket::upgraded(peer(bytes), 64 << 10).await, Arc::new(AtomicUsize::new(0)));
+        let granting = Arc::clone(&granted);
+        socket.limit_memory(move |bytes| {
+            granting.store(bytes, Relaxed);
+            true
+        });
+        while let Some(Ok(message)) = socket.next().await {
+            if let WebSocketMessage::Binary(message) = message {
+                assert!(message.len() <= granted.load(Relaxed).max(32 << 10));
+            }
+        }
     });
 }
 

@@ -1,17 +1,18 @@
 //! WebSocket connections with external programs.
 
 mod metered;
+mod position;
 mod upgrade;
 
 use std::{
-    fmt, io,
+    fmt, io, mem,
     pin::Pin,
     task::{Context, Poll, ready},
 };
 
 use bytes::Bytes;
-use futures_util::{Sink, Stream};
-use tokio::io::{AsyncRead, AsyncWrite};
+use futures_util::{FutureExt as _, Sink, Stream};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio_tungstenite::{
     WebSocketStream,
     tungstenite::{
@@ -37,10 +38,18 @@ const NO_CODE: u16 = 1005;
 /// responds to pings and close frames automatically.
 ///
 /// A message that is too long is an error of the kind [`FileTooLarge`](io::ErrorKind::FileTooLarge).
+///
+/// A server's end frees the buffers of a large message as soon as it is idle.
 pub struct WebSocket {
     messages: WebSocketStream<Metered>,
     /// The number of pings received since the last complete flush.
     waiting_pongs: usize,
+    /// Whether all complete messages in the read buffer have been returned.
+    is_drained: bool,
+    /// Whether the write buffer is empty.
+    is_flushed: bool,
+    /// Whether either side has started the closing handshake.
+    is_closing: bool,
 }
 
 /// One message of a [`WebSocket`].
@@ -75,9 +84,13 @@ impl WebSocket {
         stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
         message_bytes_max: usize,
     ) -> Self {
-        let (stream, config) = (Metered::new(stream), config(message_bytes_max));
-        let messages = WebSocketStream::from_raw_socket(stream, Role::Server, Some(config)).await;
-        Self { messages, waiting_pongs: 0 }
+        let (mut stream, config) = (Metered::new(stream), config(message_bytes_max));
+        stream.track_buffers(message_bytes_max);
+        Self::new(WebSocketStream::from_raw_socket(stream, Role::Server, Some(config)).await)
+    }
+
+    const fn new(messages: WebSocketStream<Metered>) -> Self {
+        Self { messages, waiting_pongs: 0, is_drained: false, is_flushed: true, is_closing: false }
     }
 
     /// The number of bytes read so far, including any incomplete message.
@@ -92,10 +105,50 @@ impl WebSocket {
         self.messages.get_mut().bytes_max = bytes_max;
     }
 
+    /// Limits the memory of a server's end. `resize` is called with the total size of the buffers for messages
+    /// above 16 KiB: before one is read, when a written one cannot be freed yet, and with 0 once all are freed.
+    /// If it returns false, the socket fails with [`OutOfMemory`](io::ErrorKind::OutOfMemory).
+    pub fn limit_memory(&mut self, resize: impl FnMut(usize) -> bool + Send + 'static) {
+        if let Some(buffers) = &mut self.messages.get_mut().buffers {
+            buffers.resize = Some(Box::new(resize));
+        }
+    }
+
+    /// Shuts down the underlying stream, without a closing handshake. This also works after a read error.
+    ///
+    /// # Errors
+    /// The connection is broken.
+    pub async fn shutdown(&mut self) -> io::Result<()> {
+        self.messages.get_mut().shutdown().await
+    }
+
+    /// Frees grown buffers, or else reports their size. tungstenite never shrinks its buffers, so this replaces
+    /// its state, which is safe while it holds no data. Returns whether the state was replaced.
+    fn reclaim_buffers(&mut self) -> io::Result<bool> {
+        let is_idle = self.is_drained && self.is_flushed && !self.is_closing;
+        let stream = self.messages.get_mut();
+        let Some(buffers) = stream.buffers.as_mut().filter(|_| is_idle) else { return Ok(false) };
+        let bytes = buffers.read_bytes + buffers.write_bytes;
+        if bytes == 0 {
+            return Ok(false);
+        }
+        if !buffers.position.is_between_messages() {
+            return buffers.request(bytes).map(|()| false);
+        }
+        (buffers.read_bytes, buffers.write_bytes) = (0, 0);
+        buffers.request(0)?;
+        let config = config(buffers.message_bytes_max);
+        let stream = mem::replace(stream, Metered::new(tokio::io::empty()));
+        let messages = WebSocketStream::from_raw_socket(stream, Role::Server, Some(config));
+        self.messages = messages.now_or_never().expect("wrapping a stream does no I/O");
+        Ok(true)
+    }
+
     /// Flushes the pong that tungstenite queued for a ping. If the flush is pending, counts the pong as
     /// queued.
     fn answer_ping(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         self.waiting_pongs += 1;
+        self.is_flushed = false;
         match Pin::new(&mut *self).poll_flush(cx) {
             Poll::Ready(flushed) => flushed,
             Poll::Pending if self.waiting_pongs <= WAITING_PONGS_MAX => Ok(()),
@@ -119,9 +172,17 @@ impl Stream for WebSocket {
     type Item = io::Result<WebSocketMessage>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let Some(message) = ready!(Pin::new(&mut self.messages).poll_next(cx)) else {
-            return Poll::Ready(None);
+        let message = loop {
+            let polled = Pin::new(&mut self.messages).poll_next(cx);
+            self.is_drained = polled.is_pending();
+            match polled {
+                Poll::Ready(Some(message)) => break message,
+                Poll::Ready(None) => return Poll::Ready(None),
+                Poll::Pending if self.reclaim_buffers()? => {}
+                Poll::Pending => return Poll::Pending,
+            }
         };
+        self.is_closing |= matches!(message, Ok(tungstenite::Message::Close(_)));
         Poll::Ready(Some(match message {
             Ok(tungstenite::Message::Text(text)) => Ok(WebSocketMessage::Text(text.as_str().to_owned())),
             Ok(tungstenite::Message::Binary(bytes)) => Ok(WebSocketMessage::Binary(bytes)),
@@ -160,16 +221,25 @@ impl Sink<WebSocketMessage> for WebSocket {
                 tungstenite::Message::Close(Some(CloseFrame { code: code.into(), reason: reason.into() }))
             }
         };
+        self.is_flushed = false;
+        self.is_closing |= message.is_close();
+        if let Some(buffers) =
+            self.messages.get_mut().buffers.as_mut().filter(|_| message.len() > BUFFER_BYTES)
+        {
+            buffers.write_bytes = buffers.write_bytes.max(message.len());
+        }
         Pin::new(&mut self.messages).start_send(message).map_err(to_io_error)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(Pin::new(&mut self.messages).poll_flush(cx)).map_err(to_io_error)?;
-        self.waiting_pongs = 0;
-        Poll::Ready(Ok(()))
+        (self.waiting_pongs, self.is_flushed) = (0, true);
+        // A pending read stays registered with the underlying stream, which outlives the replaced state.
+        Poll::Ready(self.reclaim_buffers().map(drop))
     }
 
     fn poll_close(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.is_closing = true;
         Pin::new(&mut self.messages).poll_close(cx).map_err(to_io_error)
     }
 }

@@ -33,6 +33,7 @@ pub const SETTINGS: &[Setting] = &[
     Setting::fixed("show_payloads"),
     Setting::fixed("invitations"),
     Setting::fixed("relay"),
+    Setting::fixed("memory_budget_mib"),
     Setting::fixed("metrics"),
     #[cfg(feature = "websocket")]
     Setting::fixed("web_proxy"),

@@ -1,5 +1,6 @@
 //! An external call: checks the rules, converts the values, calls the service, and updates the counters.
 
+mod backlog;
 mod streams;
 
 use std::{sync::Arc, time::Duration};
@@ -16,15 +17,11 @@ use qmesh_schema::{Contract, Form, Method, Part};
 use self::streams::Streams;
 use crate::dispatch::{
     catalog::Service,
-    counters::{Counters, Reservation},
+    counters::Counters,
     metadata::{is_metadata, text_of},
     shared::Shared,
     status::Status,
 };
-
-/// Arguments up to this size do not count against `bodies_bytes_max`, so that large calls cannot starve small
-/// ones.
-const UNCOUNTED_ARGUMENT_BYTES: usize = 16 << 10;
 
 /// A caller's request, in its protocol's encoding.
 #[derive(Default)]
@@ -149,20 +146,6 @@ fn request(
     })
 }
 
-/// Counts a call's converted arguments against the total body size limit.
-fn reserve_arguments(shared: &Shared, request: &RawRequest) -> Result<Option<Reservation>, Status> {
-    let (bytes, bytes_max) = (request.arguments.len(), shared.limits.bodies_bytes_max);
-    if bytes <= UNCOUNTED_ARGUMENT_BYTES {
-        return Ok(None);
-    }
-    if bytes > bytes_max {
-        let text = format!("the arguments have more than {bytes_max} bytes after their conversion");
-        return Err(Status::refusal(Code::ResourceExhausted, text));
-    }
-    let reservation = shared.counters.body_bytes.reserve(bytes, bytes_max);
-    reservation.map(Some).ok_or_else(|| Status::overloaded("the gateway has too many large calls in flight"))
-}
-
 async fn call_unary(
     shared: &Shared,
     caller: &Caller,
@@ -174,9 +157,9 @@ async fn call_unary(
     let reservation = shared.counters.calls.reserve(1, shared.limits.calls);
     let _reservation =
         reservation.ok_or_else(|| Status::overloaded("the gateway has too many calls in flight"))?;
-    let _arguments = reserve_arguments(shared, &request)?;
+    let memory = shared.memory.reserve_call(caller, service.contract.name(), &request)?;
     let response = service.client(&shared.node, caller).call(request).await;
-    convert_response(&service.contract, method, form, response)
+    memory.admit(convert_response(&service.contract, method, form, response))
 }
 
 /// Converts a response's value or error to the caller's encoding. Stream items are left unchanged.

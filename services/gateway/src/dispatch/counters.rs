@@ -24,8 +24,6 @@ pub(crate) struct Counters {
     pub(crate) qtalk_callback_shares: Shares<PEER_CALLBACKS_MAX>,
     pub(crate) calls: Usage,
     pub(crate) streams: Usage,
-    pub(crate) body_bytes: Usage,
-    pub(crate) session_bytes: Usage,
     /// Finished calls, indexed by status code. 0 is success.
     pub(super) ended_calls: [AtomicU64; 17],
     /// Unauthenticated or cross-site requests.
@@ -63,20 +61,12 @@ impl Counters {
 impl Usage {
     /// Reserves `amount`, unless usage would exceed `limit`.
     pub(crate) fn reserve(&self, amount: usize, limit: usize) -> Option<Reservation> {
-        let mut reservation = Reservation { usage: Arc::clone(&self.0), amount: 0 };
-        reservation.add(amount, limit).then_some(reservation)
+        let used = self.0.fetch_add(amount, Relaxed) + amount;
+        Some(Reservation { usage: Arc::clone(&self.0), amount }).filter(|_| used <= limit)
     }
 
     pub(crate) fn current(&self) -> usize {
         self.0.load(Relaxed)
-    }
-}
-
-impl Reservation {
-    /// Grows the reservation. Returns whether usage is still at or below `limit`.
-    pub(crate) fn add(&mut self, amount: usize, limit: usize) -> bool {
-        self.amount += amount;
-        self.usage.fetch_add(amount, Relaxed) + amount <= limit
     }
 }
 

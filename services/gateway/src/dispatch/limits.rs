@@ -9,6 +9,9 @@ const IDLE_TIME: Duration = Duration::from_secs(60);
 const KEEP_ALIVE_TIME: Duration = Duration::from_secs(620);
 
 /// Resource limits of a gateway. Start from [`Limits::default`] and change its fields.
+///
+/// Everything that the gateway buffers also counts against its node's
+/// [memory budget](qmesh::Limits::memory_budget_bytes).
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Limits {
@@ -25,7 +28,7 @@ pub struct Limits {
     pub streams: usize,
     /// Maximum size of a call's arguments, and of one item that a caller sends. Default: 4 MiB.
     pub message_bytes_max: usize,
-    /// Maximum total size of bodies being read and of in-flight arguments above 16 KiB. Further requests are
+    /// Maximum total size of the bodies, upload items and in-flight arguments above 16 KiB. Further requests are
     /// rejected. Default: 256 MiB.
     pub bodies_bytes_max: usize,
     /// Maximum total bytes that browser sessions buffer. All bytes of a disconnected session count, but only
@@ -36,7 +39,7 @@ pub struct Limits {
     pub call_time: Duration,
     /// Timeout for a new connection's first byte and TLS handshake. Default: 10 s.
     pub handshake_time: Duration,
-    /// Timeout for reading a JSON body. Default: 30 s.
+    /// Timeout for reading a request body, or an upload item once it has started. Default: 30 s.
     pub body_time: Duration,
     /// Timeout for a connection that has not sent its first request, or has stopped reading. Also the idle
     /// timeout of an upload that blocks other calls. Default: 60 s.

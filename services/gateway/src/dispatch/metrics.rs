@@ -71,7 +71,7 @@ pub(crate) fn export(shared: &Arc<Shared>) {
         Gauge,
         "By",
         "Bytes counted against the session memory limit.",
-        |shared| reading(&shared.counters.session_bytes),
+        |shared| vec![Reading::alone(shared.memory.sessions.used() as u64)],
     );
     observe(
         "qmesh.gateway.services",

@@ -1,8 +1,7 @@
 //! The state of one gateway, and the access checks that every protocol makes against it.
 
-use std::{collections::HashMap, io};
+use std::io;
 
-use parking_lot::Mutex;
 use qmesh::{Caller, Code, Decision, NodeRef, Role};
 use qmesh_ingress::{Callers, Following, Named, Unnamed, Validity};
 use qmesh_schema::Method;
@@ -14,6 +13,7 @@ use crate::dispatch::{
     catalog::{Catalog, Service},
     counters::Counters,
     limits::Limits,
+    memory::Memory,
     status::Status,
 };
 
@@ -27,8 +27,7 @@ pub(crate) struct Shared {
     pub(crate) catalog: Catalog,
     pub(crate) limits: Limits,
     pub(crate) counters: Counters,
-    /// The bytes that the sessions of each caller hold, by caller name.
-    pub(crate) shares: Mutex<HashMap<String, usize>>,
+    pub(crate) memory: Memory,
     /// Cancelled when the node starts draining.
     pub(crate) drain_started: CancellationToken,
     /// Cancelled when the drain timeout has passed.

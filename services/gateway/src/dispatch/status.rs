@@ -87,7 +87,7 @@ const fn code_of(reason: Reason, outcome: Outcome) -> Code {
         (Reason::DeadlineExceeded | Reason::Idle, _) => Code::DeadlineExceeded,
         (Reason::UnknownMethod | Reason::Incompatible | Reason::UnknownCodec, _) => Code::Unimplemented,
         (Reason::Refused, _) => Code::PermissionDenied,
-        (Reason::TooLarge, _) => Code::ResourceExhausted,
+        (Reason::TooLarge, _) | (Reason::Overloaded, Outcome::Unknown) => Code::ResourceExhausted,
         (Reason::BadArguments, _) => Code::InvalidArgument,
         (Reason::BadReply, _) => Code::Internal,
         (_, Outcome::NotSent | Outcome::NotExecuted) => Code::Unavailable,

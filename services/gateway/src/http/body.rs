@@ -2,12 +2,13 @@
 
 use std::{error::Error, pin::pin, time::Duration};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use http::{HeaderValue, Response, StatusCode, header::CONTENT_TYPE};
 use http_body::Body as _;
 use http_body_util::{BodyExt as _, Full, Limited, combinators::UnsyncBoxBody};
 use hyper::body::Incoming;
-use qmesh::{Code, HumanDuration};
+use qmesh::{Caller, Code, HumanDuration};
+use qmesh_ingress::budget::{Account, Buffer};
 use tokio::time::timeout;
 
 use crate::dispatch::{shared::Shared, status::Status};
@@ -49,27 +50,33 @@ pub(crate) async fn discard(body: Incoming) {
     let _late = timeout(DISCARD_TIME_MAX, async { while let Some(Ok(_)) = body.frame().await {} }).await;
 }
 
-/// Reads a whole body.
+/// Reads a whole body, and charges it to `caller` while it arrives. `None` is a probe without credentials.
 ///
 /// # Errors
-/// The body is too large, too slow or truncated, or the total body size limit is reached.
-pub(crate) async fn read(shared: &Shared, body: Incoming, bytes_max: usize) -> Result<Bytes, Status> {
-    let read = timeout(shared.limits.body_time, collect(shared, body, bytes_max)).await;
+/// The body is too large, too slow or truncated, or does not fit into the memory budget.
+pub(crate) async fn read<'a>(
+    shared: &Shared,
+    caller: impl Into<Option<&'a Caller>> + Send,
+    body: Incoming,
+    bytes_max: usize,
+) -> Result<Bytes, Status> {
+    let bodies = &shared.memory.bodies;
+    let account = caller.into().map_or_else(|| bodies.account("<probes>"), |caller| bodies.caller(caller));
+    let read = timeout(shared.limits.body_time, collect(account, body, bytes_max)).await;
     read.unwrap_or_else(|_late| {
         let text = format!("the body did not arrive within {}", HumanDuration(shared.limits.body_time));
         Err(Status::refusal(Code::DeadlineExceeded, text))
     })
 }
 
-async fn collect(shared: &Shared, body: Incoming, bytes_max: usize) -> Result<Bytes, Status> {
+async fn collect(account: Account, body: Incoming, bytes_max: usize) -> Result<Bytes, Status> {
     let too_large =
         || Status::refusal(Code::ResourceExhausted, format!("the body has more than {bytes_max} bytes"));
-    let overloaded = || Status::overloaded("the gateway is reading too many large bodies");
     if body.size_hint().lower() > bytes_max as u64 {
         return Err(too_large());
     }
-    let mut reservation = shared.counters.body_bytes.reserve(0, usize::MAX).ok_or_else(overloaded)?;
-    let (mut body, mut buffer) = (pin!(body), BytesMut::new());
+    let declared_bytes = body.size_hint().exact().and_then(|bytes| usize::try_from(bytes).ok());
+    let (mut body, mut buffer) = (pin!(body), Buffer::new(account));
     while let Some(frame) = body.frame().await {
         let broken = |error| Status::refusal(Code::InvalidArgument, format!("cannot read the body: {error}"));
         let Ok(chunk) = frame.map_err(broken)?.into_data() else { continue };
@@ -79,10 +86,7 @@ async fn collect(shared: &Shared, body: Incoming, bytes_max: usize) -> Result<By
         if buffer.is_empty() && body.is_end_stream() {
             return Ok(chunk);
         }
-        if !reservation.add(chunk.len(), shared.limits.bodies_bytes_max) {
-            return Err(overloaded());
-        }
-        buffer.extend_from_slice(&chunk);
+        buffer.extend(&chunk, declared_bytes.unwrap_or(bytes_max))?;
     }
-    Ok(buffer.freeze())
+    Ok(buffer.take().into())
 }

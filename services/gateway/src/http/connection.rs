@@ -1,5 +1,7 @@
 //! Serves one connection: TLS or plaintext, then HTTP/1.1 or HTTP/2.
 
+mod linger;
+mod memory;
 mod requests;
 mod stall;
 
@@ -22,6 +24,7 @@ use hyper_util::{
     server::conn::auto::Builder,
 };
 use qmesh::outside::accept_https;
+use qmesh_ingress::budget::{Account, Reservation};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
@@ -29,6 +32,8 @@ use tokio::{
 };
 
 use self::{
+    linger::Linger,
+    memory::{CONNECTION_BYTES, Charged},
     requests::{Requests, Spawner},
     stall::StallLimit,
 };
@@ -38,11 +43,7 @@ use crate::{
         limits::Limits,
         shared::Shared,
     },
-    http::{
-        body::{Body, BoxError},
-        certificate::Certificate,
-        router::Router,
-    },
+    http::{body::BoxError, certificate::Certificate, router::Router},
 };
 
 /// Maximum size of a request head. A larger one gets status 431.
@@ -55,6 +56,8 @@ const GRACEFUL_CLOSE_MAX: Duration = Duration::from_secs(2);
 struct ConnectionState {
     router: Arc<Router>,
     peer: Arc<Peer>,
+    /// The account of the peer's address.
+    account: Account,
     /// Whether a request has arrived since the last idle check.
     was_used: AtomicBool,
     is_http1: AtomicBool,
@@ -82,6 +85,8 @@ async fn handshake_and_serve(
     remote: SocketAddr,
 ) -> Result<(), BoxError> {
     let shared = &router.shared;
+    let account = shared.memory.budget.address(remote.ip());
+    let reservation = account.reserve(CONNECTION_BYTES)?;
     let deadline = Instant::now() + shared.limits.handshake_time;
     let detected =
         shared.drain_started.run_until_cancelled(timeout_at(deadline, Peer::detect(&stream, remote))).await;
@@ -94,15 +99,17 @@ async fn handshake_and_serve(
         let Some(secured) = shared.drain_started.run_until_cancelled(handshake).await else { return Ok(()) };
         let secured = secured??;
         peer.certificate = secured.peer;
-        return Box::pin(serve_http(router, secured.stream, peer)).await;
+        return Box::pin(serve_http(router, secured.stream, peer, account, reservation)).await;
     }
-    Box::pin(serve_http(router, stream, peer)).await
+    Box::pin(serve_http(router, stream, peer, account, reservation)).await
 }
 
 async fn serve_http(
     router: &Arc<Router>,
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     peer: Peer,
+    account: Account,
+    reservation: Reservation,
 ) -> Result<(), BoxError> {
     let shared = &router.shared;
     let stale_at = age_max(shared, &peer).map(|age| Instant::now() + age);
@@ -111,14 +118,16 @@ async fn serve_http(
         stale_at.map_or(usual, |stale_at| stale_at.min(usual))
     };
     let (router, peer) = (Arc::clone(router), Arc::new(peer));
-    let state = Arc::new(ConnectionState { router, peer, was_used: false.into(), is_http1: false.into() });
+    let state =
+        Arc::new(ConnectionState { router, peer, account, was_used: false.into(), is_http1: false.into() });
     let service = service_fn({
         let state = Arc::clone(&state);
         move |request| Arc::clone(&state).respond(request)
     });
     let mut requests = Requests::default();
     let builder = builder(requests.spawner(), &shared.limits);
-    let stream = TokioIo::new(StallLimit::new(stream, shared.limits.idle_time));
+    let stream = StallLimit::new(stream, shared.limits.idle_time);
+    let stream = TokioIo::new(Linger::new(stream, Arc::clone(shared), reservation));
     let mut connection = pin!(builder.serve_connection_with_upgrades(stream, service));
     let (mut draining, mut idle_check) = (pin!(shared.draining()), pin!(sleep_until(next_idle_check())));
     let (mut is_closing, mut last_used_at) = (false, None);
@@ -201,10 +210,14 @@ fn builder(spawner: Spawner, limits: &Limits) -> Builder<Spawner> {
 }
 
 impl ConnectionState {
-    async fn respond(self: Arc<Self>, request: Request<Incoming>) -> Result<Response<Body>, Infallible> {
+    async fn respond(self: Arc<Self>, request: Request<Incoming>) -> Result<Response<Charged>, Infallible> {
         self.was_used.store(true, Relaxed);
         self.is_http1.store(request.version() < Version::HTTP_2, Relaxed);
-        Ok(self.router.route(&self.peer, request).await)
+        let response = match self.account.reserve(memory::request_bytes(&request)) {
+            Ok(_reservation) => self.router.route(&self.peer, request).await,
+            Err(why) => Box::pin(Router::shed(why.into(), request)).await,
+        };
+        Ok(memory::charge(response, &self.account))
     }
 }
 

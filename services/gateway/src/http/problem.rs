@@ -12,7 +12,7 @@ use serde_json::value::RawValue;
 use crate::{
     dispatch::{
         metadata,
-        status::{Status, outcome_name},
+        status::{OVERLOADED, Status, outcome_name},
     },
     http::body::{self, Body},
 };
@@ -49,7 +49,7 @@ impl Status {
         if self.code == Code::Unauthenticated {
             headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
-        if self.code == Code::Unavailable && self.outcome.is_some() {
+        if (self.code == Code::Unavailable && self.outcome.is_some()) || self.is_out_of_memory() {
             headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
         }
         response
@@ -71,10 +71,17 @@ impl Status {
         serde_json::to_vec(&problem).expect("strings and numbers serialize")
     }
 
+    /// Whether the call was rejected because the node's memory budget is exhausted.
+    fn is_out_of_memory(&self) -> bool {
+        (self.code, self.reason, self.outcome)
+            == (Code::ResourceExhausted, OVERLOADED, Some(Outcome::NotExecuted))
+    }
+
     pub(crate) fn http_status(&self) -> StatusCode {
         let has_not_run = matches!(self.outcome, Some(Outcome::NotSent | Outcome::NotExecuted));
         match self.code {
             Code::Unimplemented if self.outcome.is_some() => StatusCode::NOT_FOUND,
+            _ if self.is_out_of_memory() => StatusCode::TOO_MANY_REQUESTS,
             Code::ResourceExhausted if has_not_run => StatusCode::PAYLOAD_TOO_LARGE,
             // Respond with 500 instead of 429, because clients would retry and this call may have run.
             Code::ResourceExhausted if self.outcome.is_some() => StatusCode::INTERNAL_SERVER_ERROR,

@@ -122,6 +122,15 @@ impl Router {
         status.problem()
     }
 
+    /// Rejects a request at once, without reading its body.
+    pub(crate) async fn shed(status: Status, request: Request<Incoming>) -> Response<Body> {
+        if Grpc::is_grpc_request(&request) {
+            Grpc::refusal(status, request.into_parts().0).await
+        } else {
+            status.problem()
+        }
+    }
+
     /// Passes a request to its protocol. Each protocol's future is boxed, so that a request does not carry
     /// the state of all protocols.
     async fn serve(&self, auth: RequestAuth, request: Request<Incoming>) -> Response<Body> {

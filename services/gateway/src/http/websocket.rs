@@ -1,7 +1,8 @@
 //! Upgrades an HTTP/1.1 request to a WebSocket.
 
-use std::sync::Arc;
+use std::{io, sync::Arc};
 
+use futures_util::{SinkExt as _, StreamExt as _};
 use http::{
     HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Version,
     header::{
@@ -13,6 +14,7 @@ use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use qmesh::Code;
 pub(crate) use qmesh::outside::{WebSocket, WebSocketMessage as Message};
+use qmesh_ingress::budget::Account;
 
 use crate::{
     dispatch::{shared::Shared, status::Status},
@@ -21,6 +23,8 @@ use crate::{
 
 /// Maximum bytes that a client may send before it authenticates. Beyond it, the WebSocket is closed.
 const UNAUTHENTICATED_BYTES_MAX: u64 = 64 << 10;
+/// Memory reserved for each WebSocket, in addition to its connection's.
+const WEBSOCKET_BYTES: usize = 24 << 10;
 /// The WebSocket protocol version that RFC 6455 defines.
 const VERSION: HeaderValue = HeaderValue::from_static("13");
 
@@ -35,8 +39,8 @@ pub(crate) fn offers<B>(request: &Request<B>, protocol: &str) -> bool {
 }
 
 /// Completes the handshake, and passes the WebSocket to `run` on a task that stops with the port. The
-/// response names the subprotocol if the client [`offers`] it. `run` must lift the socket's read limit once
-/// the caller is authenticated.
+/// response names the subprotocol if the client [`offers`] it. `run` must call [`admit`] once the
+/// caller is authenticated.
 pub(crate) fn upgrade<F: Future<Output = ()> + Send + 'static>(
     shared: &Arc<Shared>,
     mut request: Request<Incoming>,
@@ -53,6 +57,10 @@ pub(crate) fn upgrade<F: Future<Output = ()> + Send + 'static>(
     };
     let Some(reservation) = shared.counters.websockets.reserve(1, shared.limits.websockets) else {
         return Status::overloaded("the gateway has too many WebSockets").problem();
+    };
+    let reservation = match shared.memory.websockets().reserve(WEBSOCKET_BYTES) {
+        Ok(memory) => (reservation, memory),
+        Err(why) => return Status::from(why).problem(),
     };
     let mut response = body::empty(StatusCode::SWITCHING_PROTOCOLS);
     let headers = response.headers_mut();
@@ -76,6 +84,24 @@ pub(crate) fn upgrade<F: Future<Output = ()> + Send + 'static>(
     };
     drop(shared.node.spawn(shared.closed.clone().run_until_cancelled_owned(serve)));
     response
+}
+
+/// Lets an authenticated client send messages of any allowed size, which are charged to its account.
+pub(crate) fn admit(socket: &mut WebSocket, account: Account) {
+    let mut reservation = account.into_reservation();
+    socket.limit_reading(None);
+    socket.limit_memory(move |bytes| reservation.resize(bytes).is_ok());
+}
+
+/// Sends a close frame, and discards the client's input until it closes. Closing with unread input would reset
+/// the connection, and the client could miss the last frames.
+pub(crate) async fn close(socket: &mut WebSocket, frame: Option<Message>) -> io::Result<()> {
+    if let Some(frame) = frame {
+        socket.send(frame).await?;
+    }
+    // Reading also replies to a client's close frame. It ends early if a message was rejected.
+    while let Some(Ok(_)) = socket.next().await {}
+    socket.shutdown().await
 }
 
 /// Computes `Sec-WebSocket-Accept` for a valid handshake.

@@ -28,7 +28,7 @@ use self::{
     link::{CloseReason, Link},
 };
 use crate::{
-    dispatch::{access::RequestAuth, quota::Quota, shared::Shared, status::Status},
+    dispatch::{access::RequestAuth, shared::Shared, status::Status},
     http::{
         body::Body,
         websocket::{self, Message, WebSocket},
@@ -102,11 +102,7 @@ impl Browser {
             if let Some(refusal) = refusal {
                 socket.send(Message::Binary(refusal)).await?;
             }
-            socket.send(Message::Close { code, reason }).await?;
-            // Drain the input: closing with unread bytes resets the connection, and the client may lose the
-            // last frames.
-            while socket.next().await.transpose()?.is_some() {}
-            io::Result::Ok(())
+            websocket::close(&mut socket, Some(Message::Close { code, reason })).await
         };
         let _gone_or_late = timeout(CLOSING_TIME_MAX, close).await;
     }
@@ -143,7 +139,7 @@ impl Browser {
         };
         let mut hello = hello.inspect_err(|_| self.shared.counters.count_broken_connection())?;
         let named = self.shared.authenticate(auth, hello.token.take().as_deref()).await?;
-        socket.limit_reading(None);
+        websocket::admit(socket, self.shared.memory.account(&named.caller));
         Ok((hello, named))
     }
 
@@ -166,10 +162,9 @@ impl Browser {
         // cryptographically secure.
         let id: SessionId = rand::random();
         let (links, reconnections) = mpsc::channel(1);
-        let quota = Quota::new(&self.shared, caller.clone());
         self.sessions.lock().insert(id, Entry { caller, links });
         let (guard, driver) =
-            (SessionGuard { browser: self.clone(), id }, Driver::new(&self.shared, id, link, quota));
+            (SessionGuard { browser: self.clone(), id }, Driver::new(&self.shared, id, link));
         let run = async move {
             let _guard = guard;
             Box::pin(driver.run(reconnections)).await;

@@ -37,12 +37,14 @@ use self::frames::{FrameError, Frames};
 use crate::{
     dispatch::{
         access::{CERTIFIED_AGE_MAX, Peer},
-        quota::Quota,
         shared::Shared,
         status::Status,
     },
     http::certificate::Certificate,
 };
+
+/// Memory reserved for each connection: its task and its buffers.
+const CONNECTION_BYTES: usize = 32 << 10;
 
 const PLAINTEXT_REJECTION: &str = "this port speaks TLS to other hosts: use tls.Dial";
 const UNAUTHENTICATED_REJECTION: &str = "the caller is unauthenticated: present a certificate of the mesh, \
@@ -54,8 +56,6 @@ struct Connection<'a, S> {
     /// The authenticated caller, and the expiry time of its credentials.
     authenticated: Named,
     frames: Frames<S>,
-    /// Session memory reserved for the frame being read or written.
-    quota: Quota,
 }
 
 /// Serves a connection until it closes. `default_identity` is the port's own identity for callers without a
@@ -84,6 +84,8 @@ async fn handshake_and_serve(
     remote: SocketAddr,
 ) -> Result<(), FrameError> {
     let time = shared.limits.handshake_time;
+    let account = shared.memory.budget.address(remote.ip()).lasting();
+    let _reservation = account.reserve(CONNECTION_BYTES).map_err(io::Error::other)?;
     let is_on_loopback = Peer::is_on_loopback(&stream, remote)?;
     // A local program may connect long before its first call, so time it out only when more than half of the
     // connection slots are in use. Other hosts must use TLS, whose handshake starts immediately.
@@ -137,8 +139,7 @@ async fn serve_frames(
             return Ok(());
         }
     };
-    let quota = Quota::new(shared, authenticated.caller.to_string());
-    let mut connection = Connection { shared, authenticated, frames, quota };
+    let mut connection = Connection { shared, authenticated, frames };
     let served = connection.serve().await;
     match &served {
         Ok(()) => connection.frames.end(Kind::Close, "").await,
@@ -199,21 +200,21 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     }
 
     async fn respond(&mut self, header: Header) -> Result<(), FrameError> {
-        let response = match self.frames.payload(header, &mut self.quota).await? {
+        let (memory, caller) = (&self.shared.memory, &self.authenticated.caller);
+        let response = match self.frames.payload(header, memory.sessions.caller(caller)).await? {
             Ok(payload) => tokio::select! {
                 biased;
                 response = Box::pin(
-                    call::answer(self.shared, &self.authenticated, payload, &mut self.quota)
+                    call::answer(self.shared, &self.authenticated, payload)
                 ) => response,
                 disconnected = self.frames.disconnected() => return Err(disconnected.into()),
             },
             Err(status) => Err(call::count_rejection(self.shared, status)),
         };
-        match response {
-            Ok(payload) => self.frames.write(Kind::Data, &payload).await?,
+        match response.and_then(|payload| Ok((memory.reserve_response(caller, payload.len())?, payload))) {
+            Ok((_reservation, payload)) => self.frames.write(Kind::Data, &payload).await?,
             Err(status) => self.frames.write_text(Kind::Error, &status.message_with_outcome()).await?,
         }
-        self.quota.resize(0);
         Ok(())
     }
 }

@@ -9,9 +9,10 @@ mod health;
 mod reflection;
 mod routes;
 mod uncompressed;
+mod upload;
 mod web_text;
 
-use std::{io, sync::Arc};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use connectrpc::{
@@ -20,8 +21,9 @@ use connectrpc::{
 use http::{
     HeaderValue, Method, Request, Response, Uri,
     header::{CACHE_CONTROL, CONTENT_TYPE},
+    request::Parts,
 };
-use http_body_util::{BodyExt as _, Either, Full};
+use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use qmesh::Code;
 use tower::Service as _;
@@ -29,6 +31,7 @@ use tower::Service as _;
 use self::{
     dispatch::{Admitted, Dispatch},
     routes::Route,
+    upload::Upload,
 };
 use crate::{
     dispatch::{access::RequestAuth, requested::RequestedMethod, shared::Shared, status::Status},
@@ -76,14 +79,19 @@ impl Grpc {
                     return Err(refusal);
                 }
             };
-            let body = self.read(body, &admitted.route, is_text).await?;
+            let body = self.read(&mut head, body, &admitted, is_text).await?;
             Ok((admitted, body))
         };
         let mut response = match read.await {
             Ok((admitted, body)) => {
+                let memory = &self.protocols.dispatcher().shared.memory;
+                let account = admitted.authenticated.as_ref().map(|named| memory.account(&named.caller));
                 head.extensions.insert(admitted);
-                let request = Request::from_parts(head, body.map_err(io::Error::other));
-                let Ok(response) = self.protocols.clone().call(request).await;
+                let Ok(mut response) =
+                    self.protocols.clone().call(Request::from_parts(head, Full::new(body))).await;
+                if let Some(account) = account {
+                    response.extensions_mut().insert(account);
+                }
                 response
             }
             Err(refusal) => ConnectError::from(refusal).into_http_response(&head.headers),
@@ -97,8 +105,13 @@ impl Grpc {
 
     /// Renders the router's rejection in the request's protocol.
     pub(crate) async fn refuse(status: Status, request: Request<Incoming>) -> Response<Body> {
-        let (mut head, body) = request.into_parts();
+        let (head, body) = request.into_parts();
         discard(body).await;
+        Self::refusal(status, head).await
+    }
+
+    /// Like [`refuse`](Self::refuse), without reading the body.
+    pub(crate) async fn refusal(status: Status, mut head: Parts) -> Response<Body> {
         let is_text = web_text::unwrap_headers(&mut head.headers);
         let response = ConnectError::from(status).into_http_response(&head.headers);
         finish(response, is_text).await
@@ -145,30 +158,34 @@ impl Grpc {
         Ok(Admitted { route, authenticated: Some(authenticated) })
     }
 
-    /// Reads the body of a single-message request, within the gateway's time and memory limits.
+    /// Reads the body of a single-message request. A client stream is attached to `head` instead, and the
+    /// returned body is empty.
     async fn read(
         &self,
+        head: &mut Parts,
         body: Incoming,
-        route: &Route,
+        admitted: &Admitted,
         is_text: bool,
-    ) -> Result<Either<Full<Bytes>, Incoming>, Status> {
+    ) -> Result<Bytes, Status> {
         let shared = &self.protocols.dispatcher().shared;
-        let bytes_max = route
-            .descriptor()
-            .limits
-            .as_ref()
-            .unwrap_or_else(|| self.protocols.limits())
-            .max_request_body_size();
-        let message = match (route.takes_stream(), is_text) {
-            (false, false) => body::read(shared, body, bytes_max).await?,
-            (false, true) => web_text::decode(&body::read(shared, body, web_text::length(bytes_max)).await?)?,
-            (true, false) => return Ok(Either::Right(body)),
-            (true, true) => {
-                let text = "gRPC-Web as text does not support client streaming; use gRPC or Connect";
-                return Err(Status::refusal(Code::Unimplemented, text));
+        let limits = admitted.route.descriptor().limits.unwrap_or_else(|| *self.protocols.limits());
+        let caller = admitted.authenticated.as_ref().map(|authenticated| &authenticated.caller);
+        let bytes_max = limits.max_request_body_size();
+        match (caller.filter(|_| admitted.route.takes_stream()), is_text) {
+            (None, false) => body::read(shared, caller, body, bytes_max).await,
+            (None, true) => {
+                web_text::decode(&body::read(shared, caller, body, web_text::length(bytes_max)).await?)
             }
-        };
-        Ok(Either::Left(Full::new(message)))
+            (Some(caller), false) => {
+                let upload = Upload::new(shared, caller, &head.headers, body, limits.max_message_size());
+                head.extensions.insert(upload);
+                Ok(Bytes::new())
+            }
+            (Some(_), true) => {
+                let text = "gRPC-Web as text does not support client streaming; use gRPC or Connect";
+                Err(Status::refusal(Code::Unimplemented, text))
+            }
+        }
     }
 }
 

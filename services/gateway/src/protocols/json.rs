@@ -110,9 +110,11 @@ impl Json {
         (call.timeout, call.validity) = (timeout(&head.headers)?, authenticated.validity());
         let body = body.take().expect("the body is taken only here");
         if method.upload {
-            Box::pin(upload::read(&self.shared.limits, method, body, &mut call)).await?;
+            Box::pin(upload::read(&self.shared, &authenticated.caller, method, body, &mut call)).await?;
         } else {
-            call.arguments = body::read(&self.shared, body, self.shared.limits.message_bytes_max).await?;
+            call.arguments =
+                body::read(&self.shared, &authenticated.caller, body, self.shared.limits.message_bytes_max)
+                    .await?;
         }
         let result =
             call::call(&self.shared, &authenticated.caller, &service, method, Form::Json, call).await?;
@@ -121,6 +123,7 @@ impl Json {
             RawBody::Value(value) => body::typed(StatusCode::OK, JSON, body::full(value)),
             RawBody::Items(items) => download::response(Framing::accepted(&head.headers), items),
         };
+        response.extensions_mut().insert(self.shared.memory.account(&authenticated.caller));
         metadata::add_to(response.headers_mut(), "", &result.metadata.headers);
         metadata::add_to(response.headers_mut(), "trailer-", &result.metadata.trailers);
         Ok(response)

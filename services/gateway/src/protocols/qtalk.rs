@@ -21,8 +21,8 @@ mod values;
 use std::{io, sync::Arc, time::Duration};
 
 use futures_util::{FutureExt as _, StreamExt as _, stream};
-use qmesh_ingress::Named;
-use qmesh_qtalk::{Address, Config, ListenOptions, Listener, Room, UpgradeCheck};
+use qmesh_ingress::{Named, budget::Budget};
+use qmesh_qtalk::{Address, Config, ListenOptions, Listener, UpgradeCheck};
 use tokio::sync::Mutex;
 
 pub use self::address::{ListenAddress, ListenAddressError};
@@ -39,6 +39,8 @@ use crate::{
 /// Maximum unread bytes per session, in addition to 8 KiB per channel. Beyond it, the peer waits. A session
 /// may have twice as many channels as `requests_per_connection`.
 const SESSION_WINDOW_BYTES_MAX: u32 = 2 << 20;
+/// Maximum size of a packet from a peer: half the window of a session's first channel.
+const PACKET_BYTES_MAX: u32 = 64 << 10;
 /// Time for a peer to read the last responses of its session.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -52,8 +54,8 @@ struct ListenerState {
     without_proof: Option<Named>,
     /// Counts this listener's open sessions.
     sessions: Usage,
-    /// The memory budget for large frames from peers.
-    frame_budget: Room,
+    /// This listener's part of the node's memory budget, for frames from peers.
+    frame_budget: Budget,
 }
 
 /// Opens a listener, and updates `settings` with the bound port.
@@ -78,7 +80,8 @@ pub(crate) async fn bind(
     };
     let listener = Listener::bind(&settings.address, options).await?;
     settings.address = listener.address().clone();
-    let (sessions, frame_budget) = (Usage::default(), Room::new(shared.limits.bodies_bytes_max));
+    let (sessions, frame_budget) =
+        (Usage::default(), shared.memory.budget.part(shared.limits.bodies_bytes_max));
     let listener_state = ListenerState {
         shared,
         certificate,
@@ -105,7 +108,7 @@ fn config(limits: &Limits) -> Config {
     // its error.
     config.channels_max = (limits.requests_per_connection as usize).saturating_mul(2);
     config.accept_queue_max = config.channels_max;
-    config.shared_window_bytes = SESSION_WINDOW_BYTES_MAX;
+    (config.shared_window_bytes, config.packet_bytes_max) = (SESSION_WINDOW_BYTES_MAX, PACKET_BYTES_MAX);
     (config.stall_timeout, config.close_timeout) = (limits.idle_time, CLOSE_TIMEOUT);
     config
 }

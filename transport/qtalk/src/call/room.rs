@@ -1,8 +1,12 @@
 //! Memory budgets for incoming frames.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicUsize, Ordering::Relaxed},
+use std::{
+    fmt,
+    panic::RefUnwindSafe,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
 };
 
 use super::FrameError;
@@ -15,11 +19,11 @@ const SMALL_BYTES_MAX: usize = 16 << 10;
 #[doc(alias = "budget")]
 pub struct Room(Arc<Budget>);
 
-#[derive(Debug)]
 struct Budget {
     limit: usize,
     /// The number of bytes in use.
     held: AtomicUsize,
+    delegate: Option<Box<dyn Fn(usize, usize) -> bool + Send + Sync + RefUnwindSafe>>,
 }
 
 /// A reservation in a peer's private budget (`own`) and in the budget that it shares with other peers. The
@@ -41,7 +45,17 @@ pub(super) struct Reservation {
 impl Room {
     /// Creates a budget of `bytes` bytes.
     pub fn new(bytes: usize) -> Self {
-        Self(Arc::new(Budget { limit: bytes, held: AtomicUsize::new(0) }))
+        Self(Arc::new(Budget { limit: bytes, held: AtomicUsize::new(0), delegate: None }))
+    }
+
+    /// Creates a budget of `bytes` bytes that is part of the application's own accounting. `resize` is called
+    /// with the old and the new size of each frame's buffer, including small ones, and returns whether the
+    /// buffer may grow. It must allow shrinking.
+    pub fn delegated(
+        bytes: usize,
+        resize: impl Fn(usize, usize) -> bool + Send + Sync + RefUnwindSafe + 'static,
+    ) -> Self {
+        Self(Arc::new(Budget { limit: bytes, held: AtomicUsize::new(0), delegate: Some(Box::new(resize)) }))
     }
 
     /// Returns the number of bytes in use.
@@ -49,14 +63,34 @@ impl Room {
         self.0.held.load(Relaxed)
     }
 
-    fn take(&self, bytes: usize) -> Result<(), FrameError> {
-        let Budget { limit, held } = &*self.0;
-        let add = |held: usize| held.checked_add(bytes).filter(|sum| sum <= limit);
-        held.fetch_update(Relaxed, Relaxed, add).map(drop).or(Err(FrameError::NoRoom { limit: *limit }))
+    /// Whether a frame of this size is charged to this budget when it is shared.
+    fn counts(&self, bytes: usize) -> bool {
+        bytes > SMALL_BYTES_MAX || self.0.delegate.is_some()
     }
 
-    fn release_bytes(&self, bytes: usize) {
-        self.0.held.fetch_sub(bytes, Relaxed);
+    /// Grows one frame's part of the budget.
+    fn grow(&self, from: usize, to: usize) -> Result<(), FrameError> {
+        let Budget { limit, held, delegate } = &*self.0;
+        let bytes = to - from;
+        let add = |held: usize| held.checked_add(bytes).filter(|sum| sum <= limit);
+        let is_granted = match delegate {
+            Some(resize) => resize(from, to).then(|| held.fetch_add(bytes, Relaxed)).is_some(),
+            None => held.fetch_update(Relaxed, Relaxed, add).is_ok(),
+        };
+        if is_granted { Ok(()) } else { Err(FrameError::NoRoom { limit: *limit }) }
+    }
+
+    fn shrink(&self, from: usize, to: usize) {
+        self.0.held.fetch_sub(from - to, Relaxed);
+        if let Some(resize) = &self.0.delegate {
+            resize(from, to);
+        }
+    }
+}
+
+impl fmt::Debug for Budget {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Budget").field("limit", &self.limit).field("held", &self.held).finish_non_exhaustive()
     }
 }
 
@@ -69,14 +103,16 @@ impl Reservation {
 
     /// Grows the reservation to at least `bytes`. On error, the reservation is unchanged.
     pub(super) fn grow_to(&mut self, bytes: usize) -> Result<(), FrameError> {
-        let Some(more) = bytes.checked_sub(self.bytes) else { return Ok(()) };
-        self.own.take(more)?;
-        if let Some(shared) = self.shared.as_ref().filter(|_| bytes > SMALL_BYTES_MAX) {
-            match shared.take(bytes - self.shared_bytes) {
+        if bytes < self.bytes {
+            return Ok(());
+        }
+        self.own.grow(self.bytes, bytes)?;
+        if let Some(shared) = self.shared.as_ref().filter(|shared| shared.counts(bytes)) {
+            match shared.grow(self.shared_bytes, bytes) {
                 Ok(()) => self.shared_bytes = bytes,
                 Err(_) if self.own.held() <= self.reserved_bytes => {}
                 Err(full) => {
-                    self.own.release_bytes(more);
+                    self.own.shrink(bytes, self.bytes);
                     return Err(full);
                 }
             }
@@ -88,9 +124,9 @@ impl Reservation {
     pub(super) fn release(&mut self) {
         let bytes = std::mem::take(&mut self.bytes);
         if bytes > 0 {
-            self.own.release_bytes(bytes);
+            self.own.shrink(bytes, 0);
             let shared_bytes = std::mem::take(&mut self.shared_bytes);
-            self.shared.iter().for_each(|shared| shared.release_bytes(shared_bytes));
+            self.shared.iter().for_each(|shared| shared.shrink(shared_bytes, 0));
         }
     }
 }

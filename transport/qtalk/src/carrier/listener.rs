@@ -7,7 +7,7 @@ use qmesh_transport::outside::UnixPort;
 use qmesh_transport::outside::{PortTls, QuicArrival, QuicPort, SecuredStream};
 use tokio::{
     net::{TcpListener, TcpStream},
-    time::sleep,
+    time::{Instant, sleep},
 };
 
 use super::{
@@ -19,6 +19,8 @@ use crate::{Config, Session};
 
 /// Backoff after `accept` fails, usually for lack of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
+/// Minimum interval between warnings about failed `accept` calls.
+const WARN_EVERY: Duration = Duration::from_secs(10);
 
 /// The settings of a [`Listener`].
 #[derive(Clone, Default)]
@@ -36,6 +38,7 @@ pub struct ListenOptions {
 pub struct Listener {
     port: Port,
     setup: Arc<Setup>,
+    warned_at: Option<Instant>,
 }
 
 /// State shared by all handshakes of a listener.
@@ -110,7 +113,7 @@ impl Listener {
             Address::Stdio => (Port::Stdio(Some(stdio::take()?)), None),
         };
         let address = socket.map_or_else(|| address.clone(), |socket| address.clone().with_socket(socket));
-        Ok(Self { port, setup: Arc::new(Setup { address, options }) })
+        Ok(Self { port, setup: Arc::new(Setup { address, options }), warned_at: None })
     }
 
     /// Returns the bound address, including the port that the OS assigned.
@@ -141,7 +144,11 @@ impl Listener {
                     return Some(Arrival { connection, certificate, setup: Arc::clone(&self.setup) });
                 }
                 Err(error) => {
-                    tracing::debug!(target: "qmesh::qtalk", %error, "a connection could not be accepted");
+                    if self.warned_at.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
+                        self.warned_at = Some(Instant::now());
+                        let address = &self.setup.address;
+                        tracing::warn!(target: "qmesh::qtalk", %address, %error, "cannot accept a connection");
+                    }
                     sleep(ACCEPT_BACKOFF).await;
                 }
             }

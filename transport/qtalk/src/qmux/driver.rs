@@ -179,7 +179,12 @@ impl<C: Carrier> Driver<C> {
     }
 
     fn send(&mut self, cx: &mut Context<'_>) {
-        let take_output = || self.shared.update(|state| state.machine.take_output());
+        let take_output = || {
+            self.shared.update(|state| {
+                state.batches_taken += 1;
+                state.machine.take_output()
+            })
+        };
         match self.sending {
             SendState::Coalescing => self.sending = SendState::Batch(take_output()),
             SendState::Ended(_) => drop(take_output()),
@@ -187,7 +192,11 @@ impl<C: Carrier> Driver<C> {
         }
         let SendState::Batch(batch) = &mut self.sending else { return };
         match self.carrier.poll_send(cx, batch) {
-            Poll::Ready(Ok(())) => self.sending = SendState::Idle,
+            Poll::Ready(Ok(())) => {
+                self.sending = SendState::Idle;
+                self.shared.update(|state| state.batches_written += 1);
+                self.shared.written.notify_waiters();
+            }
             Poll::Ready(Err(error)) => self.sending = SendState::Ended(Err(error.into())),
             Poll::Pending => {}
         }

@@ -81,6 +81,19 @@ impl Handle {
             .expect("the driver sets the outcome before it finishes")
     }
 
+    pub(crate) async fn flushed(&self) {
+        let shared = self.shared();
+        let last = shared.inspect(|state| state.batches_taken + u64::from(state.machine.has_output()));
+        loop {
+            let written = shared.written.notified();
+            if shared.inspect(|state| state.batches_written >= last)
+                || shared.finished.run_until_cancelled(written).await.is_none()
+            {
+                return;
+            }
+        }
+    }
+
     pub(crate) fn is_closed(&self) -> bool {
         self.shared().inspect(|state| state.machine.reason().is_some())
     }

@@ -15,6 +15,8 @@ pub(super) struct Shared {
     state: Mutex<State>,
     /// Notified when a channel is ready for `accept`, or the session ends.
     pub(super) incoming: Notify,
+    /// Notified when the driver has written a batch.
+    pub(super) written: Notify,
     /// Cancelled once the driver has dropped the byte stream.
     pub(super) finished: CancellationToken,
 }
@@ -26,6 +28,9 @@ pub(super) struct State {
     pub(super) waiters: IdMap<Waiters>,
     /// The driver task, while it is parked.
     pub(super) driver: Option<ParkedDriver>,
+    /// The number of batches that the driver has taken from the machine, and the number that it has written.
+    pub(super) batches_taken: u64,
+    pub(super) batches_written: u64,
     /// Set before `finished` is cancelled.
     pub(super) outcome: Option<SessionError>,
 }
@@ -65,9 +70,20 @@ struct Wakeups {
 
 impl Shared {
     pub(super) fn new(config: Config) -> Self {
-        let state =
-            State { machine: Machine::new(config), waiters: IdMap::default(), driver: None, outcome: None };
-        Self { state: Mutex::new(state), incoming: Notify::new(), finished: CancellationToken::new() }
+        let state = State {
+            machine: Machine::new(config),
+            waiters: IdMap::default(),
+            driver: None,
+            batches_taken: 0,
+            batches_written: 0,
+            outcome: None,
+        };
+        Self {
+            state: Mutex::new(state),
+            incoming: Notify::new(),
+            written: Notify::new(),
+            finished: CancellationToken::new(),
+        }
     }
 
     /// Reads the state.

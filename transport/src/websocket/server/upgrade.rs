@@ -37,14 +37,16 @@ impl WebSocket {
         };
         let accepted =
             accept_hdr_async_with_config(Metered::new(stream), respond, Some(config(message_bytes_max)));
-        let messages = Box::pin(accepted).await.map_err(|error| match error {
+        let mut messages = Box::pin(accepted).await.map_err(|error| match error {
             tokio_tungstenite::tungstenite::Error::Http(refusal) => {
                 let why = String::from_utf8_lossy(refusal.body().as_deref().unwrap_or_default());
                 io::Error::new(io::ErrorKind::PermissionDenied, why)
             }
             other => upgrade_error(other),
         })?;
-        Ok(Self { messages, waiting_pongs: 0 })
+        // tungstenite rejects a request that is followed by more bytes, so it has buffered no frame.
+        messages.get_mut().track_buffers(message_bytes_max);
+        Ok(Self::new(messages))
     }
 
     /// Requests an upgrade to `url` with additional `headers`, and returns the client's end. There is no
@@ -63,6 +65,6 @@ impl WebSocket {
         let upgraded =
             client_async_with_config(request, Metered::new(stream), Some(config(message_bytes_max)));
         let (messages, _response) = Box::pin(upgraded).await.map_err(upgrade_error)?;
-        Ok(Self { messages, waiting_pongs: 0 })
+        Ok(Self::new(messages))
     }
 }

@@ -2,6 +2,7 @@
 //! calls.
 
 use std::{
+    future::pending,
     pin::Pin,
     sync::{Arc, OnceLock},
     task::{Context, Poll, ready},
@@ -13,16 +14,27 @@ use qmesh::{
     Caller, Code, Failure, HumanDuration, Outcome, Reason, Receiver,
     raw::{RawAnswer, RawBody, RawRequest},
 };
-use qmesh_ingress::Validity;
+use qmesh_ingress::{
+    Validity,
+    budget::{self, STALLED_STREAM_BYTES},
+};
 use qmesh_schema::{Form, Method, Part};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::{
+    sync::mpsc,
+    time::{Instant, sleep, sleep_until},
+};
 use tokio_util::sync::CancellationToken;
 
-use super::{convert_for_caller, convert_response, reserve_arguments};
+use super::{backlog::Backlog, convert_for_caller, convert_response};
 use crate::dispatch::{
     access::CHECK_EVERY, catalog::Service, counters::Reservation, limits::Limits, shared::Shared,
     status::Status,
 };
+
+/// Memory reserved for each streaming call while it is open: its tasks and its channel.
+const STREAM_OVERHEAD_BYTES: usize = 24 << 10;
+/// The unread bytes of a stalled upload that its connection may hold: the receive window of HTTP/2.
+const UPLOAD_WINDOW_BYTES: usize = 1 << 20;
 
 /// State shared by the streams of one call.
 pub(super) struct Streams {
@@ -50,7 +62,7 @@ struct Download {
 struct Running {
     items: Receiver<Bytes>,
     abort_reason: BoxFuture<'static, Failure>,
-    _reservation: (Reservation, Option<Reservation>),
+    _reservation: (Reservation, budget::Reservation),
 }
 
 impl Streams {
@@ -58,15 +70,19 @@ impl Streams {
         let reservation = self.shared.counters.streams.reserve(1, self.shared.limits.streams);
         let reservation =
             reservation.ok_or_else(|| Status::overloaded("the gateway has too many streams in flight"))?;
-        let reservation = (reservation, reserve_arguments(&self.shared, &request)?);
+        let (shared, account) = (Arc::clone(&self.shared), self.shared.memory.account(&self.caller));
+        let reservation = (reservation, account.clone().lasting().reserve(STREAM_OVERHEAD_BYTES)?);
+        let memory = shared.memory.reserve_call(&self.caller, self.service.contract.name(), &request)?;
         let responded = CancellationToken::new();
         if self.may_block_other_calls() {
             request.upload = request.upload.map(|items| self.limit_upload_time(items, responded.clone()));
         }
         let (call, upload_failure) = (Arc::new(self), UploadFailure::default());
-        request.upload =
-            request.upload.map(|items| Arc::clone(&call).upload(items, Arc::clone(&upload_failure)));
         let mut abort_reason = Arc::clone(&call).abort_reason().boxed();
+        if let Some(items) = request.upload.take() {
+            let items = Arc::clone(&call).upload(items, Arc::clone(&upload_failure));
+            request.upload = Some(call.limit_backlog(items, &upload_failure, &mut abort_reason));
+        }
         let client = call.service.client(&call.shared.node, &call.caller);
         let response = tokio::select! {
             biased;
@@ -81,11 +97,39 @@ impl Streams {
                 abort_reason,
                 _reservation: reservation,
             };
-            *items = Receiver::from_stream(Download { call, running: Some(running), upload_failure });
+            let download = Receiver::from_stream(Download { call, running: Some(running), upload_failure });
+            let mut download = Backlog::new(download, &shared.node, account, STALLED_STREAM_BYTES, |_| {});
+            download.expect_stall(0)?;
+            *items = Receiver::from_stream(download);
         } else if let Some(failure) = upload_failure.get() {
             return Err(failure.clone().into());
         }
-        response
+        memory.admit(response)
+    }
+
+    /// Charges an upload's backlog. If that does not fit, the upload fails and `abort_reason` resolves, because a
+    /// handler that is not reading would not notice.
+    fn limit_backlog(
+        &self,
+        items: Receiver<Bytes>,
+        failed: &UploadFailure,
+        abort_reason: &mut BoxFuture<'static, Failure>,
+    ) -> Receiver<Bytes> {
+        let (failed, (tx, mut rx)) = (Arc::clone(failed), mpsc::channel(1));
+        let other_reason = std::mem::replace(abort_reason, pending().boxed());
+        *abort_reason = Box::pin(async move {
+            tokio::select! {
+                biased;
+                Some(failure) = rx.recv() => failure,
+                failure = other_reason => failure,
+            }
+        });
+        // A failed send means that the call has already ended.
+        let on_abort =
+            move |failure: &Failure| drop(tx.try_send(failed.get_or_init(|| failure.clone()).clone()));
+        let (account, bytes) =
+            (self.shared.memory.account(&self.caller), STALLED_STREAM_BYTES + UPLOAD_WINDOW_BYTES);
+        Receiver::from_stream(Backlog::new(items, &self.shared.node, account, bytes, on_abort))
     }
 
     /// Whether the handler may block other calls while it reads the upload. This is the case if the service

@@ -9,6 +9,7 @@ use std::{
 
 use futures_util::{FutureExt as _, future::BoxFuture};
 use qmesh::{Failure, Outcome, Reason};
+use qmesh_ingress::budget::{Exhausted, Reservation};
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep_until, timeout},
@@ -21,7 +22,7 @@ use super::{
     link::{CloseReason, Link, LinkEvent},
     session::{CALLS_MAX, Command, PARKED_TIME_MAX, PING_INTERVAL, Session, TimerEvent},
 };
-use crate::dispatch::{quota::Quota, shared::Shared, status::Status};
+use crate::dispatch::{shared::Shared, status::Status};
 
 /// Bytes that a connected session may buffer before it counts against the session memory limit. This keeps a
 /// few stalled clients from closing healthy sessions.
@@ -38,8 +39,10 @@ pub(super) struct Driver {
     link: Option<Link>,
     /// Resolves when the credentials of the link's caller expire or are revoked.
     auth_expiry: BoxFuture<'static, Status>,
-    /// The session's memory reservation.
-    quota: Quota,
+    /// The memory that counts only against the node's budget: the first [`UNCOUNTED_BYTES`], and the socket's.
+    base: Reservation,
+    /// The rest of the session's memory, which also counts against `sessions_bytes_max`.
+    excess: Reservation,
     is_draining: bool,
 }
 
@@ -54,7 +57,8 @@ enum Event {
 }
 
 impl Driver {
-    pub(super) fn new(shared: &Arc<Shared>, id: SessionId, link: Link, quota: Quota) -> Self {
+    pub(super) fn new(shared: &Arc<Shared>, id: SessionId, link: Link) -> Self {
+        let (memory, caller) = (&shared.memory, &link.named.caller);
         let mut driver = Self {
             shared: Arc::clone(shared),
             id,
@@ -62,7 +66,8 @@ impl Driver {
             calls: Calls::new(shared),
             link: None,
             auth_expiry: pending().boxed(),
-            quota,
+            base: memory.account(caller).lasting().into_reservation(),
+            excess: memory.sessions.caller(caller).lasting().into_reservation(),
             is_draining: false,
         };
         driver.welcome(link);
@@ -73,7 +78,7 @@ impl Driver {
     pub(super) async fn run(mut self, mut links: mpsc::Receiver<Link>) {
         while !(self.is_draining && (self.link.is_none() || self.calls.is_empty())) {
             self.calls.advance(&mut self.session);
-            if !self.resize_quota() {
+            if self.reserve_memory().is_err() {
                 return self.disconnect(Some(CloseReason::full()));
             }
             let wake_at = self.session.wake_at();
@@ -191,12 +196,17 @@ impl Driver {
         self.session.park(Instant::now());
     }
 
-    /// Updates the memory reservation, and returns whether it fits.
-    fn resize_quota(&mut self) -> bool {
-        let bytes = match (self.session.held_bytes(), &self.link) {
-            (held, Some(_)) => held.saturating_sub(UNCOUNTED_BYTES),
-            (held, None) => held + PARKED_OVERHEAD_BYTES,
+    /// Resizes the reservations to the session's buffers.
+    fn reserve_memory(&mut self) -> Result<(), Exhausted> {
+        let (base, excess) = match (self.session.held_bytes(), &self.link) {
+            // The socket holds a copy of the frame that it is writing.
+            (held, Some(_)) => (
+                held.min(UNCOUNTED_BYTES) + held.min(self.shared.limits.message_bytes_max),
+                held.saturating_sub(UNCOUNTED_BYTES),
+            ),
+            (held, None) => (0, held + PARKED_OVERHEAD_BYTES),
         };
-        self.quota.resize(bytes)
+        self.base.resize(base)?;
+        self.excess.resize(excess)
     }
 }

@@ -38,7 +38,7 @@ pub(super) enum LinkEvent {
     Disconnected,
     /// The client ends the session.
     ClosedByClient,
-    /// The client violated the protocol.
+    /// The client violated the protocol or a limit.
     ProtocolError(CloseReason),
 }
 
@@ -90,6 +90,9 @@ impl Link {
                 Some(Err(error)) if error.kind() == io::ErrorKind::FileTooLarge => LinkEvent::ProtocolError(
                     CloseReason::new(1009, "a frame is larger than the welcome allows"),
                 ),
+                Some(Err(error)) if error.kind() == io::ErrorKind::OutOfMemory => {
+                    LinkEvent::ProtocolError(CloseReason::full())
+                }
                 Some(Ok(Message::Close { .. }) | Err(_)) | None => LinkEvent::Disconnected,
             });
         }
@@ -131,7 +134,7 @@ impl CloseReason {
         Self::new(1008, "refused")
     }
 
-    /// The session exceeds the session memory limit.
+    /// The session exceeds the session memory limit, or the node's memory budget.
     pub(super) fn full() -> Self {
         Self::new(1013, "the session exceeds the gateway's memory limit")
     }

@@ -4,20 +4,18 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use heck::ToSnakeCase as _;
 use qmesh::{Caller, Code, Failure, Outcome, Reason, outside::gopher_pipe::PAYLOAD_BYTES_MAX, raw::RawBody};
-use qmesh_ingress::Named;
+use qmesh_ingress::{Named, budget::Buffer};
 use qmesh_schema::Form;
 
 use super::{
     answer,
     arguments::{self, Signature},
     envelope::{Envelope, EnvelopeError, UNARY},
-    frames::reserve_frame,
     gob::Stream,
 };
 use crate::dispatch::{
     call::{self, ExternalCall},
     positional::{self, ResolvedMethod},
-    quota::Quota,
     shared::Shared,
     status::Status,
 };
@@ -32,18 +30,15 @@ struct Prepared {
 }
 
 /// Runs the call in `payload` on behalf of the `authenticated` caller, and returns the response payload.
-/// `quota` reserves memory first for the request, then for the response.
 ///
 /// # Errors
 /// The call is rejected or fails, or the service returns its own error.
 pub(super) async fn answer(
     shared: &Arc<Shared>,
     authenticated: &Named,
-    payload: Vec<u8>,
-    quota: &mut Quota,
+    payload: Buffer,
 ) -> Result<Vec<u8>, Status> {
     let prepared = prepare(shared, &authenticated.caller, payload).await;
-    quota.resize(0);
     let Prepared { resolved, arguments, service, method, call_id } =
         prepared.inspect_err(|status| log_failure("", status))?;
     let (contract, target_method) = (&resolved.service.contract, resolved.method());
@@ -72,12 +67,6 @@ pub(super) async fn answer(
             &format!("it has more than {PAYLOAD_BYTES_MAX} bytes as gob"),
         ));
     }
-    if !reserve_frame(quota, payload.len()) {
-        return Err(undeliverable(
-            Reason::Overloaded,
-            "the gateway holds too many large frames of this caller",
-        ));
-    }
     Ok(payload)
 }
 
@@ -94,7 +83,7 @@ fn log_failure(method: &str, status: &Status) {
     tracing::debug!(target: "qmesh::gateway", method, code, reason, "a GopherPipe call failed");
 }
 
-async fn prepare(shared: &Shared, caller: &Caller, payload: Vec<u8>) -> Result<Prepared, Status> {
+async fn prepare(shared: &Shared, caller: &Caller, payload: Buffer) -> Result<Prepared, Status> {
     let refusal = |code, text: String| count_rejection(shared, Status::refusal(code, text));
     let no_envelope =
         |why: EnvelopeError| refusal(Code::InvalidArgument, format!("the frame has no envelope: {why}"));

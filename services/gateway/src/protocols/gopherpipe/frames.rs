@@ -7,21 +7,17 @@ use qmesh::{
     Code, HumanDuration,
     outside::gopher_pipe::{HEADER_BYTES, Header, Kind, PAYLOAD_BYTES_MAX},
 };
+use qmesh_ingress::budget::{Account, Buffer};
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
     time::{Instant, sleep_until, timeout, timeout_at},
 };
 
-use crate::dispatch::{limits::Limits, quota::Quota, status::Status};
+use crate::dispatch::{limits::Limits, status::Status};
 
 /// Maximum bytes read ahead during a call, to detect a disconnect. Beyond it, a disconnect is detected only
 /// after the call.
 const READ_AHEAD_BYTES_MAX: usize = 16 << 10;
-/// Frames up to this size reserve no session memory, so that large calls cannot starve small ones. Larger
-/// frames count against `sessions_bytes_max`, and one caller may use half of what other sessions leave free.
-/// If a frame does not fit, the caller gets an Error frame. If the frame that did not fit was a response, the
-/// outcome is *unknown*.
-const FREE_FRAME_BYTES: usize = 16 << 10;
 /// Maximum length of the message in an Error frame. Longer messages are truncated.
 const ERROR_TEXT_BYTES_MAX: usize = 4 << 10;
 /// Time that calls get to finish after the caller has stopped sending. Also the time that the caller gets to
@@ -51,11 +47,6 @@ pub(super) enum FrameError {
     NoFrame,
     #[error("the frame did not arrive within {0}")]
     TimedOut(HumanDuration),
-}
-
-/// Resizes `quota` for a frame of this size. Returns whether it fits.
-pub(super) fn reserve_frame(quota: &mut Quota, bytes: usize) -> bool {
-    quota.resize(if bytes > FREE_FRAME_BYTES { bytes } else { 0 })
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
@@ -88,8 +79,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
     pub(super) async fn payload(
         &mut self,
         header: Header,
-        quota: &mut Quota,
-    ) -> Result<Result<Vec<u8>, Status>, FrameError> {
+        account: Account,
+    ) -> Result<Result<Buffer, Status>, FrameError> {
         let (payload_len, limit) = (header.payload_bytes as usize, self.payload_bytes_max);
         if payload_len > limit {
             self.discard(header).await?;
@@ -98,24 +89,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Frames<S> {
                 format!("the call has more than {limit} bytes"),
             )));
         }
-        let mut payload = Some(Vec::new());
+        let mut payload = Ok(Buffer::new(account));
         self.read(header, |chunk| {
-            let Some(bytes) = &mut payload else { return };
-            let needed = bytes.len() + chunk.len();
-            if needed > bytes.capacity() {
-                let capacity = payload_len.min(needed * 2);
-                if !reserve_frame(quota, capacity) {
-                    quota.resize(0);
-                    payload = None;
-                    return;
-                }
-                bytes.reserve_exact(capacity - bytes.len());
+            if let Ok(buffer) = &mut payload
+                && let Err(why) = buffer.extend(chunk, payload_len)
+            {
+                payload = Err(why.into());
             }
-            bytes.extend_from_slice(chunk);
         })
         .await?;
-        Ok(payload
-            .ok_or_else(|| Status::overloaded("the gateway holds too many large frames of this caller")))
+        Ok(payload)
     }
 
     pub(super) async fn discard(&mut self, header: Header) -> Result<(), FrameError> {

@@ -21,9 +21,9 @@ const CALLERS_MAX: usize = 4096;
 /// Maximum cached schemas, one per set of permissions. The oldest is evicted, and rebuilt on demand.
 const VIEWS_MAX: usize = 64;
 /// Maximum total weight of prepared operations. An operation's weight is the size of its document in bytes,
-/// plus a fixed weight per selection. The least recently used operation is evicted.
+/// plus a fixed weight per selection and argument value. The least recently used operation is evicted.
 const DOCUMENTS_WEIGHT_MAX: usize = 2 << 20;
-/// Fixed weight of an operation and of each selection, in addition to the document's size.
+/// Fixed weight of an operation and of each selection or value, in addition to the document's size.
 const SELECTION_WEIGHT: usize = 32;
 
 /// Three LRU caches: each caller's view (its schema), the view for each set of permissions, and prepared

@@ -36,6 +36,8 @@ pub(super) struct CostedDocument {
     pub(super) document: ExecutableDocument,
     /// Number of fields, fragments and directives.
     pub(super) selections: usize,
+    /// Number of values in arguments.
+    pub(super) values: usize,
 }
 
 struct CostCounter<'a> {
@@ -81,8 +83,8 @@ pub(super) fn parse(text: &str, limits: &Limits) -> Result<CostedDocument, Error
     }
     check_brackets(text.as_bytes())?;
     let document = parse_query(text).map_err(ServerError::from)?;
-    let selections = CostCounter::count_document(&document, limits)?;
-    Ok(CostedDocument { document, selections })
+    let (selections, values) = CostCounter::count_document(&document, limits)?;
+    Ok(CostedDocument { document, selections, values })
 }
 
 /// Rejects input that would make the parser recurse too deeply. Strings and comments are delimited as in the
@@ -139,8 +141,8 @@ fn too_nested() -> Error {
 }
 
 impl<'a> CostCounter<'a> {
-    /// Counts every operation, since validation walks them all.
-    fn count_document(document: &'a ExecutableDocument, limits: &'a Limits) -> Result<usize, Error> {
+    /// Counts every operation, since validation walks them all. Returns the numbers of selections and values.
+    fn count_document(document: &'a ExecutableDocument, limits: &'a Limits) -> Result<(usize, usize), Error> {
         let (used_fragments, calls, aliases) = Default::default();
         let mut count = Self {
             document,
@@ -169,7 +171,7 @@ impl<'a> CostCounter<'a> {
             Some((name, fragment)) => {
                 Err(Error::invalid(format!("no operation uses the fragment `{name}`")).at(fragment.pos))
             }
-            None => Ok(count.selections),
+            None => Ok((count.selections, count.values)),
         }
     }
 
@@ -276,7 +278,7 @@ impl<'a> CostCounter<'a> {
     }
 }
 
-fn values_in(value: &Value) -> usize {
+pub(super) fn values_in(value: &Value) -> usize {
     1 + match value {
         Value::List(items) => items.iter().map(values_in).sum(),
         Value::Object(fields) => fields.values().map(values_in).sum(),

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, sync::LazyLock};
 use bytes::Bytes;
 use futures_util::FutureExt;
 use qmesh::{Describe, Receiver, description::Description};
+use qmesh_ingress::budget::Budget;
 use qmesh_schema::{Contract, Form, Lock, Part, graphql::Schema};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -115,10 +116,13 @@ pub fn gateway_graphql_request(bytes: &[u8]) {
     if Media::accepted([&*text].into_iter()) == Some(Media::GraphQlResponse) {
         assert!(text.to_ascii_lowercase().contains("application/graphql-response+json"));
     }
-    for parameters in [Parameters::from_url(&text), Parameters::from_json(bytes)].into_iter().flatten() {
+    let account = Budget::new(1 << 30).account(());
+    for parameters in
+        [Parameters::from_url(&text, &account), Parameters::from_json(bytes, &account)].into_iter().flatten()
+    {
         let url =
             form_urlencoded::Serializer::new(String::new()).append_pair("query", &parameters.query).finish();
-        let again = Parameters::from_url(&url).map(|again| again.query).unwrap_or_default();
+        let again = Parameters::from_url(&url, &account).map(|again| again.query).unwrap_or_default();
         assert_eq!(again, parameters.query);
     }
 }
@@ -132,8 +136,9 @@ pub fn gateway_graphql_socket(bytes: &[u8]) {
     let (mut protocol_state, mut admissions, mut running) = (ProtocolState::default(), 0, BTreeMap::new());
     let check =
         |text: String| assert!(serde_json::from_str::<Value>(&text).expect("JSON")["type"].is_string());
+    let account = Budget::new(1 << 30).account(());
     for line in String::from_utf8_lossy(bytes).lines() {
-        match protocol_state.receive(line) {
+        match protocol_state.receive(line, &account) {
             Err(_close) => return,
             Ok(Step::Nothing) => {}
             Ok(Step::Send(text)) => check(text),

@@ -7,7 +7,10 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
 use qmesh::{Code, Receiver, raw::RawBody};
-use qmesh_ingress::Named;
+use qmesh_ingress::{
+    Named,
+    budget::{Account, Reservation},
+};
 use qmesh_schema::{
     Form,
     graphql::{Schema, Source},
@@ -28,9 +31,15 @@ use super::{
 use crate::dispatch::{
     call::{self, ExternalCall},
     catalog::Service,
+    memory::undeliverable,
     shared::Shared,
     status::Status,
 };
+
+/// Memory reserved for each operation, apart from its values.
+const OPERATION_OVERHEAD_BYTES: usize = 4 << 10;
+/// Memory reserved for each value in the arguments of an operation's document.
+const LITERAL_BYTES: usize = 320;
 
 /// The caller, and the context passed to each call of the request.
 pub(super) struct RequestContext {
@@ -50,6 +59,9 @@ pub(super) struct Operation {
     plan: Arc<[PlannedField]>,
     /// The top-level fields: one part per root field, or per child of `live` in a live query.
     parts: Vec<Part>,
+    account: Account,
+    /// The memory for the plan and the arguments.
+    _reservation: Reservation,
 }
 
 /// The source of one top-level field's result.
@@ -105,7 +117,7 @@ impl Operation {
         context: &RequestContext,
         parameters: Parameters,
     ) -> Result<Self, Refusal> {
-        let Parameters { query, operation_name, variables, .. } = parameters;
+        let Parameters { query, operation_name, variables, reservation, .. } = parameters;
         let view = cache.lock().view(&context.shared, &context.authenticated.caller)?;
         let document = Document { view: view.number, text: query, operation_name };
         let cached = cache.lock().prepared(&document);
@@ -135,8 +147,12 @@ impl Operation {
                 (None, _) => Part::Known(Bytes::new()),
             })
         };
-        let parts = selected.iter().map(part).collect::<Result<_, _>>()?;
-        Ok(Self { view, kind: prepared.kind, plan, parts })
+        let parts: Vec<_> = selected.iter().map(part).collect::<Result<_, _>>()?;
+        drop((values, reservation));
+        let account = context.shared.memory.account(&context.authenticated.caller);
+        let reserved = account.reserve(operation_bytes(selected, &parts));
+        let _reservation = reserved.map_err(|why| Error::from(&Status::from(why)))?;
+        Ok(Self { view, kind: prepared.kind, plan, parts, account, _reservation })
     }
 
     /// Runs a query or a mutation, and returns the response.
@@ -156,7 +172,8 @@ impl Operation {
     /// Runs one non-streaming part.
     pub(super) async fn answer(&self, part: usize, context: &RequestContext) -> PartResult {
         match self.call(part, context).await? {
-            RawBody::Value(json) => Ok(json),
+            // The result is kept while other parts run, and between the runs of a live query.
+            RawBody::Value(json) => Ok(self.account.hold(json)),
             RawBody::Items(_) => {
                 Err(Status::refusal(Code::Internal, "only a subscription has a stream").into())
             }
@@ -183,7 +200,15 @@ impl Operation {
 
     /// Builds the response from each part's result.
     pub(super) fn response(&self, results: &[PartResult]) -> Vec<u8> {
-        output::response(self.schema(), self.live(), prepared::parts(&self.plan, self.schema()), results)
+        let parts = prepared::parts(&self.plan, self.schema());
+        let response = output::response(self.schema(), self.live(), parts, results);
+        // The response replaces the results, but aliases can make it much larger than they are.
+        let growth = response.len().saturating_sub(results.iter().flatten().map(Bytes::len).sum());
+        let Err(why) = self.account.reserve(growth) else { return response };
+        let failed = Err(Arc::new(Status::from(undeliverable(response.len(), why))));
+        let results: Vec<_> =
+            results.iter().map(|result| result.clone().and_then(|_| failed.clone())).collect();
+        output::response(self.schema(), self.live(), parts, &results)
     }
 
     /// The field `live`, if the operation is a live query.
@@ -212,6 +237,20 @@ impl Operation {
     }
 }
 
+/// Estimates the memory that an operation holds while it runs.
+fn operation_bytes(selected: &[PlannedField], parts: &[Part]) -> usize {
+    let arguments = selected.iter().flat_map(|field| &field.arguments);
+    let literals: usize = arguments.map(|(_, value)| cost::values_in(&value.node)).sum();
+    let part_bytes = |part: &Part| match part {
+        Part::Known(json) => json.len(),
+        Part::Call { arguments, .. } => {
+            let items = arguments.upload.iter().flatten();
+            arguments.json.len() + items.map(|item| item.len() + size_of::<Bytes>()).sum::<usize>()
+        }
+    };
+    OPERATION_OVERHEAD_BYTES + literals * LITERAL_BYTES + parts.iter().map(part_bytes).sum::<usize>()
+}
+
 async fn prepare(
     cache: &Mutex<Cache>,
     document: Document,
@@ -219,7 +258,7 @@ async fn prepare(
     shared: &Shared,
 ) -> Result<Arc<Prepared>, Refusal> {
     let costed = cost::parse(&document.text, &shared.limits)?;
-    let (selections, name) = (costed.selections, document.operation_name.as_deref());
+    let (selections, name) = (costed.selections + costed.values, document.operation_name.as_deref());
     let prepared = Arc::new(Prepared::new(costed, name, &view.schema, &view.checker).await?);
     cache.lock().insert_prepared(document, Arc::clone(&prepared), selections);
     Ok(prepared)

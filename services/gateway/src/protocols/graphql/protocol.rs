@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 
 use futures_util::stream::{AbortHandle, AbortRegistration};
+use qmesh_ingress::budget::Account;
 use serde::Deserialize;
 use serde_json::{Map, Value, json, value::RawValue};
 
 use super::{
     error::{Error, Refusal},
-    parameters::Parameters,
+    parameters::{Parameters, ParametersError},
 };
 
 /// The name of the subprotocol.
@@ -59,6 +60,8 @@ pub(super) enum Close {
     Unresponsive,
     #[error("The message is too long")]
     TooLong,
+    #[error("The gateway's memory budget is exhausted")]
+    OutOfMemory,
     #[error("{0}")]
     BadMessage(&'static str),
     #[error("Unauthorized")]
@@ -93,7 +96,8 @@ pub(super) fn acknowledgement() -> String {
 // === impl ProtocolState ===
 
 impl ProtocolState {
-    pub(super) fn receive(&mut self, text: &str) -> Result<Step, Close> {
+    /// Handles a message. `account` is charged for an operation's variables.
+    pub(super) fn receive(&mut self, text: &str, account: &Account) -> Result<Step, Close> {
         // Require an object, because serde would read the fields from an array too.
         let message = serde_json::from_str(text).ok().filter(|_| text.trim_start().starts_with('{'));
         let Message { kind, id, payload } =
@@ -112,7 +116,7 @@ impl ProtocolState {
             }
             "ping" => Ok(Step::Send(r#"{"type":"pong"}"#.to_owned())),
             "pong" => Ok(Step::Nothing),
-            "subscribe" => self.subscribe(id?, payload.unwrap_or_default()),
+            "subscribe" => self.subscribe(id?, payload.unwrap_or_default(), account),
             "complete" => {
                 // The operation may already have finished.
                 self.running.remove(&id?).inspect(AbortHandle::abort);
@@ -139,9 +143,13 @@ impl ProtocolState {
         }
     }
 
-    fn subscribe(&mut self, id: String, payload: &str) -> Result<Step, Close> {
-        let Ok(parameters) = Parameters::from_json(payload.as_bytes()) else {
-            return Err(Close::BadMessage("The payload needs a query, and variables must be an object"));
+    fn subscribe(&mut self, id: String, payload: &str, account: &Account) -> Result<Step, Close> {
+        let parameters = match Parameters::from_json(payload.as_bytes(), account) {
+            Ok(parameters) => Ok(parameters),
+            Err(ParametersError::Rejected(status)) => Err(Error::from(&status)),
+            Err(ParametersError::Invalid(_)) => {
+                return Err(Close::BadMessage("The payload needs a query, and variables must be an object"));
+            }
         };
         if !self.is_initialised {
             return Err(Close::NotInitialised);
@@ -155,6 +163,10 @@ impl ProtocolState {
             ));
             return Ok(Step::Send(self.encode_event(&id, Event::Error(error.into()))));
         }
+        let parameters = match parameters {
+            Ok(parameters) => parameters,
+            Err(error) => return Ok(Step::Send(self.encode_event(&id, Event::Error(error.into())))),
+        };
         let (handle, stop) = AbortHandle::new_pair();
         self.running.insert(id.clone(), handle);
         Ok(Step::Start { id, parameters, stop })
@@ -189,6 +201,7 @@ impl Close {
         match self {
             Self::Stopping | Self::Unresponsive => 1001,
             Self::TooLong => 1009,
+            Self::OutOfMemory => 1013,
             Self::BadMessage(_) => 4400,
             Self::NotInitialised => 4401,
             // Clients reconnect after 4403, and can then present a new token.

@@ -9,7 +9,10 @@ use futures_util::{
 };
 use http::{Request, Response};
 use hyper::body::Incoming;
-use qmesh_ingress::Named;
+use qmesh_ingress::{
+    Named,
+    budget::{Account, STALLED_STREAM_BYTES},
+};
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -39,12 +42,18 @@ struct Socket {
     socket: WebSocket,
     protocol_state: ProtocolState,
     engine: Arc<Engine>,
+    /// The caller's account, once it is authenticated.
+    account: Account,
+    /// The number of running operations.
+    running: usize,
 }
 
 /// The reason the socket's loop ended.
 enum End {
     /// The client has closed the socket, or the connection is broken.
     Disconnected,
+    /// The client is not reading, and its backlog does not fit into the memory budget.
+    Aborted,
     Close(Close),
 }
 
@@ -61,7 +70,8 @@ pub(super) fn open(engine: &Arc<Engine>, auth: RequestAuth, request: Request<Inc
     };
     let (speaks_protocol, socket_engine) = (websocket::offers(&request, PROTOCOL), Arc::clone(engine));
     let run = move |socket| async move {
-        let mut socket = Socket { socket, protocol_state: ProtocolState::default(), engine: socket_engine };
+        let (protocol_state, account) = (ProtocolState::default(), socket_engine.shared.memory.websockets());
+        let mut socket = Socket { socket, protocol_state, engine: socket_engine, account, running: 0 };
         let end = if speaks_protocol {
             socket.serve(&auth, call_headers).await
         } else {
@@ -103,7 +113,8 @@ impl Socket {
                         .await
                         .or(Err(Close::Forbidden))?;
                     self.send(Message::Text(protocol::acknowledgement())).await?;
-                    self.socket.limit_reading(None);
+                    self.account = self.engine.shared.memory.account(&authenticated.caller);
+                    websocket::admit(&mut self.socket, self.account.clone());
                     return Ok(authenticated);
                 }
                 Step::Send(text) => self.send(Message::Text(text)).await?,
@@ -123,6 +134,7 @@ impl Socket {
         let closing = context.shared.drain_started.child_token();
         let mut auth_expiry = pin!(context.shared.auth_expiry(&context.authenticated));
         loop {
+            self.running = operations.len();
             let is_idle = operations.is_empty();
             tokio::select! {
                 message = self.socket.next() => {
@@ -174,41 +186,37 @@ impl Socket {
 
     fn receive(&mut self, message: Received) -> Result<Step, End> {
         match message {
-            Some(Ok(Message::Text(text))) => Ok(self.protocol_state.receive(&text)?),
+            Some(Ok(Message::Text(text))) => Ok(self.protocol_state.receive(&text, &self.account)?),
             Some(Ok(Message::Binary(_))) => {
                 Err(Close::BadMessage("Binary messages are not supported").into())
             }
             Some(Ok(Message::Ping(_) | Message::Pong(_))) => Ok(Step::Nothing),
             Some(Err(error)) if error.kind() == io::ErrorKind::FileTooLarge => Err(Close::TooLong.into()),
+            Some(Err(error)) if error.kind() == io::ErrorKind::OutOfMemory => Err(Close::OutOfMemory.into()),
             Some(Ok(Message::Close { .. }) | Err(_)) | None => Err(End::Disconnected),
         }
     }
 
+    /// Sends a message. No operation is polled during the send, so all their streams stall if it blocks.
     async fn send(&mut self, message: Message) -> Result<(), End> {
-        match timeout(self.engine.shared.limits.idle_time, self.socket.send(message)).await {
-            Ok(sent) => sent.or(Err(End::Disconnected)),
+        let message_bytes = if let Message::Text(text) = &message { text.len() } else { 0 };
+        let (account, backlog_bytes) = (self.account.clone().lasting(), self.running * STALLED_STREAM_BYTES);
+        let sending = account.while_blocked(message_bytes + backlog_bytes, self.socket.send(message));
+        match timeout(self.engine.shared.limits.idle_time, sending).await {
+            Ok(Ok(sent)) => sent.or(Err(End::Disconnected)),
+            // The unsent message would block a close frame, and hold its memory until then.
+            Ok(Err(_exhausted)) => Err(End::Aborted),
             Err(_late) => Err(Close::Unresponsive.into()),
         }
     }
 
-    /// Closes the socket. Keeps reading after sending the close frame, because unread bytes would reset the
-    /// connection and the client could miss the code. Reading also replies to a client's close.
     async fn close(&mut self, end: End) {
-        let is_too_long = matches!(end, End::Close(Close::TooLong));
-        if let End::Close(close) = end {
-            let _gone =
-                self.socket.send(Message::Close { code: close.code(), reason: close.to_string() }).await;
-            // The rest of an oversized message cannot be read, so closing will reset the connection. Wait
-            // until the `CLOSING_MAX` timeout in `open` cancels this future.
-            if close == Close::TooLong {
-                std::future::pending::<()>().await;
-            }
-        }
-        while let Some(Ok(_)) = self.socket.next().await {}
-        // The rest of an oversized message cannot be read, so give the client time to read the code.
-        if is_too_long {
-            tokio::time::sleep(CLOSING_MAX).await;
-        }
+        let frame = match end {
+            End::Aborted => return,
+            End::Disconnected => None,
+            End::Close(close) => Some(Message::Close { code: close.code(), reason: close.to_string() }),
+        };
+        let _gone = websocket::close(&mut self.socket, frame).await;
     }
 }
 

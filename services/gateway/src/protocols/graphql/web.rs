@@ -7,12 +7,13 @@ use http::{
     request::Parts,
 };
 use hyper::body::Incoming;
+use qmesh_ingress::budget::Account;
 
 use super::{
     Engine,
     error::{Error, Refusal},
     operation::{Operation, RequestContext},
-    parameters::Parameters,
+    parameters::{Parameters, ParametersError},
 };
 use crate::{
     dispatch::{access::RequestAuth, call::ExternalCall, status::Status},
@@ -46,7 +47,11 @@ pub(super) async fn serve(engine: &Engine, auth: &RequestAuth, request: Request<
     let accepted = head.headers.get_all(ACCEPT).iter().filter_map(|value| value.to_str().ok());
     let mut response = match Media::accepted(accepted) {
         Some(media) => match handle_request(engine, auth, &head, &mut unread_body).await {
-            Ok(json) => body::typed(StatusCode::OK, media.name(), body::full(json)),
+            Ok((json, account)) => {
+                let mut response = body::typed(StatusCode::OK, media.name(), body::full(json));
+                response.extensions_mut().insert(account);
+                response
+            }
             Err(rejection) => rejection.response(media),
         },
         None => {
@@ -63,27 +68,34 @@ pub(super) async fn serve(engine: &Engine, auth: &RequestAuth, request: Request<
     response
 }
 
+/// Returns the response's JSON, and the account of its caller.
 async fn handle_request(
     engine: &Engine,
     auth: &RequestAuth,
     head: &Parts,
     unread_body: &mut Option<Incoming>,
-) -> Result<Vec<u8>, Rejection> {
+) -> Result<(Vec<u8>, Account), Rejection> {
     let shared = &engine.shared;
     let authenticated = shared.authenticate(auth, None).await?;
+    let account = shared.memory.account(&authenticated.caller);
     let parameters = match head.method {
-        Method::GET => Parameters::from_url(head.uri.query().unwrap_or_default()),
+        Method::GET => Parameters::from_url(head.uri.query().unwrap_or_default(), &account),
         Method::POST => {
             // Require JSON, because browsers send other media types cross-site without a preflight.
             let Some(body) = unread_body.take_if(|_| is_json(&head.headers)) else {
                 let text = "send `Content-Type: application/json`, in UTF-8 and not compressed";
                 return Err(Rejection::Request(StatusCode::UNSUPPORTED_MEDIA_TYPE, Error::invalid(text)));
             };
-            Parameters::from_json(&body::read(shared, body, shared.limits.message_bytes_max).await?)
+            let json =
+                body::read(shared, &authenticated.caller, body, shared.limits.message_bytes_max).await?;
+            Parameters::from_json(&json, &account)
         }
         _ => return Err(Rejection::Method("GET, POST", Error::invalid("GraphQL takes GET and POST"))),
     };
-    let parameters = parameters.map_err(|error| Rejection::Request(StatusCode::BAD_REQUEST, error))?;
+    let parameters = parameters.map_err(|error| match error {
+        ParametersError::Invalid(error) => Rejection::Request(StatusCode::BAD_REQUEST, error),
+        ParametersError::Rejected(status) => Rejection::Gateway(status),
+    })?;
     let context = RequestContext::new(shared, authenticated, ExternalCall::from_headers(&head.headers)?);
     let operation = Operation::new(&engine.cache, &context, parameters).await.map_err(Rejection::Document)?;
     match operation.kind {
@@ -95,7 +107,7 @@ async fn handle_request(
                 "a subscription needs a WebSocket at this path, with the protocol graphql-transport-ws";
             Err(Rejection::Document(Error::invalid(text).into()))
         }
-        OperationType::Query | OperationType::Mutation => Ok(operation.run(&context).await),
+        OperationType::Query | OperationType::Mutation => Ok((operation.run(&context).await, account)),
     }
 }
 

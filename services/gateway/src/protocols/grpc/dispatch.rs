@@ -4,29 +4,32 @@ use std::{future::ready, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use connectrpc::{
-    CodecFormat, ConnectError, Dispatcher, EncodedBody, EncodedStream, ErrorCode, MethodDescriptor,
-    MethodKind, Payload, Protocol, RequestContext, Response, ServiceResult,
+    CodecFormat, ConnectError, Dispatcher, EncodedBody, EncodedStream, MethodDescriptor, MethodKind, Payload,
+    Protocol, RequestContext, Response, ServiceResult,
     dispatcher::{RequestStream, StreamingResult, UnaryResult},
 };
 use futures_util::{StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
 use qmesh::{
-    Code, Failure, Outcome, Reason, Receiver,
+    Code, Failure, Outcome, Reason,
     raw::{RawAnswer, RawBody},
 };
 use qmesh_ingress::Named;
 use qmesh_schema::Form;
-use tokio::time::timeout;
 
 use super::{
     health, reflection,
     routes::{Route, Routes, Target},
     uncompressed,
+    upload::Upload,
 };
-use crate::dispatch::{
-    call::{self, ExternalCall},
-    metadata,
-    shared::Shared,
-    status::Status,
+use crate::{
+    dispatch::{
+        call::{self, ExternalCall},
+        metadata,
+        shared::Shared,
+        status::Status,
+    },
+    http::items::{self, Items},
 };
 
 /// Maximum deadline margin. The mesh call times out before the client does, so that the client still receives
@@ -64,7 +67,7 @@ struct Call {
 /// The client's request message or stream.
 enum Input {
     Message(Bytes),
-    Messages(RequestStream),
+    Messages(Items),
 }
 
 impl Dispatch {
@@ -164,9 +167,10 @@ impl Dispatcher for Dispatch {
         &self,
         path: &str,
         mut cx: RequestContext,
-        requests: RequestStream,
+        _empty: RequestStream,
         format: CodecFormat,
     ) -> UnaryResult {
+        let Some(requests) = Upload::take(&mut cx) else { return wrong_method_kind(path) };
         match admitted(&mut cx, MethodKind::ClientStreaming) {
             Some((Route::Method(target), Some(authenticated))) => {
                 Box::pin(self.call(target, authenticated, cx, format).value(Input::Messages(requests)))
@@ -179,15 +183,17 @@ impl Dispatcher for Dispatch {
         &self,
         path: &str,
         mut cx: RequestContext,
-        requests: RequestStream,
+        _empty: RequestStream,
         format: CodecFormat,
     ) -> StreamingResult {
+        let Some(requests) = Upload::take(&mut cx) else { return wrong_method_kind(path) };
         match admitted(&mut cx, MethodKind::BidiStreaming) {
             Some((Route::Method(target), Some(authenticated))) => {
                 Box::pin(self.call(target, authenticated, cx, format).items(Input::Messages(requests)))
             }
             Some((Route::Reflection, Some(authenticated))) => {
                 let (shared, caller) = (Arc::clone(&self.shared), authenticated.caller.clone());
+                let requests = requests.map_err(|error| ConnectError::from(Status::from(error))).boxed();
                 Box::pin(ready(self.built_in_stream(
                     authenticated,
                     reflection::answers(shared, caller, path, requests, format),
@@ -225,12 +231,10 @@ impl Call {
         call.metadata.extend(is_gzip.then(|| (ENCODING.to_owned(), GZIP.to_owned())));
         match input {
             Input::Message(arguments) => call.arguments = arguments,
-            Input::Messages(mut messages) => {
-                if self.target.method().opens_with_arguments {
-                    call.arguments = Box::pin(self.arguments(&mut messages)).await?;
-                }
-                let messages = messages.map_err(|error| upload_failure(&error, Outcome::Unknown));
-                call.upload = Some(Receiver::from_stream(messages));
+            Input::Messages(messages) => {
+                let first =
+                    self.target.method().opens_with_arguments.then_some("the first message of the stream");
+                Box::pin(items::upload(&self.shared, messages, first, &mut call)).await?;
             }
         }
         call.timeout = self
@@ -263,29 +267,6 @@ impl Call {
         metadata::add_to(&mut response.trailers, "", &metadata.trailers);
         Ok((body, response))
     }
-
-    /// Reads the first message of a stream, for a method with parameters besides its stream.
-    async fn arguments(&self, messages: &mut RequestStream) -> Result<Bytes, Status> {
-        let missing =
-            |code| Status::refusal(code, "the first message of the stream, with the `arguments`, is missing");
-        let first = timeout(self.shared.limits.body_time, messages.try_next()).await;
-        let first = first.map_err(|_late| missing(Code::DeadlineExceeded))?;
-        first
-            .map_err(|error| upload_failure(&error, Outcome::NotSent))?
-            .ok_or_else(|| missing(Code::InvalidArgument))
-    }
-}
-
-/// Converts a read error on the client's stream. The failure aborts the upload, so that it never looks
-/// complete.
-fn upload_failure(error: &ConnectError, outcome: Outcome) -> Failure {
-    let reason =
-        if error.code == ErrorCode::ResourceExhausted { Reason::TooLarge } else { Reason::BadArguments };
-    Failure::new(
-        outcome,
-        reason,
-        format!("the client's stream broke: {}", error.message.as_deref().unwrap_or_default()),
-    )
 }
 
 fn wrong_response_kind() -> ConnectError {

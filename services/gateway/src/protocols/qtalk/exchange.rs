@@ -4,17 +4,18 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use qmesh::{
-    Code, Failure, Outcome, Reason,
+    Code, Failure,
     raw::{RawAnswer, RawBody},
 };
-use qmesh_qtalk::{Call, Codec, HandlerError, Peer};
+use qmesh_ingress::budget::Reservation;
+use qmesh_qtalk::{Call, Codec, HandlerError, Peer, Session};
 use qmesh_schema::Form;
 
 use super::{arguments, offers::Offers, session::SessionState, streams, values};
 use crate::dispatch::{
     call::{self, ExternalCall},
+    memory::undeliverable,
     positional::{self, ResolvedMethod},
-    quota::Quota,
     shared::Shared,
     status::Status,
 };
@@ -22,14 +23,20 @@ use crate::dispatch::{
 /// Maximum length of a selector, which is qtalk's name for a method path. A call with a longer selector fails
 /// with `not found`.
 const SELECTOR_BYTES_MAX: usize = 512;
-/// Outgoing frames up to this size do not count towards `sessions_bytes_max`, so that large responses cannot
-/// starve small ones. If a larger frame does not fit, its call fails with the outcome *unknown*.
-const FREE_FRAME_BYTES: usize = 16 << 10;
+/// After a response above this size, the call waits until the session has written it. The session's output
+/// buffer holds a smaller one without a reservation.
+const BUFFERED_RESPONSE_BYTES_MAX: usize = 16 << 10;
 
 /// A call whose method is known and allowed.
 pub(super) struct Exchange {
     pub(super) state: Arc<SessionState>,
     pub(super) resolved: ResolvedMethod,
+}
+
+/// The memory of a response or an item that the peer may never read.
+pub(super) struct Unwritten {
+    bytes: usize,
+    _reservations: [Reservation; 2],
 }
 
 /// Serves a call, unless the peer cancels it first. Fails if the response could not be delivered.
@@ -68,9 +75,15 @@ async fn run(state: Arc<SessionState>, call: Call) -> Result<(), HandlerError> {
         RawBody::Items(_) => unreachable!("only a method that returns a stream has items"),
     });
     let frames =
-        frames.and_then(|frames| Ok((exchange.quota_for(frames.iter().map(Bytes::len).sum())?, frames)));
+        frames.and_then(|frames| Ok((exchange.reserve(frames.iter().map(Bytes::len).sum())?, frames)));
     match frames {
-        Ok((_quota, frames)) => Ok(call.answer_frames(&frames).await?),
+        Ok((unwritten, frames)) => {
+            let session = call.peer().session().clone();
+            call.answer_frames(&frames).await?;
+            drop(frames);
+            unwritten.release(&session).await;
+            Ok(())
+        }
         Err(status) => Ok(call.fail(&status.message_with_outcome()).await?),
     }
 }
@@ -133,17 +146,20 @@ impl Exchange {
         values::return_values(self.codec(), types, &method.answer, json)
     }
 
-    /// Reserves memory for outgoing bytes, which the peer may never read.
-    pub(super) fn quota_for(&self, bytes: usize) -> Result<Option<Quota>, Failure> {
-        if bytes <= FREE_FRAME_BYTES {
-            return Ok(None);
+    /// Reserves memory for outgoing bytes, and for the session's copy of them.
+    pub(super) fn reserve(&self, bytes: usize) -> Result<Unwritten, Failure> {
+        let (memory, caller) = (&self.shared().memory, &self.state.authenticated.caller);
+        let frames = memory.reserve_response(caller, bytes)?;
+        let copy = memory.account(caller).reserve(bytes).map_err(|why| undeliverable(bytes, why))?;
+        Ok(Unwritten { bytes, _reservations: [frames, copy] })
+    }
+}
+
+impl Unwritten {
+    /// Releases the memory once the bytes, which were passed to `session`, have left its buffers.
+    pub(super) async fn release(self, session: &Session) {
+        if self.bytes > BUFFERED_RESPONSE_BYTES_MAX {
+            session.flushed().await;
         }
-        let mut quota = Quota::new(self.shared(), self.state.authenticated.caller.to_string());
-        if quota.resize(bytes) {
-            return Ok(Some(quota));
-        }
-        let text =
-            format!("the gateway cannot buffer a response of {bytes} bytes; read earlier responses first");
-        Err(Failure::new(Outcome::Unknown, Reason::Overloaded, text))
     }
 }

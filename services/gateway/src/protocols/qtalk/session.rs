@@ -5,9 +5,9 @@ use std::sync::{
     atomic::{AtomicBool, Ordering::Relaxed},
 };
 
-use qmesh::Code;
+use qmesh::{Caller, Code};
 use qmesh_ingress::Named;
-use qmesh_qtalk::{Address, Arrival, Call, Handlers, Peer, PeerConfig, Session, Visitor};
+use qmesh_qtalk::{Address, Arrival, Call, Handlers, Peer, PeerConfig, Room, Session, Visitor};
 use tokio::time::{sleep, timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
@@ -20,11 +20,8 @@ use crate::dispatch::{
 /// Maximum frame size for an unauthenticated peer. A larger call is not read.
 const UNAUTHENTICATED_FRAME_BYTES_MAX: usize = 16 << 10;
 
-/// Determines each session's reserved memory. Frames above 16 KiB share the listener's budget of
-/// `bodies_bytes_max`. Even when that budget is used up, each session may hold `bodies_bytes_max /
-/// RESERVE_DIVISOR` bytes, and only a call that needs more fails. A session never holds more than four times
-/// `message_bytes_max`.
-const RESERVE_DIVISOR: usize = 256;
+/// Memory reserved for each session: its tasks and its buffers.
+const SESSION_BYTES: usize = 64 << 10;
 
 /// State shared by the calls of one session.
 pub(super) struct SessionState {
@@ -54,6 +51,11 @@ pub(super) async fn serve(listener_state: Arc<ListenerState>, incoming: Arrival)
     let _signal_input_end =
         (listener_state.settings.address == Address::Stdio).then(|| shared.input_ended.drop_guard_ref());
     let remote = incoming.remote_address();
+    let budget = &shared.memory.budget;
+    let account = remote.map_or_else(|| budget.account("<local>"), |remote| budget.address(remote.ip()));
+    let Ok(_reservation) = account.lasting().reserve(SESSION_BYTES) else {
+        return shared.counters.count_broken_connection();
+    };
     let handshake =
         incoming.present(listener_state.certificate.current()).handshake(Some(shared.node.credentials()));
     let handshake = timeout(shared.limits.handshake_time, Box::pin(handshake));
@@ -140,7 +142,7 @@ async fn serve_calls(listener_state: Arc<ListenerState>, session: Session, authe
         }
     });
     let (shared, caller) = (&state.listener_state.shared, &state.authenticated.caller);
-    let peer = Peer::new(session, config(&state.listener_state), handlers);
+    let peer = Peer::new(session, config(&state.listener_state, caller), handlers);
     state.calls.close();
     let drained = async {
         shared.draining().await;
@@ -163,14 +165,15 @@ async fn serve_calls(listener_state: Arc<ListenerState>, session: Session, authe
     tracing::debug!(target: "qmesh::gateway", %caller, why, "a qtalk session has ended");
 }
 
-fn config(listener_state: &ListenerState) -> PeerConfig {
+fn config(listener_state: &ListenerState, caller: &Caller) -> PeerConfig {
     let (mut config, limits) =
         (PeerConfig::new(listener_state.settings.codec), &listener_state.shared.limits);
     config.frame_bytes_max = limits.message_bytes_max;
     config.held_bytes_max = limits.message_bytes_max.saturating_mul(4);
     config.calls_max = limits.requests_per_connection as usize;
-    config.shared_room = Some(listener_state.frame_budget.clone());
-    config.reserved_bytes = limits.bodies_bytes_max / RESERVE_DIVISOR;
+    let account = listener_state.frame_budget.caller(caller);
+    config.shared_room =
+        Some(Room::delegated(limits.bodies_bytes_max, move |from, to| account.resize(from, to).is_ok()));
     (config.request_timeout, config.answer_timeout) = (limits.body_time, limits.idle_time);
     config
 }

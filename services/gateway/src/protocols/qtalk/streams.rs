@@ -14,7 +14,7 @@ use qmesh::{
     Failure, Outcome, Reason, Receiver,
     raw::{RawAnswer, RawBody},
 };
-use qmesh_qtalk::{Call, FrameError, FrameReader, FrameWriter, HandlerError};
+use qmesh_qtalk::{Call, FrameError, FrameReader, FrameWriter, HandlerError, Session};
 use qmesh_schema::types::Type;
 use tokio::{
     sync::oneshot,
@@ -81,6 +81,7 @@ pub(super) async fn run(
     if let Some(Err(status)) = early_response {
         return Ok(call.fail(&status.message_with_outcome()).await?);
     }
+    let session = call.peer().session().clone();
     // Send `Continue`.
     let (reader, mut writer) = call.proceed(exchange.codec().null()).await?;
     // Ignore a failure: without an upload, the receiver is already dropped.
@@ -89,7 +90,7 @@ pub(super) async fn run(
         Some(response) => response,
         None => response.await,
     };
-    match send(&exchange, response, &mut writer).await {
+    match send(&exchange, response, &mut writer, &session).await {
         Ok(()) => {}
         Err(DeliveryError::Peer(error)) => return Err(error.into()),
         Err(DeliveryError::Call(status)) if is_raw => {
@@ -108,24 +109,27 @@ async fn send(
     exchange: &Exchange,
     response: Result<RawAnswer, Status>,
     writer: &mut FrameWriter,
+    session: &Session,
 ) -> Result<(), DeliveryError> {
     let (types, ty) = (exchange.resolved.service.contract.types(), &exchange.resolved.method().answer);
     match response.map_err(DeliveryError::Call)?.body {
         RawBody::Value(value) => {
             let frames = exchange.return_values(value)?;
-            let _quota = exchange.quota_for(frames.iter().map(Bytes::len).sum())?;
+            let unwritten = exchange.reserve(frames.iter().map(Bytes::len).sum())?;
             for frame in frames {
                 writer.send(frame).await?;
             }
+            unwritten.release(session).await;
         }
         RawBody::Items(mut items) => {
             while let Some(item) = items.recv().await? {
-                let _quota = exchange.quota_for(item.len())?;
+                let unwritten = exchange.reserve(item.len())?;
                 if exchange.is_raw(ty) {
                     writer.write_raw(raw_bytes(item)?).await?;
                 } else {
                     writer.send(values::to_frame(exchange.codec(), types, ty, item)?).await?;
                 }
+                unwritten.release(session).await;
             }
         }
     }

@@ -1,0 +1,151 @@
+//! The gateway's use of its node's memory budget.
+//!
+//! `bodies_bytes_max` and `sessions_bytes_max` are parts of that budget: a reservation in either counts against
+//! its limit and against the node's.
+
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use qmesh::{
+    Caller, Code, Failure, NodeRef, Outcome,
+    raw::{RawAnswer, RawBody, RawRequest},
+};
+use qmesh_ingress::budget::{Account, Budget, Exhausted, Reservation};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::dispatch::{
+    limits::Limits,
+    status::{OVERLOADED, Status},
+};
+
+/// Memory reserved for each call, apart from its arguments and its answer.
+const CALL_OVERHEAD_BYTES: usize = 4 << 10;
+/// The number of answer sizes that the gateway remembers. Callers and methods are hashed to them.
+const ANSWER_SIZES: u16 = 4096;
+
+/// The node's budget, and the gateway's parts of it.
+pub(crate) struct Memory {
+    pub(crate) budget: Budget,
+    /// For requests and upload items that are arriving, and for the arguments of calls in flight.
+    pub(crate) bodies: Budget,
+    /// For the buffers of browser, qtalk and GopherPipe sessions.
+    pub(crate) sessions: Budget,
+    bodies_bytes_max: usize,
+    /// By how many bytes a caller's latest answer from a method was larger than its arguments.
+    answer_growth: Box<[AtomicUsize]>,
+}
+
+/// The memory of a call that awaits its answer.
+pub(crate) struct CallMemory<'a> {
+    arguments: Reservation,
+    argument_bytes: usize,
+    /// For a local service's copy of the arguments, and then for the answer.
+    answer: Reservation,
+    answer_growth: &'a AtomicUsize,
+}
+
+// === impl Memory ===
+
+impl Memory {
+    pub(crate) fn new(node: &NodeRef, limits: &Limits) -> Self {
+        let budget = Budget::of(node);
+        Self {
+            bodies: budget.part(limits.bodies_bytes_max),
+            sessions: budget.fair_part(limits.sessions_bytes_max),
+            budget,
+            bodies_bytes_max: limits.bodies_bytes_max,
+            answer_growth: (0..ANSWER_SIZES).map(|_| AtomicUsize::new(0)).collect(),
+        }
+    }
+
+    /// Returns a caller's account in the node's budget.
+    pub(crate) fn account(&self, caller: &Caller) -> Account {
+        self.budget.caller(caller)
+    }
+
+    /// Returns the account for WebSockets, which open before their caller is known.
+    pub(crate) fn websockets(&self) -> Account {
+        self.budget.account("<websockets>").lasting()
+    }
+
+    /// Reserves memory for a call's arguments, and for an answer like the caller's previous one. A call whose
+    /// answer is unlikely to fit is thus rejected before it runs.
+    ///
+    /// # Errors
+    /// The call does not fit.
+    pub(crate) fn reserve_call(
+        &self,
+        caller: &Caller,
+        service: &str,
+        request: &RawRequest,
+    ) -> Result<CallMemory<'_>, Status> {
+        let argument_bytes = request.arguments.len();
+        if argument_bytes > self.bodies_bytes_max {
+            let text = format!(
+                "the arguments have more than {} bytes after their conversion",
+                self.bodies_bytes_max
+            );
+            return Err(Status::refusal(Code::ResourceExhausted, text));
+        }
+        let names = [caller.name(), service, &*request.method];
+        let hash = names.iter().fold(0, |hash, name| xxh3_64_with_seed(name.as_bytes(), hash));
+        let slot = usize::try_from(hash % u64::from(ANSWER_SIZES)).expect("the remainder is small");
+        let answer_growth = &self.answer_growth[slot];
+        let arguments = self.bodies.caller(caller).reserve(argument_bytes)?;
+        let answer = self
+            .account(caller)
+            .reserve(CALL_OVERHEAD_BYTES + argument_bytes + answer_growth.load(Relaxed))?;
+        Ok(CallMemory { arguments, argument_bytes, answer, answer_growth })
+    }
+
+    /// Reserves session memory for a response until it is written.
+    ///
+    /// # Errors
+    /// The response does not fit.
+    pub(crate) fn reserve_response(&self, caller: &Caller, bytes: usize) -> Result<Reservation, Failure> {
+        self.sessions.caller(caller).reserve(bytes).map_err(|why| undeliverable(bytes, why))
+    }
+}
+
+// === impl CallMemory ===
+
+impl CallMemory<'_> {
+    /// Passes on a call's converted result, if it fits. The protocol must then charge it until it is written.
+    pub(crate) fn admit(mut self, result: Result<RawAnswer, Status>) -> Result<RawAnswer, Status> {
+        let bytes = match &result {
+            Ok(RawAnswer { body: RawBody::Value(value), .. }) => value.len(),
+            Err(Status { error: Some(value), .. }) => value.len(),
+            _ => return result,
+        };
+        self.arguments.release();
+        let admitted = self.answer.resize(bytes);
+        // An answer that can never fit must not block the method's later calls.
+        let is_too_large = matches!(admitted, Err(Exhausted::TooLarge { .. }));
+        let growth = if is_too_large { 0 } else { bytes.saturating_sub(self.argument_bytes) };
+        self.answer_growth.store(growth, Relaxed);
+        admitted.map_err(|why| undeliverable(bytes, why))?;
+        result
+    }
+}
+
+/// The failure of a call that has run, and whose answer does not fit.
+pub(crate) fn undeliverable(bytes: usize, why: Exhausted) -> Failure {
+    let text = format!(
+        "the call has run, but its answer cannot be sent: the gateway cannot buffer a response of {bytes} bytes: {why}"
+    );
+    Failure::new(Outcome::Unknown, why.reason(), text)
+}
+
+// === impl Status ===
+
+/// Rejects a call that has not started.
+impl From<Exhausted> for Status {
+    fn from(why: Exhausted) -> Self {
+        let refusal = || Self::refusal(Code::ResourceExhausted, why.to_string());
+        match why {
+            Exhausted::Part => Self::overloaded("the gateway holds too many large requests"),
+            Exhausted::Share => Self::overloaded("the gateway holds too many large frames of this caller"),
+            Exhausted::TooLarge { .. } => refusal(),
+            _ => Self { outcome: Some(Outcome::NotExecuted), reason: OVERLOADED, ..refusal() },
+        }
+    }
+}
