@@ -200,8 +200,8 @@ pub mod prelude {
 #[doc(hidden)]
 pub mod __cli {
     pub use crate::run::{
-        Exporting, args, console, health, hosting, https_proxy, identity, local_time, logs, parse, reload,
-        rules, run_with_flags, settings, show, signals, terminal, with_causes, wrap,
+        Exporting, Probes, args, console, health, hosting, https_proxy, identity, local_time, logs, parse,
+        reload, rules, run_with_flags, settings, show, signals, terminal, with_causes, wrap,
     };
 }
 

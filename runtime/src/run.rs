@@ -23,6 +23,7 @@ pub mod logs;
 #[cfg(not(feature = "telemetry"))]
 mod no_telemetry;
 pub mod parse;
+mod probes;
 mod problem;
 mod program;
 pub mod reload;
@@ -52,6 +53,7 @@ pub use self::no_telemetry::Exporting;
 #[cfg(feature = "telemetry")]
 pub use self::telemetry::Exporting;
 pub use self::{
+    probes::Probes,
     problem::{ProgramError, with_causes},
     program::Program,
     web::https_proxy,

@@ -93,6 +93,8 @@ def kubernetes(manifest: str) -> None:
     (container,) = pod["spec"]["containers"]
     ports = {(port["containerPort"], port["protocol"]) for port in container["ports"]}
     check(ports == {(port["port"], port["protocol"]) for port in service["ports"]}, "ports differ")
+    probed = {(probe["httpGet"]["path"], probe["httpGet"]["port"]) for probe in probes(container)}
+    check(probed == {("/livez", "metrics"), ("/readyz", "metrics")}, f"the probes ask for {probed}")
     mounted = {mount["name"] for mount in container["volumeMounts"]}
     claimed = {claim["metadata"]["name"] for claim in stateful.get("volumeClaimTemplates", [])}
     check(mounted == {volume["name"] for volume in pod["spec"]["volumes"]} | claimed, "volumes differ")
@@ -100,7 +102,7 @@ def kubernetes(manifest: str) -> None:
     seen = {item["path"] for item in secret["items"]}
     for number in range(stateful["replicas"]):
         node = f"{stateful['serviceName']}-{number}"
-        files = [f"{node}.pem", f"{node}.key.pem", "authority.pem", "probe.pem", "probe.key.pem"]
+        files = [f"{node}.pem", f"{node}.key.pem", "authority.pem"]
         check({f"{node}/{file}" for file in files} <= seen, f"{node} lacks a file of {files}")
 
 
@@ -122,7 +124,6 @@ def systemd(qmesh: str) -> None:
 def commands(qmesh: str) -> None:
     """qmesh accepts every qmesh command line in these files."""
     lines = [container["args"] for container in stateful_containers()]
-    lines += [probe["exec"]["command"][1:] for container in stateful_containers() for probe in probes(container)]
     file = yaml.safe_load(read("docker-compose.yml"))
     services = [service for service in file["services"].values() if service["image"] == "qmesh:dev"]
     lines += [service["command"] for service in services if "entrypoint" not in service and "command" in service]

@@ -80,19 +80,16 @@ spec:
             - { name: mesh, containerPort: 4433, protocol: UDP }
             - { name: metrics, containerPort: 9464, protocol: TCP }
           readinessProbe:
-            exec:
-              command: [qmesh, health, --cert=/secrets/probe.pem, "--node=quic://127.0.0.1:4433"]
+            httpGet: { path: /readyz, port: metrics }
             periodSeconds: 5
             timeoutSeconds: 5
           livenessProbe:
-            exec:
-              command: [qmesh, health, --live, --cert=/secrets/probe.pem, "--node=quic://127.0.0.1:4433"]
+            httpGet: { path: /livez, port: metrics }
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 3
           startupProbe:
-            exec:
-              command: [qmesh, nodes, --cert=/secrets/probe.pem, "--node=quic://127.0.0.1:4433"]
+            httpGet: { path: /livez, port: metrics }
             periodSeconds: 1
             timeoutSeconds: 5
             failureThreshold: 60
@@ -116,13 +113,9 @@ spec:
               - { key: mail-0.pem, path: mail-0/mail-0.pem }
               - { key: mail-0.key.pem, path: mail-0/mail-0.key.pem }
               - { key: authority.pem, path: mail-0/authority.pem }
-              - { key: probe.pem, path: mail-0/probe.pem }
-              - { key: probe.key.pem, path: mail-0/probe.key.pem }
               - { key: mail-1.pem, path: mail-1/mail-1.pem }
               - { key: mail-1.key.pem, path: mail-1/mail-1.key.pem }
               - { key: authority.pem, path: mail-1/authority.pem }
-              - { key: probe.pem, path: mail-1/probe.pem }
-              - { key: probe.key.pem, path: mail-1/probe.key.pem }
   volumeClaimTemplates:
     - metadata: { name: data }
       spec:

@@ -2,9 +2,11 @@
 #
 #   qmesh ca init --mesh demo
 #   for node in qmesh-0 qmesh-1 qmesh-2; do qmesh ca issue "$node" --out secrets; done
-#   qmesh ca issue probe --client --out secrets
 #   kubectl create secret generic qmesh-certificates --from-file=secrets
 #   kubectl apply -f qmesh.yaml
+#
+# No pod has the CA key, so renew the certificates within 90 days: repeat the loop with `--renew`, replace the
+# Secret, and run `kubectl rollout restart statefulset`. The probes need no certificate.
 #
 # Build the image from examples/deploy/Dockerfile, and push it to a registry that the cluster can reach.
 
@@ -87,20 +89,17 @@ spec:
           # Ready: the node and its services accept calls. A node is not ready while it drains, or after its
           # services have failed permanently.
           readinessProbe:
-            exec:
-              command: [qmesh, health, --cert=/secrets/probe.pem, "--node=quic://127.0.0.1:4433"]
+            httpGet: { path: /readyz, port: metrics }
             periodSeconds: 5
             timeoutSeconds: 5
           # Live: the node responds, and no service has failed permanently. Peers do not affect this probe.
           livenessProbe:
-            exec:
-              command: [qmesh, health, --live, --cert=/secrets/probe.pem, "--node=quic://127.0.0.1:4433"]
+            httpGet: { path: /livez, port: metrics }
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 3
           startupProbe:
-            exec:
-              command: [qmesh, nodes, --cert=/secrets/probe.pem, "--node=quic://127.0.0.1:4433"]
+            httpGet: { path: /livez, port: metrics }
             periodSeconds: 1
             timeoutSeconds: 5
             failureThreshold: 60
@@ -124,18 +123,12 @@ spec:
               - { key: qmesh-0.pem, path: qmesh-0/qmesh-0.pem }
               - { key: qmesh-0.key.pem, path: qmesh-0/qmesh-0.key.pem }
               - { key: authority.pem, path: qmesh-0/authority.pem }
-              - { key: probe.pem, path: qmesh-0/probe.pem }
-              - { key: probe.key.pem, path: qmesh-0/probe.key.pem }
               - { key: qmesh-1.pem, path: qmesh-1/qmesh-1.pem }
               - { key: qmesh-1.key.pem, path: qmesh-1/qmesh-1.key.pem }
               - { key: authority.pem, path: qmesh-1/authority.pem }
-              - { key: probe.pem, path: qmesh-1/probe.pem }
-              - { key: probe.key.pem, path: qmesh-1/probe.key.pem }
               - { key: qmesh-2.pem, path: qmesh-2/qmesh-2.pem }
               - { key: qmesh-2.key.pem, path: qmesh-2/qmesh-2.key.pem }
               - { key: authority.pem, path: qmesh-2/authority.pem }
-              - { key: probe.pem, path: qmesh-2/probe.pem }
-              - { key: probe.key.pem, path: qmesh-2/probe.key.pem }
         # A node persists only its known peers, which it can rediscover through DNS.
         - name: data
           emptyDir: { medium: Memory, sizeLimit: 16Mi }

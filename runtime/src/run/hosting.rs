@@ -14,7 +14,7 @@ use crate::{
     config::Config,
     handle::Node,
     run::{
-        identity,
+        Probes, identity,
         parse::{
             addresses::{self, HttpAddress, List},
             durations, switches,
@@ -134,6 +134,8 @@ pub struct Plan<'a> {
     pub rules: Option<&'a Rules>,
     /// The telemetry of the node.
     pub telemetry: &'a Telemetry,
+    /// The probes that check the node.
+    pub probes: &'a Probes,
 }
 
 // === impl Plan ===
@@ -155,6 +157,7 @@ impl Plan<'_> {
             }
             other => other,
         })?;
+        self.probes.watch(&node);
         if self.hosting.has_remote_seed() && node.addresses().iter().all(Address::is_loopback) {
             tracing::warn!(
                 target: "qmesh::run",

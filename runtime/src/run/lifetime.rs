@@ -12,7 +12,7 @@ use futures_util::future::{Either, select};
 use crate::{
     handle::Node,
     run::{
-        Exporting, ProgramResult,
+        Exporting, Probes, ProgramResult,
         logs::Logs,
         problem::{self, ProgramError},
         program::{Program, StartParams, program_name},
@@ -31,9 +31,10 @@ pub(super) async fn run_to_exit(
     let ParsedArgs { mut args, settings } = parsed;
     // Warn about environment variables that look like misspelled settings.
     settings.warn();
+    let probes = Probes::default();
     let prepared = async {
         let signals = Signals::listen()?.with_reload()?;
-        let exporting = Exporting::begin(&program_name(), None, args.hosting.metrics).await?;
+        let exporting = Exporting::begin(&program_name(), None, args.hosting.metrics, probes.clone()).await?;
         Ok::<_, ProgramError>((signals, exporting))
     };
     let (signals, exporting) = match prepared.await {
@@ -41,7 +42,8 @@ pub(super) async fn run_to_exit(
         Err(error) => return problem::report(&error),
     };
     args.hosting.metrics = exporting.address();
-    let program = Program::new(StartParams { args, settings, telemetry: exporting.telemetry(), logs });
+    let program =
+        Program::new(StartParams { args, settings, telemetry: exporting.telemetry(), probes, logs });
     let code = Box::pin(supervise(&program, signals, work(program.clone()))).await;
     if code == ExitCode::from(INTERRUPTED) {
         // After a second signal, exit immediately. Leak the telemetry export, because even dropping it would

@@ -1,7 +1,7 @@
 //! A no-op telemetry export, for programs without the `telemetry` feature.
 
 use crate::{
-    run::{parse::addresses::HttpAddress, problem::ProgramError},
+    run::{Probes, parse::addresses::HttpAddress, problem::ProgramError},
     telemetry::Telemetry,
 };
 
@@ -19,6 +19,7 @@ impl Exporting {
         _name: &str,
         _version: Option<&str>,
         metrics: Option<HttpAddress>,
+        _probes: Probes,
     ) -> Result<Self, ProgramError> {
         if metrics.is_none() {
             return Ok(Self);

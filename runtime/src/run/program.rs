@@ -20,6 +20,7 @@ use crate::{
     console::OpenConsole,
     handle::Node,
     run::{
+        Probes,
         args::NodeArgs,
         hosting::Plan,
         identity::NodeIdentity,
@@ -53,6 +54,7 @@ pub(super) struct StartParams {
     pub(super) args: NodeArgs,
     pub(super) settings: Settings,
     pub(super) telemetry: Telemetry,
+    pub(super) probes: Probes,
     pub(super) logs: Logs,
 }
 
@@ -110,7 +112,7 @@ impl Program {
         if self.0.started.initialized() {
             return Err(already_started());
         }
-        let StartParams { args, telemetry, .. } = &self.0.start;
+        let StartParams { args, telemetry, probes, .. } = &self.0.start;
         let rules = args.authorize.as_deref().map(rules::read).transpose()?;
         let NodeIdentity { identity, name: certificate_name } = args.identity.of_node()?;
         let mut hosting = args.hosting.clone();
@@ -130,6 +132,7 @@ impl Program {
             mdns: args.mdns,
             rules: rules.as_ref(),
             telemetry,
+            probes,
         };
         let node = plan.start(serve).await?;
         let console = args.console.open(&node)?;

@@ -3,7 +3,7 @@
 use tokio::{net::TcpListener, task::JoinSet};
 
 use crate::{
-    run::{parse::addresses::HttpAddress, problem::ProgramError},
+    run::{Probes, parse::addresses::HttpAddress, problem::ProgramError},
     telemetry::{Export, Telemetry},
 };
 
@@ -11,7 +11,7 @@ use crate::{
 #[derive(Debug)]
 pub struct Exporting {
     export: Export,
-    /// The task that serves `/metrics` at `address`.
+    /// The task that serves `/metrics` and the probes at `address`.
     server: JoinSet<()>,
     address: Option<HttpAddress>,
 }
@@ -25,6 +25,7 @@ impl Exporting {
         name: &str,
         version: Option<&str>,
         metrics: Option<HttpAddress>,
+        probes: Probes,
     ) -> Result<Self, ProgramError> {
         // Suppress logging here, because the SDK would log its own warnings about the same variables.
         let export = tracing::dispatcher::with_default(&tracing::Dispatch::none(), || {
@@ -42,7 +43,7 @@ impl Exporting {
             };
             let listener = TcpListener::bind(address).await.map_err(listen_error)?;
             bound = Some(HttpAddress(listener.local_addr().map_err(listen_error)?));
-            server.spawn(metrics.clone().serve(listener));
+            server.spawn(metrics.clone().serve_with_probes(listener, move |path| probes.check(path)));
         }
         Ok(Self { export, server, address: bound })
     }

@@ -54,21 +54,32 @@ impl Metrics {
     /// # Cancel safety
     /// Dropping the future stops the server.
     pub async fn serve(self, listener: TcpListener) {
-        http::serve(&listener, CONNECTIONS_MAX, |request| ready(self.respond(&request))).await;
+        self.serve_with_probes(listener, |_path| None).await;
     }
 
-    fn respond(&self, request: &Request<Incoming>) -> Response<Full<Bytes>> {
-        let (status, text) = match request.uri().path() {
-            "/metrics" if !http::is_read(request.method()) => {
+    /// Like [`serve`](Self::serve). `probe` returns whether the health probe at a path succeeds, or `None` if
+    /// the path is no probe.
+    pub(crate) async fn serve_with_probes(self, listener: TcpListener, probe: impl Fn(&str) -> Option<bool>) {
+        let respond = |request: Request<Incoming>| ready(self.respond(&request, probe(request.uri().path())));
+        http::serve(&listener, CONNECTIONS_MAX, respond).await;
+    }
+
+    fn respond(&self, request: &Request<Incoming>, probed: Option<bool>) -> Response<Full<Bytes>> {
+        let is_metrics = request.uri().path() == "/metrics";
+        let (status, text) = match probed {
+            None if !is_metrics => (StatusCode::NOT_FOUND, "see /metrics\n".to_owned()),
+            _ if !http::is_read(request.method()) => {
                 (StatusCode::METHOD_NOT_ALLOWED, "only GET and HEAD are allowed\n".to_owned())
             }
-            "/metrics" => match self.text() {
+            Some(true) => (StatusCode::OK, "ok\n".to_owned()),
+            // The port has no authentication, so the reason is left out.
+            Some(false) => (StatusCode::SERVICE_UNAVAILABLE, "`qmesh health` gives the reason\n".to_owned()),
+            None => match self.text() {
                 Ok(text) => (StatusCode::OK, text),
                 Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")),
             },
-            _ => (StatusCode::NOT_FOUND, "see /metrics\n".to_owned()),
         };
-        let is_text = status == StatusCode::OK;
+        let is_text = is_metrics && status == StatusCode::OK;
         let mut response = Response::new(Full::new(text.into()));
         *response.status_mut() = status;
         let kind = if is_text { prometheus::TEXT_FORMAT } else { "text/plain; charset=utf-8" };

@@ -59,7 +59,7 @@ impl HostedNode {
         serve: impl FnOnce(NodeBuilder) -> NodeBuilder,
     ) -> anyhow::Result<Self> {
         let signals = Signals::listen()?.with_reload()?;
-        let Process { settings, log, telemetry } = process;
+        let Process { settings, log, telemetry, probes } = process;
         let settings = settings.expect("a command with these arguments has settings");
         settings.warn();
         let rules = args.authorize.as_deref().map(read).transpose()?;
@@ -80,6 +80,7 @@ impl HostedNode {
             mdns: args.mdns,
             rules: rules.as_ref(),
             telemetry: &telemetry,
+            probes: &probes,
         };
         let node = plan.start(serve).await.map_err(|error| problem(error, &plan))?;
         let console = args.console.open(&node)?;

@@ -44,7 +44,7 @@ mod top;
 use std::process::ExitCode;
 
 use clap::CommandFactory as _;
-use qmesh::__cli::{Exporting, settings::Settings};
+use qmesh::__cli::{Exporting, Probes, settings::Settings};
 
 use crate::{
     args::{Args, Command},
@@ -68,16 +68,20 @@ fn main() -> ExitCode {
 
 fn run(mut args: Args, settings: Option<Settings>, log: Log) -> anyhow::Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+    let probes = Probes::default();
     // The telemetry exporters, if the command uses any.
     let exporting = match args.command.exports_telemetry() {
-        Some(metrics) => {
-            runtime.block_on(Exporting::begin("qmesh", Some(env!("CARGO_PKG_VERSION")), metrics))?
-        }
+        Some(metrics) => runtime.block_on(Exporting::begin(
+            "qmesh",
+            Some(env!("CARGO_PKG_VERSION")),
+            metrics,
+            probes.clone(),
+        ))?,
         None => Exporting::none(),
     };
     args.command.set_metrics_address(exporting.address());
     let buffer = log.buffer.clone();
-    let process = Process { settings, log, telemetry: exporting.telemetry() };
+    let process = Process { settings, log, telemetry: exporting.telemetry(), probes };
     let outcome = runtime.block_on(buffer.run_then_release(dispatch(args, process)));
     runtime.block_on(exporting.end());
     // Do not wait for blocked threads, such as one that reads standard input.

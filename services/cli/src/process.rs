@@ -1,7 +1,7 @@
 //! The process-wide resources that `main` passes to a command.
 
 use qmesh::{
-    __cli::{logs::Logs, settings::Settings},
+    __cli::{Probes, logs::Logs, settings::Settings},
     Telemetry,
 };
 
@@ -14,6 +14,7 @@ pub(crate) struct Process {
     pub(crate) settings: Option<Settings>,
     pub(crate) log: Log,
     pub(crate) telemetry: Telemetry,
+    pub(crate) probes: Probes,
 }
 
 /// The log of this process.

@@ -75,6 +75,7 @@ pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> a
         mdns: !args.no_mdns,
         rules: None,
         telemetry: &process.telemetry,
+        probes: &process.probes,
     };
     let console = (!args.no_console).then(|| args.console.by_default());
     let DevNode { node, console: _console, gateway } =

@@ -127,6 +127,7 @@ pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> a
         mdns: false,
         rules: None,
         telemetry: &process.telemetry,
+        probes: &process.probes,
     };
     let node = plan.start(|node| node).await.map_err(Problem::from)?;
     hosting::StartupSummary::new(&plan, &[], &node, None, None).announce(output)?;
