@@ -8,8 +8,8 @@
 pub mod identity {
     pub use qmesh_transport::{
         Authority, CertificateRefused, Credentials, IdentityError, Invitation, InvitationError, IssueOptions,
-        Issuer, JoinError, NodeId, PeerIdentity, PrivateKey, RevocationError, RevocationList, RevokedOwner,
-        Role,
+        IssueRecord, IssueRecords, Issuer, JoinError, NodeId, PeerIdentity, PrivateKey, RevocationError,
+        RevocationList, RevokedOwner, Role,
     };
 
     pub use crate::node::DataDirError;
@@ -75,10 +75,10 @@ pub mod diagnostics {
         control::client::{ControlClient, ControlError, EventsAnswer, StreamTimes},
         events::{Events, Happened, MeshEvent, Severity},
         report::{
-            About, ActorRow, Certainty, Deadlock, Diagnosis, Ejection, FailingCalls, Finding, Flow, Latency,
-            MethodInfo, NodeInfo, RefusedInfo, ServiceInfo, ServiceLoad, SessionLoad, SpanInfo, Tap,
-            TapRequest, Tapped, TraceFilter, TraceInfo, TraceRow, Traffic, UnreachableInfo, UnsavedEntities,
-            Waiting, Waterfall, WaterfallRow, deadlocks, rates,
+            About, ActorRow, Certainty, CertificateReport, Deadlock, Diagnosis, Ejection, FailingCalls,
+            Finding, Flow, IssuedInfo, IssuerReport, Latency, MethodInfo, NodeInfo, RefusedInfo, ServiceInfo,
+            ServiceLoad, SessionLoad, SpanInfo, Tap, TapRequest, Tapped, TraceFilter, TraceInfo, TraceRow,
+            Traffic, UnreachableInfo, UnsavedEntities, Waiting, Waterfall, WaterfallRow, deadlocks, rates,
         },
         supervisor::{ActorInfo, ActorState},
         telemetry::{

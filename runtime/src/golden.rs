@@ -87,7 +87,7 @@ fn control_messages() -> Vec<Vector> {
     };
     let (query, answer) = (Bytes::from_static(b"\"nodes\""), Bytes::from_static(b"{\"nodes\":[]}"));
     let message = golden::vector("gossip", "gossip_bad_cluster");
-    let list = ListNumber { authority: (0..16).collect(), number: 300, is_older: false };
+    let list = ListNumber { authority: (0..16).collect(), number: 300, ..ListNumber::default() };
     vec![
         ("hello", hello(3, "").into()),
         ("hello_refused", hello(0, "no").into()),

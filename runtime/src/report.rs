@@ -3,6 +3,7 @@
 
 mod about;
 mod actors;
+mod certificates;
 mod deadlocks;
 mod ended;
 pub(crate) mod expiry;
@@ -19,6 +20,7 @@ mod waterfall;
 pub use about::{About, RefusedInfo, UnreachableInfo, UnsavedEntities};
 pub(crate) use about::{Departure, RestartLoop};
 pub use actors::ActorRow;
+pub use certificates::{CertificateReport, IssuedInfo, IssuerReport};
 pub use deadlocks::{Deadlock, deadlocks};
 pub use ended::{Certainty, EndReason, Ended, Monitored};
 pub use findings::{Diagnosis, Finding};

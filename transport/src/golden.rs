@@ -55,7 +55,7 @@ fn revocations() -> RevocationList {
     let owner = |role, name: &str, number| (OwnerKey { role, name: name.to_owned() }, number);
     let revoked =
         [owner(Role::Node, "lobby", 1_800_000_000_000), owner(Role::Client, "ops", 1_790_000_000_000)];
-    authority.sign_revocations(1_800_000_000_000, revoked.into()).unwrap()
+    authority.sign_revocations(1_800_000_000_000, revoked.into(), false).unwrap()
 }
 
 #[test]

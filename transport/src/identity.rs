@@ -27,7 +27,9 @@ mod name;
 mod peer;
 mod pem;
 mod pem_files;
+mod records;
 mod refused;
+mod replacement;
 pub(crate) mod revocation;
 mod revoke;
 mod succession;
@@ -64,6 +66,7 @@ pub use self::{
     },
     name::{NAME_CHARS_MAX, Role},
     peer::PeerIdentity,
+    records::{IssueRecord, IssueRecords},
     refused::CertificateRefused,
     revocation::{REVOCATIONS_BYTES_MAX, RevocationError, RevocationList, Revocations, RevokedOwner},
 };
@@ -287,6 +290,50 @@ impl Identity {
         }
     }
 
+    /// Like [`is_renewed_by_mesh`](Self::is_renewed_by_mesh), for the client `name`. Also returns false if
+    /// this process cannot write the certificate file.
+    #[must_use]
+    pub fn is_client_renewed_by_mesh(&self, name: &str) -> bool {
+        match &*self.0 {
+            Source::Host(host) => host.is_client_renewed_by_mesh(name),
+            _ => self.is_renewed_by_mesh(name),
+        }
+    }
+
+    /// Like [`replace_certificate`](Self::replace_certificate), for the client `name`. Concurrent processes
+    /// may call it, and the best certificate is kept.
+    ///
+    /// # Errors
+    /// See [`replace_certificate`](Self::replace_certificate).
+    pub fn replace_client_certificate(
+        &self,
+        name: &str,
+        certificate: &str,
+    ) -> Result<Credentials, IdentityError> {
+        match &*self.0 {
+            Source::Host(host) => host.replace_certificate(Role::Client, name, certificate),
+            Source::Files(files) => files.replace_certificate(certificate),
+            _ => self.client_credentials(name),
+        }
+    }
+
+    /// Updates the stored root certificates if `list` comes from a CA that
+    /// [replaces](Authority::begin_replacement) one of them. Returns whether they have changed. Externally
+    /// managed files are left alone. Pass only a list from [`Credentials::read_revocations`].
+    ///
+    /// # Errors
+    /// The file cannot be read or written.
+    pub fn follow_replacement(&self, list: &RevocationList) -> Result<bool, IdentityError> {
+        match &*self.0 {
+            _ if list.replaces().is_none() => Ok(false),
+            Source::Host(host) => replacement::follow(&host.roots_path(), list),
+            Source::Files(files) => {
+                files.own_roots().map_or(Ok(false), |path| replacement::follow(path, list))
+            }
+            _ => Ok(false),
+        }
+    }
+
     fn issue(&self, role: Role, name: &str) -> Result<Credentials, IdentityError> {
         check_name(name)?;
         match &*self.0 {
@@ -303,7 +350,7 @@ impl Identity {
                 if authority.has_revoked_since(role, name, list_number)? {
                     return Err(IdentityError::Revoked { role, name: name.to_owned() });
                 }
-                let options = IssueOptions { key: Some(key), ..IssueOptions::new(name, role) };
+                let options = IssueOptions { key: Some(key), ..IssueOptions::transient(name, role) };
                 authority.issue_with(&options)?.credentials()
             }
             #[cfg(feature = "testing")]
@@ -312,7 +359,7 @@ impl Identity {
                     not_before: *since - CLOCK_SKEW,
                     not_after: *since + CERTIFICATE_LIFETIME,
                     key: Some(PrivateKey::seeded(&format!("{seed} {role:?} {name}"))?),
-                    ..IssueOptions::new(name, role)
+                    ..IssueOptions::transient(name, role)
                 };
                 authority.issue_with(&options)?.credentials()
             }

@@ -129,9 +129,9 @@ pub use self::{
     identity::{
         AUTHORITY_LIFETIME, AdmitError, Authority, CERTIFICATE_LIFETIME, CLOCK_SKEW, CertificateRefused,
         Certified, Credentials, INTERMEDIATE_LIFETIME, INVITATION_LIFETIME, Identity, IdentityError,
-        Invitation, InvitationError, IssueOptions, Issued, Issuer, JoinError, JoinRequest, NAME_CHARS_MAX,
-        PeerIdentity, PrivateKey, RETURN_LIFETIME, REVOCATIONS_BYTES_MAX, RevocationError, RevocationList,
-        Revocations, RevokedOwner, Role, is_name,
+        Invitation, InvitationError, IssueOptions, IssueRecord, IssueRecords, Issued, Issuer, JoinError,
+        JoinRequest, NAME_CHARS_MAX, PeerIdentity, PrivateKey, RETURN_LIFETIME, REVOCATIONS_BYTES_MAX,
+        RevocationError, RevocationList, Revocations, RevokedOwner, Role, is_name,
     },
     join::{CertificateRequest, Newcomer},
     listener::{Arrival, HandshakeError, Incoming, Listener},

@@ -7,10 +7,13 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream};
-use qmesh_transport::{AdmitError, CertificateRequest, Certified, Issuer, JoinRequest, PeerIdentity, Role};
+use qmesh_transport::{
+    AdmitError, CertificateRequest, Certified, Issuer, JoinRequest, NodeId, PeerIdentity, Role,
+};
 use tokio::time::{Instant, timeout_at};
 
 use crate::{
+    call::{Caller, Failure, Reason},
     control::{
         query::{Answer, Query},
         questions,
@@ -21,6 +24,7 @@ use crate::{
         issuers::{IssuerLink, known::IssuerInfo},
         peers::admissions::NoCertificate,
     },
+    report::{CertificateReport, IssuerReport},
     task,
     wire::link::Link,
 };
@@ -78,8 +82,11 @@ pub(crate) async fn renew(node: &Arc<NodeInner>) -> Option<Result<String, String
     // Prefer the issuer of the current certificate, and use other issuers only when the certificate is about
     // to expire (`is_near_end`). Each further issuer is a risk, because revoking any of the issuing hosts
     // invalidates the certificate.
+    let roots = root_ids(node);
+    let is_root = |signer: Option<NodeId>| signer.is_some_and(|signer| roots.contains(&signer));
     let rank = |issuing: &IssuerInfo| {
         let is_signer = issuing.signer.is_some() && issuing.signer == peer.signer()
+            || is_root(issuing.signer) && is_root(peer.signer())
             || peer.signing_host() == Some(&issuing.name);
         if is_signer { Some(0) } else { is_near_end.then_some(1) }
     };
@@ -95,7 +102,7 @@ pub(crate) async fn renew(node: &Arc<NodeInner>) -> Option<Result<String, String
 /// Requests an extension of this host's intermediate CA from the root CA. Returns `None` if no node with the
 /// root CA is available.
 pub(crate) async fn extend(node: &Arc<NodeInner>, certificate: String) -> Option<Result<String, String>> {
-    let roots = node.credentials().authority_ids();
+    let roots = root_ids(node);
     let rank = |issuing: &IssuerInfo| issuing.signer.filter(|signer| roots.contains(signer)).map(|_root| 0);
     let search = Search { query: Query::Extend { certificate }, concurrency: 1, host: None };
     // Skip the check here, because the certificate is verified when it is stored.
@@ -103,6 +110,12 @@ pub(crate) async fn extend(node: &Arc<NodeInner>, certificate: String) -> Option
         Ok(certificate) => Some(Ok(certificate)),
         Err(refusal) => refusal.map(|refusal| Err(refusal.why)),
     }
+}
+
+/// The key ids by which a node with the root CA may be known. A peer states its key id when the session starts,
+/// so these include the roots that were replaced since.
+fn root_ids(node: &NodeInner) -> Vec<NodeId> {
+    [node.current_credentials().authority_ids(), node.revocations().authority_ids()].concat()
 }
 
 /// Handles a join request that a node forwards for a joining host.
@@ -132,13 +145,40 @@ pub(crate) async fn answer_renewal(node: &Arc<NodeInner>, peer: PeerIdentity) ->
     .await
 }
 
-/// Handles a request that a node forwards for another node whose certificate has expired.
+/// Handles a request that a node forwards for a client, or for another node whose certificate has expired.
 pub(crate) async fn answer_return(node: &Arc<NodeInner>, certificates: &[Vec<u8>]) -> Answer {
     match node.current_credentials().verify_returning(certificates, node.date()) {
-        Ok(peer) if peer.role() == Role::Node => answer_renewal(node, peer).await,
-        Ok(_client) => Refusal::permanent("only nodes renew their certificates").into(),
+        Ok(peer) => answer_renewal(node, peer).await,
         Err(refused) => Refusal::permanent(format!("the mesh refused this host: {refused}")).into(),
     }
+}
+
+/// Handles a control client's request to renew its own certificate.
+pub(crate) async fn answer_client(node: &Arc<NodeInner>, client: &Caller, chain: Vec<Vec<u8>>) -> Answer {
+    let proven = client.identity().map(|identity| &identity.certificate()[..]);
+    if proven.is_none() || proven != chain.first().map(Vec::as_slice) {
+        return Refusal::permanent("a client renews only the certificate of its session").into();
+    }
+    match admit(node, &CertificateRequest::Again(chain)).await {
+        Ok(certificate) => Answer::Certificate(certificate),
+        Err(NoCertificate { why, may_change }) => Refusal { why, ask_others: false, may_change }.into(),
+    }
+}
+
+/// Reports the node's root CAs, and the records of its own CA.
+pub(crate) async fn report(node: &NodeInner) -> Answer {
+    let failed = |why: String| Answer::Failed(Failure::not_executed(Reason::Protocol, why));
+    let issuer = node.issuer().cloned();
+    let read = move || issuer.map(|issuer| IssuerReport::of(&issuer.authority().current())).transpose();
+    let issuer = match task::offload(read).await {
+        Some(Ok(issuer)) => issuer,
+        Some(Err(error)) => return failed(error.to_string()),
+        None => return failed("the node is stopping".to_owned()),
+    };
+    let own = node.current_credentials();
+    let authority = own.peer_identity().authority().map(|id| id.to_string());
+    let trusted = own.authority_ids().iter().map(ToString::to_string).collect();
+    Answer::Certificates(Box::new(CertificateReport { authority, trusted, issuer }))
 }
 
 /// Handles a node's request to extend its host's intermediate CA.
@@ -152,7 +192,7 @@ pub(crate) async fn answer_extension(
     }
     let now = node.date();
     let Some(issuer) = node.issuer().cloned() else { return no_issuer().into() };
-    let extended = task::offload(move || issuer.authority().extend(&certificate, peer.name(), now));
+    let extended = task::offload(move || issuer.authority().current().extend(&certificate, peer.name(), now));
     match extended.await {
         Some(Ok(certificate)) => Answer::Certificate(certificate),
         Some(Err(error)) => Refusal::of(error).into(),

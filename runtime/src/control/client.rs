@@ -1,6 +1,7 @@
 //! The control client, through which the CLI queries a node. It is never a member of the mesh.
 
 mod diagnostics;
+mod renewal;
 mod streams;
 
 use std::{collections::BTreeMap, future::ready, sync::Arc, time::Duration};
@@ -117,10 +118,24 @@ impl ControlClient {
     /// Connects to the node at `address`, authenticating as the identity's client `name`. If a `quic` address
     /// does not respond promptly, the same port is also tried over TCP.
     ///
+    /// A stored certificate is renewed through the node after half of its lifetime, and up to 30 days after its
+    /// expiry. If it expires soon and cannot be renewed, a warning is logged.
+    ///
     /// # Errors
     /// [`ControlError`]. No connection is left open.
     pub async fn connect(address: &Address, identity: &Identity, name: &str) -> Result<Self, ControlError> {
-        let credentials = identity.client_credentials(name)?;
+        let mut client = Self::dial(address, identity, name).await?;
+        client.renew_certificate(identity, name).await;
+        Ok(client)
+    }
+
+    /// Like [`connect`](Self::connect), but renews only a certificate that has expired.
+    ///
+    /// # Errors
+    /// See [`connect`](Self::connect).
+    #[doc(hidden)]
+    pub async fn dial(address: &Address, identity: &Identity, name: &str) -> Result<Self, ControlError> {
+        let credentials = Box::pin(renewal::unexpired_credentials(address, identity, name)).await?;
         let mut sockets = Sockets::default();
         sockets.dial_all_schemes(&credentials, &Config::lan())?;
         let dial = |address: Address| {

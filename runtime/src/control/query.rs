@@ -12,7 +12,8 @@ use crate::{
     events::Happened,
     node::diagnostics::dead_nodes::DeadNode,
     report::{
-        About, MethodInfo, NodeInfo, ServiceInfo, SpanInfo, Tap, TapQuery, TraceFilter, TraceInfo, Traffic,
+        About, CertificateReport, MethodInfo, NodeInfo, ServiceInfo, SpanInfo, Tap, TapQuery, TraceFilter,
+        TraceInfo, Traffic,
     },
     supervisor::ActorInfo,
 };
@@ -83,6 +84,8 @@ pub(crate) enum Query {
     },
     /// Returns the node's certificate revocation lists.
     Revocations,
+    /// Returns the node's root CAs, and the certificates that its own CA has issued.
+    Certificates,
     /// Submits a new revocation list, which the node verifies and distributes.
     Revoke {
         list: String,
@@ -94,8 +97,8 @@ pub(crate) enum Query {
     },
     /// Requests a new certificate for the sending node.
     Renew,
-    /// Requests a replacement for an expired certificate. Contains the certificate chain as DER, leaf first.
-    /// Only nodes send this.
+    /// Requests a renewal, given the certificate chain as DER, leaf first. A control client sends its own chain.
+    /// A node forwards the chain of a client, or of a node whose certificate has expired.
     Return {
         certificates: Vec<Vec<u8>>,
     },
@@ -118,7 +121,7 @@ pub(crate) enum Query {
 }
 
 impl Query {
-    /// Whether this is a request for a certificate, which only nodes may send.
+    /// Whether this is a request for a certificate, which a node never forwards blindly.
     pub(crate) const fn is_for_certificate(&self) -> bool {
         matches!(self, Self::Admit { .. } | Self::Renew | Self::Return { .. } | Self::Extend { .. })
     }
@@ -242,6 +245,7 @@ pub(crate) enum Answer {
     Description(Box<Description>),
     Revision(u64),
     Revocations(Vec<String>),
+    Certificates(Box<CertificateReport>),
     Failed(Failure),
     /// A certificate as PEM, followed by any intermediate certificates.
     Certificate(String),

@@ -81,6 +81,7 @@ pub(crate) async fn answer(node: &Arc<NodeInner>, query: Query) -> Answer {
             let lists = node.revocations().lists();
             Answer::Revocations(lists.iter().map(|list| list.text().to_owned()).collect())
         }
+        Query::Certificates => certificates::report(node).await,
         Query::Admit { .. } | Query::Renew | Query::Return { .. } | Query::Extend { .. } => {
             Answer::Unknown("only nodes ask each other for certificates".to_owned())
         }

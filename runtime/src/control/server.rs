@@ -125,6 +125,9 @@ pub(crate) async fn answer_to(node: &Arc<NodeInner>, control_client: &Caller, qu
             Ok(()) => questions::answer(node, Query::Revocations).await,
             Err(error) => Answer::Failed(Failure::not_executed(Reason::BadArguments, error.to_string())),
         },
+        Query::Return { certificates } => {
+            certificates::answer_client(node, control_client, certificates).await
+        }
         Query::Of { query, .. } | Query::Everywhere { query } if query.is_for_certificate() => {
             questions::answer(node, *query).await
         }

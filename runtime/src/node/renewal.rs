@@ -1,6 +1,7 @@
 //! The loop that renews the node's certificate. The node keeps its id and its sessions.
 
 mod files;
+mod roots;
 
 use std::{
     convert::Infallible,
@@ -30,6 +31,8 @@ const FIRST_WAIT: Duration = Duration::from_secs(60);
 /// Interval at which a node with an expired certificate asks its seeds for a new one. It is also the initial
 /// backoff after a failed renewal, which doubles up to [`CHECK_INTERVAL`].
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// Initial backoff while the node moves to a new root CA. Its issuer may be moving at the same time.
+const MOVE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Time before expiry at which the node warns about an intermediate CA that was not extended.
 const WARN_BEFORE: Duration = Duration::from_secs(14 * 24 * 60 * 60);
 
@@ -38,6 +41,7 @@ pub(crate) async fn run(node: Arc<NodeInner>, identity: Identity) -> Result<(), 
     tokio::select! {
         biased;
         never = files::follow(&node, &identity) => match never {},
+        never = roots::follow(&node, &identity) => match never {},
         never = keep_renewed(&node, &identity) => match never {},
     }
 }
@@ -65,19 +69,27 @@ async fn keep_renewed(node: &Arc<NodeInner>, identity: &Identity) -> Infallible 
             node.warn_before_expiry();
         }
         // Retry with backoff, because a response can be lost, for example when its session is replaced.
-        if needs_renewal_by_mesh(node, identity) {
+        if needs_renewal_by_mesh(node, identity) || node.current_credentials().is_authority_replaced() {
             next_check = next_check.min(Instant::now() + backoff);
             backoff = (backoff * 2).min(CHECK_INTERVAL);
         } else {
             backoff = RETRY_INTERVAL;
         }
-        let _elapsed = timeout_at(next_check, requested.changed()).await;
+        let was_requested = timeout_at(next_check, requested.changed()).await.is_ok();
+        if was_requested && node.current_credentials().is_authority_replaced() {
+            backoff = MOVE_RETRY_INTERVAL;
+        }
     }
 }
 
 /// Whether the node has to ask the mesh for a new certificate.
 fn needs_renewal_by_mesh(node: &NodeInner, identity: &Identity) -> bool {
-    node.current_credentials().is_due_for_renewal(node.date()) && identity.is_renewed_by_mesh(node.name())
+    let own = node.current_credentials();
+    // A host with an intermediate CA moves that CA to the new root, and then issues its own certificate.
+    let has_intermediate =
+        node.issuer().is_some_and(|issuer| issuer.authority().intermediate_expires_at().is_some());
+    let is_due = own.is_due_for_renewal(node.date()) || own.is_authority_replaced() && !has_intermediate;
+    is_due && identity.is_renewed_by_mesh(node.name())
 }
 
 /// Asks the mesh for a new certificate as soon as a node can issue one, and stores it.

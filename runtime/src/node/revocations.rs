@@ -13,9 +13,7 @@ use futures_util::{
     future::BoxFuture,
     stream::{FuturesUnordered, StreamExt},
 };
-use qmesh_transport::{
-    Authority, Issuer, NodeId, RevocationError, RevocationList, Revocations, RevokedOwner,
-};
+use qmesh_transport::{Authority, NodeId, RevocationError, RevocationList, Revocations, RevokedOwner};
 use tokio::time::sleep;
 
 use crate::{
@@ -144,8 +142,8 @@ impl NodeInner {
         let failed = |error: &dyn std::fmt::Display| {
             tracing::error!(target: "qmesh::runtime", %error, "a list of revoked certificates was not stored");
         };
-        let authority = self.issuer().map(Issuer::authority);
-        let can_sign = |authority: &&Authority| authority.signer() == list.authority();
+        let authority = self.issuer().map(|issuer| issuer.authority().current());
+        let can_sign = |authority: &Authority| authority.signer() == list.authority();
         let merged = authority
             .filter(can_sign)
             .and_then(|authority| authority.merge_revocations(list).inspect_err(|error| failed(error)).ok());
@@ -172,6 +170,7 @@ impl NodeInner {
             authority: list.authority().as_bytes().to_vec(),
             number: list.number(),
             is_older: newest.get(&list.authority()) != Some(&list.number()),
+            replaces: list.replaces().map(|old| old.as_bytes().to_vec()).unwrap_or_default(),
         };
         let lists: Vec<_> = lists.into_iter().map(number).collect();
         if !lists.is_empty() {
@@ -182,13 +181,13 @@ impl NodeInner {
     /// Handles a peer's announcement of its lists.
     pub(crate) fn handle_announced_lists(&self, link: &Link, announced: messages::Revocations) {
         let authorities = self.current_credentials().authority_ids();
-        let list = |ListNumber { authority, number, is_older }: ListNumber| {
-            let authority = NodeId::from_bytes(authority.try_into().ok()?);
-            Some(AnnouncedList { authority, number, is_older })
+        let id = |bytes: Vec<u8>| bytes.try_into().ok().map(NodeId::from_bytes);
+        let list = |ListNumber { authority, number, is_older, replaces }: ListNumber| {
+            Some(AnnouncedList { authority: id(authority)?, number, is_older, replaces: id(replaces) })
         };
         // Keep the lists of other CAs too, which this node may trust later.
         let mut lists: Vec<_> = announced.lists.into_iter().filter_map(list).collect();
-        lists.sort_by_key(|list| !authorities.contains(&list.authority));
+        lists.sort_by_key(|list| !is_relevant(list, &authorities));
         link.announced_lists.lock().lists = lists.iter().copied().take(ANNOUNCED_MAX).collect();
         if self.lacks_list_from(link) {
             self.lists_announced.bump();
@@ -200,7 +199,7 @@ impl NodeInner {
         let announced = link.announced_lists.lock();
         announced.lists.iter().any(|announced| {
             self.revocations().lack(announced.authority, announced.number, announced.is_older)
-                && self.current_credentials().authority_ids().contains(&announced.authority)
+                && is_relevant(announced, &self.current_credentials().authority_ids())
         })
     }
 
@@ -229,6 +228,11 @@ impl NodeInner {
             self.events().emit_limited(&self.events().rejected_records, event);
         }
     }
+}
+
+/// Whether the list comes from one of the trusted `authorities`, or from a CA that claims to replace one.
+fn is_relevant(list: &AnnouncedList, authorities: &[NodeId]) -> bool {
+    authorities.iter().any(|trusted| *trusted == list.authority || Some(*trusted) == list.replaces)
 }
 
 /// Lists the owners of revoked certificates for an event, up to [`OWNERS_MAX`].

@@ -100,6 +100,8 @@ pub(crate) struct AnnouncedList {
     pub(crate) number: u64,
     /// Whether the peer also has a newer list that lacks some of this list's revocations.
     pub(crate) is_older: bool,
+    /// The root CA that the list's CA replaces.
+    pub(crate) replaces: Option<NodeId>,
 }
 
 /// The optional features of the protocol that the peer supports.

@@ -163,6 +163,9 @@ pub(crate) struct ListNumber {
     /// newest list comes last.
     #[prost(bool, tag = "3")]
     pub(crate) is_older: bool,
+    /// The 16-byte id of the root CA that this CA replaces, or empty.
+    #[prost(bytes = "vec", tag = "4")]
+    pub(crate) replaces: Vec<u8>,
 }
 
 /// How many bytes of a stream the sender has consumed, counted from the end of the call or its reply.

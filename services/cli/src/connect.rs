@@ -124,7 +124,7 @@ impl Target {
         race::first_success(attempts).await.map_err(|tried| {
             let what = format!("no node of mesh `{}` answers", caller.identity.mesh());
             let next = "start one with `qmesh dev`, or name one: --node HOST:PORT";
-            with_attempt_hints(Problem::new(Exit::NoNode, what), &tried).add_hint(next).into()
+            no_node_error(what, &tried, next).into()
         })
     }
 
@@ -249,6 +249,15 @@ fn unknown_node_error(name: &str, queried_node: &str, nodes: &[NodeInfo]) -> Pro
     if is_host { problem.add_hint(format!("an address needs a port: --node {name}:4433")) } else { problem }
 }
 
+/// The error for attempts that reached no node. If the command's own certificate is unusable, the error names
+/// that cause instead of `what` and the advice `next`.
+fn no_node_error(what: String, tried: &[FailedAttempt], next: &str) -> Problem {
+    match tried.iter().find_map(FailedAttempt::certificate_problem) {
+        Some(problem) => Problem::new(Exit::NoNode, problem),
+        None => with_attempt_hints(Problem::new(Exit::NoNode, what), tried).add_hint(next),
+    }
+}
+
 /// Adds a line for each node that was tried.
 fn with_attempt_hints(problem: Problem, tried: &[FailedAttempt]) -> Problem {
     tried.iter().fold(problem, |problem, tried| problem.add_hint(tried.to_string()))
@@ -281,9 +290,7 @@ async fn connect_to_address(caller: &NamedIdentity, text: &str) -> anyhow::Resul
     let candidate = Candidate { name: None, address: address.clone() };
     race::connect(caller.clone(), vec![candidate], NAMED_NODE_TIMEOUT).await.map_err(|tried| {
         let what = format!("no node of mesh `{}` answers at {address}", caller.identity.mesh());
-        with_attempt_hints(Problem::new(Exit::NoNode, what), &tried)
-            .add_hint("list the running nodes: qmesh nodes")
-            .into()
+        no_node_error(what, &tried, "list the running nodes: qmesh nodes").into()
     })
 }
 

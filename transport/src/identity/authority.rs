@@ -12,13 +12,15 @@ use webpki::EndEntityCert;
 use super::{
     AUTHORITY_LIFETIME, CLOCK_SKEW, IdentityError, IssueOptions, Issued, PrivateKey, Role,
     certificate::template,
+    delegated::is_signed_authority,
     error::check_name,
     fields::{CertificateFields, Validity},
     files,
     lineage::IssuingHost,
     name::{self, SpiffeId},
     peer::DN_QUALIFIER,
-    pem,
+    pem, records,
+    replacement::Replacement,
     revoke::StoredRevocations,
     trust::authority_id,
 };
@@ -26,7 +28,7 @@ use crate::NodeId;
 
 /// The root CA certificate, which every member trusts.
 pub(super) const CERTIFICATE_FILE: &str = "authority.pem";
-const KEY_FILE: &str = "authority.key.pem";
+pub(super) const KEY_FILE: &str = "authority.key.pem";
 /// The certificate and key of an intermediate CA. They are stored next to the root certificate, in place of
 /// the root key.
 pub(super) const INTERMEDIATE_FILE: &str = "intermediate.pem";
@@ -39,18 +41,27 @@ pub(super) const INTERMEDIATE_KEY_FILE: &str = "intermediate.key.pem";
 pub struct Authority(Arc<Inner>);
 
 struct Inner {
-    mesh: String,
-    /// The root certificate.
-    certificate_pem: String,
-    certificate: CertificateDer<'static>,
-    /// The id of the root CA's key.
-    id: NodeId,
+    roots: Roots,
     /// The signing key and the issuer name, in the form that rcgen needs.
     issuer: Issuer<'static, KeyPair>,
     /// This CA's own certificate, if it is an intermediate CA.
     intermediate: Option<Intermediate>,
+    /// The cross certificate and the predecessor, if this is a root CA that has replaced another.
+    replacement: Option<Replacement>,
     /// Where the latest revocation list is stored.
     revocation_storage: StoredRevocations,
+}
+
+/// The root certificates that a CA's host trusts. There are two while one replaces the other.
+struct Roots {
+    mesh: String,
+    /// All roots, as PEM.
+    text: String,
+    all: Vec<CertificateDer<'static>>,
+    /// The CA's own certificate, or the root of an intermediate CA.
+    own: CertificateDer<'static>,
+    /// The id of that root's key.
+    id: NodeId,
 }
 
 /// A CA certificate and the id of its key.
@@ -74,7 +85,6 @@ pub(super) enum AuthorityFiles {
     /// Only the root certificate: the host has joined a mesh whose CA is elsewhere.
     Certificate {
         mesh: String,
-        certificate_pem: String,
     },
     Complete(Authority),
 }
@@ -155,13 +165,14 @@ impl Authority {
     /// The name of this CA's mesh.
     #[must_use]
     pub fn mesh(&self) -> &str {
-        &self.0.mesh
+        &self.0.roots.mesh
     }
 
-    /// The root CA certificate as PEM. Every member needs it.
+    /// The root CA certificate as PEM. Every member needs it. While the root is being
+    /// [replaced](Self::begin_replacement), the text has the new root and the old one.
     #[must_use]
     pub fn certificate_pem(&self) -> &str {
-        &self.0.certificate_pem
+        &self.0.roots.text
     }
 
     /// The expiry time of this CA, if it is an [intermediate CA](Self::delegate). No certificate that it
@@ -199,12 +210,12 @@ impl Authority {
     pub fn issue_with(&self, options: &IssueOptions) -> Result<Issued, IdentityError> {
         let key = options.key.clone().map_or_else(PrivateKey::generate, Ok)?;
         let certificate_pem = self.certify(options, key.pair())?;
-        let authority_pem = self.0.certificate_pem.clone();
+        let authority_pem = self.0.roots.text.clone();
         Ok(Issued { name: options.name.clone(), certificate_pem, authority_pem, key })
     }
 
     /// Issues a certificate for the owner of a public key. Returns it as PEM, followed by this CA's
-    /// certificate if this is an intermediate CA.
+    /// certificate if this is an intermediate CA, and by the cross certificate if its root replaced another.
     pub(super) fn certify(
         &self,
         options: &IssueOptions,
@@ -236,8 +247,38 @@ impl Authority {
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ClientAuth, ExtendedKeyUsagePurpose::ServerAuth];
         let own = params.signed_by(key, &self.0.issuer)?.pem();
-        let intermediate = self.0.intermediate.as_ref().map(|intermediate| &*intermediate.certificate_pem);
-        Ok([&own, intermediate.unwrap_or_default()].concat())
+        let chain = self.complete_chain(own);
+        if options.is_recorded {
+            self.record(&options.name, NodeId::of_public_key(&key.subject_public_key_info()), &chain);
+        }
+        Ok(chain)
+    }
+
+    /// Appends the certificates that link a certificate from this CA to each root that may verify it.
+    pub(super) fn complete_chain(&self, certificate_pem: String) -> String {
+        let intermediate = self.intermediate().map(|intermediate| intermediate.certificate_pem.clone());
+        let links = intermediate.or_else(|| Some(pem::encode(&self.replacement()?.cross)));
+        certificate_pem + &links.unwrap_or_default()
+    }
+
+    /// Loads a root CA from the trusted roots and its key file.
+    pub(super) fn of_root_key(dir: &Path, roots_pem: String, key_file: &str) -> Result<Self, IdentityError> {
+        let key = parse_key(key_file)?;
+        let id = NodeId::of_public_key(&key.subject_public_key_info());
+        let roots = Roots::parse(roots_pem, |root| authority_id(root) == Some(id))?;
+        let (issuer, replacement) =
+            (issuer_of(key, &roots.own)?, Replacement::in_key_file(&roots.own, key_file));
+        let revocation_storage = StoredRevocations::Directory(dir.to_owned());
+        Ok(Self(Arc::new(Inner { roots, issuer, intermediate: None, replacement, revocation_storage })))
+    }
+
+    pub(super) fn replacement(&self) -> Option<&Replacement> {
+        self.0.replacement.as_ref()
+    }
+
+    /// All root certificates that this CA's host trusts.
+    pub(super) fn roots(&self) -> &[CertificateDer<'static>] {
+        &self.0.roots.all
     }
 
     pub(super) fn intermediate(&self) -> Option<&Intermediate> {
@@ -269,7 +310,7 @@ impl Authority {
 
     /// The certificate that every member trusts, and the id of its key.
     pub(super) fn trusted(&self) -> TrustedAuthority<'_> {
-        TrustedAuthority { certificate: &self.0.certificate, id: self.0.id }
+        TrustedAuthority { certificate: &self.0.roots.own, id: self.0.roots.id }
     }
 
     /// The storage of the latest revocation list.
@@ -288,7 +329,8 @@ impl Authority {
             Self::generate(mesh, StoredRevocations::Directory(dir.to_owned()))?;
         // Write the certificate last: if it exists, the CA is complete.
         files::write(&dir.join(KEY_FILE), &key_pem)?;
-        files::write(&dir.join(CERTIFICATE_FILE), &authority.0.certificate_pem)?;
+        records::begin(dir)?;
+        files::write(&dir.join(CERTIFICATE_FILE), &authority.0.roots.text)?;
         Ok(authority)
     }
 
@@ -298,26 +340,19 @@ impl Authority {
         revocation_storage: StoredRevocations,
     ) -> Result<GeneratedAuthority, IdentityError> {
         check_name(mesh)?;
-        let now = SystemTime::now();
-        let validity = Validity { not_before: now - CLOCK_SKEW, not_after: now + AUTHORITY_LIFETIME };
-        let subject = format!("qmesh authority of {mesh}");
-        let mut params = template(&subject, &name::mesh_uri(mesh), validity)?;
-        mark_as_authority(&mut params, 1);
+        let params = root_template(mesh, SystemTime::now())?;
         let key = KeyPair::generate_for(&rcgen::PKCS_ED25519)?;
         let key_pem = key.serialize_pem();
-        let signed = params.self_signed(&key)?;
-        let (certificate_pem, certificate) = (signed.pem(), signed.der().clone());
+        let roots = Roots::parse(params.self_signed(&key)?.pem(), |_only| true)?;
         let issuer = Issuer::new(params, key);
-        let (mesh, id) = (mesh.to_owned(), authority_id(&certificate).ok_or(IdentityError::NotAnAuthority)?);
-        let inner =
-            Inner { mesh, certificate_pem, certificate, id, issuer, intermediate: None, revocation_storage };
+        let inner = Inner { roots, issuer, intermediate: None, replacement: None, revocation_storage };
         Ok(GeneratedAuthority { authority: Self(Arc::new(inner)), key_pem })
     }
 }
 
 impl fmt::Debug for Authority {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Authority").field("mesh", &self.0.mesh).finish_non_exhaustive()
+        f.debug_struct("Authority").field("mesh", &self.0.roots.mesh).finish_non_exhaustive()
     }
 }
 
@@ -325,41 +360,53 @@ impl fmt::Debug for Authority {
 
 impl AuthorityFiles {
     pub(super) fn read(dir: &Path) -> Result<Self, IdentityError> {
-        let Some(certificate_pem) = files::read(&dir.join(CERTIFICATE_FILE))? else {
+        let roots_path = dir.join(CERTIFICATE_FILE);
+        let Some(certificate_pem) = files::read(&roots_path)? else {
             return Ok(Self::Missing);
         };
-        let certificate = first_certificate(&certificate_pem)?;
-        let mesh = mesh_of(&certificate).ok_or(IdentityError::NotAnAuthority)?;
-        let id = authority_id(&certificate).ok_or(IdentityError::NotAnAuthority)?;
-        let revocation_storage = StoredRevocations::Directory(dir.to_owned());
+        let mesh = mesh_of(&first_certificate(&certificate_pem)?).ok_or(IdentityError::NotAnAuthority)?;
+        // Reread the roots after the signer's files. A replacement adds the new root before anything uses it.
         if let Some(key_pem) = files::read(&dir.join(KEY_FILE))? {
-            let issuer = issuer_of(&key_pem, &certificate)?;
-            let inner = Inner {
-                mesh,
-                certificate_pem,
-                certificate,
-                id,
-                issuer,
-                intermediate: None,
-                revocation_storage,
-            };
-            return Ok(Self::Complete(Authority(Arc::new(inner))));
+            let authority = Authority::of_root_key(dir, files::read_existing(&roots_path)?, &key_pem)?;
+            return Ok(Self::Complete(authority));
         }
         let Some(key_pem) = files::read(&dir.join(INTERMEDIATE_KEY_FILE))? else {
-            return Ok(Self::Certificate { mesh, certificate_pem });
+            return Ok(Self::Certificate { mesh });
         };
         let own_pem = files::read_existing(&dir.join(INTERMEDIATE_FILE))?;
         let own = first_certificate(&own_pem)?;
-        let issuer = issuer_of(&key_pem, &own)?;
+        let issuer = issuer_of(parse_key(&key_pem)?, &own)?;
+        let roots = Roots::parse(files::read_existing(&roots_path)?, |root| is_signed_authority(&own, root))?;
         let (host, validity) = (IssuingHost::named_by(&own), Validity::of(&own)?);
         let intermediate = Some(Intermediate { host, certificate_pem: own_pem, certificate: own, validity });
-        let inner =
-            Inner { mesh, certificate_pem, certificate, id, issuer, intermediate, revocation_storage };
+        let revocation_storage = StoredRevocations::Directory(dir.to_owned());
+        let inner = Inner { roots, issuer, intermediate, replacement: None, revocation_storage };
         Ok(Self::Complete(Authority(Arc::new(inner))))
     }
 }
 
+// === impl Roots ===
+
+impl Roots {
+    /// Parses the trusted roots. The CA's own root is the one that matches `is_own`, or else the first.
+    fn parse(text: String, is_own: impl Fn(&CertificateDer<'static>) -> bool) -> Result<Self, IdentityError> {
+        let all = pem::certificates(&text);
+        let own = all.iter().find(|root| is_own(root)).or_else(|| all.first());
+        let own = own.ok_or(IdentityError::Pem("authority's certificate"))?.clone();
+        let (mesh, id) = mesh_of(&own).zip(authority_id(&own)).ok_or(IdentityError::NotAnAuthority)?;
+        Ok(Self { mesh, text, all, own, id })
+    }
+}
+
 // === helpers ===
+
+/// Builds the template for the certificate of a root CA.
+pub(super) fn root_template(mesh: &str, now: SystemTime) -> Result<CertificateParams, IdentityError> {
+    let validity = Validity { not_before: now - CLOCK_SKEW, not_after: now + AUTHORITY_LIFETIME };
+    let mut params = template(&format!("qmesh authority of {mesh}"), &name::mesh_uri(mesh), validity)?;
+    mark_as_authority(&mut params, 1);
+    Ok(params)
+}
 
 /// Turns `params` into a CA template that allows up to `path_length` levels of intermediate CAs.
 pub(super) fn mark_as_authority(params: &mut CertificateParams, path_length: u8) {
@@ -381,14 +428,16 @@ pub(super) fn first_certificate(text: &str) -> Result<CertificateDer<'static>, I
     pem::certificates(text).into_iter().next().ok_or(IdentityError::Pem("authority's certificate"))
 }
 
-/// Parses a CA key and checks that it matches the CA certificate. Certificates signed with any other key
-/// would not verify.
+fn parse_key(text: &str) -> Result<KeyPair, IdentityError> {
+    let key = pem::private_key(text).and_then(|key| KeyPair::try_from(&key).ok());
+    key.ok_or(IdentityError::Pem("authority's key"))
+}
+
+/// Checks that a CA key matches the CA certificate. Certificates signed with any other key would not verify.
 fn issuer_of(
-    text: &str,
+    key: KeyPair,
     certificate: &CertificateDer<'_>,
 ) -> Result<Issuer<'static, KeyPair>, IdentityError> {
-    let key = pem::private_key(text).and_then(|key| KeyPair::try_from(&key).ok());
-    let key = key.ok_or(IdentityError::Pem("authority's key"))?;
     let fields = CertificateFields::of(certificate).ok_or(IdentityError::NotAnAuthority)?;
     if fields.key != key.public_key_raw() {
         return Err(IdentityError::KeyMismatch);
@@ -402,7 +451,7 @@ fn issuer_of(
 }
 
 /// Returns the mesh named in a CA certificate.
-fn mesh_of(certificate: &CertificateDer<'_>) -> Option<String> {
+pub(super) fn mesh_of(certificate: &CertificateDer<'_>) -> Option<String> {
     let parsed = EndEntityCert::try_from(certificate).ok()?;
     let mut uris = parsed.valid_uri_names();
     uris.next().and_then(name::mesh_of_uri).filter(|_| uris.next().is_none()).map(str::to_owned)

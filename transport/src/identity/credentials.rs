@@ -159,12 +159,14 @@ impl Credentials {
         self.inner.trust.authority_ids().collect()
     }
 
-    /// Parses a revocation list, and verifies that a trusted CA signed it.
+    /// Parses a revocation list, and verifies that a trusted CA or its [successor](Authority::begin_replacement)
+    /// signed it.
     ///
     /// # Errors
     /// [`RevocationError`] describes what is wrong with the list.
     pub fn read_revocations(&self, text: &str) -> Result<RevocationList, RevocationError> {
-        self.inner.trust.read_revocations(text)
+        let list = self.inner.trust.read_revocations(text)?;
+        if self.revocations.has_rival_of(&list) { Err(RevocationError::UnknownAuthority) } else { Ok(list) }
     }
 
     /// Writes a revocation list to `dir`, unless the stored list already covers its revocations. A corrupt
@@ -231,8 +233,8 @@ impl Credentials {
     /// Whether we trust certificates issued by `authority`.
     #[must_use]
     pub fn trusts(&self, authority: &Authority) -> bool {
-        let root = pem::certificates(authority.certificate_pem());
-        root.first().is_some_and(|root| self.inner.authorities.contains(root))
+        let mut roots = [authority.trusted().certificate].into_iter().chain(authority.trusted_predecessor());
+        roots.any(|root| self.inner.authorities.contains(root))
     }
 
     /// The start of our certificate's validity period. Peers reject the certificate before this time.

@@ -19,8 +19,9 @@ use super::{
     lineage::IssuingHost,
     name::{self, SpiffeId},
     peer::{is_signed_by, public_key},
-    revocation,
+    records, revocation,
 };
+use crate::NodeId;
 
 impl Authority {
     /// Creates an intermediate CA, so that a host's nodes can issue certificates while the root key stays
@@ -42,10 +43,11 @@ impl Authority {
         if self.intermediate().is_some() {
             return Err(IdentityError::NotTheRoot);
         }
+        self.check_not_replaced()?;
         let _lock = files::lock(dir)?;
         match AuthorityFiles::read(dir)? {
             AuthorityFiles::Complete(_) => return Err(IdentityError::AuthorityExists(dir.to_owned())),
-            AuthorityFiles::Certificate { mesh, .. } if mesh != self.mesh() => {
+            AuthorityFiles::Certificate { mesh } if mesh != self.mesh() => {
                 return Err(IdentityError::OtherMesh { expected: self.mesh().to_owned(), found: mesh });
             }
             _ => {}
@@ -55,6 +57,7 @@ impl Authority {
         if let Some(list) = self.revocations()? {
             files::write(&revocation::path(dir, self.trusted().id), list.text())?;
         }
+        records::begin(dir)?;
         // Write the root certificate last, because its presence marks the CA as complete. On a host that has
         // joined the mesh, the root certificate already exists, so writing the key completes the CA.
         files::write(&dir.join(INTERMEDIATE_FILE), &certificate_pem)?;
@@ -68,8 +71,10 @@ impl Authority {
     /// intermediate CA. Returns the new certificate as PEM.
     ///
     /// # Errors
-    /// This CA did not create the intermediate CA, has since revoked its owner, or is itself an intermediate.
+    /// Neither this CA nor the one that it is replacing created the intermediate CA. This CA has since revoked
+    /// its owner, or is itself an intermediate.
     pub fn extend(&self, certificate: &str, owner: &str, now: SystemTime) -> Result<String, IdentityError> {
+        self.check_not_replaced()?;
         let certificate = first_certificate(certificate)?;
         let not_after = Validity::of(&certificate)?.not_after;
         let host = IssuingHost::named_by(&certificate).filter(|host| host.name == owner);
@@ -88,16 +93,17 @@ impl Authority {
     }
 
     /// Returns this CA's certificate as PEM if it is an [intermediate CA](Self::delegate) that has passed
-    /// half of its lifetime, and should be [extended](Self::extend).
+    /// half of its lifetime or whose root [is replaced](Self::is_replaced), and should be [extended](Self::extend).
     #[must_use]
     pub fn due_for_extension(&self, now: SystemTime) -> Option<&str> {
         let intermediate = self.intermediate()?;
-        intermediate.validity.is_half_over(now).then_some(&intermediate.certificate_pem)
+        (intermediate.validity.is_half_over(now) || self.is_replaced())
+            .then_some(&intermediate.certificate_pem)
     }
 
     /// Installs a renewed certificate for this intermediate CA. `certificate_pem` is the result of
     /// [`extend`](Self::extend) at the root CA. It is stored in this CA's directory, unless the current
-    /// certificate expires later.
+    /// certificate has the same root and expires later.
     ///
     /// # Errors
     /// The certificate belongs to another CA, or cannot be stored. The old certificate is then kept.
@@ -109,33 +115,39 @@ impl Authority {
         if public_key(&certificate)? != public_key(&own.certificate)? {
             return Err(IdentityError::KeyMismatch);
         }
-        let trusted = self.trusted().certificate;
-        let is_ours = is_signed_authority(&certificate, trusted)
+        let has_moved = self.successor().is_some_and(|root| is_signed_authority(&certificate, root));
+        let is_ours = (has_moved || is_signed_authority(&certificate, self.trusted().certificate))
             && IssuingHost::named_by(&certificate).map(|host| host.name)
                 == own.host.as_ref().map(|host| host.name.clone());
         if !is_ours {
             return Err(IdentityError::Certificate(CertificateRefused::UnknownAuthority));
         }
-        if Validity::of(&certificate)?.not_after <= own.validity.not_after {
+        if !has_moved && Validity::of(&certificate)?.not_after <= own.validity.not_after {
             return Ok(());
         }
         let _lock = files::lock(dir)?;
         files::write(&dir.join(INTERMEDIATE_FILE), certificate_pem)
     }
 
-    /// Reloads this CA from its directory, since the files may have been replaced.
+    /// Reloads this CA from its directory, since the files may have been replaced. The result is this CA, or
+    /// its [replacement](Self::begin_replacement).
     #[must_use]
     pub fn current(&self) -> Self {
-        let (Some(_), Some(dir)) = (self.intermediate(), self.dir()) else { return self.clone() };
+        let Some(dir) = self.dir() else { return self.clone() };
+        let continues = |reloaded: &Self| {
+            reloaded.trusted().id == self.trusted().id
+                || reloaded.predecessor().is_some() && reloaded.mesh() == self.mesh()
+        };
         match AuthorityFiles::read(dir) {
-            Ok(AuthorityFiles::Complete(reloaded)) if reloaded.trusted().id == self.trusted().id => reloaded,
+            Ok(AuthorityFiles::Complete(reloaded)) if continues(&reloaded) => reloaded,
             // The files are being replaced, so keep the loaded CA.
             _ => self.clone(),
         }
     }
 
     fn has_issued_authority(&self, certificate: &CertificateDer<'_>) -> bool {
-        self.intermediate().is_none() && is_signed_authority(certificate, self.trusted().certificate)
+        let mut roots = [self.trusted().certificate].into_iter().chain(self.trusted_predecessor());
+        self.intermediate().is_none() && roots.any(|root| is_signed_authority(certificate, root))
     }
 
     /// Issues the certificate of an intermediate CA. For a renewal, `first_issued_under` is the revocation
@@ -158,12 +170,14 @@ impl Authority {
         record_list_number(&mut params, self.number_for_renewal(first_issued_under))?;
         mark_as_authority(&mut params, 0);
         params.use_authority_key_identifier_extension = true;
-        Ok(params.signed_by(key, self.issuer())?.pem())
+        let chain = self.complete_chain(params.signed_by(key, self.issuer())?.pem());
+        self.record(&owner.name, NodeId::of_public_key(&key.subject_public_key_info()), &chain);
+        Ok(chain)
     }
 }
 
 /// Whether `certificate` is a CA certificate signed by `root`.
-fn is_signed_authority(certificate: &CertificateDer<'_>, root: &CertificateDer<'_>) -> bool {
+pub(super) fn is_signed_authority(certificate: &CertificateDer<'_>, root: &CertificateDer<'_>) -> bool {
     CertificateFields::of(certificate)
         .is_some_and(|fields| fields.is_authority() && is_signed_by(root, fields.signed, fields.signature))
 }

@@ -1,8 +1,8 @@
 //! Errors from creating, loading and storing identities.
 
-use std::{io, path::PathBuf};
+use std::{io, path::PathBuf, time::SystemTime};
 
-use super::{CertificateRefused, RevocationError, Role, name::is_name};
+use super::{CertificateRefused, RevocationError, Role, credentials::unix, name::is_name, refused::utc};
 
 /// An error from creating, loading or storing an identity. Existing files are unchanged, so it is safe to
 /// retry.
@@ -31,6 +31,48 @@ pub enum IdentityError {
         "this authority is an intermediate; only the root of the mesh can create authorities and revoke certificates"
     )]
     NotTheRoot,
+    /// The CA is not stored in a directory, so it cannot be replaced.
+    #[error("an in-memory authority cannot be replaced")]
+    InMemory,
+    /// This CA, or the root of this intermediate CA, has a successor.
+    #[error(
+        "this authority is being replaced: an intermediate moves to the new root once a node with that root's \
+         key runs, and a copy of the old root needs the new `authority.pem` and `authority.key.pem`"
+    )]
+    Replaced,
+    /// This CA has not replaced another.
+    #[error("this authority has not replaced another: start with `qmesh ca rotate`")]
+    NoReplacement,
+    /// A stored certificate comes from a root that the mesh has replaced and no longer trusts.
+    #[error(
+        "the certificate of {role} `{name}` comes from an authority that the mesh has replaced: get a token \
+         with `qmesh ca invite {name}{}`, then run `qmesh join TOKEN` here",
+        if *role == Role::Client { " --client" } else { "" }
+    )]
+    Retired {
+        /// The role of the owner.
+        role: Role,
+        /// The name of the owner.
+        name: String,
+    },
+    /// A client's certificate was issued for less than the default lifetime, so the mesh does not renew it.
+    #[error("the certificate of client `{0}` was issued for a limited time, so the mesh does not renew it")]
+    ShortLived(String),
+    /// A client's certificate has expired, and the mesh did not renew it.
+    #[error(
+        "the certificate of client `{name}` expired at {}, and was not renewed: {why}; get a new one with \
+         `qmesh ca invite {name} --client` and `qmesh join TOKEN`, or renew its files with \
+         `qmesh ca issue {name} --renew`",
+        utc(unix(*expired_at))
+    )]
+    ClientExpired {
+        /// The name of the client.
+        name: String,
+        /// The expiry time of the certificate.
+        expired_at: SystemTime,
+        /// Why the certificate was not renewed.
+        why: String,
+    },
     /// The data directory does not belong to a mesh yet.
     #[error("{} belongs to no mesh: join one with `qmesh join TOKEN`, or create one with `qmesh ca init`", .0.display())]
     NoMesh(PathBuf),

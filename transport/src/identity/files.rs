@@ -27,6 +27,11 @@ pub(super) fn lock(dir: &Path) -> Result<Lock, IdentityError> {
     Ok(Lock(file))
 }
 
+/// Locks the directory that contains `path`.
+pub(super) fn lock_beside(path: &Path) -> Result<Lock, IdentityError> {
+    lock(path.parent().unwrap_or(path))
+}
+
 /// Reads a file into a string. Returns `None` if the file does not exist.
 pub(super) fn read(path: &Path) -> Result<Option<String>, IdentityError> {
     match fs::read(path) {
@@ -69,7 +74,7 @@ pub(super) fn remove(path: &Path) -> Result<(), IdentityError> {
 /// Whether [`write`] could replace this file. Symlinks are left alone, because mounted secrets use them.
 pub(super) fn is_replaceable(path: &Path) -> bool {
     let is_file = fs::symlink_metadata(path).is_ok_and(|found| found.is_file());
-    let temp_path = path.with_extension(format!("{}.try", std::process::id()));
+    let temp_path = path.with_extension(format!("{}.try", rand::random::<u64>()));
     let may_write = || write_new(&temp_path, "").and_then(|()| fs::remove_file(&temp_path)).is_ok();
     is_file && may_write()
 }

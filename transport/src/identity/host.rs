@@ -10,9 +10,9 @@ use std::{
 };
 
 use super::{
-    Authority, Credentials, IdentityError, Invitation, IssueOptions, PrivateKey, Role,
-    authority::AuthorityFiles, check_owner, error::check_name, files, invitation::fingerprint,
-    lineage::IssuerLineage, pem,
+    Authority, CertificateRefused, Credentials, IdentityError, Invitation, IssueOptions, PeerIdentity,
+    PrivateKey, Role, authority::AuthorityFiles, check_owner, error::check_name, files,
+    invitation::fingerprint, lineage::IssuerLineage, pem, replacement::predecessor_of,
 };
 use crate::Address;
 
@@ -30,8 +30,6 @@ const SEEDS_FILE: &str = "seeds";
 pub(super) struct Host {
     pub(super) dir: PathBuf,
     pub(super) mesh: String,
-    /// The root CA certificate.
-    trusted_pem: String,
     /// `None` on a host that joined the mesh with an invitation.
     authority: Option<Authority>,
     /// The name of the host's node: the only node with a certificate here, or the owner of the host's
@@ -42,12 +40,12 @@ pub(super) struct Host {
 impl Host {
     /// Loads the data directory. Returns `None` if it does not belong to a mesh yet.
     pub(super) fn read(dir: &Path) -> Result<Option<Self>, IdentityError> {
-        let (mesh, trusted_pem) = match AuthorityFiles::read(&dir.join(AUTHORITY))? {
+        let mesh = match AuthorityFiles::read(&dir.join(AUTHORITY))? {
             AuthorityFiles::Missing => return Ok(None),
             AuthorityFiles::Complete(authority) => return Ok(Some(Self::with_authority(dir, authority))),
-            AuthorityFiles::Certificate { mesh, certificate_pem } => (mesh, certificate_pem),
+            AuthorityFiles::Certificate { mesh } => mesh,
         };
-        let mut host = Self { dir: dir.to_owned(), mesh, trusted_pem, authority: None, only_node: None };
+        let mut host = Self { dir: dir.to_owned(), mesh, authority: None, only_node: None };
         host.only_node = match &host.owners(Role::Node)[..] {
             [only] => Some(only.clone()),
             _ => None,
@@ -67,15 +65,20 @@ impl Host {
         Self {
             dir: dir.to_owned(),
             mesh: authority.mesh().to_owned(),
-            trusted_pem: authority.certificate_pem().to_owned(),
             only_node: authority.owner().map(str::to_owned),
             authority: Some(authority),
         }
     }
 
-    /// The SHA-256 fingerprint of the root CA certificate.
-    pub(super) fn fingerprint(&self) -> Option<[u8; 32]> {
-        pem::certificates(&self.trusted_pem).first().map(fingerprint)
+    /// The file with the trusted root certificates. It changes when the mesh replaces its root.
+    pub(super) fn roots_path(&self) -> PathBuf {
+        self.dir.join(AUTHORITY).join(super::authority::CERTIFICATE_FILE)
+    }
+
+    /// Whether the host trusts the root certificate that the invitation names.
+    pub(super) fn trusts_root_of(&self, invitation: &Invitation) -> Result<bool, IdentityError> {
+        let roots = pem::certificates(&files::read_existing(&self.roots_path())?);
+        Ok(roots.iter().any(|root| fingerprint(root) == invitation.fingerprint))
     }
 
     /// Whether the host issues its own certificates.
@@ -102,14 +105,16 @@ impl Host {
     pub(super) fn credentials(&self, role: Role, name: &str) -> Result<Credentials, IdentityError> {
         match (self.authority.as_ref().map(Authority::current), role) {
             (Some(authority), Role::Node) => read_or_issue(&self.owner_dir(role, name), &authority, name),
-            (Some(authority), Role::Client) => match authority.issue(name, role) {
-                // Our CA has expired, so fall back to a certificate that the mesh may have issued to this
-                // client.
-                Err(expired @ IdentityError::AuthorityEnded { .. }) => {
-                    self.read_stored(role, name)?.ok_or(expired)
+            (Some(authority), Role::Client) => {
+                match authority.issue_with(&IssueOptions::transient(name, role)) {
+                    // Our CA has expired, so fall back to a certificate that the mesh may have issued to this
+                    // client.
+                    Err(expired @ IdentityError::AuthorityEnded { .. }) => {
+                        self.read_stored(role, name)?.ok_or(expired)
+                    }
+                    issued => issued?.credentials(),
                 }
-                issued => issued?.credentials(),
-            },
+            }
             (None, _) => self.read_stored(role, name)?.ok_or_else(|| IdentityError::NoCertificate {
                 name: name.to_owned(),
                 role,
@@ -119,26 +124,36 @@ impl Host {
     }
 
     /// Whether the mesh has to renew the certificate of the node `name`, because this host has no CA or its
-    /// CA expires no later than the certificate.
+    /// CA is replaced or expires no later than the certificate.
     pub(super) fn is_renewed_by_mesh(&self, name: &str) -> bool {
         let loaded = self.read_stored(Role::Node, name).ok().flatten();
-        let authority_expiry =
-            self.authority.as_ref().map(|authority| authority.current().intermediate_expires_at());
-        loaded.is_some_and(|loaded| match authority_expiry {
-            None => true,
-            Some(authority_expiry) => {
-                authority_expiry.is_some_and(|authority_expiry| authority_expiry <= loaded.expires_at())
-            }
-        })
+        let authority = self.authority.as_ref().map(Authority::current);
+        loaded.is_some_and(|loaded| authority.is_none_or(|authority| !can_extend(&authority, &loaded)))
+    }
+
+    /// Whether the client `name` uses a stored certificate that this process can replace.
+    pub(super) fn is_client_renewed_by_mesh(&self, name: &str) -> bool {
+        !self.can_issue() && files::is_replaceable(&self.owner_dir(Role::Client, name).join(CERTIFICATE_FILE))
     }
 
     /// Loads credentials that were issued to this host, if there are any.
     fn read_stored(&self, role: Role, name: &str) -> Result<Option<Credentials>, IdentityError> {
         let owner_dir = self.owner_dir(role, name);
         let Some(certificate) = files::read(&owner_dir.join(CERTIFICATE_FILE))? else { return Ok(None) };
-        self.credentials_with_stored_key(&owner_dir, &certificate)
-            .and_then(|loaded| check_owner(loaded, role, name))
-            .map(Some)
+        match self.credentials_with_stored_key(&owner_dir, &certificate) {
+            Err(IdentityError::Certificate(CertificateRefused::UnknownAuthority))
+                if self.has_replaced_root() =>
+            {
+                Err(IdentityError::Retired { role, name: name.to_owned() })
+            }
+            loaded => check_owner(loaded?, role, name).map(Some),
+        }
+    }
+
+    /// Whether one of the trusted roots has replaced another.
+    fn has_replaced_root(&self) -> bool {
+        let roots = files::read_existing(&self.roots_path()).map(|text| pem::certificates(&text));
+        roots.is_ok_and(|roots| roots.iter().any(|root| predecessor_of(root).is_some()))
     }
 
     /// Builds credentials from `certificate` and its key in `owner_dir`. If a join was interrupted, the key
@@ -148,9 +163,10 @@ impl Host {
         owner_dir: &Path,
         certificate: &str,
     ) -> Result<Credentials, IdentityError> {
+        let roots = files::read_existing(&self.roots_path())?;
         let read = |path: &Path| {
             let key = files::read_existing(path)?;
-            Credentials::from_pem(certificate, &key, &self.trusted_pem)
+            Credentials::from_pem(certificate, &key, &roots)
         };
         read(&owner_dir.join(KEY_FILE)).or_else(|error| {
             let key_suffix = format!(".{KEY_FILE}");
@@ -160,7 +176,7 @@ impl Host {
         })
     }
 
-    /// Replaces the certificate of a node or client, unless the stored certificate expires later. The key is
+    /// Replaces the certificate of a node or client, unless the stored certificate is better. The key is
     /// unchanged.
     pub(super) fn replace_certificate(
         &self,
@@ -169,10 +185,11 @@ impl Host {
         certificate_pem: &str,
     ) -> Result<Credentials, IdentityError> {
         let owner_dir = self.owner_dir(role, name);
+        let _lock = files::lock(&owner_dir)?;
         let credentials =
             check_owner(self.credentials_with_stored_key(&owner_dir, certificate_pem)?, role, name)?;
         match self.read_stored(role, name) {
-            Ok(Some(stored)) if stored.expires_at() >= credentials.expires_at() => Ok(stored),
+            Ok(Some(stored)) if !credentials.supersedes(&stored) => Ok(stored),
             _ => {
                 files::write(&owner_dir.join(CERTIFICATE_FILE), certificate_pem)?;
                 Ok(credentials)
@@ -292,9 +309,8 @@ fn read_or_issue(dir: &Path, authority: &Authority, name: &str) -> Result<Creden
     let key = read_or_create_key(&dir.join(KEY_FILE))?;
     let certificate_path = dir.join(CERTIFICATE_FILE);
     // If the certificate is corrupt or comes from an older CA, issue a new one. Only the key has to be kept.
-    let existing = files::read(&certificate_path)?.and_then(|certificate| {
-        Credentials::from_pem(&certificate, &key.to_pem(), authority.certificate_pem()).ok()
-    });
+    let stored = files::read(&certificate_path)?.unwrap_or_default();
+    let existing = Credentials::from_pem(&stored, &key.to_pem(), authority.certificate_pem()).ok();
     let mut options = IssueOptions { key: Some(key), ..IssueOptions::new(name, Role::Node) };
     if let Some(existing) = existing {
         if !needs_renewal(&existing, authority, name)? {
@@ -303,6 +319,12 @@ fn read_or_issue(dir: &Path, authority: &Authority, name: &str) -> Result<Creden
         // Drop the old lineage (the hosts whose CAs the old certificate depends on). This CA vouches for the
         // nodes on its own host, regardless of which CA issued the old certificate.
         options.lineage = IssuerLineage::since(existing.peer_identity().issued_under());
+    } else if authority.predecessor().is_some()
+        && let Some(Ok(retired)) = pem::certificates(&stored).first().map(PeerIdentity::claimed_by)
+        && authority.has_revoked_since(Role::Node, name, retired.issued_under())?
+    {
+        // Replacing the root must not readmit a revoked key.
+        return Err(IdentityError::Revoked { role: Role::Node, name: name.to_owned() });
     }
     let issued = authority.issue_with(&options)?;
     files::write(&certificate_path, issued.certificate_pem())?;
@@ -327,10 +349,13 @@ fn needs_renewal(existing: &Credentials, authority: &Authority, name: &str) -> R
     if is_revoked {
         return Err(IdentityError::Revoked { role: Role::Node, name: name.to_owned() });
     }
-    // A CA that has expired, or expires no later than the certificate, cannot issue a longer-lived
-    // certificate. Another CA in the mesh may still be able to issue such a certificate.
-    let authority_expiry = authority.intermediate_expires_at();
-    let can_extend = authority_expiry
-        .is_none_or(|authority_expiry| authority_expiry > existing.expires_at() && authority_expiry > now);
-    Ok(existing.is_due_for_renewal(now) && can_extend)
+    let is_due = existing.is_due_for_renewal(now) || existing.is_authority_replaced();
+    Ok(is_due && can_extend(authority, existing) && !authority.has_expired(now))
+}
+
+/// Whether the CA can issue a better certificate than `existing`: a longer-lived one, or one from the new
+/// root. If not, another CA in the mesh may still be able to.
+fn can_extend(authority: &Authority, existing: &Credentials) -> bool {
+    let outlives = authority.intermediate_expires_at().is_none_or(|end| end > existing.expires_at());
+    !authority.is_replaced() && (outlives || existing.is_authority_replaced())
 }

@@ -28,6 +28,8 @@ pub struct IssueOptions {
     /// that certificate depends on, and the number of the revocation list under which it was issued. The
     /// lineage determines which revocations apply to the new certificate.
     pub(super) lineage: IssuerLineage,
+    /// Whether the CA records the certificate. False for keys that exist only in memory.
+    pub(super) is_recorded: bool,
 }
 
 /// A newly issued certificate, with its key and the CA certificate.
@@ -54,7 +56,13 @@ impl IssueOptions {
             not_after,
             key: None,
             lineage: IssuerLineage::default(),
+            is_recorded: true,
         }
+    }
+
+    /// Like [`new`](Self::new), for a key that is never stored.
+    pub(super) fn transient(name: &str, role: Role) -> Self {
+        Self { is_recorded: false, ..Self::new(name, role) }
     }
 
     /// Options for renewing a certificate: the same owner, and the default lifetime. Set [`key`](Self::key)

@@ -1,4 +1,4 @@
-//! Issues certificates to invited hosts, and renews the certificates of nodes. Private keys stay with their
+//! Issues certificates to invited hosts, and renews the certificates of members. Private keys stay with their
 //! owners.
 //!
 //! Each invitation is stored in the CA directory as `invitations/<id>`. The file holds the token, the
@@ -14,12 +14,12 @@ use std::{
 use data_encoding::HEXLOWER;
 
 use super::{
-    Authority, INVITATION_LIFETIME, IdentityError, Invitation, IssueOptions, JoinRequest, PeerIdentity, Role,
+    Authority, CERTIFICATE_LIFETIME, INVITATION_LIFETIME, IdentityError, Invitation, IssueOptions,
+    JoinRequest, PeerIdentity, Role,
     error::check_name,
     fields::{CertifiableKey, Validity},
     files,
     invitation::fingerprint,
-    pem,
 };
 use crate::{Address, NodeId};
 
@@ -93,7 +93,8 @@ impl Issuer {
     pub fn renews(&self, peer: &PeerIdentity, now: SystemTime) -> bool {
         let authority = self.authority.current();
         let owner = authority.owner();
-        peer.signer() == Some(authority.signer())
+        let replaced_root = authority.replacement().map(|replacement| replacement.predecessor);
+        peer.signer().is_some_and(|signer| signer == authority.signer() || Some(signer) == replaced_root)
             // Also renew if the same host issued the certificate, and has since replaced its CA key.
             || owner.is_some() && owner == peer.signing_host()
             || Validity::of(peer.certificate()).is_ok_and(|validity| validity.is_near_end(now))
@@ -113,15 +114,17 @@ impl Issuer {
         addresses: Vec<Address>,
     ) -> Result<Invitation, IdentityError> {
         check_name(name)?;
-        if self.authority.current().has_expired(SystemTime::now()) {
-            return Err(self.authority.expired_error());
+        let authority = self.authority.current();
+        if authority.has_expired(SystemTime::now()) {
+            return Err(authority.expired_error());
         }
-        let authority = pem::certificates(self.authority.certificate_pem()).into_iter().next();
+        // While the root is being replaced, every node's chain is valid under the old root.
+        let root = authority.trusted_predecessor().unwrap_or_else(|| authority.trusted().certificate);
         let invitation = Invitation {
             name: name.to_owned(),
             role,
             mesh: self.authority.mesh().to_owned(),
-            fingerprint: fingerprint(&authority.ok_or(IdentityError::Pem("authority's certificate"))?),
+            fingerprint: fingerprint(root),
             secret: rand::random(),
             expires: now_secs() + INVITATION_LIFETIME.as_secs(),
             addresses: Invitation::select_addresses(addresses),
@@ -129,7 +132,7 @@ impl Issuer {
         let _lock = files::lock(&self.invitations)?;
         self.remove_expired();
         // Record the current revocation list number, so that `admit` can detect a later revocation.
-        let line = format!("{} {}", invitation.token(), self.authority.number_for_certificates());
+        let line = format!("{} {}", invitation.token(), authority.number_for_certificates());
         files::write(&self.path(invitation.id()), &line)?;
         Ok(invitation)
     }
@@ -160,7 +163,7 @@ impl Issuer {
         }
         // Check for a revocation since the invitation was created. Otherwise a revoked host could rejoin with
         // the same token.
-        if self.authority.has_revoked_since(role, name, list_number.parse().unwrap_or(0))? {
+        if self.authority.current().has_revoked_since(role, name, list_number.parse().unwrap_or(0))? {
             return Err(AdmitError::Revoked(name.to_owned()));
         }
         let key = NodeId::of_public_key(&request.public_key);
@@ -177,10 +180,16 @@ impl Issuer {
     /// depends on also revokes the new one.
     ///
     /// # Errors
-    /// The peer was revoked, or the certificate could not be issued.
+    /// The peer was revoked, or is a client whose certificate has less than the default lifetime. This CA [is
+    /// replaced](Authority::is_replaced), or the certificate could not be issued.
     pub fn renew(&self, peer: &PeerIdentity) -> Result<Certified, IdentityError> {
-        if self.authority.has_revoked(peer)? {
+        let authority = self.authority.current();
+        authority.check_not_replaced()?;
+        if authority.has_revoked(peer)? {
             return Err(IdentityError::Revoked { role: peer.role(), name: peer.name().to_owned() });
+        }
+        if peer.role() == Role::Client && is_short_lived(peer)? {
+            return Err(IdentityError::ShortLived(peer.name().to_owned()));
         }
         let certificate = self.certify(&IssueOptions::renewal_of(peer)?, &peer.public_key()?)?;
         Ok(Certified { name: peer.name().to_owned(), role: peer.role(), certificate })
@@ -211,6 +220,14 @@ impl Issuer {
 }
 
 // === helpers ===
+
+/// Whether the certificate was deliberately issued for less than the default lifetime, rather than cut short by
+/// the expiry of its CA. Renewing it would turn temporary access into permanent access.
+fn is_short_lived(peer: &PeerIdentity) -> Result<bool, IdentityError> {
+    let Validity { not_before, not_after } = Validity::of(peer.certificate())?;
+    let is_cut_short = peer.verified_chain().issuers_not_after.is_some_and(|end| end <= not_after);
+    Ok(not_after < not_before + CERTIFICATE_LIFETIME && !is_cut_short)
+}
 
 fn now_secs() -> u64 {
     SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs()

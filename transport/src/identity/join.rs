@@ -104,7 +104,8 @@ impl Identity {
 /// joins again, since its certificate may have been revoked.
 fn has_joined(invitation: &Invitation, dir: &Path) -> Result<bool, JoinError> {
     let Some(host) = Host::read(dir)? else { return Ok(false) };
-    if host.fingerprint() != Some(invitation.fingerprint) {
+    // The mesh may have replaced its root since the host used this token.
+    if !host.trusts_root_of(invitation)? && !host.has_used(invitation) {
         return Err(JoinError::OtherMesh { dir: dir.to_owned(), mesh: host.mesh });
     }
     let now = SystemTime::now();

@@ -60,6 +60,8 @@ pub(super) struct VerifiedChain {
     pub(super) issuers: Vec<IssuingHost>,
     /// Whether an intermediate CA names no host, and therefore cannot be revoked.
     pub(super) has_unnamed_issuer: bool,
+    /// Whether the chain passes through a root that replaces the trusted one.
+    pub(super) has_cross_certificate: bool,
     /// The earliest expiry time among the intermediate CAs.
     pub(super) issuers_not_after: Option<SystemTime>,
     /// The certificates that followed the leaf, so that the chain can be verified against other CAs.

@@ -1,10 +1,10 @@
 //! An identity stored in three files: certificate, key and CA certificate.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 
-use super::{Credentials, IdentityError, Revocations, check_owner, files, pem};
+use super::{Credentials, IdentityError, Revocations, authority::CERTIFICATE_FILE, check_owner, files, pem};
 use crate::crypto::digest;
 
 /// The certificate, key and CA certificate files.
@@ -51,14 +51,24 @@ impl PemFiles {
         self.have_issued_names() && files::is_replaceable(&self.paths[0])
     }
 
-    /// Replaces the certificate, unless the stored certificate expires later.
+    /// The file of trusted roots, if it has the name that `qmesh ca issue` gives it, and this process can
+    /// replace it and the certificate.
+    pub(super) fn own_roots(&self) -> Option<&Path> {
+        let roots = &self.paths[2];
+        let is_own =
+            roots.ends_with(CERTIFICATE_FILE) && self.can_be_replaced() && files::is_replaceable(roots);
+        is_own.then_some(roots.as_path())
+    }
+
+    /// Replaces the certificate, unless the stored certificate is better.
     pub(super) fn replace_certificate(&self, certificate_pem: &str) -> Result<Credentials, IdentityError> {
         let [certificate, key, authority] = &self.paths;
+        let _lock = files::lock_beside(certificate)?;
         let (key, authority) = (files::read_existing(key)?, files::read_existing(authority)?);
         let credentials = Credentials::from_pem(certificate_pem, &key, &authority)?;
         let credentials = check_owner(credentials, self.initial.role(), self.initial.name())?;
         match self.credentials() {
-            Ok(stored) if stored.expires_at() >= credentials.expires_at() => Ok(stored),
+            Ok(stored) if !credentials.supersedes(&stored) => Ok(stored),
             _ => {
                 files::write(certificate, certificate_pem)?;
                 Ok(credentials)

@@ -75,7 +75,7 @@ fn clock_difference(not_before: UnixTime, now: UnixTime) -> String {
     format!("{} {name}", (secs + unit / 2) / unit)
 }
 
-fn utc(time: UnixTime) -> String {
+pub(super) fn utc(time: UnixTime) -> String {
     let moment =
         i64::try_from(time.as_secs()).ok().and_then(|secs| OffsetDateTime::from_unix_timestamp(secs).ok());
     moment.map_or_else(

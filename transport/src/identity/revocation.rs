@@ -12,6 +12,9 @@
 //!
 //! Each certificate records the number of the latest list when it was issued. Deciding whether it was issued
 //! before or after a revocation therefore needs no clock.
+//!
+//! The list of a root that has replaced another also has a line for the [replacement](super::replacement), and
+//! applies to the certificates of both roots.
 
 mod lists;
 mod stored;
@@ -28,7 +31,14 @@ use rustls_pki_types::CertificateDer;
 
 use self::lists::Lists;
 pub(super) use self::stored::{back_up_corrupt_list, path, read_all};
-use super::{PeerIdentity, Role, lineage::IssuingHost, name, peer::is_signed_by, trust::authority_id};
+use super::{
+    PeerIdentity, Role,
+    lineage::IssuingHost,
+    name,
+    peer::is_signed_by,
+    replacement::{Replacement, find_root},
+    trust::authority_id,
+};
 use crate::NodeId;
 
 /// Maximum number of owners that one CA can revoke. Beyond it, `qmesh ca revoke` fails, and the mesh needs a
@@ -53,6 +63,14 @@ struct Inner {
     number: u64,
     /// For each owner, the number of the list that revoked its certificates.
     revoked: Revoked,
+    replacement: Option<Replacement>,
+}
+
+/// The CA that signs a list.
+pub(super) struct ListSigner<'a> {
+    pub(super) mesh: &'a str,
+    pub(super) authority: NodeId,
+    pub(super) replacement: Option<Replacement>,
 }
 
 /// Maps each revoked owner to a list number.
@@ -111,8 +129,7 @@ pub(crate) struct OwnerKey {
 impl RevocationList {
     /// Builds a new list. `sign` signs with the CA's key.
     pub(super) fn new<E>(
-        mesh: &str,
-        authority: NodeId,
+        ListSigner { mesh, authority, replacement }: ListSigner<'_>,
         number: u64,
         revoked: Revoked,
         sign: impl FnOnce(&[u8]) -> Result<Vec<u8>, E>,
@@ -122,12 +139,16 @@ impl RevocationList {
             // Writing to a string cannot fail.
             let _written = writeln!(text, "{role} {name} {number}");
         }
+        if let Some(replacement) = &replacement {
+            let _written = writeln!(text, "{replacement}");
+        }
         let signature = BASE64_NOPAD.encode(&sign(text.as_bytes())?);
         let _written = writeln!(text, "{SIGNATURE}{signature}");
-        Ok(Self(Arc::new(Inner { text, authority, number, revoked })))
+        Ok(Self(Arc::new(Inner { text, authority, number, revoked, replacement })))
     }
 
-    /// Parses a list, and verifies its signature against the given CA certificates.
+    /// Parses a list, and verifies its signature against the given CA certificates, or against a root that one
+    /// of them has made its successor.
     pub(super) fn verified(
         text: &str,
         mesh: &str,
@@ -151,8 +172,8 @@ impl RevocationList {
             .filter(|_| is_list)
             .and_then(|id| id.parse().ok())
             .ok_or(RevocationError::Malformed)?;
-        let trusted = authorities.iter().find(|trusted| authority_id(trusted) == Some(authority));
-        let trusted = trusted.ok_or(RevocationError::UnknownAuthority)?;
+        let replacement = signed.lines().next_back().and_then(Replacement::parse);
+        let trusted = signing_root(authority, replacement.as_ref(), mesh, authorities)?;
         let signature =
             BASE64_NOPAD.decode(signature.as_bytes()).map_err(|_no_base64| RevocationError::Malformed)?;
         // Verify the signature before parsing the rest, so that the parser only sees trusted input.
@@ -162,7 +183,7 @@ impl RevocationList {
         let number = field("number").and_then(|text| text.parse().ok()).ok_or(RevocationError::Malformed)?;
         let entry = |RevokedOwner { role, name, number }| (OwnerKey { role, name }, number);
         let revoked: Revoked = lines.filter_map(parse_owner).take(REVOKED_MAX).map(entry).collect();
-        Ok(Self(Arc::new(Inner { text: text.to_owned(), authority, number, revoked })))
+        Ok(Self(Arc::new(Inner { text: text.to_owned(), authority, number, revoked, replacement })))
     }
 
     /// The list in the text form in which it is stored and sent.
@@ -183,6 +204,22 @@ impl RevocationList {
         self.0.authority
     }
 
+    /// The key id of the root CA that this list's CA [replaces](super::Authority::begin_replacement), if any.
+    #[must_use]
+    pub fn replaces(&self) -> Option<NodeId> {
+        self.replacement().map(|replacement| replacement.predecessor)
+    }
+
+    /// Whether this list [ends the trust](super::Authority::finish_replacement) in the replaced CA.
+    #[must_use]
+    pub fn retires(&self) -> bool {
+        self.replacement().is_some_and(|replacement| replacement.is_retired)
+    }
+
+    pub(super) fn replacement(&self) -> Option<&Replacement> {
+        self.0.replacement.as_ref()
+    }
+
     /// The revoked owners: nodes first, then sorted by name.
     pub fn revoked(&self) -> impl ExactSizeIterator<Item = RevokedOwner> {
         let owner = |(OwnerKey { role, name }, number): (&OwnerKey, &u64)| RevokedOwner {
@@ -198,7 +235,8 @@ impl RevocationList {
     #[must_use]
     pub fn revokes(&self, peer: &PeerIdentity) -> bool {
         let is_revoked = |host: &IssuingHost| self.revokes_since(Role::Node, &host.name, host.issued_under);
-        peer.verified_chain().authority == Some(self.authority())
+        let is_covered = |root| root == self.authority() || Some(root) == self.replaces();
+        peer.verified_chain().authority.is_some_and(is_covered)
             && (self.revokes_since(peer.role(), peer.name(), peer.issued_under())
                 || peer.issuing_hosts().any(is_revoked))
     }
@@ -212,6 +250,25 @@ impl RevocationList {
     pub(super) fn owners(&self) -> &Revoked {
         &self.0.revoked
     }
+}
+
+/// Returns the certificate whose key must have signed a list of `authority`: a trusted root, or the successor
+/// of one.
+fn signing_root<'a>(
+    authority: NodeId,
+    replacement: Option<&'a Replacement>,
+    mesh: &str,
+    trusted: &'a [CertificateDer<'static>],
+) -> Result<&'a CertificateDer<'static>, RevocationError> {
+    if let Some(replacement) = replacement
+        && let Some(predecessor) = find_root(trusted, replacement.predecessor)
+    {
+        // Check this even if the list's own CA is trusted, so that no root can retire another without consent.
+        let is_successor = authority_id(&replacement.root) == Some(authority)
+            && replacement.is_endorsed_by(predecessor, mesh);
+        return is_successor.then_some(&replacement.root).ok_or(RevocationError::Signature);
+    }
+    find_root(trusted, authority).ok_or(RevocationError::UnknownAuthority)
 }
 
 /// Parses a line that names a revoked owner. Returns `None` for other lines, which are reserved for newer
@@ -237,7 +294,29 @@ impl Revocations {
     /// Starts enforcing `list`, if it is newer than the same CA's known lists or has a revocation that they
     /// lack. Returns the newly revoked owners, or `None` if the list was ignored.
     pub fn replace(&self, list: &RevocationList) -> Option<Vec<RevokedOwner>> {
-        self.0.write().entry(list.authority()).or_default().add(list)
+        let mut known = self.0.write();
+        let newly_revoked = known.entry(list.authority()).or_default().add(list)?;
+        let Some(predecessor) = list.replaces() else { return Some(newly_revoked) };
+        let inherited = known.entry(predecessor).or_default();
+        let newly_revoked = newly_revoked.into_iter().filter(|owner| !inherited.has_revoked(owner)).collect();
+        if list.retires() {
+            *inherited = Lists::default();
+        }
+        Some(newly_revoked)
+    }
+
+    /// The key ids of the root CAs whose lists have been enforced, and of the roots that they replaced.
+    #[must_use]
+    pub fn authority_ids(&self) -> Vec<NodeId> {
+        self.0.read().keys().copied().collect()
+    }
+
+    /// Whether `list` claims to replace a root that already has another successor.
+    pub(super) fn has_rival_of(&self, list: &RevocationList) -> bool {
+        let is_rival = |known: &RevocationList| {
+            known.replaces() == list.replaces() && known.authority() != list.authority()
+        };
+        list.replaces().is_some() && self.lists().iter().any(is_rival)
     }
 
     /// Returns the latest list of each CA, preceded by any older lists of that CA with revocations that the
@@ -261,8 +340,7 @@ impl Revocations {
     /// Returns `true` if the peer's certificate was revoked. This only queries the lists; it revokes nothing.
     #[must_use]
     pub fn revoke(&self, peer: &PeerIdentity) -> bool {
-        let Some(authority) = &peer.verified_chain().authority else { return false };
-        self.0.read().get(authority).is_some_and(|known| known.all().iter().any(|list| list.revokes(peer)))
+        self.0.read().values().flat_map(Lists::all).any(|list| list.revokes(peer))
     }
 }
 

@@ -8,7 +8,9 @@ use super::{
     Authority, IdentityError, PeerIdentity, RevocationError, RevocationList, Role,
     error::check_name,
     files,
-    revocation::{self, OwnerKey, Revoked},
+    replacement::Replacement,
+    revocation::{self, ListSigner, OwnerKey, Revoked},
+    trust::authority_id,
 };
 
 /// The storage of a CA's latest revocation list.
@@ -31,6 +33,7 @@ impl Authority {
         if self.intermediate_expires_at().is_some() {
             return Err(IdentityError::NotTheRoot);
         }
+        self.check_not_replaced()?;
         match self.stored_revocations() {
             StoredRevocations::Directory(dir) => {
                 let _lock = files::lock(dir)?;
@@ -56,14 +59,29 @@ impl Authority {
         role: Role,
     ) -> Result<RevocationList, IdentityError> {
         let mut revoked = known.as_ref().map(|list| list.owners().clone()).unwrap_or_default();
-        // Number lists by time, so that the later list wins even if copies of a CA do not see each other's
-        // lists.
-        let number = known.map_or(0, |list| list.number()).saturating_add(1).max(unix_ms());
+        let number = next_number(known.as_ref());
         revoked.insert(OwnerKey { role, name: name.to_owned() }, number);
         if revoked.len() > revocation::REVOKED_MAX {
             return Err(IdentityError::Revoke(RevocationError::Full));
         }
-        self.sign_revocations(number, revoked)
+        self.sign_revocations(number, revoked, known.is_some_and(|list| self.has_retired(&list)))
+    }
+
+    /// Builds the next list after `known`, with the same revocations. `retires` ends the trust in this CA's
+    /// predecessor.
+    pub(super) fn sign_after(
+        &self,
+        known: Option<&RevocationList>,
+        retires: bool,
+    ) -> Result<RevocationList, IdentityError> {
+        let revoked = known.map(|list| list.owners().clone()).unwrap_or_default();
+        let retires = retires || known.is_some_and(|list| self.has_retired(list));
+        self.sign_revocations(next_number(known), revoked, retires)
+    }
+
+    /// Whether `list` retires this CA's predecessor.
+    fn has_retired(&self, list: &RevocationList) -> bool {
+        list.authority() == self.trusted().id && list.retires()
     }
 
     /// Returns the latest revocation list, if there is one.
@@ -74,23 +92,27 @@ impl Authority {
         self.lists()?.iter().try_fold(None, |known, list| self.merge_lists(known.as_ref(), list).map(Some))
     }
 
-    /// Returns all lists in effect. An intermediate CA may have received more than one.
-    fn lists(&self) -> Result<Vec<RevocationList>, IdentityError> {
+    /// Returns all lists in effect. An intermediate CA may have received more than one, and the lists of a
+    /// successor also apply.
+    pub(super) fn lists(&self) -> Result<Vec<RevocationList>, IdentityError> {
         match self.stored_revocations() {
             StoredRevocations::Directory(dir) => {
                 let read = |text: &str| self.read_revocations(text);
-                revocation::read_all(dir, self.trusted().id, read).into_iter().collect()
+                let signers = [self.trusted().id].into_iter().chain(self.successor().and_then(authority_id));
+                signers.flat_map(|signer| revocation::read_all(dir, signer, read)).collect()
             }
             StoredRevocations::Memory(list) => Ok(list.lock().iter().cloned().collect()),
         }
     }
 
-    /// Parses a revocation list, and verifies that this CA signed it.
+    /// Parses a revocation list, and verifies that this CA, its successor or the CA that it is
+    /// replacing signed it.
     ///
     /// # Errors
     /// [`RevocationError`] describes what is wrong with the list.
     pub fn read_revocations(&self, text: &str) -> Result<RevocationList, RevocationError> {
-        RevocationList::verified(text, self.mesh(), std::slice::from_ref(self.trusted().certificate))
+        let roots = [self.trusted().certificate].into_iter().chain(self.trusted_predecessor());
+        RevocationList::verified(text, self.mesh(), &roots.cloned().collect::<Vec<_>>())
     }
 
     /// Stores a list created by another copy of this CA, like [`merge_revocations`](Self::merge_revocations).
@@ -101,14 +123,19 @@ impl Authority {
         self.merge_revocations(list).map(drop)
     }
 
-    /// Merges a list from another copy of this CA with the latest local list. Returns the list now in effect:
+    /// Merges a list from another copy of this CA, or from the CA that it is replacing, with the latest local
+    /// list. Returns the list now in effect:
     /// one of the two if it contains the other, or else a new list with their union. A corrupt local list is
     /// moved aside.
     ///
     /// # Errors
     /// A file cannot be read or written, the list belongs to another CA, or the union is too long.
     pub fn merge_revocations(&self, list: &RevocationList) -> Result<RevocationList, IdentityError> {
-        if list.authority() != self.trusted().id {
+        if list.replaces() == Some(self.trusted().id) {
+            return Err(IdentityError::Replaced);
+        }
+        let is_inherited = self.replacement().is_some_and(|own| own.predecessor == list.authority());
+        if list.authority() != self.trusted().id && !is_inherited {
             return Err(IdentityError::Revoke(RevocationError::UnknownAuthority));
         }
         match self.stored_revocations() {
@@ -123,7 +150,10 @@ impl Authority {
                         known => break known?,
                     }
                 };
-                let merged = self.merge_lists(known.as_ref(), list)?;
+                let merged = match &known {
+                    None if is_inherited => self.sign_after(Some(list), false)?,
+                    known => self.merge_lists(known.as_ref(), list)?,
+                };
                 if known.as_ref() != Some(&merged) {
                     files::write(&path, merged.text())?;
                 }
@@ -146,9 +176,10 @@ impl Authority {
     ) -> Result<RevocationList, IdentityError> {
         let Some(known) = known else { return Ok(list.clone()) };
         let (older, newer) = if known.number() < list.number() { (known, list) } else { (list, known) };
-        // Keep the newer list if it covers the older one, or if this is an intermediate CA, which cannot sign
-        // the union.
-        if newer.contains(older) || self.intermediate_expires_at().is_some() {
+        // Keep the newer list if it covers the older one, or if this is an intermediate or replaced CA, which
+        // cannot sign the union.
+        let is_own = newer.authority() == self.trusted().id;
+        if is_own && newer.contains(older) || self.intermediate().is_some() || self.is_replaced() {
             return Ok(newer.clone());
         }
         let revoked = newer.union_with(older);
@@ -157,7 +188,8 @@ impl Authority {
         }
         // Derive the number from the inputs, so that two copies that merge concurrently produce the same
         // list.
-        self.sign_revocations(newer.number().saturating_add(1), revoked)
+        let retires = self.has_retired(newer) || self.has_retired(older);
+        self.sign_revocations(newer.number().saturating_add(1), revoked, retires)
     }
 
     /// Whether this CA has revoked the peer's certificate.
@@ -209,9 +241,18 @@ impl Authority {
         &self,
         number: u64,
         revoked: Revoked,
+        retires: bool,
     ) -> Result<RevocationList, IdentityError> {
-        RevocationList::new(self.mesh(), self.trusted().id, number, revoked, |text| self.sign(text))
+        let replacement = self.replacement().map(|own| Replacement { is_retired: retires, ..own.clone() });
+        let signer = ListSigner { mesh: self.mesh(), authority: self.trusted().id, replacement };
+        RevocationList::new(signer, number, revoked, |text| self.sign(text))
     }
+}
+
+/// Returns the number of the list after `known`. Lists are numbered by time, so that the later list wins even
+/// if copies of a CA do not see each other's lists.
+fn next_number(known: Option<&RevocationList>) -> u64 {
+    known.map_or(0, RevocationList::number).saturating_add(1).max(unix_ms())
 }
 
 /// The time in milliseconds since the Unix epoch.

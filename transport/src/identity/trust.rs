@@ -9,6 +9,7 @@ use super::{
     fields::{CertificateFields, Validity},
     lineage::IssuingHost,
     peer::VerifiedChain,
+    replacement::predecessor_of,
     succession,
 };
 use crate::NodeId;
@@ -101,8 +102,12 @@ impl Trust {
         let host = signing_intermediate
             .and_then(|intermediate| IssuingHost::named_by(&intermediate.der()))
             .map(|host| host.name);
-        let has_unnamed_issuer =
-            used_intermediates.any(|certificate| IssuingHost::named_by(&certificate.der()).is_none());
+        let has_unnamed_issuer = used_intermediates.any(|certificate| {
+            IssuingHost::named_by(&certificate.der()).is_none()
+                && predecessor_of(&certificate.der()).is_none()
+        });
+        let has_cross_certificate =
+            path.intermediate_certificates().any(|certificate| predecessor_of(&certificate.der()).is_some());
         let issuers_not_after = path
             .intermediate_certificates()
             .filter_map(|intermediate| Some(Validity::of(&intermediate.der()).ok()?.not_after))
@@ -116,6 +121,7 @@ impl Trust {
             host,
             issuers,
             has_unnamed_issuer,
+            has_cross_certificate,
             issuers_not_after,
             intermediates,
         };

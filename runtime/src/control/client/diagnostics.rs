@@ -13,7 +13,7 @@ use crate::{
         query::{Answer, Query},
     },
     events::Happened,
-    report::{About, Diagnosis},
+    report::{About, CertificateReport, Diagnosis},
     time::duration::millis,
 };
 
@@ -112,6 +112,24 @@ impl ControlClient {
     pub async fn revocations(&mut self) -> Result<Vec<String>, ControlError> {
         let answer = self.ask(&Query::Revocations, REPLY_TIMEOUT).await?;
         self.extract(answer, revocations)?.map_err(|failure| self.no_answer_error(&failure))
+    }
+
+    /// Returns each node's root CAs and the certificates that its own CA has issued, or its failure, by node
+    /// name.
+    ///
+    /// # Errors
+    /// [`ControlError::NoAnswer`], which is also returned if the node's version has no such report.
+    pub async fn certificates(
+        &mut self,
+    ) -> Result<BTreeMap<String, Result<CertificateReport, Failure>>, ControlError> {
+        let report = |answer| match answer {
+            Answer::Certificates(report) => Ok(*report),
+            Answer::Unknown(_) => Err(Box::new(Answer::Unknown(
+                "its version of qmesh keeps no records, or they are too large".to_owned(),
+            ))),
+            other => Err(Box::new(other)),
+        };
+        self.everywhere(Query::Certificates, REPLY_TIMEOUT, report).await
     }
 
     /// Sends the node a new certificate revocation list. The node verifies it and distributes it to the mesh.

@@ -49,8 +49,9 @@ fn control() -> impl Strategy<Value = Control> {
 }
 
 fn list_number() -> impl Strategy<Value = ListNumber> {
-    (vec(any::<u8>(), 0..20), any::<u64>(), any::<bool>())
-        .prop_map(|(authority, number, is_older)| ListNumber { authority, number, is_older })
+    (vec(any::<u8>(), 0..20), any::<u64>(), any::<bool>(), vec(any::<u8>(), 0..20)).prop_map(
+        |(authority, number, is_older, replaces)| ListNumber { authority, number, is_older, replaces },
+    )
 }
 
 fn open() -> impl Strategy<Value = Open> {

@@ -3,7 +3,10 @@
 mod revoke;
 
 mod delegate;
+mod inventory;
 mod invite;
+mod list;
+mod rotate;
 
 use std::{
     path::{Path, PathBuf},
@@ -11,11 +14,14 @@ use std::{
 };
 
 use clap::Subcommand;
-use qmesh::{Authority, Credentials, IdentityError, IssueOptions, PrivateKey, Role};
+use qmesh::{Authority, ControlClient, Credentials, Identity, IdentityError, IssueOptions, PrivateKey, Role};
 use serde_json::json;
 
 use crate::{
-    connect::identity::{self, DataDir},
+    connect::{
+        Target,
+        identity::{self, DataDir, NamedIdentity},
+    },
     exit::{Exit, Problem},
     output::{self, OutputFormat, Shade, Table, TableCell, bold},
     parse::{
@@ -24,6 +30,9 @@ use crate::{
     },
     text,
 };
+
+/// The client name with which these commands connect.
+const CLIENT_NAME: &str = "ca";
 
 /// Arguments of `qmesh ca`.
 #[derive(Debug, clap::Args)]
@@ -66,11 +75,21 @@ enum Action {
     /// Revoke all certificates issued so far to a node or client. Within seconds, nodes reject them and close
     /// their sessions. Use `qmesh ca issue` to issue a replacement.
     Revoke(revoke::Args),
-    /// List the nodes and clients with revoked certificates.
-    List {
-        #[command(flatten)]
-        authority: AuthorityArgs,
-    },
+    /// List the certificates that this CA and the running issuers have issued, and the revocations.
+    List(MeshArgs),
+    /// Replace the root CA of a running mesh. Members renew their certificates, and keep their keys.
+    Rotate(rotate::Args),
+}
+
+/// Flags that select the CA, and a node of its mesh.
+#[derive(Debug, clap::Args)]
+struct MeshArgs {
+    /// The node through which to reach the mesh, by name or HOST:PORT (default: any node on this host, or else
+    /// in the local network).
+    #[arg(long, env = "QMESH_NODE", hide_env_values = true, value_name = "NODE")]
+    node: Option<String>,
+    #[command(flatten)]
+    authority: AuthorityArgs,
 }
 
 /// Flags that select the CA.
@@ -90,7 +109,8 @@ struct AuthorityArgs {
 pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
     match args.action {
         Action::Revoke(args) => return revoke::run(args, output).await,
-        Action::List { authority } => revoke::list(&authority, output)?,
+        Action::Rotate(args) => return rotate::run(args, output).await,
+        Action::List(args) => list::run(&args, output).await?,
         Action::Init { mesh, authority } => init(&names::get_with_notice(&mesh, output), &authority, output)?,
         Action::Invite(invite) => invite::run(&invite, output)?,
         Action::Delegate(delegate) => delegate::run(&delegate, output)?,
@@ -176,14 +196,17 @@ fn issue(
     output: OutputFormat,
 ) -> anyhow::Result<PathBuf> {
     let authority = authority.open()?;
-    let issued = authority.issue_with(options)?;
     let (name, role) = (&options.name, options.role);
+    // Check this before issuing, so that the CA records no certificate that was never written.
+    let key = out.join(format!("{name}.key.pem"));
+    if options.key.is_none() && key.exists() {
+        return Err(Problem::new(Exit::Failed, IdentityError::KeyExists(key).to_string())
+            .hint("or renew its certificate and keep the key: --renew")
+            .into());
+    }
+    let issued = authority.issue_with(options)?;
     let id = issued.credentials()?.id().to_string();
-    let [certificate, key, authority_file] = issued.write(out).map_err(|error| {
-        let exists = matches!(error, IdentityError::KeyExists(_));
-        let problem = Problem::new(Exit::Failed, error.to_string());
-        if exists { problem.hint("or renew its certificate and keep the key: --renew") } else { problem }
-    })?;
+    let [certificate, key, authority_file] = issued.write(out)?;
     if output == OutputFormat::Json {
         let files = json!({"certificate": certificate, "key": key, "authority": authority_file});
         let report = json!({
@@ -211,7 +234,7 @@ fn print_next_step(options: &IssueOptions, renewed: bool, certificate: &Path) ->
     if renewed {
         output::line("\nCopy the files over the old ones.")?;
         if options.role == Role::Node {
-            output::line("A running node loads them within an hour.")?;
+            output::line("A running node loads them within seconds.")?;
         }
         return Ok(());
     }
@@ -229,6 +252,17 @@ fn print_next_step(options: &IssueOptions, renewed: bool, certificate: &Path) ->
         bold(&format!("{qmesh} {command}"))
     ))?;
     Ok(())
+}
+
+// === impl MeshArgs ===
+
+impl MeshArgs {
+    /// Connects to a node, with a new certificate from `authority`.
+    async fn connect(&self, authority: &Authority) -> anyhow::Result<ControlClient> {
+        let target = Target::by_data_dir(self.node.clone(), self.authority.data_dir.clone());
+        let caller = NamedIdentity { identity: Identity::issued_by(authority), name: CLIENT_NAME.to_owned() };
+        Box::pin(target.connect_as(&caller)).await
+    }
 }
 
 // === impl AuthorityArgs ===

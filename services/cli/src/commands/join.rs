@@ -63,7 +63,10 @@ fn problem(error: JoinError) -> Problem {
             "check that these addresses are reachable over UDP; you can retry with this token until it expires\n\
              or create a token for other nodes: qmesh ca invite NAME --node HOST:PORT",
         ),
-        JoinError::OtherMesh { .. } => Problem::new(Exit::Failed, what).hint("name one with --data-dir DIR"),
+        JoinError::OtherMesh { .. } => Problem::new(Exit::Failed, what).hint(
+            "name one with --data-dir DIR\n\
+             if the mesh has replaced its authority, delete the subdirectory `authority` and join again",
+        ),
         _ => Problem::new(Exit::Failed, what),
     }
 }

@@ -34,6 +34,8 @@ enum Cause {
     RefusedByNode(String),
     /// A node responded, but this command refused the node.
     RefusedByCommand(String),
+    /// This command's own certificate is unusable.
+    OwnCertificate(String),
     Other(String),
 }
 
@@ -89,21 +91,28 @@ async fn attempt(
     time_limit: Duration,
 ) -> Result<ControlClient, Vec<FailedAttempt>> {
     let address = &candidate.address;
-    let dialled = timeout(time_limit, ControlClient::connect(address, &caller.identity, &caller.name));
-    let why = tokio::select! {
+    let dialled = timeout(time_limit, ControlClient::dial(address, &caller.identity, &caller.name));
+    let dialled = tokio::select! {
         dialled = dialled => match dialled {
-            Ok(Ok(client)) => return Ok(client),
-            Ok(Err(error)) => Cause::of(error, address),
-            Err(_late) => Cause::Other("no answer".to_owned()),
+            Ok(dialled) => dialled.map_err(|error| Cause::of(error, address)),
+            Err(_late) => Err(Cause::Other("no answer".to_owned())),
         },
-        () = vacancy::wait_for_closed_port(address) => Cause::Other("nothing is listening there".to_owned()),
+        () = vacancy::wait_for_closed_port(address) => Err(Cause::Other("nothing is listening there".to_owned())),
     };
-    Err(vec![FailedAttempt { candidate, why }])
+    let mut client = dialled.map_err(|why| vec![FailedAttempt { candidate, why }])?;
+    // A slow issuer must not make the node count as unreachable, so this is outside of the time limit.
+    client.renew_certificate(&caller.identity, &caller.name).await;
+    Ok(client)
 }
 
 // === impl FailedAttempt ===
 
 impl FailedAttempt {
+    /// Describes the problem with this command's own certificate, if that was the cause.
+    pub(super) fn certificate_problem(&self) -> Option<&str> {
+        if let Cause::OwnCertificate(why) = &self.why { Some(why) } else { None }
+    }
+
     /// Describes which side refused the connection and why, if the node responded.
     pub(super) fn refusal(&self) -> Option<String> {
         matches!(self.why, Cause::RefusedByNode(_) | Cause::RefusedByCommand(_)).then(|| self.why.to_string())
@@ -129,6 +138,7 @@ impl Cause {
                 Self::RefusedByNode(reason)
             }
             ControlError::Dial(DialError::RefusedPeer { reason, .. }) => Self::RefusedByCommand(reason),
+            ControlError::Identity(error) => Self::OwnCertificate(error.to_string()),
             other => {
                 // Strip the address from dial errors, since the printed line already includes it.
                 let (why, address) = (other.to_string(), format!("{address}: "));
@@ -143,7 +153,7 @@ impl fmt::Display for Cause {
         match self {
             Self::RefusedByNode(reason) => write!(f, "it refused this command: {reason}"),
             Self::RefusedByCommand(reason) => write!(f, "this command refused it: {reason}"),
-            Self::Other(why) => f.write_str(why),
+            Self::OwnCertificate(why) | Self::Other(why) => f.write_str(why),
         }
     }
 }

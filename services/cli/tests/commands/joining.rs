@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::host::{Host, NodeProcess, names};
 
 /// Creates a host with the CA of mesh `home`, and starts the node `cellar` on it.
-async fn ca_host() -> (Host, NodeProcess) {
+pub(crate) async fn ca_host() -> (Host, NodeProcess) {
     let ca_host = Host::new();
     ca_host.json(&["ca", "init", "--mesh", "home"]).await;
     let cellar = ca_host.start(&["serve", "echo.Echo", "--name", "cellar"]).await;
@@ -17,7 +17,7 @@ async fn ca_host() -> (Host, NodeProcess) {
 }
 
 /// Creates an invitation, and reads its token from standard output as a script would.
-async fn invite(ca_host: &Host, args: &[&str]) -> String {
+pub(crate) async fn invite(ca_host: &Host, args: &[&str]) -> String {
     let invited = ca_host.run(&[&["ca", "invite"], args].concat()).await;
     assert_eq!(invited.code, 0, "{invited:?}");
     let token = invited.stdout.trim();
@@ -76,7 +76,7 @@ async fn an_unusable_token_gets_a_hint() {
 }
 
 /// Joins a host as the node `attic`, and gives it an intermediate CA.
-async fn attic_with_authority(ca_host: &Host) -> Host {
+pub(crate) async fn attic_with_authority(ca_host: &Host) -> Host {
     let attic = Host::new();
     attic.json(&["join", &invite(ca_host, &["attic"]).await]).await;
     let authority = attic.path().join(".qmesh/authority");

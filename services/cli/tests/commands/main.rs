@@ -6,6 +6,7 @@
 mod addresses;
 mod authorize;
 mod calls;
+mod certificates;
 mod contracts;
 mod damage;
 mod demo;

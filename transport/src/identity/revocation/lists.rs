@@ -34,14 +34,7 @@ impl Lists {
         if self.lists.iter().any(is_known) {
             return None;
         }
-        let is_newly_revoked = |owner: &RevokedOwner| {
-            owner.number > 0
-                && !self
-                    .lists
-                    .iter()
-                    .any(|known| known.revokes_since(owner.role, &owner.name, owner.number - 1))
-        };
-        let newly_revoked = list.revoked().filter(is_newly_revoked).collect();
+        let newly_revoked = list.revoked().filter(|owner| !self.has_revoked(owner)).collect();
         self.lists.retain(|known| known.number() > list.number() || !list.contains(known));
         self.lists.push(list.clone());
         self.lists.sort_by_key(RevocationList::number);
@@ -52,6 +45,12 @@ impl Lists {
         }
         self.lists.drain(..excess);
         Some(newly_revoked)
+    }
+
+    /// Whether these lists already have the effect of this revocation.
+    pub(super) fn has_revoked(&self, owner: &RevokedOwner) -> bool {
+        let revokes = |known: &RevocationList| known.revokes_since(owner.role, &owner.name, owner.number - 1);
+        owner.number == 0 || self.lists.iter().any(revokes)
     }
 
     /// All lists, oldest first.
@@ -70,12 +69,13 @@ impl Lists {
 }
 
 impl RevocationList {
-    /// Whether this list revokes everything that `other` revokes.
+    /// Whether this list revokes everything that `other` revokes, and has come as far in replacing a root.
     pub(in crate::identity) fn contains(&self, other: &Self) -> bool {
         let is_revoked = |(OwnerKey { role, name }, number): (&OwnerKey, &u64)| {
             *number == 0 || self.revokes_since(*role, name, number - 1)
         };
-        other.owners().iter().all(is_revoked)
+        let progress = |list: &Self| list.replacement().map(|replacement| replacement.is_retired);
+        progress(self) >= progress(other) && other.owners().iter().all(is_revoked)
     }
 
     /// The union of the revocations in this list and `other`.

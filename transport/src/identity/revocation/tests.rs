@@ -98,7 +98,7 @@ fn only_an_unmodified_list_from_a_trusted_authority_is_accepted() {
 fn the_largest_list_can_be_read_and_no_owner_is_added_to_it() {
     let authority = Authority::ephemeral(&"m".repeat(63)).unwrap();
     let owner = |number| (OwnerKey { role: Role::Client, name: format!("{number:0>63}") }, u64::MAX);
-    let full = authority.sign_revocations(7, (0..REVOKED_MAX).map(owner).collect()).unwrap();
+    let full = authority.sign_revocations(7, (0..REVOKED_MAX).map(owner).collect(), false).unwrap();
     let read = authority.read_revocations(full.text()).unwrap();
     assert_eq!(read.revoked().len(), REVOKED_MAX);
     authority.take_revocations(&full).unwrap();

@@ -1,16 +1,15 @@
-//! `qmesh ca revoke` and `qmesh ca list`: revoke certificates, and list revocations.
+//! `qmesh ca revoke`: revokes certificates, and distributes the revocation list.
 
 use std::{process::ExitCode, time::Duration};
 
-use qmesh::{__cli::local_time, Authority, ControlClient, ControlError, Identity, RevocationList, Role};
+use qmesh::{Authority, ControlClient, ControlError, RevocationList, Role};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::AuthorityArgs;
+use super::{MeshArgs, inventory::Inventory};
 use crate::{
-    connect::{Target, identity::NamedIdentity},
     exit::{Exit, Problem},
-    output::{self, OutputFormat, Shade, Table, TableCell, bold, notice},
+    output::{self, OutputFormat, bold, notice},
     parse::names::{self, Name},
     text,
 };
@@ -25,16 +24,10 @@ pub(super) struct Args {
     /// Revoke the certificates of a client of that name, instead of a node.
     #[arg(long, requires = "name")]
     client: bool,
-    /// The node that distributes the list, by name or HOST:PORT (default: any node on this host, or else in
-    /// the local network).
-    #[arg(long, env = "QMESH_NODE", hide_env_values = true, value_name = "NODE")]
-    node: Option<String>,
     #[command(flatten)]
-    authority: AuthorityArgs,
+    mesh: MeshArgs,
 }
 
-/// The client name that this command connects with.
-const CLIENT_NAME: &str = "ca";
 /// How long to wait until all nodes have the revocation list. When this time is up, the command names the
 /// nodes that still lack the list.
 const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -67,15 +60,22 @@ struct Revocation<'a> {
 /// # Errors
 /// The list cannot be written, or no node responds. The message states what has taken effect.
 pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
-    let authority = args.authority.open()?;
-    let target = Target::by_data_dir(args.node.clone(), args.authority.data_dir);
-    let caller = NamedIdentity { identity: Identity::issued_by(&authority), name: CLIENT_NAME.to_owned() };
-    let mut node = target.connect_as(&caller).await;
+    let authority = args.mesh.authority.open()?;
+    let mut node = args.mesh.connect(&authority).await;
     if let Ok(node) = &mut node {
         adopt_newer_list(&authority, node, output).await?;
     }
     let role = if args.client { Role::Client } else { Role::Node };
     let name = args.name.as_ref().map(|name| names::get_with_notice(name, output));
+    if let Some(name) = &name {
+        // No problem with the records may prevent a revocation.
+        match Inventory::collect(&authority, node.as_mut().ok()).await {
+            Ok(inventory) => warn_if_unknown(&inventory, name, role, output),
+            Err(error) => {
+                notice(&format!("cannot check whether `{name}` has a certificate: {error}"), output)
+            }
+        }
+    }
     let also_revoked = match (&mut node, &name) {
         (Ok(node), Some(name)) if role == Role::Node => {
             nodes_issued_by(node, name).await.unwrap_or_else(|error| {
@@ -111,7 +111,7 @@ pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
 /// Adopts the mesh's revocation list if it is newer than this CA's list. That happens when another copy of
 /// the CA issued the mesh's list. Without this step, the next list from this CA would omit the other copy's
 /// revocations.
-async fn adopt_newer_list(
+pub(super) async fn adopt_newer_list(
     authority: &Authority,
     node: &mut ControlClient,
     output: OutputFormat,
@@ -126,6 +126,23 @@ async fn adopt_newer_list(
         Err(error) => notice(&format!("{error}: the node may be running an older version"), output),
     }
     Ok(())
+}
+
+/// Warns if no certificate of this name and role is known, since the name is then probably mistyped.
+fn warn_if_unknown(inventory: &Inventory, name: &str, role: Role, output: OutputFormat) {
+    let owners = inventory.issued().map(|info| (info.name.as_str(), info.role == "client"));
+    let owners: Vec<_> = owners.chain(inventory.nodes.keys().map(|node| (node.as_str(), false))).collect();
+    let is_client = role == Role::Client;
+    if owners.contains(&(name, is_client)) {
+        return;
+    }
+    let advice = match (owners.contains(&(name, !is_client)), is_client) {
+        (true, true) => "; to revoke the node of that name, leave out --client".to_owned(),
+        (true, false) => "; to revoke the client of that name, add --client".to_owned(),
+        (false, _) => names::did_you_mean(names::find(name, owners.iter().map(|(known, _)| *known))),
+    };
+    notice(&format!("warning: no certificate of a {role} `{name}` is known{advice}"), output);
+    inventory.gaps.iter().for_each(|gap| notice(gap, output));
 }
 
 /// Returns the nodes whose certificates were issued by the intermediate CA on host `name`. Call this before
@@ -197,39 +214,6 @@ impl Revocation<'_> {
         }
         Ok(())
     }
-}
-
-/// Lists the nodes and clients whose certificates were revoked.
-///
-/// # Errors
-/// The list cannot be read.
-pub(super) fn list(authority: &AuthorityArgs, output: OutputFormat) -> anyhow::Result<()> {
-    let authority = authority.open()?;
-    let list = authority.revocations()?;
-    let revoked: Vec<_> = list.iter().flat_map(RevocationList::revoked).collect();
-    if output == OutputFormat::Json {
-        // A `RevokedOwner` is a revoked node or client. Its `number` is the revocation time, in Unix ms.
-        let owner = |owner: &qmesh::RevokedOwner| json!({"name": owner.name, "role": owner.role.to_string(), "number": owner.number});
-        let number = list.as_ref().map(RevocationList::number);
-        let revoked: Vec<_> = revoked.iter().map(owner).collect();
-        output::json(&json!({"mesh": authority.mesh(), "number": number, "revoked": revoked}))?;
-        return Ok(());
-    }
-    if revoked.is_empty() {
-        output::line(format!("mesh {} has no revoked certificates", bold(authority.mesh())))?;
-        return Ok(());
-    }
-    let mut table = Table::new(["NAME", "ROLE", "REVOKED"]);
-    for owner in revoked {
-        table.row([
-            TableCell::new(owner.name, Shade::Name),
-            TableCell::new(owner.role.to_string(), Shade::Plain),
-            TableCell::new(local_time::second(owner.number), Shade::Plain),
-        ]);
-    }
-    table.print()?;
-    output::line("\nCertificates that were issued before that time are refused, later ones are not.")?;
-    Ok(())
 }
 
 /// The error for a revocation that did not reach the mesh.

@@ -1,0 +1,139 @@
+//! Renews a control client's certificate. A client does not run continuously, so it renews when it connects.
+
+use std::time::{Duration, SystemTime};
+
+use futures_util::{StreamExt, stream::FuturesUnordered};
+use qmesh_transport::{Address, Credentials, DialError, Identity, IdentityError};
+
+use crate::{
+    config::Config,
+    control::{
+        client::{ControlClient, ControlError},
+        query::{Answer, Query},
+    },
+    node::sockets::Sockets,
+    time::duration::HumanDuration,
+};
+
+/// Timeout for each query by which a client renews its certificate. The next connection tries again.
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
+/// A client warns when less than this fraction of its certificate's lifetime is left: 15 of 90 days.
+const WARN_DIVISOR: u32 = 6;
+/// Why a certificate in externally managed or read-only files is not renewed.
+const NOT_REPLACEABLE: &str = "its file is read-only, or not managed by qmesh";
+
+impl ControlClient {
+    /// Renews the certificate of the client `name` if that is due, and logs a warning if it expires soon and
+    /// cannot be renewed. [`connect`](Self::connect) does this itself.
+    #[doc(hidden)]
+    pub async fn renew_certificate(&mut self, identity: &Identity, name: &str) {
+        let Err(why) = self.try_to_renew(identity, name).await else { return };
+        let Ok(own) = identity.client_credentials(name) else {
+            return tracing::warn!(target: "qmesh::runtime", why, "the certificate of client `{name}` is unusable");
+        };
+        let lifetime = own.expires_at().duration_since(own.begins_at()).unwrap_or_default();
+        let left = own.expires_at().duration_since(SystemTime::now()).unwrap_or_default();
+        let problem = match left.as_secs() / (24 * 60 * 60) {
+            _ if own.is_authority_replaced() => "comes from an authority that is being replaced".to_owned(),
+            _ if left >= lifetime / WARN_DIVISOR => return,
+            0 | 1 => format!("expires in {}", HumanDuration(left)),
+            days => format!("expires in {days} days"),
+        };
+        let advice = match identity.data_dir() {
+            Some(_) => format!("get a new one with `qmesh ca invite {name} --client` and `qmesh join TOKEN`"),
+            None => format!("renew its files with `qmesh ca issue {name} --renew`"),
+        };
+        tracing::warn!(
+            target: "qmesh::runtime",
+            "the certificate of client `{name}` {problem}, and was not renewed: {why}; {advice}"
+        );
+    }
+
+    async fn try_to_renew(&mut self, identity: &Identity, name: &str) -> Result<(), String> {
+        let load = || identity.client_credentials(name).map_err(|error| error.to_string());
+        let mut own = load()?;
+        if own.notices_replacement(self.session.peer()) {
+            self.follow_replacement(identity, &own).await?;
+            own = load()?;
+        }
+        if !own.is_due_for_renewal(SystemTime::now()) && !own.is_authority_replaced() {
+            return Ok(());
+        }
+        if !identity.is_client_renewed_by_mesh(name) {
+            return Err(NOT_REPLACEABLE.to_owned());
+        }
+        let certificates = own.certificate_chain().iter().map(|der| der.to_vec()).collect();
+        match self.ask(&Query::Return { certificates }, RENEWAL_TIMEOUT).await {
+            Ok(Answer::Certificate(certificate)) => store(identity, &own, &certificate).map(drop),
+            Ok(Answer::NoCertificate { why, .. }) => Err(why),
+            Ok(_older) => {
+                Err(format!("the version of {} does not renew the certificates of clients", self.node))
+            }
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
+    /// Updates the stored root certificates from the node's revocation lists.
+    async fn follow_replacement(&mut self, identity: &Identity, own: &Credentials) -> Result<(), String> {
+        let answer =
+            self.ask(&Query::Revocations, RENEWAL_TIMEOUT).await.map_err(|error| error.to_string())?;
+        let Answer::Revocations(lists) = answer else { return Ok(()) };
+        // The node may also have lists of CAs that this client does not know.
+        for list in lists.iter().filter_map(|text| own.read_revocations(text).ok()) {
+            identity.follow_replacement(&list).map_err(|error| error.to_string())?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the client's credentials. If its certificate has expired, first asks the node at `address` for a
+/// new one.
+pub(super) async fn unexpired_credentials(
+    address: &Address,
+    identity: &Identity,
+    name: &str,
+) -> Result<Credentials, ControlError> {
+    let own = identity.client_credentials(name)?;
+    if own.expires_at() >= SystemTime::now() {
+        return Ok(own);
+    }
+    let renewed = if identity.is_client_renewed_by_mesh(name) {
+        let mut sockets = Sockets::default();
+        sockets.dial_all_schemes(&own, &Config::lan())?;
+        let certificate = ask_without_session(&sockets, address).await;
+        certificate.and_then(|certificate| store(identity, &own, &certificate))
+    } else {
+        Err(NOT_REPLACEABLE.to_owned())
+    };
+    let expired =
+        |why| IdentityError::ClientExpired { name: name.to_owned(), expired_at: own.expires_at(), why };
+    Ok(renewed.map_err(expired)?)
+}
+
+/// Requests a renewal with the join protocol. A `quic` address is also tried over TCP.
+async fn ask_without_session(sockets: &Sockets, address: &Address) -> Result<String, String> {
+    let (over_tcp, mut requests) = (address.over_tcp(), FuturesUnordered::new());
+    for address in [address].into_iter().chain(&over_tcp) {
+        requests.extend(sockets.bound.iter().map(|socket| socket.ask_for_renewal(address)));
+    }
+    let mut problem = DialError::Scheme(address.clone());
+    while let Some(response) = requests.next().await {
+        match response {
+            Ok(response) => return response,
+            Err(DialError::Scheme(_)) => {}
+            Err(refused @ (DialError::RefusedByPeer { .. } | DialError::RefusedPeer { .. })) => {
+                return Err(refused.to_string());
+            }
+            Err(error) => problem = error,
+        }
+    }
+    Err(problem.to_string())
+}
+
+/// Verifies and stores a renewed certificate.
+fn store(identity: &Identity, own: &Credentials, certificate: &str) -> Result<Credentials, String> {
+    let stored = own
+        .check_issued(certificate, &own.renewal_request(), SystemTime::now())
+        .and_then(|()| identity.replace_client_certificate(own.name(), certificate));
+    stored.map_err(|error| error.to_string())
+}

@@ -1,0 +1,183 @@
+//! The renewal of client certificates, `qmesh ca list`, and `qmesh ca rotate`.
+
+use std::{
+    fs,
+    os::unix::fs::symlink,
+    time::{Duration, SystemTime},
+};
+
+use qmesh::{Authority, ControlClient, Identity, IssueOptions, Role};
+use serde_json::{Value, json};
+use tokio::time::{sleep, timeout};
+
+use crate::{
+    host::{Host, names},
+    joining::{attic_with_authority, ca_host, invite},
+};
+
+const DAY: Duration = Duration::from_hours(24);
+
+/// Creates a host with the files of the client `ops`, whose certificate is `age` of `lifetime` days old.
+fn aged_client(ca_host: &Host, age: u32, lifetime: u32) -> Host {
+    let (host, mut options) = (Host::new(), IssueOptions::new("ops", Role::Client));
+    options.not_before = SystemTime::now() - age * DAY;
+    options.not_after = options.not_before + lifetime * DAY;
+    let authority = Authority::open(&ca_host.path().join(".qmesh/authority")).unwrap();
+    authority.issue_with(&options).unwrap().write(host.path()).unwrap();
+    host
+}
+
+fn identity(client: &Host) -> Identity {
+    let [certificate, key, roots] =
+        ["ops.pem", "ops.key.pem", "authority.pem"].map(|file| client.path().join(file));
+    Identity::pem_files(certificate, key, roots).unwrap()
+}
+
+fn is_fresh(client: &Host) -> bool {
+    identity(client).client_credentials("ops").unwrap().expires_at() > SystemTime::now() + 89 * DAY
+}
+
+/// Summarizes the output of `qmesh ca list`.
+fn issued(listed: &Value) -> Vec<String> {
+    let line = |entry: &Value| {
+        let field = |name: &str| entry[name].as_str().unwrap_or("root").to_owned();
+        format!("{}/{} by {}: {}", field("role"), field("name"), field("issued_by"), field("state"))
+    };
+    listed["issued"].as_array().unwrap().iter().map(line).collect()
+}
+
+#[tokio::test]
+async fn commands_and_library_clients_renew_through_any_node_even_after_the_expiry() {
+    let ((ca_host, cellar), attic) = (ca_host().await, Host::new());
+    attic.json(&["join", &invite(&ca_host, &["attic"]).await]).await;
+    let node = attic.start(&["serve", "clock.Clock"]).await;
+    ca_host.eventually(&["nodes"], |nodes| names(nodes, "name") == ["attic", "cellar"]).await;
+    for age in [50, 95] {
+        let client = aged_client(&ca_host, age, 90);
+        let health = ["health", "--cert", "ops.pem", "--node", node.url()];
+        let runs = tokio::join!(client.run(&health), client.run(&health), client.run(&health));
+        for run in <[_; 3]>::from(runs) {
+            assert!(run.code == 0 && run.stderr.is_empty(), "{age}: {run:?}");
+        }
+        assert!(is_fresh(&client), "{age}");
+
+        let client = aged_client(&ca_host, age, 90);
+        let address = cellar.url().parse().unwrap();
+        ControlClient::connect(&address, &identity(&client), "ops").await.unwrap().close().await;
+        assert!(is_fresh(&client), "{age}");
+    }
+}
+
+#[tokio::test]
+async fn a_client_that_cannot_renew_is_warned_and_later_told_when_its_certificate_expired() {
+    let (ca_host, cellar) = ca_host().await;
+    let health = ["health", "--cert", "ops.pem", "--node", cellar.url()];
+    // A mounted secret consists of symlinks, which are never replaced.
+    let mounted = |age| {
+        let client = aged_client(&ca_host, age, 90);
+        fs::rename(client.path().join("ops.pem"), client.path().join("data")).unwrap();
+        symlink("data", client.path().join("ops.pem")).unwrap();
+        client
+    };
+    let run = mounted(50).run(&health).await;
+    assert!(run.code == 0 && run.stderr.is_empty(), "{run:?}");
+    let revoked = aged_client(&ca_host, 95, 90);
+    for (client, code, expected) in [
+        (mounted(85), 0, ["expires in 4 days", "read-only"]),
+        (mounted(95), 3, ["expired at 2", "read-only"]),
+        (aged_client(&ca_host, 125, 90), 3, ["expired at 2", "qmesh ca invite ops --client"]),
+        (aged_client(&ca_host, 8, 7), 3, ["expired at 2", "issued for a limited time"]),
+    ] {
+        let run = client.run(&health).await;
+        let said = run.stderr.split_whitespace().collect::<Vec<_>>().join(" ");
+        assert!(run.code == code && expected.iter().all(|text| said.contains(text)), "{run:?}");
+        assert!(!said.contains("clock") && !is_fresh(&client), "{run:?}");
+    }
+    ca_host.json(&["ca", "revoke", "ops", "--client"]).await;
+    let run = revoked.run(&health).await;
+    assert!(run.code == 3 && !is_fresh(&revoked), "{run:?}");
+}
+
+#[tokio::test]
+async fn http_probes_need_no_certificate_and_report_a_node_that_is_shut_out() {
+    let ((ca_host, cellar), attic) = (ca_host().await, Host::new());
+    let mut options = IssueOptions::new("attic", Role::Node);
+    (options.not_before, options.not_after) = (SystemTime::now() - 215 * DAY, SystemTime::now() - 125 * DAY);
+    let authority = Authority::open(&ca_host.path().join(".qmesh/authority")).unwrap();
+    authority.issue_with(&options).unwrap().write(attic.path()).unwrap();
+    let healthy = ca_host.start(&["serve", "clock.Clock", "--metrics", "0"]).await;
+    let expired = attic
+        .start(&["serve", "clock.Clock", "--cert", "attic.pem", "--seed", cellar.url(), "--metrics", "0"])
+        .await;
+    for (node, path, status) in [
+        (&healthy, "/readyz", 200),
+        (&healthy, "/livez", 200),
+        (&expired, "/readyz", 503),
+        (&expired, "/livez", 200),
+    ] {
+        let answered = async {
+            while !node.get(path).await.starts_with(&format!("HTTP/1.1 {status}")) {
+                sleep(Duration::from_millis(100)).await;
+            }
+        };
+        timeout(Duration::from_secs(60), answered).await.unwrap_or_else(|_| panic!("{path}: no {status}"));
+    }
+}
+
+#[tokio::test]
+async fn the_list_covers_running_issuers_and_revoking_an_unknown_name_warns() {
+    let ((ca_host, _cellar), loft) = (ca_host().await, Host::new());
+    let attic = attic_with_authority(&ca_host).await;
+    let gaps = ca_host.json(&["ca", "list"]).await["gaps"].clone();
+    assert_eq!(gaps, json!(["the authority on attic is not running, so what it has issued is unknown"]));
+    let _node = attic.start(&["serve", "clock.Clock"]).await;
+    loft.json(&["join", &invite(&attic, &["loft", "--client"]).await]).await;
+    ca_host.eventually(&["ca", "list"], |listed| listed["gaps"] == json!([])).await;
+    for (name, advice) in [("atic", "did you mean attic?"), ("loft", "add --client")] {
+        let run = ca_host.run(&["ca", "revoke", name]).await;
+        assert!(run.code == 0 && run.stderr.contains("no certificate of a node"), "{run:?}");
+        assert!(run.stderr.split_whitespace().collect::<Vec<_>>().join(" ").contains(advice), "{run:?}");
+    }
+    let run = ca_host.run(&["ca", "revoke", "loft", "--client"]).await;
+    assert!(run.code == 0 && run.stderr.is_empty(), "{run:?}");
+    let expected = [
+        "authority/attic by root: valid",
+        "node/attic by root: valid",
+        "node/cellar by root: valid",
+        "client/loft by attic: revoked",
+    ];
+    assert_eq!(issued(&ca_host.json(&["ca", "list"]).await), expected);
+}
+
+#[tokio::test]
+async fn a_replacement_waits_for_members_that_are_away_and_shuts_out_the_rest() {
+    let ((ca_host, cellar), attic, lost) = (ca_host().await, Host::new(), Host::new());
+    let token = invite(&ca_host, &["attic"]).await;
+    attic.json(&["join", &token]).await;
+    lost.json(&["join", &invite(&ca_host, &["lost", "--client"]).await]).await;
+    let client = aged_client(&ca_host, 1, 90);
+    let lagging = |report: &Value| report["lagging"].as_object().unwrap().keys().cloned().collect::<Vec<_>>();
+    assert_eq!(lagging(&ca_host.json(&["ca", "rotate"]).await), ["client/lost", "client/ops", "node/attic"]);
+    let early = ca_host.run(&["ca", "rotate", "--finish"]).await;
+    assert!(early.code == 1 && early.stderr.contains("node/attic: start the node"), "{early:?}");
+
+    let nodes = ["nodes", "--cert", "ops.pem", "--node", cellar.url()];
+    client.json(&nodes).await;
+    let _node = attic.start(&["serve", "clock.Clock"]).await;
+    ca_host.eventually(&["ca", "rotate"], |report| lagging(report) == ["client/lost"]).await;
+    assert_eq!(ca_host.json(&["ca", "rotate", "--finish", "--force"]).await["lagging"], json!({}));
+    assert_eq!(names(&client.json(&nodes).await, "name"), ["attic", "cellar"]);
+    assert_eq!(identity(&client).client_credentials("ops").unwrap().authority_ids().len(), 1);
+    // A program may pass its old token on every start.
+    attic.json(&["join", &token]).await;
+
+    let nodes = ["nodes", "--node", cellar.url()];
+    assert_eq!(lost.run(&nodes).await.code, 3);
+    assert!(issued(&ca_host.json(&["ca", "list"]).await).contains(&"client/lost by root: untrusted".into()));
+    let token = invite(&ca_host, &["lost", "--client"]).await;
+    let refused = lost.run(&["join", &token]).await;
+    assert!(refused.stderr.contains("if the mesh has replaced its authority"), "{refused:?}");
+    fs::remove_dir_all(lost.path().join(".qmesh/authority")).unwrap();
+    lost.json(&["join", &token]).await;
+    lost.json(&nodes).await;
+}

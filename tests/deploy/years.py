@@ -1,0 +1,219 @@
+#!/usr/bin/env python3
+"""Runs a mesh through two years of renewals and one replacement of its root CA, under calls that must all succeed.
+
+    years.py QMESH
+
+libfaketime moves the wall clock of all processes, and leaves their timers alone. After each step, SIGHUP stands in for
+the hourly check of the certificates. Every way to get a certificate has a member:
+
+    cellar   the root CA                attic    an intermediate CA        loft    joined through attic
+    shed     certificate files          porch    joined; the gateway       garage  joined; off during the rotation
+    ops      a client that joined       probe    a client with files
+"""
+
+import contextlib
+import glob
+import http.client
+import json
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+from failures import LOG_DIRECTORIES, check, fail
+from ports import free_port
+
+DAY = 86_400
+STEP_DAYS = 15
+DAYS = 735
+GARAGE_STOPS, ROTATION_BEGINS, GARAGE_STARTS, ROTATION_ENDS = 360, 375, 390, 405
+PATIENCE = 60
+
+
+class Mesh:
+    """Hosts in subdirectories of one directory, which share a wall clock."""
+
+    def __init__(self, qmesh: str, folder: Path) -> None:
+        self.qmesh, self.folder, self.day = qmesh, folder, 0
+        self.nodes: dict[str, subprocess.Popen[bytes]] = {}
+        self.ports: dict[str, int] = {}
+        libraries = glob.glob("/usr/lib/*/faketime/libfaketimeMT.so.1")
+        check(libraries, "libfaketime is not installed")
+        self.environment = {name: value for name, value in os.environ.items() if not name.startswith("QMESH_")} | {
+            "LD_PRELOAD": libraries[0],
+            "FAKETIME_TIMESTAMP_FILE": str(folder / "clock"),
+            "FAKETIME_NO_CACHE": "1",
+            "FAKETIME_DONT_FAKE_MONOTONIC": "1",
+        }
+        self.set_day(0)
+
+    def set_day(self, day: int) -> None:
+        self.day = day
+        (self.folder / "clock.new").write_text(f"+{day}d\n")
+        (self.folder / "clock.new").replace(self.folder / "clock")
+        for node in self.nodes.values():
+            node.send_signal(signal.SIGHUP)
+
+    def host(self, name: str) -> Path:
+        (self.folder / name).mkdir(exist_ok=True)
+        return self.folder / name
+
+    def attempt(self, host: str, *words: str) -> subprocess.CompletedProcess[str]:
+        command = [self.qmesh, *words, "-o", "json"]
+        return subprocess.run(command, cwd=self.host(host), env=self.environment, capture_output=True, text=True, timeout=PATIENCE)
+
+    def run(self, host: str, *words: str) -> Any:
+        done = self.attempt(host, *words)
+        check(done.returncode == 0, f"day {self.day}: {host}: qmesh {' '.join(words)}: {done.stdout}{done.stderr}")
+        return json.loads(done.stdout)
+
+    def join(self, name: str, inviter: str, *flags: str) -> None:
+        self.run(name, "join", self.run(inviter, "ca", "invite", name, *flags)["token"])
+
+    def address(self, name: str) -> str:
+        return f"127.0.0.1:{self.ports[name]}"
+
+    def start(self, name: str, *words: str) -> None:
+        self.ports.setdefault(name, free_port())
+        # On a busy machine, a faster preset would declare a slow node dead.
+        command = [self.qmesh, *words, "--listen", self.address(name), "--preset", "wan", "-o", "json"]
+        with open(self.folder / f"{name}.log", "ab") as log:
+            node = subprocess.Popen(command, cwd=self.host(name), env=self.environment, stdout=subprocess.PIPE, stderr=log)
+        self.nodes[name] = node
+        check(node.stdout and node.stdout.readline(), f"{name} did not start")
+
+    def stop(self, name: str) -> None:
+        node = self.nodes.pop(name)
+        node.terminate()
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            node.wait(10)
+        node.kill()
+        node.communicate()
+
+    def wait(self, pending: Callable[[], object]) -> None:
+        """Waits until `pending` returns nothing."""
+        end = time.monotonic() + PATIENCE
+        while left := pending():
+            if time.monotonic() > end:
+                fail(f"day {self.day}: still waiting for {left}")
+            time.sleep(0.05)
+
+    def missing_nodes(self) -> set[str]:
+        return set(self.nodes) - {node["name"] for node in self.run("cellar", "nodes") if node["state"] == "ready"}
+
+    def overdue(self) -> list[Any]:
+        """The certificates that should have been renewed by now."""
+        limit = time.time() + (self.day + 44) * DAY
+        issued = self.run("cellar", "ca", "list")["issued"]
+        return [entry for entry in issued if entry["name"] in (*self.nodes, "ops", "probe") and entry["expires"] < limit]
+
+
+class Caller(threading.Thread):
+    """Calls the echo service through the gateway, one call after another."""
+
+    def __init__(self, port: int) -> None:
+        super().__init__(daemon=True)
+        self.port, self.calls, self.stopping = port, 0, threading.Event()
+        self.failures: list[str] = []
+
+    def run(self) -> None:
+        connection = http.client.HTTPConnection("127.0.0.1", self.port, timeout=PATIENCE)
+        while not self.stopping.wait(0.02):
+            try:
+                connection.request("POST", "/echo.Echo/Say", '{"text":"hello"}', {"content-type": "application/json"})
+                response = connection.getresponse()
+                if b"hello" not in (body := response.read()) or response.status != 200:
+                    self.failures.append(f"{response.status} {body!r}")
+            except (OSError, http.client.HTTPException) as error:
+                self.failures.append(repr(error))
+                connection.close()
+            self.calls += 1
+
+
+def build(mesh: Mesh, gateway: int) -> None:
+    mesh.run("cellar", "ca", "init", "--mesh", "home")
+    mesh.start("cellar", "serve", "clock.Clock", "--name", "cellar")
+    for name in ("attic", "porch", "garage"):
+        mesh.join(name, "cellar")
+    mesh.run("cellar", "ca", "delegate", "attic", "--out", "delegated")
+    shutil.copytree(mesh.host("cellar") / "delegated", mesh.host("attic") / ".qmesh/authority", dirs_exist_ok=True)
+    mesh.start("attic", "serve", "echo.Echo")
+    mesh.join("loft", "attic")
+    mesh.start("loft", "serve", "echo.Echo")
+    mesh.run("cellar", "ca", "issue", "shed", "--out", str(mesh.host("shed")))
+    mesh.start("shed", "serve", "echo.Echo", "--cert", "shed.pem", "--seed", mesh.address("cellar"))
+    mesh.start("garage", "serve", "clock.Clock")
+    mesh.start("porch", "gateway", str(gateway), "--without-proof", "anonymous", "--gateway-allow", "*")
+    mesh.join("ops", "attic", "--client")
+    mesh.run("cellar", "ca", "issue", "probe", "--client", "--out", str(mesh.host("probe")))
+    mesh.run("cellar", "ca", "issue", "thief", "--client", "--out", str(mesh.host("thief")))
+    mesh.wait(mesh.missing_nodes)
+
+
+def use_clients(mesh: Mesh) -> None:
+    mesh.run("ops", "call", "echo.Echo/Say", '{"text":"hello"}', "--node", mesh.address("shed"))
+    mesh.run("probe", "health", "--cert", "probe.pem", "--node", mesh.address("loft"))
+
+
+def rotate(mesh: Mesh) -> None:
+    """Takes the step of the rotation that is due today."""
+    if mesh.day == GARAGE_STOPS:
+        mesh.stop("garage")
+        mesh.run("cellar", "ca", "issue", "thief", "--renew", "--out", str(mesh.host("thief")))
+        mesh.run("cellar", "ca", "revoke", "thief", "--client")
+    elif mesh.day == ROTATION_BEGINS:
+        lagging = mesh.run("cellar", "ca", "rotate")["lagging"]
+        check(sorted(lagging) == ["client/ops", "client/probe", "node/garage"], f"lagging: {lagging}")
+        check(mesh.attempt("cellar", "ca", "rotate", "--finish").returncode == 1, "the rotation finished too early")
+        refused = mesh.attempt("thief", "health", "--cert", "thief.pem", "--node", mesh.address("loft"))
+        check("revoked" in refused.stderr, f"the revocation was lost: {refused}")
+    elif mesh.day == GARAGE_STARTS:
+        mesh.start("garage", "serve", "clock.Clock")
+        mesh.wait(mesh.missing_nodes)
+        mesh.wait(lambda: mesh.run("cellar", "ca", "rotate")["lagging"])
+    elif mesh.day == ROTATION_ENDS:
+        mesh.run("cellar", "ca", "rotate", "--finish")
+
+
+def live(mesh: Mesh, caller: Caller) -> None:
+    for day in range(STEP_DAYS, DAYS + 1, STEP_DAYS):
+        calls = caller.calls
+        mesh.set_day(day)
+        use_clients(mesh)
+        mesh.wait(mesh.overdue)
+        rotate(mesh)
+        mesh.wait(lambda: caller.calls < calls + 3 and "more calls")  # noqa: B023
+        check(not caller.failures, f"day {day}: calls failed: {caller.failures[:5]}")
+
+
+def main() -> None:
+    with tempfile.TemporaryDirectory() as name:
+        folder = Path(name)
+        LOG_DIRECTORIES.append(folder)
+        mesh, caller = Mesh(os.path.abspath(sys.argv[1]), folder), Caller(free_port())
+        try:
+            build(mesh, caller.port)
+            old_root = (folder / "cellar/.qmesh/authority/authority.pem").read_text()
+            caller.start()
+            live(mesh, caller)
+            caller.stopping.set()
+            caller.join()
+            check(not caller.failures and not mesh.missing_nodes(), f"the mesh is incomplete, or calls failed: {caller.failures[:5]}")
+            roots = {path.read_text() for path in folder.rglob("authority.pem") if path.parent.name not in ("delegated", "thief")}
+            check(len(roots) == 1 and old_root not in min(roots), "a member still trusts the old root")
+        finally:
+            for node in list(mesh.nodes):
+                mesh.stop(node)
+    print(f"years: {caller.calls} calls in {DAYS} days with a new root CA, and none failed")
+
+
+if __name__ == "__main__":
+    main()

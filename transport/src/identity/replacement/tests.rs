@@ -1,0 +1,144 @@
+//! Replacing a root CA: chains, revocations, intermediate CAs, and forged replacements.
+
+use tempfile::TempDir;
+
+use super::*;
+use crate::{
+    CertificateRefused, Identity, Issued, RevocationError, Revocations, Role, identity::credentials::unix,
+};
+
+fn root() -> (TempDir, Authority) {
+    let dir = tempfile::tempdir().unwrap();
+    let authority = Authority::init(&dir.path().join("authority"), "home").unwrap();
+    (dir, authority)
+}
+
+fn verify(verifier: &Credentials, peer: &Issued) -> Result<(), CertificateRefused> {
+    verifier.verify_peer(&pem::certificates(peer.certificate_pem()), unix(SystemTime::now())).map(drop)
+}
+
+fn copy_files(from: &Path, to: &Path) {
+    fs::create_dir_all(to).unwrap();
+    for file in [CERTIFICATE_FILE, KEY_FILE] {
+        fs::copy(from.join(file), to.join(file)).unwrap();
+    }
+}
+
+#[test]
+fn old_and_new_members_accept_each_other_until_the_old_root_is_retired() {
+    let (_dir, old) = root();
+    let away = old.issue("away", Role::Node).unwrap();
+    old.begin_replacement().unwrap();
+    let moved = old.current().issue("moved", Role::Node).unwrap();
+    assert_ne!(old.current().signer(), old.signer());
+    assert_eq!(verify(&away.credentials().unwrap(), &moved), Ok(()));
+    assert_eq!(verify(&moved.credentials().unwrap(), &away), Ok(()));
+
+    old.finish_replacement().unwrap();
+    let later = old.current().issue("later", Role::Node).unwrap().credentials().unwrap();
+    assert_eq!(later.authority_ids(), [old.current().signer()]);
+    assert_eq!(verify(&later, &moved), Ok(()));
+    assert_eq!(verify(&later, &away), Err(CertificateRefused::UnknownAuthority));
+}
+
+#[test]
+fn revocations_apply_across_both_roots() {
+    let (_dir, old) = root();
+    let [member, before, during] =
+        ["member", "before", "during"].map(|name| old.issue(name, Role::Node).unwrap());
+    old.revoke("before", Role::Node).unwrap();
+    old.begin_replacement().unwrap();
+    let new = old.current();
+    let list = new.revoke("during", Role::Node).unwrap();
+    // The member trusts only the old root.
+    let member = member.credentials().unwrap().with_revocations(&Revocations::default());
+    member.revocations().replace(&member.read_revocations(list.text()).unwrap());
+    for revoked in [before, during] {
+        assert_eq!(verify(&member, &revoked), Err(CertificateRefused::Revoked));
+    }
+    assert_eq!(verify(&member, &new.issue("before", Role::Node).unwrap()), Ok(()));
+    let retired = new.finish_replacement().unwrap();
+    assert_eq!(retired.revoked().len(), 2);
+    assert!(new.revoke("later", Role::Node).unwrap().retires(), "later lists keep the old root retired");
+}
+
+#[test]
+fn a_host_follows_the_list_and_a_revoked_node_gets_no_certificate_from_the_new_root() {
+    let (dir, old) = root();
+    let host = Identity::open(dir.path()).unwrap();
+    let [cellar, _lost] = ["cellar", "lost"].map(|name| host.credentials(name).unwrap());
+    let paths = old.issue("shed", Role::Node).unwrap().write(&dir.path().join("shed")).unwrap();
+    let shed = Identity::pem_files(&paths[0], &paths[1], &paths[2]).unwrap();
+    old.revoke("lost", Role::Node).unwrap();
+    let list = old.begin_replacement().unwrap();
+    assert!(shed.follow_replacement(&list).unwrap() && !shed.follow_replacement(&list).unwrap());
+    assert!(shed.credentials("shed").unwrap().is_authority_replaced());
+    let renewed = host.credentials("cellar").unwrap();
+    assert!(renewed.id() == cellar.id() && !renewed.is_authority_replaced());
+    assert_ne!(renewed.certificate_chain(), cellar.certificate_chain());
+
+    old.finish_replacement().unwrap();
+    assert!(!host.follow_replacement(&list).unwrap(), "an older list does not restore the old root");
+    assert!(matches!(host.credentials("lost"), Err(IdentityError::Revoked { .. })));
+}
+
+#[test]
+fn an_intermediate_ca_moves_to_the_new_root_with_its_key() {
+    let ((_dir, old), attic) = (root(), tempfile::tempdir().unwrap());
+    let away = old.issue("away", Role::Node).unwrap().credentials().unwrap();
+    let intermediate = old.delegate("attic", &attic.path().join("authority")).unwrap();
+    let host = Identity::open(attic.path()).unwrap();
+    host.credentials("attic").unwrap();
+    host.follow_replacement(&old.begin_replacement().unwrap()).unwrap();
+    let (replaced, now) = (intermediate.current(), SystemTime::now());
+    let extended = old.current().extend(replaced.due_for_extension(now).unwrap(), "attic", now).unwrap();
+    replaced.take_extension(&extended).unwrap();
+    let moved = intermediate.current();
+    assert!(!moved.is_replaced() && moved.signer() == intermediate.signer());
+    assert!(!host.credentials("attic").unwrap().is_authority_replaced());
+    assert_eq!(verify(&away, &moved.issue("loft", Role::Node).unwrap()), Ok(()));
+    host.follow_replacement(&old.finish_replacement().unwrap()).unwrap();
+    assert_eq!(host.credentials("attic").unwrap().authority_ids(), [old.current().signer()]);
+}
+
+#[test]
+fn only_the_trusted_root_names_its_successor_and_only_once() {
+    let ((dir, old), (_other_dir, other)) = (root(), root());
+    let member = old.issue("member", Role::Node).unwrap().credentials().unwrap();
+    let foreign = other.begin_replacement().unwrap();
+    assert_eq!(member.read_revocations(foreign.text()), Err(RevocationError::UnknownAuthority));
+
+    // A root that names ours as its predecessor, with a cross certificate that ours did not sign.
+    let forged_dir = dir.path().join("forged");
+    let mut params = root_template("home", SystemTime::now()).unwrap();
+    params.distinguished_name.push(DnType::OrganizationalUnitName, format!("{REPLACES}{}", old.signer()));
+    let key = KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
+    let [own, cross] =
+        [params.self_signed(&key), params.signed_by(&key, other.issuer())].map(|made| made.unwrap().pem());
+    let forged = Authority::of_root_key(&forged_dir, own, &(key.serialize_pem() + &cross)).unwrap();
+    let forged = forged.sign_after(None, true).unwrap();
+    assert_eq!(member.read_revocations(forged.text()), Err(RevocationError::Signature));
+
+    let copy = dir.path().join("copy");
+    copy_files(&dir.path().join("authority"), &copy);
+    let (copy, list) = (Authority::open(&copy).unwrap(), old.begin_replacement().unwrap());
+    assert!(matches!(copy.take_revocations(&list), Err(IdentityError::Replaced)));
+    member.revocations().replace(&member.read_revocations(list.text()).unwrap());
+    let rival = copy.begin_replacement().unwrap();
+    assert_eq!(member.read_revocations(rival.text()), Err(RevocationError::UnknownAuthority));
+}
+
+#[test]
+fn an_interrupted_replacement_resumes_with_the_same_key() {
+    let (dir, old) = root();
+    let (home, before) = (dir.path().join("authority"), dir.path().join("before"));
+    copy_files(&home, &before);
+    let first = old.begin_replacement().unwrap();
+    fs::rename(home.join(KEY_FILE), home.join(PENDING_KEY_FILE)).unwrap();
+    fs::copy(before.join(KEY_FILE), home.join(KEY_FILE)).unwrap();
+    assert_eq!(Authority::open(&home).unwrap().signer(), old.signer());
+    assert_eq!(old.begin_replacement().unwrap().authority(), first.authority());
+    let repeated = old.begin_replacement().unwrap();
+    assert!(repeated.authority() == first.authority() && repeated.number() > first.number());
+    assert!(matches!(root().1.finish_replacement(), Err(IdentityError::NoReplacement)));
+}
