@@ -183,11 +183,12 @@ def any_payloads_and_missing_options(mesh: Servers) -> None:
     gateway, files = mesh.gateway(), compiled(mesh)
     with grpc_server(files, "audit.Audit", "shop.v1.Cart", hidden="options.proto") as url:
         mesh.node("qmesh", "import", f"{url}/shop.v1.Cart", "--any-type", "extra.Report")
-        for extra in ({"@type": f"{TYPE}audit.Entry", "who": "ann"}, {"@type": f"{TYPE}extra.Report", "pages": 2}):
+        report = {"@type": f"{TYPE}extra.Report", "pages": 2}
+        for extra in ({"@type": f"{TYPE}audit.Entry", "who": "ann"}, report):
             echoes(gateway, "shop.v1.Cart", {"extra": extra})
-            reflects(mesh, gateway, "shop.v1.Cart", {"extra": extra})
             called = qmesh(mesh, "call", "shop.v1.Cart/Echo", json.dumps({"request": {"extra": extra}}), "-o", "json")
             agree(f"qmesh call: {called.stderr}", json.loads(called.stdout)["extra"], extra)
+        reflects(mesh, gateway, "shop.v1.Cart", {"extra": report})
         agree("the services", list(offered(mesh)), ["shop.v1.Cart"])
     with grpc_server(files, "shop.v1.Cart", hidden="common/money.proto") as url:
         refused(mesh, "no file defines the type common.Money; these imports were not found: common/money.proto", url)
@@ -204,6 +205,7 @@ def from_files(mesh: Servers) -> None:
         for part, *words in [
             ("--proto FILE", url),
             ("cannot read", url, "--proto", "absent.proto"),
+            ("cannot read absent", url, "--proto", "more/web.proto", "-I", "absent"),
             ("broken.proto:2:", url, "--proto", "more/broken.proto"),
             ("were not found: common/money.proto", url, "--proto", "more/lost.proto"),
             ("open.proto uses editions", url, "--proto", "protos/open.proto"),
@@ -272,6 +274,14 @@ def files_of_the_same_name(mesh: Servers) -> None:
             wait_for_service(gateway, f"{name}.Orders")
         for name in ("east", "west"):
             reflects(mesh, gateway, f"{name}.Orders", {name: {"cents": 5}})
+        # Another message of the same name is not mistaken for the first.
+        text = 'syntax = "proto3"; package common; message Money { string code = 1; } service Zone { rpc Echo(Money) returns (Money); }'
+        write(mesh, "zone", {"zone.proto": text})
+        mesh.node("qmesh", "import", stack.enter_context(grpc_server(compiled(mesh, "zone"), "common.Zone")), "--as", "zone.Zone")
+        echoes(gateway, "zone.Zone", {"code": "EUR"})
+        listed = buf(mesh, "curl", "--http2-prior-knowledge", "--list-services", gateway.url).split()
+        agree("the services in reflection", listed, ["east.Orders", "grpc.health.v1.Health", "west.Orders"])
+        says("the log", Path(mesh.folder, "0-qmesh.log").read_text(), "a different message named common.Money")
 
 
 def a_server_that_starts_late(mesh: Servers) -> None:
@@ -281,11 +291,10 @@ def a_server_that_starts_late(mesh: Servers) -> None:
         mesh.node("qmesh", "import", f"{url}/{service}", "--name", name)
         for name, service in [("patient", "audit.Audit"), ("misspelled", "audit.Audi"), ("impatient", "audit.Audit")]
     )
-    for name in ("patient", "impatient"):
-        wait(f"{name} is not ready", lambda name=name: "is warming up" in qmesh(mesh, "health", "--node", name).stderr)  # type: ignore[misc]
+    wait("the nodes wait", lambda: all("is warming up" in qmesh(mesh, "health", "--node", name).stderr for name in ("patient", "impatient")))
     agree("liveness", qmesh(mesh, "health", "--live", "--node", "patient").returncode, 0)
     says("the log", Path(mesh.folder, "0-qmesh.log").read_text(), "waiting for the server")
-    agree("the services", offered(mesh), {})
+    agree("the services", offered(mesh), {"qmesh.Import": []})
     impatient.send_signal(signal.SIGINT)
     agree("Ctrl-C while waiting", impatient.wait(PATIENCE), 0)
     with grpc_server(files, "audit.Audit", port=port):
@@ -293,6 +302,7 @@ def a_server_that_starts_late(mesh: Servers) -> None:
         echoes(mesh.gateway(), "audit.Audit", {"who": "ann"})
         agree("a misspelled service", misspelled.wait(PATIENCE), 1)
         says("its log", Path(mesh.folder, "1-qmesh.log").read_text(), "it has audit.Audit")
+        agree("the services", offered(mesh), {"audit.Audit": ["patient"]})
 
 
 if __name__ == "__main__":

@@ -62,7 +62,7 @@ pub(crate) enum Command {
     Expose(commands::expose::Args),
     /// Forward a local port to an exposed server.
     Forward(commands::forward::Args),
-    /// Publish a gRPC service or a qtalk program as a mesh service.
+    /// Publish a gRPC server's services, or a qtalk program, in the mesh.
     Import(commands::import::Args),
     /// Send, receive and manage durable messages, or run a mailbox node.
     Mailbox(mailbox::Args),

@@ -111,10 +111,10 @@ pub enum ImportError {
     /// The service's file descriptors are invalid or too large.
     #[error("the Protobuf files cannot be used: {0}")]
     Descriptors(String),
-    /// A `.proto` file or a descriptor set cannot be read.
+    /// A `.proto` file, an include directory or a descriptor set cannot be read.
     #[error("cannot read {}", path.display())]
     File {
-        /// The file.
+        /// The file or directory.
         path: PathBuf,
         /// The underlying error.
         source: io::Error,

@@ -20,8 +20,9 @@ use crate::{output::OutputFormat, parse::durations, peer::PeerFormat, process::P
   qmesh import tcp://127.0.0.1:7000 --as text.Tools --method 'svc.Upper(text)'
   qmesh import --as text.Tools --method svc.Upper -- ./tools
 
-A gRPC server needs reflection, --proto or --descriptor-set. The command waits until the server is up. `qmesh services NAME` \
-then shows the methods. A qtalk program is dialled or started again when its session ends.")]
+A gRPC server needs reflection, --proto or --descriptor-set. The command waits until the server is up. \
+`qmesh services NAME` then shows the methods. A qtalk program is dialled or started again when its \
+session ends.")]
 pub(crate) struct Args {
     /// A gRPC server, grpcs://HOST:PORT, or one of its services, grpcs://HOST:PORT/orders.v1.Orders.
     /// Use grpc:// without TLS on localhost. Or the address of a qtalk program: tcp://, unix://,

@@ -243,7 +243,10 @@ fn pool_with_payloads(
             all.extend(new.into_iter().map(|file| (file.name.clone(), file.clone())));
         } else {
             let files = new.iter().map(|file| file.name.as_str()).collect::<Vec<_>>().join(", ");
-            tracing::warn!(target: "qmesh::import", service, files, "the description has no space for these `Any` payloads");
+            tracing::warn!(
+                target: "qmesh::import", service, files,
+                "the description has no space for these `Any` payloads"
+            );
         }
     }
     let build = |mut files: Closure| {
@@ -253,7 +256,10 @@ fn pool_with_payloads(
         pool_of(files.values())
     };
     build(all).or_else(|error| {
-        tracing::warn!(target: "qmesh::import", service, %error, "the files of `Any` payloads conflict, and are left out");
+        tracing::warn!(
+            target: "qmesh::import", service, %error,
+            "the files of `Any` payloads conflict, and are left out"
+        );
         build(own)
     })
 }

@@ -138,7 +138,10 @@ impl Reflection<'_> {
         if self.files.uses_any()
             && let Err(error) = self.fetch_other_services().await
         {
-            tracing::warn!(target: "qmesh::import", %error, "some files are not available for `Any` payloads");
+            tracing::warn!(
+                target: "qmesh::import", %error,
+                "some files are not available for `Any` payloads"
+            );
         }
         Ok(self.files)
     }

@@ -59,6 +59,9 @@ impl Sources {
                 services.extend(files.add(file)?);
             }
         }
+        for path in &self.includes {
+            fs::read_dir(path).map_err(|source| ImportError::File { path: path.clone(), source })?;
+        }
         let mut includes = self.includes.clone();
         for path in &self.protos {
             let Root { name, path } = self.root(path, &mut includes)?;
@@ -105,7 +108,10 @@ fn read_imports(files: &mut Files, includes: &[PathBuf]) -> Result<(), ImportErr
         } else if let Some((_, text)) = BUILT_IN.iter().find(|(built_in, _)| *built_in == name) {
             files.add(&parse(&name, text.as_bytes())?)?;
         } else if !name.starts_with("google/protobuf/") {
-            tracing::info!(target: "qmesh::import", file = name, "an import was not found, so its options are ignored");
+            tracing::info!(
+                target: "qmesh::import", file = name,
+                "an import was not found, so its options are ignored"
+            );
         }
         tried.insert(name);
     }

@@ -127,7 +127,8 @@ fn the_proto_source_compiles_and_matches_the_descriptors() {
 #[test]
 fn two_services_of_one_file_are_exported_as_one_file_with_its_go_package() {
     let text = format!(
-        "{POST} option go_package = \"example.com/post\"; service Desk {{ rpc Send(Letter) returns (Letter); }}"
+        "{POST} option go_package = \"example.com/post\"; \
+         service Desk {{ rpc Send(Letter) returns (Letter); }}"
     );
     let (post, mut desk) = (description_of(&text), description_of(&text));
     desk.protobuf.as_mut().unwrap().service = "post.v1.Desk".to_owned();

@@ -112,7 +112,10 @@ fn reflector(services: &Services, callable: &BTreeSet<String>) -> Result<Reflect
             && !service.is_omission_logged.swap(true, Relaxed)
         {
             let service = service.contract.name();
-            tracing::warn!(target: "qmesh::gateway", service, %error, "reflection leaves out a service whose types differ from another service's");
+            tracing::warn!(
+                target: "qmesh::gateway", service, %error,
+                "reflection leaves out a service whose types differ from another service's"
+            );
         }
     }
     // Add the file that declares `ErrorInfo` last. It is only an excerpt, and a service may supply the
