@@ -3,10 +3,12 @@
 //!
 //! - `admission`: lets a joining host, which has no certificate yet, prove possession of its key
 //! - `join_verifier`: lets the joining host verify a node with its invitation
+//! - `server_certificate`: certificates for clients that verify by the Web PKI
 //! - `visitor`: optional client certificates, for custom protocols
 
 mod admission;
 mod join_verifier;
+mod server_certificate;
 mod visitor;
 
 use std::sync::{Arc, OnceLock};
@@ -34,6 +36,7 @@ use self::visitor::VisitorVerifier;
 pub(crate) use self::{
     admission::{Admission, ProvenKey},
     join_verifier::{JoinSetup, joining},
+    server_certificate::ServerCertificate,
 };
 use crate::{
     Credentials, NodeId, PeerIdentity,

@@ -1,6 +1,6 @@
 //! Settings for `ws` and `wss`: the HTTP proxy and web certificates.
 
-use std::env;
+use std::{env, path::PathBuf};
 
 use clap::Args;
 use qmesh_transport::{HttpProxy, ParseProxyError, WebCertificate, WebConfig};
@@ -28,14 +28,16 @@ pub(super) struct WebArgs {
     web_key: Option<Pem>,
 }
 
-/// The contents of a PEM file.
+/// The contents and the path of a PEM file.
 #[derive(Clone)]
-struct Pem(String);
+struct Pem(String, PathBuf);
 
 /// Reads a PEM file. This runs while the flags are parsed, so that a read error names the flag.
 fn parse_pem_file(typed: &str) -> Result<Pem, String> {
     let path = paths::trimmed(typed.into());
-    encoding::read_pem(path.as_ref()).map(Pem).map_err(|error| format!("the file cannot be read: {error}"))
+    encoding::read_pem(path.as_ref())
+        .map(|text| Pem(text, path.into()))
+        .map_err(|error| format!("the file cannot be read: {error}"))
 }
 
 /// Returns the proxy in `HTTPS_PROXY`, with the exceptions in `NO_PROXY`.
@@ -67,10 +69,10 @@ impl WebArgs {
             tracing::debug!(target: "qmesh::run", %error, "HTTPS_PROXY is ignored");
             None
         });
-        config.authorities = self.web_authority.as_ref().map(|Pem(authorities)| authorities.clone());
+        config.authorities = self.web_authority.as_ref().map(|Pem(authorities, _)| authorities.clone());
         config.certificate = self.web_cert.as_ref().map(|certificate| {
             let key = self.web_key.as_ref().unwrap_or(certificate);
-            WebCertificate::from_pem(&*certificate.0, &*key.0)
+            WebCertificate::from_pem(&*certificate.0, &*key.0).reloaded_from(&certificate.1, &key.1)
         });
         config
     }

@@ -7,6 +7,7 @@ mod backpressure;
 mod balancing;
 mod batches;
 mod bulk;
+mod certificate_files;
 mod codecs;
 mod compatibility;
 mod diagnosis;

@@ -168,6 +168,44 @@ fn replaced_pem_files_are_reloaded() {
 }
 
 #[test]
+fn a_certificate_that_outlives_its_intermediate_expires_with_it() {
+    let now = time::OffsetDateTime::from(SystemTime::now()).replace_nanosecond(0).unwrap();
+    let params = |name: &str, from: i64, to: i64, is_ca| {
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(rcgen::DnType::CommonName, name);
+        params.subject_alt_names =
+            vec![SanType::URI(format!("spiffe://dev/node/{name}").try_into().unwrap())];
+        (params.not_before, params.not_after) =
+            (now + time::Duration::hours(from), now + time::Duration::hours(to));
+        params.is_ca = is_ca;
+        params
+    };
+    let ca = || rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let [root_key, middle_key, key] = [(); 3].map(|()| KeyPair::generate().unwrap());
+    let root = rcgen::CertifiedIssuer::self_signed(params("root", -9, 99, ca()), root_key).unwrap();
+    let middle = rcgen::CertifiedIssuer::signed_by(params("middle", -9, 2, ca()), middle_key, &root).unwrap();
+    let beginning_in = |hours| {
+        let leaf = params("lobby", hours, 9, rcgen::IsCa::NoCa).signed_by(&key, &middle).unwrap();
+        Credentials::from_pem(&(leaf.pem() + &middle.pem()), &key.serialize_pem(), &root.pem())
+    };
+    let (own, end) = (beginning_in(-1).unwrap(), SystemTime::from(now) + 2 * HOUR);
+    let peer = verify(&own, &own).unwrap();
+    assert!(own.outlives_issuer() && own.expires_at() == end && peer.valid_until() == Some(end));
+    own.check_peer(&peer, end).unwrap();
+    assert!(matches!(own.check_peer(&peer, end + HOUR), Err(CertificateRefused::Expired { .. })));
+    let never_valid = beginning_in(3).unwrap_err();
+    assert!(matches!(never_valid, IdentityError::Certificate(CertificateRefused::Expired { .. })));
+}
+
+#[test]
+fn an_issued_certificate_states_that_it_is_no_ca() {
+    // The extension 2.5.29.19, marked as critical, with an empty sequence: `cA` has its default, false.
+    const BASIC_CONSTRAINTS: &[u8] = &[6, 3, 0x55, 0x1d, 0x13, 1, 1, 0xff, 4, 2, 0x30, 0];
+    let certificate = credentials_from_to(&authority(), -1, 1).certificate_chain()[0].clone();
+    assert!(certificate.windows(BASIC_CONSTRAINTS.len()).any(|bytes| bytes == BASIC_CONSTRAINTS));
+}
+
+#[test]
 fn meshes_with_the_same_name_are_distinguished_by_their_authorities() {
     let [one, other] = [(); 2].map(|()| Authority::ephemeral("dev").unwrap());
     // A realm is a string that combines the mesh's name with the id of its CA's key.

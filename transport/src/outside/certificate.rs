@@ -6,42 +6,21 @@ use std::{
     io::{self, Write as _},
     path::{Path, PathBuf},
     sync::Arc,
-    time::Duration,
 };
 
-use parking_lot::Mutex;
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::sign::SingleCertAndKey;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
-use tokio::{net::TcpStream, time::Instant};
+use tokio::net::TcpStream;
 
 use super::PortTls;
 use crate::{
     Credentials, PeerIdentity, VisitorStream,
-    crypto::default_provider,
-    identity::{pem_certificates, pem_private_key, pem_text},
-    tls::Verdict,
+    tls::{ServerCertificate, Verdict},
 };
-
-/// Minimum time between two reads of a port's certificate files.
-const READ_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A server certificate and its key, for a port that serves external clients. Cheap to clone.
 #[derive(Clone)]
-pub struct PortCertificate(Arc<Inner>);
-
-struct Inner {
-    current: Mutex<Arc<SingleCertAndKey>>,
-    files: Option<Mutex<Files>>,
-}
-
-/// The files from which a certificate is reloaded.
-struct Files {
-    chain: PathBuf,
-    key: PathBuf,
-    read_at: Instant,
-    /// The number of consecutive failed reads.
-    failures: u64,
-}
+pub struct PortCertificate(Arc<ServerCertificate>);
 
 /// A connection that has completed its TLS handshake.
 #[derive(Debug)]
@@ -59,7 +38,7 @@ impl PortCertificate {
     /// # Errors
     /// The certificate or key is missing, or they do not match.
     pub fn from_pem(chain: &str, key: &str) -> io::Result<Self> {
-        Ok(Self::with(parse(chain, key)?, None))
+        Ok(Self(Arc::new(ServerCertificate::from_pem(chain, key)?)))
     }
 
     /// Like [`from_pem`](Self::from_pem), but reads two files, and follows their changes. A handshake rereads
@@ -68,8 +47,8 @@ impl PortCertificate {
     /// # Errors
     /// A file cannot be read, or as for [`from_pem`](Self::from_pem). The message names the file.
     pub fn from_files(chain: impl Into<PathBuf>, key: impl Into<PathBuf>) -> io::Result<Self> {
-        let files = Files { chain: chain.into(), key: key.into(), read_at: Instant::now(), failures: 0 };
-        Ok(Self::with(files.read()?, Some(files)))
+        let (chain, key) = (chain.into(), key.into());
+        Ok(Self(Arc::new(ServerCertificate::read(&chain, &key)?.reloaded_from(chain, key))))
     }
 
     /// Loads a self-signed certificate for `localhost` and its key from two DER files. Creates both files if
@@ -116,69 +95,12 @@ impl PortCertificate {
     }
 
     pub(super) fn presented(&self) -> Arc<SingleCertAndKey> {
-        // Only one handshake reads the files. Concurrent handshakes present the current certificate.
-        if let Some(newer) = self.0.files.as_ref().and_then(|files| files.try_lock()?.reload()) {
-            *self.0.current.lock() = newer;
-        }
-        Arc::clone(&self.0.current.lock())
+        Arc::new(self.0.current().into())
     }
 
     fn new(chain: Vec<CertificateDer<'static>>, key: PrivateKeyDer<'static>) -> io::Result<Self> {
-        Ok(Self::with(certified(chain, key)?, None))
+        Ok(Self(Arc::new(ServerCertificate::new(chain, key)?)))
     }
-
-    fn with(current: Arc<SingleCertAndKey>, files: Option<Files>) -> Self {
-        Self(Arc::new(Inner { current: Mutex::new(current), files: files.map(Mutex::new) }))
-    }
-}
-
-// === impl Files ===
-
-impl Files {
-    /// Returns the certificate in the files, unless they were read recently or are invalid.
-    fn reload(&mut self) -> Option<Arc<SingleCertAndKey>> {
-        if self.read_at.elapsed() < READ_INTERVAL {
-            return None;
-        }
-        self.read_at = Instant::now();
-        let read = self.read();
-        self.failures = if read.is_ok() { 0 } else { self.failures + 1 };
-        // Warn at the second failure: one failure is normal when only one of the two files has been renewed.
-        if let (Err(error), 2) = (&read, self.failures) {
-            tracing::warn!(target: "qmesh::transport", %error, "the port keeps its old certificate");
-        }
-        read.ok()
-    }
-
-    fn read(&self) -> io::Result<Arc<SingleCertAndKey>> {
-        let with_path = |path: &Path, error: io::Error| {
-            io::Error::new(error.kind(), format!("{}: {error}", path.display()))
-        };
-        let read = |path: &Path| {
-            fs::read(path).map(|bytes| pem_text(&bytes)).map_err(|error| with_path(path, error))
-        };
-        parse(&read(&self.chain)?, &read(&self.key)?).map_err(|error| with_path(&self.chain, error))
-    }
-}
-
-// === helpers ===
-
-fn parse(chain: &str, key: &str) -> io::Result<Arc<SingleCertAndKey>> {
-    let key = pem_private_key(key).ok_or_else(|| invalid("the key is not a PEM private key"))?;
-    certified(pem_certificates(chain), key)
-}
-
-fn certified(
-    chain: Vec<CertificateDer<'static>>,
-    key: PrivateKeyDer<'static>,
-) -> io::Result<Arc<SingleCertAndKey>> {
-    if chain.is_empty() {
-        return Err(invalid("the certificate is not a PEM certificate"));
-    }
-    let certified = CertifiedKey::from_der(chain, key, &default_provider());
-    let certified = certified
-        .map_err(|error| invalid(format!("the key and the certificate do not belong together: {error}")))?;
-    Ok(Arc::new(certified.into()))
 }
 
 /// Returns the mesh member that a completed handshake authenticated, if any. `verdict` is the result of that

@@ -1,6 +1,6 @@
 //! The settings of `ws` and `wss`: the proxy, and the certificates of the outer TLS.
 
-use std::fmt;
+use std::{fmt, path::PathBuf};
 
 use crate::{
     ConfigError,
@@ -34,6 +34,8 @@ pub struct WebConfig {
 pub struct WebCertificate {
     chain: String,
     key: String,
+    /// The files from which the chain and the key are reloaded.
+    files: Option<[PathBuf; 2]>,
 }
 
 // === impl WebConfig, WebCertificate ===
@@ -50,7 +52,7 @@ impl WebConfig {
             "web.authorities",
             "must be certificates as PEM",
         )?;
-        let Some(WebCertificate { chain, key }) = &self.certificate else { return Ok(()) };
+        let Some(WebCertificate { chain, key, .. }) = &self.certificate else { return Ok(()) };
         ConfigError::check(are_certificates(chain), "web.certificate", "must be certificates as PEM")?;
         let has_key = pem_private_key(key).is_some();
         ConfigError::check(has_key, "web.certificate", "must have a private key as PEM")
@@ -61,7 +63,18 @@ impl WebCertificate {
     /// Creates a web certificate from a PEM certificate (followed by any intermediate certificates) and its
     /// PEM private key.
     pub fn from_pem(chain: impl Into<String>, key: impl Into<String>) -> Self {
-        Self { chain: chain.into(), key: key.into() }
+        Self { chain: chain.into(), key: key.into(), files: None }
+    }
+
+    /// Makes listeners reload the certificate and its key from these PEM files. A handshake rereads them at
+    /// most once per second. While they are invalid, the listener warns and keeps its last certificate.
+    #[must_use]
+    pub fn reloaded_from(self, chain: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
+        Self { files: Some([chain.into(), key.into()]), ..self }
+    }
+
+    pub(super) const fn files(&self) -> Option<&[PathBuf; 2]> {
+        self.files.as_ref()
     }
 
     pub(super) fn chain(&self) -> &str {

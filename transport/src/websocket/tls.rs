@@ -9,10 +9,7 @@ use rustls::{
 };
 
 use super::WebCertificate;
-use crate::{
-    crypto::default_provider,
-    identity::{pem_certificates, pem_private_key},
-};
+use crate::{crypto::default_provider, identity::pem_certificates, tls::ServerCertificate};
 
 /// The ALPN protocol inside the outer TLS.
 pub(super) const PROTOCOL: &[u8] = b"http/1.1";
@@ -49,12 +46,15 @@ pub(crate) fn client_with_roots(
 
 /// Builds the configuration of a listener that terminates the TLS of `wss` itself.
 pub(super) fn server(certificate: &WebCertificate) -> Result<Arc<ServerConfig>, rustls::Error> {
-    let key = pem_private_key(certificate.key())
-        .ok_or_else(|| rustls::Error::General("the private key cannot be read".to_owned()))?;
+    let mut presented = ServerCertificate::from_pem(certificate.chain(), certificate.key())
+        .map_err(|error| rustls::Error::General(error.to_string()))?;
+    if let Some([chain, key]) = certificate.files().cloned() {
+        presented = presented.reloaded_from(chain, key);
+    }
     let mut tls = ServerConfig::builder_with_provider(Arc::new(default_provider()))
         .with_protocol_versions(&[&TLS13, &TLS12])?
         .with_no_client_auth()
-        .with_single_cert(pem_certificates(certificate.chain()), key)?;
+        .with_cert_resolver(Arc::new(presented));
     tls.alpn_protocols = vec![PROTOCOL.to_vec()];
     Ok(Arc::new(tls))
 }
