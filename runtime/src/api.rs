@@ -118,10 +118,10 @@ pub mod outside {
     pub use qmesh_transport::outside::WebConnector;
     pub use qmesh_transport::outside::{
         PortCertificate, PortTls, QuicArrival, QuicConnection, QuicEnd, QuicPort, QuicReader, QuicStream,
-        QuicVisitor, QuicWriter, SecuredStream, accept_https, gopher_pipe,
+        QuicVisitor, QuicWriter, SecuredStream, accept_https, gopher_pipe, wrong_port,
     };
     #[cfg(feature = "websocket")]
     pub use qmesh_transport::outside::{WebSocket, WebSocketMessage};
 
-    pub use crate::{handle::drain_hold::DrainHold, time::rate_limit::RateLimit};
+    pub use crate::{handle::drain_hold::DrainHold, report::names::similar_name, time::rate_limit::RateLimit};
 }

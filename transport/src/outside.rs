@@ -18,6 +18,11 @@ pub mod gopher_pipe {
     pub use crate::sniff::gopher_pipe::{HEADER_BYTES, Header, Kind, PAYLOAD_BYTES_MAX};
 }
 
+/// Errors for clients that connect to the port of another protocol.
+pub mod wrong_port {
+    pub use crate::sniff::wrong_port::{Expected, Guard, expect_tls};
+}
+
 #[cfg(feature = "websocket")]
 pub use self::connector::WebConnector;
 #[cfg(unix)]

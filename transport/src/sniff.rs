@@ -4,8 +4,8 @@
 //! protocols. Any other client gets a short response that explains what this port is for. Detection uses
 //! bounded time and memory, and completes before a connection counts as an incoming peer.
 //!
-//! - `first_bytes`: detects the protocol; `http` and `gopher_pipe` recognize their protocols and respond to
-//!   them
+//! - `first_bytes`: detects the protocol; `http` and `gopher_pipe` recognize their protocols
+//! - `refusal`, `wrong_port`: the error for a client at the wrong port, also at ports for external clients
 //! - `protocols`: the custom protocols that the application registers
 //! - `dispatcher`: handles one connection
 //! - `byte_stream`: the trait that all connections implement
@@ -16,6 +16,8 @@ mod first_bytes;
 pub(crate) mod gopher_pipe;
 mod http;
 mod protocols;
+mod refusal;
+pub(crate) mod wrong_port;
 
 #[cfg(any(test, feature = "__fuzzing"))]
 pub(crate) mod fuzzing;

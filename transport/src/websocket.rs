@@ -182,7 +182,17 @@ fn upgrade_error(error: tungstenite::Error) -> io::Error {
     match error {
         tungstenite::Error::Io(error) => error,
         tungstenite::Error::Http(response) => {
-            io::Error::other(format!("its web server answered `{}` instead of upgrading", response.status()))
+            // A plain-text body explains the refusal, whereas HTML would only clutter the message.
+            let media_type = response.headers().get("content-type");
+            let is_plain = media_type.is_some_and(|value| value.as_bytes().starts_with(b"text/plain"));
+            let body = String::from_utf8_lossy(response.body().as_deref().unwrap_or_default());
+            let line = body.lines().next().filter(|_| is_plain);
+            let why = line
+                .map_or_else(String::new, |line| format!(": {:.200}", line.replace(char::is_control, " ")));
+            io::Error::other(format!(
+                "its web server answered `{}` instead of upgrading{why}",
+                response.status()
+            ))
         }
         other => io::Error::other(format!("the WebSocket upgrade failed: {other}")),
     }

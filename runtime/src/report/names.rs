@@ -5,6 +5,9 @@
     expect(unreachable_pub, reason = "`run` exports these for the command line")
 )]
 
+/// Maximum length of a name for which `similar_name` searches. A longer one gets no suggestion.
+const TYPED_BYTES_MAX: usize = 256;
+
 /// The result of matching a typed name against the known names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Match<'a> {
@@ -14,6 +17,15 @@ pub enum Match<'a> {
     Close(&'a str),
     /// No known name is similar.
     None,
+}
+
+/// Returns the known name that a client probably meant, for an error message. It is the only name with the
+/// same last segment, or differs from `typed` in case, separators or a few letters.
+pub fn similar_name<'a>(typed: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+    match (typed.len() <= TYPED_BYTES_MAX).then(|| find(typed, known))? {
+        Match::Same(name) | Match::Close(name) => Some(name),
+        Match::None => None,
+    }
 }
 
 /// Matches a typed name against the known names.

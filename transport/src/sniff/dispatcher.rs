@@ -14,8 +14,10 @@ use tracing::debug;
 use super::{
     ByteStream, Protocols, Rewound, SessionRequest, Visitor, VisitorStream,
     first_bytes::{DetectedProtocol, FIRST_BYTES_MAX},
-    gopher_pipe, http,
+    gopher_pipe,
     protocols::{CustomHandler, ProtocolMatch},
+    refusal::Client,
+    wrong_port,
 };
 use crate::{
     Address, BindError, PeerIdentity,
@@ -78,6 +80,8 @@ struct CustomClient {
 /// those bytes put back.
 struct Detection {
     detected: DetectedProtocol,
+    /// The protocol in which the peer can be refused.
+    client: Option<Client>,
     handler: Option<CustomHandler>,
     stream: Box<dyn ByteStream>,
 }
@@ -200,26 +204,28 @@ impl Dispatcher {
         Ok(Layer::Web(inner))
     }
 
-    /// Returns a node's connection as a session request. HTTP and GopherPipe clients get a notice instead.
+    /// Returns a node's connection as a session request. Clients of other known protocols get a notice.
     async fn dispatch_builtin(
         &self,
         detection: Detection,
         ends: Ends,
     ) -> Result<SessionRequest, NotASession> {
-        let Detection { detected, mut stream, .. } = detection;
+        let Detection { detected, client, mut stream, .. } = detection;
         match detected {
             DetectedProtocol::Tls(_) => Ok(SessionRequest { stream, ends }),
-            DetectedProtocol::Http | DetectedProtocol::WebSocket => {
-                let console = self.console.read().clone();
-                http::answer(&mut stream, console.as_deref()).await?;
-                Err(NotASession::NoticeSent)
-            }
             DetectedProtocol::GopherPipe => {
                 gopher_pipe::serve(&mut stream).await?;
                 Err(NotASession::NoticeSent)
             }
-            DetectedProtocol::Undecided | DetectedProtocol::Unknown | DetectedProtocol::Custom(_) => {
-                Err(NotASession::Unknown)
+            _ => {
+                let client = client.ok_or(NotASession::Unknown)?;
+                let served = if client == Client::Http { "pages" } else { "calls of external clients" };
+                let mut text = format!("This port is for nodes of a qmesh mesh, and serves no {served}.\n");
+                text.extend(
+                    self.console.read().as_ref().map(|url| format!("The console of this node is at {url}\n")),
+                );
+                wrong_port::refuse(&mut stream, client, Vec::new(), &text).await?;
+                Err(NotASession::NoticeSent)
             }
         }
     }
@@ -234,8 +240,9 @@ impl Dispatcher {
             }
             let ProtocolMatch { detected, handler } = self.protocols.read().read(&bytes);
             if detected != DetectedProtocol::Undecided || bytes.len() >= FIRST_BYTES_MAX {
+                let client = Client::detect(&bytes);
                 let stream = Box::new(Rewound::new(bytes.freeze(), stream));
-                return Ok(Detection { detected, handler, stream });
+                return Ok(Detection { detected, client, handler, stream });
             }
         }
     }

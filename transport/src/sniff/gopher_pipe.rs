@@ -107,8 +107,8 @@ impl Kind {
     }
 
     /// Builds a frame whose payload is a short string.
-    fn frame(self, text: &str) -> Vec<u8> {
-        let payload_bytes = u32::try_from(text.len()).expect("payloads are short constants");
+    pub(super) fn frame(self, text: &str) -> Vec<u8> {
+        let payload_bytes = u32::try_from(text.len()).expect("payloads are short");
         [&Header { kind: self, payload_bytes }.encode(), text.as_bytes()].concat()
     }
 }

@@ -1,16 +1,6 @@
-//! HTTP on a mesh port: detects requests from nodes, and responds to all other requests.
+//! HTTP on a mesh port: distinguishes the requests of nodes from other requests.
 
-use std::io;
-
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _, copy, sink},
-    time::{Duration, timeout},
-};
-
-use super::{
-    ByteStream,
-    first_bytes::{DetectedProtocol, FIRST_BYTES_MAX},
-};
+use super::first_bytes::{DetectedProtocol, FIRST_BYTES_MAX};
 
 /// The subprotocol that a node requests in its WebSocket upgrade (`Sec-WebSocket-Protocol`).
 pub(crate) const WEBSOCKET_PROTOCOL: &str = "qmesh-node.v1";
@@ -27,10 +17,6 @@ pub(super) const METHODS: [&[u8]; 10] = [
     b"PATCH ",
     b"PRI ",
 ];
-/// Time limit for a client to read the response and close the connection.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Maximum number of request body bytes to discard, so that the client can go on to read the response.
-const BODY_BYTES_MAX: u64 = 1 << 20;
 
 /// Detects whether `bytes` start an HTTP request, and of which kind.
 pub(super) fn read(bytes: &[u8]) -> DetectedProtocol {
@@ -66,25 +52,8 @@ fn has_header_value(head: &[u8], name: &str, value: &str) -> bool {
         .any(|found| found.trim().eq_ignore_ascii_case(value))
 }
 
-/// Responds with an explanation of what this port is for, and closes the connection.
-pub(super) async fn answer(stream: &mut impl ByteStream, console: Option<&str>) -> io::Result<()> {
-    let response = response_text(console);
-    let responding = async {
-        stream.write_all(response.as_bytes()).await?;
-        stream.shutdown().await?;
-        // Discard the rest of the request. Closing a connection with unread bytes makes the OS reset it,
-        // which would lose the response.
-        copy(&mut (&mut *stream).take(BODY_BYTES_MAX), &mut sink()).await
-    };
-    timeout(RESPONSE_TIMEOUT, responding).await?.map(drop)
-}
-
-fn response_text(console: Option<&str>) -> String {
-    let console = console.map_or_else(String::new, |url| format!("The console of this node is at {url}\n"));
-    let text = format!("This port is for nodes of a qmesh mesh, and serves no pages.\n{console}");
-    let length = text.len();
-    format!(
-        "HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain; charset=utf-8\r\nContent-Length: {length}\r\n\
-         Connection: close\r\n\r\n{text}"
-    )
+/// Whether the first bytes of an HTTP request can belong to a WebSocket upgrade.
+pub(super) fn may_be_upgrade(first: &[u8]) -> bool {
+    let is_complete = first.windows(4).any(|window| window == b"\r\n\r\n");
+    first.starts_with(b"GET") && (!is_complete || has_header_value(first, "upgrade", "websocket"))
 }

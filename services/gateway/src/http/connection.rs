@@ -23,7 +23,10 @@ use hyper_util::{
     rt::{TokioIo, TokioTimer},
     server::conn::auto::Builder,
 };
-use qmesh::outside::accept_https;
+use qmesh::outside::{
+    accept_https,
+    wrong_port::{Expected, Guard},
+};
 use qmesh_ingress::budget::{Account, Reservation};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -126,6 +129,7 @@ async fn serve_http(
     });
     let mut requests = Requests::default();
     let builder = builder(requests.spawner(), &shared.limits);
+    let stream = Guard::new(stream, Expected::Http, "HTTP, gRPC and GraphQL");
     let stream = StallLimit::new(stream, shared.limits.idle_time);
     let stream = TokioIo::new(Linger::new(stream, Arc::clone(shared), reservation));
     let mut connection = pin!(builder.serve_connection_with_upgrades(stream, service));

@@ -23,6 +23,7 @@ use qmesh::{
     outside::{
         PortTls,
         gopher_pipe::{Header, Kind},
+        wrong_port::{Expected, Guard},
     },
 };
 use qmesh_ingress::Named;
@@ -127,11 +128,11 @@ async fn slots_run_low(shared: &Shared, time: Duration) {
 
 async fn serve_frames(
     shared: &Arc<Shared>,
-    stream: impl AsyncRead + AsyncWrite + Unpin,
+    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     peer: Peer,
     default_identity: Option<Named>,
 ) -> Result<(), FrameError> {
-    let frames = Frames::new(stream, &shared.limits);
+    let frames = Frames::new(Guard::new(stream, Expected::GopherPipe, "GopherPipe"), &shared.limits);
     let authenticated = match identify_caller(shared, peer, default_identity) {
         Ok(authenticated) => authenticated,
         Err(status) => {

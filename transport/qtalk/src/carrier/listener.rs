@@ -4,7 +4,10 @@ use std::{fmt, io, net::SocketAddr, sync::Arc, time::Duration};
 
 #[cfg(unix)]
 use qmesh_transport::outside::UnixPort;
-use qmesh_transport::outside::{PortTls, QuicArrival, QuicPort, SecuredStream};
+use qmesh_transport::outside::{
+    PortTls, QuicArrival, QuicPort, SecuredStream,
+    wrong_port::{Expected, Guard, expect_tls},
+};
 use tokio::{
     net::{TcpListener, TcpStream},
     time::{Instant, sleep},
@@ -200,13 +203,27 @@ impl Arrival {
             Connection::Tcp(stream, remote) => {
                 tcp::prepare(&stream, remote)?;
                 match &setup.address {
-                    Address::Tcp(_) => Session::new(stream, config),
-                    Address::Ws(..) => upgraded(websocket::accept(stream, check, true, config).await?),
+                    Address::Tcp(_) => {
+                        Session::new(Guard::new(stream, Expected::Qtalk, "qtalk at tcp://"), config)
+                    }
+                    Address::Ws(..) => {
+                        let stream =
+                            Guard::new(stream, Expected::WebSocket, "qtalk over WebSocket, at ws://");
+                        upgraded(websocket::accept(stream, check, true, config).await?)
+                    }
                     secure => {
+                        let (expected, serves) = match secure {
+                            Address::Wss(..) => {
+                                (Expected::WebSocket, "qtalk over WebSocket and TLS, at wss://")
+                            }
+                            _ => (Expected::Qtalk, "qtalk over TLS, at tls://"),
+                        };
+                        let stream = expect_tls(stream, serves).await?;
                         let SecuredStream { stream, peer, .. } =
                             port_tls(server_certificate, mesh)?.accept(stream).await?;
                         certificate = peer;
-                        if matches!(secure, Address::Wss(..)) {
+                        let stream = Guard::new(stream, expected, serves);
+                        if expected == Expected::WebSocket {
                             upgraded(websocket::accept(stream, check, false, config).await?)
                         } else {
                             Session::new(stream, config)

@@ -50,7 +50,7 @@ pub enum ChannelError {
 #[non_exhaustive]
 pub enum Violation {
     /// The first byte of a message is not between 100 and 106.
-    #[error("no message begins with the byte {0}; check that the peer speaks qtalk's qmux")]
+    #[error("no message begins with the byte {0}; {advice}", advice = advice_for(*.0))]
     UnknownType(u8),
     /// A message refers to a channel id that was never allocated.
     #[error("channel {0} was never opened")]
@@ -80,6 +80,16 @@ pub enum Violation {
     /// OPEN_CONFIRMATION or OPEN_FAILURE refers to a channel with no pending OPEN.
     #[error("channel {0} received a response to OPEN, but has no pending OPEN")]
     UnaskedAnswer(u32),
+}
+
+/// Guesses from an unexpected byte which server the peer is.
+const fn advice_for(byte: u8) -> &'static str {
+    match byte {
+        b'H' => "the peer seems to speak HTTP: use the port of a qtalk listener, or ws:// for a WebSocket",
+        b'I' => "the peer seems to speak NATS: use the port of a qtalk listener",
+        0x15 => "the peer seems to speak TLS: use tls:// or wss://",
+        _ => "check that the peer speaks qtalk's qmux",
+    }
 }
 
 // === impl SessionError ===

@@ -26,7 +26,7 @@ async fn limited(change: impl FnOnce(&mut Limits)) -> Harness {
 async fn an_invalid_header_closes_the_connection_before_any_payload() {
     let harness = limited(|_| {}).await;
     for bytes in
-        [&b"\x01\x00\xa0\x00\x01"[..], b"\x02\xff\xff\xff\xff", b"\x07\0\0\0\0", b"GET / HTTP/1.1\r\n\r\n"]
+        [&b"\x01\x00\xa0\x00\x01"[..], b"\x02\xff\xff\xff\xff", b"\x07\0\0\0\0", b"SSH-2.0-client\r\n"]
     {
         let mut client = harness.connect().await;
         client.send(bytes).await;
