@@ -123,5 +123,7 @@ pub mod outside {
     #[cfg(feature = "websocket")]
     pub use qmesh_transport::outside::{WebSocket, WebSocketMessage};
 
-    pub use crate::{handle::drain_hold::DrainHold, report::names::similar_name, time::rate_limit::RateLimit};
+    pub use crate::{
+        handle::drain_hold::DrainHold, report::names::similar_name, time::rate_limit::RateLimit,
+    };
 }

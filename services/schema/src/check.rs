@@ -197,9 +197,18 @@ fn methods(comparison: &mut Comparison<'_>, old: &Method, new: &Method) {
     }
     let findings = &mut *comparison.findings;
     findings.record_if_differs(name, &old.pascal_name, &new.pascal_name, Clients::EXTERNAL);
-    if !(old.upload || old.download || old.one_way) {
-        let receiver = |method: &Method| if method.reads_only { "&self" } else { "&mut self" };
+    if !(old.upload || old.download || old.one_way || new.is_query_and_mutation) {
+        let receiver = |method: &Method| match method {
+            Method { is_query_and_mutation: true, .. } => "a query and a mutation",
+            Method { reads_only: true, .. } => "&self",
+            _ => "&mut self",
+        };
         findings.record_if_differs(name, receiver(old), receiver(new), Clients::GRAPHQL);
+    }
+    for rule in old.http.rules() {
+        if !new.http.rules().iter().any(|kept| kept.pattern() == rule.pattern()) {
+            findings.add(name, &format!("loses the route {rule}"), Impact::old(Clients::JSON));
+        }
     }
     let stream = |method: &Method| {
         if method.opens_with_arguments { "parameters and a stream" } else { "only a stream" }

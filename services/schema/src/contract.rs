@@ -12,7 +12,7 @@ use qmesh::{
 };
 
 use crate::{
-    Lock,
+    HttpRules, Lock,
     lock::numbers::Numbers,
     names::camel_case,
     types::{Record, Type, Types, from_schema::TYPE_STEPS_MAX},
@@ -68,6 +68,11 @@ pub struct Method {
     pub answer: Type,
     /// The service's own error. A contract from a `.proto` file describes none.
     pub error: Option<Type>,
+    /// The routes from the option `google.api.http`. Only a `.proto` file can declare them.
+    pub http: HttpRules,
+    /// Whether a `get` route makes the method a GraphQL query. It also stays a mutation, for clients that
+    /// were written before the route counted.
+    pub(crate) is_query_and_mutation: bool,
     pub(crate) messages: Option<Messages>,
 }
 
@@ -203,6 +208,8 @@ impl Method {
             upload_item: None,
             answer: Type::Unit,
             error: None,
+            http: HttpRules::default(),
+            is_query_and_mutation: false,
             messages: None,
         }
     }

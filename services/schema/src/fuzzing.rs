@@ -4,10 +4,18 @@
 use std::sync::LazyLock;
 
 use bytes::Bytes;
+use prost::{Message as _, encoding};
+use prost_types::{
+    DescriptorProto, FieldDescriptorProto,
+    field_descriptor_proto::{Label, Type as FieldType},
+};
 use qmesh::description::{Description, MethodDescription, ProtobufOrigin};
 use serde::de::IgnoredAny;
 
-use crate::{Contract, ContractError, Form, Lock, Part, check, json_schema, openapi, proto};
+use crate::{
+    Contract, ContractError, Form, Lock, Part, check, http_rules::template::Template, json_schema, openapi,
+    proto,
+};
 
 /// A Rust contract with every kind of type, and a contract from `.proto` files.
 static CONTRACTS: LazyLock<Vec<Contract>> = LazyLock::new(|| {
@@ -84,6 +92,64 @@ pub fn schema_descriptors(bytes: &[u8]) {
     }
 }
 
+/// The input has four lines: a path template, a path, a query and a body. The template belongs to a method
+/// whose request has scalar, repeated and nested fields.
+///
+/// # Panics
+/// A template does not match its own pattern, or the request that a rule builds is not JSON.
+pub fn schema_http_rule(bytes: &[u8]) {
+    let text = String::from_utf8_lossy(bytes);
+    let mut lines = text.splitn(4, '\n');
+    let [template, path, query, body] = std::array::from_fn(|_| lines.next().unwrap_or_default());
+    let Ok(parsed) = Template::parse(template) else { return };
+    assert!(parsed.matches(&parsed.write(|_| "x".to_owned())));
+    assert_eq!(parsed.capture(path).is_some(), parsed.matches(path));
+    for body_field in ["", "*", "inner"] {
+        let contract = contract_with_rule(template, body_field);
+        drop(openapi(&[&contract]));
+        let method = &contract.methods()[0];
+        let url = method.http.rules().first().and_then(|rule| rule.read_url(path, query).ok());
+        if let Some(json) = url.and_then(|url| url.with_body(Part::Arguments, body.as_bytes()).ok()) {
+            assert!(serde_json::from_slice::<IgnoredAny>(&json).is_ok(), "{json:?}");
+            drop(contract.to_mesh(method, Part::Arguments, Form::Json, json));
+        }
+    }
+}
+
+/// Builds a service whose only method has a `post` rule, and takes and returns a recursive message.
+fn contract_with_rule(template: &str, body: &str) -> Contract {
+    let field = |number, name: &str, ty: FieldType, label: Label| FieldDescriptorProto {
+        name: Some(name.to_owned()),
+        number: Some(number),
+        r#type: Some(ty.into()),
+        type_name: (ty == FieldType::Message).then(|| ".M".to_owned()),
+        label: Some(label.into()),
+        ..FieldDescriptorProto::default()
+    };
+    let fields = vec![
+        field(1, "name", FieldType::String, Label::Optional),
+        field(2, "page_size", FieldType::Int32, Label::Optional),
+        field(3, "flags", FieldType::Bool, Label::Repeated),
+        field(4, "inner", FieldType::Message, Label::Optional),
+    ];
+    let message = DescriptorProto { name: Some("M".to_owned()), field: fields, ..DescriptorProto::default() };
+    // prost-types drops extensions, so the messages that enclose the option are encoded by hand.
+    let encode = |fields: &[(u32, &[u8])]| {
+        let mut out = Vec::new();
+        fields.iter().for_each(|(number, value)| encoding::bytes::encode(*number, &value.to_vec(), &mut out));
+        out
+    };
+    let options = encode(&[(72_295_728, &encode(&[(4, template.as_bytes()), (7, body.as_bytes())]))]);
+    let service = encode(&[(1, b"S"), (2, &encode(&[(1, b"Get"), (2, b".M"), (3, b".M"), (4, &options)]))]);
+    let file = encode(&[(1, b"s.proto"), (4, &message.encode_to_vec()), (6, &service)]);
+    let description = Description {
+        methods: vec![MethodDescription { name: "get".to_owned(), ..MethodDescription::default() }],
+        protobuf: Some(ProtobufOrigin { service: "S".to_owned(), files: encode(&[(1, &file)]) }),
+        ..Description::default()
+    };
+    Contract::new(description, &Lock::default()).expect("a rule never invalidates its contract")
+}
+
 /// Generates each output, and converts empty values.
 fn exercise(contract: &Contract) {
     drop((proto(contract), openapi(&[contract]), json_schema(contract)));
@@ -100,6 +166,7 @@ qmesh_test_support::fuzz_test! {
     "schema_", setup = LazyLock::force(&CONTRACTS);
     schema_description: 512 << 10,
     schema_descriptors: 512 << 10,
+    schema_http_rule: 2 << 20,
     schema_lock: 512 << 10,
     schema_values: 64 << 10,
 }

@@ -11,11 +11,13 @@ mod convert;
 #[doc(hidden)]
 pub mod fuzzing;
 pub mod graphql;
+mod http_rules;
 mod json_schema;
 mod lock;
 mod names;
 mod openapi;
 mod protobuf;
+mod transcode;
 pub mod types;
 mod typescript;
 
@@ -23,6 +25,7 @@ pub use check::{Break, Client, check};
 pub use contract::{Contract, ContractError, Method, RustOnly};
 pub use convert::{Form, Part, Shallow, ValueError};
 pub use graphql::graphql;
+pub use http_rules::{HttpRule, HttpRules};
 pub use json_schema::json_schema;
 pub use lock::{Lock, LockError};
 pub use openapi::{openapi, openapi_of};
@@ -30,4 +33,5 @@ pub use protobuf::{
     soundness::descriptor_pool,
     text::{ProtoFile, proto, proto_files, proto_files_of},
 };
+pub use transcode::UrlFields;
 pub use typescript::typescript;

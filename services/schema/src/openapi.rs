@@ -1,13 +1,17 @@
 //! Generates the OpenAPI 3.1 document for a gateway's HTTP/JSON API.
 
+mod routes;
+
 use std::collections::BTreeSet;
 
 use serde_json::{Map, Value, json};
 use xxhash_rust::xxh3::xxh3_64;
 
+use self::routes::Routes;
 use crate::{
     Contract, Method,
     json_schema::{Schemas, docs_with_rust_only, with_description},
+    types::Type,
 };
 
 const SCHEMAS: &str = "#/components/schemas/";
@@ -34,12 +38,16 @@ fn document(
     // If `marks_rust_only` is set, each contract's description also lists the methods that only Rust can
     // call.
     let (mut paths, mut definitions, mut tags) = (Map::new(), Map::new(), Vec::new());
+    let mut routes = Routes::default();
     for contract in contracts {
         let name = contract.name().replace(|c: char| !c.is_ascii_alphanumeric() && !".-".contains(c), "_");
         let schemas = Schemas { contract, prefix: format!("{SCHEMAS}{name}.") };
         for method in contract.methods().iter().filter(|method| allows(contract, method)) {
             let path = format!("/{}/{}", contract.name(), method.pascal_name);
-            paths.insert(path, json!({ "post": operation(&schemas, method) }));
+            let mut call = operation(&schemas, method, &method.answer);
+            call["requestBody"] = request(&schemas, method);
+            paths.entry(path).or_insert(Value::Null)["post"] = call;
+            routes.add(&mut paths, &schemas, method);
         }
         definitions.extend(schemas.definitions().map(|(ty, schema)| (format!("{name}.{ty}"), schema)));
         let docs = if marks_rust_only { docs_with_rust_only(contract) } else { contract.docs().to_owned() };
@@ -72,17 +80,17 @@ fn document(
     })
 }
 
-fn operation(schemas: &Schemas<'_>, method: &Method) -> Value {
+/// An operation without its request. `answer` is the type of the response body, or of its items.
+fn operation(schemas: &Schemas<'_>, method: &Method, answer: &Type) -> Value {
     let service = schemas.contract.name();
     let mut problem = json!({ "$ref": format!("{SCHEMAS}Problem") });
     if let Some(error) = &method.error {
         problem = json!({ "allOf": [problem, { "properties": { "error": schemas.ty(error) } }] });
     }
-    let (status, success) = success(schemas, method, &problem);
+    let (status, success) = success(method, &schemas.ty(answer), &problem);
     let operation = json!({
         "operationId": format!("{service}.{}", method.pascal_name),
         "tags": [service],
-        "requestBody": request(schemas, method),
         "responses": {
             status: success,
             "default": {
@@ -116,8 +124,7 @@ fn request(schemas: &Schemas<'_>, method: &Method) -> Value {
 }
 
 /// The status and the response of a call that succeeds.
-fn success(schemas: &Schemas<'_>, method: &Method, problem: &Value) -> (&'static str, Value) {
-    let answer = schemas.ty(&method.answer);
+fn success(method: &Method, answer: &Value, problem: &Value) -> (&'static str, Value) {
     if method.one_way {
         return (
             "202",
@@ -131,7 +138,7 @@ fn success(schemas: &Schemas<'_>, method: &Method, problem: &Value) -> (&'static
         );
     }
     let only = |key: &str, schema: &Value| json!({ "type": "object", "properties": { key: schema }, "required": [key] });
-    let line = json!({ "oneOf": [only("item", &answer), only("end", &json!({ "const": true })), only("error", problem)] });
+    let line = json!({ "oneOf": [only("item", answer), only("end", &json!({ "const": true })), only("error", problem)] });
     let data = json!({ "type": "string", "contentMediaType": "application/json", "contentSchema": answer });
     let event =
         json!({ "anyOf": [only("data", &data), only("event", &json!({ "enum": ["end", "error"] }))] });

@@ -236,10 +236,12 @@ const SCHEMA: Crate = Crate {
         "protobuf",
         "lock",
         "protobuf/descriptors",
+        "http_rules",
         "contract",
         // Outputs and conversions, which read a contract.
         "protobuf/text",
         "convert",
+        "transcode",
         "check",
         "json_schema",
         "openapi",
@@ -257,6 +259,7 @@ const SCHEMA: Crate = Crate {
         ("contract", "a lock file is updated from contracts, which take their field numbers from it"),
         ("check", SUBMODULES),
         ("convert", SUBMODULES),
+        ("openapi", SUBMODULES),
     ],
 };
 

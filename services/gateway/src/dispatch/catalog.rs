@@ -1,6 +1,7 @@
 //! The contracts of the services in the directory.
 
 mod follower;
+mod http_routes;
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -15,6 +16,7 @@ use qmesh_schema::{Contract, Lock};
 use tokio::{sync::watch, time::timeout};
 
 use self::follower::Follower;
+pub(crate) use self::http_routes::HttpRoute;
 use crate::dispatch::status::Status;
 
 /// How long a request waits for the contract of a service that has just appeared. It then fails with
@@ -49,6 +51,7 @@ struct Progress {
 #[derive(Default)]
 pub(crate) struct Services {
     by_name: BTreeMap<String, Arc<Service>>,
+    http_routes: Vec<HttpRoute>,
     version: u64,
 }
 
@@ -137,6 +140,11 @@ impl Catalog {
         self.has_endpoint(service.contract.name())
     }
 
+    /// Whether a service has this name, even if its contract is not loaded or its endpoints have just left.
+    pub(crate) fn is_service_name(&self, name: &str) -> bool {
+        self.newest.load().get(name).is_some() || self.has_endpoint(name)
+    }
+
     fn may_appear(&self, name: &str, progress: &Progress) -> bool {
         !progress.failures.contains_key(name) && (!progress.is_discovery_done || self.has_endpoint(name))
     }
@@ -146,7 +154,9 @@ impl Catalog {
     }
 
     fn publish(&self, by_name: BTreeMap<String, Arc<Service>>) {
-        let services = Arc::new(Services { by_name, version: self.newest.load().version + 1 });
+        let (old, http_routes) = (self.snapshot(), by_name.values().flat_map(HttpRoute::all_of).collect());
+        let services = Arc::new(Services { by_name, http_routes, version: old.version + 1 });
+        http_routes::warn_of_problems(&old, &services);
         self.newest.store(Arc::clone(&services));
         self.changes.send_replace(services);
     }
@@ -160,6 +170,10 @@ impl Services {
     /// Iterates in name order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<Service>> {
         self.by_name.values()
+    }
+
+    pub(crate) fn http_routes(&self) -> &[HttpRoute] {
+        &self.http_routes
     }
 
     /// Increases whenever a contract is added, changed or removed.

@@ -5,12 +5,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use heck::ToSnakeCase as _;
 use qmesh::{Caller, Code};
-use qmesh_schema::{Contract, Method, types::Field};
+use qmesh_schema::{Method, types::Field};
 use serde_json::value::RawValue;
 
-use crate::dispatch::{
-    built_in, catalog::Service, requested::RequestedMethod, shared::Shared, status::Status,
-};
+use crate::dispatch::{catalog::Service, requested::RequestedMethod, shared::Shared, status::Status};
 
 /// The type name, in a description, of a variadic parameter that receives all arguments as a list.
 const ALL_ARGUMENTS: &str = "..";
@@ -34,24 +32,16 @@ pub(crate) async fn find(
     method: &str,
 ) -> Result<ResolvedMethod, Status> {
     let requested = RequestedMethod { shared, caller, service, method };
-    let service = shared.catalog.service(service).await.map_err(|why| requested.missing(why))?;
+    let service = requested.find_service().await?;
     let contract = &service.contract;
     let known = contract.method(method).or_else(|| contract.method(&method.to_snake_case()));
-    let known = known.ok_or_else(|| requested.missing(no_method(contract, method)))?;
+    let known = known.ok_or_else(|| match requested.rust_only(&service) {
+        Some(why) => requested.missing(Status::refusal(Code::FailedPrecondition, why)),
+        None => requested.no_method(&service),
+    })?;
     requested.check(&service, known)?;
     let index = contract.methods().iter().position(|method| method.name == known.name);
     Ok(ResolvedMethod { index: index.expect("the method was found in this contract"), service })
-}
-
-fn no_method(contract: &Contract, name: &str) -> Status {
-    match contract.rust_only().iter().find(|only| only.name == name.to_snake_case()) {
-        Some(only) => {
-            let advice = built_in::advice(contract.name(), &only.name);
-            let text = advice.map_or_else(|| only.to_string(), |advice| format!("{name}: {advice}"));
-            Status::refusal(Code::FailedPrecondition, text)
-        }
-        None => Status::refusal(Code::Unimplemented, format!("{} has no method {name}", contract.name())),
-    }
 }
 
 impl ResolvedMethod {

@@ -2,25 +2,12 @@
 //! that a generated client can call the service.
 
 use heck::{ToSnakeCase as _, ToUpperCamelCase as _};
-use prost::Message;
 use prost_reflect::{MessageDescriptor, MethodDescriptor, ServiceDescriptor};
 use prost_types::{MethodOptions, method_options::IdempotencyLevel};
 use qmesh::description::{
     Description, MethodDescription, ParameterDescription, ProtobufOrigin, TypeDescription,
 };
-
-/// The option `google.api.http` in `MethodOptions`. It is read by number, because servers often omit its file.
-#[derive(Message)]
-struct HttpOption {
-    #[prost(message, optional, tag = "72295728")]
-    rule: Option<HttpRule>,
-}
-
-#[derive(Message)]
-struct HttpRule {
-    #[prost(string, optional, tag = "2")]
-    get: Option<String>,
-}
+use qmesh_schema::HttpRules;
 
 /// Builds the description of a service whose mesh name is `name`.
 pub(super) fn of(name: &str, service: &ServiceDescriptor) -> Description {
@@ -69,17 +56,13 @@ pub(super) fn may_have_side_effects(method: &MethodDescriptor) -> bool {
     idempotency_level(method) != IdempotencyLevel::NoSideEffects
 }
 
-/// The declared level. Without one, a method that is mapped to HTTP's `GET` has no side effects.
+/// The declared level, except that a method with a `get` route has no side effects.
 fn idempotency_level(method: &MethodDescriptor) -> IdempotencyLevel {
-    let options = method.method_descriptor_proto().options.as_ref();
-    let is_get = || {
-        let option = HttpOption::decode(&method.options().encode_to_vec()[..]);
-        option.is_ok_and(|option| option.rule.is_some_and(|rule| rule.get.is_some()))
-    };
-    match options.map(MethodOptions::idempotency_level) {
-        Some(IdempotencyLevel::IdempotencyUnknown) if is_get() => IdempotencyLevel::NoSideEffects,
-        level => level.unwrap_or(IdempotencyLevel::IdempotencyUnknown),
+    if HttpRules::of(method).has_get() {
+        return IdempotencyLevel::NoSideEffects;
     }
+    let options = method.method_descriptor_proto().options.as_ref();
+    options.map_or(IdempotencyLevel::IdempotencyUnknown, MethodOptions::idempotency_level)
 }
 
 /// Describes a message type. It has no schema, because the file descriptors define it.

@@ -1,9 +1,12 @@
-//! HTTP with JSON: `POST /shop.Cart/AddItem`, and the OpenAPI document that describes these paths.
+//! HTTP with JSON: `POST /shop.Cart/AddItem`, the routes of `google.api.http`, and the OpenAPI document that
+//! describes both.
 
 mod download;
+mod routes;
+mod transcode;
 mod upload;
 
-use std::{num::NonZero, sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use http::{
     HeaderMap, HeaderValue, Request, Response, StatusCode,
@@ -13,23 +16,22 @@ use http::{
 use http_body::Body as _;
 use hyper::body::Incoming;
 use qmesh::{Caller, Code, raw::RawBody};
+use qmesh_ingress::Named;
 use qmesh_schema::{Contract, Form, Method};
 
-use self::download::Framing;
+use self::{download::Framing, routes::Target};
 use crate::{
     dispatch::{
         access::RequestAuth,
-        built_in,
         call::{self, ExternalCall},
-        catalog::Service,
         metadata,
-        requested::RequestedMethod,
         shared::Shared,
         status::Status,
     },
     http::{
         body::{self, Body},
         origins::OPENAPI_PATH,
+        timeout, websocket,
     },
 };
 
@@ -37,6 +39,10 @@ const JSON: &str = "application/json";
 const JSON_LINES: &str = "application/jsonl";
 /// An older name of JSON lines.
 const NDJSON: &str = "application/x-ndjson";
+const LINES: [&str; 2] = [JSON_LINES, NDJSON];
+/// The response to a WebSocket upgrade, in plain text because WebSocket clients do not read problem details.
+const NO_WEBSOCKET: &str = "wrong port or path: this port has WebSockets at /graphql and /qmesh/socket, and \
+    qtalk has ports of its own\n";
 
 /// The handler for HTTP with JSON.
 pub(crate) struct Json {
@@ -49,6 +55,9 @@ impl Json {
     }
 
     pub(crate) async fn serve(&self, auth: RequestAuth, request: Request<Incoming>) -> Response<Body> {
+        if request.method() == http::Method::GET && websocket::is_upgrade(&request) {
+            return body::typed(StatusCode::NOT_FOUND, "text/plain; charset=utf-8", body::full(NO_WEBSOCKET));
+        }
         let (head, body) = request.into_parts();
         let mut unread_body = Some(body);
         let mut response = self
@@ -80,44 +89,53 @@ impl Json {
                 wrong_http_method("GET, HEAD")
             });
         }
-        let Some((service, method)) = head.uri.path().strip_prefix('/').and_then(|path| path.split_once('/'))
-        else {
-            let text = format!("a call is POST /SERVICE/METHOD; GET {OPENAPI_PATH} lists them");
-            return Err(Status::refusal(Code::Unimplemented, text));
-        };
-        let requested =
-            RequestedMethod { shared: &self.shared, caller: &authenticated.caller, service, method };
-        let service = self.shared.catalog.service(service).await.map_err(|why| requested.missing(why))?;
-        let method =
-            self.method(&authenticated.caller, &service, method).map_err(|why| requested.missing(why))?;
+        self.call(&authenticated, head, body).await
+    }
+
+    /// Serves a request for a method or a route.
+    async fn call(
+        &self,
+        authenticated: &Named,
+        head: &Parts,
+        body: &mut Option<Incoming>,
+    ) -> Result<Response<Body>, Status> {
         // Check the rules first, so that no body is buffered for an unauthorized caller.
-        requested.check(&service, method)?;
-        if head.method != http::Method::POST {
-            return Ok(wrong_http_method("POST"));
+        let target = routes::find(&self.shared, &authenticated.caller, head).await?;
+        let (service, method, rule) = match &target {
+            Target::Method { service, index } => (service, &service.contract.methods()[*index], None),
+            Target::Route(route) => (&route.service, route.method(), Some(route.rule())),
+            Target::OtherHttpMethods(allowed) => return Ok(wrong_http_method(allowed)),
+        };
+        let query = head.uri.query().unwrap_or_default();
+        let url_fields =
+            rule.map(|rule| rule.read_url(head.uri.path(), query)).transpose().map_err(invalid)?;
+        if rule.is_none() && !query.is_empty() {
+            return Err(invalid("the arguments belong in the body, not in the URL"));
         }
-        if head.uri.query().is_some_and(|query| !query.is_empty()) {
-            return Err(Status::refusal(
-                Code::InvalidArgument,
-                "the arguments belong in the body, not in the URL",
-            ));
-        }
-        if let Err(status) =
-            check_media_type(&head.headers, body.as_ref().is_none_or(Incoming::is_end_stream), method)
-        {
+        // At a route, a JSON body is a stream of one message.
+        let is_lines = method.upload && (rule.is_none() || has_media_type(&head.headers, &LINES));
+        let is_empty = body.as_ref().is_none_or(Incoming::is_end_stream);
+        if let Err(status) = check_media_type(&head.headers, is_empty, is_lines) {
             return Ok(status.problem_as(StatusCode::UNSUPPORTED_MEDIA_TYPE));
         }
         let mut call = ExternalCall::from_headers(&head.headers)?;
-        (call.timeout, call.validity) = (timeout(&head.headers)?, authenticated.validity());
+        (call.timeout, call.validity) = (timeout::from_headers(&head.headers)?, authenticated.validity());
         let body = body.take().expect("the body is taken only here");
-        if method.upload {
+        if is_lines {
             Box::pin(upload::read(&self.shared, &authenticated.caller, method, body, &mut call)).await?;
         } else {
             call.arguments =
                 body::read(&self.shared, &authenticated.caller, body, self.shared.limits.message_bytes_max)
                     .await?;
         }
-        let result =
-            call::call(&self.shared, &authenticated.caller, &service, method, Form::Json, call).await?;
+        if let Some(url_fields) = url_fields {
+            transcode::request(url_fields, method, &mut call)?;
+        }
+        let mut result =
+            call::call(&self.shared, &authenticated.caller, service, method, Form::Json, call).await?;
+        if let Target::Route(route) = &target {
+            result.body = transcode::response(route, result.body)?;
+        }
         let mut response = match result.body {
             RawBody::Value(_) if method.one_way => body::empty(StatusCode::ACCEPTED),
             RawBody::Value(value) => body::typed(StatusCode::OK, JSON, body::full(value)),
@@ -127,40 +145,6 @@ impl Json {
         metadata::add_to(response.headers_mut(), "", &result.metadata.headers);
         metadata::add_to(response.headers_mut(), "trailer-", &result.metadata.trailers);
         Ok(response)
-    }
-
-    fn method<'a>(&self, caller: &Caller, service: &'a Service, name: &str) -> Result<&'a Method, Status> {
-        let contract = &service.contract;
-        contract.method(name).ok_or_else(|| {
-            let allowed =
-                contract.methods().iter().filter(|method| self.shared.allows(caller, service, method));
-            let allowed: Vec<_> = allowed.map(|method| method.pascal_name.as_str()).collect();
-            let matches_name =
-                |known: &str| known.replace('_', "").eq_ignore_ascii_case(&name.replace('_', ""));
-            let may_reveal = |known: &str| self.shared.check_rules(caller, contract.name(), known).is_ok();
-            let why = match contract
-                .rust_only()
-                .iter()
-                .find(|method| matches_name(&method.name) && may_reveal(&method.name))
-            {
-                Some(method) => match built_in::advice(contract.name(), &method.name) {
-                    Some(advice) => format!("; {advice}"),
-                    None => format!(
-                        "; it works from Rust only, until {} derives Describe",
-                        method.lacking.join(", ")
-                    ),
-                },
-                None if name.is_empty() => {
-                    "; a path is /SERVICE/METHOD, and `qmesh forward` reaches an exposed server".to_owned()
-                }
-                None if allowed.is_empty() => String::new(),
-                None => format!("; it has {}", allowed.join(", ")),
-            };
-            Status::refusal(
-                Code::Unimplemented,
-                format!("{} has no method {name} for HTTP{why}", contract.name()),
-            )
-        })
     }
 
     /// The OpenAPI document for the methods that this caller may currently call.
@@ -184,37 +168,31 @@ impl Json {
     }
 }
 
-fn wrong_http_method(allowed: &'static str) -> Response<Body> {
+fn wrong_http_method(allowed: &str) -> Response<Body> {
     let status = Status::refusal(Code::Unimplemented, format!("this path takes only {allowed}"));
     let mut response = status.problem_as(StatusCode::METHOD_NOT_ALLOWED);
-    response.headers_mut().insert(ALLOW, HeaderValue::from_static(allowed));
+    let allowed = HeaderValue::from_str(allowed).expect("the names of HTTP methods are letters");
+    response.headers_mut().insert(ALLOW, allowed);
     response
 }
 
-fn check_media_type(headers: &HeaderMap, is_empty: bool, method: &Method) -> Result<(), Status> {
+fn check_media_type(headers: &HeaderMap, is_empty: bool, is_lines: bool) -> Result<(), Status> {
     if headers.get(CONTENT_ENCODING).is_some_and(|encoding| encoding != "identity") {
-        return Err(Status::refusal(Code::InvalidArgument, "the body must not be compressed"));
+        return Err(invalid("the body must not be compressed"));
     }
-    let wanted: &[&str] = if method.upload { &[JSON_LINES, NDJSON] } else { &[JSON] };
-    let fits = headers.get(CONTENT_TYPE).map_or(is_empty, |given| {
-        let given = given.to_str().unwrap_or_default().split(';').next().unwrap_or_default().trim();
-        wanted.iter().any(|wanted| wanted.eq_ignore_ascii_case(given))
-    });
-    if fits {
+    let wanted: &[&str] = if is_lines { &LINES } else { &[JSON] };
+    if has_media_type(headers, wanted) || (is_empty && !headers.contains_key(CONTENT_TYPE)) {
         return Ok(());
     }
-    Err(Status::refusal(Code::InvalidArgument, format!("send the header `Content-Type: {}`", wanted[0])))
+    Err(invalid(format!("send the header `Content-Type: {}`", wanted[0])))
 }
 
-fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, Status> {
-    let Some(value) = headers.get("qmesh-timeout-ms") else { return Ok(None) };
-    let invalid = |_| {
-        Status::refusal(
-            Code::InvalidArgument,
-            "`qmesh-timeout-ms` takes a whole number of milliseconds, from 1",
-        )
-    };
-    Ok(Some(Duration::from_millis(
-        value.to_str().unwrap_or_default().parse::<NonZero<u64>>().map_err(invalid)?.get(),
-    )))
+fn has_media_type(headers: &HeaderMap, wanted: &[&str]) -> bool {
+    let given = headers.get(CONTENT_TYPE).and_then(|given| given.to_str().ok()).unwrap_or_default();
+    let given = given.split(';').next().unwrap_or_default().trim();
+    wanted.iter().any(|wanted| wanted.eq_ignore_ascii_case(given))
+}
+
+fn invalid(why: impl ToString) -> Status {
+    Status::refusal(Code::InvalidArgument, why.to_string())
 }

@@ -74,7 +74,7 @@ async fn an_invalid_request_gets_a_hint() {
         (mesh.post("/shop.Cart/Item?id=1", "{}").await, 400, "in the body"),
         (mesh.post_with("/shop.Cart/Total", &[("qmesh-timeout-ms", "5s")], "{}").await, 400, "milliseconds"),
         (mesh.post("/shop.Cart/Add", "{}").await, 404, "AddItem, RemoveItem"),
-        (mesh.post("/shop.Cart/Audit", "{}").await, 404, "until Audit derives Describe"),
+        (mesh.post("/shop.Cart/Audit", "{}").await, 404, "derive `Describe` for Audit"),
         (mesh.get("/", &[]).await, 404, "/openapi.json"),
         (mesh.get("/shop.Cart/Total", &[]).await, 405, "POST"),
         (mesh.post_with("/shop.Cart/Total", &form, "{}").await, 415, "application/json"),

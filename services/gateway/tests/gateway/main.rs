@@ -9,13 +9,17 @@ pub mod contract;
 mod entities;
 mod fixture;
 mod probe;
+mod protos;
 
 mod access;
+mod agreement;
 mod catalog;
 mod gopherpipe;
 mod graphql;
 mod grpc;
+mod http_routes;
 mod json;
+mod mistakes;
 mod outcomes;
 mod port;
 mod publish;

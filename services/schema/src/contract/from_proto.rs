@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use prost_reflect::DescriptorPool;
+use prost_types::method_options::IdempotencyLevel;
 use qmesh::description::{Description, ProtobufOrigin};
 
 use super::{Contract, ContractError, Messages, Method};
-use crate::{lock::numbers::Numbers, protobuf::soundness, types::from_descriptors::Reader};
+use crate::{HttpRules, lock::numbers::Numbers, protobuf::soundness, types::from_descriptors::Reader};
 
 pub(super) fn resolve(
     description: Description,
@@ -41,6 +42,12 @@ pub(super) fn resolve(
         }
         method.answer = reader.message(&rpc.output());
         method.messages = Some(Messages { request: rpc.input(), response: rpc.output(), error: None });
+        method.http = HttpRules::of(&rpc);
+        let options = rpc.method_descriptor_proto().options.as_ref();
+        let is_query_anyway = method.reads_only
+            && options.is_some_and(|options| options.idempotency_level() == IdempotencyLevel::NoSideEffects);
+        method.is_query_and_mutation =
+            method.http.has_get() && !(is_query_anyway || method.upload || method.download);
         methods.push(method);
     }
     let types = reader.finish();

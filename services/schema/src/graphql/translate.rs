@@ -16,6 +16,7 @@ const SERVICES_DOCS: &str = "The names of the services that the caller may use."
 const LIVE_DOCS: &str = "Sends the answer to a query now, and again whenever the answer has changed.";
 const KEY_DOCS: &str = "The key of the entity. Without it, the header `qmesh-key` names the entity.";
 const UPLOAD_DOCS: &str = "The items of the stream that the method takes.";
+const ALSO_QUERY_DOCS: &str = "The same as the query of this name.";
 const UNION_DOCS: &str = "Exactly one field is not null.";
 /// Built-in services whose methods take `&self` only to run concurrently. They are not queries, because a
 /// query must be safe to repeat.
@@ -129,9 +130,15 @@ impl<'a> Translation<'a> {
         // Make the result nullable, so that a failed call does not null out the rest of the response.
         let answer = self.ty(&method.answer, Side::Output).omissible();
         let Schema { definitions, mutation, subscription, .. } = &mut *self.schema;
+        let mut field = Field { arguments, ..field(name, &method.docs, answer, source) };
+        if method.is_query_and_mutation {
+            definitions[Schema::QUERY].fields.push(field.clone());
+            field.docs = ALSO_QUERY_DOCS.to_owned();
+        }
         let index = if method.download {
             *subscription
         } else if method.reads_only
+            && !method.is_query_and_mutation
             && !method.one_way
             && !method.upload
             && !MUTATING_SERVICES.contains(&contract.name())
@@ -143,7 +150,7 @@ impl<'a> Translation<'a> {
                 definitions.len() - 1
             })
         };
-        definitions[index].fields.push(Field { arguments, ..field(name, &method.docs, answer, source) });
+        definitions[index].fields.push(field);
     }
 
     fn finish(mut self) {

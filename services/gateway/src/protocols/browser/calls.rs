@@ -185,7 +185,7 @@ async fn begin(
     shared.check_proof(&named.caller, &named.validity())?;
     let requested =
         RequestedMethod { shared, caller: &named.caller, service: &call.service, method: &call.method };
-    let service = shared.catalog.service(&call.service).await.map_err(|why| requested.missing(why))?;
+    let service = requested.find_service().await?;
     let method = method(&requested, &service, &call)?;
     let arguments = cbor::to_json(&call.arguments).map_err(|why| {
         Status::refusal(Code::InvalidArgument, format!("the arguments are malformed: {why}"))
@@ -223,10 +223,7 @@ fn method<'a>(
     call: &Call,
 ) -> Result<&'a Method, Status> {
     let (name, invalid) = (&call.method, |text: String| Err(Status::refusal(Code::InvalidArgument, text)));
-    let Some(method) = service.contract.method(name) else {
-        let text = format!("{} has no method {name} that can be called from outside", call.service);
-        return Err(requested.missing(Status::refusal(Code::Unimplemented, text)));
-    };
+    let method = service.contract.method(name).ok_or_else(|| requested.no_method(service))?;
     requested.check(service, method)?;
     if let Some((key, _)) = call.metadata.iter().find(|(key, _)| !is_metadata(&key.to_ascii_lowercase())) {
         return invalid(format!("`{key}` belongs to HTTP or to the gateway: give the metadata another key"));

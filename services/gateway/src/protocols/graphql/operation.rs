@@ -1,6 +1,6 @@
 //! A validated operation, and the calls that execute it.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use async_graphql::{Value, Variables, parser::types::OperationType};
 use bytes::Bytes;
@@ -40,12 +40,18 @@ use crate::dispatch::{
 const OPERATION_OVERHEAD_BYTES: usize = 4 << 10;
 /// Memory reserved for each value in the arguments of an operation's document.
 const LITERAL_BYTES: usize = 320;
+/// The error for a live query that would trigger itself without end. Only a `get` route makes such a method a
+/// query.
+const LIVE_EXCLUSIVE: &str = "this field cannot be in a live query, because its method takes `&mut self`, so \
+    each call counts as a change; give the method `idempotency_level = NO_SIDE_EFFECTS`";
 
 /// The caller, and the context passed to each call of the request.
 pub(super) struct RequestContext {
     pub(super) shared: Arc<Shared>,
     /// The authenticated caller, and when its credentials expire.
     pub(super) authenticated: Named,
+    /// The timeout of each call.
+    timeout: Option<Duration>,
     metadata: Vec<(String, String)>,
     traceparent: Option<String>,
     tracestate: Option<String>,
@@ -80,11 +86,11 @@ enum Part {
 // === impl RequestContext ===
 
 impl RequestContext {
-    /// Takes the metadata, trace context and key from `call_headers`, which was built from the request
+    /// Takes the timeout, metadata, trace context and key from `call_headers`, which was built from the request
     /// headers.
     pub(super) fn new(shared: &Arc<Shared>, authenticated: Named, call_headers: ExternalCall) -> Self {
-        let ExternalCall { metadata, traceparent, tracestate, key, .. } = call_headers;
-        Self { shared: Arc::clone(shared), authenticated, metadata, traceparent, tracestate, key }
+        let ExternalCall { timeout, metadata, traceparent, tracestate, key, .. } = call_headers;
+        Self { shared: Arc::clone(shared), authenticated, timeout, metadata, traceparent, tracestate, key }
     }
 
     /// Fails if the caller's proof of identity is no longer valid: its token or certificate has expired, or
@@ -97,13 +103,13 @@ impl RequestContext {
         ExternalCall {
             arguments: arguments.json.clone(),
             upload: arguments.upload.clone().map(Receiver::of),
+            timeout: self.timeout,
             metadata: self.metadata.clone(),
             has_headers: true,
             traceparent: self.traceparent.clone(),
             tracestate: self.tracestate.clone(),
             key: arguments.key.as_ref().or(self.key.as_ref()).cloned(),
             validity: self.authenticated.validity(),
-            ..ExternalCall::default()
         }
     }
 }
@@ -137,6 +143,10 @@ impl Operation {
         let part = |part: &PlannedField| -> Result<Part, Error> {
             Ok(match (part.field(schema).map(|field| &field.source), &introspection) {
                 (Some(&Source::Method { contract, method }), _) => {
+                    let is_exclusive = !view.services[contract].contract.methods()[method].reads_only;
+                    if is_exclusive && plan[0].is(&Source::Live, schema) {
+                        return Err(Error::invalid(LIVE_EXCLUSIVE).at(part.at));
+                    }
                     let arguments = Input { schema, variables: &values }.arguments(part)?;
                     Part::Call { service: contract, method, arguments }
                 }

@@ -75,6 +75,13 @@ impl<'a> Planner<'a> {
         groups.iter().map(|group| self.merge(parent, group)).collect()
     }
 
+    /// The fields that a selection set selects, with its fragments expanded. The document need not be valid.
+    pub(super) fn fields(&mut self, set: &'a SelectionSet) -> Vec<&'a Positioned<Field>> {
+        let mut groups = Groups::new();
+        self.collect(set, &mut groups, &mut Vec::new());
+        groups.concat()
+    }
+
     /// Groups the fields of `set` by response key, expanding fragments. Every valid fragment applies, because
     /// the schema has neither interfaces nor unions.
     fn collect(

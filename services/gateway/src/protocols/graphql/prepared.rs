@@ -49,6 +49,7 @@ impl Prepared {
             OperationType::Subscription => Some(schema.subscription),
         };
         let no_root = || Error::invalid("there is no mutation that the caller may use").at(operation.pos);
+        check_kind(&document, &operation.node, schema)?;
         let root = root.ok_or_else(no_root)?;
         checker.validate(&document, name).await?;
 
@@ -108,6 +109,47 @@ pub(super) fn operation<'a>(
     };
     let unknown = || Error::invalid("the document has no operation with the name in `operationName`");
     found.map(|(_, operation)| operation).ok_or_else(unknown)
+}
+
+/// Rejects a field that belongs to another kind of operation. Validation would only call it unknown.
+fn check_kind(
+    document: &ExecutableDocument,
+    operation: &OperationDefinition,
+    schema: &Schema,
+) -> Result<(), Error> {
+    let roots = [
+        (OperationType::Query, Some(Schema::QUERY)),
+        (OperationType::Mutation, schema.mutation),
+        (OperationType::Subscription, Some(schema.subscription)),
+    ];
+    let mut planner = Planner { schema, document, is_included: &mut |_| true };
+    let mut selected: Vec<_> = planner
+        .fields(&operation.selection_set.node)
+        .into_iter()
+        .map(|field| (operation.ty, field))
+        .collect();
+    if let Some((OperationType::Subscription, live)) = selected.first().copied()
+        && live.node.name.node == "live"
+    {
+        let parts = planner.fields(&live.node.selection_set.node);
+        selected.extend(parts.into_iter().map(|field| (OperationType::Query, field)));
+    }
+    for (sent_as, field) in selected {
+        let name = field.node.name.node.as_str();
+        let has_field = |root: usize| schema.definitions[root].fields.iter().any(|known| known.name == name);
+        let kinds: Vec<_> =
+            roots.iter().filter(|(_, root)| root.is_some_and(has_field)).map(|it| it.0).collect();
+        let Some(kind) = kinds.first().filter(|_| !kinds.contains(&sent_as)) else { continue };
+        let advice = match (kind, sent_as) {
+            (OperationType::Query, OperationType::Subscription) => {
+                format!("write `subscription {{ live {{ {name} }} }}` to follow its changes")
+            }
+            (OperationType::Subscription, _) => format!("send `subscription {{ {name} }}` over a WebSocket"),
+            _ => format!("write `{kind} {{ {name} }}`"),
+        };
+        return Err(Error::invalid(format!("`{name}` is a {kind}, not a {sent_as}: {advice}")).at(field.pos));
+    }
+    Ok(())
 }
 
 /// Returns the parts of an operation, which are the fields that map to calls: the children of a live query,

@@ -1,6 +1,6 @@
 //! The server side of `graphql-transport-ws`, as a sans-I/O state machine.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use futures_util::stream::{AbortHandle, AbortRegistration};
 use qmesh_ingress::budget::Account;
@@ -11,6 +11,7 @@ use super::{
     error::{Error, Refusal},
     parameters::{Parameters, ParametersError},
 };
+use crate::http::timeout;
 
 /// The name of the subprotocol.
 pub(super) const PROTOCOL: &str = "graphql-transport-ws";
@@ -33,6 +34,8 @@ pub(super) enum Step {
     /// Authenticate the caller, then send [`acknowledgement`] or close the socket.
     Admit {
         token: Option<String>,
+        /// The timeout of each call.
+        timeout: Option<Duration>,
     },
     /// Run an operation until `stop` aborts it, and pass its events to [`ProtocolState::encode_event`].
     Start {
@@ -112,7 +115,7 @@ impl ProtocolState {
             "connection_init" if self.is_initialised => Err(Close::InitialisedTwice),
             "connection_init" => {
                 self.is_initialised = true;
-                Ok(Step::Admit { token: token(payload.unwrap_or("{}"))? })
+                admission(payload.unwrap_or("{}"))
             }
             "ping" => Ok(Step::Send(r#"{"type":"pong"}"#.to_owned())),
             "pong" => Ok(Step::Nothing),
@@ -173,25 +176,41 @@ impl ProtocolState {
     }
 }
 
-/// The token in the payload of `connection_init`: `token`, or `Authorization` as in HTTP.
-fn token(payload: &str) -> Result<Option<String>, Close> {
+/// Reads the payload of `connection_init`. It has `token`, or headers as in HTTP. Clients that are written for
+/// Hasura nest the headers in `headers`.
+fn admission(payload: &str) -> Result<Step, Close> {
     let Ok(payload) = serde_json::from_str::<Map<String, Value>>(payload) else {
         return Err(Close::BadMessage("The payload cannot be read"));
     };
-    let member = |wanted: &str| {
-        let found = payload.iter().find(|(key, value)| key.eq_ignore_ascii_case(wanted) && !value.is_null());
-        found.map(|(_, value)| value.as_str())
+    let nested = member(&payload, "headers").and_then(Value::as_object);
+    // Clients commonly send an empty header while they have no value for it.
+    let header = |name| {
+        let mut values = [&payload].into_iter().chain(nested).filter_map(|headers| member(headers, name));
+        values.find(|value| *value != "")
     };
     let bearer = |header: &'_ str| {
         let (scheme, token) = header.split_once(' ')?;
         scheme.eq_ignore_ascii_case("bearer").then(|| token.trim().to_owned())
     };
     // Reject a malformed token, which must not fall back to anonymous access.
-    match (member("token"), member("authorization")) {
-        (Some(token), _) => token.map(|token| Some(token.to_owned())).ok_or(Close::Forbidden),
-        (None, Some(header)) => header.and_then(bearer).map(Some).ok_or(Close::Forbidden),
-        (None, None) => Ok(None),
-    }
+    let token = match (member(&payload, "token"), header("authorization")) {
+        (Some(token), _) => Some(token.as_str().ok_or(Close::Forbidden)?.to_owned()),
+        (None, Some(header)) => Some(header.as_str().and_then(bearer).ok_or(Close::Forbidden)?),
+        (None, None) => None,
+    };
+    let timeout = header(timeout::HEADER).map(|value| {
+        let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+        timeout::parse(&text).ok_or(Close::BadMessage(timeout::USAGE))
+    });
+    Ok(Step::Admit { token, timeout: timeout.transpose()? })
+}
+
+/// Finds a member that is not null, ignoring the case of its key.
+fn member<'a>(object: &'a Map<String, Value>, name: &str) -> Option<&'a Value> {
+    object
+        .iter()
+        .find(|(key, value)| key.eq_ignore_ascii_case(name) && !value.is_null())
+        .map(|(_, value)| value)
 }
 
 // === impl Close ===

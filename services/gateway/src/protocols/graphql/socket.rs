@@ -26,6 +26,7 @@ use crate::{
     dispatch::{access::RequestAuth, call::ExternalCall},
     http::{
         body::Body,
+        timeout,
         websocket::{self, Message, WebSocket},
     },
 };
@@ -63,10 +64,11 @@ type Received = Option<io::Result<Message>>;
 type Operations = SelectAll<BoxStream<'static, (Arc<str>, Event)>>;
 
 pub(super) fn open(engine: &Arc<Engine>, auth: RequestAuth, request: Request<Incoming>) -> Response<Body> {
-    let call_headers = match ExternalCall::from_headers(request.headers()) {
+    let headers = request.headers();
+    let call_headers = match (ExternalCall::from_headers(headers), timeout::from_headers(headers)) {
         // Drop the trace context: a socket's operations are not part of the trace that opened it.
-        Ok(call_headers) => ExternalCall { traceparent: None, tracestate: None, ..call_headers },
-        Err(status) => return status.problem(),
+        (Ok(call), Ok(timeout)) => ExternalCall { timeout, traceparent: None, tracestate: None, ..call },
+        (Err(status), _) | (_, Err(status)) => return status.problem(),
     };
     let (speaks_protocol, socket_engine) = (websocket::offers(&request, PROTOCOL), Arc::clone(engine));
     let run = move |socket| async move {
@@ -85,9 +87,9 @@ pub(super) fn open(engine: &Arc<Engine>, auth: RequestAuth, request: Request<Inc
 // === impl Socket ===
 
 impl Socket {
-    async fn serve(&mut self, auth: &RequestAuth, call_headers: ExternalCall) -> End {
+    async fn serve(&mut self, auth: &RequestAuth, mut call_headers: ExternalCall) -> End {
         let shared = Arc::clone(&self.engine.shared);
-        let authenticated = match timeout(INITIALISATION_MAX, self.admit(auth)).await {
+        let authenticated = match timeout(INITIALISATION_MAX, self.admit(auth, &mut call_headers)).await {
             Ok(Ok(authenticated)) => authenticated,
             Ok(Err(end)) => return end,
             Err(_late) => return Close::InitialisationTimeout.into(),
@@ -100,12 +102,13 @@ impl Socket {
         }
     }
 
-    /// Waits for `connection_init`, and returns the authenticated caller.
-    async fn admit(&mut self, auth: &RequestAuth) -> Result<Named, End> {
+    /// Waits for `connection_init`, and returns the authenticated caller. Its timeout replaces that of the headers.
+    async fn admit(&mut self, auth: &RequestAuth, call_headers: &mut ExternalCall) -> Result<Named, End> {
         loop {
             let message = self.socket.next().await;
             match self.receive(message)? {
-                Step::Admit { token } => {
+                Step::Admit { token, timeout } => {
+                    call_headers.timeout = timeout.or(call_headers.timeout);
                     let authenticated = self
                         .engine
                         .shared

@@ -17,7 +17,10 @@ use super::{
 };
 use crate::{
     dispatch::{access::RequestAuth, call::ExternalCall, status::Status},
-    http::body::{self, Body},
+    http::{
+        body::{self, Body},
+        timeout,
+    },
 };
 
 /// The media type of a response.
@@ -96,7 +99,9 @@ async fn handle_request(
         ParametersError::Invalid(error) => Rejection::Request(StatusCode::BAD_REQUEST, error),
         ParametersError::Rejected(status) => Rejection::Gateway(status),
     })?;
-    let context = RequestContext::new(shared, authenticated, ExternalCall::from_headers(&head.headers)?);
+    let timeout = timeout::from_headers(&head.headers)?;
+    let call_headers = ExternalCall { timeout, ..ExternalCall::from_headers(&head.headers)? };
+    let context = RequestContext::new(shared, authenticated, call_headers);
     let operation = Operation::new(&engine.cache, &context, parameters).await.map_err(Rejection::Document)?;
     match operation.kind {
         OperationType::Mutation if head.method == Method::GET => {

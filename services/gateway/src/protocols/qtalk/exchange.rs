@@ -16,6 +16,7 @@ use crate::dispatch::{
     call::{self, ExternalCall},
     memory::undeliverable,
     positional::{self, ResolvedMethod},
+    requested::RequestedMethod,
     shared::Shared,
     status::Status,
 };
@@ -109,11 +110,14 @@ impl Exchange {
         let names = selector.strip_prefix('/').and_then(|path| path.rsplit_once('/'));
         let (service, method) =
             names.filter(|_| selector.len() <= SELECTOR_BYTES_MAX).ok_or_else(not_found)?;
+        let (caller, service) = (&authenticated.caller, &service.replace('/', "."));
         let resolved =
-            positional::find(shared, &authenticated.caller, &service.replace('/', "."), method).await;
-        let resolved = resolved.map_err(|status| {
-            if status.code == Code::Unimplemented { not_found() } else { refused(status) }
-        })?;
+            positional::find(shared, caller, service, method).await.map_err(|status| match status.code {
+                Code::Unimplemented => {
+                    not_found() + &RequestedMethod { shared, caller, service, method }.suggestion()
+                }
+                _ => refused(status),
+            })?;
         let arguments =
             arguments::parameters(&resolved, state.listener_state.settings.codec, frame).map_err(refused)?;
         let arguments = offers.callbacks.replace_functions(&state, &resolved, peer, arguments);

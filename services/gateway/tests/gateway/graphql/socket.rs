@@ -5,6 +5,7 @@ use std::{
     time::Duration,
 };
 
+use qmesh_gateway::Limits;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
@@ -78,6 +79,8 @@ async fn each_protocol_violation_has_its_close_code() {
         (vec![subscribe("a")], 4401),
         (vec![init_with(json!({"token": "0123456789abcdef0"}))], 4403),
         (vec![init_with(json!({"Authorization": TOKEN}))], 4403),
+        (vec![init_with(json!({"headers": {"Authorization": "Bearer 0123456789abcdef0"}}))], 4403),
+        (vec![init_with(json!({"qmesh-timeout-ms": "5s"}))], 4400),
         (vec![json!({"type": "ping"})], 4408),
         (vec![init(), subscribe(&"ä".repeat(100)), subscribe(&"ä".repeat(100))], 4409),
         (vec![init(), init()], 4429),
@@ -94,11 +97,44 @@ async fn each_protocol_violation_has_its_close_code() {
 #[tokio::test]
 async fn the_token_in_connection_init_identifies_the_caller() {
     let harness = Harness::new().await;
-    for payload in [json!({"token": TOKEN}), json!({"authorization": format!("Bearer {TOKEN}")})] {
+    let bearer = format!("Bearer {TOKEN}");
+    for payload in [
+        json!({"token": TOKEN}),
+        json!({"authorization": bearer}),
+        json!({"headers": {"Authorization": bearer}}),
+    ] {
         let mut client = harness.client_with(payload).await;
         client.subscribe("a", "{ testBoard_who }").await;
         assert_eq!(client.next("a").await, json!({"data": {"testBoard_who": "client/reader -"}}));
     }
+    let mut client = harness.client_with(json!({"headers": {"authorization": ""}})).await;
+    client.subscribe("a", "{ testBoard_who }").await;
+    assert_eq!(client.next("a").await, json!({"data": {"testBoard_who": "client/anonymous -"}}));
+}
+
+#[tokio::test]
+async fn the_timeout_header_applies_over_http_and_websocket() {
+    let harness = Harness::new().await;
+    // The method answers before the default timeout.
+    let slow = r#"mutation { testBoard_note(text: "slow", afterMillis: 3000) }"#;
+    let body = json!({"query": slow}).to_string();
+    let over_http = harness.post(&[("qmesh-timeout-ms", "50")], &body).await.json();
+    let mut client = harness.client_with(json!({"headers": {"qmesh-timeout-ms": 50}})).await;
+    client.subscribe("a", slow).await;
+    for response in [over_http, client.next("a").await] {
+        assert_eq!(response["errors"][0]["extensions"]["code"], "DEADLINE_EXCEEDED", "{response}");
+    }
+    assert_eq!(harness.post(&[("qmesh-timeout-ms", "5s")], &body).await.status, 400);
+}
+
+#[tokio::test]
+async fn an_oversized_message_closes_the_socket_with_its_code() {
+    let mut limits = Limits::default();
+    limits.message_bytes_max = 1000;
+    let harness = Harness::with(|gateway| gateway.limits(limits)).await;
+    let mut client = harness.client().await;
+    client.subscribe("a", &" ".repeat(60_000)).await;
+    assert_eq!(client.closed().await, 1009);
 }
 
 #[tokio::test]

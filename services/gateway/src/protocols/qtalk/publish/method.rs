@@ -64,7 +64,7 @@ pub enum MethodError {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct MethodObject {
-    name: String,
+    name: Option<String>,
     selector: Option<String>,
     params: Option<Vec<String>>,
     stream: Option<Streams>,
@@ -135,15 +135,17 @@ impl PeerMethod {
 
     /// Reads a method in the arguments of `qmesh.Publish`: a selector, or an object.
     pub(super) fn from_json(json: &str) -> Result<Self, MethodError> {
+        const USAGE: &str = "a method must be a string, or an object with a name or a selector";
         if let Ok(selector) = serde_json::from_str::<String>(json) {
             return Ok(Self::new(selector));
         }
         let MethodObject { name, selector, params, stream, idempotent } = serde_json::from_str(json)
-            .map_err(|error| {
-                let error = excerpt(&error.to_string(), 200);
-                MethodError::Syntax(format!("a method must be a string, or an object with a name: {error}"))
-            })?;
-        let method = selector.map_or_else(|| Self::new(&name), |selector| Self::new(selector).named(&name));
+            .map_err(|error| MethodError::Syntax(format!("{USAGE}: {}", excerpt(&error.to_string(), 200))))?;
+        let method = match (name, selector) {
+            (Some(name), Some(selector)) => Self::new(selector).named(&name),
+            (Some(only), None) | (None, Some(only)) => Self::new(only),
+            (None, None) => return Err(MethodError::Syntax(USAGE.to_owned())),
+        };
         Ok(Self {
             parameters: params,
             upload: matches!(stream, Some(Streams::Upload | Streams::Both)),
@@ -269,6 +271,7 @@ mod tests {
     fn a_method_parses_the_same_from_a_string_and_from_json() {
         for (text, json, signature) in [
             ("svc.AddItem", r#""svc.AddItem""#, "add_item(args: ..) -> _"),
+            ("svc.Upper", r#"{"selector":"svc.Upper"}"#, "upper(args: ..) -> _"),
             ("now()", r#"{"name":"now","params":[]}"#, "now() -> _"),
             (
                 "Sum=/a/b( x, y ):idempotent",
