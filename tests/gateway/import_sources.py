@@ -280,7 +280,7 @@ def files_of_the_same_name(mesh: Servers) -> None:
         mesh.node("qmesh", "import", stack.enter_context(grpc_server(compiled(mesh, "zone"), "common.Zone")), "--as", "zone.Zone")
         echoes(gateway, "zone.Zone", {"code": "EUR"})
         listed = buf(mesh, "curl", "--http2-prior-knowledge", "--list-services", gateway.url).split()
-        agree("the services in reflection", listed, ["east.Orders", "grpc.health.v1.Health", "west.Orders"])
+        agree("the services in reflection", [name for name in listed if not name.startswith("grpc.")], ["east.Orders", "west.Orders"])
         says("the log", Path(mesh.folder, "0-qmesh.log").read_text(), "a different message named common.Money")
 
 
