@@ -126,7 +126,8 @@ impl GatewayArgs {
             return self.reject_flags_without_port().map(|()| None);
         }
         self.check_qtalk(trusts_loopback)?;
-        let limits = Limits { keep_alive_time: self.gateway_idle, ..Limits::default() };
+        let mut limits = Limits { keep_alive_time: self.gateway_idle, ..Limits::default() };
+        limits.message_bytes_max = limits.message_bytes_max.max(node.limits().message_bytes_max);
         let mut gateway = Gateway::new(self.callers.read()?).contracts(self.read_lock_file()?).limits(limits);
         if !self.gateway_allow.is_empty() {
             gateway = gateway.authorize_by(parse_rules("--gateway-allow", &self.gateway_allow)?);

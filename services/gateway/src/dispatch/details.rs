@@ -92,3 +92,37 @@ fn json(detail: &Any) -> Option<serde_json::Value> {
         descriptor.filter(|found| found.parent_file().name().ends_with("error_details.proto"))?;
     serde_json::to_value(DynamicMessage::decode(descriptor, &detail.value[..]).ok()?).ok()
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use tonic_types::pb::RetryInfo;
+
+    use super::*;
+
+    fn rendered(details: impl IntoIterator<Item = (&'static str, Vec<u8>)>) -> Vec<ErrorDetail> {
+        let any = |(name, value)| Any { type_url: format!("type.googleapis.com/{name}"), value };
+        let (_, value) = trailer(&ErrorDetails(details.into_iter().map(any).collect()).encode()).unwrap();
+        ErrorDetails::from_trailer(&value).rendered()
+    }
+
+    #[test]
+    fn only_valid_standard_details_have_json() {
+        let retry = RetryInfo { retry_delay: Some(prost_types::Duration { seconds: 3, nanos: 0 }) };
+        let details = [
+            ("google.rpc.RetryInfo", retry.encode_to_vec()),
+            ("google.rpc.RetryInfo", vec![0xff]),
+            ("google.rpc.Status", Vec::new()),
+            ("shop.Custom", vec![8, 1]),
+        ];
+        let found: Vec<_> = rendered(details).into_iter().map(|detail| detail.debug).collect();
+        assert_eq!(found, [Some(json!({"retryDelay": "3s"})), None, None, None]);
+    }
+
+    #[test]
+    fn details_beyond_the_limits_are_omitted() {
+        let half = ("shop.Custom", vec![0; DETAILS_BYTES_MAX / 2]);
+        assert_eq!(rendered([half.clone(), half, ("shop.Small", Vec::new())]).len(), 2);
+        assert_eq!(rendered(vec![("a.B", Vec::new()); 100]).len(), DETAILS_MAX);
+    }
+}

@@ -138,3 +138,18 @@ fn timeout(remaining: Duration) -> String {
         millis => format!("{}S", millis.div_ceil(1000).min(TIMEOUT_VALUE_LIMIT - 1)),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn metadata_cannot_name_an_identity_header_in_any_spelling() {
+        for key in ["qmesh-caller", "qmesh-on-behalf-of", "qmesh-key", "qmesh_caller", "qmesh.on_behalf-of"] {
+            assert!(is_identity(key), "{key}");
+        }
+        for key in ["caller", "qmesh-keys", "qmesh-server-authorization"] {
+            assert!(!is_identity(key), "{key}");
+        }
+    }
+}
