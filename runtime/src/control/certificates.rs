@@ -112,8 +112,8 @@ pub(crate) async fn extend(node: &Arc<NodeInner>, certificate: String) -> Option
     }
 }
 
-/// The key ids by which a node with the root CA may be known. A peer states its key id when the session starts,
-/// so these include the roots that were replaced since.
+/// The key ids by which a node with the root CA may be known. A peer states its key id when the session
+/// starts, so these include the roots that were replaced since.
 fn root_ids(node: &NodeInner) -> Vec<NodeId> {
     [node.current_credentials().authority_ids(), node.revocations().authority_ids()].concat()
 }

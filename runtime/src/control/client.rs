@@ -118,8 +118,8 @@ impl ControlClient {
     /// Connects to the node at `address`, authenticating as the identity's client `name`. If a `quic` address
     /// does not respond promptly, the same port is also tried over TCP.
     ///
-    /// A stored certificate is renewed through the node after half of its lifetime, and up to 30 days after its
-    /// expiry. If it expires soon and cannot be renewed, a warning is logged.
+    /// A stored certificate is renewed through the node after half of its lifetime, and up to 30 days after
+    /// its expiry. If it expires soon and cannot be renewed, a warning is logged.
     ///
     /// # Errors
     /// [`ControlError`]. No connection is left open.

@@ -97,7 +97,7 @@ pub(crate) enum Query {
     },
     /// Requests a new certificate for the sending node.
     Renew,
-    /// Requests a renewal, given the certificate chain as DER, leaf first. A control client sends its own chain.
+    /// Requests a renewal, given the certificate chain as DER, leaf first. A control client sends its own.
     /// A node forwards the chain of a client, or of a node whose certificate has expired.
     Return {
         certificates: Vec<Vec<u8>>,

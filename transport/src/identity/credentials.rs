@@ -159,8 +159,8 @@ impl Credentials {
         self.inner.trust.authority_ids().collect()
     }
 
-    /// Parses a revocation list, and verifies that a trusted CA or its [successor](Authority::begin_replacement)
-    /// signed it.
+    /// Parses a revocation list, and verifies that a trusted CA or its
+    /// [successor](Authority::begin_replacement) signed it.
     ///
     /// # Errors
     /// [`RevocationError`] describes what is wrong with the list.

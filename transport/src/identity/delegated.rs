@@ -71,8 +71,8 @@ impl Authority {
     /// intermediate CA. Returns the new certificate as PEM.
     ///
     /// # Errors
-    /// Neither this CA nor the one that it is replacing created the intermediate CA. This CA has since revoked
-    /// its owner, or is itself an intermediate.
+    /// Neither this CA nor the one that it is replacing created the intermediate CA. This CA has since
+    /// revoked its owner, or is itself an intermediate.
     pub fn extend(&self, certificate: &str, owner: &str, now: SystemTime) -> Result<String, IdentityError> {
         self.check_not_replaced()?;
         let certificate = first_certificate(certificate)?;
@@ -93,7 +93,8 @@ impl Authority {
     }
 
     /// Returns this CA's certificate as PEM if it is an [intermediate CA](Self::delegate) that has passed
-    /// half of its lifetime or whose root [is replaced](Self::is_replaced), and should be [extended](Self::extend).
+    /// half of its lifetime or whose root [is replaced](Self::is_replaced), and should be
+    /// [extended](Self::extend).
     #[must_use]
     pub fn due_for_extension(&self, now: SystemTime) -> Option<&str> {
         let intermediate = self.intermediate()?;

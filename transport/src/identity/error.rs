@@ -36,8 +36,8 @@ pub enum IdentityError {
     InMemory,
     /// This CA, or the root of this intermediate CA, has a successor.
     #[error(
-        "this authority is being replaced: an intermediate moves to the new root once a node with that root's \
-         key runs, and a copy of the old root needs the new `authority.pem` and `authority.key.pem`"
+        "this authority is being replaced: an intermediate moves to the new root once a node with that \
+         root's key runs, and a copy of the old root needs the new `authority.pem` and `authority.key.pem`"
     )]
     Replaced,
     /// This CA has not replaced another.

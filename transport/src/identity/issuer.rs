@@ -221,8 +221,8 @@ impl Issuer {
 
 // === helpers ===
 
-/// Whether the certificate was deliberately issued for less than the default lifetime, rather than cut short by
-/// the expiry of its CA. Renewing it would turn temporary access into permanent access.
+/// Whether the certificate was deliberately issued for less than the default lifetime, rather than cut short
+/// by the expiry of its CA. Renewing it would turn temporary access into permanent access.
 fn is_short_lived(peer: &PeerIdentity) -> Result<bool, IdentityError> {
     let Validity { not_before, not_after } = Validity::of(peer.certificate())?;
     let is_cut_short = peer.verified_chain().issuers_not_after.is_some_and(|end| end <= not_after);

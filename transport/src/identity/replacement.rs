@@ -1,8 +1,8 @@
 //! Replaces the root CA of a running mesh.
 //!
 //! The new root names its predecessor in its subject, as `OU=replaces ID`. The predecessor signs a second
-//! certificate for the same subject and key, the *cross certificate*, which ends every chain that the new root
-//! issues. Such a chain is valid under either root, so members can move to the new root in any order.
+//! certificate for the same subject and key, the *cross certificate*, which ends every chain that the new
+//! root issues. Such a chain is valid under either root, so members can move to the new root in any order.
 //!
 //! The new root's revocation list carries both certificates, and spreads them through the mesh:
 //!

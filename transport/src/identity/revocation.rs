@@ -13,8 +13,8 @@
 //! Each certificate records the number of the latest list when it was issued. Deciding whether it was issued
 //! before or after a revocation therefore needs no clock.
 //!
-//! The list of a root that has replaced another also has a line for the [replacement](super::replacement), and
-//! applies to the certificates of both roots.
+//! The list of a root that has replaced another also has a line for the [replacement](super::replacement),
+//! and applies to the certificates of both roots.
 
 mod lists;
 mod stored;
@@ -147,8 +147,8 @@ impl RevocationList {
         Ok(Self(Arc::new(Inner { text, authority, number, revoked, replacement })))
     }
 
-    /// Parses a list, and verifies its signature against the given CA certificates, or against a root that one
-    /// of them has made its successor.
+    /// Parses a list, and verifies its signature against the given CA certificates, or against a root that
+    /// one of them has made its successor.
     pub(super) fn verified(
         text: &str,
         mesh: &str,
@@ -263,7 +263,7 @@ fn signing_root<'a>(
     if let Some(replacement) = replacement
         && let Some(predecessor) = find_root(trusted, replacement.predecessor)
     {
-        // Check this even if the list's own CA is trusted, so that no root can retire another without consent.
+        // Check this even if the list's own CA is trusted, so that no root retires another unasked.
         let is_successor = authority_id(&replacement.root) == Some(authority)
             && replacement.is_endorsed_by(predecessor, mesh);
         return is_successor.then_some(&replacement.root).ok_or(RevocationError::Signature);

@@ -21,6 +21,8 @@ const RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
 const WARN_DIVISOR: u32 = 6;
 /// Why a certificate in externally managed or read-only files is not renewed.
 const NOT_REPLACEABLE: &str = "its file is read-only, or not managed by qmesh";
+/// The problem of a certificate whose root CA has a successor.
+const REPLACED: &str = "comes from an authority that is being replaced";
 
 impl ControlClient {
     /// Renews the certificate of the client `name` if that is due, and logs a warning if it expires soon and
@@ -29,24 +31,16 @@ impl ControlClient {
     pub async fn renew_certificate(&mut self, identity: &Identity, name: &str) {
         let Err(why) = self.try_to_renew(identity, name).await else { return };
         let Ok(own) = identity.client_credentials(name) else {
-            return tracing::warn!(target: "qmesh::runtime", why, "the certificate of client `{name}` is unusable");
+            return warn(identity, name, "is unusable", &why);
         };
-        let lifetime = own.expires_at().duration_since(own.begins_at()).unwrap_or_default();
         let left = own.expires_at().duration_since(SystemTime::now()).unwrap_or_default();
         let problem = match left.as_secs() / (24 * 60 * 60) {
-            _ if own.is_authority_replaced() => "comes from an authority that is being replaced".to_owned(),
-            _ if left >= lifetime / WARN_DIVISOR => return,
+            _ if own.is_authority_replaced() => REPLACED.to_owned(),
+            _ if left >= own.lifetime() / WARN_DIVISOR => return,
             0 | 1 => format!("expires in {}", HumanDuration(left)),
             days => format!("expires in {days} days"),
         };
-        let advice = match identity.data_dir() {
-            Some(_) => format!("get a new one with `qmesh ca invite {name} --client` and `qmesh join TOKEN`"),
-            None => format!("renew its files with `qmesh ca issue {name} --renew`"),
-        };
-        tracing::warn!(
-            target: "qmesh::runtime",
-            "the certificate of client `{name}` {problem}, and was not renewed: {why}; {advice}"
-        );
+        warn(identity, name, &problem, &why);
     }
 
     async fn try_to_renew(&mut self, identity: &Identity, name: &str) -> Result<(), String> {
@@ -80,7 +74,15 @@ impl ControlClient {
         let Answer::Revocations(lists) = answer else { return Ok(()) };
         // The node may also have lists of CAs that this client does not know.
         for list in lists.iter().filter_map(|text| own.read_revocations(text).ok()) {
-            identity.follow_replacement(&list).map_err(|error| error.to_string())?;
+            let followed = identity.follow_replacement(&list).map_err(|error| error.to_string());
+            let trusts_successor = |own: Credentials| own.authority_ids().contains(&list.authority());
+            if list.replaces().is_some()
+                && !identity.client_credentials(own.name()).is_ok_and(trusts_successor)
+            {
+                warn(identity, own.name(), REPLACED, followed.err().as_deref().unwrap_or(NOT_REPLACEABLE));
+            } else {
+                followed?;
+            }
         }
         Ok(())
     }
@@ -128,6 +130,18 @@ async fn ask_without_session(sockets: &Sockets, address: &Address) -> Result<Str
         }
     }
     Err(problem.to_string())
+}
+
+/// Logs the `problem` of a certificate that was not renewed, with the reason and a remedy.
+fn warn(identity: &Identity, name: &str, problem: &str, why: &str) {
+    let advice = match identity.data_dir() {
+        Some(_) => format!("get a new one with `qmesh ca invite {name} --client` and `qmesh join TOKEN`"),
+        None => format!("renew its files with `qmesh ca issue {name} --renew`"),
+    };
+    tracing::warn!(
+        target: "qmesh::runtime",
+        "the certificate of client `{name}` {problem}, and was not renewed: {why}; {advice}"
+    );
 }
 
 /// Verifies and stores a renewed certificate.

@@ -28,8 +28,11 @@ pub(super) fn certificates(mesh_reports: &MeshReports) -> Vec<Finding> {
         let (mesh, thresholds) =
             (&about.mesh, AUTHORITY.scaled_to(lifetime(about.authority_begins, expires)));
         let subject = format!("the authority of mesh {mesh}");
-        let advice =
-            "create a new authority, and issue new certificates while all nodes trust both authorities";
+        let advice = if about.renewed_externally {
+            "create a new authority, and issue new certificates while all nodes trust both authorities"
+        } else {
+            "replace it on the host with the root authority: qmesh ca rotate"
+        };
         let expiry = Expiry { about: mesh, now, end: expires, thresholds };
         found.extend(expiry.finding("authority", &subject, advice));
     }

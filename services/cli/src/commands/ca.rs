@@ -84,8 +84,8 @@ enum Action {
 /// Flags that select the CA, and a node of its mesh.
 #[derive(Debug, clap::Args)]
 struct MeshArgs {
-    /// The node through which to reach the mesh, by name or HOST:PORT (default: any node on this host, or else
-    /// in the local network).
+    /// The node through which to reach the mesh, by name or HOST:PORT (default: any node on this host, or
+    /// else in the local network).
     #[arg(long, env = "QMESH_NODE", hide_env_values = true, value_name = "NODE")]
     node: Option<String>,
     #[command(flatten)]

@@ -97,7 +97,9 @@ async fn attempt(
             Ok(dialled) => dialled.map_err(|error| Cause::of(error, address)),
             Err(_late) => Err(Cause::Other("no answer".to_owned())),
         },
-        () = vacancy::wait_for_closed_port(address) => Err(Cause::Other("nothing is listening there".to_owned())),
+        () = vacancy::wait_for_closed_port(address) => {
+            Err(Cause::Other("nothing is listening there".to_owned()))
+        }
     };
     let mut client = dialled.map_err(|why| vec![FailedAttempt { candidate, why }])?;
     // A slow issuer must not make the node count as unreachable, so this is outside of the time limit.

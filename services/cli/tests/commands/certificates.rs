@@ -93,6 +93,10 @@ async fn a_client_that_cannot_renew_is_warned_and_later_told_when_its_certificat
         assert!(run.code == code && expected.iter().all(|text| said.contains(text)), "{run:?}");
         assert!(!said.contains("clock") && !is_fresh(&client), "{run:?}");
     }
+    let unaware = mounted(1);
+    ca_host.json(&["ca", "rotate"]).await;
+    let run = unaware.run(&health).await;
+    assert!(run.code == 0 && run.stderr.contains("an authority that is being replaced"), "{run:?}");
     ca_host.json(&["ca", "revoke", "ops", "--client"]).await;
     let run = revoked.run(&health).await;
     assert!(run.code == 3 && !is_fresh(&revoked), "{run:?}");

@@ -142,3 +142,17 @@ fn an_interrupted_replacement_resumes_with_the_same_key() {
     assert!(repeated.authority() == first.authority() && repeated.number() > first.number());
     assert!(matches!(root().1.finish_replacement(), Err(IdentityError::NoReplacement)));
 }
+
+#[test]
+fn a_stored_directory_from_the_middle_of_a_replacement_opens() {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../tests/support/identity/rotating");
+    let authority = Authority::open(&dir).unwrap();
+    assert!(authority.is_replacing() && authority.replacement().is_some());
+    let list = authority.revocations().unwrap().unwrap();
+    assert_eq!((list.replaces(), list.retires(), list.revoked().len()), (authority.predecessor(), false, 1));
+    let records = authority.records().unwrap();
+    let owners: Vec<_> =
+        records.certificates.iter().map(|record| (&*record.name, record.authority)).collect();
+    assert_eq!(owners, [("cellar", Some(authority.signer())), ("ops", Some(authority.signer()))]);
+    assert!(records.since.is_some_and(|since| since < records.certificates[0].expires_at));
+}

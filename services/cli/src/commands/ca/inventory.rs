@@ -92,7 +92,7 @@ impl Inventory {
         if let Some(since) = issuer.since.filter(matters) {
             let since = local_time::second(since.saturating_mul(1000));
             self.gaps.insert(format!(
-                "{described} has no records from before {since}: older certificates appear when they are renewed"
+                "{described} has no records from before {since}: older certificates appear when renewed"
             ));
         }
         // Several issuers may have renewed one key.
@@ -109,11 +109,14 @@ impl Inventory {
 /// Returns each node's report, or why there is none.
 async fn reports(node: &mut ControlClient) -> BTreeMap<String, Result<CertificateReport, String>> {
     match node.certificates().await {
-        Ok(reports) => {
-            reports.into_iter().map(|(name, report)| (name, report.map_err(|why| why.to_string()))).collect()
-        }
+        Ok(reports) => reports
+            .into_iter()
+            .map(|(name, report)| (name, report.map_err(|why| why.detail().to_owned())))
+            .collect(),
         Err(error) => {
-            BTreeMap::from([(node.node().to_owned(), Err(format!("its version may be too old: {error}")))])
+            tracing::debug!(target: "qmesh::cli", %error, "no certificate reports");
+            let why = "it did not forward the query: its version of qmesh may be too old".to_owned();
+            BTreeMap::from([(node.node().to_owned(), Err(why))])
         }
     }
 }

@@ -56,7 +56,11 @@ fn print_json(
         })
     };
     // An owner's `number` is the revocation time, in Unix ms.
-    let owner = |owner: &RevokedOwner| json!({"name": owner.name, "role": owner.role.to_string(), "number": owner.number});
+    let owner = |RevokedOwner { name, role, number, .. }: &RevokedOwner| {
+        json!({
+            "name": name, "role": role.to_string(), "number": number,
+        })
+    };
     Ok(output::json(&json!({
         "mesh": authority.mesh(), "authority": root, "rotating": authority.is_replacing(),
         "issued": inventory.issued().map(certificate).collect::<Value>(), "gaps": inventory.gaps,

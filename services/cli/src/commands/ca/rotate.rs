@@ -123,7 +123,7 @@ fn not_ready(what: &str, lagging: &Lagging) -> Problem {
     lagging.iter().fold(problem, |problem, (member, why)| problem.add_hint(format!("{member}: {why}")))
 }
 
-/// Waits, with a timeout, until no running node is behind. Returns the last inventory, and the nodes that are.
+/// Waits, with a timeout, until no running node is behind. Returns the last inventory, and such nodes.
 async fn wait_for_nodes(
     authority: &Authority,
     retired: Option<&str>,
