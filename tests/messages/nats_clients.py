@@ -192,6 +192,9 @@ async def check_rules(here: Mesh) -> None:
     client = await connect(node.ports["nats"])
     agree("a call that the rules allow", await call(client, "say", b'{"text":"hello"}'), (None, "hello"))
     agree("another call", (await call(client, "fail", b'{"reason":""}'))[0], "403")
+    agree("a capitalized method", await call(client, "Say", b'{"text":"hello"}'), (None, "hello"))
+    denial = json.dumps((await call(client, "Fail", b'{"reason":""}'))[1])
+    agree(f"{denial} names a valid rule", "client/anonymous call echo.Echo/fail" in denial, True)
     await client.close()
 
 

@@ -212,6 +212,11 @@ async def check_tokens(relay: Relay) -> None:
         agree("SEND with a wrong token", await client.send(named("other", "bob", b"ho")), b"ERROR: a certificate of the mesh or a token is needed\n")
         agree("FETCH with a wrong token", await client.fetch("bob"), b"")
     agree("the sender", [(shown["id"], shown["sender"]) for shown in await relay.mailbox("peek", "bob")], [("invoice", "client/billing")])
+    async with relay.client() as client:
+        await client.ask(f"HELLO {TOKEN}\n".encode())
+        relay.here.file("tokens", f"billing {TOKEN[::-1]}\n")
+        # The client is idle, so only the listener's own check can close the connection.
+        await asyncio.wait_for(client.wait_closed(), PATIENCE)
 
 
 async def main() -> None:

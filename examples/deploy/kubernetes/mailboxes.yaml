@@ -64,9 +64,11 @@ spec:
             - --on-stop=keep
             - --instance=node/mail-*
             - --cert=/secrets/$(POD).pem
+            # In an IPv6 cluster: --listen=quic://[::]:4433 and --advertise=quic://[$(ADDRESS)]:4433.
             - --listen=quic://0.0.0.0:4433
             - --advertise=quic://$(ADDRESS):4433
             - --dns=qmesh.$(NAMESPACE).svc:4433
+            # In an IPv6 cluster: --metrics=[::]:9464.
             - --metrics=0.0.0.0:9464
           env:
             - name: POD
