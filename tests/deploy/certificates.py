@@ -148,7 +148,7 @@ def everything_is_replaced(mesh: Mesh) -> None:
             node.wait_for(event, times)
 
     agree("the ids", echo.ids(new_client), ids)
-    agree("a call", front.ask(new_client, "call", "echo.Echo/Say", '{"text":"hello"}')["text"], "hello")
+    agree("a call", front.ask(new_client, "call", "echo.Echo/Say", '{"text":"hello"}'), "hello")
     agree("lost sessions", [node.log.read_text().count("suspected") for node in (front, echo)], [0, 0])
     for port in (gateway, nats, web):
         with connect(port, new, new_client, is_nats=port == nats) as secured:
@@ -181,7 +181,7 @@ def a_released_node_keeps_its_session(mesh: Mesh, released: str) -> None:
     time.sleep(max(0, short.end + 3 - time.time()))
     agree("lost sessions", new.log.read_text().count("suspected"), 0)
     client = Volume(mesh, ca.issue("client/ops"), ca)
-    agree("a call", new.ask(client, "call", "echo.Echo/Say", '{"text":"hello"}')["text"], "hello")
+    agree("a call", new.ask(client, "call", "echo.Echo/Say", '{"text":"hello"}'), "hello")
 
 
 def main() -> None:

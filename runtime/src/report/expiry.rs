@@ -6,8 +6,8 @@ const DAY: Duration = Duration::from_hours(24);
 
 /// The thresholds for a node's certificate.
 pub(crate) const CERTIFICATE: Thresholds = Thresholds::of_days(14, 3, 90);
-/// The thresholds for a root CA. They are earlier, because replacing a CA requires a new certificate for every
-/// node.
+/// The thresholds for a root CA. They are earlier, because replacing a CA requires a new certificate for
+/// every node.
 pub(crate) const AUTHORITY: Thresholds = Thresholds::of_days(30, 7, 180);
 /// The thresholds for an intermediate CA. In its last 90 days, newly issued certificates get shorter
 /// lifetimes, because they cannot outlive the CA.

@@ -53,8 +53,8 @@ impl Proofs {
         self.accepted.lock().clone()
     }
 
-    /// Records that this node's credentials have changed `changes` times. Returns whether the peer needs a new
-    /// proof.
+    /// Records that this node's credentials have changed `changes` times. Returns whether the peer needs a
+    /// new proof.
     pub(crate) fn mark_sent(&self, changes: u64) -> bool {
         self.sent.swap(changes, Relaxed) != changes
     }

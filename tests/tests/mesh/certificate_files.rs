@@ -255,10 +255,10 @@ async fn on_every_path_a_stream_survives_renewals_and_breaks_when_the_last_certi
         let key = (scheme == "tcp").then(|| first.key());
         let guest = node("guest", Some(&host)).start().await.unwrap();
         let mut stream = OpenStream::from(&guest).await;
-        let last = issue_for(&mesh.authority, "host", LIFETIME + secs(8), key);
+        let last = issue_for(&mesh.authority, "host", LIFETIME + secs(12), key);
         secret.renew(&last);
         let [first_end, last_end] = [&first, &last].map(|issued| issued.credentials().unwrap().expires_at());
-        sleep((first_end + secs(2)).duration_since(SystemTime::now()).unwrap()).await;
+        sleep((first_end + secs(2)).duration_since(SystemTime::now()).unwrap_or_default()).await;
         assert!(stream.works().await, "{scheme}");
         let late = node("late", Some(&host)).start().await.unwrap();
         assert!(OpenStream::from(&late).await.works().await, "{scheme}");

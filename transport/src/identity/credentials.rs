@@ -103,8 +103,8 @@ impl Credentials {
     /// Returns the credentials with which a running node continues: the certificate, key and trusted CAs of
     /// `newer`, with our id and our revocations.
     ///
-    /// If `newer` has another key, the chain gets one more certificate, in which the key that our id comes from
-    /// names its successor. Older versions ignore that certificate, and see a node with another id.
+    /// If `newer` has another key, the chain gets one more certificate, in which the key that our id comes
+    /// from names its successor. Older versions ignore that certificate, and see a node with another id.
     ///
     /// # Errors
     /// `newer` belongs to another owner or mesh, or is a client's certificate with another key.
@@ -334,7 +334,8 @@ impl Credentials {
     /// enough for every call, because it verifies signatures only if the peer's root CA has been removed.
     ///
     /// # Errors
-    /// The certificate was revoked, its root CA is no longer trusted, or a certificate in its chain has expired.
+    /// The certificate was revoked, its root CA is no longer trusted, or a certificate in its chain has
+    /// expired.
     pub fn check_peer(&self, peer: &PeerIdentity, now: SystemTime) -> Result<(), CertificateRefused> {
         if self.revocations.revoke(peer) {
             return Err(CertificateRefused::Revoked);

@@ -12,7 +12,8 @@ pub(super) struct PemFiles {
     paths: [PathBuf; 3],
     /// The credentials as first loaded.
     pub(super) initial: Credentials,
-    /// The most recent valid contents. A node polls the files, and verifying them each time would be wasteful.
+    /// The most recent valid contents. A node polls the files, and verifying them each time would be
+    /// wasteful.
     cache: Mutex<Parsed>,
 }
 
@@ -37,8 +38,8 @@ impl PemFiles {
         Ok(cache.credentials.clone().with_revocations(&Revocations::default()))
     }
 
-    /// Whether the certificate and key files have the names that `qmesh ca issue` gives them. Files with other
-    /// names are managed externally.
+    /// Whether the certificate and key files have the names that `qmesh ca issue` gives them. Files with
+    /// other names are managed externally.
     pub(super) fn have_issued_names(&self) -> bool {
         let [certificate, key, _] = &self.paths;
         let name = self.initial.name();

@@ -58,7 +58,8 @@ pub enum CertificateRefused {
     /// We dialled a node, but the certificate belongs to a client.
     #[error("it is a client, and only a node can be dialled")]
     NotANode,
-    /// The peer claims the id of an earlier key, and its proof is invalid or its key has claimed too many ids.
+    /// The peer claims the id of an earlier key, and its proof is invalid or its key has claimed too many
+    /// ids.
     #[error("it claims the id of an earlier key without a valid proof: restart it")]
     Succession,
 }

@@ -70,7 +70,8 @@ pub(super) fn certify(
     Ok(params.self_signed(&first)?.der().clone())
 }
 
-/// Returns the id that `peer` has inherited, or `None` if the rest of its chain has no succession certificate.
+/// Returns the id that `peer` has inherited, or `None` if the rest of its chain has no succession
+/// certificate.
 pub(super) fn inherited_id(
     peer: &PeerIdentity,
     rest: &[CertificateDer<'_>],

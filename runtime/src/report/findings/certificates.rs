@@ -14,7 +14,8 @@ pub(super) fn certificates(mesh_reports: &MeshReports) -> Vec<Finding> {
         let now = about.unix_ms / 1000;
         let subject = format!("the certificate of {node}");
         let advice = if about.renewed_externally {
-            "check the tool that renews the node's certificate files, and the node's log for `certificate_not_renewed`"
+            "check the tool that renews the node's certificate files, and the node's log for \
+             `certificate_not_renewed`"
         } else {
             "issue a new one with `qmesh ca issue`, and replace the node's files"
         };

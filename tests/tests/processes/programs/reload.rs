@@ -87,8 +87,7 @@ async fn sighup_loads_a_renewed_certificate() {
     options.not_after = SystemTime::now() + Duration::from_hours(24 * 30);
     authority.issue_with(&options).unwrap().write(host.path()).unwrap();
     let mut worker = host.start(WORKER, &[], &[]).await;
-    // Renew twice, because the node's hourly check runs just after the start and may find the first renewal
-    // before the signal.
+    // Renew twice, because the node also polls its files and may find the first renewal before the signal.
     let mut lines = Vec::new();
     for _ in 0..2 {
         options.not_after += Duration::from_hours(24);
