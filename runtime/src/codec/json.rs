@@ -2,8 +2,14 @@
 
 use std::{fmt, str::FromStr};
 
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use serde::{
+    Deserialize, Deserializer, Serialize,
+    de::{DeserializeOwned, Error as _},
+};
 use serde_json::value::{RawValue, to_raw_value};
+use serde_transcode::Transcoder;
+
+use crate::codec::{BadArguments, Codec};
 
 /// An unparsed JSON value. Unlike [`serde_json::Value`], it preserves integers of any length and all digits
 /// of a float.
@@ -27,6 +33,19 @@ impl Json {
 
     pub(crate) fn of(value: &impl Serialize) -> serde_json::Result<Self> {
         to_raw_value(value).map(Self)
+    }
+
+    /// Transcodes a value from a self-describing codec. Fields keep their order.
+    pub(crate) fn transcode(codec: Codec, bytes: &[u8]) -> Result<Self, BadArguments> {
+        struct Transcoded(Json);
+
+        impl<'de> Deserialize<'de> for Transcoded {
+            fn deserialize<D: Deserializer<'de>>(value: D) -> Result<Self, D::Error> {
+                Json::of(&Transcoder::new(value)).map(Self).map_err(D::Error::custom)
+            }
+        }
+
+        codec.decode(bytes).map(|Transcoded(json)| json)
     }
 
     pub(crate) fn read<T: DeserializeOwned>(&self) -> serde_json::Result<T> {

@@ -2,7 +2,7 @@
 //! reply.
 //!
 //! # Modules, in reading order
-//! - `cbor`, `value_types`: value conversions that `browser` and `qtalk` share
+//! - `cbor`: the reader and writer that `browser` and `qtalk` share
 //! - `json`: HTTP with JSON
 //! - `grpc`: gRPC, gRPC-Web and Connect
 //! - `graphql`: GraphQL, with live queries
@@ -16,7 +16,6 @@ pub(crate) mod graphql;
 pub(crate) mod grpc;
 pub(crate) mod json;
 pub mod qtalk;
-mod value_types;
 
 use futures_util::{future::BoxFuture, stream::BoxStream};
 

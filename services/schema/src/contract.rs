@@ -1,5 +1,6 @@
 //! A contract whose description is resolved: its methods, its types and its Protobuf service.
 
+mod binary;
 mod from_proto;
 mod from_rust;
 
@@ -74,6 +75,8 @@ pub struct Method {
     /// were written before the route counted.
     pub(crate) is_query_and_mutation: bool,
     pub(crate) messages: Option<Messages>,
+    /// Whether the method can be called in `msgpack-exact`.
+    pub(crate) allows_binary: bool,
 }
 
 /// The Protobuf messages of a method. Always set once [`Contract::new`] has returned.
@@ -211,6 +214,7 @@ impl Method {
             http: HttpRules::default(),
             is_query_and_mutation: false,
             messages: None,
+            allows_binary: false,
         }
     }
 }

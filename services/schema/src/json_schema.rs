@@ -1,7 +1,8 @@
 //! The JSON Schema (2020-12) of [`Form::Json`](crate::Form::Json).
 //!
-//! [`Contract::to_mesh`] accepts an external value if and only if it matches its schema. Contracts from
-//! `.proto` files accept more, since Protobuf's JSON allows alternative spellings.
+//! [`Contract::to_mesh`] accepts an external value if and only if it matches its schema, with two
+//! exceptions. It rejects a key that differs from a field only in case or separators. Contracts from `.proto`
+//! files accept more, since Protobuf's JSON allows alternative spellings.
 
 mod digits;
 
@@ -147,7 +148,6 @@ impl<'a> Schemas<'a> {
     }
 
     fn variant(&self, tagging: &Tagging, Variant { name, payload, .. }: &Variant) -> Value {
-        let constant = json!({ "type": "string", "const": name });
         match (tagging, payload) {
             (Tagging::Internal { tag }, payload) => {
                 let record = payload.as_ref().and_then(|payload| self.contract.types().record(payload));
@@ -155,7 +155,7 @@ impl<'a> Schemas<'a> {
                 let mut schema = self.record(record.unwrap_or(&no_fields));
                 let fields = schema["required"].as_array().into_iter().flatten().cloned();
                 schema["required"] = [json!(tag)].into_iter().chain(fields).collect();
-                schema["properties"][tag] = constant;
+                schema["properties"][tag] = json!({ "type": "string", "const": name });
                 schema
             }
             (Tagging::External, Some(payload)) => json!({
@@ -165,7 +165,8 @@ impl<'a> Schemas<'a> {
                 "additionalProperties": false,
             }),
             (Tagging::Untagged, Some(payload)) => self.ty(payload),
-            (Tagging::External | Tagging::Untagged, None) => constant,
+            // Avoid `const` here: generated clients may reject the other variants when they check it.
+            (Tagging::External | Tagging::Untagged, None) => json!({ "type": "string", "enum": [name] }),
         }
     }
 }

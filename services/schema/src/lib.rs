@@ -1,8 +1,8 @@
 //! The contracts of qmesh as Protobuf, OpenAPI, GraphQL and TypeScript.
 //!
-//! A [`Contract`] is a [`Description`](qmesh::description::Description) whose types are resolved. It converts
-//! values between the formats of external clients and the mesh codec. A [`Lock`] represents the file
-//! `contracts.lock`. This crate does no I/O.
+//! A [`Contract`] is a [`Description`](qmesh::description::Description) whose types are resolved. Its
+//! [`Converter`] converts values between the formats of external clients and the mesh codec. A [`Lock`]
+//! represents the file `contracts.lock`. This crate does no I/O.
 
 mod check;
 mod contract;
@@ -23,7 +23,10 @@ mod typescript;
 
 pub use check::{Break, Client, check};
 pub use contract::{Contract, ContractError, Method, RustOnly};
-pub use convert::{Form, Part, Shallow, ValueError};
+pub use convert::{
+    ConvertError, Converter, Form, Format, JsonText, Part, Shallow, ValueError, cbor_to_json,
+    message_from_json, message_to_json, writer,
+};
 pub use graphql::graphql;
 pub use http_rules::{HttpRule, HttpRules};
 pub use json_schema::json_schema;

@@ -3,7 +3,6 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use serde_json::Value;
 
 use super::{
     call::{StreamingCall, call, call_with_streams},
@@ -20,7 +19,7 @@ use crate::{
         stream::Receiver,
     },
     client::{CallOptions, Route, selection::Selection},
-    codec::Codec,
+    codec::{Codec, Json},
     contract::Reference,
     node::{NodeInner, Target},
     service::{RawReply, StreamForm},
@@ -175,6 +174,6 @@ fn as_json(codec: Codec, error: &[u8]) -> String {
     if codec == Codec::Json {
         return String::from_utf8_lossy(error).into_owned();
     }
-    let json = codec.decode::<Value>(error);
+    let json = Json::transcode(codec, error);
     json.map_or_else(|_no_json| "the service answered with its own error".to_owned(), |json| json.to_string())
 }

@@ -6,7 +6,7 @@ use tokio::time::Instant;
 use crate::{
     call::Failure,
     client::{CallOptions, Route, answer, balance::AnswerKind},
-    codec::Codec,
+    codec::{Codec, Json},
     node::NodeInner,
     service::RawReply,
     telemetry::{
@@ -36,6 +36,11 @@ pub(crate) fn names(route: &Route) -> MethodName<'_> {
 
 /// Renders the arguments for `qmesh tap`.
 fn render_arguments(codec: Codec, arguments: &[u8]) -> Result<Value, String> {
+    if codec == Codec::Exact {
+        let json =
+            Json::transcode(codec, arguments).map_err(|error| format!("they are malformed: {error}"))?;
+        return telemetry::tap_payload(&json);
+    }
     if codec != Codec::Json {
         return Err(format!(
             "they are encoded as {}, and the caller has no contract to decode them",

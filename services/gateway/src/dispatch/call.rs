@@ -1,6 +1,7 @@
 //! An external call: checks the rules, converts the values, calls the service, and updates the counters.
 
 mod backlog;
+mod conversion;
 mod streams;
 
 use std::{sync::Arc, time::Duration};
@@ -9,12 +10,13 @@ use bytes::Bytes;
 use http::HeaderMap;
 use qmesh::{
     Caller, Code, Failure, Outcome, Reason, Receiver,
-    raw::{RawAnswer, RawBody, RawError, RawRequest},
+    raw::{RawAnswer, RawBody, RawRequest},
 };
 use qmesh_ingress::Validity;
-use qmesh_schema::{Contract, Form, Method, Part};
+use qmesh_schema::Method;
 
-use self::streams::Streams;
+pub(crate) use self::conversion::{AnswerFormat, Encoding};
+use self::{conversion::Conversion, streams::Streams};
 use crate::dispatch::{
     catalog::Service,
     counters::Counters,
@@ -70,8 +72,8 @@ impl ExternalCall {
     }
 }
 
-/// Calls a method on behalf of `caller`. `form` is the caller's encoding of arguments, items and the
-/// response: Protobuf or a kind of JSON. Dropping the future or the response stream cancels the call.
+/// Calls a method on behalf of `caller`. `encoding` has the caller's formats of arguments, items and the
+/// response. Dropping the future or the response stream cancels the call.
 ///
 /// # Errors
 /// The call is rejected or fails, or the service returns its own error.
@@ -80,18 +82,19 @@ pub(crate) async fn call(
     caller: &Caller,
     service: &Arc<Service>,
     method: &Method,
-    form: Form,
+    encoding: impl Into<Encoding>,
     call: ExternalCall,
 ) -> Result<RawAnswer, Status> {
     let mut counter = CallCounter { counters: &shared.counters, code: Some(Code::Cancelled) };
     let validity = call.validity.clone();
-    let response = match request(shared, caller, service, method, form, call) {
+    let conversion = Conversion::new(service, encoding.into());
+    let response = match request(shared, caller, service, method, &conversion, call) {
         Ok(request) if method.upload || method.download => {
             let (shared, caller, service) = (Arc::clone(shared), caller.clone(), Arc::clone(service));
-            let streams = Streams { shared, caller, validity, service, method: method.clone(), form };
+            let streams = Streams { shared, caller, validity, service, method: method.clone(), conversion };
             Box::pin(streams.call(request)).await
         }
-        Ok(request) => call_unary(shared, caller, service, method, form, request).await,
+        Ok(request) => call_unary(shared, caller, service, method, &conversion, request).await,
         Err(status) => Err(status),
     };
     match &response {
@@ -108,7 +111,7 @@ fn request(
     caller: &Caller,
     service: &Service,
     method: &Method,
-    form: Form,
+    conversion: &Conversion,
     mut call: ExternalCall,
 ) -> Result<RawRequest, Status> {
     let contract = &service.contract;
@@ -131,11 +134,9 @@ fn request(
             tracing::debug!(target: "qmesh::gateway", header, "a header does not fit into the metadata");
         }
     }
-    // `Part` selects which of the call's values is converted: here, the arguments.
-    let arguments = contract.to_mesh(method, Part::Arguments, form, call.arguments);
     Ok(RawRequest {
         method: Arc::clone(&method.name),
-        arguments: arguments.map_err(|why| Status::refusal(Code::InvalidArgument, why.to_string()))?,
+        arguments: conversion.arguments(service, method, call.arguments)?,
         upload: call.upload,
         download: method.download,
         timeout: call.timeout.map(|timeout| timeout.min(shared.limits.call_time)),
@@ -151,55 +152,15 @@ async fn call_unary(
     caller: &Caller,
     service: &Service,
     method: &Method,
-    form: Form,
+    conversion: &Conversion,
     request: RawRequest,
 ) -> Result<RawAnswer, Status> {
     let reservation = shared.counters.calls.reserve(1, shared.limits.calls);
     let _reservation =
         reservation.ok_or_else(|| Status::overloaded("the gateway has too many calls in flight"))?;
     let memory = shared.memory.reserve_call(caller, service.contract.name(), &request)?;
-    let response = service.client(&shared.node, caller).call(request).await;
-    memory.admit(convert_response(&service.contract, method, form, response))
-}
-
-/// Converts a response's value or error to the caller's encoding. Stream items are left unchanged.
-fn convert_response(
-    contract: &Contract,
-    method: &Method,
-    form: Form,
-    response: Result<RawAnswer, RawError>,
-) -> Result<RawAnswer, Status> {
-    let mut response = response.map_err(|error| {
-        // An error from a newer contract may fail to convert. Its message and code are still reported.
-        let value = match &error {
-            // `own` is the service's own error, as opposed to a failure of the call.
-            RawError::Service(own) => {
-                contract.from_mesh(method, Part::Error, Form::Json, own.value.clone()).ok()
-            }
-            RawError::Failed(_) => None,
-        };
-        Status { error: value, ..error.into() }
-    })?;
-    if let RawBody::Value(value) = &mut response.body {
-        *value = convert_for_caller(contract, method, form, std::mem::take(value))?;
-    }
-    Ok(response)
-}
-
-/// Converts a response or a stream item to the caller's encoding.
-fn convert_for_caller(
-    contract: &Contract,
-    method: &Method,
-    form: Form,
-    value: Bytes,
-) -> Result<Bytes, Failure> {
-    contract.from_mesh(method, Part::Answer, form, value).map_err(|why| {
-        Failure::new(
-            Outcome::Unknown,
-            Reason::BadReply,
-            format!("the answer does not fit the contract: {why}"),
-        )
-    })
+    let response = conversion.send(&shared.node, caller, service, method, request).await;
+    memory.admit(conversion.response(service, method, response))
 }
 
 // === impl CallCounter ===

@@ -11,7 +11,7 @@ use std::{
 
 use arc_swap::ArcSwap;
 use parking_lot::RwLock;
-use qmesh::{Caller, Code, NodeId, NodeRef, raw::RawClient};
+use qmesh::{Caller, Code, Codec, NodeId, NodeRef, raw::RawClient};
 use qmesh_schema::{Contract, Lock};
 use tokio::{sync::watch, time::timeout};
 
@@ -60,9 +60,13 @@ pub(crate) struct Service {
     pub(crate) contract: Contract,
     /// Whether the log has reported that reflection omits this service.
     pub(crate) is_omission_logged: AtomicBool,
-    /// A cached client for each caller, by the caller's id.
-    clients: RwLock<HashMap<NodeId, (Caller, Arc<RawClient>)>>,
+    /// Set when an endpoint has accepted a call only as JSON. Cleared when the endpoints change.
+    pub(crate) needs_json: AtomicBool,
+    /// The cached clients, by the caller's id and the codec.
+    clients: RwLock<HashMap<(NodeId, Codec), CallerClient>>,
 }
+
+type CallerClient = (Caller, Arc<RawClient>);
 
 impl Catalog {
     pub(crate) fn new(node: NodeRef, lock: Lock) -> Self {
@@ -184,23 +188,29 @@ impl Services {
 
 impl Service {
     fn new(contract: Contract) -> Self {
-        Self { contract, is_omission_logged: AtomicBool::new(false), clients: RwLock::default() }
+        Self {
+            contract,
+            needs_json: AtomicBool::new(false),
+            is_omission_logged: AtomicBool::new(false),
+            clients: RwLock::default(),
+        }
     }
 
     /// Returns the client that makes calls on behalf of `caller`.
-    pub(crate) fn client(&self, node: &NodeRef, caller: &Caller) -> Arc<RawClient> {
+    pub(crate) fn client(&self, node: &NodeRef, caller: &Caller, codec: Codec) -> Arc<RawClient> {
         // Compare the name and role too, because one key may have certificates for several names.
         let is_same = |cached: &Caller| cached.name() == caller.name() && cached.role() == caller.role();
-        if let Some((_, client)) = self.clients.read().get(&caller.id()).filter(|(cached, _)| is_same(cached))
+        if let Some((_, client)) =
+            self.clients.read().get(&(caller.id(), codec)).filter(|(cached, _)| is_same(cached))
         {
             return Arc::clone(client);
         }
-        let client = Arc::new(node.raw(self.contract.name(), self.contract.codec(), caller));
+        let client = Arc::new(node.raw(self.contract.name(), codec, caller));
         let mut clients = self.clients.write();
         if clients.len() >= CLIENTS_MAX {
             clients.clear();
         }
-        clients.insert(caller.id(), (caller.clone(), Arc::clone(&client)));
+        clients.insert((caller.id(), codec), (caller.clone(), Arc::clone(&client)));
         client
     }
 }

@@ -1,12 +1,10 @@
-//! Go-style calls: resolves method names, and maps positional arguments to named parameters.
+//! Go-style calls: resolves method names, and checks positional arguments.
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use heck::ToSnakeCase as _;
 use qmesh::{Caller, Code};
-use qmesh_schema::{Method, types::Field};
-use serde_json::value::RawValue;
+use qmesh_schema::Method;
 
 use crate::dispatch::{catalog::Service, requested::RequestedMethod, shared::Shared, status::Status};
 
@@ -49,28 +47,17 @@ impl ResolvedMethod {
         &self.service.contract.methods()[self.index]
     }
 
-    /// Converts the arguments to a `Form::Json` object. Trailing optional parameters may be omitted. For a
-    /// method from a `.proto` file, a single object is the whole request.
+    /// Checks the number of arguments. Trailing optional parameters may be omitted.
     ///
     /// # Errors
     /// There are too many arguments, or too few.
-    pub(crate) fn parameters(&self, arguments: &[&RawValue]) -> Result<Bytes, Status> {
+    pub(crate) fn check_count(&self, given: usize) -> Result<(), Status> {
         let fields = &self.method().parameters.fields;
-        if self.takes_all_arguments() {
-            let list = serde_json::to_string(arguments).expect("raw JSON values serialize");
-            return Ok(object(fields, [list.as_str()]));
-        }
-        if let [request] = arguments
-            && request.get().starts_with('{')
-            && self.takes_request()
-        {
-            return Ok(Bytes::copy_from_slice(request.get().as_bytes()));
-        }
         let min_count = fields.iter().rposition(|field| field.required).map_or(0, |last| last + 1);
-        if !(min_count..=fields.len()).contains(&arguments.len()) {
-            return Err(Status::refusal(Code::InvalidArgument, self.wrong_count(min_count, arguments.len())));
+        if !(min_count..=fields.len()).contains(&given) {
+            return Err(Status::refusal(Code::InvalidArgument, self.wrong_count(min_count, given)));
         }
-        Ok(object(fields, arguments.iter().map(|argument| argument.get())))
+        Ok(())
     }
 
     /// Whether the only parameter is the list of all arguments.
@@ -83,7 +70,7 @@ impl ResolvedMethod {
 
     /// Whether the parameters are the fields of a Protobuf request message. If the request is a well-known
     /// type, it appears as one required parameter instead.
-    fn takes_request(&self) -> bool {
+    pub(crate) fn takes_request(&self) -> bool {
         self.service.contract.description().protobuf.is_some()
             && self.method().parameters.fields.iter().all(|field| !field.required)
     }
@@ -101,18 +88,4 @@ impl ResolvedMethod {
         let stream = if *upload { " before its stream" } else { "" };
         format!("{name}({}) takes {wanted}{stream}, and got {given}", fields.join(", "))
     }
-}
-
-fn object<'a>(fields: &[Field], values: impl IntoIterator<Item = &'a str>) -> Bytes {
-    let mut json = vec![b'{'];
-    for (field, value) in fields.iter().zip(values) {
-        if json.len() > 1 {
-            json.push(b',');
-        }
-        serde_json::to_writer(&mut json, &field.name).expect("writing a string to a Vec cannot fail");
-        json.push(b':');
-        json.extend_from_slice(value.as_bytes());
-    }
-    json.push(b'}');
-    json.into()
 }

@@ -23,7 +23,7 @@ pub(crate) struct Status {
     pub(crate) outcome: Option<Outcome>,
     /// The reason as labelled in metrics, such as `deadline_exceeded`.
     pub(crate) reason: &'static str,
-    /// The service's own error, in `Form::Json`.
+    /// The service's own error: CBOR for a browser session, and otherwise `Form::Json`.
     pub(crate) error: Option<Bytes>,
     /// The response headers and trailers that the service set.
     pub(crate) metadata: AnswerMetadata,

@@ -2,10 +2,9 @@
 //! uses Protobuf's JSON mapping.
 
 use bytes::Bytes;
-use prost::Message as _;
-use prost_reflect::{DynamicMessage, MessageDescriptor, SerializeOptions};
+use prost_reflect::MessageDescriptor;
 use qmesh::Codec;
-use qmesh_schema::Shallow;
+use qmesh_schema::{ConvertError, message_from_json, message_to_json};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
@@ -44,28 +43,17 @@ impl Converter {
     /// Converts a caller's message to Protobuf.
     pub(super) fn for_server(&self, message: Bytes) -> Result<Bytes, String> {
         let Some(descriptor) = &self.json else { return Ok(message) };
-        let mut json = serde_json::Deserializer::from_slice(&message);
-        let parsed = DynamicMessage::deserialize(descriptor.clone(), &mut json)
-            .and_then(|parsed| json.end().map(|()| parsed));
-        parsed
-            .map(|parsed| parsed.encode_to_vec().into())
-            .map_err(|error| format!("not a valid {}: {error}", descriptor.full_name()))
+        message_from_json(descriptor, &message).map(Bytes::from).map_err(|why| invalid(descriptor, &why))
     }
 
     /// Converts a server's message to the caller's codec. As in the JSON of other services, fields keep their
     /// `.proto` names, none is omitted, and 64-bit integers are numbers.
     pub(super) fn for_caller(&self, message: Bytes) -> Result<Bytes, String> {
         let Some(descriptor) = &self.json else { return Ok(message) };
-        let invalid =
-            |error: &dyn std::fmt::Display| format!("not a valid {}: {error}", descriptor.full_name());
-        let parsed = DynamicMessage::decode(descriptor.clone(), message).map_err(|error| invalid(&error))?;
-        let options = SerializeOptions::new()
-            .use_proto_field_name(true)
-            .skip_default_fields(false)
-            .stringify_64_bit_integers(false);
-        // The `Shallow` formatter fails if objects are nested too deeply.
-        let mut json = serde_json::Serializer::with_formatter(Vec::new(), Shallow::default());
-        parsed.serialize_with_options(&mut json, &options).map_err(|error| invalid(&error))?;
-        Ok(json.into_inner().into())
+        message_to_json(descriptor, &message).map(Bytes::from).map_err(|why| invalid(descriptor, &why))
     }
+}
+
+fn invalid(descriptor: &MessageDescriptor, why: &ConvertError) -> String {
+    format!("not a valid {}: {why}", descriptor.full_name())
 }

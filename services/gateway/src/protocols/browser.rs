@@ -94,7 +94,7 @@ impl Browser {
                 (socket, None, close_reason)
             }
             Err(status) => {
-                let refused = Outgoing::Refused { error: value::error(&status, None) };
+                let refused = Outgoing::Refused { error: value::error(&status) };
                 (socket, Some(refused.encode()), CloseReason::refused())
             }
         };

@@ -4,7 +4,7 @@
 //! - this module, `frames`: connection handling and framing
 //! - `call`, `envelope`: one call, from request payload to response payload
 //! - `gob`: Go's `encoding/gob`
-//! - `arguments`, `answer`, `names`: conversion between gob and a contract's JSON
+//! - `arguments`, `answer`, `names`: gob as a contract's JSON, and a response as gob
 
 mod answer;
 mod arguments;

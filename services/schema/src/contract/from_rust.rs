@@ -2,7 +2,7 @@
 
 use qmesh::description::{Description, MethodDescription, TypeDescription};
 
-use super::{Contract, ContractError, Method, RustOnly};
+use super::{Contract, ContractError, Method, RustOnly, binary};
 use crate::{
     lock::numbers::Numbers,
     names::{Scope, pascal_case},
@@ -29,6 +29,7 @@ pub(super) fn resolve(description: Description, mut numbers: Numbers) -> Result<
     }
     let mut types = reader.finish()?;
     numbers.assign(&mut types, &mut methods);
+    binary::mark(&types, &mut methods);
     let protobuf = descriptors::build(&description, &types, &numbers, &mut methods)?;
     Ok(Contract { description, types, methods, rust_only, protobuf, numbers })
 }

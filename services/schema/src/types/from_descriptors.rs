@@ -35,7 +35,10 @@ impl<'a> Reader<'a> {
 
     /// Returns a request's parameters. A request whose JSON form is not an object is a single parameter.
     pub(crate) fn parameters(&mut self, request: &MessageDescriptor) -> Record {
-        let Some(ty) = well_known(request) else { return self.record(request) };
+        let Some(ty) = well_known(request) else {
+            // An unknown parameter is rejected, so that a call with a typo does not run.
+            return Record { closed: true, ..self.record(request) };
+        };
         let value = Field {
             name: "value".to_owned(),
             docs: String::new(),
@@ -79,7 +82,8 @@ impl<'a> Reader<'a> {
     }
 
     fn record(&mut self, message: &MessageDescriptor) -> Record {
-        Record { fields: message.fields().map(|field| self.field(&field)).collect(), closed: false }
+        let closed = message.full_name() == "google.protobuf.Empty";
+        Record { fields: message.fields().map(|field| self.field(&field)).collect(), closed }
     }
 
     fn field(&mut self, field: &FieldDescriptor) -> Field {

@@ -18,14 +18,14 @@ use qmesh_ingress::{
     Validity,
     budget::{self, STALLED_STREAM_BYTES},
 };
-use qmesh_schema::{Form, Method, Part};
+use qmesh_schema::Method;
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep, sleep_until},
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{backlog::Backlog, convert_for_caller, convert_response};
+use super::{backlog::Backlog, conversion::Conversion};
 use crate::dispatch::{
     access::CHECK_EVERY, catalog::Service, counters::Reservation, limits::Limits, shared::Shared,
     status::Status,
@@ -43,8 +43,7 @@ pub(super) struct Streams {
     pub(super) validity: Validity,
     pub(super) service: Arc<Service>,
     pub(super) method: Method,
-    /// The caller's encoding: Protobuf or a kind of JSON.
-    pub(super) form: Form,
+    pub(super) conversion: Conversion,
 }
 
 /// The reason an upload failed. It is reported to the caller regardless of the handler's result.
@@ -83,14 +82,14 @@ impl Streams {
             let items = Arc::clone(&call).upload(items, Arc::clone(&upload_failure));
             request.upload = Some(call.limit_backlog(items, &upload_failure, &mut abort_reason));
         }
-        let client = call.service.client(&call.shared.node, &call.caller);
+        let Self { caller, service, method, conversion, .. } = &*call;
         let response = tokio::select! {
             biased;
-            response = client.call(request) => response,
+            response = conversion.send(&shared.node, caller, service, method, request) => response,
             failure = &mut abort_reason => return Err(failure.into()),
         };
         responded.cancel();
-        let mut response = convert_response(&call.service.contract, &call.method, call.form, response);
+        let mut response = conversion.response(service, method, response);
         if let Ok(RawAnswer { body: RawBody::Items(items), .. }) = &mut response {
             let running = Running {
                 items: std::mem::replace(items, Receiver::of([])),
@@ -177,10 +176,7 @@ impl Streams {
             let text = format!("item {number} has more than {bytes_max} bytes");
             return Err(Failure::new(Outcome::Unknown, Reason::TooLarge, text));
         }
-        let item = self.service.contract.to_mesh(&self.method, Part::UploadItem, self.form, item);
-        item.map_err(|why| {
-            Failure::new(Outcome::Unknown, Reason::BadArguments, format!("item {number}: {why}"))
-        })
+        self.conversion.upload_item(&self.service, &self.method, number, item)
     }
 
     /// Resolves when the streams must be aborted: the caller is no longer authorized, or the drain has timed
@@ -223,7 +219,7 @@ impl Stream for Download {
             Poll::Ready(failure) => Err(failure),
             Poll::Pending => ready!(running.items.poll_recv(cx)),
         };
-        let convert = |item| convert_for_caller(&call.service.contract, &call.method, call.form, item);
+        let convert = |item| call.conversion.answer(&call.service, &call.method, item);
         let failure = match next.and_then(|item| item.map(convert).transpose()) {
             Ok(Some(item)) => return Poll::Ready(Some(Ok(item))),
             ended => upload_failure.get().cloned().or_else(|| ended.err().map(with_unknown_outcome)),

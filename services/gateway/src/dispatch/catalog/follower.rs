@@ -4,7 +4,12 @@
 //! and the old contract after a rollback. Every endpoint change triggers a query, because fingerprints do not
 //! cover the fields of a type.
 
-use std::{collections::BTreeMap, pin::pin, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    pin::pin,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use futures_util::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use qmesh::{Failure, NodeId, NodeRef, NodeState, description::Description};
@@ -118,6 +123,7 @@ impl<'a> Follower<'a> {
             if endpoints != entry.endpoints {
                 (entry.is_outdated, entry.failures, entry.failure) = (!endpoints.is_empty(), 0, None);
                 entry.due = endpoints.is_empty().then(|| Instant::now() + GONE_MAX);
+                entry.service.iter().for_each(|service| service.needs_json.store(false, Relaxed));
             }
             entry.endpoints = endpoints;
         }

@@ -10,23 +10,20 @@ use futures_util::{
 };
 use qmesh::{Code, Failure, Outcome, Reason, Receiver, Sender, raw::RawBody};
 use qmesh_ingress::Named;
-use qmesh_schema::{Form, Method};
+use qmesh_schema::Method;
 
 use super::{
     frame::Call,
     session::{CallResult, Session, UploadEvent},
     value,
 };
-use crate::{
-    dispatch::{
-        call::{self, ExternalCall},
-        catalog::Service,
-        metadata::is_metadata,
-        requested::RequestedMethod,
-        shared::Shared,
-        status::Status,
-    },
-    protocols::cbor,
+use crate::dispatch::{
+    call::{self, ExternalCall},
+    catalog::Service,
+    metadata::is_metadata,
+    requested::RequestedMethod,
+    shared::Shared,
+    status::Status,
 };
 
 /// The calls in flight. Dropping this value cancels them.
@@ -187,32 +184,14 @@ async fn begin(
         RequestedMethod { shared, caller: &named.caller, service: &call.service, method: &call.method };
     let service = requested.find_service().await?;
     let method = method(&requested, &service, &call)?;
-    let arguments = cbor::to_json(&call.arguments).map_err(|why| {
-        Status::refusal(Code::InvalidArgument, format!("the arguments are malformed: {why}"))
-    })?;
-    drop(call.arguments);
-    let Call { timeout, key, traceparent, metadata, .. } = call;
-    let arguments = arguments.into();
+    let Call { arguments, timeout, key, traceparent, metadata, .. } = call;
     let call =
         ExternalCall { arguments, upload, timeout, key, traceparent, metadata, ..ExternalCall::default() };
-    Ok(match Box::pin(call::call(shared, &named.caller, &service, method, Form::Json, call)).await {
-        Ok(response) => match response.body {
-            RawBody::Value(json) => Progress::Ended(CallResult::Answer(value::answer(
-                service.contract.types(),
-                &method.answer,
-                &json,
-            )?)),
-            RawBody::Items(items) => {
-                let (service, ty) = (Arc::clone(&service), method.answer.clone());
-                let convert =
-                    move |item: Result<Bytes, Failure>| value::answer(service.contract.types(), &ty, &item?);
-                Progress::Opened(Receiver::from_stream(futures_util::StreamExt::map(items, convert)))
-            }
-        },
-        Err(status) => {
-            let error_type = method.error.as_ref().map(|ty| (service.contract.types(), ty));
-            Progress::Ended(CallResult::Failed(value::error(&status, error_type)))
-        }
+    let response =
+        Box::pin(call::call(shared, &named.caller, &service, method, value::encoding(), call)).await?;
+    Ok(match response.body {
+        RawBody::Value(value) => Progress::Ended(CallResult::Answer(value)),
+        RawBody::Items(items) => Progress::Opened(items),
     })
 }
 
@@ -244,17 +223,11 @@ async fn read(mut items: Receiver<Bytes>) -> Progress {
 }
 
 async fn upload_item(sender: Sender<Bytes>, item: Bytes) -> Progress {
-    match cbor::to_json(&item) {
-        Ok(json) => Progress::Uploaded(sender.send(json.into()).await.is_ok().then_some(sender)),
-        Err(why) => failed(
-            &Failure::new(Outcome::Unknown, Reason::BadArguments, format!("an item is malformed: {why}"))
-                .into(),
-        ),
-    }
+    Progress::Uploaded(sender.send(item).await.is_ok().then_some(sender))
 }
 
 fn failed(status: &Status) -> Progress {
-    Progress::Ended(CallResult::Failed(value::error(status, None)))
+    Progress::Ended(CallResult::Failed(value::error(status)))
 }
 
 // === impl AbortGuard ===

@@ -6,7 +6,6 @@ use super::{
     frame::{Hello, Incoming},
     session::{CallResult, Command, Session, UploadEvent},
 };
-use crate::protocols::cbor;
 
 /// Decodes the bytes as a hello and as a value, then feeds them to a session as frames with one-byte length
 /// prefixes.
@@ -40,7 +39,7 @@ pub fn gateway_socket(bytes: &[u8]) {
 }
 
 fn convert(value: &[u8]) {
-    if let Ok(json) = cbor::to_json(value) {
-        serde_json::from_slice::<serde::de::IgnoredAny>(&json).expect("the converted value is valid JSON");
+    if let Ok(json) = qmesh_schema::cbor_to_json(value) {
+        serde_json::from_str::<serde::de::IgnoredAny>(&json).expect("the converted value is valid JSON");
     }
 }

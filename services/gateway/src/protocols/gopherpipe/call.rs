@@ -2,10 +2,11 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use bytes::Bytes;
 use heck::ToSnakeCase as _;
 use qmesh::{Caller, Code, Failure, Outcome, Reason, outside::gopher_pipe::PAYLOAD_BYTES_MAX, raw::RawBody};
 use qmesh_ingress::{Named, budget::Buffer};
-use qmesh_schema::Form;
+use qmesh_schema::{ConvertError, Converter, Format, Method};
 
 use super::{
     answer,
@@ -14,7 +15,8 @@ use super::{
     gob::Stream,
 };
 use crate::dispatch::{
-    call::{self, ExternalCall},
+    call::{self, AnswerFormat, Encoding, ExternalCall},
+    catalog::Service,
     positional::{self, ResolvedMethod},
     shared::Shared,
     status::Status,
@@ -41,15 +43,16 @@ pub(super) async fn answer(
     let prepared = prepare(shared, &authenticated.caller, payload).await;
     let Prepared { resolved, arguments, service, method, call_id } =
         prepared.inspect_err(|status| log_failure("", status))?;
-    let (contract, target_method) = (&resolved.service.contract, resolved.method());
+    let target_method = resolved.method();
+    let encoding = Encoding { answer: AnswerFormat::Custom(write_answer), ..Format::Json.into() };
     let call = ExternalCall {
         arguments: arguments.into(),
         validity: authenticated.validity(),
         ..ExternalCall::default()
     };
     let response =
-        call::call(shared, &authenticated.caller, &resolved.service, target_method, Form::Json, call).await;
-    let RawBody::Value(json) = response.inspect_err(|status| log_failure(&target_method.name, status))?.body
+        call::call(shared, &authenticated.caller, &resolved.service, target_method, encoding, call).await;
+    let RawBody::Value(body) = response.inspect_err(|status| log_failure(&target_method.name, status))?.body
     else {
         unreachable!("a method without streams returns a single value")
     };
@@ -57,8 +60,6 @@ pub(super) async fn answer(
         let text = format!("the call has run, but its answer cannot be sent: {why}");
         Status::from(Failure::new(Outcome::Unknown, reason, text))
     };
-    let body = answer::to_gob(contract.types(), &target_method.answer, &json, PAYLOAD_BYTES_MAX as usize);
-    let body = body.map_err(|why| undeliverable(Reason::BadReply, &why.to_string()))?;
     let payload =
         Envelope { call_type: UNARY, service: &service, method: &method, call_id, body: &body }.encode();
     if payload.len() > PAYLOAD_BYTES_MAX as usize {
@@ -68,6 +69,20 @@ pub(super) async fn answer(
         ));
     }
     Ok(payload)
+}
+
+fn write_answer(
+    service: &Service,
+    method: &Method,
+    converter: Converter<'_>,
+    value: Bytes,
+) -> Result<Bytes, ConvertError> {
+    answer::to_gob(
+        service.contract.types(),
+        &method.answer,
+        converter.with_bytes_max(PAYLOAD_BYTES_MAX as usize),
+        value,
+    )
 }
 
 /// Counts a call that is rejected before it reaches `dispatch::call`.

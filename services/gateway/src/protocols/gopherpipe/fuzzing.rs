@@ -63,12 +63,13 @@ pub(super) enum Label {
     Text(String),
 }
 
-/// Every method except the last echoes its argument.
+/// Every method with the parameter `value` echoes it.
 #[qmesh::service(name = "t")]
 trait Mirror {
     async fn tree(&self, value: Tree) -> Tree;
     async fn any(&self, value: Value) -> Value;
     async fn text(&self, value: String) -> String;
+    async fn flag(&self, value: bool) -> bool;
     async fn several(&self, id: i64, from: String, body: Option<String>);
 }
 
@@ -108,8 +109,10 @@ fn convert(body: &[u8]) {
             continue;
         }
         let value = mesh_json.slice(r#"{"value":"#.len()..mesh_json.len() - 1);
-        let Ok(client_json) = MIRROR.from_mesh(method, Part::Answer, Form::Json, value) else { continue };
-        let gob = answer::to_gob(MIRROR.types(), &method.answer, &client_json, usize::MAX);
+        if MIRROR.from_mesh(method, Part::Answer, Form::Json, value.clone()).is_err() {
+            continue;
+        }
+        let gob = answer::to_gob(MIRROR.types(), &method.answer, MIRROR.converter(method), value);
         Stream::open(&gob.expect("a valid value encodes")).expect("the response is valid gob");
     }
 }

@@ -7,7 +7,7 @@ use data_encoding::HEXLOWER;
 use proptest::{collection, option, prelude::*};
 use qmesh::{Authority, Identity, MemoryNetwork, Node};
 use qmesh_ingress::Callers;
-use qmesh_schema::{Form, Part, types::Type};
+use qmesh_schema::{Form, Part};
 use qmesh_test_support::seeded;
 use serde_json::json;
 use tokio::{
@@ -46,11 +46,13 @@ fn to_json(method: &str, body: &[u8]) -> Result<String, String> {
     json.map(|json| String::from_utf8(json).unwrap()).map_err(|why| why.to_string())
 }
 
-/// Encodes a tree as a gob response.
-fn to_gob(tree: &Tree, bytes_max: usize) -> Result<Vec<u8>, String> {
-    let method = MIRROR.method("tree").unwrap();
-    let json = MIRROR.from_mesh(method, Part::Answer, Form::Json, serde_json::to_vec(tree).unwrap().into());
-    answer::to_gob(MIRROR.types(), &method.answer, &json.unwrap(), bytes_max).map_err(|why| why.to_string())
+/// Encodes a method's response as gob.
+fn to_gob(method: &str, value: &impl serde::Serialize, bytes_max: usize) -> Result<Vec<u8>, String> {
+    let (method, value) = (MIRROR.method(method).unwrap(), serde_json::to_vec(value).unwrap().into());
+    let converter = MIRROR.converter(method).with_bytes_max(bytes_max);
+    answer::to_gob(MIRROR.types(), &method.answer, converter, value)
+        .map(Vec::from)
+        .map_err(|why| why.to_string())
 }
 
 fn structure(fields: impl IntoIterator<Item = (impl Into<String>, TypeId)>) -> GoType {
@@ -109,14 +111,14 @@ fn the_envelope_of_a_real_client_is_read_and_written_byte_for_byte() {
     assert_eq!(Envelope::decode(&Stream::open(&payload).unwrap()).unwrap(), expected);
     assert_eq!(expected.encode(), payload);
     assert_eq!(to_json("text", &body).unwrap(), r#"{"value":"alice"}"#);
-    assert_eq!(answer::to_gob(MIRROR.types(), &Type::Bool, b"true", 100).unwrap(), unhex("03020001"));
+    assert_eq!(to_gob("flag", &true, 100).unwrap(), unhex("03020001"));
     assert_eq!(to_json("several", &unhex(MESSAGE)).unwrap(), r#"{"id":42,"from":"test","body":"hello"}"#);
 }
 
 #[test]
 fn a_method_that_takes_a_list_of_arguments_gets_the_one_argument_or_none() {
     let list = Signature::List(&MIRROR.method("any").unwrap().parameters.fields[0]);
-    let unit = answer::to_gob(MIRROR.types(), &Type::Unit, b"null", 100).unwrap();
+    let unit = to_gob("several", &(), 100).unwrap();
     for (body, expected) in [
         (unhex("080c0005616c696365"), r#"{"value":["alice"]}"#),
         (unhex(MESSAGE), r#"{"value":[{"ID":42,"From":"test","Body":"hello"}]}"#),
@@ -150,7 +152,7 @@ fn an_envelope_may_have_any_id_any_order_and_further_fields() {
 fn a_value_round_trips_from_response_to_argument() {
     let method = MIRROR.method("tree").unwrap();
     seeded::run(&trees(), |tree| {
-        let json = to_json("tree", &to_gob(&tree, usize::MAX).unwrap()).unwrap();
+        let json = to_json("tree", &to_gob("tree", &tree, usize::MAX).unwrap()).unwrap();
         let mesh_json = MIRROR.to_mesh(method, Part::Arguments, Form::Json, json.into()).unwrap();
         assert_eq!(serde_json::from_slice::<BTreeMap<String, Tree>>(&mesh_json).unwrap()["value"], tree);
     });
@@ -160,8 +162,11 @@ fn a_value_round_trips_from_response_to_argument() {
 fn nested_fields_with_two_spellings_at_most_double_a_response() {
     let leaf = Tree { user_name: "x".repeat(10_000), ..Tree::default() };
     let tree = (0..20).fold(leaf, |tree, _| Tree { api_children: vec![tree], ..Tree::default() });
-    assert!((20_000..23_000).contains(&to_gob(&tree, usize::MAX).unwrap().len()));
-    assert_eq!(to_gob(&tree, 15_000).unwrap_err(), "it has more than 15000 bytes as gob");
+    assert!((20_000..23_000).contains(&to_gob("tree", &tree, usize::MAX).unwrap().len()));
+    assert_eq!(
+        to_gob("tree", &tree, 15_000).unwrap_err(),
+        "the value has more than 15000 bytes after its conversion"
+    );
 }
 
 #[test]

@@ -96,7 +96,7 @@ impl Input<'_> {
             return Err(ValueError::new(format!("an object of the type `{name}` is needed")));
         };
         if let Some(unknown) = given.keys().find(|key| fields.iter().all(|field| field.name != **key)) {
-            return Err(ValueError::new(format!("`{name}` has no field `{unknown}`")));
+            return Err(ValueError::unknown_field(unknown, fields.iter().map(|field| &field.name)));
         }
         let is_null = |value| matches!(self.substituted(Some(value)), None | Some(Value::Null));
         if *kind == Kind::OneOf && (given.len() != 1 || given.values().any(is_null)) {
@@ -131,8 +131,8 @@ fn bytes(json: &Json) -> Bytes {
 fn read_scalar(value: &Value, scalar: Scalar) -> Option<Json> {
     match (scalar, value) {
         (Scalar::Boolean, Value::Boolean(truth)) => Some((*truth).into()),
-        (Scalar::Unit, Value::Boolean(_)) => Some(Json::Null),
-        (Scalar::Empty, Value::Boolean(_)) => Some(Map::new().into()),
+        (Scalar::Unit, Value::Boolean(true)) => Some(Json::Null),
+        (Scalar::Empty, Value::Boolean(true)) => Some(Map::new().into()),
         (Scalar::Int, Value::Number(number)) => Some(i32::try_from(number.as_i64()?).ok()?.into()),
         (Scalar::UInt32, Value::Number(number)) => Some(u32::try_from(number.as_u64()?).ok()?.into()),
         (Scalar::Int64, _) => digits::<i64>(value),
@@ -157,6 +157,9 @@ fn digits<T: std::str::FromStr + ToString>(value: &Value) -> Option<Json> {
 }
 
 fn invalid_scalar(scalar: Scalar) -> ValueError {
+    if matches!(scalar, Scalar::Unit | Scalar::Empty) {
+        return ValueError::new("expected true, because the field has no content; omit the field otherwise");
+    }
     let problem =
         format!("the value is not a valid `{}`. {}", scalar.name(), scalar.docs().unwrap_or_default());
     ValueError::new(problem.trim_end_matches([' ', '.']).to_owned())
@@ -166,11 +169,10 @@ fn enum_value(value: &Value, definition: &Definition) -> Result<Json, ValueError
     let name = match value {
         Value::Enum(name) => name.as_str(),
         Value::String(name) => name,
-        _ => "",
+        other => &other.to_string(),
     };
     let Some(found) = definition.fields.iter().find(|field| field.name == name) else {
-        let names: Vec<_> = definition.fields.iter().map(|field| field.name.as_str()).collect();
-        return Err(ValueError::new(format!("the values of `{}` are {}", definition.name, names.join(", "))));
+        return Err(ValueError::unknown_variant(name, definition.fields.iter().map(|field| &field.name)));
     };
     let mut json = Json::Null;
     found.source.write(&mut json, Some(Json::Null));

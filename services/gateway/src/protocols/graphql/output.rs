@@ -1,13 +1,18 @@
 //! Writes a GraphQL response by applying a plan's selections to the methods' JSON results.
 
+mod members;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
 use qmesh::Code;
-use qmesh_schema::graphql::{Kind, Scalar, Schema, Source, Type};
+use qmesh_schema::{
+    JsonText, ValueError,
+    graphql::{Kind, Scalar, Schema, Source, Type},
+};
 use serde::Serialize;
-use serde_json::Value as Json;
 
+use self::members::Members;
 use super::{
     error::Error,
     plan::{PlannedField, Target},
@@ -19,6 +24,11 @@ use crate::dispatch::status::Status;
 const RESPONSE_BYTES_MAX: usize = 16 << 20;
 /// Maximum type mismatch errors per response. Further mismatched values become null without an error.
 const MISMATCHES_MAX: usize = 16;
+/// How many times, on average, each byte of a method's result may be read: once per nesting level and alias.
+/// Beyond it, the root field becomes null, with an error.
+const RESULT_READS_MAX: usize = 64;
+/// The bytes that may be read for any result, regardless of its length.
+const BASE_READ_BYTES: usize = 64 << 20;
 
 /// The result of one top-level field: its JSON, or its call's error.
 pub(super) type PartResult = Result<Bytes, Arc<Status>>;
@@ -30,6 +40,8 @@ struct Output<'a> {
     /// The path of the value being written.
     path: Vec<PathSegment<'a>>,
     mismatches: usize,
+    /// How many more bytes of the current result may be read.
+    reads_left: usize,
 }
 
 enum PathSegment<'a> {
@@ -43,6 +55,14 @@ enum WriteError {
     Mismatch,
     /// The response has reached its size limit. The top-level field becomes null.
     Full,
+    /// Aliases select parts of the result too often. The top-level field becomes null.
+    TooManyReads,
+}
+
+impl From<ValueError> for WriteError {
+    fn from(_: ValueError) -> Self {
+        Self::Mismatch
+    }
 }
 
 /// Builds the response from the result of each part (top-level field). `live` is the field that encloses the
@@ -54,7 +74,8 @@ pub(super) fn response(
     results: &[PartResult],
 ) -> Vec<u8> {
     let json = Vec::with_capacity(256);
-    let mut output = Output { schema, json, errors: Vec::new(), path: Vec::new(), mismatches: 0 };
+    let mut output =
+        Output { schema, json, errors: Vec::new(), path: Vec::new(), mismatches: 0, reads_left: 0 };
     output.put(r#"{"data":{"#);
     if let Some(live) = live {
         output.key(0, live);
@@ -86,15 +107,9 @@ impl<'a> Output<'a> {
                 format!("the response would exceed {RESPONSE_BYTES_MAX} bytes"),
             ),
             (Ok(json), None) => return self.json.extend_from_slice(json),
-            (Ok(json), Some(field)) => match serde_json::from_slice(json) {
-                Ok(value) if self.value(Some(&value), &field.ty, &part.children).is_ok() => return,
-                Ok(_) => Error::unsendable_result(
-                    Code::ResourceExhausted,
-                    format!("the method has run, but the response would exceed {RESPONSE_BYTES_MAX} bytes"),
-                ),
-                Err(error) => {
-                    Error::unsendable_result(Code::Internal, format!("the answer cannot be read: {error}"))
-                }
+            (Ok(json), Some(field)) => match self.result(json, &field.ty, &part.children) {
+                Ok(()) => return,
+                Err(error) => error,
             },
         };
         self.json.truncate(length);
@@ -103,10 +118,27 @@ impl<'a> Output<'a> {
         self.report(error);
     }
 
+    /// Writes the result of a method.
+    fn result(&mut self, json: &[u8], ty: &Type, children: &'a [PlannedField]) -> Result<(), Error> {
+        let value = JsonText::parse(json).map_err(|error| {
+            Error::unsendable_result(Code::Internal, format!("the answer cannot be read: {error}"))
+        })?;
+        self.reads_left = json.len().saturating_mul(RESULT_READS_MAX).saturating_add(BASE_READ_BYTES);
+        self.value(Some(value), ty, children).map_err(|error| {
+            let why = match error {
+                WriteError::TooManyReads => "its result is selected too often; use fewer aliases".to_owned(),
+                WriteError::Full | WriteError::Mismatch => {
+                    format!("the response would exceed {RESPONSE_BYTES_MAX} bytes")
+                }
+            };
+            Error::unsendable_result(Code::ResourceExhausted, format!("the method has run, but {why}"))
+        })
+    }
+
     /// Writes a value of type `ty`. `None` is a value that the JSON omits.
     fn value(
         &mut self,
-        value: Option<&Json>,
+        value: Option<JsonText<'_>>,
         ty: &Type,
         children: &'a [PlannedField],
     ) -> Result<(), WriteError> {
@@ -114,7 +146,8 @@ impl<'a> Output<'a> {
             return Err(WriteError::Full);
         }
         match (ty, value) {
-            (Type::Optional(_), None | Some(Json::Null)) | (Type::Omissible(_), None) => self.put("null"),
+            (Type::Optional(_) | Type::Omissible(_), None) => self.put("null"),
+            (Type::Optional(_), Some(value)) if value.as_str() == "null" => self.put("null"),
             (Type::Optional(inner) | Type::Omissible(inner), _) => {
                 let (length, depth) = (self.json.len(), self.path.len());
                 match self.value(value, inner, children) {
@@ -127,19 +160,21 @@ impl<'a> Output<'a> {
                 }
             }
             (Type::Scalar(Scalar::Unit | Scalar::Empty), _) => self.put("true"),
-            (Type::Scalar(scalar), Some(value)) if matches_scalar(*scalar, value) => self.put_json(value),
-            (Type::List(item), Some(Json::Array(items))) => {
-                self.list(items, |output, value| output.value(Some(value), item, children))?;
+            (Type::Scalar(scalar), Some(value)) if matches_scalar(*scalar, value) => self.put(value.as_str()),
+            (Type::List(item), Some(items)) if items.as_str().starts_with('[') => {
+                self.list(items, |output, _, value| output.value(Some(value), item, children))?;
             }
-            (Type::Map(entry), Some(Json::Object(entries))) => {
-                self.list(entries, |output, (key, value)| output.entry(entry, key, value, children))?;
+            (Type::Map(entry), Some(entries)) if entries.as_str().starts_with('{') => {
+                self.list(entries, |output, key, value| output.entry(entry, key, value, children))?;
             }
             (Type::Named(definition_index), Some(value)) => {
                 let definition = &self.schema.definitions[*definition_index];
+                self.count_read(value)?;
+                let members = Members::of(value, definition)?;
                 if definition.kind == Kind::Object {
-                    return self.object(children, |source| source.read(value));
+                    return self.object(children, |source| members.read(source));
                 }
-                let found = definition.fields.iter().find(|field| field.source.read(value).is_some());
+                let found = definition.fields.iter().find(|field| members.read(&field.source).is_some());
                 let found = found.ok_or_else(|| self.mismatch(ty))?;
                 self.put_json(&found.name);
             }
@@ -148,19 +183,29 @@ impl<'a> Output<'a> {
         Ok(())
     }
 
-    fn list<T>(
+    /// Writes the members of a JSON array or object as a list.
+    fn list(
         &mut self,
-        items: impl IntoIterator<Item = T>,
-        mut write: impl FnMut(&mut Self, T) -> Result<(), WriteError>,
+        json: JsonText<'_>,
+        mut write: impl FnMut(&mut Self, &str, JsonText<'_>) -> Result<(), WriteError>,
     ) -> Result<(), WriteError> {
+        self.count_read(json)?;
         self.put("[");
-        for (index, item) in items.into_iter().enumerate() {
+        let mut index = 0;
+        json.try_for_each(|key, value| {
             self.put(if index == 0 { "" } else { "," });
             self.path.push(PathSegment::Index(index));
-            write(self, item)?;
+            write(self, key, value)?;
             self.path.pop();
-        }
+            index += 1;
+            Ok::<_, WriteError>(())
+        })?;
         self.put("]");
+        Ok(())
+    }
+
+    fn count_read(&mut self, json: JsonText<'_>) -> Result<(), WriteError> {
+        self.reads_left = self.reads_left.checked_sub(json.as_str().len()).ok_or(WriteError::TooManyReads)?;
         Ok(())
     }
 
@@ -168,21 +213,22 @@ impl<'a> Output<'a> {
         &mut self,
         entry: &Type,
         key: &str,
-        value: &Json,
+        value: JsonText<'_>,
         children: &'a [PlannedField],
     ) -> Result<(), WriteError> {
         let key_type = entry.definition().map(|entry| &self.schema.definitions[entry].fields[0].ty);
         let key = match key_type {
-            Some(Type::Scalar(Scalar::Int | Scalar::UInt32)) => key.parse::<i64>().ok().into(),
-            _ => Json::from(key),
+            Some(Type::Scalar(Scalar::Int | Scalar::UInt32)) => key.to_owned(),
+            _ => serde_json::to_string(key).expect("a string serializes"),
         };
-        self.object(children, |source| Some(if *source == Source::Position(0) { &key } else { value }))
+        let key = JsonText::parse(key.as_bytes())?;
+        self.object(children, |source| Some(if *source == Source::Position(0) { key } else { value }))
     }
 
-    fn object<'v>(
+    fn object<'j>(
         &mut self,
         children: &'a [PlannedField],
-        read: impl Fn(&Source) -> Option<&'v Json>,
+        read: impl Fn(&Source) -> Option<JsonText<'j>>,
     ) -> Result<(), WriteError> {
         self.put("{");
         for (index, selected) in children.iter().enumerate() {
@@ -245,16 +291,17 @@ impl<'a> Output<'a> {
 
 /// Whether a value has the JSON type of a scalar. The contract has already checked the ranges. A non-finite
 /// float fails, because it does not arrive as a number.
-fn matches_scalar(scalar: Scalar, value: &Json) -> bool {
+fn matches_scalar(scalar: Scalar, value: JsonText<'_>) -> bool {
+    let first = value.as_str().as_bytes()[0];
     match scalar {
         Scalar::Json | Scalar::Unit | Scalar::Empty => true,
-        Scalar::Boolean => value.is_boolean(),
-        Scalar::Int | Scalar::UInt32 | Scalar::Float => value.is_number(),
+        Scalar::Boolean => matches!(first, b't' | b'f'),
+        Scalar::Int | Scalar::UInt32 | Scalar::Float => matches!(first, b'-' | b'0'..=b'9'),
         Scalar::Int64
         | Scalar::UInt64
         | Scalar::Int128
         | Scalar::UInt128
         | Scalar::String
-        | Scalar::Bytes => value.is_string(),
+        | Scalar::Bytes => first == b'"',
     }
 }

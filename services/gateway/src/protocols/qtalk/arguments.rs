@@ -1,60 +1,50 @@
-//! Converts a peer's arguments and upload items to the gateway's plain JSON (`Form::Json`).
+//! Maps a peer's positional arguments to named parameters.
 
 use bytes::Bytes;
 use qmesh::Code;
 use qmesh_qtalk::Codec;
 use qmesh_schema::types::{Shape, Type, Types};
-use serde_json::{Map, Value, value::RawValue};
 
-use super::values::to_json;
-use crate::{
-    dispatch::{positional::ResolvedMethod, status::Status},
-    protocols::value_types::{field_type, item_type},
-};
+use super::values::{self, Outline};
+use crate::dispatch::{positional::ResolvedMethod, status::Status};
 
-/// Converts a call's arguments. The frame is an array of arguments, or null for none. Any other value is
-/// treated as a single argument, with one exception: if the value is an object and the first parameter does
-/// not accept objects, the object is read as a map from parameter names to arguments.
+/// Converts a call's arguments to an object in the peer's format. The frame is an array of arguments, or null
+/// for none. Any other value is treated as a single argument, with one exception: if the value is an object and
+/// the first parameter does not accept objects, the object is read as a map from parameter names to arguments.
+///
+/// Trailing optional parameters may be omitted. For a method from a `.proto` file, a single object is the whole
+/// request.
 pub(super) fn parameters(resolved: &ResolvedMethod, codec: Codec, frame: &Bytes) -> Result<Bytes, Status> {
     let malformed =
         |why| Status::refusal(Code::InvalidArgument, format!("the arguments are malformed: {why}"));
     let (types, fields) = (resolved.service.contract.types(), &resolved.method().parameters.fields);
-    let json = to_json(codec, frame).map_err(malformed)?;
-    let parameters = match json.first() {
-        Some(b'[') => {
-            let arguments: Result<Vec<&RawValue>, _> = serde_json::from_slice(&json);
-            resolved.parameters(&arguments.map_err(|why| malformed(why.to_string()))?)?
+    let value = values::normalize(codec, frame).map_err(malformed)?;
+    let outline = values::outline(codec, &value, fields.len().max(1)).map_err(malformed)?;
+    let names = fields.iter().map(|field| field.name.as_str());
+    if resolved.takes_all_arguments() {
+        let list = match outline {
+            Outline::Array { .. } => value.clone(),
+            Outline::Null => values::array(codec, None),
+            Outline::Object | Outline::Other => values::array(codec, Some(&value)),
+        };
+        return Ok(values::object(codec, names.zip([&list[..]])));
+    }
+    let (count, arguments) = match outline {
+        Outline::Object if fields.first().is_none_or(|first| !takes_object(types, &first.ty)) => {
+            return Ok(value.clone());
         }
-        Some(b'{')
-            if !resolved.takes_all_arguments()
-                && fields.first().is_none_or(|first| !takes_object(types, &first.ty)) =>
-        {
-            json
-        }
-        _ if json == "null" => resolved.parameters(&[])?,
-        _ => resolved
-            .parameters(&[serde_json::from_slice(&json).map_err(|why| malformed(why.to_string()))?])?,
+        Outline::Array { count, items } => (count, items),
+        Outline::Null => (0, Vec::new()),
+        Outline::Object | Outline::Other => (1, vec![&value[..]]),
     };
-    Ok(rewrite_if_has_null(parameters, |parameters| {
-        let mut is_changed = false;
-        for field in fields {
-            is_changed |=
-                parameters.get_mut(&field.name).is_some_and(|value| replace_nulls(types, &field.ty, value));
-        }
-        is_changed
-    }))
-}
-
-/// Converts an upload item. The error explains why the frame is invalid.
-pub(super) fn item(
-    resolved: &ResolvedMethod,
-    ty: &Type,
-    codec: Codec,
-    frame: &Bytes,
-) -> Result<Bytes, String> {
-    Ok(rewrite_if_has_null(to_json(codec, frame)?, |item| {
-        replace_nulls(resolved.service.contract.types(), ty, item)
-    }))
+    if count == 1
+        && resolved.takes_request()
+        && matches!(values::outline(codec, arguments[0], 0), Ok(Outline::Object))
+    {
+        return Ok(value.slice_ref(arguments[0]));
+    }
+    resolved.check_count(count)?;
+    Ok(values::object(codec, names.zip(arguments)))
 }
 
 fn takes_object(types: &Types, ty: &Type) -> bool {
@@ -65,41 +55,4 @@ fn takes_object(types: &Types, ty: &Type) -> bool {
         }
         _ => matches!(ty, Type::Map(..) | Type::Any),
     }
-}
-
-/// Applies `replace` to JSON that contains a null, and re-encodes the JSON if it changed. Invalid JSON is
-/// left for the contract to report.
-fn rewrite_if_has_null(json: Bytes, replace: impl FnOnce(&mut Value) -> bool) -> Bytes {
-    if !str::from_utf8(&json).is_ok_and(|text| text.contains("null")) {
-        return json;
-    }
-    let Ok(mut value) = serde_json::from_slice(&json) else { return json };
-    if replace(&mut value) { value.to_string().into() } else { json }
-}
-
-/// Replaces the null that Go writes for an empty slice or map. Returns whether anything changed.
-fn replace_nulls(types: &Types, ty: &Type, value: &mut Value) -> bool {
-    let empty = match (ty, &mut *value) {
-        (Type::Optional(_), Value::Null) => return false,
-        (Type::Optional(inner), value) => return replace_nulls(types, inner, value),
-        (Type::List(..), Value::Null) => Value::Array(Vec::new()),
-        (Type::Map(..), Value::Null) => Value::Object(Map::new()),
-        (Type::Bytes, Value::Null) => Value::String(String::new()),
-        (Type::List(..) | Type::Tuple(_), Value::Array(items)) => {
-            let changes = items
-                .iter_mut()
-                .enumerate()
-                .map(|(index, item)| replace_nulls(types, item_type(ty, index), item));
-            return changes.filter(|is_changed| *is_changed).count() > 0;
-        }
-        (Type::Map(..) | Type::Named(_), Value::Object(object)) => {
-            let member_types: Vec<_> = object.keys().map(|key| field_type(types, ty, object, key)).collect();
-            let changes =
-                object.values_mut().zip(member_types).map(|(member, ty)| replace_nulls(types, ty, member));
-            return changes.filter(|is_changed| *is_changed).count() > 0;
-        }
-        _ => return false,
-    };
-    *value = empty;
-    true
 }

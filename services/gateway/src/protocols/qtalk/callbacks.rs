@@ -1,6 +1,7 @@
 //! Turns the functions that a peer passes as `{"$fnptr": id}` into `Remote<…>` references for a service.
 
 use std::{
+    cell::RefCell,
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
 };
@@ -13,22 +14,19 @@ use qmesh::{
 };
 use qmesh_ingress::Share;
 use qmesh_qtalk::Peer;
-use qmesh_schema::types::{Type, Types};
-use serde_json::{Map, Value};
+use serde_json::Value;
 use tokio::sync::Mutex;
 use tokio_util::task::TaskTracker;
 
 use super::{
     publish::{PeerMethod, exchange, values::CODECS},
     session::SessionState,
+    values,
 };
-use crate::{
-    dispatch::{
-        counters::{PEER_CALLBACKS_MAX, Reservation},
-        positional::ResolvedMethod,
-        status::Status,
-    },
-    protocols::value_types::{field_type, item_type, type_of},
+use crate::dispatch::{
+    counters::{PEER_CALLBACKS_MAX, Reservation},
+    positional::ResolvedMethod,
+    status::Status,
 };
 
 /// Maximum callbacks per session. A call that passes more is rejected.
@@ -79,7 +77,7 @@ struct CallbackMethod {
 
 impl Callbacks {
     /// Replaces each function that is passed where the contract expects a `Remote` with a callback reference.
-    /// `arguments` is a JSON object (`Form::Json`). During a drain, the session stays open until the calls to
+    /// `arguments` is an object in the peer's format. During a drain, the session stays open until the calls to
     /// these functions have finished.
     ///
     /// # Errors
@@ -91,16 +89,13 @@ impl Callbacks {
         peer: &Peer,
         arguments: Bytes,
     ) -> Result<Bytes, Status> {
-        if !str::from_utf8(&arguments).is_ok_and(|json| json.contains(FUNCTION_KEY)) {
+        let contract = &resolved.service.contract;
+        let has_function =
+            || arguments.windows(FUNCTION_KEY.len()).any(|bytes| bytes == FUNCTION_KEY.as_bytes());
+        if contract.description().protobuf.is_some() || !has_function() {
             return Ok(arguments);
         }
-        // Parse the arguments here and again below, because their tree is too large to hold across an await.
-        let mut functions = BTreeSet::new();
-        visit_arguments(resolved, &arguments, &mut |function, _| {
-            if functions.len() <= SESSION_CALLBACKS_MAX {
-                functions.insert(function);
-            }
-        })?;
+        let mut functions = find_functions(resolved, peer, &arguments)?;
         if functions.is_empty() {
             return Ok(arguments);
         }
@@ -116,16 +111,13 @@ impl Callbacks {
         // This call's callbacks are added to the session only if all of them start.
         let mut started = BTreeMap::new();
         for function in functions {
-            let description = function.description(resolved.service.contract.description())?;
+            let description = function.description(contract.description())?;
             let handler = PeerCallback::new(&function.id, &description, peer, &state.calls);
             let callback = Running::start(state, description, handler).await?;
             started.insert(function, callback);
         }
         running.append(&mut started);
-        let rewritten = visit_arguments(resolved, &arguments, &mut |function, slot| {
-            *slot = running[&function].callback.remote().to_string().into();
-        })?;
-        Ok(rewritten.to_string().into())
+        replace(resolved, peer, &arguments, &|function| running[&function].callback.remote().to_string())
     }
 
     /// Stops the callbacks named in the arguments of `qmesh.Release`.
@@ -150,51 +142,36 @@ impl Callbacks {
     }
 }
 
-/// Parses the arguments, and calls `each` for every function that is passed where the contract expects a
-/// `Remote`.
-fn visit_arguments(
+/// Returns the functions that are passed where the contract expects a `Remote`. Stops collecting once they
+/// exceed the limit of a session.
+fn find_functions(
     resolved: &ResolvedMethod,
+    peer: &Peer,
     arguments: &[u8],
-    each: &mut dyn FnMut(Function, &mut Value),
-) -> Result<Value, Status> {
-    let mut values: Map<String, Value> = serde_json::from_slice(arguments)
-        .map_err(|why| Status::refusal(Code::InvalidArgument, why.to_string()))?;
-    for (name, value) in &mut values {
-        let parameter = resolved.method().parameters.fields.iter().find(|field| field.name == *name);
-        visit_value(
-            resolved.service.contract.types(),
-            parameter.map_or(&Type::Any, |field| &field.ty),
-            value,
-            each,
-        );
-    }
-    Ok(Value::Object(values))
+) -> Result<BTreeSet<Function>, Status> {
+    let functions = RefCell::new(BTreeSet::new());
+    replace(resolved, peer, arguments, &|function| {
+        let mut functions = functions.borrow_mut();
+        if functions.len() <= SESSION_CALLBACKS_MAX {
+            functions.insert(function);
+        }
+        String::new()
+    })?;
+    Ok(functions.into_inner())
 }
 
-/// Calls `each` for every function in `value`. The recursion is limited, because parsed JSON is at most 128
-/// levels deep.
-fn visit_value(types: &Types, ty: &Type, value: &mut Value, each: &mut dyn FnMut(Function, &mut Value)) {
-    let ty = type_of(types, ty, value);
-    if let Type::String(text) = ty
-        && let (Some(contract), Some(id)) = (text.remote_contract(), id_of(value))
-    {
-        let function = Function { id: id.to_owned(), contract: contract.to_owned() };
-        return each(function, value);
-    }
-    match value {
-        Value::Array(items) => {
-            for (index, item) in items.iter_mut().enumerate() {
-                visit_value(types, item_type(ty, index), item, each);
-            }
-        }
-        Value::Object(object) => {
-            let member_types: Vec<_> = object.keys().map(|key| field_type(types, ty, object, key)).collect();
-            for (ty, member) in member_types.into_iter().zip(object.values_mut()) {
-                visit_value(types, ty, member, each);
-            }
-        }
-        _ => {}
-    }
+/// Replaces each function in the arguments with the string that `reference` returns for it.
+fn replace(
+    resolved: &ResolvedMethod,
+    peer: &Peer,
+    arguments: &[u8],
+    reference: &dyn Fn(Function) -> String,
+) -> Result<Bytes, Status> {
+    let reference =
+        |contract: &str, id: &str| reference(Function { id: id.to_owned(), contract: contract.to_owned() });
+    let converter = resolved.service.contract.converter(resolved.method());
+    let replaced = converter.replace_functions(values::format(peer.codec()), arguments, &reference);
+    replaced.map_err(|why| Status::refusal(Code::InvalidArgument, why.to_string()))
 }
 
 fn id_of(value: &Value) -> Option<&str> {

@@ -9,11 +9,11 @@ use qmesh::{
 };
 use qmesh_ingress::budget::Reservation;
 use qmesh_qtalk::{Call, Codec, HandlerError, Peer, Session};
-use qmesh_schema::Form;
+use qmesh_schema::{Format, types::Type};
 
 use super::{arguments, offers::Offers, session::SessionState, streams, values};
 use crate::dispatch::{
-    call::{self, ExternalCall},
+    call::{self, AnswerFormat, Encoding, ExternalCall},
     memory::undeliverable,
     positional::{self, ResolvedMethod},
     requested::RequestedMethod,
@@ -137,17 +137,39 @@ impl Exchange {
     /// Makes the call in the mesh.
     pub(super) async fn call(&self, call: ExternalCall) -> Result<RawAnswer, Status> {
         let (caller, resolved) = (&self.state.authenticated.caller, &self.resolved);
-        Box::pin(call::call(self.shared(), caller, &resolved.service, resolved.method(), Form::Json, call))
-            .await
+        Box::pin(call::call(
+            self.shared(),
+            caller,
+            &resolved.service,
+            resolved.method(),
+            self.encoding(),
+            call,
+        ))
+        .await
+    }
+
+    /// The formats of the call's values. The chunks of a raw stream are passed as CBOR byte strings.
+    fn encoding(&self) -> Encoding {
+        let (method, format) = (self.resolved.method(), values::format(self.codec()));
+        let of_items = |item: Option<&Type>| {
+            if item.is_some_and(|ty| self.is_raw(ty)) { Format::GoCbor } else { format }
+        };
+        let answer = AnswerFormat::Plain(of_items(method.download.then_some(&method.answer)));
+        Encoding { upload: of_items(method.upload_item.as_ref()), answer, ..format.into() }
+    }
+
+    /// Whether a stream of this item type is sent as raw bytes.
+    pub(super) fn is_raw(&self, item: &Type) -> bool {
+        *item == Type::Bytes && !self.state.listener_state.settings.frames_bytes
     }
 
     /// Encodes a response as frames.
-    pub(super) fn return_values(&self, json: Bytes) -> Result<Vec<Bytes>, Failure> {
-        let (types, method) = (self.resolved.service.contract.types(), self.resolved.method());
+    pub(super) fn return_values(&self, value: Bytes) -> Result<Vec<Bytes>, Failure> {
+        let method = self.resolved.method();
         if method.one_way {
             return Ok(vec![self.codec().null()]);
         }
-        values::return_values(self.codec(), types, &method.answer, json)
+        values::return_values(self.codec(), &method.answer, value)
     }
 
     /// Reserves memory for outgoing bytes, and for the session's copy of them.

@@ -8,7 +8,6 @@
 use std::{future::pending, pin::pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use data_encoding::BASE64;
 use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, future::BoxFuture, stream};
 use qmesh::{
     Failure, Outcome, Reason, Receiver,
@@ -22,8 +21,11 @@ use tokio::{
 };
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use super::{arguments, exchange::Exchange, values};
-use crate::dispatch::{call::ExternalCall, status::Status};
+use super::{exchange::Exchange, values};
+use crate::{
+    dispatch::{call::ExternalCall, status::Status},
+    protocols::cbor,
+};
 
 /// Maximum time that `Continue` is delayed while the gateway waits for a bidirectional method's response. An
 /// error within that time is sent instead of `Continue`. A later error arrives as the last frame.
@@ -111,7 +113,7 @@ async fn send(
     writer: &mut FrameWriter,
     session: &Session,
 ) -> Result<(), DeliveryError> {
-    let (types, ty) = (exchange.resolved.service.contract.types(), &exchange.resolved.method().answer);
+    let ty = &exchange.resolved.method().answer;
     match response.map_err(DeliveryError::Call)?.body {
         RawBody::Value(value) => {
             let frames = exchange.return_values(value)?;
@@ -125,9 +127,9 @@ async fn send(
             while let Some(item) = items.recv().await? {
                 let unwritten = exchange.reserve(item.len())?;
                 if exchange.is_raw(ty) {
-                    writer.write_raw(raw_bytes(item)?).await?;
+                    writer.write_raw(raw_bytes(&item)?).await?;
                 } else {
-                    writer.send(values::to_frame(exchange.codec(), types, ty, item)?).await?;
+                    writer.send(item).await?;
                 }
                 unwritten.release(session).await;
             }
@@ -136,19 +138,11 @@ async fn send(
     Ok(())
 }
 
-fn raw_bytes(json: Bytes) -> Result<Bytes, Failure> {
-    let text = json.strip_prefix(b"\"").and_then(|text| text.strip_suffix(b"\""));
-    let bytes = text.and_then(|text| BASE64.decode(text).ok());
-    bytes
-        .map(Bytes::from)
-        .ok_or_else(|| Failure::new(Outcome::Unknown, Reason::BadReply, "an item is not bytes"))
-}
-
-impl Exchange {
-    /// Whether a stream of this item type is sent as raw bytes.
-    fn is_raw(&self, item: &Type) -> bool {
-        *item == Type::Bytes && !self.state.listener_state.settings.frames_bytes
-    }
+fn raw_bytes(cbor: &Bytes) -> Result<Bytes, Failure> {
+    let bytes = cbor::Reader::new(cbor).bytes().map(|bytes| cbor.slice_ref(bytes));
+    bytes.map_err(|why| {
+        Failure::new(Outcome::Unknown, Reason::BadReply, format!("an item is not bytes: {why}"))
+    })
 }
 
 impl Upload {
@@ -177,7 +171,7 @@ impl Upload {
             self.next_raw().await.map_err(upload_aborted)?
         } else {
             let frame = self.next_frame().await?;
-            let item = frame.map(|frame| arguments::item(&exchange.resolved, ty, exchange.codec(), &frame));
+            let item = frame.map(|frame| values::normalize(exchange.codec(), &frame));
             item.transpose().map_err(|why| {
                 Failure::new(Outcome::Unknown, Reason::BadArguments, format!("an item is malformed: {why}"))
             })?
@@ -209,10 +203,10 @@ impl Upload {
             let Some(bytes) = self.reader.read_raw().await? else { return Ok(None) };
             self.rest = bytes;
         }
-        // Limit the chunk, so that the item fits into a message as base64.
+        // Limit the chunk, so that the item fits into a message with its header.
         let limit = RAW_ITEM_BYTES_MAX.min(self.exchange.shared().limits.message_bytes_max.div_ceil(2));
         let bytes = self.rest.split_to(self.rest.len().min(limit));
-        Ok(Some(format!("\"{}\"", BASE64.encode(&bytes)).into()))
+        Ok(Some(cbor::Writer::default().bytes(&bytes).finish()))
     }
 }
 

@@ -1,11 +1,16 @@
 //! Tests frames and values against the documented vectors, and against malformed input.
 
 use data_encoding::HEXLOWER;
-use qmesh::{Code, Failure};
-use qmesh_schema::types::{Type, Types};
+use qmesh::{Code, Failure, description::Description};
+use qmesh_schema::{Contract, Format, Lock, Part, cbor_to_json};
 
 use super::{super::value, *};
-use crate::{dispatch::status::Status, protocols::cbor::to_json};
+use crate::dispatch::status::Status;
+
+#[qmesh::service(name = "test.Vectors")]
+trait Vectors {
+    async fn item(&self) -> (i32, f64, String, bool, (), Bytes, u64, u64, i64, u128);
+}
 
 const SESSION: SessionId = [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15];
 
@@ -51,7 +56,7 @@ fn client_frames_decode_as_documented() {
         assert_eq!(Incoming::decode(&vector(name)), Ok(frame));
     }
     let json = r#"[-25,1.5,"é",true,null,"AP8=",0,18446744073709551615,-9223372036854775808,"18446744073709551616"]"#;
-    assert_eq!(to_json(&vector("item")[2..]).unwrap(), json.as_bytes());
+    assert_eq!(cbor_to_json(&vector("item")[2..]).unwrap(), json);
 }
 
 #[test]
@@ -64,31 +69,24 @@ fn gateway_frames_encode_as_documented() {
         ping_interval: Duration::from_secs(15),
         parked_max: Duration::from_secs(60),
     };
-    let mut item = Writer::default();
-    item.list(10).integer(-25).float(1.5).text("é").boolean(true).null().bytes(&[0, 255]);
-    for digits in ["0", "18446744073709551615", "-9223372036854775808", "18446744073709551616"] {
-        item.big_integer(digits).unwrap();
-    }
+    let contract = Contract::new(Description::of::<VectorsContract>(), &Lock::default()).unwrap();
+    let item =
+        r#"[-25,1.5,"é",true,null,[0,255],0,18446744073709551615,-9223372036854775808,18446744073709551616]"#;
+    let item = contract.converter(&contract.methods()[0]).to_client(Part::Answer, Format::Cbor, item.into());
     let service_error = Status::from(Failure::from(qmesh::Status::new(Code::Aborted, "full")));
-    let service_error = Status { error: Some(Bytes::from_static(b"\"Full\"")), ..service_error };
+    let service_error = Status { error: Some(Writer::default().text("Full").finish()), ..service_error };
     let refusal = Status::refusal(Code::Unauthenticated, "no");
     for (name, frame) in [
         ("welcome", Outgoing::Welcome(welcome)),
-        ("refused", Outgoing::Refused { error: value::error(&refusal, None) }),
+        ("refused", Outgoing::Refused { error: value::error(&refusal) }),
         ("ping", Outgoing::Ping),
         ("ack", Outgoing::Ack { received: 1 << 32 }),
         ("credit", Outgoing::Credit { id: 1, bytes: 131_072 }),
-        ("item", Outgoing::Item { id: 1, value: item.finish() }),
+        ("item", Outgoing::Item { id: 1, value: item.unwrap() }),
         ("end", Outgoing::End { id: 1 }),
         ("open", Outgoing::Open { id: 1 }),
         ("answer", Outgoing::Answer { id: 1, value: bytes("f6") }),
-        (
-            "failed",
-            Outgoing::Failed {
-                id: 1,
-                error: value::error(&service_error, Some((&Types::default(), &Type::Any))),
-            },
-        ),
+        ("failed", Outgoing::Failed { id: 1, error: value::error(&service_error) }),
     ] {
         assert_eq!(frame.encode(), vector(name), "{name}");
     }
@@ -117,11 +115,11 @@ fn malformed_frames_and_values_are_errors() {
         assert!(Incoming::decode(&bytes(frame)).is_err(), "{frame}");
     }
     let (deep, too_deep) = ("81".repeat(64) + "00", "81".repeat(65) + "00");
-    assert!(to_json(&bytes(&deep)).is_ok());
+    assert!(cbor_to_json(&bytes(&deep)).is_ok());
     let too_large = format!("c2 51 01{}", "00".repeat(16));
     for value in
         ["", "00 00", "9f ff", "9bffffffffffffffff", "a1 00 00", "c1 00", "f7", "fb00", &too_deep, &too_large]
     {
-        assert!(to_json(&bytes(value)).is_err(), "{value}");
+        assert!(cbor_to_json(&bytes(value)).is_err(), "{value}");
     }
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use qmesh::{description::Description, prelude::*};
-use qmesh_schema::{Contract, Form, Lock, Part};
-use serde_json::json;
+use qmesh_schema::{Contract, Lock, Part};
+use serde_json::{Value, json};
 
 use super::*;
 
@@ -68,9 +68,8 @@ fn the_contract_decides_what_is_a_big_integer_and_what_is_bytes() {
         (Any::Untagged(Untagged::Number(7)), seven),
     ] {
         let mesh_json = serde_json::to_vec(&[&value]).unwrap().into();
-        let json = contract.from_mesh(method, Part::Answer, Form::Json, mesh_json).unwrap();
-        let written =
-            data_encoding::HEXLOWER.encode(&answer(contract.types(), &method.answer, &json).unwrap());
+        let cbor = contract.converter(method).to_client(Part::Answer, Format::Cbor, mesh_json).unwrap();
+        let written = data_encoding::HEXLOWER.encode(&cbor);
         assert!(written.ends_with(ending), "{value:?} became {written}");
     }
 }

@@ -49,12 +49,12 @@ impl<'a> Layout<'a> {
 }
 
 /// The shape of a named type.
-pub(super) fn shape<'a>(types: &'a Types, name: &str) -> &'a Shape {
+fn shape<'a>(types: &'a Types, name: &str) -> &'a Shape {
     &types.get(name).expect("each name in a contract has a definition").shape
 }
 
 /// The type of a field. An `Option` field is a pointer in Go, and gob sends the pointee.
-pub(super) fn field_type(ty: &Type) -> &Type {
+fn field_type(ty: &Type) -> &Type {
     if let Type::Optional(inner) = ty { inner } else { ty }
 }
 

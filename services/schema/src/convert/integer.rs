@@ -2,12 +2,12 @@
 
 use std::fmt;
 
-use super::ValueError;
+use super::error::ValueError;
 use crate::types::Integer;
 
-/// An integer. Zero is not negative.
+/// An integer from -2^127 to 2^128 - 1. Zero is not negative.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct BigInteger {
+pub struct BigInteger {
     negative: bool,
     magnitude: u128,
 }
@@ -42,6 +42,20 @@ impl BigInteger {
         Some(Self { negative: unsigned.len() < json.len(), magnitude })
     }
 
+    /// Converts a whole float by its shortest decimal form, as if it had been written in JSON.
+    pub(super) fn from_float(number: f64) -> Option<Self> {
+        Self::from_json(&format!("{number:e}"))
+    }
+
+    pub(super) const fn is_negative(self) -> bool {
+        self.negative
+    }
+
+    /// The absolute value.
+    pub(super) const fn magnitude(self) -> u128 {
+        self.magnitude
+    }
+
     pub(super) fn is_within(self, range: Integer) -> bool {
         if self.negative {
             range.min < 0 && self.magnitude <= range.min.unsigned_abs()
@@ -52,7 +66,7 @@ impl BigInteger {
 
     /// The lowest 64 bits in two's complement, as encoded in a varint.
     #[expect(clippy::cast_possible_truncation, reason = "the lowest bits are wanted")]
-    pub(super) fn low_bits(self) -> u64 {
+    pub fn low_bits(self) -> u64 {
         if self.negative { (self.magnitude as u64).wrapping_neg() } else { self.magnitude as u64 }
     }
 }
@@ -73,6 +87,18 @@ impl From<u64> for BigInteger {
 impl From<i64> for BigInteger {
     fn from(value: i64) -> Self {
         Self { negative: value < 0, magnitude: value.unsigned_abs().into() }
+    }
+}
+
+impl From<u128> for BigInteger {
+    fn from(value: u128) -> Self {
+        Self { negative: false, magnitude: value }
+    }
+}
+
+impl From<i128> for BigInteger {
+    fn from(value: i128) -> Self {
+        Self { negative: value < 0, magnitude: value.unsigned_abs() }
     }
 }
 

@@ -1,4 +1,4 @@
-//! serde's JSON form of bytes: an array of numbers. This is the hot path for large messages.
+//! serde's JSON form of bytes: an array of numbers.
 
 /// For each byte value: a comma and its digits, padded to four characters, and the unpadded length.
 static DIGITS: [([u8; 4], usize); 256] = {

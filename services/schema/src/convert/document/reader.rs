@@ -1,0 +1,325 @@
+//! Reads a self-describing format according to a contract's types.
+
+use std::{borrow::Cow, sync::LazyLock};
+
+use data_encoding::{BASE64, Encoding};
+
+use super::{Document, Kind, Token};
+use crate::{
+    convert::{
+        error::{
+            Done, ValueError, check_characters, check_finite, excerpt, given_twice, missing, misspelled,
+            names,
+        },
+        integer::{BigInteger, out_of_range},
+        walk::{Context, Dialect, Reader},
+        writer::{MapKey, Member, Scalar},
+    },
+    types::{Field, Integer, Key, Record, Tagging, Text, Type, Variant},
+};
+
+/// The work charged for a variant that does not match, in addition to the bytes it reads.
+const FAILED_VARIANT_WORK: usize = 32;
+/// The largest `f32`, as written in JSON.
+pub(crate) const FLOAT_LIMIT: f64 = 3.402_823_5e38;
+/// The key of the object that stands for a function in qtalk.
+const FUNCTION_KEY: &str = "$fnptr";
+
+/// A base64 decoder that ignores the unused bits of the last character, as the pattern in the JSON Schema
+/// does.
+static LENIENT_BASE64: LazyLock<Encoding> = LazyLock::new(|| {
+    let mut specification = BASE64.specification();
+    specification.check_trailing_bits = false;
+    specification.encoding().expect("base64 is valid without the check")
+});
+
+type Each<'f, D> = &'f mut dyn FnMut(&str, D) -> Done;
+
+impl<'d, D: Document<'d>> Reader<'d> for D {
+    fn scalar(self, cx: &Context<'d>, ty: &Type) -> Result<Scalar<'d>, ValueError> {
+        cx.limits.spend(self.size())?;
+        match ty {
+            Type::Unit if self.kind() == Kind::Null => Ok(Scalar::Unit),
+            Type::Unit => Err(self.expected("null")),
+            Type::Bool => match self.token()? {
+                Token::Bool(value) => Ok(Scalar::Bool(value)),
+                _ => Err(self.expected("true or false")),
+            },
+            Type::Integer(range) => integer(self, cx, *range).map(|value| Scalar::Integer(value, *range)),
+            Type::Float | Type::Double => float(self, cx, *ty == Type::Float),
+            Type::String(text) => string(self, cx, text).map(Scalar::Text),
+            Type::Bytes => bytes(self, cx).map(Scalar::Bytes),
+            _ => self.json().map(Scalar::Json),
+        }
+    }
+
+    fn constant(self, cx: &Context<'d>, variants: &'d [Variant]) -> Result<Scalar<'d>, ValueError> {
+        // Protobuf writes a number for a constant that is not in the contract.
+        if cx.dialect == Dialect::Mapped && self.kind() == Kind::Other {
+            return self.json().map(Scalar::Json);
+        }
+        Ok(Scalar::Constant(&variants[variant_by_name(self, cx, variants)?]))
+    }
+
+    fn option(self, _: &Context<'d>) -> Result<Option<Self>, ValueError> {
+        Ok((self.kind() != Kind::Null).then_some(self))
+    }
+
+    fn list(self, cx: &Context<'d>, _: &Type, each: &mut dyn FnMut(Self) -> Done) -> Done {
+        if is_nil(self, cx) { Ok(()) } else { items(self, cx, each) }
+    }
+
+    fn tuple(self, cx: &Context<'d>, _: usize, each: &mut dyn FnMut(Self) -> Done) -> Done {
+        items(self, cx, each)
+    }
+
+    fn map(self, cx: &Context<'d>, key: Key, each: &mut dyn FnMut(MapKey<'_>, Self) -> Done) -> Done {
+        if is_nil(self, cx) {
+            return Ok(());
+        }
+        entries(self, cx, &mut |name, value| {
+            let Key::Integer(range) = key else { return each(MapKey::Text(name), value) };
+            match BigInteger::from_digits(name).filter(|number| number.is_within(range)) {
+                Some(number) => each(MapKey::Integer(number), value),
+                None => Err(out_of_range(range, format_args!("the key {:?}", excerpt(name)))),
+            }
+        })
+    }
+
+    fn record(
+        self,
+        cx: &Context<'d>,
+        record: &Record,
+        tag: Option<&str>,
+        each: &mut dyn FnMut(Member<'_>, Self) -> Done,
+    ) -> Done {
+        let fields = &record.fields;
+        let (mut seen, mut next) = (vec![false; fields.len()], 0);
+        entries(self, cx, &mut |name, value| {
+            // Start the search after the previous field, because fields usually arrive in declaration order.
+            match (next..fields.len()).chain(0..next).find(|index| fields[*index].name == name) {
+                Some(index) if seen[index] => Err(given_twice(name)),
+                Some(index) => {
+                    (seen[index], next) = (true, index + 1);
+                    each(Member::Field(index, &fields[index]), value)
+                }
+                None if tag == Some(name) => Ok(()),
+                None if cx.dialect == Dialect::Mapped => each(Member::Entry(MapKey::Text(name)), value),
+                None => check_unknown_field(cx, record, name),
+            }
+        })?;
+        let is_needed =
+            |field: &Field| if cx.dialect.is_client() { field.required } else { field.always_sent };
+        match fields.iter().zip(seen).find(|(field, seen)| !seen && is_needed(field)) {
+            Some((field, _)) => Err(missing(&field.name)),
+            None => Ok(()),
+        }
+    }
+
+    fn union(
+        self,
+        cx: &Context<'d>,
+        tagging: &Tagging,
+        variants: &[Variant],
+        each: &mut dyn FnMut(usize, Self) -> Done,
+    ) -> Done {
+        match tagging {
+            Tagging::Untagged => cx.limits.nested(|| untagged(self, cx, variants, each)),
+            Tagging::Internal { tag } => {
+                let name = self.member(tag, cx.limits)?.ok_or_else(|| missing(tag))?;
+                each(variant_by_name(name, cx, variants).map_err(|error| error.within(tag))?, self)
+            }
+            Tagging::External if self.kind() == Kind::Text => {
+                let index = variant_by_name(self, cx, variants)?;
+                match &variants[index] {
+                    Variant { name, payload: Some(_), .. } => {
+                        Err(self.expected(format_args!("{{{name:?}: …}}")))
+                    }
+                    Variant { payload: None, .. } => each(index, self),
+                }
+            }
+            Tagging::External => external(self, cx, variants, each),
+        }
+    }
+}
+
+/// Whether the value is the null that Go writes for an empty slice or map.
+fn is_nil<'d>(input: impl Document<'d>, cx: &Context<'d>) -> bool {
+    cx.dialect == Dialect::Go && input.kind() == Kind::Null
+}
+
+fn items<'d, D: Document<'d>>(input: D, cx: &Context<'d>, each: &mut dyn FnMut(D) -> Done) -> Done {
+    // `msgpack-exact` packs every sequence of `u8`, also a set or a tuple.
+    let is_packed = cx.dialect == Dialect::Serde && input.kind() == Kind::Bytes;
+    let kind = if is_packed { Kind::Bytes } else { Kind::Array };
+    cx.limits.nested(|| input.members(kind, cx.limits, &mut |_, item| each(item)))
+}
+
+fn entries<'d, D: Document<'d>>(input: D, cx: &Context<'d>, each: Each<'_, D>) -> Done {
+    cx.limits.nested(|| input.members(Kind::Object, cx.limits, each))
+}
+
+fn integer<'d>(input: impl Document<'d>, cx: &Context<'d>, range: Integer) -> Result<BigInteger, ValueError> {
+    let range = if cx.dialect.is_client() { range } else { range.unrestricted() };
+    let token = input.token()?;
+    let parsed = match &token {
+        Token::Text(digits) if range.is_wide() && cx.dialect != Dialect::Serde => {
+            BigInteger::from_digits(digits)
+        }
+        token => token.integer(),
+    };
+    let parsed =
+        parsed.filter(|parsed| parsed.is_within(range)).ok_or_else(|| out_of_range(range, input.found()))?;
+    // Most clients have already rounded such a number.
+    let may_be_rounded = matches!(token, Token::Digits(_) | Token::Double(_));
+    if cx.dialect.is_client() && may_be_rounded && !parsed.is_within(Integer::ANY_64_BITS) {
+        return Err(ValueError::new("write an integer of more than 64 bits as a string"));
+    }
+    Ok(parsed)
+}
+
+fn float<'d>(input: impl Document<'d>, cx: &Context<'d>, is_single: bool) -> Result<Scalar<'d>, ValueError> {
+    #[expect(clippy::cast_possible_truncation, reason = "used only for values that are not finite")]
+    let not_finite = |number: f64, json| {
+        if is_single { Scalar::Float(number as f32, json) } else { Scalar::Double(number, json) }
+    };
+    let digits = match (input.token()?, cx.dialect) {
+        (Token::Float(number), Dialect::Serde) if is_single => return Ok(Scalar::Float(number, None)),
+        (Token::Float(number), Dialect::Serde) if !number.is_finite() => {
+            return Ok(not_finite(number.into(), None));
+        }
+        (Token::Double(number), dialect) if !number.is_finite() => {
+            if dialect.is_client() {
+                check_finite(number)?;
+            }
+            return Ok(not_finite(number, None));
+        }
+        (Token::Double(number), _) if !is_single => return Ok(Scalar::Double(number, None)),
+        // serde's JSON has `null` for a float that is not finite, and Protobuf's has its name.
+        (Token::Null, Dialect::Serde) => return Ok(not_finite(f64::NAN, None)),
+        (Token::Text(name), Dialect::Mapped) if let Ok(number) = name.parse() => {
+            return Ok(not_finite(number, Some(input.json()?)));
+        }
+        (token, _) => token.digits().ok_or_else(|| input.expected("a number"))?,
+    };
+    let limit = if is_single { FLOAT_LIMIT } else { f64::MAX };
+    match digits.parse::<f64>() {
+        // Parse an `f32` from the digits, because rounding twice can give a different result.
+        Ok(number) if number.abs() <= limit && is_single => {
+            Ok(Scalar::Float(digits.parse().unwrap_or(f32::NAN), Some(digits)))
+        }
+        Ok(number) if number.abs() <= limit => Ok(Scalar::Double(number, Some(digits))),
+        _ => Err(input.expected(format_args!("a number from -{limit:e} to {limit:e}"))),
+    }
+}
+
+fn string<'d>(input: impl Document<'d>, cx: &Context<'d>, text: &Text) -> Result<Cow<'d, str>, ValueError> {
+    if let (Some(functions), Some(contract), Kind::Object) =
+        (cx.functions, text.remote_contract(), input.kind())
+        && let Some(id) = input.member(FUNCTION_KEY, cx.limits)?
+    {
+        return Ok(functions(contract, &id.text()?).into());
+    }
+    let value = input.text()?;
+    if cx.dialect.is_client() {
+        check_characters(text, &value)?;
+    }
+    Ok(value)
+}
+
+fn bytes<'d>(input: impl Document<'d>, cx: &Context<'d>) -> Result<Cow<'d, [u8]>, ValueError> {
+    let decoded = match (input.token()?, cx.dialect) {
+        (Token::Bytes(bytes), _) => return Ok(bytes.into()),
+        (_, Dialect::Serde) => {
+            return input.octets().map(Cow::Owned).ok_or_else(|| input.expected("an array of bytes"));
+        }
+        (Token::Null, Dialect::Go) => Some(Vec::new()),
+        // Reject padding in the middle, because data-encoding would accept concatenated padded strings.
+        (Token::Text(text), _) if !text.trim_end_matches('=').contains('=') => {
+            LENIENT_BASE64.decode(text.as_bytes()).ok()
+        }
+        _ => None,
+    };
+    decoded.map(Cow::Owned).ok_or_else(|| input.expected("a string in base64 with padding"))
+}
+
+/// Decides whether a key that the record does not declare may be ignored.
+fn check_unknown_field(cx: &Context<'_>, record: &Record, key: &str) -> Done {
+    let names = || record.fields.iter().map(|field| &field.name);
+    if cx.checks_spelling && misspelled(key, names()).is_some() {
+        cx.is_misspelled.set(true);
+    } else if !(cx.rejects_unknown_fields.get() || (record.closed && cx.dialect.is_client())) {
+        return Ok(());
+    }
+    Err(ValueError::unknown_field(key, names()))
+}
+
+/// Returns the index of the variant whose name is the string `input`.
+fn variant_by_name<'d>(
+    input: impl Document<'d>,
+    cx: &Context<'d>,
+    variants: &[Variant],
+) -> Result<usize, ValueError> {
+    if input.kind() != Kind::Text {
+        return Err(input.expected(format_args!("one of {}", names(variants.iter().map(|it| &it.name)))));
+    }
+    cx.limits.spend(input.size())?;
+    variant_index(variants, &input.text()?)
+}
+
+fn variant_index(variants: &[Variant], name: &str) -> Result<usize, ValueError> {
+    let index = variants.iter().position(|variant| variant.name == name);
+    index.ok_or_else(|| ValueError::unknown_variant(name, variants.iter().map(|variant| &variant.name)))
+}
+
+/// Reads an object whose only key names the variant.
+fn external<'d, D: Document<'d>>(
+    input: D,
+    cx: &Context<'d>,
+    variants: &[Variant],
+    each: &mut dyn FnMut(usize, D) -> Done,
+) -> Done {
+    let mut count = 0;
+    entries(input, cx, &mut |name, payload| {
+        count += 1;
+        if count > 1 {
+            return Ok(());
+        }
+        let index = variant_index(variants, name)?;
+        if variants[index].payload.is_none() {
+            return Err(input.expected(format_args!("{name:?}")));
+        }
+        each(index, payload).map_err(|error| error.within(name))
+    })?;
+    if count == 1 { Ok(()) } else { Err(ValueError::new(format!("expected one variant, found {count}"))) }
+}
+
+/// Tries the variants in order.
+fn untagged<'d, D: Document<'d>>(
+    input: D,
+    cx: &Context<'d>,
+    variants: &[Variant],
+    each: &mut dyn FnMut(usize, D) -> Done,
+) -> Done {
+    let was_strict = cx.rejects_unknown_fields.get();
+    // For a reply, first look for a variant that declares every field of the input, so that none is dropped.
+    let passes: &[bool] = if cx.dialect.is_client() || was_strict { &[was_strict] } else { &[true, false] };
+    let mut misspelling = None;
+    for is_strict in passes {
+        for index in 0..variants.len() {
+            // After a misspelled key, accept only a variant that declares it. Others would ignore the key.
+            cx.rejects_unknown_fields.set(*is_strict || misspelling.is_some());
+            let result = each(index, input);
+            cx.rejects_unknown_fields.set(was_strict);
+            let is_misspelled = cx.is_misspelled.take();
+            let Err(error) = result else { return Ok(()) };
+            misspelling = misspelling.or_else(|| is_misspelled.then_some(error));
+            cx.limits.spend(FAILED_VARIANT_WORK)?;
+        }
+    }
+    cx.is_misspelled.set(misspelling.is_some());
+    Err(misspelling.unwrap_or_else(|| {
+        let types = names(variants.iter().map(|variant| &variant.name));
+        input.expected(format_args!("a value of one of the types {types}"))
+    }))
+}
