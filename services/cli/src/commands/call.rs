@@ -3,6 +3,7 @@
 mod direct;
 mod input;
 mod signature;
+mod spelling;
 mod streams;
 
 use std::{path::PathBuf, process::ExitCode, str::FromStr, time::Duration};
@@ -11,9 +12,10 @@ use qmesh::{
     CallError, ControlClient, ControlError, Failure, HumanDuration, Json, MethodInfo, Reason, ServiceError,
     StreamTimes, Telemetry,
 };
+use qmesh_schema::Part;
 use tokio::time::{Instant, sleep};
 
-use self::input::Arguments;
+use self::{input::Arguments, spelling::Spelling};
 use crate::{
     commands::services::{self, UnknownService},
     connect::Target,
@@ -133,12 +135,17 @@ async fn call_service(
     let time_limit = args.timeout.saturating_sub(started.elapsed());
     let arguments = given_arguments.resolve(method.as_ref(), args.timeout).await?;
     let argument_hint = method.as_ref().and_then(|method| input::explain(&arguments, method));
+    let spelling = match &method {
+        Some(method) => Spelling::of(&mut client, method, &arguments, time_limit).await,
+        None => Spelling::default(),
+    };
+    spelling.check(Part::Arguments, &arguments).map_err(|why| Problem::usage(why.to_string()))?;
     let result = match method {
         Some(method) if method.upload || method.download => {
             check_key(args.by_key.as_ref(), &method)?;
             // `answer` is the timeout for the response.
             let times = StreamTimes { answer: time_limit, idle: args.idle };
-            streams::run(&client, &method, &arguments, times, output).await
+            streams::run(&client, &method, &arguments, &spelling, times, output).await
         }
         known => {
             check_idle(args.idle, known.as_ref())?;

@@ -10,10 +10,11 @@ use std::{
 };
 
 use qmesh::{Failure, Json, MethodInfo, Outcome, Reason, Sender};
+use qmesh_schema::Part;
 use serde::de::IgnoredAny;
 use tokio::{io::AsyncReadExt as _, sync::mpsc, time::timeout};
 
-use super::signature::parameters;
+use super::{signature::parameters, spelling::Spelling};
 use crate::{
     exit::Problem,
     output,
@@ -49,6 +50,8 @@ const FILE_HINT: &str =
     "to avoid shell quoting, put the JSON in a file and write @FILE, or pipe it in and write -";
 /// Hint for arguments given in a file or a pipe.
 const OBJECT_HINT: &str = r#"write an object with a field for each parameter: {"text":"hello"}"#;
+/// Hint for an invalid item of a stream.
+const ABORTED_HINT: &str = "the stream was aborted; the service may have processed the earlier values";
 
 // === impl Origin ===
 
@@ -271,8 +274,13 @@ fn read_values() -> mpsc::Receiver<Result<String, NotJson>> {
 /// value is an array.
 ///
 /// # Errors
-/// The input is not JSON, or cannot be read. The stream is then aborted, and the service receives the reason.
-pub(super) async fn send(items: Sender<Json>, first_is_array: &Cell<bool>) -> anyhow::Result<()> {
+/// The input is not JSON, has a misspelled key, or cannot be read. The stream is then aborted, and the service
+/// receives the reason.
+pub(super) async fn send(
+    items: Sender<Json>,
+    spelling: &Spelling,
+    first_is_array: &Cell<bool>,
+) -> anyhow::Result<()> {
     if stdin().is_terminal() {
         output::error_line("Type JSON values, such as \"hello\". Ctrl-D ends the stream, Ctrl-C the call.");
     }
@@ -281,6 +289,10 @@ pub(super) async fn send(items: Sender<Json>, first_is_array: &Cell<bool>) -> an
         match value
             .and_then(|text| text.parse::<Json>().map_err(|error| NotJson::new(&error, text.as_bytes())))
         {
+            Ok(item) if let Err(why) = spelling.check(Part::UploadItem, &item) => {
+                items.fail(Failure::new(Outcome::Unknown, Reason::BadArguments, why.to_string()));
+                return Err(Problem::usage(why.to_string()).hint(ABORTED_HINT).into());
+            }
             Ok(item) => {
                 if std::mem::take(&mut is_first) {
                     first_is_array.set(item.as_str().starts_with('['));
@@ -293,8 +305,9 @@ pub(super) async fn send(items: Sender<Json>, first_is_array: &Cell<bool>) -> an
             Err(invalid) => {
                 let what = format!("line {} of standard input is {invalid}", invalid.line);
                 items.fail(Failure::new(Outcome::Unknown, Reason::BadArguments, what.clone()));
-                let hint = "write JSON values, with strings in quotes: \"hello\"; `jq -R .` converts lines of text\n\
-                            the stream was aborted; the service may have processed the earlier values";
+                let hint =
+                    "write JSON values, with strings in quotes: \"hello\"; `jq -R .` converts lines of text";
+                let hint = format!("{hint}\n{ABORTED_HINT}");
                 return Err(Problem::usage(what).hint(hint).into());
             }
         }
