@@ -6,6 +6,7 @@ Usage: http_routes.py BUILT
 import http.client
 import json
 from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
 from typing import Any
 
 import grpc
@@ -18,22 +19,19 @@ SERVICE = "google.longrunning.Operations"
 CALLS: list[str] = []
 
 
-class Operations(operations_pb2_grpc.OperationsServicer):
-    def GetOperation(self, request: Any, context: Any) -> Any:
-        if request.name == "operations/none":
-            context.abort(grpc.StatusCode.NOT_FOUND, "no such operation")
-        return operations_pb2.Operation(name=request.name, done=True)
+def get_operation(request: Any, context: Any) -> Any:
+    if request.name == "operations/none":
+        context.abort(grpc.StatusCode.NOT_FOUND, "no such operation")
+    return operations_pb2.Operation(name=request.name, done=True)
 
-    def ListOperations(self, request: Any, context: Any) -> Any:
-        return operations_pb2.ListOperationsResponse(next_page_token=f"{request.name}|{request.filter}|{request.page_size}")
 
-    def CancelOperation(self, request: Any, context: Any) -> Any:
-        CALLS.append(f"cancel {request.name}")
-        return empty_pb2.Empty()
+def list_operations(request: Any, _: Any) -> Any:
+    return operations_pb2.ListOperationsResponse(next_page_token=f"{request.name}|{request.filter}|{request.page_size}")
 
-    def DeleteOperation(self, request: Any, context: Any) -> Any:
-        CALLS.append(f"delete {request.name}")
-        return empty_pb2.Empty()
+
+def record(request: Any, _: Any) -> Any:
+    CALLS.append(f"{type(request).__name__} {request.name}")
+    return empty_pb2.Empty()
 
 
 def send(gateway: Server, method: str, path: str, body: object = None) -> tuple[int, Any]:
@@ -49,7 +47,7 @@ def check_routes(gateway: Server) -> None:
     agree("list", send(gateway, "GET", "/v1/operations?filter=done%3Dtrue&pageSize=5")[1]["nextPageToken"], "operations|done=true|5")
     agree("cancel", send(gateway, "POST", "/v1/operations/7:cancel", {}), (200, {}))
     agree("delete", send(gateway, "DELETE", "/v1/operations/7"), (200, {}))
-    agree("the calls", CALLS, ["cancel operations/7", "delete operations/7"])
+    agree("the calls", CALLS, ["CancelOperationRequest operations/7", "DeleteOperationRequest operations/7"])
     agree("OpenAPI", sorted(openapi(gateway)["paths"]["/v1/operations/{operationsId}"]), ["delete", "get"])
     for kind in ("query", "mutation"):
         query = kind + ' { it: googleLongrunningOperations_getOperation(name: "a") { done } }'
@@ -68,7 +66,8 @@ def check_wrong_port(port: int) -> None:
 
 def main() -> None:
     server = grpc.server(ThreadPoolExecutor(4))
-    operations_pb2_grpc.add_OperationsServicer_to_server(Operations(), server)
+    servicer = SimpleNamespace(GetOperation=get_operation, ListOperations=list_operations, CancelOperation=record, DeleteOperation=record, WaitOperation=record)
+    operations_pb2_grpc.add_OperationsServicer_to_server(servicer, server)
     reflection.enable_server_reflection([SERVICE, reflection.SERVICE_NAME], server)
     port, qtalk_port = server.add_insecure_port("127.0.0.1:0"), free_port()
     server.start()

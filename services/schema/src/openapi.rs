@@ -138,7 +138,8 @@ fn success(method: &Method, answer: &Value, problem: &Value) -> (&'static str, V
         );
     }
     let only = |key: &str, schema: &Value| json!({ "type": "object", "properties": { key: schema }, "required": [key] });
-    let line = json!({ "oneOf": [only("item", answer), only("end", &json!({ "const": true })), only("error", problem)] });
+    let end = only("end", &json!({ "const": true }));
+    let line = json!({ "oneOf": [only("item", answer), end, only("error", problem)] });
     let data = json!({ "type": "string", "contentMediaType": "application/json", "contentSchema": answer });
     let event =
         json!({ "anyOf": [only("data", &data), only("event", &json!({ "enum": ["end", "error"] }))] });

@@ -1,4 +1,4 @@
-//! Responses that fail the first request of an HTTP, gRPC, qtalk or GopherPipe client with a message. Sans-I/O.
+//! Responses that fail the first request of an HTTP, gRPC, qtalk or GopherPipe client with a message.
 
 use std::fmt;
 
@@ -13,6 +13,9 @@ const REFUSAL_BYTES_MAX: usize = 126;
 const QMUX_OPEN: u8 = 100;
 const QMUX_OPEN_CONFIRMATION: u8 = 101;
 const QMUX_DATA: u8 = 104;
+const QMUX_CLOSE: u8 = 106;
+/// The size of the message OPEN.
+const QMUX_OPEN_BYTES: usize = 13;
 /// The window and packet size granted to a qtalk client, so that it can finish sending its arguments.
 const QMUX_WINDOW: u32 = 1 << 20;
 
@@ -35,7 +38,7 @@ pub(super) enum Client {
 /// All that the server sends in response to the bytes received so far. Further input only extends it.
 pub(super) struct Response {
     pub(super) bytes: Vec<u8>,
-    /// Whether the bytes include the error.
+    /// Whether nothing more will be added.
     pub(super) is_complete: bool,
 }
 
@@ -134,39 +137,25 @@ fn write_grpc(received: &[u8], text: &str, out: &mut Vec<u8>) -> Option<()> {
 /// Confirms the first qmux channel, and fails its call in the caller's codec and dialect. Returns `None` if
 /// more input is needed.
 fn write_qtalk(mut received: &[u8], text: &str, out: &mut Vec<u8>) -> Option<()> {
-    let channel = received.get(1..13)?.get_u32();
+    let channel = received.get(1..QMUX_OPEN_BYTES)?.get_u32();
     out.put_u8(QMUX_OPEN_CONFIRMATION);
     [channel, 0, QMUX_WINDOW, QMUX_WINDOW].into_iter().for_each(|field| out.put_u32(field));
 
-    // The payloads start with the call header: a length, and a map whose only key is `Selector` or `S`.
-    let mut call = Vec::<u8>::new();
-    let header = loop {
-        let framed = call.split_first_chunk();
-        if let Some(header) =
-            framed.and_then(|(length, rest)| rest.get(..u32::from_be_bytes(*length) as usize))
-        {
-            break header;
-        }
-        if *received.first()? != QMUX_DATA {
-            received = received.get(13..)?;
-            continue;
-        }
-        let length = received.get(5..9)?.get_u32() as usize;
-        let (payload, rest) = received[9..].split_at_checked(length)?;
-        call.put_slice(payload);
-        received = rest;
-    };
+    // The call header is a map whose only key is `Selector` or `S`.
+    let mut payloads = Vec::new();
+    let header = read_qtalk_frame(&mut received, &mut payloads)?;
     let is_long = header.windows(8).take(8).any(|key| key == b"Selector");
-    let key = if is_long { "Error" } else { "E" };
+    let (error, continues) = if is_long { ("Error", "Continue") } else { ("E", "C") };
     let (header, null): (Vec<u8>, &[u8]) = if header.starts_with(b"{") {
-        (format!(r#"{{"{key}":"{text}"}}"#).into(), b"null")
+        (format!(r#"{{"{error}":"{text}","{continues}":false}}"#).into(), b"null")
     } else {
-        // A CBOR map with one entry. Each string has a length byte.
-        let mut map = vec![0xa1];
-        for string in [key, text] {
+        // A CBOR map with two entries: three strings, each with a length byte, and `false`.
+        let mut map = vec![0xa2];
+        for string in [error, text, continues] {
             map.put_u8(0x78);
             put_short(string, &mut map);
         }
+        map.put_u8(0xf4);
         (map, b"\xf6")
     };
     out.put_u8(QMUX_DATA);
@@ -176,7 +165,32 @@ fn write_qtalk(mut received: &[u8], text: &str, out: &mut Vec<u8>) -> Option<()>
         out.put_uint(frame.len() as u64, 4);
         out.put_slice(frame);
     }
+
+    // Close the channel only after the arguments, or the client would report that it cannot send them.
+    read_qtalk_frame(&mut received, &mut payloads)?;
+    out.put_u8(QMUX_CLOSE);
+    out.put_u32(channel);
     Some(())
+}
+
+/// Reads qmux messages until `payloads` holds a whole frame, and removes that frame. Skips OPEN messages.
+fn read_qtalk_frame(received: &mut &[u8], payloads: &mut Vec<u8>) -> Option<Vec<u8>> {
+    loop {
+        if let Some((length, rest)) = payloads.split_first_chunk()
+            && let Some(frame) = rest.get(..u32::from_be_bytes(*length) as usize).map(<[u8]>::to_vec)
+        {
+            payloads.drain(..4 + frame.len());
+            return Some(frame);
+        }
+        match *received.first()? {
+            QMUX_OPEN => _ = received.split_off(..QMUX_OPEN_BYTES)?,
+            QMUX_DATA => {
+                let length = (&received.split_off(..9)?[5..]).get_u32() as usize;
+                payloads.put_slice(received.split_off(..length)?);
+            }
+            _ => return None,
+        }
+    }
 }
 
 /// Writes a string after its length in one byte.

@@ -1,4 +1,4 @@
-//! Explains why a call is rejected, without revealing services and methods that the rules hide from the caller.
+//! Explains why a call is rejected, without revealing services and methods that the rules hide.
 
 use std::sync::Arc;
 

@@ -131,7 +131,7 @@ impl Harness {
         let response = self.clients.echo(pair.0, &self.contracts[pair.1], sent).await;
         let names_it = |text: &String| mistake.words().all(|word| fold(text).contains(&fold(word)));
         let agrees = self.received().is_empty() && response.as_ref().is_err_and(names_it);
-        (!agrees).then(|| format!("{pair:?} with {mistake:?}: {response:?}"))
+        (!agrees).then(|| format!("{pair:?} with {mistake:?}: {:.300}", json!(response).to_string()))
     }
 }
 

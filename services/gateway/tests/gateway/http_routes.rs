@@ -56,7 +56,8 @@ async fn the_path_the_query_and_the_body_fill_the_request() {
             json!({"id": "7", "genre": "NOVEL", "sequel": {"title": "\"a b\""}}),
         ),
         (
-            "GET /v1/books/newest?page_size=-3&tags=a&onLoan=true&tags=b&since=2020-01-02T03:04:05Z&%24alt=json",
+            "GET /v1/books/newest?page_size=-3&tags=a&onLoan=true&tags=b\
+             &since=2020-01-02T03:04:05Z&%24alt=json",
             "GetNewest",
             json!({"pageSize": -3, "tags": ["a", "b"], "onLoan": true, "since": "2020-01-02T03:04:05Z"}),
         ),
@@ -179,14 +180,14 @@ async fn openapi_describes_each_route() {
         let names = operation["parameters"].as_array().unwrap().iter().map(|it| it["name"].as_str().unwrap());
         names.collect::<Vec<_>>().join(" ")
     };
-    let schema = |part: &Value| part["content"]["application/json"]["schema"]["$ref"].clone();
-    let book = json!("#/components/schemas/library.Books.Book");
+    let schema = |part: &Value| part["content"]["application/json"]["schema"].clone();
+    let book = json!({"$ref": "#/components/schemas/library.Books.Book"});
     assert_eq!(
         parameters(&paths["/v1/shelves/{shelvesId}/books/{booksId}"]["get"]),
         "shelvesId booksId pageSize tags onLoan updateMask since book.id book.title book.genre"
     );
     let by_id = &paths["/v1/books/{book.id}"];
-    assert_eq!(schema(&by_id["get"]["responses"]["200"]), book);
+    assert_eq!(schema(&by_id["get"]["responses"]["200"]), json!({"anyOf": [book, {"type": "null"}]}));
     assert_eq!(schema(&by_id["patch"]["requestBody"]), book);
     assert_eq!(parameters(&by_id["patch"]), "book.id name pageSize tags onLoan updateMask since");
     assert_eq!(by_id["delete"]["operationId"], "library.Books.Remove.route1");

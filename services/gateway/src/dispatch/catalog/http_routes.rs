@@ -46,8 +46,8 @@ impl fmt::Display for HttpRoute {
     }
 }
 
-/// Logs the invalid and the conflicting rules of the contracts that are new since `old`, in one warning of each
-/// kind per contract.
+/// Logs the invalid and the conflicting rules of the contracts that are new since `old`, in one warning of
+/// each kind per contract.
 pub(super) fn warn_of_problems(old: &Services, new: &Services) {
     let is_new = |service: &&Arc<Service>| {
         !old.get(service.contract.name()).is_some_and(|known| Arc::ptr_eq(known, service))
@@ -62,7 +62,11 @@ pub(super) fn warn_of_problems(old: &Services, new: &Services) {
             .flat_map(|method| method.http.problems().iter().map(move |why| (&method.pascal_name, why)));
         if let Some((method, why)) = invalid.next() {
             let others = invalid.count();
-            tracing::warn!(target: "qmesh::gateway", service = name, method, why, others, "an HTTP route is invalid");
+            tracing::warn!(
+                target: "qmesh::gateway",
+                service = name, method, why, others,
+                "an HTTP route is invalid"
+            );
         }
         let mut conflicts = HttpRoute::all_of(service).filter_map(|route| {
             let rival =
@@ -71,7 +75,7 @@ pub(super) fn warn_of_problems(old: &Services, new: &Services) {
         });
         if let Some((route, methods)) = conflicts.next() {
             let others = conflicts.count();
-            tracing::warn!(target: "qmesh::gateway", route, methods, others, "two methods have the same HTTP route");
+            tracing::warn!(target: "qmesh::gateway", route, methods, others, "HTTP routes conflict");
         }
     }
 }

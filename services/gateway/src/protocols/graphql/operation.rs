@@ -86,8 +86,8 @@ enum Part {
 // === impl RequestContext ===
 
 impl RequestContext {
-    /// Takes the timeout, metadata, trace context and key from `call_headers`, which was built from the request
-    /// headers.
+    /// Takes the timeout, metadata, trace context and key from `call_headers`, which was built from the
+    /// request headers.
     pub(super) fn new(shared: &Arc<Shared>, authenticated: Named, call_headers: ExternalCall) -> Self {
         let ExternalCall { timeout, metadata, traceparent, tracestate, key, .. } = call_headers;
         Self { shared: Arc::clone(shared), authenticated, timeout, metadata, traceparent, tracestate, key }

@@ -176,8 +176,8 @@ impl ProtocolState {
     }
 }
 
-/// Reads the payload of `connection_init`. It has `token`, or headers as in HTTP. Clients that are written for
-/// Hasura nest the headers in `headers`.
+/// Reads the payload of `connection_init`. It has `token`, or headers as in HTTP. Clients that are written
+/// for Hasura nest the headers in `headers`.
 fn admission(payload: &str) -> Result<Step, Close> {
     let Ok(payload) = serde_json::from_str::<Map<String, Value>>(payload) else {
         return Err(Close::BadMessage("The payload cannot be read"));

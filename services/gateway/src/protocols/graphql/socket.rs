@@ -102,7 +102,8 @@ impl Socket {
         }
     }
 
-    /// Waits for `connection_init`, and returns the authenticated caller. Its timeout replaces that of the headers.
+    /// Waits for `connection_init`, and returns the authenticated caller. A timeout in the message
+    /// overrides the header.
     async fn admit(&mut self, auth: &RequestAuth, call_headers: &mut ExternalCall) -> Result<Named, End> {
         loop {
             let message = self.socket.next().await;

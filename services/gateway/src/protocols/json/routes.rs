@@ -1,8 +1,8 @@
 //! Finds the method that a request calls: by its name, or by a `google.api.http` rule.
 //!
 //! `POST /SERVICE/METHOD` always calls that method. Any other request goes to the most specific rule that
-//! matches. That choice does not depend on the caller's permissions or on endpoints, so a denied or unavailable
-//! route never falls through to a more general one.
+//! matches. That choice does not depend on the caller's permissions or on endpoints, so a denied or
+//! unavailable route never falls through to a more general one.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -97,7 +97,8 @@ fn by_rule(requested: &RequestedMethod<'_>, head: &Parts) -> Result<Option<Targe
             return Ok(Some(Target::Route((*route).clone())));
         };
         let text = format!(
-            "{} is a route of both {route} and {rival}; call POST /SERVICE/METHOD, or let the rules allow only one",
+            "{} is a route of both {route} and {rival}; call POST /SERVICE/METHOD, or let the rules \
+             allow only one",
             route.rule().pattern()
         );
         return Err(Status::refusal(Code::FailedPrecondition, text));

@@ -1,6 +1,6 @@
 //! Enough of Go's gob to write a [`Value`] and to read a response, without the gateway's code.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use data_encoding::BASE64;
 use serde_json::{Value as Json, json};
@@ -63,7 +63,7 @@ fn define(values: &[&Value], types: &mut Vec<Type>) -> i64 {
         Value::List(_) => Type::Slice(define(&named(""), types)),
         Value::Map(_) => Type::Map(define(&named(""), types)),
         Value::Record(_) => {
-            let names: std::collections::BTreeSet<_> = children.iter().map(|it| it.0).collect();
+            let names: BTreeSet<_> = children.iter().map(|it| it.0).collect();
             Type::Struct(
                 names.into_iter().map(|name| (name.to_owned(), define(&named(name), types))).collect(),
             )
