@@ -116,7 +116,7 @@ pub struct Limits {
     /// Timeout for a peer to send the first frame of a session or channel. Default 5 s.
     pub opening_timeout: Duration,
     /// The memory budget, in bytes, for everything that the node buffers for external clients, on all its
-    /// listeners and tunnels. Requests that do not fit are rejected. Default `None`: a third of the process's
+    /// listeners and tunnels. Requests that do not fit are rejected. Default `None`: a quarter of the process's
     /// memory limit on Linux, and 1 GiB elsewhere. Set it if several nodes with listeners share a process.
     pub memory_budget_bytes: Option<usize>,
 }

@@ -79,7 +79,7 @@ pub struct Hosting {
     #[arg(num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true")]
     #[arg(hide_default_value = true, hide_possible_values = true, value_name = "BOOL")]
     relay: bool,
-    /// The memory that the node may use to buffer data for external clients, in MiB (default: a third of the
+    /// The memory that the node may use to buffer data for external clients, in MiB (default: a quarter of the
     /// process's memory limit).
     #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u32).range(1..))]
     memory_budget_mib: Option<u32>,

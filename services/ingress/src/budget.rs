@@ -49,7 +49,7 @@ pub use self::{
 
 /// The default budget is the process's memory limit divided by this number. The rest is for the node, its
 /// services, short-lived copies and the allocator's fragmentation.
-const MEMORY_LIMIT_DIVISOR: u64 = 3;
+const MEMORY_LIMIT_DIVISOR: u64 = 4;
 /// The default budget if the process's memory limit is unknown.
 const FALLBACK_BUDGET_BYTES: usize = 1 << 30;
 

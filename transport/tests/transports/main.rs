@@ -8,3 +8,5 @@ mod joining;
 mod memory;
 mod quic;
 mod streams;
+#[cfg(feature = "websocket")]
+mod websocket;

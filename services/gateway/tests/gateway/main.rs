@@ -19,6 +19,7 @@ mod graphql;
 mod grpc;
 mod http_routes;
 mod json;
+mod memory;
 mod mistakes;
 mod outcomes;
 mod port;

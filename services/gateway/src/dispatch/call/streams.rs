@@ -14,10 +14,7 @@ use qmesh::{
     Caller, Code, Failure, HumanDuration, Outcome, Reason, Receiver,
     raw::{RawAnswer, RawBody, RawRequest},
 };
-use qmesh_ingress::{
-    Validity,
-    budget::{self, STALLED_STREAM_BYTES},
-};
+use qmesh_ingress::{Validity, budget};
 use qmesh_schema::Method;
 use tokio::{
     sync::mpsc,
@@ -33,8 +30,6 @@ use crate::dispatch::{
 
 /// Memory reserved for each streaming call while it is open: its tasks and its channel.
 const STREAM_OVERHEAD_BYTES: usize = 24 << 10;
-/// The unread bytes of a stalled upload that its connection may hold: the receive window of HTTP/2.
-const UPLOAD_WINDOW_BYTES: usize = 1 << 20;
 
 /// State shared by the streams of one call.
 pub(super) struct Streams {
@@ -97,9 +92,7 @@ impl Streams {
                 _reservation: reservation,
             };
             let download = Receiver::from_stream(Download { call, running: Some(running), upload_failure });
-            let mut download = Backlog::new(download, &shared.node, account, STALLED_STREAM_BYTES, |_| {});
-            download.expect_stall(0)?;
-            *items = Receiver::from_stream(download);
+            *items = Receiver::from_stream(Backlog::download(download, &shared.node, account)?);
         } else if let Some(failure) = upload_failure.get() {
             return Err(failure.clone().into());
         }
@@ -115,20 +108,22 @@ impl Streams {
         abort_reason: &mut BoxFuture<'static, Failure>,
     ) -> Receiver<Bytes> {
         let (failed, (tx, mut rx)) = (Arc::clone(failed), mpsc::channel(1));
+        // A failed send means that the call has already ended.
+        let on_abort =
+            move |failure: &Failure| drop(tx.try_send(failed.get_or_init(|| failure.clone()).clone()));
+        let account = self.shared.memory.account(&self.caller);
+        let backlog = Backlog::upload(items, &self.shared.node, account, on_abort);
+        let charged = backlog.keep_charged();
         let other_reason = std::mem::replace(abort_reason, pending().boxed());
         *abort_reason = Box::pin(async move {
+            let _charged_until_the_call_ends = charged;
             tokio::select! {
                 biased;
                 Some(failure) = rx.recv() => failure,
                 failure = other_reason => failure,
             }
         });
-        // A failed send means that the call has already ended.
-        let on_abort =
-            move |failure: &Failure| drop(tx.try_send(failed.get_or_init(|| failure.clone()).clone()));
-        let (account, bytes) =
-            (self.shared.memory.account(&self.caller), STALLED_STREAM_BYTES + UPLOAD_WINDOW_BYTES);
-        Receiver::from_stream(Backlog::new(items, &self.shared.node, account, bytes, on_abort))
+        Receiver::from_stream(backlog)
     }
 
     /// Whether the handler may block other calls while it reads the upload. This is the case if the service

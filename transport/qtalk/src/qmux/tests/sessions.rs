@@ -268,3 +268,14 @@ async fn each_sent_item_is_one_message_and_received_items_need_not_align() {
     }
     assert_eq!(from_session.recv().await, None);
 }
+
+#[tokio::test(start_paused = true)]
+async fn flushed_waits_until_the_peer_has_read_what_was_written() {
+    let (session, mut channel, mut peer) = accepted(OPEN_7).await;
+    timeout(LONG, session.flushed()).await.unwrap();
+    channel.write(Bytes::from(vec![0; 5000])).await.unwrap();
+    assert!(timeout(LONG, session.flushed()).await.is_err());
+    let mut data = vec![0; 5000];
+    let (read, ()) = tokio::join!(peer.read_exact(&mut data), session.flushed());
+    read.unwrap();
+}

@@ -1,0 +1,181 @@
+//! The node's memory budget, as the gateway's callers see it. `tests/gateway/memory.py` measures real processes.
+
+use std::{future::pending, time::Duration};
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use http::StatusCode;
+use http_body::Frame;
+use http_body_util::{Full, StreamBody};
+use qmesh::{NodeBuilder, prelude::*};
+use qmesh_gateway::Limits;
+use qmesh_ingress::budget::{Budget, Reservation};
+use serde_json::json;
+use tokio::time::sleep;
+
+use crate::{
+    fixture::{Fixture, FullResponse, eventually, open_gateway, post},
+    probe::Signals,
+};
+
+const BUDGET_BYTES: usize = 8 << 20;
+const SHORT: Duration = Duration::from_millis(300);
+const LINES: (&str, &str) = ("content-type", "application/jsonl");
+
+#[qmesh::service(name = "tests.Blobs")]
+pub(crate) trait Blobs {
+    async fn get(&self, length: u32) -> String;
+    async fn count(&self, texts: Receiver<String>) -> u32;
+    /// Never reads its stream.
+    async fn ignore(&self, texts: Receiver<String>);
+}
+
+struct Store;
+
+impl Blobs for Store {
+    async fn get(&self, length: u32) -> String {
+        "x".repeat(length as usize)
+    }
+
+    async fn count(&self, mut texts: Receiver<String>) -> u32 {
+        let mut count = 0;
+        while let Ok(Some(_)) = texts.recv().await {
+            count += 1;
+        }
+        count
+    }
+
+    async fn ignore(&self, _texts: Receiver<String>) {
+        pending().await
+    }
+}
+
+async fn start(limits: Limits) -> (Fixture, Signals, Budget) {
+    let signals = Signals::new();
+    let front = |node: NodeBuilder| {
+        let node = node.configure(|config| config.limits.memory_budget_bytes = Some(BUDGET_BYTES));
+        node.serve(BlobsServer::new(|| Store))
+    };
+    let mesh = Fixture::start_with(open_gateway().limits(limits), front, signals.serve()).await;
+    let budget = Budget::of(&(&mesh.front).into());
+    (mesh, signals, budget)
+}
+
+/// Reserves all that large messages may use, on behalf of other callers.
+fn exhaust(budget: &Budget) -> Vec<Reservation> {
+    (0..1000).filter_map(|caller| budget.account(caller).reserve(100_000).ok()).collect()
+}
+
+fn verdict(response: &FullResponse) -> serde_json::Value {
+    let problem = response.json();
+    json!([response.status.as_u16(), problem["code"], problem["reason"], problem["outcome"]])
+}
+
+/// Starts an upload, and leaves it open after `start`.
+async fn upload(mesh: &Fixture, path: &str, header: (&str, &str), start: Vec<u8>) -> FullResponse {
+    let (sender, frames) = qmesh::stream(1);
+    sender.send(Frame::data(Bytes::from(start))).await.unwrap();
+    FullResponse::read(mesh.http2(post(path, &[header], StreamBody::new(frames))).await).await
+}
+
+#[tokio::test]
+async fn a_full_budget_rejects_large_calls_and_admits_small_ones() {
+    let (mesh, signals, budget) = start(Limits::default()).await;
+    let large = json!({"text": "x".repeat(500_000)}).to_string();
+    let others = exhaust(&budget);
+    let rejected = mesh.post("/tests.Probe/Keep", &large).await;
+    assert_eq!(verdict(&rejected), json!([429, "RESOURCE_EXHAUSTED", "overloaded", "not_executed"]));
+    assert_eq!(rejected.header("retry-after"), "1");
+    assert_eq!(mesh.post("/tests.Blobs/Get", r#"{"length":1}"#).await.text(), r#""x""#);
+    drop(others);
+    signals.allow();
+    assert_eq!(mesh.post("/tests.Probe/Keep", &large).await.text(), "true");
+    eventually("all memory is released", async || budget.used() == 0).await;
+}
+
+#[tokio::test]
+async fn a_call_whose_last_answer_did_not_fit_is_rejected_before_it_runs() {
+    let (mesh, _, budget) = start(Limits::default()).await;
+    let get = async || mesh.post("/tests.Blobs/Get", r#"{"length":500000}"#).await;
+    let others = exhaust(&budget);
+    assert_eq!(verdict(&get().await), json!([500, "RESOURCE_EXHAUSTED", "overloaded", "unknown"]));
+    assert_eq!(verdict(&get().await), json!([429, "RESOURCE_EXHAUSTED", "overloaded", "not_executed"]));
+    drop(others);
+    assert_eq!(get().await.status, StatusCode::OK);
+}
+
+#[tokio::test]
+async fn an_answer_is_charged_until_it_is_written() {
+    let (mesh, _, budget) = start(Limits::default()).await;
+    // The answer is larger than the client's window.
+    let request = post("/tests.Blobs/Get", &[], Full::new(Bytes::from(r#"{"length":3000000}"#)));
+    let unread = mesh.http2(request).await;
+    eventually("the answer is charged", async || budget.used() > 3_000_000).await;
+    assert_eq!(FullResponse::read(unread).await.body.len(), 3_000_002);
+    eventually("the answer is released", async || budget.used() < 100_000).await;
+}
+
+#[tokio::test]
+async fn an_item_times_out_once_it_has_started() {
+    let mut limits = Limits::default();
+    limits.body_time = SHORT;
+    let (mesh, ..) = start(limits).await;
+    let line = upload(&mesh, "/tests.Blobs/Count", LINES, b"\"a\"\n\"b".into()).await;
+    assert_eq!(verdict(&line), json!([504, "DEADLINE_EXCEEDED", "deadline_exceeded", "unknown"]));
+    let grpc = ("content-type", "application/grpc");
+    assert_eq!(upload(&mesh, "/tests.Blobs/Count", grpc, b"\0\0\0".into()).await.header("grpc-status"), "4");
+
+    let (sender, frames) = qmesh::stream(1);
+    let idle_between_items = async move {
+        for chunk in ["\"a\"\n ", "\"b\""] {
+            sender.send(Frame::data(Bytes::from(chunk))).await.unwrap();
+            sleep(if chunk.ends_with(' ') { 3 * SHORT } else { Duration::ZERO }).await;
+        }
+        sender.finish();
+    };
+    let call = mesh.http2(post("/tests.Blobs/Count", &[LINES], StreamBody::new(frames)));
+    assert_eq!(FullResponse::read(tokio::join!(call, idle_between_items).0).await.text(), "2");
+}
+
+#[tokio::test]
+async fn items_that_a_local_handler_has_not_read_stay_charged() {
+    let (mesh, _, budget) = start(Limits::default()).await;
+    let item = format!("\"{}\"\n", "x".repeat(300_000));
+    let stalled = upload(&mesh, "/tests.Blobs/Ignore", LINES, item.into());
+    let charged = async {
+        eventually("the item is charged", async || budget.used() > 300_000).await;
+        sleep(SHORT).await;
+        budget.used()
+    };
+    tokio::select! {
+        biased;
+        response = Box::pin(stalled) => panic!("the upload has ended: {response:?}"),
+        used = charged => assert!(used > 300_000, "{used}"),
+    }
+}
+
+#[tokio::test]
+async fn stalled_streams_are_aborted_when_their_backlogs_do_not_fit() {
+    let (mesh, signals, budget) = start(Limits::default()).await;
+    let open =
+        || mesh.http2(post("/tests.Probe/Endless", &[], Full::new(Bytes::from(r#"{"length":20000}"#))));
+    let unread = join_all((0..12).map(|_| Box::pin(open()))).await;
+    signals.dropped().await;
+    assert_eq!(mesh.post("/tests.Blobs/Get", r#"{"length":1}"#).await.text(), r#""x""#);
+    drop(unread);
+    eventually("all memory is released", async || budget.used() == 0).await;
+}
+
+#[tokio::test]
+async fn graphql_variables_are_rejected_before_they_are_parsed() {
+    let (mesh, ..) = start(Limits::default()).await;
+    for (lists, text) in [(2_000, "memory budget"), (100_000, "too many JSON values")] {
+        let body = format!(
+            r#"{{"query":"{{services}}","variables":{{"v":[{}0]}}}}"#,
+            "[[[[[[[[0]]]]]]]],".repeat(lists)
+        );
+        let response = mesh.post("/graphql", &body).await;
+        assert_eq!(response.status, StatusCode::PAYLOAD_TOO_LARGE);
+        assert!(response.text().contains(text), "{}", response.text());
+    }
+}

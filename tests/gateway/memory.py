@@ -1,0 +1,304 @@
+#!/usr/bin/env python3
+"""Nodes that are limited to 512 MiB survive every kind of load on every listener, and keep answering small calls.
+
+    memory.py BUILT [--full] [LOAD…]
+
+BUILT is the directory with `qmesh`. Each load would make a node hold far more than its limit. `--full` adds the slow
+loads, uses four times as many clients, and repeats the gateway's loads with the service on another node.
+"""
+
+import argparse
+import contextlib
+import gzip
+import json
+import re
+import resource
+import socket
+import subprocess
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field
+
+import memory_clients as clients
+from servers import Servers, agree, free_port, servers, wait, wait_for_service
+
+MEMORY_LIMIT = 512 << 20
+TEXT = b"x" * 4_000_000
+SAY = b'{"text":"%s"}' % TEXT
+# Parses into a tree of more than 100 times its size.
+NESTED = b"[%s0]" % (b"[[[[[[[[0]]]]]]]]," * 220_000)
+OPEN = ("--without-proof", "anonymous")
+
+
+@dataclass
+class Node:
+    """A process under the memory limit, and its ports by protocol."""
+
+    process: subprocess.Popen[bytes]
+    ports: dict[str, int]
+
+    def metric(self, name: str) -> int:
+        text = clients.request(self.ports["metrics"], "GET", "/metrics")[1].decode()
+        found = re.search(rf"^qmesh_budget_{name}\S* (\d+)", text, re.MULTILINE)
+        assert found, f"no metric {name}"
+        return int(found[1])
+
+    def status_mib(self, name: str) -> int:
+        with open(f"/proc/{self.process.pid}/status") as status:
+            return next(int(line.split()[1]) >> 10 for line in status if line.startswith(name))
+
+    def answers_a_small_call(self) -> None:
+        agree("a small call", clients.request(self.ports["gateway"], "POST", "/echo.Echo/Say", b'{"text":"hi"}'), (200, b'"hi"'))
+
+
+@dataclass
+class Load:
+    """The node under test, and the connections that keep it loaded."""
+
+    node: Node
+    folder: str
+    clients: int
+    held: contextlib.ExitStack = field(default_factory=contextlib.ExitStack)
+
+    def connect(self, protocol: str = "gateway") -> socket.socket:
+        return self.held.enter_context(clients.connect(self.node.ports[protocol]))
+
+    def each(self, protocol: str = "gateway", times: int = 1) -> Iterator[socket.socket]:
+        return (self.connect(protocol) for _ in range(self.clients * times))
+
+
+def start(here: Servers, *words: str, protocols: tuple[str, ...] = (), files: str = "1024:") -> Node:
+    ports = {protocol: free_port() for protocol in ("gateway", "metrics", *protocols)}
+    flags = [word for name, port in ports.items() for word in (f"--{name}", f"tcp://127.0.0.1:{port}" if name == "qtalk" else str(port))]
+    limits = ("prlimit", f"--data={MEMORY_LIMIT}", f"--nofile={files}")
+    process = here.start(*limits, f"{here.built}/qmesh", *words, *flags, *OPEN, "--gateway-allow", "*", "--data-dir", here.data_dir, "--preset", "wan")
+    wait_for_service(here.listening(process, ports["gateway"]), "echo.Echo")
+    for protocol in {"nats", "port"} & ports.keys():
+        here.listening(process, ports[protocol])
+    return Node(process, ports)
+
+
+def nested_variables(load: Load) -> None:
+    body = b'{"query":"{services}","variables":{"unused":%s}}' % NESTED
+    status, answer = clients.request(load.node.ports["gateway"], "POST", "/graphql", body)
+    agree("over HTTP", (status, json.loads(answer)["errors"][0]["extensions"]["code"]), (413, "RESOURCE_EXHAUSTED"))
+    connection = load.connect()
+    clients.open_graphql(connection)
+    connection.sendall(clients.websocket_frame(b'{"type":"subscribe","id":"1","payload":%s}' % body))
+    agree("over a WebSocket", json.loads(clients.read_websocket(connection))["payload"][0]["extensions"]["code"], "RESOURCE_EXHAUSTED")
+
+
+def oversized_body(load: Load) -> None:
+    agree("the status", clients.request(load.node.ports["gateway"], "POST", "/echo.Echo/Say", TEXT * 8)[0], 413)
+
+
+def large_calls(load: Load) -> None:
+    def call(_: int) -> object:
+        status, answer = clients.request(load.node.ports["gateway"], "POST", "/echo.Echo/Say", SAY)
+        return "answered" if status == 200 else (status, *(json.loads(answer)[key] for key in ("code", "outcome")))
+
+    with ThreadPoolExecutor(load.clients) as threads:
+        results = Counter(threads.map(call, range(load.clients)))
+    agree(f"the results, {results}", set(results), {"answered", (429, "RESOURCE_EXHAUSTED", "not_executed")})
+
+
+def unfinished(path: str, media_type: str, start: bytes) -> Callable[[Load], None]:
+    def load_with(load: Load) -> None:
+        for connection in load.each():
+            clients.send_until_refused(connection, clients.http_head(path, media_type, len(start + TEXT) + 1) + start, TEXT)
+
+    return load_with
+
+
+def unread_answers(load: Load) -> None:
+    for connection in load.each():
+        clients.send_until_refused(connection, clients.http_head("/echo.Echo/Say", "application/json", len(SAY)), SAY)
+        connection.recv(1, socket.MSG_PEEK)
+
+
+def stalled_streams(item_bytes: int, items: int, connections: int) -> Callable[[Load], None]:
+    """Streams whose compressed items are echoed to a client that never reads them."""
+
+    def load_with(load: Load) -> None:
+        messages = clients.envelope(gzip.compress(b'{"value":"%s"}' % TEXT[:item_bytes]), compressed=True) * items
+        for _ in range(connections * load.clients // 150):
+            connection = clients.Http2(load.connect())
+            for _ in range(200):
+                connection.call("/echo.Echo/Repeat", messages)
+            connection.ping()
+
+    return load_with
+
+
+def silent_requests(load: Load) -> None:
+    """HTTP/2 requests with large heads, whose bodies never arrive."""
+    for connection in map(clients.Http2, load.each()):
+        for _ in range(100):
+            connection.call("/echo.Echo/Say", b"", padding=True)
+        connection.ping()
+
+
+def announced_frames(open_socket: Callable[[socket.socket], bool]) -> Callable[[Load], None]:
+    def load_with(load: Load) -> None:
+        for connection in load.each():
+            agree("the upgrade", open_socket(connection), True)
+            connection.sendall(clients.websocket_frame(TEXT)[:100])
+
+    return load_with
+
+
+def used_websockets(load: Load) -> None:
+    """Sockets that stay open after one large message."""
+    ping = clients.websocket_frame(b'{"type":"ping","payload":%s}' % SAY)
+    for connection in load.each():
+        clients.open_graphql(connection)
+        connection.sendall(ping)
+        agree("the reply", clients.read_websocket(connection), b'{"type":"pong"}')
+
+
+def many_websockets(load: Load) -> None:
+    """More than the soft limit on open files allows, and as many as the gateway's own limit."""
+    opened = 0
+    while opened < 4096 and clients.open_graphql(load.connect()):
+        opened += 1
+    agree(f"{opened} WebSockets are more than 1024", opened > 1024, True)
+
+
+def unfinished_qtalk_frames(load: Load) -> None:
+    for connection in load.each("qtalk"):
+        clients.qtalk_say(connection, b'["%s"]' % TEXT, missing=1)
+
+
+def unread_qtalk_answers(load: Load) -> None:
+    for connection in load.each("qtalk"):
+        clients.qtalk_say(connection, b'["%s"]' % TEXT, missing=0)
+
+
+def unfinished_gopherpipe_frames(load: Load) -> None:
+    for connection in load.each("gopherpipe"):
+        connection.sendall(b"\x01" + (len(TEXT) + 1).to_bytes(4) + TEXT)
+
+
+def unfinished_nats_messages(load: Load) -> None:
+    for connection in load.each("nats", times=1 if load.clients > 150 else 4):
+        clients.send_until_refused(connection, b"PUB news 1000001\r\n", TEXT[:1_000_000], expects_greeting=True)
+
+
+def slow_nats_subscribers(load: Load) -> None:
+    for connection in load.each("nats"):
+        clients.nats(connection, b"SUB news 1\r\n")
+    clients.nats(load.connect("nats"), b"PUB news 50000\r\n%s\r\n" % TEXT[:50_000] * 300)
+
+
+def nested_nats_requests(load: Load) -> None:
+    payload = b'{"text":"hi","unused":[%s0]}' % (b'{"":{"":{"":{"":0}}}},' * 45_000)
+    replies = clients.nats(load.connect("nats"), b"SUB reply 1\r\n" + b"PUB echo.Echo.Say reply %d\r\n%s\r\n" % (len(payload), payload) * 20, replies=20)
+    agree("the rejections", replies.count(b"Nats-Service-Error-Code: 400"), 20)
+
+
+def unfinished_qight_commands(load: Load) -> None:
+    load.held.enter_context(clients.qight_commands(load.node.ports["qight"], f"{load.folder}/server_cert", b"SEND" + TEXT, clients=40))
+
+
+def stalled_tunnels(load: Load) -> None:
+    """The server never reads, so every connection fills its windows at both ends."""
+    connections = [load.connect("port") for _ in range(1000)]
+    for _ in range(5):
+        for connection in connections:
+            with contextlib.suppress(ConnectionError, BlockingIOError):
+                connection.setblocking(False)
+                connection.send(TEXT[:500_000])
+        time.sleep(1)
+
+
+GATEWAY = {
+    "nested_variables": nested_variables,
+    "oversized_body": oversized_body,
+    "large_calls": large_calls,
+    "unfinished_bodies": unfinished("/echo.Echo/Say", "application/json", b'{"text":"'),
+    "unfinished_lines": unfinished("/echo.Echo/Count", "application/jsonl", b'"'),
+    "unfinished_messages": unfinished("/echo.Echo/Count", "application/connect+json", b"\0" + (len(TEXT) + 1).to_bytes(4)),
+    "unread_answers": unread_answers,
+    "stalled_large_items": stalled_streams(len(TEXT), items=3, connections=1),
+    "announced_graphql_frames": announced_frames(clients.open_graphql),
+    "announced_browser_frames": announced_frames(clients.open_browser),
+    "many_websockets": many_websockets,
+    "unfinished_qtalk_frames": unfinished_qtalk_frames,
+    "unfinished_gopherpipe_frames": unfinished_gopherpipe_frames,
+}
+SLOW_GATEWAY = {
+    "stalled_small_items": stalled_streams(50_000, items=30, connections=2),
+    "silent_requests": silent_requests,
+    "used_websockets": used_websockets,
+    "unread_qtalk_answers": unread_qtalk_answers,
+}
+MESSAGES = {load.__name__: load for load in (unfinished_nats_messages, slow_nats_subscribers, nested_nats_requests)}
+
+
+def check(name: str, apply: Callable[[Load], None], load: Load, *others: Node) -> None:
+    started, node = time.monotonic(), load.node
+    with load.held:
+        apply(load)
+        for each in (node, *others):
+            agree(f"the exit status under {name}", each.process.poll(), None)
+            each.answers_a_small_call()
+        reserved, data = node.metric("used") >> 20, node.status_mib("VmData")
+    # Parked browser sessions stay for a minute.
+    wait(f"the release of memory after {name}", lambda: node.metric("used") < (1 << 20) + load.clients * (64 << 10))
+    peak, seconds = node.status_mib("VmHWM"), time.monotonic() - started
+    print(f"{name}: {reserved} MiB reserved, {data} MiB of data, {peak} MiB at most resident, {seconds:.1f} s", flush=True)
+
+
+def check_too_few_files(here: Servers) -> None:
+    node = start(here, "serve", "echo.Echo", files="100:100")
+    path = f"{here.folder}/{len(here.running) - 1}-prlimit.log"
+
+    def count(text: str) -> int:
+        with open(path) as log:
+            return " ".join(log.read().split()).count(text)
+
+    agree("the warning at the start", count("need 5248 file descriptors, but the process may open only 100"), 1)
+    with contextlib.ExitStack() as held:
+        for _ in range(120):
+            held.enter_context(clients.connect(node.ports["gateway"]))
+        wait("the warning about accept", lambda: count("cannot accept a connection"))
+        time.sleep(0.5)
+        agree("the warnings after five attempts", count("cannot accept a connection"), 1)
+    node.answers_a_small_call()
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser()
+    parser.add_argument("built")
+    parser.add_argument("--full", action="store_true")
+    parser.add_argument("loads", nargs="*")
+    options = parser.parse_intermixed_args()
+    hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    resource.setrlimit(resource.RLIMIT_NOFILE, (min(hard, 65536), hard))
+
+    with servers(options.built) as here:
+
+        def run(node: Node, loads: dict[str, Callable[[Load], None]], *others: Node) -> None:
+            for name, apply in loads.items():
+                if name in options.loads or not options.loads:
+                    check(name, apply, Load(node, here.folder, 600 if options.full else 150), *others)
+
+        local = start(here, "serve", "echo.Echo", protocols=("qtalk", "gopherpipe"))
+        run(local, GATEWAY | (SLOW_GATEWAY if options.full else {}))
+        remote = start(here, "mailbox", "serve", protocols=("qtalk", "gopherpipe", "nats", "qight"))
+        run(remote, MESSAGES, local)
+        if options.full:
+            run(remote, GATEWAY | SLOW_GATEWAY | {"unfinished_qight_commands": unfinished_qight_commands}, local)
+            with socket.create_server(("127.0.0.1", 0), backlog=4096) as server:
+                server.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+                exposer = start(here, "expose", f"tcp://127.0.0.1:{server.getsockname()[1]}", "--as", "sink")
+                forwarder = start(here, "forward", "sink", protocols=("port",))
+                run(forwarder, {"stalled_tunnels": stalled_tunnels}, exposer)
+        if not options.loads:
+            check_too_few_files(here)
+
+
+if __name__ == "__main__":
+    main()
