@@ -29,6 +29,7 @@ mod pem;
 mod pem_files;
 mod records;
 mod refused;
+mod replace;
 mod replacement;
 pub(crate) mod revocation;
 mod revoke;
@@ -70,7 +71,7 @@ pub use self::{
     refused::CertificateRefused,
     revocation::{REVOCATIONS_BYTES_MAX, RevocationError, RevocationList, Revocations, RevokedOwner},
 };
-use self::{error::check_name, host::Host, pem_files::PemFiles};
+use self::{credentials::check_owner, error::check_name, host::Host, pem_files::PemFiles};
 pub(crate) use self::{
     join_messages::{ANSWER_BYTES_MAX, JoinAnswer, REQUEST_BYTES_MAX},
     peer::public_key,
@@ -326,10 +327,8 @@ impl Identity {
     pub fn follow_replacement(&self, list: &RevocationList) -> Result<bool, IdentityError> {
         match &*self.0 {
             _ if list.replaces().is_none() => Ok(false),
-            Source::Host(host) => replacement::follow(&host.roots_path(), list),
-            Source::Files(files) => {
-                files.own_roots().map_or(Ok(false), |path| replacement::follow(path, list))
-            }
+            Source::Host(host) => replace::follow(&host.roots_path(), list),
+            Source::Files(files) => files.own_roots().map_or(Ok(false), |path| replace::follow(path, list)),
             _ => Ok(false),
         }
     }
@@ -381,21 +380,6 @@ impl fmt::Debug for Identity {
             }
         }
     }
-}
-
-// === helpers ===
-
-/// Returns the credentials if they belong to the expected owner.
-fn check_owner(credentials: Credentials, role: Role, name: &str) -> Result<Credentials, IdentityError> {
-    if credentials.name() == name && credentials.role() == role {
-        return Ok(credentials);
-    }
-    Err(IdentityError::OtherName {
-        expected: name.to_owned(),
-        expected_role: role,
-        found: credentials.name().to_owned(),
-        found_role: credentials.role(),
-    })
 }
 
 #[cfg(test)]

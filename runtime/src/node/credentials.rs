@@ -7,7 +7,10 @@ use qmesh_transport::{Credentials, Identity};
 use crate::{
     events::MeshEvent,
     node::NodeInner,
-    time::{duration::HumanDuration, wall_clock::unix_secs},
+    time::{
+        duration::HumanDuration,
+        wall_clock::{system_time, unix_secs},
+    },
 };
 
 /// A node with peers that predate key succession keeps its old key until the lifetime of its certificate,
@@ -23,7 +26,7 @@ impl NodeInner {
 
     /// The time at which handshakes verify certificates. Unlike [`date`](Self::date), it is never simulated.
     pub(crate) fn handshake_time(&self) -> SystemTime {
-        SystemTime::now()
+        system_time()
     }
 
     /// Loads the node's credentials from `identity`, and returns whether they replaced the current ones.

@@ -25,6 +25,11 @@ impl WallClock {
     }
 }
 
+/// The system time, by which handshakes verify certificates even in a simulation.
+pub(crate) fn system_time() -> SystemTime {
+    SystemTime::now()
+}
+
 /// Converts a time to seconds since the Unix epoch.
 pub(crate) fn unix_secs(date: SystemTime) -> u64 {
     date.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())

@@ -62,7 +62,6 @@ const TRANSPORT: Crate = Crate {
     ],
     cycles: &[
         ("session", "a session opens channels, and a channel's errors include the session's"),
-        ("identity", SUBMODULES),
         ("identity/authority", "the CA issues credentials, which are verified against the CA"),
         ("identity/revocation", "trust verifies revocation lists, which apply to the peers that it verifies"),
         ("mux", SUBMODULES),

@@ -7,12 +7,10 @@ use rcgen::{
     KeyPair, KeyUsagePurpose, PublicKeyData, SigningKey as _,
 };
 use rustls_pki_types::CertificateDer;
-use webpki::EndEntityCert;
 
 use super::{
     AUTHORITY_LIFETIME, CLOCK_SKEW, IdentityError, IssueOptions, Issued, PrivateKey, Role,
     certificate::template,
-    delegated::is_signed_authority,
     error::check_name,
     fields::{CertificateFields, Validity},
     files,
@@ -22,7 +20,7 @@ use super::{
     pem, records,
     replacement::Replacement,
     revoke::StoredRevocations,
-    trust::authority_id,
+    trust::{authority_id, is_signed_authority, mesh_of},
 };
 use crate::NodeId;
 
@@ -448,11 +446,4 @@ fn issuer_of(
         params.key_identifier_method = KeyIdMethod::PreSpecified(identifier.to_vec());
     }
     Ok(Issuer::new(params, key))
-}
-
-/// Returns the mesh named in a CA certificate.
-pub(super) fn mesh_of(certificate: &CertificateDer<'_>) -> Option<String> {
-    let parsed = EndEntityCert::try_from(certificate).ok()?;
-    let mut uris = parsed.valid_uri_names();
-    uris.next().and_then(name::mesh_of_uri).filter(|_| uris.next().is_none()).map(str::to_owned)
 }

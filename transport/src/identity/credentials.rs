@@ -12,10 +12,12 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 
 use super::{
     Authority, CertificateRefused, IdentityError, PeerIdentity, RETURN_LIFETIME, RevocationError,
-    RevocationList, Revocations, Role, check_owner,
+    RevocationList, Revocations, Role,
     fields::Validity,
     peer::SCHEMES,
-    pem, revocation,
+    pem,
+    refused::unix,
+    revocation,
     succession::{self, Successors},
     trust::Trust,
 };
@@ -444,11 +446,24 @@ impl fmt::Debug for Credentials {
 
 // === helpers ===
 
+/// Returns the credentials if they belong to the expected owner.
+pub(super) fn check_owner(
+    credentials: Credentials,
+    role: Role,
+    name: &str,
+) -> Result<Credentials, IdentityError> {
+    if credentials.name() == name && credentials.role() == role {
+        return Ok(credentials);
+    }
+    Err(IdentityError::OtherName {
+        expected: name.to_owned(),
+        expected_role: role,
+        found: credentials.name().to_owned(),
+        found_role: credentials.role(),
+    })
+}
+
 fn certificates(text: &str, what: &'static str) -> Result<Vec<CertificateDer<'static>>, IdentityError> {
     let read = pem::certificates(text);
     if read.is_empty() { Err(IdentityError::Pem(what)) } else { Ok(read) }
-}
-
-pub(super) fn unix(time: SystemTime) -> UnixTime {
-    UnixTime::since_unix_epoch(time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default())
 }

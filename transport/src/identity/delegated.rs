@@ -12,14 +12,16 @@ use super::{
         mark_as_authority, record_list_number,
     },
     certificate::template,
-    credentials::unix,
     error::check_name,
-    fields::{CertifiableKey, CertificateFields, Validity},
+    fields::{CertifiableKey, Validity},
     files,
     lineage::IssuingHost,
     name::{self, SpiffeId},
-    peer::{is_signed_by, public_key},
-    records, revocation,
+    peer::public_key,
+    records,
+    refused::unix,
+    revocation,
+    trust::is_signed_authority,
 };
 use crate::NodeId;
 
@@ -175,12 +177,6 @@ impl Authority {
         self.record(&owner.name, NodeId::of_public_key(&key.subject_public_key_info()), &chain);
         Ok(chain)
     }
-}
-
-/// Whether `certificate` is a CA certificate signed by `root`.
-pub(super) fn is_signed_authority(certificate: &CertificateDer<'_>, root: &CertificateDer<'_>) -> bool {
-    CertificateFields::of(certificate)
-        .is_some_and(|fields| fields.is_authority() && is_signed_by(root, fields.signed, fields.signature))
 }
 
 #[cfg(test)]

@@ -2,7 +2,11 @@
 
 use std::{io, path::PathBuf, time::SystemTime};
 
-use super::{CertificateRefused, RevocationError, Role, credentials::unix, name::is_name, refused::utc};
+use super::{
+    CertificateRefused, RevocationError, Role,
+    name::is_name,
+    refused::{unix, utc},
+};
 
 /// An error from creating, loading or storing an identity. Existing files are unchanged, so it is safe to
 /// retry.

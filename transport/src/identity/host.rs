@@ -11,7 +11,7 @@ use std::{
 
 use super::{
     Authority, CertificateRefused, Credentials, IdentityError, Invitation, IssueOptions, PeerIdentity,
-    PrivateKey, Role, authority::AuthorityFiles, check_owner, error::check_name, files,
+    PrivateKey, Role, authority::AuthorityFiles, credentials::check_owner, error::check_name, files,
     invitation::fingerprint, lineage::IssuerLineage, pem, replacement::predecessor_of,
 };
 use crate::Address;

@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use super::{
     Credentials, Identity, IdentityError, Invitation, InvitationError, PrivateKey, RETURN_LIFETIME,
-    check_owner, host, host::Host, join_messages::JoinAnswer, pem,
+    credentials::check_owner, host, host::Host, join_messages::JoinAnswer, pem,
 };
 use crate::{
     Address, DialError,

@@ -4,7 +4,10 @@ use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 
-use super::{Credentials, IdentityError, Revocations, authority::CERTIFICATE_FILE, check_owner, files, pem};
+use super::{
+    Credentials, IdentityError, Revocations, authority::CERTIFICATE_FILE, credentials::check_owner, files,
+    pem,
+};
 use crate::crypto::digest;
 
 /// The certificate, key and CA certificate files.

@@ -13,13 +13,12 @@ use rustls_pki_types::CertificateDer;
 
 use super::{
     Authority, IdentityError, PeerIdentity, RevocationList, Role,
-    credentials::unix,
-    delegated::is_signed_authority,
     fields::{CertificateFields, Validity},
     files,
     lineage::IssuingHost,
     pem,
-    trust::{Trust, authority_id},
+    refused::unix,
+    trust::{Trust, authority_id, is_signed_authority},
 };
 use crate::NodeId;
 

@@ -1,5 +1,7 @@
 //! Reasons for rejecting a certificate.
 
+use std::time::SystemTime;
+
 use rustls_pki_types::UnixTime;
 use time::OffsetDateTime;
 
@@ -74,6 +76,10 @@ fn clock_difference(not_before: UnixTime, now: UnixTime) -> String {
         _ => (86400, "days"),
     };
     format!("{} {name}", (secs + unit / 2) / unit)
+}
+
+pub(super) fn unix(time: SystemTime) -> UnixTime {
+    UnixTime::since_unix_epoch(time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default())
 }
 
 pub(super) fn utc(time: UnixTime) -> String {

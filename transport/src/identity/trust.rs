@@ -8,7 +8,8 @@ use super::{
     CertificateRefused, IdentityError, PeerIdentity, RevocationError, RevocationList,
     fields::{CertificateFields, Validity},
     lineage::IssuingHost,
-    peer::VerifiedChain,
+    name,
+    peer::{VerifiedChain, is_signed_by},
     replacement::predecessor_of,
     succession,
 };
@@ -155,6 +156,19 @@ impl Trust {
 pub(super) fn authority_id(certificate: &CertificateDer<'static>) -> Option<NodeId> {
     let parsed = EndEntityCert::try_from(certificate).ok()?;
     Some(NodeId::of_public_key(&parsed.subject_public_key_info()))
+}
+
+/// Returns the mesh named in a CA certificate.
+pub(super) fn mesh_of(certificate: &CertificateDer<'_>) -> Option<String> {
+    let parsed = EndEntityCert::try_from(certificate).ok()?;
+    let mut uris = parsed.valid_uri_names();
+    uris.next().and_then(name::mesh_of_uri).filter(|_| uris.next().is_none()).map(str::to_owned)
+}
+
+/// Whether `certificate` is a CA certificate signed by `root`.
+pub(super) fn is_signed_authority(certificate: &CertificateDer<'_>, root: &CertificateDer<'_>) -> bool {
+    CertificateFields::of(certificate)
+        .is_some_and(|fields| fields.is_authority() && is_signed_by(root, fields.signed, fields.signature))
 }
 
 fn refusal(error: webpki::Error) -> CertificateRefused {

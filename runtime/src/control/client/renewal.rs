@@ -1,6 +1,6 @@
 //! Renews a control client's certificate. A client does not run continuously, so it renews when it connects.
 
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use qmesh_transport::{Address, Credentials, DialError, Identity, IdentityError};
@@ -12,7 +12,7 @@ use crate::{
         query::{Answer, Query},
     },
     node::sockets::Sockets,
-    time::duration::HumanDuration,
+    time::{duration::HumanDuration, wall_clock::system_time},
 };
 
 /// Timeout for each query by which a client renews its certificate. The next connection tries again.
@@ -33,7 +33,7 @@ impl ControlClient {
         let Ok(own) = identity.client_credentials(name) else {
             return warn(identity, name, "is unusable", &why);
         };
-        let left = own.expires_at().duration_since(SystemTime::now()).unwrap_or_default();
+        let left = own.expires_at().duration_since(system_time()).unwrap_or_default();
         let problem = match left.as_secs() / (24 * 60 * 60) {
             _ if own.is_authority_replaced() => REPLACED.to_owned(),
             _ if left >= own.lifetime() / WARN_DIVISOR => return,
@@ -50,7 +50,7 @@ impl ControlClient {
             self.follow_replacement(identity, &own).await?;
             own = load()?;
         }
-        if !own.is_due_for_renewal(SystemTime::now()) && !own.is_authority_replaced() {
+        if !own.is_due_for_renewal(system_time()) && !own.is_authority_replaced() {
             return Ok(());
         }
         if !identity.is_client_renewed_by_mesh(name) {
@@ -96,7 +96,7 @@ pub(super) async fn unexpired_credentials(
     name: &str,
 ) -> Result<Credentials, ControlError> {
     let own = identity.client_credentials(name)?;
-    if own.expires_at() >= SystemTime::now() {
+    if own.expires_at() >= system_time() {
         return Ok(own);
     }
     let renewed = if identity.is_client_renewed_by_mesh(name) {
@@ -147,7 +147,7 @@ fn warn(identity: &Identity, name: &str, problem: &str, why: &str) {
 /// Verifies and stores a renewed certificate.
 fn store(identity: &Identity, own: &Credentials, certificate: &str) -> Result<Credentials, String> {
     let stored = own
-        .check_issued(certificate, &own.renewal_request(), SystemTime::now())
+        .check_issued(certificate, &own.renewal_request(), system_time())
         .and_then(|()| identity.replace_client_certificate(own.name(), certificate));
     stored.map_err(|error| error.to_string())
 }

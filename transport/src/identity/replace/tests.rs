@@ -4,7 +4,7 @@ use tempfile::TempDir;
 
 use super::*;
 use crate::{
-    CertificateRefused, Identity, Issued, RevocationError, Revocations, Role, identity::credentials::unix,
+    CertificateRefused, Identity, Issued, RevocationError, Revocations, Role, identity::refused::unix,
 };
 
 fn root() -> (TempDir, Authority) {
