@@ -136,7 +136,7 @@ mod tests {
     async fn connection() -> (TcpStream, TcpStream) {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
         let peer = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
-        (accept(&listener).await, peer)
+        (accept(&listener, &RateLimit::new(1, WARN_EVERY)).await, peer)
     }
 
     #[tokio::test]

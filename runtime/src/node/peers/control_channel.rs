@@ -10,10 +10,7 @@ use qmesh_transport::{CertificateRequest, ChannelWriter};
 use crate::{
     call::{Caller, Failure},
     config::Limits,
-    node::{
-        NodeInner, Peer, Watched,
-        peers::{admissions::NoCertificate, proof},
-    },
+    node::{NodeInner, Peer, Watched, peers::admissions::NoCertificate},
     report::Ended,
     supervisor::Work,
     wire::{
@@ -106,7 +103,7 @@ pub(crate) async fn run(
             Ok(()) => "the control channel was closed here".to_owned(),
             Err(error) => error.to_string(),
         },
-        why = proof::close_when_invalid(node, link) => why,
+        why = node.close_when_invalid(link) => why,
     }
 }
 

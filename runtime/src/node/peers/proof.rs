@@ -29,33 +29,35 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_mins(1);
 /// The close reason for sessions of a peer whose certificate was revoked.
 const REVOKED: &str = "the certificate of this peer was revoked";
 
-/// Exchanges proofs with the peer until its certificate is no longer valid, and then closes the session.
-/// Returns the reason. Cancel safe.
-pub(super) async fn close_when_invalid(node: &NodeInner, link: &Link) -> String {
-    let (mut revocations, mut own_changes) =
-        (node.lists_replaced.follow(), node.credentials_changed.follow());
-    let refused = loop {
-        send_own(node, link);
-        let peer = match check(node, link) {
-            Ok(peer) => peer,
-            Err(refused) => break refused,
+impl NodeInner {
+    /// Exchanges proofs with the peer until its certificate is no longer valid, and then closes the
+    /// session. Returns the reason. Cancel safe.
+    pub(super) async fn close_when_invalid(&self, link: &Link) -> String {
+        let (mut revocations, mut own_changes) =
+            (self.lists_replaced.follow(), self.credentials_changed.follow());
+        let refused = loop {
+            send_own(self, link);
+            let peer = match check(self, link) {
+                Ok(peer) => peer,
+                Err(refused) => break refused,
+            };
+            // A certificate is still valid during its last second.
+            let end = peer.valid_until().unwrap_or(UNIX_EPOCH) + Duration::from_secs(1);
+            let left = end.duration_since(self.handshake_time()).unwrap_or_default();
+            tokio::select! {
+                biased;
+                () = revocations.changed() => {}
+                () = own_changes.changed() => reverify(self, link),
+                () = link.proofs.received() => {}
+                () = sleep(left.clamp(Duration::from_secs(1), CHECK_INTERVAL_MAX)) => {}
+            }
         };
-        // A certificate is still valid during its last second.
-        let end = peer.valid_until().unwrap_or(UNIX_EPOCH) + Duration::from_secs(1);
-        let left = end.duration_since(node.handshake_time()).unwrap_or_default();
-        tokio::select! {
-            biased;
-            () = revocations.changed() => {}
-            () = own_changes.changed() => reverify(node, link),
-            () = link.proofs.received() => {}
-            () = sleep(left.clamp(Duration::from_secs(1), CHECK_INTERVAL_MAX)) => {}
+        match &refused {
+            CertificateRefused::Revoked => link.close(CloseCode::REVOKED, REVOKED),
+            _ => link.close(CloseCode::UNTRUSTED, &format!("{} refuses this peer: {refused}", self.name())),
         }
-    };
-    match &refused {
-        CertificateRefused::Revoked => link.close(CloseCode::REVOKED, REVOKED),
-        _ => link.close(CloseCode::UNTRUSTED, &format!("{} refuses this peer: {refused}", node.name())),
+        refused.to_string()
     }
-    refused.to_string()
 }
 
 /// Sends this node's chain, unless the peer already has it.
