@@ -13,6 +13,7 @@ const REFUSAL_BYTES_MAX: usize = 126;
 const QMUX_OPEN: u8 = 100;
 const QMUX_OPEN_CONFIRMATION: u8 = 101;
 const QMUX_DATA: u8 = 104;
+const QMUX_EOF: u8 = 105;
 const QMUX_CLOSE: u8 = 106;
 /// The size of the message OPEN.
 const QMUX_OPEN_BYTES: usize = 13;
@@ -168,8 +169,10 @@ fn write_qtalk(mut received: &[u8], text: &str, out: &mut Vec<u8>) -> Option<()>
 
     // Close the channel only after the arguments, or the client would report that it cannot send them.
     read_qtalk_frame(&mut received, &mut payloads)?;
-    out.put_u8(QMUX_CLOSE);
-    out.put_u32(channel);
+    for kind in [QMUX_EOF, QMUX_CLOSE] {
+        out.put_u8(kind);
+        out.put_u32(channel);
+    }
     Some(())
 }
 
