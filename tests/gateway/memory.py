@@ -221,7 +221,6 @@ GATEWAY = {
     "unfinished_lines": unfinished("/echo.Echo/Count", "application/jsonl", b'"'),
     "unfinished_messages": unfinished("/echo.Echo/Count", "application/connect+json", b"\0" + (len(TEXT) + 1).to_bytes(4)),
     "unread_answers": unread_answers,
-    "stalled_large_items": stalled_streams(len(TEXT), items=3, connections=1),
     "announced_graphql_frames": announced_frames(clients.open_graphql),
     "announced_browser_frames": announced_frames(clients.open_browser),
     "many_websockets": many_websockets,
@@ -229,12 +228,15 @@ GATEWAY = {
     "unfinished_gopherpipe_frames": unfinished_gopherpipe_frames,
 }
 SLOW_GATEWAY = {
+    "stalled_large_items": stalled_streams(len(TEXT), items=3, connections=1),
     "stalled_small_items": stalled_streams(50_000, items=30, connections=2),
     "silent_requests": silent_requests,
     "used_websockets": used_websockets,
     "unread_qtalk_answers": unread_qtalk_answers,
 }
-MESSAGES = {load.__name__: load for load in (unfinished_nats_messages, slow_nats_subscribers, nested_nats_requests)}
+MESSAGES: dict[str, Callable[[Load], None]] = {
+    load.__name__: load for load in (unfinished_nats_messages, slow_nats_subscribers, nested_nats_requests)
+}
 
 
 def check(name: str, apply: Callable[[Load], None], load: Load, *others: Node) -> None:
