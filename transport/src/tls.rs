@@ -51,8 +51,8 @@ pub(crate) const JOIN_PROTOCOL: &[u8] = b"qmesh-join/1";
 
 /// The TLS versions of sessions, and of all protocols that are selected by ALPN.
 const MESH_VERSIONS: &[&SupportedProtocolVersion] = &[&TLS13];
-/// The TLS versions of TCP ports for external clients. With the feature `websocket`, they include TLS 1.2, the
-/// newest version that many reverse proxies offer to a backend by default.
+/// The TLS versions of TCP ports for external clients. With the feature `websocket`, they include TLS 1.2,
+/// the newest version that many reverse proxies offer to a backend by default.
 static EXTERNAL_VERSIONS: &[&SupportedProtocolVersion] = DEFAULT_VERSIONS;
 
 /// Builds the TLS configuration for each handshake. Every handshake has its own configuration, so that the

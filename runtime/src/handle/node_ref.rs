@@ -155,8 +155,9 @@ impl NodeRef {
         !self.0.rules().is_empty()
     }
 
-    /// Removes the entries that a call of this node cannot carry as [`Metadata`](crate::Metadata), and returns
-    /// their keys. These are entries with invalid keys, and then the largest until the rest is within the limits.
+    /// Removes the entries that a call of this node cannot carry as [`Metadata`](crate::Metadata), and
+    /// returns their keys. These are entries with invalid keys, and then the largest until the rest is within
+    /// the limits.
     pub fn trim_metadata(&self, entries: &mut Vec<(String, String)>) -> Vec<String> {
         trim_metadata(entries, self.0.config().limits.metadata_bytes_max)
     }

@@ -55,9 +55,10 @@ pub struct GatewayArgs {
     /// Accept plaintext requests for this host name, for a proxy on this host. May be repeated.
     #[arg(long, env = "QMESH_GATEWAY_HOST", value_name = "HOST", value_delimiter = ',')]
     gateway_host: Vec<String>,
-    /// How long an HTTP connection stays open between requests (default: 620s). It must exceed the idle timeout
-    /// of a load balancer in front.
-    #[arg(long, env = "QMESH_GATEWAY_IDLE", value_name = "DURATION", value_parser = durations::parse_nonzero_seconds)]
+    /// How long an HTTP connection stays open between requests (default: 620s). It must exceed the idle
+    /// timeout of a load balancer in front.
+    #[arg(long, env = "QMESH_GATEWAY_IDLE", value_name = "DURATION")]
+    #[arg(value_parser = durations::parse_nonzero_seconds)]
     gateway_idle: Option<Duration>,
     /// The file of Protobuf field numbers (default: contracts.lock, if it exists).
     #[arg(long, env = "QMESH_GATEWAY_CONTRACTS", value_name = "FILE", value_parser = paths::parser())]

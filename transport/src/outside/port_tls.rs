@@ -13,8 +13,8 @@ use crate::{
     tls::{HandshakeSetup, Tls, Verdict},
 };
 
-/// The TLS configuration of a port for external clients. It uses TLS 1.3, and a TCP port of a mesh also accepts
-/// TLS 1.2.
+/// The TLS configuration of a port for external clients. It uses TLS 1.3, and a TCP port of a mesh also
+/// accepts TLS 1.2.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum PortTls {

@@ -33,8 +33,8 @@ pub(crate) struct ExternalCall {
     /// The response timeout. `None` uses the node's call timeout.
     pub(crate) timeout: Option<Duration>,
     pub(crate) metadata: Vec<(String, String)>,
-    /// Whether the metadata comes from HTTP headers. Proxies add their own, so an entry that a call cannot carry
-    /// is left out instead of failing the call.
+    /// Whether the metadata comes from HTTP headers. Proxies add their own, so an entry that a call cannot
+    /// carry is left out instead of failing the call.
     pub(crate) has_headers: bool,
     pub(crate) traceparent: Option<String>,
     pub(crate) tracestate: Option<String>,

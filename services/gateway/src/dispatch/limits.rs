@@ -45,8 +45,8 @@ pub struct Limits {
     /// timeout of an upload that blocks other calls. Default: 60 s.
     pub idle_time: Duration,
     /// How long an HTTP connection stays open between requests. It must exceed the idle timeout of a load
-    /// balancer in front. While nine tenths of `connections` are in use, `idle_time` applies if it is shorter.
-    /// Default: `None`, which means 620 s, or `idle_time` if that was changed.
+    /// balancer in front. While nine tenths of `connections` are in use, `idle_time` applies if it is
+    /// shorter. Default: `None`, which means 620 s, or `idle_time` if that was changed.
     pub keep_alive_time: Option<Duration>,
     /// Maximum calls per GraphQL operation. Default: 32.
     pub graphql_calls: usize,

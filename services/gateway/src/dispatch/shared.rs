@@ -46,8 +46,8 @@ impl Shared {
     }
 
     /// Authenticates a caller. Uses the first of these that is present: the peer's certificate, the `token`
-    /// argument, the bearer token in `auth`, or the rule for callers without credentials. May wait for the keys
-    /// of a JWT's issuer. Cancel safe.
+    /// argument, the bearer token in `auth`, or the rule for callers without credentials. May wait for the
+    /// keys of a JWT's issuer. Cancel safe.
     ///
     /// # Errors
     /// Authentication failed.

@@ -157,8 +157,10 @@ async fn serve_http(
                     return Ok(());
                 }
                 last_used_at = if is_idle { last_used_at } else { Some(Instant::now()) };
-                let is_kept = last_used_at.is_some_and(|at| is_http1 || at.elapsed() < shared.limits.keep_alive());
-                (is_idle && (!is_kept || is_crowded(shared))) || stale_at.is_some_and(|stale_at| stale_at <= Instant::now())
+                let is_kept =
+                    last_used_at.is_some_and(|at| is_http1 || at.elapsed() < shared.limits.keep_alive());
+                let is_stale = stale_at.is_some_and(|stale_at| stale_at <= Instant::now());
+                is_stale || (is_idle && (!is_kept || is_crowded(shared)))
             }
         };
         if must_close && !std::mem::replace(&mut is_closing, true) {

@@ -122,7 +122,7 @@ fn connector(authorities: Option<&str>) -> io::Result<WebConnector> {
     if authorities.is_none() {
         let system = rustls_native_certs::load_native_certs();
         for error in &system.errors {
-            tracing::warn!(target: "qmesh::callers", %error, "a root certificate of the system cannot be read");
+            tracing::warn!(target: "qmesh::callers", %error, "a system root certificate cannot be read");
         }
         if !system.certs.is_empty() {
             return WebConnector::with_roots(&system.certs, ALPN);

@@ -222,7 +222,7 @@ impl<T: Content> Source<T> {
         match &error {
             _ if !is_news => {}
             Some(error) => {
-                tracing::warn!(target: "qmesh::callers", %origin, kept, "the {kind} cannot be loaded: {error}")
+                tracing::warn!(target: "qmesh::callers", %origin, kept, "cannot load the {kind}: {error}")
             }
             None => tracing::info!(target: "qmesh::callers", %origin, "the {kind} can be loaded again"),
         }
