@@ -36,6 +36,7 @@ message_type { name: "Note" field { name: "text" number: 1 type: TYPE_STRING } }
 service {
   name: "Lab"
   method { name: "Ask" input_type: "Note" output_type: "Note" }
+  method { name: "Read" input_type: "Note" output_type: "Note" options { idempotency_level: NO_SIDE_EFFECTS } }
   method { name: "Tail" input_type: "Note" output_type: "Note" server_streaming: true }
   method { name: "Collect" input_type: "Note" output_type: "Note" client_streaming: true }
 }
@@ -114,6 +115,7 @@ class Client:
         self.channel = grpc.insecure_channel(gateway.address, options=[("grpc.enable_http_proxy", 0), ("grpc.max_receive_message_length", -1)])
         codecs: Any = {"request_serializer": Note.SerializeToString, "response_deserializer": Note.FromString}
         self.ask: Any = self.channel.unary_unary(f"/{SERVICE}/Ask", **codecs)
+        self.read: Any = self.channel.unary_unary(f"/{SERVICE}/Read", **codecs)
         self.tail: Any = self.channel.unary_stream(f"/{SERVICE}/Tail", **codecs)
         self.collect: Any = self.channel.stream_unary(f"/{SERVICE}/Collect", **codecs)
 
@@ -274,6 +276,8 @@ def unprocessed_calls_are_sent_again(mesh: Servers) -> None:
             agree(f"{script} after a long upload", (outcome_of(long), observed.attempts[f"{script} long"]), (not_executed, 1))
         ran = client.ask.future(large, **scripted("exit", "exit"))
         agree("GOAWAY for a call that was processed", (outcome_of(ran), observed.attempts["exit"]), (("UNKNOWN", "UNKNOWN", "connection_lost"), 1))
+        cancelled = [outcome_of(method.future(Note(), **scripted("cancel", "cancel"))) for method in (client.read, client.ask)]
+        agree("CANCELLED with and without a retry", cancelled, [("UNKNOWN", "UNKNOWN", "connection_lost"), ("CANCELLED", "SERVICE_ERROR", "service_error")])
 
 
 def faulty_replies_fail_only_their_own_call(mesh: Servers) -> None:

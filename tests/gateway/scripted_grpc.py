@@ -20,6 +20,7 @@ DATA, HEADERS, RST_STREAM, SETTINGS, GOAWAY, WINDOW_UPDATE = 0, 1, 3, 4, 7, 8
 END_STREAM = ACK = 1
 END_HEADERS = INITIAL_WINDOW_SIZE = 4
 REFUSED_STREAM = 7
+CANCELLED, UNIMPLEMENTED = 1, 12
 PREFACE_BYTES, FRAME_BYTES_MAX, LARGE_WINDOW = 24, 16384, 1 << 30
 
 
@@ -34,7 +35,7 @@ class Observed:
     """The state that a test reads or sets."""
 
     port: int = 0
-    health: int = 12
+    health: int = UNIMPLEMENTED
     attempts: Counter[str] = field(default_factory=Counter)
     # The body of each call that has run, by its id.
     bodies: dict[str, list[bytes]] = field(default_factory=dict)
@@ -85,6 +86,8 @@ class Connection(socketserver.StreamRequestHandler):
             self.send(GOAWAY, 0, 0, struct.pack(">II", stream, 0))
             self.request.shutdown(socket.SHUT_WR)
             return None
+        if script == "cancel":
+            return self.respond(stream, b"", CANCELLED)
         if script == "trickle":
             self.headers(stream)
             message = framed(b"\x0a\x01x")

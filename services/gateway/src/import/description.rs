@@ -44,11 +44,16 @@ fn describe(method: &MethodDescriptor) -> MethodDescription {
         error: Some(TypeDescription { rust: "Status".to_owned(), schema: None }),
         download,
         one_way: false,
-        idempotent: !has_upload
-            && !download
-            && idempotency_level(method) != IdempotencyLevel::IdempotencyUnknown,
+        idempotent: is_idempotent(method),
         exclusive: may_have_side_effects(method),
     }
+}
+
+/// Whether the mesh may retry a call whose outcome is unknown.
+pub(super) fn is_idempotent(method: &MethodDescriptor) -> bool {
+    !method.is_client_streaming()
+        && !method.is_server_streaming()
+        && idempotency_level(method) != IdempotencyLevel::IdempotencyUnknown
 }
 
 /// Whether the method may have side effects.

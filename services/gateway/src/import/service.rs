@@ -4,7 +4,6 @@ use std::{future::ready, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{TryFutureExt as _, TryStreamExt as _, stream::try_unfold};
-use http::HeaderMap;
 use prost_reflect::{MethodDescriptor, ServiceDescriptor};
 use qmesh::{
     ChangeSignal, Code, Codec, Context, Failure, Outcome, Reason, Receiver, Status,
@@ -80,7 +79,11 @@ impl ImportedService {
                     )))
                 }
                 Next::End(Ok(())) => Ok(None),
-                Next::End(Err(status)) => Err(failure_of(status, reply.trailers())),
+                Next::End(Err(status)) => {
+                    let is_transient = status.code == Code::Unavailable;
+                    let failure = if is_transient { interrupted(&status) } else { status.into() };
+                    Err(failure.with_status_details(headers::error_details(reply.trailers())))
+                }
             }
         };
         let replying = async move {
@@ -120,16 +123,18 @@ fn for_caller(response_converter: &Converter, message: Bytes) -> Result<Bytes, F
     response_converter.for_caller(message).map_err(unreadable)
 }
 
-/// Converts a server's status to a failure. `UNAVAILABLE` loses its code: in the mesh, that code guarantees
-/// that the call did not run, but proxies and servers also send it for calls that did.
-fn failure_of(status: Status, trailers: &HeaderMap) -> Failure {
-    let failure = if status.code == Code::Unavailable {
-        let detail = format!("the gRPC server answered UNAVAILABLE: {}", status.message);
-        Failure::new(Outcome::Unknown, Reason::ConnectionLost, detail)
-    } else {
-        status.into()
-    };
-    failure.with_status_details(headers::error_details(trailers))
+/// Whether a status reports that the server or a proxy dropped the call, so that another endpoint may
+/// succeed. A grpcio server that shuts down gracefully ends its queued calls with `CANCELLED`. That code
+/// stays the service's own error where the mesh cannot retry.
+fn is_interruption(code: Code, method: &MethodDescriptor) -> bool {
+    code == Code::Unavailable || (code == Code::Cancelled && description::is_idempotent(method))
+}
+
+/// Converts such a status to a failure with an unknown outcome. In the mesh, `UNAVAILABLE` guarantees that
+/// the call did not run, but proxies and servers also send it for calls that did.
+fn interrupted(status: &Status) -> Failure {
+    let detail = format!("the gRPC server answered {}: {}", status.code.name(), status.message);
+    Failure::new(Outcome::Unknown, Reason::ConnectionLost, detail)
 }
 
 /// Converts a server's status to a service error.
@@ -176,7 +181,9 @@ impl RawService for ImportedService {
             Ok(message) => {
                 Ok(RawAnswer { body: RawBody::Value(for_caller(&response_converter, message)?), metadata })
             }
-            Err(status) if status.code == Code::Unavailable => Err(failure_of(status, &trailers).into()),
+            Err(status) if is_interruption(status.code, descriptor) => {
+                Err(interrupted(&status).with_status_details(headers::error_details(&trailers)).into())
+            }
             Err(status) => Err(service_error(status, codec, metadata)),
         }
     }
