@@ -9,6 +9,7 @@ loads, uses four times as many clients, and repeats the gateway's loads with the
 
 import argparse
 import contextlib
+import functools
 import gzip
 import json
 import re
@@ -133,11 +134,13 @@ def stalled_streams(item_bytes: int, items: int, connections: int) -> Callable[[
 
 
 def silent_requests(load: Load) -> None:
-    """HTTP/2 requests with large heads, whose bodies never arrive."""
-    for connection in map(clients.Http2, load.each()):
-        for _ in range(100):
-            connection.call("/echo.Echo/Say", b"", padding=True)
-        connection.ping()
+    """HTTP/2 requests with large heads, whose bodies never arrive. They use up their address's share, but no other's."""
+    for _ in range(load.clients):
+        with contextlib.suppress(ConnectionError):
+            connection = clients.Http2(load.held.enter_context(clients.connect(load.node.ports["gateway"], source="127.0.0.2")))
+            for _ in range(100):
+                connection.call("/echo.Echo/Say", b"", padding=True)
+            connection.ping()
 
 
 def announced_frames(open_socket: Callable[[socket.socket], bool]) -> Callable[[Load], None]:
@@ -202,8 +205,9 @@ def unfinished_qight_commands(load: Load) -> None:
     load.held.enter_context(clients.qight_commands(load.node.ports["qight"], f"{load.folder}/server_cert", b"SEND" + TEXT, clients=40))
 
 
-def stalled_tunnels(load: Load) -> None:
+def stalled_tunnels(server: socket.socket, load: Load) -> None:
     """The server never reads, so every connection fills its windows at both ends."""
+    load.held.callback(server.close)
     connections = [load.connect("port") for _ in range(1000)]
     for _ in range(5):
         for connection in connections:
@@ -297,7 +301,7 @@ def main() -> None:
                 server.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
                 exposer = start(here, "expose", f"tcp://127.0.0.1:{server.getsockname()[1]}", "--as", "sink")
                 forwarder = start(here, "forward", "sink", protocols=("port",))
-                run(forwarder, {"stalled_tunnels": stalled_tunnels}, exposer)
+                run(forwarder, {"stalled_tunnels": functools.partial(stalled_tunnels, server)}, exposer)
         if not options.loads:
             check_too_few_files(here)
 

@@ -18,12 +18,14 @@ from servers import PATIENCE
 CHUNK_BYTES = 256 << 10
 
 
-def connect(port: int) -> socket.socket:
+def connect(port: int, source: str | None = None) -> socket.socket:
     connection = socket.socket()
     # Keep the kernel from absorbing what the client does not read.
     connection.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 16 << 10)
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     connection.settimeout(PATIENCE)
+    if source:
+        connection.bind((source, 0))
     connection.connect(("127.0.0.1", port))
     return connection
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use qmesh::{
-    Code, Failure,
+    Code, Failure, NodeRef,
     raw::{RawAnswer, RawBody},
 };
 use qmesh_ingress::budget::Reservation;
@@ -24,7 +24,7 @@ use crate::dispatch::{
 /// Maximum length of a selector, which is qtalk's name for a method path. A call with a longer selector fails
 /// with `not found`.
 const SELECTOR_BYTES_MAX: usize = 512;
-/// After a response above this size, the call waits until the session has written it. The session's output
+/// A response above this size stays charged until the session has written it. The session's output
 /// buffer holds a smaller one without a reservation.
 const BUFFERED_RESPONSE_BYTES_MAX: usize = 16 << 10;
 
@@ -81,8 +81,7 @@ async fn run(state: Arc<SessionState>, call: Call) -> Result<(), HandlerError> {
         Ok((unwritten, frames)) => {
             let session = call.peer().session().clone();
             call.answer_frames(&frames).await?;
-            drop(frames);
-            unwritten.release(&session).await;
+            unwritten.release_when_flushed(&exchange.shared().node, &session);
             Ok(())
         }
         Err(status) => Ok(call.fail(&status.message_with_outcome()).await?),
@@ -182,10 +181,15 @@ impl Exchange {
 }
 
 impl Unwritten {
-    /// Releases the memory once the bytes, which were passed to `session`, have left its buffers.
-    pub(super) async fn release(self, session: &Session) {
+    /// Releases the memory once the bytes, which were passed to `session`, have left its buffers. That may be
+    /// after the call has ended.
+    pub(super) fn release_when_flushed(self, node: &NodeRef, session: &Session) {
         if self.bytes > BUFFERED_RESPONSE_BYTES_MAX {
-            session.flushed().await;
+            let session = session.clone();
+            drop(node.spawn(async move {
+                let _unwritten = self;
+                session.flushed().await;
+            }));
         }
     }
 }

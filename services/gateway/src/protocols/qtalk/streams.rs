@@ -121,7 +121,7 @@ async fn send(
             for frame in frames {
                 writer.send(frame).await?;
             }
-            unwritten.release(session).await;
+            unwritten.release_when_flushed(&exchange.shared().node, session);
         }
         RawBody::Items(mut items) => {
             while let Some(item) = items.recv().await? {
@@ -131,7 +131,7 @@ async fn send(
                 } else {
                     writer.send(item).await?;
                 }
-                unwritten.release(session).await;
+                unwritten.release_when_flushed(&exchange.shared().node, session);
             }
         }
     }
