@@ -1,7 +1,7 @@
 //! Converts values between the formats of external clients and the mesh codec.
 //!
-//! One typed walk takes a value from a reader and passes it to a writer, so that all formats accept and reject
-//! the same values.
+//! One typed walk takes a value from a reader and passes it to a writer, so that all formats accept and
+//! reject the same values.
 //!
 //! # Modules, in reading order
 //! - `error`, `limits`, `integer`: the errors, limits and integers of all conversions
@@ -70,8 +70,8 @@ pub enum Format {
     ProtoJson,
     /// [`Form::Json`].
     Json,
-    /// Like `Json` in CBOR, with byte strings, and with big integers for wide types. Lengths are definite, and
-    /// keys are strings.
+    /// Like `Json` in CBOR, with byte strings, and with big integers for wide types. Lengths are definite,
+    /// and keys are strings.
     Cbor,
     /// Like `Json`, with Go's conventions: integers of up to 64 bits are written as numbers, and null is also
     /// read as an empty list, map or byte string.
@@ -80,8 +80,8 @@ pub enum Format {
     GoCbor,
 }
 
-/// Converts a value in [`Format::Cbor`] to JSON without a type. Bytes become base64, and integers of more than
-/// 64 bits become strings.
+/// Converts a value in [`Format::Cbor`] to JSON without a type. Bytes become base64, and integers of more
+/// than 64 bits become strings.
 ///
 /// # Errors
 /// The bytes are not one value in that format.

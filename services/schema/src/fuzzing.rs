@@ -5,16 +5,20 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use prost::{Message as _, encoding};
+use prost_reflect::DescriptorPool;
 use prost_types::{
     DescriptorProto, FieldDescriptorProto,
     field_descriptor_proto::{Label, Type as FieldType},
 };
-use qmesh::description::{Description, MethodDescription, ProtobufOrigin};
+use qmesh::{
+    Codec,
+    description::{Description, MethodDescription, ProtobufOrigin},
+};
 use serde::de::IgnoredAny;
 
 use crate::{
-    Contract, ContractError, Form, Lock, Part, check, http_rules::template::Template, json_schema, openapi,
-    proto,
+    Contract, ContractError, ConvertError, Converter, Form, Format, Lock, Part, check,
+    http_rules::template::Template, json_schema, message_from_json, message_to_json, openapi, proto,
 };
 
 /// A Rust contract with every kind of type, and a contract from `.proto` files.
@@ -23,35 +27,62 @@ static CONTRACTS: LazyLock<Vec<Contract>> = LazyLock::new(|| {
     lock.descriptions().map(|it| Contract::new(it.clone(), &lock).expect("the contract is valid")).collect()
 });
 
-/// Converts a value in both directions. The first three bytes select the method, the part and the form.
+/// Converts a value in both directions, in both mesh codecs. The first three bytes select the method, the
+/// part and the format.
 ///
 /// # Panics
-/// A conversion produces invalid JSON, or output that the reverse conversion rejects.
+/// A conversion produces malformed output, or output that the reverse conversion rejects. Also if the codec
+/// affects which values are accepted.
 pub fn schema_values(bytes: &[u8]) {
-    let [method, part, form, value @ ..] = bytes else { return };
+    const FORMATS: [Format; 6] =
+        [Format::Json, Format::Protobuf, Format::ProtoJson, Format::Cbor, Format::GoJson, Format::GoCbor];
+    let [method, part, format, value @ ..] = bytes else { return };
     let methods =
         CONTRACTS.iter().flat_map(|contract| contract.methods().iter().map(move |it| (contract, it)));
     let (contract, method) = methods.cycle().nth(usize::from(*method)).expect("there are methods");
     let part = [Part::Arguments, Part::UploadItem, Part::Answer, Part::Error][usize::from(part % 4)];
-    let form = [Form::Json, Form::Protobuf, Form::ProtoJson][usize::from(form % 3)];
-    let assert_json =
-        |bytes: &[u8]| assert!(serde_json::from_slice::<IgnoredAny>(bytes).is_ok(), "{bytes:?}");
-    let value = Bytes::copy_from_slice(value);
-    if let Ok(client_value) = contract.from_mesh(method, part, form, value.clone())
-        && form != Form::Protobuf
-    {
-        assert_json(&client_value);
-    }
-    if let Ok(mesh_value) = contract.to_mesh(method, part, form, value)
-        && contract.description().protobuf.is_none()
-    {
-        assert_json(&mesh_value);
+    let (format, value) = (FORMATS[usize::from(*format) % FORMATS.len()], Bytes::copy_from_slice(value));
+    let convert = |converter: Converter<'_>| {
+        if let Ok(client_value) = converter.to_client(part, format, value.clone())
+            && matches!(format, Format::Json | Format::ProtoJson | Format::GoJson)
+        {
+            assert_json(&client_value);
+        }
+        let mesh_value = converter.to_mesh(part, format, value.clone())?;
+        if converter.codec() == Codec::Json {
+            assert_json(&mesh_value);
+        }
         // Converting back may fail only on the nesting limit, because Protobuf and JSON count levels
         // differently.
-        if let Err(error) = contract.from_mesh(method, part, Form::Json, mesh_value) {
-            assert!(error.problem.contains("nest"), "{error}");
+        if converter.codec() != Codec::Protobuf
+            && let Err(error) = converter.to_client(part, Format::Json, mesh_value)
+        {
+            assert!(error.to_string().contains("nest"), "{error}");
         }
+        Ok::<_, ConvertError>(())
+    };
+    assert_eq!(convert(contract.converter(method)), convert(contract.converter(method).prefer_binary()));
+}
+
+/// Converts between Protobuf and its JSON mapping. The first byte selects one of the well-known messages.
+///
+/// # Panics
+/// A conversion produces invalid JSON, or JSON is converted to a malformed message.
+pub fn schema_proto_json(bytes: &[u8]) {
+    let [name, value @ ..] = bytes else { return };
+    let name = ["Any", "Value", "Type", "FileDescriptorProto"][usize::from(name % 4)];
+    let descriptor = DescriptorPool::global().get_message_by_name(&format!("google.protobuf.{name}"));
+    let descriptor = descriptor.expect("the message is built in");
+    if let Ok(json) = message_to_json(&descriptor, value) {
+        assert_json(&json);
     }
+    if let Ok(message) = message_from_json(&descriptor, value) {
+        <()>::decode(&message[..]).expect("the message is well-formed");
+    }
+}
+
+fn assert_json(bytes: &[u8]) {
+    assert!(serde_json::from_slice::<IgnoredAny>(bytes).is_ok(), "{bytes:?}");
 }
 
 /// Reads a lock file.
@@ -163,10 +194,11 @@ fn exercise(contract: &Contract) {
 
 #[cfg(test)]
 qmesh_test_support::fuzz_test! {
-    "schema_", setup = LazyLock::force(&CONTRACTS);
+    "schema_", setup = (LazyLock::force(&CONTRACTS), DescriptorPool::global());
     schema_description: 512 << 10,
     schema_descriptors: 512 << 10,
     schema_http_rule: 2 << 20,
     schema_lock: 512 << 10,
+    schema_proto_json: 64 << 10,
     schema_values: 64 << 10,
 }

@@ -257,7 +257,6 @@ const SCHEMA: Crate = Crate {
     cycles: &[
         ("contract", "a lock file is updated from contracts, which take their field numbers from it"),
         ("check", SUBMODULES),
-        ("convert", SUBMODULES),
         ("openapi", SUBMODULES),
     ],
 };
@@ -282,7 +281,6 @@ const GATEWAY: Crate = Crate {
     ],
     exceptions: &[],
     cycles: &[
-        ("dispatch/call", SUBMODULES),
         ("dispatch/catalog", SUBMODULES),
         ("protocols/browser", SUBMODULES),
         ("protocols/gopherpipe/arguments", SUBMODULES),

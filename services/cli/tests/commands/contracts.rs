@@ -47,6 +47,45 @@ fn edit_lock_file(host: &Host, change: impl FnOnce(&mut Value)) {
     fs::write(path, file.to_string()).unwrap();
 }
 
+#[derive(serde::Serialize, serde::Deserialize, qmesh::Describe)]
+struct Filter {
+    owner_id: Option<String>,
+}
+
+#[qmesh::service(name = "tests.Search")]
+trait Search {
+    async fn find(&self, filter: Filter) -> Option<String>;
+    async fn find_all(&self, filters: qmesh::Receiver<Filter>) -> bool;
+}
+
+struct Owners;
+
+impl Search for Owners {
+    async fn find(&self, filter: Filter) -> Option<String> {
+        filter.owner_id
+    }
+
+    async fn find_all(&self, mut filters: qmesh::Receiver<Filter>) -> bool {
+        filters.recv().await.is_ok()
+    }
+}
+
+#[tokio::test]
+async fn a_call_with_a_misspelled_inner_key_is_rejected() {
+    let host = Host::new();
+    let data_dir = host.path().join(".qmesh");
+    let builder = Node::builder("search").identity(Identity::dev(&data_dir).unwrap()).data_dir(&data_dir);
+    let _node = builder.serve(SearchServer::new(|| Owners)).start().await.unwrap();
+    let unknown_key = r#"{"filter":{"owner_id":"ann","newer":1}}"#;
+    assert_eq!(host.json(&["call", "tests.Search/find", unknown_key]).await, "ann");
+    let argument = host.run(&["call", "tests.Search/find", r#"{"filter":{"ownerID":"ann"}}"#]).await;
+    let item = host.run_with_input(&["call", "tests.Search/find_all"], r#"{"ownerID":"ann"}"#).await;
+    for run in [argument, item] {
+        assert_eq!(run.code, 2, "{run:?}");
+        assert!(run.stderr.contains("ownerID: unknown field; the fields are: owner_id"), "{run:?}");
+    }
+}
+
 #[tokio::test]
 async fn a_contract_is_shown_in_each_language_from_a_node_and_from_a_file() {
     let host = Host::new();

@@ -14,6 +14,7 @@ mod protos;
 mod access;
 mod agreement;
 mod catalog;
+mod codecs;
 mod gopherpipe;
 mod graphql;
 mod grpc;

@@ -152,9 +152,9 @@ impl<'a> Converter<'a> {
         self.write_document(Part::Arguments, JsonSyntax::Serde, arguments)
     }
 
-    /// Replaces each `{"$fnptr": id}` that a qtalk peer passes for a [`Remote`](qmesh::Remote) with the string
-    /// that `reference` returns for the contract's name and the id. The arguments stay in `format`, which is
-    /// [`Format::GoJson`] or [`Format::GoCbor`], but all keys become strings.
+    /// Replaces each `{"$fnptr": id}` that a qtalk peer passes for a [`Remote`](qmesh::Remote) with the
+    /// string that `reference` returns for the contract's name and the id. The arguments stay in `format`,
+    /// which is [`Format::GoJson`] or [`Format::GoCbor`], but all keys become strings.
     ///
     /// # Errors
     /// The arguments do not fit the parameters, or exceed a limit.
@@ -300,8 +300,8 @@ impl<'a> Converter<'a> {
         message.ok_or_else(|| self.no_such_part(part))
     }
 
-    /// If the method takes both parameters and a stream, its request message wraps either the arguments or one
-    /// item. Returns the number of the field that holds `part` in that case.
+    /// If the method takes both parameters and a stream, its request message wraps either the arguments or
+    /// one item. Returns the number of the field that holds `part` in that case.
     const fn envelope(self, part: Part) -> Option<u32> {
         match part {
             Part::Arguments if self.method.opens_with_arguments => Some(ARGUMENTS),

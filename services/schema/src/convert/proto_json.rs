@@ -73,8 +73,8 @@ pub fn message_from_json(descriptor: &MessageDescriptor, json: &[u8]) -> Result<
     })
 }
 
-/// Converts a binary message to the JSON that tools expect of a service: fields keep their `.proto` names, none
-/// is omitted for being zero, and 64-bit integers are numbers. An `Any` of an unknown type becomes
+/// Converts a binary message to the JSON that tools expect of a service: fields keep their `.proto` names,
+/// none is omitted for being zero, and 64-bit integers are numbers. An `Any` of an unknown type becomes
 /// `{"@type": URL, "@value": BASE64}`.
 ///
 /// # Errors

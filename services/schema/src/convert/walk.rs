@@ -38,8 +38,8 @@ pub(super) trait Reader<'d>: Copy {
         each: &mut dyn FnMut(Member<'_>, Self) -> Done,
     ) -> Done;
 
-    /// Calls `each` with the index of the variant, and its payload. For an untagged enum, `each` may be called
-    /// with one variant after another until it succeeds.
+    /// Calls `each` with the index of the variant, and its payload. For an untagged enum, `each` may be
+    /// called with one variant after another until it succeeds.
     fn union(
         self,
         cx: &Context<'d>,

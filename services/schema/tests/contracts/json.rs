@@ -98,6 +98,39 @@ fn unknown_fields_are_ignored_unless_the_type_or_the_method_refuses_them() {
 }
 
 #[test]
+fn a_key_that_differs_from_a_field_only_in_case_or_separators_is_rejected() {
+    let contract = contract();
+    let converter = contract.converter(contract.method("admit").unwrap());
+    for (field, value, expected) in [
+        ("petName", json!("Bo"), "animal.petName: unknown field; the fields are: id, pet-name"),
+        ("last", json!({ "type": "fed", "grams": 1, "Note": "x" }), "animal.last.Note: unknown field"),
+        (
+            "label",
+            json!({ "x": 1, "X": 2 }),
+            "animal.label.X: unknown field; the fields are: x (did you mean x?)",
+        ),
+    ] {
+        let (mut for_client, mut for_serde) = (animal_json(), serde_json::to_value(animal()).unwrap());
+        (for_client[field], for_serde[field]) = (value.clone(), value);
+        let found = arguments("admit", &json!({ "animal": for_client }).to_string()).unwrap_err();
+        assert!(found.starts_with(expected), "{found}");
+        let misspelled =
+            converter.find_misspelled_key(Part::Arguments, &json!({ "animal": for_serde }).to_string());
+        assert_eq!(misspelled.unwrap().to_string(), found);
+    }
+    assert_eq!(converter.find_misspelled_key(Part::Arguments, r#"{"animal":{"wings":2,"id":true}}"#), None);
+}
+
+#[test]
+fn a_variant_without_a_payload_is_an_enum_in_the_schema() {
+    let variants = &qmesh_schema::json_schema(&contract())["$defs"]["Cage"]["oneOf"];
+    assert!(
+        variants.as_array().unwrap().contains(&json!({ "type": "string", "enum": ["Open"] })),
+        "{variants}"
+    );
+}
+
+#[test]
 fn an_empty_body_means_no_arguments() {
     assert_eq!(arguments("watch", " ").unwrap(), "{}");
     assert_eq!(arguments("chat", "").unwrap(), "{}");

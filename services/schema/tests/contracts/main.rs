@@ -9,6 +9,7 @@ mod from_proto;
 mod json;
 mod lock_file;
 mod openapi;
+mod proto_json;
 mod protobuf;
 mod remotes;
 mod round_trips;

@@ -7,7 +7,8 @@ use proptest::{
     num, option,
     prelude::*,
 };
-use qmesh_schema::{Contract, Form, Part};
+use qmesh::{Codec, description::Description};
+use qmesh_schema::{Contract, Form, Format, Lock, Part};
 use qmesh_test_support::seeded;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
@@ -20,6 +21,54 @@ struct CountArguments {
     lists: Lists,
     tree: Tree,
     logged: Logged,
+}
+
+/// The arguments of [`Keeper::keep`], and its reply.
+#[derive(Debug, PartialEq, Serialize, Deserialize, qmesh::Describe)]
+struct Kept {
+    cage: Cage,
+    sound: Sound,
+    label: Label,
+    logged: Logged,
+    lists: Lists,
+    floats: (f32, f64),
+    nothing: Nothing,
+}
+
+#[qmesh::service(name = "city.Keeper")]
+trait Keeper {
+    async fn keep(&self, kept: Kept) -> Kept;
+}
+
+#[test]
+fn the_binary_codec_agrees_with_serde_and_with_json_in_each_format() {
+    let contract = Contract::new(Description::of::<KeeperContract>(), &Lock::default()).unwrap();
+    let json = contract.converter(&contract.methods()[0]);
+    let binary = json.prefer_binary();
+    assert_eq!(binary.codec(), Codec::Exact);
+    seeded::run(&(animals(), lists(), events(), (floats(), doubles())), |(animal, lists, event, floats)| {
+        let Animal { id: Id(at), cage, sound, label, nothing, .. } = animal;
+        let kept = Kept { cage, sound, label, logged: Logged { at, event }, lists, floats, nothing };
+        for format in [Format::Json, Format::Protobuf, Format::ProtoJson, Format::Cbor, Format::GoJson] {
+            let [from_json, from_binary] = [json, binary].map(|converter| {
+                converter
+                    .to_client(Part::Answer, format, converter.codec().encode(&kept).unwrap().into())
+                    .unwrap()
+            });
+            assert_eq!(from_binary, from_json, "{format:?}");
+            let back = binary.to_mesh(Part::Answer, format, from_binary).unwrap();
+            assert_eq!(Codec::Exact.decode::<Kept>(&back).unwrap(), kept, "{format:?}");
+        }
+    });
+}
+
+#[test]
+fn methods_with_untyped_or_128_bit_values_stay_in_json() {
+    let contract = contract();
+    let is_binary = |method| contract.converter(method).prefer_binary().codec() == Codec::Exact;
+    let in_json: Vec<_> =
+        contract.methods().iter().filter(|method| !is_binary(method)).map(|it| &*it.name).collect();
+    assert_eq!(in_json, ["admit", "count", "puzzle"]);
 }
 
 #[test]
@@ -55,8 +104,8 @@ fn non_message_values_round_trip_in_each_form() {
     });
 }
 
-/// Asserts that a value round-trips through each form. For `ProtoJson`, prost-reflect reads and writes each
-/// message using the descriptors, so this also checks that the conversions match the descriptors.
+/// Asserts that a value round-trips through each form. `ProtoJson` follows the descriptors, so this also
+/// checks that the conversions match them.
 fn assert_round_trips<T: Debug + PartialEq + Serialize + DeserializeOwned>(
     contract: &Contract,
     method: &str,

@@ -274,8 +274,8 @@ fn read_values() -> mpsc::Receiver<Result<String, NotJson>> {
 /// value is an array.
 ///
 /// # Errors
-/// The input is not JSON, has a misspelled key, or cannot be read. The stream is then aborted, and the service
-/// receives the reason.
+/// The input is not JSON, has a misspelled key, or cannot be read. The stream is then aborted, and the
+/// service receives the reason.
 pub(super) async fn send(
     items: Sender<Json>,
     spelling: &Spelling,

@@ -1,5 +1,5 @@
-//! The encoding of values and errors. Both are CBOR with byte strings and big integers, so that a client decodes
-//! them as `Uint8Array` and `bigint` without generated code.
+//! The encoding of values and errors. Both are CBOR with byte strings and big integers, so that a client
+//! decodes them as `Uint8Array` and `bigint` without generated code.
 
 use bytes::Bytes;
 use qmesh::Outcome;

@@ -127,8 +127,8 @@ impl<'a> AnswerWriter<'a> {
         Ok(())
     }
 
-    /// Writes the struct field `number`. Omits `None` and, as Go does, zero values. `Some(0)` is sent, so that
-    /// Go sets its pointer.
+    /// Writes the struct field `number`. Omits `None` and, as Go does, zero values. `Some(0)` is sent, so
+    /// that Go sets its pointer.
     fn field(
         &mut self,
         open: &mut Open<'a>,

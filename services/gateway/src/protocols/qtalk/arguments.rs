@@ -9,11 +9,12 @@ use super::values::{self, Outline};
 use crate::dispatch::{positional::ResolvedMethod, status::Status};
 
 /// Converts a call's arguments to an object in the peer's format. The frame is an array of arguments, or null
-/// for none. Any other value is treated as a single argument, with one exception: if the value is an object and
-/// the first parameter does not accept objects, the object is read as a map from parameter names to arguments.
+/// for none. Any other value is treated as a single argument, with one exception: if the value is an object
+/// and the first parameter does not accept objects, the object is read as a map from parameter names to
+/// arguments.
 ///
-/// Trailing optional parameters may be omitted. For a method from a `.proto` file, a single object is the whole
-/// request.
+/// Trailing optional parameters may be omitted. For a method from a `.proto` file, a single object is the
+/// whole request.
 pub(super) fn parameters(resolved: &ResolvedMethod, codec: Codec, frame: &Bytes) -> Result<Bytes, Status> {
     let malformed =
         |why| Status::refusal(Code::InvalidArgument, format!("the arguments are malformed: {why}"));

@@ -77,8 +77,8 @@ struct CallbackMethod {
 
 impl Callbacks {
     /// Replaces each function that is passed where the contract expects a `Remote` with a callback reference.
-    /// `arguments` is an object in the peer's format. During a drain, the session stays open until the calls to
-    /// these functions have finished.
+    /// `arguments` is an object in the peer's format. During a drain, the session stays open until the calls
+    /// to these functions have finished.
     ///
     /// # Errors
     /// There are too many callbacks, or the service does not describe their contract.

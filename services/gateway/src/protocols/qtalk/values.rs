@@ -28,8 +28,8 @@ pub(super) const fn format(codec: Codec) -> Format {
     }
 }
 
-/// Normalizes a frame to [`format`], without surrounding whitespace. Fails on invalid CBOR. JSON passes through
-/// unparsed.
+/// Normalizes a frame to [`format()`], without surrounding whitespace. Fails on invalid CBOR. JSON passes
+/// through unparsed.
 pub(super) fn normalize(codec: Codec, frame: &Bytes) -> Result<Bytes, String> {
     match codec {
         Codec::Json => Ok(frame.slice_ref(frame.trim_ascii())),

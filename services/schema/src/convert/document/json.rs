@@ -63,7 +63,8 @@ impl<'d> JsonText<'d> {
         self.0
     }
 
-    /// Calls `each` with the key and the value of every member of an object or array. Items have an empty key.
+    /// Calls `each` with the key and the value of every member of an object or array. Items have an empty
+    /// key.
     ///
     /// # Errors
     /// The first error of `each`. Also fails if the value has no members, or a key has an invalid escape.

@@ -252,8 +252,8 @@ impl MessageReader<'_> {
         let payload = payload_type(descriptor, &type_url).ok_or_else(|| {
             let name = excerpt(type_url.rsplit('/').next().unwrap_or_default());
             let problem = format!(
-                "the contract has no message {name:?}; write a URL such as type.googleapis.com/PACKAGE.NAME, or \
-                 give the encoded message as base64 in `{ENCODED_KEY}`"
+                "the contract has no message {name:?}; write a URL such as type.googleapis.com/PACKAGE.NAME, \
+                 or give the encoded message as base64 in `{ENCODED_KEY}`"
             );
             ValueError::new(problem).within(TYPE_KEY)
         })?;
