@@ -87,7 +87,7 @@ pub(crate) async fn call(
 ) -> Result<RawAnswer, Status> {
     let mut counter = CallCounter { counters: &shared.counters, code: Some(Code::Cancelled) };
     let validity = call.validity.clone();
-    let conversion = Conversion::new(service, encoding.into());
+    let conversion = Conversion::new(shared, service, encoding.into());
     let response = match request(shared, caller, service, method, &conversion, call) {
         Ok(request) if method.upload || method.download => {
             let (shared, caller, service) = (Arc::clone(shared), caller.clone(), Arc::clone(service));

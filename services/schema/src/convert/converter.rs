@@ -14,7 +14,7 @@ use super::{
         messagepack::{self, ExactSyntax},
     },
     error::{ConvertError, Done, ValueError},
-    limits::{CONVERTED_BYTES_MAX, Limits},
+    limits::{CONVERTED_BYTES_MAX, Limits, trimmed},
     proto_json::{JsonWriter, MessageReader, Style, UnknownFields},
     protobuf::{
         reader::Input,
@@ -109,7 +109,7 @@ impl<'a> Converter<'a> {
                 let types = self.contract.types();
                 let mut out = MessageWriter { types, bytes: Vec::with_capacity(bytes.len() + SPARE_BYTES) };
                 self.write(part, bytes, &mut out, Place::of(types, content, self.envelope(part)))?;
-                Ok(out.bytes.into())
+                Ok(trimmed(out.bytes).into())
             }
             (Format::ProtoJson, _) => {
                 self.message_json(part, Style::Canonical, &self.to_client(part, Format::Protobuf, bytes)?)
@@ -223,7 +223,7 @@ impl<'a> Converter<'a> {
     fn write_document(self, part: Part, syntax: impl Syntax, bytes: Bytes) -> Converted {
         let mut out = DocumentWriter { syntax, bytes: Vec::with_capacity(bytes.len() + SPARE_BYTES) };
         self.write(part, bytes, &mut out, ())?;
-        Ok(out.bytes.into())
+        Ok(trimmed(out.bytes).into())
     }
 
     /// Converts a client's JSON or CBOR to the binary message of `part`.
@@ -242,7 +242,7 @@ impl<'a> Converter<'a> {
                 }
                 _ => to_message(reader, descriptor, is_wrapped, JsonText::parse(bytes)?, &mut out),
             }?;
-            Ok(out.into())
+            Ok(trimmed(out).into())
         })
     }
 
@@ -257,7 +257,7 @@ impl<'a> Converter<'a> {
             out.extend_from_slice(if is_wrapped { br#"{"value":"# } else { b"" });
             JsonWriter::new(limits, style).write(descriptor, message, &mut out)?;
             out.extend(is_wrapped.then_some(b'}'));
-            Ok(out.into())
+            Ok(trimmed(out).into())
         })
     }
 
@@ -326,7 +326,7 @@ fn to_document<'d>(
 ) -> Result<Bytes, ValueError> {
     let mut out = DocumentWriter { syntax, bytes: Vec::with_capacity(size + SPARE_BYTES) };
     cx.walk(content, input, &mut out, ())?;
-    Ok(out.bytes.into())
+    Ok(trimmed(out.bytes).into())
 }
 
 fn to_message<'d>(

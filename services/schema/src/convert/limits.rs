@@ -19,6 +19,8 @@ pub(super) const CONVERTED_BYTES_MAX: usize = 64 << 20;
 const READS_OF_A_BYTE_MAX: usize = 128;
 /// The base work budget of every value, regardless of its length.
 const BASE_WORK_BUDGET: usize = 1 << 20;
+/// The unused capacity that a converted value may keep, in addition to a quarter of its length.
+const UNUSED_BYTES_MAX: usize = 1 << 10;
 
 /// The state of one conversion's limits.
 pub(super) struct Limits {
@@ -78,6 +80,14 @@ impl Limits {
         self.is_too_large.set(true);
         self.spend(usize::MAX)
     }
+}
+
+/// Releases most of the unused capacity of a converted value, because callers account only for its length.
+pub(super) fn trimmed(mut output: Vec<u8>) -> Vec<u8> {
+    if output.capacity() - output.len() > UNUSED_BYTES_MAX + output.len() / 4 {
+        output.shrink_to_fit();
+    }
+    output
 }
 
 /// Returns the depth of the members of an untyped array or object that is at `depth`.

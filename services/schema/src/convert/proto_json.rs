@@ -13,7 +13,7 @@ pub(super) use self::{
 use super::{
     document::json::JsonText,
     error::ConvertError,
-    limits::{CONVERTED_BYTES_MAX, Limits},
+    limits::{CONVERTED_BYTES_MAX, Limits, trimmed},
 };
 
 /// The key of an `Any`'s type URL.
@@ -69,7 +69,7 @@ pub fn message_from_json(descriptor: &MessageDescriptor, json: &[u8]) -> Result<
     Limits::apply(json, CONVERTED_BYTES_MAX, |limits| {
         let mut out = Vec::with_capacity(json.len());
         let reader = MessageReader { limits, unknown_fields: UnknownFields::Rejected, nil_is_empty: false };
-        reader.message(descriptor, JsonText::parse(json)?, &mut out).map(|()| out)
+        reader.message(descriptor, JsonText::parse(json)?, &mut out).map(|()| trimmed(out))
     })
 }
 
@@ -82,7 +82,7 @@ pub fn message_from_json(descriptor: &MessageDescriptor, json: &[u8]) -> Result<
 pub fn message_to_json(descriptor: &MessageDescriptor, message: &[u8]) -> Result<Vec<u8>, ConvertError> {
     Limits::apply(message, CONVERTED_BYTES_MAX, |limits| {
         let mut out = Vec::with_capacity(message.len() * 2);
-        JsonWriter::new(limits, Style::Tools).write(descriptor, message, &mut out).map(|()| out)
+        JsonWriter::new(limits, Style::Tools).write(descriptor, message, &mut out).map(|()| trimmed(out))
     })
 }
 

@@ -47,7 +47,7 @@ impl<'a> Reader<'a> {
             always_sent: true,
             number: 1,
         };
-        Record { fields: vec![value], closed: false }
+        Record { fields: vec![value], closed: true }
     }
 
     pub(crate) fn message(&mut self, message: &MessageDescriptor) -> Type {

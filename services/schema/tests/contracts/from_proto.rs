@@ -112,6 +112,9 @@ fn protobuf_passes_through_and_json_follows_the_protobuf_mapping() {
         to_mesh(&contract, "find_by_id", Part::Arguments, Form::Json, r#"{"value":"7"}"#).unwrap(),
         &[8, 7][..]
     );
+    let extra =
+        to_mesh(&contract, "find_by_id", Part::Arguments, Form::Json, r#"{"value":"7","force":true}"#);
+    assert_eq!(extra.unwrap_err().to_string(), "force: unknown field; the fields are: value");
     assert_eq!(to_mesh(&contract, "Move", Part::Arguments, Form::Json, "").unwrap(), "");
 }
 

@@ -131,6 +131,13 @@ fn a_variant_without_a_payload_is_an_enum_in_the_schema() {
 }
 
 #[test]
+fn a_converted_value_does_not_keep_the_capacity_of_its_input() {
+    let padded = format!(r#"{{"id":1{}}}"#, " ".repeat(1 << 20));
+    let converted = to_mesh(&contract(), "weigh", Part::Arguments, Form::Json, padded).unwrap();
+    assert!(Vec::from(converted).capacity() < 2048);
+}
+
+#[test]
 fn an_empty_body_means_no_arguments() {
     assert_eq!(arguments("watch", " ").unwrap(), "{}");
     assert_eq!(arguments("chat", "").unwrap(), "{}");

@@ -22,7 +22,12 @@ use qmesh::{
 use qmesh_schema::{ConvertError, Converter, Form, Format, Method, Part};
 use tokio::time::Instant;
 
-use crate::dispatch::{catalog::Service, status::Status};
+use crate::dispatch::{catalog::Service, shared::Shared, status::Status};
+
+/// Maximum size of converted arguments or a converted item, as a multiple of the gateway's
+/// `message_bytes_max`. JSON needs four characters for a byte. The node's own message limit applies if it is
+/// higher. A larger value is rejected before it is complete.
+const INPUT_GROWTH_MAX: usize = 4;
 
 /// The formats in which a caller sends and receives values.
 #[derive(Clone, Copy)]
@@ -45,6 +50,8 @@ pub(crate) enum AnswerFormat {
 /// The conversions of one call.
 pub(super) struct Conversion {
     encoding: Encoding,
+    /// The size limit of converted arguments and items.
+    input_bytes_max: usize,
     /// Cleared when the call is sent again as JSON.
     prefers_binary: AtomicBool,
 }
@@ -69,13 +76,19 @@ impl From<Form> for Encoding {
 // === impl Conversion ===
 
 impl Conversion {
-    pub(super) fn new(service: &Service, encoding: Encoding) -> Self {
-        Self { encoding, prefers_binary: AtomicBool::new(!service.needs_json.load(Relaxed)) }
+    pub(super) fn new(shared: &Shared, service: &Service, encoding: Encoding) -> Self {
+        let grown = shared.limits.message_bytes_max.saturating_mul(INPUT_GROWTH_MAX);
+        let input_bytes_max = grown.max(shared.node.limits().message_bytes_max);
+        Self { encoding, input_bytes_max, prefers_binary: AtomicBool::new(!service.needs_json.load(Relaxed)) }
     }
 
     fn converter<'a>(&self, service: &'a Service, method: &'a Method) -> Converter<'a> {
         let converter = service.contract.converter(method);
         if self.prefers_binary.load(Relaxed) { converter.prefer_binary() } else { converter }
+    }
+
+    fn for_input<'a>(&self, service: &'a Service, method: &'a Method) -> Converter<'a> {
+        self.converter(service, method).with_bytes_max(self.input_bytes_max)
     }
 
     /// Converts the caller's arguments.
@@ -86,7 +99,7 @@ impl Conversion {
         arguments: Bytes,
     ) -> Result<Bytes, Status> {
         let converted =
-            self.converter(service, method).to_mesh(Part::Arguments, self.encoding.arguments, arguments);
+            self.for_input(service, method).to_mesh(Part::Arguments, self.encoding.arguments, arguments);
         converted.map_err(|why| {
             let is_too_large = matches!(why, ConvertError::TooLarge(_));
             Status::refusal(
@@ -104,7 +117,7 @@ impl Conversion {
         number: usize,
         item: Bytes,
     ) -> Result<Bytes, Failure> {
-        self.converter(service, method).to_mesh(Part::UploadItem, self.encoding.upload, item).map_err(|why| {
+        self.for_input(service, method).to_mesh(Part::UploadItem, self.encoding.upload, item).map_err(|why| {
             let reason = if matches!(why, ConvertError::TooLarge(_)) {
                 Reason::TooLarge
             } else {
@@ -168,7 +181,7 @@ impl Conversion {
         method: &Method,
         mut request: RawRequest,
     ) -> Result<RawAnswer, RawError> {
-        let converter = self.converter(service, method);
+        let converter = self.for_input(service, method);
         let client = service.client(node, caller, converter.codec());
         if converter.codec() != Codec::Exact {
             return client.call(request).await;

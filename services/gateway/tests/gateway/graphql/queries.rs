@@ -52,7 +52,7 @@ async fn an_invalid_value_is_reported_with_its_path_and_nothing_runs() {
         ("shapes", json!([{"point": true, "circle": {"radius": 1}}]), "exactly one field"),
         ("stock", json!([{"key": 1, "value": "a"}, {"key": 1, "value": "b"}]), "$s.stock[1]"),
         ("ratio", Value::Null, "`Float!` is needed"),
-        ("color", json!("GREEN"), "no field `color`"),
+        ("color", json!("GREEN"), "$s.color: unknown field; the fields are: "),
     ] {
         let mut sample = sample();
         sample[field] = value;

@@ -82,6 +82,29 @@ impl MessageReader<'_> {
         input: D,
         out: &mut Vec<u8>,
     ) -> Done {
+        self.only_keys(&[VALUE_KEY], input)?;
+        self.under_value_key(descriptor, input, out)
+    }
+
+    /// Checks the keys of an object that is not a message.
+    fn only_keys<'d>(self, keys: &[&str], input: impl Document<'d>) -> Done {
+        input.members(Kind::Object, self.limits, &mut |key, _| {
+            let may_ignore =
+                || self.unknown_fields == UnknownFields::Ignored && misspelled(key, keys).is_none();
+            if keys.contains(&key) || may_ignore() {
+                Ok(())
+            } else {
+                Err(ValueError::unknown_field(key, keys))
+            }
+        })
+    }
+
+    fn under_value_key<'d, D: Document<'d>>(
+        self,
+        descriptor: &MessageDescriptor,
+        input: D,
+        out: &mut Vec<u8>,
+    ) -> Done {
         let value = input.member(VALUE_KEY, self.limits)?.ok_or_else(|| missing(VALUE_KEY))?;
         self.inner().message(descriptor, value, out).map_err(|error| error.within(VALUE_KEY))
     }
@@ -246,6 +269,8 @@ impl MessageReader<'_> {
         let type_url = type_url.text().map_err(|error| error.within(TYPE_KEY))?;
         write_bytes(TYPE_URL, type_url.as_bytes(), out);
         if let Some(encoded) = input.member(ENCODED_KEY, self.limits)? {
+            Self { unknown_fields: UnknownFields::Rejected, ..self }
+                .only_keys(&[TYPE_KEY, ENCODED_KEY], input)?;
             write_bytes(PAYLOAD, &self.bytes(encoded).map_err(|error| error.within(ENCODED_KEY))?, out);
             return Ok(());
         }
@@ -259,7 +284,10 @@ impl MessageReader<'_> {
         })?;
         nested(PAYLOAD, out, |out| match WellKnown::of(&payload) {
             Some(WellKnown::Empty) => Ok(()),
-            Some(_) => self.wrapped_message(&payload, input, out),
+            Some(_) => {
+                self.inner().only_keys(&[TYPE_KEY, VALUE_KEY], input)?;
+                self.under_value_key(&payload, input, out)
+            }
             None => self.inner().fields(&payload, input, Some(TYPE_KEY), out),
         })
     }
