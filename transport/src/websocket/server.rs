@@ -22,11 +22,9 @@ use tokio_tungstenite::{
     },
 };
 
-use self::metered::Metered;
+use self::metered::{BUFFER_BYTES, Metered};
 use super::messages::to_io_error;
 
-/// The size of the read buffer, and of the write buffer in which small messages wait for a flush.
-const BUFFER_BYTES: usize = 16 << 10;
 /// Maximum number of pongs queued for a client that does not read. Beyond it, the client is disconnected.
 const WAITING_PONGS_MAX: usize = 1024;
 /// Maximum length of the reason in a close frame, in bytes.

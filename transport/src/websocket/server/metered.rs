@@ -8,8 +8,11 @@ use std::{
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::{BUFFER_BYTES, position::Position};
+use super::position::Position;
 use crate::sniff::ByteStream;
+
+/// The size of the read buffer, and of the write buffer in which small messages wait for a flush.
+pub(super) const BUFFER_BYTES: usize = 16 << 10;
 
 /// Grants or denies a total buffer size, in bytes.
 pub(super) type ResizeFn = Box<dyn FnMut(usize) -> bool + Send>;

@@ -8,7 +8,7 @@ use std::io::Cursor;
 use tokio_tungstenite::tungstenite::protocol::frame::{FrameHeader, coding::OpCode};
 
 /// The longest frame header: two bytes, a 64-bit length and a mask.
-const HEADER_BYTES_MAX: usize = 14;
+const FRAME_HEAD_BYTES_MAX: usize = 14;
 
 /// A position in a stream of frames.
 #[derive(Debug, Default)]
@@ -33,7 +33,7 @@ impl Position {
                 return largest;
             }
             let known = self.header.len();
-            self.header.extend_from_slice(&bytes[..bytes.len().min(HEADER_BYTES_MAX - known)]);
+            self.header.extend_from_slice(&bytes[..bytes.len().min(FRAME_HEAD_BYTES_MAX - known)]);
             let mut cursor = Cursor::new(&self.header);
             // If the header is invalid, tungstenite fails on the same bytes.
             let Ok(Some((header, length))) = FrameHeader::parse(&mut cursor) else { return largest };
