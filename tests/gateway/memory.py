@@ -162,11 +162,13 @@ def used_websockets(load: Load) -> None:
 
 
 def many_websockets(load: Load) -> None:
-    """More than the soft limit on open files allows, and as many as the gateway's own limit."""
+    """More than the soft limit on open files allows, and as many as the budget admits. Large calls still pass."""
     opened = 0
     while opened < 4096 and clients.open_graphql(load.connect()):
         opened += 1
-    agree(f"{opened} WebSockets are more than 1024", opened > 1024, True)
+    agree(f"{opened} WebSockets are more than 1024, and fit into half of the budget", 1024 < opened <= 1170, True)
+    body = b'{"text":"%s"}' % TEXT[:1_000_000]
+    agree("a large call", clients.request(load.node.ports["gateway"], "POST", "/echo.Echo/Say", body)[0], 200)
 
 
 def unfinished_qtalk_frames(load: Load) -> None:
@@ -225,9 +227,9 @@ GATEWAY = {
     "unfinished_lines": unfinished("/echo.Echo/Count", "application/jsonl", b'"'),
     "unfinished_messages": unfinished("/echo.Echo/Count", "application/connect+json", b"\0" + (len(TEXT) + 1).to_bytes(4)),
     "unread_answers": unread_answers,
+    "many_websockets": many_websockets,
     "announced_graphql_frames": announced_frames(clients.open_graphql),
     "announced_browser_frames": announced_frames(clients.open_browser),
-    "many_websockets": many_websockets,
     "unfinished_qtalk_frames": unfinished_qtalk_frames,
     "unfinished_gopherpipe_frames": unfinished_gopherpipe_frames,
 }

@@ -112,6 +112,12 @@ impl Budget {
         self.0.part.as_ref().map_or(&self.0.whole.pool, |part| &part.pool).used()
     }
 
+    /// Returns the size of this budget, or of this part, in bytes.
+    #[must_use]
+    pub fn limit(&self) -> usize {
+        self.0.part.as_ref().map_or(&self.0.whole.pool, |part| &part.pool).limit
+    }
+
     fn with_part(&self, part: Part) -> Self {
         Self(Ledger { whole: Arc::clone(&self.0.whole), part: Some(Arc::new(part)) })
     }

@@ -19,6 +19,8 @@ use crate::dispatch::{
 
 /// Memory reserved for each call, apart from its arguments and its answer.
 const CALL_OVERHEAD_BYTES: usize = 4 << 10;
+/// Memory reserved for each HTTP connection: its task and its buffers.
+pub(crate) const CONNECTION_BYTES: usize = 32 << 10;
 /// The number of answer sizes that the gateway remembers. Callers and methods are hashed to them.
 const ANSWER_SIZES: u16 = 4096;
 
@@ -68,7 +70,8 @@ impl Memory {
     }
 
     /// Reserves memory for a call's arguments, and for an answer like the caller's previous one. A call whose
-    /// answer is unlikely to fit is thus rejected before it runs.
+    /// answer is unlikely to fit is thus rejected before it runs. Each such rejection halves the estimate,
+    /// since only a call that runs can correct it.
     ///
     /// # Errors
     /// The call does not fit.
@@ -91,9 +94,13 @@ impl Memory {
         let slot = usize::try_from(hash % u64::from(ANSWER_SIZES)).expect("the remainder is small");
         let answer_growth = &self.answer_growth[slot];
         let arguments = self.bodies.caller(caller).reserve(argument_bytes)?;
-        let answer = self
-            .account(caller)
-            .reserve(CALL_OVERHEAD_BYTES + argument_bytes + answer_growth.load(Relaxed))?;
+        let (call_bytes, growth) = (CALL_OVERHEAD_BYTES + argument_bytes, answer_growth.load(Relaxed));
+        let mut answer = self.account(caller).reserve(call_bytes)?;
+        if answer.resize(call_bytes + growth).is_err() {
+            answer_growth.store(growth / 2, Relaxed);
+            // A retry may succeed, even if this estimate can never fit.
+            return Err(Exhausted::Budget.into());
+        }
         Ok(CallMemory { arguments, argument_bytes, answer, answer_growth })
     }
 

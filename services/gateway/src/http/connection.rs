@@ -36,7 +36,7 @@ use tokio::{
 
 use self::{
     linger::Linger,
-    memory::{CONNECTION_BYTES, Charged},
+    memory::Charged,
     requests::{Requests, Spawner},
     stall::StallLimit,
 };
@@ -44,6 +44,7 @@ use crate::{
     dispatch::{
         access::{CERTIFIED_AGE_MAX, PING_EVERY, Peer},
         limits::Limits,
+        memory::CONNECTION_BYTES,
         shared::Shared,
     },
     http::{body::BoxError, certificate::Certificate, router::Router},

@@ -17,7 +17,7 @@ pub(crate) use qmesh::outside::{WebSocket, WebSocketMessage as Message};
 use qmesh_ingress::budget::Account;
 
 use crate::{
-    dispatch::{shared::Shared, status::Status},
+    dispatch::{memory::CONNECTION_BYTES, shared::Shared, status::Status},
     http::body::{self, Body},
 };
 
@@ -55,7 +55,7 @@ pub(crate) fn upgrade<F: Future<Output = ()> + Send + 'static>(
         response.headers_mut().insert(SEC_WEBSOCKET_VERSION, VERSION);
         return response;
     };
-    let Some(reservation) = shared.counters.websockets.reserve(1, shared.limits.websockets) else {
+    let Some(reservation) = shared.counters.websockets.reserve(1, websockets_max(shared)) else {
         return Status::overloaded("the gateway has too many WebSockets").problem();
     };
     let reservation = match shared.memory.websockets().reserve(WEBSOCKET_BYTES) {
@@ -102,6 +102,12 @@ pub(crate) async fn close(socket: &mut WebSocket, frame: Option<Message>) -> io:
     // Reading also replies to a client's close frame. It ends early if a message was rejected.
     while let Some(Ok(_)) = socket.next().await {}
     socket.shutdown().await
+}
+
+/// The number of WebSockets that may be open. They get at most half of the memory budget, so that idle ones
+/// leave room for large messages.
+fn websockets_max(shared: &Shared) -> usize {
+    shared.limits.websockets.min(shared.memory.budget.limit() / 2 / (CONNECTION_BYTES + WEBSOCKET_BYTES))
 }
 
 /// Computes `Sec-WebSocket-Accept` for a valid handshake.

@@ -105,6 +105,21 @@ async fn a_call_whose_last_answer_did_not_fit_is_rejected_before_it_runs() {
 }
 
 #[tokio::test]
+async fn small_calls_recover_from_a_large_answer_while_the_budget_stays_full() {
+    let (mesh, _, budget) = start(Limits::default()).await;
+    let _others = exhaust(&budget);
+    let large = mesh.post("/tests.Blobs/Get", r#"{"length":500000}"#).await;
+    assert_eq!(large.status, StatusCode::INTERNAL_SERVER_ERROR);
+    let mut statuses = Vec::new();
+    for _ in 0..6 {
+        statuses.push(mesh.post("/tests.Blobs/Get", r#"{"length":1}"#).await.status.as_u16());
+    }
+    // Four halvings bring the estimate down to that of a small call.
+    assert_eq!(statuses[0], 429);
+    assert_eq!(statuses[4..], [200, 200]);
+}
+
+#[tokio::test]
 async fn an_answer_is_charged_until_it_is_written() {
     let (mesh, _, budget) = start(Limits::default()).await;
     // The answer is larger than the client's window.

@@ -12,8 +12,6 @@ use qmesh_ingress::budget::Account;
 
 use crate::http::body::{Body, BoxError};
 
-/// Memory reserved for each HTTP connection: its task and its buffers.
-pub(super) const CONNECTION_BYTES: usize = 32 << 10;
 /// Memory reserved for each request until its response starts, apart from its head and its body.
 const REQUEST_OVERHEAD_BYTES: usize = 4 << 10;
 /// Memory reserved for each header of a request, apart from its text.
