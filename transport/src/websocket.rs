@@ -86,17 +86,16 @@ impl Web {
         self.accepting.is_some()
     }
 
-    /// Returns the configurations with which to dial `address`, in the order in which to try them. Each has
-    /// only a proxy that applies to this address.
+    /// Returns the configurations with which to dial `address`, in the order in which to try them. An
+    /// explicit proxy is used for every address.
     pub(crate) fn routes(&self, address: &Address) -> Vec<Self> {
         let applies = |proxy: &&HttpProxy| {
             address.host_and_port().is_some_and(|(host, port)| proxy.applies_to(host, port))
         };
-        let through = |proxy: Option<&HttpProxy>| Self { proxy: proxy.cloned(), ..self.clone() };
         let may_prefer = self.proxy.is_none() && matches!(address, Address::Wss { .. });
         match self.preferred_proxy.as_ref().filter(applies).filter(|_| may_prefer) {
-            Some(preferred) => vec![through(Some(preferred)), through(None)],
-            None => vec![through(self.proxy.as_ref().filter(applies))],
+            Some(preferred) => vec![Self { proxy: Some(preferred.clone()), ..self.clone() }, self.clone()],
+            None => vec![self.clone()],
         }
     }
 

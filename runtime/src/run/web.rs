@@ -13,7 +13,7 @@ use crate::run::parse::{encoding, paths};
 pub(super) struct WebArgs {
     /// The HTTP proxy through which this node dials ws:// and wss:// addresses, for example
     /// http://10.0.0.1:3128 (default: wss:// tries HTTPS_PROXY, then a direct connection). Loopback and the
-    /// hosts in NO_PROXY bypass it.
+    /// hosts in NO_PROXY bypass only HTTPS_PROXY.
     #[arg(long, value_name = "URL")]
     web_proxy: Option<HttpProxy>,
     /// A PEM file with the CAs to trust for the web servers of wss:// addresses (default: the public CAs).
@@ -45,11 +45,8 @@ fn parse_pem_file(typed: &str) -> Result<Pem, String> {
 /// # Errors
 /// The variable is not the address of an HTTP proxy.
 pub fn https_proxy() -> Result<Option<HttpProxy>, ParseProxyError> {
+    let with_exceptions = |proxy: HttpProxy| proxy.except(&variable("NO_PROXY").unwrap_or_default());
     variable("HTTPS_PROXY").map(|address| address.parse().map(with_exceptions)).transpose()
-}
-
-fn with_exceptions(proxy: HttpProxy) -> HttpProxy {
-    proxy.except(&variable("NO_PROXY").unwrap_or_default())
 }
 
 /// Reads a proxy variable. As in curl, the name in lower case takes precedence.
@@ -63,7 +60,7 @@ fn variable(name: &str) -> Option<String> {
 impl WebArgs {
     pub(super) fn config(&self) -> WebConfig {
         let mut config = WebConfig::default();
-        config.proxy = self.web_proxy.clone().map(with_exceptions);
+        config.proxy.clone_from(&self.web_proxy);
         // The variable is often meant for other programs, and most nodes never dial `wss`, so do not warn.
         config.preferred_proxy = https_proxy().unwrap_or_else(|error| {
             tracing::debug!(target: "qmesh::run", %error, "HTTPS_PROXY is ignored");

@@ -15,11 +15,13 @@ use crate::{
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct WebConfig {
-    /// The HTTP proxy through which `ws` and `wss` are dialled (default: none). No environment
-    /// variable is read.
+    /// The HTTP proxy through which `ws` and `wss` are dialled (default: none), for every address
+    /// including loopback. Its [exceptions](HttpProxy::except) are ignored. No environment variable is
+    /// read.
     pub proxy: Option<HttpProxy>,
     /// Without a `proxy`, `wss` is dialled through this one first, and directly if that fails (default:
-    /// none). It suits a proxy that is set for the whole host, such as `HTTPS_PROXY`.
+    /// none). It suits a proxy that is set for the whole host, such as `HTTPS_PROXY`. Loopback and its
+    /// exceptions bypass it.
     pub preferred_proxy: Option<HttpProxy>,
     /// The CA certificates, as PEM, used to verify the web servers of `wss` addresses. Default: Mozilla's
     /// public root certificates.

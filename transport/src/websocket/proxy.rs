@@ -16,8 +16,7 @@ use crate::{
 const ANSWER_BYTES_MAX: usize = 16 << 10;
 
 /// An HTTP proxy, written `http://host:port` or `http://user:password@host:port`. The user name and password
-/// may be percent-encoded, as in `%40`. Loopback addresses and the hosts of [`except`](Self::except) are
-/// reached directly.
+/// may be percent-encoded, as in `%40`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct HttpProxy {
     host: String,
@@ -46,7 +45,7 @@ impl HttpProxy {
         self
     }
 
-    /// Whether connections to this host name or IP address go through the proxy.
+    /// Whether this host name or IP address is neither loopback nor an [exception](Self::except).
     #[must_use]
     pub fn applies_to(&self, host: &str, port: u16) -> bool {
         let host = host.trim_end_matches('.').to_ascii_lowercase();

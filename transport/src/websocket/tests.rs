@@ -76,7 +76,10 @@ fn only_a_preferred_proxy_falls_back_to_a_direct_connection() {
     assert_eq!(hops(&config, remote), ["tcp://first:1", remote].map(address));
     assert_eq!([hops(&config, plain), hops(&config, local)], [[address(plain)], [address(local)]]);
     config.proxy = "only:1".parse().ok();
-    assert_eq!([hops(&config, remote), hops(&config, local)], [[address("tcp://only:1")], [address(local)]]);
+    assert_eq!(
+        [hops(&config, remote), hops(&config, local)],
+        [[address("tcp://only:1")], [address("tcp://only:1")]]
+    );
 }
 
 #[tokio::test]
