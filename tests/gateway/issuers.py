@@ -56,6 +56,9 @@ class Issuer(ThreadingHTTPServer):
         self.keys = [jwk("old", alg="RS256", use="sig")]
         # Replaces the response with the key set.
         self.fault: tuple[int, bytes] | None = None
+        # While this is cleared, requests for the key set hang.
+        self.responds = threading.Event()
+        self.responds.set()
         self.fetched_at: list[float] = []
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
@@ -76,6 +79,7 @@ class Documents(BaseHTTPRequestHandler):
             status, body = 200, json.dumps({"issuer": issuer.url, "jwks_uri": f"{issuer.url}keys"}).encode()
         elif self.path == "/tenant/keys":
             issuer.fetched_at.append(time.monotonic())
+            issuer.responds.wait(PATIENCE)
             status, body = issuer.fault or (200, json.dumps({"keys": issuer.keys}).encode())
         with contextlib.suppress(OSError):
             self.send_response(status)
@@ -145,8 +149,8 @@ def subjects_and_checks(here: Servers) -> None:
 
     claims = ("--jwt-name-claim", "email", "--jwt-audience-claim", "client_id")
     server = shop(here, "claims", *issuer.flags(), *claims, "--jwt-keys", f"{issuer.url}keys")
-    for is_verified, expected in ((True, names[5]), (False, 401)):
-        token = issuer.token(aud=None, client_id="shop", email="ann@example.com", email_verified=is_verified)
+    for is_verified, by_entra, expected in ((True, None, names[5]), (None, True, names[5]), (False, True, 401), (None, None, 401)):
+        token = issuer.token(aud=None, client_id="shop", email="ann@example.com", email_verified=is_verified, xms_edov=by_entra)
         agree("other claims", whoami(server, token), expected)
     print("every subject gets its name, and the log names the check that failed")
 
@@ -170,8 +174,11 @@ def rotation_and_outages(here: Servers) -> None:
     server.process.terminate()
     server.process.wait(PATIENCE)
     issuer.fault = (500, b"")
+    issuer.responds.clear()
     server = shop(here, "rotation", *issuer.flags(), "--metrics", str(metrics))
     agree("after a start during the outage", whoami(server, issuer.token("new")), "client/ada")
+    agree("the token waited for the fetch to fail", "cannot load the keys" in log(here, server), False)
+    issuer.responds.set()
     logged(here, server, "responded with 500")
     [stale] = [line for line in run("curl", "--noproxy", "*", f"127.0.0.1:{metrics}/metrics").splitlines() if line.startswith("qmesh_callers_stale")]
     agree("the metric", stale.split()[-1], "1")

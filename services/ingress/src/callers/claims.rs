@@ -68,9 +68,10 @@ impl Expected {
     fn caller(&self, claims: &Object) -> Result<Caller, Rejection> {
         let subject = claims.get(&self.name_claim).and_then(Value::as_str).filter(|text| !text.is_empty());
         let subject = subject.ok_or_else(|| Rejection::Name(self.name_claim.clone()))?;
-        // Many issuers let a user enter any address. Some write the flag as a string.
-        let is_unverified = claims.get("email_verified").is_some_and(|flag| *flag != true && *flag != "true");
-        if self.name_claim == "email" && is_unverified {
+        // Many issuers let a user enter any address. Some write the flag as a string, and Entra has its own.
+        let flag = claims.get("email_verified").or_else(|| claims.get("xms_edov"));
+        let is_verified = flag.is_some_and(|flag| *flag == true || *flag == "true");
+        if self.name_claim == "email" && !is_verified {
             return Err(Rejection::UnverifiedEmail);
         }
         Ok(names::caller_of(subject))

@@ -66,7 +66,7 @@ impl JwtIssuer {
     }
 
     /// Takes the subject from this claim instead of `sub`. Choose a claim that users cannot set themselves.
-    /// With `email`, a token whose `email_verified` is false is rejected.
+    /// With `email`, a token's `email_verified` (or Microsoft Entra's `xms_edov`) must be true.
     pub fn name_claim(mut self, claim: impl Into<String>) -> Self {
         self.expected.name_claim = claim.into();
         self

@@ -17,6 +17,9 @@ const FILE_BYTES_MAX: u64 = 64 << 20;
 /// How long a changed file must stay the same before it applies, so that a half-written file withdraws
 /// nothing.
 const SETTLE_TIME: Duration = Duration::from_millis(200);
+/// How many settle times an empty file must stay empty, because `command > file` empties it while the command
+/// runs.
+const EMPTY_SETTLE_ROUNDS: u32 = 25;
 /// Interval at which token files and key files are read.
 const READ_EVERY: Duration = Duration::from_secs(1);
 /// Minimum interval between two reads of a key file, however many tokens name unknown keys.
@@ -56,9 +59,14 @@ impl Origin {
         if is_known(&text) {
             return Ok(text);
         }
-        sleep(SETTLE_TIME).await;
-        let is_settled = file.read_in_background().await? == text;
-        if is_settled { Ok(text) } else { Err(io::Error::other("the file is still being written")) }
+        let rounds = if text.is_empty() { EMPTY_SETTLE_ROUNDS } else { 1 };
+        for _ in 0..rounds {
+            sleep(SETTLE_TIME).await;
+            if file.read_in_background().await? != text {
+                return Err(io::Error::other("the file is still being written"));
+            }
+        }
+        Ok(text)
     }
 
     pub(super) const fn is_public(&self) -> bool {

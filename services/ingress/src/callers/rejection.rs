@@ -42,7 +42,7 @@ pub(super) enum Rejection {
     Early(u64),
     #[error("the claim `{0}`, which names the caller, is missing, empty or not a string")]
     Name(String),
-    #[error("its e-mail address is not verified")]
+    #[error("its e-mail address is not verified: `email_verified` (or `xms_edov`) must be true")]
     UnverifiedEmail,
     #[error("no key of the key set verifies it; its key id is {0}")]
     UnknownKey(Quoted),

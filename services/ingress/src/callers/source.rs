@@ -160,12 +160,13 @@ impl<T: Content> Source<T> {
         let _loader = self.loader.lock().await;
         let _observed = self.observe(&node);
         let stored = node.folder().and_then(|directory| origin.stored_copy(directory));
+        // Restore first, so that no token waits for an issuer that hangs.
+        if let Some(stored) = stored.as_ref().filter(|_| self.state.borrow().digest.is_none()) {
+            self.restore(stored).await;
+        }
         loop {
             let number = self.started.fetch_add(1, SeqCst) + 1;
             let error = Box::pin(self.load(origin, stored.as_ref())).await.err().map(|why| why.to_string());
-            if let Some(stored) = stored.as_ref().filter(|_| self.state.borrow().digest.is_none()) {
-                self.restore(stored).await;
-            }
             let interval = origin.interval(error.is_some());
             self.finish(origin, number, error);
             sleep(origin.gap()).await;
@@ -194,7 +195,7 @@ impl<T: Content> Source<T> {
         Ok(())
     }
 
-    /// Falls back to the text that an earlier process fetched.
+    /// Applies the text that an earlier process fetched.
     async fn restore(&self, stored: &TextFile) {
         let restored = stored.read_in_background().await.and_then(|text| self.apply(&text, true));
         let path = stored.path.display();
@@ -207,9 +208,13 @@ impl<T: Content> Source<T> {
         }
     }
 
-    /// Replaces the content, and returns its number of entries.
+    /// Replaces the content, and returns its number of entries. A text with only unusable entries is
+    /// invalid, whereas one without entries withdraws them all.
     fn apply(&self, text: &str, is_public: bool) -> io::Result<usize> {
         let content = T::parse(text, is_public).map_err(io::Error::other)?;
+        if let (0, [why, ..]) = (content.len(), content.skipped()) {
+            return Err(io::Error::other(format!("{}: {why}", T::EMPTY)));
+        }
         warn_of_skipped(&content);
         let (count, digest) = (content.len(), Some(fingerprint(text.as_bytes())));
         self.state.send_modify(|state| (state.content, state.digest) = (Arc::new(content), digest));

@@ -209,14 +209,17 @@ async fn a_token_that_leaves_its_file_is_withdrawn() {
     for (text, validity, bearer) in [
         ("# another\nbob fedcba9876543210\nada TOKEN", Ok(()), Some("client/ada")),
         ("half a line of", Ok(()), Some("client/ada")),
+        ("", Ok(()), Some("client/ada")),
         ("bob TOKEN", Err(Lapsed::Withdrawn), Some("client/bob")),
-        ("", Err(Lapsed::Withdrawn), None),
     ] {
         fs::write(&file, text.replace("TOKEN", TOKEN)).unwrap();
         sleep(Duration::from_secs(2)).await;
         assert_eq!(ada.validity().check(&node, &ada.caller), validity, "{text}");
         assert_eq!(name(&callers, Some(TOKEN)).ok().as_deref(), bearer, "{text}");
     }
+    fs::write(&file, "").unwrap();
+    sleep(Duration::from_secs(7)).await;
+    assert_eq!(name(&callers, Some(TOKEN)), Err(Unnamed::WrongToken));
 }
 
 #[tokio::test(start_paused = true)]
@@ -232,6 +235,12 @@ async fn the_first_token_of_a_new_key_succeeds_and_only_removed_keys_lapse() {
     assert_eq!(authenticate(3).await.unwrap().caller.name(), "ada");
     let checked = earlier.map(|named| named.validity().check(&node, &named.caller));
     assert_eq!(checked, [Err(Lapsed::Withdrawn), Ok(())]);
+
+    for (keys, is_kept) in [(json!([jwk(2, &json!({"x": 7}))]), true), (json!([]), false)] {
+        fs::write(&file, json!({"keys": keys}).to_string()).unwrap();
+        sleep(Duration::from_secs(2)).await;
+        assert_eq!(authenticate(2).await.is_ok(), is_kept, "{keys}");
+    }
 }
 
 #[test]
