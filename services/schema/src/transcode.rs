@@ -202,12 +202,16 @@ fn scalar(kind: &Kind, text: String) -> Value {
             text.parse::<bool>().map_or_else(|_other| text.into(), Value::from)
         }
         // A mask in a URL often has the names from the `.proto` file, but its JSON needs camel case.
+        // An underscore that camel case cannot express stays, so that the mask is rejected and not misread.
         _ if is("google.protobuf.FieldMask") => {
             let mut words = text.split('_');
             let first = words.next().unwrap_or_default().to_owned();
             let append = |mut mask: String, word: &str| {
                 let mut letters = word.chars();
-                mask.extend(letters.next().map(|first| first.to_ascii_uppercase()));
+                let Some(first) = letters.next().filter(char::is_ascii_lowercase) else {
+                    return mask + "_" + word;
+                };
+                mask.push(first.to_ascii_uppercase());
                 mask + letters.as_str()
             };
             words.fold(first, append).into()

@@ -41,6 +41,8 @@ pub(crate) struct Catalog {
 struct Progress {
     /// Whether every service in the directory has been queried for its contract once.
     is_loaded: bool,
+    /// Whether `is_loaded` has ever been true. Each later query clears that flag, but not this one.
+    was_loaded: bool,
     /// Whether the node has had time to discover its peers.
     is_discovery_done: bool,
     /// Errors of the services that cannot be served, by service name.
@@ -97,6 +99,14 @@ impl Catalog {
     pub(crate) async fn wait_until_loaded(&self) {
         let mut progress = self.progress.subscribe();
         let _late = timeout(DESCRIPTION_WAIT_MAX, progress.wait_for(|progress| progress.is_loaded)).await;
+    }
+
+    /// As [`wait_until_loaded`](Self::wait_until_loaded), but only while the gateway starts.
+    pub(crate) async fn wait_for_first_load(&self) {
+        let was_loaded = self.progress.borrow().was_loaded;
+        if !was_loaded {
+            Box::pin(self.wait_until_loaded()).await;
+        }
     }
 
     /// Looks up a service. Waits briefly if its contract may still be loading.

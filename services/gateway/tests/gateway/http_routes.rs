@@ -97,6 +97,7 @@ async fn a_mistake_is_named_and_nothing_runs() {
         ("GET /v1/books/7?pagesize=1", 400, "name, book, pageSize"),
         ("GET /v1/books/7?pageSize=1&page_size=2", 400, "page_size: the field takes one value"),
         ("GET /v1/books/7?onLoan=yes", 400, "onLoan"),
+        ("GET /v1/books/7?updateMask=line_1", 400, "camel case"),
         ("GET /v1/books/7?book.id=8", 400, "the path already sets"),
         ("GET /v1/books/7?labels=a", 400, "cannot hold a message or a map"),
         ("GET /v1/books/7?name.x=a", 400, "within `name`"),

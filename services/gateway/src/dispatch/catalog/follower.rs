@@ -202,8 +202,10 @@ impl<'a> Follower<'a> {
         let failures =
             self.entries.iter().filter_map(|(name, entry)| Some((name.clone(), entry.failure.clone()?)));
         let (is_loaded, is_discovery_done) = (self.queries.is_empty(), self.is_discovery_done);
+        let was_loaded = is_loaded || self.catalog.progress.borrow().was_loaded;
         self.catalog.progress.send_replace(Progress {
             is_loaded,
+            was_loaded,
             is_discovery_done,
             failures: failures.collect(),
         });

@@ -2,7 +2,7 @@
 //!
 //! `POST /SERVICE/METHOD` always calls that method. Any other request goes to the most specific rule that
 //! matches. That choice does not depend on the caller's permissions or on endpoints, so a denied or
-//! unavailable route never falls through to a more general one.
+//! unavailable route does not fall through to a more general one while its contract is in the catalog.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -40,9 +40,16 @@ pub(super) async fn find(shared: &Shared, caller: &Caller, head: &Parts) -> Resu
     let (service, method) = path.split_once('/').unwrap_or((path, ""));
     let requested = RequestedMethod { shared, caller, service, method };
     let is_named = |service: &Arc<Service>| service.contract.method(method).is_some();
-    let is_call = head.method == Method::POST && shared.catalog.snapshot().get(service).is_some_and(is_named);
-    if !is_call && let Some(target) = by_rule(&requested, head)? {
-        return Ok(target);
+    let is_call =
+        || head.method == Method::POST && shared.catalog.snapshot().get(service).is_some_and(is_named);
+    if !is_call() {
+        // A general route must not take the requests of a contract that is still loading.
+        shared.catalog.wait_for_first_load().await;
+        if !is_call()
+            && let Some(target) = by_rule(&requested, head)?
+        {
+            return Ok(target);
+        }
     }
     let why = match shared.catalog.service(service).await {
         Ok(service) => return by_name(&requested, service, head),
