@@ -48,20 +48,7 @@ pub(super) fn for_request(
     call: &RawCall,
     remaining: Option<Duration>,
 ) -> Result<HeaderMap, Failure> {
-    let mut headers = HeaderMap::new();
-    for (key, value) in cx.metadata().iter().filter(|(key, _)| !is_reserved(key) && !is_identity(key)) {
-        if !key.ends_with("-bin") {
-            append(&mut headers, key, value.trim_matches(' '), CONTROLS)?;
-            continue;
-        }
-        // The gateway joins repeated values with commas, which some servers do not split.
-        for value in value.split(',').map(str::trim) {
-            if details::decode_binary(value).is_none() {
-                return Err(invalid(key, "a key that ends in `-bin` needs a value in Base64"));
-            }
-            append(&mut headers, key, value, CONTROLS)?;
-        }
-    }
+    let mut headers = from_metadata(cx.metadata().iter())?;
     let (caller, client) = (cx.caller().to_string(), cx.on_behalf_of().map(ToString::to_string));
     let values = [Some(caller.as_str()), client.as_deref(), Some(cx.key()).filter(|key| !key.is_empty())];
     for (key, value) in IDENTITY.into_iter().zip(values).filter_map(|(key, value)| Some((key, value?))) {
@@ -76,6 +63,30 @@ pub(super) fn for_request(
     ];
     for (key, value) in added.into_iter().filter_map(|(key, value)| Some((key, value?))) {
         append(&mut headers, key, value, CONTROLS)?;
+    }
+    Ok(headers)
+}
+
+/// Converts the metadata that a caller may set to headers.
+fn from_metadata<'a>(metadata: impl IntoIterator<Item = (&'a str, &'a str)>) -> Result<HeaderMap, Failure> {
+    let mut headers = HeaderMap::new();
+    for (key, value) in metadata {
+        // Only the sender checks that keys are in lower case, and header names ignore case.
+        let key = key.to_ascii_lowercase();
+        if is_reserved(&key) || is_identity(&key) {
+            continue;
+        }
+        if !key.ends_with("-bin") {
+            append(&mut headers, &key, value.trim_matches(' '), CONTROLS)?;
+            continue;
+        }
+        // The gateway joins repeated values with commas, which some servers do not split.
+        for value in value.split(',').map(str::trim) {
+            if details::decode_binary(value).is_none() {
+                return Err(invalid(&key, "a key that ends in `-bin` needs a value in Base64"));
+            }
+            append(&mut headers, &key, value, CONTROLS)?;
+        }
     }
     Ok(headers)
 }
@@ -151,5 +162,16 @@ mod tests {
         for key in ["caller", "qmesh-keys", "qmesh-server-authorization"] {
             assert!(!is_identity(key), "{key}");
         }
+    }
+
+    #[test]
+    fn letter_case_does_not_bypass_the_checks() {
+        for key in ["Qmesh-Caller", "QMESH_ON_BEHALF_OF", "qmesh-Key", "Grpc-Timeout", "Host", "TraceParent"]
+        {
+            let headers = from_metadata([(key, "node/admin"), ("Tenant", "a")]).unwrap();
+            assert_eq!(headers.len(), 1, "{key}");
+            assert_eq!(headers["tenant"], "a");
+        }
+        assert!(from_metadata([("Seal-BIN", "?")]).unwrap_err().detail().contains("Base64"));
     }
 }
