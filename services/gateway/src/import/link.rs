@@ -101,7 +101,7 @@ impl Link {
         let Some(path) = &self.token_file else { return Ok(()) };
         let mut text = String::new();
         let length = File::open(path).await?.take(TOKEN_BYTES_MAX + 1).read_to_string(&mut text).await?;
-        let token = text.trim();
+        let token = text.trim_start_matches('\u{feff}').trim();
         let is_token = length as u64 <= TOKEN_BYTES_MAX
             && !token.is_empty()
             && token.bytes().all(|byte| byte.is_ascii_graphic());
@@ -302,5 +302,20 @@ impl Link {
     fn not_executed(&self, reason: Reason, what: &str) -> Failure {
         let detail = format!("the gRPC server at {} {what}", self.dialer.target.authority());
         Failure::new(Outcome::NotExecuted, reason, detail)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_token_file_may_have_a_byte_order_mark() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("token");
+        std::fs::write(&path, "\u{feff}secret\r\n").unwrap();
+        let link = Link::new("grpc://127.0.0.1:50051/a.B".parse().unwrap(), None, Some(path));
+        link.read_token().await.unwrap();
+        assert_eq!(link.authorization.load_full().unwrap().to_str().unwrap(), "Bearer secret");
     }
 }

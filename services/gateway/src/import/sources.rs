@@ -121,10 +121,11 @@ fn read_imports(files: &mut Files, includes: &[PathBuf]) -> Result<(), ImportErr
 /// Parses a `.proto` file into an encoded `FileDescriptorProto`, whose names and options are unresolved.
 fn parse(name: &str, text: &[u8]) -> Result<Vec<u8>, ImportError> {
     let text = String::from_utf8_lossy(text);
+    let text = text.trim_start_matches('\u{feff}');
     let declares_edition = |line: &str| {
         line.trim_start().strip_prefix("edition").is_some_and(|it| it.trim_start().starts_with('='))
     };
-    match protox::file::File::from_source(name, &text) {
+    match protox::file::File::from_source(name, text) {
         Ok(file) => Ok(file.file_descriptor_proto().encode_to_vec()),
         Err(_) if text.lines().any(declares_edition) => Err(ImportError::Descriptors(format!(
             "{name} uses editions, which are supported only in reflection and descriptor sets: compile it \
@@ -145,4 +146,16 @@ fn read(path: &Path) -> Result<Vec<u8>, ImportError> {
         Ok(bytes)
     };
     read().map_err(|source| ImportError::File { path: path.to_owned(), source })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_byte_order_mark_is_ignored() {
+        let text = "syntax = \"proto3\";\r\nmessage M {}\r\n";
+        let marked = parse("m.proto", format!("\u{feff}{text}").as_bytes()).unwrap();
+        assert_eq!(marked, parse("m.proto", text.as_bytes()).unwrap());
+    }
 }
