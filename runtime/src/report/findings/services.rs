@@ -93,14 +93,30 @@ pub(super) fn unserved(mesh_reports: &MeshReports) -> Vec<Finding> {
     let served: BTreeSet<_> = served.map(|queue| queue.service.as_str()).collect();
     let finding = |(service, callers): (&str, Vec<String>)| {
         let calls = if callers.len() == 1 { "calls" } else { "call" };
-        let suggestion = names::did_you_mean(names::find(service, served.iter().copied()));
-        let what = format!("{} {calls} {service}, which no node serves{suggestion}", callers.join(", "));
+        let what = format!("{} {calls} {service}, which no node serves", callers.join(", "));
+        let unready = nodes_where_unready(mesh_reports, service).join(", ");
+        if !unready.is_empty() {
+            let advice = format!(
+                "see the log of {unready} for the cause; an imported service is not ready while its gRPC \
+                 server is down or fails the health check"
+            );
+            return warning("unserved", service, format!("{what}: it is not ready on {unready}"), advice);
+        }
+        let others = served.iter().copied().filter(|name| *name != service);
+        let what = format!("{what}{}", names::did_you_mean(names::find(service, others)));
         let advice = format!(
             "start a node that serves {service}: until then, each call of {service} waits until its timeout"
         );
         warning("unserved", service, what, advice)
     };
     callers.into_iter().map(finding).collect()
+}
+
+/// Returns the nodes that run a service, but do not accept calls for it.
+fn nodes_where_unready<'a>(mesh_reports: &'a MeshReports, service: &str) -> Vec<&'a str> {
+    let is_unready = |queue: &ServiceLoad| queue.service == service && !queue.ready;
+    let nodes = mesh_reports.by_node.iter().filter(|(_, about)| about.queues.iter().any(is_unready));
+    nodes.map(|(node, _)| node.as_str()).collect()
 }
 
 /// Returns the callers of a service on this node: local services, or else the program itself.

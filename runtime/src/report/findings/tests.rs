@@ -194,6 +194,22 @@ fn a_called_service_without_instances_is_reported() {
 }
 
 #[test]
+fn a_called_service_that_is_not_ready_is_not_taken_for_a_typo() {
+    let called = |ready: bool| {
+        mesh_reports(|all| {
+            all.get_mut("hall").unwrap()["unserved"] = json!(["shop.Orders"]);
+            all.get_mut("attic").unwrap()["queues"] =
+                json!([{"service": "shop.Orders", "ready": ready, "capacity": 8}]);
+        })
+    };
+    let found = check(&called(false), &[("unserved", false, "shop.Orders")]);
+    assert_eq!(found[0].what, "hall calls shop.Orders, which no node serves: it is not ready on attic");
+    assert!(found[0].advice.contains("the log of attic"), "{}", found[0].advice);
+    let found = check(&called(true), &[("unserved", false, "shop.Orders")]);
+    assert_eq!(found[0].what, "hall calls shop.Orders, which no node serves");
+}
+
+#[test]
 fn entities_that_could_not_be_saved_are_named_with_the_reason() {
     let full = mesh_reports(|all| {
         all.get_mut("hall").unwrap()["unsaved"] =
