@@ -22,6 +22,7 @@ pub(crate) const ANY_METHOD: &str = "*";
 pub struct HttpRules {
     rules: Vec<HttpRule>,
     problems: Vec<String>,
+    is_main_rule_get: bool,
 }
 
 /// One route to a method. It is displayed as in `GET /v1/{name=books/*}`.
@@ -95,6 +96,7 @@ impl HttpRules {
                 return Self { problems: vec![format!("the option is malformed: {error}")], ..read };
             }
         };
+        read.is_main_rule_get = first.get.is_some();
         if first.additional_bindings.len() >= HTTP_RULES_MAX {
             read.problems.push(format!("only the first {HTTP_RULES_MAX} rules of a method are served"));
         }
@@ -121,7 +123,12 @@ impl HttpRules {
         &self.problems
     }
 
-    /// Whether a rule is a `get`, which declares that the method has no side effects.
+    /// Whether the main rule is a `get`, which declares that the method has no side effects.
+    pub const fn is_main_rule_get(&self) -> bool {
+        self.is_main_rule_get
+    }
+
+    /// Whether any valid rule is a `get`, including the `additional_bindings`.
     pub fn has_get(&self) -> bool {
         self.rules.iter().any(|rule| rule.http_method == "GET")
     }

@@ -3,7 +3,7 @@
 
 use heck::{ToSnakeCase as _, ToUpperCamelCase as _};
 use prost_reflect::{MessageDescriptor, MethodDescriptor, ServiceDescriptor};
-use prost_types::{MethodOptions, method_options::IdempotencyLevel};
+use prost_types::method_options::IdempotencyLevel;
 use qmesh::description::{
     Description, MethodDescription, ParameterDescription, ProtobufOrigin, TypeDescription,
 };
@@ -61,16 +61,55 @@ pub(super) fn may_have_side_effects(method: &MethodDescriptor) -> bool {
     idempotency_level(method) != IdempotencyLevel::NoSideEffects
 }
 
-/// The declared level, except that a method with a `get` route has no side effects.
+/// The declared level. Without one, a method whose main route is a `get` has no side effects. A `get` among
+/// the `additional_bindings` does not count, because servers also add one to methods that write.
 fn idempotency_level(method: &MethodDescriptor) -> IdempotencyLevel {
-    if HttpRules::of(method).has_get() {
-        return IdempotencyLevel::NoSideEffects;
+    match &method.method_descriptor_proto().options {
+        Some(options) if options.idempotency_level.is_some() => options.idempotency_level(),
+        _ if HttpRules::of(method).is_main_rule_get() => IdempotencyLevel::NoSideEffects,
+        _ => IdempotencyLevel::IdempotencyUnknown,
     }
-    let options = method.method_descriptor_proto().options.as_ref();
-    options.map_or(IdempotencyLevel::IdempotencyUnknown, MethodOptions::idempotency_level)
 }
 
 /// Describes a message type. It has no schema, because the file descriptors define it.
 fn describe_message(message: &MessageDescriptor) -> TypeDescription {
     TypeDescription { rust: message.name().to_upper_camel_case(), schema: None }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_main_get_route_without_a_declared_level_implies_retries() {
+        let text = r#"
+            syntax = "proto3";
+            import "annotations.proto";
+            message M {}
+            service S {
+              rpc Read(M) returns (M) { option (google.api.http) = { get: "/a" }; }
+              rpc Write(M) returns (M) {
+                option (google.api.http) = { post: "/b" additional_bindings { get: "/b" } };
+              }
+              rpc Pop(M) returns (M) {
+                option idempotency_level = IDEMPOTENCY_UNKNOWN;
+                option (google.api.http) = { get: "/c" };
+              }
+            }
+        "#;
+        let directory = tempfile::tempdir().unwrap();
+        std::fs::create_dir_all(directory.path().join("google/api")).unwrap();
+        for (name, text) in [
+            ("s.proto", text),
+            ("annotations.proto", include_str!("sources/annotations.proto")),
+            ("google/api/http.proto", include_str!("sources/http.proto")),
+        ] {
+            std::fs::write(directory.path().join(name), text).unwrap();
+        }
+        let mut compiler = protox::Compiler::new([directory.path()]).unwrap();
+        compiler.open_file("s.proto").unwrap();
+        let service = compiler.descriptor_pool().get_service_by_name("S").unwrap();
+        let retried: Vec<_> = service.methods().map(|method| is_idempotent(&method)).collect();
+        assert_eq!(retried, [true, false, false]);
+    }
 }
