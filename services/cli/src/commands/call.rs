@@ -136,10 +136,10 @@ async fn call_service(
     let arguments = given_arguments.resolve(method.as_ref(), args.timeout).await?;
     let argument_hint = method.as_ref().and_then(|method| input::explain(&arguments, method));
     let spelling = match &method {
-        Some(method) => Spelling::of(&mut client, method, &arguments, time_limit).await,
+        Some(method) => Spelling::of(&mut client, method, &arguments, time_limit, output).await,
         None => Spelling::default(),
     };
-    spelling.check(Part::Arguments, &arguments).map_err(|why| Problem::usage(why.to_string()))?;
+    spelling.check(Part::Arguments, &arguments);
     let result = match method {
         Some(method) if method.upload || method.download => {
             check_key(args.by_key.as_ref(), &method)?;

@@ -49,6 +49,7 @@ fn edit_lock_file(host: &Host, change: impl FnOnce(&mut Value)) {
 
 #[derive(serde::Serialize, serde::Deserialize, qmesh::Describe)]
 struct Filter {
+    #[serde(alias = "ownerId")]
     owner_id: Option<String>,
 }
 
@@ -71,17 +72,18 @@ impl Search for Owners {
 }
 
 #[tokio::test]
-async fn a_call_with_a_misspelled_inner_key_is_rejected() {
+async fn a_call_with_a_misspelled_inner_key_gets_a_warning() {
     let host = Host::new();
     let data_dir = host.path().join(".qmesh");
     let builder = Node::builder("search").identity(Identity::dev(&data_dir).unwrap()).data_dir(&data_dir);
     let _node = builder.serve(SearchServer::new(|| Owners)).start().await.unwrap();
     let unknown_key = r#"{"filter":{"owner_id":"ann","newer":1}}"#;
     assert_eq!(host.json(&["call", "tests.Search/find", unknown_key]).await, "ann");
+    assert_eq!(host.json(&["call", "tests.Search/find", r#"{"filter":{"ownerId":"ann"}}"#]).await, "ann");
     let argument = host.run(&["call", "tests.Search/find", r#"{"filter":{"ownerID":"ann"}}"#]).await;
     let item = host.run_with_input(&["call", "tests.Search/find_all"], r#"{"ownerID":"ann"}"#).await;
     for run in [argument, item] {
-        assert_eq!(run.code, 2, "{run:?}");
+        assert_eq!(run.code, 0, "{run:?}");
         assert!(run.stderr.contains("ownerID: unknown field; the fields are: owner_id"), "{run:?}");
     }
 }

@@ -274,8 +274,7 @@ fn read_values() -> mpsc::Receiver<Result<String, NotJson>> {
 /// value is an array.
 ///
 /// # Errors
-/// The input is not JSON, has a misspelled key, or cannot be read. The stream is then aborted, and the
-/// service receives the reason.
+/// The input is not JSON or cannot be read. The stream is then aborted, and the service receives the reason.
 pub(super) async fn send(
     items: Sender<Json>,
     spelling: &Spelling,
@@ -289,11 +288,8 @@ pub(super) async fn send(
         match value
             .and_then(|text| text.parse::<Json>().map_err(|error| NotJson::new(&error, text.as_bytes())))
         {
-            Ok(item) if let Err(why) = spelling.check(Part::UploadItem, &item) => {
-                items.fail(Failure::new(Outcome::Unknown, Reason::BadArguments, why.to_string()));
-                return Err(Problem::usage(why.to_string()).hint(ABORTED_HINT).into());
-            }
             Ok(item) => {
+                spelling.check(Part::UploadItem, &item);
                 if std::mem::take(&mut is_first) {
                     first_is_array.set(item.as_str().starts_with('['));
                 }

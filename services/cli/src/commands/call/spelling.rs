@@ -1,17 +1,20 @@
-//! Rejects keys that differ from a field only in case or separators. A Rust service would ignore such a key,
-//! and run the call with the field's default.
+//! Warns of keys that differ from a field only in case or separators. A Rust service ignores such a key and
+//! uses the field's default, unless the key is a serde `alias`. Contracts do not list aliases, so rejecting
+//! the key would break valid calls.
 
 use std::{sync::Arc, time::Duration};
 
 use qmesh::{ControlClient, Json, MethodInfo};
-use qmesh_schema::{Contract, Lock, Part, ValueError};
+use qmesh_schema::{Contract, Lock, Part};
+
+use crate::output::{self, OutputFormat};
 
 /// Maximum time to wait for a service's description. The call is then made without the check.
 const DESCRIPTION_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Checks the values of one call. The default accepts every value.
 #[derive(Default)]
-pub(super) struct Spelling(Option<(Contract, Arc<str>)>);
+pub(super) struct Spelling(Option<(Contract, Arc<str>, OutputFormat)>);
 
 impl Spelling {
     /// Fetches the contract of `method`, if the call may have nested objects. The service itself checks the
@@ -21,6 +24,7 @@ impl Spelling {
         method: &MethodInfo,
         arguments: &Json,
         timeout: Duration,
+        format: OutputFormat,
     ) -> Self {
         if !method.upload && arguments.as_str().matches('{').count() < 2 {
             return Self::default();
@@ -33,17 +37,16 @@ impl Spelling {
         Self(
             Contract::new(description, &Lock::default())
                 .ok()
-                .map(|contract| (contract, method.name.as_str().into())),
+                .map(|contract| (contract, method.name.as_str().into(), format)),
         )
     }
 
-    /// # Errors
-    /// The value has a misspelled key.
-    pub(super) fn check(&self, part: Part, value: &Json) -> Result<(), ValueError> {
-        let Some((contract, name)) = &self.0 else { return Ok(()) };
-        let method = contract.methods().iter().find(|method| method.name == *name);
-        method
-            .and_then(|method| contract.converter(method).find_misspelled_key(part, value.as_str()))
-            .map_or(Ok(()), Err)
+    /// Prints a warning if the value has a misspelled key.
+    pub(super) fn check(&self, part: Part, value: &Json) {
+        let Some((contract, name, format)) = &self.0 else { return };
+        let Some(method) = contract.methods().iter().find(|method| method.name == *name) else { return };
+        if let Some(why) = contract.converter(method).find_misspelled_key(part, value.as_str()) {
+            output::notice(&format!("warning: {why}; the service ignores it unless it is an alias"), *format);
+        }
     }
 }
