@@ -37,6 +37,12 @@ pub trait RawService: Send + Sync + 'static {
     /// The caller gets a [`RawError::Failed`] with its outcome, and may retry the call based on that outcome.
     /// Return *not executed* only if the call had no effect.
     fn call(&self, cx: &Context, call: RawCall) -> impl Future<Output = Result<RawAnswer, RawError>> + Send;
+
+    /// Whether a call to the method with this index notifies watchers when it finishes. Only consulted for
+    /// methods that are described as `exclusive`. The default is `true`.
+    fn signals_change(&self, _method: usize) -> bool {
+        true
+    }
 }
 
 /// A call that a [`RawService`] serves. The [`Context`] has its caller, deadline, key and metadata.
@@ -174,7 +180,7 @@ async fn run(service: &impl RawService, cx: &Context, call: QueuedRawCall) {
     let reply = reply.begin();
     let described = cx.core().described.as_deref();
     let may_change = described.is_some_and(|described| described.description.methods[number].exclusive);
-    let _changed = may_change.then(|| SignalChangeOnDrop(cx));
+    let _changed = (may_change && service.signals_change(number)).then(|| SignalChangeOnDrop(cx));
     let (traceparent, tracestate) = Trace::inherited().w3c_headers();
     let call = RawCall { method: number, codec, arguments, upload, traceparent, tracestate };
     reply.answer(cx, service.call(cx, call).await);

@@ -45,7 +45,8 @@ fn describe(method: &MethodDescriptor) -> MethodDescription {
         download,
         one_way: false,
         idempotent: is_idempotent(method),
-        exclusive: may_have_side_effects(method),
+        // A `get` route does not count here, because older gateways would drop the method's GraphQL mutation.
+        exclusive: declared_level(method) != Some(IdempotencyLevel::NoSideEffects),
     }
 }
 
@@ -64,11 +65,16 @@ pub(super) fn may_have_side_effects(method: &MethodDescriptor) -> bool {
 /// The declared level. Without one, a method whose main route is a `get` has no side effects. A `get` among
 /// the `additional_bindings` does not count, because servers also add one to methods that write.
 fn idempotency_level(method: &MethodDescriptor) -> IdempotencyLevel {
-    match &method.method_descriptor_proto().options {
-        Some(options) if options.idempotency_level.is_some() => options.idempotency_level(),
-        _ if HttpRules::of(method).is_main_rule_get() => IdempotencyLevel::NoSideEffects,
-        _ => IdempotencyLevel::IdempotencyUnknown,
+    match declared_level(method) {
+        Some(level) => level,
+        None if HttpRules::of(method).is_main_rule_get() => IdempotencyLevel::NoSideEffects,
+        None => IdempotencyLevel::IdempotencyUnknown,
     }
+}
+
+fn declared_level(method: &MethodDescriptor) -> Option<IdempotencyLevel> {
+    let options = method.method_descriptor_proto().options.as_ref()?;
+    options.idempotency_level.map(|_| options.idempotency_level())
 }
 
 /// Describes a message type. It has no schema, because the file descriptors define it.
@@ -111,5 +117,6 @@ mod tests {
         let service = compiler.descriptor_pool().get_service_by_name("S").unwrap();
         let retried: Vec<_> = service.methods().map(|method| is_idempotent(&method)).collect();
         assert_eq!(retried, [true, false, false]);
+        assert!(of("S", &service).methods[0].exclusive, "older gateways keep the mutation of a `get`");
     }
 }

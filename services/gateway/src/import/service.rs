@@ -150,6 +150,10 @@ fn service_error(status: Status, codec: Codec, metadata: AnswerMetadata) -> RawE
 // === impl ImportedService ===
 
 impl RawService for ImportedService {
+    fn signals_change(&self, method: usize) -> bool {
+        description::may_have_side_effects(&self.methods[method].descriptor)
+    }
+
     async fn call(&self, cx: &Context, call: RawCall) -> Result<RawAnswer, RawError> {
         let (ImportedMethod { path, descriptor }, codec) = (&self.methods[call.method], call.codec);
         let has_download = descriptor.is_server_streaming();

@@ -216,6 +216,7 @@ async fn a_get_is_a_graphql_query_and_stays_a_mutation() {
 async fn a_live_query_rejects_a_get_whose_calls_count_as_changes() {
     let mut books = books();
     books.description.methods[0].exclusive = true;
+    books.description.methods[0].idempotent = false;
     let mesh = Fixture::start(open_gateway(), |node| books.serve(node)).await;
     let run = async |query: &str| mesh.post("/graphql", &json!({"query": query}).to_string()).await;
     assert_eq!(run("{ libraryBooks_get { name } }").await.json().get("errors"), None);

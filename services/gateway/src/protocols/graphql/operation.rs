@@ -143,8 +143,10 @@ impl Operation {
         let part = |part: &PlannedField| -> Result<Part, Error> {
             Ok(match (part.field(schema).map(|field| &field.source), &introspection) {
                 (Some(&Source::Method { contract, method }), _) => {
-                    let is_exclusive = !view.services[contract].contract.methods()[method].reads_only;
-                    if is_exclusive && plan[0].is(&Source::Live, schema) {
+                    let called = &view.services[contract].contract.methods()[method];
+                    // An imported `get` is described as exclusive and idempotent, and signals no change.
+                    let signals_change = !(called.reads_only || called.idempotent);
+                    if signals_change && plan[0].is(&Source::Live, schema) {
                         return Err(Error::invalid(LIVE_EXCLUSIVE).at(part.at));
                     }
                     let arguments = Input { schema, variables: &values }.arguments(part)?;
