@@ -216,6 +216,15 @@ impl GopherMap {
         self.node.publish(&mut own, Some(credentials), announcement)
     }
 
+    /// The number of bytes by which this node's announcement and certificate chain can still grow.
+    #[must_use]
+    pub fn spare_record_bytes(&self) -> usize {
+        let own = self.node.own.lock();
+        let order =
+            Order { incarnation: self.node.incarnation, generation: own.generation, version: own.version };
+        Sealed::spare_bytes(&own.credentials, order, &own.announcement)
+    }
+
     /// Returns the identity in the newest record of another node, if its certificate is valid now.
     #[must_use]
     pub fn identity_of(&self, id: NodeId) -> Option<PeerIdentity> {

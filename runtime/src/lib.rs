@@ -199,6 +199,8 @@ pub mod prelude {
 #[cfg(feature = "run")]
 #[doc(hidden)]
 pub mod __cli {
+    pub use qmesh_transport::RETURN_LIFETIME;
+
     pub use crate::run::{
         Exporting, Probes, args, console, health, hosting, https_proxy, identity, local_time, logs, parse,
         reload, rules, run_with_flags, settings, show, signals, terminal, with_causes, wrap,

@@ -98,6 +98,13 @@ impl Sealed {
         };
         Ok(Self { text: BASE64_NOPAD.encode(&envelope.encode_to_vec()).into(), record: Arc::new(record) })
     }
+
+    /// The number of bytes by which the record can grow before [`seal`](Self::seal) fails.
+    pub(crate) fn spare_bytes(credentials: &Credentials, order: Order, announcement: &Announcement) -> usize {
+        let mut record = wire_record(order, announcement);
+        record.sockets.clear();
+        RECORD_BYTES_MAX.saturating_sub(envelope(credentials, &record).encoded_len())
+    }
 }
 
 /// Signs a record.

@@ -178,7 +178,8 @@ pub(crate) async fn report(node: &NodeInner) -> Answer {
     let own = node.current_credentials();
     let authority = own.peer_identity().authority().map(|id| id.to_string());
     let trusted = own.authority_ids().iter().map(ToString::to_string).collect();
-    Answer::Certificates(Box::new(CertificateReport { authority, trusted, issuer }))
+    let spare_record_bytes = node.gopher_map().spare_record_bytes();
+    Answer::Certificates(Box::new(CertificateReport { authority, trusted, issuer, spare_record_bytes }))
 }
 
 /// Handles a node's request to extend its host's intermediate CA.

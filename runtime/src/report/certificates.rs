@@ -15,6 +15,8 @@ pub struct CertificateReport {
     pub trusted: Vec<String>,
     /// The CA with which the node issues certificates, if it has one.
     pub issuer: Option<IssuerReport>,
+    /// The number of bytes by which the node's gossip record, which contains its chain, can still grow.
+    pub spare_record_bytes: usize,
 }
 
 /// The certificates that one CA has issued.

@@ -402,7 +402,8 @@ impl Roots {
 pub(super) fn root_template(mesh: &str, now: SystemTime) -> Result<CertificateParams, IdentityError> {
     let validity = Validity { not_before: now - CLOCK_SKEW, not_after: now + AUTHORITY_LIFETIME };
     let mut params = template(&format!("qmesh authority of {mesh}"), &name::mesh_uri(mesh), validity)?;
-    mark_as_authority(&mut params, 1);
+    // An intermediate CA, and the cross certificate of a successor.
+    mark_as_authority(&mut params, 2);
     Ok(params)
 }
 

@@ -180,12 +180,16 @@ impl Credentials {
         list.store(dir, |text| self.read_revocations(text))
     }
 
-    /// Loads the revocation lists of the trusted CAs from `dir`. Each list has its own result, so a corrupt
-    /// list does not hide the others.
+    /// Loads the revocation lists of the trusted CAs and their successors from `dir`. Each list has its own
+    /// result, so a corrupt list does not hide the others.
     pub fn stored_revocations(&self, dir: &Path) -> Vec<Result<RevocationList, IdentityError>> {
         let read = |text: &str| self.read_revocations(text);
-        let authorities = self.inner.trust.authority_ids();
-        authorities.flat_map(|authority| revocation::read_all(dir, authority, read)).collect()
+        let lists_of = |authority: NodeId| revocation::read_all(dir, authority, read);
+        let trusted = self.authority_ids();
+        // Read-only roots lack the successor. Lists of other CAs, such as retired roots, do not verify.
+        let others = revocation::signers(dir).into_iter().filter(|signer| !trusted.contains(signer));
+        let of_successors = others.flat_map(lists_of).filter(Result::is_ok);
+        trusted.iter().copied().flat_map(lists_of).chain(of_successors).collect()
     }
 
     /// Our id, which is the id of our key unless that key has [replaced](Self::followed_by) another.

@@ -144,6 +144,11 @@ impl<'a> CertificateFields<'a> {
         constraints.and_then(|all| bool::from_der(all.first()?).ok()).unwrap_or(false)
     }
 
+    /// The maximum number of intermediate CAs below this CA, or `None` if there is no limit.
+    pub(super) fn path_length(&self) -> Option<u8> {
+        u8::from_der(elements(self.extension(&BASIC_CONSTRAINTS)?, Tag::Sequence)?.get(1)?).ok()
+    }
+
     /// Whether the key usage allows signing certificates or revocation lists.
     ///
     /// An unparsable key usage counts as absent. This is safe, because webpki accepts an issuer only if its

@@ -51,16 +51,22 @@ pub(super) fn read_bytes(path: &Path) -> Result<Vec<u8>, IdentityError> {
     fs::read(path).map_err(|source| file_error(path, source))
 }
 
-/// Writes a file atomically with mode 0600. Readers see either the old or the new contents.
+/// Writes a file atomically with mode 0600. Readers see either the old or the new contents. The file is
+/// durable on return, so a series of writes keeps its order across a power failure.
 pub(super) fn write(path: &Path, text: &str) -> Result<(), IdentityError> {
     let temp_path = path.with_extension(format!("{}.draft", std::process::id()));
-    let written = write_new(&temp_path, text).and_then(|()| fs::rename(&temp_path, path));
+    let written = write_new(&temp_path, text).and_then(|()| rename_durably(&temp_path, path));
     written.map_err(|source| {
         // Remove the temporary file, which may contain a secret. If that also fails, report the original
         // error.
         drop(fs::remove_file(&temp_path));
         file_error(path, source)
     })
+}
+
+/// Renames a file within its directory, atomically and durably.
+pub(super) fn rename(from: &Path, to: &Path) -> Result<(), IdentityError> {
+    rename_durably(from, to).map_err(|source| file_error(from, source))
 }
 
 /// Removes a file, unless another process has done so.
@@ -100,6 +106,18 @@ pub(super) fn ensure_dir(dir: &Path) -> Result<(), IdentityError> {
 }
 
 // === helpers ===
+
+fn rename_durably(from: &Path, to: &Path) -> io::Result<()> {
+    use io::ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
+
+    fs::rename(from, to)?;
+    let dir = to.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or_else(|| Path::new("."));
+    match File::open(dir).and_then(|dir| dir.sync_all()) {
+        // Some systems and file systems cannot open or sync a directory.
+        Err(error) if matches!(error.kind(), InvalidInput | PermissionDenied | Unsupported) => Ok(()),
+        synced => synced,
+    }
+}
 
 fn write_new(path: &Path, text: &str) -> io::Result<()> {
     // Remove any leftover file: an earlier process with the same pid may have exited during a write.

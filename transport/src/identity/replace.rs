@@ -1,22 +1,26 @@
 //! Replacing the root CA: the two steps at the CA, and the update of a member's trusted roots. The module
 //! [`replacement`](super::replacement) describes the protocol.
 
-use std::{fs, path::Path, time::SystemTime};
+use std::{path::Path, time::SystemTime};
 
 use rcgen::{DnType, KeyPair};
 use rustls_pki_types::CertificateDer;
 
 use super::{
     Authority, Credentials, IdentityError, PeerIdentity, RevocationList,
-    authority::{CERTIFICATE_FILE, KEY_FILE, root_template},
+    authority::{CERTIFICATE_FILE, KEY_FILE, mark_as_authority, root_template},
+    fields::CertificateFields,
     files, pem,
     replacement::{REPLACES, find_root, predecessor_of},
     revocation,
+    trust::authority_id,
 };
 use crate::NodeId;
 
 /// Holds the new key until the other files are written, so that an interrupted replacement resumes with it.
 const PENDING_KEY_FILE: &str = "successor.key.pem";
+/// Allowance in bytes for the longer subject and issuer names in a chain from a new root.
+const LONGER_NAMES_BYTES: usize = 192;
 
 // === impl Authority ===
 
@@ -40,7 +44,7 @@ impl Authority {
             return authority.sign_next_list(dir, false);
         }
         let pending = dir.join(PENDING_KEY_FILE);
-        let key_file = match files::read(&pending)? {
+        let key_file = match authority.pending_key_file(dir)? {
             Some(key_file) => key_file,
             None => {
                 authority.check_not_replaced()?;
@@ -54,11 +58,39 @@ impl Authority {
         let list = successor.sign_after(authority.revocations()?.as_ref(), false)?;
         // Fails for a key whose signatures members cannot verify.
         authority.read_revocations(list.text()).map_err(IdentityError::Revoke)?;
-        files::write(&revocation::path(dir, list.authority()), list.text())?;
+        // Write the roots first: a node spreads the stored list, and by then this CA must count as replaced.
         update_roots(&dir.join(CERTIFICATE_FILE), &list)?;
-        fs::rename(&pending, dir.join(KEY_FILE))
-            .map_err(|source| IdentityError::File { path: pending, source })?;
+        files::write(&revocation::path(dir, list.authority()), list.text())?;
+        files::rename(&pending, &dir.join(KEY_FILE))?;
         Ok(list)
+    }
+
+    /// Whether [`begin_replacement`](Self::begin_replacement) was interrupted after members could learn of
+    /// the new root. This CA renews and revokes nothing until that method is called again.
+    ///
+    /// # Errors
+    /// This CA is an intermediate or is not stored in a directory, or a file cannot be read.
+    pub fn has_interrupted_replacement(&self) -> Result<bool, IdentityError> {
+        Ok(self.pending_key_file(self.root_dir()?)?.is_some() && self.is_replaced())
+    }
+
+    /// An upper estimate of the bytes that a [replacement](Self::begin_replacement) adds to each member's
+    /// certificate chain.
+    ///
+    /// # Errors
+    /// This CA cannot sign a cross certificate.
+    pub fn replacement_chain_growth(&self) -> Result<usize, IdentityError> {
+        let cross = pem::certificates(&self.generate_successor()?).last().map_or(0, |cross| cross.len());
+        let current = self.replacement().map_or(0, |replacement| replacement.cross.len());
+        Ok((cross + LONGER_NAMES_BYTES).saturating_sub(current))
+    }
+
+    /// The number of intermediate CAs that the root certificate allows in a chain, or `None` if there is no
+    /// limit. Members ignore this limit, but OpenSSL and Go enforce it. The cross certificate of a
+    /// [replacement](Self::begin_replacement) counts as an intermediate CA.
+    #[must_use]
+    pub fn root_path_length(&self) -> Option<u8> {
+        CertificateFields::of(self.trusted().certificate)?.path_length()
     }
 
     /// Ends the trust in the CA that this CA [replaces](Self::begin_replacement), and returns the new
@@ -123,6 +155,16 @@ impl Authority {
         self.dir().ok_or(IdentityError::InMemory)
     }
 
+    /// Reads the key file of an interrupted replacement, unless this CA has another successor by now.
+    fn pending_key_file(&self, dir: &Path) -> Result<Option<String>, IdentityError> {
+        let is_successor = |root: &CertificateDer<'static>| {
+            predecessor_of(root) == Some(self.trusted().id)
+                && self.successor().is_none_or(|trusted| authority_id(trusted) == authority_id(root))
+        };
+        let key_file = files::read(&dir.join(PENDING_KEY_FILE))?;
+        Ok(key_file.filter(|key_file| pem::certificates(key_file).first().is_some_and(is_successor)))
+    }
+
     /// Signs and stores a list with the same revocations and a higher number. The caller holds the lock.
     fn sign_next_list(&self, dir: &Path, retires: bool) -> Result<RevocationList, IdentityError> {
         let list = self.sign_after(self.revocations()?.as_ref(), retires)?;
@@ -141,6 +183,7 @@ impl Authority {
         let key = KeyPair::generate_for(&rcgen::PKCS_ED25519)?;
         let root = template()?.self_signed(&key)?;
         let mut params = template()?;
+        mark_as_authority(&mut params, 1);
         params.use_authority_key_identifier_extension = true;
         let cross = params.signed_by(&key, self.issuer())?;
         Ok([key.serialize_pem(), root.pem(), cross.pem()].concat())

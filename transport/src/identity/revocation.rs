@@ -30,7 +30,7 @@ use parking_lot::RwLock;
 use rustls_pki_types::CertificateDer;
 
 use self::lists::Lists;
-pub(super) use self::stored::{back_up_corrupt_list, path, read_all};
+pub(super) use self::stored::{back_up_corrupt_list, path, read_all, signers};
 use super::{
     PeerIdentity, Role,
     lineage::IssuingHost,

@@ -2,7 +2,9 @@
 
 use std::{
     fs,
-    os::unix::fs::symlink,
+    os::unix::fs::{PermissionsExt as _, symlink},
+    path::Path,
+    process::Command,
     time::{Duration, SystemTime},
 };
 
@@ -35,6 +37,13 @@ fn identity(client: &Host) -> Identity {
 
 fn is_fresh(client: &Host) -> bool {
     identity(client).client_credentials("ops").unwrap().expires_at() > SystemTime::now() + 89 * DAY
+}
+
+/// Runs a command that must fail, and checks its error message.
+async fn assert_refused(host: &Host, args: &[&str], expected: &str) {
+    let run = host.run(args).await;
+    let said = run.stderr.split_whitespace().collect::<Vec<_>>().join(" ");
+    assert!(run.code == 1 && said.contains(expected), "{args:?}: {run:?}");
 }
 
 /// Summarizes the output of `qmesh ca list`.
@@ -184,4 +193,113 @@ async fn a_replacement_waits_for_members_that_are_away_and_shuts_out_the_rest() 
     fs::remove_dir_all(lost.path().join(".qmesh/authority")).unwrap();
     lost.json(&["join", &token]).await;
     lost.json(&nodes).await;
+}
+
+#[tokio::test]
+async fn an_interrupted_rotation_resumes_after_a_node_has_spread_the_new_root() {
+    let host = Host::new();
+    host.json(&["ca", "init", "--mesh", "home"]).await;
+    let dir = host.path().join(".qmesh/authority");
+    let (key, saved) = (dir.join("authority.key.pem"), host.path().join("saved"));
+    fs::copy(&key, &saved).unwrap();
+    let list = Authority::open(&dir).unwrap().begin_replacement().unwrap();
+    // Undo the last step.
+    fs::rename(&key, dir.join("successor.key.pem")).unwrap();
+    fs::rename(&saved, &key).unwrap();
+    let _cellar = host.start(&["serve", "echo.Echo", "--name", "cellar"]).await;
+    assert_refused(&host, &["ca", "revoke", "attic"], "resume it first").await;
+    let resumed = host.json(&["ca", "rotate"]).await;
+    assert_eq!(resumed["authority"], list.authority().to_string());
+    assert_eq!(resumed["lagging"], json!({}));
+    host.json(&["ca", "rotate", "--finish"]).await;
+}
+
+#[test]
+fn openssl_accepts_a_moved_intermediate_ca_under_the_previous_root() {
+    let host = Host::new();
+    let mut root = Authority::init(&host.path().join("authority"), "home").unwrap();
+    for attic in ["first", "second"] {
+        fs::write(host.path().join("previous.pem"), root.certificate_pem()).unwrap();
+        root.begin_replacement().unwrap();
+        root.finish_replacement().unwrap();
+        root = root.current();
+        let issued =
+            root.delegate(attic, &host.path().join(attic)).unwrap().issue("loft", Role::Node).unwrap();
+        fs::write(host.path().join("chain.pem"), issued.certificate_pem()).unwrap();
+        let verify = ["verify", "-CAfile", "previous.pem", "-untrusted", "chain.pem", "chain.pem"];
+        let verified = Command::new("openssl").args(verify).current_dir(host.path()).output().unwrap();
+        assert!(verified.status.success(), "{attic}: {verified:?}");
+    }
+}
+
+#[tokio::test]
+async fn an_older_root_reports_its_path_length_and_ignoring_its_gaps_still_checks_known_members() {
+    let host = Host::new();
+    let stored = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/support/identity/revoking");
+    let dir = host.path().join(".qmesh/authority");
+    fs::create_dir_all(&dir).unwrap();
+    for file in ["authority.pem", "authority.key.pem"] {
+        fs::copy(stored.join(file), dir.join(file)).unwrap();
+        fs::set_permissions(dir.join(file), fs::Permissions::from_mode(0o600)).unwrap();
+    }
+    let cellar = host.start(&["serve", "echo.Echo", "--name", "cellar"]).await;
+    // This certificate has expired, but can still be renewed.
+    let away = aged_client(&host, 95, 90);
+    assert_refused(&host, &["ca", "rotate"], "will reject all nodes").await;
+    host.json(&["ca", "rotate", "--force"]).await;
+    let finish = ["ca", "rotate", "--finish", "--ignore-gaps"];
+    assert_refused(&host, &finish, "client/ops").await;
+    away.json(&["nodes", "--cert", "ops.pem", "--node", cellar.url()]).await;
+    assert_refused(&host, &["ca", "rotate", "--finish"], "--ignore-gaps").await;
+    host.json(&finish).await;
+}
+
+#[tokio::test]
+async fn force_does_not_shut_out_a_running_node() {
+    let ((ca_host, cellar), attic) = (ca_host().await, Host::new());
+    let root = Authority::open(&ca_host.path().join(".qmesh/authority")).unwrap();
+    let [certificate, ..] = root.issue("attic", Role::Node).unwrap().write(attic.path()).unwrap();
+    fs::rename(&certificate, attic.path().join("data")).unwrap();
+    symlink("data", &certificate).unwrap();
+    let _node = attic.start(&["serve", "clock.Clock", "--cert", "attic.pem", "--seed", cellar.url()]).await;
+    ca_host.eventually(&["nodes"], |nodes| names(nodes, "name") == ["attic", "cellar"]).await;
+    root.begin_replacement().unwrap();
+    assert_refused(&ca_host, &["ca", "rotate", "--finish", "--force"], "node/attic").await;
+}
+
+#[tokio::test]
+async fn a_rotation_does_not_begin_while_a_gossip_record_is_too_full() {
+    let (ca_host, cellar) = ca_host().await;
+    let root = Authority::open(&ca_host.path().join(".qmesh/authority")).unwrap();
+    let address = cellar.url().parse().unwrap();
+    let mut client = ControlClient::connect(&address, &Identity::issued_by(&root), "ops").await.unwrap();
+    let spare = client.certificates().await.unwrap()["cellar"].as_ref().unwrap().spare_record_bytes;
+    let start = async |name: &str, left: usize| {
+        let zone = "z".repeat(spare - left);
+        let node = ca_host.start(&["serve", "echo.Echo", "--name", name, "--zone", &zone]).await;
+        ca_host.eventually(&["nodes"], |nodes| names(nodes, "name").contains(&name.to_owned())).await;
+        node
+    };
+    let _fitting = start("garage", root.replacement_chain_growth().unwrap() + 32).await;
+    let _full = start("pantry", 200).await;
+    assert_refused(&ca_host, &["ca", "rotate", "--force"], "node/pantry: its gossip record has").await;
+    assert!(!root.current().is_replacing());
+    ca_host.json(&["ca", "revoke", "pantry", "--node", cellar.url()]).await;
+    let rotated = ca_host.json(&["ca", "rotate", "--node", cellar.url()]).await;
+    assert_eq!(rotated["lagging"], json!({}));
+}
+
+#[test]
+fn a_member_with_only_the_old_root_reloads_the_stored_list_of_the_new_one() {
+    let host = Host::new();
+    let [old, foreign] =
+        ["old", "foreign"].map(|dir| Authority::init(&host.path().join(dir), "home").unwrap());
+    let member = old.issue("member", Role::Node).unwrap().credentials().unwrap();
+    old.begin_replacement().unwrap();
+    let (list, data) = (old.current().revoke("lost", Role::Node).unwrap(), host.path().join("data"));
+    member.store_revocations(&list, &data).unwrap();
+    let other = foreign.begin_replacement().unwrap();
+    fs::write(data.join(format!("revoked-{}.txt", other.authority())), other.text()).unwrap();
+    let stored: Vec<_> = member.stored_revocations(&data).into_iter().map(Result::unwrap).collect();
+    assert_eq!(stored, [list]);
 }

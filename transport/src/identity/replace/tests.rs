@@ -1,5 +1,7 @@
 //! Replacing a root CA: chains, revocations, intermediate CAs, and forged replacements.
 
+use std::fs;
+
 use tempfile::TempDir;
 
 use super::*;

@@ -38,6 +38,13 @@ pub(in crate::identity) fn read_all(
     paths.filter_map(|path| read_one(path, &read)).collect()
 }
 
+/// The CAs whose latest list is in `dir`, judging by the file names.
+pub(in crate::identity) fn signers(dir: &Path) -> Vec<NodeId> {
+    let signer = |name: &str| name.strip_prefix("revoked-")?.strip_suffix(".txt")?.parse::<NodeId>().ok();
+    let entries = fs::read_dir(dir).into_iter().flatten().filter_map(Result::ok);
+    entries.filter_map(|entry| signer(entry.file_name().to_str()?)).collect()
+}
+
 /// Loads a list, if the file exists.
 fn read_one(
     path: PathBuf,

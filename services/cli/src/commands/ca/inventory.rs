@@ -6,7 +6,7 @@ use std::{
 };
 
 use qmesh::{
-    __cli::local_time,
+    __cli::{RETURN_LIFETIME, local_time},
     Authority, ControlClient,
     diagnostics::{CertificateReport, IssuedInfo, IssuerReport},
 };
@@ -29,7 +29,7 @@ pub(super) struct Inventory {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
     Valid,
-    /// Valid, but from the root that is being replaced.
+    /// From the root that is being replaced, and valid or still renewable.
     Outdated,
     /// From a root that is no longer trusted.
     Untrusted,
@@ -126,16 +126,17 @@ async fn reports(node: &mut ControlClient) -> BTreeMap<String, Result<Certificat
 impl State {
     /// `root` is the id of the mesh's current root CA.
     pub(super) fn of(info: &IssuedInfo, root: &str) -> Self {
+        let is_renewable = info.expires.saturating_add(RETURN_LIFETIME.as_secs()) >= now_secs();
         match info.authority.as_deref() {
             _ if info.revoked => Self::Revoked,
+            Some(authority) if authority != root && is_renewable => Self::Outdated,
             _ if info.expires < now_secs() => Self::Expired,
             None => Self::Untrusted,
-            Some(authority) if authority == root => Self::Valid,
-            Some(_old) => Self::Outdated,
+            Some(_current) => Self::Valid,
         }
     }
 
-    const fn is_usable(self) -> bool {
+    pub(super) const fn is_usable(self) -> bool {
         matches!(self, Self::Valid | Self::Outdated)
     }
 

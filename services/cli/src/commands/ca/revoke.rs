@@ -61,6 +61,11 @@ struct Revocation<'a> {
 /// The list cannot be written, or no node responds. The message states what has taken effect.
 pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let authority = args.mesh.authority.open()?;
+    if authority.is_replaced() && authority.has_interrupted_replacement()? {
+        return Err(Problem::new(Exit::Failed, "a replacement of this authority was interrupted")
+            .hint("resume it first: qmesh ca rotate")
+            .into());
+    }
     let mut node = args.mesh.connect(&authority).await;
     if let Ok(node) = &mut node {
         adopt_newer_list(&authority, node, output).await?;

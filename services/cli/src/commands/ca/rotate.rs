@@ -23,9 +23,13 @@ pub(super) struct Args {
     /// Stop trusting the old CA, once every member has a certificate from the new one.
     #[arg(long)]
     finish: bool,
-    /// Proceed although some members are not ready. After --finish, they have to join again.
+    /// Begin despite the reported risks. With --finish, shut out all members that have not moved and are not
+    /// running. Running nodes are always checked.
     #[arg(long)]
     force: bool,
+    /// Finish although the records of issued certificates are incomplete. Known members are still checked.
+    #[arg(long, requires = "finish")]
+    ignore_gaps: bool,
     #[command(flatten)]
     mesh: MeshArgs,
 }
@@ -43,17 +47,21 @@ type Lagging = BTreeMap<String, String>;
 /// # Errors
 /// No node responds, the mesh is not ready for this step, or the CA's files cannot be written.
 pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
-    let authority = args.mesh.authority.open()?;
+    let mut authority = args.mesh.authority.open()?;
+    // Resume first: the mesh may already have the new root's list, which the old key cannot adopt.
+    if authority.has_interrupted_replacement()? {
+        authority.begin_replacement()?;
+        authority = authority.current();
+        notice("resumed an interrupted replacement of the authority", output);
+    }
     let mut node = args.mesh.connect(&authority).await?;
     adopt_newer_list(&authority, &mut node, output).await?;
-    if !args.force {
-        let inventory = Inventory::collect(&authority, Some(&mut node)).await?;
-        match (args.finish, authority.is_replacing()) {
-            (false, false) => check_can_begin(&authority, &inventory)?,
-            (true, true) => check_can_finish(&authority, &inventory)?,
-            // The step is repeated.
-            _ => {}
-        }
+    let inventory = Inventory::collect(&authority, Some(&mut node)).await?;
+    match (args.finish, authority.is_replacing()) {
+        (false, false) => check_can_begin(&args, &authority, &inventory)?,
+        (true, true) => check_can_finish(&args, &authority, &inventory)?,
+        // The step is repeated.
+        _ => {}
     }
     let list = if args.finish { authority.finish_replacement()? } else { authority.begin_replacement()? };
     node.revoke(&list).await.map_err(|error| {
@@ -82,40 +90,86 @@ pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
     Ok(code)
 }
 
-/// Checks that all nodes can follow, and that one of them will have the new key.
-fn check_can_begin(authority: &Authority, inventory: &Inventory) -> Result<(), Problem> {
-    let silent = inventory.nodes.iter().filter_map(|(name, report)| Some((name, report.as_ref().err()?)));
-    let silent: Lagging = silent.map(|(name, why)| (format!("node/{name}"), why.clone())).collect();
-    if !silent.is_empty() {
-        return Err(not_ready("not all nodes can follow a replacement of the authority", &silent)
-            .add_hint("upgrade or repair them first: an older version would not enforce later revocations"));
+/// Checks that all nodes can follow, that one of them will have the new key, and that external clients will
+/// accept the new chains.
+fn check_can_begin(args: &Args, authority: &Authority, inventory: &Inventory) -> anyhow::Result<()> {
+    let unable = unable_to_follow(inventory, authority.replacement_chain_growth()?);
+    if !unable.is_empty() {
+        return Err(not_ready("not all nodes can follow a replacement of the authority", &unable)
+            .add_hint("upgrade, repair or stop them first")
+            .into());
     }
+    // Report these together, because one flag overrides them.
+    let mut risks = Vec::new();
     let signer = authority.signer().to_string();
     let mut issuers = inventory.nodes.values().flatten().filter_map(|report| report.issuer.as_ref());
     if !issuers.any(|issuer| issuer.signer == signer) {
-        return Err(Problem::new(
-            Exit::Failed,
-            "no running node has the root key, so none could issue the new certificates",
-        )
-        .hint(
-            "start a node with this data directory, and keep it running until the replacement is finished",
-        ));
+        risks.push(
+            "no running node has the root key, so none could issue the new certificates: start a node with \
+             this data directory, and keep it running until the replacement is finished"
+                .to_owned(),
+        );
     }
-    Ok(())
-}
-
-/// Checks that no known member depends on the old CA.
-fn check_can_finish(authority: &Authority, inventory: &Inventory) -> Result<(), Problem> {
-    let mut lagging = outdated(authority, inventory);
-    lagging.extend(lagging_nodes(authority, None, inventory));
-    if lagging.is_empty() && inventory.gaps.is_empty() {
+    risks.extend(beyond_path_length(authority, inventory).map(|nodes| {
+        format!(
+            "the old root's path length does not allow a cross certificate: external clients such as curl \
+             will reject {nodes} until they have the new authority.pem"
+        )
+    }));
+    if risks.is_empty() || args.force {
         return Ok(());
     }
+    let problem = Problem::new(Exit::Failed, "replacing the authority now may interrupt service");
+    Err(risks.iter().fold(problem, Problem::add_hint).add_hint("to accept that, add --force").into())
+}
+
+/// The running nodes that gave no report, or whose gossip record cannot grow by `growth` bytes.
+fn unable_to_follow(inventory: &Inventory, growth: usize) -> Lagging {
+    let unable = inventory.nodes.iter().filter_map(|(name, report)| {
+        let why = match report {
+            Err(silent) => silent.clone(),
+            Ok(report) if report.spare_record_bytes < growth => format!(
+                "its gossip record has {} bytes left, and the new chain needs {growth}: move services to \
+                 another node",
+                report.spare_record_bytes
+            ),
+            Ok(_) => return None,
+        };
+        Some((format!("node/{name}"), why))
+    });
+    unable.collect()
+}
+
+/// Describes the nodes whose new chains will be longer than the old root allows, if there are any.
+fn beyond_path_length(authority: &Authority, inventory: &Inventory) -> Option<&'static str> {
+    let root = authority.root_id().to_string();
+    let mut usable = inventory.issued().filter(|info| State::of(info, &root).is_usable());
+    match authority.root_path_length()? {
+        0 => Some("all nodes"),
+        1 if usable.any(|info| info.role == "authority" || info.issued_by.is_some()) => {
+            Some("the nodes under intermediate CAs")
+        }
+        _ => None,
+    }
+}
+
+/// Checks that no member depends on the old CA. No flag skips the check of the running nodes.
+fn check_can_finish(args: &Args, authority: &Authority, inventory: &Inventory) -> Result<(), Problem> {
+    let running = lagging_nodes(authority, None, inventory);
+    let absent = if args.force { Lagging::new() } else { outdated(authority, inventory) };
+    let gaps: Vec<_> = inventory.gaps.iter().filter(|_| !args.force && !args.ignore_gaps).collect();
+    let advice = if !running.is_empty() {
+        "make running nodes retry with `qmesh ca rotate`, or stop or revoke them"
+    } else if !absent.is_empty() {
+        "revoke members that are gone, or shut them out: qmesh ca rotate --finish --force"
+    } else if !gaps.is_empty() {
+        "all known members have moved; to shut out unknown ones: qmesh ca rotate --finish --ignore-gaps"
+    } else {
+        return Ok(());
+    };
+    let lagging: Lagging = absent.into_iter().chain(running).collect();
     let problem = not_ready("members may still depend on the old authority", &lagging);
-    Err(inventory.gaps.iter().fold(problem, Problem::add_hint).add_hint(
-        "make running nodes retry: qmesh ca rotate\n\
-         or revoke members that are gone, or shut them out: qmesh ca rotate --finish --force",
-    ))
+    Err(gaps.into_iter().fold(problem, Problem::add_hint).add_hint(advice))
 }
 
 fn not_ready(what: &str, lagging: &Lagging) -> Problem {
@@ -163,7 +217,7 @@ fn lagging_nodes(authority: &Authority, retired: Option<&str>, inventory: &Inven
     lagging.collect()
 }
 
-/// The owners of valid certificates from the old root.
+/// The owners of valid or renewable certificates from the old root.
 fn outdated(authority: &Authority, inventory: &Inventory) -> Lagging {
     let root = authority.root_id().to_string();
     let outdated = inventory.issued().filter(|info| State::of(info, &root) == State::Outdated);
