@@ -10,7 +10,7 @@ use futures_util::FutureExt;
 use parking_lot::Mutex;
 use prost::Message;
 use qmesh_transport::{
-    Address, BindError, ChannelWriter, CloseCode, DialError, Identity, IdentityError, Session,
+    Address, BindError, ChannelWriter, CloseCode, Credentials, DialError, Identity, IdentityError, Session,
 };
 use serde_json::Value;
 use tokio::time::timeout;
@@ -64,9 +64,14 @@ macro_rules! extract {
 }
 
 /// A connection to one node, for querying the mesh and making calls through that node.
+///
+/// The node closes the connection when the client's certificate expires, or when its root CA is retired. Only
+/// [`connect`](Self::connect) renews the certificate, so a long-lived client has to reconnect.
 #[derive(Debug)]
 pub struct ControlClient {
     session: Arc<dyn Session>,
+    /// The credentials that the node knows this client by.
+    credentials: Credentials,
     node: String,
     frames: Frames,
     writer: ChannelWriter,
@@ -162,7 +167,19 @@ impl ControlClient {
         let telemetry = Telemetry::none();
         let (random, trace) = (Random::default(), Mutex::default());
         let key = None;
-        Ok(Self { session, node, frames, writer, last_query_id: 0, sockets, telemetry, key, random, trace })
+        Ok(Self {
+            session,
+            credentials,
+            node,
+            frames,
+            writer,
+            last_query_id: 0,
+            sockets,
+            telemetry,
+            key,
+            random,
+            trace,
+        })
     }
 
     /// Sets the telemetry of the calls (default: none).
@@ -494,9 +511,7 @@ impl ControlClient {
         self.last_query_id += 1;
         let id = self.last_query_id;
         let query = serde_json::to_vec(query).map_err(|error| error.to_string())?;
-        let request = Control { kind: Some(Kind::Request(Request { id, query: query.into() })) };
-        let written = self.writer.write_all(framed::encode(kind::CONTROL, &request)).await;
-        written.map_err(|error| error.to_string())?;
+        self.send(Kind::Request(Request { id, query: query.into() })).await?;
         loop {
             let Some(RawFrame { kind: kind::CONTROL, payload }) =
                 self.frames.first().await.map_err(|error| error.to_string())?
@@ -511,6 +526,11 @@ impl ControlClient {
                 _ => {}
             }
         }
+    }
+
+    async fn send(&mut self, message: Kind) -> Result<(), String> {
+        let frame = framed::encode(kind::CONTROL, &Control { kind: Some(message) });
+        self.writer.write_all(frame).await.map_err(|error| error.to_string())
     }
 
     fn unexpected(&self, answer: &Answer) -> ControlError {

@@ -23,7 +23,7 @@ pub(crate) mod path_upgrade;
 pub(crate) mod paths;
 pub(crate) mod peer;
 pub(crate) mod peer_store;
-mod proof;
+pub(crate) mod proof;
 mod punch;
 pub(crate) mod redial;
 pub(crate) mod relay;

@@ -11,8 +11,9 @@ use crate::{
         client::{ControlClient, ControlError},
         query::{Answer, Query},
     },
-    node::sockets::Sockets,
+    node::{peers::proof::proof_for, sockets::Sockets},
     time::{duration::HumanDuration, wall_clock::system_time},
+    wire::messages::control::Kind,
 };
 
 /// Timeout for each query by which a client renews its certificate. The next connection tries again.
@@ -51,20 +52,34 @@ impl ControlClient {
             own = load()?;
         }
         if !own.is_due_for_renewal(system_time()) && !own.is_authority_replaced() {
-            return Ok(());
+            // Another process may have renewed the certificate since the handshake.
+            return self.present(own).await;
         }
         if !identity.is_client_renewed_by_mesh(name) {
             return Err(NOT_REPLACEABLE.to_owned());
         }
         let certificates = own.certificate_chain().iter().map(|der| der.to_vec()).collect();
         match self.ask(&Query::Return { certificates }, RENEWAL_TIMEOUT).await {
-            Ok(Answer::Certificate(certificate)) => store(identity, &own, &certificate).map(drop),
+            Ok(Answer::Certificate(certificate)) => self.present(store(identity, &own, &certificate)?).await,
             Ok(Answer::NoCertificate { why, .. }) => Err(why),
             Ok(_older) => {
                 Err(format!("the version of {} does not renew the certificates of clients", self.node))
             }
             Err(error) => Err(error.to_string()),
         }
+    }
+
+    /// Sends a renewed certificate to the node, so that the session outlives the one of the handshake.
+    async fn present(&mut self, own: Credentials) -> Result<(), String> {
+        // The CA's host generates a new key each time that it loads a client's credentials.
+        if own.id() == self.credentials.id()
+            && own.certificate_chain() != self.credentials.certificate_chain()
+        {
+            let proof = proof_for(self.session.peer().id(), &own);
+            self.send(Kind::Proof(proof)).await?;
+            self.credentials = own;
+        }
+        Ok(())
     }
 
     /// Updates the stored root certificates from the node's revocation lists.

@@ -112,7 +112,7 @@ fn check(node: &NodeInner, link: &Link) -> Result<PeerIdentity, CertificateRefus
 }
 
 /// Builds the proof of `credentials` for one receiver.
-fn proof_for(receiver: NodeId, credentials: &Credentials) -> Proof {
+pub(crate) fn proof_for(receiver: NodeId, credentials: &Credentials) -> Proof {
     let certificates = credentials.certificate_chain().iter().map(|der| der.to_vec()).collect();
     Proof { certificates, signature: credentials.sign(&signed_message(receiver)) }
 }

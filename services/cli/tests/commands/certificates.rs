@@ -303,3 +303,15 @@ fn a_member_with_only_the_old_root_reloads_the_stored_list_of_the_new_one() {
     let stored: Vec<_> = member.stored_revocations(&data).into_iter().map(Result::unwrap).collect();
     assert_eq!(stored, [list]);
 }
+
+#[tokio::test]
+async fn the_session_of_a_client_that_has_renewed_outlives_the_old_root() {
+    let (ca_host, cellar) = ca_host().await;
+    let (files, address) = (aged_client(&ca_host, 1, 90), cellar.url().parse().unwrap());
+    ca_host.json(&["ca", "rotate"]).await;
+    let mut client = ControlClient::connect(&address, &identity(&files), "ops").await.unwrap();
+    client.nodes().await.unwrap();
+    ca_host.json(&["ca", "rotate", "--finish"]).await;
+    let said = client.call("echo.Echo", "Say", json!({"text": "hello"}), Duration::from_secs(10)).await;
+    said.unwrap().unwrap();
+}
