@@ -3,7 +3,12 @@
 //! Timeouts limit how long a client may take to send the request head and to read the response, so a slow
 //! client cannot hold a connection slot for long.
 
-use std::{convert::Infallible, time::Duration};
+use std::{
+    convert::Infallible,
+    future::pending,
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    time::Duration,
+};
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use http_body_util::Full;
@@ -17,13 +22,15 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::Notify,
-    time::{Instant, sleep},
+    time::{Instant, sleep, timeout},
 };
 
 use crate::time::rate_limit::RateLimit;
 
 /// Timeout for the head of a request. After it, the connection is closed. Each connection serves one request.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time that a new connection waits for a slot before the connections without a request are closed.
+const CROWDED_TIMEOUT: Duration = Duration::from_millis(100);
 /// Timeout for the client to read the response. After it, the connection is closed.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Backoff after a failed `accept`, for example because the process is out of file descriptors.
@@ -39,7 +46,8 @@ pub(crate) fn is_read(method: &Method) -> bool {
     matches!(*method, Method::GET | Method::HEAD)
 }
 
-/// Serves requests on the socket until cancelled. Connections beyond the limit wait.
+/// Serves requests on the socket until cancelled. Connections beyond the limit wait, and evict those that
+/// have sent no request, so that idle connections do not delay a health probe.
 ///
 /// # Cancel safety
 /// Cancelling drops the responses in flight.
@@ -50,15 +58,20 @@ pub(crate) async fn serve<F>(
 ) where
     F: Future<Output = Response<Full<Bytes>>>,
 {
+    let crowded = Notify::new();
     let (mut connections, warnings) = (FuturesUnordered::new(), RateLimit::new(1, WARN_EVERY));
     loop {
-        tokio::select! {
+        let stream = tokio::select! {
             biased;
-            stream = accept(listener, &warnings), if connections.len() < connections_max => {
-                connections.push(serve_connection(stream, &respond, RESPONSE_TIMEOUT));
+            stream = accept(listener, &warnings) => stream,
+            Some(()) = connections.next() => continue,
+        };
+        while connections.len() >= connections_max {
+            if timeout(CROWDED_TIMEOUT, connections.next()).await.is_err() {
+                crowded.notify_waiters();
             }
-            Some(()) = connections.next() => {}
         }
+        connections.push(serve_connection(stream, &respond, RESPONSE_TIMEOUT, &crowded));
     }
 }
 
@@ -77,16 +90,19 @@ async fn accept(listener: &TcpListener, warnings: &RateLimit) -> TcpStream {
     }
 }
 
-/// Serves one request, with a timeout for the client to read the response.
+/// Serves one request, with a timeout for the client to read the response. Closes the connection if
+/// `crowded` is notified before the request has arrived.
 async fn serve_connection<F>(
     stream: TcpStream,
     respond: &impl Fn(Request<Incoming>) -> F,
     response_timeout: Duration,
+    crowded: &Notify,
 ) where
     F: Future<Output = Response<Full<Bytes>>>,
 {
-    let response_ready = Notify::new();
+    let (has_request, response_ready) = (AtomicBool::new(false), Notify::new());
     let respond = |request| async {
+        has_request.store(true, Relaxed);
         let response = respond(request).await;
         response_ready.notify_one();
         Ok::<_, Infallible>(response)
@@ -101,6 +117,12 @@ async fn serve_connection<F>(
         response_ready.notified().await;
         sleep(response_timeout).await;
     };
+    let evicted = async {
+        crowded.notified().await;
+        if has_request.load(Relaxed) {
+            pending::<()>().await;
+        }
+    };
     tokio::select! {
         biased;
         ended = connection => if let Err(error) = ended {
@@ -109,6 +131,7 @@ async fn serve_connection<F>(
         () = read_timed_out => {
             tracing::debug!(target: "qmesh::runtime", "an HTTP client did not read its response");
         }
+        () = evicted => tracing::debug!(target: "qmesh::runtime", "an idle HTTP connection was evicted"),
     }
 }
 
@@ -145,7 +168,7 @@ mod tests {
         peer.write_all(&REQUEST.repeat(100)).await.unwrap();
         let read_timeout = Duration::from_millis(200);
         let started = Instant::now();
-        timeout(TEST_TIMEOUT, serve_connection(stream, &respond, read_timeout))
+        timeout(TEST_TIMEOUT, serve_connection(stream, &respond, read_timeout, &Notify::new()))
             .await
             .expect("the server closes the connection");
         assert!(started.elapsed() >= read_timeout, "the client gets the full timeout");
@@ -155,9 +178,12 @@ mod tests {
     async fn a_client_that_reads_receives_one_complete_response() {
         let (stream, mut peer) = connection().await;
         peer.write_all(REQUEST).await.unwrap();
-        let mut received = Vec::new();
+        let (mut received, crowded) = (Vec::new(), Notify::new());
         let both = async {
-            tokio::join!(serve_connection(stream, &respond, TEST_TIMEOUT), peer.read_to_end(&mut received))
+            tokio::join!(
+                serve_connection(stream, &respond, TEST_TIMEOUT, &crowded),
+                peer.read_to_end(&mut received)
+            )
         };
         timeout(TEST_TIMEOUT, both).await.expect("the connection closes after the response").1.unwrap();
         let head = String::from_utf8_lossy(&received[..received.len() - RESPONSE_BYTES]);

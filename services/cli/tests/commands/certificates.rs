@@ -10,7 +10,10 @@ use std::{
 
 use qmesh::{Authority, ControlClient, Identity, IssueOptions, Role};
 use serde_json::{Value, json};
-use tokio::time::{sleep, timeout};
+use tokio::{
+    net::TcpStream,
+    time::{sleep, timeout},
+};
 
 use crate::{
     host::{Host, names},
@@ -314,4 +317,20 @@ async fn the_session_of_a_client_that_has_renewed_outlives_the_old_root() {
     ca_host.json(&["ca", "rotate", "--finish"]).await;
     let said = client.call("echo.Echo", "Say", json!({"text": "hello"}), Duration::from_secs(10)).await;
     said.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn idle_connections_do_not_block_a_probe() {
+    let node_host = Host::new();
+    let node = node_host.start(&["serve", "clock.Clock", "--metrics", "0"]).await;
+    let url = node.summary["metrics"].as_str().unwrap();
+    let address = url.strip_prefix("http://").unwrap().strip_suffix("/metrics").unwrap();
+    let mut idle = Vec::new();
+    // Without eviction, each 16 connections would hold all slots for 5 s.
+    for _ in 0..112 {
+        idle.push(TcpStream::connect(address).await.unwrap());
+    }
+    let response = timeout(Duration::from_secs(20), node.get("/livez")).await.unwrap();
+    assert!(response.starts_with("HTTP/1.1 200"), "{response}");
+    drop(idle);
 }
