@@ -21,7 +21,10 @@ pub(crate) const NODES_MAX: usize = 1_100;
 // Check that a full digest and the largest record fit into one message. A record is base64 text (4/3 of its
 // bytes). The extra 512 bytes cover the node's name, the key and a block header.
 const _: () = assert!(
-    NODES_MAX * DIGEST_ENTRY_BYTES + crate::RECORD_BYTES_MAX.div_ceil(3) * 4 + 512 <= MESSAGE_BYTES_MAX,
+    NODES_MAX * DIGEST_ENTRY_BYTES
+        + (crate::RECORD_BYTES_MAX + crate::record::SUCCESSION_BYTES_MAX).div_ceil(3) * 4
+        + 512
+        <= MESSAGE_BYTES_MAX,
     "a full digest leaves room for the largest record"
 );
 

@@ -233,6 +233,13 @@ impl GopherMap {
         crate::record::signer(&text, &credentials, crate::now::Now::read().wall)
     }
 
+    /// Whether the newest record of another node shows that it would not recognize a node whose [key has
+    /// changed](Credentials::followed_by).
+    #[must_use]
+    pub fn predates_succession(&self, id: NodeId) -> bool {
+        self.node.membership.signed_record(id).is_some_and(|text| crate::record::predates_succession(&text))
+    }
+
     /// Removes nodes from the directory if their certificates have been revoked since verification. Call it
     /// when the [`Revocations`](qmesh_transport::Revocations) of this node's credentials have changed. Later
     /// records with such a certificate are ignored.

@@ -9,7 +9,7 @@ mod wire;
 use qmesh_transport::{Address, NodeId};
 
 pub use self::sealed::RecordTooLarge;
-pub(crate) use self::sealed::{Order, RecordError, Sealed, is_revoked, open, signer};
+pub(crate) use self::sealed::{Order, RecordError, Sealed, is_revoked, open, predates_succession, signer};
 
 /// Maximum size of a signed record in bytes, including the signature and the certificate chain.
 ///
@@ -17,6 +17,11 @@ pub(crate) use self::sealed::{Order, RecordError, Sealed, is_revoked, open, sign
 /// Records are therefore checked when they are created. The limit leaves room for 40 to 60 services.
 /// `announce` fails for a larger record.
 pub const RECORD_BYTES_MAX: usize = 4096;
+
+/// Additional bytes in the record of a node whose key has changed, so that its succession certificate always
+/// fits. That certificate is largest with P-384 keys, at under 800 bytes. Versions without this allowance
+/// reject such a record at any size.
+pub(crate) const SUCCESSION_BYTES_MAX: usize = 896;
 
 /// The state that a node reports about itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

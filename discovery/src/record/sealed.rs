@@ -5,6 +5,8 @@
 //! envelope  = record bytes, signature, certificate chain (leaf first)   at most RECORD_BYTES_MAX bytes
 //! signature = Credentials::sign, over "qmesh record 1\0" and the record bytes
 //! ```
+//!
+//! A chain with a succession certificate raises the limit by `SUCCESSION_BYTES_MAX`.
 
 use std::sync::Arc;
 
@@ -14,7 +16,8 @@ use qmesh_transport::{Address, CertificateRefused, Credentials, PeerIdentity, Ro
 use rustls_pki_types::{CertificateDer, UnixTime};
 
 use super::{
-    Announcement, NodeRecord, NodeState, RECORD_BYTES_MAX, ServiceRecord, socket_id::socket_id_of, wire,
+    Announcement, NodeRecord, NodeState, RECORD_BYTES_MAX, SUCCESSION_BYTES_MAX, ServiceRecord,
+    socket_id::socket_id_of, wire,
 };
 
 /// The prefix of the signed bytes, so that a signature that the node made for another purpose is not valid
@@ -47,7 +50,7 @@ pub(crate) struct Order {
 pub struct RecordTooLarge {
     /// The size of the record, with signature and certificates.
     pub bytes: usize,
-    /// The limit: [`RECORD_BYTES_MAX`].
+    /// The limit: [`RECORD_BYTES_MAX`], or more if the node's key has changed.
     pub limit: usize,
 }
 
@@ -75,14 +78,15 @@ impl Sealed {
     ) -> Result<Self, RecordTooLarge> {
         let mut record = wire_record(order, announcement);
         let mut envelope = envelope(credentials, &record);
-        if envelope.encoded_len() > RECORD_BYTES_MAX && !record.sockets.is_empty() {
+        let limit = limit_for(&credentials.peer_identity());
+        if envelope.encoded_len() > limit && !record.sockets.is_empty() {
             // Drop the Unix sockets to save space. Peers on this host can use the other addresses.
             record.sockets.clear();
             envelope = self::envelope(credentials, &record);
         }
         let bytes = envelope.encoded_len();
-        if bytes > RECORD_BYTES_MAX {
-            return Err(RecordTooLarge { bytes, limit: RECORD_BYTES_MAX });
+        if bytes > limit {
+            return Err(RecordTooLarge { bytes, limit });
         }
         let record = NodeRecord {
             mesh: credentials.mesh().to_owned(),
@@ -107,8 +111,13 @@ impl Sealed {
     }
 }
 
+/// The maximum size of a node's record.
+fn limit_for(node: &PeerIdentity) -> usize {
+    if node.id() == node.key_id() { RECORD_BYTES_MAX } else { RECORD_BYTES_MAX + SUCCESSION_BYTES_MAX }
+}
+
 /// Signs a record.
-fn envelope(credentials: &Credentials, record: &wire::Record) -> wire::Envelope {
+pub(super) fn envelope(credentials: &Credentials, record: &wire::Record) -> wire::Envelope {
     let bytes = record.encode_to_vec();
     wire::Envelope {
         signature: credentials.sign(&signed_bytes(&bytes)),
@@ -121,6 +130,7 @@ fn envelope(credentials: &Credentials, record: &wire::Record) -> wire::Envelope 
 pub(crate) fn open(text: &str, credentials: &Credentials, now: UnixTime) -> Result<NodeRecord, RecordError> {
     let envelope = decode(text)?;
     let peer = verify(&envelope, credentials, now)?;
+    check_size(text, limit_for(&peer))?;
     if peer.role() != Role::Node {
         return Err(RecordError::Certificate);
     }
@@ -142,11 +152,19 @@ pub(crate) fn signer(text: &str, credentials: &Credentials, now: UnixTime) -> Op
     verify(&decode(text).ok()?, credentials, now).ok()
 }
 
-fn decode(text: &str) -> Result<wire::Envelope, RecordError> {
+/// Whether a verified record comes from a version that does not accept succession certificates.
+pub(crate) fn predates_succession(text: &str) -> bool {
+    let record = decode(text).ok().and_then(|envelope| wire::Record::decode(&envelope.record[..]).ok());
+    record.is_some_and(|record| !record.accepts_succession)
+}
+
+const fn check_size(text: &str, limit: usize) -> Result<(), RecordTooLarge> {
     let bytes = text.len() / 4 * 3;
-    if bytes > RECORD_BYTES_MAX {
-        return Err(RecordTooLarge { bytes, limit: RECORD_BYTES_MAX }.into());
-    }
+    if bytes > limit { Err(RecordTooLarge { bytes, limit }) } else { Ok(()) }
+}
+
+fn decode(text: &str) -> Result<wire::Envelope, RecordError> {
+    check_size(text, RECORD_BYTES_MAX + SUCCESSION_BYTES_MAX)?;
     let bytes = BASE64_NOPAD.decode(text.as_bytes()).map_err(|_no_base64| RecordError::Malformed)?;
     wire::Envelope::decode(&bytes[..]).map_err(|_no_protobuf| RecordError::Malformed)
 }
@@ -222,6 +240,7 @@ fn wire_record(order: Order, announcement: &Announcement) -> wire::Record {
         zone: announcement.zone.clone(),
         services: announcement.services.iter().cloned().map(wire::Service::from).collect(),
         sockets,
+        accepts_succession: true,
     }
 }
 

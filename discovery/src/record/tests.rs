@@ -53,7 +53,14 @@ fn a_record_matches_the_golden_vectors() {
     let (credentials, now) = golden_node();
     let sealed = Sealed::seal(&credentials, ORDER, &announcement()).unwrap();
     let envelope = BASE64_NOPAD.decode(sealed.text.as_bytes()).unwrap();
-    let wire::Envelope { record, signature, .. } = wire::Envelope::decode(&envelope[..]).unwrap();
+    let written = wire::Envelope::decode(&envelope[..]).unwrap().record;
+    // The first vectors predate the last field, which has its own vector.
+    let older = wire::Record { accepts_succession: false, ..wire::Record::decode(&written[..]).unwrap() };
+    let older = sealed::envelope(&credentials, &older);
+    let envelope = older.encode_to_vec();
+    let wire::Envelope { record, signature, .. } = older;
+    let last_field = written.strip_prefix(&record[..]).unwrap().to_vec();
+    assert!(predates_succession(&BASE64_NOPAD.encode(&envelope)) && !predates_succession(&sealed.text));
     // The states in the order of their numbers: 1 starting, 2 ready, 3 draining, 4 gone.
     let states = [NodeState::Starting, NodeState::Ready, NodeState::Draining, NodeState::Gone];
     let states = states.map(|state| {
@@ -71,6 +78,7 @@ fn a_record_matches_the_golden_vectors() {
             ("record_signature", signature),
             ("record_envelope", envelope),
             ("record_states", states.to_vec()),
+            ("record_accepts_succession", last_field),
         ],
     );
 }
@@ -185,6 +193,23 @@ fn the_size_limit_covers_the_whole_sealed_record() {
     announcement.zone = Some("z".repeat(largest + 1));
     let refused = seal_result(&announcement).unwrap_err();
     assert_eq!((refused.bytes, refused.limit), (RECORD_BYTES_MAX + 1, RECORD_BYTES_MAX));
+}
+
+#[test]
+fn only_a_new_key_raises_the_size_limit() {
+    let authority = Authority::ephemeral("test").unwrap();
+    let issue = || authority.issue("lobby", qmesh_transport::Role::Node).unwrap().credentials().unwrap();
+    let first = issue();
+    let with_zone = |length: usize| Announcement { zone: Some("z".repeat(length)), ..announcement() };
+    let mut candidates = (0..RECORD_BYTES_MAX).rev().map(with_zone);
+    let full = candidates.find(|announcement| Sealed::seal(&first, ORDER, announcement).is_ok()).unwrap();
+    let renewed = Sealed::seal(&first.followed_by(&issue()).unwrap(), ORDER, &full).unwrap();
+    assert_eq!(open(&renewed.text, &first, UnixTime::now()).unwrap().id, first.id());
+
+    let record = wire::Record { zone: Some("z".repeat(RECORD_BYTES_MAX)), ..Default::default() };
+    let text = BASE64_NOPAD.encode(&sealed::envelope(&first, &record).encode_to_vec());
+    let opened = open(&text, &first, UnixTime::now());
+    assert!(matches!(opened, Err(RecordError::TooLarge(RecordTooLarge { limit: RECORD_BYTES_MAX, .. }))));
 }
 
 #[test]

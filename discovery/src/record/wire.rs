@@ -31,6 +31,9 @@ pub(super) struct Record {
     pub(super) services: Vec<Service>,
     #[prost(message, repeated, tag = "8")]
     pub(super) sockets: Vec<Socket>,
+    /// Whether the node accepts chains with a succession certificate.
+    #[prost(bool, tag = "9")]
+    pub(super) accepts_succession: bool,
 }
 
 /// A Unix socket on which the node listens.
