@@ -43,25 +43,40 @@ impl NodeInner {
     /// Uses these credentials from now on, and returns whether they differ from the current ones.
     ///
     /// # Errors
-    /// Peers would reject the new certificate. The current credentials stay in use.
+    /// Peers would reject the new certificate. The current certificate stays in use. The offered CAs still
+    /// apply if it is valid under them, so that a removed CA does not stay trusted.
     pub(crate) fn use_credentials(&self, offered: &Credentials) -> Result<bool, String> {
         let _one_at_a_time = self.renewing.lock();
         let current = self.current_credentials();
         if current.has_same_certificates(offered) {
             return Ok(false);
         }
-        let is_renewed = !current.certificate_chain().starts_with(offered.certificate_chain());
-        if is_renewed {
-            self.check_renewal(&current, offered)?;
+        let switched = self.switch_credentials(&current, offered);
+        if switched.is_err()
+            && current.authorities() != offered.authorities()
+            && let Ok(kept) = current.with_authorities_of(offered)
+        {
+            self.apply_credentials(&current, &kept)?;
+        }
+        switched.map(|()| true)
+    }
+
+    fn switch_credentials(&self, current: &Credentials, offered: &Credentials) -> Result<(), String> {
+        if !current.certificate_chain().starts_with(offered.certificate_chain()) {
+            self.check_renewal(current, offered)?;
         }
         let newer = current.followed_by(offered).map_err(|error| error.to_string())?;
+        self.apply_credentials(current, &newer)
+    }
+
+    fn apply_credentials(&self, current: &Credentials, newer: &Credentials) -> Result<(), String> {
         // Start with gossip, which fails if the new chain does not fit into the node's record.
         self.gopher_map().renew(newer.clone()).map_err(|error| error.to_string())?;
-        self.sockets().renew(&newer).map_err(|error| error.to_string())?;
+        self.sockets().renew(newer).map_err(|error| error.to_string())?;
         *self.renewed.lock() = Some(newer.clone());
         self.credentials_changed.bump();
         self.renewal_checks.bump();
-        if is_renewed {
+        if !current.has_same_chain(newer) {
             self.events().emit(MeshEvent::CertificateRenewed { expires: unix_secs(newer.expires_at()) });
             self.warn_of_early_expiry();
         }
@@ -72,7 +87,7 @@ impl NodeInner {
             self.read_stored_lists();
             self.lists_announced.bump();
         }
-        Ok(true)
+        Ok(())
     }
 
     /// Checks that the peers will accept the `offered` certificate.
@@ -91,15 +106,26 @@ impl NodeInner {
                 "the new certificate has a new key, and the old key was revoked: restart the node".into()
             );
         }
-        let can_wait = now + current.lifetime() / LAST_CHANCE_DIVISOR < current.expires_at();
-        match self.links().iter().find(|link| can_wait && !link.features.proofs) {
-            Some(link) => Err(format!(
-                "the new certificate has a new key, and {} runs an older version that would take this node \
-                 for another one: upgrade that node, or restart this one",
-                link.session().peer().name()
+        let can_wait = now + current.lifetime() / LAST_CHANCE_DIVISOR < current.expires_at()
+            && current.with_authorities_of(offered).is_ok();
+        match can_wait.then(|| self.member_without_succession()).flatten() {
+            Some(name) => Err(format!(
+                "the new certificate has a new key, and {name} runs an older version that would take this \
+                 node for another one: upgrade that node, or restart this one"
             )),
             None => Ok(()),
         }
+    }
+
+    /// Returns the name of a peer that predates key succession. Every live node verifies this node's gossip
+    /// record, even if the two have no session.
+    fn member_without_succession(&self) -> Option<String> {
+        if let Some(link) = self.links().iter().find(|link| !link.features.proofs) {
+            return Some(link.session().peer().name().to_owned());
+        }
+        let snapshot = self.snapshot();
+        let older = snapshot.nodes().find(|record| self.gopher_map().predates_succession(record.id));
+        older.map(|record| record.name.clone())
     }
 
     /// Warns if an intermediate CA expires before the node's certificate does.

@@ -129,10 +129,31 @@ impl Credentials {
         Ok(Self { inner: Arc::new(inner), ..self.clone() })
     }
 
+    /// Returns our certificate and key with the trusted CAs of `other`.
+    ///
+    /// # Errors
+    /// Our certificate does not come from any of those CAs.
+    pub fn with_authorities_of(&self, other: &Self) -> Result<Self, IdentityError> {
+        let inner = Inner {
+            peer: other.inner.trust.verify(self.certificate_chain(), unix(self.expires_at()))?,
+            trust: other.inner.trust.clone(),
+            authority_validity: other.inner.authority_validity,
+            authorities: other.inner.authorities.clone(),
+            ..Inner::clone(&self.inner)
+        };
+        Ok(Self { inner: Arc::new(inner), ..self.clone() })
+    }
+
+    /// Whether `other` has the same certificate and intermediate CAs.
+    #[must_use]
+    pub fn has_same_chain(&self, other: &Self) -> bool {
+        self.issued_chain() == other.issued_chain()
+    }
+
     /// Whether `other` has the same certificate, intermediate CAs and trusted CAs.
     #[must_use]
     pub fn has_same_certificates(&self, other: &Self) -> bool {
-        self.issued_chain() == other.issued_chain() && self.authorities() == other.authorities()
+        self.has_same_chain(other) && self.authorities() == other.authorities()
     }
 
     /// Our chain without the succession certificate.

@@ -65,6 +65,24 @@ fn revocations_apply_across_both_roots() {
 }
 
 #[test]
+fn a_member_that_trusts_only_the_old_root_reads_the_stored_list_of_its_successor() {
+    let ((dir, old), (_other_dir, other)) = (root(), root());
+    let lists = dir.path().join("lists");
+    let [member, lost] = ["member", "lost"].map(|name| old.issue(name, Role::Node).unwrap());
+    old.begin_replacement().unwrap();
+    let list = old.current().revoke("lost", Role::Node).unwrap();
+    member.credentials().unwrap().store_revocations(&list, &lists).unwrap();
+    let stranger = other.issue("stranger", Role::Node).unwrap().credentials().unwrap();
+    stranger.store_revocations(&other.revoke("member", Role::Node).unwrap(), &lists).unwrap();
+
+    let restarted = member.credentials().unwrap().with_revocations(&Revocations::default());
+    let stored: Vec<_> = restarted.stored_revocations(&lists).into_iter().map(Result::unwrap).collect();
+    assert_eq!(stored, [list]);
+    restarted.revocations().replace(&stored[0]);
+    assert_eq!(verify(&restarted, &lost), Err(CertificateRefused::Revoked));
+}
+
+#[test]
 fn a_host_follows_the_list_and_a_revoked_node_gets_no_certificate_from_the_new_root() {
     let (dir, old) = root();
     let host = Identity::open(dir.path()).unwrap();

@@ -29,6 +29,7 @@ fn a_node_keeps_its_id_through_keys_of_every_kind_and_its_chain_does_not_grow() 
             let peer = verify(&issue(&authority, "cellar"), current.certificate_chain()).unwrap();
             assert_eq!((peer.id(), current.id(), peer.key_id()), (first.id(), first.id(), newer.id()));
             assert!(peer.verify_signature(b"hello", &current.sign(b"hello")));
+            assert!(current.certificate_chain()[1].len() <= 800, "gossip records have limited space for it");
             assert!(current.certificate_chain().len() == 2 && current.has_same_certificates(&newer));
         }
         assert_eq!(current.followed_by(&first).unwrap().certificate_chain(), first.certificate_chain());
