@@ -74,6 +74,7 @@ pub mod diagnostics {
     pub use crate::{
         control::client::{ControlClient, ControlError, EventsAnswer, StreamTimes},
         events::{Events, Happened, MeshEvent, Severity},
+        node::diagnostics::reloads::ReloadCheck,
         report::{
             About, ActorRow, Certainty, CertificateReport, Deadlock, Diagnosis, Ejection, FailingCalls,
             Finding, Flow, IssuedInfo, IssuerReport, Latency, MethodInfo, NodeInfo, RefusedInfo, ServiceInfo,

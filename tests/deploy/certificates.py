@@ -23,6 +23,8 @@ sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."
 from nodes import Mesh, agree, free_port, run, stage, wait
 
 HOUR = 3600
+# A certificate that ends later than this is not valid yet.
+LIFETIME_MAX = 72 * HOUR
 NUMBERS = itertools.count()
 SIGNS = "basicConstraints=critical,CA:true\nkeyUsage=critical,keyCertSign"
 CONFIG = """[ca]
@@ -49,7 +51,7 @@ class Certificate:
         self.key = key or run("openssl", "ecparam", "-name", "prime256v1", "-genkey", "-noout")
         (folder / "key").write_text(self.key)
         self.end = time.time() + seconds
-        start, end = (time.strftime("%Y%m%d%H%M%SZ", time.gmtime(at)) for at in (time.time() - 60, self.end))
+        start, end = (time.strftime("%Y%m%d%H%M%SZ", time.gmtime(at)) for at in (max(time.time() - 60, self.end - LIFETIME_MAX), self.end))
         signer = f"-cert {issuer.folder}/pem -keyfile {issuer.folder}/key" if issuer else "-selfsign -keyfile key"
         for command in (
             f"req -new -key key -subj /CN={folder.name} -out request",
@@ -109,6 +111,12 @@ class Node:
     def ask(self, client: Volume, *words: str) -> Any:
         return json.loads(run(sys.argv[1], *words, *client.flags, "--node", self.address, "-o", "json"))
 
+    def not_loaded(self, client: Volume) -> list[str]:
+        """The findings of `doctor` about failing reloads."""
+        command = [sys.argv[1], "doctor", *client.flags, "--node", self.address, "-o", "json"]
+        report = json.loads(subprocess.run(command, capture_output=True, check=False, timeout=60).stdout)
+        return [finding["what"] for finding in report["findings"] if finding["kind"] == "not_loaded"]
+
     def ids(self, client: Volume) -> dict[str, str]:
         return {node["name"]: node["id"] for node in self.ask(client, "nodes")}
 
@@ -166,6 +174,42 @@ def a_leaf_outlives_its_intermediate(mesh: Mesh) -> None:
     agree("the members", list(node.ids(Volume(mesh, ca.issue("client/ops"), ca))), ["long"])
 
 
+def doctor_names_what_cannot_be_loaded(mesh: Mesh) -> None:
+    ca = Ca(mesh)
+    certificate, line = ca.issue("node/front"), f"billing {'t' * 32}\n"
+    own, client = Volume(mesh, certificate, ca), Volume(mesh, ca.issue("client/ops"), ca)
+    tokens, secret = mesh.file("tokens", line), "too-short"
+    flags = ["--tokens", tokens, "--gateway-tokens", tokens, "--gateway-allow", "*"]
+    for port in ("--gateway", "--nats"):
+        flags += [port, str(free_port()), f"{port}-cert", own.crt, f"{port}-key", own.key]
+    node = Node(mesh, mesh.qmesh, own, "topic", "serve", *flags)
+    agree("valid files", node.not_loaded(client), [])
+    Path(own.crt).write_text(certificate.pem[:300])
+    Path(tokens).write_text(f"new {secret}\n")
+    node.wait_for("certificate_not_renewed")
+    found = node.not_loaded(client)
+    subjects = [f"its certificate files ({own.crt}", "the NATS listener's", "the gateway's", f"the tokens from {tokens}"]
+    agree(f"{found}", [what.startswith(f"front cannot load {one}") for what, one in zip(found, subjects, strict=True)], [True] * 4)
+    agree("a token in a finding", secret in str(found), False)
+    own.update(certificate, ca)
+    Path(tokens).write_text(line)
+    wait("the findings clear", lambda: not node.not_loaded(client))
+
+
+def a_root_is_removed_while_the_certificate_waits(mesh: Mesh) -> None:
+    kept, removed = Ca(mesh, LIFETIME_MAX), Ca(mesh)
+    own = Volume(mesh, kept.issue("node/front"), kept, removed)
+    node = Node(mesh, mesh.qmesh, own, "serve", "echo.Echo")
+    staying, leaving = (Volume(mesh, ca.issue("client/ops"), kept, removed) for ca in (kept, removed))
+    ids = node.ids(leaving)
+    own.update(kept.issue("node/front", LIFETIME_MAX + HOUR), kept)
+    node.wait_for("trust_changed")
+    node.wait_for("not valid for another")
+    agree("the id", node.ids(staying), ids)
+    refused = subprocess.run([mesh.qmesh, "nodes", *leaving.flags, "--node", node.address], capture_output=True, check=False)
+    agree("a client of the removed root is admitted", refused.returncode == 0, False)
+
+
 def a_released_node_keeps_its_session(mesh: Mesh, released: str) -> None:
     ca = Ca(mesh)
     short = ca.issue("node/old", 8)
@@ -188,6 +232,8 @@ def main() -> None:
     with stage(Mesh) as mesh:
         everything_is_replaced(mesh)
         a_leaf_outlives_its_intermediate(mesh)
+        doctor_names_what_cannot_be_loaded(mesh)
+        a_root_is_removed_while_the_certificate_waits(mesh)
         for released in sys.argv[2:]:
             a_released_node_keeps_its_session(mesh, os.path.abspath(released))
     print("certificates: running nodes follow their certificate, key and roots")

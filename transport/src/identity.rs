@@ -258,6 +258,13 @@ impl Identity {
         matches!(&*self.0, Source::Files(_))
     }
 
+    /// The paths of the certificate, the key and the trusted CAs, if they are [files](Self::pem_files).
+    #[must_use]
+    pub fn files(&self) -> Option<[&Path; 3]> {
+        let Source::Files(files) = &*self.0 else { return None };
+        Some(files.paths.each_ref().map(|path| &**path))
+    }
+
     /// Whether another tool manages the [files](Self::pem_files), which is assumed unless they have the names
     /// that `qmesh ca issue` gives them.
     #[must_use]

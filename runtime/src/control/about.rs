@@ -90,7 +90,13 @@ impl NodeInner {
             unserved: unserved.keys().cloned().collect(),
             unserved_callers: unserved,
             unsaved: self.unsaved(),
+            failed_reloads: self.failed_reloads(),
         }
+    }
+
+    fn failed_reloads(&self) -> BTreeMap<String, String> {
+        let failures = self.diagnostics().reloads.failures();
+        failures.into_iter().map(|(what, why)| (what, events::why(why))).collect()
     }
 
     fn unreachable_infos(&self) -> Vec<UnreachableInfo> {

@@ -20,7 +20,7 @@ use crate::{
     control::{changes, describe},
     description::Description,
     handle::{Node, drain_hold::DrainHold},
-    node::NodeInner,
+    node::{NodeInner, diagnostics::reloads::ReloadCheck},
     service::{
         Context, KeyHost,
         authorize::{Decision, Policies},
@@ -56,6 +56,18 @@ impl NodeRef {
     /// this automatically. This method is for proxies that fail a request without making a call.
     pub fn note_unserved(&self, service: &str) {
         self.inner().diagnostics().unserved.record(service, None);
+    }
+
+    /// Makes `qmesh doctor` report that something cannot be reloaded, for as long as the result lives. `what`
+    /// completes the sentence "the node cannot load …". `last_error` is called for each status report, must
+    /// be quick, and returns `None` if the last load succeeded. Every member can read both strings, so they
+    /// must contain no secret.
+    pub fn check_reloads(
+        &self,
+        what: impl Into<String>,
+        last_error: impl Fn() -> Option<String> + Send + Sync + 'static,
+    ) -> ReloadCheck {
+        self.0.diagnostics().reloads.register(what.into(), last_error)
     }
 
     /// The node's id.

@@ -1,15 +1,17 @@
-//! Problems that a node tracks for `qmesh doctor`: dead nodes, refused peers, and called services that no
-//! node offers.
+//! Problems that a node tracks for `qmesh doctor`: dead nodes, refused peers, failing reloads, and called
+//! services that no node offers.
 
 pub(crate) mod dead_nodes;
 mod failed_calls;
 mod refused_peers;
+pub(crate) mod reloads;
 mod unserved;
 
 use parking_lot::Mutex;
 
 use self::{
-    dead_nodes::DeadNodes, failed_calls::FailedCalls, refused_peers::RefusedPeers, unserved::UnservedCalls,
+    dead_nodes::DeadNodes, failed_calls::FailedCalls, refused_peers::RefusedPeers, reloads::Reloads,
+    unserved::UnservedCalls,
 };
 
 /// Whether a problem was known before.
@@ -47,4 +49,5 @@ pub(crate) struct Diagnostics {
     pub(crate) refused_peers: RefusedPeers,
     pub(crate) unserved: UnservedCalls,
     pub(crate) failed_calls: FailedCalls,
+    pub(crate) reloads: Reloads,
 }

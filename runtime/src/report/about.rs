@@ -112,6 +112,9 @@ pub struct About {
     /// The entities that could not be saved, by service.
     #[serde(default)]
     pub unsaved: BTreeMap<String, UnsavedEntities>,
+    /// The errors of the certificates, tokens and keys that the node cannot reload, by subject.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) failed_reloads: BTreeMap<String, String>,
 }
 
 impl About {

@@ -5,6 +5,7 @@ mod certificates;
 mod mailboxes;
 mod members;
 mod paths;
+mod reloads;
 mod revocations;
 mod services;
 
@@ -97,6 +98,7 @@ pub(crate) fn find(mesh_reports: &MeshReports) -> Vec<Finding> {
         members::duplicate_names,
         certificates::certificates,
         certificates::issuers,
+        reloads::find,
         revocations::find,
         members::versions,
         services::restart_loops,

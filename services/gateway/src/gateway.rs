@@ -155,7 +155,7 @@ impl Gateway {
     ) -> io::Result<Ports> {
         let addresses = addresses.into_iter().collect();
         let (node, invalid) = (node.into(), |why: String| io::Error::new(io::ErrorKind::InvalidInput, why));
-        let certificate = Arc::new(Certificate::open(self.certificate.clone())?);
+        let certificate = Arc::new(Certificate::open(self.certificate.clone())?.checked_by(&node));
         self.files.validate().map_err(invalid)?;
         let frontend = Frontend {
             certificate,

@@ -12,7 +12,7 @@ use crate::crypto::digest;
 
 /// The certificate, key and CA certificate files.
 pub(super) struct PemFiles {
-    paths: [PathBuf; 3],
+    pub(super) paths: [PathBuf; 3],
     /// The credentials as first loaded.
     pub(super) initial: Credentials,
     /// The most recent valid contents. A node polls the files, and verifying them each time would be

@@ -51,6 +51,13 @@ impl PortCertificate {
         Ok(Self(Arc::new(ServerCertificate::read(&chain, &key)?.reloaded_from(chain, key))))
     }
 
+    /// Returns the reason why the [files](Self::from_files) cannot be reloaded, if any. Rereads them at most
+    /// once per second.
+    #[must_use]
+    pub fn reload_error(&self) -> Option<String> {
+        self.0.reload_error()
+    }
+
     /// Loads a self-signed certificate for `localhost` and its key from two DER files. Creates both files if
     /// the certificate is missing. Configure clients to trust the certificate file.
     ///

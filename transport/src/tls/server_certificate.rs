@@ -38,6 +38,8 @@ struct Files {
     read_at: Instant,
     /// The number of consecutive failed reads.
     failures: u64,
+    /// The error of the last read.
+    error: Option<String>,
 }
 
 impl ServerCertificate {
@@ -72,7 +74,7 @@ impl ServerCertificate {
     /// once.
     pub(crate) fn reloaded_from(self, chain: PathBuf, key: PathBuf) -> Self {
         let is_pipe = |path: &Path| path.exists() && !path.is_file();
-        let files = Files { chain, key, read_at: Instant::now(), failures: 0 };
+        let files = Files { chain, key, read_at: Instant::now(), failures: 0, error: None };
         Self { files: (!is_pipe(&files.chain) && !is_pipe(&files.key)).then(|| Mutex::new(files)), ..self }
     }
 
@@ -82,6 +84,12 @@ impl ServerCertificate {
             *self.current.lock() = newer.current.into_inner();
         }
         Arc::clone(&self.current.lock())
+    }
+
+    /// Rereads the files as a handshake would, and returns the error of the last read.
+    pub(crate) fn reload_error(&self) -> Option<String> {
+        drop(self.current());
+        self.files.as_ref()?.lock().error.clone()
     }
 }
 
@@ -102,6 +110,7 @@ impl Files {
         self.read_at = Instant::now();
         let read = ServerCertificate::read(&self.chain, &self.key);
         self.failures = if read.is_ok() { 0 } else { self.failures + 1 };
+        self.error = read.as_ref().err().map(ToString::to_string);
         // Warn at the second failure: one failure is normal when only one of the two files has been renewed.
         if let (Err(error), 2) = (&read, self.failures) {
             tracing::warn!(target: "qmesh::transport", %error, "the port keeps its old certificate");

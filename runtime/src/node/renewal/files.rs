@@ -4,8 +4,9 @@
 //! once two polls agree. A file that is still being written may be valid but incomplete, and a CA that is
 //! missing for only a moment would close sessions.
 
-use std::{convert::Infallible, future::pending, time::Duration};
+use std::{convert::Infallible, future::pending, sync::Arc, time::Duration};
 
+use parking_lot::Mutex;
 use qmesh_transport::{Credentials, Identity};
 use tokio::time::{Instant, sleep};
 
@@ -27,9 +28,12 @@ struct Warning {
 
 /// Applies changes of the identity's files, if it has any.
 pub(super) async fn follow(node: &NodeInner, identity: &Identity) -> Infallible {
-    if !identity.is_in_files() {
-        return pending().await;
-    }
+    let Some(paths) = identity.files() else { return pending().await };
+    let [certificate, key, authority] = paths.map(|path| path.display().to_string());
+    let what = format!("its certificate files ({certificate}, {key}, {authority})");
+    let last_error = Arc::new(Mutex::new(None::<String>));
+    let reported = Arc::clone(&last_error);
+    let _check = node.diagnostics().reloads.register(what, move || reported.lock().clone());
     let (mut previous, mut warning) = (Ok(node.current_credentials()), None::<Warning>);
     loop {
         sleep(POLL_INTERVAL).await;
@@ -38,7 +42,9 @@ pub(super) async fn follow(node: &NodeInner, identity: &Identity) -> Infallible 
             previous = loaded;
             continue;
         }
-        let Err(why) = loaded.and_then(|loaded| node.use_credentials(&loaded)) else {
+        let applied = loaded.and_then(|loaded| node.use_credentials(&loaded));
+        *last_error.lock() = applied.as_ref().err().cloned();
+        let Err(why) = applied else {
             warning = None;
             continue;
         };

@@ -220,6 +220,15 @@ fn entities_that_could_not_be_saved_are_named_with_the_reason() {
 }
 
 #[test]
+fn a_failing_reload_is_named_with_the_reason() {
+    let stale = mesh_reports(|all| {
+        all.get_mut("hall").unwrap()["failed_reloads"] = json!({"the tokens from /tokens": "line 2"});
+    });
+    let found = check(&stale, &[("not_loaded", false, "hall")]);
+    assert_eq!(found[0].what, "hall cannot load the tokens from /tokens: line 2");
+}
+
+#[test]
 fn a_full_directory_does_not_blame_other_nodes() {
     let full =
         mesh_reports(|all| all.get_mut("hall").unwrap()["rejected"] = json!({"no_room_for_another_node": 7}));

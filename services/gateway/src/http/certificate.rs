@@ -2,7 +2,7 @@
 
 use std::{io, path::PathBuf};
 
-use qmesh::outside::PortCertificate;
+use qmesh::{NodeRef, diagnostics::ReloadCheck, outside::PortCertificate};
 
 /// The source of the certificate.
 #[derive(Clone, Debug)]
@@ -17,19 +17,31 @@ pub(crate) enum Source {
 }
 
 /// The certificate for the next handshake.
-pub(crate) struct Certificate(Option<PortCertificate>);
+pub(crate) struct Certificate {
+    own: Option<PortCertificate>,
+    _check: Option<ReloadCheck>,
+}
 
 impl Certificate {
     pub(crate) fn open(source: Source) -> io::Result<Self> {
-        Ok(Self(match source {
+        let own = match source {
             Source::Mesh => None,
             Source::Fixed(certificate) => Some(certificate),
             Source::Files { chain, key } => Some(PortCertificate::from_files(chain, key)?),
-        }))
+        };
+        Ok(Self { own, _check: None })
+    }
+
+    /// Makes `qmesh doctor` report files that cannot be reloaded.
+    pub(crate) fn checked_by(self, node: &NodeRef) -> Self {
+        let check = |own: PortCertificate| {
+            node.check_reloads("the gateway's certificate", move || own.reload_error())
+        };
+        Self { _check: self.current().map(check), own: self.own }
     }
 
     /// Returns the certificate to present. `None` stands for the node's certificate.
     pub(crate) fn current(&self) -> Option<PortCertificate> {
-        self.0.clone()
+        self.own.clone()
     }
 }
