@@ -325,7 +325,6 @@ impl NodeBuilder {
         let event_log = Arc::new(EventLog::new(&self.name, self.clock.clone(), incarnation));
         let tree = Arc::new(Tree::new(Arc::clone(&event_log)));
         let supervisor = SupervisorRef::root(ROOT, Arc::clone(&tree)).await;
-        let supervisor = supervisor.map_err(|error| StartError::Part(error.to_string()))?;
         let (peer_events, events) = mpsc::channel(peers::EVENTS);
         // A node is alone if it has no seeds and no operating system sockets (`bound.bound`).
         let (listeners, is_alone) = (bound.listeners.clone(), seeds.is_empty() && bound.bound.is_empty());
@@ -345,7 +344,7 @@ impl NodeBuilder {
             data_dir,
             issuer,
             revocations_dir,
-            supervisor,
+            supervisor: supervisor.map_err(|error| StartError::Part(error.to_string()))?,
             tree,
             events: event_log,
             peer_events,

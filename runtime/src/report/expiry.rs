@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+/// The unit of the thresholds below.
 const DAY: Duration = Duration::from_hours(24);
 
 /// The thresholds for a node's certificate.

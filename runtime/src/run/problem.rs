@@ -15,7 +15,7 @@ pub struct ProgramError {
     /// Whether the cause is an invalid flag, variable or file.
     is_usage: bool,
     /// The underlying error, if the node failed to start.
-    start: Option<StartError>,
+    start: Option<Box<StartError>>,
 }
 
 /// The exit code for an invalid flag, variable or file.
@@ -45,7 +45,10 @@ impl ProgramError {
     /// Returns the underlying error, if the node failed to start.
     #[must_use]
     pub const fn start_error(&self) -> Option<&StartError> {
-        self.start.as_ref()
+        match &self.start {
+            Some(error) => Some(error),
+            None => None,
+        }
     }
 
     /// Returns the description of the problem.
@@ -70,7 +73,7 @@ impl ProgramError {
     }
 
     fn with_start_error(mut self, error: StartError) -> Self {
-        self.start = Some(error);
+        self.start = Some(Box::new(error));
         self
     }
 }

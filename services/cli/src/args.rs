@@ -49,6 +49,7 @@ pub(crate) struct Args {
 
 /// The commands.
 #[derive(Debug, Subcommand)]
+#[expect(clippy::large_enum_variant, reason = "a process parses one command")]
 pub(crate) enum Command {
     /// Run a development node with the built-in services and no configuration.
     Dev(commands::dev::Args),

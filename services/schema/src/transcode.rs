@@ -256,7 +256,8 @@ fn for_each_member<'a>(
         result.is_ok()
     });
     let read = serde_json::Deserializer::from_slice(json).deserialize_map(members);
-    result.and(read.map_err(not_json))
+    result?;
+    read.map_err(not_json)
 }
 
 fn not_json(error: serde_json::Error) -> ValueError {

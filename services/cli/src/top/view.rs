@@ -256,7 +256,7 @@ fn fitting_columns<R: TableRow>(available: u16) -> Vec<ShownColumn<R>> {
             .max_by_key(|(index, ShownColumn { column, .. })| (column.drop_priority, *index));
         match least_important {
             Some((index, ShownColumn { column, .. })) if column.drop_priority > 0 => {
-                drop(shown.remove(index))
+                shown.remove(index);
             }
             _ => break,
         }

@@ -13,6 +13,9 @@ use super::{
 };
 
 /// Fuzzes a JWT, as it arrives and as the JSON of its header and claims on two lines.
+///
+/// # Panics
+/// A token gets a reserved name, or an error contains a control character.
 pub fn ingress_jwt(bytes: &[u8]) {
     let parts: Vec<_> =
         bytes.splitn(2, |byte| *byte == b'\n').map(|part| BASE64URL_NOPAD.encode(part)).collect();
@@ -26,6 +29,9 @@ pub fn ingress_jwt(bytes: &[u8]) {
 }
 
 /// Fuzzes the texts that a listener loads: a key set, a discovery document and a token file.
+///
+/// # Panics
+/// An invariant of the loaded content is violated.
 pub fn ingress_documents(bytes: &[u8]) {
     let Ok(text) = str::from_utf8(bytes) else { return };
     if let Ok(keys) = KeySet::parse(text, false) {

@@ -40,6 +40,7 @@ pub trait Writer {
     ///
     /// # Errors
     /// The error of `value`.
+    #[expect(clippy::type_complexity, reason = "an alias would hide the callback's arguments")]
     fn member(
         &mut self,
         open: &mut Self::Open,
