@@ -179,7 +179,7 @@ def doctor_names_what_cannot_be_loaded(mesh: Mesh) -> None:
     certificate, line = ca.issue("node/front"), f"billing {'t' * 32}\n"
     own, client = Volume(mesh, certificate, ca), Volume(mesh, ca.issue("client/ops"), ca)
     tokens, secret = mesh.file("tokens", line), "too-short"
-    flags = ["--tokens", tokens, "--gateway-tokens", tokens, "--gateway-allow", "*"]
+    flags = ["--tokens", tokens, "--gateway-allow", "*"]
     for port in ("--gateway", "--nats"):
         flags += [port, str(free_port()), f"{port}-cert", own.crt, f"{port}-key", own.key]
     node = Node(mesh, mesh.qmesh, own, "topic", "serve", *flags)
