@@ -5,6 +5,7 @@ Usage: http_routes.py BUILT
 
 import http.client
 import json
+import time
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 from typing import Any
@@ -13,13 +14,16 @@ import grpc
 from google.longrunning import operations_pb2, operations_pb2_grpc
 from google.protobuf import empty_pb2
 from grpc_reflection.v1alpha import reflection
-from servers import PATIENCE, Server, agree, free_port, openapi, servers, wait_for_service
+from servers import PATIENCE, Server, agree, free_port, openapi, servers, wait, wait_for_service
+from sockets import GraphQlSocket
 
 SERVICE = "google.longrunning.Operations"
 CALLS: list[str] = []
+READS: list[str] = []
 
 
 def get_operation(request: Any, context: Any) -> Any:
+    READS.append(request.name)
     if request.name == "operations/none":
         context.abort(grpc.StatusCode.NOT_FOUND, "no such operation")
     return operations_pb2.Operation(name=request.name, done=True)
@@ -54,6 +58,18 @@ def check_routes(gateway: Server) -> None:
         agree(kind, send(gateway, "POST", "/graphql", {"query": query}), (200, {"data": {"it": {"done": True}}}))
 
 
+def check_live_query(gateway: Server) -> None:
+    """A `get` runs again after a write, and does not trigger itself."""
+    session = GraphQlSocket(gateway.port)
+    query = 'subscription { live { it: googleLongrunningOperations_getOperation(name: "live") { done } } }'
+    session.send({"id": "1", "type": "subscribe", "payload": {"query": query}})
+    agree("the first result", session.receive()["payload"], {"data": {"live": {"it": {"done": True}}}})
+    time.sleep(1)
+    agree("the runs before a write", READS.count("live"), 1)
+    send(gateway, "DELETE", "/v1/operations/8")
+    wait("a run after the write", lambda: READS.count("live") == 2)
+
+
 def check_wrong_port(port: int) -> None:
     with grpc.insecure_channel(f"127.0.0.1:{port}", [("grpc.enable_http_proxy", 0)]) as channel:
         try:
@@ -77,6 +93,7 @@ def main() -> None:
             gateway = mesh.gateway("--without-proof", "anonymous", "--gateway-allow", "*", "--qtalk", f"tcp://127.0.0.1:{qtalk_port}")
             wait_for_service(gateway, SERVICE)
             check_routes(gateway)
+            check_live_query(gateway)
             check_wrong_port(qtalk_port)
     finally:
         server.stop(0)

@@ -225,8 +225,9 @@ def from_files(mesh: Servers) -> None:
         echoes(gateway, "audit.Audit", {"who": "ann"})
         echoes(gateway, "diary.v1.Diary", {"start": "2026-01-02T03:04:05Z"})
         described = json.loads(qmesh(mesh, "contract", "show", "-o", "json").stdout)
-        reading = [each["service"] for each in described if each["methods"][0]["idempotent"] and not each["methods"][0]["exclusive"]]
-        agree("the services that only read", sorted(reading), ["shop.v1.Catalog", "web.Pages"])
+        # A `get` stays exclusive, so that older gateways keep its mutation.
+        reading = {each["service"]: each["methods"][0]["exclusive"] for each in described if each["methods"][0]["idempotent"]}
+        agree("the services that only read", reading, {"shop.v1.Catalog": False, "web.Pages": True})
 
 
 def editions(mesh: Servers) -> None:

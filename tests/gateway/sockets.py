@@ -12,7 +12,7 @@ CLOSE, PING = 8, 9
 class GraphQlSocket:
     """A socket whose `connection_init` has been acknowledged."""
 
-    def __init__(self, port: int, token: str) -> None:
+    def __init__(self, port: int, token: str | None = None) -> None:
         self.socket = socket.create_connection(("127.0.0.1", port), PATIENCE)
         self.input = self.socket.makefile("rb")
         upgrade = "Connection: upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Protocol: graphql-transport-ws"
@@ -20,7 +20,7 @@ class GraphQlSocket:
         agree("the upgrade", self.input.readline().split()[1], b"101")
         while self.input.readline().strip():
             pass
-        self.send({"type": "connection_init", "payload": {"Authorization": f"Bearer {token}"}})
+        self.send({"type": "connection_init", "payload": {"Authorization": f"Bearer {token}"} if token else {}})
         agree("the first message", self.receive()["type"], "connection_ack")
 
     def send(self, message: object) -> None:
