@@ -197,7 +197,7 @@ async fn a_call_whose_streams_do_not_match_its_method_fails_with_advice() {
             (client.call("told", &none).items().await.map(drop), "`told` returns no stream"),
             (client.call("told", &none).upload(upload()).await.map(drop), "`told` takes no stream"),
             (client.call("double", &none).upload(upload()).await.map(drop), "request it with `items`"),
-            (client.call("never", &none).await.map(drop), "`never` has streams"),
+            (client.call("never", &none).await.map(drop), "`never` is a streaming method"),
         ];
         for (called, text) in wrong {
             let failure = called.unwrap_err();

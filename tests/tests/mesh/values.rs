@@ -350,7 +350,7 @@ async fn a_call_by_name_keeps_all_digits_and_accepts_either_spelling_of_the_meth
         assert_eq!(response.unwrap(), json!(0.9215686321258545));
         let refused =
             node.call_json("tests.Mirror", "each", &json!({}), secs(5)).await.unwrap_err().to_string();
-        assert!(refused.contains("`each` has streams"), "{refused}");
+        assert!(refused.contains("`each` is a streaming method"), "{refused}");
     }
     TestMesh::shut_down(nodes).await;
 }
