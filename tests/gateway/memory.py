@@ -171,14 +171,22 @@ def many_websockets(load: Load) -> None:
     agree("a large call", clients.request(load.node.ports["gateway"], "POST", "/echo.Echo/Say", body)[0], 200)
 
 
-def unfinished_qtalk_frames(load: Load) -> None:
+def send_qtalk_calls(load: Load, missing: int) -> None:
+    """The node closes a connection that does not fit into its budget."""
+    sent = 0
     for connection in load.each("qtalk"):
-        clients.qtalk_say(connection, b'["%s"]' % TEXT, missing=1)
+        with contextlib.suppress(ConnectionError):
+            clients.qtalk_say(connection, b'["%s"]' % TEXT, missing)
+            sent += 1
+    assert sent >= 10, f"only {sent} qtalk connections were served"
+
+
+def unfinished_qtalk_frames(load: Load) -> None:
+    send_qtalk_calls(load, missing=1)
 
 
 def unread_qtalk_answers(load: Load) -> None:
-    for connection in load.each("qtalk"):
-        clients.qtalk_say(connection, b'["%s"]' % TEXT, missing=0)
+    send_qtalk_calls(load, missing=0)
 
 
 def unfinished_gopherpipe_frames(load: Load) -> None:
