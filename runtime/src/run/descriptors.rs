@@ -5,7 +5,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 /// The soft limit that a node asks for. It is not the hard limit, which may be a billion: child processes
 /// inherit the limit, and some programs close every descriptor below it.
 const WANTED_DESCRIPTORS: u64 = 65_536;
-/// The limit to ask for if that fails. Older versions of macOS reject more, whatever the hard limit is.
+/// The soft limit to request if the first request fails. Older versions of macOS reject any higher value.
 const FALLBACK_DESCRIPTORS: u64 = 10_240;
 
 /// Raises the soft limit as far as the hard limit allows. Never lowers it.

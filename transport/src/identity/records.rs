@@ -46,7 +46,7 @@ pub struct IssueRecord {
     pub name: String,
     /// The role of the owner.
     pub role: Role,
-    /// Whether the certificate is that of the owner's [intermediate CA](Authority::delegate).
+    /// Whether the certificate belongs to the owner's [intermediate CA](Authority::delegate).
     pub is_authority: bool,
     /// The id of the certified key.
     pub id: NodeId,
@@ -62,8 +62,7 @@ pub struct IssueRecord {
 
 impl Authority {
     /// Lists the certificates that this CA has issued, until a year after their expiry. An in-memory CA has
-    /// no records. Neither are there records of keys that qmesh never stores, such as those of commands on
-    /// the CA's host.
+    /// no records. Certificates for temporary keys, which commands on the CA's host use, are not recorded.
     ///
     /// # Errors
     /// A file cannot be read, or is corrupt.

@@ -189,7 +189,7 @@ impl Grpc {
     }
 }
 
-/// Whether the URL of a `GET` is that of a Connect call. Clients may omit `connect=v1`.
+/// Whether a `GET` with this URL is a Connect call. Clients may omit `connect=v1`.
 fn is_connect_get(uri: &Uri) -> bool {
     let query = || uri.query().unwrap_or_default().split('&');
     let names_method = || {

@@ -114,7 +114,7 @@ async fn small_calls_recover_from_a_large_answer_while_the_budget_stays_full() {
     for _ in 0..6 {
         statuses.push(mesh.post("/tests.Blobs/Get", r#"{"length":1}"#).await.status.as_u16());
     }
-    // Four halvings bring the estimate down to that of a small call.
+    // After four halvings, the estimate is small enough for the call to fit.
     assert_eq!(statuses[0], 429);
     assert_eq!(statuses[4..], [200, 200]);
 }

@@ -44,7 +44,7 @@ impl Account {
     }
 
     /// Returns the same account, for memory that stays reserved while a session or stream is open. Such
-    /// reservations rank between large and small ones, whatever their size.
+    /// reservations rank between large and small ones, regardless of their size.
     #[must_use]
     pub fn lasting(self) -> Self {
         Self { is_lasting: true, ..self }

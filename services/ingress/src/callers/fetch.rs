@@ -32,7 +32,7 @@ const ALPN: &str = "http/1.1";
 /// The location of a key set, and the means to reach it.
 pub(super) struct Remote {
     url: Url,
-    /// The issuer that the document must name, if `url` is that of a discovery document.
+    /// The issuer that the document must name, if `url` points to a discovery document.
     issuer: Option<String>,
     connector: WebConnector,
     proxy: Option<HttpProxy>,

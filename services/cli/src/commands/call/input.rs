@@ -50,9 +50,6 @@ const FILE_HINT: &str =
     "to avoid shell quoting, put the JSON in a file and write @FILE, or pipe it in and write -";
 /// Hint for arguments given in a file or a pipe.
 const OBJECT_HINT: &str = r#"write an object with a field for each parameter: {"text":"hello"}"#;
-/// Hint for an invalid item of a stream.
-const ABORTED_HINT: &str = "the stream was aborted; the service may have processed the earlier values";
-
 // === impl Origin ===
 
 impl Origin {
@@ -301,9 +298,8 @@ pub(super) async fn send(
             Err(invalid) => {
                 let what = format!("line {} of standard input is {invalid}", invalid.line);
                 items.fail(Failure::new(Outcome::Unknown, Reason::BadArguments, what.clone()));
-                let hint =
-                    "write JSON values, with strings in quotes: \"hello\"; `jq -R .` converts lines of text";
-                let hint = format!("{hint}\n{ABORTED_HINT}");
+                let hint = "write JSON values, with strings in quotes: \"hello\"; `jq -R .` converts lines of text\n\
+                            the stream was aborted; the service may have processed the earlier values";
                 return Err(Problem::usage(what).hint(hint).into());
             }
         }
