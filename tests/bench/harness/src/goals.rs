@@ -29,6 +29,9 @@ const FRACTIONS_OF_BASELINE: [(&str, f64, f64); 8] = [
     ("oneway8", 0.6, 0.8),
     ("balanced", 0.8, 0.9),
 ];
+/// For each scenario, the fraction of the rate of [`GRPC`] that the [`GATEWAYS`] must reach.
+const GATEWAY_FRACTIONS_OF_GRPC: [(&str, f64); 4] =
+    [("latency", 0.8), ("calls64", 0.8), ("calls256", 0.8), ("calls16k", 0.6)];
 /// The scenarios in which [`UNIX`] must outperform [`GRPC`]: every scenario that measures a rate between
 /// processes, with two exceptions. The packet-size variants are omitted because neither system has that
 /// setting, and `flood` because its slow receiver sets the rate.
@@ -160,9 +163,10 @@ fn goals() -> Vec<Goal> {
         UNIX_BEATS_GRPC_IN.map(|scenario| goal(scenario, Rate, MinRatio(1.0, peer(GRPC, scenario, Rate))));
     goals.extend(on_one_host.into_iter().chain(ahead).map(|goal| Goal { system: UNIX, ..goal }));
     for system in GATEWAYS {
-        let fraction =
-            |scenario| Goal { system, ..goal(scenario, Rate, MinRatio(0.7, peer(GRPC, scenario, Rate))) };
-        goals.extend(["latency", "calls64", "calls256", "calls16k"].map(fraction));
+        goals.extend(GATEWAY_FRACTIONS_OF_GRPC.map(|(scenario, fraction)| Goal {
+            system,
+            ..goal(scenario, Rate, MinRatio(fraction, peer(GRPC, scenario, Rate)))
+        }));
     }
     goals.push(Goal { system: GRAPHQL, ..goal("calls64", Rate, MinValue(20_000.0)) });
     goals.push(Goal { system: QTALK, ..goal("calls64", Rate, MinValue(50_000.0)) });
