@@ -5,6 +5,7 @@ pub use crate::protocols::{
     browser::fuzzing::gateway_socket,
     gopherpipe::fuzzing::gateway_gob,
     graphql::fuzzing::{gateway_graphql_document, gateway_graphql_request, gateway_graphql_socket},
+    grpc::unary::fuzzing::gateway_unary,
     qtalk::publish::fuzzing::gateway_publish,
 };
 pub use crate::{http::items::fuzzing::gateway_upload, import::fuzzing::gateway_descriptors};
@@ -19,5 +20,6 @@ qmesh_test_support::fuzz_test! {
     gateway_graphql_socket: 64 << 10,
     gateway_publish: 64 << 10,
     gateway_socket: 16 << 10,
+    gateway_unary: 16 << 10,
     gateway_upload: 64 << 10,
 }

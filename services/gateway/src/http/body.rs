@@ -18,6 +18,8 @@ use crate::dispatch::{shared::Shared, status::Status};
 const DISCARDED_BYTES_MAX: usize = 1 << 20;
 /// Maximum time spent discarding the body of a rejected request.
 const DISCARD_TIME_MAX: Duration = Duration::from_millis(250);
+/// Response data up to this size is not charged, since the connection's limit on requests bounds it.
+pub(crate) const UNCHARGED_DATA_BYTES_MAX: usize = 512;
 
 pub(crate) type BoxError = Box<dyn Error + Send + Sync>;
 /// The body of any response.

@@ -17,6 +17,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::BoxFuture;
 use http::{Request, Response, Version};
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
@@ -47,7 +48,11 @@ use crate::{
         memory::CONNECTION_BYTES,
         shared::Shared,
     },
-    http::{body::BoxError, certificate::Certificate, router::Router},
+    http::{
+        body::{Body, BoxError},
+        certificate::Certificate,
+        router::Router,
+    },
 };
 
 /// Maximum size of a request head. A larger one gets status 431.
@@ -218,13 +223,18 @@ fn builder(spawner: Spawner, limits: &Limits) -> Builder<Spawner> {
 
 impl ConnectionState {
     async fn respond(self: Arc<Self>, request: Request<Incoming>) -> Result<Response<Charged>, Infallible> {
+        let (response, _reservation) = self.start(request);
+        Ok(memory::charge(response.await, &self.account))
+    }
+
+    /// Reserves a request's memory and routes it, or sheds it if the memory does not fit.
+    fn start(&self, request: Request<Incoming>) -> (BoxFuture<'_, Response<Body>>, Option<Reservation>) {
         self.was_used.store(true, Relaxed);
         self.is_http1.store(request.version() < Version::HTTP_2, Relaxed);
-        let response = match self.account.reserve(memory::request_bytes(&request)) {
-            Ok(_reservation) => self.router.route(&self.peer, request).await,
-            Err(why) => Box::pin(Router::shed(why.into(), request)).await,
-        };
-        Ok(memory::charge(response, &self.account))
+        match self.account.reserve(memory::request_bytes(&request)) {
+            Ok(reservation) => (self.router.route(&self.peer, request), Some(reservation)),
+            Err(why) => (Box::pin(Router::shed(why.into(), request)), None),
+        }
     }
 }
 

@@ -1,7 +1,8 @@
 //! Checks each request, and routes it to its protocol.
 
-use std::sync::Arc;
+use std::{future::ready, sync::Arc};
 
+use futures_util::{FutureExt as _, future::BoxFuture};
 use http::{
     HeaderValue, Method, Request, Response, StatusCode,
     header::{AUTHORIZATION, CACHE_CONTROL},
@@ -59,33 +60,40 @@ impl Router {
         }
     }
 
-    pub(crate) async fn route(&self, peer: &Arc<Peer>, request: Request<Incoming>) -> Response<Body> {
+    /// Starts to serve a request. The future is boxed here, so that a request carries only the state of its own
+    /// protocol, and hyper moves only a pointer.
+    pub(crate) fn route<'a>(
+        &'a self,
+        peer: &'a Arc<Peer>,
+        request: Request<Incoming>,
+    ) -> BoxFuture<'a, Response<Body>> {
         if request.uri().path() == HEALTH_PATH && matches!(*request.method(), Method::GET | Method::HEAD) {
-            return self.health();
+            return Box::pin(ready(self.health()));
         }
         if peer.is_exposed() {
-            return Box::pin(self.serve_exposed(peer, request)).await;
+            return Box::pin(self.serve_exposed(peer, request));
         }
         // Serve files before any check: they are public, and other sites may link to them.
         if let Some(file) = self.files.serve(&request) {
-            return file;
+            return Box::pin(ready(file));
         }
         let origin = match self.check(peer, &request) {
             Ok(origin) => origin,
-            Err(status) => return Box::pin(self.refuse(status, request)).await,
+            Err(status) => return Box::pin(self.refuse(status, request)),
         };
         let auth = RequestAuth {
             peer: Arc::clone(peer),
             authorization: request.headers().get(AUTHORIZATION).cloned(),
         };
-        let mut response = match origin.as_ref().and_then(|_| origins::preflight(&request)) {
-            Some(response) => response,
-            None => self.serve(auth, request).await,
+        let Some(origin) = origin else { return self.serve(auth, request) };
+        let response = match origins::preflight(&request) {
+            Some(response) => ready(response).boxed(),
+            None => self.serve(auth, request),
         };
-        if let Some(origin) = origin {
+        Box::pin(response.map(|mut response| {
             origins::add_cors_headers(origin, response.headers_mut());
-        }
-        response
+            response
+        }))
     }
 
     /// Reports whether the gateway accepts calls. Probes send no token, and name any host.
@@ -131,19 +139,18 @@ impl Router {
         }
     }
 
-    /// Passes a request to its protocol. Each protocol's future is boxed, so that a request does not carry
-    /// the state of all protocols.
-    async fn serve(&self, auth: RequestAuth, request: Request<Incoming>) -> Response<Body> {
+    /// Passes a request to its protocol.
+    fn serve(&self, auth: RequestAuth, request: Request<Incoming>) -> BoxFuture<'_, Response<Body>> {
         if request.uri().path() == graphql::PATH {
-            return Box::pin(self.graphql.serve(auth, request)).await;
+            return Box::pin(self.graphql.serve(auth, request));
         }
         if request.uri().path() == browser::PATH {
-            return self.browser.serve(auth, request);
+            return Box::pin(ready(self.browser.serve(auth, request)));
         }
         if Grpc::is_grpc_request(&request) {
-            return Box::pin(self.grpc.serve(auth, request)).await;
+            return self.grpc.serve(auth, request);
         }
-        Box::pin(self.json.serve(auth, request)).await
+        Box::pin(self.json.serve(auth, request))
     }
 
     /// Rejects cross-site requests and tokens in URLs. Returns the origin for the CORS response headers.

@@ -1,13 +1,14 @@
 //! gRPC, gRPC-Web and Connect, for methods that are known only at run time.
 //!
-//! `connectrpc` implements the three protocols. This file authenticates the caller and looks up the method
-//! before any of the body is read; `dispatch` makes the call.
+//! `connectrpc` implements the three protocols, and `unary` the most common gRPC call. This file authenticates
+//! the caller and looks up the method before any of the body is read; `dispatch` makes the call.
 
 mod dispatch;
 mod error;
 mod health;
 mod reflection;
 mod routes;
+pub(crate) mod unary;
 mod uncompressed;
 mod upload;
 mod web_text;
@@ -16,8 +17,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use connectrpc::{
-    ConnectError, ConnectRpcBody, ConnectRpcService, DeadlinePolicy, Limits, envelope::HEADER_SIZE,
+    ConnectError, ConnectRpcBody, ConnectRpcService, DeadlinePolicy, Limits, MethodKind,
+    envelope::HEADER_SIZE,
 };
+use futures_util::future::BoxFuture;
 use http::{
     HeaderValue, Method, Request, Response, Uri,
     header::{CACHE_CONTROL, CONTENT_TYPE},
@@ -31,6 +34,7 @@ use tower::Service as _;
 use self::{
     dispatch::{Admitted, Dispatch},
     routes::Route,
+    unary::UnaryRequest,
     upload::Upload,
 };
 use crate::{
@@ -67,40 +71,28 @@ impl Grpc {
     }
 
     /// Serves one request. Dropping the future or the response body cancels the call.
-    pub(crate) async fn serve(&self, auth: RequestAuth, request: Request<Incoming>) -> Response<Body> {
+    pub(crate) fn serve(
+        &self,
+        auth: RequestAuth,
+        request: Request<Incoming>,
+    ) -> BoxFuture<'_, Response<Body>> {
         let (mut head, body) = request.into_parts();
         let is_text = web_text::unwrap_headers(&mut head.headers);
         let is_get = head.method == Method::GET;
-        let read = async {
-            let admitted = match self.admit(&auth, &mut head.uri).await {
-                Ok(admitted) => admitted,
+        Box::pin(async move {
+            let response = match self.receive(&auth, &mut head, body, is_text).await {
+                Ok((admitted, body)) => self.call(admitted, head, body, is_text),
                 Err(refusal) => {
-                    Box::pin(discard(body)).await;
-                    return Err(refusal);
+                    Box::pin(finish(ConnectError::from(refusal).into_http_response(&head.headers), is_text))
                 }
             };
-            let body = self.read(&mut head, body, &admitted, is_text).await?;
-            Ok((admitted, body))
-        };
-        let mut response = match read.await {
-            Ok((admitted, body)) => {
-                let memory = &self.protocols.dispatcher().shared.memory;
-                let account = admitted.authenticated.as_ref().map(|named| memory.account(&named.caller));
-                head.extensions.insert(admitted);
-                let Ok(mut response) =
-                    self.protocols.clone().call(Request::from_parts(head, Full::new(body))).await;
-                if let Some(account) = account {
-                    response.extensions_mut().insert(account);
-                }
-                response
+            let mut response = response.await;
+            if is_get {
+                // Forbid caching: the response depends on the caller's identity, which a cache may not see.
+                response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
             }
-            Err(refusal) => ConnectError::from(refusal).into_http_response(&head.headers),
-        };
-        if is_get {
-            // Forbid caching: the response depends on the caller's identity, which a cache may not see.
-            response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
-        }
-        finish(response, is_text).await
+            response
+        })
     }
 
     /// Renders the router's rejection in the request's protocol.
@@ -115,6 +107,57 @@ impl Grpc {
         let is_text = web_text::unwrap_headers(&mut head.headers);
         let response = ConnectError::from(status).into_http_response(&head.headers);
         finish(response, is_text).await
+    }
+
+    /// Admits a request, and then reads its body.
+    async fn receive(
+        &self,
+        auth: &RequestAuth,
+        head: &mut Parts,
+        body: Incoming,
+        is_text: bool,
+    ) -> Result<(Admitted, Bytes), Status> {
+        let admitted = match self.admit(auth, &mut head.uri).await {
+            Ok(admitted) => admitted,
+            Err(refusal) => {
+                Box::pin(discard(body)).await;
+                return Err(refusal);
+            }
+        };
+        let body = self.read(head, body, &admitted, is_text).await?;
+        Ok((admitted, body))
+    }
+
+    /// Calls the method of an admitted request.
+    fn call(
+        &self,
+        admitted: Admitted,
+        mut head: Parts,
+        body: Bytes,
+        is_text: bool,
+    ) -> BoxFuture<'_, Response<Body>> {
+        let dispatch = self.protocols.dispatcher();
+        let is_unary = admitted.route.descriptor().kind == MethodKind::Unary;
+        let admitted = match (UnaryRequest::recognize(&head, &body).filter(|_| is_unary), admitted) {
+            (
+                Some(request),
+                Admitted { route: Route::Method(target), authenticated: Some(authenticated) },
+            ) => {
+                return request.serve(dispatch, target, authenticated, head.headers);
+            }
+            (_, admitted) => admitted,
+        };
+        let account =
+            admitted.authenticated.as_ref().map(|named| dispatch.shared.memory.account(&named.caller));
+        head.extensions.insert(admitted);
+        let response = self.protocols.clone().call(Request::from_parts(head, Full::new(body)));
+        Box::pin(async move {
+            let Ok(mut response) = response.await;
+            if let Some(account) = account {
+                response.extensions_mut().insert(account);
+            }
+            finish(response, is_text).await
+        })
     }
 
     /// Authenticates the caller, looks up the method, and checks the rules. If several services share the

@@ -7,3 +7,4 @@ mod own_services;
 mod probe;
 mod protocols;
 mod streams;
+mod unary;

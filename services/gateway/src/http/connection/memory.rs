@@ -10,14 +10,12 @@ use http::{Request, Response};
 use http_body::{Frame, SizeHint};
 use qmesh_ingress::budget::Account;
 
-use crate::http::body::{Body, BoxError};
+use crate::http::body::{Body, BoxError, UNCHARGED_DATA_BYTES_MAX};
 
 /// Memory reserved for each request until its response starts, apart from its head and its body.
 const REQUEST_OVERHEAD_BYTES: usize = 4 << 10;
 /// Memory reserved for each header of a request, apart from its text.
 const HEADER_OVERHEAD_BYTES: usize = 96;
-/// Response data up to this size is not charged, since the connection's limit on requests bounds it.
-const UNCHARGED_DATA_BYTES_MAX: usize = 512;
 
 /// A response body whose data is charged until the connection has written it.
 pub(super) struct Charged {

@@ -36,8 +36,8 @@ use crate::{
 /// the outcome. The margin is a sixteenth of the remaining time, capped at this value.
 const DEADLINE_MARGIN_MAX: Duration = Duration::from_millis(200);
 /// The header that names a gRPC call's message compression. Handlers read it and may set it.
-const ENCODING: &str = "grpc-encoding";
-const GZIP: &str = "gzip";
+pub(super) const ENCODING: &str = "grpc-encoding";
+pub(super) const GZIP: &str = "gzip";
 
 /// Serves the requests that [`Grpc`](super::Grpc) has admitted.
 pub(super) struct Dispatch {
@@ -54,18 +54,18 @@ pub(super) struct Admitted {
 }
 
 /// One call of a method.
-struct Call {
+pub(super) struct Call {
     shared: Arc<Shared>,
     target: Target,
     /// The authenticated caller, and when its credentials expire.
-    authenticated: Named,
-    context: RequestContext,
+    pub(super) authenticated: Named,
+    pub(super) context: RequestContext,
     /// The client's encoding: binary Protobuf or Protobuf JSON.
     form: Form,
 }
 
 /// The client's request message or stream.
-enum Input {
+pub(super) enum Input {
     Message(Bytes),
     Messages(Items),
 }
@@ -75,7 +75,7 @@ impl Dispatch {
         Self { shared: Arc::clone(shared), routes: Routes::new(shared) }
     }
 
-    fn call(
+    pub(super) fn call(
         &self,
         target: Target,
         authenticated: Named,
@@ -132,9 +132,9 @@ impl Dispatcher for Dispatch {
         format: CodecFormat,
     ) -> UnaryResult {
         match admitted(&mut cx, MethodKind::Unary) {
-            Some((Route::Method(target), Some(authenticated))) => Box::pin(
-                self.call(target, authenticated, cx, format).value(Input::Message(request.bytes().clone())),
-            ),
+            Some((Route::Method(target), Some(authenticated))) => self
+                .call(target, authenticated, cx, format)
+                .into_unary(Input::Message(request.bytes().clone())),
             Some((Route::HealthCheck, authenticated)) => {
                 let caller = authenticated.as_ref().map(|authenticated| &authenticated.caller);
                 Box::pin(ready(health::check(&self.shared, caller, request)))
@@ -173,7 +173,7 @@ impl Dispatcher for Dispatch {
         let Some(requests) = Upload::take(&mut cx) else { return wrong_method_kind(path) };
         match admitted(&mut cx, MethodKind::ClientStreaming) {
             Some((Route::Method(target), Some(authenticated))) => {
-                Box::pin(self.call(target, authenticated, cx, format).value(Input::Messages(requests)))
+                self.call(target, authenticated, cx, format).into_unary(Input::Messages(requests))
             }
             _ => wrong_method_kind(path),
         }
@@ -207,10 +207,14 @@ impl Dispatcher for Dispatch {
 // === impl Call ===
 
 impl Call {
+    fn into_unary(self, input: Input) -> UnaryResult {
+        Box::pin(async move { Ok(self.value(input).await?.map_body(EncodedBody::from)) })
+    }
+
     /// Calls a method that returns one value.
-    async fn value(self, input: Input) -> ServiceResult<EncodedBody> {
+    pub(super) async fn value(&self, input: Input) -> ServiceResult<Bytes> {
         match self.invoke(input).await? {
-            (RawBody::Value(value), response) => Ok(response.map_body(|()| value.into())),
+            (RawBody::Value(value), response) => Ok(response.map_body(|()| value)),
             (RawBody::Items(_), _) => Err(wrong_response_kind()),
         }
     }

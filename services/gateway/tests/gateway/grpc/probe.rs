@@ -14,7 +14,8 @@ pub(crate) trait Probe {
     async fn hang(&self);
     /// Panics.
     async fn panic(&self);
-    /// Returns the metadata and the trace of its call, and sets a header and a trailer.
+    /// Returns the metadata and the trace of its call, and sets a header and a trailer. The entry
+    /// `respond-with` selects the compression.
     async fn look(&self, cx: &Context) -> BTreeMap<String, String>;
     /// Fails with this code and text, with a header if `has_header` is set, and with a trailer.
     async fn fail(&self, cx: &Context, code: u32, text: String, has_header: bool) -> Result<(), Status>;
@@ -97,6 +98,9 @@ impl Probe for EventLog {
     async fn look(&self, cx: &Context) -> BTreeMap<String, String> {
         cx.add_header("shelf", "high").unwrap();
         cx.add_trailer("sum-bin", "q6ur").unwrap();
+        if let Some(encoding) = cx.metadata().get("respond-with") {
+            cx.add_header("grpc-encoding", encoding).unwrap();
+        }
         // Try to set the gateway's own headers, which it must drop.
         cx.add_header("content-type", "text/html").unwrap();
         cx.add_trailer("grpc-status", "14").unwrap();
