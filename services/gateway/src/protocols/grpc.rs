@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use connectrpc::{
-    ConnectError, ConnectRpcBody, ConnectRpcService, DeadlinePolicy, Limits, MethodKind,
+    CompressionRegistry, ConnectError, ConnectRpcBody, ConnectRpcService, DeadlinePolicy, Limits, MethodKind,
     envelope::HEADER_SIZE,
 };
 use futures_util::future::BoxFuture;
@@ -34,7 +34,7 @@ use tower::Service as _;
 use self::{
     dispatch::{Admitted, Dispatch},
     routes::Route,
-    unary::UnaryRequest,
+    unary::Unary,
     upload::Upload,
 };
 use crate::{
@@ -45,6 +45,7 @@ use crate::{
 /// The handler for gRPC, gRPC-Web and Connect.
 pub(crate) struct Grpc {
     protocols: ConnectRpcService<Dispatch>,
+    unary: Unary,
 }
 
 impl Grpc {
@@ -53,10 +54,12 @@ impl Grpc {
         let limits = Limits::default()
             .with_max_message_size(message_bytes_max)
             .with_max_request_body_size(message_bytes_max.saturating_add(HEADER_SIZE));
+        let compression = CompressionRegistry::default();
         let protocols = ConnectRpcService::new(Dispatch::new(shared))
             .with_limits(limits)
+            .with_compression(compression.clone())
             .with_deadline_policy(DeadlinePolicy::new().with_enforce_on_streams(true));
-        Self { protocols }
+        Self { protocols, unary: Unary::new(compression) }
     }
 
     /// Whether a request uses one of the three protocols. Only a header distinguishes Connect's JSON from
@@ -138,7 +141,7 @@ impl Grpc {
     ) -> BoxFuture<'_, Response<Body>> {
         let dispatch = self.protocols.dispatcher();
         let is_unary = admitted.route.descriptor().kind == MethodKind::Unary;
-        let admitted = match (UnaryRequest::recognize(&head, &body).filter(|_| is_unary), admitted) {
+        let admitted = match (self.unary.recognize(&head, &body).filter(|_| is_unary), admitted) {
             (
                 Some(request),
                 Admitted { route: Route::Method(target), authenticated: Some(authenticated) },

@@ -37,7 +37,7 @@ use crate::{
 const DEADLINE_MARGIN_MAX: Duration = Duration::from_millis(200);
 /// The header that names a gRPC call's message compression. Handlers read it and may set it.
 pub(super) const ENCODING: &str = "grpc-encoding";
-pub(super) const GZIP: &str = "gzip";
+const GZIP: &str = "gzip";
 
 /// Serves the requests that [`Grpc`](super::Grpc) has admitted.
 pub(super) struct Dispatch {

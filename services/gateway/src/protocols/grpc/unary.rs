@@ -9,18 +9,18 @@ use std::{pin::pin, time::Duration};
 
 use bytes::Bytes;
 use connectrpc::{
-    CodecFormat, CompressionProvider as _, ConnectError, GzipProvider, Protocol, RequestContext,
+    CodecFormat, CompressionRegistry, ConnectError, Protocol, RequestContext,
     envelope::{Envelope, HEADER_SIZE, flags},
 };
 use futures_util::{future::BoxFuture, stream};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Response, header::CONTENT_TYPE, request::Parts};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
-use qmesh_ingress::Named;
+use qmesh_ingress::{Named, budget::Account};
 use tokio::time::{Instant, timeout_at};
 
 use super::{
-    dispatch::{Dispatch, GZIP, Input},
+    dispatch::{Dispatch, Input},
     error,
     routes::Target,
 };
@@ -31,17 +31,39 @@ const ACCEPT_ENCODING: HeaderName = HeaderName::from_static("grpc-accept-encodin
 const STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 
-/// A gRPC request with exactly one uncompressed message.
-pub(super) struct UnaryRequest {
-    message: Bytes,
-    format: CodecFormat,
-    deadline: Option<Instant>,
-    accepts_gzip: bool,
+/// Recognizes common unary requests.
+pub(super) struct Unary {
+    compression: CompressionRegistry,
+    /// The value of `grpc-accept-encoding` in responses.
+    accepted_encodings: HeaderValue,
 }
 
-impl UnaryRequest {
-    /// Returns `None` for any other request.
-    pub(super) fn recognize(head: &Parts, body: &Bytes) -> Option<Self> {
+/// A gRPC request with exactly one uncompressed message.
+pub(super) struct UnaryRequest<'a> {
+    message: Bytes,
+    deadline: Option<Instant>,
+    encoder: Encoder<'a>,
+}
+
+/// Encodes the response to one request.
+struct Encoder<'a> {
+    unary: &'a Unary,
+    format: CodecFormat,
+    /// The compression that the client prefers.
+    encoding: Option<&'static str>,
+}
+
+// === impl Unary ===
+
+impl Unary {
+    pub(super) fn new(compression: CompressionRegistry) -> Self {
+        let accepted_encodings =
+            compression.accept_encoding_header().parse().expect("the names of encodings are ASCII");
+        Self { compression, accepted_encodings }
+    }
+
+    /// Returns `None` for a request that needs `connectrpc`.
+    pub(super) fn recognize(&self, head: &Parts, body: &Bytes) -> Option<UnaryRequest<'_>> {
         let headers = &head.headers;
         let format = match headers.get(CONTENT_TYPE)?.as_bytes() {
             b"application/grpc" | b"application/grpc+proto" => CodecFormat::Proto,
@@ -56,23 +78,28 @@ impl UnaryRequest {
             None => None,
         };
         let accepted = headers.get(ACCEPT_ENCODING).and_then(|names| names.to_str().ok());
-        let accepts_gzip = accepted.is_some_and(|names| names.split(',').any(|name| name.trim() == GZIP));
-        Some(Self { message: only_message(body)?, format, deadline, accepts_gzip })
+        let encoder =
+            Encoder { unary: self, format, encoding: self.compression.negotiate_encoding(accepted, None) };
+        Some(UnaryRequest { message: only_message(body)?, deadline, encoder })
     }
+}
 
+// === impl UnaryRequest ===
+
+impl<'a> UnaryRequest<'a> {
     /// Calls a unary method. Dropping the future cancels the call.
     pub(super) fn serve(
         self,
-        dispatch: &Dispatch,
+        dispatch: &'a Dispatch,
         target: Target,
         authenticated: Named,
         headers: HeaderMap,
-    ) -> BoxFuture<'_, Response<Body>> {
-        let Self { message, format, deadline, accepts_gzip } = self;
+    ) -> BoxFuture<'a, Response<Body>> {
+        let Self { message, deadline, encoder } = self;
         let context = RequestContext::new(headers)
             .with_protocol(Some(Protocol::Grpc))
             .with_deadline(deadline.map(Instant::into_std));
-        let call = dispatch.call(target, authenticated, context, format);
+        let call = dispatch.call(target, authenticated, context, encoder.format);
         Box::pin(async move {
             let value = pin!(call.value(Input::Message(message)));
             let answer = match deadline {
@@ -81,19 +108,47 @@ impl UnaryRequest {
                     .unwrap_or_else(|_late| Err(ConnectError::deadline_exceeded("request timeout"))),
                 None => value.await,
             };
-            let answer = match answer {
-                Ok(answer) => answer,
-                Err(why) => {
-                    let response = why.into_http_response(call.context.headers());
-                    return Box::pin(error::into_trailers_only(response)).await;
+            match answer {
+                Ok(answer) => {
+                    encoder.encode(answer, || dispatch.shared.memory.account(&call.authenticated.caller))
                 }
-            };
-            let (mut response, bytes) = encode(answer, format, accepts_gzip);
-            if bytes > UNCHARGED_DATA_BYTES_MAX {
-                response.extensions_mut().insert(dispatch.shared.memory.account(&call.authenticated.caller));
+                Err(why) => {
+                    Box::pin(error::into_trailers_only(why.into_http_response(call.context.headers()))).await
+                }
             }
-            response
         })
+    }
+}
+
+// === impl Encoder ===
+
+impl Encoder<'_> {
+    /// Builds the response of a successful call. Large data is charged to `account`.
+    fn encode(
+        &self,
+        answer: connectrpc::Response<Bytes>,
+        account: impl FnOnce() -> Account,
+    ) -> Response<Body> {
+        let connectrpc::Response { body, mut headers, mut trailers, compress } = answer;
+        let content_type = Protocol::Grpc.response_content_type(self.format, true);
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+        headers.insert(ACCEPT_ENCODING, self.unary.accepted_encodings.clone());
+        if let Some(encoding) = self.encoding {
+            headers.insert(ENCODING, HeaderValue::from_static(encoding));
+        }
+        trailers.insert(STATUS, HeaderValue::from_static("0"));
+
+        let encoding = self.encoding.filter(|_| compress == Some(true));
+        let compressed = encoding.and_then(|encoding| self.unary.compression.compress(encoding, &body).ok());
+        let data = compressed.map_or_else(|| Envelope::data(body), Envelope::compressed).encode();
+        let is_charged = data.len() > UNCHARGED_DATA_BYTES_MAX;
+        let frames = stream::iter([Ok(Frame::data(data)), Ok(Frame::trailers(trailers))]);
+        let mut response = Response::new(StreamBody::new(frames).boxed_unsync());
+        *response.headers_mut() = headers;
+        if is_charged {
+            response.extensions_mut().insert(account());
+        }
+        response
     }
 }
 
@@ -117,31 +172,6 @@ fn parse_timeout(text: &[u8]) -> Option<Duration> {
         b'n' => Duration::from_nanos(number),
         _ => return None,
     })
-}
-
-/// Returns the response of a successful call, and the length of its data.
-fn encode(
-    answer: connectrpc::Response<Bytes>,
-    format: CodecFormat,
-    accepts_gzip: bool,
-) -> (Response<Body>, usize) {
-    let connectrpc::Response { body, mut headers, mut trailers, compress } = answer;
-    let content_type = Protocol::Grpc.response_content_type(format, true);
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
-    headers.insert(ACCEPT_ENCODING, const { HeaderValue::from_static(GZIP) });
-    if accepts_gzip {
-        headers.insert(ENCODING, const { HeaderValue::from_static(GZIP) });
-    }
-    trailers.insert(STATUS, const { HeaderValue::from_static("0") });
-
-    let should_compress = accepts_gzip && compress == Some(true);
-    let compressed = should_compress.then(|| GzipProvider::new().compress(&body).ok()).flatten();
-    let data = compressed.map_or_else(|| Envelope::data(body), Envelope::compressed).encode();
-    let bytes = data.len();
-    let frames = stream::iter([Ok(Frame::data(data)), Ok(Frame::trailers(trailers))]);
-    let mut response = Response::new(StreamBody::new(frames).boxed_unsync());
-    *response.headers_mut() = headers;
-    (response, bytes)
 }
 
 #[cfg(test)]

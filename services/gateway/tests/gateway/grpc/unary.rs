@@ -74,7 +74,10 @@ async fn both_paths_give_the_same_responses() {
 async fn both_paths_compress_if_the_handler_asks_and_the_client_accepts() {
     let (fixture, _) = EventLog::start().await;
     let (asks, body) = (("respond-with", "gzip"), frame(&json!({})));
-    for (headers, flags) in [(&[asks, ACCEPTS_GZIP][..], 1), (&[asks], 0), (&[ACCEPTS_GZIP], 0)] {
+    let prefers_zstd = ("grpc-accept-encoding", "zstd,gzip");
+    let cases =
+        [(&[asks, ACCEPTS_GZIP][..], 1), (&[asks, prefers_zstd], 1), (&[asks], 0), (&[ACCEPTS_GZIP], 0)];
+    for (headers, flags) in cases {
         let response =
             Box::pin(on_both_paths(&fixture, "Look", "application/grpc+json", headers, &body)).await;
         assert_eq!(response.body[0], flags, "{headers:?}");
