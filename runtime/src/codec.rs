@@ -6,6 +6,7 @@ mod depth;
 mod encoder;
 mod extension;
 mod json;
+mod json_decoder;
 mod nothing;
 mod octet;
 mod octets;
@@ -61,7 +62,9 @@ enum MessagePackForm {
 pub(crate) enum Role {
     /// A call's arguments. Their names are omitted, because both sides have agreed on them.
     Arguments,
-    /// A return value, an error or a stream item.
+    /// An item of the stream that a service receives.
+    UploadItem,
+    /// Any other value, such as a return value or an error.
     Value,
 }
 
@@ -266,14 +269,15 @@ impl Codec {
     /// JSON, or the request message in Protobuf.
     ///
     /// # Errors
-    /// Same as [`decode`](Self::decode).
+    /// Same as [`decode`](Self::decode). JSON is also rejected if a struct would ignore a key that differs
+    /// from one of its fields only in case, `_` or `-`.
     #[inline]
     pub fn arguments<T: DeserializeOwned>(self, bytes: &[u8]) -> Result<T, BadArguments> {
         self.read(bytes, Role::Arguments)
     }
 
     #[inline]
-    fn read<T: DeserializeOwned>(self, bytes: &[u8], role: Role) -> Result<T, BadArguments> {
+    pub(crate) fn read<T: DeserializeOwned>(self, bytes: &[u8], role: Role) -> Result<T, BadArguments> {
         match self.form() {
             Some(form) => decoder::decode(bytes, form),
             None => self.read_non_messagepack(bytes, role),
@@ -286,7 +290,7 @@ impl Codec {
         match self {
             Self::Protobuf => T::deserialize(protobuf::Reader(bytes)).map_err(de::Error::custom),
             Self::Custom(codec) => codec.decode(bytes, role),
-            _ => decode_json(bytes).map_err(de::Error::custom),
+            _ => json_decoder::decode(bytes, role),
         }
     }
 
@@ -335,13 +339,6 @@ impl Codec {
 fn encode_json<T: Serialize + ?Sized>(value: &T, bytes: &mut Vec<u8>) -> Result<(), EncodeError> {
     let mut json = serde_json::Serializer::new(bytes);
     value.serialize(serde_stacker::Serializer::new(&mut json)).map_err(ser::Error::custom)
-}
-
-fn decode_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, serde_json::Error> {
-    let mut json = serde_json::Deserializer::from_slice(bytes);
-    let value = T::deserialize(serde_stacker::Deserializer::new(&mut json))?;
-    json.end()?;
-    Ok(value)
 }
 
 impl BadArguments {

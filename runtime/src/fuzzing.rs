@@ -377,6 +377,10 @@ pub fn runtime_exact(bytes: &[u8]) {
 /// Values in JSON.
 pub fn runtime_json(bytes: &[u8]) {
     value::<Value>(Codec::Json, bytes);
+    // The check of a request's keys only ever adds errors.
+    if Codec::Json.arguments::<Exact>(bytes).is_ok() {
+        assert!(Codec::Json.decode::<Exact>(bytes).is_ok());
+    }
 }
 
 fn value<T: Serialize + DeserializeOwned + Debug>(codec: Codec, bytes: &[u8]) {

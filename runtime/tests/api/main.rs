@@ -7,6 +7,7 @@ mod changes;
 #[cfg(feature = "console")]
 mod console;
 mod description;
+mod json_keys;
 // Public, so that the lints for exported items apply to the generated code.
 pub mod macro_expansion;
 mod moved_parameters;

@@ -15,6 +15,12 @@ use crate::scene::Scene;
 #[qmesh::service(name = "test.Traced")]
 trait Traced {
     async fn trace(&self, cx: &Context) -> String;
+    async fn find(&self, filter: Filter) -> String;
+}
+
+#[derive(Serialize, Deserialize)]
+struct Filter {
+    owner_id: Option<String>,
 }
 
 struct Tracer;
@@ -22,6 +28,10 @@ struct Tracer;
 impl Traced for Tracer {
     async fn trace(&self, cx: &Context) -> String {
         cx.trace_id().unwrap_or_default()
+    }
+
+    async fn find(&self, filter: Filter) -> String {
+        filter.owner_id.unwrap_or_default()
     }
 }
 
@@ -49,9 +59,13 @@ async fn a_request_continues_the_trace_of_its_header() {
     }
 }
 
-/// Starts a listener with `rules`, requests `test.Traced.METHOD` from it as the client `name`, and returns
-/// the status code.
 async fn status(name: &str, method: &str, rules: Option<Rules>) -> u16 {
+    request(name, method, "", rules).await.0
+}
+
+/// Starts a listener with `rules`, requests `test.Traced.METHOD` from it as the client `name`, and returns
+/// the status code with the line that has the value or the error.
+async fn request(name: &str, method: &str, payload: &str, rules: Option<Rules>) -> (u16, String) {
     let (scene, topics) = (Scene::new(), Topics::new());
     let node = scene.builder("ada").serve(topics.server()).serve(TracedServer::new(|| Tracer));
     let node = node.start().await.unwrap();
@@ -60,7 +74,9 @@ async fn status(name: &str, method: &str, rules: Option<Rules>) -> u16 {
     let port = listener.listen(&node, &topics, "127.0.0.1:0".parse().unwrap()).await.unwrap();
     let mut client = BufReader::new(TcpStream::connect(port.address()).await.unwrap());
     let request = format!(
-        "CONNECT {{\"headers\":true}}\r\nSUB answers 1\r\nPUB test.Traced.{method} answers 0\r\n\r\n"
+        "CONNECT {{\"headers\":true}}\r\nSUB answers 1\r\n\
+         PUB test.Traced.{method} answers {}\r\n{payload}\r\n",
+        payload.len()
     );
     client.write_all(request.as_bytes()).await.unwrap();
     loop {
@@ -68,12 +84,25 @@ async fn status(name: &str, method: &str, rules: Option<Rules>) -> u16 {
         assert!(client.read_line(&mut line).await.unwrap() > 0);
         assert!(!line.starts_with("-ERR"), "{line}");
         if line.starts_with('"') {
-            return 200;
+            return (200, line);
         }
         if let Some(code) = line.strip_prefix("Nats-Service-Error-Code:") {
-            return code.trim().parse().unwrap();
+            let mut error = String::new();
+            client.read_line(&mut error).await.unwrap();
+            return (code.trim().parse().unwrap(), error);
         }
     }
+}
+
+#[tokio::test]
+async fn a_misspelled_inner_key_is_rejected() {
+    let find = async |payload| request("billing", "find", payload, None).await;
+    assert_eq!(find(r#"{"filter":{"owner_id":"ann","newer":1}}"#).await, (200, "\"ann\"\r\n".to_owned()));
+    let (code, error) = find(r#"{"filter":{"ownerID":"ann"}}"#).await;
+    assert!(
+        code == 400 && error.contains("filter.ownerID: unknown field; the fields are: owner_id"),
+        "{error}"
+    );
 }
 
 #[tokio::test]

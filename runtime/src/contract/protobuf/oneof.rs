@@ -7,8 +7,9 @@ use serde::{
     Deserialize, Deserializer,
     de::{
         DeserializeSeed, EnumAccess, Error, IgnoredAny, IntoDeserializer, VariantAccess, Visitor,
-        value::EnumAccessDeserializer,
+        value::{self, EnumAccessDeserializer},
     },
+    forward_to_deserialize_any,
 };
 
 /// A visitor for `Option<T>`, where `T` is the enum generated for a `oneof`.
@@ -21,6 +22,9 @@ enum ChoiceName {
 }
 
 struct ChoiceNameVisitor;
+
+/// A deserializer that only records the variant names of an enum.
+struct VariantNames<'a>(&'a mut &'static [&'static str]);
 
 /// A choice (a field of the `oneof`) whose name has been read. If the enum has no such variant, `value` is
 /// left in place so that it can be skipped.
@@ -53,7 +57,12 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for OneofVisitor<T> {
     }
 
     fn visit_some<D: Deserializer<'de>>(self, deserializer: D) -> Result<Option<T>, D::Error> {
-        deserializer.deserialize_enum("oneof", &[], self)
+        let mut names: &[&str] = &[];
+        // The JSON decoder needs the names to tell a misspelled choice from a newer one.
+        if deserializer.is_human_readable() {
+            let _never_a_value = T::deserialize(VariantNames(&mut names));
+        }
+        deserializer.deserialize_enum("oneof", names, self)
     }
 
     fn visit_enum<A: EnumAccess<'de>>(self, choice: A) -> Result<Option<T>, A::Error> {
@@ -79,6 +88,32 @@ impl<'de, V: VariantAccess<'de>> EnumAccess<'de> for Choice<'_, V> {
             ChoiceName::Number(number) => seed.deserialize(number.into_deserializer()),
         };
         Ok((known?, self.value.take().expect("a choice is read once")))
+    }
+}
+
+// === impl VariantNames ===
+
+impl<'de> Deserializer<'de> for VariantNames<'_> {
+    type Error = value::Error;
+
+    fn deserialize_any<V: Visitor<'de>>(self, _visitor: V) -> Result<V::Value, value::Error> {
+        // An empty message needs no allocation.
+        Err(Error::custom(""))
+    }
+
+    fn deserialize_enum<V: Visitor<'de>>(
+        self,
+        _name: &'static str,
+        variants: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, value::Error> {
+        *self.0 = variants;
+        self.deserialize_any(visitor)
+    }
+
+    forward_to_deserialize_any! {
+        bool i8 i16 i32 i64 u8 u16 u32 u64 f32 f64 char str string bytes byte_buf option unit unit_struct
+        newtype_struct seq tuple tuple_struct map struct identifier ignored_any
     }
 }
 

@@ -20,7 +20,7 @@ use crate::{
         Failure, Reason,
         stream::{Receiver, Sender, stream},
     },
-    codec::{BadArguments, Codec, OFFLOAD_BYTES},
+    codec::{BadArguments, Codec, OFFLOAD_BYTES, Role},
     task::{self, Offloaded},
     wire::{
         channel_end,
@@ -59,6 +59,7 @@ struct ItemDecoder<T> {
     /// The rest of the current run.
     run: Chunk,
     codec: Codec,
+    role: Role,
     unreadable: Reason,
     /// An item that is being decoded on the blocking pool.
     offloaded: Option<Offloaded<Result<T, BadArguments>>>,
@@ -71,7 +72,9 @@ pub(crate) fn incoming<T: DeserializeOwned + Send + 'static>(
     unreadable: Reason,
 ) -> (Incoming, Receiver<T>) {
     let (incoming, runs) = Incoming::new(unreadable);
-    let decoded = ItemDecoder { runs: Some(runs), run: Chunk::default(), codec, unreadable, offloaded: None };
+    let role = if unreadable == Reason::BadArguments { Role::UploadItem } else { Role::Value };
+    let decoded =
+        ItemDecoder { runs: Some(runs), run: Chunk::default(), codec, role, unreadable, offloaded: None };
     (incoming, Receiver::of_source(Box::pin(decoded)))
 }
 
@@ -131,8 +134,8 @@ pub(super) fn channel_ended() -> Failure {
 /// Decodes an item, catching panics. A panic in `Deserialize` fails the stream, not the receiving handler.
 /// Otherwise a peer could restart a service with a single item.
 #[inline]
-fn decode_caught<T: DeserializeOwned>(codec: Codec, item: &[u8]) -> Result<T, BadArguments> {
-    catch_unwind(AssertUnwindSafe(|| codec.decode(item)))
+fn decode_caught<T: DeserializeOwned>(codec: Codec, item: &[u8], role: Role) -> Result<T, BadArguments> {
+    catch_unwind(AssertUnwindSafe(|| codec.read(item, role)))
         .unwrap_or_else(|_panic| Err(BadArguments::panicked()))
 }
 
@@ -173,16 +176,16 @@ impl<T: DeserializeOwned + Send + 'static> ItemDecoder<T> {
     /// pool.
     #[inline]
     fn decode(&mut self, range: std::ops::Range<usize>) -> Option<Result<T, BadArguments>> {
-        let (codec, item) = (self.codec, &self.run.bytes[range]);
+        let (codec, role, item) = (self.codec, self.role, &self.run.bytes[range]);
         if let Some(shared) = codec.share(&self.run.bytes, item) {
             return Some(Ok(shared));
         }
         // A stream may also be received on a thread outside tokio, where decoding delays no calls.
         if item.len() <= OFFLOAD_BYTES || Handle::try_current().is_err() {
-            return Some(decode_caught(codec, item));
+            return Some(decode_caught(codec, item, role));
         }
         let item = self.run.bytes.slice_ref(item);
-        self.offloaded = Some(task::spawn_offloaded(move || decode_caught(codec, &item)));
+        self.offloaded = Some(task::spawn_offloaded(move || decode_caught(codec, &item, role)));
         None
     }
 

@@ -139,10 +139,10 @@ async fn call_service(
         Some(method) => Spelling::of(&mut client, method, &arguments, time_limit, output).await,
         None => Spelling::default(),
     };
-    spelling.check(Part::Arguments, &arguments);
     let result = match method {
         Some(method) if method.upload || method.download => {
             check_key(args.by_key.as_ref(), &method)?;
+            spelling.check(Part::Arguments, &arguments);
             // `answer` is the timeout for the response.
             let times = StreamTimes { answer: time_limit, idle: args.idle };
             streams::run(&client, &method, &arguments, &spelling, times, output).await
@@ -150,7 +150,11 @@ async fn call_service(
         known => {
             check_idle(args.idle, known.as_ref())?;
             let Method { service, name } = &wanted;
-            let response = client.call_text(service, name, arguments, time_limit).await;
+            let response = client.call_text(service, name, arguments.clone(), time_limit).await;
+            // A service that rejects a key names it itself.
+            if matches!(response, Ok(Ok(_) | Err(CallError::Service(_)))) {
+                spelling.check(Part::Arguments, &arguments);
+            }
             print_result(response, &wanted, output)
         }
     };

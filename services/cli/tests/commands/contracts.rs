@@ -53,10 +53,17 @@ struct Filter {
     owner_id: Option<String>,
 }
 
+#[derive(serde::Serialize, serde::Deserialize, qmesh::Describe)]
+struct Page {
+    #[serde(flatten)]
+    filter: Filter,
+}
+
 #[qmesh::service(name = "tests.Search")]
 trait Search {
     async fn find(&self, filter: Filter) -> Option<String>;
-    async fn find_all(&self, filters: qmesh::Receiver<Filter>) -> bool;
+    async fn find_all(&self, filters: qmesh::Receiver<Filter>) -> String;
+    async fn list(&self, page: Page) -> Option<String>;
 }
 
 struct Owners;
@@ -66,13 +73,17 @@ impl Search for Owners {
         filter.owner_id
     }
 
-    async fn find_all(&self, mut filters: qmesh::Receiver<Filter>) -> bool {
-        filters.recv().await.is_ok()
+    async fn find_all(&self, mut filters: qmesh::Receiver<Filter>) -> String {
+        format!("{:?}", filters.recv().await.map(drop))
+    }
+
+    async fn list(&self, page: Page) -> Option<String> {
+        page.filter.owner_id
     }
 }
 
 #[tokio::test]
-async fn a_call_with_a_misspelled_inner_key_gets_a_warning() {
+async fn a_misspelled_inner_key_is_rejected_or_else_gets_a_warning() {
     let host = Host::new();
     let data_dir = host.path().join(".qmesh");
     let builder = Node::builder("search").identity(Identity::dev(&data_dir).unwrap()).data_dir(&data_dir);
@@ -82,10 +93,15 @@ async fn a_call_with_a_misspelled_inner_key_gets_a_warning() {
     assert_eq!(host.json(&["call", "tests.Search/find", r#"{"filter":{"ownerId":"ann"}}"#]).await, "ann");
     let argument = host.run(&["call", "tests.Search/find", r#"{"filter":{"ownerID":"ann"}}"#]).await;
     let item = host.run_with_input(&["call", "tests.Search/find_all"], r#"{"ownerID":"ann"}"#).await;
-    for run in [argument, item] {
-        assert_eq!(run.code, 0, "{run:?}");
-        assert!(run.stderr.contains("ownerID: unknown field; the fields are: owner_id"), "{run:?}");
-    }
+    let error = "ownerID: unknown field; the fields are: ownerId, owner_id";
+    assert!(argument.code != 0 && argument.stderr.contains(&format!("filter.{error}")), "{argument:?}");
+    assert!(!argument.stderr.contains("warning"), "{argument:?}");
+    assert!(item.stdout.contains(error) || item.stderr.contains(error), "{item:?}");
+    let flattened = host.run(&["call", "tests.Search/list", r#"{"page":{"ownerID":"ann"}}"#]).await;
+    assert!(
+        flattened.code == 0 && flattened.stderr.contains("warning: page.ownerID: unknown"),
+        "{flattened:?}"
+    );
 }
 
 #[tokio::test]

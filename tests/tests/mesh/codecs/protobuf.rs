@@ -176,6 +176,13 @@ async fn a_dynamic_call_in_json_may_omit_default_fields() {
     let wrong = json!({"request": {"id": 7, "destination": {"locker_number": "three"}}});
     let error = depot.call("Store", &wrong).await.unwrap_err();
     assert_eq!(error.failure().map(qmesh::Failure::reason), Some(Reason::BadArguments), "{error}");
+    for (request, expected) in [
+        (json!({"ID": 7}), "request.ID: unknown field"),
+        (json!({"destination": {"lockerNumber": 3}}), "request.destination.lockerNumber: unknown field"),
+    ] {
+        let error = depot.call("Store", &json!({"request": request})).await.unwrap_err();
+        assert!(error.to_string().contains(expected), "{error}");
+    }
     TestMesh::shut_down(nodes).await;
 }
 

@@ -1,6 +1,6 @@
-//! Warns of keys that differ from a field only in case or separators. A Rust service ignores such a key and
-//! uses the field's default, unless the key is a serde `alias`. Contracts do not list aliases, so rejecting
-//! the key would break valid calls.
+//! Warns of keys that differ from a field only in case or separators. A Rust service rejects most such keys
+//! itself, but ignores them in `flatten`, `tag` and `untagged` types, and older versions ignore all of them.
+//! The key may also be a serde `alias`, which contracts do not list, so rejecting it would break valid calls.
 
 use std::{sync::Arc, time::Duration};
 
@@ -46,7 +46,10 @@ impl Spelling {
         let Some((contract, name, format)) = &self.0 else { return };
         let Some(method) = contract.methods().iter().find(|method| method.name == *name) else { return };
         if let Some(why) = contract.converter(method).find_misspelled_key(part, value.as_str()) {
-            output::notice(&format!("warning: {why}; the service ignores it unless it is an alias"), *format);
+            output::notice(
+                &format!("warning: {why}; the service may ignore it unless it is an alias"),
+                *format,
+            );
         }
     }
 }

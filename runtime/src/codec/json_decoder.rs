@@ -1,0 +1,330 @@
+//! Decodes JSON with enough stack, and rejects the misspelled keys of a request.
+//!
+//! serde ignores unknown keys, so `ownerID` would leave the field `owner_id` at its default. This module
+//! wraps serde_json's deserializer. It fails if a struct *ignores* a key that differs from one of its fields
+//! or aliases only in case or separators. serde does not reveal the fields of `flatten`, `tag` and `untagged`
+//! types, so those are not checked.
+
+use std::{
+    borrow::Cow,
+    cell::{Cell, RefCell},
+    fmt,
+};
+
+use serde::de::{
+    self, DeserializeOwned, DeserializeSeed, Deserializer, EnumAccess, MapAccess, SeqAccess, VariantAccess,
+    Visitor,
+};
+
+use super::{BadArguments, Role, depth::with_enough_stack};
+
+/// Maximum characters of a key that an error repeats.
+const KEY_CHARS_MAX: usize = 60;
+
+/// The fields of a struct, with their aliases, or the variants of an enum.
+type Names = &'static [&'static str];
+
+/// A deserializer, visitor or seed that passes its scope on to nested values.
+struct Scoped<'a, 'de, T> {
+    inner: T,
+    scope: Scope<'a, 'de>,
+}
+
+#[derive(Clone, Copy)]
+struct Scope<'a, 'de> {
+    /// The path of the current error, built as the error propagates. `None` unless the value is part of a
+    /// request.
+    path: Option<&'a RefCell<String>>,
+    /// The names that the visited type declares. For a deserializer, those of the enclosing type.
+    names: Names,
+    position: Position<'a, 'de>,
+}
+
+#[derive(Clone, Copy)]
+enum Position<'a, 'de> {
+    Root,
+    /// A key or a variant's name, which is stored here when it is visited.
+    Key(&'a Cell<Step<'de>>),
+    Value(&'a Step<'de>),
+}
+
+/// One step of a path.
+enum Step<'de> {
+    Name(Cow<'de, str>),
+    Index(u64),
+    /// A key of another type.
+    Other,
+}
+
+/// The access to a sequence, a map or a variant, with the step to its current value.
+struct Container<'a, 'de, A> {
+    inner: A,
+    scope: Scope<'a, 'de>,
+    step: Step<'de>,
+}
+
+/// Decodes one value. The error for a part of a request starts with its path.
+pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8], role: Role) -> Result<T, BadArguments> {
+    let (mut json, path) = (serde_json::Deserializer::from_slice(bytes), RefCell::default());
+    let scope = Scope { path: (role != Role::Value).then_some(&path), names: &[], position: Position::Root };
+    let decoded = T::deserialize(scope.wrap(&mut json));
+    decoded.and_then(|value| json.end().map(|()| value)).map_err(|error| with_path(&path.take(), &error))
+}
+
+#[cold]
+fn with_path(path: &str, error: &serde_json::Error) -> BadArguments {
+    let separator = if path.is_empty() { "" } else { ": " };
+    de::Error::custom(format_args!("{}{separator}{error}", path.strip_prefix('.').unwrap_or(path)))
+}
+
+/// The letters of a name in lower case, without separators.
+fn letters(name: &str) -> impl Iterator<Item = char> {
+    name.chars().filter(|letter| !matches!(letter, '_' | '-')).flat_map(char::to_lowercase)
+}
+
+// === impl Scope ===
+
+impl<'a, 'de> Scope<'a, 'de> {
+    const fn wrap<T>(self, inner: T) -> Scoped<'a, 'de, T> {
+        Scoped { inner, scope: self }
+    }
+
+    const fn declaring(self, names: Names) -> Self {
+        Self { names, ..self }
+    }
+
+    const fn at(self, position: Position<'a, 'de>) -> Self {
+        Self { position, ..self }
+    }
+
+    fn record_key(self, step: impl FnOnce() -> Step<'de>) {
+        if let (Position::Key(key), Some(_)) = (self.position, self.path) {
+            key.set(step());
+        }
+    }
+
+    /// Adds `step` to the path of an error. Success clears the path, because a `Deserialize` implementation
+    /// may have recovered from an earlier error.
+    fn leave(self, step: &Step<'_>, has_failed: bool) {
+        match self.path {
+            Some(path) if has_failed => path.borrow_mut().insert_str(0, &step.to_string()),
+            Some(path) => path.borrow_mut().clear(),
+            None => {}
+        }
+    }
+
+    /// Returns the error message if the current value belongs to a misspelled key.
+    fn misspelling(self) -> Option<String> {
+        let Position::Value(Step::Name(key)) = self.position else { return None };
+        if self.names.contains(&&**key) {
+            return None;
+        }
+        let key: String = letters(key).collect();
+        let meant = self.names.iter().find(|name| letters(name).eq(key.chars()))?;
+        Some(format!("unknown field; the fields are: {} (did you mean {meant}?)", self.names.join(", ")))
+    }
+}
+
+impl fmt::Display for Step<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Name(name) => {
+                let start: String = name.chars().take(KEY_CHARS_MAX).collect();
+                write!(f, ".{}", start.replace(char::is_control, " "))
+            }
+            Self::Index(index) => write!(f, "[{index}]"),
+            Self::Other => f.write_str("[?]"),
+        }
+    }
+}
+
+// === impl Scoped ===
+
+macro_rules! forward_deserialize {
+    ($($method:ident($($argument:ident: $ty:ty),*))*) => {$(
+        fn $method<V: Visitor<'de>>(self, $($argument: $ty,)* visitor: V) -> Result<V::Value, D::Error> {
+            self.inner.$method($($argument,)* self.scope.declaring(&[]).wrap(visitor))
+        }
+    )*};
+}
+
+impl<'de, D: Deserializer<'de>> Deserializer<'de> for Scoped<'_, 'de, D> {
+    type Error = D::Error;
+
+    forward_deserialize! {
+        deserialize_any() deserialize_bool() deserialize_char() deserialize_f32() deserialize_f64()
+        deserialize_i8() deserialize_i16() deserialize_i32() deserialize_i64() deserialize_i128()
+        deserialize_u8() deserialize_u16() deserialize_u32() deserialize_u64() deserialize_u128()
+        deserialize_str() deserialize_string() deserialize_bytes() deserialize_byte_buf()
+        deserialize_option() deserialize_unit() deserialize_seq() deserialize_map() deserialize_identifier()
+        deserialize_unit_struct(name: &'static str) deserialize_newtype_struct(name: &'static str)
+        deserialize_tuple(length: usize) deserialize_tuple_struct(name: &'static str, length: usize)
+    }
+
+    fn deserialize_struct<V: Visitor<'de>>(
+        self,
+        name: &'static str,
+        fields: Names,
+        visitor: V,
+    ) -> Result<V::Value, D::Error> {
+        self.inner.deserialize_struct(name, fields, self.scope.declaring(fields).wrap(visitor))
+    }
+
+    fn deserialize_enum<V: Visitor<'de>>(
+        self,
+        name: &'static str,
+        variants: Names,
+        visitor: V,
+    ) -> Result<V::Value, D::Error> {
+        self.inner.deserialize_enum(name, variants, self.scope.declaring(variants).wrap(visitor))
+    }
+
+    fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
+        match self.scope.misspelling() {
+            Some(message) => Err(de::Error::custom(message)),
+            // serde_json skips a value without recursion.
+            None => self.inner.deserialize_ignored_any(visitor),
+        }
+    }
+
+    fn is_human_readable(&self) -> bool {
+        self.inner.is_human_readable()
+    }
+}
+
+macro_rules! forward_visit {
+    ($($method:ident($($value:ident: $ty:ty)?))*) => {$(
+        fn $method<E: de::Error>(self, $($value: $ty)?) -> Result<V::Value, E> {
+            self.inner.$method($($value)?)
+        }
+    )*};
+}
+
+/// Has the methods that serde_json calls.
+impl<'de, V: Visitor<'de>> Visitor<'de> for Scoped<'_, 'de, V> {
+    type Value = V::Value;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.inner.expecting(f)
+    }
+
+    forward_visit! {
+        visit_none() visit_unit() visit_bool(value: bool) visit_f32(value: f32) visit_f64(value: f64)
+        visit_i64(value: i64) visit_i128(value: i128) visit_u128(value: u128) visit_string(value: String)
+        visit_bytes(value: &[u8]) visit_borrowed_bytes(value: &'de [u8]) visit_byte_buf(value: Vec<u8>)
+    }
+
+    fn visit_u64<E: de::Error>(self, value: u64) -> Result<V::Value, E> {
+        self.scope.record_key(|| Step::Index(value));
+        self.inner.visit_u64(value)
+    }
+
+    fn visit_str<E: de::Error>(self, value: &str) -> Result<V::Value, E> {
+        self.scope.record_key(|| Step::Name(value.to_owned().into()));
+        self.inner.visit_str(value)
+    }
+
+    fn visit_borrowed_str<E: de::Error>(self, value: &'de str) -> Result<V::Value, E> {
+        self.scope.record_key(|| Step::Name(value.into()));
+        self.inner.visit_borrowed_str(value)
+    }
+
+    fn visit_some<D: Deserializer<'de>>(self, value: D) -> Result<V::Value, D::Error> {
+        with_enough_stack(|| self.inner.visit_some(self.scope.wrap(value)))
+    }
+
+    fn visit_newtype_struct<D: Deserializer<'de>>(self, value: D) -> Result<V::Value, D::Error> {
+        with_enough_stack(|| self.inner.visit_newtype_struct(self.scope.wrap(value)))
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, inner: A) -> Result<V::Value, A::Error> {
+        with_enough_stack(|| {
+            self.inner.visit_seq(Container { inner, scope: self.scope, step: Step::Index(0) })
+        })
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, inner: A) -> Result<V::Value, A::Error> {
+        with_enough_stack(|| self.inner.visit_map(Container { inner, scope: self.scope, step: Step::Other }))
+    }
+
+    fn visit_enum<A: EnumAccess<'de>>(self, variant: A) -> Result<V::Value, A::Error> {
+        with_enough_stack(|| self.inner.visit_enum(self.scope.wrap(variant)))
+    }
+}
+
+impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for Scoped<'_, 'de, S> {
+    type Value = S::Value;
+
+    fn deserialize<D: Deserializer<'de>>(self, value: D) -> Result<S::Value, D::Error> {
+        self.inner.deserialize(self.scope.wrap(value))
+    }
+}
+
+impl<'a, 'de, A: EnumAccess<'de>> EnumAccess<'de> for Scoped<'a, 'de, A> {
+    type Error = A::Error;
+    type Variant = Container<'a, 'de, A::Variant>;
+
+    fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Self::Variant), A::Error> {
+        let key = Cell::new(Step::Other);
+        let (name, inner) = self.inner.variant_seed(self.scope.at(Position::Key(&key)).wrap(seed))?;
+        Ok((name, Container { inner, scope: self.scope, step: key.into_inner() }))
+    }
+}
+
+// === impl Container ===
+
+impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Container<'_, 'de, A> {
+    type Error = A::Error;
+
+    fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, A::Error> {
+        let element = self.inner.next_element_seed(self.scope.at(Position::Value(&self.step)).wrap(seed));
+        self.scope.leave(&self.step, element.is_err());
+        if let Step::Index(index) = &mut self.step {
+            *index += 1;
+        }
+        element
+    }
+}
+
+impl<'de, A: MapAccess<'de>> MapAccess<'de> for Container<'_, 'de, A> {
+    type Error = A::Error;
+
+    fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, A::Error> {
+        let step = Cell::new(Step::Other);
+        let key = self.inner.next_key_seed(self.scope.at(Position::Key(&step)).wrap(seed));
+        self.step = step.into_inner();
+        key
+    }
+
+    fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, A::Error> {
+        let value = self.inner.next_value_seed(self.scope.at(Position::Value(&self.step)).wrap(seed));
+        self.scope.leave(&self.step, value.is_err());
+        value
+    }
+}
+
+impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Container<'_, 'de, A> {
+    type Error = A::Error;
+
+    fn unit_variant(self) -> Result<(), A::Error> {
+        self.inner.unit_variant()
+    }
+
+    fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, A::Error> {
+        let value = self.inner.newtype_variant_seed(self.scope.at(Position::Value(&self.step)).wrap(seed));
+        self.scope.leave(&self.step, value.is_err());
+        value
+    }
+
+    fn tuple_variant<V: Visitor<'de>>(self, length: usize, visitor: V) -> Result<V::Value, A::Error> {
+        let value = self.inner.tuple_variant(length, self.scope.declaring(&[]).wrap(visitor));
+        self.scope.leave(&self.step, value.is_err());
+        value
+    }
+
+    fn struct_variant<V: Visitor<'de>>(self, fields: Names, visitor: V) -> Result<V::Value, A::Error> {
+        let value = self.inner.struct_variant(fields, self.scope.declaring(fields).wrap(visitor));
+        self.scope.leave(&self.step, value.is_err());
+        value
+    }
+}
