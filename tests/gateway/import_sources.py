@@ -285,6 +285,21 @@ def files_of_the_same_name(mesh: Servers) -> None:
         says("the log", Path(mesh.folder, "0-qmesh.log").read_text(), "a different message named common.Money")
 
 
+def an_outdated_import(mesh: Servers) -> None:
+    def findings(instances: int) -> list[str]:
+        wait("the imports", lambda: len(offered(mesh).get("diary.v1.Diary", [])) == instances)
+        report = json.loads(qmesh(mesh, "doctor", "-o", "json").stdout)
+        return [finding["what"] for finding in report["findings"] if finding["kind"] == "schemas"]
+
+    write(mesh, "old", {**PROTOS, "common/money.proto": PROTOS["common/money.proto"].replace("int32 cents = 1;", "")})
+    with grpc_server(compiled(mesh), "diary.v1.Diary") as url:
+        mesh.node("qmesh", "import", url, "--name", "reflected")
+        mesh.node("qmesh", "import", url, "--name", "compiled", "--proto", "protos/diary.proto", "-I", "protos")
+        agree("one schema from two sources", findings(2), [])
+        mesh.node("qmesh", "import", url, "--name", "outdated", "--proto", "old/diary.proto", "-I", "old")
+        says("the finding", "".join(findings(3)), "another schema on compiled, reflected than on outdated, which started last")
+
+
 def a_server_that_starts_late(mesh: Servers) -> None:
     port, files = free_port(), compiled(mesh)
     url = f"grpc://127.0.0.1:{port}"
@@ -314,6 +329,7 @@ if __name__ == "__main__":
         editions,
         node_reflection,
         files_of_the_same_name,
+        an_outdated_import,
         a_server_that_starts_late,
     ):
         if test.__name__ in (sys.argv[2:] or [test.__name__]):

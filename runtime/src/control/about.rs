@@ -91,7 +91,30 @@ impl NodeInner {
             unserved_callers: unserved,
             unsaved: self.unsaved(),
             failed_reloads: self.failed_reloads(),
+            trusts_replaced_root: self.trusts_replaced_root(),
+            schemas: self.schemas(),
         }
+    }
+
+    /// Whether [`About::reason_shut_out`] has a reason. Much cheaper than building the report.
+    #[cfg(all(feature = "run", feature = "telemetry"))]
+    pub(crate) fn is_shut_out(&self) -> bool {
+        self.links().is_empty() && self.unreachable_infos().iter().any(|other| other.refused == Some(true))
+    }
+
+    fn trusts_replaced_root(&self) -> bool {
+        let trusted = self.current_credentials().authority_ids();
+        self.revocations()
+            .lists()
+            .iter()
+            .any(|list| list.replaces().is_some_and(|old| trusted.contains(&old)))
+    }
+
+    fn schemas(&self) -> BTreeMap<String, String> {
+        let schema = |endpoint: &Arc<dyn Endpoint>| {
+            Some((endpoint.name().to_owned(), format!("{:016x}", endpoint.schema_digest()?)))
+        };
+        self.endpoints().iter().filter_map(schema).collect()
     }
 
     fn failed_reloads(&self) -> BTreeMap<String, String> {
@@ -136,7 +159,7 @@ impl NodeInner {
     }
 
     /// Returns the services that their supervisor no longer restarts, each with its last failure.
-    fn given_up(&self) -> BTreeMap<String, String> {
+    pub(crate) fn given_up(&self) -> BTreeMap<String, String> {
         let failed = self.service_actors().filter(|(_, actor)| actor.state == ActorState::Failed);
         failed.map(|(name, actor)| (name, events::why(actor.last_failure.unwrap_or_default()))).collect()
     }

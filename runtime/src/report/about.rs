@@ -115,6 +115,12 @@ pub struct About {
     /// The errors of the certificates, tokens and keys that the node cannot reload, by subject.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) failed_reloads: BTreeMap<String, String>,
+    /// Whether the node still trusts a root CA that has a successor.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) trusts_replaced_root: bool,
+    /// The schema digests of the node's imported services, by service.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) schemas: BTreeMap<String, String>,
 }
 
 impl About {

@@ -20,17 +20,18 @@ impl Probes {
     /// until the node has started.
     #[cfg(feature = "telemetry")]
     pub(super) fn check(&self, path: &str) -> Option<bool> {
+        use qmesh_discovery::NodeState;
+
         use super::health;
 
         let node = self.0.lock().upgrade();
         let is_ready = |node: Arc<NodeInner>| {
-            let (id, nodes) = (node.id().to_string(), node.node_infos());
-            let state = nodes.iter().find(|own| own.id == id).map_or("gone", |own| own.state.as_str());
-            health::reasons_not_ready(state, &node.tree().list()).is_empty()
-                && node.about().reason_shut_out().is_none()
+            node.snapshot().node(node.id()).is_some_and(|own| own.state == NodeState::Ready)
+                && health::reasons_not_ready("ready", &node.tree().list()).is_empty()
+                && !node.is_shut_out()
         };
         match path {
-            "/livez" => Some(node.is_some_and(|node| node.about().given_up.is_empty())),
+            "/livez" => Some(node.is_some_and(|node| node.given_up().is_empty())),
             "/readyz" => Some(node.is_some_and(is_ready)),
             _ => None,
         }

@@ -43,6 +43,8 @@ pub(crate) trait Endpoint: fmt::Debug + Send + Sync + 'static {
     fn methods(&self) -> &'static [Method];
     /// The contract, under the name that the service has on this node.
     fn description(&self) -> Description;
+    /// See [`Server::schema_digest`](crate::Server::schema_digest).
+    fn schema_digest(&self) -> Option<u64>;
     /// Whether the service has no Rust contract, so that even local typed clients call it with encoded bytes.
     fn is_raw(&self) -> bool;
     /// The revision that notifies watchers of state changes.
@@ -391,6 +393,10 @@ impl<C: Contract> Endpoint for LocalEndpoint<C> {
     fn description(&self) -> Description {
         let described = self.core.described.as_ref().map(|described| described.description.clone());
         Description { service: self.core.name.to_string(), ..described.unwrap_or_else(Description::of::<C>) }
+    }
+
+    fn schema_digest(&self) -> Option<u64> {
+        self.core.described.as_ref()?.schema_digest
     }
 
     fn is_raw(&self) -> bool {

@@ -114,7 +114,8 @@ impl RawServer {
             return Err(RawServerError::Name(wrong));
         }
         let methods = table::of(&description.methods)?;
-        Ok(Server::new(factory).described(Arc::new(Described { description, methods }), codecs))
+        Ok(Server::new(factory)
+            .described(Arc::new(Described { description, methods, schema_digest: None }), codecs))
     }
 }
 

@@ -223,6 +223,16 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
         Self { name, described: Some(described), codecs: codecs.to_vec(), ..self }
     }
 
+    /// Identifies the schema of a [raw](crate::raw) service. `qmesh doctor` reports a service whose instances
+    /// have different digests. Other services ignore the digest.
+    #[must_use]
+    pub fn schema_digest(mut self, digest: u64) -> Self {
+        if let Some(described) = &mut self.described {
+            Arc::make_mut(described).schema_digest = Some(digest);
+        }
+        self
+    }
+
     fn methods(&self) -> &'static [Method] {
         self.described.as_ref().map_or(C::METHODS, |described| described.methods)
     }

@@ -251,7 +251,10 @@ impl Import {
                 Ok::<_, Infallible>(())
             }
         };
-        Ok(server.ready_when(warm_up).started(ImportedService::watch))
+        Ok(server
+            .schema_digest(description::digest(descriptor))
+            .ready_when(warm_up)
+            .started(ImportedService::watch))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use super::{Finding, MeshReports, duration_ms, warning};
+use super::{Finding, MeshReports, duration_ms, list, warning};
 use crate::report::expiry::{AUTHORITY, CERTIFICATE, ISSUER, Thresholds, UNRENEWED};
 
 pub(super) const DAY: u64 = 24 * 60 * 60;
@@ -68,6 +68,19 @@ impl Expiry<'_> {
         let finding = warning(kind, self.about, what, advice);
         Some(if secs_left < self.thresholds.error.as_secs().max(1) { finding.error() } else { finding })
     }
+}
+
+/// Finds a replacement of the root CA that has begun, but not finished.
+pub(super) fn rotation(mesh_reports: &MeshReports) -> Vec<Finding> {
+    let nodes: Vec<_> = mesh_reports.by_node.iter().filter(|(_, about)| about.trusts_replaced_root).collect();
+    let Some((_, first)) = nodes.first() else { return Vec::new() };
+    let what = format!(
+        "the replacement of the authority is unfinished: the old authority is still trusted by {}",
+        list(nodes.iter().map(|(node, _)| node.as_str()))
+    );
+    let advice = "on the host with the root authority, run `qmesh ca rotate --finish`, which names the \
+                  members that are not ready";
+    vec![warning("rotation", &first.mesh, what, advice)]
 }
 
 /// Finds intermediate CAs that expire soon, and certificates that no node can renew.

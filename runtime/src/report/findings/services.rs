@@ -1,8 +1,8 @@
-//! Findings about services: restart loops, full queues, unsaved entities, and services without an endpoint.
+//! Findings about services: restart loops, full queues, unsaved entities, schemas and missing endpoints.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Finding, MeshReports, duration_ms, warning};
+use super::{Finding, MeshReports, duration_ms, list, warning};
 use crate::report::{About, RestartLoop, ServiceLoad, UnsavedEntities, names};
 
 /// Percentage of its capacity at which a queue is reported as nearly full.
@@ -79,6 +79,30 @@ pub(super) fn unsaved(mesh_reports: &MeshReports) -> Vec<Finding> {
         warning("unsaved", format!("{service} on {node}"), what, advice)
     };
     all.map(finding).collect()
+}
+
+/// Finds imported services whose instances have different schemas.
+pub(super) fn schemas(mesh_reports: &MeshReports) -> Vec<Finding> {
+    let mut instances: BTreeMap<&str, Vec<&About>> = BTreeMap::new();
+    for about in mesh_reports.by_node.values().filter(|about| !mesh_reports.is_draining(&about.node)) {
+        for service in about.schemas.keys() {
+            instances.entry(service).or_default().push(about);
+        }
+    }
+    let finding = |(service, nodes): (&str, Vec<&About>)| {
+        let last = nodes.iter().max_by_key(|about| about.incarnation)?;
+        let others = nodes.iter().filter(|about| about.schemas[service] != last.schemas[service]);
+        let others = list(others.map(|about| about.node.as_str()));
+        let what = format!(
+            "{service} has another schema on {others} than on {}, which started last, so gateways \
+             use its schema",
+            last.node
+        );
+        let advice = "unless a rollout is in progress, stop the outdated imports, or restart them with \
+                      the current schema; gateways reject requests with fields that their schema lacks";
+        (!others.is_empty()).then(|| warning("schemas", service, what, advice))
+    };
+    instances.into_iter().filter_map(finding).collect()
 }
 
 /// Finds services that are called, but that no node serves.

@@ -176,6 +176,8 @@ async fn a_replacement_waits_for_members_that_are_away_and_shuts_out_the_rest() 
     assert_eq!(lagging(&ca_host.json(&["ca", "rotate"]).await), ["client/lost", "client/ops", "node/attic"]);
     let early = ca_host.run(&["ca", "rotate", "--finish"]).await;
     assert!(early.code == 1 && early.stderr.contains("node/attic: start the node"), "{early:?}");
+    let is_reported = |report: &Value| names(&report["findings"], "kind").contains(&"rotation".to_owned());
+    ca_host.eventually_with_code(&["doctor"], is_reported).await;
 
     let nodes = ["nodes", "--cert", "ops.pem", "--node", cellar.url()];
     client.json(&nodes).await;
@@ -184,6 +186,7 @@ async fn a_replacement_waits_for_members_that_are_away_and_shuts_out_the_rest() 
     assert_eq!(ca_host.json(&["ca", "rotate", "--finish", "--force"]).await["lagging"], json!({}));
     assert_eq!(names(&client.json(&nodes).await, "name"), ["attic", "cellar"]);
     assert_eq!(identity(&client).client_credentials("ops").unwrap().authority_ids().len(), 1);
+    ca_host.eventually_with_code(&["doctor"], |report| !is_reported(report)).await;
     // A program may pass its old token on every start.
     attic.json(&["join", &token]).await;
 

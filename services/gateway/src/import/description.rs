@@ -1,13 +1,16 @@
 //! Describes an imported service. The signatures match what `qmesh-build` generates for the same file, so
 //! that a generated client can call the service.
 
+use std::collections::BTreeSet;
+
 use heck::{ToSnakeCase as _, ToUpperCamelCase as _};
-use prost_reflect::{MessageDescriptor, MethodDescriptor, ServiceDescriptor};
+use prost_reflect::{Kind, MessageDescriptor, MethodDescriptor, ServiceDescriptor};
 use prost_types::method_options::IdempotencyLevel;
 use qmesh::description::{
     Description, MethodDescription, ParameterDescription, ProtobufOrigin, TypeDescription,
 };
 use qmesh_schema::HttpRules;
+use xxhash_rust::xxh3::xxh3_64;
 
 /// Builds the description of a service whose mesh name is `name`.
 pub(super) fn of(name: &str, service: &ServiceDescriptor) -> Description {
@@ -21,6 +24,50 @@ pub(super) fn of(name: &str, service: &ServiceDescriptor) -> Description {
         protobuf: Some(origin),
         ..Description::default()
     }
+}
+
+/// A digest of the service's methods and of the types that they use. It ignores comments, options, order and
+/// file names, which depend on the source of the schema. Nodes compare digests, so the input must not change.
+pub(super) fn digest(service: &ServiceDescriptor) -> u64 {
+    let (mut lines, mut pending) = (BTreeSet::new(), Vec::new());
+    for method in service.methods() {
+        let (input, output) = (method.input(), method.output());
+        let (upload, download) = (method.is_client_streaming(), method.is_server_streaming());
+        lines.insert(format!(
+            "rpc {} {} {upload} {} {download}",
+            method.name(),
+            input.full_name(),
+            output.full_name()
+        ));
+        pending.extend([input, output]);
+    }
+    while let Some(message) = pending.pop() {
+        if !lines.insert(format!("message {}", message.full_name())) {
+            continue;
+        }
+        for field in message.fields() {
+            let kind = match field.kind() {
+                Kind::Message(nested) => {
+                    pending.push(nested.clone());
+                    nested.full_name().to_owned()
+                }
+                Kind::Enum(values) => {
+                    lines.extend(
+                        values.values().map(|it| format!("value {} {}", it.full_name(), it.number())),
+                    );
+                    values.full_name().to_owned()
+                }
+                _ => field.field_descriptor_proto().r#type().as_str_name().to_owned(),
+            };
+            lines.insert(format!(
+                "field {} {} {kind} {}",
+                field.full_name(),
+                field.number(),
+                field.is_list()
+            ));
+        }
+    }
+    xxh3_64(Vec::from_iter(lines).join("\n").as_bytes())
 }
 
 fn describe(method: &MethodDescriptor) -> MethodDescription {
