@@ -103,11 +103,16 @@ impl Sealed {
         Ok(Self { text: BASE64_NOPAD.encode(&envelope.encode_to_vec()).into(), record: Arc::new(record) })
     }
 
-    /// The number of bytes by which the record can grow before [`seal`](Self::seal) fails.
+    /// The number of bytes by which the record can grow before [`seal`](Self::seal) fails, now or after a
+    /// restart. A restart drops the succession certificate, and with it the higher limit.
     pub(crate) fn spare_bytes(credentials: &Credentials, order: Order, announcement: &Announcement) -> usize {
         let mut record = wire_record(order, announcement);
         record.sockets.clear();
-        RECORD_BYTES_MAX.saturating_sub(envelope(credentials, &record).encoded_len())
+        let mut envelope = envelope(credentials, &record);
+        if credentials.id() != credentials.peer_identity().key_id() {
+            envelope.certificates.pop();
+        }
+        RECORD_BYTES_MAX.saturating_sub(envelope.encoded_len())
     }
 }
 

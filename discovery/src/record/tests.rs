@@ -205,6 +205,9 @@ fn only_a_new_key_raises_the_size_limit() {
     let full = candidates.find(|announcement| Sealed::seal(&first, ORDER, announcement).is_ok()).unwrap();
     let renewed = Sealed::seal(&first.followed_by(&issue()).unwrap(), ORDER, &full).unwrap();
     assert_eq!(open(&renewed.text, &first, UnixTime::now()).unwrap().id, first.id());
+    let (next, spare) =
+        (issue(), |credentials: &Credentials| Sealed::spare_bytes(credentials, ORDER, &announcement()));
+    assert_eq!(spare(&first.followed_by(&next).unwrap()), spare(&next), "the space after a restart");
 
     let record = wire::Record { zone: Some("z".repeat(RECORD_BYTES_MAX)), ..Default::default() };
     let text = BASE64_NOPAD.encode(&sealed::envelope(&first, &record).encode_to_vec());
