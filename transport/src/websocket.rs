@@ -11,6 +11,7 @@
 //!
 //! This is the only module that uses tungstenite.
 
+mod authority_file;
 mod config;
 mod messages;
 mod proxy;
@@ -36,7 +37,7 @@ use tokio_tungstenite::{
     },
 };
 
-use self::messages::MessageBytes;
+use self::{authority_file::AuthorityFile, messages::MessageBytes};
 pub use self::{
     config::{WebCertificate, WebConfig},
     proxy::{HttpProxy, ParseProxyError},
@@ -68,7 +69,8 @@ impl Web {
     pub(crate) fn new(config: &WebConfig) -> Result<Self, ConfigError> {
         config.validate()?;
         let config_error = |field, rule| move |_unusable| ConfigError { field, rule };
-        let dialing = tls::client(config.authorities.as_deref(), tls::PROTOCOL)
+        let reloaded = config.authority_file.as_ref().and_then(AuthorityFile::current);
+        let dialing = tls::client(reloaded.as_deref().or(config.authorities.as_deref()), tls::PROTOCOL)
             .map_err(config_error("web.authorities", "must be CA certificates"))?;
         let accepting = config.certificate.as_ref().map(tls::server).transpose();
         let accepting = accepting

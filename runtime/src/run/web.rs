@@ -66,7 +66,10 @@ impl WebArgs {
             tracing::debug!(target: "qmesh::run", %error, "HTTPS_PROXY is ignored");
             None
         });
-        config.authorities = self.web_authority.as_ref().map(|Pem(authorities, _)| authorities.clone());
+        if let Some(Pem(authorities, path)) = &self.web_authority {
+            config.authorities = Some(authorities.clone());
+            config.reload_authorities_from(path);
+        }
         config.certificate = self.web_cert.as_ref().map(|certificate| {
             let key = self.web_key.as_ref().unwrap_or(certificate);
             WebCertificate::from_pem(&*certificate.0, &*key.0).reloaded_from(&certificate.1, &key.1)

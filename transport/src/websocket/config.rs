@@ -5,7 +5,7 @@ use std::{fmt, path::PathBuf};
 use crate::{
     ConfigError,
     identity::{pem_certificates, pem_private_key},
-    websocket::HttpProxy,
+    websocket::{HttpProxy, authority_file::AuthorityFile},
 };
 
 /// The settings of sessions over WebSocket (`ws` and `wss`).
@@ -29,6 +29,7 @@ pub struct WebConfig {
     /// The certificate with which a byte stream listener terminates the TLS of `wss` itself. Default: none,
     /// in which case a web server in front of the listener can terminate it.
     pub certificate: Option<WebCertificate>,
+    pub(super) authority_file: Option<AuthorityFile>,
 }
 
 /// A web server certificate and its key.
@@ -43,6 +44,12 @@ pub struct WebCertificate {
 // === impl WebConfig, WebCertificate ===
 
 impl WebConfig {
+    /// Makes each dial reload [`authorities`](Self::authorities) from this PEM file. While the file is
+    /// invalid, a warning is logged once, and the last valid certificates stay in use.
+    pub fn reload_authorities_from(&mut self, path: impl Into<PathBuf>) {
+        self.authority_file = AuthorityFile::new(path.into());
+    }
+
     /// Checks that the certificates can be parsed.
     ///
     /// # Errors

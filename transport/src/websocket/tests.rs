@@ -119,6 +119,28 @@ async fn a_web_server_without_a_trusted_certificate_is_refused() {
 }
 
 #[tokio::test]
+async fn the_trusted_authorities_follow_their_file_while_it_is_valid() {
+    let ((old, old_server), (new, new_server)) = (certificate(), certificate());
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let mut config = WebConfig { authorities: Some(old.clone()), ..WebConfig::default() };
+    config.reload_authorities_from(file.path());
+    let is_trusted = async |certificate: &WebCertificate| {
+        let accepting = web(&WebConfig { certificate: Some(certificate.clone()), ..WebConfig::default() });
+        let ((client, server), dialing) = (duplex(16 << 10), web(&config));
+        let server_address = address("wss://example.com/");
+        let accept = async { Box::pin(accept(accepting.accept_tls(server).await?)).await };
+        tokio::join!(dialing.dial(client, &server_address), accept).0.is_ok()
+    };
+    for (text, expected) in [(&*old, [true, false]), (&*new, [false, true]), ("broken", [false, true])] {
+        std::fs::write(file.path(), text).unwrap();
+        assert_eq!(
+            [Box::pin(is_trusted(&old_server)).await, Box::pin(is_trusted(&new_server)).await],
+            expected
+        );
+    }
+}
+
+#[tokio::test]
 async fn a_rejection_by_a_proxy_or_web_server_is_reported() {
     let proxied = WebConfig { proxy: Some("10.0.0.1:3128".parse().unwrap()), ..WebConfig::default() };
     for (config, status, expected) in [

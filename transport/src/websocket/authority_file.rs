@@ -1,0 +1,61 @@
+//! The file from which the CAs for `wss` servers are reloaded.
+
+use std::{
+    fs, io,
+    path::PathBuf,
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use super::tls;
+use crate::identity::{pem_certificates, pem_text};
+
+/// A PEM file with CA certificates. Clones share their state.
+#[derive(Clone, Debug)]
+pub(super) struct AuthorityFile {
+    path: PathBuf,
+    /// The standard library's mutex keeps `WebConfig` unwind safe.
+    state: Arc<Mutex<State>>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    last_valid: Option<String>,
+    is_failing: bool,
+}
+
+impl AuthorityFile {
+    /// Returns `None` for a pipe, which can be read only once.
+    pub(super) fn new(path: PathBuf) -> Option<Self> {
+        (path.is_file() || !path.exists()).then(|| Self { path, state: Arc::default() })
+    }
+
+    /// Rereads the file, and returns its last valid content.
+    pub(super) fn current(&self) -> Option<String> {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let read = self.read();
+        if let (Err(error), false) = (&read, state.is_failing) {
+            let path = self.path.display();
+            tracing::warn!(target: "qmesh::transport", %path, %error, "the CAs for wss cannot be reloaded");
+        }
+        state.is_failing = read.is_err();
+        state.last_valid = read.ok().or_else(|| state.last_valid.take());
+        state.last_valid.clone()
+    }
+
+    fn read(&self) -> io::Result<String> {
+        let text = pem_text(&fs::read(&self.path)?);
+        if pem_certificates(&text).is_empty() {
+            return Err(io::Error::other("the file has no PEM certificate"));
+        }
+        tls::client(Some(&text), tls::PROTOCOL).map_err(io::Error::other)?;
+        Ok(text)
+    }
+}
+
+impl PartialEq for AuthorityFile {
+    fn eq(&self, other: &Self) -> bool {
+        self.path == other.path
+    }
+}
+
+impl Eq for AuthorityFile {}
