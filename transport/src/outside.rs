@@ -20,7 +20,7 @@ pub mod gopher_pipe {
 
 /// Errors for clients that connect to the port of another protocol.
 pub mod wrong_port {
-    pub use crate::sniff::wrong_port::{Expected, Guard, expect_tls};
+    pub use crate::sniff::wrong_port::{Expected, Guard, expect_nats, expect_tls};
 }
 
 #[cfg(feature = "websocket")]

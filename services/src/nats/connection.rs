@@ -10,7 +10,7 @@ use std::{
 };
 
 use futures_util::FutureExt as _;
-use qmesh::{Decision, PeerIdentity};
+use qmesh::{Decision, PeerIdentity, outside::wrong_port::expect_nats};
 use qmesh_ingress::budget::{Account, Reservation};
 use serde::Deserialize;
 use tokio::{
@@ -119,7 +119,7 @@ pub(super) async fn serve(shared: Arc<Shared>, stream: TcpStream, accepted: Acce
 }
 
 /// Sends the `INFO` line, performs the TLS handshake if the port has a certificate, and runs the session.
-async fn greet(shared: Arc<Shared>, mut stream: TcpStream, accepted: Accepted) -> io::Result<()> {
+async fn greet(shared: Arc<Shared>, stream: TcpStream, accepted: Accepted) -> io::Result<()> {
     let (settings, node, account) = (&shared.settings, &shared.node, shared.budget.address(accepted.ip));
     let _reservation = account.clone().lasting().reserve(CLIENT_BYTES).map_err(io::Error::other)?;
     // Clients select features by the server's version. If the server reported an older version, clients would
@@ -131,6 +131,7 @@ async fn greet(shared: Arc<Shared>, mut stream: TcpStream, accepted: Accepted) -
         "client_id": accepted.id, "client_ip": accepted.ip,
     });
     stream.set_nodelay(true)?;
+    let mut stream = expect_nats(stream, "NATS").await?;
     timeout(GREETING_MAX, stream.write_all(format!("INFO {info}\r\n").as_bytes())).await??;
     let Some(certificate) = &settings.certificate else {
         return run_session(shared, stream, None, accepted.share, account).await;

@@ -25,6 +25,11 @@ use super::{
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of request bytes to discard, so that the client can go on to read the error.
 const DISCARDED_BYTES_MAX: u64 = 1 << 20;
+/// How long a NATS port delays its greeting. A client of another protocol sends its request as soon as it has
+/// connected, and could not parse an error that follows the greeting.
+const GREETING_DELAY: Duration = Duration::from_millis(2);
+/// Bytes to peek at, which suffice for the longest HTTP method.
+const PEEKED_BYTES: usize = 8;
 
 /// The protocol with which a port's connections start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,9 +68,24 @@ enum State<S> {
 /// # Errors
 /// The connection broke, or the client speaks a known protocol in plaintext and was sent an error.
 pub async fn expect_tls(stream: TcpStream, serves: &'static str) -> io::Result<TcpStream> {
-    let mut first = [0; 4];
+    let mut first = [0; PEEKED_BYTES];
     let length = stream.peek(&mut first).await?;
     match Client::detect(&first[..length]) {
+        Some(client) => Err(refuse_mismatch(stream, client, Vec::new(), serves).await),
+        None => Ok(stream),
+    }
+}
+
+/// Waits briefly for the first bytes at a NATS port, without consuming them. Call it before sending `INFO`.
+/// `serves` describes the port, as for [`Guard::new`].
+///
+/// # Errors
+/// The connection broke, or the client speaks another known protocol and was sent an error.
+pub async fn expect_nats(stream: TcpStream, serves: &'static str) -> io::Result<TcpStream> {
+    let mut first = [0; PEEKED_BYTES];
+    let length = timeout(GREETING_DELAY, stream.peek(&mut first)).await.unwrap_or(Ok(0))?;
+    // A NATS client may send `CONNECT` early, which is also an HTTP method.
+    match Client::detect(&first[..length]).filter(|_| !first.starts_with(b"CONNECT")) {
         Some(client) => Err(refuse_mismatch(stream, client, Vec::new(), serves).await),
         None => Ok(stream),
     }

@@ -9,6 +9,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use qmesh::{Address, Authority, Identity, Node, Rules};
 use qmesh_gateway::{Callers, Gateway, PortAddress};
 use qmesh_qtalk::{Codec, Dialect, Dialer, Handlers, Peer, PeerConfig};
+use qmesh_services::{nats::NatsListener, topics::Topics};
 use serde_json::json;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -69,7 +70,11 @@ async fn a_client_at_the_wrong_port_learns_what_the_port_serves() {
     };
     let identity = Identity::issued_by(&Authority::ephemeral("test").unwrap());
     let listen: Address = "tcp://127.0.0.1:0".parse().unwrap();
-    let node = Box::pin(Node::builder("node").identity(identity).listen(listen).start()).await.unwrap();
+    let topics = Topics::new();
+    let node = Node::builder("node").identity(identity).listen(listen).serve(topics.server());
+    let node = Box::pin(node.start()).await.unwrap();
+    let nats =
+        NatsListener::new(Callers::new()).listen(&node, &topics, ([127, 0, 0, 1], 0).into()).await.unwrap();
     let tcp = node.addresses().iter().map(ToString::to_string).find(|address| address.starts_with("tcp:"));
     for (port, clients, hint) in [
         (mesh.address(), "qtalk cbor gopherpipe", "this port serves HTTP, gRPC and GraphQL"),
@@ -78,6 +83,7 @@ async fn a_client_at_the_wrong_port_learns_what_the_port_serves() {
         (port(1), "http grpc qtalk cbor gopherpipe", "this port serves qtalk over WebSocket"),
         (port(2), "http grpc ws qtalk gopherpipe", "this port serves qtalk over TLS"),
         (port(3), "http grpc ws qtalk cbor", "this port serves GopherPipe"),
+        (nats.address(), "http grpc ws qtalk cbor gopherpipe", "this port serves NATS"),
         (socket(tcp.unwrap()), "http grpc ws qtalk cbor", "This port is for nodes"),
     ] {
         for client in clients.split(' ') {
