@@ -128,13 +128,18 @@ def logged(here: Servers, server: Server, text: str) -> None:
 def subjects_and_checks(here: Servers) -> None:
     issuer = Issuer(here.folder)
     issuer.keys += [jwk("enc", use="enc", alg="RSA-OAEP"), jwk("p256"), jwk("p521", alg="ES512")]
-    server = shop(here, "shapes", *issuer.flags())
+    tokens = Path(here.folder, "shared-names")
+    tokens.write_text(f"ada {'a' * 16}\nbob {'b' * 16}\n")
+    server = shop(here, "shapes", *issuer.flags(), "--tokens", str(tokens))
+    agree("a token", whoami(server, "b" * 16), "client/bob")
     subjects = ["auth0|123", "AbC@clients", "Kq7_Zr-" * 6 + "x", "system:serviceaccount:shop:web", "f:1c:ann", "ann@example.com", "Ann", "ann", "cli"]
     names = [whoami(server, issuer.token(sub=subject)) for subject in subjects]
     agree("the names", names, [run(f"{here.built}/qmesh", "subject", subject).strip() for subject in subjects])
     agree("distinct names", (len(set(names)), "client/ann" in names, "client/cli" in names), (len(subjects), True, False))
     for token in (issuer.token("p256", "ES256"), issuer.token("p521", "ES512"), issuer.token(nbf=int(time.time()) + 20, aud=["shop", "x"])):
         agree("a valid token", whoami(server, token), "client/ada")
+    logged(here, server, "has the name of a token")
+    agree("one warning", ["client/ada" in line for line in log(here, server).splitlines() if "has the name of a token" in line], [True])
     for token, reason in (
         (issuer.token(iss=issuer.url[:-1]), f'its issuer is "{issuer.url[:-1]}", not "{issuer.url}"'),
         (issuer.token(aud=None, client_id="shop"), "the claim `aud`, is missing"),

@@ -176,13 +176,19 @@ impl Callers {
         token: Option<&str>,
     ) -> Result<Named, Unnamed> {
         let (None, Some(token)) = (certificate, token) else { return self.name(certificate, token) };
-        let named = match (self.bearer_of(token), &self.jwt) {
+        if let Some(named) = self.holder_of(token) {
+            return Ok(named);
+        }
+        let named = match (self.subject_of(token), &self.jwt) {
             (Err(unknown @ Rejection::UnknownKey(_)), Some(jwt)) => {
                 Box::pin(jwt.name_after_load(token, unknown)).await
             }
             (named, _) => named,
         };
-        Ok(named.inspect_err(|rejection| self.rejections.report(rejection))?)
+        let named = named.inspect_err(|rejection| self.rejections.report(rejection))?;
+        self.tokens.warn_if_shared(&named.caller);
+        self.token_file.iter().for_each(|file| file.current().warn_if_shared(&named.caller));
+        Ok(named)
     }
 
     /// Like [`authenticate`](Self::authenticate), but uses only the keys that are loaded, and logs nothing.
@@ -208,16 +214,23 @@ impl Callers {
     }
 
     fn bearer_of(&self, token: &str) -> Result<Named, Rejection> {
+        self.holder_of(token).map_or_else(|| self.subject_of(token), Ok)
+    }
+
+    /// Looks `token` up among the bearer tokens.
+    fn holder_of(&self, token: &str) -> Option<Named> {
         let fingerprint = fingerprint(token.as_bytes());
         if let Some(caller) = self.tokens.caller(&fingerprint) {
-            return Ok(Named::lasting(caller));
+            return Some(Named::lasting(caller));
         }
-        if let Some(file) = &self.token_file
-            && let Some(caller) = file.current().caller(&fingerprint)
-        {
-            let credential = Some(Credential { set: Arc::<Source<Tokens>>::clone(file), fingerprint });
-            return Ok(Named { caller, until: None, credential });
-        }
+        let file = self.token_file.as_ref()?;
+        let caller = file.current().caller(&fingerprint)?;
+        let credential = Some(Credential { set: Arc::<Source<Tokens>>::clone(file), fingerprint });
+        Some(Named { caller, until: None, credential })
+    }
+
+    /// Checks `token` as a JWT.
+    fn subject_of(&self, token: &str) -> Result<Named, Rejection> {
         self.jwt.as_ref().ok_or(Rejection::Unknown)?.name(token)
     }
 }

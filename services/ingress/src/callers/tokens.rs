@@ -1,6 +1,9 @@
 //! Bearer tokens, and the format of a token file.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Once},
+};
 
 use qmesh::Caller;
 
@@ -16,7 +19,11 @@ const TOKEN_BYTES_MIN: usize = 16;
 
 /// Bearer tokens, keyed by their digests so that lookup timing reveals nothing about them.
 #[derive(Clone, Default)]
-pub(super) struct Tokens(BTreeMap<Fingerprint, Caller>);
+pub(super) struct Tokens {
+    callers: BTreeMap<Fingerprint, Caller>,
+    /// The warning for each name that a JWT has too.
+    warnings: BTreeMap<String, Arc<Once>>,
+}
 
 impl Tokens {
     /// Adds the tokens in `text`, and returns their number.
@@ -46,12 +53,26 @@ impl Tokens {
         if token.starts_with(['"', '\'']) {
             return Err("write the token without quotes");
         }
-        let earlier = self.0.insert(fingerprint(token.as_bytes()), caller);
+        self.warnings.insert(name.to_owned(), Arc::new(Once::new()));
+        let earlier = self.callers.insert(fingerprint(token.as_bytes()), caller);
         earlier.map_or(Ok(()), |_| Err("an earlier line has the same token"))
     }
 
     pub(super) fn caller(&self, token: &Fingerprint) -> Option<Caller> {
-        self.0.get(token).cloned()
+        self.callers.get(token).cloned()
+    }
+
+    /// Warns, once for each name, if the `subject` of a JWT has the name of a token. That is allowed, so that
+    /// a client can move from a token to an issuer, and keep its rules and mailboxes.
+    pub(super) fn warn_if_shared(&self, subject: &Caller) {
+        let Some(warning) = self.warnings.get(subject.name()) else { return };
+        warning.call_once(|| {
+            tracing::warn!(
+                target: "qmesh::callers", caller = %subject,
+                "a JWT's subject has the name of a token, and so its rights; rename the token unless both \
+                 belong to the same client"
+            );
+        });
     }
 }
 
@@ -66,10 +87,10 @@ impl Content for Tokens {
     }
 
     fn len(&self) -> usize {
-        self.0.len()
+        self.callers.len()
     }
 
     fn admits(&self, token: &Fingerprint, caller: &Caller) -> bool {
-        self.0.get(token).is_some_and(|known| known.name() == caller.name())
+        self.callers.get(token).is_some_and(|known| known.name() == caller.name())
     }
 }
