@@ -39,20 +39,22 @@ pub(super) async fn find(shared: &Shared, caller: &Caller, head: &Parts) -> Resu
     let path = head.uri.path().strip_prefix('/').unwrap_or_default();
     let (service, method) = path.split_once('/').unwrap_or((path, ""));
     let requested = RequestedMethod { shared, caller, service, method };
-    let is_named = |service: &Arc<Service>| service.contract.method(method).is_some();
-    let is_call =
-        || head.method == Method::POST && shared.catalog.snapshot().get(service).is_some_and(is_named);
-    if !is_call() {
-        // A general route must not take the requests of a contract that is still loading.
-        shared.catalog.wait_for_first_load().await;
-        if !is_call()
-            && let Some(target) = by_rule(&requested, head)?
-        {
-            return Ok(target);
-        }
+    let call = || {
+        let services = (head.method == Method::POST).then(|| shared.catalog.snapshot())?;
+        by_name(&requested, services.get(service)?, head)
+    };
+    if let Some(target) = call() {
+        return target;
+    }
+    // A general route must not take the requests of a contract that is still loading.
+    shared.catalog.wait_for_first_load().await;
+    if let Some(target) = call().or_else(|| by_rule(&requested, head).transpose()) {
+        return target;
     }
     let why = match shared.catalog.service(service).await {
-        Ok(service) => return by_name(&requested, service, head),
+        Ok(service) => {
+            return by_name(&requested, &service, head).unwrap_or_else(|| Err(requested.no_method(&service)));
+        }
         Err(why) => why,
     };
     // The route may belong to a contract that is still loading.
@@ -64,15 +66,18 @@ pub(super) async fn find(shared: &Shared, caller: &Caller, head: &Parts) -> Resu
     })
 }
 
-fn by_name(requested: &RequestedMethod<'_>, service: Arc<Service>, head: &Parts) -> Result<Target, Status> {
-    let contract = &service.contract;
-    let method = contract.method(requested.method).ok_or_else(|| requested.no_method(&service))?;
-    requested.check(&service, method)?;
-    if head.method != Method::POST {
-        return Ok(Target::OtherHttpMethods("POST".to_owned()));
-    }
-    let index = contract.methods().iter().position(|other| other.name == method.name);
-    Ok(Target::Method { index: index.expect("the method was found in this contract"), service })
+/// Returns `None` if the service has no such method.
+fn by_name(
+    requested: &RequestedMethod<'_>,
+    service: &Arc<Service>,
+    head: &Parts,
+) -> Option<Result<Target, Status>> {
+    let method = service.contract.method(requested.method)?;
+    let index = service.contract.methods().element_offset(method)?;
+    Some(requested.check(service, method).map(|()| match head.method {
+        Method::POST => Target::Method { service: Arc::clone(service), index },
+        _ => Target::OtherHttpMethods("POST".to_owned()),
+    }))
 }
 
 /// Returns `None` alike for a route that does not exist and for one that the rules hide from the caller.
