@@ -291,12 +291,17 @@ def an_outdated_import(mesh: Servers) -> None:
         report = json.loads(qmesh(mesh, "doctor", "-o", "json").stdout)
         return [finding["what"] for finding in report["findings"] if finding["kind"] == "schemas"]
 
+    gateway = mesh.gateway()
     write(mesh, "old", {**PROTOS, "common/money.proto": PROTOS["common/money.proto"].replace("int32 cents = 1;", "")})
     with grpc_server(compiled(mesh), "diary.v1.Diary") as url:
         mesh.node("qmesh", "import", url, "--name", "reflected")
         mesh.node("qmesh", "import", url, "--name", "compiled", "--proto", "protos/diary.proto", "-I", "protos")
         agree("one schema from two sources", findings(2), [])
+        wait_for_service(gateway, "diary.v1.Diary")
+        day = {"spent": {"tea": {"cents": 3}}}
+        agree("the current schema", post(gateway, "diary.v1.Diary/Echo", day)["spent"], day["spent"])
         mesh.node("qmesh", "import", url, "--name", "outdated", "--proto", "old/diary.proto", "-I", "old")
+        wait("the outdated schema", lambda: post(gateway, "diary.v1.Diary/Echo", {"spent": {"tea": {}}})["spent"] == {"tea": {}})
         says("the finding", "".join(findings(3)), "another schema on compiled, reflected than on outdated, which started last")
 
 
