@@ -74,7 +74,7 @@ pub mod diagnostics {
     pub use crate::{
         control::client::{ControlClient, ControlError, EventsAnswer, StreamTimes},
         events::{Events, Happened, MeshEvent, Severity},
-        node::diagnostics::reloads::ReloadCheck,
+        node::diagnostics::{budget_alarm::BudgetAlarm, reloads::ReloadCheck},
         report::{
             About, ActorRow, Certainty, CertificateReport, Deadlock, Diagnosis, Ejection, FailingCalls,
             Finding, Flow, IssuedInfo, IssuerReport, Latency, MethodInfo, NodeInfo, RefusedInfo, ServiceInfo,
@@ -93,6 +93,7 @@ pub mod diagnostics {
 pub mod raw {
     pub use crate::{
         call::{
+            meter::{Charge, Meter, StreamDirection},
             notes::AnswerMetadata,
             raw::{OwnError, RawAnswer, RawBody, RawError},
         },

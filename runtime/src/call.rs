@@ -8,6 +8,7 @@ pub(crate) mod key;
 mod labels;
 mod log_span;
 mod metadata;
+pub(crate) mod meter;
 mod method;
 pub(crate) mod notes;
 pub(crate) mod raw;

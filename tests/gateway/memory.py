@@ -16,14 +16,16 @@ import re
 import resource
 import socket
 import subprocess
+import sys
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
+from pathlib import Path
 
 import memory_clients as clients
-from servers import Servers, agree, free_port, servers, wait, wait_for_service
+from servers import Server, Servers, agree, free_port, servers, wait, wait_for_service
 
 MEMORY_LIMIT = 512 << 20
 TEXT = b"x" * 4_000_000
@@ -60,6 +62,7 @@ class Load:
 
     node: Node
     folder: str
+    qmesh: str
     clients: int
     held: contextlib.ExitStack = field(default_factory=contextlib.ExitStack)
 
@@ -72,13 +75,22 @@ class Load:
 
 def start(here: Servers, *words: str, protocols: tuple[str, ...] = (), files: str = "1024:") -> Node:
     ports = {protocol: free_port() for protocol in ("gateway", "metrics", *protocols)}
-    flags = [word for name, port in ports.items() for word in (f"--{name}", f"tcp://127.0.0.1:{port}" if name == "qtalk" else str(port))]
+    special = {"qtalk": "--qtalk=tcp://127.0.0.1:{}", "peer": "--qtalk=tcp://127.0.0.1:{}?as=peer"}
+    flags = [special.get(name, f"--{name}={{}}").format(port) for name, port in ports.items()]
     limits = ("prlimit", f"--data={MEMORY_LIMIT}", f"--nofile={files}")
     process = here.start(*limits, f"{here.built}/qmesh", *words, *flags, *OPEN, "--gateway-allow", "*", "--data-dir", here.data_dir, "--preset", "wan")
     wait_for_service(here.listening(process, ports["gateway"]), "echo.Echo")
     for protocol in {"nats", "port"} & ports.keys():
         here.listening(process, ports[protocol])
     return Node(process, ports)
+
+
+def start_import(here: Servers) -> Node:
+    port = free_port()
+    here.listening(here.start(sys.executable, "-B", str(Path(__file__).resolve().with_name("memory_server.py")), str(port)), port)
+    node = start(here, "import", f"grpc://127.0.0.1:{port}/lab.v1.Lab")
+    wait_for_service(Server(node.process, node.ports["gateway"]), "lab.v1.Lab")
+    return node
 
 
 def nested_variables(load: Load) -> None:
@@ -166,9 +178,66 @@ def many_websockets(load: Load) -> None:
     opened = 0
     while opened < 4096 and clients.open_graphql(load.connect()):
         opened += 1
-    agree(f"{opened} WebSockets are more than 1024, and fit into half of the budget", 1024 < opened <= 1170, True)
+    agree(f"{opened} WebSockets fill half of the budget", 1700 < opened <= 1820, True)
     body = b'{"text":"%s"}' % TEXT[:1_000_000]
     agree("a large call", clients.request(load.node.ports["gateway"], "POST", "/echo.Echo/Say", body)[0], 200)
+
+
+def busy_uploads(load: Load) -> None:
+    """Uploads that stay open after their handlers have read 64 items of 8 KiB each."""
+    items = b'"%s"\n' % TEXT[:8189] * 64
+    connections = [load.connect() for _ in range(300)]
+    for number, connection in enumerate(connections):
+        connection.sendall(clients.http_head("/echo.Echo/Count", "application/jsonl", len(items) + 3) + items)
+        if number % 10 == 9:
+            wait("the release of the items", lambda: load.node.metric("used") < 24 << 20)
+    for connection in connections:
+        connection.sendall(b'""\n')
+        agree("the status", clients.read_exactly(connection, 12), b"HTTP/1.1 200")
+
+
+def idle_qtalk_channels(load: Load) -> None:
+    for connection in load.each("peer"):
+        with contextlib.suppress(ConnectionError):
+            clients.open_qtalk_channels(connection, 512)
+    wait("the charge for the channels", lambda: load.node.metric("used") > 48 << 20)
+    doctor = subprocess.run([load.qmesh, "doctor", "-o", "json", "--data-dir", f"{load.folder}/mesh"], capture_output=True, check=False)
+    agree("doctor's finding", "budget_exhausted" in [finding["kind"] for finding in json.loads(doctor.stdout)["findings"]], True)
+
+
+def ask_lab(load: Load, reply: str) -> object:
+    status, answer = clients.request(load.node.ports["gateway"], "POST", "/lab.v1.Lab/Ask", b'{"text":"%s"}' % reply.encode())
+    return "answered" if status == 200 else ("memory budget" in answer.decode() and json.loads(answer)["code"]) or answer
+
+
+def expanding_answer(load: Load) -> None:
+    """An answer of 15 MB that has 90 MB as JSON is never written."""
+    before = load.node.status_mib("VmHWM")
+    agree("the result", ask_lab(load, "escaped"), "RESOURCE_EXHAUSTED")
+    growth = load.node.status_mib("VmHWM") - before
+    agree(f"the peak has grown by {growth} MiB, which is less than the JSON", growth < 80, True)
+
+
+def first_large_answers(load: Load) -> None:
+    """The calls are admitted before the gateway has seen an answer of the method."""
+    with ThreadPoolExecutor(150) as threads:
+        results = Counter(threads.map(lambda _: ask_lab(load, "large"), range(150)))
+    agree(f"the results, {results}", set(results) | {"RESOURCE_EXHAUSTED"}, {"answered", "RESOURCE_EXHAUSTED"})
+    assert results["answered"], results
+
+
+def stalled_imported_streams(load: Load) -> None:
+    for reply in ("item", "large"):
+        body = b'{"text":"%s"}' % reply.encode()
+        connections = [load.connect() for _ in range(150)]
+        for connection in connections:
+            connection.sendall(clients.http_head("/lab.v1.Lab/Tail", "application/json", len(body)) + body)
+        for connection in connections:
+            connection.recv(1, socket.MSG_PEEK)
+        time.sleep(3)
+        load.node.answers_a_small_call()
+        if reply == "item":
+            load.held.close()
 
 
 def send_qtalk_calls(load: Load, missing: int) -> None:
@@ -247,7 +316,11 @@ SLOW_GATEWAY = {
     "silent_requests": silent_requests,
     "used_websockets": used_websockets,
     "unread_qtalk_answers": unread_qtalk_answers,
+    "idle_qtalk_channels": idle_qtalk_channels,
+    "busy_uploads": busy_uploads,
 }
+IMPORT: dict[str, Callable[[Load], None]] = {"expanding_answer": expanding_answer}
+SLOW_IMPORT: dict[str, Callable[[Load], None]] = {load.__name__: load for load in (first_large_answers, stalled_imported_streams)}
 MESSAGES: dict[str, Callable[[Load], None]] = {
     load.__name__: load for load in (unfinished_nats_messages, slow_nats_subscribers, nested_nats_requests)
 }
@@ -299,12 +372,14 @@ def main() -> None:
         def run(node: Node, loads: dict[str, Callable[[Load], None]], *others: Node) -> None:
             for name, apply in loads.items():
                 if name in options.loads or not options.loads:
-                    check(name, apply, Load(node, here.folder, 600 if options.full else 150), *others)
+                    check(name, apply, Load(node, here.folder, f"{here.built}/qmesh", 600 if options.full else 150), *others)
 
-        local = start(here, "serve", "echo.Echo", protocols=("qtalk", "gopherpipe"))
+        local = start(here, "serve", "echo.Echo", protocols=("qtalk", "peer", "gopherpipe"))
         run(local, GATEWAY | (SLOW_GATEWAY if options.full else {}))
-        remote = start(here, "mailbox", "serve", protocols=("qtalk", "gopherpipe", "nats", "qight"))
+        remote = start(here, "mailbox", "serve", protocols=("qtalk", "peer", "gopherpipe", "nats", "qight"))
         run(remote, MESSAGES, local)
+        importer = start_import(here)
+        run(importer, IMPORT | (SLOW_IMPORT if options.full else {}))
         if options.full:
             run(remote, GATEWAY | SLOW_GATEWAY | {"unfinished_qight_commands": unfinished_qight_commands}, local)
             with socket.create_server(("127.0.0.1", 0), backlog=4096) as server:

@@ -166,6 +166,12 @@ def qtalk_say(connection: socket.socket, arguments: bytes, missing: int) -> None
         rest, window = rest[length:], window - length
 
 
+def open_qtalk_channels(connection: socket.socket, count: int) -> None:
+    """Opens channels without sending a call on them."""
+    connection.sendall(b"".join(struct.pack(">B3I", 100, channel, 1 << 30, 1 << 24) for channel in range(count)))
+    read_exactly(connection, 17 * count)
+
+
 def nats(connection: socket.socket, commands: bytes, replies: int = 0) -> bytes:
     """Connects, sends commands, and reads until the node has handled them and sent `replies` messages."""
     connection.sendall(b'CONNECT {"verbose":false,"headers":true}\r\n' + commands + b"PING\r\n")

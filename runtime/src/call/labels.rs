@@ -6,6 +6,7 @@ use std::sync::Arc;
 use crate::call::{
     Failure, Metadata,
     key::{CallKey, KeyHold},
+    meter::Meter,
     notes::ResponseMetadataBuffer,
     waiter::Waiter,
 };
@@ -93,7 +94,13 @@ impl Labels {
 
     /// Requests the response metadata.
     pub(crate) fn request_response_metadata(&mut self) {
-        Arc::make_mut(self.0.get_or_insert_default()).response_metadata = Some(Arc::default());
+        self.request_metered_response(None);
+    }
+
+    /// Requests the response metadata, and reports the response's memory to `meter`.
+    pub(crate) fn request_metered_response(&mut self, meter: Option<Arc<dyn Meter>>) {
+        let buffer = Arc::new(ResponseMetadataBuffer::new(meter));
+        Arc::make_mut(self.0.get_or_insert_default()).response_metadata = Some(buffer);
     }
 
     /// Adds a metadata entry.

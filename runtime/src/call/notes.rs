@@ -4,10 +4,12 @@
 //! The metadata is only collected if the caller requests it. Typed callers never do, so they have no
 //! overhead.
 
+use std::sync::Arc;
+
 use parking_lot::Mutex;
 
 use crate::{
-    call::{ENTRIES_MAX, metadata::is_key},
+    call::{ENTRIES_MAX, Failure, metadata::is_key, meter::Meter},
     contract::Code,
 };
 
@@ -62,7 +64,11 @@ pub(crate) struct ResponseMetadata {
 
 /// Collects the response metadata of one call while its handler runs.
 #[derive(Debug, Default)]
-pub(crate) struct ResponseMetadataBuffer(Mutex<Option<Box<ResponseMetadata>>>);
+pub(crate) struct ResponseMetadataBuffer {
+    written: Mutex<Option<Box<ResponseMetadata>>>,
+    /// The caller's meter. It is kept here, because every reply to a raw call passes through this buffer.
+    pub(crate) meter: Option<Arc<dyn Meter>>,
+}
 
 impl AnswerMetadata {
     /// Adds an entry.
@@ -111,13 +117,25 @@ pub(crate) fn cut(mut text: String) -> String {
 }
 
 impl ResponseMetadataBuffer {
+    pub(crate) fn new(meter: Option<Arc<dyn Meter>>) -> Self {
+        Self { written: Mutex::default(), meter }
+    }
+
+    /// Reports a reply to the caller's meter, if there is one.
+    ///
+    /// # Errors
+    /// The meter rejects the reply.
+    pub(crate) fn charge_reply(&self, bytes: usize) -> Result<(), Failure> {
+        self.meter.as_ref().map_or(Ok(()), |meter| meter.charge_reply(bytes))
+    }
+
     /// Runs `change` on the buffered metadata.
     pub(crate) fn write<T>(&self, change: impl FnOnce(&mut ResponseMetadata) -> T) -> T {
-        change(self.0.lock().get_or_insert_default())
+        change(self.written.lock().get_or_insert_default())
     }
 
     /// Takes the metadata, if any was written.
     pub(crate) fn take(&self) -> Option<Box<ResponseMetadata>> {
-        self.0.lock().take()
+        self.written.lock().take()
     }
 }

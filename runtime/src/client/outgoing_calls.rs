@@ -275,7 +275,8 @@ impl ChannelCaller {
                 });
             });
             let offset = pushed.map_err(|OutboxClosed| channel_has_ended())?;
-            let slot = pending.insert(SentCall { method, sent_at: now, deadline, check_at, offset }, caller);
+            let sent = SentCall { method, sent_at: now, deadline, check_at, offset };
+            let slot = pending.insert(sent, head.labels.response_metadata().cloned(), caller);
             Ok((slot, pending.record_deadline(check_at)))
         })?;
         if is_earliest {

@@ -4,13 +4,16 @@
 //! reply arrives, even if the caller has abandoned the call. A result stays until the caller fetches it, even
 //! if the id has been reused by then.
 
-use std::task::{Context, Poll, Waker};
+use std::{
+    sync::Arc,
+    task::{Context, Poll, Waker},
+};
 
 use slab::Slab;
 use tokio::time::Instant;
 
 use crate::{
-    call::{Failure, Reason},
+    call::{Failure, Reason, notes::ResponseMetadataBuffer},
     service::RawReply,
     wire::frame::{FrameError, kind},
 };
@@ -51,11 +54,13 @@ pub(super) struct SentCall {
     pub(super) offset: u64,
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 struct WaitingCall {
     sent: SentCall,
     /// The index of the call's result.
     result: usize,
+    /// For a raw call, the buffer that holds its meter.
+    response: Option<Arc<ResponseMetadataBuffer>>,
 }
 
 #[derive(Debug)]
@@ -87,9 +92,14 @@ impl PendingCalls {
 
     /// Adds a call, with the id that [`next_id`](Self::next_id) has returned.
     #[inline]
-    pub(super) fn insert(&mut self, sent: SentCall, caller: &Waker) -> ResultSlot {
+    pub(super) fn insert(
+        &mut self,
+        sent: SentCall,
+        response: Option<Arc<ResponseMetadataBuffer>>,
+        caller: &Waker,
+    ) -> ResultSlot {
         let result = self.results.insert(ResultState::Awaited { id: self.next_id(), caller: caller.clone() });
-        self.calls.insert(Some(WaitingCall { sent, result }));
+        self.calls.insert(Some(WaitingCall { sent, result, response }));
         ResultSlot(result)
     }
 
@@ -145,13 +155,18 @@ impl PendingCalls {
     pub(super) fn answer(
         &mut self,
         id: u64,
-        result: AttemptResult,
+        mut result: AttemptResult,
         was_awaited: impl FnOnce(&SentCall),
     ) -> Result<Option<Waker>, FrameError> {
         let call = usize::try_from(id).ok().and_then(|id| self.calls.try_remove(id));
         let Some(waiting) = call else { return Err(FrameError::Malformed(kind::REPLY)) };
         Ok(waiting.and_then(|call| {
             was_awaited(&call.sent);
+            if let (Some(response), Ok(reply)) = (&call.response, &result.result)
+                && let Err(failure) = response.charge_reply(reply.body.len())
+            {
+                result.result = Err(failure);
+            }
             self.results[call.result].set(result)
         }))
     }

@@ -93,6 +93,7 @@ impl NodeInner {
             failed_reloads: self.failed_reloads(),
             trusts_replaced_root: self.trusts_replaced_root(),
             schemas: self.schemas(),
+            is_budget_exhausted: self.diagnostics().budget_alarm.is_raised(),
         }
     }
 

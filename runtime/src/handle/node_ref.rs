@@ -20,9 +20,12 @@ use crate::{
     control::{changes, describe},
     description::Description,
     handle::{Node, drain_hold::DrainHold},
-    node::{NodeInner, diagnostics::reloads::ReloadCheck},
+    node::{
+        NodeInner,
+        diagnostics::{budget_alarm::BudgetAlarm, reloads::ReloadCheck},
+    },
     service::{
-        Context, KeyHost,
+        Context, KeyHost, WarmUp,
         authorize::{Decision, Policies},
     },
     telemetry::{MessageOperation, MessageSpan, Trace},
@@ -38,6 +41,14 @@ impl Context {
     #[must_use]
     pub fn node_ref(&self) -> NodeRef {
         NodeRef(client::node_of(self.host()))
+    }
+}
+
+impl WarmUp {
+    /// Returns the node that runs the service.
+    #[must_use]
+    pub fn node_ref(&self) -> NodeRef {
+        NodeRef(client::node_of(&self.host))
     }
 }
 
@@ -68,6 +79,13 @@ impl NodeRef {
         last_error: impl Fn() -> Option<String> + Send + Sync + 'static,
     ) -> ReloadCheck {
         self.0.diagnostics().reloads.register(what.into(), last_error)
+    }
+
+    /// Returns the handle through which a memory budget reports its rejections to `qmesh doctor`. Unlike a
+    /// `NodeRef`, it may be stored in an [extension](Self::extension).
+    #[must_use]
+    pub fn budget_alarm(&self) -> BudgetAlarm {
+        self.0.diagnostics().budget_alarm.clone()
     }
 
     /// The node's id.

@@ -1,6 +1,7 @@
-//! Problems that a node tracks for `qmesh doctor`: dead nodes, refused peers, failing reloads, and called
-//! services that no node offers.
+//! Problems that a node tracks for `qmesh doctor`: dead nodes, refused peers, failing reloads, an exhausted
+//! memory budget, and called services that no node offers.
 
+pub(crate) mod budget_alarm;
 pub(crate) mod dead_nodes;
 mod failed_calls;
 mod refused_peers;
@@ -10,8 +11,8 @@ mod unserved;
 use parking_lot::Mutex;
 
 use self::{
-    dead_nodes::DeadNodes, failed_calls::FailedCalls, refused_peers::RefusedPeers, reloads::Reloads,
-    unserved::UnservedCalls,
+    budget_alarm::BudgetAlarm, dead_nodes::DeadNodes, failed_calls::FailedCalls, refused_peers::RefusedPeers,
+    reloads::Reloads, unserved::UnservedCalls,
 };
 
 /// Whether a problem was known before.
@@ -50,4 +51,5 @@ pub(crate) struct Diagnostics {
     pub(crate) unserved: UnservedCalls,
     pub(crate) failed_calls: FailedCalls,
     pub(crate) reloads: Reloads,
+    pub(crate) budget_alarm: BudgetAlarm,
 }

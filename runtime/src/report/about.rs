@@ -121,6 +121,9 @@ pub struct About {
     /// The schema digests of the node's imported services, by service.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) schemas: BTreeMap<String, String>,
+    /// Whether the memory budget has rejected an external client within the last 30 seconds.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_budget_exhausted: bool,
 }
 
 impl About {

@@ -1,5 +1,6 @@
 //! Derives findings (detected problems) from the reports of all nodes. Sans-I/O.
 
+mod budgets;
 mod calls;
 mod certificates;
 mod mailboxes;
@@ -106,6 +107,7 @@ pub(crate) fn find(mesh_reports: &MeshReports) -> Vec<Finding> {
         services::instances,
         services::unsaved,
         services::schemas,
+        budgets::find,
         mailboxes::find,
         services::unserved,
         members::rejections,

@@ -296,7 +296,11 @@ impl MetadataResponder {
     #[cold]
     #[inline(never)]
     fn send(self, status: u8, body: &[u8]) {
-        match self.response_metadata.take() {
+        let written = self.response_metadata.take();
+        if let Err(failure) = self.response_metadata.charge_reply(body.len()) {
+            return self.responder.fail(failure, inherited::spent());
+        }
+        match written {
             Some(written) => self.responder.send(status | status::NOTED, &notes::put(*written, body)),
             None => self.responder.send(status, body),
         }

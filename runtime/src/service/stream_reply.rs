@@ -64,7 +64,7 @@ impl RawStreamReply {
     /// Adds the response metadata, if any.
     ///
     /// # Errors
-    /// The response is larger than `bytes_max`.
+    /// The response is larger than `bytes_max`, or the caller's meter rejects it.
     fn finish(
         mut self,
         response_metadata: Option<&ResponseMetadataBuffer>,
@@ -77,6 +77,7 @@ impl RawStreamReply {
         if self.body.len() > bytes_max {
             return Err(too_large(self.body.len(), bytes_max));
         }
+        response_metadata.map_or(Ok(()), |buffer| buffer.charge_reply(self.body.len()))?;
         Ok(self)
     }
 }

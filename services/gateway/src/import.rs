@@ -219,7 +219,7 @@ impl Import {
             Some(blocking(move || describe_sources(&sources, selection)).await?)
         };
         if self.waits {
-            startup::wait(&link, &Dialer { target: self.target.clone(), tls }).await?;
+            startup::wait(&link, &Dialer::new(self.target.clone(), tls)).await?;
             read_token(&link).await?;
         }
         let services = match from_files {
@@ -244,7 +244,8 @@ impl Import {
         let codecs = [Codec::Protobuf, Codec::Json];
         let server = RawServer::new(description::of(name, descriptor), &codecs, move || service.clone())?;
         let link = Arc::clone(link);
-        let warm_up = move |_| {
+        let warm_up = move |context: qmesh::WarmUp| {
+            link.budget(|| context.node_ref());
             let link = Arc::clone(&link);
             async move {
                 link.wait_until_healthy().await;

@@ -24,9 +24,11 @@
 
 mod account;
 mod buffer;
+mod convert;
 mod json;
 mod ledger;
 mod process;
+mod reply;
 
 use std::{
     hash::Hash,
@@ -43,8 +45,10 @@ use self::ledger::{Ledger, Part, Whole};
 pub use self::{
     account::{Account, Reservation, STALL_GRACE, STALLED_STREAM_BYTES},
     buffer::Buffer,
+    convert::convert_within,
     json::json_tree_bytes,
     ledger::Exhausted,
+    reply::{ReplyMeter, Shortage},
 };
 
 /// The default budget is the process's memory limit divided by this number. The rest is for the node, its
@@ -63,7 +67,8 @@ impl Budget {
     #[must_use]
     pub fn of(node: &NodeRef) -> Self {
         let budget = node.extension(|| {
-            let budget = Self::new(node.limits().memory_budget_bytes.unwrap_or_else(default_bytes));
+            let bytes = node.limits().memory_budget_bytes.unwrap_or_else(default_bytes);
+            let budget = Self::whole(Whole::new(bytes, Some(node.budget_alarm())));
             budget.export_metrics(node);
             budget
         });
@@ -73,7 +78,7 @@ impl Budget {
     /// Creates a budget that belongs to no node.
     #[must_use]
     pub fn new(bytes: usize) -> Self {
-        Self(Ledger { whole: Arc::new(Whole::new(bytes)), part: None })
+        Self::whole(Whole::new(bytes, None))
     }
 
     /// Returns a view of the whole budget whose reservations above 16 KiB also have a limit of their own.
@@ -116,6 +121,10 @@ impl Budget {
     #[must_use]
     pub fn limit(&self) -> usize {
         self.0.part.as_ref().map_or(&self.0.whole.pool, |part| &part.pool).limit
+    }
+
+    fn whole(whole: Whole) -> Self {
+        Self(Ledger { whole: Arc::new(whole), part: None })
     }
 
     fn with_part(&self, part: Part) -> Self {

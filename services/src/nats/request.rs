@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use heck::ToSnakeCase as _;
 use qmesh::{
-    CallError, Caller, Failure, Json, NodeRef, Outcome, Reason, ServiceError,
+    CallError, Caller, Codec, Failure, Json, NodeRef, Outcome, Reason, ServiceError,
+    raw::{Meter, RawBody, RawError, RawRequest},
     trace::{self, TraceParent},
 };
-use qmesh_ingress::budget::{Account, Reservation, json_tree_bytes};
+use qmesh_ingress::budget::{Account, ReplyMeter, Reservation, json_tree_bytes};
 
 use super::Shared;
 use crate::topics::{PAYLOAD_BYTES_MAX, Parts};
@@ -68,14 +69,33 @@ impl Request {
             checked.map(|()| arguments).map_err(|why| Failure::new(Outcome::NotSent, Reason::Refused, why))
         });
         let result = match allowed {
-            Ok((arguments, _reservation)) => {
-                trace::within(self.parent, node.call_for(&caller, &self.service, &self.method, &arguments))
-                    .await
+            Ok((arguments, reservation)) => {
+                let arguments = arguments.as_str().as_bytes().to_vec().into();
+                let request = RawRequest { method: self.method.into(), arguments, ..RawRequest::default() };
+                let meter: Arc<dyn Meter> = Arc::new(ReplyMeter::new(reservation));
+                let client = node.raw(&self.service, Codec::Json, &caller);
+                match trace::within(self.parent, client.call_metered(request, Some(meter))).await {
+                    Ok(answer) => match answer.body {
+                        RawBody::Value(value) => read_reply(&value),
+                        RawBody::Items(_) => unreachable!("the request asks for no stream"),
+                    },
+                    Err(RawError::Service(own)) => {
+                        read_reply(&own.value).and_then(|error| Err(CallError::Service(ServiceError(error))))
+                    }
+                    Err(RawError::Failed(failure)) => Err(failure.into()),
+                }
             }
             Err(failure) => Err(failure.into()),
         };
         Reply::of(self.reply_to, result)
     }
+}
+
+fn read_reply(json: &[u8]) -> Result<Json, CallError<ServiceError<Json>>> {
+    serde_json::from_slice(json).map_err(|error| {
+        let text = format!("the service ran, but its answer is not JSON: {error}");
+        Failure::new(Outcome::Unknown, Reason::BadReply, text).into()
+    })
 }
 
 fn parse(text: &[u8], account: &Account) -> Result<(Json, Reservation), Failure> {

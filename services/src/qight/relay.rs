@@ -40,6 +40,8 @@ const UNAUTHENTICATED_BYTES_MAX: usize = 16 << 10;
 const FETCHED_MAX: u32 = 1000;
 /// Memory reserved for each client: its task and its connection.
 const CLIENT_BYTES: usize = 64 << 10;
+/// A longer reply stays charged until the client has acknowledged it.
+const UNCHARGED_REPLY_BYTES_MAX: usize = 256;
 /// The unread commands that a client's connection may hold while they wait: its receive window.
 const WAITING_COMMANDS_BYTES: usize = 2 << 20;
 
@@ -164,7 +166,13 @@ impl Relay {
                 .await;
             }
         };
-        stream.write(reply.as_bytes()).await
+        if reply.len() <= UNCHARGED_REPLY_BYTES_MAX {
+            return stream.write(reply.as_bytes()).await;
+        }
+        // The connection keeps a copy until the client has acknowledged it.
+        let _reservation = account.reserve(2 * reply.len()).map_err(io::Error::other)?;
+        stream.write(reply.as_bytes()).await?;
+        stream.finish().await.then_some(()).ok_or_else(|| io::Error::other("the reply was not confirmed"))
     }
 
     async fn send(&self, client: &Client, envelope: &Envelope<'_>, account: &Account) -> Result<(), String> {

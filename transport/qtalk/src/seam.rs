@@ -72,9 +72,8 @@ impl Handle {
     pub(crate) async fn flushed(&self) {
         match self {
             Self::Qmux(handle) => handle.flushed().await,
-            // A write to a QUIC stream goes straight to the transport.
             #[cfg(feature = "carriers")]
-            Self::Quic(_) => {}
+            Self::Quic(handle) => Box::pin(handle.flushed()).await,
         }
     }
 

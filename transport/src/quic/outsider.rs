@@ -5,11 +5,12 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::{
     io,
     net::SocketAddr,
-    pin::Pin,
+    pin::{Pin, pin},
     task::{Context, Poll},
     time::Duration,
 };
 
+use bytes::Bytes;
 use quinn::{Connection, ConnectionError, RecvStream, SendStream, TransportConfig};
 use tokio::io::ReadBuf;
 
@@ -150,6 +151,14 @@ impl QuicWriter {
     /// Writes like `AsyncWrite::poll_write`.
     pub fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.0).poll_write(cx, bytes).map_err(io::Error::from)
+    }
+
+    /// Like [`poll_write`](Self::poll_write), without a copy. The connection keeps the written part of `bytes`
+    /// until the peer has acknowledged it.
+    pub fn poll_write_shared(&mut self, cx: &mut Context<'_>, bytes: Bytes) -> Poll<io::Result<usize>> {
+        let mut chunks = [bytes];
+        let written = pin!(self.0.write_chunks(&mut chunks)).poll(cx);
+        written.map_ok(|written| written.bytes).map_err(io::Error::from)
     }
 
     /// Finishes the stream, telling the peer that no more bytes follow.

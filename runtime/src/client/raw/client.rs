@@ -14,6 +14,7 @@ use crate::{
     call::{
         Caller,
         key::CallKey,
+        meter::Meter,
         notes::{self, ResponseMetadata},
         raw::{OwnError, RawAnswer, RawBody, RawError},
         stream::Receiver,
@@ -113,11 +114,27 @@ impl RawClient {
     /// # Cancel safety
     /// Dropping the future, or the stream it returns, cancels the call and resets its streams.
     pub async fn call(&self, request: RawRequest) -> Result<RawAnswer, RawError> {
+        self.call_metered(request, None).await
+    }
+
+    /// Like [`call`](Self::call), but reports the reply and the items to `meter` before they are queued. A listener
+    /// can thus limit their memory even while it does not poll the call.
+    ///
+    /// # Errors
+    /// As for [`call`](Self::call), or the meter has rejected the reply.
+    ///
+    /// # Cancel safety
+    /// As for [`call`](Self::call).
+    pub async fn call_metered(
+        &self,
+        request: RawRequest,
+        meter: Option<Arc<dyn Meter>>,
+    ) -> Result<RawAnswer, RawError> {
         let route = self.route(&request.method, request.key.as_deref());
         let RawRequest { arguments, upload, download, timeout, metadata, traceparent, tracestate, .. } =
             request;
         let mut options = CallOptions { timeout, ..CallOptions::of(&route.selection) };
-        options.labels.request_response_metadata();
+        options.labels.request_metered_response(meter);
         for (key, value) in metadata {
             options.set_metadata(key, value);
         }

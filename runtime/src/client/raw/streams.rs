@@ -6,7 +6,7 @@ use futures_util::future::BoxFuture;
 use tokio::{sync::oneshot, time::Instant};
 
 use crate::{
-    call::{Failure, Reason, idle::IdleClock, stream::Receiver},
+    call::{Failure, Reason, idle::IdleClock, meter::StreamDirection, stream::Receiver},
     client::{
         ReplyTimeout,
         open::{self, OpenChannel},
@@ -106,8 +106,11 @@ impl<T: Send + 'static> NamedStreams<T> {
         let StreamEnds { outgoing, incoming, reply_sender, answer } =
             self.into_stream_ends(request.item_bytes_max);
         let deadline = answer.reply_timeout.handler_deadline();
+        let meter = head.labels.response_metadata().and_then(|buffer| buffer.meter.clone());
         let conditions = Conditions { deadline, cancel: Some(Arc::default()), head };
-        let service = endpoint.call_with_streams(request, conditions).await?;
+        let mut service = endpoint.call_with_streams(request, conditions).await?;
+        service.incoming = service.incoming.map(|to| to.metered(meter.clone(), StreamDirection::Upload));
+        let incoming = incoming.map(|to| to.metered(meter, StreamDirection::Download));
         let running = run_local(service, outgoing, incoming, reply_sender);
         Ok(NamedStreamCall { running: Box::pin(running), answer })
     }

@@ -7,6 +7,7 @@
 use std::{
     panic::{AssertUnwindSafe, catch_unwind},
     pin::Pin,
+    sync::Arc,
     task::{Context, Poll, ready},
 };
 
@@ -18,6 +19,7 @@ use tokio::runtime::Handle;
 use crate::{
     call::{
         Failure, Reason,
+        meter::{Charge, Meter, StreamDirection},
         stream::{Receiver, Sender, stream},
     },
     codec::{BadArguments, Codec, OFFLOAD_BYTES, Role},
@@ -38,26 +40,35 @@ const SMALL_BYTES: usize = RECEIVED_BYTES_MAX / RUNS_MAX;
 /// The sink for the frames of a stream that this node receives.
 #[derive(Debug)]
 pub(crate) struct Incoming {
-    runs: Sender<Bytes>,
+    runs: Sender<Run>,
     /// Bytes of large runs queued since the queue was last empty.
     waiting_bytes: usize,
     /// The failure reason for an item that cannot be decoded.
     unreadable: Reason,
+    meter: Option<(Arc<dyn Meter>, StreamDirection)>,
+}
+
+/// Queued item frames.
+pub(super) struct Run {
+    pub(super) bytes: Bytes,
+    /// The reader keeps this until it has read all items.
+    pub(super) charge: Charge,
 }
 
 /// The application has stopped receiving items.
 #[derive(Debug)]
 pub(in crate::wire) struct ReceiverGone {
-    /// The decoding failure, if that was the cause.
+    /// The failure of the decoder or of the meter, if that was the cause.
     pub(in crate::wire) unreadable: Option<Failure>,
 }
 
 /// Decodes items from runs.
 struct ItemDecoder<T> {
     /// `None` after an item that cannot be decoded.
-    runs: Option<Receiver<Bytes>>,
+    runs: Option<Receiver<Run>>,
     /// The rest of the current run.
     run: Chunk,
+    _charge: Charge,
     codec: Codec,
     role: Role,
     unreadable: Reason,
@@ -73,8 +84,15 @@ pub(crate) fn incoming<T: DeserializeOwned + Send + 'static>(
 ) -> (Incoming, Receiver<T>) {
     let (incoming, runs) = Incoming::new(unreadable);
     let role = if unreadable == Reason::BadArguments { Role::UploadItem } else { Role::Value };
-    let decoded =
-        ItemDecoder { runs: Some(runs), run: Chunk::default(), codec, role, unreadable, offloaded: None };
+    let decoded = ItemDecoder {
+        runs: Some(runs),
+        run: Chunk::default(),
+        _charge: None,
+        codec,
+        role,
+        unreadable,
+        offloaded: None,
+    };
     (incoming, Receiver::of_source(Box::pin(decoded)))
 }
 
@@ -82,13 +100,21 @@ pub(crate) fn incoming<T: DeserializeOwned + Send + 'static>(
 
 impl Incoming {
     /// Creates the sink for frames, and the receiver that yields them in runs.
-    pub(super) fn new(unreadable: Reason) -> (Self, Receiver<Bytes>) {
+    pub(super) fn new(unreadable: Reason) -> (Self, Receiver<Run>) {
         let (sender, runs) = stream(RUNS_MAX);
-        (Self { runs: sender, waiting_bytes: 0, unreadable }, runs)
+        (Self { runs: sender, waiting_bytes: 0, unreadable, meter: None }, runs)
+    }
+
+    /// Reports each run to `meter` before it is queued.
+    pub(crate) fn metered(mut self, meter: Option<Arc<dyn Meter>>, direction: StreamDirection) -> Self {
+        self.meter = meter.map(|meter| (meter, direction));
+        self
     }
 
     /// Passes complete item frames to the application. Waits while too many bytes are queued.
     pub(in crate::wire) async fn pass(&mut self, run: Bytes) -> Result<(), ReceiverGone> {
+        let charge = self.meter.as_ref().map_or(Ok(None), |(meter, way)| meter.charge_items(*way, run.len()));
+        let charge = charge.map_err(|why| ReceiverGone { unreadable: Some(why) })?;
         if run.len() > SMALL_BYTES {
             self.waiting_bytes += run.len();
             if self.waiting_bytes > RECEIVED_BYTES_MAX {
@@ -96,7 +122,7 @@ impl Incoming {
                 self.waiting_bytes = run.len();
             }
         }
-        self.runs.send(run).await.map_err(|why| self.gone(why))
+        self.runs.send(Run { bytes: run, charge }).await.map_err(|why| self.gone(why))
     }
 
     /// Resolves when the application stops receiving items.
@@ -157,7 +183,7 @@ impl<T: DeserializeOwned + Send + 'static> Stream for ItemDecoder<T> {
                 let decoded = this.decode(payload);
                 if this.run.kind().is_none() {
                     // Free the memory now, because the application may spend a long time on this item.
-                    this.run = Chunk::default();
+                    (this.run, this._charge) = (Chunk::default(), None);
                 }
                 match decoded {
                     Some(decoded) => return Poll::Ready(Some(decoded.map_err(|error| this.give_up(&error)))),
@@ -166,7 +192,7 @@ impl<T: DeserializeOwned + Send + 'static> Stream for ItemDecoder<T> {
             }
             let Some(runs) = &mut this.runs else { return Poll::Ready(None) };
             let Some(run) = ready!(runs.poll_recv(cx))? else { return Poll::Ready(None) };
-            this.run = Chunk::of(run);
+            (this.run, this._charge) = (Chunk::of(run.bytes), run.charge);
         }
     }
 }
@@ -194,7 +220,7 @@ impl<T: DeserializeOwned + Send + 'static> ItemDecoder<T> {
     fn give_up(&mut self, error: &BadArguments) -> Failure {
         let failure =
             Failure::unknown(self.unreadable, format!("an item of the stream cannot be read: {error}"));
-        self.run = Chunk::default();
+        (self.run, self._charge) = (Chunk::default(), None);
         if let Some(runs) = self.runs.take() {
             runs.give_up(failure.clone());
         }

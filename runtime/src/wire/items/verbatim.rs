@@ -28,7 +28,7 @@ pub(crate) fn outgoing(receiver: Receiver<Bytes>, limit: usize) -> Box<dyn Outgo
 /// Receives items as they are.
 pub(crate) fn incoming(unreadable: Reason) -> (Incoming, Receiver<Bytes>) {
     let (incoming, mut runs) = Incoming::new(unreadable);
-    let mut run = Chunk::default();
+    let (mut run, mut charge) = (Chunk::default(), None);
     let items = stream::poll_fn(move |cx| {
         loop {
             if let Some(RawFrame { payload, .. }) = run.next() {
@@ -37,8 +37,9 @@ pub(crate) fn incoming(unreadable: Reason) -> (Incoming, Receiver<Bytes>) {
             // Free the memory now, because the next run (the items of one read) may not arrive for a long
             // time.
             run = Chunk::default();
+            drop(charge.take());
             let Some(next) = ready!(runs.poll_recv(cx))? else { return Poll::Ready(None) };
-            run = Chunk::of(next);
+            (run, charge) = (Chunk::of(next.bytes), next.charge);
         }
     });
     (incoming, Receiver::of_source(Box::pin(items)))

@@ -12,11 +12,14 @@ use qmesh::{
     Caller, Code, Failure, Outcome, Reason, Receiver,
     raw::{RawAnswer, RawBody, RawRequest},
 };
-use qmesh_ingress::Validity;
+use qmesh_ingress::{Validity, budget::ReplyMeter};
 use qmesh_schema::Method;
 
 pub(crate) use self::conversion::{AnswerFormat, Encoding};
-use self::{conversion::Conversion, streams::Streams};
+use self::{
+    conversion::{Conversion, Target},
+    streams::Streams,
+};
 use crate::dispatch::{
     catalog::Service,
     counters::Counters,
@@ -136,7 +139,7 @@ fn request(
     }
     Ok(RawRequest {
         method: Arc::clone(&method.name),
-        arguments: conversion.arguments(service, method, call.arguments)?,
+        arguments: conversion.arguments(&Target { shared, caller, service, method }, &call.arguments)?,
         upload: call.upload,
         download: method.download,
         timeout: call.timeout.map(|timeout| timeout.min(shared.limits.call_time)),
@@ -158,9 +161,11 @@ async fn call_unary(
     let reservation = shared.counters.calls.reserve(1, shared.limits.calls);
     let _reservation =
         reservation.ok_or_else(|| Status::overloaded("the gateway has too many calls in flight"))?;
-    let memory = shared.memory.reserve_call(caller, service.contract.name(), &request)?;
-    let response = conversion.send(&shared.node, caller, service, method, request).await;
-    memory.admit(conversion.response(service, method, response))
+    let mut memory = shared.memory.reserve_call(caller, service.contract.name(), &request)?;
+    let target = Target { shared, caller, service, method };
+    let response = conversion.send(&target, request, Arc::<ReplyMeter>::clone(&memory.answer)).await;
+    let response = conversion.response(&target, response, &mut memory);
+    memory.admit(response)
 }
 
 // === impl CallCounter ===

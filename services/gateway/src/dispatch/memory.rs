@@ -3,13 +3,16 @@
 //! `bodies_bytes_max` and `sessions_bytes_max` are parts of that budget: a reservation in either counts against
 //! its limit and against the node's.
 
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{
+    Arc,
+    atomic::{AtomicUsize, Ordering::Relaxed},
+};
 
 use qmesh::{
     Caller, Code, Failure, NodeRef, Outcome,
     raw::{RawAnswer, RawBody, RawRequest},
 };
-use qmesh_ingress::budget::{Account, Budget, Exhausted, Reservation};
+use qmesh_ingress::budget::{Account, Budget, Exhausted, ReplyMeter, Reservation, Shortage};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::dispatch::{
@@ -41,7 +44,7 @@ pub(crate) struct CallMemory<'a> {
     arguments: Reservation,
     argument_bytes: usize,
     /// For a local service's copy of the arguments, and then for the answer.
-    answer: Reservation,
+    pub(crate) answer: Arc<ReplyMeter>,
     answer_growth: &'a AtomicUsize,
 }
 
@@ -101,7 +104,7 @@ impl Memory {
             // A retry may succeed, even if this estimate can never fit.
             return Err(Exhausted::Budget.into());
         }
-        Ok(CallMemory { arguments, argument_bytes, answer, answer_growth })
+        Ok(CallMemory { arguments, argument_bytes, answer: Arc::new(ReplyMeter::new(answer)), answer_growth })
     }
 
     /// Reserves session memory for a response until it is written.
@@ -109,37 +112,50 @@ impl Memory {
     /// # Errors
     /// The response does not fit.
     pub(crate) fn reserve_response(&self, caller: &Caller, bytes: usize) -> Result<Reservation, Failure> {
-        self.sessions.caller(caller).reserve(bytes).map_err(|why| undeliverable(bytes, why))
+        self.sessions.caller(caller).reserve(bytes).map_err(|why| Shortage { bytes, why }.undeliverable())
     }
 }
 
 // === impl CallMemory ===
 
 impl CallMemory<'_> {
-    /// Passes on a call's converted result, if it fits. The protocol must then charge it until it is written.
-    pub(crate) fn admit(mut self, result: Result<RawAnswer, Status>) -> Result<RawAnswer, Status> {
-        let bytes = match &result {
-            Ok(RawAnswer { body: RawBody::Value(value), .. }) => value.len(),
-            Err(Status { error: Some(value), .. }) => value.len(),
-            _ => return result,
-        };
+    /// Converts the call's answer, which replaces its arguments. See [`ReplyMeter::convert`].
+    pub(crate) fn convert<T>(
+        &mut self,
+        input_bytes: usize,
+        attempt: impl FnMut(usize) -> Option<T>,
+    ) -> Result<T, Failure> {
         self.arguments.release();
-        let admitted = self.answer.resize(bytes);
-        // An answer that can never fit must not block the method's later calls.
-        let is_too_large = matches!(admitted, Err(Exhausted::TooLarge { .. }));
-        let growth = if is_too_large { 0 } else { bytes.saturating_sub(self.argument_bytes) };
-        self.answer_growth.store(growth, Relaxed);
-        admitted.map_err(|why| undeliverable(bytes, why))?;
+        self.answer.convert(input_bytes, attempt).map_err(Shortage::undeliverable)
+    }
+
+    /// Passes on a call's converted result, if it fits. The protocol must then charge it until it is written.
+    pub(crate) fn admit(self, result: Result<RawAnswer, Status>) -> Result<RawAnswer, Status> {
+        let admitted = match &result {
+            Ok(RawAnswer { body: RawBody::Value(value), .. }) | Err(Status { error: Some(value), .. }) => {
+                self.answer.grow_to(value.len()).map(|()| value.len())
+            }
+            Ok(_) => return result,
+            Err(_) => match self.answer.shortage() {
+                Some(shortage) => Err(shortage),
+                None => return result,
+            },
+        };
+        let bytes = match admitted {
+            // An answer that can never fit must not block the method's later calls.
+            Err(Shortage { why: Exhausted::TooLarge { .. }, .. }) => 0,
+            Ok(bytes) | Err(Shortage { bytes, .. }) => bytes,
+        };
+        self.answer_growth.store(bytes.saturating_sub(self.argument_bytes), Relaxed);
+        admitted.map_err(Shortage::undeliverable)?;
         result
     }
 }
 
-/// The failure of a call that has run, and whose answer does not fit.
-pub(crate) fn undeliverable(bytes: usize, why: Exhausted) -> Failure {
-    let text = format!(
-        "the call has run, but its answer cannot be sent: the gateway cannot buffer a response of {bytes} bytes: {why}"
-    );
-    Failure::new(Outcome::Unknown, why.reason(), text)
+impl Drop for CallMemory<'_> {
+    fn drop(&mut self) {
+        self.answer.release();
+    }
 }
 
 // === impl Status ===

@@ -24,7 +24,7 @@ use crate::{
 /// Maximum bytes that a client may send before it authenticates. Beyond it, the WebSocket is closed.
 const UNAUTHENTICATED_BYTES_MAX: u64 = 64 << 10;
 /// Memory reserved for each WebSocket, in addition to its connection's.
-const WEBSOCKET_BYTES: usize = 24 << 10;
+const WEBSOCKET_BYTES: usize = 4 << 10;
 /// The WebSocket protocol version that RFC 6455 defines.
 const VERSION: HeaderValue = HeaderValue::from_static("13");
 

@@ -6,7 +6,7 @@ use std::{
     net::SocketAddr,
     pin::Pin,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
     task::{Context, Poll, Waker},
@@ -20,6 +20,7 @@ use h2::{
 };
 use http::Request;
 use qmesh::outside::WebConnector;
+use qmesh_ingress::budget::Budget;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -37,6 +38,11 @@ const KEEPALIVE: Duration = Duration::from_secs(10);
 /// Maximum unread bytes per connection. Each stream has an equal part as its flow control window, so a slow
 /// reader stalls only its own stream.
 const UNREAD_BYTES_MAX: u32 = 8 << 20;
+/// The unread bytes per connection under a very small memory budget.
+const UNREAD_BYTES_MIN: u32 = 512 << 10;
+/// A connection's unread bytes are also limited to the node's memory budget divided by this number. The 16
+/// connections of a server thus hold at most a quarter as much as the budget.
+const BUDGET_DIVISOR: usize = 64;
 /// Unsent bytes of a stream above which its upload waits.
 const UNSENT_BYTES_MAX: usize = 64 << 10;
 /// Maximum size of a response's headers, and of its trailers. With more, the call fails.
@@ -47,6 +53,8 @@ const HEADERS_BYTES_MAX: u32 = 64 << 10;
 pub(super) struct Dialer {
     pub(super) target: Target,
     pub(super) tls: Option<WebConnector>,
+    /// The budget of the node that serves the import. Unset during discovery.
+    pub(super) budget: OnceLock<Budget>,
 }
 
 /// An open connection. Dropping it closes the socket.
@@ -55,7 +63,7 @@ pub(super) struct Connection {
     sender: SendRequest<Bytes>,
     /// The number of slots in use.
     streams: AtomicUsize,
-    /// The number of streams among which [`UNREAD_BYTES_MAX`] is divided.
+    /// The number of streams among which the connection's unread bytes are divided.
     streams_max: usize,
     /// Notified when a slot is released, and when the connection stops accepting calls.
     vacancy: Arc<Notify>,
@@ -71,9 +79,15 @@ pub(super) struct Slot(Arc<Connection>);
 // === impl Dialer ===
 
 impl Dialer {
+    pub(super) const fn new(target: Target, tls: Option<WebConnector>) -> Self {
+        Self { target, tls, budget: OnceLock::new() }
+    }
+
     /// Opens a connection for up to `streams_max` concurrent streams, without a timeout.
     pub(super) async fn open(&self, streams_max: u32, vacancy: Arc<Notify>) -> io::Result<Connection> {
-        let Self { target, tls } = self;
+        let Self { target, tls, budget } = self;
+        let share = budget.get().and_then(|budget| u32::try_from(budget.limit() / BUDGET_DIVISOR).ok());
+        let unread_max = share.unwrap_or(u32::MAX).clamp(UNREAD_BYTES_MIN, UNREAD_BYTES_MAX);
         // Allow plaintext only to loopback addresses, because a resolver may return any address for
         // `localhost`.
         let is_allowed = |addr: &SocketAddr| tls.is_some() || addr.ip().is_loopback();
@@ -84,9 +98,15 @@ impl Dialer {
             .set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE))?;
         let opened = match tls {
             Some(tls) => {
-                Connection::handshake(tls.connect(target.host(), stream).await?, streams_max, vacancy).await
+                Connection::handshake(
+                    tls.connect(target.host(), stream).await?,
+                    streams_max,
+                    unread_max,
+                    vacancy,
+                )
+                .await
             }
-            None => Connection::handshake(stream, streams_max, vacancy).await,
+            None => Connection::handshake(stream, streams_max, unread_max, vacancy).await,
         };
         opened.map_err(|error| io::Error::other(format!("the HTTP/2 handshake failed: {error}")))
     }
@@ -99,13 +119,14 @@ impl Connection {
     async fn handshake(
         stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
         streams_max: u32,
+        unread_max: u32,
         vacancy: Arc<Notify>,
     ) -> Result<Self, h2::Error> {
         let (sender, mut running) = client::Builder::new()
             .enable_push(false)
             .initial_max_send_streams(0)
-            .initial_window_size(UNREAD_BYTES_MAX / streams_max)
-            .initial_connection_window_size(2 * UNREAD_BYTES_MAX)
+            .initial_window_size(unread_max / streams_max)
+            .initial_connection_window_size(2 * unread_max)
             // By default, h2 closes the connection if many small frames are queued, which a stream of small
             // messages causes. Each call's task empties that queue even if its reader is slow.
             .data_frame_budget(usize::MAX)

@@ -1,7 +1,7 @@
 //! One attempt of a gRPC call over HTTP/2, with messages as bytes. A status that the server sent is kept
 //! distinct from a transport failure.
 
-use std::{fmt::Display, sync::Arc};
+use std::{fmt::Display, sync::Arc, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use connectrpc::{
@@ -15,6 +15,7 @@ use http::{
 };
 use percent_encoding::percent_decode;
 use qmesh::{Code, Failure, Outcome, Reason, Receiver, Status};
+use qmesh_ingress::budget::{Account, Reservation, Shortage, convert_within};
 use tokio::{sync::mpsc, task::JoinSet};
 
 use super::{Target, connection::Slot, upload::Upload};
@@ -24,6 +25,8 @@ use super::{Target, connection::Slot, upload::Upload};
 const IMPORTED_BYTES_MAX: usize = 16 << 20;
 /// Maximum bytes that a reader takes from its stream's flow control window at once.
 const CHUNK_BYTES_MAX: usize = 16 << 10;
+/// Maximum time that a large message from an imported server waits for memory. Its call then fails as *unknown*.
+const MEMORY_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The header that names the compression of a call's messages.
 pub(super) const ENCODING: &str = "grpc-encoding";
@@ -40,6 +43,8 @@ pub(super) struct Request {
     gzip: Arc<GzipProvider>,
     /// Maximum size of a response message.
     message_bytes_max: usize,
+    /// The account for large response messages. `None` for the import's own calls.
+    account: Option<Account>,
 }
 
 /// The result of an attempt.
@@ -66,6 +71,9 @@ pub(super) struct Reply {
     transfer: JoinSet<Result<HeaderMap, Failure>>,
     /// The start of the next message.
     buffer: BytesMut,
+    account: Option<Account>,
+    /// The memory for the next message, if it is large.
+    reservation: Option<Reservation>,
     gzip: Arc<GzipProvider>,
     message_bytes_max: usize,
 }
@@ -111,12 +119,17 @@ impl Request {
         let mut head = http::Request::new(());
         (*head.method_mut(), *head.version_mut()) = (Method::POST, Version::HTTP_2);
         (*head.uri_mut(), *head.headers_mut()) = (uri, headers);
-        Ok(Self { head, upload, gzip, message_bytes_max: IMPORTED_BYTES_MAX })
+        Ok(Self { head, upload, gzip, message_bytes_max: IMPORTED_BYTES_MAX, account: None })
     }
 
     /// Raises the size limit of response messages to at least `bytes`.
     pub(super) fn allow_messages_of(&mut self, bytes: usize) {
         self.message_bytes_max = self.message_bytes_max.max(bytes);
+    }
+
+    /// Charges large response messages to `account` while they arrive.
+    pub(super) fn charge_to(&mut self, account: Account) {
+        self.account = Some(account);
     }
 
     /// Sends the request, and waits for the headers of the reply.
@@ -149,7 +162,7 @@ impl Request {
         mut stream: SendStream<Bytes>,
         slot: Slot,
     ) -> Result<Box<Reply>, Failure> {
-        let Self { mut upload, gzip, message_bytes_max, .. } = self;
+        let Self { mut upload, gzip, message_bytes_max, account, .. } = self;
         let (head, body) = response.into_parts();
         let (mut headers, mut trailers, mut transfer) = (head.headers, HeaderMap::new(), JoinSet::new());
         let (sender, chunks) = mpsc::channel(1);
@@ -170,7 +183,17 @@ impl Request {
             });
         }
         let buffer = BytesMut::new();
-        Ok(Box::new(Reply { headers, trailers, chunks, transfer, buffer, gzip, message_bytes_max }))
+        Ok(Box::new(Reply {
+            headers,
+            trailers,
+            chunks,
+            transfer,
+            buffer,
+            account,
+            reservation: None,
+            gzip,
+            message_bytes_max,
+        }))
     }
 }
 
@@ -223,8 +246,13 @@ impl Reply {
         loop {
             let decoded = Envelope::decode_with_limit(&mut self.buffer, self.message_bytes_max);
             if let Some(envelope) = decoded.map_err(|error| self.unreadable(&error))? {
+                if self.reservation.take().is_some() {
+                    // The rest of the buffer would keep the message's memory.
+                    self.buffer = BytesMut::from(&self.buffer[..]);
+                }
                 return self.decompress(envelope).map(Next::Message);
             }
+            self.reserve_message().await?;
             let Some(chunk) = self.chunks.recv().await else { break };
             self.buffer.extend_from_slice(&chunk);
         }
@@ -255,13 +283,43 @@ impl Reply {
         Ok(UnaryReply { result, headers: self.headers, trailers: self.trailers })
     }
 
+    /// Waits for the memory of the message that is arriving, if it is large. Flow control holds back its rest.
+    async fn reserve_message(&mut self) -> Result<(), Failure> {
+        let (Some(account), None, Some(&[_flags, length @ ..])) =
+            (&self.account, &self.reservation, self.buffer.first_chunk::<5>())
+        else {
+            return Ok(());
+        };
+        let bytes = u32::from_be_bytes(length) as usize;
+        if bytes > CHUNK_BYTES_MAX {
+            let reserved = account.reserve_within(bytes, MEMORY_WAIT_MAX).await;
+            self.reservation = Some(reserved.map_err(|why| Shortage { bytes, why }.undeliverable())?);
+            // The last chunk may extend beyond the message.
+            self.buffer.reserve(bytes + CHUNK_BYTES_MAX);
+        }
+        Ok(())
+    }
+
+    fn gunzip(&self, data: &[u8]) -> Result<Bytes, Failure> {
+        let run = |limit| self.gzip.decompress_with_limit(data, self.message_bytes_max.min(limit));
+        let attempt = |limit| match run(limit) {
+            Err(error) if error.code == ErrorCode::ResourceExhausted && limit < self.message_bytes_max => {
+                None
+            }
+            result => Some(result),
+        };
+        let result = match &self.account {
+            Some(account) => convert_within(data.len(), || account.clone().into_reservation(), attempt)
+                .map_err(Shortage::undeliverable)?,
+            None => run(usize::MAX),
+        };
+        result.map_err(|error| self.unreadable(&error))
+    }
+
     fn decompress(&self, envelope: Envelope) -> Result<Bytes, Failure> {
         match (envelope.flags, self.headers.get(ENCODING)) {
             (flags::DATA, _) => Ok(envelope.data),
-            (flags::COMPRESSED, Some(encoding)) if encoding == GZIP => self
-                .gzip
-                .decompress_with_limit(&envelope.data, self.message_bytes_max)
-                .map_err(|error| self.unreadable(&error)),
+            (flags::COMPRESSED, Some(encoding)) if encoding == GZIP => self.gunzip(&envelope.data),
             (flags::COMPRESSED, Some(encoding)) => {
                 Err(bad_reply(&format!("it is compressed with {encoding:?}; configure the server for gzip")))
             }

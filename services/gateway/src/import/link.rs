@@ -16,7 +16,8 @@ use bytes::Bytes;
 use connectrpc::GzipProvider;
 use http::{HeaderMap, HeaderValue, header::AUTHORIZATION};
 use prost::Message;
-use qmesh::{Code, Failure, Outcome, Readiness, Reason, Receiver, outside::WebConnector};
+use qmesh::{Code, Failure, NodeRef, Outcome, Readiness, Reason, Receiver, outside::WebConnector};
+use qmesh_ingress::budget::Budget;
 use tokio::{
     fs::File,
     io::AsyncReadExt as _,
@@ -79,7 +80,7 @@ struct Health {
 impl Link {
     pub(super) fn new(target: Target, tls: Option<WebConnector>, token_file: Option<PathBuf>) -> Self {
         Self {
-            dialer: Dialer { target, tls },
+            dialer: Dialer::new(target, tls),
             token_file,
             authorization: ArcSwapOption::empty(),
             calls: Pool::default(),
@@ -90,6 +91,11 @@ impl Link {
             gzip: Arc::default(),
             accepts_gzip: AtomicBool::new(false),
         }
+    }
+
+    /// Returns the node's memory budget. From the first call on, it limits the windows of new connections.
+    pub(super) fn budget(&self, node: impl FnOnce() -> NodeRef) -> &Budget {
+        self.dialer.budget.get_or_init(|| Budget::of(&node()))
     }
 
     pub(super) fn token_file(&self) -> Option<&Path> {

@@ -52,8 +52,8 @@ pub(crate) struct Browser {
 struct Entry {
     /// The caller's name. Sessions are matched by name, because a caller's token or certificate may change.
     caller: String,
-    /// Passes a new connection to the session's task.
-    links: mpsc::Sender<Link>,
+    /// Passes a new connection to the session's task. Boxed, because the channel allocates 32 slots.
+    links: mpsc::Sender<Box<Link>>,
 }
 
 /// Keeps a session in the table until it is dropped.
@@ -155,8 +155,8 @@ impl Browser {
                 .map(|entry| entry.links.clone())
         });
         if let Some(links) = existing_session {
-            let Err(mpsc::error::SendError(unsent)) = links.send(link).await else { return };
-            link = unsent;
+            let Err(mpsc::error::SendError(unsent)) = links.send(Box::new(link)).await else { return };
+            link = *unsent;
         }
         // The session id is a secret, so it needs a secure generator. `rand`'s thread-local generator is
         // cryptographically secure.

@@ -1,15 +1,15 @@
 //! The node's memory budget, as the gateway's callers see it. `tests/gateway/memory.py` measures real processes.
 
-use std::{future::pending, time::Duration};
+use std::{future::pending, pin::pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::{FutureExt as _, future::join_all};
 use http::StatusCode;
 use http_body::Frame;
 use http_body_util::{Full, StreamBody};
-use qmesh::{NodeBuilder, prelude::*};
+use qmesh::{Caller, Codec, NodeBuilder, NodeRef, prelude::*, raw::RawRequest};
 use qmesh_gateway::Limits;
-use qmesh_ingress::budget::{Budget, Reservation};
+use qmesh_ingress::budget::{Budget, ReplyMeter, Reservation};
 use serde_json::json;
 use tokio::time::sleep;
 
@@ -56,7 +56,8 @@ async fn start(limits: Limits) -> (Fixture, Signals, Budget) {
         let node = node.configure(|config| config.limits.memory_budget_bytes = Some(BUDGET_BYTES));
         node.serve(BlobsServer::new(|| Store))
     };
-    let mesh = Fixture::start_with(open_gateway().limits(limits), front, signals.serve()).await;
+    let back = |node| signals.serve()(node).serve(BlobsServer::new(|| Store).named("tests.RemoteBlobs"));
+    let mesh = Fixture::start_with(open_gateway().limits(limits), front, back).await;
     let budget = Budget::of(&(&mesh.front).into());
     (mesh, signals, budget)
 }
@@ -128,6 +129,48 @@ async fn an_answer_is_charged_until_it_is_written() {
     eventually("the answer is charged", async || budget.used() > 3_000_000).await;
     assert_eq!(FullResponse::read(unread).await.body.len(), 3_000_002);
     eventually("the answer is released", async || budget.used() < 100_000).await;
+}
+
+#[tokio::test]
+async fn a_reply_is_charged_on_arrival_while_its_call_is_not_polled() {
+    let (mesh, _, budget) = start(Limits::default()).await;
+    let caller = Caller::outside("ada").unwrap();
+    // The service is local to the first node, and remote to the second.
+    for node in [&mesh.front, &mesh.back] {
+        let client = NodeRef::from(node).raw("tests.Blobs", Codec::Json, &caller);
+        let get = |length: u32| {
+            let arguments = json!({ "length": length }).to_string().into();
+            let meter = ReplyMeter::new(budget.caller(&caller).into_reservation());
+            let request = RawRequest { method: "get".into(), arguments, ..RawRequest::default() };
+            Box::pin(client.call_metered(request, Some(Arc::new(meter))))
+        };
+        let rejected = get(5_000_000).await.unwrap_err();
+        assert!(rejected.to_string().contains("memory budget"), "{rejected}");
+        let mut call = get(500_000);
+        assert!(call.as_mut().now_or_never().is_none());
+        eventually("the reply is charged", async || budget.used() > 500_000).await;
+        call.await.unwrap();
+        eventually("the reply is released", async || budget.used() == 0).await;
+    }
+}
+
+#[tokio::test]
+async fn items_that_a_handler_has_read_are_released() {
+    let (mesh, _, budget) = start(Limits::default()).await;
+    for path in ["/tests.Blobs/Count", "/tests.RemoteBlobs/Count"] {
+        let (sender, frames) = qmesh::stream(1);
+        let send = async {
+            // Each item is followed by a pause, so that it is a batch of its own.
+            for _ in 0..10 {
+                sender.send(Frame::data(Bytes::from(format!("\"{}\"\n", "x".repeat(50_000))))).await.unwrap();
+                sleep(SHORT / 30).await;
+            }
+            eventually("only the overhead is charged", async || budget.used() < 150_000).await;
+            sender.finish();
+        };
+        let call = pin!(mesh.http2(post(path, &[LINES], StreamBody::new(frames))));
+        assert_eq!(FullResponse::read(tokio::join!(call, send).0).await.status, StatusCode::OK);
+    }
 }
 
 #[tokio::test]

@@ -4,15 +4,20 @@ use std::{pin::pin, time::Duration};
 
 use bytes::Bytes;
 use futures_util::future::poll_immediate;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
-use super::ledger::{Exhausted, Ledger};
+use super::{
+    ledger::{Exhausted, Ledger},
+    reply::Shortage,
+};
 
 /// The memory that the mesh holds for a stream whose reader has stalled, apart from two items.
 pub const STALLED_STREAM_BYTES: usize = 512 << 10;
 /// Time for a stalled stream to move again if its backlog does not fit into the memory budget. After it, the
 /// stream is aborted.
 pub const STALL_GRACE: Duration = Duration::from_millis(100);
+/// Interval at which a reservation that waits for memory checks the budget.
+const RECHECK_EVERY: Duration = Duration::from_millis(10);
 
 /// One client's share of a [`Budget`](super::Budget).
 #[derive(Clone, Debug)]
@@ -57,6 +62,25 @@ impl Account {
     pub fn reserve(&self, bytes: usize) -> Result<Reservation, Exhausted> {
         let mut reservation = self.clone().into_reservation();
         reservation.resize(bytes).map(|()| reservation)
+    }
+
+    /// Like [`reserve`](Self::reserve), but waits up to `patience` for the memory. Cancel safe.
+    ///
+    /// # Errors
+    /// The memory does not fit in time.
+    pub async fn reserve_within(&self, bytes: usize, patience: Duration) -> Result<Reservation, Exhausted> {
+        let deadline = Instant::now() + patience;
+        loop {
+            let is_late = Instant::now() >= deadline;
+            // Check first, so that waiting does not count as a rejection.
+            if is_late || self.available(bytes) >= bytes {
+                let reserved = self.reserve(bytes);
+                if is_late || reserved.is_ok() {
+                    return reserved;
+                }
+            }
+            sleep(RECHECK_EVERY).await;
+        }
     }
 
     /// Returns an empty reservation, which can be [resized](Reservation::resize).
@@ -104,6 +128,10 @@ impl Account {
         self.ledger.record(self.slot, from, to);
         Ok(())
     }
+
+    fn available(&self, to: usize) -> usize {
+        self.ledger.whole.available(self.slot, to, self.is_lasting)
+    }
 }
 
 // === impl Reservation ===
@@ -117,6 +145,17 @@ impl Reservation {
         self.account.resize(self.bytes, bytes)?;
         self.bytes = bytes;
         Ok(())
+    }
+
+    pub(super) fn grow_to(&mut self, bytes: usize) -> Result<(), Shortage> {
+        self.resize(bytes.max(self.bytes)).map_err(|why| Shortage { bytes, why })
+    }
+
+    /// Grows as far towards `bytes` as the whole budget allows, regardless of a part's limit. Returns the new size.
+    pub(super) fn grow_towards(&mut self, bytes: usize) -> usize {
+        let grown = self.bytes + bytes.saturating_sub(self.bytes).min(self.account.available(bytes));
+        self.account.ledger.record(self.account.slot, std::mem::replace(&mut self.bytes, grown), grown);
+        grown
     }
 
     /// Releases all memory. The reservation can grow again.

@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use qmesh::{Reason, outside::RateLimit};
+use qmesh::{Reason, diagnostics::BudgetAlarm, outside::RateLimit};
 use tokio::time::Instant;
 
 /// The number of accounts in a budget. Holders are hashed to them, so any number of clients needs a fixed
@@ -63,6 +63,8 @@ pub(super) struct Whole {
     pub(super) pool: Pool,
     pub(super) rejections: AtomicU64,
     warnings: RateLimit,
+    /// `None` if the budget belongs to no node.
+    alarm: Option<BudgetAlarm>,
 }
 
 #[derive(Debug)]
@@ -120,21 +122,34 @@ impl Ledger {
 // === impl Whole ===
 
 impl Whole {
-    pub(super) fn new(limit: usize) -> Self {
+    pub(super) fn new(limit: usize, alarm: Option<BudgetAlarm>) -> Self {
         Self {
+            alarm,
             pool: Pool::new(limit),
             rejections: AtomicU64::new(0),
             warnings: RateLimit::new(1, WARN_EVERY),
         }
     }
 
-    fn admit(&self, slot: u16, from: usize, to: usize, is_lasting: bool) -> Result<(), Exhausted> {
-        let eighths = match to {
+    /// The total use up to which a reservation of `bytes` is admitted.
+    const fn ceiling(&self, bytes: usize, is_lasting: bool) -> usize {
+        let eighths = match bytes {
             _ if is_lasting => 7,
             0..=SMALL_BYTES_MAX => 8,
             _ => 6,
         };
-        let ceiling = self.pool.limit / 8 * eighths;
+        self.pool.limit / 8 * eighths
+    }
+
+    /// The most by which a reservation may grow now on its way to `to` bytes.
+    pub(super) fn available(&self, slot: u16, to: usize, is_lasting: bool) -> usize {
+        let free = self.ceiling(to, is_lasting).saturating_sub(self.pool.used());
+        let held = self.pool.held[usize::from(slot)].load(Relaxed);
+        free.saturating_mul(SHARE_FACTOR).saturating_sub(held) / (SHARE_FACTOR + 1)
+    }
+
+    fn admit(&self, slot: u16, from: usize, to: usize, is_lasting: bool) -> Result<(), Exhausted> {
+        let ceiling = self.ceiling(to, is_lasting);
         let bytes_max = ceiling / (SHARE_FACTOR + 1) * SHARE_FACTOR;
         if to > bytes_max {
             return Err(Exhausted::TooLarge { bytes: to, bytes_max });
@@ -149,6 +164,10 @@ impl Whole {
     #[cold]
     fn reject(&self, why: &Exhausted) {
         self.rejections.fetch_add(1, Relaxed);
+        // One oversized request is the client's mistake, not a shortage.
+        if let (Some(alarm), Exhausted::Budget) = (&self.alarm, why) {
+            alarm.raise();
+        }
         if let Some(suppressed) = self.warnings.pass(Instant::now()) {
             let (used, limit) = (self.pool.used(), self.pool.limit);
             tracing::warn!(

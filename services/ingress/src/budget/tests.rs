@@ -92,6 +92,35 @@ async fn a_blocked_write_needs_memory_or_must_finish_within_the_grace_period() {
     assert_eq!(start.elapsed(), STALL_GRACE * 23 / 2);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_patient_reservation_waits_for_memory() {
+    let account = Budget::new(16 * MIB).account("ada");
+    let full = fill(&account, MIB);
+    assert_eq!(account.reserve_within(MIB, STALL_GRACE).await.unwrap_err(), Exhausted::Budget);
+    let release = async {
+        sleep(STALL_GRACE / 2).await;
+        drop(full);
+    };
+    assert!(tokio::join!(account.reserve_within(MIB, STALL_GRACE), release).0.is_ok());
+}
+
+#[test]
+fn a_large_conversion_never_exceeds_its_reservation() {
+    let budget = Budget::new(16 * MIB);
+    let convert = |input_bytes, output_bytes| {
+        let attempt = |limit| {
+            assert!(limit == 256 * KIB || limit == budget.used(), "{limit} bytes are not reserved");
+            (output_bytes <= limit).then(|| budget.used())
+        };
+        convert_within(input_bytes, || budget.account("ada").into_reservation(), attempt)
+    };
+    assert_eq!(convert(KIB, 100 * KIB), Ok(0));
+    assert_eq!(convert(MIB, MIB + KIB), Ok(2 * MIB));
+    assert_eq!(convert(KIB, 9 * MIB), Ok(9 * MIB));
+    assert!(matches!(convert(KIB, 10 * MIB).unwrap_err().why, Exhausted::TooLarge { .. }));
+    assert_eq!(budget.used(), 0);
+}
+
 #[test]
 fn brackets_in_json_strings_are_not_counted() {
     let text = br#"["[{\"[,:\\",0]"#;

@@ -82,6 +82,11 @@ pub(super) trait Document<'d>: Copy {
 pub(super) trait Syntax: Copy {
     fn scalar(self, value: Scalar<'_>, out: &mut Vec<u8>) -> Done;
 
+    /// See [`Writer::expanded_bytes`](super::writer::Writer::expanded_bytes).
+    fn expanded_bytes(self, _value: &Scalar<'_>) -> usize {
+        0
+    }
+
     /// Starts the member at `index` of an array, or of an object if it has a key.
     fn member(self, index: usize, key: Option<MapKey<'_>>, out: &mut Vec<u8>);
 

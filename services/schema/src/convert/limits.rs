@@ -19,6 +19,8 @@ pub(super) const CONVERTED_BYTES_MAX: usize = 64 << 20;
 const READS_OF_A_BYTE_MAX: usize = 128;
 /// The base work budget of every value, regardless of its length.
 const BASE_WORK_BUDGET: usize = 1 << 20;
+/// The most bytes that one byte of a string becomes in any format.
+const EXPANSION_MAX: usize = 6;
 /// The unused capacity that a converted value may keep, in addition to a quarter of its length.
 const UNUSED_BYTES_MAX: usize = 1 << 10;
 
@@ -74,7 +76,25 @@ impl Limits {
 
     /// Fails if the output is too large. The budget is then exhausted, so that no other variant is tried.
     pub(super) fn check_size(&self, output: &[u8]) -> Done {
-        if output.len() <= self.bytes_max {
+        self.check_length(output.len())
+    }
+
+    /// Fails before a value of `value_bytes` is appended to `written` bytes, if it expands to more than the limit.
+    /// `expanded_bytes` is called only if that is possible.
+    pub(super) fn check_expansion(
+        &self,
+        written: usize,
+        value_bytes: usize,
+        expanded_bytes: impl FnOnce() -> usize,
+    ) -> Done {
+        if value_bytes.saturating_mul(EXPANSION_MAX) <= self.bytes_max.saturating_sub(written) {
+            return Ok(());
+        }
+        self.check_length(written.saturating_add(expanded_bytes()))
+    }
+
+    fn check_length(&self, length: usize) -> Done {
+        if length <= self.bytes_max {
             return Ok(());
         }
         self.is_too_large.set(true);

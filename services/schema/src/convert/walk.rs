@@ -156,7 +156,15 @@ impl<'d, R: Reader<'d>, P: Copy> Step<'d, R, P> {
                     Shape::Union(tagging, variants) => self.union(name, tagging, variants, out),
                 }
             }
-            _ => input.scalar(cx, ty).and_then(|it| out.scalar(place, it)),
+            _ => input.scalar(cx, ty).and_then(|scalar| {
+                let length = match &scalar {
+                    Scalar::Text(text) => text.len(),
+                    Scalar::Bytes(bytes) => bytes.len(),
+                    _ => 0,
+                };
+                cx.limits.check_expansion(out.buffer().len(), length, || out.expanded_bytes(&scalar))?;
+                out.scalar(place, scalar)
+            }),
         }?;
         cx.limits.check_size(out.buffer())
     }

@@ -26,6 +26,9 @@ pub struct PeerConfig {
     pub shared_room: Option<Room>,
     /// Bytes that this peer may hold even when the shared budget is exhausted. Default: 0.
     pub reserved_bytes: usize,
+    /// A memory budget for the tasks that serve incoming channels, including idle ones. Each channel beyond the
+    /// first 8 takes 4 KiB, and is closed with an error if they do not fit. Default: none.
+    pub channel_room: Option<Room>,
     /// Maximum number of concurrent handlers. Further calls fail without running. Default: 1024.
     pub calls_max: usize,
     /// Timeout for receiving the header and the first argument frame of a call. Default: 30 s.
@@ -51,6 +54,7 @@ impl Default for PeerConfig {
             held_bytes_max: 64 << 20,
             shared_room: None,
             reserved_bytes: 0,
+            channel_room: None,
             calls_max: 1024,
             request_timeout: Duration::from_secs(30),
             answer_timeout: Duration::from_secs(30),

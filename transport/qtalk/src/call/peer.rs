@@ -9,6 +9,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::{sync::Semaphore, task::JoinHandle};
@@ -19,6 +20,11 @@ use super::{
     frame, handlers::Handler, header::CallHeader, room::Reservation, serve,
 };
 use crate::{Channel, Codec, Session, SessionError};
+
+/// The incoming channels of a session that do not count towards `channel_room`.
+const EXEMPT_CHANNELS: usize = 8;
+/// The memory that each further incoming channel takes from `channel_room`.
+const CHANNEL_BYTES: usize = 4 << 10;
 
 /// Calls and serves functions on one session. Clones share the same peer.
 ///
@@ -155,10 +161,18 @@ impl Peer {
 /// Spawns a task for each incoming channel, until the session ends. The session's channel limit also limits
 /// these tasks. The error from `accept` is ignored, because [`Peer::closed`] reports it.
 async fn accept(session: Session, state: Weak<State>) {
+    let exempt = Arc::new(Semaphore::new(EXEMPT_CHANNELS));
     while let Ok(channel) = session.accept().await
         && let Some(state) = state.upgrade()
     {
-        spawn(serve::channel(Peer(state), channel));
+        let permit = Arc::clone(&exempt).try_acquire_owned().ok();
+        let room = state.config.channel_room.as_ref().filter(|_| permit.is_none());
+        let mut reservation = room.map(|room| Reservation::empty(room, None, 0));
+        if reservation.as_mut().is_some_and(|reservation| reservation.grow_to(CHANNEL_BYTES).is_err()) {
+            serve::shed(&Peer(state), channel);
+            continue;
+        }
+        spawn(serve::channel(Peer(state), channel).map(move |()| drop((permit, reservation))));
     }
 }
 

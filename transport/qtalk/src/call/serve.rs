@@ -45,6 +45,19 @@ pub(super) async fn channel(peer: Peer, channel: Channel) {
     }
 }
 
+/// Closes a channel that does not fit into memory. The error is sent only if that is possible without waiting.
+pub(super) fn shed(peer: &Peer, channel: Channel) {
+    let (_reader, mut writer) = peer.frame_halves(channel);
+    let send_error = async {
+        let text = "the call was not run: there is no memory for further channels; try again later";
+        let frames = OutgoingHeader::failure(peer.codec(), peer.dialect(), text)?;
+        writer.write_response(frames, peer.0.config.answer_timeout).await
+    };
+    if !matches!(send_error.now_or_never(), Some(Ok(()))) {
+        tracing::debug!("a channel that does not fit into memory was closed without an error");
+    }
+}
+
 /// Discards the rest of a rejected frame. A Go caller reads the error only if its write succeeds.
 async fn discard_rest(mut rest: ChannelReader) {
     while let Ok(Ok(Some(_))) = timeout(DISCARD_IDLE_MAX, rest.read()).await {}

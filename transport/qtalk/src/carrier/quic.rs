@@ -1,14 +1,17 @@
 //! qtalk's binding to QUIC. Each channel is a QUIC stream, and the side that opens it first writes one byte.
 
 mod halves;
+mod writes;
 
 use std::{
     io,
     net::SocketAddr,
+    pin::pin,
     sync::{Arc, OnceLock},
     time::Duration,
 };
 
+use futures_util::future::select;
 use qmesh_transport::outside::{QuicConnection, QuicEnd, QuicPort};
 use tokio::{
     runtime,
@@ -18,6 +21,7 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 pub(crate) use self::halves::{Reader, Writer};
+use self::writes::Writes;
 use crate::{ChannelError, Config, Session, SessionError, seam};
 
 /// The name of the protocol (ALPN).
@@ -47,6 +51,7 @@ struct SessionState {
     stalled: Arc<OnceLock<()>>,
     /// How long a task in `finishing` waits for the peer to receive the last bytes.
     stall_timeout: Duration,
+    writes: Writes,
     runtime: runtime::Handle,
 }
 
@@ -76,6 +81,7 @@ pub(super) fn session(connection: QuicConnection, config: &Config) -> Session {
         finishing: TaskTracker::new(),
         stalled: Arc::default(),
         stall_timeout: config.stall_timeout,
+        writes: Writes::default(),
         runtime: runtime::Handle::current(),
     };
     let (connection, closing, finishing) =
@@ -131,6 +137,10 @@ impl Handle {
             sleep(CLOSE_GRACE).await;
         }
         self.0.end()
+    }
+
+    pub(crate) async fn flushed(&self) {
+        select(pin!(self.0.writes.flushed()), pin!(self.0.connection.closed())).await;
     }
 
     pub(crate) fn is_closed(&self) -> bool {

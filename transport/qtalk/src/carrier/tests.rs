@@ -52,6 +52,21 @@ async fn echo(opener: &Session, acceptor: &Session) {
 }
 
 #[tokio::test]
+async fn a_quic_session_is_flushed_once_the_peer_has_acknowledged_its_writes() {
+    let (options, pem) = certificate();
+    let mut listener = listen("quic://127.0.0.1:0", options).await;
+    let (dialer, address) = (Dialer::new().authorities(pem), listener.address().clone());
+    let (ours, _theirs) = tokio::join!(dialer.dial(&address), accept_next(&mut listener));
+    let ours = ours.unwrap();
+    let mut channel = ours.open().await.unwrap();
+    channel.write_all(b"buffered").await.unwrap();
+    // The peer runs on this thread, so it has acknowledged nothing yet.
+    assert!(futures_util::FutureExt::now_or_never(ours.flushed()).is_none());
+    ours.flushed().await;
+    assert!(!ours.is_closed());
+}
+
+#[tokio::test]
 async fn every_carrier_opens_channels_both_ways_and_closes() {
     let dir = tempfile::tempdir().unwrap();
     let unix = format!("unix://{}", dir.path().join("peer").display());

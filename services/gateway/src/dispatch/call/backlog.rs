@@ -4,21 +4,23 @@
 //! every open stream would admit few streams. They are therefore reserved only from the moment the reader takes
 //! an item until it finds the stream empty.
 //!
-//! An upload's reader is the mesh, which queues items for a local handler without reporting when they are taken.
-//! The most recent items of an upload therefore stay charged.
+//! The items that the mesh queues for or from a local handler are charged exactly, by a [`StreamMeter`].
 
 use std::{
     pin::Pin,
-    sync::Arc,
+    sync::{Arc, OnceLock},
     task::{Context, Poll},
 };
 
 use bytes::Bytes;
 use futures_util::Stream;
 use parking_lot::Mutex;
-use qmesh::{Failure, NodeRef, Outcome, Receiver};
-use qmesh_ingress::budget::{Account, Exhausted, Reservation, STALL_GRACE, STALLED_STREAM_BYTES};
-use tokio::time::sleep;
+use qmesh::{
+    Failure, NodeRef, Outcome, Receiver,
+    raw::{Charge, Meter, StreamDirection},
+};
+use qmesh_ingress::budget::{Account, Exhausted, ReplyMeter, Reservation, STALL_GRACE, STALLED_STREAM_BYTES};
+use tokio::{sync::mpsc, time::sleep};
 use tokio_util::task::AbortOnDropHandle;
 
 /// An item above this size aborts its stream at once if the stream's backlog does not fit into the memory
@@ -26,35 +28,41 @@ use tokio_util::task::AbortOnDropHandle;
 const SMALL_ITEM_BYTES_MAX: usize = 64 << 10;
 /// The unread bytes of a stalled upload that its connection may hold: the receive window of HTTP/2.
 const UPLOAD_WINDOW_BYTES: usize = 1 << 20;
-/// The number of batches of items that the mesh queues for a handler.
-const QUEUED_BATCHES: usize = 64;
-/// Queued items up to this total size are part of every stream's fixed overhead.
-const FREE_QUEUE_BYTES: usize = 8 << 10;
+/// Bytes of each batch of upload items that are part of the stream's fixed overhead. The mesh queues 64 batches.
+const FREE_BATCH_BYTES: usize = 128;
 
 /// A stream that is aborted if it stalls and its backlog does not fit.
 pub(super) struct Backlog {
     source: Arc<Source>,
     node: NodeRef,
-    /// `None` for a response stream.
-    queue: Option<HandlerQueue>,
+    /// Whether the reader of an upload holds items that it has not passed on yet.
+    has_batch: bool,
     /// Aborts the stream, unless the reader returns first.
     eviction: Option<AbortOnDropHandle<()>>,
 }
 
-/// Estimates the items of an upload that its handler may not have taken yet.
-#[derive(Default)]
-struct HandlerQueue {
-    bytes: usize,
-    largest_item: usize,
-    /// Whether an item was added since the upload was last empty.
-    has_batch: bool,
+/// Charges the reply and the queued items of a streaming call.
+#[derive(Debug)]
+pub(super) struct StreamMeter {
+    pub(super) reply: Arc<ReplyMeter>,
+    pub(super) account: Account,
+    /// `None` if the call has no upload.
+    pub(super) on_abort: Option<OnAbort>,
+}
+
+/// Reports an aborted upload to its call.
+#[derive(Clone, Debug)]
+pub(super) struct OnAbort {
+    pub(super) failed: Arc<OnceLock<Failure>>,
+    pub(super) tx: mpsc::Sender<Failure>,
 }
 
 /// The state that an eviction needs, since a stalled stream is not polled.
 struct Source {
     /// The items, or the reason why they were dropped.
     state: Mutex<Result<(Receiver<Bytes>, Reservation), Failure>>,
-    on_abort: Box<dyn Fn(&Failure) + Send + Sync>,
+    /// `None` for a response stream.
+    on_abort: Option<OnAbort>,
 }
 
 impl Backlog {
@@ -64,35 +72,33 @@ impl Backlog {
         node: &NodeRef,
         account: Account,
     ) -> Result<Self, Failure> {
-        let mut backlog = Self::upload(items, node, account, |_| {});
-        backlog.queue = None;
+        let mut backlog = Self::new(items, node, account, None);
         backlog.expect_stall(0).map(|()| backlog)
     }
 
-    /// Wraps an upload. `on_abort` is called if the upload is aborted.
+    /// Wraps an upload.
     pub(super) fn upload(
         items: Receiver<Bytes>,
         node: &NodeRef,
         account: Account,
-        on_abort: impl Fn(&Failure) + Send + Sync + 'static,
+        on_abort: OnAbort,
     ) -> Self {
-        let state = Mutex::new(Ok((items, account.lasting().into_reservation())));
-        let source = Arc::new(Source { state, on_abort: Box::new(on_abort) });
-        Self { source, node: node.clone(), queue: Some(HandlerQueue::default()), eviction: None }
+        Self::new(items, node, account, Some(on_abort))
     }
 
-    /// Returns a guard that keeps an upload's queued items charged after the mesh has dropped the upload.
-    pub(super) fn keep_charged(&self) -> impl Send + use<> {
-        Arc::clone(&self.source)
+    fn new(items: Receiver<Bytes>, node: &NodeRef, account: Account, on_abort: Option<OnAbort>) -> Self {
+        let source =
+            Arc::new(Source { state: Mutex::new(Ok((items, account.into_reservation()))), on_abort });
+        Self { source, node: node.clone(), has_batch: false, eviction: None }
     }
 
-    /// Reserves the backlog after an item, until the next poll.
+    /// Reserves the backlog after an item, until the reader returns.
     fn expect_stall(&mut self, item_bytes: usize) -> Result<(), Failure> {
-        let bytes = match &mut self.queue {
-            Some(queue) => UPLOAD_WINDOW_BYTES + queue.add(item_bytes) + item_bytes,
-            // The mesh queues two items apart from its window.
-            None => STALLED_STREAM_BYTES + 2 * item_bytes,
-        };
+        let is_upload = self.source.on_abort.is_some();
+        self.has_batch = is_upload;
+        // The mesh queues two items of a response apart from its window.
+        let bytes =
+            STALLED_STREAM_BYTES + item_bytes + if is_upload { UPLOAD_WINDOW_BYTES } else { item_bytes };
         let reserved = self.source.resize(bytes)?;
         let Err(why) = reserved else { return Ok(()) };
         if item_bytes > SMALL_ITEM_BYTES_MAX {
@@ -107,25 +113,6 @@ impl Backlog {
     }
 }
 
-impl HandlerQueue {
-    /// Records an item, and returns the most that the queue can now hold.
-    fn add(&mut self, item_bytes: usize) -> usize {
-        self.largest_item = self.largest_item.max(item_bytes);
-        let bytes_max = STALLED_STREAM_BYTES + self.largest_item;
-        (self.bytes, self.has_batch) = ((self.bytes + item_bytes).min(bytes_max), true);
-        STALLED_STREAM_BYTES.max(self.bytes)
-    }
-
-    /// Records that the upload is empty, and returns the bytes that stay charged. Each batch displaces a share of
-    /// the earlier ones.
-    fn end_batch(&mut self) -> usize {
-        if std::mem::take(&mut self.has_batch) {
-            self.bytes -= self.bytes / QUEUED_BATCHES;
-        }
-        self.bytes.saturating_sub(FREE_QUEUE_BYTES)
-    }
-}
-
 impl Source {
     /// Resizes the reservation. The outer error means that the stream was aborted earlier.
     fn resize(&self, bytes: usize) -> Result<Result<(), Exhausted>, Failure> {
@@ -134,39 +121,65 @@ impl Source {
     }
 
     fn abort(&self, why: Exhausted) -> Failure {
-        let failure = Failure::new(Outcome::Unknown, why.reason(), format!("the stream was aborted: {why}"));
-        (self.on_abort)(&failure);
+        let failure = aborted(why, self.on_abort.as_ref());
         *self.state.lock() = Err(failure.clone());
         failure
     }
 }
 
-// === impl Backlog ===
-
-impl Drop for Backlog {
-    fn drop(&mut self) {
-        // Close the stream now, even if a guard keeps the reservation.
-        if let Ok((items, _)) = &mut *self.source.state.lock() {
-            *items = Receiver::of([]);
-        }
+/// Returns the failure of a stream whose backlog does not fit, and reports it to `on_abort`.
+fn aborted(why: Exhausted, on_abort: Option<&OnAbort>) -> Failure {
+    let failure = Failure::new(Outcome::Unknown, why.reason(), format!("the stream was aborted: {why}"));
+    if let Some(OnAbort { failed, tx }) = on_abort {
+        // A failed send means that the call has already ended.
+        drop(tx.try_send(failed.get_or_init(|| failure.clone()).clone()));
     }
+    failure
 }
+
+// === impl Backlog ===
 
 impl Stream for Backlog {
     type Item = Result<Bytes, Failure>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.eviction = None;
+        let eviction = self.eviction.take();
         let polled = match &mut *self.source.state.lock() {
             Ok((items, _)) => items.poll_recv(cx).map(Result::transpose),
             Err(failure) => return Poll::Ready(Some(Err(failure.clone()))),
         };
-        if let Poll::Ready(Some(Ok(item))) = &polled {
-            self.expect_stall(item.len())?;
-        } else {
-            let bytes = self.queue.as_mut().map_or(0, HandlerQueue::end_batch);
-            self.source.resize(bytes)?.map_err(|why| self.source.abort(why))?;
+        let has_batch = std::mem::take(&mut self.has_batch);
+        match &polled {
+            Poll::Ready(Some(Ok(item))) => self.expect_stall(item.len())?,
+            // The mesh collects items until none is ready, and only then passes them on, which may block. Its next
+            // poll shows that it did not.
+            Poll::Pending if has_batch => {
+                self.eviction = eviction;
+                cx.waker().wake_by_ref();
+            }
+            _ => self.source.resize(0)?.map_err(|why| self.source.abort(why))?,
         }
         polled
+    }
+}
+
+// === impl StreamMeter ===
+
+impl Meter for StreamMeter {
+    fn charge_reply(&self, bytes: usize) -> Result<(), Failure> {
+        self.reply.charge_reply(bytes)
+    }
+
+    fn charge_items(&self, direction: StreamDirection, bytes: usize) -> Result<Charge, Failure> {
+        let (free_bytes, on_abort) = match direction {
+            StreamDirection::Upload => (FREE_BATCH_BYTES, self.on_abort.as_ref()),
+            // A `Backlog` covers this much, but learns the size of an item only when it is read.
+            StreamDirection::Download => (STALLED_STREAM_BYTES, None),
+        };
+        if bytes <= free_bytes {
+            return Ok(None);
+        }
+        let reservation = self.account.reserve(bytes - free_bytes).map_err(|why| aborted(why, on_abort))?;
+        Ok(Some(Box::new(reservation)))
     }
 }

@@ -3,6 +3,8 @@
 //! A Rust contract is called in `msgpack-exact` where its types allow that. An endpoint may still reject the
 //! codec or the arguments: it runs on an older node, it has a raw handler, or its type has a form that the
 //! description does not show. The call has then not run, and is sent again as JSON.
+//!
+//! Every conversion writes into memory that is reserved beforehand.
 
 use std::{
     future::ready,
@@ -16,13 +18,14 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use qmesh::{
-    Caller, Code, Codec, Failure, NodeRef, Outcome, Reason, Receiver,
-    raw::{RawAnswer, RawBody, RawError, RawRequest},
+    Caller, Code, Codec, Failure, Outcome, Reason, Receiver,
+    raw::{Meter, RawAnswer, RawBody, RawError, RawRequest},
 };
+use qmesh_ingress::budget::{Reservation, Shortage, convert_within};
 use qmesh_schema::{ConvertError, Converter, Form, Format, Method, Part};
 use tokio::time::Instant;
 
-use crate::dispatch::{catalog::Service, shared::Shared, status::Status};
+use crate::dispatch::{catalog::Service, memory::CallMemory, shared::Shared, status::Status};
 
 /// Maximum size of converted arguments or a converted item, as a multiple of the gateway's
 /// `message_bytes_max`. JSON needs four characters for a byte. The node's own message limit applies if it is
@@ -56,8 +59,29 @@ pub(super) struct Conversion {
     prefers_binary: AtomicBool,
 }
 
+/// The method that a call goes to, and its caller.
+pub(super) struct Target<'a> {
+    pub(super) shared: &'a Shared,
+    pub(super) caller: &'a Caller,
+    pub(super) service: &'a Service,
+    pub(super) method: &'a Method,
+}
+
 /// An upload that stays available for a second attempt until the first one reads from it.
 type UnreadUpload = Arc<Mutex<Option<Receiver<Bytes>>>>;
+
+// === impl Target ===
+
+impl Target<'_> {
+    fn for_arguments(&self) -> Reservation {
+        self.shared.memory.account(self.caller).into_reservation()
+    }
+
+    /// Items rank with the backlog of their stream.
+    fn for_item(&self) -> Reservation {
+        self.shared.memory.account(self.caller).lasting().into_reservation()
+    }
+}
 
 // === impl Encoding ===
 
@@ -82,25 +106,26 @@ impl Conversion {
         Self { encoding, input_bytes_max, prefers_binary: AtomicBool::new(!service.needs_json.load(Relaxed)) }
     }
 
-    fn converter<'a>(&self, service: &'a Service, method: &'a Method) -> Converter<'a> {
-        let converter = service.contract.converter(method);
+    fn converter<'a>(&self, target: &Target<'a>) -> Converter<'a> {
+        let converter = target.service.contract.converter(target.method);
         if self.prefers_binary.load(Relaxed) { converter.prefer_binary() } else { converter }
     }
 
-    fn for_input<'a>(&self, service: &'a Service, method: &'a Method) -> Converter<'a> {
-        self.converter(service, method).with_bytes_max(self.input_bytes_max)
+    fn for_input<'a>(&self, target: &Target<'a>, bytes_max: usize) -> Converter<'a> {
+        self.converter(target).with_bytes_max(self.input_bytes_max.min(bytes_max))
     }
 
     /// Converts the caller's arguments.
-    pub(super) fn arguments(
-        &self,
-        service: &Service,
-        method: &Method,
-        arguments: Bytes,
-    ) -> Result<Bytes, Status> {
-        let converted =
-            self.for_input(service, method).to_mesh(Part::Arguments, self.encoding.arguments, arguments);
-        converted.map_err(|why| {
+    pub(super) fn arguments(&self, target: &Target<'_>, arguments: &Bytes) -> Result<Bytes, Status> {
+        let attempt = limited(|bytes_max| {
+            self.for_input(target, bytes_max).to_mesh(
+                Part::Arguments,
+                self.encoding.arguments,
+                arguments.clone(),
+            )
+        });
+        let converted = convert_within(arguments.len(), || target.for_arguments(), attempt);
+        converted.map_err(|shortage| shortage.why)?.map_err(|why| {
             let is_too_large = matches!(why, ConvertError::TooLarge(_));
             Status::refusal(
                 if is_too_large { Code::ResourceExhausted } else { Code::InvalidArgument },
@@ -112,100 +137,126 @@ impl Conversion {
     /// Converts the item at position `number` of the caller's upload.
     pub(super) fn upload_item(
         &self,
-        service: &Service,
-        method: &Method,
+        target: &Target<'_>,
         number: usize,
-        item: Bytes,
+        item: &Bytes,
     ) -> Result<Bytes, Failure> {
-        self.for_input(service, method).to_mesh(Part::UploadItem, self.encoding.upload, item).map_err(|why| {
-            let reason = if matches!(why, ConvertError::TooLarge(_)) {
-                Reason::TooLarge
-            } else {
-                Reason::BadArguments
-            };
-            Failure::new(Outcome::Unknown, reason, format!("item {number}: {why}"))
-        })
+        let attempt = limited(|bytes_max| {
+            self.for_input(target, bytes_max).to_mesh(Part::UploadItem, self.encoding.upload, item.clone())
+        });
+        let (reason, why) = match convert_within(item.len(), || target.for_item(), attempt) {
+            Ok(Ok(item)) => return Ok(item),
+            Ok(Err(why @ ConvertError::TooLarge(_))) => (Reason::TooLarge, why.to_string()),
+            Ok(Err(why)) => (Reason::BadArguments, why.to_string()),
+            Err(Shortage { why, .. }) => (why.reason(), why.to_string()),
+        };
+        Err(Failure::new(Outcome::Unknown, reason, format!("item {number}: {why}")))
     }
 
-    /// Converts a response's value, or an item of its stream.
-    pub(super) fn answer(&self, service: &Service, method: &Method, value: Bytes) -> Result<Bytes, Failure> {
-        let converter = self.converter(service, method);
-        let converted = match self.encoding.answer {
-            AnswerFormat::Plain(format) => converter.to_client(Part::Answer, format, value),
-            AnswerFormat::Custom(write) => write(service, method, converter, value),
-        };
-        converted.map_err(|why| match why {
-            ConvertError::TooLarge(_) => {
-                let text = format!("the call has run, but its answer cannot be sent: {why}");
-                Failure::new(Outcome::Unknown, Reason::TooLarge, text)
-            }
-            _ => Failure::new(
-                Outcome::Unknown,
-                Reason::BadReply,
-                format!("the answer does not fit the contract: {why}"),
-            ),
-        })
+    /// Converts an item of the response stream.
+    pub(super) fn download_item(&self, target: &Target<'_>, item: &Bytes) -> Result<Bytes, Failure> {
+        let attempt = limited(|bytes_max| self.answer(target, item, bytes_max));
+        let converted = convert_within(item.len(), || target.for_item(), attempt);
+        converted.map_err(Shortage::undeliverable)?.map_err(|why| bad_answer(&why))
     }
 
     /// Converts a response's value or error. Stream items are left unchanged.
     pub(super) fn response(
         &self,
-        service: &Service,
-        method: &Method,
+        target: &Target<'_>,
         response: Result<RawAnswer, RawError>,
+        memory: &mut CallMemory<'_>,
     ) -> Result<RawAnswer, Status> {
         let mut response = response.map_err(|error| {
             // An error from a newer contract may fail to convert. Its message and code are still reported.
             let value = match &error {
                 // `own` is the service's own error, as opposed to a failure of the call.
-                RawError::Service(own) => self
-                    .converter(service, method)
-                    .to_client(Part::Error, self.encoding.error, own.value.clone())
-                    .ok(),
+                RawError::Service(own) => {
+                    let attempt = limited(|bytes_max| {
+                        let converter = self.converter(target).with_bytes_max(bytes_max);
+                        converter.to_client(Part::Error, self.encoding.error, own.value.clone())
+                    });
+                    memory.convert(own.value.len(), attempt).ok().and_then(Result::ok)
+                }
                 RawError::Failed(_) => None,
             };
             Status { error: value, ..error.into() }
         })?;
         if let RawBody::Value(value) = &mut response.body {
-            *value = self.answer(service, method, std::mem::take(value))?;
+            let converted =
+                memory.convert(value.len(), limited(|bytes_max| self.answer(target, value, bytes_max)))?;
+            *value = converted.map_err(|why| bad_answer(&why))?;
         }
         Ok(response)
+    }
+
+    fn answer(&self, target: &Target<'_>, value: &Bytes, bytes_max: usize) -> Result<Bytes, ConvertError> {
+        let converter = self.converter(target).with_bytes_max(bytes_max);
+        match self.encoding.answer {
+            AnswerFormat::Plain(format) => converter.to_client(Part::Answer, format, value.clone()),
+            AnswerFormat::Custom(write) => write(target.service, target.method, converter, value.clone()),
+        }
     }
 
     /// Sends a request whose arguments this value has converted.
     pub(super) async fn send(
         &self,
-        node: &NodeRef,
-        caller: &Caller,
-        service: &Service,
-        method: &Method,
+        target: &Target<'_>,
         mut request: RawRequest,
+        meter: Arc<dyn Meter>,
     ) -> Result<RawAnswer, RawError> {
-        let converter = self.for_input(service, method);
-        let client = service.client(node, caller, converter.codec());
-        if converter.codec() != Codec::Exact {
-            return client.call(request).await;
+        let Target { shared, caller, service, method } = *target;
+        let codec = self.converter(target).codec();
+        let client = service.client(&shared.node, caller, codec);
+        if codec != Codec::Exact {
+            return client.call_metered(request, Some(meter)).await;
         }
         let unread = request.upload.take().map(|items| UnreadUpload::new(Mutex::new(Some(items))));
         let deadline = request.timeout.map(|timeout| Instant::now() + timeout);
-        let rejection = match client.call(copy(&request, unread.clone())).await {
+        let first = copy(&request, unread.clone());
+        let rejection = match client.call_metered(first, Some(Arc::clone(&meter))).await {
             Err(RawError::Failed(failure)) if rejects_encoding(&failure) => failure,
             response => return response,
         };
         request.upload = unread.and_then(|unread| unread.lock().take());
-        let json = converter.arguments_as_json(request.arguments).ok();
-        let Some(arguments) = json.filter(|_| request.upload.is_some() == method.upload) else {
+        let mut reservation = target.for_arguments();
+        let attempt = limited(|bytes_max| {
+            self.for_input(target, bytes_max).arguments_as_json(request.arguments.clone())
+        });
+        let json = convert_within(request.arguments.len(), || &mut reservation, attempt).map_err(
+            |Shortage { why, .. }| Failure::new(Outcome::NotExecuted, why.reason(), why.to_string()),
+        )?;
+        let Some(arguments) = json.ok().filter(|_| request.upload.is_some() == method.upload) else {
             return Err(rejection.into());
         };
         self.prefers_binary.store(false, Relaxed);
         let timeout = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
-        let client = service.client(node, caller, Codec::Json);
-        let response = Box::pin(client.call(RawRequest { arguments, timeout, ..request })).await;
+        let client = service.client(&shared.node, caller, Codec::Json);
+        let response =
+            Box::pin(client.call_metered(RawRequest { arguments, timeout, ..request }, Some(meter))).await;
         if !matches!(response, Err(RawError::Failed(_))) {
             service.needs_json.store(true, Relaxed);
         }
         response
     }
+}
+
+/// Adapts a conversion for [`convert_within`]. Exceeding a lower limit than the one that it is given is final.
+fn limited(
+    convert: impl Fn(usize) -> Result<Bytes, ConvertError>,
+) -> impl Fn(usize) -> Option<Result<Bytes, ConvertError>> {
+    move |bytes_max| match convert(bytes_max) {
+        Err(ConvertError::TooLarge(limit)) if limit == bytes_max => None,
+        converted => Some(converted),
+    }
+}
+
+fn bad_answer(why: &ConvertError) -> Failure {
+    let (reason, problem) = match why {
+        ConvertError::TooLarge(_) => (Reason::TooLarge, "the call has run, but its answer cannot be sent"),
+        _ => (Reason::BadReply, "the answer does not fit the contract"),
+    };
+    Failure::new(Outcome::Unknown, reason, format!("{problem}: {why}"))
 }
 
 /// Whether a call has not run, and may succeed in another codec.

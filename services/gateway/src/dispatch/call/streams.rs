@@ -22,7 +22,10 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{backlog::Backlog, conversion::Conversion};
+use super::{
+    backlog::{Backlog, OnAbort, StreamMeter},
+    conversion::{Conversion, Target},
+};
 use crate::dispatch::{
     access::CHECK_EVERY, catalog::Service, counters::Reservation, limits::Limits, shared::Shared,
     status::Status,
@@ -64,27 +67,33 @@ impl Streams {
         let reservation = self.shared.counters.streams.reserve(1, self.shared.limits.streams);
         let reservation =
             reservation.ok_or_else(|| Status::overloaded("the gateway has too many streams in flight"))?;
-        let (shared, account) = (Arc::clone(&self.shared), self.shared.memory.account(&self.caller));
-        let reservation = (reservation, account.clone().lasting().reserve(STREAM_OVERHEAD_BYTES)?);
-        let memory = shared.memory.reserve_call(&self.caller, self.service.contract.name(), &request)?;
+        let (shared, account) =
+            (Arc::clone(&self.shared), self.shared.memory.account(&self.caller).lasting());
+        let reservation = (reservation, account.reserve(STREAM_OVERHEAD_BYTES)?);
+        let mut memory = shared.memory.reserve_call(&self.caller, self.service.contract.name(), &request)?;
         let responded = CancellationToken::new();
         if self.may_block_other_calls() {
             request.upload = request.upload.map(|items| self.limit_upload_time(items, responded.clone()));
         }
         let (call, upload_failure) = (Arc::new(self), UploadFailure::default());
         let mut abort_reason = Arc::clone(&call).abort_reason().boxed();
+        let mut meter =
+            StreamMeter { reply: Arc::clone(&memory.answer), account: account.clone(), on_abort: None };
         if let Some(items) = request.upload.take() {
             let items = Arc::clone(&call).upload(items, Arc::clone(&upload_failure));
-            request.upload = Some(call.limit_backlog(items, &upload_failure, &mut abort_reason));
+            let on_abort = abort_with_upload(&upload_failure, &mut abort_reason);
+            meter.on_abort = Some(on_abort.clone());
+            let backlog = Backlog::upload(items, &shared.node, account.clone(), on_abort);
+            request.upload = Some(Receiver::from_stream(backlog));
         }
-        let Self { caller, service, method, conversion, .. } = &*call;
+        let target = call.target();
         let response = tokio::select! {
             biased;
-            response = conversion.send(&shared.node, caller, service, method, request) => response,
+            response = call.conversion.send(&target, request, Arc::new(meter)) => response,
             failure = &mut abort_reason => return Err(failure.into()),
         };
         responded.cancel();
-        let mut response = conversion.response(service, method, response);
+        let mut response = call.conversion.response(&target, response, &mut memory);
         if let Ok(RawAnswer { body: RawBody::Items(items), .. }) = &mut response {
             let running = Running {
                 items: std::mem::replace(items, Receiver::of([])),
@@ -99,31 +108,8 @@ impl Streams {
         memory.admit(response)
     }
 
-    /// Charges an upload's backlog. If that does not fit, the upload fails and `abort_reason` resolves, because a
-    /// handler that is not reading would not notice.
-    fn limit_backlog(
-        &self,
-        items: Receiver<Bytes>,
-        failed: &UploadFailure,
-        abort_reason: &mut BoxFuture<'static, Failure>,
-    ) -> Receiver<Bytes> {
-        let (failed, (tx, mut rx)) = (Arc::clone(failed), mpsc::channel(1));
-        // A failed send means that the call has already ended.
-        let on_abort =
-            move |failure: &Failure| drop(tx.try_send(failed.get_or_init(|| failure.clone()).clone()));
-        let account = self.shared.memory.account(&self.caller);
-        let backlog = Backlog::upload(items, &self.shared.node, account, on_abort);
-        let charged = backlog.keep_charged();
-        let other_reason = std::mem::replace(abort_reason, pending().boxed());
-        *abort_reason = Box::pin(async move {
-            let _charged_until_the_call_ends = charged;
-            tokio::select! {
-                biased;
-                Some(failure) = rx.recv() => failure,
-                failure = other_reason => failure,
-            }
-        });
-        Receiver::from_stream(backlog)
+    fn target(&self) -> Target<'_> {
+        Target { shared: &self.shared, caller: &self.caller, service: &self.service, method: &self.method }
     }
 
     /// Whether the handler may block other calls while it reads the upload. This is the case if the service
@@ -160,18 +146,18 @@ impl Streams {
 
     fn upload(self: Arc<Self>, items: Receiver<Bytes>, failed: UploadFailure) -> Receiver<Bytes> {
         Receiver::from_stream(items.enumerate().map(move |(index, item)| {
-            let item = item.and_then(|item| self.to_mesh(index + 1, item));
+            let item = item.and_then(|item| self.to_mesh(index + 1, &item));
             item.map_err(|failure| failed.get_or_init(|| with_unknown_outcome(failure)).clone())
         }))
     }
 
-    fn to_mesh(&self, number: usize, item: Bytes) -> Result<Bytes, Failure> {
+    fn to_mesh(&self, number: usize, item: &Bytes) -> Result<Bytes, Failure> {
         let bytes_max = self.shared.limits.message_bytes_max;
         if item.len() > bytes_max {
             let text = format!("item {number} has more than {bytes_max} bytes");
             return Err(Failure::new(Outcome::Unknown, Reason::TooLarge, text));
         }
-        self.conversion.upload_item(&self.service, &self.method, number, item)
+        self.conversion.upload_item(&self.target(), number, item)
     }
 
     /// Resolves when the streams must be aborted: the caller is no longer authorized, or the drain has timed
@@ -190,6 +176,21 @@ impl Streams {
         let text = "the gateway is stopping, and its time limit for open streams has passed";
         Failure::new(Outcome::Unknown, Reason::Unavailable, text)
     }
+}
+
+/// Returns the handle that fails an upload whose backlog does not fit. It also resolves `abort_reason`, because a
+/// handler that is not reading would not notice.
+fn abort_with_upload(failed: &UploadFailure, abort_reason: &mut BoxFuture<'static, Failure>) -> OnAbort {
+    let (tx, mut rx) = mpsc::channel(1);
+    let other_reason = std::mem::replace(abort_reason, pending().boxed());
+    *abort_reason = Box::pin(async move {
+        tokio::select! {
+            biased;
+            Some(failure) = rx.recv() => failure,
+            failure = other_reason => failure,
+        }
+    });
+    OnAbort { failed: Arc::clone(failed), tx }
 }
 
 /// Changes a failure's outcome to *unknown*, because the call has started. Suppose that the handler made a
@@ -214,7 +215,7 @@ impl Stream for Download {
             Poll::Ready(failure) => Err(failure),
             Poll::Pending => ready!(running.items.poll_recv(cx)),
         };
-        let convert = |item| call.conversion.answer(&call.service, &call.method, item);
+        let convert = |item| call.conversion.download_item(&call.target(), &item);
         let failure = match next.and_then(|item| item.map(convert).transpose()) {
             Ok(Some(item)) => return Poll::Ready(Some(Ok(item))),
             ended => upload_failure.get().cloned().or_else(|| ended.err().map(with_unknown_outcome)),

@@ -75,7 +75,7 @@ impl Driver {
     }
 
     /// Runs until the session closes, which cancels its calls.
-    pub(super) async fn run(mut self, mut links: mpsc::Receiver<Link>) {
+    pub(super) async fn run(mut self, mut links: mpsc::Receiver<Box<Link>>) {
         while !(self.is_draining && (self.link.is_none() || self.calls.is_empty())) {
             self.calls.advance(&mut self.session);
             if self.reserve_memory().is_err() {
@@ -89,7 +89,7 @@ impl Driver {
             let event = tokio::select! {
                 biased;
                 () = self.shared.draining(), if !self.is_draining => Event::Drain,
-                Some(link) = links.recv() => Event::Link(Box::new(link)),
+                Some(link) = links.recv() => Event::Link(link),
                 status = &mut self.auth_expiry => Event::AuthExpired(status),
                 () = sleep_until(wake_at) => Event::Timer,
                 Some(step) = self.calls.next() => Event::Step(step),

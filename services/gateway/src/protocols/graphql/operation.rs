@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use qmesh::{Code, Receiver, raw::RawBody};
 use qmesh_ingress::{
     Named,
-    budget::{Account, Reservation},
+    budget::{Account, Reservation, Shortage},
 };
 use qmesh_schema::{
     Form,
@@ -31,7 +31,6 @@ use super::{
 use crate::dispatch::{
     call::{self, ExternalCall},
     catalog::Service,
-    memory::undeliverable,
     shared::Shared,
     status::Status,
 };
@@ -217,7 +216,7 @@ impl Operation {
         // The response replaces the results, but aliases can make it much larger than they are.
         let growth = response.len().saturating_sub(results.iter().flatten().map(Bytes::len).sum());
         let Err(why) = self.account.reserve(growth) else { return response };
-        let failed = Err(Arc::new(Status::from(undeliverable(response.len(), why))));
+        let failed = Err(Arc::new(Status::from(Shortage { bytes: response.len(), why }.undeliverable())));
         let results: Vec<_> =
             results.iter().map(|result| result.clone().and_then(|_| failed.clone())).collect();
         output::response(self.schema(), self.live(), parts, &results)

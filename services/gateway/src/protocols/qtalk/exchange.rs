@@ -4,17 +4,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use qmesh::{
-    Code, Failure, NodeRef,
+    Code, Failure,
     raw::{RawAnswer, RawBody},
 };
-use qmesh_ingress::budget::Reservation;
-use qmesh_qtalk::{Call, Codec, HandlerError, Peer, Session};
+use qmesh_ingress::budget::{Reservation, Shortage};
+use qmesh_qtalk::{Call, Codec, HandlerError, Peer};
 use qmesh_schema::{Format, types::Type};
 
 use super::{arguments, offers::Offers, session::SessionState, streams, values};
 use crate::dispatch::{
     call::{self, AnswerFormat, Encoding, ExternalCall},
-    memory::undeliverable,
     positional::{self, ResolvedMethod},
     requested::RequestedMethod,
     shared::Shared,
@@ -24,9 +23,6 @@ use crate::dispatch::{
 /// Maximum length of a selector, which is qtalk's name for a method path. A call with a longer selector fails
 /// with `not found`.
 const SELECTOR_BYTES_MAX: usize = 512;
-/// A response above this size stays charged until the session has written it. The session's output
-/// buffer holds a smaller one without a reservation.
-const BUFFERED_RESPONSE_BYTES_MAX: usize = 16 << 10;
 
 /// A call whose method is known and allowed.
 pub(super) struct Exchange {
@@ -36,7 +32,6 @@ pub(super) struct Exchange {
 
 /// The memory of a response or an item that the peer may never read.
 pub(super) struct Unwritten {
-    bytes: usize,
     _reservations: [Reservation; 2],
 }
 
@@ -79,9 +74,8 @@ async fn run(state: Arc<SessionState>, call: Call) -> Result<(), HandlerError> {
         frames.and_then(|frames| Ok((exchange.reserve(frames.iter().map(Bytes::len).sum())?, frames)));
     match frames {
         Ok((unwritten, frames)) => {
-            let session = call.peer().session().clone();
             call.answer_frames(&frames).await?;
-            unwritten.release_when_flushed(&exchange.shared().node, &session);
+            exchange.state.release_when_flushed(unwritten);
             Ok(())
         }
         Err(status) => Ok(call.fail(&status.message_with_outcome()).await?),
@@ -175,21 +169,8 @@ impl Exchange {
     pub(super) fn reserve(&self, bytes: usize) -> Result<Unwritten, Failure> {
         let (memory, caller) = (&self.shared().memory, &self.state.authenticated.caller);
         let frames = memory.reserve_response(caller, bytes)?;
-        let copy = memory.account(caller).reserve(bytes).map_err(|why| undeliverable(bytes, why))?;
-        Ok(Unwritten { bytes, _reservations: [frames, copy] })
-    }
-}
-
-impl Unwritten {
-    /// Releases the memory once the bytes, which were passed to `session`, have left its buffers. That may be
-    /// after the call has ended.
-    pub(super) fn release_when_flushed(self, node: &NodeRef, session: &Session) {
-        if self.bytes > BUFFERED_RESPONSE_BYTES_MAX {
-            let session = session.clone();
-            drop(node.spawn(async move {
-                let _unwritten = self;
-                session.flushed().await;
-            }));
-        }
+        let copy = memory.account(caller).reserve(bytes + size_of::<Unwritten>());
+        let copy = copy.map_err(|why| Shortage { bytes, why }.undeliverable())?;
+        Ok(Unwritten { _reservations: [frames, copy] })
     }
 }

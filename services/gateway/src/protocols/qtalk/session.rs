@@ -5,13 +5,24 @@ use std::sync::{
     atomic::{AtomicBool, Ordering::Relaxed},
 };
 
+use parking_lot::Mutex;
 use qmesh::{Caller, Code};
-use qmesh_ingress::Named;
+use qmesh_ingress::{
+    Named,
+    budget::{Account, Exhausted},
+};
 use qmesh_qtalk::{Address, Arrival, Call, Handlers, Peer, PeerConfig, Room, Session, Visitor};
-use tokio::time::{sleep, timeout};
+use tokio::{
+    sync::Notify,
+    time::{sleep, timeout},
+};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use super::{ListenerState, exchange, offers::Offers};
+use super::{
+    ListenerState,
+    exchange::{self, Unwritten},
+    offers::Offers,
+};
 use crate::dispatch::{
     access::{self, CHECK_EVERY, RequestAuth},
     status::Status,
@@ -22,6 +33,8 @@ const UNAUTHENTICATED_FRAME_BYTES_MAX: usize = 16 << 10;
 
 /// Memory reserved for each session: its tasks and its buffers.
 const SESSION_BYTES: usize = 64 << 10;
+/// Memory reserved while a peer has stopped reading, for the errors and control messages in its session's output.
+const STALLED_OUTPUT_BYTES: usize = 1 << 20;
 
 /// State shared by the calls of one session.
 pub(super) struct SessionState {
@@ -35,6 +48,9 @@ pub(super) struct SessionState {
     pub(super) offers: Weak<Offers>,
     /// Whether a call has arrived since the last idle check.
     was_used: AtomicBool,
+    /// The memory of the responses that were passed to the session since its last flush started.
+    unwritten: Mutex<Vec<Unwritten>>,
+    has_unwritten: Notify,
 }
 
 /// Closes a session on drop, because its call tasks would otherwise keep it open.
@@ -53,7 +69,8 @@ pub(super) async fn serve(listener_state: Arc<ListenerState>, incoming: Arrival)
     let remote = incoming.remote_address();
     let budget = &shared.memory.budget;
     let account = remote.map_or_else(|| budget.account("<local>"), |remote| budget.address(remote.ip()));
-    let Ok(_reservation) = account.lasting().reserve(SESSION_BYTES) else {
+    let account = account.lasting();
+    let Ok(_reservation) = account.reserve(SESSION_BYTES) else {
         return shared.counters.count_broken_connection();
     };
     let handshake =
@@ -72,7 +89,7 @@ pub(super) async fn serve(listener_state: Arc<ListenerState>, incoming: Arrival)
         Ok(authenticated) => {
             Box::pin(serve_calls(Arc::clone(&listener_state), accepted.session, authenticated)).await
         }
-        Err(status) => Box::pin(refuse(&listener_state, accepted.session, status)).await,
+        Err(status) => Box::pin(refuse(&listener_state, accepted.session, account, status)).await,
     }
     session_guard.0.close();
     session_guard.0.closed().await;
@@ -102,8 +119,9 @@ async fn identify_caller(listener_state: &ListenerState, accepted: &Visitor) -> 
 }
 
 /// Reports an authentication failure to the peer. qtalk can only do so in the response to a call.
-async fn refuse(listener_state: &ListenerState, session: Session, why: Status) {
+async fn refuse(listener_state: &ListenerState, session: Session, account: Account, why: Status) {
     let mut config = PeerConfig::new(listener_state.settings.codec);
+    config.channel_room = Some(room(usize::MAX, account));
     (config.frame_bytes_max, config.held_bytes_max) =
         (UNAUTHENTICATED_FRAME_BYTES_MAX, UNAUTHENTICATED_FRAME_BYTES_MAX);
     let (reported, text) = (CancellationToken::new(), why.message_with_outcome());
@@ -133,6 +151,8 @@ async fn serve_calls(listener_state: Arc<ListenerState>, session: Session, authe
         calls,
         offers: Arc::downgrade(&offers),
         was_used: false.into(),
+        unwritten: Mutex::default(),
+        has_unwritten: Notify::new(),
     });
     let handlers = Handlers::new().raw("", {
         let state = Arc::clone(&state);
@@ -160,6 +180,7 @@ async fn serve_calls(listener_state: Arc<ListenerState>, session: Session, authe
         error = peer.closed() => error.to_string(),
         () = drained => "the gateway is stopping".to_owned(),
         why = auth_expired => why,
+        why = state.charge_output(peer.session()) => why.to_string(),
         () = state.should_evict(&offers) => "the listener is full, and the session is idle".to_owned(),
     };
     tracing::debug!(target: "qmesh::gateway", %caller, why, "a qtalk session has ended");
@@ -171,14 +192,39 @@ fn config(listener_state: &ListenerState, caller: &Caller) -> PeerConfig {
     config.frame_bytes_max = limits.message_bytes_max;
     config.held_bytes_max = limits.message_bytes_max.saturating_mul(4);
     config.calls_max = limits.requests_per_connection as usize;
-    let account = listener_state.frame_budget.caller(caller);
-    config.shared_room =
-        Some(Room::delegated(limits.bodies_bytes_max, move |from, to| account.resize(from, to).is_ok()));
+    config.shared_room = Some(room(limits.bodies_bytes_max, listener_state.frame_budget.caller(caller)));
+    config.channel_room = Some(room(usize::MAX, listener_state.shared.memory.account(caller).lasting()));
     (config.request_timeout, config.answer_timeout) = (limits.body_time, limits.idle_time);
     config
 }
 
+fn room(bytes_max: usize, account: Account) -> Room {
+    Room::delegated(bytes_max, move |from, to| account.resize(from, to).is_ok())
+}
+
 impl SessionState {
+    /// Releases the memory of a response once it has left the session's buffers. That may be after its call has
+    /// ended.
+    pub(super) fn release_when_flushed(&self, unwritten: Unwritten) {
+        self.unwritten.lock().push(unwritten);
+        self.has_unwritten.notify_one();
+    }
+
+    /// Releases the memory of responses as the session writes them. Resolves if the peer has stopped reading, and
+    /// the rest of the output does not fit.
+    async fn charge_output(&self, session: &Session) -> Exhausted {
+        let account = self.listener_state.shared.memory.account(&self.authenticated.caller).lasting();
+        loop {
+            let _idle = timeout(CHECK_EVERY, self.has_unwritten.notified()).await;
+            let _unwritten = std::mem::take(&mut *self.unwritten.lock());
+            if timeout(CHECK_EVERY, session.flushed()).await.is_err()
+                && let Err(why) = account.while_blocked(STALLED_OUTPUT_BYTES, session.flushed()).await
+            {
+                return why;
+            }
+        }
+    }
+
     /// Resolves when the session is idle while new peers wait for a slot. qtalk has no pings, so an idle
     /// session is kept while the listener has capacity. A peer with services or callbacks is never idle.
     async fn should_evict(&self, offers: &Offers) {

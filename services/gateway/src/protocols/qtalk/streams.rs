@@ -13,7 +13,7 @@ use qmesh::{
     Failure, Outcome, Reason, Receiver,
     raw::{RawAnswer, RawBody},
 };
-use qmesh_qtalk::{Call, FrameError, FrameReader, FrameWriter, HandlerError, Session};
+use qmesh_qtalk::{Call, FrameError, FrameReader, FrameWriter, HandlerError};
 use qmesh_schema::types::Type;
 use tokio::{
     sync::oneshot,
@@ -83,7 +83,6 @@ pub(super) async fn run(
     if let Some(Err(status)) = early_response {
         return Ok(call.fail(&status.message_with_outcome()).await?);
     }
-    let session = call.peer().session().clone();
     // Send `Continue`.
     let (reader, mut writer) = call.proceed(exchange.codec().null()).await?;
     // Ignore a failure: without an upload, the receiver is already dropped.
@@ -92,7 +91,7 @@ pub(super) async fn run(
         Some(response) => response,
         None => response.await,
     };
-    match send(&exchange, response, &mut writer, &session).await {
+    match send(&exchange, response, &mut writer).await {
         Ok(()) => {}
         Err(DeliveryError::Peer(error)) => return Err(error.into()),
         Err(DeliveryError::Call(status)) if is_raw => {
@@ -111,7 +110,6 @@ async fn send(
     exchange: &Exchange,
     response: Result<RawAnswer, Status>,
     writer: &mut FrameWriter,
-    session: &Session,
 ) -> Result<(), DeliveryError> {
     let ty = &exchange.resolved.method().answer;
     match response.map_err(DeliveryError::Call)?.body {
@@ -121,7 +119,7 @@ async fn send(
             for frame in frames {
                 writer.send(frame).await?;
             }
-            unwritten.release_when_flushed(&exchange.shared().node, session);
+            exchange.state.release_when_flushed(unwritten);
         }
         RawBody::Items(mut items) => {
             while let Some(item) = items.recv().await? {
@@ -131,7 +129,7 @@ async fn send(
                 } else {
                     writer.send(item).await?;
                 }
-                unwritten.release_when_flushed(&exchange.shared().node, session);
+                exchange.state.release_when_flushed(unwritten);
             }
         }
     }

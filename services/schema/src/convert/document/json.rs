@@ -14,6 +14,7 @@ use super::{Document, Kind, Syntax, Token, octets};
 use crate::{
     convert::{
         error::{Done, ValueError, excerpt},
+        limits::Limits,
         writer::{MapKey, Scalar},
     },
     types::Integer,
@@ -156,6 +157,17 @@ impl Syntax for JsonSyntax {
         Ok(())
     }
 
+    fn expanded_bytes(self, value: &Scalar<'_>) -> usize {
+        match value {
+            Scalar::Text(text) => escaped_bytes(text),
+            // Each byte becomes a number and a comma.
+            Scalar::Bytes(bytes) if self == Self::Serde => {
+                bytes.iter().map(|byte| 2 + usize::from(*byte >= 10) + usize::from(*byte >= 100)).sum()
+            }
+            _ => 0,
+        }
+    }
+
     fn member(self, index: usize, key: Option<MapKey<'_>>, out: &mut Vec<u8>) {
         if index > 0 {
             out.push(b',');
@@ -180,6 +192,18 @@ pub(in crate::convert) fn next_member(key: Option<&str>, out: &mut Vec<u8>) {
     // No complete value ends in an opening bracket.
     let index = usize::from(!matches!(out.last(), Some(b'[' | b'{')));
     JsonSyntax::Client.member(index, key.map(MapKey::Text), out);
+}
+
+/// Writes a string, unless its escapes would exceed the size limit.
+pub(in crate::convert) fn string_within(text: &str, limits: &Limits, out: &mut Vec<u8>) -> Done {
+    limits.check_expansion(out.len(), text.len(), || escaped_bytes(text))?;
+    serialize(text, out);
+    Ok(())
+}
+
+/// The minimum size of a string in JSON. Most control characters take six bytes.
+fn escaped_bytes(text: &str) -> usize {
+    text.len() + 5 * text.bytes().filter(|byte| matches!(byte, 0..8 | 11 | 14..32)).count()
 }
 
 pub(in crate::convert) fn serialize<T: Serialize + ?Sized>(value: &T, out: &mut Vec<u8>) {

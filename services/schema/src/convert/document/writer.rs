@@ -65,6 +65,10 @@ impl<S: Syntax> Writer for DocumentWriter<S> {
         self.syntax.scalar(value, &mut self.bytes)
     }
 
+    fn expanded_bytes(&self, value: &Scalar<'_>) -> usize {
+        self.syntax.expanded_bytes(value)
+    }
+
     fn open(&mut self, (): (), container: Container<'_>) -> Open {
         match container {
             Container::Some => self.begin(None),

@@ -7,7 +7,7 @@ use super::{ENCODED_KEY, Form, PAYLOAD, Slot, TYPE_KEY, TYPE_URL, VALUE_KEY, Wel
 use crate::convert::{
     document::{
         Kind,
-        json::{base64, display, next_member, non_finite, quoted, serialize},
+        json::{base64, display, next_member, non_finite, quoted, serialize, string_within},
     },
     error::{Done, ValueError, excerpt},
     integer::BigInteger,
@@ -152,7 +152,7 @@ impl<'a> JsonWriter<'a> {
     fn single(self, slot: &Slot, input: Occurrences<'_>, out: &mut Vec<u8>) -> Done {
         match &slot.kind {
             FieldKind::Message(message) => return self.write(message, &input.merged(self.limits)?, out),
-            FieldKind::String => serialize(input.string(self.limits)?, out),
+            FieldKind::String => string_within(input.string(self.limits)?, self.limits, out)?,
             FieldKind::Bytes => base64(input.bytes(self.limits)?, out),
             FieldKind::Enum(_) if slot.is_null_value() => out.extend_from_slice(b"null"),
             FieldKind::Enum(enumeration) if input.is_empty() => {

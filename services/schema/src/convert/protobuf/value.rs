@@ -7,7 +7,7 @@ use crate::{
     convert::{
         document::{
             Document, Kind, Token,
-            json::{display, next_member, serialize},
+            json::{display, next_member, serialize, string_within},
         },
         error::{Done, check_finite},
         integer::BigInteger,
@@ -110,7 +110,7 @@ pub(in crate::convert) fn to_json(
                 serialize(&number, out);
             }
         }
-        Some((STRING, input)) => serialize(input.string(limits)?, out),
+        Some((STRING, input)) => string_within(input.string(limits)?, limits, out)?,
         Some((BOOL, input)) => serialize(&(input.varint(limits)? != 0), out),
         Some((STRUCT, input)) => members_to_json(input, Kind::Object, numbers, limits, out)?,
         Some((LIST, input)) => members_to_json(input, Kind::Array, numbers, limits, out)?,

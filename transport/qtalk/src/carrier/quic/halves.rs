@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use super::{CLOSE_CODE, SessionState};
 use crate::ChannelError;
 
-/// Maximum number of bytes returned by one read.
+/// Maximum number of bytes returned by one read, or copied by one write.
 const CHUNK_BYTES: usize = 16 << 10;
 
 /// State shared by both halves. The peer interprets QUIC's STOP_SENDING as the close of the channel, so the
@@ -149,12 +149,12 @@ impl Writer {
         data: &[u8],
     ) -> Poll<Result<usize, ChannelError>> {
         ready!(self.poll_flush(cx))?;
-        self.poll_write_some(cx, data)
+        self.poll_write_some(cx, Bytes::copy_from_slice(&data[..data.len().min(CHUNK_BYTES)]))
     }
 
     pub(crate) fn poll_flush(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ChannelError>> {
         while !self.rest.is_empty() {
-            let written = ready!(self.poll_write_some(cx, &self.rest.clone()))?;
+            let written = ready!(self.poll_write_some(cx, self.rest.clone()))?;
             self.rest.advance(written);
         }
         Poll::Ready(Ok(()))
@@ -187,14 +187,16 @@ impl Writer {
         }
     }
 
-    fn poll_write_some(&mut self, cx: &mut Context<'_>, data: &[u8]) -> Poll<Result<usize, ChannelError>> {
+    fn poll_write_some(&mut self, cx: &mut Context<'_>, data: Bytes) -> Poll<Result<usize, ChannelError>> {
         if self.is_finished {
             return Poll::Ready(Err(ChannelError::WriteClosed));
         }
         if self.stream.session.closing.is_cancelled() {
             return Poll::Ready(Err(self.stream.failure()));
         }
-        self.half.poll_write(cx, data).map_err(|_ended| self.stream.failure())
+        self.half
+            .poll_write_shared(cx, self.stream.session.writes.track(data))
+            .map_err(|_ended| self.stream.failure())
     }
 }
 

@@ -1,0 +1,41 @@
+"""A gRPC server for `memory.py`, whose small requests have large replies.
+
+memory_server.py PORT
+"""
+
+import sys
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import grpc
+from grpc_reflection.v1alpha import reflection
+from import_calls import SERVICE, Note
+
+# JSON needs six characters for each byte of `escaped`.
+REPLIES = {name: Note(text=text).SerializeToString() for name, text in {"large": "x" * 4_000_000, "escaped": "\x01" * 15_000_000, "item": "x" * 8000}.items()}
+
+
+def ask(note: Any, _: Any) -> bytes:
+    # Let all calls of a burst start before the first reply.
+    time.sleep(1)
+    return bytes(REPLIES[note.text])
+
+
+def tail(note: Any, _: Any) -> Iterator[bytes]:
+    while True:
+        yield REPLIES[note.text]
+
+
+if __name__ == "__main__":
+    methods: dict[str, Any] = {
+        "Ask": grpc.unary_unary_rpc_method_handler(ask, Note.FromString),
+        "Tail": grpc.unary_stream_rpc_method_handler(tail, Note.FromString),
+    }
+    server = grpc.server(ThreadPoolExecutor(400))
+    server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler(SERVICE, methods)])
+    reflection.enable_server_reflection([SERVICE], server)
+    server.add_insecure_port(f"127.0.0.1:{sys.argv[1]}")
+    server.start()
+    server.wait_for_termination()
