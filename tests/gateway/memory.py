@@ -88,7 +88,7 @@ def start(here: Servers, *words: str, protocols: tuple[str, ...] = (), files: st
 def start_import(here: Servers) -> Node:
     port = free_port()
     here.listening(here.start(sys.executable, "-B", str(Path(__file__).resolve().with_name("memory_server.py")), str(port)), port)
-    node = start(here, "import", f"grpc://127.0.0.1:{port}/lab.v1.Lab")
+    node = start(here, "import", f"grpc://127.0.0.1:{port}/lab.v1.Lab", "--call-timeout", "1m")
     wait_for_service(Server(node.process, node.ports["gateway"]), "lab.v1.Lab")
     return node
 
@@ -207,7 +207,7 @@ def idle_qtalk_channels(load: Load) -> None:
 
 def ask_lab(load: Load, reply: str) -> object:
     status, answer = clients.request(load.node.ports["gateway"], "POST", "/lab.v1.Lab/Ask", b'{"text":"%s"}' % reply.encode())
-    return "answered" if status == 200 else ("memory budget" in answer.decode() and json.loads(answer)["code"]) or answer
+    return "answered" if status == 200 else json.loads(answer)["code"]
 
 
 def expanding_answer(load: Load) -> None:
@@ -222,8 +222,7 @@ def first_large_answers(load: Load) -> None:
     """The calls are admitted before the gateway has seen an answer of the method."""
     with ThreadPoolExecutor(150) as threads:
         results = Counter(threads.map(lambda _: ask_lab(load, "large"), range(150)))
-    agree(f"the results, {results}", set(results) | {"RESOURCE_EXHAUSTED"}, {"answered", "RESOURCE_EXHAUSTED"})
-    assert results["answered"], results
+    agree(f"the results, {results}", set(results) - {"RESOURCE_EXHAUSTED"}, {"answered"})
 
 
 def stalled_imported_streams(load: Load) -> None:

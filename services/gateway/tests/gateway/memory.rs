@@ -144,7 +144,9 @@ async fn a_reply_is_charged_on_arrival_while_its_call_is_not_polled() {
             let request = RawRequest { method: "get".into(), arguments, ..RawRequest::default() };
             Box::pin(client.call_metered(request, Some(Arc::new(meter))))
         };
-        let rejected = get(5_000_000).await.unwrap_err();
+        let others = exhaust(&budget);
+        let rejected = get(500_000).await.unwrap_err();
+        drop(others);
         assert!(rejected.to_string().contains("memory budget"), "{rejected}");
         let mut call = get(500_000);
         assert!(call.as_mut().now_or_never().is_none());

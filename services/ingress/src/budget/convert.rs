@@ -29,13 +29,16 @@ pub fn convert_within<T, R: BorrowMut<Reservation>>(
     }
     let mut owner = reservation();
     let reservation: &mut Reservation = owner.borrow_mut();
+    // Take more than is needed if it is free, so that most values need one attempt.
+    let mut wanted = needed.saturating_mul(2);
     loop {
         reservation.grow_to(needed)?;
-        // Take more if it is free, so that most values need one attempt.
-        let limit = reservation.grow_towards(needed.saturating_mul(2));
+        let limit = reservation.grow_towards(wanted);
         if let Some(output) = attempt(limit) {
             return Ok(output);
         }
-        needed = limit.saturating_add(limit / 4);
+        // If this attempt had all free memory, another one is worthwhile only if much has been released since.
+        needed = limit.saturating_add(if limit < wanted { limit / 4 } else { 1 });
+        wanted = limit.saturating_mul(3);
     }
 }
