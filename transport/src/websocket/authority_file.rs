@@ -6,7 +6,8 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use super::tls;
+use rustls::RootCertStore;
+
 use crate::identity::{pem_certificates, pem_text};
 
 /// A PEM file with CA certificates. Clones share their state.
@@ -44,11 +45,10 @@ impl AuthorityFile {
 
     fn read(&self) -> io::Result<String> {
         let text = pem_text(&fs::read(&self.path)?);
-        if pem_certificates(&text).is_empty() {
-            return Err(io::Error::other("the file has no PEM certificate"));
+        match RootCertStore::empty().add_parsable_certificates(pem_certificates(&text)) {
+            (1.., 0) => Ok(text),
+            _ => Err(io::Error::other("the file must have valid PEM certificates")),
         }
-        tls::client(Some(&text), tls::PROTOCOL).map_err(io::Error::other)?;
-        Ok(text)
     }
 }
 
