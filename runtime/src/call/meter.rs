@@ -16,8 +16,8 @@ pub trait Meter: fmt::Debug + Send + Sync + 'static {
     /// The reply is dropped, and the attempt fails with this failure.
     fn charge_reply(&self, bytes: usize) -> Result<(), Failure>;
 
-    /// Called with the size of a batch of items before it is queued between the caller and a local handler. The
-    /// result is dropped once the batch has been read. By default, items are not charged.
+    /// Called with the size of a batch of items before it is queued between the caller and a local handler.
+    /// The result is dropped once the batch has been read. By default, items are not charged.
     ///
     /// # Errors
     /// The stream is aborted with this failure.

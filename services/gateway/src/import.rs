@@ -244,7 +244,7 @@ impl Import {
         let codecs = [Codec::Protobuf, Codec::Json];
         let server = RawServer::new(description::of(name, descriptor), &codecs, move || service.clone())?;
         let link = Arc::clone(link);
-        let warm_up = move |context: qmesh::WarmUp| {
+        let warm_up = move |context: qmesh::server::WarmUp| {
             link.budget(|| context.node_ref());
             let link = Arc::clone(&link);
             async move {

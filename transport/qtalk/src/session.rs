@@ -129,8 +129,8 @@ impl Session {
         self.handle.closed().await
     }
 
-    /// Waits until the data of all completed writes has left the session's buffers, or the session has ended. QUIC
-    /// buffers data until the peer has acknowledged it.
+    /// Waits until the data of all completed writes has left the session's buffers, or the session has ended.
+    /// QUIC buffers data until the peer has acknowledged it.
     ///
     /// # Cancel safety
     ///

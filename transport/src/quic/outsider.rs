@@ -153,8 +153,8 @@ impl QuicWriter {
         Pin::new(&mut self.0).poll_write(cx, bytes).map_err(io::Error::from)
     }
 
-    /// Like [`poll_write`](Self::poll_write), without a copy. The connection keeps the written part of `bytes`
-    /// until the peer has acknowledged it.
+    /// Like [`poll_write`](Self::poll_write), without a copy. The connection keeps the written part of
+    /// `bytes` until the peer has acknowledged it.
     pub fn poll_write_shared(&mut self, cx: &mut Context<'_>, bytes: Bytes) -> Poll<io::Result<usize>> {
         let mut chunks = [bytes];
         let written = pin!(self.0.write_chunks(&mut chunks)).poll(cx);

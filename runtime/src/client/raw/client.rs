@@ -117,8 +117,8 @@ impl RawClient {
         self.call_metered(request, None).await
     }
 
-    /// Like [`call`](Self::call), but reports the reply and the items to `meter` before they are queued. A listener
-    /// can thus limit their memory even while it does not poll the call.
+    /// Like [`call`](Self::call), but reports the reply and the items to `meter` before they are queued. A
+    /// listener can thus limit their memory even while it does not poll the call.
     ///
     /// # Errors
     /// As for [`call`](Self::call), or the meter has rejected the reply.

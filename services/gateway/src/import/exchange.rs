@@ -25,7 +25,8 @@ use super::{Target, connection::Slot, upload::Upload};
 const IMPORTED_BYTES_MAX: usize = 16 << 20;
 /// Maximum bytes that a reader takes from its stream's flow control window at once.
 const CHUNK_BYTES_MAX: usize = 16 << 10;
-/// Maximum time that a large message from an imported server waits for memory. Its call then fails as *unknown*.
+/// Maximum time that a large message from an imported server waits for memory. Its call then fails as
+/// *unknown*.
 const MEMORY_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The header that names the compression of a call's messages.
@@ -283,7 +284,8 @@ impl Reply {
         Ok(UnaryReply { result, headers: self.headers, trailers: self.trailers })
     }
 
-    /// Waits for the memory of the message that is arriving, if it is large. Flow control holds back its rest.
+    /// Waits for the memory of the message that is arriving, if it is large. Flow control holds back its
+    /// rest.
     async fn reserve_message(&mut self) -> Result<(), Failure> {
         let (Some(account), None, Some(&[_flags, length @ ..])) =
             (&self.account, &self.reservation, self.buffer.first_chunk::<5>())

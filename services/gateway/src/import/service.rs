@@ -164,7 +164,8 @@ impl RawService for ImportedService {
         let messages = messages(call, Converter::new(codec, || descriptor.input()))?;
         let mut request = self.link.request(path, headers, messages)?;
         request.allow_messages_of(cx.node_ref().limits().message_bytes_max);
-        // Use a separate account, because a local gateway may have reserved the caller's share for the answer.
+        // Use a separate account, because a local gateway may have reserved the caller's share for the
+        // answer.
         let holder = ("import", cx.on_behalf_of().unwrap_or_else(|| cx.caller()).name());
         request.charge_to(self.link.budget(|| cx.node_ref()).account(holder).lasting());
         let response_converter = Converter::new(codec, || descriptor.output());

@@ -151,7 +151,8 @@ impl Reservation {
         self.resize(bytes.max(self.bytes)).map_err(|why| Shortage { bytes, why })
     }
 
-    /// Grows as far towards `bytes` as the whole budget allows, regardless of a part's limit. Returns the new size.
+    /// Grows as far towards `bytes` as the whole budget allows, regardless of a part's limit. Returns the new
+    /// size.
     pub(super) fn grow_towards(&mut self, bytes: usize) -> usize {
         let grown = self.bytes + bytes.saturating_sub(self.bytes).min(self.account.available(bytes));
         self.account.ledger.record(self.account.slot, std::mem::replace(&mut self.bytes, grown), grown);

@@ -8,9 +8,9 @@ use super::{account::Reservation, reply::Shortage};
 /// size. Each thread runs one conversion at a time.
 const UNCHARGED_OUTPUT_BYTES: usize = 256 << 10;
 
-/// Runs a conversion whose output never exceeds the memory that is reserved for it. `attempt` gets a limit, and
-/// returns `None` if its output would be larger. It is then repeated with a larger reservation. For small values,
-/// `reservation` is never called.
+/// Runs a conversion whose output never exceeds the memory that is reserved for it. `attempt` gets a limit,
+/// and returns `None` if its output would be larger. It is then repeated with a larger reservation. For small
+/// values, `reservation` is never called.
 ///
 /// # Errors
 /// The output does not fit.
@@ -37,7 +37,8 @@ pub fn convert_within<T, R: BorrowMut<Reservation>>(
         if let Some(output) = attempt(limit) {
             return Ok(output);
         }
-        // If this attempt had all free memory, another one is worthwhile only if much has been released since.
+        // If this attempt had all free memory, another one is worthwhile only if much has been released
+        // since.
         needed = limit.saturating_add(if limit < wanted { limit / 4 } else { 1 });
         wanted = limit.saturating_mul(3);
     }

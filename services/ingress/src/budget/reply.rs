@@ -90,7 +90,8 @@ impl Shortage {
     pub fn undeliverable(self) -> Failure {
         let Self { bytes, why } = self;
         let text = format!(
-            "the call has run, but its answer cannot be sent: the node cannot buffer a response of {bytes} bytes: {why}"
+            "the call has run, but its answer cannot be sent: the node cannot buffer a response of \
+             {bytes} bytes: {why}"
         );
         Failure::new(Outcome::Unknown, why.reason(), text)
     }

@@ -79,8 +79,8 @@ impl Limits {
         self.check_length(output.len())
     }
 
-    /// Fails before a value of `value_bytes` is appended to `written` bytes, if it expands to more than the limit.
-    /// `expanded_bytes` is called only if that is possible.
+    /// Fails before a value of `value_bytes` is appended to `written` bytes, if it expands to more than the
+    /// limit. `expanded_bytes` is called only if that is possible.
     pub(super) fn check_expansion(
         &self,
         written: usize,

@@ -33,8 +33,8 @@ pub trait Writer {
     /// The format cannot represent the value.
     fn scalar(&mut self, place: Self::Place, value: Scalar<'_>) -> Result<(), ValueError>;
 
-    /// Returns the minimum size of a string or byte string in this format, if it can be several times the size of
-    /// the value, or else 0. A value that would exceed the size limit is then never written.
+    /// Returns the minimum size of a string or byte string in this format, if it can be several times the
+    /// size of the value, or else 0. A value that would exceed the size limit is then never written.
     fn expanded_bytes(&self, _value: &Scalar<'_>) -> usize {
         0
     }

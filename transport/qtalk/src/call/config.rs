@@ -26,8 +26,8 @@ pub struct PeerConfig {
     pub shared_room: Option<Room>,
     /// Bytes that this peer may hold even when the shared budget is exhausted. Default: 0.
     pub reserved_bytes: usize,
-    /// A memory budget for the tasks that serve incoming channels, including idle ones. Each channel beyond the
-    /// first 8 takes 4 KiB, and is closed with an error if they do not fit. Default: none.
+    /// A memory budget for the tasks that serve incoming channels, including idle ones. Each channel beyond
+    /// the first 8 takes 4 KiB, and is closed with an error if they do not fit. Default: none.
     pub channel_room: Option<Room>,
     /// Maximum number of concurrent handlers. Further calls fail without running. Default: 1024.
     pub calls_max: usize,

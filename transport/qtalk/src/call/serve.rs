@@ -45,7 +45,8 @@ pub(super) async fn channel(peer: Peer, channel: Channel) {
     }
 }
 
-/// Closes a channel that does not fit into memory. The error is sent only if that is possible without waiting.
+/// Closes a channel that does not fit into memory. The error is sent only if that is possible without
+/// waiting.
 pub(super) fn shed(peer: &Peer, channel: Channel) {
     let (_reader, mut writer) = peer.frame_halves(channel);
     let send_error = async {

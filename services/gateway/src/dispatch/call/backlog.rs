@@ -28,7 +28,8 @@ use tokio_util::task::AbortOnDropHandle;
 const SMALL_ITEM_BYTES_MAX: usize = 64 << 10;
 /// The unread bytes of a stalled upload that its connection may hold: the receive window of HTTP/2.
 const UPLOAD_WINDOW_BYTES: usize = 1 << 20;
-/// Bytes of each batch of upload items that are part of the stream's fixed overhead. The mesh queues 64 batches.
+/// Bytes of each batch of upload items that are part of the stream's fixed overhead. The mesh queues 64
+/// batches.
 const FREE_BATCH_BYTES: usize = 128;
 
 /// A stream that is aborted if it stalls and its backlog does not fit.
@@ -151,8 +152,8 @@ impl Stream for Backlog {
         let has_batch = std::mem::take(&mut self.has_batch);
         match &polled {
             Poll::Ready(Some(Ok(item))) => self.expect_stall(item.len())?,
-            // The mesh collects items until none is ready, and only then passes them on, which may block. Its next
-            // poll shows that it did not.
+            // The mesh collects items until none is ready, and only then passes them on, which may block. Its
+            // next poll shows that it did not.
             Poll::Pending if has_batch => {
                 self.eviction = eviction;
                 cx.waker().wake_by_ref();

@@ -241,7 +241,8 @@ impl Conversion {
     }
 }
 
-/// Adapts a conversion for [`convert_within`]. Exceeding a lower limit than the one that it is given is final.
+/// Adapts a conversion for [`convert_within`]. Exceeding a lower limit than the one that it is given is
+/// final.
 fn limited(
     convert: impl Fn(usize) -> Result<Bytes, ConvertError>,
 ) -> impl Fn(usize) -> Option<Result<Bytes, ConvertError>> {

@@ -178,8 +178,8 @@ impl Streams {
     }
 }
 
-/// Returns the handle that fails an upload whose backlog does not fit. It also resolves `abort_reason`, because a
-/// handler that is not reading would not notice.
+/// Returns the handle that fails an upload whose backlog does not fit. It also resolves `abort_reason`,
+/// because a handler that is not reading would not notice.
 fn abort_with_upload(failed: &UploadFailure, abort_reason: &mut BoxFuture<'static, Failure>) -> OnAbort {
     let (tx, mut rx) = mpsc::channel(1);
     let other_reason = std::mem::replace(abort_reason, pending().boxed());

@@ -33,7 +33,8 @@ const UNAUTHENTICATED_FRAME_BYTES_MAX: usize = 16 << 10;
 
 /// Memory reserved for each session: its tasks and its buffers.
 const SESSION_BYTES: usize = 64 << 10;
-/// Memory reserved while a peer has stopped reading, for the errors and control messages in its session's output.
+/// Memory reserved while a peer has stopped reading, for the errors and control messages in its session's
+/// output.
 const STALLED_OUTPUT_BYTES: usize = 1 << 20;
 
 /// State shared by the calls of one session.
@@ -203,15 +204,15 @@ fn room(bytes_max: usize, account: Account) -> Room {
 }
 
 impl SessionState {
-    /// Releases the memory of a response once it has left the session's buffers. That may be after its call has
-    /// ended.
+    /// Releases the memory of a response once it has left the session's buffers. That may be after its call
+    /// has ended.
     pub(super) fn release_when_flushed(&self, unwritten: Unwritten) {
         self.unwritten.lock().push(unwritten);
         self.has_unwritten.notify_one();
     }
 
-    /// Releases the memory of responses as the session writes them. Resolves if the peer has stopped reading, and
-    /// the rest of the output does not fit.
+    /// Releases the memory of responses as the session writes them. Resolves if the peer has stopped reading,
+    /// and the rest of the output does not fit.
     async fn charge_output(&self, session: &Session) -> Exhausted {
         let account = self.listener_state.shared.memory.account(&self.authenticated.caller).lasting();
         loop {
