@@ -187,13 +187,15 @@ def busy_uploads(load: Load) -> None:
     """Uploads that stay open after their handlers have read 64 items of 8 KiB each."""
     items = b'"%s"\n' % TEXT[:8189] * 64
     connections = [load.connect() for _ in range(300)]
-    for number, connection in enumerate(connections):
+    for connection in connections:
         connection.sendall(clients.http_head("/echo.Echo/Count", "application/jsonl", len(items) + 3) + items)
-        if number % 10 == 9:
-            wait("the release of the items", lambda: load.node.metric("used") < 24 << 20)
+        # Do not outrun the node: uploads with unread items are charged.
+        load.node.answers_a_small_call()
+        wait("the release of the items", lambda: load.node.metric("used") < 24 << 20)
     for connection in connections:
         connection.sendall(b'""\n')
-        agree("the status", clients.read_exactly(connection, 12), b"HTTP/1.1 200")
+        response = clients.read_exactly(connection, 12) + connection.recv(4096)
+        agree(f"the status of {response!r}", response[:12], b"HTTP/1.1 200")
 
 
 def idle_qtalk_channels(load: Load) -> None:

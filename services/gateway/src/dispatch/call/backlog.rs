@@ -155,7 +155,10 @@ impl Stream for Backlog {
             // The mesh collects items until none is ready, and only then passes them on, which may block. Its
             // next poll shows that it did not.
             Poll::Pending if has_batch => {
-                self.eviction = eviction;
+                // The client's window is empty, so only the mesh holds items.
+                if self.source.resize(STALLED_STREAM_BYTES)?.is_err() {
+                    self.eviction = eviction;
+                }
                 cx.waker().wake_by_ref();
             }
             _ => self.source.resize(0)?.map_err(|why| self.source.abort(why))?,
