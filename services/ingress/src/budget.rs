@@ -29,6 +29,7 @@ mod json;
 mod ledger;
 mod process;
 mod reply;
+mod shortage;
 
 use std::{
     hash::Hash,
@@ -48,7 +49,8 @@ pub use self::{
     convert::convert_within,
     json::json_tree_bytes,
     ledger::Exhausted,
-    reply::{ReplyMeter, Shortage},
+    reply::ReplyMeter,
+    shortage::Shortage,
 };
 
 /// The default budget is the process's memory limit divided by this number. The rest is for the node, its

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     ledger::{Exhausted, Ledger},
-    reply::Shortage,
+    shortage::Shortage,
 };
 
 /// The memory that the mesh holds for a stream whose reader has stalled, apart from two items.

@@ -2,7 +2,7 @@
 
 use std::borrow::BorrowMut;
 
-use super::{account::Reservation, reply::Shortage};
+use super::{account::Reservation, shortage::Shortage};
 
 /// The output that a conversion may produce without a reservation, if its input has at most a quarter of this
 /// size. Each thread runs one conversion at a time.

@@ -1,9 +1,9 @@
 //! The memory for the reply to one call, from its arrival until it is converted.
 
 use parking_lot::Mutex;
-use qmesh::{Failure, Outcome, raw::Meter};
+use qmesh::{Failure, raw::Meter};
 
-use super::{account::Reservation, convert::convert_within, ledger::Exhausted};
+use super::{account::Reservation, convert::convert_within, shortage::Shortage};
 
 /// A reply up to this size is part of a call's fixed overhead while it is queued.
 const UNMETERED_REPLY_BYTES_MAX: usize = 1 << 10;
@@ -16,15 +16,6 @@ pub struct ReplyMeter(Mutex<State>);
 struct State {
     reservation: Reservation,
     shortage: Option<Shortage>,
-}
-
-/// A value that does not fit into the budget.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Shortage {
-    /// The memory that the value needs, at least.
-    pub bytes: usize,
-    /// The limit that was reached.
-    pub why: Exhausted,
 }
 
 // === impl ReplyMeter ===
@@ -79,20 +70,5 @@ impl Meter for ReplyMeter {
             self.grow_to(bytes).map_err(Shortage::undeliverable)?;
         }
         Ok(())
-    }
-}
-
-// === impl Shortage ===
-
-impl Shortage {
-    /// The failure of a call that has run, and whose answer does not fit.
-    #[must_use]
-    pub fn undeliverable(self) -> Failure {
-        let Self { bytes, why } = self;
-        let text = format!(
-            "the call has run, but its answer cannot be sent: the node cannot buffer a response of \
-             {bytes} bytes: {why}"
-        );
-        Failure::new(Outcome::Unknown, why.reason(), text)
     }
 }
