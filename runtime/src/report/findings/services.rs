@@ -93,11 +93,8 @@ pub(super) fn schemas(mesh_reports: &MeshReports) -> Vec<Finding> {
         let last = nodes.iter().max_by_key(|about| about.incarnation)?;
         let others = nodes.iter().filter(|about| about.schemas[service] != last.schemas[service]);
         let others = list(others.map(|about| about.node.as_str()));
-        let what = format!(
-            "{service} has another schema on {others} than on {}, which started last, so gateways \
-             use its schema",
-            last.node
-        );
+        let what =
+            format!("{service} has another schema on {others} than on {}, which started last", last.node);
         let advice = "unless a rollout is in progress, stop the outdated imports, or restart them with \
                       the current schema; gateways reject requests with fields that their schema lacks";
         (!others.is_empty()).then(|| warning("schemas", service, what, advice))
