@@ -47,6 +47,10 @@ pub enum Codec {
     Protobuf,
     /// An application-defined codec. See [`CustomCodec`].
     Custom(AddedCodec),
+    /// JSON as a Rust service reads it from a typed client. Its keys are not checked for misspellings,
+    /// because a similar key comes from another version of the type.
+    #[doc(hidden)]
+    TypedJson,
 }
 
 /// The two forms of MessagePack.
@@ -103,7 +107,7 @@ impl Codec {
     pub const fn name(self) -> &'static str {
         match self {
             Self::MessagePack => "msgpack",
-            Self::Json => "json",
+            Self::Json | Self::TypedJson => "json",
             Self::Exact => "msgpack-exact",
             Self::Protobuf => "protobuf",
             Self::Custom(codec) => codec.name(),
@@ -270,7 +274,7 @@ impl Codec {
     ///
     /// # Errors
     /// Same as [`decode`](Self::decode). JSON is also rejected if a struct would ignore a key that differs
-    /// from one of its fields only in case, `_` or `-`.
+    /// from an absent field only in case, `_` or `-`.
     #[inline]
     pub fn arguments<T: DeserializeOwned>(self, bytes: &[u8]) -> Result<T, BadArguments> {
         self.read(bytes, Role::Arguments)
@@ -290,13 +294,14 @@ impl Codec {
         match self {
             Self::Protobuf => T::deserialize(protobuf::Reader(bytes)).map_err(de::Error::custom),
             Self::Custom(codec) => codec.decode(bytes, role),
+            Self::TypedJson => json_decoder::decode(bytes, Role::Value),
             _ => json_decoder::decode(bytes, role),
         }
     }
 
     /// Whether a service can [rearrange](Self::rearrange) arguments in this codec.
     pub(crate) fn can_rearrange(self) -> bool {
-        self == Self::Json || self.form().is_some()
+        matches!(self, Self::Json | Self::TypedJson) || self.form().is_some()
     }
 
     /// Reorders the encoded array `arguments`, which has `sent` elements. For each output argument,
@@ -331,7 +336,7 @@ impl Codec {
         match self {
             Self::MessagePack => Some(MessagePackForm::Plain),
             Self::Exact => Some(MessagePackForm::Exact),
-            Self::Json | Self::Protobuf | Self::Custom(_) => None,
+            Self::Json | Self::TypedJson | Self::Protobuf | Self::Custom(_) => None,
         }
     }
 }

@@ -1,8 +1,8 @@
 //! Decodes JSON with enough stack, and rejects the misspelled keys of a request.
 //!
 //! serde ignores unknown keys, so `ownerID` would leave the field `owner_id` at its default. This module
-//! wraps serde_json's deserializer. It fails if a struct *ignores* a key that differs from one of its fields
-//! or aliases only in case or separators. serde does not reveal the fields of `flatten`, `tag` and `untagged`
+//! wraps serde_json's deserializer. It fails if a struct *ignores* a key that differs from an *absent* field
+//! or alias only in case or separators. serde does not reveal the fields of `flatten`, `tag` and `untagged`
 //! types, so those are not checked.
 
 use std::{
@@ -45,6 +45,9 @@ enum Position<'a, 'de> {
     Root,
     /// A key or a variant's name, which is stored here when it is visited.
     Key(&'a Cell<Step<'de>>),
+    /// The value of a map's entry. The flag is set if the value is ignored.
+    Entry(&'a Cell<bool>),
+    /// An element of a sequence, or the content of a variant.
     Value(&'a Step<'de>),
 }
 
@@ -56,12 +59,26 @@ enum Step<'de> {
     Other,
 }
 
-/// The access to a sequence, a map or a variant, with the step to its current value.
+/// The access to a sequence or a variant, with the step to its current value.
 struct Container<'a, 'de, A> {
     inner: A,
     scope: Scope<'a, 'de>,
     step: Step<'de>,
 }
+
+/// The access to a map, with the step to its current value.
+struct Entries<'a, 'de, A> {
+    inner: A,
+    scope: Scope<'a, 'de>,
+    step: Step<'de>,
+    /// The declared names that have occurred as keys.
+    present: NameSet,
+    /// The ignored keys that resemble declared names, with those names. Holds at most one key per name.
+    misspelled: Vec<(Step<'de>, NameSet)>,
+}
+
+/// One bit for each declared name. Beyond 128 names, bits are shared, so a misspelled key may go unnoticed.
+type NameSet = u128;
 
 /// Decodes one value. The error for a part of a request starts with its path.
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8], role: Role) -> Result<T, BadArguments> {
@@ -80,6 +97,10 @@ fn with_path(path: &str, error: &serde_json::Error) -> BadArguments {
 /// The letters of a name in lower case, without separators.
 fn letters(name: &str) -> impl Iterator<Item = char> {
     name.chars().filter(|letter| !matches!(letter, '_' | '-')).flat_map(char::to_lowercase)
+}
+
+const fn name_bit(index: usize) -> NameSet {
+    1 << (index % NameSet::BITS as usize)
 }
 
 // === impl Scope ===
@@ -113,14 +134,19 @@ impl<'a, 'de> Scope<'a, 'de> {
         }
     }
 
-    /// Returns the error message if the current value belongs to a misspelled key.
-    fn misspelling(self) -> Option<String> {
-        let Position::Value(Step::Name(key)) = self.position else { return None };
+    /// Returns the declared names that differ from `key` at most in case or separators, with their indices.
+    fn resembling(self, key: &str) -> impl Iterator<Item = (usize, &'static str)> {
+        let key: String = letters(key).collect();
+        self.names.iter().copied().enumerate().filter(move |(_, name)| letters(name).eq(key.chars()))
+    }
+
+    /// Returns the error message if the ignored key `step` resembles a declared name.
+    fn misspelling(self, step: &Step<'_>) -> Option<String> {
+        let Step::Name(key) = step else { return None };
         if self.names.contains(&&**key) {
             return None;
         }
-        let key: String = letters(key).collect();
-        let meant = self.names.iter().find(|name| letters(name).eq(key.chars()))?;
+        let (_, meant) = self.resembling(key).next()?;
         Some(format!("unknown field; the fields are: {} (did you mean {meant}?)", self.names.join(", ")))
     }
 }
@@ -180,11 +206,18 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Scoped<'_, 'de, D> {
     }
 
     fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
-        match self.scope.misspelling() {
-            Some(message) => Err(de::Error::custom(message)),
-            // serde_json skips a value without recursion.
-            None => self.inner.deserialize_ignored_any(visitor),
+        match self.scope.position {
+            // The intended field may still follow.
+            Position::Entry(is_ignored) => is_ignored.set(true),
+            Position::Value(step) => {
+                if let Some(message) = self.scope.misspelling(step) {
+                    return Err(de::Error::custom(message));
+                }
+            }
+            Position::Root | Position::Key(_) => {}
         }
+        // serde_json skips a value without recursion.
+        self.inner.deserialize_ignored_any(visitor)
     }
 
     fn is_human_readable(&self) -> bool {
@@ -244,7 +277,9 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Scoped<'_, 'de, V> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, inner: A) -> Result<V::Value, A::Error> {
-        with_enough_stack(|| self.inner.visit_map(Container { inner, scope: self.scope, step: Step::Other }))
+        let entries =
+            Entries { inner, scope: self.scope, step: Step::Other, present: 0, misspelled: Vec::new() };
+        with_enough_stack(|| self.inner.visit_map(entries))
     }
 
     fn visit_enum<A: EnumAccess<'de>>(self, variant: A) -> Result<V::Value, A::Error> {
@@ -286,23 +321,6 @@ impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Container<'_, 'de, A> {
     }
 }
 
-impl<'de, A: MapAccess<'de>> MapAccess<'de> for Container<'_, 'de, A> {
-    type Error = A::Error;
-
-    fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, A::Error> {
-        let step = Cell::new(Step::Other);
-        let key = self.inner.next_key_seed(self.scope.at(Position::Key(&step)).wrap(seed));
-        self.step = step.into_inner();
-        key
-    }
-
-    fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, A::Error> {
-        let value = self.inner.next_value_seed(self.scope.at(Position::Value(&self.step)).wrap(seed));
-        self.scope.leave(&self.step, value.is_err());
-        value
-    }
-}
-
 impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Container<'_, 'de, A> {
     type Error = A::Error;
 
@@ -325,6 +343,56 @@ impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Container<'_, 'de, A> {
     fn struct_variant<V: Visitor<'de>>(self, fields: Names, visitor: V) -> Result<V::Value, A::Error> {
         let value = self.inner.struct_variant(fields, self.scope.declaring(fields).wrap(visitor));
         self.scope.leave(&self.step, value.is_err());
+        value
+    }
+}
+
+// === impl Entries ===
+
+impl<A> Entries<'_, '_, A> {
+    /// Records the key of the entry that has just been read.
+    fn record_entry(&mut self, is_ignored: bool) {
+        let Step::Name(key) = &self.step else { return };
+        if let Some(index) = self.scope.names.iter().position(|name| *name == &**key) {
+            self.present |= name_bit(index);
+        } else if is_ignored {
+            let meant = self.scope.resembling(key).fold(0, |set, (index, _)| set | name_bit(index));
+            if meant != 0 && self.misspelled.iter().all(|(_, known)| *known != meant) {
+                self.misspelled.push((std::mem::replace(&mut self.step, Step::Other), meant));
+            }
+        }
+    }
+
+    /// Fails if the map had a misspelled key, but not the intended field.
+    fn finish<E: de::Error>(&self) -> Result<(), E> {
+        if let Some((step, _)) = self.misspelled.iter().find(|(_, meant)| meant & self.present == 0)
+            && let Some(message) = self.scope.misspelling(step)
+        {
+            self.scope.leave(step, true);
+            return Err(E::custom(message));
+        }
+        Ok(())
+    }
+}
+
+impl<'de, A: MapAccess<'de>> MapAccess<'de> for Entries<'_, 'de, A> {
+    type Error = A::Error;
+
+    fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, A::Error> {
+        let step = Cell::new(Step::Other);
+        let key = self.inner.next_key_seed(self.scope.at(Position::Key(&step)).wrap(seed))?;
+        self.step = step.into_inner();
+        if key.is_none() {
+            self.finish::<A::Error>()?;
+        }
+        Ok(key)
+    }
+
+    fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, A::Error> {
+        let is_ignored = Cell::new(false);
+        let value = self.inner.next_value_seed(self.scope.at(Position::Entry(&is_ignored)).wrap(seed));
+        self.scope.leave(&self.step, value.is_err());
+        self.record_entry(is_ignored.get());
         value
     }
 }

@@ -53,7 +53,10 @@ pub(crate) fn negotiate(
     limits: &Limits,
     callers: ChannelCallers,
 ) -> Result<Negotiated, Failure> {
-    let codec = codec_named(&open.codec, endpoint)?;
+    let codec = match codec_named(&open.codec, endpoint)? {
+        Codec::Json if is_typed_client(open, &callers) && !endpoint.is_raw() => Codec::TypedJson,
+        codec => codec,
+    };
     if open.methods.len() > METHODS_MAX {
         let detail = format!(
             "the caller asks for {} methods; a contract has at most {METHODS_MAX}",
@@ -82,6 +85,12 @@ pub(crate) fn negotiate(
         has_ended: false,
     };
     Ok(Negotiated { codec, rights, orders, opened })
+}
+
+/// Whether the caller encodes Rust types. A CLI client does not, although it sends signatures for streams.
+fn is_typed_client(open: &Open, callers: &ChannelCallers) -> bool {
+    let is_node = callers.guest.is_none() && callers.caller.role() == qmesh_transport::Role::Node;
+    is_node && open.methods.iter().any(|method| !method.signature.is_empty())
 }
 
 /// The service's codec of that name.

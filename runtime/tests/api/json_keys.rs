@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use qmesh::Codec;
+use qmesh::{Caller, Codec, NodeRef, prelude::*, raw::RawRequest, testing::Mesh};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -35,6 +35,48 @@ struct Open {
     rest: BTreeMap<String, u32>,
 }
 
+mod before {
+    use qmesh::prelude::*;
+
+    #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
+    pub(super) struct Filter {
+        pub(super) userid: Option<u32>,
+    }
+
+    #[qmesh::service(name = "a.Search")]
+    pub(super) trait Search {
+        async fn find(&self, filter: Filter) -> Option<u32>;
+        async fn count(&self, filters: Receiver<Filter>) -> u64;
+    }
+}
+
+mod after {
+    use qmesh::prelude::*;
+
+    #[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
+    pub(super) struct Filter {
+        user_id: Option<u32>,
+    }
+
+    #[qmesh::service(name = "a.Search")]
+    pub(super) trait Search {
+        async fn find(&self, filter: Filter) -> Option<u32>;
+        async fn count(&self, filters: Receiver<Filter>) -> u64;
+    }
+
+    pub(super) struct Index;
+
+    impl Search for Index {
+        async fn find(&self, filter: Filter) -> Option<u32> {
+            filter.user_id
+        }
+
+        async fn count(&self, filters: Receiver<Filter>) -> u64 {
+            filters.collect().await.unwrap().len() as u64
+        }
+    }
+}
+
 fn arguments(json: &str) -> Result<Order, String> {
     Codec::Json.arguments(json.as_bytes()).map_err(|error| error.to_string())
 }
@@ -56,6 +98,33 @@ fn a_misspelled_key_is_rejected_with_its_path_and_the_valid_names() {
         Codec::Json.decode::<Order>(value.to_string().as_bytes()).unwrap();
     }
     assert!(arguments(r#"{"\u0050arts": []}"#).unwrap_err().starts_with("Parts: unknown field"));
+}
+
+#[test]
+fn a_similar_key_is_ignored_if_the_field_is_present() {
+    for json in [r#"{"buyer_id":1,"BuyerID":2}"#, r#"{"_buyer_id":"x","buyerId":1}"#] {
+        assert_eq!(arguments(json), Ok(Order { buyer_id: 1, ..Order::default() }), "{json}");
+    }
+    let error = arguments(r#"{"BuyerID":2,"Parts":[],"buyer_id":1}"#).unwrap_err();
+    assert!(error.starts_with("Parts: unknown field"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_typed_client_may_send_the_former_name_of_a_field() {
+    let mesh = Mesh::builder().nodes(2).furnish(|site, node| match site.number() {
+        0 => node,
+        _ => node.serve(after::SearchServer::new(|| after::Index)),
+    });
+    let mesh = mesh.build().await;
+    let typed = mesh.client::<before::SearchClient>(0).with_codec(Codec::Json);
+    let filter = before::Filter { userid: Some(7) };
+    assert_eq!(typed.find(filter.clone()).await, Ok(None));
+    assert_eq!(typed.count(Receiver::of([filter])).await, Ok(1));
+
+    let raw = NodeRef::from(&mesh.node(0)).raw("a.Search", Codec::Json, &Caller::outside("ada").unwrap());
+    let arguments = r#"{"filter":{"userid":7}}"#.into();
+    let error = raw.call(RawRequest { method: "find".into(), arguments, ..RawRequest::default() }).await;
+    assert!(error.unwrap_err().to_string().contains("filter.userid: unknown field"));
 }
 
 #[test]

@@ -1,8 +1,8 @@
 //! The JSON Schema (2020-12) of [`Form::Json`](crate::Form::Json).
 //!
 //! [`Contract::to_mesh`] accepts an external value if and only if it matches its schema, with two
-//! exceptions. It rejects a key that differs from a field only in case or separators. Contracts from `.proto`
-//! files accept more, since Protobuf's JSON allows alternative spellings.
+//! exceptions. It rejects a key that differs from an absent field only in case or separators. Contracts from
+//! `.proto` files accept more, since Protobuf's JSON allows alternative spellings.
 
 mod digits;
 

@@ -76,6 +76,16 @@ pub(super) trait Document<'d>: Copy {
         })?;
         Ok(found)
     }
+
+    /// Whether an object has a member with one of these keys.
+    fn has_any_key(self, keys: &[&str], limits: &Limits) -> Result<bool, ValueError> {
+        let mut is_found = false;
+        self.members(Kind::Object, limits, &mut |name, _| {
+            is_found |= keys.contains(&name);
+            Ok(())
+        })?;
+        Ok(is_found)
+    }
 }
 
 /// Appends the parts of a value in one format.

@@ -79,7 +79,7 @@ pub(super) struct Context<'d> {
     /// Holds the Protobuf messages that are merged from several occurrences.
     pub(super) arena: &'d Bump,
     pub(super) dialect: Dialect,
-    /// Whether a key is rejected if it differs from a field only in case or separators.
+    /// Whether a key is rejected if it differs from an absent field only in case or separators.
     pub(super) checks_spelling: bool,
     /// Set when such a key is rejected.
     pub(super) is_misspelled: Cell<bool>,

@@ -173,6 +173,11 @@ fn unknown_enum_names_and_misspelled_keys_are_rejected_at_any_depth() {
             assert_eq!((error.path.as_str(), error.problem.as_str()), (path, problem));
         }
     }
+    let convert = |json: &'static str| to_mesh(&contract, "echo", Part::Arguments, Form::Json, json).unwrap();
+    assert_eq!(
+        convert(r#"{"filter":{"ownerID":"b","owner_id":"a"}}"#),
+        convert(r#"{"filter":{"ownerId":"a"}}"#)
+    );
     let inner = r#"{"filter":{"newer":1}}"#;
     assert_eq!(to_mesh(&contract, "echo", Part::Arguments, Form::Json, inner).unwrap(), &[0x8a, 1, 0][..]);
     let all = contract.protobuf().methods().next().unwrap().input();

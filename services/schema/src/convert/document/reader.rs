@@ -105,7 +105,7 @@ impl<'d, D: Document<'d>> Reader<'d> for D {
                 }
                 None if tag == Some(name) => Ok(()),
                 None if cx.dialect == Dialect::Mapped => each(Member::Entry(MapKey::Text(name)), value),
-                None => check_unknown_field(cx, record, name),
+                None => check_unknown_field(self, cx, record, name),
             }
         })?;
         let is_needed =
@@ -243,10 +243,13 @@ fn bytes<'d>(input: impl Document<'d>, cx: &Context<'d>) -> Result<Cow<'d, [u8]>
     decoded.map(Cow::Owned).ok_or_else(|| input.expected("a string in base64 with padding"))
 }
 
-/// Decides whether a key that the record does not declare may be ignored.
-fn check_unknown_field(cx: &Context<'_>, record: &Record, key: &str) -> Done {
+/// Decides whether a key of `input` that the record does not declare may be ignored.
+fn check_unknown_field<'d>(input: impl Document<'d>, cx: &Context<'d>, record: &Record, key: &str) -> Done {
     let names = || record.fields.iter().map(|field| &field.name);
-    if cx.checks_spelling && misspelled(key, names()).is_some() {
+    if cx.checks_spelling
+        && let Some(meant) = misspelled(key, names())
+        && !input.has_any_key(&[meant.as_str()], cx.limits)?
+    {
         cx.is_misspelled.set(true);
     } else if !(cx.rejects_unknown_fields.get() || (record.closed && cx.dialect.is_client())) {
         return Ok(());

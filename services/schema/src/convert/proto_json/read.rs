@@ -89,14 +89,21 @@ impl MessageReader<'_> {
     /// Checks the keys of an object that is not a message.
     fn only_keys<'d>(self, keys: &[&str], input: impl Document<'d>) -> Done {
         input.members(Kind::Object, self.limits, &mut |key, _| {
-            let may_ignore =
-                || self.unknown_fields == UnknownFields::Ignored && misspelled(key, keys).is_none();
-            if keys.contains(&key) || may_ignore() {
+            if keys.contains(&key)
+                || self.may_ignore(input, misspelled(key, keys.iter().copied()).as_slice())?
+            {
                 Ok(())
             } else {
                 Err(ValueError::unknown_field(key, keys))
             }
         })
+    }
+
+    /// Whether an unknown key of `input` may be ignored. `meant` holds the names of the field that the key
+    /// resembles, if there is one.
+    fn may_ignore<'d>(self, input: impl Document<'d>, meant: &[&str]) -> Result<bool, ValueError> {
+        Ok(self.unknown_fields == UnknownFields::Ignored
+            && (meant.is_empty() || input.has_any_key(meant, self.limits)?))
     }
 
     fn under_value_key<'d, D: Document<'d>>(
@@ -134,7 +141,7 @@ impl MessageReader<'_> {
                     (Slot::from(&extension), None)
                 }
                 None if skipped == Some(key) => return Ok(()),
-                None => return self.check_unknown_field(descriptor, key),
+                None => return self.check_unknown_field(descriptor, input, key),
             };
             if value.kind() == Kind::Null && !takes_null(&slot) {
                 return Ok(());
@@ -153,11 +160,18 @@ impl MessageReader<'_> {
         all.iter().try_for_each(|given| write(given).map_err(|error| error.within(&given.key)))
     }
 
-    fn check_unknown_field(self, descriptor: &MessageDescriptor, key: &str) -> Done {
+    fn check_unknown_field<'d>(
+        self,
+        descriptor: &MessageDescriptor,
+        input: impl Document<'d>,
+        key: &str,
+    ) -> Done {
         self.limits.spend(descriptor.fields().len())?;
         let fields: Vec<_> = descriptor.fields().collect();
-        let spellings = fields.iter().flat_map(|field| [field.json_name(), field.name()]);
-        if self.unknown_fields == UnknownFields::Ignored && misspelled(key, spellings).is_none() {
+        let spellings = || fields.iter().map(|field| [field.json_name(), field.name()]);
+        let meant = misspelled(key, spellings().flatten())
+            .and_then(|name| spellings().find(|both| both.contains(&name)));
+        if self.may_ignore(input, meant.as_slice().as_flattened())? {
             return Ok(());
         }
         Err(ValueError::unknown_field(key, fields.iter().map(|field| field.json_name())))
