@@ -13,7 +13,8 @@ pub trait Meter: fmt::Debug + Send + Sync + 'static {
     /// streams is not reported.
     ///
     /// # Errors
-    /// The reply is dropped, and the attempt fails with this failure.
+    /// The reply is dropped, and the call fails with this failure. It is not retried, and does not count
+    /// against the instance.
     fn charge_reply(&self, bytes: usize) -> Result<(), Failure>;
 
     /// Called with the size of a batch of items before it is queued between the caller and a local handler.

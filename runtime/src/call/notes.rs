@@ -4,7 +4,7 @@
 //! The metadata is only collected if the caller requests it. Typed callers never do, so they have no
 //! overhead.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 
@@ -68,6 +68,8 @@ pub(crate) struct ResponseMetadataBuffer {
     written: Mutex<Option<Box<ResponseMetadata>>>,
     /// The caller's meter. It is kept here, because every reply to a raw call passes through this buffer.
     pub(crate) meter: Option<Arc<dyn Meter>>,
+    /// Set when the meter rejects a reply. Boxed, because every raw call allocates this buffer.
+    rejection: OnceLock<Box<Failure>>,
 }
 
 impl AnswerMetadata {
@@ -118,15 +120,28 @@ pub(crate) fn cut(mut text: String) -> String {
 
 impl ResponseMetadataBuffer {
     pub(crate) fn new(meter: Option<Arc<dyn Meter>>) -> Self {
-        Self { written: Mutex::default(), meter }
+        Self { written: Mutex::default(), meter, rejection: OnceLock::new() }
     }
 
-    /// Reports a reply to the caller's meter, if there is one.
+    /// Reports a reply to the caller's meter, if there is one, and returns whether the meter admits it.
+    ///
+    /// A rejected reply must still be delivered, without its body. The instance has answered, so the attempt
+    /// must be neither counted against it nor retried. [`check_reply`](Self::check_reply) then fails the
+    /// call.
+    pub(crate) fn admit_reply(&self, bytes: usize) -> bool {
+        let Some(Err(failure)) = self.meter.as_ref().map(|meter| meter.charge_reply(bytes)) else {
+            return true;
+        };
+        self.rejection.get_or_init(|| Box::new(failure));
+        false
+    }
+
+    /// Checks that the reply has its body.
     ///
     /// # Errors
-    /// The meter rejects the reply.
-    pub(crate) fn charge_reply(&self, bytes: usize) -> Result<(), Failure> {
-        self.meter.as_ref().map_or(Ok(()), |meter| meter.charge_reply(bytes))
+    /// The meter has rejected the reply to one of the call's attempts.
+    pub(crate) fn check_reply(&self) -> Result<(), Failure> {
+        self.rejection.get().map_or(Ok(()), |failure| Err(Failure::clone(failure)))
     }
 
     /// Runs `change` on the buffered metadata.

@@ -162,10 +162,10 @@ impl PendingCalls {
         let Some(waiting) = call else { return Err(FrameError::Malformed(kind::REPLY)) };
         Ok(waiting.and_then(|call| {
             was_awaited(&call.sent);
-            if let (Some(response), Ok(reply)) = (&call.response, &result.result)
-                && let Err(failure) = response.charge_reply(reply.body.len())
+            if let (Some(response), Ok(reply)) = (&call.response, &mut result.result)
+                && !response.admit_reply(reply.body.len())
             {
-                result.result = Err(failure);
+                reply.body = bytes::Bytes::new();
             }
             self.results[call.result].set(result)
         }))

@@ -297,9 +297,7 @@ impl MetadataResponder {
     #[inline(never)]
     fn send(self, status: u8, body: &[u8]) {
         let written = self.response_metadata.take();
-        if let Err(failure) = self.response_metadata.charge_reply(body.len()) {
-            return self.responder.fail(failure, inherited::spent());
-        }
+        let body = if self.response_metadata.admit_reply(body.len()) { body } else { &[] };
         match written {
             Some(written) => self.responder.send(status | status::NOTED, &notes::put(*written, body)),
             None => self.responder.send(status, body),

@@ -61,10 +61,10 @@ pub struct Ports {
 }
 
 impl RawStreamReply {
-    /// Adds the response metadata, if any.
+    /// Adds the response metadata, if any. Drops the content if the caller's meter rejects it.
     ///
     /// # Errors
-    /// The response is larger than `bytes_max`, or the caller's meter rejects it.
+    /// The response is larger than `bytes_max`.
     fn finish(
         mut self,
         response_metadata: Option<&ResponseMetadataBuffer>,
@@ -77,7 +77,9 @@ impl RawStreamReply {
         if self.body.len() > bytes_max {
             return Err(too_large(self.body.len(), bytes_max));
         }
-        response_metadata.map_or(Ok(()), |buffer| buffer.charge_reply(self.body.len()))?;
+        if response_metadata.is_some_and(|buffer| !buffer.admit_reply(self.body.len())) {
+            (self.body, self.items) = (Vec::new(), None);
+        }
         Ok(self)
     }
 }

@@ -59,7 +59,7 @@ pub(crate) async fn call(
         }
         Err(failure) => Err(failure),
     };
-    record.end(answer, |reply| reply)
+    record.end(unless_rejected(answer, &options), |reply| reply)
 }
 
 /// Calls the only method of a route, which has streams. The streams continue in the node's tasks.
@@ -71,7 +71,13 @@ pub(crate) async fn call_with_streams<T: Send + 'static>(
 ) -> Result<ReplyWithStream<T>, Failure> {
     let StartedRecord { record, options } = CallRecord::begin(node, route, &call.arguments, options);
     let answer = call_any_endpoint(node, route, call, &options).await;
-    record.end(answer, |answered| &answered.reply)
+    record.end(unless_rejected(answer, &options), |answered| &answered.reply)
+}
+
+/// Fails a call whose reply the caller's meter has rejected.
+fn unless_rejected<T>(answer: Result<T, Failure>, options: &CallOptions) -> Result<T, Failure> {
+    let answer = answer?;
+    options.labels.response_metadata().map_or(Ok(()), |buffer| buffer.check_reply()).map(|()| answer)
 }
 
 async fn call_any_endpoint<T: Send + 'static>(
