@@ -1,6 +1,14 @@
 //! The node's memory budget, as the gateway's callers see it. `tests/gateway/memory.py` measures real processes.
 
-use std::{future::pending, pin::pin, sync::Arc, time::Duration};
+use std::{
+    future::pending,
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use bytes::Bytes;
 use futures_util::{FutureExt as _, future::join_all};
@@ -22,10 +30,17 @@ const BUDGET_BYTES: usize = 8 << 20;
 const SHORT: Duration = Duration::from_millis(300);
 const LINES: (&str, &str) = ("content-type", "application/jsonl");
 
+/// The runs of `Blobs::fetch` and the items of `Blobs::tally`. Each is used by one test.
+static FETCHES: AtomicU32 = AtomicU32::new(0);
+static TALLIED: AtomicU32 = AtomicU32::new(0);
+
 #[qmesh::service(name = "tests.Blobs")]
 pub(crate) trait Blobs {
     async fn get(&self, length: u32) -> String;
+    #[idempotent]
+    async fn fetch(&self, length: u32) -> String;
     async fn count(&self, texts: Receiver<String>) -> u32;
+    async fn tally(&self, texts: Receiver<String>);
     /// Never reads its stream.
     async fn ignore(&self, texts: Receiver<String>);
 }
@@ -43,6 +58,17 @@ impl Blobs for Store {
             count += 1;
         }
         count
+    }
+
+    async fn fetch(&self, length: u32) -> String {
+        FETCHES.fetch_add(1, Relaxed);
+        self.get(length).await
+    }
+
+    async fn tally(&self, mut texts: Receiver<String>) {
+        while let Ok(Some(_)) = texts.recv().await {
+            TALLIED.fetch_add(1, Relaxed);
+        }
     }
 
     async fn ignore(&self, _texts: Receiver<String>) {
@@ -154,6 +180,46 @@ async fn a_reply_is_charged_on_arrival_while_its_call_is_not_polled() {
         call.await.unwrap();
         eventually("the reply is released", async || budget.used() == 0).await;
     }
+}
+
+#[tokio::test]
+async fn a_call_whose_reply_does_not_fit_is_not_retried() {
+    let (mesh, _, budget) = start(Limits::default()).await;
+    let (caller, _others) = (Caller::outside("ada").unwrap(), exhaust(&budget));
+    for node in [&mesh.front, &mesh.back] {
+        let client = NodeRef::from(node).raw("tests.Blobs", Codec::Json, &caller);
+        for _ in 0..10 {
+            let arguments = Bytes::from(r#"{"length":200000}"#);
+            let meter = ReplyMeter::new(budget.caller(&caller).into_reservation());
+            let request = RawRequest { method: "fetch".into(), arguments, ..RawRequest::default() };
+            let rejected = Box::pin(client.call_metered(request, Some(Arc::new(meter)))).await.unwrap_err();
+            assert!(rejected.to_string().contains("memory budget"), "{rejected}");
+            assert_eq!(FETCHES.swap(0, Relaxed), 1);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_full_budget_spares_an_upload_of_small_items_that_are_read_at_once() {
+    let (mesh, _, budget) = start(Limits::default()).await;
+    let (sender, frames) = qmesh::stream(1);
+    let send = async {
+        let mut others = Vec::new();
+        // Together, the items exceed the free part of the queue.
+        for sent in 1..=10 {
+            sender.send(Frame::data(Bytes::from(format!("\"{}\"\n", "x".repeat(2_000))))).await.unwrap();
+            eventually("the item is read", async || TALLIED.load(Relaxed) == sent).await;
+            for bytes in [100_000, 1_000, 10] {
+                let accounts = (0..200).map(|caller| budget.account((bytes, caller)).lasting());
+                others.extend(accounts.filter_map(|account| account.reserve(bytes).ok()));
+            }
+        }
+        sender.finish();
+        others
+    };
+    let call = pin!(mesh.http2(post("/tests.Blobs/Tally", &[LINES], StreamBody::new(frames))));
+    let (response, _others) = tokio::join!(call, send);
+    assert!(FullResponse::read(response).await.status.is_success());
 }
 
 #[tokio::test]

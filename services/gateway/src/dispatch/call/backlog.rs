@@ -28,9 +28,8 @@ use tokio_util::task::AbortOnDropHandle;
 const SMALL_ITEM_BYTES_MAX: usize = 64 << 10;
 /// The unread bytes of a stalled upload that its connection may hold: the receive window of HTTP/2.
 const UPLOAD_WINDOW_BYTES: usize = 1 << 20;
-/// Bytes of each batch of upload items that are part of the stream's fixed overhead. The mesh queues 64
-/// batches.
-const FREE_BATCH_BYTES: usize = 128;
+/// Queued upload items up to this total size are part of the stream's fixed overhead.
+const FREE_QUEUE_BYTES: usize = 8 << 10;
 
 /// A stream that is aborted if it stalls and its backlog does not fit.
 pub(super) struct Backlog {
@@ -45,10 +44,25 @@ pub(super) struct Backlog {
 /// Charges the reply and the queued items of a streaming call.
 #[derive(Debug)]
 pub(super) struct StreamMeter {
-    pub(super) reply: Arc<ReplyMeter>,
-    pub(super) account: Account,
+    reply: Arc<ReplyMeter>,
+    account: Account,
+    upload: Arc<Mutex<UploadQueue>>,
     /// `None` if the call has no upload.
     pub(super) on_abort: Option<OnAbort>,
+}
+
+/// The items that a local handler has not read yet.
+#[derive(Debug)]
+struct UploadQueue {
+    bytes: usize,
+    reservation: Reservation,
+}
+
+/// A batch of items in an [`UploadQueue`]. Dropping it releases its memory.
+#[derive(Debug)]
+struct QueuedBatch {
+    queue: Arc<Mutex<UploadQueue>>,
+    bytes: usize,
 }
 
 /// Reports an aborted upload to its call.
@@ -169,21 +183,52 @@ impl Stream for Backlog {
 
 // === impl StreamMeter ===
 
+impl StreamMeter {
+    pub(super) fn new(reply: Arc<ReplyMeter>, account: Account) -> Self {
+        let upload = UploadQueue { bytes: 0, reservation: account.clone().into_reservation() };
+        Self { reply, account, upload: Arc::new(Mutex::new(upload)), on_abort: None }
+    }
+}
+
 impl Meter for StreamMeter {
     fn charge_reply(&self, bytes: usize) -> Result<(), Failure> {
         self.reply.charge_reply(bytes)
     }
 
     fn charge_items(&self, direction: StreamDirection, bytes: usize) -> Result<Charge, Failure> {
-        let (free_bytes, on_abort) = match direction {
-            StreamDirection::Upload => (FREE_BATCH_BYTES, self.on_abort.as_ref()),
+        match direction {
+            StreamDirection::Upload => {
+                let mut queue = self.upload.lock();
+                let total = queue.bytes + bytes;
+                queue.resize(total).map_err(|why| aborted(why, self.on_abort.as_ref()))?;
+                Ok(Some(Box::new(QueuedBatch { queue: Arc::clone(&self.upload), bytes })))
+            }
             // A `Backlog` covers this much, but learns the size of an item only when it is read.
-            StreamDirection::Download => (STALLED_STREAM_BYTES, None),
-        };
-        if bytes <= free_bytes {
-            return Ok(None);
+            StreamDirection::Download if bytes <= STALLED_STREAM_BYTES => Ok(None),
+            StreamDirection::Download => {
+                let reservation = self.account.reserve(bytes - STALLED_STREAM_BYTES);
+                Ok(Some(Box::new(reservation.map_err(|why| aborted(why, None))?)))
+            }
         }
-        let reservation = self.account.reserve(bytes - free_bytes).map_err(|why| aborted(why, on_abort))?;
-        Ok(Some(Box::new(reservation)))
+    }
+}
+
+// === impl UploadQueue ===
+
+impl UploadQueue {
+    fn resize(&mut self, bytes: usize) -> Result<(), Exhausted> {
+        self.reservation.resize(bytes.saturating_sub(FREE_QUEUE_BYTES))?;
+        self.bytes = bytes;
+        Ok(())
+    }
+}
+
+// === impl QueuedBatch ===
+
+impl Drop for QueuedBatch {
+    fn drop(&mut self) {
+        let mut queue = self.queue.lock();
+        let rest = queue.bytes - self.bytes;
+        queue.resize(rest).expect("shrinking a reservation never fails");
     }
 }

@@ -77,8 +77,7 @@ impl Streams {
         }
         let (call, upload_failure) = (Arc::new(self), UploadFailure::default());
         let mut abort_reason = Arc::clone(&call).abort_reason().boxed();
-        let mut meter =
-            StreamMeter { reply: Arc::clone(&memory.answer), account: account.clone(), on_abort: None };
+        let mut meter = StreamMeter::new(Arc::clone(&memory.answer), account.clone());
         if let Some(items) = request.upload.take() {
             let items = Arc::clone(&call).upload(items, Arc::clone(&upload_failure));
             let on_abort = abort_with_upload(&upload_failure, &mut abort_reason);
