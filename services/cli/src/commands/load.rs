@@ -1,5 +1,7 @@
 //! `qmesh load`: runs a node that calls built-in services at a steady rate.
 
+mod schedule;
+
 use std::{collections::BTreeMap, convert::Infallible, process::ExitCode, time::Duration};
 
 use heck::ToSnakeCase as _;
@@ -8,10 +10,11 @@ use qmesh_services::Stock;
 use serde::Serialize;
 use tokio::{
     sync::watch,
-    task::{JoinError, JoinSet},
-    time::{self, Instant, sleep},
+    task::{JoinError, JoinSet, spawn_blocking},
+    time::{Instant, sleep, sleep_until},
 };
 
+use self::schedule::{Schedule, Start, Timing};
 use crate::{
     connect::identity::{IdentityArgs, NodeIdentity},
     exit::Problem,
@@ -28,7 +31,7 @@ use crate::{
 /// Arguments of `qmesh load`.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Ctrl-C or SIGTERM stops it. It then prints how many calls were answered and how many failed. The exit code is 0 if none failed."
+    after_help = "Ctrl-C or SIGTERM stops it. It then prints how many calls were answered and how many failed, whether it kept its rate, and the latency. Latency counts from the time at which a call was due, and includes about 0.1 ms to wake the generator. The exit code is 0 if no call failed."
 )]
 pub(crate) struct Args {
     /// The services to call in turn: clock.Clock, echo.Echo.
@@ -50,21 +53,44 @@ pub(crate) struct Args {
 /// Maximum number of calls in flight. If the mesh cannot keep up, the next call waits.
 const CALLS_MAX: usize = 1024;
 
-/// Failures of one kind are logged at most this often.
+/// A missed rate, and failures of one kind, are logged at most this often.
 const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Interval between checks, during shutdown, that the services are still available.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
+/// How late tokio's timer may fire, given that it rounds up to milliseconds twice.
+const TIMER_ERROR_MAX: Duration = Duration::from_millis(3);
+
 /// The load generator and its results.
 struct LoadGenerator<'a> {
     node: &'a Node,
     services: Vec<Stock>,
-    /// The calls in flight. A task returns `None` if its call was cancelled during shutdown.
-    calls: JoinSet<Option<Result<(), Failure>>>,
+    schedule: Schedule,
+    /// When a missed rate was last logged.
+    miss_logged: Option<Instant>,
+    /// The calls in flight.
+    calls: JoinSet<EndedCall>,
     /// Set to true once no more calls will start.
     stopping: watch::Sender<bool>,
     outcomes: OutcomeCounts,
+}
+
+/// A call that has ended.
+struct EndedCall {
+    /// `None` if the call was cancelled during shutdown.
+    result: Option<Result<(), Failure>>,
+    /// The time since the call was due.
+    latency: Duration,
+}
+
+/// The final output.
+#[derive(Serialize)]
+struct Summary {
+    #[serde(flatten)]
+    outcomes: OutcomeCounts,
+    #[serde(flatten)]
+    timing: Timing,
 }
 
 /// Counts of call outcomes.
@@ -88,8 +114,7 @@ fn parse_rate(text: &str) -> Result<Duration, String> {
 
 /// Formats the time between two calls as calls per second.
 fn describe_rate(interval: Duration) -> String {
-    // Round to three decimals, since the interval was itself rounded to nanoseconds.
-    let rate = ((interval.as_secs_f64().recip() * 1000.0).round() / 1000.0).to_string();
+    let rate = schedule::per_second(interval).to_string();
     let calls = if rate == "1" { "call" } else { "calls" };
     format!("{rate} {calls} per second")
 }
@@ -136,60 +161,102 @@ pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> a
         output::line(format!("\ncalling {}, {}", services.join(", "), describe_rate(args.rate)))?;
     }
     hosting::finish_announcement(&process.log.buffer, output)?;
-    let (stopping, outcomes) = (watch::Sender::new(false), OutcomeCounts::default());
-    let mut load =
-        LoadGenerator { node: &node, services: args.services, calls: JoinSet::new(), stopping, outcomes };
-    signals::work_until_signal(&node, &mut signals, || {}, load.call_forever(args.rate)).await;
-    let outcomes = tokio::select! {
-        outcomes = load.finish() => outcomes,
+    let mut load = LoadGenerator {
+        node: &node,
+        services: args.services,
+        schedule: Schedule::new(Instant::now(), args.rate),
+        miss_logged: None,
+        calls: JoinSet::new(),
+        stopping: watch::Sender::new(false),
+        outcomes: OutcomeCounts::default(),
+    };
+    signals::work_until_signal(&node, &mut signals, || {}, load.call_forever()).await;
+    let summary = tokio::select! {
+        summary = load.finish() => summary,
         // A second signal exits without shutting the node down.
         _ = signals.next() => return Ok(ExitCode::from(INTERRUPTED)),
     };
     let code = signals::shut_down(&node, signals).await;
-    outcomes.print(output)?;
-    Ok(if outcomes.failed == 0 { code } else { ExitCode::FAILURE })
+    summary.print(output)?;
+    Ok(if summary.outcomes.failed == 0 { code } else { ExitCode::FAILURE })
 }
 
 // === impl LoadGenerator ===
 
 impl LoadGenerator<'_> {
-    async fn call_forever(&mut self, interval: Duration) -> Infallible {
-        // By default, an interval fires missed ticks immediately, which preserves the average rate.
-        let mut ticks = time::interval(interval);
+    async fn call_forever(&mut self) -> Infallible {
         loop {
             for service in self.services.clone() {
-                ticks.tick().await;
+                // Overdue calls start immediately, which preserves the average rate.
+                let due = self.schedule.next_due();
+                sleep_precisely_until(due).await;
                 while self.calls.len() >= CALLS_MAX {
                     self.wait_for_one().await;
                 }
                 while let Some(call) = self.calls.try_join_next() {
-                    self.outcomes.count(call);
+                    self.record(call);
+                }
+                if self.schedule.start(Instant::now()) == Start::Late {
+                    self.log_miss();
                 }
                 let (node, stopping) = (self.node.clone(), self.stopping.subscribe());
                 self.calls.spawn(async move {
-                    tokio::select! {
+                    let result = tokio::select! {
                         answer = service.call(&node) => Some(answer),
                         () = wait_until_unserved(&node, service, stopping) => None,
-                    }
+                    };
+                    EndedCall { result, latency: due.elapsed() }
                 });
             }
         }
     }
 
     /// Waits for the calls in flight.
-    async fn finish(&mut self) -> OutcomeCounts {
+    async fn finish(mut self) -> Summary {
+        let stopped = Instant::now();
         self.stopping.send_replace(true);
         while !self.calls.is_empty() {
             self.wait_for_one().await;
         }
-        std::mem::take(&mut self.outcomes)
+        Summary { outcomes: self.outcomes, timing: self.schedule.finish(stopped) }
     }
 
     async fn wait_for_one(&mut self) {
         if let Some(call) = self.calls.join_next().await {
-            self.outcomes.count(call);
+            self.record(call);
         }
     }
+
+    fn record(&mut self, call: Result<EndedCall, JoinError>) {
+        if let Ok(call) = &call {
+            self.schedule.record(call.latency);
+        }
+        self.outcomes.count(call.map(|call| call.result));
+    }
+
+    fn log_miss(&mut self) {
+        if self.miss_logged.is_none_or(|last| last.elapsed() >= LOG_INTERVAL) {
+            self.miss_logged = Some(Instant::now());
+            tracing::warn!(
+                target: "qmesh::cli",
+                "the rate is missed, because the services or this host cannot keep up; this is logged once a \
+                 minute"
+            );
+        }
+    }
+}
+
+/// Sleeps until `due`, without the error of tokio's timer, which would count as latency.
+async fn sleep_precisely_until(due: Instant) {
+    if due > Instant::now() + TIMER_ERROR_MAX {
+        sleep_until(due - TIMER_ERROR_MAX).await;
+    }
+    if due > Instant::now() {
+        // Ignore the error: it occurs only when the runtime shuts down.
+        drop(spawn_blocking(move || std::thread::sleep(due - Instant::now())).await);
+    }
+    // A generator that is behind its schedule must still notice signals.
+    tokio::task::coop::consume_budget().await;
 }
 
 /// Resolves once the load generator is stopping and no node serves the service. The caller then cancels its
@@ -233,14 +300,22 @@ impl OutcomeCounts {
             tracing::warn!(target: "qmesh::cli", %failure, "a call failed; failures of this kind are logged once a minute");
         }
     }
+}
 
+// === impl Summary ===
+
+impl Summary {
     fn print(&self, output: OutputFormat) -> anyhow::Result<()> {
         if output == OutputFormat::Json {
             return Ok(output::json(self)?);
         }
-        output::line(format!("{} calls were answered, {} failed", self.answered, self.failed))?;
-        for (failure, count) in &self.failures {
+        let OutcomeCounts { answered, failed, failures, .. } = &self.outcomes;
+        output::line(format!("{answered} calls were answered, {failed} failed"))?;
+        for (failure, count) in failures {
             output::line(format!("  {count} {}", describe_failure(failure)))?;
+        }
+        for line in self.timing.lines() {
+            output::line(line)?;
         }
         Ok(())
     }

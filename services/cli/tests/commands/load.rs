@@ -39,3 +39,25 @@ async fn load_reports_failed_calls() {
     assert_eq!((code, &outcomes["answered"]), (1, &json!(0)), "{printed}");
     assert_eq!(outcomes["failures"]["NotExecuted: Refused"], outcomes["failed"], "{printed}");
 }
+
+#[tokio::test]
+async fn load_reports_a_stall_as_a_missed_rate_and_as_latency() {
+    let host = Host::new();
+    // With this preset, the session survives the stall.
+    let _server = host.start(&["serve", "echo.Echo", "--name", "b", "--preset", "wan"]).await;
+    let load = host.start(&["load", "echo.Echo", "--rate", "100", "--preset", "wan"]).await;
+    host.eventually(&["services", "--node", "load"], |services| services.to_string().contains("echo.Echo"))
+        .await;
+    load.signal("STOP");
+    tokio::time::sleep(std::time::Duration::from_millis(1500)).await;
+    load.signal("CONT");
+    host.json(&["nodes", "--node", "load"]).await;
+    load.signal("TERM");
+    let (code, printed) = load.wait_with_output().await;
+    let summary: Value = serde_json::from_str(&printed).unwrap();
+    let rate = &summary["rate"];
+    assert_eq!((code, &rate["missed"], &rate["requested"]), (0, &json!(true), &json!(100.0)), "{printed}");
+    assert!(rate["late"].as_u64().unwrap() >= 100, "{printed}");
+    // Hardly any call was in flight during the stall, so only latency from the schedule shows it.
+    assert!(summary["latency_ms"]["p99"].as_f64().unwrap() >= 500.0, "{printed}");
+}
