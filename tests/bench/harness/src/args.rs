@@ -1,8 +1,17 @@
 //! The command line: one user-facing command, and two hidden commands for the binary's child processes.
 
-use std::{num::NonZero, path::PathBuf};
+use std::{
+    env,
+    num::NonZero,
+    path::{Path, PathBuf},
+};
 
+use anyhow::Result;
 use clap::{Parser, Subcommand, ValueEnum};
+
+/// The environment variable that holds a child process's arguments, as JSON. The command line stays empty,
+/// because a system may parse it, as `qmesh::run` does.
+const CHILD_ARGUMENTS: &str = "BENCH_ARGUMENTS";
 
 /// Compares qmesh with similar systems.
 #[derive(Debug, Parser)]
@@ -82,6 +91,24 @@ pub(crate) struct Drive {
     pub(crate) system: String,
     /// The scenario's id
     pub(crate) scenario: String,
+}
+
+/// Returns the command that runs a benchmark binary as a child process with these arguments.
+pub(crate) fn child(program: &Path, arguments: &[&str]) -> Result<tokio::process::Command> {
+    let mut command = tokio::process::Command::new(program);
+    command.env(CHILD_ARGUMENTS, serde_json::to_string(arguments)?).kill_on_drop(true);
+    Ok(command)
+}
+
+// === impl Args ===
+
+impl Args {
+    /// Parses the arguments from the parent process, or else the command line.
+    pub(crate) fn of_this_process() -> Result<Self> {
+        let Ok(json) = env::var(CHILD_ARGUMENTS) else { return Ok(Self::parse()) };
+        let arguments: Vec<String> = serde_json::from_str(&json)?;
+        Ok(Self::parse_from(env::args().take(1).chain(arguments)))
+    }
 }
 
 #[cfg(test)]

@@ -12,10 +12,10 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use serde::Serialize;
-use tokio::{process::Command, runtime::Builder, time::timeout};
+use tokio::{runtime::Builder, time::timeout};
 
 use crate::{
-    args::{Compare, Output},
+    args::{self, Compare, Output},
     chart, report,
     sample::{Delivery, Figures, Sample},
     scenarios::{SCENARIOS, Scenario, Shape},
@@ -176,14 +176,23 @@ impl Contender {
         }
     }
 
-    /// Runs one driver.
+    /// Runs one driver. Prints its log, which includes that of its servers, only if it fails.
     async fn drive(&self) -> Result<Sample> {
-        let driver = Command::new(&self.program)
-            .args(["drive", self.system.name, self.scenario.id])
+        let log = tempfile::NamedTempFile::new()?;
+        let sample = self.drive_with_log(log.as_file().try_clone()?).await;
+        if sample.is_err() {
+            eprint!("{}", String::from_utf8_lossy(&fs::read(log.path())?));
+        }
+        sample
+    }
+
+    async fn drive_with_log(&self, log: fs::File) -> Result<Sample> {
+        let driver = args::child(&self.program, &["drive", self.system.name, self.scenario.id])?
             .stdin(Stdio::null())
-            .stderr(Stdio::inherit())
-            .kill_on_drop(true)
-            .output();
+            .stdout(Stdio::piped())
+            .stderr(log)
+            .spawn()?
+            .wait_with_output();
         let output = timeout(DRIVER_TIMEOUT, driver).await.context("the driver timed out")??;
         ensure!(output.status.success(), "the driver exited with {}", output.status);
         serde_json::from_slice(&output.stdout).context("the driver printed no sample")

@@ -53,16 +53,12 @@ pub(crate) fn serve<S: System>(options: &Serve) -> Result<()> {
         idle_services: options.idle_services,
         ..Host::new(Certificates::open(&options.certificates), scenarios::find(&options.scenario)?)
     };
-    let runtime = S::THREADS.runtime()?;
-    let outcome = runtime.block_on(async {
+    S::block_on(async {
         tokio::select! {
             ended = S::serve(host.clone()) => ended,
             reported = spawn_blocking(move || report_tallies(&host)) => reported?,
         }
-    });
-    // Do not wait for the thread that reads the input: it may still be blocked.
-    runtime.shutdown_background();
-    outcome
+    })
 }
 
 fn report_tallies(host: &Host) -> Result<()> {

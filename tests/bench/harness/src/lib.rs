@@ -9,7 +9,7 @@
 //! - [`scenarios`], [`system`]: the scenarios, and the trait that a system implements for them;
 //! - [`compare`]: runs the rounds, in which the systems take turns, and collects what each driver measured;
 //! - [`pair`], [`host`]: the driver side and the server side;
-//! - [`load`]: the load of a driver: calls in a closed loop, or numbered messages at full speed;
+//! - [`load`]: the load of a driver: calls in a closed or an open loop, or numbered messages at full speed;
 //! - [`usage`], [`certificates`]: CPU time, memory and cores; the certificates of both sides;
 //! - [`sample`], [`goals`], [`report`], [`chart`]: the results of a driver, the goals for qmesh,
 //!   and the output.
@@ -29,7 +29,6 @@ pub mod system;
 pub mod usage;
 
 use anyhow::Result;
-use clap::Parser;
 
 use crate::{
     args::{Args, Command},
@@ -41,7 +40,7 @@ use crate::{
 /// # Errors
 /// Fails if a measurement or the output fails.
 pub fn run(systems: &'static [Entry]) -> Result<()> {
-    match Args::parse().command {
+    match Args::of_this_process()?.command {
         Command::Compare(options) => compare::run(systems, &options),
         Command::Serve(options) => system::find_local(systems, &options.system)?.serve(&options),
         Command::Drive(options) => system::find_local(systems, &options.system)?.drive(&options),

@@ -4,6 +4,7 @@ mod calls;
 mod idle;
 mod items;
 mod messages;
+mod paced;
 mod server;
 mod starts;
 
@@ -46,7 +47,7 @@ pub(crate) fn drive<S: System>(options: &Drive) -> Result<()> {
     if scenario.placement == Placement::OneCore {
         usage::pin_to_one_core()?;
     }
-    let sample = S::THREADS.runtime()?.block_on(measure::<S>(scenario))?;
+    let sample = S::block_on(measure::<S>(scenario))?;
     Ok(writeln!(io::stdout(), "{}", serde_json::to_string(&sample)?)?)
 }
 
@@ -54,10 +55,11 @@ async fn measure<S: System>(scenario: &'static Scenario) -> Result<Sample> {
     match scenario.shape {
         Shape::Starts => starts::measure::<S>().await,
         Shape::Idle(resource) => idle::measure::<S>(scenario, resource).await,
-        Shape::Unary | Shape::OneWay | Shape::Flood(_) | Shape::Items => {
+        Shape::Unary | Shape::Paced(_) | Shape::OneWay | Shape::Flood(_) | Shape::Items => {
             let (mut pair, client) = Pair::start::<S>(scenario).await?;
             let sample = match scenario.shape {
                 Shape::Unary => calls::measure(&client, &pair).await,
+                Shape::Paced(percent) => paced::measure(&client, &pair, percent).await,
                 Shape::Items => items::measure(client, &pair).await,
                 _ => messages::measure(client, &mut pair).await,
             };
@@ -177,11 +179,12 @@ impl Pair {
     fn figures(&self, work: &Work, latencies: Option<&Histogram<u64>>) -> Result<Figures> {
         let quantile_us = |q| latencies.map(|latencies| latencies.value_at_quantile(q) as f64 / 1e3);
         let figures = work.figures()?;
+        let payload_bytes = Some(self.scenario.payload_bytes as f64).filter(|bytes| *bytes > 0.0);
         Ok(Figures {
             p50_us: quantile_us(0.5),
             p99_us: quantile_us(0.99),
             p999_us: quantile_us(0.999),
-            mb_per_s: figures.ops_per_s.map(|rate| rate * self.scenario.payload_bytes as f64 / 1e6),
+            mb_per_s: figures.ops_per_s.zip(payload_bytes).map(|(rate, bytes)| rate * bytes / 1e6),
             rss_mb: Some(megabytes(self.peak_resident_bytes()?)),
             ..figures
         })

@@ -20,6 +20,8 @@ use crate::{
 
 /// The baseline for the ratios. It shows the best achievable rate on this network.
 pub(crate) const BASELINE: &str = "quinn-pipelined";
+/// The generator has missed its rate if it achieved a smaller fraction of it in any measurement.
+const ACHIEVED_MIN: f64 = 0.99;
 /// The text for a missing figure.
 const NONE: &str = "–";
 
@@ -32,6 +34,10 @@ pub(crate) fn tables(cells: &[Cell], options: &Compare) -> String {
         thread::available_parallelism().map_or_else(|_| "unknown".to_owned(), |cores| cores.to_string()),
         figures(cells),
     );
+    if let Some(paced) = paced(cells) {
+        let _infallible =
+            write!(text, "\nFixed rates, with latency from the time a call was due:\n\n{paced}\n");
+    }
     if let Some(ratios) = ratios(cells) {
         let _infallible = write!(text, "\nRatio to {BASELINE}:\n\n{ratios}\n");
     }
@@ -68,6 +74,31 @@ fn figures(cells: &[Cell]) -> Table {
         ]);
     }
     table
+}
+
+/// The cells with a fixed rate, and whether the generator kept it. `None` if there are none.
+fn paced(cells: &[Cell]) -> Option<Table> {
+    let mut table = empty_table(
+        &["", "system"],
+        &["offered/s", "p50 µs", "p99 µs", "start delay p50 µs", "start delay p99 µs", "rate"],
+    );
+    for Cell { system, scenario, figures, .. } in cells {
+        let Some(achieved) = figures.achieved_min else { continue };
+        table.add_row([
+            (*scenario).to_owned(),
+            (*system).to_owned(),
+            format_optional(figures.offered_per_s, rate),
+            format_optional(figures.p50_us, amount),
+            format_optional(figures.p99_us, amount),
+            format_optional(figures.start_delay_p50_us, amount),
+            format_optional(figures.start_delay_p99_us, amount),
+            match achieved {
+                ACHIEVED_MIN.. => "kept".to_owned(),
+                _ => format!("MISSED: {}% at worst", amount(achieved * 100.0)),
+            },
+        ]);
+    }
+    (!table.is_empty()).then_some(table)
 }
 
 /// The figures of each cell, divided by those of the baseline in the same scenario. `None` if there
@@ -178,7 +209,7 @@ fn times(ratio: f64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::sample::Delivery;
+    use crate::sample::{Delivery, Sample};
 
     fn cell(system: &'static str, ops_per_s: f64, p50_us: Option<f64>) -> Cell {
         let figures = Figures { ops_per_s: Some(ops_per_s), p50_us, ..Figures::default() };
@@ -209,6 +240,19 @@ mod tests {
         assert!(table.contains("0.75") && table.contains("NOT REACHED"), "{table}");
         assert!(!table.contains("tarpc"), "{table}");
         assert!(goals(&goals::judge(&cells[1..])).is_none());
+    }
+
+    #[test]
+    fn a_rate_that_one_round_missed_is_reported() {
+        let table = |rounds: [f64; 3]| {
+            let figures =
+                rounds.map(|achieved| Figures { achieved_min: Some(achieved), ..Figures::default() });
+            let figures = Figures::median(&figures.map(|figures| Sample { figures, delivery: None }));
+            paced(&[Cell { figures, ..cell("other", 1.0, None) }]).unwrap().to_string()
+        };
+        assert!(table([1.0, 0.8, 1.0]).contains("MISSED: 80.0% at worst"));
+        assert!(table([1.0, 0.999, 1.0]).contains("kept"));
+        assert!(paced(&[cell("other", 1.0, None)]).is_none());
     }
 
     #[test]

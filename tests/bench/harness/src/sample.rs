@@ -33,6 +33,18 @@ pub(crate) struct Figures {
     /// The peak growth of the receiver's resident memory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) receiver_growth_mb: Option<f64>,
+    /// The rate at which calls were due.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) offered_per_s: Option<f64>,
+    /// The fraction of the calls due within a measurement that also started within it. Samples are combined
+    /// by their minimum, so that no miss is hidden.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) achieved_min: Option<f64>,
+    /// The time from when a call was due until it started. It is part of the latency.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) start_delay_p50_us: Option<f64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) start_delay_p99_us: Option<f64>,
 }
 
 /// Counts how many one-way messages arrived, and whether they were in order.
@@ -81,6 +93,10 @@ impl Figures {
             idle_kb: of(|figures| figures.idle_kb),
             sender_growth_mb: of(|figures| figures.sender_growth_mb),
             receiver_growth_mb: of(|figures| figures.receiver_growth_mb),
+            offered_per_s: of(|figures| figures.offered_per_s),
+            achieved_min: samples.iter().filter_map(|sample| sample.figures.achieved_min).reduce(f64::min),
+            start_delay_p50_us: of(|figures| figures.start_delay_p50_us),
+            start_delay_p99_us: of(|figures| figures.start_delay_p99_us),
         }
     }
 }

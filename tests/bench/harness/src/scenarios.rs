@@ -7,6 +7,8 @@ use anyhow::{Result, anyhow};
 pub enum Shape {
     /// Calls that echo their payload. Each caller waits for its response.
     Unary,
+    /// Calls at a fixed rate, which is this percentage of the system's own capacity.
+    Paced(u8),
     /// One-way messages at full speed. The receiver checks their order.
     OneWay,
     /// This many one-way messages, to a receiver that is slower than their sender.
@@ -52,7 +54,7 @@ pub struct Scenario {
     pub shape: Shape,
     /// The number of callers or senders. Each one-way sender has its own service.
     pub callers: usize,
-    /// The size of a message. A response has the same size.
+    /// The size of a message. A response has the same size. With 0, the system builds its own messages.
     pub payload_bytes: usize,
     /// Where the processes run.
     pub placement: Placement,
@@ -88,6 +90,8 @@ const ONE_WAY: Scenario = Scenario { shape: Shape::OneWay, callers: 1, ..UNARY }
 const ITEMS: Scenario = Scenario { shape: Shape::Items, callers: 1, ..UNARY };
 const IN_ONE_NODE: Scenario = Scenario { callers: 1, placement: Placement::OneProcess, ..UNARY };
 const IDLE: Scenario = Scenario { callers: 1, ..UNARY };
+const ORDERS: Scenario = Scenario { payload_bytes: 0, ..UNARY };
+const PACED: Scenario = Scenario { callers: 256, ..ORDERS };
 
 /// Every scenario, in the order of measurement.
 pub static SCENARIOS: &[Scenario] = &[
@@ -193,6 +197,27 @@ pub static SCENARIOS: &[Scenario] = &[
         title: "one-way 64 B, 500,000 messages for a receiver that is slower than their sender",
         shape: Shape::Flood(500_000),
         ..ONE_WAY
+    },
+    Scenario { id: "orders-1", title: "calls with an order, 1 caller", callers: 1, ..ORDERS },
+    Scenario { id: "orders-64", title: "calls with an order, 64 callers on one connection", ..ORDERS },
+    Scenario { id: "orders-oneway", title: "one-way orders flat out", payload_bytes: 0, ..ONE_WAY },
+    Scenario {
+        id: "paced-10",
+        title: "calls with an order, at 10% of the system's own rate with 256 callers",
+        shape: Shape::Paced(10),
+        ..PACED
+    },
+    Scenario {
+        id: "paced-50",
+        title: "calls with an order, at 50% of the system's own rate with 256 callers",
+        shape: Shape::Paced(50),
+        ..PACED
+    },
+    Scenario {
+        id: "paced-80",
+        title: "calls with an order, at 80% of the system's own rate with 256 callers",
+        shape: Shape::Paced(80),
+        ..PACED
     },
 ];
 

@@ -32,6 +32,18 @@ pub trait System: 'static {
     /// The client of the system.
     type Client: Client;
 
+    /// Runs the main future of a server or a driver. A system that creates its own runtime overrides this.
+    ///
+    /// # Errors
+    /// Fails if the runtime does not start, or if `main` fails.
+    fn block_on<T>(main: impl Future<Output = Result<T>>) -> Result<T> {
+        let runtime = Self::THREADS.runtime()?;
+        let outcome = runtime.block_on(main);
+        // Do not wait for the thread that reads a server's input: it may still be blocked.
+        runtime.shutdown_background();
+        outcome
+    }
+
     /// Listens on loopback, passes the port to [`Host::ready`], and serves until the future is dropped. The
     /// server echoes calls, passes one-way messages to a [`Host::counter`], and responds to an [`ItemsRequest`] with
     /// the requested items.

@@ -29,8 +29,7 @@ pub(crate) async fn closed_loop(
     scenario: &Scenario,
     window: Window,
 ) -> Result<Histogram<u64>> {
-    let longest = u64::try_from(LATENCY_MAX.as_nanos())?;
-    let latencies = Arc::new(Mutex::new(Histogram::new_with_bounds(1, longest, 3)?));
+    let latencies = Arc::new(Mutex::new(histogram()?));
     let payload = Bytes::from(vec![0x5a; scenario.payload_bytes]);
     let mut callers = JoinSet::new();
     for _ in 0..scenario.callers {
@@ -43,6 +42,22 @@ pub(crate) async fn closed_loop(
         ended??;
     }
     Ok(latencies.lock().clone())
+}
+
+/// Makes one call, and checks its response.
+pub(super) async fn call(client: &mut impl Client, payload: &Bytes) -> Result<()> {
+    let response = client.call(payload.clone()).await?;
+    ensure!(response.len() == payload.len(), "the response has the wrong length: {} bytes", response.len());
+    Ok(())
+}
+
+/// Creates a histogram for latencies in nanoseconds.
+pub(super) fn histogram() -> Result<Histogram<u64>> {
+    Ok(Histogram::new_with_bounds(1, nanoseconds(LATENCY_MAX), 3)?)
+}
+
+pub(super) fn nanoseconds(time: Duration) -> u64 {
+    u64::try_from(time.as_nanos()).unwrap_or(u64::MAX)
 }
 
 /// One caller.
@@ -58,12 +73,7 @@ impl Caller {
     async fn call_until_end(mut self, mut client: impl Client, payload: Bytes, window: Window) -> Result<()> {
         let mut started = Instant::now();
         loop {
-            let response = client.call(payload.clone()).await?;
-            ensure!(
-                response.len() == payload.len(),
-                "the response has the wrong length: {} bytes",
-                response.len()
-            );
+            call(&mut client, &payload).await?;
             let ended = Instant::now();
             if ended >= window.end {
                 self.flush();
@@ -77,7 +87,7 @@ impl Caller {
     }
 
     fn record(&mut self, latency: Duration) {
-        self.buffered.push(u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX));
+        self.buffered.push(nanoseconds(latency));
         if self.buffered.len() == LATENCY_BUFFER_LEN {
             self.flush();
         }

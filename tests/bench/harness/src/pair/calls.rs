@@ -42,7 +42,7 @@ async fn bulk(mut client: impl Client, bytes: Option<usize>, length: Duration) -
 // === impl Pair ===
 
 impl Pair {
-    async fn cpu_within(&self, window: Window) -> Result<Duration> {
+    pub(super) async fn cpu_within(&self, window: Window) -> Result<Duration> {
         sleep_until(window.begin).await;
         let before = self.cpu()?;
         sleep_until(window.end).await;

@@ -11,11 +11,11 @@ use std::{
 use anyhow::{Context, Result};
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines},
-    process::{Child, ChildStdin, ChildStdout, Command},
+    process::{Child, ChildStdin, ChildStdout},
     time::timeout,
 };
 
-use crate::{host::Ready, load::Tally, scenarios::Scenario, system::System, usage::Process};
+use crate::{args, host::Ready, load::Tally, scenarios::Scenario, system::System, usage::Process};
 
 /// The time that a server has to exit before it is killed.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -40,14 +40,12 @@ impl Server {
         index: usize,
         idle_services: usize,
     ) -> Result<Self> {
-        let mut child = Command::new(env::current_exe()?)
-            .args(["serve", S::NAME, scenario.id])
-            .args([format!("--index={index}"), format!("--idle-services={idle_services}")])
-            .arg("--certificates")
-            .arg(certificates)
+        let (index, idle) = (format!("--index={index}"), format!("--idle-services={idle_services}"));
+        let certificates = format!("--certificates={}", certificates.display());
+        let arguments = ["serve", S::NAME, scenario.id, &index, &idle, &certificates];
+        let mut child = args::child(&env::current_exe()?, &arguments)?
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
-            .kill_on_drop(true)
             .spawn()?;
         let requests = child.stdin.take().context("the server has no input")?;
         let mut responses = BufReader::new(child.stdout.take().context("the server has no output")?).lines();
