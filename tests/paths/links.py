@@ -43,12 +43,13 @@ def delay(host: Host, round_trip: float, loss: float = 0) -> None:
 def delay_loopback(round_trip: float) -> int:
     """Routes this namespace's packets to 127.0.0.1 through a process that delays them. Returns the id of the process.
 
-    The MTU is 1500 bytes, but a batch of segments passes as one packet, as it does to a network card.
+    The MTU is 1500 bytes, but a batch of segments passes as one packet, as it does to a network card. TCP uses CUBIC, which is
+    the default of Linux and of qmesh, even if the host has another one.
     """
     device = open_device(TUN_WITH_VIRTIO_HEADER)
     fcntl.ioctl(device, TUNSETOFFLOAD, OFFLOADS)
     run("sysctl -qw net.ipv4.conf.delay.route_localnet=1 net.ipv4.conf.delay.accept_local=1")
-    run("ip route add 127.0.0.1 dev delay src 127.0.0.1 table 100")
+    run("ip route add 127.0.0.1 dev delay src 127.0.0.1 table 100 congctl cubic")
     run("ip rule add priority 1 iif lo lookup 100")
     run("ip rule add priority 2 lookup local")
     run("ip rule delete priority 0")

@@ -49,7 +49,7 @@ pub(crate) struct Caller {
     id: u64,
 }
 
-/// The server. A reference keeps its clone, which tonic makes for each call, free.
+/// The server. It holds a reference, because tonic clones it for each call.
 #[derive(Clone, Copy)]
 struct Shop(&'static Host);
 
