@@ -43,9 +43,8 @@ async fn load_reports_failed_calls() {
 #[tokio::test]
 async fn load_reports_a_stall_as_a_missed_rate_and_as_latency() {
     let host = Host::new();
-    // With this preset, the session survives the stall.
-    let _server = host.start(&["serve", "echo.Echo", "--name", "b", "--preset", "wan"]).await;
-    let load = host.start(&["load", "echo.Echo", "--rate", "100", "--preset", "wan"]).await;
+    let _server = host.start(&["serve", "echo.Echo", "--name", "b"]).await;
+    let load = host.start(&["load", "echo.Echo", "--rate", "100"]).await;
     host.eventually(&["services", "--node", "load"], |services| services.to_string().contains("echo.Echo"))
         .await;
     load.signal("STOP");
