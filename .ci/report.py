@@ -35,8 +35,10 @@ def gossip(cells: list[dict[str, Any]], _command: list[str]) -> None:
 
 
 def scale(report: dict[str, Any], _command: list[str]) -> None:
-    require(report["agree_s"] < 60, "the nodes converge too slowly")
-    require(report["last_notice_ms"] < 1000, "a killed process is detected too late")
+    require(report["join_s"] < 60, "the nodes converge too slowly")
+    require(report["kill_s"] < 1, "a killed process is detected too late")
+    require(report["silent_s"] < 10, "a stopped process is detected too late")
+    require(report["false_alarms"]["other"] == 0, "a running process was declared dead")
 
 
 def main() -> None:

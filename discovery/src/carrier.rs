@@ -32,6 +32,11 @@ pub trait Carrier: Send + Sync + 'static {
         true
     }
 
+    /// Requests a session with a live peer, without blocking. Gossip calls this when its current sessions
+    /// reach few nodes, for example because all its neighbours have died. The default implementation does
+    /// nothing.
+    fn dial(&self, _peer: NodeId) {}
+
     /// Reports that a message from this peer, or a part of one, was rejected. A peer can trigger this at any
     /// rate, so rate-limit any logging. [`GopherMap::stats`](crate::GopherMap::stats) counts every case.
     fn rejected(&self, _from: NodeId, _reason: Rejection) {}

@@ -41,8 +41,8 @@ const DEFAULT_PROTOCOL: Protocol = Protocol::Pulse;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Protocol {
-    /// The protocol of the chitchat crate: every message lists every node, with 53 bytes per node. Needs the
-    /// feature `chitchat`.
+    /// The protocol of the chitchat crate: nodes compare lists of all records, with 53 bytes per node, when
+    /// their directories differ. Probes and roll calls detect failures. Needs the feature `chitchat`.
     #[cfg(feature = "chitchat")]
     Chitchat,
     /// qmesh's own protocol. Its periodic message, a *pulse*, has one byte per node, and details follow only
@@ -70,9 +70,11 @@ impl fmt::Display for Protocol {
 
 /// The timing and the limits of gossip.
 ///
-/// With chitchat, a silent node is declared dead after `silence_min` to about
-/// `interval * (phi_threshold + 2)`, and sooner in a smaller mesh. Every node sends about
-/// `6 * nodes * 53 / interval` bytes per second.
+/// With chitchat, each node probes one other node in every second interval. A missing response starts a roll
+/// call, which every node must answer within `silence_min`. A silent node is therefore declared dead after
+/// about `silence_min + 3.5 * interval`, or `interval * phi_threshold` if that is longer. An idle node sends
+/// at most about `240 / interval` bytes per second. Neither figure depends on the size of the mesh. `window`
+/// and `gap_max` apply only while the mesh has a node of a version without roll calls.
 ///
 /// With [pulses](Protocol::Pulse), a silent node counts as dead after `interval * phi_threshold`,
 /// and at least `silence_min + interval`. Every node sends about `3.6 * (nodes + 7 + 10 * buckets)

@@ -268,8 +268,8 @@ impl GopherMap {
 
     /// Marks a peer as suspected, because this node or another one lost its session with the peer. This alone
     /// does not declare the peer dead, since the failure may be in the network path. This node declares the
-    /// peer dead if no node hears from the peer for [`Config::silence_min`] (slightly longer in a mesh of
-    /// more than 64 nodes). The peer becomes alive again when it is heard from or [greeted](Self::greet).
+    /// peer dead if no node hears from the peer for [`Config::silence_min`]. The peer becomes alive again
+    /// when it is heard from or [greeted](Self::greet).
     pub fn suspect(&self, peer: NodeId) {
         self.node.suspicions.fetch_add(1, Relaxed);
         self.node.membership.suspect(peer);

@@ -1,31 +1,32 @@
 //! Implements [`Membership`] with the chitchat crate. No other module depends on that crate.
 //!
+//! chitchat reconciles the records. It does not schedule exchanges or detect failures, because its timer
+//! costs CPU time in proportion to the size of the mesh. `pace` and `detector` do that instead.
+//!
 //! ```text
-//!            received             announce, greet
-//!               |                        |
-//!        wire: decode                    |
-//!        filter: verify, remove          |
-//!        wire: encode                    |
-//!               | inbox (bounded)        |
-//!    Driver: chitchat's socket, in chitchat's own task
-//!               |                        |
-//!            carrier                 directory
+//!                 received                       announce, greet
+//!            |                 |                        |
+//!      liveness: decode   wire: decode                  |
+//!            |            filter: verify, remove        |
+//!        detector         wire: encode                  |
+//!            |                 | inbox (bounded)        |
+//!         Driver: chitchat's socket, in chitchat's own task
+//!                 |                        |
+//!              carrier                 directory
 //! ```
 
+mod detector;
 mod driver;
 mod filter;
 #[cfg(any(test, feature = "__fuzzing"))]
 pub(crate) mod fuzzing;
+mod liveness;
 mod member;
 mod news;
 mod pace;
 mod wire;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -40,20 +41,22 @@ use tokio::{
 };
 
 use self::{
-    driver::{Driver, SingleSocketTransport, TRUSTED_SILENCE_DELAYS},
+    detector::{Detector, Registration},
+    driver::{Driver, SingleSocketTransport},
     filter::{Filter, FilterResult},
+    liveness::Liveness,
     member::{address_of, chitchat_id},
-    news::{Relay, RelayQueue},
+    news::{FORWARDED_RECORDS_MAX, RelayQueue},
     pace::Pace,
     wire::Message,
 };
 use crate::{
-    Carrier, Config, Directory, GossipStats, GossipStopped, Rejection,
+    Carrier, Config, Directory, GossipStats, GossipStopped, NodeRecord, NodeState, Rejection,
     config::DIGEST_ENTRY_BYTES,
     membership::{Event, Membership},
+    neighbours,
     now::Now,
-    record::Sealed,
-    suspicions::Suspicions,
+    record::{self, Sealed},
     tally::Tally,
 };
 
@@ -63,11 +66,14 @@ const PUSH_PEERS_MAX: usize = 64;
 /// How often to check whether all peers have our newest record.
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
+/// The period of chitchat's own timer, which is therefore effectively off.
+const CHITCHAT_TICK: Duration = Duration::from_hours(24 * 365);
+
 /// The chitchat-based membership protocol.
 pub(crate) struct Gossip {
     shared: Arc<Shared>,
     /// The current run of chitchat's loop; `None` before the start and after a stop.
-    run: Mutex<Option<Run>>,
+    run: Arc<Mutex<Option<Run>>>,
 }
 
 /// State that survives gossip restarts, shared by [`Gossip`] and its [`Driver`].
@@ -83,18 +89,16 @@ struct Shared {
     /// Our newest record, signed and encoded. The driver passes it to chitchat only if the record belongs to
     /// the driver's own generation.
     announcement: Mutex<Option<Sealed>>,
+    /// The nodes whose verified records the driver has yet to store in chitchat. chitchat itself ignores a
+    /// pushed record of a node that it has not seen in a digest, and could then not pass it on.
+    unsynced: Mutex<BTreeSet<NodeId>>,
     wake_driver: Notify,
-    /// The peers whose session was lost, or whose process is known to have exited.
-    suspicions: Mutex<Suspicions>,
-    /// When data last arrived from each peer. An entry is removed once it is too old to prove that the peer
-    /// is alive.
-    heard: Mutex<BTreeMap<NodeId, Instant>>,
-    /// Limits the rate at which this node starts exchanges.
+    /// Decides which nodes are alive. Inputs only change its state, and the driver sends its messages.
+    detector: Mutex<Detector>,
+    /// The rate of periodic exchanges.
     pace: Mutex<Pace>,
     /// New records that are waiting to be forwarded to the connected peers.
     relay_queue: Mutex<RelayQueue>,
-    /// Wakes the driver to check which nodes are alive.
-    recheck_alive: Notify,
     /// The counters of messages and rejections.
     tally: Tally,
 }
@@ -110,6 +114,8 @@ struct Run {
 struct QueuedMessage {
     from: NodeId,
     message: ChitchatMessage,
+    /// Whether the message had so many new records that the peer may have more.
+    may_be_truncated: bool,
 }
 
 impl Gossip {
@@ -124,27 +130,50 @@ impl Gossip {
             mesh: credentials.mesh().to_owned(),
             carrier,
             directory,
+            detector: Mutex::new(Detector::new(credentials.id(), &config, Instant::now())),
             filter: Mutex::new(Filter::new(credentials, config.nodes_max)),
             announcement: Mutex::default(),
+            unsynced: Mutex::default(),
             wake_driver: Notify::new(),
-            suspicions: Mutex::default(),
-            heard: Mutex::default(),
             pace: Mutex::new(Pace::new(config.interval, Instant::now())),
             relay_queue: Mutex::default(),
-            recheck_alive: Notify::new(),
             tally: Tally::default(),
             config,
         };
-        Self { shared: Arc::new(shared), run: Mutex::default() }
+        Self { shared: Arc::new(shared), run: Arc::default() }
     }
 
-    /// Starts an exchange: a round of gossip in which both sides send the records that the other lacks.
-    fn start_exchange(&self, peer: NodeId) {
-        if let Some(run) = &*self.run.lock() {
-            self.shared.pace.lock().exempt_once(peer);
-            // This fails only if chitchat's loop has stopped. A restart contacts the peers again.
-            let _ended = run.handle.gossip(address_of(peer));
+    fn received_liveness(&self, from: NodeId, message: Liveness) {
+        self.shared.filter.lock().readmit(message.alive.iter().chain(&message.present).chain([&from]));
+        self.shared.notify_detector(|detector, now| detector.received(from, message, now));
+    }
+
+    fn received_chitchat(&self, from: NodeId, message: Message) {
+        let (shared, tally) = (&*self.shared, &self.shared.tally);
+        let filtered = shared.filter.lock().check_message(from, message, Now::read());
+        let FilterResult { message, records, rejected, unproven, heartbeats, own_heartbeat } = filtered;
+        rejected.into_iter().for_each(|rejection| shared.reject(from, rejection));
+        tally.unproven(unproven);
+        if let Some(heartbeat) = own_heartbeat {
+            tally.own_heartbeat_reported(heartbeat);
         }
+        let may_be_truncated = records.len() > FORWARDED_RECORDS_MAX;
+        if !records.is_empty() {
+            shared.add_records(from, records);
+        }
+        match message.map(|message| ChitchatMessage::deserialize(&mut &message.encode()[..])) {
+            Some(Ok(message)) => {
+                let queued = QueuedMessage { from, message, may_be_truncated };
+                if self.run.lock().as_ref().is_some_and(|run| run.inbox.try_send(queued).is_err()) {
+                    tally.inbox_full();
+                }
+            }
+            Some(Err(_)) => shared.reject(from, Rejection::Malformed),
+            None => {}
+        }
+        // This also wakes the driver: the message may have revealed a newer generation of this node, or a new
+        // node that can be admitted only after an eviction.
+        shared.notify_detector(|detector, now| detector.received_digest(from, &heartbeats, now));
     }
 }
 
@@ -159,13 +188,21 @@ impl Membership for Gossip {
         let socket = SingleSocketTransport::new(Arc::clone(&self.shared), driver_receiver);
         let spawned = spawn_chitchat(chitchat_config(&self.shared, generation), Vec::new(), &socket).await;
         let handle = spawned.expect("chitchat starts because opening our socket cannot fail");
-        let driver = Driver::new(Arc::clone(&self.shared), generation, messages, handle.chitchat()).await;
-        // chitchat's task can only be gone if the tokio runtime has shut down. `stopped` reports that case.
-        let _gone = driver_sender.send(driver);
+        let driver = Driver::new(
+            Arc::clone(&self.shared),
+            Arc::downgrade(&self.run),
+            generation,
+            messages,
+            handle.chitchat(),
+        );
         let previous = self.run.lock().replace(Run { generation, handle, inbox });
         if let Some(previous) = previous {
             shut_down(previous).await;
         }
+        // Start the driver only now, so that the previous one takes none of its work.
+        self.shared.resync_records();
+        // chitchat's task can only be gone if the tokio runtime has shut down. `stopped` reports that case.
+        let _gone = driver_sender.send(driver);
     }
 
     fn announce(&self, own: Sealed) {
@@ -195,7 +232,7 @@ impl Membership for Gossip {
             }
             if poll_at <= Instant::now() {
                 poll_at += self.shared.config.interval;
-                outdated_peers.into_iter().for_each(|peer| self.start_exchange(peer));
+                outdated_peers.into_iter().for_each(|peer| start_exchange(&self.run, peer));
             }
             // Sleep before the first exchange, because its request would replace the pushed record in the
             // carrier's queue.
@@ -204,78 +241,39 @@ impl Membership for Gossip {
     }
 
     fn received(&self, from: NodeId, message: Bytes) {
-        let tally = &self.shared.tally;
-        tally.received(message.len());
-        let filtered = match Message::decode(&message) {
-            Ok(message) => self.shared.filter.lock().check_message(from, message, Now::read()),
-            Err(rejection) => return self.shared.reject(from, rejection),
+        self.shared.tally.received(message.len());
+        let handled = if Liveness::has_header(&message) {
+            Liveness::decode(&message).map(|message| self.received_liveness(from, message))
+        } else {
+            Message::decode(&message).map(|message| self.received_chitchat(from, message))
         };
-        let FilterResult { message, records, rejected, unproven, own_heartbeat } = filtered;
-        rejected.into_iter().for_each(|rejection| self.shared.reject(from, rejection));
-        tally.unproven(unproven);
-        if let Some(heartbeat) = own_heartbeat {
-            tally.own_heartbeat_reported(heartbeat);
+        if let Err(rejection) = handled {
+            self.shared.reject(from, rejection);
         }
-        self.shared.suspicions.lock().heard(from);
-        if !records.is_empty() {
-            self.shared.pace.lock().record_change(Instant::now());
-            self.shared.relay_queue.lock().enqueue(from, records.iter().map(|record| record.id));
-            self.shared.directory.apply(Event::Records(records));
-        }
-        if self.shared.directory.snapshot().node(from).is_none() {
-            self.shared.recheck_alive.notify_one();
-        }
-        let Some(message) = message else { return };
-        match ChitchatMessage::deserialize(&mut &message.encode()[..]) {
-            Ok(message) => {
-                let run = self.run.lock();
-                let is_full = run
-                    .as_ref()
-                    .is_some_and(|run| run.inbox.try_send(QueuedMessage { from, message }).is_err());
-                if is_full {
-                    tally.inbox_full();
-                }
-            }
-            Err(_) => self.shared.reject(from, Rejection::Malformed),
-        }
-        // Wake the driver: the message may have revealed a newer generation of this node, or a new node that
-        // can be admitted only after an eviction.
-        self.shared.wake_driver.notify_one();
     }
 
+    /// Does not wake the driver for a live peer, because this call is frequent and only postpones deadlines.
     fn heard(&self, peer: NodeId, at: Instant) {
-        self.shared.heard.lock().entry(peer).and_modify(|last| *last = at.max(*last)).or_insert(at);
-        if self.shared.directory.snapshot().node(peer).is_none() {
-            self.shared.recheck_alive.notify_one();
-        }
+        self.shared.detect(|detector| detector.heard(peer, at, Instant::now()));
     }
 
     /// Starts gossip with a peer whose session has just opened.
     fn greet(&self, peer: NodeId) {
-        self.shared.suspicions.lock().clear(peer);
-        self.start_exchange(peer);
+        self.shared.notify_detector(|detector, now| detector.greet(peer, now));
+        start_exchange(&self.run, peer);
     }
 
     fn suspect(&self, peer: NodeId) {
-        if self.shared.directory.snapshot().node(peer).is_some() {
-            let (now, ttl) = (Instant::now(), self.shared.stale_report_window());
-            self.shared.suspicions.lock().suspect(peer, now, ttl);
-            self.shared.pace.lock().record_change(now);
-            self.shared.recheck_alive.notify_one();
-        }
+        self.shared.pace.lock().record_change(Instant::now());
+        self.shared.notify_detector(|detector, now| detector.suspect(peer, now));
     }
 
-    /// Does nothing when an idle session closes: chitchat picks its peers without regard to sessions, and the
-    /// carrier redirects messages to a connected peer.
+    /// Does nothing when an idle session closes, because the carrier reports which sessions exist.
     fn part(&self, _peer: NodeId) {}
 
     /// Declares a peer dead because its process has exited.
     fn bury(&self, peer: NodeId) {
-        if let Some(record) = self.shared.directory.snapshot().node(peer) {
-            let ttl = self.shared.stale_report_window();
-            self.shared.suspicions.lock().bury(peer, record.generation, Instant::now(), ttl);
-            self.shared.recheck_alive.notify_one();
-        }
+        self.shared.notify_detector(|detector, now| detector.bury(peer, now));
     }
 
     fn renew(&self, credentials: Credentials) {
@@ -289,7 +287,8 @@ impl Membership for Gossip {
     fn recheck(&self) {
         let revoked = self.shared.filter.lock().forget_revoked(Now::read().wall);
         if !revoked.is_empty() {
-            self.shared.directory.apply(Event::Revoked(revoked));
+            self.shared.directory.apply(Event::Revoked(revoked.clone()));
+            self.shared.notify_detector(|detector, _| revoked.into_iter().for_each(|id| detector.remove(id)));
         }
     }
 
@@ -325,11 +324,21 @@ impl Membership for Gossip {
 
     fn stats(&self) -> GossipStats {
         let digest_nodes = self.shared.filter.lock().digest_nodes();
+        let roll_calls = self.shared.detector.lock().roll_calls();
         GossipStats {
+            roll_calls,
             digest_nodes,
             digest_bytes: 2 + digest_nodes * DIGEST_ENTRY_BYTES,
             ..self.shared.tally.stats()
         }
+    }
+}
+
+/// Starts an exchange: a round of gossip in which both sides send the records that the other lacks.
+fn start_exchange(run: &Mutex<Option<Run>>, peer: NodeId) {
+    if let Some(run) = &*run.lock() {
+        // This fails only if chitchat's loop has stopped. A restart contacts the peers again.
+        let _ended = run.handle.gossip(address_of(peer));
     }
 }
 
@@ -348,19 +357,16 @@ fn chitchat_config(shared: &Shared, generation: u64) -> ChitchatConfig {
     ChitchatConfig {
         chitchat_id: chitchat_id(shared.own, generation),
         cluster_id: shared.mesh.clone(),
-        gossip_interval: config.interval,
+        gossip_interval: CHITCHAT_TICK,
         listen_addr: address_of(shared.own),
         // Pass no seeds. chitchat accepts seeds only at startup, but ours change, so `greet` contacts them
         // instead.
         seed_nodes: Vec::new(),
+        // chitchat's verdicts are not used, and it must never drop a node by itself.
         failure_detector_config: FailureDetectorConfig {
-            phi_threshold: config.phi_threshold,
-            sampling_window_size: config.window,
-            max_interval: config.gap_max,
-            // Start from our own interval. With chitchat's default of 5 s, the failure of a newly joined node
-            // would be detected far too late.
-            initial_interval: config.interval,
-            dead_node_grace_period: config.dead_grace,
+            sampling_window_size: 1,
+            dead_node_grace_period: CHITCHAT_TICK * 100,
+            ..FailureDetectorConfig::default()
         },
         // This value has no effect, because entries are never deleted.
         marked_for_deletion_grace_period: config.dead_grace,
@@ -397,43 +403,68 @@ impl Shared {
         self.known_peers().into_iter().filter(|peer| self.carrier.reaches(*peer)).collect()
     }
 
-    /// Forwards newly received records to the connected peers, once a batch is due. Does nothing if this node
-    /// is connected to all known peers.
+    /// Forwards newly received records to the connected peers, once a batch is due. If this node is connected
+    /// to all known peers, forwards them to its neighbours only.
     fn relay_new_records(&self) {
         let now = Instant::now();
         let relay = self.relay_queue.lock().take(&self.filter.lock(), now);
-        let Some(Relay { message, except }) = relay else { return };
-        let (message, known) = (Bytes::from(message), self.known_peers());
-        let (connected, unconnected): (Vec<_>, Vec<_>) =
-            known.into_iter().partition(|peer| self.carrier.reaches(*peer));
+        let Some(relay) = relay else { return };
+        let (mut connected, unconnected): (Vec<_>, Vec<_>) =
+            self.known_peers().into_iter().partition(|peer| self.carrier.reaches(*peer));
         if unconnected.is_empty() {
-            return;
+            connected = neighbours(self.own, connected);
         }
-        for peer in connected.into_iter().filter(|peer| Some(*peer) != except) {
-            self.send(peer, message.clone());
+        for peer in connected {
+            if let Some(message) = relay.message_for(peer) {
+                self.send(peer, message.into());
+            }
         }
     }
 
-    /// The minimum silence before a node is declared dead: the configured minimum, plus `delays` times the
-    /// [extra delay](Self::extra_delay) that a large mesh adds between exchanges.
-    fn silence_min(&self, delays: u32) -> Duration {
-        self.config.silence_min + self.extra_delay() * delays
+    /// Passes new records to the directory and the failure detector, and queues them for forwarding.
+    fn add_records(&self, from: NodeId, records: Vec<Arc<NodeRecord>>) {
+        self.pace.lock().record_change(Instant::now());
+        self.relay_queue.lock().enqueue(from, records.iter().map(|record| record.id));
+        self.unsynced.lock().extend(records.iter().map(|record| record.id));
+        self.directory.apply(Event::Records(records.clone()));
+        self.detect(|detector| {
+            // Use the newest records, in case another thread has just verified later ones.
+            let filter = self.filter.lock();
+            for newest in records.iter().filter_map(|record| filter.newest(record.id)) {
+                let (id, generation) = (newest.record.id, newest.record.generation);
+                if newest.record.state == NodeState::Gone {
+                    detector.remove(id);
+                } else {
+                    let answers_roll_calls = record::answers_roll_calls(&newest.text);
+                    detector.register(Registration { id, generation, answers_roll_calls }, Instant::now());
+                }
+            }
+        });
     }
 
-    /// How long chitchat may consider a stopped node alive.
-    fn stale_report_window(&self) -> Duration {
-        self.config.stale_report_window() + self.extra_delay() * TRUSTED_SILENCE_DELAYS
+    /// Schedules all records for a new instance of chitchat.
+    fn resync_records(&self) {
+        let ids: Vec<_> = self.filter.lock().ids().collect();
+        self.unsynced.lock().extend(ids);
     }
 
-    fn extra_delay(&self) -> Duration {
-        let nodes = self.filter.lock().digest_nodes();
-        self.pace.lock().extra_delay(nodes)
+    /// Runs one step of the failure detector, and passes a change of the live nodes to the directory.
+    fn detect<T>(&self, step: impl FnOnce(&mut Detector) -> T) -> T {
+        let mut detector = self.detector.lock();
+        let result = step(&mut detector);
+        // Apply the change under the lock, because another thread may have a later one.
+        if let Some(alive) = detector.take_change() {
+            self.directory.apply(Event::Alive(alive));
+            self.pace.lock().record_change(Instant::now());
+            self.wake_driver.notify_one();
+        }
+        result
     }
 
-    /// Whether the rate limit allows an exchange with a peer now.
-    fn may_start_exchange(&self, peer: NodeId) -> bool {
-        let nodes = self.filter.lock().digest_nodes();
-        self.pace.lock().may_start_exchange(peer, nodes, Instant::now())
+    /// Passes an input to the failure detector, and wakes the driver to send the resulting messages.
+    fn notify_detector(&self, input: impl FnOnce(&mut Detector, Instant)) {
+        self.detect(|detector| input(detector, Instant::now()));
+        self.wake_driver.notify_one();
     }
 
     /// Whether this node knows another node, alive or dead, that has not left the mesh.

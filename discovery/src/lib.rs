@@ -32,9 +32,9 @@
 //! - `membership`: the interface to a membership protocol
 //! - `neighbours`, `suspicions`: the peers that a node stays connected to in a large mesh, and the nodes that
 //!   are suspected or known to be dead
-//! - `gossip`: the implementation of `membership` with the chitchat crate, including its driver, wire format
-//!   and message filter
-//! - `pulse`: our own implementation of `membership`, which is much cheaper for large meshes
+//! - `gossip`: the implementation of `membership` with the chitchat crate, including its driver, wire format,
+//!   message filter and failure detector
+//! - `pulse`: our own implementation of `membership`, which needs no randomness and no third-party crate
 //! - `gopher_map`: the public handle, which ties the other modules together
 //! - `seeds`: the addresses to dial first
 //! - `fuzzing`: one function for each decoder, in tests and under fuzzers only

@@ -9,6 +9,8 @@ mod wire;
 use qmesh_transport::{Address, NodeId};
 
 pub use self::sealed::RecordTooLarge;
+#[cfg(feature = "chitchat")]
+pub(crate) use self::sealed::answers_roll_calls;
 pub(crate) use self::sealed::{Order, RecordError, Sealed, is_revoked, open, predates_succession, signer};
 
 /// Maximum size of a signed record in bytes, including the signature and the certificate chain.

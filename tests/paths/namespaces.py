@@ -1,7 +1,8 @@
 """Hosts in network namespaces, for scenarios with the real binary.
 
 A program with scenarios calls `main`, and is run as `PROGRAM QMESH [SCENARIO...]`. Requires root, iproute2 and nftables. Each scenario runs
-in private namespaces with no external connectivity, which are destroyed when it ends.
+in private namespaces with no external connectivity, which are destroyed when it ends. With GOSSIP_PROTOCOLS='chitchat pulse',
+each scenario runs once per protocol, at the same time.
 """
 
 import json
@@ -120,8 +121,11 @@ def main(*scenarios: Callable[[], None], at_once: bool = False) -> None:
     unshare = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "--"]
     running = {}
     for name in sys.argv[2:] or named:
-        running[name] = subprocess.Popen(["setpriv", "--pdeathsig", "KILL", *unshare, sys.executable, sys.argv[0], INSIDE, sys.argv[1], name])
+        command = ["setpriv", "--pdeathsig", "KILL", *unshare, sys.executable, sys.argv[0], INSIDE, sys.argv[1], name]
+        for protocol in os.environ.get("GOSSIP_PROTOCOLS", "chitchat").split():
+            running[f"{name} ({protocol})"] = subprocess.Popen(command, env={**os.environ, "QMESH_GOSSIP": protocol})
         if not at_once:
-            running[name].wait()
+            for process in running.values():
+                process.wait()
     if failed := [name for name, process in running.items() if process.wait() != 0]:
         sys.exit(f"scenarios that failed: {', '.join(failed)}")

@@ -20,8 +20,9 @@ use self::{mesh::GossipMesh, processor::cpu_time};
 /// Number of gossip rounds that a new mesh needs to reach a steady state.
 const SETTLING_ROUNDS: u32 = 10;
 
-/// Number of rounds over which the cost is measured.
-const MEASURED_ROUNDS: u32 = 20;
+/// Number of rounds over which the cost is measured, in addition to one per node. That covers two of
+/// chitchat's periodic exchanges.
+const MEASURED_ROUNDS: u32 = 32;
 
 /// Number of nodes that join, and number that are killed, one at a time.
 const REPETITIONS: usize = 3;
@@ -91,9 +92,10 @@ async fn run_measurement(shape: Shape) -> anyhow::Result<Figures> {
     sleep(interval * SETTLING_ROUNDS).await;
 
     let (before, cpu_before) = (mesh.totals(), cpu_time()?);
-    sleep(interval * MEASURED_ROUNDS).await;
+    let measured = interval * (MEASURED_ROUNDS + u32::try_from(shape.nodes)?);
+    sleep(measured).await;
     let (after, cpu) = (mesh.totals(), cpu_time()? - cpu_before);
-    let per_node_s = 1.0 / (shape.nodes as f64 * (interval * MEASURED_ROUNDS).as_secs_f64());
+    let per_node_s = 1.0 / (shape.nodes as f64 * measured.as_secs_f64());
 
     let mut join = Duration::ZERO;
     for _ in 0..REPETITIONS {

@@ -134,7 +134,7 @@ pub fn resident_bytes() -> Result<u64> {
     resident_bytes_of("self")
 }
 
-pub(crate) fn resident_bytes_of(process: &str) -> Result<u64> {
+fn resident_bytes_of(process: &str) -> Result<u64> {
     let status = std::fs::read_to_string(format!("/proc/{process}/status"))?;
     let resident = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("no VmRSS")?;
     let kilobytes: u64 = resident.trim().trim_end_matches("kB").trim().parse()?;

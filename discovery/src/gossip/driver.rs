@@ -5,16 +5,17 @@
 //! poll, so no other task locks that state, and no additional task is needed.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashSet},
+    collections::HashSet,
     net::SocketAddr,
-    sync::Arc,
+    sync::{Arc, Weak},
 };
 
-use anyhow::Context;
+use anyhow::Context as _;
 use async_trait::async_trait;
 use bytes::Bytes;
 use chitchat::{
-    Chitchat, ChitchatId, ChitchatMessage, Deserializable, Heartbeat, NodeState, Serializable,
+    Chitchat, ChitchatMessage, DeletionStatus, Deserializable, Heartbeat, NodeState, Serializable,
+    VersionedValue,
     transport::{Socket, Transport},
 };
 use parking_lot::Mutex;
@@ -23,130 +24,180 @@ use tokio::{
     sync::{mpsc, oneshot, watch},
     time::{Instant, sleep_until},
 };
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{
-    QueuedMessage, Shared, chitchat_config,
-    filter::{Eviction, KEY, SilenceLimits},
-    member::{address_of, node_of, run_of},
+    QueuedMessage, Run, Shared, chitchat_config,
+    detector::{Context, Detector, Effects},
+    filter::{KEY, SilenceLimits, VerifiedRecord},
+    member::{address_of, chitchat_id, node_of},
+    start_exchange,
 };
-use crate::{GossipStopped, config::MESSAGE_BYTES_MAX, membership::Event};
+use crate::{GossipStopped, Snapshot, config::MESSAGE_BYTES_MAX, membership::Event};
 
-/// The number of intervals between checks for nodes that chitchat has dropped.
+/// The minimum number of intervals between two checks for expired nodes, and between two evictions.
 const CLEANING_INTERVALS: u32 = 5;
 
-/// The extra silence allowed for a suspected node, as a multiple of `Pace::extra_delay` (the delay that a
-/// large mesh adds between gossip exchanges). Almost every live node is heard from within this time.
-const SUSPECT_SILENCE_DELAYS: u32 = 5;
-/// The extra silence allowed for a node that is not suspected, in the same unit as `SUSPECT_SILENCE_DELAYS`.
-/// It is large because heartbeats travel several hops, and false positives must be rare across all pairs of
-/// nodes in a large mesh.
-pub(super) const TRUSTED_SILENCE_DELAYS: u32 = 30;
-
-/// Updates chitchat and the directory while chitchat waits for its next message.
+/// Runs the failure detector and updates chitchat, while chitchat waits for its next message.
 pub(super) struct Driver {
-    /// The state shared with `Gossip`, including the message filter and the exchange rate limiter (`pace`).
     shared: Arc<Shared>,
+    /// Weak, because dropping the run is what stops chitchat's task.
+    run: Weak<Mutex<Option<Run>>>,
     generation: u64,
     inbox: mpsc::Receiver<QueuedMessage>,
     chitchat: Arc<tokio::sync::Mutex<Chitchat>>,
-    /// Signals changes in the set of nodes that chitchat considers alive.
-    liveness: watch::Receiver<BTreeMap<ChitchatId, NodeState>>,
     /// The version of our record that was last given to chitchat.
     applied_version: u64,
-    /// The live nodes that were last reported to the directory.
-    alive: BTreeSet<NodeId>,
-    /// The end of the startup grace period, during which no silent node is declared dead.
-    grace_until: Instant,
-    /// When the driver last ran. chitchat polls it in every interval, so a longer gap means that this node
-    /// was paused.
-    ran_at: Instant,
-    /// The latest time for the next check of which nodes are alive.
-    check_at: Instant,
-    /// When to next remove from the filter the nodes that chitchat has dropped.
+    /// The hash of the directory, and the version of the directory that it belongs to.
+    view: u64,
+    view_version: Option<u64>,
+    /// The time of the last periodic exchange.
+    exchanged_at: Instant,
+    /// The hash that selected the peer of the last periodic exchange.
+    pick: u64,
+    /// The earliest time for the next check for expired nodes.
     clean_at: Instant,
     /// The earliest time for the next eviction.
     evict_at: Instant,
 }
 
 impl Driver {
-    /// Creates the driver for the gossip run with this `generation`, before that run starts.
-    pub(super) async fn new(
+    /// Creates the driver for a run of gossip.
+    pub(super) fn new(
         shared: Arc<Shared>,
+        run: Weak<Mutex<Option<Run>>>,
         generation: u64,
         inbox: mpsc::Receiver<QueuedMessage>,
         chitchat: Arc<tokio::sync::Mutex<Chitchat>>,
     ) -> Self {
         let now = Instant::now();
-        let liveness = chitchat.lock().await.live_nodes_watcher();
         Self {
+            shared,
+            run,
             generation,
             inbox,
-            liveness,
             chitchat,
             applied_version: 0,
-            alive: shared.directory.snapshot().nodes().map(|record| record.id).collect(),
-            grace_until: now + shared.config.silence() * 2,
-            ran_at: now,
-            check_at: now,
+            view: 0,
+            view_version: None,
+            exchanged_at: now,
+            pick: generation,
             clean_at: now,
             evict_at: now,
-            shared,
         }
     }
 
     /// Waits for the next message for chitchat, while doing all other work that must run in chitchat's task.
     ///
     /// # Cancel safety
-    /// chitchat drops this future at each of its ticks. The next call resumes the work.
+    /// chitchat drops this future whenever it gets a command. The next call resumes the work.
     async fn next(&mut self) -> Result<QueuedMessage, GossipStopped> {
         loop {
-            self.compensate_for_pause();
             self.update_chitchat().await;
             self.check_not_superseded()?;
-            if self.evict_at <= Instant::now() && self.shared.filter.lock().needs_eviction() {
+            if self.needs_eviction() {
                 self.evict().await;
             }
-            if self.check_at <= Instant::now() {
-                self.check_alive().await;
-            }
             self.shared.relay_new_records();
+            let wakes_at = self.poll_detector().min(self.exchange_periodically());
             let relay_at = self.shared.relay_queue.lock().due_at(Instant::now());
             tokio::select! {
-                Some(received) = self.inbox.recv() => return Ok(received),
+                biased;
+                Some(received) = self.inbox.recv() => {
+                    if received.may_be_truncated {
+                        self.start_exchange(received.from);
+                    }
+                    return Ok(received);
+                }
                 () = self.shared.wake_driver.notified() => {}
-                () = self.shared.recheck_alive.notified() => self.check_at = Instant::now(),
-                Ok(()) = self.liveness.changed() => self.check_at = Instant::now(),
-                () = sleep_until(relay_at.map_or(self.check_at, |at| at.min(self.check_at))) => {}
+                () = sleep_until(relay_at.map_or(wakes_at, |at| at.min(wakes_at))) => {}
             }
         }
     }
 
-    /// Compensates for a pause of this node, during which the silence of other nodes means nothing. No node
-    /// is declared dead for as long as the pause lasted, capped at the startup grace period. In a large mesh,
-    /// the node also gossips faster and waits for a few more exchanges.
-    fn compensate_for_pause(&mut self) {
-        let (now, config) = (Instant::now(), &self.shared.config);
-        let paused_for = (now - std::mem::replace(&mut self.ran_at, now)).saturating_sub(config.interval);
-        if paused_for > config.interval {
-            let grace = paused_for.min(config.silence() * 2)
-                + paused_for.min(self.shared.extra_delay() * SUSPECT_SILENCE_DELAYS);
-            self.grace_until = self.grace_until.max(now + grace);
-            self.shared.pace.lock().record_change(now);
+    /// Runs the failure detector, and performs its effects. Returns the time of its next poll.
+    fn poll_detector(&mut self) -> Instant {
+        if self.view_version != Some(self.shared.directory.version()) {
+            let snapshot = self.shared.directory.snapshot();
+            (self.view, self.view_version) = (view_of(&snapshot), Some(snapshot.version()));
+        }
+        let (shared, now) = (&*self.shared, Instant::now());
+        let nodes = shared.filter.lock().digest_nodes();
+        let (extra_delay, reaches) = (shared.pace.lock().extra_delay(nodes), |id| shared.carrier.reaches(id));
+        let cx = Context { now, view: self.view, extra_delay, reaches: &reaches };
+        let (Effects { messages, exchange, dials }, wakes_at) = shared.detect(|detector: &mut Detector| {
+            let effects = detector.poll(&cx);
+            if detector.awaits_answers() {
+                shared.pace.lock().record_change(now);
+            }
+            (effects, detector.wakes_at())
+        });
+        messages.into_iter().for_each(|(to, message)| shared.send(to, message.encode().into()));
+        dials.into_iter().for_each(|peer| shared.carrier.dial(peer));
+        if let Some(peer) = exchange {
+            self.start_exchange(peer);
+        }
+        wakes_at
+    }
+
+    /// Starts an exchange with an arbitrary live node, if one is due. Returns the time of the next one.
+    fn exchange_periodically(&mut self) -> Instant {
+        let (shared, now) = (&*self.shared, Instant::now());
+        let is_mixed = shared.detector.lock().is_mixed();
+        let nodes = shared.filter.lock().digest_nodes();
+        let pace = shared.pace.lock();
+        let spacing = if is_mixed { pace.mixed_spacing(nodes, now) } else { pace.spacing(nodes) };
+        drop(pace);
+        if self.exchanged_at + spacing <= now {
+            let snapshot = shared.directory.snapshot();
+            let mut peers: Vec<_> =
+                snapshot.nodes().map(|node| node.id).filter(|id| *id != shared.own).collect();
+            if peers.is_empty() {
+                peers.extend(shared.filter.lock().ids().filter(|id| !snapshot.has_left(*id)));
+            }
+            (self.exchanged_at, self.pick) = (now, xxh3_64_with_seed(shared.own.as_bytes(), self.pick));
+            if let Some(peer) = peers.into_iter().min_by_key(|id| xxh3_64_with_seed(id.as_bytes(), self.pick))
+            {
+                self.start_exchange(peer);
+            }
+        }
+        self.exchanged_at + spacing
+    }
+
+    fn start_exchange(&self, peer: NodeId) {
+        if let Some(run) = self.run.upgrade() {
+            start_exchange(&run, peer);
         }
     }
 
-    /// Updates chitchat with our newest record, and with a heartbeat above any that others reported
-    /// for us.
+    /// Whether a new node needs capacity, or a dead node or an earlier generation has expired.
+    fn needs_eviction(&mut self) -> bool {
+        let (now, config) = (Instant::now(), &self.shared.config);
+        let mut filter = self.shared.filter.lock();
+        if now < self.evict_at || (now < self.clean_at && !filter.needs_eviction()) {
+            return false;
+        }
+        self.clean_at = now + config.interval * CLEANING_INTERVALS;
+        filter.mark_alive(self.shared.directory.snapshot().nodes().map(|node| node.id), now);
+        filter.needs_eviction() || filter.has_expired(config.dead_grace / 2, now)
+    }
+
+    /// Updates chitchat with the newest records, and with a heartbeat above any that others reported for us.
     async fn update_chitchat(&mut self) {
         let shared = &self.shared;
         let newest = shared.announcement.lock().clone();
         let newest = newest.filter(|own| {
             own.record.generation == self.generation && own.record.version > self.applied_version
         });
-        if newest.is_none() && !shared.tally.is_own_heartbeat_reported() {
+        if newest.is_none() && shared.unsynced.lock().is_empty() && !shared.tally.is_own_heartbeat_reported()
+        {
             return;
         }
         let mut chitchat = self.chitchat.lock().await;
+        let unsynced = std::mem::take(&mut *shared.unsynced.lock());
+        for id in unsynced {
+            shared.filter.lock().newest(id).inspect(|newest| store_record(&mut chitchat, newest));
+        }
         let own = chitchat.self_node_state();
         if let Some(sealed) = newest {
             // Set the version explicitly. chitchat increments it by one, but ours may have skipped some
@@ -162,9 +213,8 @@ impl Driver {
         }
     }
 
-    /// Evicts dead nodes to free capacity. chitchat cannot drop a node early, so this replaces chitchat's
-    /// state with a new instance that has only the remaining nodes. The message filter (`Shared::filter`)
-    /// tracks when each node was last heard from, so the set of live nodes is unaffected.
+    /// Evicts dead nodes and earlier generations. chitchat cannot drop a node on request, so this replaces
+    /// chitchat's state with a new instance that has only the remaining nodes.
     async fn evict(&mut self) {
         let now = Instant::now();
         let config = &self.shared.config;
@@ -174,8 +224,7 @@ impl Driver {
         // Lock chitchat before evicting from the filter: this future may be dropped while it waits for the
         // lock, and the filter and chitchat must drop the same nodes.
         let mut chitchat = self.chitchat.lock().await;
-        let Some(Eviction { remaining_runs, evicted_nodes }) = self.shared.filter.lock().evict(limits, now)
-        else {
+        let Some(evicted_nodes) = self.shared.filter.lock().evict(limits, now) else {
             return;
         };
         // Discard queued messages, because they may contain evicted nodes. Gossip tolerates the loss.
@@ -187,27 +236,12 @@ impl Driver {
             Vec::new(),
         );
         next.self_node_state().try_set_heartbeat(chitchat.self_node_state().heartbeat());
-        for (member, state) in chitchat.node_states() {
-            let is_remaining = run_of(member).is_some_and(|run| remaining_runs.contains(&run));
-            // Skip nodes without a record, which have no state to copy.
-            if is_remaining && state.max_version() > 0 {
-                let entries = state.key_values_including_deleted();
-                let entries = entries.map(|(key, value)| (key.to_owned(), value.clone()));
-                next.reset_node_state_if_update(
-                    member,
-                    entries,
-                    state.max_version(),
-                    state.last_gc_version(),
-                );
-            }
-        }
-        self.liveness = next.live_nodes_watcher();
+        self.shared.resync_records();
         // The new instance also needs our own record.
         self.applied_version = 0;
-        // Restart the grace period, because the new instance has not heard from any node yet.
-        self.grace_until = now + config.silence() * 2;
         *chitchat = next;
         drop(chitchat);
+        self.shared.detect(|detector| evicted_nodes.iter().for_each(|id| detector.remove(*id)));
         self.shared.directory.apply(Event::Forgotten(evicted_nodes));
         self.update_chitchat().await;
     }
@@ -216,91 +250,24 @@ impl Driver {
         let newest = self.shared.filter.lock().newest_own_generation();
         if newest > self.generation { Err(GossipStopped::Superseded { generation: newest }) } else { Ok(()) }
     }
+}
 
-    /// Reports the live nodes to the directory, and periodically removes the nodes that chitchat has dropped.
-    async fn check_alive(&mut self) {
-        let now = Instant::now();
-        let chitchat = Arc::clone(&self.chitchat);
-        let chitchat = chitchat.lock().await;
-        self.check_at = now + self.shared.config.interval * CLEANING_INTERVALS;
-        self.report_alive(now, &chitchat);
-        if self.clean_at <= now {
-            self.clean_at = now + self.shared.config.interval * CLEANING_INTERVALS;
-            self.remove_dropped_nodes(&chitchat);
-        }
+/// Stores another node's record in chitchat, unless it is there already.
+fn store_record(chitchat: &mut Chitchat, VerifiedRecord { text, record }: &VerifiedRecord) {
+    let (member, version) = (chitchat_id(record.id, record.generation), record.version);
+    if chitchat.node_state(&member).map_or(0, NodeState::max_version) < version {
+        let value = VersionedValue { value: text.clone(), version, status: DeletionStatus::Set };
+        chitchat.reset_node_state_if_update(&member, [(KEY.to_owned(), value)].into_iter(), version, 0);
     }
+}
 
-    /// Computes the set of live nodes and reports it to the directory. Starts from chitchat's set, and
-    /// corrects it with evidence from messages and sessions.
-    fn report_alive(&mut self, now: Instant, chitchat: &Chitchat) {
-        let live = chitchat.live_nodes().filter_map(|member| node_of(member.gossip_advertise_addr));
-        let mut alive: BTreeSet<_> = live.collect();
-        let silence_min = self.shared.silence_min(SUSPECT_SILENCE_DELAYS);
-        let trusted_silence = self.shared.silence_min(TRUSTED_SILENCE_DELAYS);
-        let heard_times = self.shared.filter.lock().heard_at();
-        // Add nodes that have just sent us a message. chitchat would first require several heartbeats, some
-        // intervals apart.
-        for (id, at) in self.shared.filter.lock().heard_directly_at() {
-            let dies_at = at + silence_min;
-            if dies_at > now && alive.insert(id) {
-                self.check_at = self.check_at.min(dies_at);
-            }
-        }
-        let grace_until = self.grace_until;
-        let suspicions = self.shared.suspicions.lock();
-        let silence =
-            |id: &NodeId| if suspicions.is_suspected(*id, now) { silence_min } else { trusted_silence };
-        let dies_at = |id: &NodeId| heard_times.get(id).map(|at| (*at + silence(id)).max(grace_until));
-        // Remove suspected nodes after a short silence. chitchat is slow to detect the failure of a node
-        // whose first heartbeats were far apart.
-        alive.retain(|id| {
-            let Some(dies_at) = dies_at(id).filter(|_| suspicions.is_suspected(*id, now)) else {
-                return true;
-            };
-            let recheck_at = if dies_at > now { dies_at } else { now + self.shared.config.interval };
-            self.check_at = self.check_at.min(recheck_at);
-            dies_at > now
-        });
-        // Keep nodes alive until the minimum silence has passed. In a small mesh, heartbeats are so frequent
-        // that chitchat would mistake a short pause of a busy machine for a failure.
-        for id in &self.alive {
-            let dies_at = dies_at(id).unwrap_or(grace_until);
-            if !alive.contains(id) && dies_at > now {
-                alive.insert(*id);
-                self.check_at = self.check_at.min(dies_at);
-            }
-        }
-        // Add peers that have recently sent us any data, regardless of their heartbeats.
-        self.shared.heard.lock().retain(|id, at| {
-            let dies_at = *at + silence_min;
-            if dies_at > now && alive.insert(*id) {
-                self.check_at = self.check_at.min(dies_at);
-            }
-            dies_at > now
-        });
-        // Remove the "buried" nodes, whose processes are known to have exited.
-        let filter = self.shared.filter.lock();
-        let generation = |id: &NodeId| filter.newest(*id).map(|newest| newest.record.generation);
-        alive
-            .retain(|id| generation(id).is_none_or(|generation| !suspicions.is_buried(*id, generation, now)));
-        // Gossip faster while a node is suspected. At the idle rate, a live suspect would often go unheard
-        // for long enough to be declared dead.
-        let has_suspect = alive.iter().any(|id| suspicions.is_suspected(*id, now));
-        drop((suspicions, filter));
-        if has_suspect || self.alive != alive {
-            self.shared.pace.lock().record_change(now);
-        }
-        self.alive.clone_from(&alive);
-        self.shared.directory.apply(Event::Alive(alive));
-    }
-
-    fn remove_dropped_nodes(&self, chitchat: &Chitchat) {
-        let dropped: BTreeSet<_> = chitchat.scheduled_for_deletion_nodes().collect();
-        let remaining = chitchat.node_states().keys().filter(|member| !dropped.contains(member));
-        let remaining = remaining.filter_map(run_of);
-        let forgotten = self.shared.filter.lock().forget_all_but(&remaining.collect());
-        self.shared.directory.apply(Event::Forgotten(forgotten));
-    }
+/// Hashes the id, generation and version of each live node. The result is never 0.
+fn view_of(snapshot: &Snapshot) -> u64 {
+    let hashes = snapshot.nodes().map(|record| {
+        let run = xxh3_64_with_seed(record.id.as_bytes(), record.generation);
+        xxh3_64_with_seed(&record.version.to_le_bytes(), run)
+    });
+    hashes.fold(0, u64::wrapping_add).max(1)
 }
 
 /// The socket that chitchat polls, which runs the driver. The driver arrives later through `pending_driver`,
@@ -335,9 +302,6 @@ impl Socket for DriverSocket {
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
         let Some(to) = node_of(to) else { return Ok(()) };
         let starts_exchange = matches!(message, ChitchatMessage::Syn { .. });
-        if starts_exchange && !self.shared.may_start_exchange(to) {
-            return Ok(());
-        }
         let message = message.serialize_to_vec();
         debug_assert!(message.len() <= MESSAGE_BYTES_MAX, "the node limit also limits the message size");
         if starts_exchange {
@@ -355,7 +319,7 @@ impl Socket for DriverSocket {
                 none.insert((&mut self.pending_driver).await.context("gossip was abandoned during startup")?)
             }
         };
-        let QueuedMessage { from, message } = driver.next().await?;
+        let QueuedMessage { from, message, .. } = driver.next().await?;
         Ok((address_of(from), message))
     }
 }

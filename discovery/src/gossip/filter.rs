@@ -18,18 +18,14 @@
 //! node sees that value in the next digests, and raises its own heartbeat above it. Only members can lie like
 //! this, and each has a certificate from the CA.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use qmesh_transport::{Credentials, NodeId};
 use rustls_pki_types::UnixTime;
 use tokio::time::Instant;
 
 use super::{
-    member::{NAME, RunId, node_of},
+    member::{NAME, node_of},
     wire::{DigestEntry, Entry, MemberId, Message, NodeDelta, Status},
 };
 use crate::{
@@ -67,6 +63,8 @@ pub(super) struct FilterResult {
     pub(super) rejected: Vec<Rejection>,
     /// The number of nodes in the digest for which no record has been verified.
     pub(super) unproven: u64,
+    /// The other nodes whose heartbeats have increased.
+    pub(super) heartbeats: Vec<NodeId>,
     /// The highest heartbeat that the message reports for our current run.
     pub(super) own_heartbeat: Option<u64>,
 }
@@ -97,14 +95,6 @@ struct EvictedNode {
     at: Instant,
 }
 
-/// The result of an eviction.
-pub(super) struct Eviction {
-    /// The runs that chitchat may still know.
-    pub(super) remaining_runs: BTreeSet<RunId>,
-    /// The nodes that were evicted with all their runs.
-    pub(super) evicted_nodes: Vec<NodeId>,
-}
-
 /// How long a node must be silent before it can be evicted.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SilenceLimits {
@@ -120,6 +110,8 @@ struct KnownNode {
     newest: Option<VerifiedRecord>,
     /// The version of our record that this node has acknowledged.
     acked_version: u64,
+    /// When the node was last known to be in the directory.
+    alive_at: Option<Instant>,
     /// The node's runs, by generation.
     runs: BTreeMap<u64, Run>,
 }
@@ -142,8 +134,6 @@ struct Run {
     heard_directly_at: Option<Instant>,
     /// Whether a record of the run was verified.
     has_verified_record: bool,
-    /// Whether the run was absent from chitchat's state at the last call of `forget_all_but`.
-    is_missing: bool,
 }
 
 impl Filter {
@@ -208,19 +198,9 @@ impl Filter {
         self.nodes.get(&peer).map_or(0, |known| known.acked_version)
     }
 
-    /// When the heartbeat of each node last increased.
-    pub(super) fn heard_at(&self) -> BTreeMap<NodeId, Instant> {
-        self.latest(|run| run.heard_at)
-    }
-
     /// When each node last reported a higher heartbeat itself, on its own session.
     pub(super) fn heard_directly_at(&self) -> BTreeMap<NodeId, Instant> {
-        self.latest(|run| run.heard_directly_at)
-    }
-
-    /// For each node, the latest `time` of its runs.
-    fn latest(&self, time: impl Fn(&Run) -> Option<Instant>) -> BTreeMap<NodeId, Instant> {
-        let latest = |known: &KnownNode| known.runs.values().filter_map(&time).max();
+        let latest = |known: &KnownNode| known.runs.values().filter_map(|run| run.heard_directly_at).max();
         self.nodes.iter().filter_map(|(id, known)| Some((*id, latest(known)?))).collect()
     }
 
@@ -251,23 +231,29 @@ impl Filter {
         filtered
     }
 
-    /// Forgets the runs that chitchat has forgotten. `kept` holds the runs that chitchat still has. A run is
-    /// forgotten once it is absent from `kept` in two consecutive calls. Returns the nodes that have no run
-    /// left.
-    pub(super) fn forget_all_but(&mut self, kept: &BTreeSet<RunId>) -> Vec<NodeId> {
-        for (id, known) in &mut self.nodes {
-            // Remove a run only when it is missing twice, because the message that introduced it may still be
-            // queued for chitchat.
-            known.runs.retain(|generation, run| {
-                let was_missing = run.is_missing;
-                run.is_missing = !kept.contains(&RunId { node: *id, generation: *generation });
-                !(run.is_missing && was_missing)
-            });
+    /// Protects live nodes from eviction. Their heartbeats may be rare.
+    pub(super) fn mark_alive(&mut self, ids: impl Iterator<Item = NodeId>, now: Instant) {
+        for id in ids {
+            self.nodes.entry(id).and_modify(|known| known.alive_at = Some(now));
         }
-        let forgotten: Vec<_> =
-            self.nodes.extract_if(.., |_, known| known.runs.is_empty()).map(|(id, _)| id).collect();
-        self.count_runs();
-        forgotten
+    }
+
+    /// Accepts the records of evicted nodes again, because these nodes are reported alive.
+    pub(super) fn readmit<'a>(&mut self, ids: impl Iterator<Item = &'a NodeId>) {
+        for id in ids {
+            self.evicted.remove(id);
+        }
+    }
+
+    /// Whether a node or a superseded run has been silent for longer than `retention`.
+    pub(super) fn has_expired(&self, retention: Duration, now: Instant) -> bool {
+        let is_old = |at: Instant| now.saturating_duration_since(at) > retention;
+        self.nodes.values().any(|known| {
+            let current = known.current_generations();
+            let mut superseded =
+                known.runs.iter().filter(|(generation, _)| !current.contains(&Some(**generation)));
+            is_old(known.last_seen_at()) || superseded.any(|(_, run)| is_old(run.last_seen_at()))
+        })
     }
 
     /// Whether a node was rejected for lack of capacity since the last eviction.
@@ -276,8 +262,8 @@ impl Filter {
     }
 
     /// Evicts superseded runs and long-dead nodes. If capacity is still short, also evicts the nodes that
-    /// have been dead longest. Returns `None` if nothing was evicted.
-    pub(super) fn evict(&mut self, limits: SilenceLimits, now: Instant) -> Option<Eviction> {
+    /// have been dead longest. Returns the nodes that lost all their runs, or `None` if no run was evicted.
+    pub(super) fn evict(&mut self, limits: SilenceLimits, now: Instant) -> Option<Vec<NodeId>> {
         self.needs_eviction = false;
         let before = self.runs;
         self.nodes.values_mut().for_each(KnownNode::forget_superseded);
@@ -298,11 +284,7 @@ impl Filter {
             }
         }
         self.evicted.retain(|_, evicted| now.saturating_duration_since(evicted.at) < limits.retention * 2);
-        let remaining_runs = self
-            .nodes
-            .iter()
-            .flat_map(|(id, known)| known.runs.keys().map(|run| RunId { node: *id, generation: *run }));
-        (self.runs < before).then(|| Eviction { remaining_runs: remaining_runs.collect(), evicted_nodes })
+        (self.runs < before).then_some(evicted_nodes)
     }
 
     /// Whether this generation of the node can be admitted only after earlier runs are evicted. If so,
@@ -343,7 +325,10 @@ impl Filter {
         let kept = digest
             .into_iter()
             .filter(|entry| match self.check_digest_entry(from, entry, now) {
-                Ok(DigestVerdict::Known) => true,
+                Ok(DigestVerdict::Known { heartbeat_of }) => {
+                    filtered.heartbeats.extend(heartbeat_of);
+                    true
+                }
                 Ok(DigestVerdict::Ourselves) => {
                     filtered.own_heartbeat = filtered.own_heartbeat.max(Some(entry.heartbeat));
                     acked_version = entry.version;
@@ -393,8 +378,8 @@ impl Filter {
             return Ok(DigestVerdict::Ourselves);
         }
         if let Some(run) = self.nodes.get_mut(&id).and_then(|known| known.runs.get_mut(&generation)) {
-            run.record_heartbeat(entry.heartbeat, id == from, now.instant);
-            return Ok(DigestVerdict::Known);
+            let is_fresh = run.record_heartbeat(entry.heartbeat, id == from, now.instant);
+            return Ok(DigestVerdict::Known { heartbeat_of: is_fresh.then_some(id) });
         }
         if self.nodes.get(&id).is_some_and(|known| known.is_superseded(generation)) {
             return Ok(DigestVerdict::Superseded);
@@ -406,7 +391,7 @@ impl Filter {
             return Ok(DigestVerdict::Unproven);
         }
         self.admit(id, generation, now.instant)?.record_heartbeat(entry.heartbeat, true, now.instant);
-        Ok(DigestVerdict::Known)
+        Ok(DigestVerdict::Known { heartbeat_of: Some(id) })
     }
 
     fn filter_delta(
@@ -511,9 +496,7 @@ impl Filter {
             }
             self.runs += 1;
         }
-        let run = self.nodes.entry(id).or_default().runs.entry(generation).or_insert_with(|| Run::new(now));
-        run.is_missing = false;
-        Ok(run)
+        Ok(self.nodes.entry(id).or_default().runs.entry(generation).or_insert_with(|| Run::new(now)))
     }
 }
 
@@ -526,8 +509,8 @@ struct PassedDelta {
 
 /// The classification of a digest entry.
 enum DigestVerdict {
-    /// A run that chitchat may know.
-    Known,
+    /// A run that chitchat may know. `heartbeat_of` is its node, if the heartbeat has increased.
+    Known { heartbeat_of: Option<NodeId> },
     /// The current run of this node.
     Ourselves,
     /// A run that a newer one has replaced.
@@ -585,21 +568,28 @@ impl Run {
             heard_at: None,
             heard_directly_at: None,
             has_verified_record: false,
-            is_missing: false,
         }
     }
 
-    /// Records a reported heartbeat. The first heartbeat reported by other nodes proves nothing, since the
-    /// node may have died long ago. The first heartbeat that the node reports itself always counts.
-    fn record_heartbeat(&mut self, heartbeat: u64, is_direct: bool, now: Instant) {
+    /// Records a reported heartbeat, and returns whether it is a sign of life. The first heartbeat reported
+    /// by other nodes is not, since the node may have died long ago. The first heartbeat that the node reports
+    /// itself always counts.
+    fn record_heartbeat(&mut self, heartbeat: u64, is_direct: bool, now: Instant) -> bool {
         let has_grown = heartbeat > self.heartbeat;
-        if is_direct && (has_grown || self.heard_directly_at.is_none()) {
+        let is_fresh_and_direct = is_direct && (has_grown || self.heard_directly_at.is_none());
+        let is_fresh = is_fresh_and_direct || (has_grown && self.heartbeat != 0);
+        if is_fresh_and_direct {
             self.heard_directly_at = Some(now);
-            self.heard_at = Some(now);
-        } else if has_grown && self.heartbeat != 0 {
+        }
+        if is_fresh {
             self.heard_at = Some(now);
         }
         self.heartbeat = self.heartbeat.max(heartbeat);
+        is_fresh
+    }
+
+    fn last_seen_at(&self) -> Instant {
+        self.heard_at.unwrap_or(self.known_since)
     }
 }
 
@@ -608,9 +598,14 @@ impl Run {
 impl KnownNode {
     /// Removes all runs except the newest one and the run of the newest record.
     fn forget_superseded(&mut self) {
+        let current = self.current_generations();
+        self.runs.retain(|generation, _| current.contains(&Some(*generation)));
+    }
+
+    /// The generations of the newest record and of the newest run.
+    fn current_generations(&self) -> [Option<u64>; 2] {
         let verified = self.newest.as_ref().map(|newest| newest.record.generation);
-        let newest = self.runs.last_key_value().map(|(generation, _)| *generation);
-        self.runs.retain(|generation, _| Some(*generation) == verified || Some(*generation) == newest);
+        [verified, self.runs.last_key_value().map(|(generation, _)| *generation)]
     }
 
     /// Whether the node has reached its limit of runs, and more than one of these runs has a verified record.
@@ -622,7 +617,7 @@ impl KnownNode {
 
     /// When the node was last known to be alive.
     fn last_seen_at(&self) -> Instant {
-        let times = self.runs.values().map(|run| run.heard_at.unwrap_or(run.known_since));
+        let times = self.runs.values().map(Run::last_seen_at).chain(self.alive_at);
         times.max().expect("a node without runs is removed")
     }
 

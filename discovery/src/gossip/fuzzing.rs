@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use super::{
     filter::{Filter, FilterResult},
+    liveness::Liveness,
     member::{address_of, node_of},
     wire::{MemberId, Message},
 };
@@ -26,6 +27,9 @@ const NODES_MAX: usize = 3;
 
 /// Decodes a received message, and checks that it round-trips.
 pub fn discovery_gossip_message(bytes: &[u8]) {
+    if let Ok(message) = Liveness::decode(bytes) {
+        assert_eq!(Liveness::decode(&message.encode()), Ok(message));
+    }
     let Ok(message) = Message::decode(bytes) else { return };
     let encoded = message.encode();
     // Skip compressed messages that are too long when encoded without compression.

@@ -12,13 +12,6 @@ use qmesh_transport::NodeId;
 
 use super::wire::MemberId;
 
-/// One run of a node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct RunId {
-    pub(super) node: NodeId,
-    pub(super) generation: u64,
-}
-
 /// The port of every synthetic address. It has no meaning.
 const PORT: u16 = 1;
 
@@ -36,12 +29,6 @@ pub(super) fn node_of(address: SocketAddr) -> Option<NodeId> {
         IpAddr::V6(ip) if address.port() == PORT => Some(NodeId::from_bytes(ip.octets())),
         IpAddr::V6(_) | IpAddr::V4(_) => None,
     }
-}
-
-/// The run that a chitchat id names.
-pub(super) fn run_of(member: &ChitchatId) -> Option<RunId> {
-    let node = node_of(member.gossip_advertise_addr)?;
-    Some(RunId { node, generation: member.generation_id })
 }
 
 /// The chitchat id of a run.

@@ -8,13 +8,14 @@ use tokio::time::Instant;
 
 use super::{
     filter::{Filter, KEY, VerifiedRecord},
+    member::address_of,
     wire::{Entry, MemberId, Message, NodeDelta, Status},
 };
 use crate::{NodeRecord, config::MESSAGE_BYTES_MAX};
 
 /// Maximum new records that a received message may contain for them to be forwarded immediately. A message
 /// with more is the initial sync of a node that just joined, and the other peers already have those records.
-const FORWARDED_RECORDS_MAX: usize = 8;
+pub(super) const FORWARDED_RECORDS_MAX: usize = 8;
 
 /// The minimum interval between two forwarding messages. Records that arrive in between are batched.
 const BATCH_INTERVAL: Duration = Duration::from_millis(50);
@@ -33,10 +34,19 @@ pub(super) struct RelayQueue {
     next_at: Option<Instant>,
 }
 
-/// A message that forwards records to all peers other than `except`.
+/// Records to forward to all peers other than `except`.
 pub(super) struct Relay {
-    pub(super) message: Vec<u8>,
-    pub(super) except: Option<NodeId>,
+    delta: Vec<NodeDelta>,
+    except: Option<NodeId>,
+}
+
+impl Relay {
+    /// The message for a peer, if any. It omits the peer's own record, which version 0.1.0 would reject.
+    pub(super) fn message_for(&self, peer: NodeId) -> Option<Vec<u8>> {
+        let others = self.delta.iter().filter(|node| node.member.address != address_of(peer));
+        let delta: Vec<_> = others.cloned().collect();
+        (self.except != Some(peer) && !delta.is_empty()).then(|| Message::Ack { delta }.encode())
+    }
 }
 
 impl RelayQueue {
@@ -69,7 +79,7 @@ impl RelayQueue {
             delta.push(delta_of(record, text));
         }
         let except = self.from;
-        (!delta.is_empty()).then(|| Relay { message: Message::Ack { delta }.encode(), except })
+        (!delta.is_empty()).then_some(Relay { delta, except })
     }
 }
 
@@ -115,7 +125,8 @@ mod tests {
             (0..4).map(|number| identity.credentials(&format!("n{number}")).unwrap()).collect();
         let filter = filter_with(&nodes);
         let id = |at: usize| nodes[at].id();
-        let records = |relay: Relay| match Message::decode(&relay.message).unwrap() {
+        let records = |relay: &Relay, peer| match Message::decode(&relay.message_for(peer).unwrap()).unwrap()
+        {
             Message::Ack { delta } => delta.len(),
             other => panic!("{other:?}"),
         };
@@ -123,14 +134,19 @@ mod tests {
         assert_eq!(queue.due_at(Instant::now()), None);
         queue.enqueue(PEER, [id(1)].into_iter());
         let first = queue.take(&filter, Instant::now()).expect("the first update is due at once");
-        assert_eq!((first.except, records(first)), (Some(PEER), 1));
+        assert_eq!(records(&first, id(2)), 1);
+        assert_eq!(
+            [PEER, id(1)].map(|peer| first.message_for(peer)),
+            [None, None],
+            "its source and its owner"
+        );
 
         queue.enqueue(PEER, [id(2)].into_iter());
         queue.enqueue(id(1), [id(3)].into_iter());
         assert!(queue.take(&filter, Instant::now()).is_none(), "the next batch is not due yet");
         tokio::time::advance(BATCH_INTERVAL).await;
         let second = queue.take(&filter, Instant::now()).unwrap();
-        assert_eq!((second.except, records(second)), (None, 2));
+        assert_eq!([PEER, id(1), id(2)].map(|peer| records(&second, peer)), [2, 2, 1]);
         assert_eq!(queue.due_at(Instant::now()), None);
 
         let many: Vec<_> = (0..=FORWARDED_RECORDS_MAX).map(|_| id(1)).collect();

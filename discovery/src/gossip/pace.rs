@@ -1,86 +1,69 @@
-//! Limits the rate at which a node starts gossip exchanges. Each exchange lists all nodes twice, so the rate
-//! drops as the mesh grows, and drops further while the mesh is idle. A low rate rarely delays failure
-//! detection, because most failures are first noticed through a lost session.
+//! The rate of a node's periodic exchanges. Each exchange lists all nodes twice, so the rate falls as the
+//! mesh grows, and the cost per node stays bounded.
+//!
+//! Periodic exchanges are only a safety net, except in a mixed mesh (see `detector`). Older nodes there
+//! detect failures from the heartbeats in digests, so all nodes must gossip at the rate that those versions
+//! expect.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
-use qmesh_transport::NodeId;
 use tokio::time::Instant;
 
-/// Up to this many nodes, exchanges are not limited.
+/// The number of intervals between two periodic exchanges, in addition to half an interval per node.
+const SPACING_INTERVALS: f64 = 16.0;
+
+/// Up to this many nodes, a mixed mesh gossips at the full rate.
 const SMALL_MESH: f64 = 64.0;
 
-/// Maximum delay between two exchanges, so that heartbeats still spread in the largest mesh.
+/// Maximum delay between two exchanges in a mixed mesh, so that heartbeats still spread.
 const SPACING_MAX: Duration = Duration::from_secs(2);
 
-/// While the mesh is idle, the extra delay of a large mesh is multiplied by this factor.
+/// While a mixed mesh is idle, its extra delay is multiplied by this factor.
 const IDLE_FACTOR: u32 = 6;
 
-/// A mesh is idle this long after its last change.
+/// A mixed mesh is idle this long after its last change.
 const IDLE_AFTER: Duration = Duration::from_secs(15);
 
-/// How many exchanges chitchat starts in each interval.
-const EXCHANGES_PER_INTERVAL: f64 = 3.0;
+/// How many exchanges a node of a small mixed mesh starts in each interval.
+const EXCHANGES_PER_INTERVAL: u32 = 3;
 
-/// The rate limiter for exchanges, a token bucket.
+/// Computes the time between two periodic exchanges.
 pub(super) struct Pace {
-    /// The mean time between two exchanges in a small mesh.
-    spacing: Duration,
-    /// The available tokens. Starting an exchange uses one.
-    tokens: f64,
-    refilled_at: Instant,
+    interval: Duration,
     /// When the mesh starts to count as idle, unless another change occurs first.
     idle_at: Instant,
-    /// Peers whose next exchange bypasses the limit, because their session is new or an update is due.
-    exempt: BTreeSet<NodeId>,
 }
 
 impl Pace {
     pub(super) fn new(interval: Duration, now: Instant) -> Self {
-        let (spacing, idle_at) = (interval.div_f64(EXCHANGES_PER_INTERVAL), now + IDLE_AFTER);
-        Self { spacing, tokens: EXCHANGES_PER_INTERVAL, refilled_at: now, idle_at, exempt: BTreeSet::new() }
+        Self { interval, idle_at: now + IDLE_AFTER }
     }
 
-    /// Records a change, which ends idleness: a new record, a node that may have failed or has returned, or a
-    /// pause of this node.
+    /// Records a change, which ends idleness: a new record, or a node that may have failed or has returned.
     pub(super) fn record_change(&mut self, now: Instant) {
         self.idle_at = now + IDLE_AFTER;
     }
 
-    /// Allows one exchange with this peer regardless of the rate limit.
-    pub(super) fn exempt_once(&mut self, peer: NodeId) {
-        self.exempt.insert(peer);
+    /// The time between two exchanges in a mesh of this many nodes.
+    pub(super) fn spacing(&self, nodes: usize) -> Duration {
+        self.interval.mul_f64(SPACING_INTERVALS + nodes as f64 / 2.0)
     }
 
-    /// Whether an exchange with `peer` may start in a mesh of this many nodes.
-    pub(super) fn may_start_exchange(&mut self, peer: NodeId, nodes: usize, now: Instant) -> bool {
-        if self.exempt.remove(&peer) {
-            return true;
-        }
-        let spacing = self.spacing_for(nodes, if now < self.idle_at { 1 } else { IDLE_FACTOR });
-        if spacing == self.spacing {
-            return true;
-        }
-        let new_tokens = now.saturating_duration_since(self.refilled_at).div_duration_f64(spacing);
-        (self.tokens, self.refilled_at) = ((self.tokens + new_tokens).min(EXCHANGES_PER_INTERVAL), now);
-        let may_start_exchange = self.tokens >= 1.0;
-        self.tokens -= f64::from(u8::from(may_start_exchange));
-        may_start_exchange
+    /// The time between two exchanges in a mixed mesh of this many nodes.
+    pub(super) fn mixed_spacing(&self, nodes: usize, now: Instant) -> Duration {
+        self.slowed(nodes, if now < self.idle_at { 1 } else { IDLE_FACTOR })
     }
 
-    /// The extra delay of a large mesh: the mean time between exchanges in an idle mesh of `nodes` nodes,
-    /// minus the same time in a small mesh.
+    /// The time that an idle mixed mesh of this many nodes adds between two exchanges, compared to a small
+    /// one.
     pub(super) fn extra_delay(&self, nodes: usize) -> Duration {
-        self.spacing_for(nodes, IDLE_FACTOR).saturating_sub(self.spacing)
+        self.slowed(nodes, IDLE_FACTOR).saturating_sub(self.interval / EXCHANGES_PER_INTERVAL)
     }
 
-    /// The mean time between two exchanges in a mesh of `nodes` nodes. It grows with the square of the mesh's
-    /// size, up to `SPACING_MAX`, so traffic per node falls as the mesh grows. `factor` multiplies only the
-    /// extra time, compared to a small mesh.
-    fn spacing_for(&self, nodes: usize, factor: u32) -> Duration {
-        let size = (nodes as f64 / SMALL_MESH).max(1.0);
-        (self.spacing + self.spacing.mul_f64(size.mul_add(size, -1.0)) * factor)
-            .min(SPACING_MAX.max(self.spacing))
+    /// Grows with the square of the size, up to `SPACING_MAX`. `factor` multiplies only the extra time.
+    fn slowed(&self, nodes: usize, factor: u32) -> Duration {
+        let (size, least) = ((nodes as f64 / SMALL_MESH).max(1.0), self.interval / EXCHANGES_PER_INTERVAL);
+        (least + least.mul_f64(size.mul_add(size, -1.0)) * factor).min(SPACING_MAX.max(least))
     }
 }
 
@@ -88,39 +71,25 @@ impl Pace {
 mod tests {
     use super::*;
 
-    #[tokio::test(start_paused = true)]
-    async fn exchanges_are_rarer_in_a_large_mesh() {
-        let peer = NodeId::from_bytes([9; 16]);
-        for (nodes, expected) in [(5, 60), (64, 60), (100, 25), (200, 6), (1_100, 5)] {
-            let (mut pace, mut started) = (Pace::new(Duration::from_millis(500), Instant::now()), 0);
-            // Imitate chitchat, which starts three exchanges every half second.
-            for _ in 0..20 {
-                tokio::time::advance(Duration::from_millis(500)).await;
-                started += (0..3).filter(|_| pace.may_start_exchange(peer, nodes, Instant::now())).count();
-            }
-            assert!(started.abs_diff(expected) <= 3, "{nodes} nodes: {started}, not {expected}");
-            pace.exempt_once(peer);
-            assert!(pace.may_start_exchange(peer, nodes, Instant::now()), "a new peer need not wait");
+    const INTERVAL: Duration = Duration::from_millis(500);
+
+    #[test]
+    fn a_node_sends_fewer_than_two_digest_entries_per_interval_at_every_size() {
+        let pace = Pace::new(INTERVAL, Instant::now());
+        for nodes in 2..=1_100 {
+            assert!(nodes as f64 / pace.spacing(nodes).div_duration_f64(INTERVAL) < 2.0, "{nodes} nodes");
         }
     }
 
     #[test]
-    fn a_large_mesh_slows_down_when_idle_and_speeds_up_on_a_change() {
-        let (peer, interval, start) =
-            (NodeId::from_bytes([9; 16]), Duration::from_millis(500), Instant::now());
-        let exchanges_in_ten_seconds = |pace: &mut Pace, nodes, from: Instant| {
-            (0..60)
-                .filter(|attempt| pace.may_start_exchange(peer, nodes, from + interval * (attempt / 3)))
-                .count()
-        };
-        let mut pace = Pace::new(interval, start);
-        assert_eq!(
-            exchanges_in_ten_seconds(&mut pace, 64, start + IDLE_AFTER),
-            60,
-            "a small mesh keeps its pace"
-        );
-        assert_eq!(exchanges_in_ten_seconds(&mut pace, 100, start + IDLE_AFTER * 2), 8);
-        pace.record_change(start + IDLE_AFTER * 3);
-        assert_eq!(exchanges_in_ten_seconds(&mut pace, 100, start + IDLE_AFTER * 3), 26);
+    fn a_mixed_mesh_keeps_the_rates_of_older_versions() {
+        let start = Instant::now();
+        let mut pace = Pace::new(INTERVAL, start);
+        let spacings =
+            |pace: &Pace, now| [5, 64, 100, 200, 1_100].map(|n| pace.mixed_spacing(n, now).as_millis());
+        assert_eq!(spacings(&pace, start), [166, 166, 406, 1_627, 2_000]);
+        assert_eq!(spacings(&pace, start + IDLE_AFTER), [166, 166, 1_608, 2_000, 2_000]);
+        pace.record_change(start + IDLE_AFTER);
+        assert_eq!(spacings(&pace, start + IDLE_AFTER), spacings(&pace, start));
     }
 }

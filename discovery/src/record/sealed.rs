@@ -159,8 +159,17 @@ pub(crate) fn signer(text: &str, credentials: &Credentials, now: UnixTime) -> Op
 
 /// Whether a verified record comes from a version that does not accept succession certificates.
 pub(crate) fn predates_succession(text: &str) -> bool {
-    let record = decode(text).ok().and_then(|envelope| wire::Record::decode(&envelope.record[..]).ok());
-    record.is_some_and(|record| !record.accepts_succession)
+    fields_of(text).is_some_and(|record| !record.accepts_succession)
+}
+
+/// Whether a verified record comes from a version that answers probes and roll calls.
+#[cfg(feature = "chitchat")]
+pub(crate) fn answers_roll_calls(text: &str) -> bool {
+    fields_of(text).is_some_and(|record| record.answers_roll_calls)
+}
+
+fn fields_of(text: &str) -> Option<wire::Record> {
+    wire::Record::decode(&decode(text).ok()?.record[..]).ok()
 }
 
 const fn check_size(text: &str, limit: usize) -> Result<(), RecordTooLarge> {
@@ -246,6 +255,7 @@ fn wire_record(order: Order, announcement: &Announcement) -> wire::Record {
         services: announcement.services.iter().cloned().map(wire::Service::from).collect(),
         sockets,
         accepts_succession: true,
+        answers_roll_calls: true,
     }
 }
 

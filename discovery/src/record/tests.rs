@@ -54,12 +54,13 @@ fn a_record_matches_the_golden_vectors() {
     let sealed = Sealed::seal(&credentials, ORDER, &announcement()).unwrap();
     let envelope = BASE64_NOPAD.decode(sealed.text.as_bytes()).unwrap();
     let written = wire::Envelope::decode(&envelope[..]).unwrap().record;
-    // The first vectors predate the last field, which has its own vector.
-    let older = wire::Record { accepts_succession: false, ..wire::Record::decode(&written[..]).unwrap() };
+    // The first vectors predate the last two fields, which have their own vectors.
+    let mut older = wire::Record::decode(&written[..]).unwrap();
+    (older.accepts_succession, older.answers_roll_calls) = (false, false);
     let older = sealed::envelope(&credentials, &older);
     let envelope = older.encode_to_vec();
     let wire::Envelope { record, signature, .. } = older;
-    let last_field = written.strip_prefix(&record[..]).unwrap().to_vec();
+    let last_fields = written.strip_prefix(&record[..]).unwrap().to_vec();
     assert!(predates_succession(&BASE64_NOPAD.encode(&envelope)) && !predates_succession(&sealed.text));
     // The states in the order of their numbers: 1 starting, 2 ready, 3 draining, 4 gone.
     let states = [NodeState::Starting, NodeState::Ready, NodeState::Draining, NodeState::Gone];
@@ -78,7 +79,8 @@ fn a_record_matches_the_golden_vectors() {
             ("record_signature", signature),
             ("record_envelope", envelope),
             ("record_states", states.to_vec()),
-            ("record_accepts_succession", last_field),
+            ("record_accepts_succession", last_fields[..2].to_vec()),
+            ("record_answers_roll_calls", last_fields[2..].to_vec()),
         ],
     );
 }

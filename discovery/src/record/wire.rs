@@ -34,6 +34,9 @@ pub(super) struct Record {
     /// Whether the node accepts chains with a succession certificate.
     #[prost(bool, tag = "9")]
     pub(super) accepts_succession: bool,
+    /// Whether the node answers probes and roll calls, if it gossips with chitchat.
+    #[prost(bool, tag = "10")]
+    pub(super) answers_roll_calls: bool,
 }
 
 /// A Unix socket on which the node listens.

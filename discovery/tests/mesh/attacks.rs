@@ -134,9 +134,25 @@ async fn a_plausible_forged_heartbeat_is_overtaken_by_its_owner() {
     for viewer in [ids[0], ids[3]] {
         mesh.map(viewer).received(ids[1], lie.clone().into());
     }
+    // The victim sees the forged value in its next exchange with one of them.
+    mesh.greet(ids[2], ids[0]);
     let victim = mesh.map(ids[2]).clone();
     assert_stays_healthy(mesh, &ids).await;
     assert_eq!(victim.stats().heartbeats_overtaken, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_roll_call_that_omits_nodes_removes_none() {
+    let (mesh, ids) = Mesh::of(Protocol::Chitchat, 4).await;
+    for number in [7, u64::MAX] {
+        mesh.map(ids[0]).received(ids[1], forge::roll_call(number, ids[1]).into());
+        mesh.throughout("all nodes see each other", Duration::from_secs(3), |mesh| {
+            mesh.all_see_exactly(&ids)
+        })
+        .await;
+    }
+    assert!(mesh.map(ids[2]).stats().roll_calls >= 2);
+    assert_stays_healthy(mesh, &ids).await;
 }
 
 #[tokio::test(start_paused = true)]

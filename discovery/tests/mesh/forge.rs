@@ -66,6 +66,12 @@ pub(crate) fn named_syn(mesh: &str, name: &str, id: NodeId, generation: u64, num
     message
 }
 
+/// A roll call that only one node has answered. It also claims that only this node is alive.
+pub(crate) fn roll_call(roll_call: u64, present: NodeId) -> Vec<u8> {
+    let ids = [&1_u16.to_le_bytes()[..], present.as_bytes()].concat();
+    [&header(64)[..], &[0; 9], &ids, &roll_call.to_le_bytes(), &ids].concat()
+}
+
 pub(crate) fn bad_cluster() -> Vec<u8> {
     header(3)
 }

@@ -40,8 +40,7 @@ pub(crate) async fn two_nodes_see_each_other_as_soon_as_they_connect(protocol: P
     mesh.throughout("both nodes stay in each other's view", 5 * SECOND, see_each_other).await;
 }
 
-/// Settings that make the failure detector slow. chitchat is equally slow for a node whose first heartbeats
-/// were far apart.
+/// Settings that make the failure detector slow.
 fn slow_detector(protocol: Protocol) -> Config {
     let mut config = Config::local();
     config.protocol = protocol;
@@ -305,6 +304,34 @@ pub(crate) async fn dead_nodes_are_evicted_for_new_nodes_when_the_mesh_is_full(p
     }
     mesh.throughout("no dead node reappears", 10 * SECOND, |mesh| mesh.all_see_exactly(&[first, second]))
         .await;
+}
+
+pub(crate) async fn a_dead_node_is_forgotten_but_idle_nodes_are_not(protocol: Protocol) {
+    let (mut mesh, mut ids) = Mesh::of(protocol, 4).await;
+    mesh.kill(ids.remove(0));
+    mesh.until("the dead node is removed", 2 * SECOND, |mesh| mesh.all_see_exactly(&ids)).await;
+    let versions = || Vec::from_iter(ids.iter().map(|id| mesh.map(*id).directory().version()));
+    let before = versions();
+    tokio::time::sleep(mesh.config.dead_grace * 2).await;
+    assert_eq!(versions(), before);
+    assert!(ids.iter().all(|id| mesh.map(*id).stats().digest_nodes == 3));
+}
+
+pub(crate) async fn seventy_nodes_detect_a_dead_host_within_six_seconds(protocol: Protocol) {
+    let mut config = Config::lan();
+    config.protocol = protocol;
+    let (mut mesh, mut ids) = Mesh::with_config_and_nodes(config, 70).await;
+    mesh.throughout("all nodes stay alive", 4 * SECOND, |mesh| mesh.all_see_exactly(&ids)).await;
+    ids.split_off(64).into_iter().for_each(|id| mesh.kill(id));
+    mesh.until("the dead nodes are removed", 6 * SECOND, |mesh| mesh.all_see_exactly(&ids)).await;
+}
+
+pub(crate) async fn a_node_passes_on_the_records_that_were_pushed_to_it(protocol: Protocol) {
+    let (mut mesh, mut ids) = Mesh::of(protocol, 3).await;
+    for (gateway, name) in [(ids[0], "first"), (ids[1], "second"), (ids[2], "third")] {
+        ids.push(mesh.start_behind(gateway, name).await);
+        mesh.until("all nodes see each other", 2 * SECOND, |mesh| mesh.all_see_exactly(&ids)).await;
+    }
 }
 
 pub(crate) async fn records_that_fill_many_messages_reach_a_new_node(protocol: Protocol) {

@@ -194,6 +194,9 @@ const OBSERVED: &[Observed] = &[
         let stats = node.gopher_map().stats();
         directions(stats.bytes_in, stats.bytes_out)
     }),
+    observed("qmesh.gossip.roll_calls", "{roll_call}", Counter, "Mesh-wide liveness checks.", |node| {
+        unlabelled(node.gopher_map().stats().roll_calls)
+    }),
     observed("qmesh.gossip.rejected", "{rejection}", Counter, "Rejected gossip items, by reason.", |node| {
         let stats = node.gopher_map().stats();
         let rejections =

@@ -4,7 +4,7 @@ use std::{net::IpAddr, path::Path, time::Duration};
 
 use clap::{ArgAction, Args, ValueEnum};
 use if_addrs::Interface;
-use qmesh_discovery::SeedSource;
+use qmesh_discovery::{Protocol, SeedSource};
 use qmesh_transport::{Address, CongestionControl, Identity, IdentityError};
 
 #[cfg(feature = "websocket")]
@@ -51,6 +51,8 @@ pub struct Hosting {
     /// host, else `lan`).
     #[arg(long, value_enum, ignore_case = true)]
     preset: Option<Preset>,
+    #[command(flatten)]
+    gossip: GossipArgs,
     /// The congestion controller for this node's outgoing QUIC traffic (default: `bbr` with the preset `wan`,
     /// else `cubic`).
     #[arg(long, value_enum, ignore_case = true, value_name = "NAME")]
@@ -91,6 +93,26 @@ pub struct Hosting {
     #[cfg(feature = "websocket")]
     #[command(flatten)]
     web: WebArgs,
+}
+
+/// The choice of the gossip protocol.
+#[derive(Clone, Copy, Debug, Args)]
+pub struct GossipArgs {
+    /// The gossip protocol, which must be the same on all nodes of a mesh (default: chitchat).
+    #[arg(long, env = "QMESH_GOSSIP", hide_env_values = true, value_enum, ignore_case = true)]
+    #[arg(value_name = "PROTOCOL")]
+    gossip: Option<Gossip>,
+}
+
+/// The values of [`Protocol`].
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Gossip {
+    /// Probes one peer, and checks all nodes after a failure.
+    #[cfg(feature = "chitchat")]
+    Chitchat,
+    /// Spreads the liveness of all nodes continuously.
+    #[value(alias = "pulses")]
+    Pulse,
 }
 
 /// The values of [`CongestionControl`].
@@ -203,6 +225,20 @@ impl Plan<'_> {
     }
 }
 
+// === impl GossipArgs ===
+
+impl GossipArgs {
+    /// The selected protocol.
+    #[must_use]
+    pub fn protocol(self) -> Protocol {
+        self.gossip.map_or_else(Protocol::default, |gossip| match gossip {
+            #[cfg(feature = "chitchat")]
+            Gossip::Chitchat => Protocol::Chitchat,
+            Gossip::Pulse => Protocol::Pulse,
+        })
+    }
+}
+
 // === impl Hosting ===
 
 impl Hosting {
@@ -215,6 +251,7 @@ impl Hosting {
             None if self.dns.is_empty() && addresses.all(Address::is_loopback) => Config::local(),
             Some(Preset::Lan) | None => Config::lan(),
         };
+        config.gossip.protocol = self.gossip.protocol();
         config.quic.congestion_control = match self.congestion_control {
             Some(Controller::Cubic) => CongestionControl::Cubic,
             Some(Controller::Bbr) => CongestionControl::Bbr,
@@ -317,6 +354,14 @@ mod tests {
             let hosting = TestArgs::parse_from(args.split(' ')).hosting;
             assert_eq!(hosting.config().quic.congestion_control, controller, "{args}");
         }
+    }
+
+    #[test]
+    fn the_gossip_protocol_is_selectable() {
+        let protocol = |args: &str| TestArgs::parse_from(args.split(' ')).hosting.config().gossip.protocol;
+        assert_eq!(protocol("serve"), Protocol::default());
+        assert_eq!(protocol("serve --preset=wan --gossip=pulse"), Protocol::Pulse);
+        assert_eq!(protocol("serve --gossip=pulses"), Protocol::Pulse);
     }
 
     #[test]

@@ -44,6 +44,7 @@ use crate::{
         run::{Run, RunOutcome, Setup},
         words::Counts,
     },
+    hosting::GossipArgs,
     next_steps::{self, NextStep},
     output::{self, OutputFormat},
     parse::durations,
@@ -81,6 +82,8 @@ pub(crate) struct Args {
     /// commands.
     #[arg(long)]
     stay: bool,
+    #[command(flatten)]
+    gossip: GossipArgs,
     /// The progress bars.
     #[arg(skip)]
     pub(crate) bars: MultiProgress,
@@ -200,13 +203,18 @@ impl FinishedRun {
 /// Starts the workers, and the node that calls them.
 async fn start_nodes(data: &Path, args: &Args, input: Input, telemetry: Telemetry) -> anyhow::Result<Setup> {
     let [first, others @ ..] = WORKERS;
-    let mut processes = Processes::new(data, args.pace);
+    let mut processes = Processes::new(data, args.pace, args.gossip);
     let seed = processes.start_seed(first).await?;
     for name in others {
         processes.start(name)?;
     }
     // Use this data directory, so that the commands in `NEXT_STEPS` find the node.
-    let node = worker::node("caller", data)?.data_dir(data).telemetry(telemetry).seed(seed).start().await?;
+    let node = worker::node("caller", data, args.gossip)?
+        .data_dir(data)
+        .telemetry(telemetry)
+        .seed(seed)
+        .start()
+        .await?;
     Ok(Setup {
         node,
         processes,

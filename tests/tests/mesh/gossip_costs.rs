@@ -14,7 +14,7 @@ fn the_figures_of_a_small_mesh_are_in_the_expected_ranges() {
         let figures = small(protocol);
         // `changes_at_rest` counts directory changes in the steady state, which are false alarms.
         assert_eq!((figures.interval_ms, figures.changes_at_rest), (200, 0), "{figures:?}");
-        assert!(figures.bytes_per_node_s > 100.0 && figures.messages_per_node_s > 10.0, "{figures:?}");
+        assert!(figures.bytes_per_node_s > 100.0 && figures.messages_per_node_s > 5.0, "{figures:?}");
         assert!(figures.cpu_us_per_node_s > 0.0, "{figures:?}");
         // A node is not declared dead before 1.2 s of silence, and it gossips every 0.2 s.
         assert!((1.0..2.0).contains(&figures.kill_s), "{figures:?}");

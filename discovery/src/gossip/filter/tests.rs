@@ -275,10 +275,8 @@ fn only_an_increasing_heartbeat_proves_liveness() {
     let sealed = seal(&fixture.credentials("peer"), 5, 3);
     let peer = sealed.record.id;
     fixture.ack(delta_for(&sealed));
-    let mut report_heartbeat = |heartbeat| {
-        fixture.check_message(syn(vec![entry(peer, 5, heartbeat)]));
-        fixture.filter.heard_at().contains_key(&peer)
-    };
+    let mut report_heartbeat =
+        |heartbeat| fixture.check_message(syn(vec![entry(peer, 5, heartbeat)])).heartbeats == [peer];
     assert_eq!([9, 9, 9, 8].map(&mut report_heartbeat), [false; 4]);
     assert!(report_heartbeat(10));
     assert!(fixture.filter.heard_directly_at().is_empty(), "another node reported the heartbeat");
@@ -290,9 +288,8 @@ fn a_senders_own_first_heartbeat_proves_liveness() {
     let peer = fixture.credentials("peer").id();
     let mut report_heartbeat = |heartbeat| {
         let now = now();
-        fixture.filter.check_message(peer, syn(vec![entry(peer, 5, heartbeat)]), now);
-        [fixture.filter.heard_at(), fixture.filter.heard_directly_at()]
-            .map(|heard_times| heard_times.get(&peer) == Some(&now.instant))
+        let filtered = fixture.filter.check_message(peer, syn(vec![entry(peer, 5, heartbeat)]), now);
+        [filtered.heartbeats == [peer], fixture.filter.heard_directly_at().get(&peer) == Some(&now.instant)]
     };
     assert_eq!([7, 7, 6, 8].map(&mut report_heartbeat), [[true; 2], [false; 2], [false; 2], [true; 2]]);
 }
@@ -321,19 +318,28 @@ fn a_digest_acknowledges_our_record_version() {
     assert_eq!(acknowledged_version(vec![ours(OWN_GENERATION, 6)]), 6);
 }
 
+const LIMITS: SilenceLimits =
+    SilenceLimits { silence: Duration::from_secs(3), retention: Duration::from_mins(2) };
+
 #[test]
-fn a_node_that_chitchat_forgets_is_removed_at_the_second_check() {
+fn dead_nodes_and_superseded_runs_expire_but_live_nodes_do_not() {
     let mut fixture = fixture();
-    let sealed = seal(&fixture.credentials("peer"), 5, 3);
-    let id = sealed.record.id;
-    fixture.ack(delta_for(&sealed));
-    assert_eq!(fixture.filter.digest_nodes(), 2);
-    let kept = BTreeSet::from([RunId { node: id, generation: 5 }]);
-    assert_eq!(fixture.filter.forget_all_but(&kept), []);
-    assert_eq!(fixture.filter.forget_all_but(&BTreeSet::new()), []);
-    assert_eq!(fixture.filter.digest_nodes(), 2);
-    assert_eq!(fixture.filter.forget_all_but(&BTreeSet::new()), [id]);
-    assert_eq!(fixture.filter.digest_nodes(), 1);
+    let [live, dead] = ["live", "dead"].map(|name| fixture.credentials(name));
+    for sealed in [seal(&live, 4, 1), seal(&live, 5, 1), seal(&dead, 5, 1)] {
+        fixture.ack(delta_for(&sealed));
+    }
+    let (filter, later) = (&mut fixture.filter, Instant::now() + LIMITS.retention * 2);
+    assert!(!filter.has_expired(LIMITS.retention, Instant::now()));
+    filter.mark_alive([live.id(), dead.id()].into_iter(), later);
+    assert!(filter.has_expired(LIMITS.retention, later));
+    assert_eq!(filter.evict(LIMITS, later).unwrap(), []);
+    assert_eq!((filter.digest_nodes(), filter.has_expired(LIMITS.retention, later)), (3, false));
+
+    let later = later + LIMITS.retention * 2;
+    filter.mark_alive([live.id()].into_iter(), later);
+    assert!(filter.has_expired(LIMITS.retention, later));
+    assert_eq!(filter.evict(LIMITS, later).unwrap(), [dead.id()]);
+    assert_eq!((filter.digest_nodes(), filter.has_expired(LIMITS.retention, later)), (2, false));
 }
 
 #[test]
@@ -341,8 +347,9 @@ fn a_forgotten_node_may_come_back_with_a_lower_generation() {
     let mut fixture = fixture();
     let peer = fixture.credentials("peer");
     fixture.ack(delta_for(&seal(&peer, 9, 1)));
-    fixture.filter.forget_all_but(&BTreeSet::new());
-    fixture.filter.forget_all_but(&BTreeSet::new());
+    fixture.filter.evict(LIMITS, Instant::now() + LIMITS.retention * 2).unwrap();
+    assert!(is_empty(&fixture.ack(delta_for(&seal(&peer, 9, 1)))), "peers still have the dead node's record");
+    fixture.filter.readmit([peer.id()].iter());
     assert!(!is_empty(&fixture.ack(delta_for(&seal(&peer, 5, 1)))));
 }
 

@@ -58,6 +58,12 @@ impl Carrier for GossipCarrier {
         node.and_then(|node| node.known_peer(peer)).is_some_and(|peer| peer.is_connected())
     }
 
+    fn dial(&self, peer: NodeId) {
+        if let Some(node) = self.0.get().and_then(Weak::upgrade).filter(|node| !node.is_draining()) {
+            node.peer(peer).request_session(&node);
+        }
+    }
+
     fn rejected(&self, from: NodeId, reason: Rejection) {
         let Some(node) = self.0.get().and_then(Weak::upgrade) else { return };
         let event = || MeshEvent::RecordRejected { from: node.name_of(from), reason: label(reason) };

@@ -279,9 +279,9 @@ fn is_member(node: &NodeInner, id: NodeId) -> bool {
 }
 
 /// Tells the gossip component (`GopherMap`) to start gossip with the node `id`, if there is a session with
-/// it.
+/// it but it is not in the directory.
 fn greet(node: &NodeInner, id: NodeId) {
-    if node.known_peer(id).is_some_and(|peer| peer.is_connected()) {
+    if node.snapshot().node(id).is_none() && node.known_peer(id).is_some_and(|peer| peer.is_connected()) {
         node.gopher_map().greet(id);
     }
 }

@@ -27,6 +27,7 @@ pub const SETTINGS: &[Setting] = &[
     Setting::fixed("mdns"),
     Setting::fixed("zone"),
     Setting::fixed("preset"),
+    Setting::fixed("gossip"),
     Setting::fixed("congestion_control"),
     Setting::fixed("call_timeout"),
     Setting::fixed("message_mib_max"),

@@ -18,7 +18,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::demo::worker::Message;
+use crate::{demo::worker::Message, hosting::GossipArgs};
 
 /// Capacity of the message queue. Workers block when it is full.
 const MESSAGES_MAX: usize = 1024;
@@ -43,6 +43,7 @@ pub(crate) struct Processes {
     data: PathBuf,
     /// The average duration of a call, in milliseconds.
     pace: u64,
+    gossip: GossipArgs,
     /// The address of the first worker, once it listens.
     seed: Option<Address>,
     messages: mpsc::Receiver<WorkerEvent>,
@@ -52,10 +53,10 @@ pub(crate) struct Processes {
 }
 
 impl Processes {
-    pub(crate) fn new(data: &Path, pace: u64) -> Self {
+    pub(crate) fn new(data: &Path, pace: u64, gossip: GossipArgs) -> Self {
         let (message_sender, messages) = mpsc::channel(MESSAGES_MAX);
         let (children, readers) = (BTreeMap::new(), JoinSet::new());
-        Self { children, data: data.to_owned(), pace, seed: None, messages, message_sender, readers }
+        Self { children, data: data.to_owned(), pace, gossip, seed: None, messages, message_sender, readers }
     }
 
     /// Starts the worker that is the seed of all others, and waits until it listens.
@@ -80,7 +81,8 @@ impl Processes {
         let mut command = Command::new(&program);
         command
             .args(["demo-worker", "--name", name, "--pace", &self.pace.to_string(), "--data"])
-            .arg(&self.data);
+            .arg(&self.data)
+            .args(["--gossip", &self.gossip.protocol().to_string()]);
         if let Some(seed) = &self.seed {
             command.args(["--seed", &seed.to_string()]);
         }

@@ -20,9 +20,12 @@ use anyhow::Context as _;
 use qmesh::{Telemetry, prelude::*};
 use tokio::{io::AsyncReadExt as _, time::sleep};
 
-use crate::demo::{
-    record::Record,
-    words::{self, CountError, Counted, Counter, CounterServer},
+use crate::{
+    demo::{
+        record::Record,
+        words::{self, CountError, Counted, Counter, CounterServer},
+    },
+    hosting::GossipArgs,
 };
 
 /// The arguments of a worker.
@@ -40,6 +43,8 @@ pub(crate) struct WorkerArgs {
     /// How long a call takes on average, in milliseconds.
     #[arg(long)]
     pub(crate) pace: u64,
+    #[command(flatten)]
+    pub(crate) gossip: GossipArgs,
 }
 
 /// A line on a worker's standard output.
@@ -69,7 +74,7 @@ pub(crate) async fn work(args: WorkerArgs, telemetry: Telemetry) -> anyhow::Resu
     let is_unhealthy = Arc::new(AtomicBool::new(false));
     let worker = Worker { name, record, pace, is_unhealthy: Arc::clone(&is_unhealthy) };
     let server = CounterServer::new(move || worker.clone());
-    let mut builder = node(&args.name, &args.data)?.telemetry(telemetry).serve(server);
+    let mut builder = node(&args.name, &args.data, args.gossip)?.telemetry(telemetry).serve(server);
     if let Some(seed) = args.seed {
         builder = builder.seed(seed);
     }
@@ -86,8 +91,9 @@ pub(crate) async fn work(args: WorkerArgs, telemetry: Telemetry) -> anyhow::Resu
 
 /// A node of the demo. Each has a data directory of its own, so that nodes find each other only
 /// through the seed.
-pub(crate) fn node(name: &str, data: &Path) -> anyhow::Result<qmesh::NodeBuilder> {
+pub(crate) fn node(name: &str, data: &Path, gossip: GossipArgs) -> anyhow::Result<qmesh::NodeBuilder> {
     let mut config = Config::local();
+    config.gossip.protocol = gossip.protocol();
     config.drain_timeout = Duration::from_secs(2);
     let identity = Identity::dev(data)?;
     Ok(Node::builder(name).identity(identity).data_dir(data.join(name)).config(config))

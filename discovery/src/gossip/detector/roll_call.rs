@@ -1,0 +1,83 @@
+//! One node's state of a roll call: the answers that it has, and the peers that lack some of them.
+
+use std::collections::BTreeSet;
+
+use qmesh_transport::NodeId;
+use tokio::time::Instant;
+
+use super::timing::Timing;
+
+/// A roll call. Nodes that start one at the same time choose the same number, so their roll calls merge.
+pub(super) struct RollCall {
+    pub(super) number: u64,
+    pub(super) started_at: Instant,
+    /// When the roll call started, or an awaited node last answered.
+    pub(super) progress_at: Instant,
+    /// When the roll call was last repeated on all sessions.
+    pub(super) repeated_at: Instant,
+    /// The nodes that have answered.
+    present: BTreeSet<NodeId>,
+    /// The peers that are known to have all of `present`.
+    in_sync: BTreeSet<NodeId>,
+    /// Whether `present` has grown since it was last forwarded.
+    pub(super) has_grown: bool,
+}
+
+impl RollCall {
+    pub(super) fn new(number: u64, own: NodeId, now: Instant) -> Self {
+        Self {
+            number,
+            started_at: now,
+            progress_at: now,
+            repeated_at: now,
+            present: BTreeSet::from([own]),
+            in_sync: BTreeSet::new(),
+            has_grown: true,
+        }
+    }
+
+    pub(super) const fn present(&self) -> &BTreeSet<NodeId> {
+        &self.present
+    }
+
+    pub(super) fn add(&mut self, id: NodeId) {
+        if self.present.insert(id) {
+            self.in_sync.clear();
+            self.has_grown = true;
+        }
+    }
+
+    pub(super) fn set_in_sync(&mut self, peer: NodeId, is_in_sync: bool) {
+        if is_in_sync {
+            self.in_sync.insert(peer);
+        } else {
+            self.in_sync.remove(&peer);
+        }
+    }
+
+    pub(super) fn is_in_sync(&self, peer: NodeId) -> bool {
+        self.in_sync.contains(&peer)
+    }
+
+    pub(super) fn is_over(&self, timing: &Timing, now: Instant) -> bool {
+        self.ends_at(timing) <= now
+    }
+
+    pub(super) fn ends_at(&self, timing: &Timing) -> Instant {
+        self.progress_at + timing.lifetime()
+    }
+
+    pub(super) fn stalls_at(&self, timing: &Timing) -> Instant {
+        self.progress_at.max(self.repeated_at) + timing.stall()
+    }
+
+    /// The earliest start of the next roll call. It leaves all nodes time for their verdicts. A malicious
+    /// member can force the highest number; the numbers then start over once this roll call is over
+    /// everywhere.
+    pub(super) fn next_allowed_at(&self, timing: &Timing) -> Instant {
+        if self.number == u64::MAX {
+            return self.ends_at(timing) + timing.lifetime();
+        }
+        self.progress_at + timing.quiet() + timing.interval
+    }
+}

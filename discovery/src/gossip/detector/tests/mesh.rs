@@ -1,0 +1,159 @@
+//! The simulated mesh. Each node starts with sessions to its neighbours only.
+
+use std::collections::VecDeque;
+
+use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
+
+use super::*;
+
+/// The resolution of the simulation, and the default latency.
+const STEP: Duration = Duration::from_millis(2);
+
+pub(super) fn id(node: usize) -> NodeId {
+    NodeId::from_bytes(xxh3_128(&(node as u64).to_be_bytes()).to_be_bytes())
+}
+
+pub(super) struct Mesh {
+    now: Instant,
+    nodes: Vec<Node>,
+    numbers: BTreeMap<NodeId, usize>,
+    /// The pairs of nodes between which all messages are lost.
+    pub(super) broken: BTreeSet<(usize, usize)>,
+    pub(super) loss_one_in: u64,
+    pub(super) latency: Duration,
+    pub(super) sent: usize,
+    /// Each verdict: the judging node, and the dead one.
+    pub(super) deaths: Vec<(usize, usize)>,
+}
+
+struct Node {
+    detector: Detector,
+    sessions: BTreeSet<NodeId>,
+    alive: BTreeSet<NodeId>,
+    view: u64,
+    /// Messages with their arrival times. They queue up while the node is stopped.
+    inbox: VecDeque<(Instant, NodeId, Liveness)>,
+    is_stopped: bool,
+    needs_poll: bool,
+}
+
+impl Mesh {
+    pub(super) fn new(config: &Config, count: usize) -> Self {
+        let now = Instant::now();
+        let ids: Vec<_> = (0..count).map(id).collect();
+        let node = |own: &NodeId| {
+            let mut detector = Detector::new(*own, config, now);
+            for id in ids.iter().copied().filter(|id| id != own) {
+                detector.register(Registration { id, generation: 1, answers_roll_calls: true }, now);
+                detector.members.confirm(id, now);
+            }
+            let sessions = neighbours(*own, ids.iter().copied()).into_iter().collect();
+            let (alive, inbox) = (BTreeSet::new(), VecDeque::new());
+            Node { detector, sessions, alive, view: 0, inbox, is_stopped: false, needs_poll: true }
+        };
+        let mut mesh = Self {
+            now,
+            nodes: ids.iter().map(node).collect(),
+            numbers: ids.iter().copied().zip(0..).collect(),
+            broken: BTreeSet::new(),
+            loss_one_in: u64::MAX,
+            latency: STEP,
+            sent: 0,
+            deaths: Vec::new(),
+        };
+        mesh.run(STEP);
+        mesh
+    }
+
+    pub(super) fn stop(&mut self, nodes: impl IntoIterator<Item = usize>) {
+        nodes.into_iter().for_each(|node| self.nodes[node].is_stopped = true);
+    }
+
+    pub(super) fn resume(&mut self, nodes: impl IntoIterator<Item = usize>) {
+        nodes.into_iter().for_each(|node| self.nodes[node].is_stopped = false);
+    }
+
+    pub(super) fn input(&mut self, node: usize, input: impl FnOnce(&mut Detector, Instant)) {
+        input(&mut self.nodes[node].detector, self.now);
+        self.nodes[node].needs_poll = true;
+    }
+
+    pub(super) fn peers(&self, node: usize) -> Vec<usize> {
+        self.nodes[node].sessions.iter().map(|id| self.numbers[id]).collect()
+    }
+
+    pub(super) fn alive(&self, node: usize) -> &BTreeSet<NodeId> {
+        &self.nodes[node].alive
+    }
+
+    pub(super) fn roll_calls(&self, node: usize) -> u64 {
+        self.nodes[node].detector.roll_calls()
+    }
+
+    /// Asserts that every other node has declared these nodes dead, once, and has never declared another one
+    /// dead.
+    #[track_caller]
+    pub(super) fn assert_dead(&self, dead: impl IntoIterator<Item = usize>) {
+        let dead: BTreeSet<_> = dead.into_iter().collect();
+        for node in (0..self.nodes.len()).filter(|node| !dead.contains(node)) {
+            let verdicts = self.deaths.iter().filter(|(judge, _)| *judge == node);
+            let mut declared: Vec<_> = verdicts.map(|(_, dead)| *dead).collect();
+            declared.sort_unstable();
+            assert_eq!(declared, Vec::from_iter(dead.clone()), "node {node} of {}", self.nodes.len());
+            assert_eq!(self.alive(node).len(), self.nodes.len() - 1 - dead.len());
+        }
+    }
+
+    pub(super) fn run(&mut self, time: Duration) {
+        let end = self.now + time;
+        while self.now < end {
+            self.now += STEP;
+            (0..self.nodes.len()).for_each(|node| self.step(node));
+        }
+    }
+
+    fn step(&mut self, number: usize) {
+        let (now, node) = (self.now, &mut self.nodes[number]);
+        if node.is_stopped {
+            return;
+        }
+        while let Some((_, from, message)) = node.inbox.pop_front_if(|(at, _, _)| *at <= now) {
+            node.detector.received(from, message, now);
+            node.needs_poll = true;
+        }
+        if !std::mem::take(&mut node.needs_poll) && now < node.detector.wakes_at() {
+            return;
+        }
+        let reaches = |peer| node.sessions.contains(&peer);
+        let cx = Context { now, view: node.view, extra_delay: Duration::ZERO, reaches: &reaches };
+        let Effects { messages, dials, .. } = node.detector.poll(&cx);
+        assert!(node.detector.wakes_at() > now, "a poll does all work that is due");
+        if let Some(alive) = node.detector.take_change() {
+            self.deaths.extend(node.alive.difference(&alive).map(|dead| (number, self.numbers[dead])));
+            node.view = alive.iter().chain([&id(number)]).fold(0, |view, id| view ^ xxh3_64(id.as_bytes()));
+            (node.alive, node.needs_poll) = (alive, true);
+        }
+        for (to, message) in messages {
+            let to = self.numbers[&to];
+            self.sent += 1;
+            let is_lost = xxh3_64(&(self.sent as u64).to_be_bytes()).is_multiple_of(self.loss_one_in);
+            if !is_lost && self.is_linked(number, to) {
+                self.nodes[to].inbox.push_back((now + self.latency, id(number), message));
+            }
+        }
+        dials.into_iter().for_each(|peer| self.dial(number, self.numbers[&peer]));
+    }
+
+    fn dial(&mut self, from: usize, to: usize) {
+        if self.is_linked(from, to) && !self.nodes[to].is_stopped {
+            for (node, peer) in [(from, id(to)), (to, id(from))] {
+                self.nodes[node].sessions.insert(peer);
+                self.input(node, |detector, now| detector.greet(peer, now));
+            }
+        }
+    }
+
+    fn is_linked(&self, one: usize, other: usize) -> bool {
+        !self.broken.contains(&(one.min(other), one.max(other)))
+    }
+}

@@ -1,0 +1,70 @@
+//! The failure detector's durations, which all derive from the settings.
+
+use std::time::Duration;
+
+use crate::Config;
+
+/// The additional time between two repairs for each node of the mesh, since a repair sends two digests.
+const REPAIR_SPACING_PER_NODE: Duration = Duration::from_micros(2_500);
+
+/// A node whose timer fires late suspends its timeouts for this multiple of the delay.
+const GRACE_FACTOR: u32 = 6;
+
+/// The durations. The examples are for the presets `local`, `lan` and `wan`.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Timing {
+    pub(super) interval: Duration,
+    /// The time between two probes: 0.4, 1 and 2 s.
+    pub(super) probe_period: Duration,
+    /// The silence of the probed node that starts a roll call: 0.7, 1.75 and 4 s.
+    pub(super) probe_timeout: Duration,
+    /// The time that a node has to answer a roll call: 1.2, 3 and 8 s.
+    pub(super) answer_timeout: Duration,
+    /// The same for a node whose session was lost. It is shorter only with a high `phi_threshold`.
+    pub(super) suspect_timeout: Duration,
+    /// The longest time without a roll call. This finds dead nodes that no other node probes.
+    pub(super) audit_period: Duration,
+}
+
+impl Timing {
+    pub(super) fn new(config: &Config) -> Self {
+        let (interval, probe_period) = (config.interval, config.interval * 2);
+        let suspect_timeout = config.silence_min.max(interval * 4);
+        let probe_timeout = (probe_period * 7 / 4).max(suspect_timeout / 2);
+        let answer_timeout = suspect_timeout.max(config.silence().saturating_sub(probe_timeout));
+        let audit_period = (config.dead_grace / 5).clamp(answer_timeout * 8, answer_timeout * 1_000);
+        Self { interval, probe_period, probe_timeout, answer_timeout, suspect_timeout, audit_period }
+    }
+
+    /// The minimum time between two batches of roll call messages.
+    pub(super) fn batch(&self) -> Duration {
+        self.interval / 4
+    }
+
+    /// The time without a new answer after which a roll call is repeated on all sessions.
+    pub(super) fn stall(&self) -> Duration {
+        self.suspect_timeout / 4
+    }
+
+    /// The time without a new answer that must precede a verdict. A roll call therefore takes longer in a
+    /// slow or overloaded mesh.
+    pub(super) fn quiet(&self) -> Duration {
+        self.suspect_timeout / 2
+    }
+
+    /// The time without a new answer after which a roll call is over.
+    pub(super) fn lifetime(&self) -> Duration {
+        self.answer_timeout * 2
+    }
+
+    /// The minimum time between two repairs.
+    pub(super) fn repair_spacing(&self, nodes: usize) -> Duration {
+        self.interval + REPAIR_SPACING_PER_NODE.mul_f64(nodes as f64)
+    }
+
+    /// The time for which a node suspends its timeouts after it ran `late`. A larger mesh needs longer to
+    /// restore its sessions.
+    pub(super) fn grace(&self, late: Duration, nodes: usize) -> Duration {
+        late.saturating_mul(GRACE_FACTOR).min(self.answer_timeout.mul_f64(2.0 + nodes as f64 / 50.0))
+    }
+}
