@@ -5,7 +5,7 @@ use std::{future::ready, sync::Arc};
 
 use bytes::Bytes;
 use connectrpc::{
-    CompressionProvider as _, ErrorCode, GzipProvider, RequestContext,
+    CompressionProvider, CompressionRegistry, ErrorCode, RequestContext,
     envelope::{HEADER_SIZE, flags},
 };
 use futures_util::{StreamExt as _, TryStreamExt as _};
@@ -31,13 +31,13 @@ impl Upload {
         body: Incoming,
         bytes_max: usize,
     ) -> Self {
-        // `connectrpc` rejects other encodings before a message is read.
-        let is_gzip = ["grpc-encoding", "connect-content-encoding"]
+        // `connectrpc` rejects unknown encodings before a message is read.
+        let decompressor = ["grpc-encoding", "connect-content-encoding"]
             .iter()
-            .any(|name| headers.get(*name).is_some_and(|encoding| encoding == "gzip"));
+            .find_map(|name| CompressionRegistry::default().get(headers.get(*name)?.to_str().ok()?));
         let messages = items::read(shared, caller, body, Framing::Envelopes, bytes_max)
             .try_take_while(|envelope| ready(Ok(envelope[0] & flags::END_STREAM == 0)))
-            .and_then(move |envelope| ready(open(&envelope, is_gzip, bytes_max)));
+            .and_then(move |envelope| ready(open(&envelope, decompressor.as_deref(), bytes_max)));
         Self(Arc::new(Mutex::new(Some(messages.boxed()))))
     }
 
@@ -47,17 +47,20 @@ impl Upload {
     }
 }
 
-fn open(envelope: &Bytes, is_gzip: bool, bytes_max: usize) -> Result<Bytes, ItemError> {
+fn open(
+    envelope: &Bytes,
+    decompressor: Option<&dyn CompressionProvider>,
+    bytes_max: usize,
+) -> Result<Bytes, ItemError> {
     let message = envelope.slice(HEADER_SIZE..);
     if envelope[0] & flags::COMPRESSED == 0 {
         return Ok(message);
     }
-    if !is_gzip {
-        return Err(ItemError::Broken(
-            "a message is compressed, but the request names no encoding".to_owned(),
-        ));
-    }
-    GzipProvider::new().decompress_with_limit(&message, bytes_max).map_err(|error| match error.code {
+    let unnamed =
+        || ItemError::Broken("a message is compressed, but the request names no encoding".to_owned());
+    decompressor.ok_or_else(unnamed)?.decompress_with_limit(&message, bytes_max).map_err(|error| match error
+        .code
+    {
         ErrorCode::ResourceExhausted => ItemError::TooLarge(bytes_max),
         _ => ItemError::Broken(error.message.unwrap_or_default()),
     })

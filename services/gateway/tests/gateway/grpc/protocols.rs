@@ -1,6 +1,7 @@
 //! Metadata, compression, and behaviour specific to gRPC-Web and Connect.
 
 use bytes::Bytes;
+use connectrpc::CompressionRegistry;
 use data_encoding::BASE64;
 use http_body_util::Full;
 use qmesh::{Code, Receiver};
@@ -45,6 +46,18 @@ async fn a_grpc_response_is_compressed_only_if_its_request_was() {
         let mut call = Call::open(&fixture, ECHO, &headers, Receiver::of([body])).await;
         assert_eq!(call.rest().await, [json!({"value": text})]);
         assert_eq!(call.compressed, [is_compressed]);
+    }
+}
+
+#[tokio::test]
+async fn an_upload_may_use_every_advertised_encoding() {
+    let (fixture, _) = EventLog::start().await;
+    let (registry, item) = (CompressionRegistry::default(), json!({"value": "a"}).to_string());
+    for encoding in registry.supported_encodings() {
+        let item = framed(1, &registry.compress(encoding, item.as_bytes()).unwrap());
+        let (headers, items) = ([("grpc-encoding", encoding)], Receiver::of([item.clone(), item]));
+        let mut call = Call::open(&fixture, "/test.Probe/Tally", &headers, items).await;
+        assert_eq!(call.rest().await, [json!({"value": 2})], "{encoding}");
     }
 }
 
