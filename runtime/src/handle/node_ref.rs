@@ -168,7 +168,7 @@ impl NodeRef {
     /// Evaluates the node-wide authorization policies for a call.
     #[must_use]
     pub fn decide(&self, caller: &Caller, service: &str, method: &str) -> Decision {
-        let is_admitted = Policies::new(self.0.policies().to_vec()).admits(caller, service, method);
+        let is_admitted = Policies::all_admit(self.0.policies(), caller, service, method);
         if is_admitted { Decision::Allow } else { Decision::Deny }
     }
 

@@ -45,7 +45,12 @@ impl Policies {
 
     /// Whether all policies allow the call. A policy that panics denies.
     pub(crate) fn admits(&self, caller: &Caller, service: &str, method: &str) -> bool {
-        self.policies.iter().all(|policy| {
+        Self::all_admit(&self.policies, caller, service, method)
+    }
+
+    /// Like [`admits`](Self::admits), for borrowed policies.
+    pub(crate) fn all_admit(policies: &[Policy], caller: &Caller, service: &str, method: &str) -> bool {
+        policies.iter().all(|policy| {
             let decided = catch_unwind(AssertUnwindSafe(|| policy(caller, service, method)));
             decided.is_ok_and(|decision| decision == Decision::Allow)
         })

@@ -142,14 +142,14 @@ impl RawClient {
             options.trace = TraceParent::from(header).tracestate(&tracestate).into_trace();
         }
         let node = &self.0.node;
+        // Both futures are large. Unless they are boxed, each layer of a listener copies them.
         let answered = if upload.is_some() || download {
             let form = StreamForm::VERBATIM;
             let streams =
                 StreamingCall { arguments, upload, wants_items: download, idle_timeout: None, form };
-            // Boxed, because this large future would otherwise inflate the future of every call.
             Box::pin(call_with_streams(node, &route, streams, options)).await?
         } else {
-            ReplyWithStream { reply: call(node, &route, arguments, options).await?, items: None }
+            ReplyWithStream { reply: Box::pin(call(node, &route, arguments, options)).await?, items: None }
         };
         read(answered, &route)
     }
