@@ -7,13 +7,16 @@ import sys
 
 CALLS, STREAMS = "latency calls64 calls256 calls16k", "oneway items bulk bulk-6400 oneway8 idle-session flood"
 SHARED = f"{CALLS} {STREAMS} oneway-6400 items-6400 mixed-alone mixed balanced"
-PLACED = "calls64 calls256 oneway items mixed-alone mixed oneway8 balanced"
+PLACED = "latency calls64 calls256 oneway items bulk mixed-alone mixed oneway8 balanced"
 EXPECTED = {
     "qmesh": f"{SHARED} bulk-auto local local-oneway local-start idle-channel idle-service",
     "qmesh-unix": f"{CALLS} oneway items bulk mixed-alone mixed oneway8 balanced flood",
     "qmesh-tcp": "latency calls64 calls256 bulk",
     "qmesh-workers": PLACED,
+    "qmesh-unix-workers": PLACED,
     "qmesh-shard": PLACED,
+    "qmesh-compute": "compute compute-entities",
+    "qmesh-compute-workers": "compute compute-entities",
     "qmesh-watched": "latency calls64 calls256 oneway",
     "qmesh-unrecorded": "calls64",
     "qmesh-unsampled": "calls64",

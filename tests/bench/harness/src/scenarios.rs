@@ -192,6 +192,8 @@ pub static SCENARIOS: &[Scenario] = &[
         servers: 3,
         ..UNARY
     },
+    Scenario { id: "compute", title: "unary, 64 callers, 100 µs of work in a `&self` handler", ..UNARY },
+    Scenario { id: "compute-entities", title: "unary, 64 callers, 100 µs of work in 64 entities", ..UNARY },
     Scenario {
         id: "flood",
         title: "one-way 64 B, 500,000 messages for a receiver that is slower than their sender",

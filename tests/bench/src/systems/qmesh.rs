@@ -1,5 +1,6 @@
 //! qmesh: nodes, service actors and calls by name, with all default features.
 
+mod compute;
 #[cfg(feature = "peers")]
 mod gateway;
 #[cfg(feature = "peers")]
@@ -30,7 +31,8 @@ use self::{
     placement::Placement,
 };
 pub(super) use self::{
-    placement::{OneThread, Shard, Tcp, Unix, Watched, Workers},
+    compute::Computing,
+    placement::{OneThread, Shard, Tcp, Unix, UnixWorkers, Watched, Workers},
     tracing::{Sampled, SampledInPart, Unrecorded, Unsampled},
 };
 

@@ -32,6 +32,9 @@ pub(crate) enum Tcp {}
 /// A runtime with one worker per core, as `#[tokio::main]` creates, and no shard.
 pub(crate) enum Workers {}
 
+/// Like [`Workers`], over the default path between two processes on one host.
+pub(crate) enum UnixWorkers {}
+
 /// Like [`Workers`], with one shard that runs the services and their callers.
 pub(crate) enum Shard {}
 
@@ -41,7 +44,7 @@ pub(crate) enum Watched {}
 
 /// The scenarios that show how placements differ.
 const PLACEMENT_SCENARIOS: &[&str] =
-    &["calls64", "calls256", "oneway", "items", "mixed-alone", "mixed", "oneway8", "balanced"];
+    &["latency", "calls64", "calls256", "oneway", "items", "bulk", "mixed-alone", "mixed", "oneway8", "balanced"];
 
 impl Placement for OneThread {
     const NAME: &'static str = "qmesh";
@@ -93,6 +96,14 @@ impl Placement for Workers {
     const NAME: &'static str = "qmesh-workers";
     const THREADS: Threads = Threads::PerCore;
     const SHARDS: usize = 0;
+    const SCENARIOS: &'static [&'static str] = PLACEMENT_SCENARIOS;
+}
+
+impl Placement for UnixWorkers {
+    const NAME: &'static str = "qmesh-unix-workers";
+    const THREADS: Threads = Threads::PerCore;
+    const SHARDS: usize = 0;
+    const PATH: &'static str = "unix";
     const SCENARIOS: &'static [&'static str] = PLACEMENT_SCENARIOS;
 }
 
