@@ -19,7 +19,7 @@ pub(crate) use crate::contract::{CallError, Failure, Outcome, Reason};
 pub use caller::Caller;
 pub(crate) use cancel::{Cancel, CancelOnDrop};
 pub(crate) use labels::Labels;
-pub(crate) use log_span::LogSpan;
+pub(crate) use log_span::{LogSpan, SharedLogSpan};
 pub use metadata::Metadata;
 pub(crate) use metadata::{ENTRIES_MAX, trim as trim_metadata};
 pub use method::{Method, Parameter};

@@ -237,6 +237,7 @@ pub fn runtime_caller(bytes: &[u8]) {
         message_bytes_max: LIMIT as u64,
         metadata_bytes_max: 0,
         has_ended: false,
+        wants_pinning: false,
     };
     let caller = ChannelCaller::standalone(opened, Codec::MessagePack);
     let calls = [(); 2].map(|()| caller.start_without_waker(0, &Head::USUAL, b""));

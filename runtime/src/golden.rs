@@ -211,6 +211,7 @@ fn answer() -> Opened {
         message_bytes_max: 4 << 20,
         metadata_bytes_max: 8 << 10,
         has_ended: false,
+        wants_pinning: false,
     }
 }
 

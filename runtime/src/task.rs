@@ -98,6 +98,19 @@ pub(crate) fn spawn_boxed_in(tasks: &Tasks, work: BoxFuture<'static, ()>) {
     }));
 }
 
+/// Runs the loop of a session or a channel with the transport's I/O tasks, so that they pass data to each other
+/// without waking another thread. The calling task still owns the work.
+pub(crate) async fn io<T: Send + 'static>(work: BoxFuture<'static, T>) -> T {
+    #[cfg(feature = "testing")]
+    let work = Box::pin(Process::current().run(work));
+    qmesh_transport::schedule(work).await
+}
+
+/// Runs `work` to completion on tokio's blocking pool. The caller limits how many such jobs run at once.
+pub(crate) fn spawn_thread(work: impl FnOnce() + Send + 'static) {
+    drop(spawn_blocking(work));
+}
+
 /// Polls a future once, even if the task's cooperative budget is exhausted, so that the future has started
 /// when this returns.
 pub(crate) async fn poll_once<F: Future + ?Sized>(mut future: Pin<&mut F>) -> Poll<F::Output> {

@@ -59,6 +59,7 @@
 //! - `identity`: CAs, credentials, certificate verification, and issuing certificates to joining hosts.
 //! - `handshake`: mutual verification, and how a rejected side learns the reason.
 //! - `hosts`: resolves host names and races connection attempts.
+//! - `scheduler`: runs I/O tasks in FIFO order on a multi-threaded runtime, with a watchdog thread.
 //! - `tls`: mutual TLS 1.3, shared by all transports.
 //! - `sniff`: protocol detection on byte stream ports, including protocols that programs add.
 //! - `quic`: sessions over QUIC. The only module that uses quinn.
@@ -90,6 +91,7 @@ mod identity;
 
 mod handshake;
 mod hosts;
+mod scheduler;
 mod tls;
 
 mod memory;
@@ -111,6 +113,9 @@ pub mod fuzzing;
 #[cfg(test)]
 mod golden;
 
+/// Exported for the runtime.
+#[doc(hidden)]
+pub use self::scheduler::{is_scheduled, schedule, yield_to_ready};
 #[cfg(all(unix, feature = "stdio"))]
 pub use self::stdio::StdioEndpoint;
 /// Exported for the CLI.

@@ -35,6 +35,7 @@ mod packets;
 pub(crate) mod port;
 mod punch;
 mod reason;
+mod runtime;
 mod send_buffer;
 mod session;
 mod socket;

@@ -130,6 +130,10 @@ pub(crate) trait Observer: fmt::Debug + Send + Sync {
     fn answered(&mut self, at: Instant);
     /// Called when the handler has finished.
     fn ended(self: Box<Self>, how: HandlerEnd);
+    /// Whether the observer records nothing about this particular call, so that it also fits the next one.
+    fn is_reusable(&self) -> bool {
+        false
+    }
 }
 
 /// The limits and trace state that a handler inherits from the call it serves.
@@ -188,8 +192,8 @@ impl Inherited {
     }
 
     #[inline]
-    pub(crate) const fn has_observer(&self) -> bool {
-        self.observer.is_some()
+    pub(crate) fn observes_one_call(&self) -> bool {
+        self.observer.as_ref().is_some_and(|observer| !observer.is_reusable())
     }
 
     /// Notifies the observer, if any, that the handler has finished.

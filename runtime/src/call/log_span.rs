@@ -3,6 +3,11 @@
 //! The span is only created if a subscriber enables it. Its level is `ERROR`, so it applies to log lines of
 //! every level, regardless of the subscriber's level filter.
 
+use std::sync::{
+    Arc, OnceLock,
+    atomic::{AtomicBool, Ordering::Relaxed},
+};
+
 use futures_util::{Stream, StreamExt as _, stream};
 use tracing::{
     Instrument as _, Level, Span, error_span, instrument::Instrumented, level_filters::LevelFilter,
@@ -18,7 +23,38 @@ pub(crate) struct LogSpan(Span);
 /// are of no use to qmesh users.
 const RACTOR_TARGET: &str = "ractor";
 
+/// The span that the untraced calls of one batch and method have in common, and that method's number. Creating
+/// and formatting a span takes longer than the rest of a small call.
+#[derive(Debug, Default)]
+pub(crate) struct SharedLogSpan(OnceLock<(usize, Arc<LogSpan>)>);
+
+/// Whether the subscriber only prints the fields of spans. Other subscribers may count, time or export spans,
+/// and so need one for each call.
+static IS_SHAREABLE: AtomicBool = AtomicBool::new(false);
+
+impl SharedLogSpan {
+    /// Returns the span for a call of this method. Only the batch's first method shares its span.
+    pub(crate) fn of_method(&self, method: usize, create: impl Fn() -> LogSpan) -> Arc<LogSpan> {
+        match self.0.get_or_init(|| (method, Arc::new(create()))) {
+            (first, span) if *first == method => Arc::clone(span),
+            _ => Arc::new(create()),
+        }
+    }
+}
+
 impl LogSpan {
+    /// Lets calls with equal fields share a span from now on.
+    #[cfg(feature = "run")]
+    pub(crate) fn allow_sharing() {
+        IS_SHAREABLE.store(true, Relaxed);
+    }
+
+    /// Whether calls with equal fields may share a span.
+    #[inline]
+    pub(crate) fn is_shareable() -> bool {
+        IS_SHAREABLE.load(Relaxed)
+    }
+
     /// Whether a subscriber may be interested in the span.
     #[inline]
     pub(crate) fn is_wanted() -> bool {

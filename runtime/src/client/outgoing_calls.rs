@@ -7,6 +7,7 @@
 mod deadlines;
 
 use std::{
+    future::poll_fn,
     ops::Range,
     pin::{Pin, pin},
     sync::{
@@ -20,9 +21,8 @@ use std::{
 };
 
 use bytes::BytesMut;
-use futures_util::FutureExt as _;
 use prefetch_index::prefetch_index;
-use qmesh_transport::ChannelWriter;
+use qmesh_transport::{ChannelWriter, is_scheduled};
 use tokio::{sync::Notify, time::Instant};
 
 use crate::{
@@ -48,7 +48,7 @@ use crate::{
         head::Head,
         link::CallingEnd,
         messages::Opened,
-        outbox::{Outbox, OutboxClosed, Queued},
+        outbox::{MoreFrames, Outbox, OutboxClosed, Queued},
         stream_pace::StreamPace,
     },
 };
@@ -202,6 +202,16 @@ impl ChannelCaller {
     /// Records that a call chose this channel over channels to other endpoints.
     pub(crate) fn record_chosen(&self) {
         self.turns.record_chosen();
+    }
+
+    /// Tells the service that a pinned client uses this channel, so that it starts the calls on one thread.
+    pub(crate) fn report_pinning(&self) {
+        self.outbox.with(|queued, pending| {
+            if self.opened.wants_pinning && !std::mem::replace(&mut pending.has_reported_pinning, true) {
+                // Ignore the error: if the channel has ended, the client's call fails.
+                let _ended = queued.push(|buffer| frame::put(buffer, kind::PINNED, |_| {}));
+            }
+        });
     }
 
     /// The codec of arguments and replies.
@@ -397,8 +407,12 @@ impl ChannelCaller {
     /// Runs the channel until it closes. Returns the cause, as the failure for calls that may have run.
     pub(crate) async fn run(self: Arc<Self>, mut frames: Frames, mut writer: ChannelWriter) -> Failure {
         let why = {
+            // Callers that were just given their results are likely to call again.
+            let expected =
+                |pending: &PendingCalls| pending.has_unfetched_results().then_some(MoreFrames::Ready);
             let mut reading = pin!(self.read(&mut frames));
-            let (writing, watching) = (pin!(self.outbox.write_to(&mut writer)), pin!(self.watch_deadlines()));
+            let (writing, watching) =
+                (pin!(self.outbox.write_to(&mut writer, expected)), pin!(self.watch_deadlines()));
             tokio::select! {
                 biased;
                 // Also poll the reader when a new call wakes this task during a pause between turns. On a
@@ -411,7 +425,11 @@ impl ChannelCaller {
                     Ok(()) => channel_end::connection_lost("the channel was closed here"),
                     Err(error) => {
                         // The write failed, but still deliver the replies that have already arrived.
-                        while reading.as_mut().now_or_never().is_none() && self.turns.is_pausing() {}
+                        poll_fn(|cx| {
+                            let has_more = reading.as_mut().poll(cx).is_pending() && self.turns.is_pausing();
+                            if has_more { Poll::Pending } else { Poll::Ready(()) }
+                        })
+                        .await;
                         channel_end::from_write_error(&error)
                     }
                 },
@@ -432,18 +450,22 @@ impl ChannelCaller {
         let mut callers = Vec::new();
         while let Some(mut chunk) = frames.next().await? {
             self.turns.begin().await;
-            self.receive_turn(&mut chunk, &mut callers)?;
+            let mut woken = self.receive_turn(&mut chunk, &mut callers)?;
             while chunk.kind().is_some() {
                 self.turns.pause().await;
-                self.receive_turn(&mut chunk, &mut callers)?;
+                woken = self.receive_turn(&mut chunk, &mut callers)?;
+            }
+            if woken > 1 && is_scheduled() {
+                // Without the pause, the first caller's next call would be sent before the others have run.
+                self.turns.pause().await;
             }
         }
         Ok(())
     }
 
     /// Processes the next frames from the service under one lock, and then wakes the callers whose replies
-    /// arrived. `callers` is an empty scratch buffer.
-    fn receive_turn(&self, chunk: &mut Chunk, callers: &mut Vec<Waker>) -> Result<(), FrameError> {
+    /// arrived. `callers` is an empty scratch buffer. Returns the number of woken callers.
+    fn receive_turn(&self, chunk: &mut Chunk, callers: &mut Vec<Waker>) -> Result<usize, FrameError> {
         let (mut times, mut received) = (ReplyTimes::at(Instant::now()), Ok(()));
         let (has_replies, is_idle) = self.outbox.with(|_, pending| {
             let unanswered = pending.len();
@@ -468,11 +490,12 @@ impl ChannelCaller {
         if is_idle {
             self.turns.record_idle();
         }
+        let woken = callers.len();
         callers.drain(..).for_each(Waker::wake);
         if is_idle && self.retired.load(Relaxed) {
             self.progress.notify_waiters();
         }
-        received
+        received.map(|()| woken)
     }
 
     /// Delivers a reply to its call. Returns the caller's waker.

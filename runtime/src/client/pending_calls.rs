@@ -35,6 +35,8 @@ pub(super) struct PendingCalls {
     earliest_deadline: Option<Instant>,
     /// Why the channel has ended, if it has.
     pub(super) ended: Option<String>,
+    /// Whether the service was told that a pinned client uses the channel.
+    pub(super) has_reported_pinning: bool,
 }
 
 /// The index of a result. Its owner must either fetch the result or abandon the call.
@@ -82,6 +84,11 @@ impl PendingCalls {
 
     pub(super) fn is_empty(&self) -> bool {
         self.calls.is_empty()
+    }
+
+    /// Whether a caller has been woken for its result, and has not run yet.
+    pub(super) fn has_unfetched_results(&self) -> bool {
+        self.results.len() > self.calls.len()
     }
 
     /// The id that the next call gets.

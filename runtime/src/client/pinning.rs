@@ -106,6 +106,10 @@ impl Pinning {
             }
             Some(endpoint) => endpoint,
         };
+        match &endpoint {
+            ReachedEndpoint::Local(local) => local.report_pinning(),
+            ReachedEndpoint::Remote { channel, .. } => channel.report_pinning(),
+        }
         self.with_endpoint(|known| *known = Some(endpoint.clone())).await;
         Ok(PinnedTurn { turn, endpoint })
     }

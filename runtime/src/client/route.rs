@@ -175,6 +175,7 @@ impl Route {
             guest: self.spec.guest.as_ref().map(delegated_caller::to_wire),
             // The service may send updates when this caller's permissions change.
             takes_news: true,
+            reports_pinning: true,
             incarnation: self.spec.target.map(|target| target.incarnation),
             callback: callback.map(|id| id.0.to_be_bytes().to_vec()).unwrap_or_default(),
         }

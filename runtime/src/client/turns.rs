@@ -12,7 +12,7 @@ use std::{
     },
 };
 
-use tokio::task::yield_now;
+use qmesh_transport::yield_to_ready;
 
 /// Maximum quick calls (those that take under a millisecond) that may reuse an earlier call's endpoint, to be
 /// sent in the same write. The next call picks an endpoint again.
@@ -79,7 +79,7 @@ impl Turns {
     /// Yields, so that the last turn's callers can run and their next calls can be sent.
     pub(super) async fn pause(&self) {
         self.is_pausing.store(true, Relaxed);
-        yield_now().await;
+        yield_to_ready().await;
         self.is_pausing.store(false, Relaxed);
     }
 

@@ -232,6 +232,7 @@ impl Fixture {
                 orders: ArgumentOrders::new(),
                 // The caller does not accept updates of its permissions.
                 takes_news: false,
+                reports_pinning: true,
                 limits: self.limits.clone(),
                 allowance: Allowance::USUAL,
             },

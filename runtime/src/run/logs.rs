@@ -22,6 +22,7 @@ use tracing_subscriber::{
 };
 
 use crate::{
+    call::LogSpan,
     events,
     run::{
         local_time,
@@ -101,6 +102,9 @@ where
     let log = log.with_filter_reloading();
     let handle = log.reload_handle();
     let is_installed = log.try_init().is_ok();
+    if is_installed {
+        LogSpan::allow_sharing();
+    }
     Logs(is_installed.then(|| {
         let set = move |filter| handle.reload(filter).is_ok();
         std::sync::Arc::new(set) as std::sync::Arc<SetFilter>

@@ -8,6 +8,7 @@ mod keyed;
 mod mailbox;
 mod message;
 mod panic;
+mod parallel;
 mod runner;
 mod shared_turn;
 mod taken_batch;
@@ -186,6 +187,7 @@ impl<C: Serve<S>, S: Send + 'static> ServiceState<C, S> {
 
     #[cold]
     fn handler_failed(&self, why: ActorProcessingErr) -> ActorProcessingErr {
+        self.runner.hand_back_queued();
         if !self.restarts_on_demand {
             return why;
         }

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use crate::{
     call::{
-        Failure, LogSpan, Method, Reason,
+        Failure, LogSpan, Method, Reason, SharedLogSpan,
         inherited::{Handler, Inherited},
     },
     service::{
@@ -36,6 +36,7 @@ pub(crate) struct Batch<C: Contract> {
     /// the same run.
     pub(super) encoded: Option<Box<EncodedSends>>,
     pub(crate) queued_at: Instant,
+    log_span: SharedLogSpan,
 }
 
 impl<C: Contract> Envelope<C> {
@@ -96,7 +97,7 @@ fn skipped(reason: Reason, detail: &str) -> Failure {
 
 impl<C: Contract> Batch<C> {
     pub(crate) fn new(scope: Arc<CallScope>, calls: VecDeque<Envelope<C>>, queued_at: Instant) -> Self {
-        Self { scope, calls, encoded: None, queued_at }
+        Self { scope, calls, encoded: None, queued_at, log_span: SharedLogSpan::default() }
     }
 
     /// The number of calls that have not started.
@@ -131,8 +132,15 @@ impl<C: Contract> Batch<C> {
 
     /// Whether telemetry may need to observe untraced calls.
     #[inline]
-    pub(super) fn may_be_observed(&self) -> bool {
+    fn may_be_observed(&self) -> bool {
         self.observes_all() || self.scope.core.telemetry.sink.watched().is_some()
+    }
+
+    /// Whether telemetry may need to tell untraced calls apart.
+    #[inline]
+    pub(super) fn observes_each_call(&self) -> bool {
+        let sink = &self.scope.core.telemetry.sink;
+        sink.is_on() || sink.watched().is_some() || (LogSpan::is_wanted() && !LogSpan::is_shareable())
     }
 
     #[inline]
@@ -143,7 +151,7 @@ impl<C: Contract> Batch<C> {
     #[inline(never)]
     fn begin_observed(&self, envelope: &Envelope<C>, inherited: &mut Inherited) {
         if let Some(call) = self.observed(envelope, self.observes_all()) {
-            let HandlerTrace { traced, observer } = HandlerObserver::begin(call);
+            let HandlerTrace { traced, observer } = HandlerObserver::begin(call, &self.log_span);
             inherited.observe(traced, observer);
         }
     }
@@ -191,7 +199,13 @@ impl<C: Contract> Batch<C> {
     /// Moves the remaining calls to a batch of their own.
     pub(crate) fn split_off(&mut self) -> Self {
         let (calls, encoded) = (std::mem::take(&mut self.calls), self.encoded.take());
-        Self { scope: Arc::clone(&self.scope), calls, encoded, queued_at: self.queued_at }
+        Self {
+            scope: Arc::clone(&self.scope),
+            calls,
+            encoded,
+            queued_at: self.queued_at,
+            log_span: SharedLogSpan::default(),
+        }
     }
 
     /// Whether `count` calls of `scope` may join this batch.

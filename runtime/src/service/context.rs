@@ -90,6 +90,8 @@ pub(crate) struct ServiceCore {
     pub(crate) telemetry: ServiceTelemetry,
     /// `false` until the warm-up has finished.
     pub(crate) ready: AtomicBool,
+    /// Whether a pinned client on this node has used the service.
+    pub(super) has_pinned_caller: AtomicBool,
     /// The `&mut self` call that is blocking all other calls.
     pub(crate) blocking_call: Mutex<Option<BlockingCall>>,
     /// The tasks of `&self` handlers that did not finish at their first poll.
@@ -401,6 +403,12 @@ impl Conditions {
 }
 
 impl CallScope {
+    /// Whether these calls may come from a pinned client, which relies on the order in which they start.
+    pub(super) fn may_be_pinned(&self) -> bool {
+        let remote = self.replies.as_ref().map(|replies| &replies.has_pinned_caller);
+        remote.unwrap_or(&self.core.has_pinned_caller).load(Acquire)
+    }
+
     /// Returns the failure for a call that the policies deny. Also counts the call and emits a rate-limited
     /// event.
     #[cold]
@@ -524,6 +532,7 @@ impl ServiceCore {
             refusal_log: RateLimit::new(1, Duration::from_secs(1)),
             telemetry: self.telemetry.clone(),
             ready: AtomicBool::new(true),
+            has_pinned_caller: AtomicBool::new(false),
             blocking_call: Mutex::default(),
             calls: self.calls.below(),
             tasks: self.tasks.below(),

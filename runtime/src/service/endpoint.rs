@@ -55,6 +55,8 @@ pub(crate) trait Endpoint: fmt::Debug + Send + Sync + 'static {
     fn is_ready(&self) -> bool;
     /// Whether the service rejects all calls, because it failed too often or its node is stopping.
     fn is_closed(&self) -> bool;
+    /// Records that a pinned client on this node is about to call the service.
+    fn report_pinning(&self);
     /// How many calls hold a slot.
     fn depth(&self) -> usize;
     /// How long the oldest call has waited.
@@ -417,6 +419,10 @@ impl<C: Contract> Endpoint for LocalEndpoint<C> {
 
     fn is_closed(&self) -> bool {
         self.inbox.is_closed()
+    }
+
+    fn report_pinning(&self) {
+        self.core.has_pinned_caller.store(true, std::sync::atomic::Ordering::Release);
     }
 
     fn depth(&self) -> usize {

@@ -1,7 +1,13 @@
 //! The serving end of a call channel, where calls enter this node. Calls that arrive in one read are queued
 //! together, as a *batch*.
 
-use std::{borrow::Cow, collections::VecDeque, pin::pin, sync::Arc, time::Duration};
+use std::{
+    borrow::Cow,
+    collections::VecDeque,
+    pin::pin,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use qmesh_transport::ChannelWriter;
 use tokio::time::Instant;
@@ -51,6 +57,8 @@ pub(crate) struct Agreed {
     pub(crate) orders: ArgumentOrders,
     /// Whether the caller accepts updates (*news*) of its permissions for one-way methods.
     pub(crate) takes_news: bool,
+    /// Whether the caller reports pinned clients. Otherwise any of its calls may come from one.
+    pub(crate) reports_pinning: bool,
     pub(crate) limits: Limits,
     /// The maximum nesting depth and retry budget that a call may have.
     pub(crate) allowance: Allowance,
@@ -110,6 +118,7 @@ pub(crate) async fn run<C: Contract>(
     // Tracks the responses that the caller has not read yet.
     let unread = link.unread(&agreed.limits);
     let replies = Arc::new(Replies::new(Arc::clone(&endpoint.inbox.age), &agreed.limits, unread));
+    replies.has_pinned_caller.store(!agreed.reports_pinning, Relaxed);
     let scope = Arc::new(CallScope {
         caller,
         guest,
@@ -326,6 +335,10 @@ impl<C: Contract> CallReceiver<C> {
                     let failure = self.scope.refuse(self.scope.core.method_name::<C>(method.number));
                     self.refuse_one_way(method.number, &head.trace, &failure);
                 }
+                Ok(())
+            }
+            kind::PINNED => {
+                self.replies.has_pinned_caller.store(true, Relaxed);
                 Ok(())
             }
             kind::CANCEL => {

@@ -83,6 +83,7 @@ pub(crate) fn negotiate(
         message_bytes_max: limits.message_bytes_max as u64,
         metadata_bytes_max: limits.metadata_bytes_max as u64,
         has_ended: false,
+        wants_pinning: open.reports_pinning,
     };
     Ok(Negotiated { codec, rights, orders, opened })
 }

@@ -3,7 +3,7 @@
 
 use std::sync::{
     Arc,
-    atomic::{AtomicU64, Ordering::Relaxed},
+    atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
 };
 
 use bytes::{BufMut, BytesMut};
@@ -24,7 +24,7 @@ use crate::{
         HIGH_WATER, failure_code,
         frame::{self, kind, status},
         messages::Opened,
-        outbox::{Outbox, OutboxClosed, Queued},
+        outbox::{MoreFrames, Outbox, OutboxClosed, Queued},
         unread::Unread,
     },
 };
@@ -43,6 +43,10 @@ pub(crate) struct Replies {
     pub(crate) unread: Arc<Unread>,
     /// Notified when the last call is answered, if a task is waiting in `end_when_answered`.
     all_answered: Notify,
+    /// Whether a pinned client may be using the channel, so that its calls must start strictly in order.
+    pub(super) has_pinned_caller: AtomicBool,
+    /// Whether the latest call runs on a thread that has a backlog of calls.
+    pub(super) has_backlog: AtomicBool,
 }
 
 /// The channel's unanswered calls and unread responses.
@@ -66,6 +70,8 @@ impl Replies {
             one_way: Acknowledgement::new(limits.one_way_window),
             unread,
             all_answered: Notify::new(),
+            has_pinned_caller: AtomicBool::new(false),
+            has_backlog: AtomicBool::new(false),
         }
     }
 
@@ -106,7 +112,12 @@ impl Replies {
 
     /// Writes frames until the outbox is closed and empty, or the channel fails.
     pub(crate) async fn write_to(&self, writer: &mut ChannelWriter) -> Result<(), WriteError> {
-        while let Some(batch) = self.outbox.take().await {
+        let expected = |outstanding: &Outstanding| {
+            let more =
+                if self.has_backlog.swap(false, Relaxed) { MoreFrames::Computing } else { MoreFrames::Ready };
+            (!outstanding.calls.is_empty()).then_some(more)
+        };
+        while let Some(batch) = self.outbox.take_gathered(expected).await {
             let length = batch.len();
             writer.write_all(batch).await?;
             self.outbox.with(|_, outstanding| outstanding.unread_bytes -= length);

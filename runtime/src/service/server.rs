@@ -608,6 +608,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
         let core = Arc::new(ServiceCore {
             name,
             callback: self.callback,
+            has_pinned_caller: false.into(),
             policies: Policies::new([host.policies(), &self.policies].concat()),
             described: self.described.clone(),
             host,

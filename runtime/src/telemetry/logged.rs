@@ -1,10 +1,12 @@
 //! Runs a call's handler within a `tracing` span that identifies the call in the log.
 
+use std::sync::Arc;
+
 use tokio::time::Instant;
 
 use crate::{
     call::{
-        LogSpan,
+        LogSpan, SharedLogSpan,
         inherited::{HandlerEnd, Observer, Traced},
     },
     telemetry::{
@@ -21,7 +23,8 @@ use crate::{
 /// A running handler whose log lines identify its call.
 #[derive(Debug)]
 pub(super) struct LoggedHandler {
-    log_span: LogSpan,
+    log_span: Arc<LogSpan>,
+    is_shared: bool,
     /// Observes the handler for traces and metrics.
     observer: Option<Box<dyn Observer>>,
 }
@@ -32,9 +35,16 @@ impl LoggedHandler {
     #[cold]
     pub(super) fn begin(
         call: &QueuedCall<'_>,
+        shared: &SharedLogSpan,
         traced: Traced,
         observer: Option<Box<dyn Observer>>,
     ) -> Option<Box<dyn Observer>> {
+        let (service, (number, method)) = (&*call.service.service, call.method);
+        if traced != Traced::Context && LogSpan::is_shareable() {
+            let log_span =
+                shared.of_method(number, || LogSpan::of_call(service, method.name, call.caller, None));
+            return Some(Box::new(Self { log_span, is_shared: true, observer }));
+        }
         let mut log_span = None;
         let mut begin = || {
             let current = Context::current();
@@ -46,15 +56,16 @@ impl LoggedHandler {
             let is_unsampled = traced == Traced::Unsampled || current.get::<Unsampled>().is_some();
             let _unsampled =
                 is_unsampled.then(|| current.with_remote_span_context(SpanContext::NONE).attach());
-            let (service, method) = (&*call.service.service, call.method.1.name);
-            log_span = Some(LogSpan::of_call(service, method, call.caller, trace));
+            log_span = Some(LogSpan::of_call(service, method.name, call.caller, trace));
         };
         match &observer {
             Some(observer) => observer.poll_within(&mut begin),
             None => begin(),
         }
         match log_span.filter(|span| !span.is_empty()) {
-            Some(log_span) => Some(Box::new(Self { log_span, observer })),
+            Some(log_span) => {
+                Some(Box::new(Self { log_span: Arc::new(log_span), is_shared: false, observer }))
+            }
             None => observer,
         }
     }
@@ -69,6 +80,10 @@ impl Observer for LoggedHandler {
             Some(observer) => observer.poll_within(&mut poll),
             None => poll(),
         }
+    }
+
+    fn is_reusable(&self) -> bool {
+        self.is_shared && self.observer.is_none()
     }
 
     fn answered(&mut self, at: Instant) {

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use crate::{
     call::{
-        Caller, Failure, LogSpan, Method, Reason,
+        Caller, Failure, LogSpan, Method, Reason, SharedLogSpan,
         inherited::{HandlerEnd, Observer, Traced},
     },
     telemetry::{
@@ -96,7 +96,7 @@ struct ServerSpan<'a> {
 impl HandlerObserver {
     /// Records the start of the call's handler.
     #[inline]
-    pub(crate) fn begin(call: QueuedCall<'_>) -> HandlerTrace {
+    pub(crate) fn begin(call: QueuedCall<'_>, log_span: &SharedLogSpan) -> HandlerTrace {
         let HandlerTrace { traced, observer } =
             if call.trace.is_unsampled() && call.weight.is_none() && call.service.metrics.is_none() {
                 HandlerTrace { traced: Traced::Unsampled, observer: None }
@@ -104,7 +104,8 @@ impl HandlerObserver {
                 Self::begin_observed(call)
             };
         let is_logged = LogSpan::is_wanted();
-        let observer = if is_logged { LoggedHandler::begin(&call, traced, observer) } else { observer };
+        let observer =
+            if is_logged { LoggedHandler::begin(&call, log_span, traced, observer) } else { observer };
         HandlerTrace { traced, observer }
     }
 

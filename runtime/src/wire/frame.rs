@@ -72,6 +72,7 @@ pub(crate) mod kind {
     pub(crate) const ITEM: u8 = 0x24;
     pub(crate) const END: u8 = 0x25;
     pub(crate) const CUT: u8 = 0x26;
+    pub(crate) const PINNED: u8 = 0x27;
     pub(crate) const REPLY: u8 = 0x28;
     pub(crate) const ACKNOWLEDGE: u8 = 0x29;
     pub(crate) const QUESTION: u8 = 0x30;

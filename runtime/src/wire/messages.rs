@@ -223,6 +223,9 @@ pub(crate) struct Open {
     /// The 16-byte id of the referenced callback; empty for a service.
     #[prost(bytes = "vec", tag = "8")]
     pub(crate) callback: Vec<u8>,
+    /// Whether the caller can send `PINNED`. Until it does, its `&self` calls may run on several threads.
+    #[prost(bool, tag = "9")]
+    pub(crate) reports_pinning: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -256,6 +259,9 @@ pub(crate) struct Opened {
     /// channel.
     #[prost(bool, tag = "6")]
     pub(crate) has_ended: bool,
+    /// Whether the caller must send `PINNED` before the first call of a pinned client.
+    #[prost(bool, tag = "7")]
+    pub(crate) wants_pinning: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]

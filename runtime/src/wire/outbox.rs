@@ -4,14 +4,16 @@
 //! together, so tasks do not wait for each other and a busy channel needs fewer writes.
 
 use std::{
+    hint::spin_loop,
     mem,
     sync::atomic::{AtomicBool, Ordering::Relaxed},
+    time::Duration,
 };
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
-use qmesh_transport::{ChannelWriter, WriteError};
-use tokio::sync::Notify;
+use qmesh_transport::{ChannelWriter, WriteError, is_scheduled, yield_to_ready};
+use tokio::{sync::Notify, time::sleep};
 
 /// The error for a frame that was not appended because the channel has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,6 +21,23 @@ pub(crate) struct OutboxClosed;
 
 /// The buffer is kept for the next batch only up to this size. After a larger batch, it is freed.
 const RETAINED_BYTES_MAX: usize = 64 * 1024;
+
+/// How often a task retries a contended outbox before it lets its thread wait.
+const SPINS_MAX: usize = 100;
+/// A batch of this size is written without waiting for further frames.
+const GATHERED_BYTES_MAX: usize = 16 * 1024;
+/// How long a batch waits for frames that other threads are computing. tokio's timer rounds this up to about a
+/// millisecond.
+const COMPUTING_WAIT: Duration = Duration::from_micros(100);
+
+/// Where further frames for a batch will come from.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum MoreFrames {
+    /// Tasks that are ready to run.
+    Ready,
+    /// Threads that have a backlog of calls.
+    Computing,
+}
 
 /// A channel's outgoing buffer. `T` is the channel's call state. Each call updates that state and appends a
 /// frame, so one lock guards both the state and the buffer.
@@ -85,7 +104,7 @@ impl<T: Default> Outbox<T> {
     /// uses the outbox itself.
     #[inline]
     pub(crate) fn with<R>(&self, work: impl FnOnce(&mut Queued, &mut T) -> R) -> R {
-        let mut state = self.state.lock();
+        let mut state = self.state.try_lock().unwrap_or_else(|| self.lock_contended());
         let (queued, calls) = &mut *state;
         let was_empty = queued.buffer.is_empty();
         let result = work(queued, calls);
@@ -95,6 +114,17 @@ impl<T: Default> Outbox<T> {
             self.filled.notify_one();
         }
         result
+    }
+
+    /// Spins for longer than `parking_lot` does. That lock yields the CPU before a caller on another core can
+    /// have appended its frame.
+    #[cold]
+    fn lock_contended(&self) -> MutexGuard<'_, (Queued, T)> {
+        let try_again = |_| {
+            spin_loop();
+            self.state.try_lock()
+        };
+        (0..SPINS_MAX).find_map(try_again).unwrap_or_else(|| self.state.lock())
     }
 
     /// See [`Queued::push`].
@@ -144,11 +174,21 @@ impl<T: Default> Outbox<T> {
 
     /// Waits for bytes to write, and takes all of them. `None` once everything is taken after
     /// [`end`](Self::end).
-    pub(crate) async fn take(&self) -> Option<Bytes> {
+    pub(crate) fn take(&self) -> impl Future<Output = Option<Bytes>> {
+        self.take_gathered(|_| None)
+    }
+
+    /// Like [`take`](Self::take), but waits once for the further frames that `expected` reports, so that they
+    /// share a packet. A single-threaded runtime needs no wait: there the writer runs after all ready tasks.
+    pub(crate) async fn take_gathered(&self, expected: impl Fn(&T) -> Option<MoreFrames>) -> Option<Bytes> {
+        let mut may_wait = is_scheduled();
         loop {
-            {
-                let mut queued = self.queued();
-                if !queued.buffer.is_empty() {
+            let more = {
+                let mut state = self.state.lock();
+                let (queued, calls) = &mut *state;
+                let is_small = (1..GATHERED_BYTES_MAX).contains(&queued.buffer.len());
+                let more = if may_wait && is_small { expected(calls) } else { None };
+                if more.is_none() && !queued.buffer.is_empty() {
                     let batch = queued.buffer.split().freeze();
                     self.has_frames.store(false, Relaxed);
                     queued.taken += batch.len() as u64;
@@ -158,22 +198,32 @@ impl<T: Default> Outbox<T> {
                         // it sends more.
                         queued.buffer = BytesMut::new();
                     }
-                    drop(queued);
+                    drop(state);
                     self.emptied.notify_waiters();
                     return Some(batch);
                 }
-                if queued.ending || queued.closed {
+                if more.is_none() && (queued.ending || queued.closed) {
                     return None;
                 }
+                more
+            };
+            may_wait &= more.is_none();
+            match more {
+                None => self.filled.notified().await,
+                Some(MoreFrames::Ready) => yield_to_ready().await,
+                Some(MoreFrames::Computing) => Box::pin(sleep(COMPUTING_WAIT)).await,
             }
-            self.filled.notified().await;
         }
     }
 
     /// Writes the frames until everything is written after [`end`](Self::end), or the channel
-    /// fails.
-    pub(crate) async fn write_to(&self, writer: &mut ChannelWriter) -> Result<(), WriteError> {
-        while let Some(batch) = self.take().await {
+    /// fails. [`take_gathered`](Self::take_gathered) describes `expected`.
+    pub(crate) async fn write_to(
+        &self,
+        writer: &mut ChannelWriter,
+        expected: impl Fn(&T) -> Option<MoreFrames>,
+    ) -> Result<(), WriteError> {
+        while let Some(batch) = self.take_gathered(&expected).await {
             writer.write_all(batch).await?;
         }
         Ok(())

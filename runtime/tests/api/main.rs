@@ -12,3 +12,4 @@ mod json_keys;
 pub mod macro_expansion;
 mod moved_parameters;
 mod shutdown;
+mod threads;

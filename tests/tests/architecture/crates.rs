@@ -38,6 +38,7 @@ const TRANSPORT: Crate = Crate {
         "listener",
         "handshake",
         // The transports and their parts.
+        "scheduler",
         "mux",
         "memory",
         "tls",
@@ -65,6 +66,7 @@ const TRANSPORT: Crate = Crate {
         ("identity/authority", "the CA issues credentials, which are verified against the CA"),
         ("identity/revocation", "trust verifies revocation lists, which apply to the peers that it verifies"),
         ("mux", SUBMODULES),
+        ("scheduler", SUBMODULES),
         ("outside/certificate", "`PortCertificate::accept` is a shortcut for `PortTls::accept`"),
         ("quic/dial", "the dialer sends join requests, which dial as sessions do"),
         ("sniff/http", "protocol detection and the HTTP parser share the result type"),

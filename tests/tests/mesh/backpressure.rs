@@ -111,23 +111,19 @@ async fn stall_and_resume(path: &str, listen: impl Fn(usize) -> String + Send + 
     mesh.shutdown().await;
 }
 
-#[tokio::test]
 async fn stalled_streams_do_not_block_others_over_quic() {
     stall_and_resume("quic", |_| "quic://127.0.0.1:0".to_owned()).await;
 }
 
-#[tokio::test]
 async fn stalled_streams_do_not_block_others_over_tcp() {
     stall_and_resume("tcp", |_| "tcp://127.0.0.1:0".to_owned()).await;
 }
 
-#[tokio::test]
 async fn stalled_streams_do_not_block_others_over_websocket() {
     stall_and_resume("ws", |_| "ws://127.0.0.1:0".to_owned()).await;
 }
 
 #[cfg(unix)]
-#[tokio::test]
 async fn stalled_streams_do_not_block_others_over_a_unix_socket() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().display().to_string();
@@ -202,3 +198,11 @@ async fn a_node_that_saturates_its_link_stays_alive_and_its_gossip_arrives() {
         mesh.shutdown().await;
     }
 }
+
+on_both_runtimes!(
+    stalled_streams_do_not_block_others_over_quic,
+    stalled_streams_do_not_block_others_over_tcp,
+    stalled_streams_do_not_block_others_over_websocket
+);
+#[cfg(unix)]
+on_both_runtimes!(stalled_streams_do_not_block_others_over_a_unix_socket);

@@ -2,6 +2,23 @@
 
 #![expect(clippy::unwrap_used, reason = "what cannot be unwrapped fails the test")]
 
+/// Makes two tests of each named async function: one on a single thread, and one on tokio's default runtime.
+macro_rules! on_both_runtimes {
+    ($($test:ident),+ $(,)?) => {$(
+        mod $test {
+            #[tokio::test]
+            async fn on_one_thread() {
+                super::$test().await;
+            }
+
+            #[tokio::test(flavor = "multi_thread")]
+            async fn on_the_default_runtime() {
+                super::$test().await;
+            }
+        }
+    )+};
+}
+
 mod authorize;
 mod backpressure;
 mod balancing;

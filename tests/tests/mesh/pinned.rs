@@ -148,7 +148,6 @@ async fn calls_start_in_order_on_the_same_node_with_few_slots() {
     assert_order_and_shut_down(serving, client).await;
 }
 
-#[tokio::test]
 async fn calls_start_in_order_over_quic() {
     let mesh = TestMesh::new();
     let server = DiaryServer::new(DiaryService::default);
@@ -158,7 +157,6 @@ async fn calls_start_in_order_over_quic() {
     assert_order_and_shut_down(serving, client).await;
 }
 
-#[tokio::test]
 async fn calls_start_in_order_beside_a_bulk_stream() {
     let mesh = TestMesh::new();
     let serving =
@@ -365,3 +363,5 @@ async fn a_call_behind_a_retired_channel_times_out_at_its_deadline() {
     shutdown_task.await.unwrap();
     TestMesh::shut_down([guest]).await;
 }
+
+on_both_runtimes!(calls_start_in_order_over_quic, calls_start_in_order_beside_a_bulk_stream);

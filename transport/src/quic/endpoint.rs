@@ -85,8 +85,10 @@ impl QuicEndpoint {
         config: QuicConfig,
         accepting: Option<ServerConfig>,
     ) -> io::Result<Self> {
-        let runtime =
-            quinn::default_runtime().ok_or_else(|| io::Error::other("bind needs a running tokio runtime"))?;
+        if tokio::runtime::Handle::try_current().is_err() {
+            return Err(io::Error::other("bind needs a running tokio runtime"));
+        }
+        let runtime: Arc<dyn quinn::Runtime> = Arc::new(super::runtime::ScheduledRuntime);
         heap::retain_memory_for_bursts();
         let bound = socket.local_addr()?;
         let puncher = Puncher::of(&socket)?;

@@ -23,6 +23,7 @@ use super::{
 use crate::{
     SessionClosed,
     mux::{Batch, Mux, Side as _},
+    scheduler::is_scheduled,
 };
 
 /// After a read of this many bytes, the driver yields so that channel readers run before it reads again. The
@@ -87,7 +88,11 @@ impl Driver {
             let is_large = self.wire.received - received >= LARGE_READ_BYTES;
             if is_large {
                 // Schedule this task again, to run after the other ready tasks.
-                let _pending = pin!(yield_now()).poll(cx);
+                if is_scheduled() {
+                    cx.waker().wake_by_ref();
+                } else {
+                    let _pending = pin!(yield_now()).poll(cx);
+                }
             }
             if !has_received || is_large {
                 return self.poll_liveness(cx);

@@ -29,6 +29,7 @@ use crate::{
     Session,
     join::CertificateRequest,
     mux::{Batch, Limits, Mux, MuxSession, Side as _, SideRole},
+    scheduler::schedule,
     sniff::ByteStream,
     tls::{Admission, HandshakeSetup, PROTOCOL, Tls},
 };
@@ -213,7 +214,7 @@ impl Sessions {
         if self.open.lock().add(&side) {
             shut_down(&side);
         }
-        drop(self.tasks.spawn(Driver::new(wire, side.clone(), liveness).run()));
+        drop(self.tasks.spawn(schedule(Box::pin(Driver::new(wire, side.clone(), liveness).run()))));
         Arc::new(MuxSession { side, peer, local, remote })
     }
 

@@ -6,10 +6,8 @@
 
 use std::{future::pending, sync::atomic::Ordering::Relaxed, task::Waker, time::Duration};
 
-use tokio::{
-    task::yield_now,
-    time::{Instant, sleep_until},
-};
+use qmesh_transport::yield_to_ready;
+use tokio::time::{Instant, sleep_until};
 
 use super::{ChannelCaller, cancel};
 use crate::config::deadline_after;
@@ -42,7 +40,7 @@ impl ChannelCaller {
     async fn expire_calls(&self) -> Instant {
         if self.turns.is_pausing() {
             // Yield first, so that replies that were already read are delivered instead of timing out.
-            yield_now().await;
+            yield_to_ready().await;
         }
         let (now, mut has_timeouts) = (Instant::now(), false);
         let callers = self.outbox.with(|queued, calls| {

@@ -1,5 +1,6 @@
 //! Tests the caller's end of a channel without I/O.
 
+use futures_util::FutureExt as _;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -35,6 +36,7 @@ pub(super) fn caller_for(calls_max: u64) -> Arc<ChannelCaller> {
         message_bytes_max: 8,
         metadata_bytes_max: 8,
         has_ended: false,
+        wants_pinning: false,
     };
     ChannelCaller::standalone(opened, Codec::Exact)
 }

@@ -138,7 +138,7 @@ pub(crate) async fn negotiate_channel(
         Ok((endpoint, guest, agreed))
     });
     // Whether the caller accepts updates of its permissions while the channel is open.
-    let takes_news = request.takes_news;
+    let Open { takes_news, reports_pinning, .. } = request;
     // Drop the request before writing the response, which the peer may be slow to read. A decoded request can
     // be 25 times its wire size.
     drop(request);
@@ -158,8 +158,15 @@ pub(crate) async fn negotiate_channel(
     frames.set_shared_memory(link.large_frames(&limits));
     let link = link.add_served_channel();
     let rights = Arc::new(rights);
-    let agreed =
-        Agreed { codec, rights, orders, takes_news, limits, allowance: Allowance::of(node.config()) };
+    let agreed = Agreed {
+        codec,
+        rights,
+        orders,
+        takes_news,
+        reports_pinning,
+        limits,
+        allowance: Allowance::of(node.config()),
+    };
     let serving = endpoint.serve(ServedChannel { link, frames, writer, caller, guest, agreed });
     let node = Arc::clone(node);
     Some(Box::pin(async move {

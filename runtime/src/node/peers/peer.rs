@@ -27,7 +27,7 @@ use crate::{
         peers::{PeerEvent, dial::DialProblem, hello::GreetedSession, nat::PeerNat, paths::Paths},
     },
     supervisor::{ActorKind, ActorReport, ChildSpec, SupervisorRef, Work, looper},
-    task::Executor,
+    task::{self, Executor},
     wire::{
         link::{Link, StreamingCall},
         path_kind::PathKind,
@@ -398,7 +398,7 @@ impl Peer {
             let work = work.lock().take();
             let restarted =
                 || -> Work { Box::pin(std::future::ready(Err("a channel cannot be restarted".to_owned()))) };
-            work.map_or_else(restarted, |work| -> Work { Box::pin(work) })
+            work.map_or_else(restarted, |work| -> Work { Box::pin(task::io(Box::pin(work))) })
         });
         let spec = ChildSpec {
             name: format!("channel/{number}"),

@@ -37,6 +37,16 @@ pub(super) struct StartedOneWays<'a> {
     pub(super) handled: u64,
 }
 
+impl<C: Contract> RunState<C> {
+    /// Gives the rest of its batch back to the actor.
+    #[inline]
+    pub(super) fn return_batch(&self, taken: TakenBatch<C>) {
+        if !taken.is_split {
+            *self.remaining_batch.lock() = Some(taken);
+        }
+    }
+}
+
 impl<C: Contract, H> Drop for SharedStateGuard<C, H> {
     fn drop(&mut self) {
         // Release the state before notifying, because the waiter needs exclusive access.

@@ -2,7 +2,7 @@
 //!
 //! A `&mut self` handler runs exclusively. `&self` handlers run concurrently: a handler that does not finish
 //! on its first poll continues in its own task, and the next `&mut self` handler waits for all of these
-//! tasks. A *turn* is one future that runs consecutive calls of the same kind.
+//! tasks. CPU-intensive `&self` handlers also run [in parallel](super::parallel). A *turn* is one future that runs consecutive calls of the same kind.
 
 use std::{
     collections::VecDeque,
@@ -12,7 +12,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    task::{Context as TaskContext, Poll, Waker},
+    task::Poll,
 };
 
 use parking_lot::Mutex;
@@ -29,18 +29,17 @@ use crate::{
         Batch, CallScope, Conditions, Context, Contract, Envelope, Holder, Inbox, Mailbox, Serve,
         ServiceCore,
         actor::{
-            ServiceMessage,
             guards::{RunState, SharedStateGuard, StartedOneWays},
             keyed::KeyedCalls,
             panic::{panicked, poll_caught},
-            shared_turn,
+            parallel::{Parallel, Placement},
+            shared_turn::{self, Turn},
             taken_batch::TakenBatch,
         },
         context::BlockingGuard,
         lifecycle::Job,
         revision::StateLoss,
     },
-    task,
     wire::head::Head,
 };
 
@@ -52,7 +51,9 @@ pub(crate) struct CallRunner<C: Serve<S>, S> {
     pub(super) inbox: Arc<Inbox<C>>,
     pub(super) core: Arc<ServiceCore>,
     /// The allocation of the last `&self` turn that finished on its first poll, kept for reuse.
-    spare_future: Option<ReusableBoxFuture<'static, bool>>,
+    spare_future: Option<Turn>,
+    /// The threads for CPU-intensive `&self` calls, if the runtime has several.
+    parallel: Option<Arc<Parallel<C, C::State>>>,
     /// The calls waiting for their keys. `None` until the first call has to wait.
     pub(super) keyed: Option<KeyedCalls<C>>,
     /// When dropped, signals the loss of the state to watchers.
@@ -97,6 +98,7 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
             service,
             run_state: Arc::new(run_state),
             inbox,
+            parallel: Parallel::new(&core),
             core,
             spare_future: None,
             keyed: None,
@@ -121,6 +123,15 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
             } else if next.is_exclusive() {
                 let method = next.method_name();
                 self.run_exclusive(&mut taken, method).await?;
+            } else if let Some(parallel) = &self.parallel {
+                match parallel.place(&taken, &self.inbox) {
+                    Placement::Actor => taken = self.run_shared(taken)?,
+                    Placement::Threads => parallel.push::<S>(self.hold_state(), taken.split_next()),
+                    Placement::AfterQueue(len) => parallel.wait_for_len(len).await,
+                }
+                if self.run_state.has_panicked.load(Ordering::Acquire) {
+                    return Err(panicked());
+                }
             } else {
                 taken = self.run_shared(taken)?;
             }
@@ -132,16 +143,17 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
         Ok(std::mem::take(&mut taken.batch.calls))
     }
 
+    fn hold_state(&self) -> SharedStateGuard<C, C::State> {
+        SharedStateGuard { service: Some(Arc::clone(&self.service)), run_state: Arc::clone(&self.run_state) }
+    }
+
     /// Runs the `&self` calls at the front of the batch until one has to wait. That call continues in its own
     /// task. Returns the rest of the batch.
     ///
     /// # Errors
     /// A handler panicked.
     fn run_shared(&mut self, taken: TakenBatch<C>) -> Result<TakenBatch<C>, ActorProcessingErr> {
-        let held = SharedStateGuard {
-            service: Some(Arc::clone(&self.service)),
-            run_state: Arc::clone(&self.run_state),
-        };
+        let (held, calls) = (self.hold_state(), taken.batch.len());
         // Box the turn to keep it out of the actor's future, which ractor moves for each message.
         let turn = shared_turn::run::<C, S>(held, taken);
         let mut turn = match self.spare_future.take() {
@@ -151,26 +163,21 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
             }
             None => ReusableBoxFuture::new(turn),
         };
-        // Poll with a no-op waker. If the turn is pending, its task polls it again with a real one.
-        let polled = turn.poll(&mut TaskContext::from_waker(Waker::noop()));
+        let began = self.parallel.as_ref().map(|parallel| (parallel, Instant::now()));
+        let polled = shared_turn::start(&mut turn);
         let rest = self
             .run_state
             .remaining_batch
             .lock()
             .take()
             .expect("a turn must return its batch on its first poll");
+        if let Some((parallel, began)) = began {
+            parallel.record(began.elapsed(), calls - rest.batch.len());
+        }
         match polled {
             Poll::Ready(true) => self.spare_future = Some(turn),
             Poll::Ready(false) => return Err(panicked()),
-            Poll::Pending => {
-                let actor = self.run_state.actor.clone();
-                task::spawn_in(&self.core.calls, async move {
-                    if !turn.await {
-                        // Ignore a send error, since the actor may have stopped.
-                        let _is_delivered = actor.cast(ServiceMessage::Panicked);
-                    }
-                });
-            }
+            Poll::Pending => shared_turn::spawn(turn, &self.core, self.run_state.actor.clone()),
         }
         Ok(rest)
     }
@@ -202,7 +209,8 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
         while let Some(method) = taken.next_method(true) {
             let number = taken.enter_next(&mut context, &mut inherited);
             let is_one_way = method.one_way;
-            let can_share_context = is_one_way && !inherited.has_observer() && !taken.batch.may_be_observed();
+            let can_share_context =
+                is_one_way && !inherited.observes_one_call() && !taken.batch.observes_each_call();
             let mut turn =
                 ExclusiveTurn { taken, one_way: &mut one_way, core: &scope.core, method, blocking: None };
             let (service, context) = (&mut *service, &context);
@@ -277,6 +285,19 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
     /// Whether a `&self` handler is still using the state. After a panic, the service stops without waiting.
     pub(super) fn must_wait_for_handlers(&mut self) -> bool {
         Arc::get_mut(&mut self.service).is_none() && !self.run_state.has_panicked.load(Ordering::Acquire)
+    }
+}
+
+impl<C: Serve<S>, S> CallRunner<C, S> {
+    /// Returns the calls that wait for a thread to the inbox, so that they run on the next state.
+    pub(super) fn hand_back_queued(&self) {
+        self.parallel.as_ref().inspect(|parallel| parallel.hand_back());
+    }
+}
+
+impl<C: Serve<S>, S> Drop for CallRunner<C, S> {
+    fn drop(&mut self) {
+        self.hand_back_queued();
     }
 }
 

@@ -13,23 +13,29 @@ use std::{
 };
 
 use tokio::time::sleep_until;
+use tokio_util::sync::ReusableBoxFuture;
 
 use crate::{
     call::inherited::{Allowance, Inherited},
     service::{
-        Conditions, Context, Serve,
+        Conditions, Context, Mailbox, Serve, ServiceCore,
         actor::{
+            ServiceMessage,
             guards::{SharedStateGuard, StartedOneWays},
             panic::poll_caught,
             taken_batch::TakenBatch,
         },
     },
+    task,
     wire::head::Head,
 };
 
 /// How long a `&self` handler may run past its deadline. Callers check their deadlines periodically. The
 /// delay lets them report the timeout themselves before the service reports the dropped handler.
 const GRACE: Duration = Duration::from_millis(50);
+
+/// The future of a turn. It resolves to `false` if a handler panicked.
+pub(super) type Turn = ReusableBoxFuture<'static, bool>;
 
 /// Runs the turn. The first poll stores the rest of the batch in [`remaining_batch`]. If that poll is
 /// pending, no wake-up is registered, so the caller must poll again. Resolves to `false` if a handler
@@ -85,7 +91,7 @@ pub(super) fn run<C: Serve<S>, S>(
             }
             one_way.report_handled();
             _slot = taken.take_current_slot();
-            *run_state.remaining_batch.lock() = Some(taken);
+            run_state.return_batch(taken);
             pending_once().await;
             return tokio::select! {
                 biased;
@@ -94,9 +100,29 @@ pub(super) fn run<C: Serve<S>, S>(
                 () = wait_until_abandoned(&context) => true,
             };
         }
-        *run_state.remaining_batch.lock() = Some(taken);
+        run_state.return_batch(taken);
         is_state_intact
     }
+}
+
+/// Polls a turn for the first time. If that poll is pending, the turn must [continue in a task](spawn).
+#[inline]
+pub(super) fn start(turn: &mut Turn) -> Poll<bool> {
+    turn.poll(&mut TaskContext::from_waker(Waker::noop()))
+}
+
+/// Continues a turn whose handler has to wait, in a task that polls it with a real waker.
+pub(super) fn spawn(turn: Turn, core: &ServiceCore, actor: Mailbox) {
+    task::spawn_in(&core.calls, async move {
+        if !turn.await {
+            report_panic(&actor);
+        }
+    });
+}
+
+pub(super) fn report_panic(actor: &Mailbox) {
+    // Ignore a send error, since the actor may have stopped.
+    let _is_delivered = actor.cast(ServiceMessage::Panicked);
 }
 
 /// Returns `Pending` on its first poll, without scheduling a wake-up.

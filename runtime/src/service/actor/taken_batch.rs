@@ -20,6 +20,8 @@ pub(super) struct TakenBatch<C: Contract> {
     taken_at: Instant,
     /// Whether no call has started yet.
     is_unstarted: bool,
+    /// Whether this is one call that was split from the actor's batch, to run on another thread.
+    pub(super) is_split: bool,
 }
 
 /// The inbox slot of a call whose handler runs in its own task. Dropping it releases the slot.
@@ -27,7 +29,24 @@ pub(super) struct OccupiedSlot<C: Contract>(Arc<Inbox<C>>);
 
 impl<C: Contract> TakenBatch<C> {
     pub(super) const fn new(inbox: Arc<Inbox<C>>, batch: Batch<C>, now: Instant) -> Self {
-        Self { inbox, batch, slots_to_release: 0, taken_at: now, is_unstarted: true }
+        Self { inbox, batch, slots_to_release: 0, taken_at: now, is_unstarted: true, is_split: false }
+    }
+
+    /// Whether the next call may run on another thread. One-way sends and the calls of pinned clients stay
+    /// with the actor, because their order matters. Calls with streams do their work in other tasks anyway.
+    pub(super) fn can_split_next(&self) -> bool {
+        let is_plain = |method: &Method| !(method.one_way || method.upload || method.download);
+        self.batch.calls.front().and_then(Envelope::method).is_some_and(is_plain)
+            && !self.batch.scope.may_be_pinned()
+    }
+
+    /// Moves the next call into a batch of its own.
+    pub(super) fn split_next(&mut self) -> Self {
+        let call = self.batch.calls.pop_front().expect("there is a next call");
+        let batch = Batch::of_one(Arc::clone(&self.batch.scope), call, self.batch.queued_at);
+        let (inbox, taken_at) = (Arc::clone(&self.inbox), self.taken_at);
+        self.is_unstarted = false;
+        Self { inbox, batch, slots_to_release: 0, taken_at, is_unstarted: false, is_split: true }
     }
 
     /// Returns the next call, decoding it if necessary. One-way sends that fail to decode are rejected and

@@ -57,9 +57,13 @@ fn list_number() -> impl Strategy<Value = ListNumber> {
 fn open() -> impl Strategy<Value = Open> {
     let method = (text(), text()).prop_map(|(name, signature)| OpenMethod { name, signature });
     let parts = (text(), text(), vec(method, 0..5), any::<u64>(), prop::option::of(guest()), any::<bool>());
-    let target = (any::<Option<u64>>(), vec(any::<u8>(), 0..20));
+    let target = (any::<Option<u64>>(), vec(any::<u8>(), 0..20), any::<bool>());
     (parts, target).prop_map(
-        |((service, codec, methods, patience_ms, guest, takes_news), (incarnation, callback))| Open {
+        |(
+            (service, codec, methods, patience_ms, guest, takes_news),
+            (incarnation, callback, reports_pinning),
+        )| Open {
+            reports_pinning,
             incarnation,
             callback,
             service,
@@ -83,9 +87,14 @@ fn opened() -> impl Strategy<Value = Opened> {
         let [unknown, one_way, idempotent, upload, download] = flags;
         OpenedMethod { refused, unknown, one_way, idempotent, upload, download, name, signature, forbidden }
     });
-    let parts = (vec(method, 0..5), any::<[u64; 4]>(), any::<bool>());
+    let parts = (vec(method, 0..5), any::<[u64; 4]>(), any::<[bool; 2]>());
     parts.prop_map(
-        |(methods, [one_way_window, calls_max, message_bytes_max, metadata_bytes_max], has_ended)| Opened {
+        |(
+            methods,
+            [one_way_window, calls_max, message_bytes_max, metadata_bytes_max],
+            [has_ended, wants_pinning],
+        )| Opened {
+            wants_pinning,
             has_ended,
             methods,
             one_way_window,

@@ -1,0 +1,188 @@
+//! Runs CPU-intensive `&self` calls on several cores.
+//!
+//! The actor normally polls `&self` calls one after another, because handing a call to another thread costs
+//! more than most handlers do. Once a service's handlers take longer than that, the actor queues its `&self`
+//! calls here. Threads of tokio's blocking pool, one per worker, take them in order and poll each once. The
+//! workers stay free for I/O, even if all of these handlers block.
+
+use std::{
+    collections::VecDeque,
+    sync::{
+        Arc,
+        atomic::{
+            AtomicU64,
+            Ordering::{Acquire, Relaxed},
+        },
+    },
+    task::Poll,
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use tokio::{
+    runtime::{Handle, RuntimeFlavor},
+    sync::Notify,
+    time::Instant,
+};
+
+use crate::service::{
+    Contract, Inbox, Serve, ServiceCore,
+    actor::{
+        guards::SharedStateGuard,
+        shared_turn::{self, Turn},
+        taken_batch::TakenBatch,
+    },
+};
+use crate::task::{self, Process};
+
+/// `&self` calls run on several threads if their handlers recently took longer than this to return or to
+/// reach their first wait.
+const SLOW_CALL: Duration = Duration::from_micros(30);
+/// The amount of work per thread that the actor queues ahead, so that no thread waits for the actor.
+const QUEUED_WORK: Duration = Duration::from_millis(4);
+/// With this much queued work per thread, replies are sent in batches. A packet for each reply would take a
+/// third of the CPU time.
+const BACKLOG: Duration = Duration::from_micros(500);
+/// The number of measurements over which the time per call is averaged.
+const SMOOTHED: u32 = 8;
+
+/// The threads of one service state, and the calls that wait for them.
+pub(super) struct Parallel<C: Contract, H> {
+    threads_max: usize,
+    /// The recent time per call, in nanoseconds.
+    nanos_per_call: AtomicU64,
+    queue: Mutex<Queue<C, H>>,
+    /// Notified when the queue has become short or empty, and when a handler has panicked.
+    shortened: Notify,
+}
+
+struct Queue<C: Contract, H> {
+    /// Batches of one call. Each holds the state, so `&mut self` calls wait for them.
+    calls: VecDeque<(SharedStateGuard<C, H>, TakenBatch<C>)>,
+    threads: usize,
+    /// The queue length that the actor is waiting for.
+    awaited_len: Option<usize>,
+}
+
+/// Where a `&self` call runs.
+pub(super) enum Placement {
+    Actor,
+    Threads,
+    /// Undecided until at most this many calls are queued.
+    AfterQueue(usize),
+}
+
+impl<C: Contract, H: Send + Sync + 'static> Parallel<C, H> {
+    /// Returns `None` if the current runtime has only one thread, and for an entity. Entities run in parallel
+    /// with each other.
+    pub(super) fn new(core: &ServiceCore) -> Option<Arc<Self>> {
+        let runtime = Handle::try_current().ok()?;
+        let threads_max = runtime.metrics().num_workers();
+        let is_useful = runtime.runtime_flavor() == RuntimeFlavor::MultiThread && threads_max > 1;
+        (is_useful && core.activation.is_none()).then(|| {
+            let queue = Mutex::new(Queue { calls: VecDeque::new(), threads: 0, awaited_len: None });
+            Arc::new(Self { threads_max, nanos_per_call: AtomicU64::new(0), queue, shortened: Notify::new() })
+        })
+    }
+
+    /// Records how long `calls` consecutive handlers took. A measurement counts at most four times the
+    /// current estimate, so that a preempted thread does not make a service slow.
+    pub(super) fn record(&self, time: Duration, calls: usize) {
+        let Some(per_call) = u32::try_from(calls).ok().and_then(|calls| time.checked_div(calls)) else {
+            return;
+        };
+        let before = self.time_per_call();
+        let after = before - before / SMOOTHED + per_call.min(before.max(SLOW_CALL) * 4) / SMOOTHED;
+        self.nanos_per_call.store(u64::try_from(after.as_nanos()).unwrap_or(u64::MAX), Relaxed);
+    }
+
+    fn time_per_call(&self) -> Duration {
+        Duration::from_nanos(self.nanos_per_call.load(Relaxed))
+    }
+
+    /// Decides where the next call of `taken` runs. It must be a `&self` call.
+    pub(super) fn place(&self, taken: &TakenBatch<C>, inbox: &Inbox<C>) -> Placement {
+        let time_per_call = self.time_per_call();
+        let (queued, threads) = {
+            let queue = self.queue.lock();
+            (queue.calls.len(), queue.threads)
+        };
+        // A call that has no other call to run beside is faster on the actor's thread.
+        let has_company = || threads > 0 || taken.batch.len() > 1 || inbox.waiting() > 0;
+        if time_per_call <= SLOW_CALL || !taken.can_split_next() || !has_company() {
+            // Calls start in order, so the actor must not overtake the queue.
+            return if queued == 0 { Placement::Actor } else { Placement::AfterQueue(0) };
+        }
+        let per_thread = usize::try_from(QUEUED_WORK.as_nanos() / time_per_call.as_nanos()).unwrap_or(1);
+        let queued_max = per_thread.max(1) * self.threads_max;
+        if queued < queued_max { Placement::Threads } else { Placement::AfterQueue(queued_max / 2) }
+    }
+
+    /// Waits until at most `len` calls are queued. Returns early if a handler has panicked.
+    pub(super) async fn wait_for_len(&self, len: usize) {
+        {
+            let mut queue = self.queue.lock();
+            if queue.calls.len() <= len || queue.threads == 0 {
+                return;
+            }
+            queue.awaited_len = Some(len);
+        }
+        self.shortened.notified().await;
+    }
+
+    /// Queues a batch of one call.
+    pub(super) fn push<S: 'static>(self: &Arc<Self>, held: SharedStateGuard<C, H>, call: TakenBatch<C>)
+    where
+        C: Serve<S, State = H>,
+    {
+        let mut queue = self.queue.lock();
+        queue.calls.push_back((held, call));
+        if queue.threads < self.threads_max {
+            queue.threads += 1;
+            drop(queue);
+            let (parallel, process) = (Arc::clone(self), Process::current());
+            task::spawn_thread(move || parallel.run_calls::<S>(&process));
+        }
+    }
+
+    /// The loop of one thread.
+    fn run_calls<S: 'static>(&self, process: &Process)
+    where
+        C: Serve<S, State = H>,
+    {
+        while let Some((held, call)) = self.next_call() {
+            let (actor, core) = (held.run_state.actor.clone(), Arc::clone(&call.batch.scope.core));
+            let began = Instant::now();
+            let mut turn = Turn::new(process.run(shared_turn::run::<C, S>(held, call)));
+            match shared_turn::start(&mut turn) {
+                Poll::Ready(true) => {}
+                Poll::Ready(false) => shared_turn::report_panic(&actor),
+                Poll::Pending => shared_turn::spawn(turn, &core, actor),
+            }
+            self.record(began.elapsed(), 1);
+        }
+    }
+
+    /// Takes the next call for this thread. After `None`, the thread must exit. No call starts on a state
+    /// that is lost.
+    fn next_call(&self) -> Option<(SharedStateGuard<C, H>, TakenBatch<C>)> {
+        let mut queue = self.queue.lock();
+        let next = queue.calls.pop_front_if(|(held, _)| !held.run_state.has_panicked.load(Acquire));
+        queue.threads -= usize::from(next.is_none());
+        let len = queue.calls.len();
+        if let Some(replies) = next.as_ref().and_then(|(_, call)| call.batch.scope.replies.as_ref()) {
+            let per_thread = u32::try_from(len / self.threads_max).unwrap_or(u32::MAX);
+            replies.has_backlog.store(self.time_per_call().saturating_mul(per_thread) >= BACKLOG, Relaxed);
+        }
+        if queue.awaited_len.take_if(|awaited| len <= *awaited || next.is_none()).is_some() {
+            self.shortened.notify_one();
+        }
+        next
+    }
+
+    /// Returns the calls that have not started to the front of the inbox, in order.
+    pub(super) fn hand_back(&self) {
+        let calls = std::mem::take(&mut self.queue.lock().calls);
+        calls.into_iter().rev().for_each(drop);
+    }
+}

@@ -1,0 +1,239 @@
+//! Runs the I/O tasks of a multi-threaded tokio runtime in FIFO order, on as few threads as their load needs.
+//!
+//! A call passes through four or five short tasks on each node. tokio's multi-threaded scheduler runs a woken
+//! task next, ahead of older ones, and wakes another thread whenever two tasks are ready. A channel's writer
+//! then runs after each single call, so a packet carries two or three calls instead of twenty, and most steps
+//! cross threads.
+//!
+//! I/O tasks therefore share one queue per runtime. A *runner*, an ordinary tokio task, polls them until the
+//! queue is empty. Further runners start only when the load or a slow task delays the queue. Application
+//! tasks stay with tokio's scheduler, and the [`watchdog`] keeps the queue moving while one of them blocks.
+
+mod task;
+#[cfg(test)]
+mod tests;
+mod watchdog;
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::VecDeque,
+    convert::Infallible,
+    future::poll_fn,
+    mem,
+    sync::{Arc, Weak},
+    task::Poll,
+    thread::{self, ThreadId},
+    time::Duration,
+};
+
+use futures_util::future::BoxFuture;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::{
+    runtime::{Handle, RuntimeFlavor},
+    sync::oneshot,
+    task::{Id, coop, try_id, yield_now},
+    time::Instant,
+};
+
+use self::task::Task;
+
+/// How long a runner polls I/O tasks before it lets the application's tasks on its worker run.
+const TIME_SLICE: Duration = Duration::from_micros(200);
+/// A runner whose time slice has lasted this long is held up by a slow task, so another runner may start.
+const OVERDUE: Duration = Duration::from_millis(2);
+/// Another runner starts if this many tasks per runner are still queued at the end of a time slice.
+const BACKLOG: usize = 4;
+
+/// The scheduler of each runtime that has I/O tasks.
+static SCHEDULERS: Mutex<Vec<Weak<Scheduler>>> = Mutex::new(Vec::new());
+
+thread_local! {
+    static THREAD: ThreadId = thread::current().id();
+    /// The task that started the latest runner from this thread. `None` if an I/O event or a timer did.
+    static LAST_STARTER: Cell<Option<Id>> = const { Cell::new(None) };
+    /// The tasks that have yielded in the current time slice. `None` outside a slice.
+    static YIELDED: RefCell<Option<Vec<Yielded>>> = const { RefCell::new(None) };
+}
+
+/// Resumes a task when dropped.
+type Yielded = oneshot::Sender<Infallible>;
+
+/// The I/O tasks of one runtime.
+struct Scheduler {
+    runtime: Handle,
+    queue: Mutex<Queue>,
+}
+
+struct Queue {
+    ready: VecDeque<Arc<Task>>,
+    /// The number of runners that are in a time slice.
+    running: usize,
+    /// When the latest time slice began.
+    slice_began: Instant,
+    /// The number of runners that wait behind other tasks. Any worker can steal them.
+    requeued: usize,
+    /// The thread that has spawned a runner which has not started yet. No other worker can steal that runner,
+    /// so only this thread relies on it.
+    starting_on: Option<ThreadId>,
+    /// The tasks that were polled since the watchdog's last check.
+    polled: Vec<Arc<Task>>,
+}
+
+/// Runs `work` as an I/O task of the current runtime, and resolves when it is done. Dropping the future drops
+/// the work. A single-threaded runtime is FIFO already, so there the work runs in the calling task.
+///
+/// # Panics
+/// If the work panics, or if there is no current runtime.
+pub async fn schedule<T: Send + 'static>(work: BoxFuture<'static, T>) -> T {
+    match Scheduler::current() {
+        Some(scheduler) => Box::pin(task::run(scheduler, work)).await,
+        None => work.await,
+    }
+}
+
+/// Whether the calling code runs as an I/O task of a multi-threaded runtime.
+#[must_use]
+pub fn is_scheduled() -> bool {
+    YIELDED.with_borrow(Option::is_some)
+}
+
+/// Lets the tasks that are ready on this thread run first, including the application's.
+///
+/// On a multi-threaded runtime, tokio's `yield_now` would wait until the worker has run out of tasks or has
+/// run dozens of them, and no other worker could continue the task in the meantime.
+pub async fn yield_to_ready() {
+    let resumed = YIELDED.with_borrow_mut(|yielded| {
+        let yielded = yielded.as_mut()?;
+        let (resume, resumed) = oneshot::channel();
+        yielded.push(resume);
+        Some(resumed)
+    });
+    match resumed {
+        Some(resumed) => drop(resumed.await),
+        None => yield_now().await,
+    }
+}
+
+impl Scheduler {
+    /// The scheduler of the current runtime, unless that runtime has a single thread.
+    fn current() -> Option<Arc<Self>> {
+        let runtime = Handle::current();
+        if runtime.runtime_flavor() != RuntimeFlavor::MultiThread {
+            return None;
+        }
+        let mut all = SCHEDULERS.lock();
+        let known = all.iter().filter_map(Weak::upgrade).find(|one| one.runtime.id() == runtime.id());
+        if known.is_some() {
+            return known;
+        }
+        let queue = Queue {
+            ready: VecDeque::new(),
+            running: 0,
+            slice_began: Instant::now(),
+            requeued: 0,
+            starting_on: None,
+            polled: Vec::new(),
+        };
+        let scheduler = Arc::new(Self { runtime, queue: Mutex::new(queue) });
+        all.retain(|one| one.strong_count() > 0);
+        all.push(Arc::downgrade(&scheduler));
+        watchdog::start(Arc::downgrade(&scheduler));
+        Some(scheduler)
+    }
+
+    /// Queues a task, and starts a runner unless one will reach the task soon.
+    fn push(self: Arc<Self>, task: Arc<Task>) {
+        let mut queue = self.queue.lock();
+        queue.ready.push_back(task);
+        if queue.requeued > 0 || queue.is_served() {
+            return;
+        }
+        let here = THREAD.with(|thread| *thread);
+        if queue.starting_on.replace(here) != Some(here) {
+            drop(queue);
+            // If one task after another starts a runner, more such tasks are probably ready. Let them run
+            // first, so that their bytes share a packet.
+            let starter = try_id();
+            let is_burst =
+                LAST_STARTER.replace(starter).zip(starter).is_some_and(|(last, this)| last != this);
+            drop(self.runtime.spawn(Arc::clone(&self).run(Some(here), is_burst)));
+        }
+    }
+
+    /// Starts a runner that no thread relies on.
+    fn add_runner(self: &Arc<Self>) {
+        drop(self.runtime.spawn(Arc::clone(self).run(None, false)));
+    }
+
+    /// A runner. `origin` is the thread that relies on it.
+    async fn run(self: Arc<Self>, origin: Option<ThreadId>, waits_first: bool) {
+        let mut yielded = Vec::new();
+        let mut is_requeued = {
+            let mut queue = self.queue.lock();
+            queue.starting_on.take_if(|thread| Some(*thread) == origin);
+            queue.requeued += usize::from(waits_first);
+            waits_first || self.run_slice(queue, &mut yielded)
+        };
+        while is_requeued {
+            requeue().await;
+            let mut queue = self.queue.lock();
+            queue.requeued -= 1;
+            is_requeued = self.run_slice(queue, &mut yielded);
+        }
+    }
+
+    /// Resumes the tasks that `yielded` in this runner's previous time slice, and polls tasks for one slice.
+    /// Returns whether the runner is counted as requeued, and must continue.
+    fn run_slice(self: &Arc<Self>, mut queue: MutexGuard<'_, Queue>, yielded: &mut Vec<Yielded>) -> bool {
+        if yielded.is_empty() && queue.ready.len() < BACKLOG && queue.is_served() {
+            return false;
+        }
+        let began = Instant::now();
+        (queue.running, queue.slice_began) = (queue.running + 1, began);
+        if !yielded.is_empty() {
+            MutexGuard::unlocked(&mut queue, || yielded.clear());
+        }
+        let outer = YIELDED.replace(Some(mem::take(yielded)));
+        while let Some(task) = queue.ready.pop_front() {
+            if task.mark_polled() {
+                queue.polled.push(Arc::clone(&task));
+            }
+            let woken = MutexGuard::unlocked(&mut queue, || task.poll());
+            queue.ready.extend(woken);
+            if !queue.ready.is_empty() && (!coop::has_budget_remaining() || began.elapsed() >= TIME_SLICE) {
+                break;
+            }
+        }
+        *yielded = YIELDED.replace(outer).unwrap_or_default();
+        let must_continue = !queue.ready.is_empty() || !yielded.is_empty();
+        let runners = queue.running + queue.requeued;
+        let is_backlogged = queue.ready.len() >= BACKLOG * runners;
+        (queue.running, queue.requeued) = (queue.running - 1, queue.requeued + usize::from(must_continue));
+        drop(queue);
+        if is_backlogged && runners < self.runtime.metrics().num_workers() {
+            self.add_runner();
+        }
+        must_continue
+    }
+}
+
+impl Queue {
+    /// Whether a runner is polling tasks, and is not held up by a slow one.
+    fn is_served(&self) -> bool {
+        self.running > 0 && self.slice_began.elapsed() < OVERDUE
+    }
+}
+
+/// Moves the calling task to the back of its worker's queue. Unlike after `yield_now`, an idle worker can
+/// steal it from there, so I/O continues while this worker runs the tasks that the I/O has woken.
+async fn requeue() {
+    let mut is_requeued = false;
+    poll_fn(|cx| {
+        if mem::replace(&mut is_requeued, true) {
+            return Poll::Ready(());
+        }
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
+}

@@ -1,0 +1,74 @@
+//! A thread that keeps I/O tasks running while an application task blocks a worker.
+//!
+//! A blocked worker stalls more than its own task. Other workers cannot steal the task that it woke last or
+//! the tasks that yielded on it. If they are all asleep, none of them polls for I/O or timers either.
+
+use std::{
+    sync::{Arc, Weak},
+    task::Wake as _,
+    thread,
+    time::Duration,
+};
+
+use tokio::runtime::RuntimeMetrics;
+
+use super::{Scheduler, task::Task};
+
+/// How often the watchdog checks for a blocked worker. Sessions continue after at most twice this time.
+const CHECK_EVERY: Duration = Duration::from_millis(50);
+
+/// A worker's counters. They change when it parks or unparks, and after every few dozen tasks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Progress {
+    is_parked: bool,
+    parks: u64,
+    busy: Duration,
+}
+
+/// Starts the thread, which exits after the scheduler's last task.
+pub(super) fn start(scheduler: Weak<Scheduler>) {
+    let started = thread::Builder::new().name("qmesh-watchdog".to_owned()).spawn(move || watch(&scheduler));
+    if let Err(error) = started {
+        tracing::warn!(
+            target: "qmesh::transport",
+            %error,
+            "cannot start the watchdog thread, so a task that blocks its thread may stall sessions"
+        );
+    }
+}
+
+fn watch(scheduler: &Weak<Scheduler>) {
+    let (mut before, mut polled_before) = (Vec::new(), Vec::<Arc<Task>>::new());
+    loop {
+        thread::sleep(CHECK_EVERY);
+        let Some(scheduler) = scheduler.upgrade() else { return };
+        let now = Progress::of_workers(&scheduler.runtime.metrics());
+        let polled = std::mem::take(&mut scheduler.queue.lock().polled);
+        polled.iter().for_each(|task| task.forget_polled());
+        if now.iter().zip(&before).any(|(now, before)| !now.is_parked && now == before) {
+            // A task that yielded on the blocked worker was polled shortly before the worker blocked.
+            polled_before.iter().for_each(Task::wake_by_ref);
+            // Spawning from this thread wakes a worker, which then takes over polling for I/O.
+            scheduler.add_runner();
+        }
+        (before, polled_before) = (now, polled);
+    }
+}
+
+impl Progress {
+    fn of_workers(metrics: &RuntimeMetrics) -> Vec<Self> {
+        (0..metrics.num_workers()).map(|worker| Self::of(metrics, worker)).collect()
+    }
+
+    #[cfg(target_has_atomic = "64")]
+    fn of(metrics: &RuntimeMetrics, worker: usize) -> Self {
+        let parks = metrics.worker_park_unpark_count(worker);
+        Self { is_parked: parks % 2 == 1, parks, busy: metrics.worker_total_busy_duration(worker) }
+    }
+
+    /// tokio has no counters on this target, so every worker counts as blocked.
+    #[cfg(not(target_has_atomic = "64"))]
+    fn of(_: &RuntimeMetrics, _: usize) -> Self {
+        Self { is_parked: false, parks: 0, busy: Duration::ZERO }
+    }
+}
