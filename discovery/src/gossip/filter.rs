@@ -572,8 +572,8 @@ impl Run {
     }
 
     /// Records a reported heartbeat, and returns whether it is a sign of life. The first heartbeat reported
-    /// by other nodes is not, since the node may have died long ago. The first heartbeat that the node reports
-    /// itself always counts.
+    /// by other nodes is not, since the node may have died long ago. The first heartbeat that the node
+    /// reports itself always counts.
     fn record_heartbeat(&mut self, heartbeat: u64, is_direct: bool, now: Instant) -> bool {
         let has_grown = heartbeat > self.heartbeat;
         let is_fresh_and_direct = is_direct && (has_grown || self.heard_directly_at.is_none());
