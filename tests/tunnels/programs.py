@@ -1,17 +1,16 @@
 #!/usr/bin/env python3
-"""Runs real programs through tunnels, and measures the overhead compared with a direct connection.
+"""Runs real programs through tunnels. `speed.py` measures the overhead.
 
-    programs.py QMESH [SECONDS]
+    programs.py QMESH
 
-QMESH is the binary. PostgreSQL, Redis, socat, haproxy and curl come from Debian, and all stay on the loopback interface. SECONDS is the
-duration of each measurement. When run as root, PostgreSQL runs as the user postgres, which its package creates.
+QMESH is the binary. PostgreSQL, Redis, socat, haproxy and curl come from Debian, and all stay on the loopback interface. When run as root,
+PostgreSQL runs as the user postgres, which its package creates.
 
 Two PostgreSQL servers share one name: sessions are balanced across them, Ctrl-C in psql reaches the server that is running the query, and
-pgbench leaves the same sums as without a tunnel. The measurements are printed last.
+pgbench leaves the same sums as without a tunnel.
 """
 
 import contextlib
-import csv
 import glob
 import hashlib
 import json
@@ -23,17 +22,15 @@ import socket
 import subprocess
 import sys
 import tempfile
-import threading
 import time
 from collections.abc import Callable, Iterator
 from typing import Any, TypeVar
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."))
-from failures import check
-from ports import free_port
+from failures import check as check
+from ports import free_port as free_port
 
 PATIENCE = 30
-BULK_BYTES = 256 << 20
 
 
 def wait(what: str, ready: Callable[[], object]) -> None:
@@ -75,9 +72,9 @@ class Stage:
         self.running.append(process)
         return process
 
-    def node(self, *command: str) -> Any:
+    def node(self, *command: str, mesh: str = "mesh") -> Any:
         """Starts a command that runs a node, and returns the last status that the node prints."""
-        process = self.start(f"qmesh-{len(self.running)}", self.qmesh, *command, "--data-dir", f"{self.folder}/mesh", "-o", "json")
+        process = self.start(f"qmesh-{len(self.running)}", self.qmesh, *command, "--data-dir", f"{self.folder}/{mesh}", "-o", "json")
         assert process.stdout
         lines = 2 if command[0] == "forward" else 1
         said = [process.stdout.readline() for _ in range(lines)]
@@ -103,6 +100,12 @@ class Stage:
         run("pgbench", "--initialize", "--quiet", *at(port), "postgres")
         return port
 
+    def redis(self) -> int:
+        port = free_port()
+        self.start("redis", "redis-server", "--port", str(port), "--bind", "127.0.0.1", "--save", "", "--appendonly", "no")
+        wait("redis", lambda: accepts(port))
+        return port
+
     def end(self) -> None:
         for process in reversed(self.running):
             process.send_signal(signal.SIGINT)
@@ -122,10 +125,10 @@ AnyStage = TypeVar("AnyStage", bound=Stage)
 
 
 @contextlib.contextmanager
-def stage(kind: type[AnyStage]) -> Iterator[AnyStage]:
-    """A stage for the binary that is the first argument. Its logs are shown if the test fails."""
+def stage(kind: type[AnyStage], qmesh: str | None = None) -> Iterator[AnyStage]:
+    """A stage for a binary, by default the first argument. Its logs are shown if the test fails."""
     with tempfile.TemporaryDirectory(prefix="qmesh-stage-") as folder:
-        here = kind(sys.argv[1], folder)
+        here = kind(qmesh or sys.argv[1], folder)
         try:
             yield here
         except BaseException:
@@ -144,15 +147,15 @@ def ask(port: int, query: str) -> str:
 
 
 def pgbench(port: int, seconds: int, *options: str) -> tuple[float, float]:
-    """Transactions per second, and their average latency in milliseconds."""
+    """The number of transactions, and their rate. There are 8 clients, unless the options differ."""
     told = run("pgbench", *at(port), "--client=8", "--jobs=1", f"--time={seconds}", "--no-vacuum", *options, "postgres")
     check("number of failed transactions: 0 " in told, f"transactions failed: {told}")
-    tps, latency = re.search(r"^tps = ([\d.]+)", told, re.MULTILINE), re.search(r"^latency average = ([\d.]+)", told, re.MULTILINE)
-    assert tps and latency
-    return float(tps[1]), float(latency[1])
+    count, tps = re.search(r"actually processed: (\d+)", told), re.search(r"^tps = ([\d.]+)", told, re.MULTILINE)
+    assert count and tps
+    return float(count[1]), float(tps[1])
 
 
-def check_databases(here: Stage, seconds: int) -> Iterator[tuple[str, str, str]]:
+def check_databases(here: Stage) -> None:
     servers = [here.database("postgres-1"), here.database("postgres-2")]
     for server in servers:
         here.expose(server, "db")
@@ -176,42 +179,21 @@ def check_databases(here: Stage, seconds: int) -> Iterator[tuple[str, str, str]]
         check(sum(asleep()) == len(sleepers) - number, "another session was cancelled")
 
     # All clients write, to both servers. The data that pgbench wrote must be consistent on each.
-    pgbench(both, seconds)
+    pgbench(both, 2)
     for server in servers:
         sums = "(select sum(abalance) from pgbench_accounts), (select sum(tbalance) from pgbench_tellers)"
         told = ask(server, f"select count(*) > 0, sum(delta) = all (array[{sums}]) from pgbench_history")
         check(told == "t|t", f"pgbench left other sums: {told}")
 
-    here.expose(servers[0], "one")
-    one = here.forward("one")
-    direct, tunnel = pgbench(servers[0], seconds, "--select-only"), pgbench(one, seconds, "--select-only")
-    yield "pgbench, 8 clients that read", f"{direct[0]:,.0f}/s, {direct[1]:.2f} ms", f"{tunnel[0]:,.0f}/s, {tunnel[1]:.2f} ms"
-    direct, tunnel = pgbench(servers[0], seconds), pgbench(one, seconds)
-    yield "pgbench, 8 clients that write", f"{direct[0]:,.0f}/s, {direct[1]:.2f} ms", f"{tunnel[0]:,.0f}/s, {tunnel[1]:.2f} ms"
-    direct, tunnel = pgbench(servers[0], seconds, "--select-only", "--connect"), pgbench(one, seconds, "--select-only", "--connect")
-    yield "pgbench, a connection for each read", f"{direct[0]:,.0f}/s, {direct[1]:.2f} ms", f"{tunnel[0]:,.0f}/s, {tunnel[1]:.2f} ms"
 
-
-def redis_benchmark(port: int, requests: int) -> dict[str, tuple[float, float]]:
-    """Requests per second and p50 latency, by command."""
-    told = run("redis-benchmark", "-p", str(port), "-t", "set,get", "-n", str(requests), "-c", "50", "-d", "100", "--csv")
-    return {row["test"]: (float(row["rps"]), float(row["p50_latency_ms"])) for row in csv.DictReader(told.splitlines())}
-
-
-def check_redis(here: Stage, seconds: int) -> Iterator[tuple[str, str, str]]:
-    server = free_port()
-    here.start("redis", "redis-server", "--port", str(server), "--bind", "127.0.0.1", "--save", "", "--appendonly", "no")
-    wait("redis", lambda: accepts(server))
+def check_redis(here: Stage) -> None:
+    server = here.redis()
     here.expose(server, "cache")
     tunnel = here.forward("cache")
     value = os.urandom(3 << 20).hex()
     run("redis-cli", "-p", str(tunnel), "-x", "set", "large", stdin=value.encode())
     for port in (server, tunnel):
         check(run("redis-cli", "-p", str(port), "get", "large").strip() == value, "the value is another one")
-    direct, by_tunnel = redis_benchmark(server, 40_000 * seconds), redis_benchmark(tunnel, 4_000 * seconds)
-    for command, (rate, latency) in direct.items():
-        rate_of_tunnel, latency_of_tunnel = by_tunnel[command]
-        yield f"redis-benchmark, {command}, 50 clients", f"{rate:,.0f}/s, {latency:.2f} ms", f"{rate_of_tunnel:,.0f}/s, {latency_of_tunnel:.2f} ms"
 
 
 def check_half_close(here: Stage) -> None:
@@ -250,46 +232,12 @@ frontend web
     check(told.startswith("127.0.0.1 "), f"by SOCKS came {told}")
 
 
-def transfer(port: int) -> float:
-    """Reads all that the server sends. Returns MiB per second."""
-    began, count = time.monotonic(), 0
-    with socket.create_connection(("127.0.0.1", port), PATIENCE) as client:
-        client.sendall(b"x")
-        buffer = bytearray(1 << 20)
-        while read := client.recv_into(buffer):
-            count += read
-    check(count == BULK_BYTES, f"{count} bytes came instead of {BULK_BYTES}")
-    return count / (1 << 20) / (time.monotonic() - began)
-
-
-def check_bulk(here: Stage) -> tuple[str, str, str]:
-    def serve(listener: socket.socket) -> None:
-        chunk = bytes(1 << 20)
-        while True:
-            client, _ = listener.accept()
-            with client:
-                # A connection that only probes whether the server is up sends nothing.
-                if client.recv(1):
-                    for _ in range(BULK_BYTES // len(chunk)):
-                        client.sendall(chunk)
-
-    listener = socket.create_server(("127.0.0.1", 0))
-    threading.Thread(target=serve, args=[listener], daemon=True).start()
-    server: int = listener.getsockname()[1]
-    here.expose(server, "bulk")
-    tunnel = here.forward("bulk")
-    return "one stream of 256 MiB", f"{transfer(server):,.0f} MiB/s", f"{transfer(tunnel):,.0f} MiB/s"
-
-
 def main() -> None:
-    seconds = int(sys.argv[2]) if len(sys.argv) > 2 else 3
     with stage(Stage) as here:
         check_half_close(here)
         check_web(here)
-        figures = [*check_databases(here, seconds), *check_redis(here, seconds), check_bulk(here)]
-    print("| | direct | by a tunnel |\n|---|---|---|")
-    for row in figures:
-        print("|", " | ".join(row), "|")
+        check_databases(here)
+        check_redis(here)
 
 
 if __name__ == "__main__":
