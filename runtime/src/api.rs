@@ -126,6 +126,7 @@ pub mod outside {
     pub use qmesh_transport::outside::{WebSocket, WebSocketMessage};
 
     pub use crate::{
-        handle::drain_hold::DrainHold, report::names::similar_name, time::rate_limit::RateLimit,
+        handle::drain_hold::DrainHold, report::names::similar_name, task::io_task,
+        time::rate_limit::RateLimit,
     };
 }

@@ -98,6 +98,24 @@ pub(crate) fn spawn_boxed_in(tasks: &Tasks, work: BoxFuture<'static, ()>) {
     }));
 }
 
+/// Runs a loop that moves bytes between a socket and a stream, in the same queue as the loops of sessions and
+/// channels. The bytes then cross no thread, and concurrent connections share packets. On a single-threaded
+/// runtime, the work runs in the calling task.
+///
+/// The work must neither block nor compute for long, because that delays sessions. It does not inherit the
+/// caller's task-local values or `tracing` span.
+///
+/// # Panics
+/// If the work panics, or outside a tokio runtime.
+///
+/// # Cancel safety
+/// Dropping the future drops the work.
+pub fn io_task<T: Send + 'static>(
+    work: impl Future<Output = T> + Send + 'static,
+) -> impl Future<Output = T> + Send {
+    io(Box::pin(work))
+}
+
 /// Runs the loop of a session or a channel with the transport's I/O tasks, so that they pass data to each other
 /// without waking another thread. The calling task still owns the work.
 pub(crate) async fn io<T: Send + 'static>(work: BoxFuture<'static, T>) -> T {

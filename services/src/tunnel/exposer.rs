@@ -165,8 +165,7 @@ impl Tunnel for Exposer {
         let stats = backend.ledger.begin(cx.caller().to_string(), client);
         let ((to, received), account) = (stream(CHUNKS), Budget::of(&cx.node_ref()).caller(cx.caller()));
         cx.spawn(async move {
-            let end = relay::join(socket, Streams { to, from: sent }, Side::Server, &stats, account).await;
-            stats.close(end);
+            relay::join(socket, Streams { to, from: sent }, Side::Server, stats, account).await;
             drop(permit);
         });
         Ok(received)

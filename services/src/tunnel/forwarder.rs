@@ -217,8 +217,7 @@ impl Port {
         let client = origin.client.map(|client| client.to_string());
         let stats = self.ledger.begin(format!("node/{}", exposer.name), client);
         let account = self.budget.account(origin.client.map(|client| client.ip()));
-        let end = relay::join(socket, streams, Side::Client, &stats, account).await;
-        stats.close(end);
+        relay::join(socket, streams, Side::Client, stats, account).await;
         drop(guard);
     }
 

@@ -7,7 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use qmesh::{Failure, Reason, Receiver, Sender};
+use qmesh::{Failure, Reason, Receiver, Sender, outside::io_task};
 use qmesh_ingress::budget::{Account, STALLED_STREAM_BYTES};
 use tokio::time::{sleep, timeout};
 
@@ -62,15 +62,22 @@ enum Abort {
     OutOfMemory,
 }
 
-/// Relays bytes in both directions until both have finished, or either end aborts the connection.
-/// `account` is charged for the backlog of a blocked direction.
+/// Relays bytes in both directions until both have finished, or either end aborts the connection, and records
+/// the end in `stats`. `account` is charged for the backlog of a blocked direction.
 pub(super) async fn join(
     socket: Socket,
     streams: Streams,
     side: Side,
-    stats: &ConnectionStats,
+    stats: ConnectionStats,
     account: Account,
-) -> End {
+) {
+    // As I/O tasks, all readable connections run before the session sends, so their chunks share a packet.
+    let relaying = async move { (run(socket, streams, side, &stats, account).await, stats) };
+    let (end, stats) = io_task(relaying).await;
+    stats.close(end);
+}
+
+async fn run(socket: Socket, streams: Streams, side: Side, stats: &ConnectionStats, account: Account) -> End {
     let outcome = {
         let is_reset = AtomicBool::new(false);
         let relay = Relay { socket: &socket, side, stats, account: account.lasting() };

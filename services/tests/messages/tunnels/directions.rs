@@ -7,6 +7,7 @@ use qmesh_test_support::wait::until;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _, Interest},
     net::TcpStream,
+    task::JoinSet,
     time::timeout,
 };
 
@@ -43,6 +44,28 @@ async fn all_bytes_arrive_in_both_directions_at_once() {
     let counted = port.connections();
     let length = u64::try_from(all.len()).unwrap();
     assert_eq!((counted.sent_bytes, counted.received_bytes, counted.open.len()), (length, length, 0));
+}
+
+/// No later bytes and no FIN follow a request, so a relay that missed a part of it would wait forever.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn requests_around_each_buffer_size_are_answered_on_concurrent_connections() {
+    let scene = Scene::new();
+    let (server, _host, _app, port) = scene.tunnel().await;
+    let mut tasks = JoinSet::new();
+    for number in 0..8 {
+        let mut client = TcpStream::connect(socket(port.address())).await.unwrap();
+        tasks.spawn(async move {
+            for length in (0..18).flat_map(|power| [1 << power, (1 << power) + 1, (2 << power) - 1]) {
+                let (request, mut reply) = (vec![number; length], vec![u8::MAX; length]);
+                let (mut from, mut to) = client.split();
+                tokio::try_join!(to.write_all(&request), from.read_exact(&mut reply)).unwrap();
+                assert!(reply == request, "the reply to {length} bytes differs");
+            }
+        });
+        let (mut from, mut to) = accept(&server).await.into_split();
+        tasks.spawn(async move { assert!(tokio::io::copy(&mut from, &mut to).await.unwrap() > 0) });
+    }
+    in_time(tasks.join_all()).await;
 }
 
 #[tokio::test]
