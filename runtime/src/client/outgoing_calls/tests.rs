@@ -1,9 +1,9 @@
 //! Tests the caller's end of a channel without I/O.
 
-use futures_util::FutureExt as _;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 
 use super::*;
 use crate::{call::Outcome, fuzzing::Peer, wire::messages::OpenedMethod};

@@ -38,6 +38,8 @@ use crate::task::{self, Process};
 /// `&self` calls run on several threads if their handlers recently took longer than this to return or to
 /// reach their first wait.
 const SLOW_CALL: Duration = Duration::from_micros(30);
+/// Calls that take this long leave the actor even if no other call is waiting, since one may soon arrive.
+const LONG_CALL: Duration = Duration::from_micros(500);
 /// The amount of work per thread that the actor queues ahead, so that no thread waits for the actor.
 const QUEUED_WORK: Duration = Duration::from_millis(4);
 /// With this much queued work per thread, replies are sent in batches. A packet for each reply would take a
@@ -107,9 +109,10 @@ impl<C: Contract, H: Send + Sync + 'static> Parallel<C, H> {
             let queue = self.queue.lock();
             (queue.calls.len(), queue.threads)
         };
-        // A call that has no other call to run beside is faster on the actor's thread.
-        let has_company = || threads > 0 || taken.batch.len() > 1 || inbox.waiting() > 0;
-        if time_per_call <= SLOW_CALL || !taken.can_split_next() || !has_company() {
+        // A short call that has no other call to run beside is faster on the actor's thread.
+        let is_alone =
+            || time_per_call < LONG_CALL && threads == 0 && taken.batch.len() == 1 && inbox.waiting() == 0;
+        if time_per_call <= SLOW_CALL || !taken.can_split_next() || is_alone() {
             // Calls start in order, so the actor must not overtake the queue.
             return if queued == 0 { Placement::Actor } else { Placement::AfterQueue(0) };
         }
