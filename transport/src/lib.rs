@@ -17,7 +17,7 @@
 //!
 //! This crate has no notion of membership, services, messages or retries. A closed session stays closed; the
 //! layers above decide whether to redial. The crate reads no environment variables and installs no
-//! process-wide state (no crypto provider, no subscriber, no signal handler). It opens sessions only with
+//! crypto provider, subscriber or signal handler. It starts one thread per multi-threaded runtime. It opens sessions only with
 //! peers whose certificates it has verified. A host without a certificate can only request one.
 //!
 //! ```

@@ -31,7 +31,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     runtime::{Handle, RuntimeFlavor},
     sync::oneshot,
-    task::{Id, coop, try_id, yield_now},
+    task::{Id, coop, try_id, unconstrained, yield_now},
     time::Instant,
 };
 
@@ -51,7 +51,7 @@ thread_local! {
     static THREAD: ThreadId = thread::current().id();
     /// The task that started the latest runner from this thread. `None` if an I/O event or a timer did.
     static LAST_STARTER: Cell<Option<Id>> = const { Cell::new(None) };
-    /// The tasks that have yielded in the current time slice. `None` outside a slice.
+    /// The yields of the task that is being polled. `None` outside a time slice.
     static YIELDED: RefCell<Option<Vec<Yielded>>> = const { RefCell::new(None) };
 }
 
@@ -64,12 +64,13 @@ struct Scheduler {
     queue: Mutex<Queue>,
 }
 
+#[derive(Default)]
 struct Queue {
     ready: VecDeque<Arc<Task>>,
-    /// The number of runners that are in a time slice.
-    running: usize,
-    /// When the latest time slice began.
-    slice_began: Instant,
+    /// The tasks that continue in the next time slice.
+    yielded: Vec<Yielded>,
+    /// When each of the current time slices began.
+    slices: Vec<Instant>,
     /// The number of runners that wait behind other tasks. Any worker can steal them.
     requeued: usize,
     /// The thread that has spawned a runner which has not started yet. No other worker can steal that runner,
@@ -77,6 +78,7 @@ struct Queue {
     starting_on: Option<ThreadId>,
     /// The tasks that were polled since the watchdog's last check.
     polled: Vec<Arc<Task>>,
+    is_watched: bool,
 }
 
 /// Runs `work` as an I/O task of the current runtime, and resolves when it is done. Dropping the future drops
@@ -109,7 +111,7 @@ pub async fn yield_to_ready() {
         Some(resumed)
     });
     match resumed {
-        Some(resumed) => drop(resumed.await),
+        Some(resumed) => drop(unconstrained(resumed).await),
         None => yield_now().await,
     }
 }
@@ -126,18 +128,10 @@ impl Scheduler {
         if known.is_some() {
             return known;
         }
-        let queue = Queue {
-            ready: VecDeque::new(),
-            running: 0,
-            slice_began: Instant::now(),
-            requeued: 0,
-            starting_on: None,
-            polled: Vec::new(),
-        };
-        let scheduler = Arc::new(Self { runtime, queue: Mutex::new(queue) });
+        let scheduler = Arc::new(Self { runtime, queue: Mutex::default() });
         all.retain(|one| one.strong_count() > 0);
         all.push(Arc::downgrade(&scheduler));
-        watchdog::start(Arc::downgrade(&scheduler));
+        scheduler.queue.lock().is_watched = watchdog::start(Arc::downgrade(&scheduler));
         Some(scheduler)
     }
 
@@ -167,48 +161,50 @@ impl Scheduler {
 
     /// A runner. `origin` is the thread that relies on it.
     async fn run(self: Arc<Self>, origin: Option<ThreadId>, waits_first: bool) {
-        let mut yielded = Vec::new();
         let mut is_requeued = {
             let mut queue = self.queue.lock();
             queue.starting_on.take_if(|thread| Some(*thread) == origin);
             queue.requeued += usize::from(waits_first);
-            waits_first || self.run_slice(queue, &mut yielded)
+            waits_first || self.run_slice(queue)
         };
         while is_requeued {
             requeue().await;
             let mut queue = self.queue.lock();
             queue.requeued -= 1;
-            is_requeued = self.run_slice(queue, &mut yielded);
+            is_requeued = self.run_slice(queue);
         }
     }
 
-    /// Resumes the tasks that `yielded` in this runner's previous time slice, and polls tasks for one slice.
-    /// Returns whether the runner is counted as requeued, and must continue.
-    fn run_slice(self: &Arc<Self>, mut queue: MutexGuard<'_, Queue>, yielded: &mut Vec<Yielded>) -> bool {
-        if yielded.is_empty() && queue.ready.len() < BACKLOG && queue.is_served() {
+    /// Resumes the tasks that have yielded, and polls tasks for one time slice. Returns whether the runner is
+    /// counted as requeued, and must continue.
+    fn run_slice(self: &Arc<Self>, mut queue: MutexGuard<'_, Queue>) -> bool {
+        if queue.ready.len() < BACKLOG && queue.is_served() {
             return false;
         }
         let began = Instant::now();
-        (queue.running, queue.slice_began) = (queue.running + 1, began);
-        if !yielded.is_empty() {
-            MutexGuard::unlocked(&mut queue, || yielded.clear());
+        queue.slices.push(began);
+        if !queue.yielded.is_empty() {
+            let yielded = mem::take(&mut queue.yielded);
+            MutexGuard::unlocked(&mut queue, || drop(yielded));
         }
-        let outer = YIELDED.replace(Some(mem::take(yielded)));
+        let outer = YIELDED.replace(Some(Vec::new()));
         while let Some(task) = queue.ready.pop_front() {
-            if task.mark_polled() {
+            if queue.is_watched && task.mark_polled() {
                 queue.polled.push(Arc::clone(&task));
             }
             let woken = MutexGuard::unlocked(&mut queue, || task.poll());
             queue.ready.extend(woken);
+            YIELDED.with_borrow_mut(|yielded| queue.yielded.extend(yielded.iter_mut().flat_map(mem::take)));
             if !queue.ready.is_empty() && (!coop::has_budget_remaining() || began.elapsed() >= TIME_SLICE) {
                 break;
             }
         }
-        *yielded = YIELDED.replace(outer).unwrap_or_default();
-        let must_continue = !queue.ready.is_empty() || !yielded.is_empty();
-        let runners = queue.running + queue.requeued;
+        YIELDED.set(outer);
+        let (must_continue, runners) = (queue.has_work(), queue.slices.len() + queue.requeued);
         let is_backlogged = queue.ready.len() >= BACKLOG * runners;
-        (queue.running, queue.requeued) = (queue.running - 1, queue.requeued + usize::from(must_continue));
+        let own = queue.slices.iter().position(|slice| *slice == began).expect("the slice is listed");
+        queue.slices.swap_remove(own);
+        queue.requeued += usize::from(must_continue);
         drop(queue);
         if is_backlogged && runners < self.runtime.metrics().num_workers() {
             self.add_runner();
@@ -220,7 +216,11 @@ impl Scheduler {
 impl Queue {
     /// Whether a runner is polling tasks, and is not held up by a slow one.
     fn is_served(&self) -> bool {
-        self.running > 0 && self.slice_began.elapsed() < OVERDUE
+        self.slices.iter().any(|began| began.elapsed() < OVERDUE)
+    }
+
+    fn has_work(&self) -> bool {
+        !self.ready.is_empty() || !self.yielded.is_empty()
     }
 }
 

@@ -90,6 +90,8 @@ pub(crate) struct ServiceCore {
     pub(crate) telemetry: ServiceTelemetry,
     /// `false` until the warm-up has finished.
     pub(crate) ready: AtomicBool,
+    /// Whether `&self` calls always start on the actor's thread.
+    pub(super) is_sequential: bool,
     /// Whether a pinned client on this node has used the service.
     pub(super) has_pinned_caller: AtomicBool,
     /// The `&mut self` call that is blocking all other calls.
@@ -532,6 +534,7 @@ impl ServiceCore {
             refusal_log: RateLimit::new(1, Duration::from_secs(1)),
             telemetry: self.telemetry.clone(),
             ready: AtomicBool::new(true),
+            is_sequential: self.is_sequential,
             has_pinned_caller: AtomicBool::new(false),
             blocking_call: Mutex::default(),
             calls: self.calls.below(),

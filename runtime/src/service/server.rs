@@ -69,6 +69,8 @@ pub struct Server<C, S> {
     layers: Option<Layers>,
     /// Whether the service runs on one of the node's shards (threads with a single-threaded runtime).
     on_shard: bool,
+    /// Whether `&self` calls always start on the actor's thread.
+    is_sequential: bool,
     /// Set for a service without a Rust contract.
     described: Option<Arc<Described>>,
     codecs: Vec<Codec>,
@@ -208,6 +210,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
             lifecycle: Lifecycle::NONE,
             layers: None,
             on_shard: false,
+            is_sequential: false,
             described: None,
             codecs: Codec::ALL.into_iter().chain(C::PROTOBUF.map(|_| Codec::Protobuf)).collect(),
             callback: None,
@@ -337,6 +340,16 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
     #[must_use]
     pub const fn on_shard(mut self) -> Self {
         self.on_shard = true;
+        self
+    }
+
+    /// Runs each `&self` handler up to its first `.await` before the next one starts, for all callers.
+    ///
+    /// By default, only pinned clients and one-way sends have this guarantee. Other `&self` calls are taken
+    /// from the queue in order too, but once the handlers take more than 30 µs, they run on several threads.
+    #[must_use]
+    pub const fn sequential(mut self) -> Self {
+        self.is_sequential = true;
         self
     }
 
@@ -608,6 +621,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
         let core = Arc::new(ServiceCore {
             name,
             callback: self.callback,
+            is_sequential: self.is_sequential,
             has_pinned_caller: false.into(),
             policies: Policies::new([host.policies(), &self.policies].concat()),
             described: self.described.clone(),

@@ -16,6 +16,8 @@ use std::{
     task::{Context, Poll, Wake, Waker},
 };
 
+use tokio::task::coop::has_budget_remaining;
+
 /// The waker of one branch.
 struct BranchWaker {
     is_woken: AtomicBool,
@@ -41,7 +43,12 @@ pub(crate) fn when_woken_or<F: Future>(
         });
         // Load first, so that most polls skip the slower swap.
         if (state.is_woken.load(Relaxed) && state.is_woken.swap(false, Acquire)) || is_due() {
-            branch.as_mut().poll(&mut Context::from_waker(waker))
+            let polled = branch.as_mut().poll(&mut Context::from_waker(waker));
+            if !has_budget_remaining() {
+                // tokio has deferred the wake-up on this worker, which may block. Any poll can replace it.
+                state.is_woken.store(true, Relaxed);
+            }
+            polled
         } else {
             Poll::Pending
         }

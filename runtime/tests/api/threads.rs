@@ -110,6 +110,10 @@ impl Ping for Pinger {
 
 impl Pair {
     fn over(address: impl Fn(&str) -> String) -> Self {
+        Self::start(address, false)
+    }
+
+    fn start(address: impl Fn(&str) -> String, is_sequential: bool) -> Self {
         let runtime = || Builder::new_multi_thread().worker_threads(WORKERS).enable_all().build().unwrap();
         let (runtimes, log) = ([runtime(), runtime()], Arc::<Log>::default());
         let identity = Identity::issued_by(&Authority::ephemeral("test").unwrap());
@@ -122,8 +126,9 @@ impl Pair {
                 .listen(address(name).parse::<Address>().unwrap())
         };
         let shared_log = Arc::clone(&log);
+        let work = WorkServer::new(move || Worker(Arc::clone(&shared_log)));
         let serving = node("serving")
-            .serve(WorkServer::new(move || Worker(Arc::clone(&shared_log))))
+            .serve(if is_sequential { work.sequential() } else { work })
             .serve(PingServer::new(|| Pinger));
         let serving = runtimes[0].block_on(serving.start()).unwrap();
         let calling =
@@ -228,6 +233,18 @@ fn pinned_calls_and_one_way_sends_stay_in_order_on_a_parallel_service() {
             assert_eq!(*pair.log.started.lock(), (0..40).collect::<Vec<_>>());
             assert_eq!(pair.log.most_running.load(SeqCst), 1);
         }
+    });
+}
+
+#[test]
+fn a_sequential_service_runs_one_handler_at_a_time() {
+    let pair = Pair::start(|_| "quic://127.0.0.1:0".to_owned(), true);
+    pair.run(async {
+        let work: WorkClient = pair.calling.client();
+        for _ in 0..10 {
+            assert!(join_all((0..16).map(|number| work.shared(number))).await.iter().all(Result::is_ok));
+        }
+        assert_eq!(pair.log.most_running.load(SeqCst), 1);
     });
 }
 

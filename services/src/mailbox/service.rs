@@ -189,6 +189,7 @@ impl MailboxService {
                 .map(|()| Handler { persistent: Arc::clone(&persistent), running: None })
         };
         let server = MailboxServer::try_new(new_handler)
+            .sequential()
             .version(env!("CARGO_PKG_VERSION"))
             .queue(QUEUE)
             .restart(restart);

@@ -88,7 +88,10 @@ impl Topics {
             shares: Shares::default(),
             register_metrics: Arc::clone(&register_metrics),
         };
-        TopicExchangeServer::new(new_handler).version(env!("CARGO_PKG_VERSION")).started(Exchange::start)
+        TopicExchangeServer::new(new_handler)
+            .sequential()
+            .version(env!("CARGO_PKG_VERSION"))
+            .started(Exchange::start)
     }
 }
 

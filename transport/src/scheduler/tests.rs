@@ -129,3 +129,23 @@ fn a_task_that_blocks_delays_no_other_task_for_long() {
     });
     assert_eq!(runtime.block_on(blocker).unwrap(), Ok(()));
 }
+
+#[test]
+fn a_yielded_task_continues_although_the_next_task_blocks_its_runner() {
+    let runtime = runtime(2);
+    for blocks_in_place in [false, true] {
+        let ((wake, woken), (report, reports)) = (oneshot::channel(), mpsc::sync_channel(1));
+        let blocker = spawn(&runtime, async move {
+            woken.await.unwrap();
+            let block = move || reports.recv_timeout(STALLED);
+            if blocks_in_place { tokio::task::block_in_place(block) } else { block() }
+        });
+        spawn(&runtime, async move {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+            wake.send(()).unwrap();
+            yield_to_ready().await;
+            report.send(()).unwrap();
+        });
+        assert_eq!(runtime.block_on(blocker).unwrap(), Ok(()));
+    }
+}

@@ -25,16 +25,17 @@ struct Progress {
     busy: Duration,
 }
 
-/// Starts the thread, which exits after the scheduler's last task.
-pub(super) fn start(scheduler: Weak<Scheduler>) {
+/// Starts the thread, which exits after the scheduler's last task. Returns whether it has started.
+pub(super) fn start(scheduler: Weak<Scheduler>) -> bool {
     let started = thread::Builder::new().name("qmesh-watchdog".to_owned()).spawn(move || watch(&scheduler));
-    if let Err(error) = started {
+    if let Err(error) = &started {
         tracing::warn!(
             target: "qmesh::transport",
             %error,
             "cannot start the watchdog thread, so a task that blocks its thread may stall sessions"
         );
     }
+    started.is_ok()
 }
 
 fn watch(scheduler: &Weak<Scheduler>) {
@@ -43,11 +44,16 @@ fn watch(scheduler: &Weak<Scheduler>) {
         thread::sleep(CHECK_EVERY);
         let Some(scheduler) = scheduler.upgrade() else { return };
         let now = Progress::of_workers(&scheduler.runtime.metrics());
-        let polled = std::mem::take(&mut scheduler.queue.lock().polled);
+        let mut queue = scheduler.queue.lock();
+        let (polled, is_stuck) = (std::mem::take(&mut queue.polled), queue.has_work() && !queue.is_served());
+        drop(queue);
         polled.iter().for_each(|task| task.forget_polled());
-        if now.iter().zip(&before).any(|(now, before)| !now.is_parked && now == before) {
+        let is_blocked = now.iter().zip(&before).any(|(now, before)| !now.is_parked && now == before);
+        if is_blocked {
             // A task that yielded on the blocked worker was polled shortly before the worker blocked.
             polled_before.iter().for_each(Task::wake_by_ref);
+        }
+        if is_blocked || is_stuck {
             // Spawning from this thread wakes a worker, which then takes over polling for I/O.
             scheduler.add_runner();
         }

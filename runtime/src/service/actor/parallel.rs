@@ -45,6 +45,8 @@ const QUEUED_WORK: Duration = Duration::from_millis(4);
 /// With this much queued work per thread, replies are sent in batches. A packet for each reply would take a
 /// third of the CPU time.
 const BACKLOG: Duration = Duration::from_micros(500);
+/// How long a job occupies a thread of the blocking pool before it lets other jobs run.
+const JOB_TIME: Duration = Duration::from_millis(20);
 /// The number of measurements over which the time per call is averaged.
 const SMOOTHED: u32 = 8;
 
@@ -63,25 +65,31 @@ struct Queue<C: Contract, H> {
     calls: VecDeque<(SharedStateGuard<C, H>, TakenBatch<C>)>,
     threads: usize,
     /// The queue length that the actor is waiting for.
-    awaited_len: Option<usize>,
+    awaited_len: Option<Option<usize>>,
+}
+
+impl<C: Contract, H> Queue<C, H> {
+    fn has_reached(&self, len: Option<usize>) -> bool {
+        self.threads == 0 || len.is_some_and(|len| self.calls.len() <= len)
+    }
 }
 
 /// Where a `&self` call runs.
 pub(super) enum Placement {
     Actor,
     Threads,
-    /// Undecided until at most this many calls are queued.
-    AfterQueue(usize),
+    /// Undecided until at most this many calls are queued, or with `None` until all threads have exited.
+    AfterQueue(Option<usize>),
 }
 
 impl<C: Contract, H: Send + Sync + 'static> Parallel<C, H> {
-    /// Returns `None` if the current runtime has only one thread, and for an entity. Entities run in parallel
-    /// with each other.
+    /// Returns `None` if the current runtime has only one thread, for a sequential service, and for an entity,
+    /// since entities run in parallel with each other. Raw handlers only forward calls, which must stay in order.
     pub(super) fn new(core: &ServiceCore) -> Option<Arc<Self>> {
         let runtime = Handle::try_current().ok()?;
         let threads_max = runtime.metrics().num_workers();
         let is_useful = runtime.runtime_flavor() == RuntimeFlavor::MultiThread && threads_max > 1;
-        (is_useful && core.activation.is_none()).then(|| {
+        (is_useful && !core.is_sequential && core.activation.is_none() && C::FROM_RAW.is_none()).then(|| {
             let queue = Mutex::new(Queue { calls: VecDeque::new(), threads: 0, awaited_len: None });
             Arc::new(Self { threads_max, nanos_per_call: AtomicU64::new(0), queue, shortened: Notify::new() })
         })
@@ -113,19 +121,20 @@ impl<C: Contract, H: Send + Sync + 'static> Parallel<C, H> {
         let is_alone =
             || time_per_call < LONG_CALL && threads == 0 && taken.batch.len() == 1 && inbox.waiting() == 0;
         if time_per_call <= SLOW_CALL || !taken.can_split_next() || is_alone() {
-            // Calls start in order, so the actor must not overtake the queue.
-            return if queued == 0 { Placement::Actor } else { Placement::AfterQueue(0) };
+            // Calls start in order, so the actor must not overtake the threads.
+            return if threads == 0 { Placement::Actor } else { Placement::AfterQueue(None) };
         }
         let per_thread = usize::try_from(QUEUED_WORK.as_nanos() / time_per_call.as_nanos()).unwrap_or(1);
         let queued_max = per_thread.max(1) * self.threads_max;
-        if queued < queued_max { Placement::Threads } else { Placement::AfterQueue(queued_max / 2) }
+        if queued < queued_max { Placement::Threads } else { Placement::AfterQueue(Some(queued_max / 2)) }
     }
 
-    /// Waits until at most `len` calls are queued. Returns early if a handler has panicked.
-    pub(super) async fn wait_for_len(&self, len: usize) {
+    /// Waits until at most `len` calls are queued, or until all threads have exited. They exit early if a
+    /// handler has panicked.
+    pub(super) async fn wait_for_len(&self, len: Option<usize>) {
         {
             let mut queue = self.queue.lock();
-            if queue.calls.len() <= len || queue.threads == 0 {
+            if queue.has_reached(len) {
                 return;
             }
             queue.awaited_len = Some(len);
@@ -143,16 +152,29 @@ impl<C: Contract, H: Send + Sync + 'static> Parallel<C, H> {
         if queue.threads < self.threads_max {
             queue.threads += 1;
             drop(queue);
-            let (parallel, process) = (Arc::clone(self), Process::current());
-            task::spawn_thread(move || parallel.run_calls::<S>(&process));
+            Arc::clone(self).start_thread::<S>(Process::current());
         }
     }
 
-    /// The loop of one thread.
-    fn run_calls<S: 'static>(&self, process: &Process)
+    /// Runs calls on a thread of the blocking pool. The job is requeued regularly, so that a busy service
+    /// cannot keep other jobs out of a full pool.
+    fn start_thread<S: 'static>(self: Arc<Self>, process: Process)
     where
         C: Serve<S, State = H>,
     {
+        task::spawn_thread(move || {
+            if self.run_calls::<S>(&process) {
+                self.start_thread::<S>(process);
+            }
+        });
+    }
+
+    /// Runs calls for about [`JOB_TIME`]. Returns whether the thread must continue.
+    fn run_calls<S: 'static>(&self, process: &Process) -> bool
+    where
+        C: Serve<S, State = H>,
+    {
+        let job_ends = Instant::now() + JOB_TIME;
         while let Some((held, call)) = self.next_call() {
             let (actor, core) = (held.run_state.actor.clone(), Arc::clone(&call.batch.scope.core));
             let began = Instant::now();
@@ -162,8 +184,13 @@ impl<C: Contract, H: Send + Sync + 'static> Parallel<C, H> {
                 Poll::Ready(false) => shared_turn::report_panic(&actor),
                 Poll::Pending => shared_turn::spawn(turn, &core, actor),
             }
-            self.record(began.elapsed(), 1);
+            let ended = Instant::now();
+            self.record(ended - began, 1);
+            if ended >= job_ends {
+                return true;
+            }
         }
+        false
     }
 
     /// Takes the next call for this thread. After `None`, the thread must exit. No call starts on a state
@@ -177,7 +204,8 @@ impl<C: Contract, H: Send + Sync + 'static> Parallel<C, H> {
             let per_thread = u32::try_from(len / self.threads_max).unwrap_or(u32::MAX);
             replies.has_backlog.store(self.time_per_call().saturating_mul(per_thread) >= BACKLOG, Relaxed);
         }
-        if queue.awaited_len.take_if(|awaited| len <= *awaited || next.is_none()).is_some() {
+        if queue.awaited_len.is_some_and(|awaited| queue.has_reached(awaited)) {
+            queue.awaited_len = None;
             self.shortened.notify_one();
         }
         next

@@ -38,7 +38,7 @@ struct Handler {
 /// The `mailbox.Messages` service that runs alongside an instance.
 pub(in crate::mailbox) fn server(gateways: Gateways) -> Server<MessagesContract, impl Messages> {
     let new_handler = move || Handler { gateways: gateways.clone(), mailboxes: OnceLock::new() };
-    MessagesServer::new(new_handler).version(env!("CARGO_PKG_VERSION")).queue(QUEUE)
+    MessagesServer::new(new_handler).sequential().version(env!("CARGO_PKG_VERSION")).queue(QUEUE)
 }
 
 impl Handler {
