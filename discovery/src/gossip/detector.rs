@@ -39,6 +39,7 @@ use qmesh_transport::NodeId;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+pub(super) use self::members::Registration;
 use self::{
     digest_silence::TRUSTED_SILENCE_DELAYS, members::Members, prober::Prober, roll_call::RollCall,
     timing::Timing, views::Views,
@@ -103,14 +104,6 @@ struct Lists {
     has_news: bool,
     due_at: Option<Instant>,
     allowed_at: Instant,
-}
-
-/// The facts from a node's record that matter for failure detection.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Registration {
-    pub(super) id: NodeId,
-    pub(super) generation: u64,
-    pub(super) answers_roll_calls: bool,
 }
 
 /// The surroundings of one poll.

@@ -9,7 +9,7 @@ use std::{
 use qmesh_transport::NodeId;
 use tokio::time::Instant;
 
-use super::{Registration, digest_silence::DigestSilence, timing::Timing};
+use super::{digest_silence::DigestSilence, timing::Timing};
 use crate::{Config, suspicions::Suspicions};
 
 /// The other nodes of the mesh.
@@ -28,6 +28,14 @@ pub(super) struct Members {
     live_count: usize,
     is_mixed: bool,
     has_changed: bool,
+}
+
+/// The facts from a node's record that matter for failure detection.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::gossip) struct Registration {
+    pub(in crate::gossip) id: NodeId,
+    pub(in crate::gossip) generation: u64,
+    pub(in crate::gossip) answers_roll_calls: bool,
 }
 
 struct Member {
