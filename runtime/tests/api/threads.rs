@@ -156,7 +156,6 @@ impl Pair {
     }
 
     /// Calls another service of the serving node while `blocked` handlers of `calls` block their threads.
-    #[expect(clippy::await_holding_lock, reason = "the lock is the gate that blocks the handlers")]
     async fn ping_while_blocked<T>(&self, blocked: usize, calls: impl Future<Output = T>) -> T {
         let gate = self.log.gate.write();
         let ping = async move {
