@@ -101,7 +101,8 @@ pub struct Config {
     pub gap_max: Duration,
     /// How long a dead node is tracked and occasionally sent gossip. Default 5 min. Dead nodes and earlier
     /// generations of a node (one per start of its gossip) count towards [`nodes_max`](Self::nodes_max) for
-    /// this long, unless they are evicted for a new node.
+    /// this long, unless they are evicted for a new node. The time is halved while the mesh has a chitchat
+    /// node of a version without roll calls.
     pub dead_grace: Duration,
     /// Maximum nodes in the mesh. At the limit, dead nodes and earlier generations are evicted for a new
     /// node. If there are none, the new node is rejected and counted. The default and maximum is 1,100,

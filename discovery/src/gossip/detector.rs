@@ -8,7 +8,8 @@
 //! ```
 //!
 //! **One ring is enough.** Whichever nodes die, one of them has a live predecessor, and one roll call finds
-//! all of them. The same holds on each side of a partition.
+//! all of them. The same holds on each side of a partition. A node that cannot probe its successor, for
+//! example because of a firewall, starts a roll call after a change of the members instead.
 //!
 //! **Messages only report life.** No message says that a node is dead, so a malicious member can start roll
 //! calls and keep a dead node listed, but cannot remove a live one. An answer takes any path of sessions, so
@@ -26,6 +27,7 @@
 mod digest_silence;
 mod members;
 mod prober;
+mod review;
 mod roll_call;
 mod timing;
 mod views;
@@ -41,8 +43,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 pub(super) use self::members::Registration;
 use self::{
-    digest_silence::TRUSTED_SILENCE_DELAYS, members::Members, prober::Prober, roll_call::RollCall,
-    timing::Timing, views::Views,
+    digest_silence::TRUSTED_SILENCE_DELAYS, members::Members, prober::Prober, review::Review,
+    roll_call::RollCall, timing::Timing, views::Views,
 };
 use super::liveness::{Liveness, Request};
 use crate::{Config, neighbours};
@@ -70,12 +72,13 @@ pub(super) struct Detector {
     stale_report_window: Duration,
     members: Members,
     prober: Prober,
+    review: Review,
     views: Views,
     /// The latest roll call, which may be over.
     roll_call: Option<RollCall>,
     roll_calls: u64,
     wants_roll_call: bool,
-    /// When a roll call is due even without a cause.
+    /// When a roll call is due even without a sign of a failure.
     audit_at: Instant,
     /// The peers that get new answers although they may not be neighbours, and until when.
     listeners: BTreeMap<NodeId, Instant>,
@@ -138,6 +141,7 @@ impl Detector {
             stale_report_window: config.stale_report_window(),
             members: Members::new(config, timing),
             prober: Prober::new(now),
+            review: Review::default(),
             views: Views::default(),
             roll_call: None,
             roll_calls: 0,
@@ -292,10 +296,10 @@ impl Detector {
 
     fn merge_roll_call(&mut self, from: NodeId, message: &Liveness, now: Instant) {
         if self.running(now).is_none_or(|roll_call| roll_call.number < message.roll_call) {
-            self.join_roll_call(message.roll_call, now);
+            self.adopt_number(message.roll_call, now);
         }
         let Some(roll_call) = &self.roll_call else { return };
-        let is_current = roll_call.number == message.roll_call;
+        let is_current = roll_call.first_number <= message.roll_call;
         let is_in_sync = is_current && roll_call.present().is_subset(&message.present);
         let news = message.present.difference(roll_call.present()).copied();
         let news: Vec<_> = news.filter(|_| is_current).collect();
@@ -307,6 +311,25 @@ impl Detector {
         }
         if let Some(roll_call) = &mut self.roll_call {
             roll_call.set_in_sync(from, is_in_sync);
+        }
+    }
+
+    /// Joins a peer's roll call. If it comes too early, the running one continues under its number instead.
+    ///
+    /// Ignoring the number would be unsafe: a malicious member could keep neighbours at different numbers, so
+    /// that their answers never merge.
+    fn adopt_number(&mut self, number: u64, now: Instant) {
+        let awaits_answers = self.awaits_answers();
+        if let Some(roll_call) = &mut self.roll_call
+            && now < roll_call.replaceable_at(&self.timing, awaits_answers)
+        {
+            roll_call.renumber(number, now);
+            // The answers may be older than the failure that the peer has noticed.
+            self.wants_roll_call = true;
+        } else {
+            // The new roll call would postpone the verdicts that are due.
+            self.declare_deaths(now);
+            self.join_roll_call(number, now);
         }
     }
 
@@ -340,6 +363,7 @@ impl Detector {
         self.compensate_for_delay(now);
         self.declare_deaths(now);
         self.probe(cx, &mut effects);
+        self.review_ring(now);
         if self.next_roll_call_at(now).is_some_and(|at| at <= now) {
             let number = self.roll_call.as_ref().map_or(1, |last| last.number.wrapping_add(1));
             tracing::debug!(target: "qmesh::discovery", number, "starting a roll call");
@@ -363,6 +387,7 @@ impl Detector {
             running.filter(|_| self.awaits_answers()).map(|roll_call| roll_call.stalls_at(&self.timing)),
             has_batch.then_some(self.next_batch_at),
             self.verdicts(now).map(|(_, at)| at).min(),
+            self.review.due_at(),
             self.views.announce_at(),
             self.lists.due_at,
         ];
@@ -379,8 +404,8 @@ impl Detector {
         self.wakes_at = now;
         self.grace_until = self.grace_until.max(now + self.timing.grace(late, self.members.live_count()));
         if late > self.timing.quiet() {
-            self.members.restart_timeouts(now);
-            self.prober.restart_timeout(now);
+            self.members.extend_timeouts(late, now);
+            self.prober.restart_timeout(now.min(self.prober.silent_since() + late));
         }
         if late > self.timing.answer_timeout {
             self.stale_until = now + self.timing.batch();
@@ -434,6 +459,24 @@ impl Detector {
         self.strangers.iter().for_each(|peer| self.views.report(*peer, 0));
     }
 
+    /// Brings the next roll call forward if the members have changed and this node cannot probe its
+    /// successor. Among any nodes that are dead or partitioned, one has a live predecessor, so the other nodes
+    /// need no roll call.
+    fn review_ring(&mut self, now: Instant) {
+        if self.members.take_needs_review() {
+            // By then, a leaving node has stopped forwarding answers, and new neighbours have connected.
+            self.review.request(now, self.timing.probe_timeout);
+        }
+        if !self.review.take(now) || self.is_mixed() {
+            return;
+        }
+        if self.members.after(self.own).find(|id| self.members.is_alive(*id)) != self.prober.target() {
+            let spacing = self.timing.review_spacing();
+            let allowed_at = self.roll_call.as_ref().map_or(now, |last| now.max(last.started_at + spacing));
+            self.audit_at = self.audit_at.min(allowed_at);
+        }
+    }
+
     fn next_roll_call_at(&self, now: Instant) -> Option<Instant> {
         let last = self.roll_call.as_ref();
         let causes = [
@@ -457,7 +500,7 @@ impl Detector {
         let peers: Vec<_> = self.peers_after(self.own, cx).collect();
         self.lacking.extend(peers);
         let Some(roll_call) = &mut self.roll_call else { return };
-        roll_call.repeated_at = now;
+        roll_call.repeat(now);
         if awaited * 3 >= self.members.live_count() * 2 && self.grace_until <= now && !self.members.is_mixed()
         {
             // Each node and each repetition picks different nodes.

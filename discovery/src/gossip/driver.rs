@@ -8,6 +8,7 @@ use std::{
     collections::HashSet,
     net::SocketAddr,
     sync::{Arc, Weak},
+    time::Duration,
 };
 
 use anyhow::Context as _;
@@ -173,13 +174,21 @@ impl Driver {
     /// Whether a new node needs capacity, or a dead node or an earlier generation has expired.
     fn needs_eviction(&mut self) -> bool {
         let (now, config) = (Instant::now(), &self.shared.config);
+        let retention = self.retention();
         let mut filter = self.shared.filter.lock();
         if now < self.evict_at || (now < self.clean_at && !filter.needs_eviction()) {
             return false;
         }
         self.clean_at = now + config.interval * CLEANING_INTERVALS;
         filter.mark_alive(self.shared.directory.snapshot().nodes().map(|node| node.id), now);
-        filter.needs_eviction() || filter.has_expired(config.dead_grace / 2, now)
+        filter.needs_eviction() || filter.has_expired(retention, now)
+    }
+
+    /// How long dead nodes are tracked. Older versions drop them from their digests after half of
+    /// `dead_grace`, and would get their records again in every exchange.
+    fn retention(&self) -> Duration {
+        let dead_grace = self.shared.config.dead_grace;
+        if self.shared.detector.lock().is_mixed() { dead_grace / 2 } else { dead_grace }
     }
 
     /// Updates chitchat with the newest records, and with a heartbeat above any that others reported for us.
@@ -220,7 +229,7 @@ impl Driver {
         let config = &self.shared.config;
         self.evict_at = now + config.interval * CLEANING_INTERVALS;
         let silence = config.silence().max(config.silence_min) * 2;
-        let limits = SilenceLimits { silence, retention: config.dead_grace / 2 };
+        let limits = SilenceLimits { silence, retention: self.retention() };
         // Lock chitchat before evicting from the filter: this future may be dropped while it waits for the
         // lock, and the filter and chitchat must drop the same nodes.
         let mut chitchat = self.chitchat.lock().await;

@@ -312,7 +312,9 @@ pub(crate) async fn a_dead_node_is_forgotten_but_idle_nodes_are_not(protocol: Pr
     mesh.until("the dead node is removed", 2 * SECOND, |mesh| mesh.all_see_exactly(&ids)).await;
     let versions = || Vec::from_iter(ids.iter().map(|id| mesh.map(*id).directory().version()));
     let before = versions();
-    tokio::time::sleep(mesh.config.dead_grace * 2).await;
+    tokio::time::sleep(mesh.config.dead_grace.mul_f64(0.9)).await;
+    assert!(ids.iter().all(|id| mesh.map(*id).stats().digest_nodes == 4), "the dead node is still tracked");
+    tokio::time::sleep(mesh.config.dead_grace.mul_f64(1.1)).await;
     assert_eq!(versions(), before);
     assert!(ids.iter().all(|id| mesh.map(*id).stats().digest_nodes == 3));
 }

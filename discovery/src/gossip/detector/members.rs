@@ -28,6 +28,7 @@ pub(super) struct Members {
     live_count: usize,
     is_mixed: bool,
     has_changed: bool,
+    needs_review: bool,
 }
 
 /// The facts from a node's record that matter for failure detection.
@@ -68,6 +69,7 @@ impl Members {
             live_count: 0,
             is_mixed: false,
             has_changed: false,
+            needs_review: false,
         }
     }
 
@@ -85,6 +87,7 @@ impl Members {
             self.has_changed |= member.answers_roll_calls != answers_roll_calls;
             (member.generation, member.answers_roll_calls) = (generation, answers_roll_calls);
             member.skipped_until = None;
+            self.needs_review |= member.state == State::Alive;
             if member.state == State::Dead {
                 member.state = State::Unconfirmed;
             }
@@ -94,7 +97,9 @@ impl Members {
     }
 
     pub(super) fn remove(&mut self, id: NodeId) {
-        self.has_changed |= self.known.remove(&id).is_some_and(|member| member.state == State::Alive);
+        let was_alive = self.known.remove(&id).is_some_and(|member| member.state == State::Alive);
+        self.has_changed |= was_alive;
+        self.needs_review |= was_alive;
         self.awaited.remove(&id);
     }
 
@@ -111,6 +116,7 @@ impl Members {
         self.awaited.remove(&id);
         let is_new = std::mem::replace(&mut member.state, State::Alive) != State::Alive;
         self.has_changed |= is_new;
+        self.needs_review |= is_new;
         is_new
     }
 
@@ -199,10 +205,12 @@ impl Members {
         member.silence.since() + member.silence.limit(&self.config, self.extra_delay, is_suspected)
     }
 
-    /// Restarts all timeouts, because this node was paused and could not receive.
-    pub(super) fn restart_timeouts(&mut self, now: Instant) {
-        self.awaited.values_mut().for_each(|since| *since = now);
-        self.known.values_mut().for_each(|member| member.silence.restart(now));
+    /// Extends all timeouts by a pause of this node, during which it could not receive.
+    pub(super) fn extend_timeouts(&mut self, pause: Duration, now: Instant) {
+        self.awaited.values_mut().for_each(|since| *since = now.min(*since + pause));
+        for member in self.known.values_mut() {
+            member.silence.restart(now.min(member.silence.since() + pause));
+        }
     }
 
     /// Sets the time before which a node is not probed.
@@ -219,8 +227,15 @@ impl Members {
         }
         let alive: BTreeSet<_> = self.living().map(|(id, _)| id).collect();
         let is_mixed = self.living().any(|(_, member)| !member.answers_roll_calls);
+        self.needs_review |= self.is_mixed && !is_mixed;
         (self.live_count, self.is_mixed) = (alive.len(), is_mixed);
         Some(alive)
+    }
+
+    /// Whether a change since the last call may have left a listed node dead or partitioned without a lost
+    /// session: a node has left, restarted or become alive, or heartbeats have stopped counting.
+    pub(super) fn take_needs_review(&mut self) -> bool {
+        std::mem::take(&mut self.needs_review)
     }
 
     /// Whether a live node runs a version without roll calls.

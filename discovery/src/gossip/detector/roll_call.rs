@@ -10,11 +10,15 @@ use super::timing::Timing;
 /// A roll call. Nodes that start one at the same time choose the same number, so their roll calls merge.
 pub(super) struct RollCall {
     pub(super) number: u64,
+    /// The number at the start. Answers count if their number is at least this one.
+    pub(super) first_number: u64,
     pub(super) started_at: Instant,
     /// When the roll call started, or an awaited node last answered.
     pub(super) progress_at: Instant,
     /// When the roll call was last repeated on all sessions.
-    pub(super) repeated_at: Instant,
+    repeated_at: Instant,
+    /// When `number` was last set.
+    numbered_at: Instant,
     /// The nodes that have answered.
     present: BTreeSet<NodeId>,
     /// The peers that are known to have all of `present`.
@@ -27,9 +31,11 @@ impl RollCall {
     pub(super) fn new(number: u64, own: NodeId, now: Instant) -> Self {
         Self {
             number,
+            first_number: number,
             started_at: now,
             progress_at: now,
             repeated_at: now,
+            numbered_at: now,
             present: BTreeSet::from([own]),
             in_sync: BTreeSet::new(),
             has_grown: true,
@@ -59,6 +65,27 @@ impl RollCall {
         self.in_sync.contains(&peer)
     }
 
+    /// Continues under a higher number. This postpones the next roll call, which would otherwise come too
+    /// early for the peer that has just started this number, and so on without end.
+    pub(super) const fn renumber(&mut self, number: u64, now: Instant) {
+        self.number = number;
+        self.numbered_at = now;
+    }
+
+    /// Prepares a repetition. It includes the peers that were in sync, since their later answers may have
+    /// been lost.
+    pub(super) fn repeat(&mut self, now: Instant) {
+        self.repeated_at = now;
+        self.in_sync.clear();
+    }
+
+    /// The earliest time at which a higher number replaces this roll call. This limits the rate of roll
+    /// calls, and lets each one reach its verdicts.
+    pub(super) fn replaceable_at(&self, timing: &Timing, awaits_answers: bool) -> Instant {
+        let since = if awaits_answers { self.progress_at } else { self.started_at };
+        since + timing.quiet()
+    }
+
     pub(super) fn is_over(&self, timing: &Timing, now: Instant) -> bool {
         self.ends_at(timing) <= now
     }
@@ -78,6 +105,6 @@ impl RollCall {
         if self.number == u64::MAX {
             return self.ends_at(timing) + timing.lifetime();
         }
-        self.progress_at + timing.quiet() + timing.interval
+        self.progress_at.max(self.numbered_at) + timing.quiet() + timing.interval
     }
 }

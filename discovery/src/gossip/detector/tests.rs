@@ -2,7 +2,7 @@
 
 mod mesh;
 
-use self::mesh::{Mesh, id};
+use self::mesh::{LostBatch, Mesh, id};
 use super::*;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -145,6 +145,145 @@ fn forged_roll_calls_remove_no_node_and_leave_the_detector_working() {
     mesh.stop([1]);
     mesh.run(8 * SECOND);
     mesh.assert_dead([1]);
+}
+
+#[test]
+fn a_node_whose_only_peer_leaves_is_declared_dead() {
+    let mut mesh = Mesh::new(&Config::lan(), 20);
+    mesh.firewall(1, 2);
+    mesh.run(20 * SECOND);
+    mesh.leave(2);
+    mesh.run(6 * SECOND);
+    mesh.assert_dead([1, 2]);
+}
+
+#[test]
+fn a_node_behind_the_last_older_node_is_declared_dead_after_it() {
+    let config = Config::lan();
+    let mut mesh = Mesh::new(&config, 10);
+    mesh.firewall(1, 0);
+    mesh.stop([0, 1]);
+    let older = Registration { id: id(0), generation: 2, answers_roll_calls: false };
+    (2..10).for_each(|node| mesh.input(node, |detector, now| detector.register(older, now)));
+    // The last heartbeats of node 1 are still spreading while node 0 is overdue.
+    for _ in 0..13 {
+        for (node, other) in (2..10).flat_map(|node| (1..10).map(move |other| (node, other))) {
+            mesh.input(node, |detector, now| _ = detector.members.record_heartbeat(id(other), now));
+        }
+        mesh.run(config.interval);
+    }
+    mesh.run(16 * SECOND);
+    mesh.assert_dead([0, 1]);
+}
+
+#[test]
+fn a_dead_node_that_a_stale_answer_revives_is_declared_dead_again() {
+    let mut mesh = Mesh::new(&Config::lan(), 20);
+    mesh.stop([1]);
+    mesh.run(20 * SECOND);
+    mesh.disconnect(1);
+    let stale = Liveness { roll_call: 1, present: [id(0), id(1)].into(), ..Liveness::default() };
+    mesh.input(3, |detector, now| detector.received(id(0), stale, now));
+    mesh.run(2 * SECOND);
+    assert!((2..20).all(|node| mesh.alive(node).contains(&id(1))));
+    mesh.run(15 * SECOND);
+    assert!((2..20).all(|node| mesh.alive(node).len() == 18 && !mesh.alive(node).contains(&id(1))));
+}
+
+#[test]
+fn departures_cause_roll_calls_only_if_a_node_is_not_probed_and_then_few() {
+    for (has_firewall, roll_calls) in [(false, 0), (true, 2)] {
+        let mut mesh = Mesh::new(&Config::lan(), 200);
+        if has_firewall {
+            mesh.firewall(1, 0);
+        }
+        for node in 10..20 {
+            mesh.leave(node);
+            mesh.run(SECOND);
+        }
+        mesh.run(6 * SECOND);
+        mesh.assert_dead(10..20);
+        assert_eq!(mesh.roll_calls(0), roll_calls);
+    }
+}
+
+#[test]
+fn no_single_lost_batch_misleads_a_node_with_one_session() {
+    for (link, after) in (0..8).flat_map(|after| [((0, 1), after), ((1, 0), after)]) {
+        let mut mesh = Mesh::new(&Config::local(), 30);
+        mesh.firewall(1, 0);
+        mesh.lost_batch = Some(LostBatch { link, after });
+        mesh.input(0, |detector, now| detector.suspect(id(2), now));
+        mesh.run(2 * SECOND);
+        mesh.assert_dead([]);
+    }
+}
+
+#[test]
+fn a_node_with_one_session_tolerates_five_percent_loss() {
+    let mut mesh = Mesh::new(&Config::local(), 20);
+    mesh.firewall(1, 0);
+    mesh.loss_one_in = 20;
+    for _ in 0..60 {
+        mesh.input(0, |detector, now| detector.suspect(id(2), now));
+        mesh.run(2 * SECOND);
+    }
+    mesh.assert_dead([]);
+}
+
+#[test]
+fn a_node_that_stalls_regularly_still_declares_a_death() {
+    for nodes in [2, 5] {
+        let mut mesh = Mesh::new(&Config::lan(), nodes);
+        mesh.stop([1]);
+        for _ in 0..30 {
+            mesh.stop([0]);
+            mesh.run(SECOND * 13 / 5);
+            mesh.resume([0]);
+            mesh.run(2 * SECOND);
+        }
+        mesh.assert_dead([1]);
+    }
+}
+
+/// Sends each of `targets` a roll call once per `period`, each with a higher number than the one before.
+fn flood(mesh: &mut Mesh, targets: &[usize], period: Duration, rounds: std::ops::Range<u64>) {
+    for round in rounds {
+        for (target, roll_call) in targets.iter().zip(round * 1_000..) {
+            let forged = Liveness { roll_call, present: [id(0)].into(), ..Liveness::default() };
+            mesh.input(*target, |detector, now| detector.received(id(0), forged, now));
+        }
+        mesh.run(period);
+    }
+}
+
+#[test]
+fn rising_numbers_suspend_no_verdict_and_start_few_roll_calls() {
+    let mut mesh = Mesh::new(&Config::lan(), 20);
+    flood(&mut mesh, &[3], SECOND, 1..5);
+    mesh.stop([1]);
+    flood(&mut mesh, &[3], SECOND, 5..15);
+    mesh.assert_dead([1]);
+    assert!((2..20).all(|node| mesh.roll_calls(node) <= 10));
+}
+
+#[test]
+fn a_short_pause_after_a_flood_of_roll_calls_is_no_death() {
+    for targets in [vec![3], Vec::from_iter(1..30)] {
+        let mut mesh = Mesh::new(&Config::lan(), 30);
+        mesh.firewall(4, 5);
+        mesh.latency = Duration::from_millis(20);
+        flood(&mut mesh, &targets, SECOND / 20, 1..600);
+        mesh.stop([1, 2]);
+        mesh.run(SECOND * 9 / 4);
+        mesh.resume([1]);
+        mesh.run(10 * SECOND);
+        mesh.assert_dead([2]);
+        let roll_calls = mesh.roll_calls(3);
+        assert!((3..30).all(|node| mesh.roll_calls(node) <= 25));
+        mesh.run(10 * SECOND);
+        assert_eq!(mesh.roll_calls(3), roll_calls, "the roll calls have stopped");
+    }
 }
 
 #[test]

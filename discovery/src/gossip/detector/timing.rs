@@ -57,6 +57,12 @@ impl Timing {
         self.answer_timeout * 2
     }
 
+    /// The minimum time between a roll call and one that only a change of the members causes: 4.8, 12 and
+    /// 32 s. This limits the cost of a rolling restart.
+    pub(super) fn review_spacing(&self) -> Duration {
+        self.answer_timeout * 4
+    }
+
     /// The minimum time between two repairs.
     pub(super) fn repair_spacing(&self, nodes: usize) -> Duration {
         self.interval + REPAIR_SPACING_PER_NODE.mul_f64(nodes as f64)

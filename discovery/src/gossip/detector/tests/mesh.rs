@@ -20,10 +20,19 @@ pub(super) struct Mesh {
     /// The pairs of nodes between which all messages are lost.
     pub(super) broken: BTreeSet<(usize, usize)>,
     pub(super) loss_one_in: u64,
+    /// One message of a roll call that will be lost.
+    pub(super) lost_batch: Option<LostBatch>,
     pub(super) latency: Duration,
     pub(super) sent: usize,
     /// Each verdict: the judging node, and the dead one.
     pub(super) deaths: Vec<(usize, usize)>,
+}
+
+pub(super) struct LostBatch {
+    /// The sender and the receiver.
+    pub(super) link: (usize, usize),
+    /// The number of batches that pass first.
+    pub(super) after: usize,
 }
 
 struct Node {
@@ -57,6 +66,7 @@ impl Mesh {
             numbers: ids.iter().copied().zip(0..).collect(),
             broken: BTreeSet::new(),
             loss_one_in: u64::MAX,
+            lost_batch: None,
             latency: STEP,
             sent: 0,
             deaths: Vec::new(),
@@ -71,6 +81,37 @@ impl Mesh {
 
     pub(super) fn resume(&mut self, nodes: impl IntoIterator<Item = usize>) {
         nodes.into_iter().for_each(|node| self.nodes[node].is_stopped = false);
+    }
+
+    /// Closes all sessions of a node, without reporting them as lost.
+    pub(super) fn disconnect(&mut self, node: usize) {
+        for peer in std::mem::take(&mut self.nodes[node].sessions) {
+            self.nodes[self.numbers[&peer]].sessions.remove(&id(node));
+        }
+    }
+
+    /// Leaves a node with one session, and no way to open another one.
+    pub(super) fn firewall(&mut self, node: usize, peer: usize) {
+        self.disconnect(node);
+        let others = (0..self.nodes.len()).filter(|other| *other != peer);
+        self.broken.extend(others.map(|other| (node.min(other), node.max(other))));
+        self.dial(node, peer);
+    }
+
+    /// Stops a node gracefully. The other nodes then dial their new neighbours, as the runtime does.
+    pub(super) fn leave(&mut self, node: usize) {
+        self.stop([node]);
+        self.disconnect(node);
+        let running = Vec::from_iter((0..self.nodes.len()).filter(|other| !self.nodes[*other].is_stopped));
+        let ids = Vec::from_iter(running.iter().copied().map(id));
+        for other in running {
+            self.input(other, |detector, _| detector.remove(id(node)));
+            for peer in neighbours(id(other), ids.iter().copied()) {
+                if !self.nodes[other].sessions.contains(&peer) {
+                    self.dial(other, self.numbers[&peer]);
+                }
+            }
+        }
     }
 
     pub(super) fn input(&mut self, node: usize, input: impl FnOnce(&mut Detector, Instant)) {
@@ -137,11 +178,18 @@ impl Mesh {
             let to = self.numbers[&to];
             self.sent += 1;
             let is_lost = xxh3_64(&(self.sent as u64).to_be_bytes()).is_multiple_of(self.loss_one_in);
+            let is_lost = is_lost || (!message.present.is_empty() && self.loses_batch((number, to)));
             if !is_lost && self.is_linked(number, to) {
                 self.nodes[to].inbox.push_back((now + self.latency, id(number), message));
             }
         }
         dials.into_iter().for_each(|peer| self.dial(number, self.numbers[&peer]));
+    }
+
+    fn loses_batch(&mut self, link: (usize, usize)) -> bool {
+        let Some(lost) = self.lost_batch.take_if(|lost| lost.link == link) else { return false };
+        self.lost_batch = lost.after.checked_sub(1).map(|after| LostBatch { link, after });
+        self.lost_batch.is_none()
     }
 
     fn dial(&mut self, from: usize, to: usize) {
