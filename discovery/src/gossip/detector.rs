@@ -460,8 +460,8 @@ impl Detector {
     }
 
     /// Brings the next roll call forward if the members have changed and this node cannot probe its
-    /// successor. Among any nodes that are dead or partitioned, one has a live predecessor, so the other nodes
-    /// need no roll call.
+    /// successor. Among any nodes that are dead or partitioned, one has a live predecessor, so the other
+    /// nodes need no roll call.
     fn review_ring(&mut self, now: Instant) {
         if self.members.take_needs_review() {
             // By then, a leaving node has stopped forwarding answers, and new neighbours have connected.
