@@ -34,8 +34,6 @@ const READ_BYTES_MIN: usize = 4 * 1024;
 /// that does not read.
 #[cfg(any(target_os = "android", target_os = "linux"))]
 const UNSENT_BYTES_MAX: u32 = 128 * 1024;
-/// Whether tokio uses edge-triggered epoll on this target.
-const HAS_EPOLL: bool = cfg!(any(target_os = "android", target_os = "linux"));
 
 /// A connection. It is reset when it is dropped, unless it was [finished](Self::finish).
 #[derive(Debug)]
@@ -142,26 +140,15 @@ impl Socket {
         loop {
             on_either!(&self.stream, stream => stream.readable().await)?;
             let read_size = buffer.reserve_for_read();
-            match self.try_read(&mut buffer.bytes, read_size) {
+            let mut bytes = (&mut buffer.bytes).limit(read_size);
+            // A short read does not show that the socket is empty, because a read also stops at urgent data.
+            match on_either!(&self.stream, stream => stream.try_read_buf(&mut bytes)) {
                 Ok(0) => return Ok(None),
                 Ok(_) => return Ok(Some(buffer.take(read_size))),
                 Err(error) if is_transient(&error) => {}
                 Err(error) => return Err(error),
             }
         }
-    }
-
-    /// Reads at most `limit` bytes. With epoll, a short read shows that the socket is empty, so readiness is
-    /// cleared without a second system call. tokio does the same in `AsyncRead`, but not in `try_read_buf`.
-    fn try_read(&self, bytes: &mut BytesMut, limit: usize) -> io::Result<usize> {
-        let mut read = Err(ErrorKind::WouldBlock.into());
-        // `WouldBlock` makes `try_io` clear the readiness that it saw before the read. Later events stay.
-        let _is_empty = on_either!(&self.stream, stream => stream.try_io(Interest::READABLE, || {
-            read = stream.try_read_buf(&mut (&mut *bytes).limit(limit));
-            let is_short = read.as_ref().is_ok_and(|count| (1..limit).contains(count));
-            if is_short && HAS_EPOLL { Err(ErrorKind::WouldBlock.into()) } else { Ok(()) }
-        }));
-        read
     }
 
     /// Appends the available bytes to `bytes`.

@@ -4,6 +4,7 @@ use std::{io::ErrorKind, time::Duration};
 
 use qmesh_services::tunnel::End;
 use qmesh_test_support::wait::until;
+use socket2::SockRef;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _, Interest},
     net::TcpStream,
@@ -66,6 +67,22 @@ async fn requests_around_each_buffer_size_are_answered_on_concurrent_connections
         tasks.spawn(async move { assert!(tokio::io::copy(&mut from, &mut to).await.unwrap() > 0) });
     }
     in_time(tasks.join_all()).await;
+}
+
+#[tokio::test]
+async fn the_bytes_after_urgent_data_are_forwarded() {
+    let scene = Scene::new();
+    let (server, _host, _app, port) = scene.tunnel().await;
+    let mut client = TcpStream::connect(socket(port.address())).await.unwrap();
+    client.set_nodelay(true).unwrap();
+    client.write_all(b"a").await.unwrap();
+    let mut stream = accept(&server).await;
+    // There is no await between the sends, so the relay finds both in its socket.
+    SockRef::from(&client).send_out_of_band(b"b!").unwrap();
+    SockRef::from(&client).send(b"c").unwrap();
+    let mut received = [0; 3];
+    in_time(stream.read_exact(&mut received)).await.unwrap();
+    assert_eq!(&received, b"abc");
 }
 
 #[tokio::test]
