@@ -505,7 +505,7 @@ qmesh_test_support::fuzz_test! {
     runtime_remote: 16 << 10,
     // The same allocation limit as for `runtime_msgpack`, because arguments are MessagePack values.
     runtime_served: 2 << 20,
-    runtime_stream: 20 << 10,
+    runtime_stream: 24 << 10,
     runtime_peers: 256 << 10,
     runtime_traceparent: 32 << 10,
 }

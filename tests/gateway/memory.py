@@ -350,12 +350,14 @@ def check_too_few_files(here: Servers) -> None:
             return " ".join(log.read().split()).count(text)
 
     agree("the warning at the start", count("need 5248 file descriptors, but the process may open only 100"), 1)
+    # A peer that dials the node at the same time causes a warning for another address.
+    warning = f"cannot accept a connection address=127.0.0.1:{node.ports['gateway']}"
     with contextlib.ExitStack() as held:
         for _ in range(120):
             held.enter_context(clients.connect(node.ports["gateway"]))
-        wait("the warning about accept", lambda: count("cannot accept a connection"))
+        wait("the warning about accept", lambda: count(warning))
         time.sleep(0.5)
-        agree("the warnings after five attempts", count("cannot accept a connection"), 1)
+        agree("the warnings after five attempts", count(warning), 1)
     node.answers_a_small_call()
 
 

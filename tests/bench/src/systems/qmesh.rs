@@ -26,14 +26,14 @@ use tokio::runtime::Handle;
 
 #[cfg(feature = "peers")]
 pub(super) use self::gateway::{GraphQlGateway, GrpcGateway, ProtoGateway};
-use self::{
-    peer::{Message, PeerClient, message},
-    placement::Placement,
-};
 pub(super) use self::{
     compute::Computing,
     placement::{OneThread, Shard, Tcp, Unix, UnixWorkers, Watched, Workers},
     tracing::{Sampled, SampledInPart, Unrecorded, Unsampled},
+};
+use self::{
+    peer::{Message, PeerClient, message},
+    placement::Placement,
 };
 
 /// qmesh with one [`Placement`], which selects the threads and the transport. Calls go from a client to the

@@ -1,7 +1,13 @@
 //! Handlers that compute, on one thread and on the default runtime: `&self` calls of one service, and calls
 //! of one entity per caller.
 
-use std::{future::pending, hint::black_box, marker::PhantomData, sync::atomic::{AtomicU64, Ordering::Relaxed}, time::Duration};
+use std::{
+    future::pending,
+    hint::black_box,
+    marker::PhantomData,
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    time::Duration,
+};
 
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
@@ -78,7 +84,8 @@ impl<P: Placement> System for Computing<P> {
             WITH_ENTITIES => WorkerServer::per_key(move |_key| Service { rounds }),
             _ => WorkerServer::new(move || Service { rounds }),
         };
-        let builder = node::member::<P>("server", host.scenario).identity(node::identity(&host.certificates)?);
+        let builder =
+            node::member::<P>("server", host.scenario).identity(node::identity(&host.certificates)?);
         let node = builder.serve(server).start().await?;
         let port = node.addresses().iter().find_map(|address| Some(address.host_and_port()?.1));
         host.ready(port.context("the node has no address with a port")?)?;
@@ -86,7 +93,8 @@ impl<P: Placement> System for Computing<P> {
     }
 
     async fn connect(target: Target) -> Result<Caller> {
-        let builder = node::member::<P>("client", target.scenario).identity(node::identity(&target.certificates)?);
+        let builder =
+            node::member::<P>("client", target.scenario).identity(node::identity(&target.certificates)?);
         let node = builder.seeds(node::seeds(&target)).start().await?;
         node::wait_for(&node, "bench.Worker", 1).await?;
         Ok(Caller { worker: node.client(), node, has_entities: target.scenario.id == WITH_ENTITIES })

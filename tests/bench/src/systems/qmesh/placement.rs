@@ -43,8 +43,18 @@ pub(crate) enum Shard {}
 pub(crate) enum Watched {}
 
 /// The scenarios that show how placements differ.
-const PLACEMENT_SCENARIOS: &[&str] =
-    &["latency", "calls64", "calls256", "oneway", "items", "bulk", "mixed-alone", "mixed", "oneway8", "balanced"];
+const PLACEMENT_SCENARIOS: &[&str] = &[
+    "latency",
+    "calls64",
+    "calls256",
+    "oneway",
+    "items",
+    "bulk",
+    "mixed-alone",
+    "mixed",
+    "oneway8",
+    "balanced",
+];
 
 impl Placement for OneThread {
     const NAME: &'static str = "qmesh";
