@@ -161,7 +161,7 @@ def everything_is_replaced(mesh: Mesh) -> None:
     for port in (gateway, nats, web):
         with connect(port, new, new_client, is_nats=port == nats) as secured:
             agree(f"port {port}", secured.getpeercert(binary_form=True), ssl.PEM_cert_to_DER_cert(second["front"].pem))
-    subscriber.sendall(b"PING\r\n")
+    # The listener checks credentials periodically, and then disconnects the client.
     agree("a client of the old root", subscriber.recv(4096)[:4], b"-ERR")
     findings = json.dumps(front.ask(new_client, "doctor"))
     assert "expire" not in findings, findings
