@@ -19,6 +19,7 @@ use std::{
 use futures_util::{FutureExt, future::BoxFuture};
 use parking_lot::Mutex;
 use tokio::{
+    runtime::{Handle, RuntimeFlavor},
     sync::{Semaphore, oneshot},
     task::{AbortHandle, JoinHandle, spawn_blocking, unconstrained},
 };
@@ -118,10 +119,12 @@ pub fn io_task<T: Send + 'static>(
 
 /// Runs the loop of a session or a channel with the transport's I/O tasks, so that they pass data to each other
 /// without waking another thread. The calling task still owns the work.
-pub(crate) async fn io<T: Send + 'static>(work: BoxFuture<'static, T>) -> T {
-    #[cfg(feature = "testing")]
-    let work = Box::pin(Process::current().run(work));
-    qmesh_transport::schedule(work).await
+pub(crate) fn io<T: Send + 'static>(work: BoxFuture<'static, T>) -> BoxFuture<'static, T> {
+    // A single thread needs no scheduling, so each poll is spared the wrappers.
+    if Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::CurrentThread) {
+        return work;
+    }
+    Box::pin(async move { qmesh_transport::schedule(Box::pin(Process::current().run(work))).await })
 }
 
 /// Runs `work` to completion on tokio's blocking pool. The caller limits how many such jobs run at once.

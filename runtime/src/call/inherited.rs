@@ -141,6 +141,8 @@ pub(crate) trait Observer: fmt::Debug + Send + Sync {
 pub(crate) struct Inherited {
     current: HandlerState,
     observer: Option<Box<dyn Observer>>,
+    /// The span for the handlers that run in sequence with this value. They all have the same caller.
+    pub(crate) log_span: super::SharedLogSpan,
 }
 
 /// The deadline and retry budget of one call.
@@ -170,7 +172,11 @@ impl HandlerState {
 
 impl Inherited {
     pub(crate) const fn new(deadline: Option<Instant>, allowance: Allowance) -> Self {
-        Self { current: HandlerState::new(deadline, allowance), observer: None }
+        Self {
+            current: HandlerState::new(deadline, allowance),
+            observer: None,
+            log_span: super::SharedLogSpan::new(),
+        }
     }
 
     /// Resets all fields, so that this value can be reused for the handler of the next call.

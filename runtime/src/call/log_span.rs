@@ -25,7 +25,7 @@ const RACTOR_TARGET: &str = "ractor";
 
 /// The span that the untraced calls of one batch and method have in common, and that method's number. Creating
 /// and formatting a span takes longer than the rest of a small call.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct SharedLogSpan(OnceLock<(usize, Arc<LogSpan>)>);
 
 /// Whether the subscriber only prints the fields of spans. Other subscribers may count, time or export spans,
@@ -33,6 +33,10 @@ pub(crate) struct SharedLogSpan(OnceLock<(usize, Arc<LogSpan>)>);
 static IS_SHAREABLE: AtomicBool = AtomicBool::new(false);
 
 impl SharedLogSpan {
+    pub(crate) const fn new() -> Self {
+        Self(OnceLock::new())
+    }
+
     /// Returns the span for a call of this method. Only the batch's first method shares its span.
     pub(crate) fn of_method(&self, method: usize, create: impl Fn() -> LogSpan) -> Arc<LogSpan> {
         match self.0.get_or_init(|| (method, Arc::new(create()))) {

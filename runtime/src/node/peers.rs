@@ -253,9 +253,7 @@ fn connection_spec(node: &Arc<NodeInner>, peer: &Arc<Peer>, name: String) -> Chi
                 kind: ActorKind::Session,
                 restart: Some(RestartPolicy::forever()),
                 spawn: looper(executor, move || match node.upgrade() {
-                    Some(node) => {
-                        Box::pin(crate::task::io(Box::pin(connection::run(node, Arc::clone(&peer)))))
-                    }
+                    Some(node) => crate::task::io(Box::pin(connection::run(node, Arc::clone(&peer)))),
                     None => Box::pin(std::future::ready(Ok(()))),
                 }),
                 on_permanent_stop: None,

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use crate::{
     call::{
-        Failure, LogSpan, Method, Reason, SharedLogSpan,
+        Failure, LogSpan, Method, Reason,
         inherited::{Handler, Inherited},
     },
     service::{
@@ -36,7 +36,6 @@ pub(crate) struct Batch<C: Contract> {
     /// the same run.
     pub(super) encoded: Option<Box<EncodedSends>>,
     pub(crate) queued_at: Instant,
-    log_span: SharedLogSpan,
 }
 
 impl<C: Contract> Envelope<C> {
@@ -97,7 +96,7 @@ fn skipped(reason: Reason, detail: &str) -> Failure {
 
 impl<C: Contract> Batch<C> {
     pub(crate) fn new(scope: Arc<CallScope>, calls: VecDeque<Envelope<C>>, queued_at: Instant) -> Self {
-        Self { scope, calls, encoded: None, queued_at, log_span: SharedLogSpan::default() }
+        Self { scope, calls, encoded: None, queued_at }
     }
 
     /// The number of calls that have not started.
@@ -151,7 +150,7 @@ impl<C: Contract> Batch<C> {
     #[inline(never)]
     fn begin_observed(&self, envelope: &Envelope<C>, inherited: &mut Inherited) {
         if let Some(call) = self.observed(envelope, self.observes_all()) {
-            let HandlerTrace { traced, observer } = HandlerObserver::begin(call, &self.log_span);
+            let HandlerTrace { traced, observer } = HandlerObserver::begin(call, &inherited.log_span);
             inherited.observe(traced, observer);
         }
     }
@@ -199,13 +198,7 @@ impl<C: Contract> Batch<C> {
     /// Moves the remaining calls to a batch of their own.
     pub(crate) fn split_off(&mut self) -> Self {
         let (calls, encoded) = (std::mem::take(&mut self.calls), self.encoded.take());
-        Self {
-            scope: Arc::clone(&self.scope),
-            calls,
-            encoded,
-            queued_at: self.queued_at,
-            log_span: SharedLogSpan::default(),
-        }
+        Self { scope: Arc::clone(&self.scope), calls, encoded, queued_at: self.queued_at }
     }
 
     /// Whether `count` calls of `scope` may join this batch.

@@ -398,7 +398,7 @@ impl Peer {
             let work = work.lock().take();
             let restarted =
                 || -> Work { Box::pin(std::future::ready(Err("a channel cannot be restarted".to_owned()))) };
-            work.map_or_else(restarted, |work| -> Work { Box::pin(task::io(Box::pin(work))) })
+            work.map_or_else(restarted, |work| -> Work { task::io(Box::pin(work)) })
         });
         let spec = ChildSpec {
             name: format!("channel/{number}"),

@@ -39,7 +39,7 @@ pub(super) struct StartedOneWays<'a> {
 
 impl<C: Contract> RunState<C> {
     /// Gives the rest of its batch back to the actor.
-    #[inline]
+    #[inline(always)]
     pub(super) fn return_batch(&self, taken: TakenBatch<C>) {
         if !taken.is_split {
             *self.remaining_batch.lock() = Some(taken);

@@ -6,7 +6,7 @@
 
 use std::{
     collections::VecDeque,
-    future::poll_fn,
+    future::{poll_fn, ready},
     pin::pin,
     sync::{
         Arc,
@@ -15,6 +15,7 @@ use std::{
     task::Poll,
 };
 
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use ractor::ActorProcessingErr;
 use tokio::{sync::Notify, time::Instant};
@@ -123,15 +124,8 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
             } else if next.is_exclusive() {
                 let method = next.method_name();
                 self.run_exclusive(&mut taken, method).await?;
-            } else if let Some(parallel) = &self.parallel {
-                match parallel.place(&taken, &self.inbox) {
-                    Placement::Actor => taken = self.run_shared(taken)?,
-                    Placement::Threads => parallel.push::<S>(self.hold_state(), taken.split_next()),
-                    Placement::AfterQueue(len) => parallel.wait_for_len(len).await,
-                }
-                if self.run_state.has_panicked.load(Ordering::Acquire) {
-                    return Err(panicked());
-                }
+            } else if let Some(placed) = self.place_in_parallel(&mut taken)? {
+                placed.await;
             } else {
                 taken = self.run_shared(taken)?;
             }
@@ -141,6 +135,35 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
             taken.hand_back();
         }
         Ok(std::mem::take(&mut taken.batch.calls))
+    }
+
+    /// Offers the next `&self` call to other threads. Returns `None` if the actor must run it, and otherwise
+    /// the wait that must precede the next offer.
+    ///
+    /// # Errors
+    /// A handler panicked.
+    #[inline]
+    fn place_in_parallel(
+        &self,
+        taken: &mut TakenBatch<C>,
+    ) -> Result<Option<BoxFuture<'static, ()>>, ActorProcessingErr> {
+        let Some(parallel) = &self.parallel else { return Ok(None) };
+        let placement = parallel.place(taken, &self.inbox);
+        if self.run_state.has_panicked.load(Ordering::Acquire) {
+            return Err(panicked());
+        }
+        Ok(match placement {
+            Placement::Actor => None,
+            Placement::Threads => {
+                parallel.push::<S>(self.hold_state(), taken.split_next());
+                Some(Box::pin(ready(())))
+            }
+            Placement::AfterQueue(len) => {
+                // Boxed, to keep the wait out of the actor's future.
+                let parallel = Arc::clone(parallel);
+                Some(Box::pin(async move { parallel.wait_for_len(len).await }))
+            }
+        })
     }
 
     fn hold_state(&self) -> SharedStateGuard<C, C::State> {
