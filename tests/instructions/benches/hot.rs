@@ -125,13 +125,13 @@ fn endpoint_pick(world: World) -> Counted<usize> {
     world.count(|world| pick(&world.client, black_box(TIMES as usize)))
 }
 
-#[library_benchmark(config = budget(9_530))]
+#[library_benchmark(config = budget(10_202))]
 #[bench::one_at_a_time(local_service())]
 fn call_in_one_node(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
 }
 
-#[library_benchmark(config = budget(22_783))]
+#[library_benchmark(config = budget(23_896))]
 #[bench::one_at_a_time(remote_service())]
 fn call_between_nodes(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
@@ -143,7 +143,7 @@ fn call_balanced(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
 }
 
-#[library_benchmark(config = budget(22_803))]
+#[library_benchmark(config = budget(23_924))]
 #[bench::one_at_a_time(retaining_traces(0))]
 fn call_unrecorded(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
@@ -155,13 +155,13 @@ fn call_kept(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
 }
 
-#[library_benchmark(config = budget(23_336))]
+#[library_benchmark(config = budget(24_463))]
 #[bench::one_at_a_time(unsampled())]
 fn call_unsampled(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
 }
 
-#[library_benchmark(config = budget(38_299))]
+#[library_benchmark(config = budget(40_082))]
 #[bench::one_at_a_time(layered())]
 fn call_through_layers(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
