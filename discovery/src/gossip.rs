@@ -114,7 +114,7 @@ struct Run {
 struct QueuedMessage {
     from: NodeId,
     message: ChitchatMessage,
-    /// Whether the message had so many new records that the peer may have more.
+    /// Whether the message had enough new records to be truncated. The peer may then have more.
     may_be_truncated: bool,
 }
 

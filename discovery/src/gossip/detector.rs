@@ -340,7 +340,7 @@ impl Detector {
             && !roll_call.is_over(&self.timing, now)
         {
             // Forward the answers of unknown nodes too, since peers may know them. Invented ids must not
-            // crowd out those of members.
+            // displace members' answers.
             let limit = if self.members.contains(id) { self.nodes_max * 2 } else { self.nodes_max };
             if roll_call.present().len() < limit {
                 roll_call.add(id);

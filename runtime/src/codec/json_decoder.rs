@@ -35,7 +35,7 @@ struct Scope<'a, 'de> {
     /// The path of the current error, built as the error propagates. `None` unless the value is part of a
     /// request.
     path: Option<&'a RefCell<String>>,
-    /// The names that the visited type declares. For a deserializer, those of the enclosing type.
+    /// The names that the visited type declares. A deserializer has the enclosing type's names.
     names: Names,
     position: Position<'a, 'de>,
 }

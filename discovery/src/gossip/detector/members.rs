@@ -50,7 +50,7 @@ struct Member {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// Only the record is known, which may be that of a node that died long ago.
+    /// Only the record is known. Its node may have died long ago.
     Unconfirmed,
     Alive,
     Dead,

@@ -56,7 +56,7 @@ pub(super) struct Parallel<C: Contract, H> {
     /// The recent time per call, in nanoseconds.
     nanos_per_call: AtomicU64,
     queue: Mutex<Queue<C, H>>,
-    /// Notified when the queue has become short or empty, and when a handler has panicked.
+    /// Notified when the queue has reached `awaited_len`, or when all threads have exited.
     shortened: Notify,
 }
 
@@ -64,7 +64,7 @@ struct Queue<C: Contract, H> {
     /// Batches of one call. Each holds the state, so `&mut self` calls wait for them.
     calls: VecDeque<(SharedStateGuard<C, H>, TakenBatch<C>)>,
     threads: usize,
-    /// The queue length that the actor is waiting for.
+    /// Set while the actor waits. The inner value is as in [`Placement::AfterQueue`].
     awaited_len: Option<Option<usize>>,
 }
 

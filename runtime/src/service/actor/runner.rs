@@ -2,7 +2,8 @@
 //!
 //! A `&mut self` handler runs exclusively. `&self` handlers run concurrently: a handler that does not finish
 //! on its first poll continues in its own task, and the next `&mut self` handler waits for all of these
-//! tasks. CPU-intensive `&self` handlers also run [in parallel](super::parallel). A *turn* is one future that runs consecutive calls of the same kind.
+//! tasks. CPU-intensive `&self` handlers also run [in parallel](super::parallel). A *turn* is one future
+//! that runs consecutive calls of the same kind.
 
 use std::{
     collections::VecDeque,

@@ -176,7 +176,7 @@ impl Contender {
         }
     }
 
-    /// Runs one driver. Prints its log, which includes that of its servers, only if it fails.
+    /// Runs one driver. Prints the driver's and the servers' logs only if it fails.
     async fn drive(&self) -> Result<Sample> {
         let log = tempfile::NamedTempFile::new()?;
         let sample = self.drive_with_log(log.as_file().try_clone()?).await;
