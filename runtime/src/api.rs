@@ -93,7 +93,7 @@ pub mod diagnostics {
 pub mod raw {
     pub use crate::{
         call::{
-            meter::{Charge, Meter, StreamDirection},
+            meter::{Meter, StreamDirection},
             notes::AnswerMetadata,
             raw::{OwnError, RawAnswer, RawBody, RawError},
         },

@@ -271,6 +271,7 @@ pub fn runtime_stream(bytes: &[u8]) {
             outgoing: Some(items::outgoing(Receiver::of([1_u64, 2, 3]), Codec::MessagePack, LIMIT)),
             incoming: Some(incoming),
             answer: to,
+            response: None,
         };
         let begin = outgoing_stream_call::begin(&Opened::default(), &Head::USUAL, None, b"\x90");
         let listening = async {

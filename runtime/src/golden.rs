@@ -95,6 +95,7 @@ fn control_messages() -> Vec<Vector> {
         ("pong", control(Kind::Pong(300))),
         ("stream_budget", control(Kind::StreamBudget(32 << 20))),
         ("consumed", control(Kind::Consumed(Consumed { channel: 8, bytes: 128 << 10 }))),
+        ("read", control(Kind::Read(Consumed { channel: 8, bytes: 128 << 10 }))),
         ("go_away", control(Kind::GoAway(true))),
         ("rest_offered", control(Kind::Rest(false))),
         ("rest_agreed", control(Kind::Rest(true))),

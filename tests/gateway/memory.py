@@ -75,7 +75,7 @@ class Load:
 
 def start(here: Servers, *words: str, protocols: tuple[str, ...] = (), files: str = "1024:") -> Node:
     ports = {protocol: free_port() for protocol in ("gateway", "metrics", *protocols)}
-    special = {"qtalk": "--qtalk=tcp://127.0.0.1:{}", "peer": "--qtalk=tcp://127.0.0.1:{}?as=peer"}
+    special = {"qtalk": "--qtalk=tcp://127.0.0.1:{}", "peer": "--qtalk=tcp://127.0.0.1:{}?as=peer", "quic": "--qtalk=quic://127.0.0.1:{}?as=peer"}
     flags = [special.get(name, f"--{name}={{}}").format(port) for name, port in ports.items()]
     limits = ("prlimit", f"--data={MEMORY_LIMIT}", f"--nofile={files}")
     process = here.start(*limits, f"{here.built}/qmesh", *words, *flags, *OPEN, "--gateway-allow", "*", "--data-dir", here.data_dir, "--preset", "wan")
@@ -207,8 +207,9 @@ def idle_qtalk_channels(load: Load) -> None:
     agree("doctor's finding", "budget_exhausted" in [finding["kind"] for finding in json.loads(doctor.stdout)["findings"]], True)
 
 
-def ask_lab(load: Load, reply: str) -> object:
-    status, answer = clients.request(load.node.ports["gateway"], "POST", "/lab.v1.Lab/Ask", b'{"text":"%s"}' % reply.encode())
+def ask_lab(load: Load, reply: str, method: str = "Ask") -> object:
+    media_type = "application/json" if method == "Ask" else "application/jsonl"
+    status, answer = clients.request(load.node.ports["gateway"], "POST", f"/lab.v1.Lab/{method}", b'{"text":"%s"}\n' % reply.encode(), media_type)
     return "answered" if status == 200 else json.loads(answer)["code"]
 
 
@@ -220,10 +221,33 @@ def expanding_answer(load: Load) -> None:
     agree(f"the peak has grown by {growth} MiB, which is less than the JSON", growth < 80, True)
 
 
-def first_large_answers(load: Load) -> None:
+def expanding_answer_for_a_json_caller(load: Load) -> None:
+    """For the CLI, the import itself converts to JSON. Its 60 MB fit into the budget only while that is free."""
+    unfinished("/echo.Echo/Say", "application/json", b'{"text":"')(load)
+    command = [load.qmesh, "call", "lab.v1.Lab/Ask", '{"request":{"text":"escaped_less"}}', "--data-dir", f"{load.folder}/mesh"]
+    error = subprocess.run(command, capture_output=True, text=True, check=False).stderr
+    agree(f"the budget has stopped the conversion: {error}", "memory budget" in " ".join(error.split()), True)
+
+
+def unread_remote_uploads(service: Node, load: Load) -> None:
+    """Uploads that fit into the queues of the service's node, so that the gateway never sees them stall."""
+    messages = clients.envelope(gzip.compress(b'{"text":"%s"}' % TEXT[:50_000]), compressed=True) * 9
+    before = service.status_mib("VmRSS")
+    for batch in range(load.clients // 15):
+        connection = clients.Http2(load.connect())
+        for _ in range(20):
+            connection.call("/lab.v1.Lab/Collect", messages)
+        time.sleep(0.2 if batch else 2)
+        if not batch:
+            agree("the first uploads are still charged", load.node.metric("used") > 20 * 150_000, True)
+    growth = service.status_mib("VmRSS") - before
+    agree(f"the service's node has grown by {growth} MiB, which is less than the uploads", growth < 200, True)
+
+
+def first_large_answers(load: Load, method: str = "Ask") -> None:
     """The calls are admitted before the gateway has seen an answer of the method."""
     with ThreadPoolExecutor(150) as threads:
-        results = Counter(threads.map(lambda _: ask_lab(load, "large"), range(150)))
+        results = Counter(threads.map(lambda _: ask_lab(load, "large", method), range(150)))
     agree(f"the results, {results}", set(results) - {"RESOURCE_EXHAUSTED"}, {"answered"})
 
 
@@ -243,10 +267,10 @@ def stalled_imported_streams(load: Load) -> None:
 
 def send_qtalk_calls(load: Load, missing: int) -> None:
     """The node closes a connection that does not fit into its budget."""
-    sent = 0
+    sent, call = 0, clients.qtalk_call(b"echo.Echo.Say", b'["%s"]' % TEXT)
     for connection in load.each("qtalk"):
         with contextlib.suppress(ConnectionError):
-            clients.qtalk_say(connection, b'["%s"]' % TEXT, missing)
+            clients.qtalk_send(connection, call[: len(call) - missing])
             sent += 1
     assert sent >= 10, f"only {sent} qtalk connections were served"
 
@@ -257,6 +281,31 @@ def unfinished_qtalk_frames(load: Load) -> None:
 
 def unread_qtalk_answers(load: Load) -> None:
     send_qtalk_calls(load, missing=0)
+
+
+def unread_small_qtalk_answers(load: Load) -> None:
+    call = clients.qtalk_call(b"echo.Echo.Say", b'["%s"]' % TEXT[:100])
+    for _ in range(load.clients // 4):
+        with contextlib.suppress(ConnectionError):
+            clients.open_qtalk_channels(load.connect("peer"), 256, call)
+    wait("the charge for the answers", lambda: load.node.metric("used") > 48 << 20)
+
+
+def data_after_qtalk_calls(load: Load) -> None:
+    """Data that follows a running call is discarded, so the channel's window never fills."""
+    call = clients.qtalk_call(b"clock.Clock.Wait", b"[10000]") + TEXT[:500_000]
+    for connection in load.each("qtalk"):
+        agree("all data was sent before the response", clients.qtalk_send(connection, call), True)
+
+
+def gaps_in_quic_streams(port: str, protocol: str, streams: int, stream_bytes: int) -> Callable[[Load], None]:
+    """QUIC buffers these streams, and never passes them on."""
+
+    def load_with(load: Load) -> None:
+        load.held.enter_context(clients.quic_streams(load.node.ports[port], protocol, TEXT[:stream_bytes], clients=5, streams=streams, gap=True))
+        wait("the charge for the buffers", lambda: load.node.metric("used") > 5 * streams * stream_bytes)
+
+    return load_with
 
 
 def unfinished_gopherpipe_frames(load: Load) -> None:
@@ -282,7 +331,7 @@ def nested_nats_requests(load: Load) -> None:
 
 
 def unfinished_qight_commands(load: Load) -> None:
-    load.held.enter_context(clients.qight_commands(load.node.ports["qight"], f"{load.folder}/server_cert", b"SEND" + TEXT, clients=40))
+    load.held.enter_context(clients.quic_streams(load.node.ports["qight"], "qight", b"SEND" + TEXT, clients=40, streams=4))
 
 
 def stalled_tunnels(server: socket.socket, load: Load) -> None:
@@ -309,6 +358,7 @@ GATEWAY = {
     "announced_graphql_frames": announced_frames(clients.open_graphql),
     "announced_browser_frames": announced_frames(clients.open_browser),
     "unfinished_qtalk_frames": unfinished_qtalk_frames,
+    "data_after_qtalk_calls": data_after_qtalk_calls,
     "unfinished_gopherpipe_frames": unfinished_gopherpipe_frames,
 }
 SLOW_GATEWAY = {
@@ -317,11 +367,21 @@ SLOW_GATEWAY = {
     "silent_requests": silent_requests,
     "used_websockets": used_websockets,
     "unread_qtalk_answers": unread_qtalk_answers,
+    "unread_small_qtalk_answers": unread_small_qtalk_answers,
     "idle_qtalk_channels": idle_qtalk_channels,
     "busy_uploads": busy_uploads,
 }
+QUIC = {
+    "unfinished_qight_commands": unfinished_qight_commands,
+    "gaps_in_qight_commands": gaps_in_quic_streams("qight", "qight", streams=3, stream_bytes=600_000),
+    "gaps_in_qtalk_calls": gaps_in_quic_streams("quic", "qtalk-quic", streams=10, stream_bytes=200_000),
+}
 IMPORT: dict[str, Callable[[Load], None]] = {"expanding_answer": expanding_answer}
-SLOW_IMPORT: dict[str, Callable[[Load], None]] = {load.__name__: load for load in (first_large_answers, stalled_imported_streams)}
+SLOW_IMPORT: dict[str, Callable[[Load], None]] = {
+    "expanding_answer_for_a_json_caller": expanding_answer_for_a_json_caller,
+    "first_large_answers": first_large_answers,
+    "stalled_imported_streams": stalled_imported_streams,
+}
 MESSAGES: dict[str, Callable[[Load], None]] = {
     load.__name__: load for load in (unfinished_nats_messages, slow_nats_subscribers, nested_nats_requests)
 }
@@ -377,14 +437,17 @@ def main() -> None:
                 if name in options.loads or not options.loads:
                     check(name, apply, Load(node, here.folder, f"{here.built}/qmesh", 600 if options.full else 150), *others)
 
-        local = start(here, "serve", "echo.Echo", protocols=("qtalk", "peer", "gopherpipe"))
+        local = start(here, "serve", "echo.Echo", "clock.Clock", protocols=("qtalk", "peer", "gopherpipe"))
         run(local, GATEWAY | (SLOW_GATEWAY if options.full else {}))
-        remote = start(here, "mailbox", "serve", protocols=("qtalk", "peer", "gopherpipe", "nats", "qight"))
+        remote = start(here, "mailbox", "serve", protocols=("qtalk", "peer", "gopherpipe", "nats", "qight", "quic"))
         run(remote, MESSAGES, local)
         importer = start_import(here)
         run(importer, IMPORT | (SLOW_IMPORT if options.full else {}))
         if options.full:
-            run(remote, GATEWAY | SLOW_GATEWAY | {"unfinished_qight_commands": unfinished_qight_commands}, local)
+            run(remote, GATEWAY | SLOW_GATEWAY | QUIC, local)
+            wait_for_service(Server(remote.process, remote.ports["gateway"]), "lab.v1.Lab")
+            run(remote, {"unread_remote_uploads": functools.partial(unread_remote_uploads, importer)}, importer)
+            run(remote, {"large_answers_to_remote_uploads": functools.partial(first_large_answers, method="Collect")}, importer)
             with socket.create_server(("127.0.0.1", 0), backlog=4096) as server:
                 server.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
                 exposer = start(here, "expose", f"tcp://127.0.0.1:{server.getsockname()[1]}", "--as", "sink")

@@ -40,10 +40,10 @@ def read_exactly(connection: socket.socket, length: int) -> bytes:
     return received
 
 
-def request(port: int, method: str, path: str, body: bytes | None = None) -> tuple[int, bytes]:
+def request(port: int, method: str, path: str, body: bytes | None = None, media_type: str = "application/json") -> tuple[int, bytes]:
     """Writes a whole request before it reads the response."""
     with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENCE)) as connection:
-        connection.request(method, path, body, {"content-type": "application/json"})
+        connection.request(method, path, body, {"content-type": media_type})
         response = connection.getresponse()
         return response.status, response.read()
 
@@ -149,27 +149,39 @@ def open_browser(connection: socket.socket) -> bool:
     return read_websocket(connection)[0] == welcome
 
 
-def qtalk_say(connection: socket.socket, arguments: bytes, missing: int) -> None:
-    """Sends a call without its last `missing` bytes, until the node responds."""
+def qtalk_call(selector: bytes, arguments: bytes) -> bytes:
+    return b"".join(len(frame).to_bytes(4) + frame for frame in (b'{"S":"%s"}' % selector, arguments))
+
+
+def qtalk_send(connection: socket.socket, payload: bytes) -> bool:
+    """Sends data on a new channel, until the node responds. Returns whether all of it was sent."""
     open_channel, window_adjust, data = 100, 103, 104
     connection.sendall(struct.pack(">B3I", open_channel, 0, 1 << 30, 1 << 24))
     _, _, channel, window, packet = struct.unpack(">B4I", read_exactly(connection, 17))
-    call = b"".join(len(frame).to_bytes(4) + frame for frame in (b'{"S":"echo.Echo.Say"}', arguments))
-    rest = memoryview(call)[: len(call) - missing]
+    rest = memoryview(payload)
     while rest:
         if window == 0:
             kind, _, window = struct.unpack(">B2I", read_exactly(connection, 9))
             if kind != window_adjust:
-                return
+                return False
         length = min(len(rest), window, packet)
         connection.sendall(struct.pack(">B2I", data, channel, length) + rest[:length])
         rest, window = rest[length:], window - length
+    return True
 
 
-def open_qtalk_channels(connection: socket.socket, count: int) -> None:
-    """Opens channels without sending a call on them."""
-    connection.sendall(b"".join(struct.pack(">B3I", 100, channel, 1 << 30, 1 << 24) for channel in range(count)))
-    read_exactly(connection, 17 * count)
+def open_qtalk_channels(connection: socket.socket, count: int, call: bytes = b"") -> None:
+    """Opens channels that grant no window for a response, and sends `call` on each."""
+    open_channel, confirmation, failure, window_adjust, data = 100, 101, 102, 103, 104
+    connection.sendall(b"".join(struct.pack(">B3I", open_channel, channel, 0, 1 << 24) for channel in range(count)))
+    replies: list[tuple[int, bytes]] = []
+    while len(replies) < count:
+        kind = read_exactly(connection, 1)[0]
+        fields = read_exactly(connection, {confirmation: 16, window_adjust: 8}.get(kind, 4))
+        if kind in (confirmation, failure):
+            replies.append((kind, fields[4:8]))
+    if call:
+        connection.sendall(b"".join(bytes([data]) + channel + len(call).to_bytes(4) + call for kind, channel in replies if kind == confirmation))
 
 
 def nats(connection: socket.socket, commands: bytes, replies: int = 0) -> bytes:
@@ -185,11 +197,13 @@ def nats(connection: socket.socket, commands: bytes, replies: int = 0) -> bytes:
 
 
 @contextlib.contextmanager
-def qight_commands(port: int, certificate_file: str, command: bytes, clients: int) -> Iterator[None]:
-    """Each client starts four commands, and finishes none. Enters once the node has read or rejected them all."""
-    settings = QuicConfiguration(alpn_protocols=["qight"], server_name="localhost")
-    with open(certificate_file, "rb") as certificate:
-        settings.load_verify_locations(cadata=ssl.DER_cert_to_PEM_cert(certificate.read()).encode())
+def quic_streams(port: int, protocol: str, data: bytes, clients: int, streams: int, gap: bool = False) -> Iterator[None]:
+    """Each client sends `data` on several streams, and finishes none. Enters once the node has taken or rejected it all.
+
+    With `gap`, the first byte of each stream is never sent, so the node cannot read the rest.
+    """
+    # The port of qtalk makes up its certificate.
+    settings = QuicConfiguration(alpn_protocols=[protocol], server_name="localhost", verify_mode=ssl.CERT_NONE)
 
     # A writer finishes its stream when it is collected.
     writers: list[asyncio.StreamWriter] = []
@@ -201,10 +215,12 @@ def qight_commands(port: int, certificate_file: str, command: bytes, clients: in
         held.callback(client.close)
         client.connect(("127.0.0.1", port))
         await client.wait_connected()
-        for _ in range(4):
+        for _ in range(streams):
             _, writer = await client.create_stream()
             writers.append(writer)
-            writer.write(command)
+            writer.write(data)
+            if gap:
+                quic._streams[writer.get_extra_info("stream_id")].sender._pending.subtract(0, 1)
         # aioquic has no public way to wait until a stream's data is sent.
         while quic._close_event is None and not all(stream.sender.buffer_is_empty for stream in quic._streams.values()):
             await asyncio.sleep(0.05)

@@ -99,8 +99,11 @@ impl Labels {
 
     /// Requests the response metadata, and reports the response's memory to `meter`.
     pub(crate) fn request_metered_response(&mut self, meter: Option<Arc<dyn Meter>>) {
-        let buffer = Arc::new(ResponseMetadataBuffer::new(meter));
-        Arc::make_mut(self.0.get_or_insert_default()).response_metadata = Some(buffer);
+        self.set_response_metadata(ResponseMetadataBuffer::new(meter));
+    }
+
+    pub(crate) fn set_response_metadata(&mut self, buffer: ResponseMetadataBuffer) {
+        Arc::make_mut(self.0.get_or_insert_default()).response_metadata = Some(Arc::new(buffer));
     }
 
     /// Adds a metadata entry.

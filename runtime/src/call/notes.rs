@@ -68,6 +68,8 @@ pub(crate) struct ResponseMetadataBuffer {
     written: Mutex<Option<Box<ResponseMetadata>>>,
     /// The caller's meter. It is kept here, because every reply to a raw call passes through this buffer.
     pub(crate) meter: Option<Arc<dyn Meter>>,
+    /// Whether the caller has a meter on another node.
+    pub(crate) has_remote_meter: bool,
     /// Set when the meter rejects a reply. Boxed, because every raw call allocates this buffer.
     rejection: OnceLock<Box<Failure>>,
 }
@@ -120,7 +122,12 @@ pub(crate) fn cut(mut text: String) -> String {
 
 impl ResponseMetadataBuffer {
     pub(crate) fn new(meter: Option<Arc<dyn Meter>>) -> Self {
-        Self { written: Mutex::default(), meter, rejection: OnceLock::new() }
+        Self { written: Mutex::default(), meter, has_remote_meter: false, rejection: OnceLock::new() }
+    }
+
+    /// Creates the buffer for a call from another node.
+    pub(crate) fn for_peer(has_remote_meter: bool) -> Self {
+        Self { has_remote_meter, ..Self::default() }
     }
 
     /// Reports a reply to the caller's meter, if there is one, and returns whether the meter admits it.

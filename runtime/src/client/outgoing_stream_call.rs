@@ -7,7 +7,7 @@ use qmesh_transport::{ChannelWriter, ResetCode};
 use tokio::{sync::oneshot, time::Instant};
 
 use crate::{
-    call::Failure,
+    call::{Failure, notes::ResponseMetadataBuffer},
     client::outgoing_calls::{AttemptResult, take_retries_spent},
     service::RawReply,
     wire::{
@@ -32,6 +32,8 @@ pub(crate) struct StreamCaller {
     pub(crate) incoming: Option<Incoming>,
     /// Passes the service's reply to the caller.
     pub(crate) answer: oneshot::Sender<AttemptResult>,
+    /// For a raw call, the buffer that holds its meter.
+    pub(crate) response: Option<Arc<ResponseMetadataBuffer>>,
 }
 
 /// The reply to a call with streams, and the frames that came with it.
@@ -58,7 +60,7 @@ pub(crate) fn begin(opened: &Opened, head: &Head, deadline: Option<Instant>, arg
 impl StreamCaller {
     /// Sends the call, and runs it until its streams have ended.
     pub(crate) async fn run(self, begin: Bytes) {
-        let Self { mut frames, mut writer, pace, outgoing, incoming, mut answer } = self;
+        let Self { mut frames, mut writer, pace, outgoing, incoming, mut answer, response } = self;
         let throttle = Throttle::new(&frames, pace.as_deref());
         let sending = async {
             if writer.write_all(begin).await.is_err() {
@@ -86,7 +88,10 @@ impl StreamCaller {
                 }
             };
             match first {
-                Ok(FirstReply { attempt: AttemptResult { result: Ok(reply), retries_spent }, rest }) => {
+                Ok(FirstReply { attempt: AttemptResult { result: Ok(mut reply), retries_spent }, rest }) => {
+                    if response.is_some_and(|response| !response.admit_reply(reply.body.len())) {
+                        reply.body = Bytes::new();
+                    }
                     let is_value = status::is_value(reply.status);
                     let is_wanted = answer.send(AttemptResult { result: Ok(reply), retries_spent }).is_ok();
                     if let Some(items) = incoming.filter(|_| is_value && is_wanted)

@@ -290,7 +290,8 @@ where
     let (incoming, pending_streams) = R::expect(value_form, codec);
     let incoming = incoming.map(|items| items.0);
     let (reply_sender, answer) = oneshot::channel();
-    let caller = StreamCaller { frames, writer, pace, outgoing, incoming, answer: reply_sender };
+    let caller =
+        StreamCaller { frames, writer, pace, outgoing, incoming, answer: reply_sender, response: None };
     let begin = outgoing_stream_call::begin(&opened, &head, reply_timeout.handler_deadline(), &arguments);
     let node = Arc::clone(&attempts.node);
     let executor = streams.executor().clone();

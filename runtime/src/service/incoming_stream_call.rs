@@ -9,7 +9,7 @@ use qmesh_transport::{ChannelWriter, ResetCode};
 use tokio::{sync::oneshot, time::Instant};
 
 use crate::{
-    call::{CancelOnDrop, Failure},
+    call::{CancelOnDrop, Failure, meter::StreamDirection},
     config::deadline_after,
     service::{
         CallScope, Conditions, Contract, Envelope, LocalEndpoint, Ports, RawStreamReply, ServedStream,
@@ -20,9 +20,9 @@ use crate::{
     },
     wire::{
         failure_code,
-        frame::{self, Chunk, FrameError, RawFrame, kind, status},
+        frame::{self, Chunk, FrameError, Frames, RawFrame, kind, status},
         head::Head,
-        items::{self, StreamReader, Throttle},
+        items::{self, Incoming, ReadReporter, StreamReader, Throttle},
         unread::Unread,
     },
 };
@@ -81,6 +81,7 @@ async fn serve<C: Contract>(
     } else {
         Err(scope.refuse(name))
     };
+    let incoming = ports.incoming.take().map(|items| report_reads(items, &conditions.head, frames));
     let (is_refused, trace) = (decoded.is_err(), conditions.head.trace.clone());
     let admitted = match decoded {
         Ok(call) => {
@@ -101,7 +102,6 @@ async fn serve<C: Contract>(
         }
     };
     chunk.release();
-    let incoming = ports.incoming.take();
     drop(ports);
     let pace = link.stream_pace(&agreed.limits);
     let throttle = Throttle::new(frames, pace.as_deref());
@@ -127,6 +127,16 @@ async fn serve<C: Contract>(
         // Watch the session too, because a stream that is waiting for the service does not detect that the
         // session closed.
         _ = link.session().closed() => Ok(()),
+    }
+}
+
+/// Lets the handler's progress in an upload be reported to the caller, if the caller has a meter.
+fn report_reads(items: Incoming, head: &Head, frames: &Frames) -> Incoming {
+    match (head.labels.response_metadata(), &frames.credit) {
+        (Some(buffer), Some(credit)) if buffer.has_remote_meter => {
+            items.metered(Some(Arc::new(ReadReporter::new(credit.clone()))), StreamDirection::Upload)
+        }
+        _ => items,
     }
 }
 

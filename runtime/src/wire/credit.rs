@@ -9,13 +9,14 @@
 //!   stream saturate a high-latency link.
 
 mod ledger;
+mod uploads;
 
 use std::{future::poll_fn, sync::Arc};
 
 use parking_lot::Mutex;
 use qmesh_transport::ChannelId;
 
-use self::ledger::Ledger;
+use self::{ledger::Ledger, uploads::Uploads};
 use crate::wire::{messages::Consumed, outbox::Outbox};
 
 /// How many unconsumed bytes each stream may have without borrowing. This value is part of the protocol.
@@ -28,6 +29,7 @@ pub(crate) struct SessionCredit {
     /// The control channel's outbox, which carries the reports.
     pub(super) control: Arc<Outbox>,
     ledger: Mutex<Ledger>,
+    pub(super) uploads: Uploads,
 }
 
 /// The flow control of the streams on one channel.
@@ -43,7 +45,7 @@ pub(crate) struct SendCredit(ChannelCredit);
 
 impl SessionCredit {
     pub(crate) fn new(control: Arc<Outbox>) -> Self {
-        Self { control, ledger: Mutex::default() }
+        Self { control, ledger: Mutex::default(), uploads: Uploads::default() }
     }
 
     pub(crate) fn handle_budget(&self, bytes: u64) {
@@ -57,6 +59,10 @@ impl SessionCredit {
 
     pub(crate) fn handle_consumed(&self, consumed: &Consumed) {
         self.ledger.lock().consumed(ChannelId(consumed.channel), consumed.bytes);
+    }
+
+    pub(crate) fn handle_read(&self, read: &Consumed) {
+        self.uploads.read(ChannelId(read.channel), read.bytes);
     }
 
     pub(crate) fn channel(self: &Arc<Self>, channel: ChannelId) -> ChannelCredit {

@@ -11,6 +11,7 @@ use crate::{
         ENTRIES_MAX, Labels, Metadata,
         inherited::Allowance,
         key::CallKey,
+        notes::ResponseMetadataBuffer,
         waiter::{EntityWork, Waiter},
     },
     config::Limits,
@@ -119,6 +120,7 @@ impl Head {
                 .map_or_else(BTreeMap::new, |all| Metadata::clone(all).into_entries()),
             key: self.labels.key().map(|key| key.text().to_string()),
             takes_notes: self.labels.response_metadata().is_some(),
+            is_metered: self.labels.response_metadata().is_some_and(|buffer| buffer.meter.is_some()),
             entity: self.labels.waiter().map(|waiter| waiter.entity),
             entity_work: self.labels.waiter().map_or(0, |waiter| waiter.work as u32),
             ..CallHead::default()
@@ -171,7 +173,7 @@ impl Head {
             labels.set_waiter(Waiter { entity, work: EntityWork::of(head.entity_work), stopping_hook: None });
         }
         if head.takes_notes {
-            labels.request_response_metadata();
+            labels.set_response_metadata(ResponseMetadataBuffer::for_peer(head.is_metered));
         }
         Ok(Self::new(allowance, labels).traced(trace))
     }

@@ -9,6 +9,7 @@
 
 mod decoding;
 mod encoding;
+mod metering;
 mod reading;
 mod receiving;
 mod sending;
@@ -17,6 +18,7 @@ pub(crate) mod verbatim;
 pub(crate) use self::{
     decoding::{Incoming, incoming},
     encoding::{Outgoing, outgoing},
+    metering::{ReadReporter, RemoteUpload},
     reading::StreamReader,
     receiving::{expect_end, receive},
     sending::{Throttle, send},

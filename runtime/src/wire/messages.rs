@@ -81,6 +81,9 @@ pub(crate) mod control {
         Rendezvous(super::Rendezvous),
         #[prost(message, tag = "14")]
         Proof(super::Proof),
+        /// The bytes of a metered upload that its handler has read.
+        #[prost(message, tag = "15")]
+        Read(super::Consumed),
     }
 }
 
@@ -330,6 +333,9 @@ pub(crate) struct CallHead {
     /// The kind of work that the entity is running. See [`EntityWork`](crate::call::waiter::EntityWork).
     #[prost(uint32, tag = "11")]
     pub(crate) entity_work: u32,
+    /// Whether the caller wants `Read` reports for its upload. Only valid with `takes_notes`.
+    #[prost(bool, tag = "12")]
+    pub(crate) is_metered: bool,
 }
 
 /// Response metadata: a handler's headers, trailers and error details.

@@ -86,7 +86,7 @@ pub enum Format {
 /// # Errors
 /// The bytes are not one value in that format.
 pub fn cbor_to_json(bytes: &[u8]) -> Result<String, ValueError> {
-    Ok(cbor::parse(bytes)?.json()?.into_owned())
+    Ok(cbor::parse(bytes)?.json(None)?.into_owned())
 }
 
 // === impl Format ===

@@ -73,10 +73,10 @@ pub fn schema_proto_json(bytes: &[u8]) {
     let name = ["Any", "Value", "Type", "FileDescriptorProto"][usize::from(name % 4)];
     let descriptor = DescriptorPool::global().get_message_by_name(&format!("google.protobuf.{name}"));
     let descriptor = descriptor.expect("the message is built in");
-    if let Ok(json) = message_to_json(&descriptor, value) {
+    if let Ok(json) = message_to_json(&descriptor, value, usize::MAX) {
         assert_json(&json);
     }
-    if let Ok(message) = message_from_json(&descriptor, value) {
+    if let Ok(message) = message_from_json(&descriptor, value, usize::MAX) {
         <()>::decode(&message[..]).expect("the message is well-formed");
     }
 }

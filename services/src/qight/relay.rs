@@ -42,7 +42,8 @@ const FETCHED_MAX: u32 = 1000;
 const CLIENT_BYTES: usize = 64 << 10;
 /// A longer reply stays charged until the client has acknowledged it.
 const UNCHARGED_REPLY_BYTES_MAX: usize = 256;
-/// The unread commands that a client's connection may hold while they wait: its receive window.
+/// The unread commands that a client's connection may hold while they wait for their turn or for a missing
+/// packet: its receive window.
 const WAITING_COMMANDS_BYTES: usize = 2 << 20;
 
 /// The state shared by a port's connections.
@@ -202,13 +203,18 @@ impl Relay {
 async fn read_command(stream: &mut QuicStream, account: &Account, limit: usize) -> Result<Buffer, String> {
     const UNREADABLE: &str = "the command is too large or truncated";
     let mut command = Buffer::new(account.clone());
-    while let Some(chunk) = stream.read().await.or(Err(UNREADABLE))? {
+    let account = account.clone().lasting();
+    loop {
+        // QUIC buffers whatever follows a missing packet.
+        let read = account.while_blocked(WAITING_COMMANDS_BYTES, stream.read()).await;
+        let Some(chunk) = read.map_err(|why| why.to_string())?.or(Err(UNREADABLE))? else {
+            return Ok(command);
+        };
         if command.len() + chunk.len() > limit {
             return Err(UNREADABLE.to_owned());
         }
         command.extend(&chunk, limit).map_err(|why| why.to_string())?;
     }
-    Ok(command)
 }
 
 /// Sends the messages, and acknowledges them once QUIC has confirmed the whole reply. If the reply is not

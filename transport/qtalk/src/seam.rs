@@ -77,6 +77,15 @@ impl Handle {
         }
     }
 
+    /// The bytes that a channel may buffer while its reader waits for earlier ones. Only QUIC reorders data.
+    pub(crate) const fn out_of_order_bytes_max(&self) -> usize {
+        match self {
+            Self::Qmux(_) => 0,
+            #[cfg(feature = "carriers")]
+            Self::Quic(_) => qmesh_transport::outside::QuicConnection::STREAM_WINDOW_BYTES,
+        }
+    }
+
     pub(crate) fn is_closed(&self) -> bool {
         dispatch!(self, handle => handle.is_closed())
     }

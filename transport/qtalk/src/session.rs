@@ -81,6 +81,10 @@ impl Session {
         Self { handle }
     }
 
+    pub(crate) const fn out_of_order_bytes_max(&self) -> usize {
+        self.handle.out_of_order_bytes_max()
+    }
+
     /// Opens a channel, and waits for the peer's confirmation, without a timeout.
     ///
     /// # Errors

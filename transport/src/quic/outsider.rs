@@ -44,6 +44,9 @@ pub(super) fn transport(streams: u32) -> TransportConfig {
 }
 
 impl QuicConnection {
+    /// Maximum unread bytes of one stream, on a connection that was dialled or that a lasting port accepted.
+    pub const STREAM_WINDOW_BYTES: usize = STREAM_WINDOW as usize;
+
     /// Connects to a server that speaks `protocol` (ALPN), and allows it up to `streams` open streams. The
     /// server's certificate must be valid for `host`, and be issued by one of the PEM `authorities` if given,
     /// or else by a public CA. A server on loopback is not verified unless `authorities` is given. Requires

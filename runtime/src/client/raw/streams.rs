@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures_util::future::BoxFuture;
+use futures_util::{FutureExt as _, future::BoxFuture};
 use tokio::{sync::oneshot, time::Instant};
 
 use crate::{
@@ -20,7 +20,7 @@ use crate::{
     wire::{
         frame::status,
         head::Head,
-        items::{Incoming, Outgoing},
+        items::{Incoming, Outgoing, RemoteUpload},
         pipe,
     },
 };
@@ -89,8 +89,19 @@ impl<T: Send + 'static> NamedStreams<T> {
         let StreamEnds { outgoing, incoming, reply_sender, answer } = self.into_stream_ends(limit);
         let begin =
             outgoing_stream_call::begin(&opened, head, answer.reply_timeout.handler_deadline(), arguments);
-        let caller = StreamCaller { frames, writer, pace, outgoing, incoming, answer: reply_sender };
-        Ok(NamedStreamCall { running: Box::pin(caller.run(begin)), answer })
+        let response = head.labels.response_metadata().cloned();
+        let meter = response.as_ref().and_then(|buffer| buffer.meter.clone());
+        let incoming = incoming.map(|to| to.metered(meter.clone(), StreamDirection::Download));
+        let (outgoing, upload) = match (outgoing, meter, &frames.credit) {
+            (Some(items), Some(meter), Some(credit)) => {
+                let upload = RemoteUpload::new(credit.clone(), meter);
+                (Some(upload.charge(items)), Some(upload))
+            }
+            (outgoing, ..) => (outgoing, None),
+        };
+        let caller =
+            StreamCaller { frames, writer, pace, outgoing, incoming, answer: reply_sender, response };
+        Ok(NamedStreamCall { running: Box::pin(caller.run(begin).map(move |()| drop(upload))), answer })
     }
 
     /// Prepares the call to a local service.

@@ -136,6 +136,7 @@ async fn read(
             Some(Kind::Pong(number)) => link.handle_pong(number),
             Some(Kind::StreamBudget(bytes)) => link.credit.handle_budget(bytes),
             Some(Kind::Consumed(consumed)) => link.credit.handle_consumed(&consumed),
+            Some(Kind::Read(read)) => link.credit.handle_read(&read),
             Some(Kind::GoAway(_)) => {
                 link.retire();
                 peer.inspect(|peer| peer.stop_new_calls());

@@ -52,7 +52,7 @@ pub(crate) struct Incoming {
 pub(super) struct Run {
     pub(super) bytes: Bytes,
     /// The reader keeps this until it has read all items.
-    pub(super) charge: Charge,
+    pub(super) charge: Option<Box<Charge>>,
 }
 
 /// The application has stopped receiving items.
@@ -68,7 +68,7 @@ struct ItemDecoder<T> {
     runs: Option<Receiver<Run>>,
     /// The rest of the current run.
     run: Chunk,
-    _charge: Charge,
+    _charge: Option<Box<Charge>>,
     codec: Codec,
     role: Role,
     unreadable: Reason,
@@ -113,8 +113,11 @@ impl Incoming {
 
     /// Passes complete item frames to the application. Waits while too many bytes are queued.
     pub(in crate::wire) async fn pass(&mut self, run: Bytes) -> Result<(), ReceiverGone> {
-        let charge = self.meter.as_ref().map_or(Ok(None), |(meter, way)| meter.charge_items(*way, run.len()));
-        let charge = charge.map_err(|why| ReceiverGone { unreadable: Some(why) })?;
+        let mut charge = None;
+        if let Some((meter, direction)) = &self.meter {
+            let charge = charge.insert(Box::new(Charge::empty(Arc::clone(meter), *direction)));
+            charge.resize(run.len()).map_err(|why| ReceiverGone { unreadable: Some(why) })?;
+        }
         if run.len() > SMALL_BYTES {
             self.waiting_bytes += run.len();
             if self.waiting_bytes > RECEIVED_BYTES_MAX {

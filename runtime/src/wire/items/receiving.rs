@@ -134,7 +134,11 @@ pub(crate) async fn expect_end(mut chunk: Chunk, frames: &mut Frames) -> Result<
 
 impl From<ReceiverGone> for IncomingEnd {
     fn from(gone: ReceiverGone) -> Self {
-        let code = if gone.unreadable.is_some() { ResetCode::PROTOCOL } else { ResetCode::DROPPED };
+        // A meter's rejection is not the sender's fault.
+        let code = match gone.unreadable.as_ref().map(Failure::reason) {
+            Some(Reason::BadArguments | Reason::BadReply) => ResetCode::PROTOCOL,
+            _ => ResetCode::DROPPED,
+        };
         Self::Stopped(code, gone.unreadable)
     }
 }

@@ -15,7 +15,7 @@ use qmesh::{
 use qmesh_ingress::{Validity, budget::ReplyMeter};
 use qmesh_schema::Method;
 
-pub(crate) use self::conversion::{AnswerFormat, Encoding};
+pub(crate) use self::conversion::{AnswerFormat, Encoding, limited};
 use self::{
     conversion::{Conversion, Target},
     streams::Streams,

@@ -73,10 +73,7 @@ impl ImportedService {
             match reply.next().await? {
                 Next::Message(message) => {
                     changes.notify();
-                    Ok(Some((
-                        for_caller(&response_converter, message)?,
-                        (reply, response_converter, changes),
-                    )))
+                    Ok(Some((response_converter.response(message)?, (reply, response_converter, changes))))
                 }
                 Next::End(Ok(())) => Ok(None),
                 Next::End(Err(status)) => {
@@ -95,32 +92,12 @@ impl ImportedService {
 
 /// Converts the caller's arguments or upload to a stream of Protobuf messages.
 fn messages(call: RawCall, request_converter: Converter) -> Result<Receiver<Bytes>, Failure> {
-    let Some(upload) = call.upload else {
-        let request = request_converter.request(call.arguments).map_err(|why| {
-            Failure::new(
-                Outcome::NotExecuted,
-                Reason::BadArguments,
-                format!("the service cannot read the arguments: {why}"),
-            )
-        })?;
-        return Ok(Receiver::of([request]));
-    };
-    let unreadable = |why| {
-        Failure::new(
-            Outcome::Unknown,
-            Reason::BadArguments,
-            format!("an item of the stream cannot be read: {why}"),
-        )
-    };
-    Ok(Receiver::from_stream(
-        upload.and_then(move |item| ready(request_converter.for_server(item).map_err(unreadable))),
-    ))
-}
-
-fn for_caller(response_converter: &Converter, message: Bytes) -> Result<Bytes, Failure> {
-    let unreadable =
-        |why| Failure::new(Outcome::Unknown, Reason::BadReply, format!("the gRPC server's answer is {why}"));
-    response_converter.for_caller(message).map_err(unreadable)
+    Ok(match call.upload {
+        Some(upload) => {
+            Receiver::from_stream(upload.and_then(move |item| ready(request_converter.upload_item(item))))
+        }
+        None => Receiver::of([request_converter.request(call.arguments)?]),
+    })
 }
 
 /// Whether a status reports that the server or a proxy dropped the call, so that another endpoint may
@@ -161,14 +138,15 @@ impl RawService for ImportedService {
         // Send no deadline if the response is a stream: the mesh deadline covers only the start of the
         // response, but a gRPC deadline would also cover all its items.
         let headers = headers::for_request(cx, &call, cx.remaining().filter(|_| !has_download))?;
-        let messages = messages(call, Converter::new(codec, || descriptor.input()))?;
-        let mut request = self.link.request(path, headers, messages)?;
-        request.allow_messages_of(cx.node_ref().limits().message_bytes_max);
         // Use a separate account, because a local gateway may have reserved the caller's share for the
         // answer.
         let holder = ("import", cx.on_behalf_of().unwrap_or_else(|| cx.caller()).name());
-        request.charge_to(self.link.budget(|| cx.node_ref()).account(holder).lasting());
-        let response_converter = Converter::new(codec, || descriptor.output());
+        let account = self.link.budget(|| cx.node_ref()).account(holder).lasting();
+        let messages = messages(call, Converter::new(codec, &account, || descriptor.input()))?;
+        let response_converter = Converter::new(codec, &account, || descriptor.output());
+        let mut request = self.link.request(path, headers, messages)?;
+        request.allow_messages_of(cx.node_ref().limits().message_bytes_max);
+        request.charge_to(account);
         if has_download {
             let changes =
                 ChangeNotifier(description::may_have_side_effects(descriptor).then(|| cx.change_signal()));
@@ -187,7 +165,7 @@ impl RawService for ImportedService {
         let metadata = headers::response_metadata(&headers, &trailers);
         match result {
             Ok(message) => {
-                Ok(RawAnswer { body: RawBody::Value(for_caller(&response_converter, message)?), metadata })
+                Ok(RawAnswer { body: RawBody::Value(response_converter.response(message)?), metadata })
             }
             Err(status) if is_interruption(status.code, descriptor) => {
                 Err(interrupted(&status).with_status_details(headers::error_details(&trailers)).into())

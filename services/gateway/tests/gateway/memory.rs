@@ -41,6 +41,7 @@ pub(crate) trait Blobs {
     async fn fetch(&self, length: u32) -> String;
     async fn count(&self, texts: Receiver<String>) -> u32;
     async fn tally(&self, texts: Receiver<String>);
+    async fn fill(&self, lengths: Receiver<u32>) -> String;
     /// Never reads its stream.
     async fn ignore(&self, texts: Receiver<String>);
 }
@@ -69,6 +70,10 @@ impl Blobs for Store {
         while let Ok(Some(_)) = texts.recv().await {
             TALLIED.fetch_add(1, Relaxed);
         }
+    }
+
+    async fn fill(&self, lengths: Receiver<u32>) -> String {
+        self.get(lengths.collect().await.unwrap().iter().sum()).await
     }
 
     async fn ignore(&self, _texts: Receiver<String>) {
@@ -264,19 +269,43 @@ async fn an_item_times_out_once_it_has_started() {
 }
 
 #[tokio::test]
-async fn items_that_a_local_handler_has_not_read_stay_charged() {
+async fn items_that_a_handler_has_not_read_stay_charged() {
     let (mesh, _, budget) = start(Limits::default()).await;
-    let item = format!("\"{}\"\n", "x".repeat(300_000));
-    let stalled = upload(&mesh, "/tests.Blobs/Ignore", LINES, item.into());
-    let charged = async {
-        eventually("the item is charged", async || budget.used() > 300_000).await;
-        sleep(SHORT).await;
-        budget.used()
-    };
-    tokio::select! {
-        biased;
-        response = Box::pin(stalled) => panic!("the upload has ended: {response:?}"),
-        used = charged => assert!(used > 300_000, "{used}"),
+    for path in ["/tests.Blobs/Ignore", "/tests.RemoteBlobs/Ignore"] {
+        let item = format!("\"{}\"\n", "x".repeat(300_000));
+        let stalled = upload(&mesh, path, LINES, item.into());
+        let charged = async {
+            eventually("the item is charged", async || budget.used() > 300_000).await;
+            sleep(SHORT).await;
+            budget.used()
+        };
+        tokio::select! {
+            biased;
+            response = Box::pin(stalled) => panic!("the upload has ended: {response:?}"),
+            used = charged => assert!(used > 300_000, "{path}: {used}"),
+        }
+        eventually("the item is released", async || budget.used() < 150_000).await;
+    }
+}
+
+#[tokio::test]
+async fn the_reply_to_an_upload_is_charged() {
+    let (mesh, _, budget) = start(Limits::default()).await;
+    let caller = Caller::outside("ada").unwrap();
+    for node in [&mesh.front, &mesh.back] {
+        let client = NodeRef::from(node).raw("tests.Blobs", Codec::Json, &caller);
+        let fill = || {
+            let meter = ReplyMeter::new(budget.caller(&caller).into_reservation());
+            let upload = Some(Receiver::of([Bytes::from("500000")]));
+            let request =
+                RawRequest { method: "fill".into(), arguments: "{}".into(), upload, ..RawRequest::default() };
+            Box::pin(client.call_metered(request, Some(Arc::new(meter))))
+        };
+        let others = exhaust(&budget);
+        let rejected = fill().await.unwrap_err();
+        drop(others);
+        assert!(rejected.to_string().contains("memory budget"), "{rejected}");
+        fill().await.unwrap();
     }
 }
 

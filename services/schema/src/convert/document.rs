@@ -38,8 +38,8 @@ pub(super) trait Document<'d>: Copy {
     /// Reads an array of numbers as bytes.
     fn octets(self) -> Option<Vec<u8>>;
 
-    /// Returns the value as JSON.
-    fn json(self) -> Result<Cow<'d, str>, ValueError>;
+    /// Returns the value as JSON. `limits` bounds its size, if it has to be converted.
+    fn json(self, limits: Option<&Limits>) -> Result<Cow<'d, str>, ValueError>;
 
     /// Describes the value for an error message. Strings are truncated.
     fn found(self) -> String;

@@ -2,7 +2,10 @@
 
 use std::cell::Cell;
 
-use super::error::{ConvertError, Done, ValueError};
+use super::{
+    error::{ConvertError, Done, ValueError},
+    writer::Scalar,
+};
 
 /// Maximum nesting of a value in an external call or its reply. Deeper values are rejected.
 pub(super) const VALUE_DEPTH_MAX: usize = 100;
@@ -79,18 +82,23 @@ impl Limits {
         self.check_length(output.len())
     }
 
-    /// Fails before a value of `value_bytes` is appended to `written` bytes, if it expands to more than the
-    /// limit. `expanded_bytes` is called only if that is possible.
+    /// Fails before a value is appended to `written` bytes, if it expands to more than the limit.
+    /// `expanded_bytes` is called only if that is possible.
     pub(super) fn check_expansion(
         &self,
         written: usize,
-        value_bytes: usize,
-        expanded_bytes: impl FnOnce() -> usize,
+        value: &Scalar<'_>,
+        expanded_bytes: impl FnOnce(&Scalar<'_>) -> usize,
     ) -> Done {
+        let value_bytes = match value {
+            Scalar::Text(text) => text.len(),
+            Scalar::Bytes(bytes) => bytes.len(),
+            _ => 0,
+        };
         if value_bytes.saturating_mul(EXPANSION_MAX) <= self.bytes_max.saturating_sub(written) {
             return Ok(());
         }
-        self.check_length(written.saturating_add(expanded_bytes()))
+        self.check_length(written.saturating_add(expanded_bytes(value)))
     }
 
     fn check_length(&self, length: usize) -> Done {

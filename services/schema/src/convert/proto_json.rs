@@ -64,9 +64,14 @@ enum Form {
 /// Converts a message from Protobuf's JSON mapping to its binary form.
 ///
 /// # Errors
-/// The JSON does not fit the message, has an unknown field, or exceeds a limit.
-pub fn message_from_json(descriptor: &MessageDescriptor, json: &[u8]) -> Result<Vec<u8>, ConvertError> {
-    Limits::apply(json, CONVERTED_BYTES_MAX, |limits| {
+/// The JSON does not fit the message, has an unknown field, or exceeds a limit. The output may have
+/// `bytes_max` bytes, and at most 64 MiB.
+pub fn message_from_json(
+    descriptor: &MessageDescriptor,
+    json: &[u8],
+    bytes_max: usize,
+) -> Result<Vec<u8>, ConvertError> {
+    Limits::apply(json, bytes_max.min(CONVERTED_BYTES_MAX), |limits| {
         let mut out = Vec::with_capacity(json.len());
         let reader = MessageReader { limits, unknown_fields: UnknownFields::Rejected, nil_is_empty: false };
         reader.message(descriptor, JsonText::parse(json)?, &mut out).map(|()| trimmed(out))
@@ -78,10 +83,14 @@ pub fn message_from_json(descriptor: &MessageDescriptor, json: &[u8]) -> Result<
 /// `{"@type": URL, "@value": BASE64}`.
 ///
 /// # Errors
-/// The message is malformed, or exceeds a limit.
-pub fn message_to_json(descriptor: &MessageDescriptor, message: &[u8]) -> Result<Vec<u8>, ConvertError> {
-    Limits::apply(message, CONVERTED_BYTES_MAX, |limits| {
-        let mut out = Vec::with_capacity(message.len() * 2);
+/// The message is malformed, or exceeds a limit. The output may have `bytes_max` bytes, and at most 64 MiB.
+pub fn message_to_json(
+    descriptor: &MessageDescriptor,
+    message: &[u8],
+    bytes_max: usize,
+) -> Result<Vec<u8>, ConvertError> {
+    Limits::apply(message, bytes_max.min(CONVERTED_BYTES_MAX), |limits| {
+        let mut out = Vec::with_capacity(bytes_max.min(message.len() * 2));
         JsonWriter::new(limits, Style::Tools).write(descriptor, message, &mut out).map(|()| trimmed(out))
     })
 }

@@ -157,12 +157,7 @@ impl<'d, R: Reader<'d>, P: Copy> Step<'d, R, P> {
                 }
             }
             _ => input.scalar(cx, ty).and_then(|scalar| {
-                let length = match &scalar {
-                    Scalar::Text(text) => text.len(),
-                    Scalar::Bytes(bytes) => bytes.len(),
-                    _ => 0,
-                };
-                cx.limits.check_expansion(out.buffer().len(), length, || out.expanded_bytes(&scalar))?;
+                cx.limits.check_expansion(out.buffer().len(), &scalar, |it| out.expanded_bytes(it))?;
                 out.scalar(place, scalar)
             }),
         }?;
@@ -177,6 +172,10 @@ impl<'d, R: Reader<'d>, P: Copy> Step<'d, R, P> {
         ty: &'d Type,
         out: &mut W,
     ) -> Done {
+        if let Member::Entry(MapKey::Text(key)) = member {
+            let (key, limits) = (Scalar::Text(key.into()), self.cx.limits);
+            limits.check_expansion(out.buffer().len(), &key, |it| out.expanded_bytes(it))?;
+        }
         let written = out.member(open, member, ty, &mut |out, place| Self { place, ..self }.value(ty, out));
         written.map_err(|error| match member {
             Member::Item(index) => error.at(index),

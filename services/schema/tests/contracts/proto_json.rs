@@ -141,7 +141,8 @@ fn both_directions_agree_with_prost_reflect() {
         let complete = SerializeOptions::new().skip_default_fields(false);
         assert_eq!(written(Form::ProtoJson), as_text(SerializeOptions::new()));
         assert_eq!(written(Form::Json), as_text(complete.clone()));
-        let for_tools: Value = serde_json::from_slice(&message_to_json(&all, &message).unwrap()).unwrap();
+        let for_tools: Value =
+            serde_json::from_slice(&message_to_json(&all, &message, usize::MAX).unwrap()).unwrap();
         assert_eq!(for_tools, as_text(complete.use_proto_field_name(true).stringify_64_bit_integers(false)));
     }
 }
@@ -182,7 +183,7 @@ fn unknown_enum_names_and_misspelled_keys_are_rejected_at_any_depth() {
     assert_eq!(to_mesh(&contract, "echo", Part::Arguments, Form::Json, inner).unwrap(), &[0x8a, 1, 0][..]);
     let all = contract.protobuf().methods().next().unwrap().input();
     assert!(
-        message_from_json(&all, inner.as_bytes())
+        message_from_json(&all, inner.as_bytes(), usize::MAX)
             .unwrap_err()
             .to_string()
             .starts_with("filter.newer: unknown")
@@ -227,5 +228,23 @@ fn omitted_fields_cannot_grow_a_response_beyond_the_limit() {
             assert_eq!(converted, Err(ConvertError::TooLarge(100_000)));
         });
         assert!(memory.bytes_max < 4 * children.len() as u64, "{format:?}: {memory:?}");
+    }
+}
+
+#[test]
+fn escapes_cannot_grow_a_response_beyond_the_limit() {
+    let contract = contract();
+    let converter = contract.converter(&contract.methods()[0]).with_bytes_max(1_500_000);
+    // Field 1 is the key of a map entry, the URL of an `Any`, and a path of a `FieldMask`.
+    for (number, letter) in [(21, 1), (21, b'"'), (27, 1), (30, 1)] {
+        let (mut inner, mut message) = (Vec::new(), Vec::new());
+        prost::encoding::bytes::encode(1, &vec![letter; 1_000_000], &mut inner);
+        prost::encoding::bytes::encode(number, &inner, &mut message);
+        let message = bytes::Bytes::from(message);
+        let memory = allocation_counter::measure(|| {
+            let converted = converter.to_client(Part::Answer, Format::ProtoJson, message.clone());
+            assert_eq!(converted, Err(ConvertError::TooLarge(1_500_000)));
+        });
+        assert!(memory.bytes_max < 3_500_000, "field {number}: {memory:?}");
     }
 }

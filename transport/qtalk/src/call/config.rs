@@ -27,7 +27,8 @@ pub struct PeerConfig {
     /// Bytes that this peer may hold even when the shared budget is exhausted. Default: 0.
     pub reserved_bytes: usize,
     /// A memory budget for the tasks that serve incoming channels, including idle ones. Each channel beyond
-    /// the first 8 takes 4 KiB, and is closed with an error if they do not fit. Default: none.
+    /// the first 8 takes 4 KiB, and is closed with an error if they do not fit. Over QUIC, every channel also
+    /// takes its receive window of 256 KiB. Default: none.
     pub channel_room: Option<Room>,
     /// Maximum number of concurrent handlers. Further calls fail without running. Default: 1024.
     pub calls_max: usize,

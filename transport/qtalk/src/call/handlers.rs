@@ -88,7 +88,8 @@ impl Handler {
         R: Serialize,
         F: Future<Output = Result<R, HandlerError>> + Send + 'static,
     {
-        Self::raw(move |call| {
+        Self::raw(move |mut call| {
+            call.discard_input();
             let running = call.decode().map(|arguments| function(call.peer().clone(), arguments));
             async move {
                 let running = running.map_err(arguments_error)?;

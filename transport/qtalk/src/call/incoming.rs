@@ -80,6 +80,12 @@ impl Call {
         self.reader.receive().await
     }
 
+    /// Discards whatever else the caller sends on this channel. A handler that reads no further frames
+    /// should call this before it waits, since the session otherwise buffers up to a window of them.
+    pub fn discard_input(&mut self) {
+        self.reader.discard_input();
+    }
+
     /// Waits until the caller has cancelled the call, or the session has ended.
     pub fn cancelled(&self) -> impl Future<Output = ()> + Send + 'static + use<> {
         self.writer.get().closed()
@@ -115,7 +121,8 @@ impl Call {
     /// # Errors
     ///
     /// The caller has disconnected or is not reading.
-    pub async fn fail(self, text: &str) -> Result<(), FrameError> {
+    pub async fn fail(mut self, text: &str) -> Result<(), FrameError> {
+        self.discard_input();
         let frames = OutgoingHeader::failure(self.codec(), self.dialect, text)?;
         self.writer.take().write_response(frames, self.peer.0.config.answer_timeout).await
     }
@@ -135,10 +142,13 @@ impl Call {
     }
 
     pub(super) async fn respond_ok(
-        self,
+        mut self,
         values: impl IntoIterator<Item = Bytes>,
         continues: bool,
     ) -> Result<(FrameReader, FrameWriter), FrameError> {
+        if !continues {
+            self.discard_input();
+        }
         let header = frame::from_value(
             self.codec(),
             &OutgoingHeader { dialect: self.dialect, error: None, continues },

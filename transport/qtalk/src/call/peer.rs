@@ -161,14 +161,19 @@ impl Peer {
 /// Spawns a task for each incoming channel, until the session ends. The session's channel limit also limits
 /// these tasks. The error from `accept` is ignored, because [`Peer::closed`] reports it.
 async fn accept(session: Session, state: Weak<State>) {
-    let exempt = Arc::new(Semaphore::new(EXEMPT_CHANNELS));
+    // QUIC does not tell how much data waits behind a gap, so each of its channels pays for the worst case.
+    let hidden_bytes = session.out_of_order_bytes_max();
+    let exempt = Arc::new(Semaphore::new(if hidden_bytes == 0 { EXEMPT_CHANNELS } else { 0 }));
     while let Ok(channel) = session.accept().await
         && let Some(state) = state.upgrade()
     {
         let permit = Arc::clone(&exempt).try_acquire_owned().ok();
         let room = state.config.channel_room.as_ref().filter(|_| permit.is_none());
         let mut reservation = room.map(|room| Reservation::empty(room, None, 0));
-        if reservation.as_mut().is_some_and(|reservation| reservation.grow_to(CHANNEL_BYTES).is_err()) {
+        if reservation
+            .as_mut()
+            .is_some_and(|reservation| reservation.grow_to(CHANNEL_BYTES + hidden_bytes).is_err())
+        {
             serve::shed(&Peer(state), channel);
             continue;
         }

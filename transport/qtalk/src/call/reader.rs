@@ -25,7 +25,8 @@ use crate::{ChannelError, ChannelReader, Codec};
 /// cancel safe.
 #[derive(Debug)]
 pub struct FrameReader {
-    channel: ChannelReader,
+    /// `None` once further input is discarded.
+    channel: Option<ChannelReader>,
     /// Splits the received bytes into frames.
     splitter: Splitter,
     codec: Codec,
@@ -41,7 +42,7 @@ impl FrameReader {
         frame_bytes_max: usize,
         reservation: Reservation,
     ) -> Self {
-        Self { channel, splitter: Splitter::new(reservation), codec, frame_bytes_max }
+        Self { channel: Some(channel), splitter: Splitter::new(reservation), codec, frame_bytes_max }
     }
 
     /// Receives the next value without decoding or validating it. Returns `None` once the remote side has
@@ -92,8 +93,13 @@ impl FrameReader {
     }
 
     /// Discards the buffered bytes and releases their budget.
-    pub(super) fn into_channel(self) -> ChannelReader {
+    pub(super) fn into_channel(self) -> Option<ChannelReader> {
         self.channel
+    }
+
+    /// Lets the session discard all input that has not been read yet.
+    pub(super) fn discard_input(&mut self) {
+        self.channel = None;
     }
 
     pub(super) fn codec(&self) -> Codec {
@@ -105,7 +111,8 @@ impl FrameReader {
             if let Some(body) = self.splitter.next(limit)? {
                 return frame::value(self.codec, body).map(Some);
             }
-            match self.channel.read().await? {
+            let Some(channel) = &mut self.channel else { return Ok(None) };
+            match channel.read().await? {
                 Some(chunk) => self.splitter.push(chunk),
                 None if self.waiting() == 0 => return Ok(None),
                 None => return Err(FrameError::Cut),
@@ -116,7 +123,8 @@ impl FrameReader {
     fn poll_raw(&mut self, cx: &mut Context<'_>, limit: usize) -> Poll<Result<Option<Bytes>, ChannelError>> {
         self.release();
         while self.waiting() == 0 {
-            let Some(chunk) = ready!(self.channel.poll_read_chunk(cx))? else { return Poll::Ready(Ok(None)) };
+            let Some(channel) = &mut self.channel else { return Poll::Ready(Ok(None)) };
+            let Some(chunk) = ready!(channel.poll_read_chunk(cx))? else { return Poll::Ready(Ok(None)) };
             self.splitter.push(chunk);
         }
         Poll::Ready(Ok(Some(self.splitter.raw(limit))))

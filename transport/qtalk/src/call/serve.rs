@@ -79,7 +79,7 @@ async fn run(peer: &Peer, channel: Channel, dialect: &mut Dialect) -> Option<Fai
         Ok(request) => request,
         Err(why) => {
             let is_refused = matches!(why, FrameError::TooLong { .. } | FrameError::NoRoom { .. });
-            let rest = is_refused.then(|| reader.into_channel());
+            let rest = reader.into_channel().filter(|_| is_refused);
             return Some(Failure { writer, text: format!("the call was not read: {why}"), rest });
         }
     };

@@ -4,7 +4,7 @@
 //! every open stream would admit few streams. They are therefore reserved only from the moment the reader takes
 //! an item until it finds the stream empty.
 //!
-//! The items that the mesh queues for or from a local handler are charged exactly, by a [`StreamMeter`].
+//! The items that a handler has not read yet are charged exactly, by a [`StreamMeter`].
 
 use std::{
     pin::Pin,
@@ -17,7 +17,7 @@ use futures_util::Stream;
 use parking_lot::Mutex;
 use qmesh::{
     Failure, NodeRef, Outcome, Receiver,
-    raw::{Charge, Meter, StreamDirection},
+    raw::{Meter, StreamDirection},
 };
 use qmesh_ingress::budget::{Account, Exhausted, ReplyMeter, Reservation, STALL_GRACE, STALLED_STREAM_BYTES};
 use tokio::{sync::mpsc, time::sleep};
@@ -46,23 +46,10 @@ pub(super) struct Backlog {
 pub(super) struct StreamMeter {
     reply: Arc<ReplyMeter>,
     account: Account,
-    upload: Arc<Mutex<UploadQueue>>,
+    /// The bytes of the upload that the handler has not read yet.
+    unread_bytes: Mutex<usize>,
     /// `None` if the call has no upload.
     pub(super) on_abort: Option<OnAbort>,
-}
-
-/// The items that a local handler has not read yet.
-#[derive(Debug)]
-struct UploadQueue {
-    bytes: usize,
-    reservation: Reservation,
-}
-
-/// A batch of items in an [`UploadQueue`]. Dropping it releases its memory.
-#[derive(Debug)]
-struct QueuedBatch {
-    queue: Arc<Mutex<UploadQueue>>,
-    bytes: usize,
 }
 
 /// Reports an aborted upload to its call.
@@ -185,8 +172,7 @@ impl Stream for Backlog {
 
 impl StreamMeter {
     pub(super) fn new(reply: Arc<ReplyMeter>, account: Account) -> Self {
-        let upload = UploadQueue { bytes: 0, reservation: account.clone().into_reservation() };
-        Self { reply, account, upload: Arc::new(Mutex::new(upload)), on_abort: None }
+        Self { reply, account, unread_bytes: Mutex::new(0), on_abort: None }
     }
 }
 
@@ -195,40 +181,23 @@ impl Meter for StreamMeter {
         self.reply.charge_reply(bytes)
     }
 
-    fn charge_items(&self, direction: StreamDirection, bytes: usize) -> Result<Charge, Failure> {
+    fn resize_items(&self, direction: StreamDirection, from: usize, to: usize) -> Result<(), Failure> {
+        let resize = |from: usize, to: usize, free_bytes| {
+            self.account.resize(from.saturating_sub(free_bytes), to.saturating_sub(free_bytes))
+        };
         match direction {
             StreamDirection::Upload => {
-                let mut queue = self.upload.lock();
-                let total = queue.bytes + bytes;
-                queue.resize(total).map_err(|why| aborted(why, self.on_abort.as_ref()))?;
-                Ok(Some(Box::new(QueuedBatch { queue: Arc::clone(&self.upload), bytes })))
+                let mut unread = self.unread_bytes.lock();
+                let total = *unread - from + to;
+                resize(*unread, total, FREE_QUEUE_BYTES)
+                    .map_err(|why| aborted(why, self.on_abort.as_ref()))?;
+                *unread = total;
+                Ok(())
             }
             // A `Backlog` covers this much, but learns the size of an item only when it is read.
-            StreamDirection::Download if bytes <= STALLED_STREAM_BYTES => Ok(None),
             StreamDirection::Download => {
-                let reservation = self.account.reserve(bytes - STALLED_STREAM_BYTES);
-                Ok(Some(Box::new(reservation.map_err(|why| aborted(why, None))?)))
+                resize(from, to, STALLED_STREAM_BYTES).map_err(|why| aborted(why, None))
             }
         }
-    }
-}
-
-// === impl UploadQueue ===
-
-impl UploadQueue {
-    fn resize(&mut self, bytes: usize) -> Result<(), Exhausted> {
-        self.reservation.resize(bytes.saturating_sub(FREE_QUEUE_BYTES))?;
-        self.bytes = bytes;
-        Ok(())
-    }
-}
-
-// === impl QueuedBatch ===
-
-impl Drop for QueuedBatch {
-    fn drop(&mut self) {
-        let mut queue = self.queue.lock();
-        let rest = queue.bytes - self.bytes;
-        queue.resize(rest).expect("shrinking a reservation never fails");
     }
 }

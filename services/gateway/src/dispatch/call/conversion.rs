@@ -243,7 +243,7 @@ impl Conversion {
 
 /// Adapts a conversion for [`convert_within`]. Exceeding a lower limit than the one that it is given is
 /// final.
-fn limited(
+pub(crate) fn limited(
     convert: impl Fn(usize) -> Result<Bytes, ConvertError>,
 ) -> impl Fn(usize) -> Option<Result<Bytes, ConvertError>> {
     move |bytes_max| match convert(bytes_max) {

@@ -44,7 +44,7 @@ pub(super) async fn answer(state: Arc<SessionState>, call: Call) -> Result<(), H
     }
 }
 
-async fn run(state: Arc<SessionState>, call: Call) -> Result<(), HandlerError> {
+async fn run(state: Arc<SessionState>, mut call: Call) -> Result<(), HandlerError> {
     // `offers` holds the services and callbacks that the peer provides. It is dropped when the session
     // closes.
     let Some(offers) = state.offers.upgrade() else {
@@ -63,6 +63,9 @@ async fn run(state: Arc<SessionState>, call: Call) -> Result<(), HandlerError> {
         Err(text) => return Ok(call.fail(&text).await?),
     };
     let method = exchange.resolved.method();
+    if !method.upload {
+        call.discard_input();
+    }
     if method.upload || method.download {
         return Box::pin(streams::run(Arc::new(exchange), arguments, call)).await;
     }

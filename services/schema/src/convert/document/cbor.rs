@@ -136,7 +136,7 @@ impl Syntax for CborSyntax {
             Scalar::Text(text) => append(out, |out| out.str(&text)?.ok()),
             Scalar::Bytes(bytes) => append(out, |out| out.bytes(&bytes)?.ok()),
             Scalar::Constant(variant) => append(out, |out| out.str(&variant.name)?.ok()),
-            Scalar::Json(json) => transcode(JsonText::parse(json.as_bytes())?, self, 0, out)?,
+            Scalar::Json(json) => transcode(JsonText::parse(json.as_bytes())?, self, None, 0, out)?,
         }
         Ok(())
     }

@@ -117,7 +117,7 @@ impl<'d> Document<'d> for JsonText<'d> {
         octets::read(self.0)
     }
 
-    fn json(self) -> Result<Cow<'d, str>, ValueError> {
+    fn json(self, _: Option<&Limits>) -> Result<Cow<'d, str>, ValueError> {
         Ok(self.0.into())
     }
 
@@ -196,14 +196,22 @@ pub(in crate::convert) fn next_member(key: Option<&str>, out: &mut Vec<u8>) {
 
 /// Writes a string, unless its escapes would exceed the size limit.
 pub(in crate::convert) fn string_within(text: &str, limits: &Limits, out: &mut Vec<u8>) -> Done {
-    limits.check_expansion(out.len(), text.len(), || escaped_bytes(text))?;
-    serialize(text, out);
-    Ok(())
+    check_escapes(text, limits, out).map(|()| serialize(text, out))
+}
+
+/// Fails if a string or a key would exceed the size limit once it is escaped and appended to `out`.
+pub(in crate::convert) fn check_escapes(text: &str, limits: &Limits, out: &[u8]) -> Done {
+    limits.check_expansion(out.len(), &Scalar::Text(text.into()), |_| escaped_bytes(text))
 }
 
 /// The minimum size of a string in JSON. Most control characters take six bytes.
 fn escaped_bytes(text: &str) -> usize {
-    text.len() + 5 * text.bytes().filter(|byte| matches!(byte, 0..8 | 11 | 14..32)).count()
+    let size = |byte| match byte {
+        0..8 | 11 | 14..32 => 6,
+        8..=10 | 12 | 13 | b'"' | b'\\' => 2,
+        _ => 1_usize,
+    };
+    text.bytes().map(size).sum()
 }
 
 pub(in crate::convert) fn serialize<T: Serialize + ?Sized>(value: &T, out: &mut Vec<u8>) {

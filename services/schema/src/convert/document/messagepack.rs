@@ -154,7 +154,7 @@ impl Syntax for ExactSyntax {
                 out.extend_from_slice(&bytes);
             }
             Scalar::Constant(variant) => text(&variant.name, out),
-            Scalar::Json(json) => transcode(JsonText::parse(json.as_bytes())?, self, 0, out)?,
+            Scalar::Json(json) => transcode(JsonText::parse(json.as_bytes())?, self, None, 0, out)?,
         }
         Ok(())
     }

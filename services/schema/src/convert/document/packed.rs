@@ -10,6 +10,7 @@ use super::{
 use crate::convert::{
     error::{Done, ValueError, excerpt},
     integer::BigInteger,
+    limits::Limits,
 };
 
 /// One well-formed value.
@@ -136,9 +137,9 @@ impl<'d> Document<'d> for Packed<'d> {
         (0..count).map(octet).collect()
     }
 
-    fn json(self) -> Result<Cow<'d, str>, ValueError> {
+    fn json(self, limits: Option<&Limits>) -> Result<Cow<'d, str>, ValueError> {
         let mut json = Vec::with_capacity(self.size());
-        transcode(self, JsonSyntax::Go, 0, &mut json)?;
+        transcode(self, JsonSyntax::Go, limits, 0, &mut json)?;
         Ok(into_text(json))
     }
 

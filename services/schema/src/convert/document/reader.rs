@@ -49,14 +49,14 @@ impl<'d, D: Document<'d>> Reader<'d> for D {
             Type::Float | Type::Double => float(self, cx, *ty == Type::Float),
             Type::String(text) => string(self, cx, text).map(Scalar::Text),
             Type::Bytes => bytes(self, cx).map(Scalar::Bytes),
-            _ => self.json().map(Scalar::Json),
+            _ => self.json(Some(cx.limits)).map(Scalar::Json),
         }
     }
 
     fn constant(self, cx: &Context<'d>, variants: &'d [Variant]) -> Result<Scalar<'d>, ValueError> {
         // Protobuf writes a number for a constant that is not in the contract.
         if cx.dialect == Dialect::Mapped && self.kind() == Kind::Other {
-            return self.json().map(Scalar::Json);
+            return self.json(None).map(Scalar::Json);
         }
         Ok(Scalar::Constant(&variants[variant_by_name(self, cx, variants)?]))
     }
@@ -198,7 +198,7 @@ fn float<'d>(input: impl Document<'d>, cx: &Context<'d>, is_single: bool) -> Res
         // serde's JSON has `null` for a float that is not finite, and Protobuf's has its name.
         (Token::Null, Dialect::Serde) => return Ok(not_finite(f64::NAN, None)),
         (Token::Text(name), Dialect::Mapped) if let Ok(number) = name.parse() => {
-            return Ok(not_finite(number, Some(input.json()?)));
+            return Ok(not_finite(number, Some(input.json(None)?)));
         }
         (token, _) => token.digits().ok_or_else(|| input.expected("a number"))?,
     };

@@ -5,7 +5,7 @@ use crate::{
     convert::{
         error::{Done, ValueError},
         integer::BigInteger,
-        limits::untyped_members,
+        limits::{Limits, untyped_members},
         writer::{Container, MapKey, Member, Scalar, Writer},
     },
     types::{Integer, Tagging, Type},
@@ -118,9 +118,15 @@ impl<S: Syntax> Writer for DocumentWriter<S> {
 pub(in crate::convert) fn transcode<'d, D: Document<'d>>(
     input: D,
     syntax: impl Syntax,
+    limits: Option<&Limits>,
     depth: usize,
     out: &mut Vec<u8>,
 ) -> Done {
+    let check = |value: &Scalar<'_>, out: &[u8]| {
+        let Some(limits) = limits else { return Ok(()) };
+        limits.check_size(out)?;
+        limits.check_expansion(out.len(), value, |it| syntax.expanded_bytes(it))
+    };
     let scalar = match input.token()? {
         Token::Null => Scalar::Unit,
         Token::Bool(value) => Scalar::Bool(value),
@@ -134,14 +140,16 @@ pub(in crate::convert) fn transcode<'d, D: Document<'d>>(
             let (kind, depth, start, mut count) = (input.kind(), untyped_members(depth)?, out.len(), 0);
             out.push(0);
             input.for_each(&mut |key, member| {
+                check(&Scalar::Text(key.into()), out)?;
                 syntax.member(count, (kind == Kind::Object).then_some(MapKey::Text(key)), out);
                 count += 1;
-                transcode(member, syntax, depth, out)
+                transcode(member, syntax, limits, depth, out)
             })?;
             syntax.close(kind, start, count, out);
             return Ok(());
         }
     };
+    check(&scalar, out)?;
     syntax.scalar(scalar, out)
 }
 

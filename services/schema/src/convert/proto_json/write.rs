@@ -7,7 +7,7 @@ use super::{ENCODED_KEY, Form, PAYLOAD, Slot, TYPE_KEY, TYPE_URL, VALUE_KEY, Wel
 use crate::convert::{
     document::{
         Kind,
-        json::{base64, display, next_member, non_finite, quoted, serialize, string_within},
+        json::{base64, check_escapes, display, next_member, non_finite, quoted, serialize, string_within},
     },
     error::{Done, ValueError, excerpt},
     integer::BigInteger,
@@ -123,6 +123,7 @@ impl<'a> JsonWriter<'a> {
                     let is_known = |number| number == key_slot.number || number == value_slot.number;
                     let entry = Fields::of(entry.bytes(self.limits)?, self.limits, is_known)?;
                     let key = self.map_key(&key_slot, entry.get(key_slot.number))?;
+                    check_escapes(&key, self.limits, out)?;
                     next_member(Some(&key), out);
                     self.single(&value_slot, entry.get(value_slot.number), out)
                         .map_err(|error| error.within(&key))
@@ -208,7 +209,7 @@ impl<'a> JsonWriter<'a> {
             return Ok(());
         }
         next_member(Some(TYPE_KEY), out);
-        serialize(type_url, out);
+        string_within(type_url, self.limits, out)?;
         let inner = Self { any_depth: self.any_depth + 1, ..self };
         match payload_type(descriptor, type_url) {
             None => {
@@ -290,6 +291,5 @@ fn field_mask(paths: Occurrences<'_>, limits: &Limits, out: &mut Vec<u8>) -> Don
         }
         Ok(())
     })?;
-    serialize(&text, out);
-    Ok(())
+    string_within(&text, limits, out)
 }
