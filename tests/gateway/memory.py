@@ -294,8 +294,9 @@ def unread_small_qtalk_answers(load: Load) -> None:
 def data_after_qtalk_calls(load: Load) -> None:
     """Data that follows a running call is discarded, so the channel's window never fills."""
     call = clients.qtalk_call(b"clock.Clock.Wait", b"[10000]") + TEXT[:500_000]
-    for connection in load.each("qtalk"):
-        agree("all data was sent before the response", clients.qtalk_send(connection, call), True)
+    # What is read together with a call stays charged, so more sessions would not fit.
+    for _ in range(150):
+        agree("all data was sent before the response", clients.qtalk_send(load.connect("qtalk"), call), True)
 
 
 def gaps_in_quic_streams(port: str, protocol: str, streams: int, stream_bytes: int) -> Callable[[Load], None]:

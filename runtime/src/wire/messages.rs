@@ -41,7 +41,7 @@ pub(crate) struct Hello {
 /// All messages on the control channel after the `Hello`.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Control {
-    #[prost(oneof = "control::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 12, 13, 14")]
+    #[prost(oneof = "control::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 12, 13, 14, 15")]
     pub(crate) kind: Option<control::Kind>,
 }
 

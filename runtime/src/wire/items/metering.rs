@@ -1,7 +1,7 @@
 //! Keeps an upload charged to its caller's [`Meter`] until the handler on another node has read it.
 //!
 //! The caller's node charges the frames before it sends them. The service's node reports with `Read` how many
-//! bytes have left the handler's queue. `Consumed` cannot serve for this: it counts bytes that enter the queue.
+//! bytes have left the handler's queue. `Consumed` counts the bytes that enter that queue.
 
 use std::{
     sync::Arc,
@@ -27,8 +27,8 @@ use crate::{
 /// A handler's node reports its progress in a metered upload once it has read this many further bytes.
 const REPORT_BYTES_MIN: u64 = 2 << 10;
 
-/// The charge for an upload. Dropping it releases the charge, so it must live as long as the call: items
-/// may stay unread long after the last one was sent.
+/// The charge for an upload. It must live as long as the call, because items may stay unread long after the
+/// last one was sent.
 #[derive(Debug)]
 pub(crate) struct RemoteUpload(ChannelCredit);
 

@@ -116,6 +116,7 @@ fn head() -> impl Strategy<Value = CallHead> {
     let parts = (any::<[Option<u32>; 2]>(), metadata, trace, text(), baggage, kept, prop::option::of(text()));
     parts.prop_map(|([hops, retries], metadata, trace, tracestate, baggage, kept, key)| CallHead {
         takes_notes: key.is_some(),
+        is_metered: kept.is_some(),
         entity: hops.map(u64::from),
         entity_work: retries.unwrap_or(0),
         hops,
