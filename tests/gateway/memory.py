@@ -231,12 +231,13 @@ def expanding_answer_for_a_json_caller(load: Load) -> None:
 
 def unread_remote_uploads(service: Node, load: Load) -> None:
     """Uploads that fit into the queues of the service's node, so that the gateway never sees them stall."""
-    messages = clients.envelope(gzip.compress(b'{"text":"%s"}' % TEXT[:50_000]), compressed=True) * 9
+    # Not compressed, since the import would then compress too, and never fill the server's window.
+    items = b'{"text":"%s"}\n' % TEXT[:50_000] * 9
+    head = clients.http_head("/lab.v1.Lab/Collect", "application/jsonl", len(items) + 1)
     before = service.status_mib("VmRSS")
     for batch in range(load.clients // 15):
-        connection = clients.Http2(load.connect())
         for _ in range(20):
-            connection.call("/lab.v1.Lab/Collect", messages)
+            clients.send_until_refused(load.connect(), head, items)
         time.sleep(0.2 if batch else 2)
         if not batch:
             agree("the first uploads are still charged", load.node.metric("used") > 20 * 150_000, True)

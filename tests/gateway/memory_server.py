@@ -43,8 +43,8 @@ if __name__ == "__main__":
         "Tail": grpc.unary_stream_rpc_method_handler(tail, Note.FromString),
         "Collect": grpc.stream_unary_rpc_method_handler(collect, Note.FromString),
     }
-    # Without the probe, the windows stay small, and unread notes wait in the mesh.
-    server = grpc.server(ThreadPoolExecutor(400), options=[("grpc.http2.bdp_probe", 0)])
+    # Keep the windows small, so that unread notes wait in the mesh.
+    server = grpc.server(ThreadPoolExecutor(400), options=[("grpc.http2.bdp_probe", 0), ("grpc.http2.lookahead_bytes", 1024)])
     server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler(SERVICE, methods)])
     reflection.enable_server_reflection([SERVICE], server)
     server.add_insecure_port(f"127.0.0.1:{sys.argv[1]}")
