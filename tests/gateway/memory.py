@@ -241,6 +241,7 @@ def unread_remote_uploads(service: Node, load: Load) -> None:
         time.sleep(0.2 if batch else 2)
         if not batch:
             agree("the first uploads are still charged", load.node.metric("used") > 20 * 150_000, True)
+            agree("the import charges the items that it has taken", service.metric("used") > 20 * 50_000, True)
     growth = service.status_mib("VmRSS") - before
     agree(f"the service's node has grown by {growth} MiB, which is less than the uploads", growth < 200, True)
 

@@ -133,6 +133,11 @@ impl Request {
         self.account = Some(account);
     }
 
+    /// Charges the request's messages to `account` while they are buffered.
+    pub(super) fn charge_upload_to(&mut self, account: Account) {
+        self.upload.account = Some(account);
+    }
+
     /// Sends the request, and waits for the headers of the reply.
     ///
     /// # Errors
@@ -143,7 +148,7 @@ impl Request {
             Ok((response, mut stream)) => {
                 let response = tokio::select! {
                     biased;
-                    failure = self.upload.run(&mut stream) => return Err(broken(&failure)),
+                    failure = self.upload.run(&mut stream) => return Err(upload_failed(failure)),
                     response = response => response,
                 };
                 match response {
@@ -178,7 +183,7 @@ impl Request {
                 let _slot = slot;
                 tokio::select! {
                     biased;
-                    failure = upload.run(&mut stream) => Err(broken(&failure)),
+                    failure = upload.run(&mut stream) => Err(upload_failed(failure)),
                     trailers = receive(body, sender) => trailers.map_err(|error| broken(&error)),
                 }
             });
@@ -353,6 +358,12 @@ fn status_of(trailers: &HeaderMap) -> Option<Result<(), Status>> {
 fn broken(why: &dyn Display) -> Failure {
     let detail = format!("the call to the gRPC server broke: {why}");
     Failure::new(Outcome::Unknown, Reason::ConnectionLost, detail)
+}
+
+/// Builds the failure for a call whose upload was aborted. A lack of memory keeps its reason.
+fn upload_failed(failure: Failure) -> Failure {
+    let is_shortage = matches!(failure.reason(), Reason::Overloaded | Reason::TooLarge);
+    if is_shortage && failure.outcome() == Outcome::Unknown { failure } else { broken(&failure) }
 }
 
 /// Builds the failure for a call whose reply cannot be decoded.

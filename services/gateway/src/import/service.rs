@@ -146,6 +146,10 @@ impl RawService for ImportedService {
         let response_converter = Converter::new(codec, &account, || descriptor.output());
         let mut request = self.link.request(path, headers, messages)?;
         request.allow_messages_of(cx.node_ref().limits().message_bytes_max);
+        // A single request message is already charged, as the arguments of its call.
+        if descriptor.is_client_streaming() {
+            request.charge_upload_to(account.clone());
+        }
         request.charge_to(account);
         if has_download {
             let changes =

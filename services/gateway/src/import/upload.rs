@@ -12,6 +12,7 @@ use connectrpc::{CompressionProvider as _, DEFAULT_COMPRESSION_MIN_SIZE, GzipPro
 use futures_util::FutureExt as _;
 use h2::SendStream;
 use qmesh::{Failure, Outcome, Reason, Receiver};
+use qmesh_ingress::budget::Account;
 
 /// Maximum bytes of an upload that are retained for a resend. The first message is retained at any size. A
 /// call that the server refuses after more bytes is *not executed*.
@@ -32,12 +33,22 @@ pub(super) struct Upload {
     sent_bytes: usize,
     /// Whether this attempt's stream takes no more data.
     is_finished: bool,
+    /// The account for the chunks, until they are written and no longer retained.
+    pub(super) account: Option<Account>,
 }
 
 impl Upload {
     pub(super) fn new(messages: Receiver<Bytes>, gzip: Option<Arc<GzipProvider>>) -> Self {
         let (messages, sent) = (Some(messages), Some(Vec::new()));
-        Self { messages, gzip, unsent: VecDeque::new(), sent, sent_bytes: 0, is_finished: false }
+        Self {
+            messages,
+            gzip,
+            unsent: VecDeque::new(),
+            sent,
+            sent_bytes: 0,
+            is_finished: false,
+            account: None,
+        }
     }
 
     /// Writes the messages to `stream`. Resolves only if the caller aborts them. The stream is then reset, so
@@ -88,8 +99,18 @@ impl Upload {
             chunk.extend_from_slice(&frame(message, self.gzip.as_deref())?);
             next = if chunk.len() < BATCH_BYTES { messages.recv().now_or_never() } else { None };
         }
-        self.unsent.extend((!chunk.is_empty()).then(|| chunk.into()));
+        if !chunk.is_empty() {
+            self.unsent.push_back(self.charge(chunk)?);
+        }
         Ok(())
+    }
+
+    fn charge(&self, chunk: Vec<u8>) -> Result<Bytes, Failure> {
+        let Some(account) = &self.account else { return Ok(chunk.into()) };
+        let reservation = account.reserve(chunk.capacity()).map_err(|why| {
+            Failure::new(Outcome::Unknown, why.reason(), format!("the stream was aborted: {why}"))
+        })?;
+        Ok(reservation.attach(chunk.into()))
     }
 
     fn retain(&mut self, chunk: &Bytes) {

@@ -223,7 +223,11 @@ impl Grpc {
                 web_text::decode(&body::read(shared, caller, body, web_text::length(bytes_max)).await?)
             }
             (Some(caller), false) => {
-                let upload = Upload::new(shared, caller, &head.headers, body, limits.max_message_size());
+                // `connectrpc` rejects unknown encodings before a message is read.
+                let decompressor = ["grpc-encoding", "connect-content-encoding"]
+                    .iter()
+                    .find_map(|name| self.unary.compression.get(head.headers.get(*name)?.to_str().ok()?));
+                let upload = Upload::new(shared, caller, decompressor, body, limits.max_message_size());
                 head.extensions.insert(upload);
                 Ok(Bytes::new())
             }

@@ -93,8 +93,7 @@ impl Account {
     #[must_use]
     pub fn hold(&self, bytes: Bytes) -> Bytes {
         self.ledger.record(self.slot, 0, bytes.len());
-        let reservation = Reservation { account: self.clone(), bytes: bytes.len() };
-        Bytes::from_owner(Held { bytes, _reservation: reservation })
+        Reservation { account: self.clone(), bytes: bytes.len() }.attach(bytes)
     }
 
     /// Awaits a write behind which `backlog_bytes` may pile up. They are reserved while the write is blocked.
@@ -157,6 +156,12 @@ impl Reservation {
         let grown = self.bytes + bytes.saturating_sub(self.bytes).min(self.account.available(bytes));
         self.account.ledger.record(self.account.slot, std::mem::replace(&mut self.bytes, grown), grown);
         grown
+    }
+
+    /// Keeps the memory reserved until the last clone or slice of the result is dropped.
+    #[must_use]
+    pub fn attach(self, bytes: Bytes) -> Bytes {
+        Bytes::from_owner(Held { bytes, _reservation: self })
     }
 
     /// Releases all memory. The reservation can grow again.

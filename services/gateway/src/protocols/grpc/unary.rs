@@ -33,7 +33,7 @@ const TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 
 /// Recognizes common unary requests.
 pub(super) struct Unary {
-    compression: CompressionRegistry,
+    pub(super) compression: CompressionRegistry,
     /// The value of `grpc-accept-encoding` in responses.
     accepted_encodings: HeaderValue,
 }

@@ -5,11 +5,10 @@ use std::{future::ready, sync::Arc};
 
 use bytes::Bytes;
 use connectrpc::{
-    CompressionProvider, CompressionRegistry, ErrorCode, RequestContext,
+    CompressionProvider, ErrorCode, RequestContext,
     envelope::{HEADER_SIZE, flags},
 };
 use futures_util::{StreamExt as _, TryStreamExt as _};
-use http::HeaderMap;
 use hyper::body::Incoming;
 use parking_lot::Mutex;
 use qmesh::Caller;
@@ -27,14 +26,10 @@ impl Upload {
     pub(super) fn new(
         shared: &Shared,
         caller: &Caller,
-        headers: &HeaderMap,
+        decompressor: Option<Arc<dyn CompressionProvider>>,
         body: Incoming,
         bytes_max: usize,
     ) -> Self {
-        // `connectrpc` rejects unknown encodings before a message is read.
-        let decompressor = ["grpc-encoding", "connect-content-encoding"]
-            .iter()
-            .find_map(|name| CompressionRegistry::default().get(headers.get(*name)?.to_str().ok()?));
         let messages = items::read(shared, caller, body, Framing::Envelopes, bytes_max)
             .try_take_while(|envelope| ready(Ok(envelope[0] & flags::END_STREAM == 0)))
             .and_then(move |envelope| ready(open(&envelope, decompressor.as_deref(), bytes_max)));

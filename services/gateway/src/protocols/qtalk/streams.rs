@@ -13,6 +13,7 @@ use qmesh::{
     Failure, Outcome, Reason, Receiver,
     raw::{RawAnswer, RawBody},
 };
+use qmesh_ingress::budget::STALLED_STREAM_BYTES;
 use qmesh_qtalk::{Call, FrameError, FrameReader, FrameWriter, HandlerError};
 use qmesh_schema::types::Type;
 use tokio::{
@@ -68,7 +69,13 @@ pub(super) async fn run(
     let mut response = pin!(exchange.call(arguments));
     let continue_due = async {
         match (method.upload, method.download) {
-            (true, true) => sleep(if is_raw { RAW_ANSWER_WAIT_MAX } else { ANSWER_WAIT_MAX }).await,
+            (true, true) => {
+                // The upload is not read before `Continue`, so a peer that sends early fills its window.
+                let account = exchange.shared().memory.account(&exchange.state.authenticated.caller);
+                if let Ok(_window) = account.lasting().reserve(STALLED_STREAM_BYTES) {
+                    sleep(if is_raw { RAW_ANSWER_WAIT_MAX } else { ANSWER_WAIT_MAX }).await;
+                }
+            }
             (true, false) => {}
             (false, _) => pending().await,
         }
