@@ -16,7 +16,7 @@
 //! a broken link removes no node either.
 //!
 //! **Delays extend the timeouts.** A verdict waits until answers have stopped arriving. A node whose own
-//! timers fire late waits longer, as in Lifeguard.
+//! timers fire late waits longer, as in Lifeguard. So does a node that has just seen many nodes join.
 //!
 //! **Probes carry a hash of the directory.** A difference starts a chitchat exchange, which is why periodic
 //! exchanges can be rare.
@@ -25,6 +25,7 @@
 //! heartbeats in digests also prove life, and a node must answer only if its heartbeat is overdue.
 
 mod digest_silence;
+mod joins;
 mod members;
 mod prober;
 mod review;
@@ -139,7 +140,7 @@ impl Detector {
             timing,
             nodes_max: config.nodes_max,
             stale_report_window: config.stale_report_window(),
-            members: Members::new(config, timing),
+            members: Members::new(config, timing, now),
             prober: Prober::new(now),
             review: Review::default(),
             views: Views::default(),
@@ -384,7 +385,7 @@ impl Detector {
         let deadlines = [
             self.probe_deadline().map(|(_, at)| at),
             self.next_roll_call_at(now),
-            running.filter(|_| self.awaits_answers()).map(|roll_call| roll_call.stalls_at(&self.timing)),
+            running.filter(|_| self.awaits_answers()).map(|roll_call| self.stalls_at(roll_call)),
             has_batch.then_some(self.next_batch_at),
             self.verdicts(now).map(|(_, at)| at).min(),
             self.review.due_at(),
@@ -412,18 +413,19 @@ impl Detector {
         }
     }
 
-    /// The end of a timeout, including the grace period.
-    fn deadline(&self, since: Instant, timeout: Duration) -> Instant {
-        self.grace_until.clamp(since + timeout, since + timeout * TIMEOUT_FACTOR_MAX)
+    /// When a roll call without progress is repeated.
+    fn stalls_at(&self, roll_call: &RollCall) -> Instant {
+        deadline(roll_call.idle_since(), self.timing.stall(), self.members.joins.busy_until)
     }
 
     /// When each awaited node will be declared dead.
     fn verdicts(&self, now: Instant) -> impl Iterator<Item = (NodeId, Instant)> {
         let quiet_at = self.roll_call.as_ref().map_or(now, |last| last.progress_at + self.timing.quiet());
+        let grace_until = self.grace_until.max(self.members.joins.settled_at);
         self.members.awaited().iter().map(move |(id, since)| {
             let is_suspected = self.members.suspicions.is_suspected(*id, now);
             let timeout = if is_suspected { self.timing.suspect_timeout } else { self.timing.answer_timeout };
-            (*id, self.deadline(*since, timeout).max(quiet_at))
+            (*id, deadline(*since, timeout, grace_until).max(quiet_at))
         })
     }
 
@@ -433,7 +435,9 @@ impl Detector {
     }
 
     fn probe_deadline(&self) -> Option<(NodeId, Instant)> {
-        Some((self.prober.target()?, self.deadline(self.prober.silent_since(), self.timing.probe_timeout)))
+        let (target, grace_until) =
+            (self.prober.target()?, self.grace_until.max(self.members.joins.busy_until));
+        Some((target, deadline(self.prober.silent_since(), self.timing.probe_timeout, grace_until)))
     }
 
     fn probe(&mut self, cx: &Context<'_>, effects: &mut Effects) {
@@ -470,7 +474,13 @@ impl Detector {
         if !self.review.take(now) || self.is_mixed() {
             return;
         }
-        if self.members.after(self.own).find(|id| self.members.is_alive(*id)) != self.prober.target() {
+        if self.members.after(self.own).find(|id| self.members.is_alive(*id)) == self.prober.target() {
+            return;
+        }
+        if now < self.members.joins.busy_until {
+            // The successor is probably new, and its session still opening.
+            self.review.request(now, self.timing.probe_timeout);
+        } else {
             let spacing = self.timing.review_spacing();
             let allowed_at = self.roll_call.as_ref().map_or(now, |last| now.max(last.started_at + spacing));
             self.audit_at = self.audit_at.min(allowed_at);
@@ -494,7 +504,7 @@ impl Detector {
     /// not connect the mesh.
     fn repeat_roll_call(&mut self, cx: &Context<'_>, effects: &mut Effects) {
         let (now, awaited) = (cx.now, self.members.awaited().len());
-        if awaited == 0 || self.running(now).is_none_or(|roll_call| now < roll_call.stalls_at(&self.timing)) {
+        if awaited == 0 || self.running(now).is_none_or(|roll_call| now < self.stalls_at(roll_call)) {
             return;
         }
         let peers: Vec<_> = self.peers_after(self.own, cx).collect();
@@ -586,6 +596,11 @@ impl Detector {
         self.cursor = peers.last().copied().unwrap_or(self.cursor);
         peers
     }
+}
+
+/// The end of a timeout that a grace period may extend.
+fn deadline(since: Instant, timeout: Duration, grace_until: Instant) -> Instant {
+    grace_until.clamp(since + timeout, since + timeout * TIMEOUT_FACTOR_MAX)
 }
 
 // === impl Effects ===

@@ -9,7 +9,7 @@ use std::{
 use qmesh_transport::NodeId;
 use tokio::time::Instant;
 
-use super::{digest_silence::DigestSilence, timing::Timing};
+use super::{digest_silence::DigestSilence, joins::Joins, timing::Timing};
 use crate::{Config, suspicions::Suspicions};
 
 /// The other nodes of the mesh.
@@ -23,6 +23,7 @@ pub(super) struct Members {
     /// The live nodes whose answer to a roll call is missing, and since when.
     awaited: BTreeMap<NodeId, Instant>,
     pub(super) suspicions: Suspicions,
+    pub(super) joins: Joins,
     /// See `Pace::extra_delay`.
     pub(super) extra_delay: Duration,
     live_count: usize,
@@ -57,7 +58,7 @@ enum State {
 }
 
 impl Members {
-    pub(super) fn new(config: &Config, timing: Timing) -> Self {
+    pub(super) fn new(config: &Config, timing: Timing, now: Instant) -> Self {
         Self {
             config: config.clone(),
             timing,
@@ -65,6 +66,7 @@ impl Members {
             early_reports: BTreeMap::new(),
             awaited: BTreeMap::new(),
             suspicions: Suspicions::default(),
+            joins: Joins::new(now),
             extra_delay: Duration::ZERO,
             live_count: 0,
             is_mixed: false,
@@ -114,6 +116,9 @@ impl Members {
         }
         member.silence.restart(now);
         self.awaited.remove(&id);
+        if member.state == State::Unconfirmed {
+            self.joins.record(&self.timing, self.config.nodes_max, now);
+        }
         let is_new = std::mem::replace(&mut member.state, State::Alive) != State::Alive;
         self.has_changed |= is_new;
         self.needs_review |= is_new;

@@ -94,8 +94,9 @@ impl RollCall {
         self.progress_at + timing.lifetime()
     }
 
-    pub(super) fn stalls_at(&self, timing: &Timing) -> Instant {
-        self.progress_at.max(self.repeated_at) + timing.stall()
+    /// The time of the last progress or repetition.
+    pub(super) fn idle_since(&self) -> Instant {
+        self.progress_at.max(self.repeated_at)
     }
 
     /// The earliest start of the next roll call. It leaves all nodes time for their verdicts. A malicious

@@ -117,6 +117,58 @@ fn nodes_that_run_a_tenth_of_the_time_declare_no_death() {
 }
 
 #[test]
+fn nodes_that_many_joins_starve_are_not_declared_dead() {
+    for has_lost_session in [false, true] {
+        let mut mesh = Mesh::just_joined(&Config::lan(), 200);
+        mesh.stop(1..10);
+        if has_lost_session {
+            mesh.input(0, |detector, now| detector.suspect(id(1), now));
+        }
+        mesh.run(8 * SECOND);
+        mesh.resume(1..10);
+        mesh.run(4 * SECOND);
+        mesh.assert_dead([]);
+    }
+}
+
+#[test]
+fn slow_nodes_and_missing_sessions_start_no_roll_call_right_after_many_joins() {
+    let mut mesh = Mesh::just_joined(&Config::lan(), 200);
+    mesh.stop([1]);
+    mesh.disconnect(2);
+    mesh.run(4 * SECOND);
+    assert_eq!(mesh.roll_calls(0), 0);
+    mesh.run(4 * SECOND);
+    assert_eq!(mesh.roll_calls(0), 1);
+}
+
+#[test]
+fn a_death_right_after_many_joins_is_known_within_ten_seconds() {
+    let mut mesh = Mesh::just_joined(&Config::lan(), 200);
+    mesh.stop([1]);
+    mesh.run(10 * SECOND);
+    mesh.assert_dead([1]);
+}
+
+#[test]
+fn endless_joins_only_delay_a_verdict() {
+    let config = Config::local();
+    let mut mesh = Mesh::new(&config, 5);
+    mesh.stop([1]);
+    for new in (1_000..1_320).map(id) {
+        for node in 0..5 {
+            mesh.input(node, |detector, now| {
+                detector.register(Registration { id: new, generation: 1, answers_roll_calls: true }, now);
+                detector.heard(new, now, now);
+                detector.remove(new);
+            });
+        }
+        mesh.run(config.interval / 4);
+    }
+    mesh.assert_dead([1]);
+}
+
+#[test]
 fn a_node_that_resumes_returns_and_revives_no_other_node() {
     let mut mesh = Mesh::new(&Config::local(), 20);
     mesh.stop([1]);

@@ -63,6 +63,16 @@ impl Timing {
         self.answer_timeout * 4
     }
 
+    /// The time for which a join counts as recent: 9.6, 24 and 64 s.
+    pub(super) fn join_window(&self) -> Duration {
+        self.answer_timeout * 8
+    }
+
+    /// The time for which a mesh counts as busy after this many recent joins: 1, 2.5 and 5 s per hundred.
+    pub(super) fn busy_after(&self, joins: usize) -> Duration {
+        self.interval.mul_f64(joins as f64 / 20.0)
+    }
+
     /// The minimum time between two repairs.
     pub(super) fn repair_spacing(&self, nodes: usize) -> Duration {
         self.interval + REPAIR_SPACING_PER_NODE.mul_f64(nodes as f64)

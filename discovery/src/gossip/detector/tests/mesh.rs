@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128};
 
-use super::*;
+use super::{super::joins::Joins, *};
 
 /// The resolution of the simulation, and the default latency.
 const STEP: Duration = Duration::from_millis(2);
@@ -47,7 +47,16 @@ struct Node {
 }
 
 impl Mesh {
+    /// Creates a mesh at rest.
     pub(super) fn new(config: &Config, count: usize) -> Self {
+        let mut mesh = Self::just_joined(config, count);
+        (0..count)
+            .for_each(|node| mesh.input(node, |detector, now| detector.members.joins = Joins::new(now)));
+        mesh
+    }
+
+    /// Creates a mesh whose nodes have all joined at this moment.
+    pub(super) fn just_joined(config: &Config, count: usize) -> Self {
         let now = Instant::now();
         let ids: Vec<_> = (0..count).map(id).collect();
         let node = |own: &NodeId| {
