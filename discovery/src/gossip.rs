@@ -46,7 +46,7 @@ use self::{
     filter::{Filter, FilterResult},
     liveness::Liveness,
     member::{address_of, chitchat_id},
-    news::{FORWARDED_RECORDS_MAX, RelayQueue},
+    news::{Audience, FORWARDED_RECORDS_MAX, RelayQueue},
     pace::Pace,
     wire::Message,
 };
@@ -409,13 +409,12 @@ impl Shared {
         let now = Instant::now();
         let relay = self.relay_queue.lock().take(&self.filter.lock(), now);
         let Some(relay) = relay else { return };
-        let (mut connected, unconnected): (Vec<_>, Vec<_>) =
+        let (connected, unconnected): (Vec<_>, Vec<_>) =
             self.known_peers().into_iter().partition(|peer| self.carrier.reaches(*peer));
-        if unconnected.is_empty() {
-            connected = neighbours(self.own, connected);
-        }
-        for peer in connected {
-            if let Some(message) = relay.message_for(peer) {
+        let neighbours = neighbours(self.own, connected.iter().copied());
+        for peer in if unconnected.is_empty() { &neighbours } else { &connected }.iter().copied() {
+            let group = if neighbours.contains(&peer) { Audience::Neighbours } else { Audience::Connected };
+            if let Some(message) = relay.message_for(peer, group) {
                 self.send(peer, message.into());
             }
         }
@@ -424,7 +423,12 @@ impl Shared {
     /// Passes new records to the directory and the failure detector, and queues them for forwarding.
     fn add_records(&self, from: NodeId, records: Vec<Arc<NodeRecord>>) {
         self.pace.lock().record_change(Instant::now());
-        self.relay_queue.lock().enqueue(from, records.iter().map(|record| record.id));
+        // A new node becomes visible only with a list of live nodes, and those go from neighbour to neighbour.
+        // Its record takes the same path, since nodes have many sessions while a mesh grows.
+        let snapshot = self.directory.snapshot();
+        let is_visible = |id| id == from || snapshot.node(id).is_some();
+        let audience = |id| if is_visible(id) { Audience::Connected } else { Audience::Neighbours };
+        self.relay_queue.lock().enqueue(from, records.iter().map(|record| (record.id, audience(record.id))));
         self.unsynced.lock().extend(records.iter().map(|record| record.id));
         self.directory.apply(Event::Records(records.clone()));
         self.detect(|detector| {
