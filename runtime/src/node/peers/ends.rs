@@ -85,11 +85,16 @@ impl NodeInner {
                 // If nothing listens on its Unix socket any more, the process has exited.
                 if is_deserted(address).await {
                     node.declare_dead(&record);
-                    return node.forward_report(&record, reported_by);
+                    return node.forward_report(&record, |peer| Some(peer) != reported_by);
                 }
             }
             if node.ends.forwarded.insert(&record) || reported_by.is_none() {
-                node.forward_report(&record, reported_by);
+                // Forward a peer's unconfirmed report to persistent peers only. An overloaded mesh loses many
+                // sessions, and a copy of each report on each session would add to the load.
+                let is_persistent = |id| node.known_peer(id).is_some_and(|peer| peer.is_persistent());
+                node.forward_report(&record, |peer| {
+                    reported_by.is_none_or(|from| from != peer && is_persistent(peer))
+                });
             }
         });
     }
@@ -102,11 +107,11 @@ impl NodeInner {
         }
     }
 
-    fn forward_report(&self, record: &NodeRecord, reported_by: Option<NodeId>) {
+    fn forward_report(&self, record: &NodeRecord, is_recipient: impl Fn(NodeId) -> bool) {
         let ended = messages::Ended { node: record.id.as_bytes().to_vec(), incarnation: record.incarnation };
         for link in self.links() {
             let peer = link.session().peer().id();
-            if Some(peer) != reported_by && peer != record.id {
+            if peer != record.id && is_recipient(peer) {
                 control::send(&link.control, Kind::Ended(ended.clone()));
             }
         }
