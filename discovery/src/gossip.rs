@@ -423,7 +423,7 @@ impl Shared {
     /// Passes new records to the directory and the failure detector, and queues them for forwarding.
     fn add_records(&self, from: NodeId, records: Vec<Arc<NodeRecord>>) {
         self.pace.lock().record_change(Instant::now());
-        // A new node becomes visible only with a list of live nodes, and those go from neighbour to neighbour.
+        // A new node becomes visible only with a list of live nodes, which is sent to neighbours.
         // Its record takes the same path, since nodes have many sessions while a mesh grows.
         let snapshot = self.directory.snapshot();
         let is_visible = |id| id == from || snapshot.node(id).is_some();
