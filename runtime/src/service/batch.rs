@@ -132,14 +132,19 @@ impl<C: Contract> Batch<C> {
     /// Whether telemetry may need to observe untraced calls.
     #[inline]
     fn may_be_observed(&self) -> bool {
-        self.observes_all() || self.scope.core.telemetry.sink.watched().is_some()
+        self.is_measured() || LogSpan::is_wanted()
     }
 
     /// Whether telemetry may need to tell untraced calls apart.
     #[inline]
     pub(super) fn observes_each_call(&self) -> bool {
+        self.is_measured() || (LogSpan::is_wanted() && !LogSpan::is_shareable())
+    }
+
+    #[inline]
+    fn is_measured(&self) -> bool {
         let sink = &self.scope.core.telemetry.sink;
-        sink.is_on() || sink.watched().is_some() || (LogSpan::is_wanted() && !LogSpan::is_shareable())
+        sink.is_on() || sink.watched().is_some()
     }
 
     #[inline]

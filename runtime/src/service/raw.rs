@@ -114,8 +114,9 @@ impl RawServer {
             return Err(RawServerError::Name(wrong));
         }
         let methods = table::of(&description.methods)?;
-        Ok(Server::new(factory)
-            .described(Arc::new(Described { description, methods, schema_digest: None }), codecs))
+        let described = Arc::new(Described { description, methods, schema_digest: None });
+        // Raw handlers only forward calls, which must stay in order.
+        Ok(Server::new(factory).sequential().described(described, codecs))
     }
 }
 

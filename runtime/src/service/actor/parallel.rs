@@ -19,11 +19,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use tokio::{
-    runtime::{Handle, RuntimeFlavor},
-    sync::Notify,
-    time::Instant,
-};
+use tokio::{runtime::Handle, sync::Notify, time::Instant};
 
 use crate::service::{
     Contract, Inbox, Serve, ServiceCore,
@@ -56,7 +52,7 @@ pub(super) struct Parallel<C: Contract, H> {
     /// The recent time per call, in nanoseconds.
     nanos_per_call: AtomicU64,
     queue: Mutex<Queue<C, H>>,
-    /// Notified when the queue has reached `awaited_len`, or when all threads have exited.
+    /// Notified when the queue has made the `awaited` progress.
     shortened: Notify,
 }
 
@@ -64,13 +60,21 @@ struct Queue<C: Contract, H> {
     /// Batches of one call. Each holds the state, so `&mut self` calls wait for them.
     calls: VecDeque<(SharedStateGuard<C, H>, TakenBatch<C>)>,
     threads: usize,
-    /// Set while the actor waits. The inner value is as in [`Placement::AfterQueue`].
-    awaited_len: Option<Option<usize>>,
+    /// Set while the actor waits.
+    awaited: Option<Progress>,
+}
+
+/// A state of the queue for which the actor waits.
+#[derive(Clone, Copy)]
+pub(super) enum Progress {
+    /// At most this many calls are queued, or the threads have exited early because a handler panicked.
+    QueuedAtMost(usize),
+    ThreadsExited,
 }
 
 impl<C: Contract, H> Queue<C, H> {
-    fn has_reached(&self, len: Option<usize>) -> bool {
-        self.threads == 0 || len.is_some_and(|len| self.calls.len() <= len)
+    fn has_reached(&self, progress: Progress) -> bool {
+        self.threads == 0 || matches!(progress, Progress::QueuedAtMost(len) if self.calls.len() <= len)
     }
 }
 
@@ -78,19 +82,17 @@ impl<C: Contract, H> Queue<C, H> {
 pub(super) enum Placement {
     Actor,
     Threads,
-    /// Undecided until at most this many calls are queued, or with `None` until all threads have exited.
-    AfterQueue(Option<usize>),
+    /// Undecided until the queue has made this progress.
+    After(Progress),
 }
 
 impl<C: Contract, H: Send + Sync + 'static> Parallel<C, H> {
     /// Returns `None` if the current runtime has only one thread, for a sequential service, and for an entity,
-    /// since entities run in parallel with each other. Raw handlers only forward calls, which must stay in order.
+    /// since entities run in parallel with each other.
     pub(super) fn new(core: &ServiceCore) -> Option<Arc<Self>> {
-        let runtime = Handle::try_current().ok()?;
-        let threads_max = runtime.metrics().num_workers();
-        let is_useful = runtime.runtime_flavor() == RuntimeFlavor::MultiThread && threads_max > 1;
-        (is_useful && !core.is_sequential && core.activation.is_none() && C::FROM_RAW.is_none()).then(|| {
-            let queue = Mutex::new(Queue { calls: VecDeque::new(), threads: 0, awaited_len: None });
+        let threads_max = Handle::try_current().ok()?.metrics().num_workers();
+        (threads_max > 1 && !core.is_sequential && core.activation.is_none()).then(|| {
+            let queue = Mutex::new(Queue { calls: VecDeque::new(), threads: 0, awaited: None });
             Arc::new(Self { threads_max, nanos_per_call: AtomicU64::new(0), queue, shortened: Notify::new() })
         })
     }
@@ -122,22 +124,24 @@ impl<C: Contract, H: Send + Sync + 'static> Parallel<C, H> {
             || time_per_call < LONG_CALL && threads == 0 && taken.batch.len() == 1 && inbox.waiting() == 0;
         if time_per_call <= SLOW_CALL || !taken.can_split_next() || is_alone() {
             // Calls start in order, so the actor must not overtake the threads.
-            return if threads == 0 { Placement::Actor } else { Placement::AfterQueue(None) };
+            return if threads == 0 { Placement::Actor } else { Placement::After(Progress::ThreadsExited) };
         }
         let per_thread = usize::try_from(QUEUED_WORK.as_nanos() / time_per_call.as_nanos()).unwrap_or(1);
         let queued_max = per_thread.max(1) * self.threads_max;
-        if queued < queued_max { Placement::Threads } else { Placement::AfterQueue(Some(queued_max / 2)) }
+        if queued < queued_max {
+            Placement::Threads
+        } else {
+            Placement::After(Progress::QueuedAtMost(queued_max / 2))
+        }
     }
 
-    /// Waits until at most `len` calls are queued, or until all threads have exited. They exit early if a
-    /// handler has panicked.
-    pub(super) async fn wait_for_len(&self, len: Option<usize>) {
+    pub(super) async fn wait_for(&self, progress: Progress) {
         {
             let mut queue = self.queue.lock();
-            if queue.has_reached(len) {
+            if queue.has_reached(progress) {
                 return;
             }
-            queue.awaited_len = Some(len);
+            queue.awaited = Some(progress);
         }
         self.shortened.notified().await;
     }
@@ -204,8 +208,8 @@ impl<C: Contract, H: Send + Sync + 'static> Parallel<C, H> {
             let per_thread = u32::try_from(len / self.threads_max).unwrap_or(u32::MAX);
             replies.has_backlog.store(self.time_per_call().saturating_mul(per_thread) >= BACKLOG, Relaxed);
         }
-        if queue.awaited_len.is_some_and(|awaited| queue.has_reached(awaited)) {
-            queue.awaited_len = None;
+        if queue.awaited.is_some_and(|awaited| queue.has_reached(awaited)) {
+            queue.awaited = None;
             self.shortened.notify_one();
         }
         next

@@ -159,10 +159,10 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
                 parallel.push::<S>(self.hold_state(), taken.split_next());
                 Some(Box::pin(ready(())))
             }
-            Placement::AfterQueue(len) => {
+            Placement::After(progress) => {
                 // Boxed, to keep the wait out of the actor's future.
                 let parallel = Arc::clone(parallel);
-                Some(Box::pin(async move { parallel.wait_for_len(len).await }))
+                Some(Box::pin(async move { parallel.wait_for(progress).await }))
             }
         })
     }
