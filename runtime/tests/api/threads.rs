@@ -30,6 +30,8 @@ trait Work {
     async fn quick(&mut self);
     #[oneway]
     async fn note(&self, number: u32);
+    /// An endless stream of numbered items of 1 KiB.
+    async fn pages(&self) -> Receiver<(usize, String)>;
 }
 
 #[qmesh::service(name = "tests.Ping")]
@@ -44,6 +46,7 @@ struct Log {
     started: Mutex<Vec<u32>>,
     running: AtomicUsize,
     most_running: AtomicUsize,
+    pages: AtomicUsize,
 }
 
 struct Worker(Arc<Log>);
@@ -101,6 +104,11 @@ impl Work for Worker {
 
     async fn note(&self, number: u32) {
         self.0.run(number);
+    }
+
+    async fn pages(&self) -> Receiver<(usize, String)> {
+        let log = Arc::clone(&self.0);
+        Receiver::of(std::iter::repeat_with(move || (log.pages.fetch_add(1, SeqCst), "x".repeat(1024))))
     }
 }
 
@@ -231,6 +239,25 @@ fn pinned_calls_and_one_way_sends_stay_in_order_on_a_parallel_service() {
             assert!(join_all((20..40).map(|number| pinned.shared(number))).await.iter().all(Result::is_ok));
             assert_eq!(*pair.log.started.lock(), (0..40).collect::<Vec<_>>());
             assert_eq!(pair.log.most_running.load(SeqCst), 1);
+        }
+    });
+}
+
+#[test]
+fn a_stalled_receiver_stops_its_sender_and_then_gets_all_items_in_order() {
+    let pair = Pair::over_quic();
+    pair.run(async {
+        let work: WorkClient = pair.calling.client();
+        let mut pages = work.pages().await.unwrap();
+        let mut sent = 0;
+        while sent == 0 || sent != pair.log.pages.load(SeqCst) {
+            sent = pair.log.pages.load(SeqCst);
+            assert!(sent < 64 << 10, "{sent} KiB were sent to a receiver that does not read");
+            sleep(Duration::from_millis(200)).await;
+        }
+        work.quick().await.unwrap();
+        for expected in 0..sent + 1000 {
+            assert_eq!(pages.recv().await.unwrap().unwrap().0, expected);
         }
     });
 }
