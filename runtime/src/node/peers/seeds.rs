@@ -49,6 +49,8 @@ pub(crate) async fn run(node: Arc<NodeInner>, sources: Arc<Vec<SeedSource>>) -> 
     // The node at each address. This node's own addresses map to its own id.
     let mut known: BTreeMap<Address, NodeId> = BTreeMap::new();
     let mut rounds_alone = 0;
+    // Nodes that start together must not all dial the first addresses of a long list.
+    let offset = usize::from(u16::from_be_bytes([node.id().as_bytes()[0], node.id().as_bytes()[1]]));
     for round in 0.. {
         let mut contacted = BTreeSet::new();
         // Resolve all sources concurrently, so that a slow one, such as an unresponsive name server, does not
@@ -59,7 +61,7 @@ pub(crate) async fn run(node: Arc<NodeInner>, sources: Arc<Vec<SeedSource>>) -> 
         while let Some((source, addresses)) = resolving.next().await {
             match addresses {
                 Ok(addresses) => {
-                    let addresses = addresses_of_round(addresses, round);
+                    let addresses = addresses_of_round(addresses, offset, round);
                     contacted.extend(addresses.iter().map(Address::to_string));
                     for SeedResult { address, result } in contact_all(&node, &known, addresses).await {
                         report(&node, source, &address.to_string(), result.as_ref().err());
@@ -120,9 +122,9 @@ async fn resolve(node: &NodeInner, source: &SeedSource) -> Result<Vec<Address>, 
 
 /// Returns the addresses to dial in a round. If there are too many, rounds rotate through them, so that dead
 /// addresses cannot hide live ones.
-fn addresses_of_round(mut addresses: Vec<Address>, round: usize) -> Vec<Address> {
+fn addresses_of_round(mut addresses: Vec<Address>, offset: usize, round: usize) -> Vec<Address> {
     if addresses.len() > DIALS_MAX {
-        let first = round.wrapping_mul(DIALS_MAX) % addresses.len();
+        let first = round.wrapping_mul(DIALS_MAX).wrapping_add(offset) % addresses.len();
         addresses.rotate_left(first);
         addresses.truncate(DIALS_MAX);
     }
@@ -344,10 +346,11 @@ mod tests {
     #[test]
     fn many_seed_addresses_are_dialled_in_rotation() {
         let all: Vec<_> = (0..100).map(|number| Address::memory(format!("{number:03}"))).collect();
-        let rounds: Vec<_> = (0..4).map(|round| addresses_of_round(all.clone(), round)).collect();
+        let rounds: Vec<_> = (0..4).map(|round| addresses_of_round(all.clone(), 7, round)).collect();
         assert!(rounds.iter().all(|round| round.len() == DIALS_MAX));
         assert_eq!(rounds.into_iter().flatten().collect::<BTreeSet<_>>(), all.iter().cloned().collect());
-        assert_eq!(addresses_of_round(all[..3].to_vec(), 7), all[..3]);
+        assert_eq!(addresses_of_round(all.clone(), 7, 0)[0], all[7]);
+        assert_eq!(addresses_of_round(all[..3].to_vec(), 7, 7), all[..3]);
     }
 
     #[test]
