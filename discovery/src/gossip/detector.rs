@@ -415,7 +415,9 @@ impl Detector {
 
     /// When a roll call without progress is repeated.
     fn stalls_at(&self, roll_call: &RollCall) -> Instant {
-        deadline(roll_call.idle_since(), self.timing.stall(), self.members.joins.busy_until)
+        let (since, stall) = (roll_call.idle_since(), self.timing.stall());
+        // Even a busy mesh repeats a roll call before it is over.
+        self.members.joins.busy_until.clamp(since + stall, since + self.timing.answer_timeout)
     }
 
     /// When each awaited node will be declared dead.

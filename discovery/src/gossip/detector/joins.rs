@@ -33,4 +33,9 @@ impl Joins {
         self.busy_until = self.busy_until.max(now + busy);
         self.settled_at = self.settled_at.max(now + busy * 2);
     }
+
+    /// Records that a node has left or died. Only growth counts, so a rolling restart delays no verdict.
+    pub(super) fn record_departure(&mut self) {
+        self.times.pop_back();
+    }
 }

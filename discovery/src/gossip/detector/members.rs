@@ -102,6 +102,9 @@ impl Members {
         let was_alive = self.known.remove(&id).is_some_and(|member| member.state == State::Alive);
         self.has_changed |= was_alive;
         self.needs_review |= was_alive;
+        if was_alive {
+            self.joins.record_departure();
+        }
         self.awaited.remove(&id);
     }
 
@@ -179,7 +182,9 @@ impl Members {
     pub(super) fn declare_dead(&mut self, id: NodeId) {
         self.awaited.remove(&id);
         if let Some(member) = self.known.get_mut(&id) {
-            member.state = State::Dead;
+            if std::mem::replace(&mut member.state, State::Dead) == State::Alive {
+                self.joins.record_departure();
+            }
             self.has_changed = true;
         }
     }

@@ -151,11 +151,11 @@ fn a_death_right_after_many_joins_is_known_within_ten_seconds() {
 }
 
 #[test]
-fn endless_joins_only_delay_a_verdict() {
-    let config = Config::local();
+fn a_rolling_restart_delays_no_verdict() {
+    let config = Config::lan();
     let mut mesh = Mesh::new(&config, 5);
     mesh.stop([1]);
-    for new in (1_000..1_320).map(id) {
+    for new in (1_000..1_048).map(id) {
         for node in 0..5 {
             mesh.input(node, |detector, now| {
                 detector.register(Registration { id: new, generation: 1, answers_roll_calls: true }, now);
