@@ -20,10 +20,12 @@ use crate::{ConfigError, QuicConfig};
 pub struct StreamConfig {
     /// A session closes if nothing is received for this long. Default 5 s (local 1 s, wan 30 s). A killed
     /// peer is usually detected immediately, because its OS closes the stream. Cost of a small value: false
-    /// positives on a bad network.
+    /// positives on a bad network. On an overloaded host, a session within that host gets up to eight times as
+    /// long.
     pub idle_timeout: Duration,
     /// The peer is pinged if nothing is received for this long. Default 1.5 s (local 300 ms, wan 9 s). At
-    /// most half of `idle_timeout`. Cost: about 30 bytes each way, per interval and idle session.
+    /// most half of `idle_timeout`. Cost: about 30 bytes each way, per interval and idle session. A session
+    /// within one host uses half of `idle_timeout` instead, and sends no pings while it is idle.
     pub keep_alive: Duration,
     /// The time limit for a handshake, on either side. The DNS lookup before the handshake has the same
     /// limit. Default 5 s (wan 10 s).

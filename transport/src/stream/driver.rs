@@ -152,6 +152,7 @@ impl Driver {
     fn poll_liveness(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         while !self.checks_suspended && self.timer.as_mut().poll(cx).is_ready() {
             let now = Instant::now();
+            self.liveness.record_delay(now.saturating_duration_since(self.timer.deadline()), now);
             match self.liveness.check(now) {
                 Check::Wait(until) => self.timer.as_mut().reset(until),
                 Check::Ping(until) => {

@@ -8,6 +8,12 @@ use super::StreamConfig;
 
 /// How many keep-alive intervals pass before the round-trip time of a busy session is measured again.
 const INTERVALS_PER_MEASUREMENT: u32 = 10;
+/// A check of a session on one host that runs later than this shows that the host is overloaded.
+const LATE: Duration = Duration::from_millis(40);
+/// A late check suspends the idle timeout for this multiple of its delay, and at most for one more timeout.
+const GRACE_FACTOR: u32 = 20;
+/// Late checks extend an idle timeout to at most this multiple.
+const TIMEOUT_FACTOR_MAX: u32 = 8;
 
 #[derive(Debug)]
 pub(super) struct Liveness {
@@ -23,6 +29,8 @@ pub(super) struct Liveness {
     /// Whether we have pinged the peer since `silent_since`.
     has_pinged: bool,
     last_ping_at: Instant,
+    /// The peer is not declared dead before this time, because it shares an overloaded host with this node.
+    grace_until: Instant,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,15 +48,17 @@ pub(super) enum Check {
 // === impl Liveness ===
 
 impl Liveness {
-    pub(super) const fn new(config: &StreamConfig, pings_when_idle: bool, now: Instant) -> Self {
+    pub(super) fn new(config: &StreamConfig, pings_when_idle: bool, now: Instant) -> Self {
         Self {
             idle_timeout: config.idle_timeout,
-            keep_alive: config.keep_alive,
+            // No ping gets lost on one host, so one is enough. Periodic traffic then usually makes it needless.
+            keep_alive: if pings_when_idle { config.keep_alive } else { config.idle_timeout / 2 },
             pings_when_idle,
             silent_since: now,
             is_response_due: false,
             has_pinged: false,
             last_ping_at: now,
+            grace_until: now,
         }
     }
 
@@ -71,9 +81,19 @@ impl Liveness {
         self.silent_since + self.keep_alive
     }
 
+    /// Records by how much a check is late. A peer on the same host waits for the same CPUs. Closing its
+    /// session would only add a handshake to the load.
+    pub(super) fn record_delay(&mut self, late: Duration, now: Instant) {
+        if !self.pings_when_idle && late > LATE {
+            let grace = late.saturating_mul(GRACE_FACTOR).min(self.idle_timeout);
+            self.grace_until = self.grace_until.max(now + grace);
+        }
+    }
+
     pub(super) fn check(&mut self, now: Instant) -> Check {
-        let (silence, deadline) =
-            (now.saturating_duration_since(self.silent_since), self.silent_since + self.idle_timeout);
+        let silence = now.saturating_duration_since(self.silent_since);
+        let latest = self.silent_since + self.idle_timeout * TIMEOUT_FACTOR_MAX;
+        let deadline = self.grace_until.clamp(self.silent_since + self.idle_timeout, latest);
         if !self.pings_when_idle && !self.is_response_due {
             Check::Suspend
         } else if self.has_pinged && now >= deadline {
@@ -144,9 +164,24 @@ mod tests {
         assert_eq!(liveness.check(start + secs(3)), Check::Suspend);
         let later = start + secs(1000);
         liveness.record_sent(later, true);
-        assert_eq!(liveness.check(later + secs(3)), Check::Ping(later + secs(6)));
+        assert_eq!(liveness.check(later + secs(3)), Check::Wait(later + secs(5)));
+        assert_eq!(liveness.check(later + secs(5)), Check::Ping(later + secs(10)));
         assert_eq!(liveness.check(later + secs(10)), Check::Silent);
         liveness.record_received(later + secs(10));
         assert_eq!(liveness.check(later + secs(13)), Check::Suspend);
+    }
+
+    #[test]
+    fn late_checks_extend_the_timeout_on_one_host_up_to_a_limit() {
+        let start = Instant::now();
+        for (is_remote, timeout) in [(true, 10), (false, 80)] {
+            let mut liveness = liveness(is_remote, start);
+            liveness.record_sent(start, true);
+            let silent_at = (5..100).find(|second| {
+                liveness.record_delay(Duration::from_millis(100), start + secs(*second));
+                liveness.check(start + secs(*second)) == Check::Silent
+            });
+            assert_eq!(silent_at, Some(timeout));
+        }
     }
 }

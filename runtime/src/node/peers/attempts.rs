@@ -11,6 +11,9 @@ use tokio::time::sleep;
 
 /// Delay before the next address is dialled in parallel.
 const HEAD_START: Duration = Duration::from_millis(250);
+/// The same delay after a Unix socket. That path is never blocked, so a slow handshake means a busy peer, and
+/// further handshakes would add to its load.
+const UNIX_HEAD_START: Duration = Duration::from_secs(3);
 
 /// The result of dialling several addresses of one node.
 #[derive(Debug)]
@@ -55,10 +58,11 @@ pub(crate) async fn dial_first<'a, S, T, E: MaybeRefusal>(
             let dialling = dial(address.clone());
             attempts.push(async move { (address, dialling.await) });
         }
+        let is_local = matches!(in_flight.as_slice(), [Address::Unix(_)]);
         let (address, dialled) = tokio::select! {
             biased;
             Some(answer) = attempts.next() => answer,
-            () = sleep(HEAD_START), if !waiting.is_empty() => continue,
+            () = sleep(if is_local { UNIX_HEAD_START } else { HEAD_START }), if !waiting.is_empty() => continue,
             else => return Dialled { session: None, failed },
         };
         in_flight.retain(|other| *other != address);
@@ -175,6 +179,13 @@ mod tests {
     async fn a_slow_path_wins_over_a_blocked_costlier_path() {
         let (result, ms, _) = dial(&[("quic://a:1", Path::Opens(400)), ("tcp://a:1", Path::Blocked)]).await;
         assert_eq!((result.session.unwrap().as_str(), ms), ("quic://a:1", 400));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_busy_peer_on_this_host_gets_one_handshake() {
+        let (_, ms, dialled) =
+            dial(&[("unix:///a", Path::Opens(2000)), ("quic://a:1", Path::Opens(1))]).await;
+        assert_eq!((ms, dialled.len()), (2000, 1));
     }
 
     #[tokio::test(start_paused = true)]
