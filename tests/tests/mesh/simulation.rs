@@ -148,3 +148,11 @@ async fn a_node_rejoins_after_its_wall_clock_jumps_back() {
         mesh.shutdown().await;
     }
 }
+
+/// In these seeds, two instances fail at once, and calls are too rare to make either one a suspect.
+#[test]
+fn a_hedge_avoids_the_second_failing_instance() {
+    for seed in [1_090_532_353, 1_090_532_692] {
+        assert_eq!(swarm::run(seed, false).0.violations, [""; 0], "seed {seed}");
+    }
+}

@@ -141,6 +141,11 @@ impl<K: Copy + Ord> Outliers<K> {
         }
     }
 
+    /// Whether the latest attempt at an instance that is not on probation has failed.
+    pub(super) fn has_just_failed(&self, instance: K) -> bool {
+        self.0.get(&instance).is_some_and(|history| history.failures & 1 == 1)
+    }
+
     pub(super) fn ejected(&self, instance: K) -> Option<Ejected<'_>> {
         let History { reason, probation, .. } = self.0.get(&instance)?;
         probation.as_ref().filter(|it| it.backoff.is_some()).map(|it| Ejected { since: it.since, reason })

@@ -332,12 +332,17 @@ impl Pool {
         if !self.service.has_failures() {
             return;
         }
-        let may_probe = request.call.is_some() && request.excluded.is_empty();
+        let is_repeat = !request.excluded.is_empty();
+        let may_probe = request.call.is_some() && !is_repeat;
         self.service.with_outliers(|outliers, now| {
             for (member, rank) in
                 self.members.iter().zip(ranks).filter(|(_, rank)| rank.tier == Tier::Healthy)
             {
                 rank.tier = match outliers.health(member.instance.id) {
+                    // A call is hedged only once, so a single failure is enough reason to prefer another instance.
+                    Health::Healthy if is_repeat && outliers.has_just_failed(member.instance.id) => {
+                        Tier::Suspect
+                    }
                     Health::Healthy => Tier::Healthy,
                     _ if may_probe && outliers.is_probe_due(member.instance.id, now) => Tier::ProbeDue,
                     Health::Suspect => Tier::Suspect,
