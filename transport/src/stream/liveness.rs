@@ -164,7 +164,7 @@ mod tests {
         assert_eq!(liveness.check(start + secs(3)), Check::Suspend);
         let later = start + secs(1000);
         liveness.record_sent(later, true);
-        assert_eq!(liveness.check(later + secs(3)), Check::Wait(later + secs(5)));
+        assert_eq!(liveness.first_check(), later + secs(5));
         assert_eq!(liveness.check(later + secs(5)), Check::Ping(later + secs(10)));
         assert_eq!(liveness.check(later + secs(10)), Check::Silent);
         liveness.record_received(later + secs(10));
