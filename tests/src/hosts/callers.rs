@@ -100,6 +100,12 @@ async fn call_in_loop(mut client: ControlClient, calls: Arc<Mutex<Vec<Call>>>) -
 // === impl Calls ===
 
 impl Calls {
+    /// Leaves out the calls that were already in flight at the start.
+    pub(super) fn without_earlier(mut self) -> Self {
+        self.calls.retain(|call| call.started_at >= self.since);
+        self
+    }
+
     /// The time from `since` until the end of the last call that failed or took longer than
     /// `NORMAL_LATENCY_MAX`.
     pub(super) fn disturbed_for(&self) -> Duration {

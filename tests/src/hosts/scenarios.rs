@@ -136,7 +136,8 @@ async fn block_udp(world: &mut World) -> Result<()> {
     let quic_restored_after =
         world.until(unblocked_at, "all sessions use QUIC", |world| world.all_sessions_use("quic")).await?;
     sleep(OBSERVATION_PERIOD).await;
-    let calls = world.callers.since(on_tcp_since)?;
+    // A call on a blocked session may time out after its successor is in use.
+    let calls = world.callers.since(on_tcp_since)?.without_earlier();
     print(
         "UDP is blocked",
         &[("TCP is in use", moved), ("c restarts by TCP", joined), ("QUIC is back", quic_restored_after)],
