@@ -162,6 +162,7 @@ def measure(args: argparse.Namespace, size: int) -> dict[str, Any]:
         figures: dict[str, Any] = {"nodes": size, "join_s": mesh.converge(time.time(), stable=3)}
 
         mesh.phase = "other"
+        time.sleep(args.settle)
         stopped, figures["silent_s"] = mesh.detect(signal.SIGSTOP, stable=0)
         stopped.process.send_signal(signal.SIGCONT)
         mesh.nodes.append(stopped)
@@ -185,7 +186,7 @@ def main() -> None:
     parser.add_argument("--preset", help="passed to the nodes (default: theirs, which is `local` on one host)")
     parser.add_argument("--gossip", help="passed to the nodes")
     parser.add_argument("--overload", type=float, default=4, help="seconds of each kind of overload")
-    parser.add_argument("--settle", type=float, default=0, help="seconds before the CPU measurement; after 45, unused sessions are closed")
+    parser.add_argument("--settle", type=float, default=0, help="seconds before the silent death, and before the CPU measurement; after 45, unused sessions are closed")
     parser.add_argument("--measure", type=float, default=6, help="seconds of the CPU measurement")
     parser.add_argument("-o", choices=["table", "json"], default="table", dest="output", help="JSON has one line per size")
     args = parser.parse_args()
