@@ -186,7 +186,7 @@ def main() -> None:
     parser.add_argument("--preset", help="passed to the nodes (default: theirs, which is `local` on one host)")
     parser.add_argument("--gossip", help="passed to the nodes")
     parser.add_argument("--overload", type=float, default=4, help="seconds of each kind of overload")
-    parser.add_argument("--settle", type=float, default=0, help="seconds before the silent death, and before the CPU measurement; after 45, unused sessions are closed")
+    parser.add_argument("--settle", type=float, default=0, help="seconds before the silent death and the CPU measurement; idle sessions close after 45")
     parser.add_argument("--measure", type=float, default=6, help="seconds of the CPU measurement")
     parser.add_argument("-o", choices=["table", "json"], default="table", dest="output", help="JSON has one line per size")
     args = parser.parse_args()
