@@ -205,7 +205,7 @@ async fn read_command(stream: &mut QuicStream, account: &Account, limit: usize) 
     let mut command = Buffer::new(account.clone());
     let account = account.clone().lasting();
     loop {
-        // QUIC buffers whatever follows a missing packet.
+        // QUIC buffers the data that follows a lost packet.
         let read = account.while_blocked(WAITING_COMMANDS_BYTES, stream.read()).await;
         let Some(chunk) = read.map_err(|why| why.to_string())?.or(Err(UNREADABLE))? else {
             return Ok(command);

@@ -51,7 +51,7 @@ impl Liveness {
     pub(super) fn new(config: &StreamConfig, pings_when_idle: bool, now: Instant) -> Self {
         Self {
             idle_timeout: config.idle_timeout,
-            // No ping gets lost on one host, so one is enough. Periodic traffic then usually makes it needless.
+            // A local session loses no pings, so one is enough. Probes usually arrive before it is due.
             keep_alive: if pings_when_idle { config.keep_alive } else { config.idle_timeout / 2 },
             pings_when_idle,
             silent_since: now,

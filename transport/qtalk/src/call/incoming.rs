@@ -80,7 +80,7 @@ impl Call {
         self.reader.receive().await
     }
 
-    /// Discards whatever else the caller sends on this channel. A handler that reads no further frames
+    /// Discards all further input on this channel. A handler that reads no further frames
     /// should call this before it waits, since the session otherwise buffers up to a window of them.
     pub fn discard_input(&mut self) {
         self.reader.discard_input();
