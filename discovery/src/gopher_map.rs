@@ -261,6 +261,13 @@ impl GopherMap {
         self.node.membership.heard(peer, at);
     }
 
+    /// Reports how many addresses the seeds list when this node starts. Until it has met a third as many nodes, the node
+    /// is slower to declare a peer dead, for a time that grows with their number. Many nodes that start
+    /// together can starve each other of CPU time. [Pulses](Protocol::Pulse) ignore the number.
+    pub fn expect_nodes(&self, count: usize) {
+        self.node.membership.expect_nodes(count);
+    }
+
     /// Starts gossip with a peer at once. Call it when a session with the peer is open.
     pub fn greet(&self, peer: NodeId) {
         self.node.membership.greet(peer);

@@ -268,6 +268,10 @@ impl Membership for Gossip {
         self.shared.notify_detector(|detector, now| detector.suspect(peer, now));
     }
 
+    fn expect_nodes(&self, count: usize) {
+        self.shared.notify_detector(|detector, now| detector.expect_nodes(count, now));
+    }
+
     /// Does nothing when an idle session closes, because the carrier reports which sessions exist.
     fn part(&self, _peer: NodeId) {}
 

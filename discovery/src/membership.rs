@@ -78,6 +78,9 @@ pub(crate) trait Membership: Send + Sync + 'static {
     /// Reports that an idle session with a peer was closed. This is the counterpart of `greet`.
     fn part(&self, peer: NodeId);
 
+    /// See `GopherMap::expect_nodes`.
+    fn expect_nodes(&self, _count: usize) {}
+
     /// Reports that a peer's process has exited. The peer counts as dead until it sends a message directly.
     fn bury(&self, peer: NodeId);
 

@@ -16,7 +16,8 @@
 //! a broken link removes no node either.
 //!
 //! **Delays extend the timeouts.** A verdict waits until answers have stopped arriving. A node whose own
-//! timers fire late waits longer, as in Lifeguard. So does a node that has just seen many nodes join.
+//! timers fire late waits longer, as in Lifeguard. So does a node that has just seen many nodes join, or a
+//! new node that has met few of the nodes that its seeds list.
 //!
 //! **Probes carry a hash of the directory.** A difference starts a chitchat exchange, which is why periodic
 //! exchanges can be rare.
@@ -173,6 +174,11 @@ impl Detector {
     pub(super) fn remove(&mut self, id: NodeId) {
         self.members.remove(id);
         self.strangers.remove(&id);
+    }
+
+    /// Handles the number of nodes that the seeds list when this node starts.
+    pub(super) fn expect_nodes(&mut self, count: usize, now: Instant) {
+        self.members.joins.expect(&self.timing, count, now);
     }
 
     /// Handles a new session.
@@ -423,7 +429,7 @@ impl Detector {
     /// When each awaited node will be declared dead.
     fn verdicts(&self, now: Instant) -> impl Iterator<Item = (NodeId, Instant)> {
         let quiet_at = self.roll_call.as_ref().map_or(now, |last| last.progress_at + self.timing.quiet());
-        let grace_until = self.grace_until.max(self.members.joins.settled_at);
+        let grace_until = self.grace_until.max(self.members.joins.settled_at());
         self.members.awaited().iter().map(move |(id, since)| {
             let is_suspected = self.members.suspicions.is_suspected(*id, now);
             let timeout = if is_suspected { self.timing.suspect_timeout } else { self.timing.answer_timeout };

@@ -132,6 +132,20 @@ fn nodes_that_many_joins_starve_are_not_declared_dead() {
 }
 
 #[test]
+fn a_new_node_waits_for_starved_peers_until_it_has_met_a_third_of_its_seeds() {
+    for (seeds, dead) in [(200, &[][..]), (6, &[1][..])] {
+        let mut mesh = Mesh::just_joined(&Config::local(), 6);
+        (0..6).for_each(|node| mesh.input(node, |detector, now| detector.expect_nodes(seeds, now)));
+        mesh.stop([1]);
+        mesh.run(8 * SECOND);
+        mesh.assert_dead(dead.iter().copied());
+        // The seeds may list nodes that are long gone.
+        mesh.run(2 * SECOND);
+        mesh.assert_dead([1]);
+    }
+}
+
+#[test]
 fn slow_nodes_and_missing_sessions_start_no_roll_call_right_after_many_joins() {
     let mut mesh = Mesh::just_joined(&Config::lan(), 200);
     mesh.stop([1]);

@@ -73,6 +73,12 @@ impl Timing {
         self.interval.mul_f64(joins as f64 / 20.0)
     }
 
+    /// The time that this many nodes may need to meet if they start together: 4.8, 12 and 32 s per hundred, but
+    /// at most the join window.
+    pub(super) fn forming_time(&self, nodes: usize) -> Duration {
+        self.join_window().mul_f64((nodes as f64 / 200.0).min(1.0))
+    }
+
     /// The minimum time between two repairs.
     pub(super) fn repair_spacing(&self, nodes: usize) -> Duration {
         self.interval + REPAIR_SPACING_PER_NODE.mul_f64(nodes as f64)

@@ -61,6 +61,9 @@ pub(crate) async fn run(node: Arc<NodeInner>, sources: Arc<Vec<SeedSource>>) -> 
         while let Some((source, addresses)) = resolving.next().await {
             match addresses {
                 Ok(addresses) => {
+                    if round == 0 {
+                        node.gopher_map().expect_nodes(addresses.len());
+                    }
                     let addresses = addresses_of_round(addresses, offset, round);
                     contacted.extend(addresses.iter().map(Address::to_string));
                     for SeedResult { address, result } in contact_all(&node, &known, addresses).await {
