@@ -1,5 +1,6 @@
 //! Codecs, which encode and decode arguments and replies.
 
+mod buffered_keys;
 mod custom;
 mod decoder;
 mod depth;
@@ -11,10 +12,12 @@ mod nothing;
 mod octet;
 mod octets;
 mod shared;
+mod spelling;
 #[cfg(test)]
 mod tests;
 mod unreadable;
 
+pub(crate) use buffered_keys::{CheckingGuard, FieldNames};
 pub use custom::{AddedCodec, CodecError, CustomCodec};
 pub(crate) use encoder::Encoder;
 pub use json::Json;

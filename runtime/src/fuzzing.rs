@@ -3,6 +3,7 @@
 //!
 //! Each function accepts arbitrary bytes, and panics if a decoded value does not round-trip.
 
+mod keys;
 mod served;
 
 use std::{
@@ -383,6 +384,7 @@ pub fn runtime_json(bytes: &[u8]) {
     if Codec::Json.arguments::<Exact>(bytes).is_ok() {
         assert!(Codec::Json.decode::<Exact>(bytes).is_ok());
     }
+    keys::check(bytes);
 }
 
 fn value<T: Serialize + DeserializeOwned + Debug>(codec: Codec, bytes: &[u8]) {

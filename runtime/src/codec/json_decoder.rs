@@ -3,7 +3,7 @@
 //! serde ignores unknown keys, so `ownerID` would leave the field `owner_id` at its default. This module
 //! wraps serde_json's deserializer. It fails if a struct *ignores* a key that differs from an *absent* field
 //! or alias only in case or separators. serde does not reveal the fields of `flatten`, `tag` and `untagged`
-//! types, so those are not checked.
+//! types, which [`buffered_keys`](super::buffered_keys) checks.
 
 use std::{
     borrow::Cow,
@@ -16,10 +16,11 @@ use serde::de::{
     Visitor,
 };
 
-use super::{BadArguments, Role, depth::with_enough_stack};
-
-/// Maximum characters of a key that an error repeats.
-const KEY_CHARS_MAX: usize = 60;
+use super::{
+    BadArguments, FieldNames, Role,
+    depth::with_enough_stack,
+    spelling::{self, letters},
+};
 
 /// The fields of a struct, with their aliases, or the variants of an enum.
 type Names = &'static [&'static str];
@@ -35,6 +36,8 @@ struct Scope<'a, 'de> {
     /// The path of the current error, built as the error propagates. `None` unless the value is part of a
     /// request.
     path: Option<&'a RefCell<String>>,
+    /// Set by an object whose type declares no names, and which serde may therefore have buffered.
+    has_unchecked_keys: &'a Cell<bool>,
     /// The names that the visited type declares. A deserializer has the enclosing type's names.
     names: Names,
     position: Position<'a, 'de>,
@@ -82,8 +85,32 @@ type NameSet = u128;
 
 /// Decodes one value. The error for a part of a request starts with its path.
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8], role: Role) -> Result<T, BadArguments> {
+    let has_unchecked_keys = Cell::new(false);
+    let value = decode_once(bytes, role, &has_unchecked_keys)?;
+    if has_unchecked_keys.get()
+        && role != Role::Value
+        && let Some(names) = FieldNames::current()
+        && let Some(message) = names.find_misspelled(bytes, &|altered| {
+            decode_once::<T>(altered, Role::Value, &has_unchecked_keys).is_ok()
+        })
+    {
+        return Err(de::Error::custom(message));
+    }
+    Ok(value)
+}
+
+fn decode_once<T: DeserializeOwned>(
+    bytes: &[u8],
+    role: Role,
+    has_unchecked_keys: &Cell<bool>,
+) -> Result<T, BadArguments> {
     let (mut json, path) = (serde_json::Deserializer::from_slice(bytes), RefCell::default());
-    let scope = Scope { path: (role != Role::Value).then_some(&path), names: &[], position: Position::Root };
+    let scope = Scope {
+        path: (role != Role::Value).then_some(&path),
+        has_unchecked_keys,
+        names: &[],
+        position: Position::Root,
+    };
     let decoded = T::deserialize(scope.wrap(&mut json));
     decoded.and_then(|value| json.end().map(|()| value)).map_err(|error| with_path(&path.take(), &error))
 }
@@ -92,11 +119,6 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8], role: Role) -> Result<T,
 fn with_path(path: &str, error: &serde_json::Error) -> BadArguments {
     let separator = if path.is_empty() { "" } else { ": " };
     de::Error::custom(format_args!("{}{separator}{error}", path.strip_prefix('.').unwrap_or(path)))
-}
-
-/// The letters of a name in lower case, without separators.
-fn letters(name: &str) -> impl Iterator<Item = char> {
-    name.chars().filter(|letter| !matches!(letter, '_' | '-')).flat_map(char::to_lowercase)
 }
 
 const fn name_bit(index: usize) -> NameSet {
@@ -147,17 +169,14 @@ impl<'a, 'de> Scope<'a, 'de> {
             return None;
         }
         let (_, meant) = self.resembling(key).next()?;
-        Some(format!("unknown field; the fields are: {} (did you mean {meant}?)", self.names.join(", ")))
+        Some(spelling::unknown_field(&self.names.join(", "), meant))
     }
 }
 
 impl fmt::Display for Step<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Name(name) => {
-                let start: String = name.chars().take(KEY_CHARS_MAX).collect();
-                write!(f, ".{}", start.replace(char::is_control, " "))
-            }
+            Self::Name(name) => f.write_str(&spelling::step(name)),
             Self::Index(index) => write!(f, "[{index}]"),
             Self::Other => f.write_str("[?]"),
         }
@@ -277,6 +296,9 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Scoped<'_, 'de, V> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, inner: A) -> Result<V::Value, A::Error> {
+        if self.scope.names.is_empty() {
+            self.scope.has_unchecked_keys.set(true);
+        }
         let entries =
             Entries { inner, scope: self.scope, step: Step::Other, present: 0, misspelled: Vec::new() };
         with_enough_stack(|| self.inner.visit_map(entries))

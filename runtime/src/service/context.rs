@@ -22,7 +22,7 @@ use crate::{
         key::CallKey,
         stream::{Receiver, Sender, stream_until},
     },
-    codec::BadArguments,
+    codec::{BadArguments, FieldNames},
     contract::CallbackId,
     events::MeshEvent,
     service::{
@@ -85,6 +85,8 @@ pub(crate) struct ServiceCore {
     pub(crate) policies: Policies,
     /// The methods of a service without a Rust contract.
     pub(super) described: Option<Arc<Described>>,
+    /// The fields of the contract's types. Collected for the first call in JSON.
+    pub(super) field_names: Arc<OnceLock<Arc<FieldNames>>>,
     /// Rate-limits the events for calls that a policy denied.
     pub(crate) refusal_log: RateLimit,
     pub(crate) telemetry: ServiceTelemetry,
@@ -531,6 +533,7 @@ impl ServiceCore {
             host: Arc::clone(&self.host),
             policies: Policies::default(),
             described: self.described.clone(),
+            field_names: Arc::clone(&self.field_names),
             refusal_log: RateLimit::new(1, Duration::from_secs(1)),
             telemetry: self.telemetry.clone(),
             ready: AtomicBool::new(true),

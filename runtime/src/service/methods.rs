@@ -2,11 +2,15 @@
 //! contract, or its description if it has no Rust contract. The choice is made at compile time, so it adds no
 //! overhead to services with a Rust contract.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::Arc,
+};
 
 use crate::{
     call::{Failure, Method, Reason},
-    codec::{BadArguments, Codec},
+    codec::{BadArguments, CheckingGuard, Codec, FieldNames},
+    description::Description,
     service::{Contract, Ports, QueuedRawCall, Responder, ServiceCore},
 };
 
@@ -35,7 +39,10 @@ impl ServiceCore {
         responder: impl FnOnce() -> Responder,
     ) -> Result<C::Call, BadArguments> {
         match C::FROM_RAW {
-            None => C::decode(method, codec, arguments, responder),
+            None => {
+                let _checked = self.check_keys::<C>(codec);
+                C::decode(method, codec, arguments, responder)
+            }
             Some(from) => {
                 QueuedRawCall::call(self.methods::<C>(), method, codec, arguments, responder).map(from)
             }
@@ -53,7 +60,10 @@ impl ServiceCore {
         arguments: &[u8],
     ) -> Result<C::Call, BadArguments> {
         let decode = || match C::FROM_RAW {
-            None => C::decode_one_way(method, codec, arguments),
+            None => {
+                let _checked = self.check_keys::<C>(codec);
+                C::decode_one_way(method, codec, arguments)
+            }
             Some(from) => QueuedRawCall::one_way(self.methods::<C>(), method, codec, arguments).map(from),
         };
         catch_unwind(AssertUnwindSafe(decode)).unwrap_or_else(|_panic| Err(BadArguments::panicked()))
@@ -68,11 +78,25 @@ impl ServiceCore {
         ports: &mut Ports,
     ) -> Result<C::Call, BadArguments> {
         match C::FROM_RAW {
-            None => C::decode_stream(method, codec, arguments, ports),
+            None => {
+                let _checked = self.check_keys::<C>(codec);
+                C::decode_stream(method, codec, arguments, ports)
+            }
             Some(from) => {
                 QueuedRawCall::with_streams(self.methods::<C>(), method, codec, arguments, ports).map(from)
             }
         }
+    }
+
+    /// Makes the JSON decoder check keys against the contract's fields, until the guard is dropped.
+    #[inline]
+    fn check_keys<C: Contract>(&self, codec: Codec) -> Option<CheckingGuard> {
+        matches!(codec, Codec::Json).then(|| self.field_names(Description::of::<C>).apply())
+    }
+
+    #[inline(never)]
+    fn field_names(&self, describe: fn() -> Description) -> &Arc<FieldNames> {
+        self.field_names.get_or_init(|| Arc::new(FieldNames::of(describe().definitions.values())))
     }
 
     /// The failure of a call whose arguments the service cannot read.

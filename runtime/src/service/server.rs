@@ -625,6 +625,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
             has_pinned_caller: false.into(),
             policies: Policies::new([host.policies(), &self.policies].concat()),
             described: self.described.clone(),
+            field_names: Arc::default(),
             host,
             refusal_log: RateLimit::new(1, REPORT_EVERY),
             telemetry: ServiceTelemetry { service, node, sink, metrics },

@@ -148,3 +148,109 @@ fn aliases_maps_flattened_fields_and_newer_keys_are_accepted() {
     };
     assert_eq!(arguments(&value.to_string()), Ok(expected));
 }
+
+#[derive(Debug, serde::Serialize, Deserialize, qmesh::Describe)]
+struct Owner {
+    #[serde(alias = "ownerId")]
+    owner_id: Option<u32>,
+}
+
+#[derive(Debug, serde::Serialize, Deserialize, qmesh::Describe)]
+#[serde(tag = "type")]
+enum Event {
+    Fed { gram_count: Option<u32> },
+    Sold(Owner),
+}
+
+#[derive(Debug, serde::Serialize, Deserialize, qmesh::Describe)]
+#[serde(untagged)]
+enum Label {
+    Pair(u32, Owner),
+    Owned(Owner),
+}
+
+/// Has a schema, but not from `Describe`.
+#[derive(Debug, serde::Serialize, Deserialize, qmesh::schemars::JsonSchema)]
+#[schemars(crate = "qmesh::schemars")]
+struct Foreign {
+    #[serde(alias = "zipCode")]
+    zip_code: u32,
+}
+
+#[derive(Debug, serde::Serialize, Deserialize, qmesh::Describe)]
+struct Address {
+    #[serde(flatten)]
+    place: Foreign,
+    #[serde(flatten)]
+    by: By,
+}
+
+#[derive(Debug, serde::Serialize, Deserialize, qmesh::Describe)]
+enum By {
+    #[serde(alias = "by_id")]
+    ById(u32),
+}
+
+#[derive(Debug, serde::Serialize, Deserialize, qmesh::Describe)]
+struct Pet {
+    #[serde(flatten)]
+    owner: Owner,
+    #[serde(default)]
+    events: Vec<Event>,
+    label: Option<Label>,
+    #[serde(default)]
+    litters: BTreeMap<String, Self>,
+    #[serde(default, alias = "Extra")]
+    extra: Value,
+    address: Option<Address>,
+}
+
+#[qmesh::service(name = "a.Shelter")]
+trait Shelter {
+    async fn admit(&self, pet: Pet) -> Option<u32>;
+}
+
+struct Kennel;
+
+impl Shelter for Kennel {
+    async fn admit(&self, pet: Pet) -> Option<u32> {
+        pet.owner.owner_id
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_service_checks_the_keys_that_serde_buffers() {
+    let mesh = Mesh::builder().nodes(1).furnish(|_, node| node.serve(ShelterServer::new(|| Kennel)));
+    let mesh = mesh.build().await;
+    let raw = NodeRef::from(&mesh.node(0)).raw("a.Shelter", Codec::Json, &Caller::outside("ada").unwrap());
+    let admit = async |pet: &Value| {
+        let arguments = json!({ "pet": pet }).to_string().into();
+        let request = RawRequest { method: "admit".into(), arguments, ..RawRequest::default() };
+        raw.call(request).await.map(drop).map_err(|error| error.to_string())
+    };
+    for (pet, path, meant) in [
+        (json!({"OWNERID": 1}), "OWNERID", "owner_id"),
+        (
+            json!({"events": [{"type": "Fed"}, {"gramCount": 1, "type": "Fed"}]}),
+            "events[1].gramCount",
+            "gram_count",
+        ),
+        (json!({"events": [{"type": "Sold", "owner-id": 1}]}), "events[0].owner-id", "owner_id"),
+        (json!({"label": {"ownerID": 1}}), "label.ownerID", "owner_id"),
+        (json!({"label": [1, {"ownerID": 1}]}), "label[1].ownerID", "owner_id"),
+        (json!({"litters": {"first": {"Label": null}}}), "litters.first.Label", "label"),
+    ] {
+        let error = admit(&pet).await.unwrap_err();
+        assert!(error.contains(&format!(": pet.{path}: unknown field; the fields are: ")), "{error}");
+        assert!(error.contains(&format!("(did you mean {meant}?)")), "{error}");
+    }
+    for pet in [
+        json!({"ownerId": 1, "newer": {"Label": 1}}),
+        json!({"OwnerID": 2, "owner_id": 1}),
+        json!({"litters": {"Events": {}}, "Extra": {"Events": 1}}),
+        json!({"address": {"zipCode": 1, "by_id": 2}}),
+        json!({"events": [{"type": "Sold", "gramCount": 1}]}),
+    ] {
+        assert_eq!(admit(&pet).await, Ok(()), "{pet}");
+    }
+}

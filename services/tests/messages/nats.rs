@@ -16,11 +16,18 @@ use crate::scene::Scene;
 trait Traced {
     async fn trace(&self, cx: &Context) -> String;
     async fn find(&self, filter: Filter) -> String;
+    async fn list(&self, page: Page) -> String;
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize, Deserialize, qmesh::Describe)]
 struct Filter {
     owner_id: Option<String>,
+}
+
+#[derive(Serialize, Deserialize, qmesh::Describe)]
+struct Page {
+    #[serde(flatten)]
+    filter: Filter,
 }
 
 struct Tracer;
@@ -32,6 +39,10 @@ impl Traced for Tracer {
 
     async fn find(&self, filter: Filter) -> String {
         filter.owner_id.unwrap_or_default()
+    }
+
+    async fn list(&self, page: Page) -> String {
+        page.filter.owner_id.unwrap_or_default()
     }
 }
 
@@ -101,6 +112,11 @@ async fn a_misspelled_inner_key_is_rejected() {
     let (code, error) = find(r#"{"filter":{"ownerID":"ann"}}"#).await;
     assert!(
         code == 400 && error.contains("filter.ownerID: unknown field; the fields are: owner_id"),
+        "{error}"
+    );
+    let (code, error) = request("billing", "list", r#"{"page":{"ownerID":"ann"}}"#, None).await;
+    assert!(
+        code == 400 && error.contains("page.ownerID: unknown field; the fields are: owner_id"),
         "{error}"
     );
 }

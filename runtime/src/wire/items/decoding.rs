@@ -22,7 +22,7 @@ use crate::{
         meter::{Charge, Meter, StreamDirection},
         stream::{Receiver, Sender, stream},
     },
-    codec::{BadArguments, Codec, OFFLOAD_BYTES, Role},
+    codec::{BadArguments, Codec, FieldNames, OFFLOAD_BYTES, Role},
     task::{self, Offloaded},
     wire::{
         channel_end,
@@ -71,6 +71,8 @@ struct ItemDecoder<T> {
     _charge: Option<Box<Charge>>,
     codec: Codec,
     role: Role,
+    /// Set for an upload in JSON, whose items are checked for misspelled keys.
+    field_names: Option<Arc<FieldNames>>,
     unreadable: Reason,
     /// An item that is being decoded on the blocking pool.
     offloaded: Option<Offloaded<Result<T, BadArguments>>>,
@@ -90,6 +92,7 @@ pub(crate) fn incoming<T: DeserializeOwned + Send + 'static>(
         _charge: None,
         codec,
         role,
+        field_names: FieldNames::current(),
         unreadable,
         offloaded: None,
     };
@@ -211,10 +214,14 @@ impl<T: DeserializeOwned + Send + 'static> ItemDecoder<T> {
         }
         // A stream may also be received on a thread outside tokio, where decoding delays no calls.
         if item.len() <= OFFLOAD_BYTES || Handle::try_current().is_err() {
+            let _checked = self.field_names.as_ref().map(FieldNames::apply);
             return Some(decode_caught(codec, item, role));
         }
-        let item = self.run.bytes.slice_ref(item);
-        self.offloaded = Some(task::spawn_offloaded(move || decode_caught(codec, &item, role)));
+        let (item, field_names) = (self.run.bytes.slice_ref(item), self.field_names.clone());
+        self.offloaded = Some(task::spawn_offloaded(move || {
+            let _checked = field_names.as_ref().map(FieldNames::apply);
+            decode_caught(codec, &item, role)
+        }));
         None
     }
 

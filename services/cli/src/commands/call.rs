@@ -3,7 +3,6 @@
 mod direct;
 mod input;
 mod signature;
-mod spelling;
 mod streams;
 
 use std::{path::PathBuf, process::ExitCode, str::FromStr, time::Duration};
@@ -12,10 +11,9 @@ use qmesh::{
     CallError, ControlClient, ControlError, Failure, HumanDuration, Json, MethodInfo, Reason, ServiceError,
     StreamTimes, Telemetry,
 };
-use qmesh_schema::Part;
 use tokio::time::{Instant, sleep};
 
-use self::{input::Arguments, spelling::Spelling};
+use self::input::Arguments;
 use crate::{
     commands::services::{self, UnknownService},
     connect::Target,
@@ -135,26 +133,17 @@ async fn call_service(
     let time_limit = args.timeout.saturating_sub(started.elapsed());
     let arguments = given_arguments.resolve(method.as_ref(), args.timeout).await?;
     let argument_hint = method.as_ref().and_then(|method| input::explain(&arguments, method));
-    let spelling = match &method {
-        Some(method) => Spelling::of(&mut client, method, &arguments, time_limit, output).await,
-        None => Spelling::default(),
-    };
     let result = match method {
         Some(method) if method.upload || method.download => {
             check_key(args.by_key.as_ref(), &method)?;
-            spelling.check(Part::Arguments, &arguments);
             // `answer` is the timeout for the response.
             let times = StreamTimes { answer: time_limit, idle: args.idle };
-            streams::run(&client, &method, &arguments, &spelling, times, output).await
+            streams::run(&client, &method, &arguments, times, output).await
         }
         known => {
             check_idle(args.idle, known.as_ref())?;
             let Method { service, name } = &wanted;
             let response = client.call_text(service, name, arguments.clone(), time_limit).await;
-            // A service that rejects a key names it itself.
-            if matches!(response, Ok(Ok(_) | Err(CallError::Service(_)))) {
-                spelling.check(Part::Arguments, &arguments);
-            }
             print_result(response, &wanted, output)
         }
     };

@@ -62,7 +62,7 @@ struct Page {
 #[qmesh::service(name = "tests.Search")]
 trait Search {
     async fn find(&self, filter: Filter) -> Option<String>;
-    async fn find_all(&self, filters: qmesh::Receiver<Filter>) -> String;
+    async fn find_all(&self, pages: qmesh::Receiver<Page>) -> String;
     async fn list(&self, page: Page) -> Option<String>;
 }
 
@@ -73,8 +73,8 @@ impl Search for Owners {
         filter.owner_id
     }
 
-    async fn find_all(&self, mut filters: qmesh::Receiver<Filter>) -> String {
-        format!("{:?}", filters.recv().await.map(drop))
+    async fn find_all(&self, mut pages: qmesh::Receiver<Page>) -> String {
+        format!("{:?}", pages.recv().await.map(drop))
     }
 
     async fn list(&self, page: Page) -> Option<String> {
@@ -83,7 +83,7 @@ impl Search for Owners {
 }
 
 #[tokio::test]
-async fn a_misspelled_inner_key_is_rejected_or_else_gets_a_warning() {
+async fn a_misspelled_inner_key_is_rejected() {
     let host = Host::new();
     let data_dir = host.path().join(".qmesh");
     let builder = Node::builder("search").identity(Identity::dev(&data_dir).unwrap()).data_dir(&data_dir);
@@ -93,15 +93,12 @@ async fn a_misspelled_inner_key_is_rejected_or_else_gets_a_warning() {
     assert_eq!(host.json(&["call", "tests.Search/find", r#"{"filter":{"ownerId":"ann"}}"#]).await, "ann");
     let argument = host.run(&["call", "tests.Search/find", r#"{"filter":{"ownerID":"ann"}}"#]).await;
     let item = host.run_with_input(&["call", "tests.Search/find_all"], r#"{"ownerID":"ann"}"#).await;
-    let error = "ownerID: unknown field; the fields are: ownerId, owner_id";
+    let error = "ownerID: unknown field; the fields are: owner";
     assert!(argument.code != 0 && argument.stderr.contains(&format!("filter.{error}")), "{argument:?}");
-    assert!(!argument.stderr.contains("warning"), "{argument:?}");
     assert!(item.stdout.contains(error) || item.stderr.contains(error), "{item:?}");
     let flattened = host.run(&["call", "tests.Search/list", r#"{"page":{"ownerID":"ann"}}"#]).await;
-    assert!(
-        flattened.code == 0 && flattened.stderr.contains("warning: page.ownerID: unknown"),
-        "{flattened:?}"
-    );
+    assert!(flattened.code != 0 && flattened.stderr.contains(&format!("page.{error}")), "{flattened:?}");
+    assert_eq!(host.json(&["call", "tests.Search/list", r#"{"page":{"ownerId":"ann"}}"#]).await, "ann");
 }
 
 #[tokio::test]

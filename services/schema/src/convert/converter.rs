@@ -176,19 +176,6 @@ impl<'a> Converter<'a> {
         })
     }
 
-    /// Looks for a key in serde's JSON that differs from a field only in case or separators. A Rust service
-    /// would ignore such a key. Other mistakes are left to the service.
-    pub fn find_misspelled_key(self, part: Part, json: &str) -> Option<ValueError> {
-        let content = self.content(part).ok().filter(|_| self.codec != Codec::Protobuf)?;
-        let found = self.walk(Dialect::Serde, json.as_bytes(), |cx| {
-            let cx = &Context { checks_spelling: true, ..cx };
-            let read =
-                to_document(cx, content, JsonText::parse(json.as_bytes())?, JsonSyntax::Serde, json.len());
-            Ok(read.err().filter(|_| cx.is_misspelled.get()))
-        });
-        found.ok().flatten()
-    }
-
     /// Reads a client's JSON or CBOR for a Rust contract.
     fn read(self, content: Content<'a>, from: Format, bytes: &[u8]) -> Converted {
         let dialect = if from.is_go() { Dialect::Go } else { Dialect::Client };

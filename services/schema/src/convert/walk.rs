@@ -79,9 +79,7 @@ pub(super) struct Context<'d> {
     /// Holds the Protobuf messages that are merged from several occurrences.
     pub(super) arena: &'d Bump,
     pub(super) dialect: Dialect,
-    /// Whether a key is rejected if it differs from an absent field only in case or separators.
-    pub(super) checks_spelling: bool,
-    /// Set when such a key is rejected.
+    /// Set when a client's key is rejected because it differs from an absent field only in case or separators.
     pub(super) is_misspelled: Cell<bool>,
     /// While this is set, all records reject unknown fields.
     pub(super) rejects_unknown_fields: Cell<bool>,
@@ -113,7 +111,6 @@ impl<'d> Context<'d> {
             limits,
             arena,
             dialect,
-            checks_spelling: dialect.is_client(),
             is_misspelled: Cell::new(false),
             rejects_unknown_fields: Cell::new(false),
             functions: None,

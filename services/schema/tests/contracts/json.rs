@@ -99,30 +99,22 @@ fn unknown_fields_are_ignored_unless_the_type_or_the_method_refuses_them() {
 
 #[test]
 fn a_key_that_differs_from_an_absent_field_only_in_case_or_separators_is_rejected() {
-    let contract = contract();
-    let converter = contract.converter(contract.method("admit").unwrap());
     for (field, value, expected) in [
         ("petName", json!("Bo"), "animal.petName: unknown field; the fields are: id, pet-name"),
         ("last", json!({ "type": "fed", "grams": 1, "Note": "x" }), "animal.last.Note: unknown field"),
         ("label", json!({ "X": 2 }), "animal.label.X: unknown field; the fields are: x (did you mean x?)"),
     ] {
-        let (mut for_client, mut for_serde) = (animal_json(), serde_json::to_value(animal()).unwrap());
-        (for_client[field], for_serde[field]) = (value.clone(), value);
+        let mut for_client = animal_json();
+        for_client[field] = value;
         if field == "petName" {
             assert!(
                 arguments("admit", &json!({ "animal": for_client }).to_string()).unwrap().contains("Ada")
             );
-            for animal in [&mut for_client, &mut for_serde] {
-                animal.as_object_mut().unwrap().remove("pet-name");
-            }
+            for_client.as_object_mut().unwrap().remove("pet-name");
         }
         let found = arguments("admit", &json!({ "animal": for_client }).to_string()).unwrap_err();
         assert!(found.starts_with(expected), "{found}");
-        let misspelled =
-            converter.find_misspelled_key(Part::Arguments, &json!({ "animal": for_serde }).to_string());
-        assert_eq!(misspelled.unwrap().to_string(), found);
     }
-    assert_eq!(converter.find_misspelled_key(Part::Arguments, r#"{"animal":{"wings":2,"id":true}}"#), None);
 }
 
 #[test]

@@ -16,7 +16,7 @@ use tokio::{
     time::{Instant, timeout, timeout_at},
 };
 
-use super::{Args, input, print_answer, spelling::Spelling};
+use super::{Args, input, print_answer};
 use crate::{
     exit::{Exit, Problem},
     output::{OutputFormat, Printer},
@@ -199,8 +199,7 @@ async fn send_values(writer: &mut FrameWriter, codec: Codec) -> anyhow::Result<(
         // Ignore send errors: the peer may stop accepting items, and the reader reports a broken session.
         sent.inspect(|()| writer.close_write()).or(Ok(()))
     };
-    let untyped = Spelling::default();
-    let (read, forwarded) = tokio::join!(input::send(sender, &untyped, &first_is_array), forwarding);
+    let (read, forwarded) = tokio::join!(input::send(sender, &first_is_array), forwarding);
     read?;
     Ok(forwarded?)
 }

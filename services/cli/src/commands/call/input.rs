@@ -10,11 +10,10 @@ use std::{
 };
 
 use qmesh::{Failure, Json, MethodInfo, Outcome, Reason, Sender};
-use qmesh_schema::Part;
 use serde::de::IgnoredAny;
 use tokio::{io::AsyncReadExt as _, sync::mpsc, time::timeout};
 
-use super::{signature::parameters, spelling::Spelling};
+use super::signature::parameters;
 use crate::{
     exit::Problem,
     output,
@@ -272,11 +271,7 @@ fn read_values() -> mpsc::Receiver<Result<String, NotJson>> {
 ///
 /// # Errors
 /// The input is not JSON or cannot be read. The stream is then aborted, and the service receives the reason.
-pub(super) async fn send(
-    items: Sender<Json>,
-    spelling: &Spelling,
-    first_is_array: &Cell<bool>,
-) -> anyhow::Result<()> {
+pub(super) async fn send(items: Sender<Json>, first_is_array: &Cell<bool>) -> anyhow::Result<()> {
     if stdin().is_terminal() {
         output::error_line("Type JSON values, such as \"hello\". Ctrl-D ends the stream, Ctrl-C the call.");
     }
@@ -286,7 +281,6 @@ pub(super) async fn send(
             .and_then(|text| text.parse::<Json>().map_err(|error| NotJson::new(&error, text.as_bytes())))
         {
             Ok(item) => {
-                spelling.check(Part::UploadItem, &item);
                 if std::mem::take(&mut is_first) {
                     first_is_array.set(item.as_str().starts_with('['));
                 }

@@ -7,7 +7,7 @@ use qmesh::{
 };
 use tokio::time::timeout;
 
-use super::{input, print_answer, problem, spelling::Spelling};
+use super::{input, print_answer, problem};
 use crate::{
     exit::Problem,
     output::{OutputFormat, Printer},
@@ -29,7 +29,6 @@ pub(super) async fn run(
     client: &ControlClient,
     method: &MethodInfo,
     arguments: &Json,
-    spelling: &Spelling,
     times: StreamTimes,
     output: OutputFormat,
 ) -> anyhow::Result<()> {
@@ -38,7 +37,7 @@ pub(super) async fn run(
     let first_is_array = Cell::new(false);
     let reading = async {
         if method.upload {
-            return input::send(items, spelling, &first_is_array).await;
+            return input::send(items, &first_is_array).await;
         }
         items.finish();
         Ok(())

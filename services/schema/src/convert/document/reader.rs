@@ -246,7 +246,7 @@ fn bytes<'d>(input: impl Document<'d>, cx: &Context<'d>) -> Result<Cow<'d, [u8]>
 /// Decides whether a key of `input` that the record does not declare may be ignored.
 fn check_unknown_field<'d>(input: impl Document<'d>, cx: &Context<'d>, record: &Record, key: &str) -> Done {
     let names = || record.fields.iter().map(|field| &field.name);
-    if cx.checks_spelling
+    if cx.dialect.is_client()
         && let Some(meant) = misspelled(key, names())
         && !input.has_any_key(&[meant.as_str()], cx.limits)?
     {

@@ -1,0 +1,48 @@
+//! Fuzzes the check of the keys that serde buffers.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, LazyLock},
+};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Describe,
+    codec::{Codec, FieldNames},
+};
+
+#[derive(Serialize, Deserialize, Describe)]
+#[describe(crate = crate)]
+#[serde(untagged)]
+enum Tree {
+    Pair(Box<Self>, u8),
+    List(Vec<Self>),
+    Branch {
+        #[serde(alias = "leftId")]
+        left_id: u8,
+        by_name: Option<BTreeMap<String, Self>>,
+        #[serde(flatten)]
+        kind: Kind,
+    },
+}
+
+#[derive(Serialize, Deserialize, Describe)]
+#[describe(crate = crate)]
+#[serde(tag = "type")]
+enum Kind {
+    Leaf { max_age: Option<u8> },
+    Inner { next_tree: Option<Box<Tree>> },
+}
+
+static NAMES: LazyLock<Arc<FieldNames>> =
+    LazyLock::new(|| Arc::new(FieldNames::of([schemars::schema_for!(Tree).as_value()])));
+
+/// Checks arbitrary bytes. The check only adds errors, and accepts what serde writes.
+pub(super) fn check(bytes: &[u8]) {
+    let _checked = NAMES.apply();
+    let checked = Codec::Json.arguments::<Tree>(bytes);
+    let Ok(tree) = Codec::Json.decode::<Tree>(bytes) else { return assert!(checked.is_err()) };
+    let written = Codec::Json.encode(&tree).expect("a tree encodes");
+    Codec::Json.arguments::<Tree>(&written).map(drop).expect("serde's keys are valid");
+}
