@@ -6,14 +6,11 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
+use serde_json::json;
 
-use crate::{
-    Describe,
-    codec::{Codec, FieldNames},
-};
+use crate::codec::{Codec, FieldNames};
 
-#[derive(Serialize, Deserialize, Describe)]
-#[describe(crate = crate)]
+#[derive(Serialize, Deserialize)]
 #[serde(untagged)]
 enum Tree {
     Pair(Box<Self>, u8),
@@ -27,16 +24,17 @@ enum Tree {
     },
 }
 
-#[derive(Serialize, Deserialize, Describe)]
-#[describe(crate = crate)]
+#[derive(Serialize, Deserialize)]
 #[serde(tag = "type")]
 enum Kind {
     Leaf { max_age: Option<u8> },
     Inner { next_tree: Option<Box<Tree>> },
 }
 
-static NAMES: LazyLock<Arc<FieldNames>> =
-    LazyLock::new(|| Arc::new(FieldNames::of([schemars::schema_for!(Tree).as_value()])));
+static NAMES: LazyLock<Arc<FieldNames>> = LazyLock::new(|| {
+    let fields = json!({ "left_id": true, "by_name": true, "max_age": true, "next_tree": true });
+    Arc::new(FieldNames::of([&json!({ "properties": fields })]))
+});
 
 /// Checks arbitrary bytes. The check only adds errors, and accepts what serde writes.
 pub(super) fn check(bytes: &[u8]) {
