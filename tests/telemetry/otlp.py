@@ -206,7 +206,7 @@ def three_processes(qmesh: str, traces: Traces, metrics: Metrics, endpoint: str)
 
 
 def demo(qmesh: str, traces: Traces, endpoint: str) -> None:
-    command = [qmesh, "demo", "--pace", "20", "-o", "json"]
+    command = [qmesh, "demo", "--pace", "60", "-o", "json"]
     environment = {**os.environ, "OTEL_EXPORTER_OTLP_ENDPOINT": endpoint}
     shown = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=120)
     check(shown.returncode == 0, f"the demo: {shown}")
