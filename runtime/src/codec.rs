@@ -11,6 +11,7 @@ mod json_decoder;
 mod nothing;
 mod octet;
 mod octets;
+mod probe;
 mod shared;
 mod spelling;
 #[cfg(test)]
@@ -21,6 +22,7 @@ pub(crate) use buffered_keys::{CheckingGuard, FieldNames};
 pub use custom::{AddedCodec, CodecError, CustomCodec};
 pub(crate) use encoder::Encoder;
 pub use json::Json;
+pub use spelling::letters;
 
 use std::{any::type_name, cell::RefCell, fmt::Display};
 

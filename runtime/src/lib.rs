@@ -218,7 +218,7 @@ pub mod __private {
     pub use crate::{
         call::{Method, Parameter, stream::Receiver},
         client::{Call, Client, Make, OneWay, ServiceClient, StreamCall},
-        codec::{BadArguments, Codec},
+        codec::{BadArguments, Codec, letters},
         description::{
             field::{Describable, describable},
             names::origin,

@@ -16,6 +16,7 @@ import ssl
 import subprocess
 import sys
 import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -130,8 +131,8 @@ def connect(port: int, trusted: Ca, client: Volume, is_nats: bool = False) -> ss
     return context.wrap_socket(plain, server_hostname="127.0.0.1")
 
 
-def everything_is_replaced(mesh: Mesh) -> None:
-    old, new = Ca(mesh), Ca(mesh)
+def everything_is_replaced(mesh: Mesh, new_ca: Callable[[Mesh], Any] = Ca) -> None:
+    old, new = new_ca(mesh), new_ca(mesh)
     first = {name: old.issue(f"node/{name}") for name in ("front", "echo")}
     volumes = {name: Volume(mesh, certificate, old) for name, certificate in first.items()}
     own, (gateway, nats, web) = volumes["front"], (free_port() for _ in range(3))

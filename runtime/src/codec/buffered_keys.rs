@@ -2,32 +2,35 @@
 //!
 //! serde does not tell a decoder the fields of `flatten`, `tag` and `untagged` types, nor which keys they
 //! ignore. A contract's schemas have the fields, but not their aliases or custom deserializers. The schemas
-//! therefore only supply *suspects*: keys that resemble an absent field of any type. The type itself then
-//! confirms a suspect, by decoding two altered requests:
+//! therefore only supply *suspects*: keys that resemble an absent field of any type. A suspect is confirmed by
+//! decoding the request twice more, each time with a [probe](super::probe) appended to its object:
 //!
-//! | invalid values under | decoding | so |
+//! | probe under | outcome | so |
 //! |---|---|---|
-//! | the key | succeeds | the key is ignored |
-//! | the field | fails | the field exists at this place |
-//!
-//! A type that swallows errors, such as a flattened `Option`, confirms nothing.
+//! | the key | ignored | no field, alias or map takes the key |
+//! | the field | read | the field exists at this place, and no alias has given it |
 
 use std::{
-    borrow::Cow,
-    cell::RefCell,
+    cell::{Cell, RefCell},
     collections::{BTreeSet, HashMap},
-    fmt,
-    ops::Range,
     sync::Arc,
 };
 
-use serde::de::{self, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
-use serde_json::{Value, value::RawValue};
+use serde_json::Value;
 
-use super::{depth::with_enough_stack, spelling};
+use super::{
+    probe::{self, Outcome},
+    spelling,
+};
 
-/// Maximum suspects per JSON value. Each costs up to two more decodings, and further ones are accepted.
-const SUSPECTS_MAX: usize = 4;
+/// Maximum suspects per JSON value.
+const SUSPECTS_MAX: usize = 256;
+/// Maximum suspects with the same key and field. The elements of a list repeat their keys.
+const REPEATS_MAX: usize = 8;
+/// A value is examined until the suspects times its size reach this number of bytes.
+const EXAMINED_BYTES_MAX: usize = 512 * 1024;
+/// The number of suspects that is examined in a value of any size.
+const EXAMINED_MIN: usize = 16;
 
 thread_local! {
     static CURRENT: RefCell<Option<Arc<FieldNames>>> = const { RefCell::new(None) };
@@ -45,23 +48,50 @@ pub(crate) struct FieldNames {
 /// Restores the names that applied before.
 pub(crate) struct CheckingGuard(Option<Arc<FieldNames>>);
 
-/// A key that resembles an absent field.
-struct Suspect<'n> {
-    /// The position of the key, with its quotes.
-    key: Range<usize>,
-    meant: &'n str,
-    /// The known fields beside the key.
-    siblings: Vec<&'n str>,
-    /// The path of the key. It is built as the search leaves the enclosing values.
-    path: String,
+/// One decoding of a value, as seen by the objects whose types declare no names.
+pub(super) struct Pass<'a> {
+    /// The number of such objects so far.
+    objects: Cell<usize>,
+    task: Task<'a>,
 }
 
-/// Searches one JSON value for suspects.
-struct Search<'n> {
-    names: &'n FieldNames,
-    json: &'n [u8],
-    suspects: Vec<Suspect<'n>>,
+enum Task<'a> {
+    Search(&'a FieldNames, RefCell<Vec<Suspect>>),
+    Append(&'a Suspect, Entry<'a>),
 }
+
+/// What a pass appends to a suspect's object.
+#[derive(Clone, Copy)]
+pub(super) enum Entry<'a> {
+    Probe { key: &'a str },
+    Error { key: &'a str, message: &'a str },
+}
+
+/// A key that resembles an absent field.
+struct Suspect {
+    /// The number of its object in a pass, and the object's number of entries.
+    object: usize,
+    length: usize,
+    key: String,
+    meant: String,
+    /// The known fields beside the key.
+    siblings: Vec<String>,
+    /// The number of earlier suspects with this key and field.
+    repeats: usize,
+}
+
+/// An object that is being decoded.
+pub(super) struct Object<'a> {
+    pass: &'a Pass<'a>,
+    number: usize,
+    length: usize,
+    siblings: Vec<&'a str>,
+    /// The keys that resemble fields, with those fields.
+    similar: Vec<(String, &'a str)>,
+    letters: String,
+}
+
+// === impl FieldNames ===
 
 impl FieldNames {
     /// Collects the fields that these JSON Schemas declare.
@@ -91,31 +121,43 @@ impl FieldNames {
         CheckingGuard(CURRENT.replace(Some(Arc::clone(self))))
     }
 
-    /// The names that [apply](Self::apply) on this thread, if any.
+    /// The names that [apply](Self::apply) on this thread, if there are any.
     pub(crate) fn current() -> Option<Arc<Self>> {
-        CURRENT.with_borrow(Clone::clone)
+        CURRENT.with_borrow(|names| names.clone().filter(|names| !names.types.is_empty()))
     }
 
-    /// Returns the error message for a misspelled key of `json`, which `decodes` has accepted.
-    pub(super) fn find_misspelled(&self, json: &[u8], decodes: &dyn Fn(&[u8]) -> bool) -> Option<String> {
-        let mut search = Search { names: self, json, suspects: Vec::new() };
-        // This fails only for values that the type has skipped, such as a number beyond `f64`.
-        search.deserialize(&mut serde_json::Deserializer::from_slice(json)).ok()?;
-        let confirmed = search.suspects.into_iter().find(|Suspect { key, meant, .. }| {
-            // No field takes both values, or two values at all. The key's own value gets an unknown key.
-            let decodes_under = |name: &[u8]| {
-                let entries = [name, b":true,", name, br#":[[],0],"\u0000""#].concat();
-                decodes(&[&json[..key.start], &entries, &json[key.end..]].concat())
-            };
-            decodes_under(&json[key.clone()]) && !decodes_under(Value::from(*meant).to_string().as_bytes())
-        });
-        let Suspect { meant, siblings, path, .. } = confirmed?;
-        let shared =
-            |fields: &&Vec<String>| fields.iter().filter(|it| siblings.contains(&it.as_str())).count();
-        let fields =
-            self.types.iter().filter(|fields| fields.iter().any(|it| it == meant)).max_by_key(shared)?;
-        let message = spelling::unknown_field(&fields.join(", "), meant);
-        Some(format!("{}: {message}", path.strip_prefix('.').unwrap_or(&path)))
+    /// Calls `decode` on a value of `bytes` bytes until one result stands. It must drop its previous value, so
+    /// that the check needs no more memory than one decoding.
+    pub(super) fn check(&self, bytes: usize, decode: &mut dyn FnMut(Option<&Pass<'_>>) -> bool) {
+        let search = Pass::new(Task::Search(self, RefCell::default()));
+        let is_decoded = decode(Some(&search));
+        let Task::Search(_, suspects) = search.task else { return };
+        let mut suspects = suspects.into_inner();
+        if !is_decoded || suspects.is_empty() {
+            return;
+        }
+        suspects.sort_by_key(|suspect| suspect.repeats);
+        suspects.truncate((EXAMINED_BYTES_MAX / bytes.max(1)).max(EXAMINED_MIN));
+        let mut probe = |suspect: &Suspect, key: &str| {
+            probe::observe(|| decode(Some(&Pass::new(Task::Append(suspect, Entry::Probe { key })))))
+        };
+        let confirmed = suspects
+            .iter()
+            .find(|it| probe(it, &it.key) == Outcome::Ignored && probe(it, &it.meant) == Outcome::Read);
+        match confirmed {
+            Some(suspect) => {
+                let message = &spelling::unknown_field(&self.fields_around(suspect), &suspect.meant);
+                decode(Some(&Pass::new(Task::Append(suspect, Entry::Error { key: &suspect.key, message }))))
+            }
+            None => decode(None),
+        };
+    }
+
+    /// Lists the fields of the type that fits a suspect's object best.
+    fn fields_around(&self, Suspect { meant, siblings, .. }: &Suspect) -> String {
+        let shared = |fields: &&Vec<String>| fields.iter().filter(|it| siblings.contains(it)).count();
+        let fields = self.types.iter().filter(|fields| fields.contains(meant)).max_by_key(shared);
+        fields.map(|fields| fields.join(", ")).unwrap_or_default()
     }
 }
 
@@ -125,79 +167,55 @@ impl Drop for CheckingGuard {
     }
 }
 
-// === impl Search ===
+// === impl Pass ===
 
-impl Search<'_> {
-    /// Adds a step to the paths of the suspects from index `first` on.
-    fn leave(&mut self, first: usize, step: impl Fn() -> String) {
-        self.suspects[first..].iter_mut().for_each(|suspect| suspect.path.insert_str(0, &step()));
+impl<'a> Pass<'a> {
+    const fn new(task: Task<'a>) -> Self {
+        Self { objects: Cell::new(0), task }
+    }
+
+    /// Starts the next object.
+    pub(super) fn enter(&'a self) -> Object<'a> {
+        let number = self.objects.replace(self.objects.get() + 1);
+        Object { pass: self, number, length: 0, siblings: vec![], similar: vec![], letters: String::new() }
     }
 }
 
-impl<'de> DeserializeSeed<'de> for &mut Search<'_> {
-    type Value = ();
+// === impl Object ===
 
-    fn deserialize<D: Deserializer<'de>>(self, value: D) -> Result<(), D::Error> {
-        with_enough_stack(|| value.deserialize_any(self))
-    }
-}
-
-macro_rules! skip {
-    ($($method:ident($($ty:ty)?))*) => {$(
-        fn $method<E: de::Error>(self $(, _: $ty)?) -> Result<(), E> {
-            Ok(())
-        }
-    )*};
-}
-
-impl<'de> Visitor<'de> for &mut Search<'_> {
-    type Value = ();
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("any value")
+impl<'a> Object<'a> {
+    /// The entry to yield instead of the input's next one.
+    pub(super) fn appended(&self) -> Option<Entry<'a>> {
+        let Task::Append(suspect, entry) = self.pass.task else { return None };
+        ((suspect.object, suspect.length) == (self.number, self.length)).then_some(entry)
     }
 
-    skip! { visit_unit() visit_bool(bool) visit_i64(i64) visit_u64(u64) visit_f64(f64) visit_str(&str) }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut values: A) -> Result<(), A::Error> {
-        for index in 0_usize.. {
-            let first = self.suspects.len();
-            if values.next_element_seed(&mut *self)?.is_none() {
-                break;
+    /// Records an entry, with its key if that is a string.
+    pub(super) fn record(&mut self, key: Option<&str>) {
+        self.length += 1;
+        let (Some(key), &Task::Search(names, _)) = (key, &self.pass.task) else { return };
+        self.letters.clear();
+        self.letters.extend(spelling::letters(key));
+        for name in names.by_letters.get(&self.letters).into_iter().flatten().map(String::as_str) {
+            if name == key && !self.siblings.contains(&name) {
+                self.siblings.push(name);
+            } else if name != key && self.similar.iter().all(|(_, meant)| *meant != name) {
+                self.similar.push((key.to_owned(), name));
             }
-            self.leave(first, || format!("[{index}]"));
         }
-        Ok(())
     }
 
-    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<(), A::Error> {
-        let (mut siblings, mut similar, mut letters) = (Vec::new(), Vec::new(), String::new());
-        while let Some(quoted) = entries.next_key::<&RawValue>()?.map(RawValue::get) {
-            let key = serde_json::from_str(quoted).map(Cow::Borrowed);
-            let key = key.or_else(|_escaped| serde_json::from_str(quoted).map(Cow::Owned));
-            let key: Cow<'_, str> = key.map_err(de::Error::custom)?;
-            letters.clear();
-            letters.extend(spelling::letters(&key));
-            for name in self.names.by_letters.get(&letters).into_iter().flatten().map(String::as_str) {
-                if name == key && !siblings.contains(&name) {
-                    siblings.push(name);
-                } else if name != key && similar.iter().all(|(_, meant, _)| *meant != name) {
-                    let start = quoted.as_ptr().addr() - self.json.as_ptr().addr();
-                    similar.push((start..start + quoted.len(), name, spelling::step(&key)));
-                }
-            }
-            let first = self.suspects.len();
-            entries.next_value_seed(&mut *self)?;
-            self.leave(first, || spelling::step(&key));
-        }
-        for (key, meant, path) in similar.into_iter().filter(|(_, meant, _)| !siblings.contains(meant)) {
-            // The elements of a list repeat their keys, and must not use up the limit.
-            let is_same =
-                |it: &Suspect<'_>| it.meant == meant && self.json[it.key.clone()] == self.json[key.clone()];
-            if self.suspects.len() < SUSPECTS_MAX && !self.suspects.iter().any(is_same) {
-                self.suspects.push(Suspect { key, meant, siblings: siblings.clone(), path });
+    /// Records the end of the object.
+    pub(super) fn finish(&mut self) {
+        let Task::Search(_, suspects) = &self.pass.task else { return };
+        let mut suspects = suspects.borrow_mut();
+        for (key, meant) in self.similar.drain(..).filter(|(_, meant)| !self.siblings.contains(meant)) {
+            let repeats = suspects.iter().filter(|it| it.key == key && it.meant == meant).count();
+            if repeats < REPEATS_MAX && suspects.len() < SUSPECTS_MAX {
+                let (object, length, meant) = (self.number, self.length, meant.to_owned());
+                let siblings = self.siblings.iter().map(|name| (*name).to_owned()).collect();
+                suspects.push(Suspect { object, length, key, meant, siblings, repeats });
             }
         }
-        Ok(())
     }
 }

@@ -13,12 +13,14 @@ use std::{
 
 use serde::de::{
     self, DeserializeOwned, DeserializeSeed, Deserializer, EnumAccess, MapAccess, SeqAccess, VariantAccess,
-    Visitor,
+    Visitor, value::StrDeserializer,
 };
 
 use super::{
     BadArguments, FieldNames, Role,
+    buffered_keys::{Entry, Object, Pass},
     depth::with_enough_stack,
+    probe::{Observed, Probe},
     spelling::{self, letters},
 };
 
@@ -36,8 +38,8 @@ struct Scope<'a, 'de> {
     /// The path of the current error, built as the error propagates. `None` unless the value is part of a
     /// request.
     path: Option<&'a RefCell<String>>,
-    /// Set by an object whose type declares no names, and which serde may therefore have buffered.
-    has_unchecked_keys: &'a Cell<bool>,
+    /// Checks the objects whose types declare no names, and which serde may therefore buffer.
+    pass: Option<&'a Pass<'a>>,
     /// The names that the visited type declares. A deserializer has the enclosing type's names.
     names: Names,
     position: Position<'a, 'de>,
@@ -78,6 +80,7 @@ struct Entries<'a, 'de, A> {
     present: NameSet,
     /// The ignored keys that resemble declared names, with those names. Holds at most one key per name.
     misspelled: Vec<(Step<'de>, NameSet)>,
+    object: Option<Object<'a>>,
 }
 
 /// One bit for each declared name. Beyond 128 names, bits are shared, so a misspelled key may go unnoticed.
@@ -85,33 +88,26 @@ type NameSet = u128;
 
 /// Decodes one value. The error for a part of a request starts with its path.
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8], role: Role) -> Result<T, BadArguments> {
-    let has_unchecked_keys = Cell::new(false);
-    let value = decode_once(bytes, role, &has_unchecked_keys)?;
-    if has_unchecked_keys.get()
-        && role != Role::Value
-        && let Some(names) = FieldNames::current()
-        && let Some(message) = names.find_misspelled(bytes, &|altered| {
-            decode_once::<T>(altered, Role::Value, &has_unchecked_keys).is_ok()
-        })
-    {
-        return Err(de::Error::custom(message));
-    }
-    Ok(value)
+    let Some(names) = FieldNames::current().filter(|_| role != Role::Value) else {
+        return decode_once(bytes, role, None);
+    };
+    let mut last = None;
+    names.check(bytes.len(), &mut |pass| {
+        last = None;
+        last.insert(decode_once(bytes, role, pass)).is_ok()
+    });
+    last.unwrap_or_else(|| decode_once(bytes, role, None))
 }
 
 fn decode_once<T: DeserializeOwned>(
     bytes: &[u8],
     role: Role,
-    has_unchecked_keys: &Cell<bool>,
+    pass: Option<&Pass<'_>>,
 ) -> Result<T, BadArguments> {
     let (mut json, path) = (serde_json::Deserializer::from_slice(bytes), RefCell::default());
-    let scope = Scope {
-        path: (role != Role::Value).then_some(&path),
-        has_unchecked_keys,
-        names: &[],
-        position: Position::Root,
-    };
-    let decoded = T::deserialize(scope.wrap(&mut json));
+    let scope =
+        Scope { path: (role != Role::Value).then_some(&path), pass, names: &[], position: Position::Root };
+    let decoded = T::deserialize(scope.wrap(&mut json)).map_err(|error| error.0);
     decoded.and_then(|value| json.end().map(|()| value)).map_err(|error| with_path(&path.take(), &error))
 }
 
@@ -187,14 +183,14 @@ impl fmt::Display for Step<'_> {
 
 macro_rules! forward_deserialize {
     ($($method:ident($($argument:ident: $ty:ty),*))*) => {$(
-        fn $method<V: Visitor<'de>>(self, $($argument: $ty,)* visitor: V) -> Result<V::Value, D::Error> {
-            self.inner.$method($($argument,)* self.scope.declaring(&[]).wrap(visitor))
+        fn $method<V: Visitor<'de>>(self, $($argument: $ty,)* visitor: V) -> Result<V::Value, Self::Error> {
+            self.inner.$method($($argument,)* self.scope.declaring(&[]).wrap(visitor)).map_err(Observed)
         }
     )*};
 }
 
 impl<'de, D: Deserializer<'de>> Deserializer<'de> for Scoped<'_, 'de, D> {
-    type Error = D::Error;
+    type Error = Observed<D::Error>;
 
     forward_deserialize! {
         deserialize_any() deserialize_bool() deserialize_char() deserialize_f32() deserialize_f64()
@@ -211,8 +207,10 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Scoped<'_, 'de, D> {
         name: &'static str,
         fields: Names,
         visitor: V,
-    ) -> Result<V::Value, D::Error> {
-        self.inner.deserialize_struct(name, fields, self.scope.declaring(fields).wrap(visitor))
+    ) -> Result<V::Value, Self::Error> {
+        self.inner
+            .deserialize_struct(name, fields, self.scope.declaring(fields).wrap(visitor))
+            .map_err(Observed)
     }
 
     fn deserialize_enum<V: Visitor<'de>>(
@@ -220,11 +218,13 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Scoped<'_, 'de, D> {
         name: &'static str,
         variants: Names,
         visitor: V,
-    ) -> Result<V::Value, D::Error> {
-        self.inner.deserialize_enum(name, variants, self.scope.declaring(variants).wrap(visitor))
+    ) -> Result<V::Value, Self::Error> {
+        self.inner
+            .deserialize_enum(name, variants, self.scope.declaring(variants).wrap(visitor))
+            .map_err(Observed)
     }
 
-    fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
+    fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Self::Error> {
         match self.scope.position {
             // The intended field may still follow.
             Position::Entry(is_ignored) => is_ignored.set(true),
@@ -236,7 +236,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Scoped<'_, 'de, D> {
             Position::Root | Position::Key(_) => {}
         }
         // serde_json skips a value without recursion.
-        self.inner.deserialize_ignored_any(visitor)
+        self.inner.deserialize_ignored_any(visitor).map_err(Observed)
     }
 
     fn is_human_readable(&self) -> bool {
@@ -282,30 +282,29 @@ impl<'de, V: Visitor<'de>> Visitor<'de> for Scoped<'_, 'de, V> {
     }
 
     fn visit_some<D: Deserializer<'de>>(self, value: D) -> Result<V::Value, D::Error> {
-        with_enough_stack(|| self.inner.visit_some(self.scope.wrap(value)))
+        with_enough_stack(|| self.inner.visit_some(self.scope.wrap(value))).map_err(|error| error.0)
     }
 
     fn visit_newtype_struct<D: Deserializer<'de>>(self, value: D) -> Result<V::Value, D::Error> {
-        with_enough_stack(|| self.inner.visit_newtype_struct(self.scope.wrap(value)))
+        with_enough_stack(|| self.inner.visit_newtype_struct(self.scope.wrap(value))).map_err(|error| error.0)
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, inner: A) -> Result<V::Value, A::Error> {
         with_enough_stack(|| {
             self.inner.visit_seq(Container { inner, scope: self.scope, step: Step::Index(0) })
         })
+        .map_err(|error| error.0)
     }
 
     fn visit_map<A: MapAccess<'de>>(self, inner: A) -> Result<V::Value, A::Error> {
-        if self.scope.names.is_empty() {
-            self.scope.has_unchecked_keys.set(true);
-        }
-        let entries =
-            Entries { inner, scope: self.scope, step: Step::Other, present: 0, misspelled: Vec::new() };
-        with_enough_stack(|| self.inner.visit_map(entries))
+        let scope = self.scope;
+        let object = scope.pass.filter(|_| scope.names.is_empty()).map(Pass::enter);
+        let entries = Entries { inner, scope, step: Step::Other, present: 0, misspelled: Vec::new(), object };
+        with_enough_stack(|| self.inner.visit_map(entries)).map_err(|error| error.0)
     }
 
     fn visit_enum<A: EnumAccess<'de>>(self, variant: A) -> Result<V::Value, A::Error> {
-        with_enough_stack(|| self.inner.visit_enum(self.scope.wrap(variant)))
+        with_enough_stack(|| self.inner.visit_enum(self.scope.wrap(variant))).map_err(|error| error.0)
     }
 }
 
@@ -313,17 +312,21 @@ impl<'de, S: DeserializeSeed<'de>> DeserializeSeed<'de> for Scoped<'_, 'de, S> {
     type Value = S::Value;
 
     fn deserialize<D: Deserializer<'de>>(self, value: D) -> Result<S::Value, D::Error> {
-        self.inner.deserialize(self.scope.wrap(value))
+        self.inner.deserialize(self.scope.wrap(value)).map_err(|error| error.0)
     }
 }
 
 impl<'a, 'de, A: EnumAccess<'de>> EnumAccess<'de> for Scoped<'a, 'de, A> {
-    type Error = A::Error;
+    type Error = Observed<A::Error>;
     type Variant = Container<'a, 'de, A::Variant>;
 
-    fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Self::Variant), A::Error> {
+    fn variant_seed<S: DeserializeSeed<'de>>(
+        self,
+        seed: S,
+    ) -> Result<(S::Value, Self::Variant), Self::Error> {
         let key = Cell::new(Step::Other);
-        let (name, inner) = self.inner.variant_seed(self.scope.at(Position::Key(&key)).wrap(seed))?;
+        let (name, inner) =
+            self.inner.variant_seed(self.scope.at(Position::Key(&key)).wrap(seed)).map_err(Observed)?;
         Ok((name, Container { inner, scope: self.scope, step: key.into_inner() }))
     }
 }
@@ -331,50 +334,69 @@ impl<'a, 'de, A: EnumAccess<'de>> EnumAccess<'de> for Scoped<'a, 'de, A> {
 // === impl Container ===
 
 impl<'de, A: SeqAccess<'de>> SeqAccess<'de> for Container<'_, 'de, A> {
-    type Error = A::Error;
+    type Error = Observed<A::Error>;
 
-    fn next_element_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, A::Error> {
+    fn next_element_seed<S: DeserializeSeed<'de>>(
+        &mut self,
+        seed: S,
+    ) -> Result<Option<S::Value>, Self::Error> {
         let element = self.inner.next_element_seed(self.scope.at(Position::Value(&self.step)).wrap(seed));
         self.scope.leave(&self.step, element.is_err());
         if let Step::Index(index) = &mut self.step {
             *index += 1;
         }
-        element
+        element.map_err(Observed)
     }
 }
 
 impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Container<'_, 'de, A> {
-    type Error = A::Error;
+    type Error = Observed<A::Error>;
 
-    fn unit_variant(self) -> Result<(), A::Error> {
-        self.inner.unit_variant()
+    fn unit_variant(self) -> Result<(), Self::Error> {
+        self.inner.unit_variant().map_err(Observed)
     }
 
-    fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, A::Error> {
+    fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, Self::Error> {
         let value = self.inner.newtype_variant_seed(self.scope.at(Position::Value(&self.step)).wrap(seed));
         self.scope.leave(&self.step, value.is_err());
-        value
+        value.map_err(Observed)
     }
 
-    fn tuple_variant<V: Visitor<'de>>(self, length: usize, visitor: V) -> Result<V::Value, A::Error> {
+    fn tuple_variant<V: Visitor<'de>>(self, length: usize, visitor: V) -> Result<V::Value, Self::Error> {
         let value = self.inner.tuple_variant(length, self.scope.declaring(&[]).wrap(visitor));
         self.scope.leave(&self.step, value.is_err());
-        value
+        value.map_err(Observed)
     }
 
-    fn struct_variant<V: Visitor<'de>>(self, fields: Names, visitor: V) -> Result<V::Value, A::Error> {
+    fn struct_variant<V: Visitor<'de>>(self, fields: Names, visitor: V) -> Result<V::Value, Self::Error> {
         let value = self.inner.struct_variant(fields, self.scope.declaring(fields).wrap(visitor));
         self.scope.leave(&self.step, value.is_err());
-        value
+        value.map_err(Observed)
     }
 }
 
 // === impl Entries ===
 
 impl<A> Entries<'_, '_, A> {
+    /// Returns the key of an appended probe, or an appended error.
+    #[cold]
+    fn key_of<'k, E: de::Error>(&self, entry: Entry<'k>) -> Result<&'k str, E> {
+        match entry {
+            Entry::Probe { key } => Ok(key),
+            Entry::Error { key, message } => {
+                self.scope.leave(&Step::Name(key.into()), true);
+                Err(E::custom(message))
+            }
+        }
+    }
+
     /// Records the key of the entry that has just been read.
     fn record_entry(&mut self, is_ignored: bool) {
-        let Step::Name(key) = &self.step else { return };
+        let key = if let Step::Name(key) = &self.step { Some(key) } else { None };
+        if let Some(object) = &mut self.object {
+            return object.record(key.map(|key| &**key));
+        }
+        let Some(key) = key else { return };
         if let Some(index) = self.scope.names.iter().position(|name| *name == &**key) {
             self.present |= name_bit(index);
         } else if is_ignored {
@@ -386,7 +408,8 @@ impl<A> Entries<'_, '_, A> {
     }
 
     /// Fails if the map had a misspelled key, but not the intended field.
-    fn finish<E: de::Error>(&self) -> Result<(), E> {
+    fn finish<E: de::Error>(&mut self) -> Result<(), E> {
+        self.object.iter_mut().for_each(Object::finish);
         if let Some((step, _)) = self.misspelled.iter().find(|(_, meant)| meant & self.present == 0)
             && let Some(message) = self.scope.misspelling(step)
         {
@@ -398,23 +421,31 @@ impl<A> Entries<'_, '_, A> {
 }
 
 impl<'de, A: MapAccess<'de>> MapAccess<'de> for Entries<'_, 'de, A> {
-    type Error = A::Error;
+    type Error = Observed<A::Error>;
 
-    fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, A::Error> {
+    fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Self::Error> {
+        if let Some(entry) = self.object.as_ref().and_then(Object::appended) {
+            return seed.deserialize(StrDeserializer::new(self.key_of(entry)?)).map(Some);
+        }
         let step = Cell::new(Step::Other);
-        let key = self.inner.next_key_seed(self.scope.at(Position::Key(&step)).wrap(seed))?;
+        let key =
+            self.inner.next_key_seed(self.scope.at(Position::Key(&step)).wrap(seed)).map_err(Observed)?;
         self.step = step.into_inner();
         if key.is_none() {
-            self.finish::<A::Error>()?;
+            self.finish::<Self::Error>()?;
         }
         Ok(key)
     }
 
-    fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, A::Error> {
+    fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Self::Error> {
+        if let Some(object) = self.object.as_mut().filter(|object| object.appended().is_some()) {
+            object.record(None);
+            return seed.deserialize(Probe::new());
+        }
         let is_ignored = Cell::new(false);
         let value = self.inner.next_value_seed(self.scope.at(Position::Entry(&is_ignored)).wrap(seed));
         self.scope.leave(&self.step, value.is_err());
         self.record_entry(is_ignored.get());
-        value
+        value.map_err(Observed)
     }
 }

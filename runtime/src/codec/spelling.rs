@@ -4,7 +4,7 @@
 const KEY_CHARS_MAX: usize = 60;
 
 /// The letters of a name in lower case, without separators. A misspelled key has the letters of a field.
-pub(super) fn letters(name: &str) -> impl Iterator<Item = char> {
+pub fn letters(name: &str) -> impl Iterator<Item = char> {
     name.chars().filter(|letter| !matches!(letter, '_' | '-')).flat_map(char::to_lowercase)
 }
 

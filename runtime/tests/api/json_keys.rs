@@ -203,6 +203,37 @@ struct Pet {
     #[serde(default, alias = "Extra")]
     extra: Value,
     address: Option<Address>,
+    notes: Option<Notes>,
+    visits: Option<Vec<Visit>>,
+}
+
+#[derive(Debug, serde::Serialize, Deserialize, qmesh::Describe)]
+struct Notes {
+    #[serde(flatten)]
+    all: BTreeMap<String, Value>,
+}
+
+#[derive(Debug, serde::Serialize, Deserialize, qmesh::Describe)]
+struct Visit {
+    #[serde(flatten)]
+    vaccine: Option<Vaccine>,
+    #[serde(flatten)]
+    by: Option<By>,
+    #[serde(flatten)]
+    owner: Owner,
+    fee: Option<Fee>,
+}
+
+#[derive(Debug, serde::Serialize, Deserialize, qmesh::Describe)]
+struct Vaccine {
+    batch_number: u32,
+}
+
+#[derive(Debug, serde::Serialize, Deserialize, qmesh::Describe)]
+#[serde(untagged)]
+enum Fee {
+    Paid { paid_cents: u32 },
+    Waived {},
 }
 
 #[qmesh::service(name = "a.Shelter")]
@@ -228,6 +259,8 @@ async fn a_service_checks_the_keys_that_serde_buffers() {
         let request = RawRequest { method: "admit".into(), arguments, ..RawRequest::default() };
         raw.call(request).await.map(drop).map_err(|error| error.to_string())
     };
+    let mut after_many_aliases = vec![json!({"ownerId": 1, "by_id": 2}); 1000];
+    after_many_aliases.push(json!({"batchNumber": 1}));
     for (pet, path, meant) in [
         (json!({"OWNERID": 1}), "OWNERID", "owner_id"),
         (
@@ -239,6 +272,11 @@ async fn a_service_checks_the_keys_that_serde_buffers() {
         (json!({"label": {"ownerID": 1}}), "label.ownerID", "owner_id"),
         (json!({"label": [1, {"ownerID": 1}]}), "label[1].ownerID", "owner_id"),
         (json!({"litters": {"first": {"Label": null}}}), "litters.first.Label", "label"),
+        // serde discards the errors of these types.
+        (json!({"visits": [{"batchNumber": 1}]}), "visits[0].batchNumber", "batch_number"),
+        (json!({"visits": [{"byID": 1}]}), "visits[0].byID", "ById"),
+        (json!({"visits": [{"fee": {"paidCents": 1}}]}), "visits[0].fee.paidCents", "paid_cents"),
+        (json!({"visits": after_many_aliases}), "visits[1000].batchNumber", "batch_number"),
     ] {
         let error = admit(&pet).await.unwrap_err();
         assert!(error.contains(&format!(": pet.{path}: unknown field; the fields are: ")), "{error}");
@@ -247,6 +285,8 @@ async fn a_service_checks_the_keys_that_serde_buffers() {
     for pet in [
         json!({"ownerId": 1, "newer": {"Label": 1}}),
         json!({"OwnerID": 2, "owner_id": 1}),
+        json!({"OwnerID": 2, "ownerId": 1}),
+        json!({"notes": {"ownerID": 1, "gramCount": null}}),
         json!({"litters": {"Events": {}}, "Extra": {"Events": 1}}),
         json!({"address": {"zipCode": 1, "by_id": 2}}),
         json!({"events": [{"type": "Sold", "gramCount": 1}]}),

@@ -166,7 +166,13 @@ pub(super) fn channel_ended() -> Failure {
 /// Decodes an item, catching panics. A panic in `Deserialize` fails the stream, not the receiving handler.
 /// Otherwise a peer could restart a service with a single item.
 #[inline]
-fn decode_caught<T: DeserializeOwned>(codec: Codec, item: &[u8], role: Role) -> Result<T, BadArguments> {
+fn decode_caught<T: DeserializeOwned>(
+    codec: Codec,
+    item: &[u8],
+    role: Role,
+    field_names: Option<&Arc<FieldNames>>,
+) -> Result<T, BadArguments> {
+    let _checked = field_names.map(FieldNames::apply);
     catch_unwind(AssertUnwindSafe(|| codec.read(item, role)))
         .unwrap_or_else(|_panic| Err(BadArguments::panicked()))
 }
@@ -214,14 +220,11 @@ impl<T: DeserializeOwned + Send + 'static> ItemDecoder<T> {
         }
         // A stream may also be received on a thread outside tokio, where decoding delays no calls.
         if item.len() <= OFFLOAD_BYTES || Handle::try_current().is_err() {
-            let _checked = self.field_names.as_ref().map(FieldNames::apply);
-            return Some(decode_caught(codec, item, role));
+            return Some(decode_caught(codec, item, role, self.field_names.as_ref()));
         }
         let (item, field_names) = (self.run.bytes.slice_ref(item), self.field_names.clone());
-        self.offloaded = Some(task::spawn_offloaded(move || {
-            let _checked = field_names.as_ref().map(FieldNames::apply);
-            decode_caught(codec, &item, role)
-        }));
+        self.offloaded =
+            Some(task::spawn_offloaded(move || decode_caught(codec, &item, role, field_names.as_ref())));
         None
     }
 

@@ -93,8 +93,9 @@ async fn a_misspelled_inner_key_is_rejected() {
     assert_eq!(host.json(&["call", "tests.Search/find", r#"{"filter":{"ownerId":"ann"}}"#]).await, "ann");
     let argument = host.run(&["call", "tests.Search/find", r#"{"filter":{"ownerID":"ann"}}"#]).await;
     let item = host.run_with_input(&["call", "tests.Search/find_all"], r#"{"ownerID":"ann"}"#).await;
-    let error = "ownerID: unknown field; the fields are: owner";
-    assert!(argument.code != 0 && argument.stderr.contains(&format!("filter.{error}")), "{argument:?}");
+    let error = "filter.ownerID: unknown field; the fields are: ownerId, owner_id (";
+    assert!(argument.code != 0 && argument.stderr.contains(error), "{argument:?}");
+    let error = "ownerID: unknown field; the fields are: owner_id (";
     assert!(item.stdout.contains(error) || item.stderr.contains(error), "{item:?}");
     let flattened = host.run(&["call", "tests.Search/list", r#"{"page":{"ownerID":"ann"}}"#]).await;
     assert!(flattened.code != 0 && flattened.stderr.contains(&format!("page.{error}")), "{flattened:?}");

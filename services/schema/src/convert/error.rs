@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use qmesh::__private::letters;
+
 use crate::types::{Length, Text};
 
 pub(super) type Done = Result<(), ValueError>;
@@ -92,9 +94,6 @@ impl From<ConvertError> for ValueError {
 
 /// Finds the name that equals `given` if case, `_` and `-` are ignored.
 pub(super) fn misspelled<N: AsRef<str>>(given: &str, names: impl IntoIterator<Item = N>) -> Option<N> {
-    fn letters(name: &str) -> impl Iterator<Item = char> {
-        name.chars().filter(|letter| !matches!(letter, '_' | '-')).flat_map(char::to_lowercase)
-    }
     let given: String = letters(given).collect();
     names.into_iter().find(|name| letters(name.as_ref()).eq(given.chars()))
 }

@@ -79,7 +79,7 @@ pub(super) struct Context<'d> {
     /// Holds the Protobuf messages that are merged from several occurrences.
     pub(super) arena: &'d Bump,
     pub(super) dialect: Dialect,
-    /// Set when a client's key is rejected because it differs from an absent field only in case or separators.
+    /// Set when a client's key is rejected as a misspelling of an absent field.
     pub(super) is_misspelled: Cell<bool>,
     /// While this is set, all records reject unknown fields.
     pub(super) rejects_unknown_fields: Cell<bool>,
