@@ -3,12 +3,12 @@
 //! serde does not tell a decoder the fields of `flatten`, `tag` and `untagged` types, nor which keys they
 //! ignore. A contract's schemas have the fields, but not their aliases or custom deserializers. The schemas
 //! therefore only supply *suspects*: keys that resemble an absent field of any type. A suspect is confirmed by
-//! decoding the request twice more, each time with a [probe](super::probe) appended to its object:
+//! decoding the request twice more, each time with a [probe](super::probe) inserted into its object:
 //!
-//! | probe under | outcome | so |
+//! | probe | outcome | so |
 //! |---|---|---|
-//! | the key | ignored | no field, alias or map takes the key |
-//! | the field | read | the field exists at this place, and no alias has given it |
+//! | first, under the key | ignored | no field, alias, variant or map takes the key |
+//! | last, under the field | read | the field exists at this place, and no alias has given it |
 
 use std::{
     cell::{Cell, RefCell},
@@ -18,10 +18,7 @@ use std::{
 
 use serde_json::Value;
 
-use super::{
-    probe::{self, Outcome},
-    spelling,
-};
+use super::{probe, spelling};
 
 /// Maximum suspects per JSON value.
 const SUSPECTS_MAX: usize = 256;
@@ -57,10 +54,11 @@ pub(super) struct Pass<'a> {
 
 enum Task<'a> {
     Search(&'a FieldNames, RefCell<Vec<Suspect>>),
-    Append(&'a Suspect, Entry<'a>),
+    /// Inserts an entry into the object with this number, at this index.
+    Insert(usize, usize, Entry<'a>),
 }
 
-/// What a pass appends to a suspect's object.
+/// What a pass inserts into a suspect's object.
 #[derive(Clone, Copy)]
 pub(super) enum Entry<'a> {
     Probe { key: &'a str },
@@ -138,19 +136,23 @@ impl FieldNames {
         }
         suspects.sort_by_key(|suspect| suspect.repeats);
         suspects.truncate((EXAMINED_BYTES_MAX / bytes.max(1)).max(EXAMINED_MIN));
-        let mut probe = |suspect: &Suspect, key: &str| {
-            probe::observe(|| decode(Some(&Pass::new(Task::Append(suspect, Entry::Probe { key })))))
+        let mut insert = |suspect: &Suspect, index, entry: Entry<'_>| {
+            probe::observe(|| decode(Some(&Pass::new(Task::Insert(suspect.object, index, entry)))))
         };
-        let confirmed = suspects
-            .iter()
-            .find(|it| probe(it, &it.key) == Outcome::Ignored && probe(it, &it.meant) == Outcome::Read);
-        match confirmed {
-            Some(suspect) => {
-                let message = &spelling::unknown_field(&self.fields_around(suspect), &suspect.meant);
-                decode(Some(&Pass::new(Task::Append(suspect, Entry::Error { key: &suspect.key, message }))))
-            }
-            None => decode(None),
-        };
+        let confirmed = suspects.iter().find(|it| {
+            let under_key = insert(it, 0, Entry::Probe { key: &it.key });
+            under_key.is_decoded
+                && !under_key.is_read
+                && insert(it, it.length, Entry::Probe { key: &it.meant }).is_read
+        });
+        let is_rejected = confirmed.is_some_and(|it| {
+            let message = &spelling::unknown_field(&self.fields_around(it), &it.meant);
+            // A custom deserializer may discard this error too, and with it a valid value.
+            !insert(it, it.length, Entry::Error { key: &it.key, message }).is_decoded
+        });
+        if !is_rejected {
+            decode(None);
+        }
     }
 
     /// Lists the fields of the type that fits a suspect's object best.
@@ -184,10 +186,10 @@ impl<'a> Pass<'a> {
 // === impl Object ===
 
 impl<'a> Object<'a> {
-    /// The entry to yield instead of the input's next one.
-    pub(super) fn appended(&self) -> Option<Entry<'a>> {
-        let Task::Append(suspect, entry) = self.pass.task else { return None };
-        ((suspect.object, suspect.length) == (self.number, self.length)).then_some(entry)
+    /// The entry to yield before the input's next one.
+    pub(super) fn inserted(&self) -> Option<Entry<'a>> {
+        let Task::Insert(object, index, entry) = self.pass.task else { return None };
+        ((object, index) == (self.number, self.length)).then_some(entry)
     }
 
     /// Records an entry, with its key if that is a string.

@@ -378,7 +378,7 @@ impl<'de, A: VariantAccess<'de>> VariantAccess<'de> for Container<'_, 'de, A> {
 // === impl Entries ===
 
 impl<A> Entries<'_, '_, A> {
-    /// Returns the key of an appended probe, or an appended error.
+    /// Returns the key of an inserted probe, or an inserted error.
     #[cold]
     fn key_of<'k, E: de::Error>(&self, entry: Entry<'k>) -> Result<&'k str, E> {
         match entry {
@@ -424,7 +424,7 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for Entries<'_, 'de, A> {
     type Error = Observed<A::Error>;
 
     fn next_key_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<Option<S::Value>, Self::Error> {
-        if let Some(entry) = self.object.as_ref().and_then(Object::appended) {
+        if let Some(entry) = self.object.as_ref().and_then(Object::inserted) {
             return seed.deserialize(StrDeserializer::new(self.key_of(entry)?)).map(Some);
         }
         let step = Cell::new(Step::Other);
@@ -438,7 +438,7 @@ impl<'de, A: MapAccess<'de>> MapAccess<'de> for Entries<'_, 'de, A> {
     }
 
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Self::Error> {
-        if let Some(object) = self.object.as_mut().filter(|object| object.appended().is_some()) {
+        if let Some(object) = self.object.as_mut().filter(|object| object.inserted().is_some()) {
             object.record(None);
             return seed.deserialize(Probe::new());
         }

@@ -12,16 +12,13 @@ use serde::de::{self, Deserializer, Expected, Unexpected, Visitor};
 const PROBE_DEPTH: u8 = 16;
 
 thread_local! {
-    static OUTCOME: Cell<Outcome> = const { Cell::new(Outcome::Ignored) };
+    static IS_READ: Cell<bool> = const { Cell::new(false) };
 }
 
-/// What the types did with a probe. If they disagree, the last variant counts.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Outcome {
-    Ignored,
-    Read,
-    /// Its key names a field that the object has already given.
-    Duplicate,
+/// The result of a decoding that contained a probe.
+pub(super) struct Outcome {
+    pub(super) is_decoded: bool,
+    pub(super) is_read: bool,
 }
 
 /// Nested newtypes, which serde can buffer.
@@ -34,16 +31,8 @@ pub(super) struct Observed<E>(pub(super) E);
 
 /// Runs a decoding that contains one probe. `decode` returns whether it succeeded.
 pub(super) fn observe(decode: impl FnOnce() -> bool) -> Outcome {
-    OUTCOME.set(Outcome::Ignored);
-    // A custom deserializer may fail with an error of its own.
-    if !decode() {
-        record(Outcome::Read);
-    }
-    OUTCOME.get()
-}
-
-fn record(outcome: Outcome) {
-    OUTCOME.set(OUTCOME.get().max(outcome));
+    IS_READ.set(false);
+    Outcome { is_decoded: decode(), is_read: IS_READ.get() }
 }
 
 impl<E> Probe<E> {
@@ -75,17 +64,12 @@ impl<E: de::Error> de::Error for Observed<E> {
 
     fn invalid_type(found: Unexpected<'_>, expected: &dyn Expected) -> Self {
         if found == Unexpected::NewtypeStruct {
-            record(Outcome::Read);
+            IS_READ.set(true);
         }
         Self(E::invalid_type(found, expected))
     }
 
     fn invalid_value(found: Unexpected<'_>, expected: &dyn Expected) -> Self {
         Self(E::invalid_value(found, expected))
-    }
-
-    fn duplicate_field(field: &'static str) -> Self {
-        record(Outcome::Duplicate);
-        Self(E::duplicate_field(field))
     }
 }

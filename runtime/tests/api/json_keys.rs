@@ -222,6 +222,8 @@ struct Visit {
     #[serde(flatten)]
     owner: Owner,
     fee: Option<Fee>,
+    #[serde(rename = "by-id")]
+    checked_by: Option<u32>,
 }
 
 #[derive(Debug, serde::Serialize, Deserialize, qmesh::Describe)]
@@ -274,7 +276,7 @@ async fn a_service_checks_the_keys_that_serde_buffers() {
         (json!({"litters": {"first": {"Label": null}}}), "litters.first.Label", "label"),
         // serde discards the errors of these types.
         (json!({"visits": [{"batchNumber": 1}]}), "visits[0].batchNumber", "batch_number"),
-        (json!({"visits": [{"byID": 1}]}), "visits[0].byID", "ById"),
+        (json!({"visits": [{"byID": 1, "by-id": 1}]}), "visits[0].byID", "ById"),
         (json!({"visits": [{"fee": {"paidCents": 1}}]}), "visits[0].fee.paidCents", "paid_cents"),
         (json!({"visits": after_many_aliases}), "visits[1000].batchNumber", "batch_number"),
     ] {
@@ -286,6 +288,7 @@ async fn a_service_checks_the_keys_that_serde_buffers() {
         json!({"ownerId": 1, "newer": {"Label": 1}}),
         json!({"OwnerID": 2, "owner_id": 1}),
         json!({"OwnerID": 2, "ownerId": 1}),
+        json!({"visits": [{"ById": 1}]}),
         json!({"notes": {"ownerID": 1, "gramCount": null}}),
         json!({"litters": {"Events": {}}, "Extra": {"Events": 1}}),
         json!({"address": {"zipCode": 1, "by_id": 2}}),
