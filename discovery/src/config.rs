@@ -73,8 +73,9 @@ impl fmt::Display for Protocol {
 /// With chitchat, each node probes one other node in every second interval. A missing response starts a roll
 /// call, which every node must answer within `silence_min`. A silent node is therefore declared dead after
 /// about `silence_min + 3.5 * interval`, or `interval * phi_threshold` if that is longer. An idle node sends
-/// at most about `240 / interval` bytes per second. Neither figure depends on the size of the mesh. `window`
-/// and `gap_max` apply only while the mesh has a node of a version without roll calls.
+/// at most about `240 / interval` bytes per second. From 40 to 100 nodes, durations that are shorter than
+/// those of [`lan`](Self::lan) grow by up to 2.5 times. `window` and `gap_max`
+/// apply only while the mesh has a node of a version without roll calls.
 ///
 /// With [pulses](Protocol::Pulse), a silent node counts as dead after `interval * phi_threshold`,
 /// and at least `silence_min + interval`. Every node sends about `3.6 * (nodes + 7 + 10 * buckets)

@@ -261,9 +261,9 @@ impl GopherMap {
         self.node.membership.heard(peer, at);
     }
 
-    /// Reports how many addresses the seeds list when this node starts. Until it has met a third as many nodes, the node
-    /// is slower to declare a peer dead, for a time that grows with their number. Many nodes that start
-    /// together can starve each other of CPU time. [Pulses](Protocol::Pulse) ignore the number.
+    /// Reports how many addresses the seeds list when this node starts. Nodes that start together can starve
+    /// each other of CPU time, so the node is slower to declare a peer dead until it has met half as many,
+    /// for a time that grows with their number. [Pulses](Protocol::Pulse) ignore it.
     pub fn expect_nodes(&self, count: usize) {
         self.node.membership.expect_nodes(count);
     }

@@ -16,8 +16,8 @@
 //! a broken link removes no node either.
 //!
 //! **Delays extend the timeouts.** A verdict waits until answers have stopped arriving. A node whose own
-//! timers fire late waits longer, as in Lifeguard. So does a node that has just seen many nodes join, or a
-//! new node that has met few of the nodes that its seeds list.
+//! timers fire late waits longer, as in Lifeguard. So does a node that has just seen many nodes join, or
+//! a new one that has met few of the nodes that its seeds list. Short timeouts also grow with the mesh.
 //!
 //! **Probes carry a hash of the directory.** A difference starts a chitchat exchange, which is why periodic
 //! exchanges can be rare.
@@ -69,9 +69,14 @@ const TIMEOUT_FACTOR_MAX: u32 = 8;
 /// [`wakes_at`](Self::wakes_at).
 pub(super) struct Detector {
     own: NodeId,
+    /// The durations for a small mesh, and those that apply now.
+    configured: Timing,
     timing: Timing,
+    /// The number of nodes that a new node expects to meet, and until when.
+    expected: (usize, Instant),
+    /// The size that the durations follow, and until when it stands if the mesh shrinks.
+    size: (usize, Instant),
     nodes_max: usize,
-    stale_report_window: Duration,
     members: Members,
     prober: Prober,
     review: Review,
@@ -138,9 +143,11 @@ impl Detector {
         let timing = Timing::new(config);
         Self {
             own,
+            configured: timing,
             timing,
+            expected: (0, now),
+            size: (0, now),
             nodes_max: config.nodes_max,
-            stale_report_window: config.stale_report_window(),
             members: Members::new(config, timing, now),
             prober: Prober::new(now),
             review: Review::default(),
@@ -178,7 +185,8 @@ impl Detector {
 
     /// Handles the number of nodes that the seeds list when this node starts.
     pub(super) fn expect_nodes(&mut self, count: usize, now: Instant) {
-        self.members.joins.expect(&self.timing, count, now);
+        let until = now + self.configured.forming_time(count);
+        self.expected = (count.max(self.expected.0), until.max(self.expected.1));
     }
 
     /// Handles a new session.
@@ -282,7 +290,7 @@ impl Detector {
     /// How long other nodes may keep reporting a node that has stopped.
     fn suspicion_ttl(&self) -> Duration {
         let extra_delay = if self.is_mixed() { self.members.extra_delay } else { Duration::ZERO };
-        self.stale_report_window + extra_delay * TRUSTED_SILENCE_DELAYS
+        self.timing.stale_report_window + extra_delay * TRUSTED_SILENCE_DELAYS
     }
 
     fn running(&self, now: Instant) -> Option<&RollCall> {
@@ -367,6 +375,7 @@ impl Detector {
     pub(super) fn poll(&mut self, cx: &Context<'_>) -> Effects {
         let (now, mut effects) = (cx.now, Effects::default());
         self.members.extra_delay = cx.extra_delay;
+        self.follow_size(now);
         self.compensate_for_delay(now);
         self.declare_deaths(now);
         self.probe(cx, &mut effects);
@@ -383,6 +392,16 @@ impl Detector {
         effects.messages.values_mut().for_each(|message| message.view = self.views.own());
         self.wakes_at = self.next_deadline(now);
         effects
+    }
+
+    /// Adapts the durations to the size of the mesh. They shrink late, so that deaths under overload do not
+    /// cause further ones.
+    fn follow_size(&mut self, now: Instant) {
+        let size = self.members.live_count() + 1;
+        if size >= self.size.0 || now >= self.size.1 {
+            self.timing = self.configured.for_size(size);
+            (self.size, self.members.timing) = ((size, now + self.timing.join_window()), self.timing);
+        }
     }
 
     fn next_deadline(&self, now: Instant) -> Instant {
@@ -429,7 +448,10 @@ impl Detector {
     /// When each awaited node will be declared dead.
     fn verdicts(&self, now: Instant) -> impl Iterator<Item = (NodeId, Instant)> {
         let quiet_at = self.roll_call.as_ref().map_or(now, |last| last.progress_at + self.timing.quiet());
-        let grace_until = self.grace_until.max(self.members.joins.settled_at());
+        // A node may have two addresses.
+        let is_forming = (self.members.live_count() + 1) * 2 < self.expected.0;
+        let forming_until = if is_forming { self.expected.1 } else { self.grace_until };
+        let grace_until = self.grace_until.max(self.members.joins.settled_at).max(forming_until);
         self.members.awaited().iter().map(move |(id, since)| {
             let is_suspected = self.members.suspicions.is_suspected(*id, now);
             let timeout = if is_suspected { self.timing.suspect_timeout } else { self.timing.answer_timeout };

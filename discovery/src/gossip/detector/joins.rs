@@ -9,10 +9,6 @@ use tokio::time::Instant;
 
 use super::timing::Timing;
 
-/// A new node delays verdicts until it has met one node per this many seed addresses. A node may have two
-/// addresses, and some may be gone.
-const SEEDS_PER_MET_NODE: usize = 3;
-
 /// The recent joins, and the delays that follow from their number.
 pub(super) struct Joins {
     /// The times of the joins within `Timing::join_window`, oldest first.
@@ -20,29 +16,12 @@ pub(super) struct Joins {
     /// Until this time, silence neither starts nor repeats a roll call, which would add to the load.
     pub(super) busy_until: Instant,
     /// Verdicts wait until this time, which is twice as far from the last join.
-    settled_at: Instant,
-    /// The number of addresses that the seeds listed when this node started.
-    expected: usize,
-    /// Verdicts also wait until this time, or until this node has met enough of the expected nodes.
-    forming_until: Instant,
+    pub(super) settled_at: Instant,
 }
 
 impl Joins {
     pub(super) const fn new(now: Instant) -> Self {
-        Self { times: VecDeque::new(), busy_until: now, settled_at: now, expected: 0, forming_until: now }
-    }
-
-    /// Records that a new node's seeds list `count` addresses. If their nodes start together, this node may meet only a
-    /// few of them for a while, and see too few joins to know that the mesh is busy.
-    pub(super) fn expect(&mut self, timing: &Timing, count: usize, now: Instant) {
-        if count > self.expected && self.times.len() * SEEDS_PER_MET_NODE < count {
-            (self.expected, self.forming_until) = (count, now + timing.forming_time(count));
-        }
-    }
-
-    /// The time until which verdicts wait.
-    pub(super) fn settled_at(&self) -> Instant {
-        self.settled_at.max(self.forming_until)
+        Self { times: VecDeque::new(), busy_until: now, settled_at: now }
     }
 
     /// Records a join. At most `limit` joins count.
@@ -53,9 +32,6 @@ impl Joins {
         let busy = timing.busy_after(self.times.len());
         self.busy_until = self.busy_until.max(now + busy);
         self.settled_at = self.settled_at.max(now + busy * 2);
-        if self.times.len() * SEEDS_PER_MET_NODE >= self.expected {
-            self.forming_until = self.forming_until.min(now);
-        }
     }
 
     /// Records that a node has left or died. Only growth counts, so a rolling restart delays no verdict.

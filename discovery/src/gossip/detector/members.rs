@@ -15,7 +15,7 @@ use crate::{Config, suspicions::Suspicions};
 /// The other nodes of the mesh.
 pub(super) struct Members {
     config: Config,
-    timing: Timing,
+    pub(super) timing: Timing,
     /// The nodes with a verified record, except those that have left.
     known: BTreeMap<NodeId, Member>,
     /// When nodes without a record were last reported alive. Their records usually follow shortly.

@@ -132,15 +132,29 @@ fn nodes_that_many_joins_starve_are_not_declared_dead() {
 }
 
 #[test]
-fn a_new_node_waits_for_starved_peers_until_it_has_met_a_third_of_its_seeds() {
-    for (seeds, dead) in [(200, &[][..]), (6, &[1][..])] {
+fn a_new_node_waits_for_starved_peers_until_it_has_met_its_seeds() {
+    // The seeds may list nodes that are long gone, so their number applies only for a while.
+    for (seeds, age, dead) in [(200, 0, &[][..]), (6, 0, &[1][..]), (200, 25, &[1][..])] {
         let mut mesh = Mesh::just_joined(&Config::local(), 6);
         (0..6).for_each(|node| mesh.input(node, |detector, now| detector.expect_nodes(seeds, now)));
+        mesh.run(age * SECOND);
         mesh.stop([1]);
-        mesh.run(8 * SECOND);
+        mesh.run(20 * SECOND);
         mesh.assert_dead(dead.iter().copied());
-        // The seeds may list nodes that are long gone.
-        mesh.run(2 * SECOND);
+        mesh.run(5 * SECOND);
+        mesh.assert_dead([1]);
+    }
+}
+
+#[test]
+fn a_large_mesh_tolerates_a_pause_that_a_small_one_does_not() {
+    for (size, dead) in [(40, &[1][..]), (100, &[][..])] {
+        let mut mesh = Mesh::just_joined(&Config::local(), size);
+        mesh.run(30 * SECOND);
+        mesh.stop([1]);
+        mesh.run(3 * SECOND);
+        mesh.assert_dead(dead.iter().copied());
+        mesh.run(3 * SECOND);
         mesh.assert_dead([1]);
     }
 }

@@ -1,4 +1,4 @@
-//! The failure detector's durations, which all derive from the settings.
+//! The failure detector's durations, which derive from the settings and the size of the mesh.
 
 use std::time::Duration;
 
@@ -10,7 +10,13 @@ const REPAIR_SPACING_PER_NODE: Duration = Duration::from_micros(2_500);
 /// A node whose timer fires late suspends its timeouts for this multiple of the delay.
 const GRACE_FACTOR: u32 = 6;
 
-/// The durations. The examples are for the presets `local`, `lan` and `wan`.
+/// Above this number of nodes, all durations grow in proportion to the mesh. Nodes that share a host compete for
+/// its cores, so both their delays and their total cost at rest grow with their number.
+const SMALL_MESH_NODES: usize = 40;
+/// The durations stop growing at this number of nodes, or when they equal those of the preset `lan`.
+const LARGE_MESH_NODES: usize = 100;
+
+/// The durations. The examples are for the presets `local`, `lan` and `wan` in a small mesh.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Timing {
     pub(super) interval: Duration,
@@ -24,6 +30,8 @@ pub(super) struct Timing {
     pub(super) suspect_timeout: Duration,
     /// The longest time without a roll call. This finds dead nodes that no other node probes.
     pub(super) audit_period: Duration,
+    /// How long other nodes may keep reporting a node that has stopped.
+    pub(super) stale_report_window: Duration,
 }
 
 impl Timing {
@@ -33,7 +41,35 @@ impl Timing {
         let probe_timeout = (probe_period * 7 / 4).max(suspect_timeout / 2);
         let answer_timeout = suspect_timeout.max(config.silence().saturating_sub(probe_timeout));
         let audit_period = (config.dead_grace / 5).clamp(answer_timeout * 8, answer_timeout * 1_000);
-        Self { interval, probe_period, probe_timeout, answer_timeout, suspect_timeout, audit_period }
+        Self {
+            interval,
+            probe_period,
+            probe_timeout,
+            answer_timeout,
+            suspect_timeout,
+            audit_period,
+            stale_report_window: config.stale_report_window(),
+        }
+    }
+
+    /// The durations for a mesh of this size.
+    pub(super) fn for_size(&self, nodes: usize) -> Self {
+        let factor = nodes.min(LARGE_MESH_NODES) as f64 / SMALL_MESH_NODES as f64;
+        let lan = Config::lan();
+        let factor = factor.min(lan.interval.div_duration_f64(self.interval));
+        let factor = factor.min(lan.silence_min.div_duration_f64(self.answer_timeout));
+        if factor <= 1.0 {
+            return *self;
+        }
+        Self {
+            interval: self.interval.mul_f64(factor),
+            probe_period: self.probe_period.mul_f64(factor),
+            probe_timeout: self.probe_timeout.mul_f64(factor),
+            answer_timeout: self.answer_timeout.mul_f64(factor),
+            suspect_timeout: self.suspect_timeout.mul_f64(factor),
+            audit_period: self.audit_period.mul_f64(factor),
+            stale_report_window: self.stale_report_window.mul_f64(factor),
+        }
     }
 
     /// The minimum time between two batches of roll call messages.
@@ -73,10 +109,10 @@ impl Timing {
         self.interval.mul_f64(joins as f64 / 20.0)
     }
 
-    /// The time that this many nodes may need to meet if they start together: 4.8, 12 and 32 s per hundred, but
-    /// at most the join window.
+    /// The time that this many nodes may need to meet if they start together: 24 s per hundred with `local`,
+    /// but at most the join window.
     pub(super) fn forming_time(&self, nodes: usize) -> Duration {
-        self.join_window().mul_f64((nodes as f64 / 200.0).min(1.0))
+        self.for_size(nodes).join_window().mul_f64((nodes as f64 / SMALL_MESH_NODES as f64).min(1.0))
     }
 
     /// The minimum time between two repairs.
