@@ -394,10 +394,16 @@ impl Detector {
         effects
     }
 
+    /// Whether this node is new, and has met few of the nodes that its seeds list.
+    fn is_forming(&self, now: Instant) -> bool {
+        // A node may have two addresses.
+        now < self.expected.1 && (self.members.live_count() + 1) * 2 < self.expected.0
+    }
+
     /// Adapts the durations to the size of the mesh. They shrink late, so that deaths under overload do not
     /// cause further ones.
     fn follow_size(&mut self, now: Instant) {
-        let size = self.members.live_count() + 1;
+        let size = if self.is_forming(now) { self.expected.0 } else { self.members.live_count() + 1 };
         if size >= self.size.0 || now >= self.size.1 {
             self.timing = self.configured.for_size(size);
             (self.size, self.members.timing) = ((size, now + self.timing.join_window()), self.timing);
@@ -448,9 +454,7 @@ impl Detector {
     /// When each awaited node will be declared dead.
     fn verdicts(&self, now: Instant) -> impl Iterator<Item = (NodeId, Instant)> {
         let quiet_at = self.roll_call.as_ref().map_or(now, |last| last.progress_at + self.timing.quiet());
-        // A node may have two addresses.
-        let is_forming = (self.members.live_count() + 1) * 2 < self.expected.0;
-        let forming_until = if is_forming { self.expected.1 } else { self.grace_until };
+        let forming_until = if self.is_forming(now) { self.expected.1 } else { self.grace_until };
         let grace_until = self.grace_until.max(self.members.joins.settled_at).max(forming_until);
         self.members.awaited().iter().map(move |(id, since)| {
             let is_suspected = self.members.suspicions.is_suspected(*id, now);

@@ -24,6 +24,8 @@ use super::{probe, spelling};
 const SUSPECTS_MAX: usize = 256;
 /// Maximum suspects with the same key and field. The elements of a list repeat their keys.
 const REPEATS_MAX: usize = 8;
+/// Maximum suspects for one field in one object. Some may be aliases, or other fields.
+const SPELLINGS_MAX: usize = 4;
 /// A value is examined until the suspects times its size reach this number of bytes.
 const EXAMINED_BYTES_MAX: usize = 512 * 1024;
 /// The number of suspects that is examined in a value of any size.
@@ -201,7 +203,7 @@ impl<'a> Object<'a> {
         for name in names.by_letters.get(&self.letters).into_iter().flatten().map(String::as_str) {
             if name == key && !self.siblings.contains(&name) {
                 self.siblings.push(name);
-            } else if name != key && self.similar.iter().all(|(_, meant)| *meant != name) {
+            } else if name != key && self.similar.iter().filter(|it| it.1 == name).count() < SPELLINGS_MAX {
                 self.similar.push((key.to_owned(), name));
             }
         }
