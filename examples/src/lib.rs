@@ -8,6 +8,7 @@
 //! - `chat`: a room in another process, and a member that stops reading. To try it by hand, use
 //!   `-- serve` and `-- join NAME`
 //! - `notifications`: messages wait in a mailbox for a receiver that is offline at first
+//! - `bank`: durable entities, whose transfers survive a restart and take effect once
 //! - `topic_chat`: a chat over topics, with a subscribed mailbox that stores the history
 //! - `protobuf`: a contract from a `.proto` file, called in Protobuf and in JSON
 //! - `web`: a list that browsers share through a gateway, and that survives `kill -9` of its nodes

@@ -71,6 +71,7 @@ pub struct NodeBuilder {
     data_dir: Option<PathBuf>,
     /// Where the known peers are stored, if the node has no data directory.
     peer_storage: Option<Storage>,
+    state_store: Option<String>,
     zone: Option<String>,
     config: Config,
     policies: Vec<Policy>,
@@ -153,6 +154,7 @@ impl NodeBuilder {
             memory: None,
             data_dir: None,
             peer_storage: None,
+            state_store: None,
             zone: None,
             config: Config::default(),
             policies: Vec::new(),
@@ -218,6 +220,13 @@ impl NodeBuilder {
     /// directory, if any).
     pub fn data_dir(mut self, path: impl Into<PathBuf>) -> Self {
         self.data_dir = Some(path.into());
+        self
+    }
+
+    /// Sets where [durable](Server::durable) services with the store `qmesh_services::store::Configured` keep
+    /// their state: a directory, or a PostgreSQL URL (default: the node's part of the data directory).
+    pub fn state_store(mut self, location: impl Into<String>) -> Self {
+        self.state_store = Some(location.into());
         self
     }
 
@@ -319,7 +328,6 @@ impl NodeBuilder {
         seeds.extend(self.local_network(&credentials, &initial_addresses.announced, &bound)?);
         let gossip_carrier = Arc::new(GossipCarrier::default());
         let announcement = self.startup_announcement(initial_addresses.announced.clone());
-        let config = self.config.clone();
         // GopherMap keeps the directory of nodes up to date by gossip.
         let gopher_map = self.gopher_map(&credentials, incarnation, announcement, &gossip_carrier).await?;
         let event_log = Arc::new(EventLog::new(&self.name, self.clock.clone(), incarnation));
@@ -328,7 +336,7 @@ impl NodeBuilder {
         let (peer_events, events) = mpsc::channel(peers::EVENTS);
         // A node is alone if it has no seeds and no operating system sockets (`bound.bound`).
         let (listeners, is_alone) = (bound.listeners.clone(), seeds.is_empty() && bound.bound.is_empty());
-        let recorder = Recorder::new(&self.name, &config, &self.random);
+        let recorder = Recorder::new(&self.name, &self.config, &self.random);
         let rules = Arc::new(NodeRules::new(std::mem::take(&mut self.rules)));
         self.policies.push(rules.policy());
         let inner = Arc::new(NodeInner::new(Parts {
@@ -336,12 +344,13 @@ impl NodeBuilder {
             is_renewed_externally: identity.is_managed_externally(),
             has_joined: data_dir.as_ref().is_some_and(DataDir::has_joined),
             credentials,
-            config,
+            config: self.config.clone(),
             incarnation,
             gopher_map,
             sockets: bound,
             addresses: initial_addresses.announced.clone().into(),
             data_dir,
+            state_store: self.state_store.take(),
             issuer,
             revocations_dir,
             supervisor: supervisor.map_err(|error| StartError::Part(error.to_string()))?,

@@ -16,6 +16,7 @@ mod call;
 mod candidates;
 mod choice;
 mod context;
+mod deferred;
 mod dynamic;
 mod each;
 mod encoded;
@@ -57,6 +58,7 @@ pub use call::Call;
 pub use candidates::Candidate;
 pub(crate) use choice::Choice;
 pub(crate) use context::node_of;
+pub(crate) use deferred::{DeferredCall, DeferredCalls};
 pub use dynamic::{DynamicCall, DynamicClient, DynamicError, ServiceError, StreamAnswer};
 pub(crate) use dynamic::{JsonCall, call_json, methods, read_answer, read_streams};
 pub use each::FromNode;
@@ -452,7 +454,7 @@ impl<C: Contract> Client<C> {
     /// Returns the local endpoint, if calls should go to it.
     ///
     /// A local endpoint with another version of the contract is skipped if there are remote endpoints. A
-    /// local endpoint without a Rust contract (`is_raw`) is left to `CallAttempts`, which calls it with
+    /// local endpoint that is durable or has no Rust contract is left to `CallAttempts`, which calls it with
     /// encoded bytes.
     ///
     /// # Errors
@@ -462,7 +464,7 @@ impl<C: Contract> Client<C> {
         match &table.local {
             None => Ok(None),
             Some(local) => match downcast(Arc::clone(local)) {
-                Err(_other) if local.is_raw() || table.remotes().next().is_some() => Ok(None),
+                Err(_other) if local.takes_bytes() || table.remotes().next().is_some() => Ok(None),
                 here => here.map(Some),
             },
         }
@@ -479,7 +481,7 @@ impl<C: Contract> Client<C> {
     fn new_attempts(&self, terms: CallTerms) -> CallAttempts {
         let skips_local = {
             let table = self.route().table(self.node());
-            table.local.as_ref().is_some_and(|local| !local.is_raw())
+            table.local.as_ref().is_some_and(|local| !local.takes_bytes())
                 && matches!(Self::local_endpoint(&table), Ok(None))
         };
         let attempts = CallAttempts::new(Arc::clone(self.node()), Arc::clone(self.route()), terms);

@@ -35,7 +35,37 @@ pub struct Description {
 /// The name of the definition that marks a service with entities. No Rust type can have this name.
 const ENTITY_KEY: &str = "qmesh.EntityKey";
 
+/// The name of the definition that describes the stored state of a durable service.
+const STATE: &str = "qmesh.State";
+/// The keyword of that definition which holds the [`StateDescription`].
+const STATE_KEYWORD: &str = "x-qmesh-state";
+
+/// The stored state of a [durable](crate::Server::durable) service.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct StateDescription {
+    /// The version that the service writes.
+    pub version: u32,
+    /// The earlier versions that it [converts](crate::Server::migrate).
+    pub migrates: Vec<u32>,
+    /// The JSON Schema of the current version, without names and documentation.
+    pub shape: Value,
+}
+
 impl Description {
+    /// The stored state, if the service is durable. It is `qmesh.State` in the [definitions](Self::definitions).
+    #[must_use]
+    pub fn state(&self) -> Option<StateDescription> {
+        serde_json::from_str(self.definitions.get(STATE)?[STATE_KEYWORD].as_str()?).ok()
+    }
+
+    /// Adds the state as a string, so that tools do not take its schema for a type of the contract.
+    pub(crate) fn set_state(&mut self, state: &StateDescription) {
+        let state = serde_json::json!(state).to_string();
+        self.definitions
+            .insert(STATE.to_owned(), serde_json::json!({ "type": "string", STATE_KEYWORD: state }));
+    }
+
     /// Whether the service has [an entity for each key](crate::Server::per_key), so that each call needs a key.
     /// Such a service adds `qmesh.EntityKey` to its [definitions](Self::definitions).
     #[must_use]

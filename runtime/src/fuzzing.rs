@@ -85,6 +85,16 @@ impl Peer {
     }
 }
 
+/// The lines of a durable service's backup.
+pub fn runtime_backup(bytes: &[u8]) {
+    crate::durable::fuzz_backup(bytes);
+}
+
+/// The stored record of a durable entity.
+pub fn runtime_record(bytes: &[u8]) {
+    crate::durable::fuzz_record(bytes);
+}
+
 /// Reads a channel's frames twice: once in chunks, and once in one piece. The results must match. The first
 /// byte of the input sets the chunk size.
 pub fn runtime_frames(bytes: &[u8]) {
@@ -239,6 +249,7 @@ pub fn runtime_caller(bytes: &[u8]) {
         metadata_bytes_max: 0,
         has_ended: false,
         wants_pinning: false,
+        is_durable: false,
     };
     let caller = ChannelCaller::standalone(opened, Codec::MessagePack);
     let calls = [(); 2].map(|()| caller.start_without_waker(0, &Head::USUAL, b""));
@@ -487,6 +498,7 @@ impl RawReader for Peer {
 #[cfg(test)]
 qmesh_test_support::fuzz_test! {
     "runtime_", setup = runtime_served(b"");
+    runtime_backup: 64 << 10,
     runtime_caller: 16 << 10,
     runtime_claim: 8 << 10,
     runtime_control: 8 << 10,
@@ -505,6 +517,7 @@ qmesh_test_support::fuzz_test! {
     runtime_notes: 1 << 20,
     runtime_opened: 8 << 10,
     runtime_question: 32 << 10,
+    runtime_record: 2 << 20,
     runtime_remote: 16 << 10,
     // The same allocation limit as for `runtime_msgpack`, because arguments are MessagePack values.
     runtime_served: 2 << 20,

@@ -213,6 +213,7 @@ fn answer() -> Opened {
         metadata_bytes_max: 8 << 10,
         has_ended: false,
         wants_pinning: false,
+        is_durable: false,
     }
 }
 

@@ -146,7 +146,7 @@ impl Node {
         arguments: &Json,
         timeout: Duration,
     ) -> Result<Json, DynamicError<Json>> {
-        let call = JsonCall { service, method, arguments, timeout, key: None };
+        let call = JsonCall { service, method, arguments, timeout, key: None, idempotency_key: None };
         client::call_json(self.inner(), None, call, Trace::Undecided).await
     }
 

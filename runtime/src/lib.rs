@@ -64,6 +64,7 @@
 //! - A **stream** ([`stream()`]) is a sequence of items with backpressure. A method can take a [`Receiver`], return one, or both.
 //! - A client [by key](ServiceClient::by_key) calls the instance that owns the key. With [`Server::per_key`], each key is an
 //!   **entity** with its own state and queue.
+//! - [`Server::durable`] keeps the state of entities in a store, with reminders, an outbox and idempotency keys.
 //! - A [`Remote`] is a serializable reference to one instance, entity or [callback](Node::callback).
 //! - [`Node::dynamic`] calls a service by name with JSON, and [`NodeRef::raw`] with encoded bytes. Neither needs the contract.
 //! - [`Server::authorize`] and [`Rules`] restrict callers. Without them, every member of the mesh may call everything.
@@ -85,8 +86,8 @@
 //! - It reads no environment variables, and installs no subscriber, crypto provider or signal handler, unless the program
 //!   uses `qmesh::run`.
 
-// The contract in `fuzzing` refers to this crate by name, as generated code always does.
-#[cfg(any(test, feature = "__fuzzing"))]
+// This crate's own contracts refer to it by name, as generated code always does.
+#[cfg(feature = "node")]
 extern crate self as qmesh;
 
 #[cfg(feature = "node")]
@@ -108,6 +109,8 @@ mod contract;
 mod control;
 #[cfg(feature = "node")]
 pub mod description;
+#[cfg(feature = "node")]
+pub mod durable;
 #[cfg(feature = "node")]
 mod events;
 #[cfg(any(test, feature = "__fuzzing"))]

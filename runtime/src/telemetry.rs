@@ -7,6 +7,7 @@
 //! Without the `opentelemetry` feature, there is no tracer or meter, and `stand_in` provides the trace types.
 
 mod client;
+mod commit;
 pub(crate) mod counters;
 #[cfg(feature = "telemetry")]
 mod export;
@@ -42,6 +43,7 @@ use opentelemetry::{metrics::MeterProvider, trace::TracerProvider};
 pub(crate) use client::{
     Attempt, CallShape, CallTrace, MeasuredMethod, RecordedCall, TracedAttempt, begin, begin_on_behalf,
 };
+pub(crate) use commit::CommitSpan;
 #[cfg(feature = "telemetry")]
 pub use export::{Export, ExportError};
 pub use messaging::{MessageOperation, MessageSpan, OperationType};

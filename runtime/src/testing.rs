@@ -73,6 +73,8 @@
 //! loss of all seed nodes. To inject faults from a seed, use [`FaultPlan::draw`] and [`Mesh::play`], then repair
 //! them with [`Mesh::mend`].
 //!
+//! A [`MemoryStore`] keeps the state of [durable](crate::Server::durable) entities through all of these.
+//!
 //! # Invariants
 //!
 //! - continuously: no service holds more calls than its queue allows;
@@ -94,6 +96,7 @@ mod log;
 mod mesh;
 mod run;
 mod site;
+mod store;
 
 pub use self::{
     builder::MeshBuilder,
@@ -104,6 +107,7 @@ pub use self::{
     mesh::Mesh,
     run::{each_seed, seeds, simulate},
     site::{Sickness, Site},
+    store::MemoryStore,
 };
 pub use crate::telemetry::counters::OneWayCounts;
 pub use qmesh_transport::Link;

@@ -30,6 +30,7 @@
 
 pub mod clock;
 mod content;
+mod cron;
 pub mod echo;
 #[cfg(any(test, feature = "__fuzzing"))]
 #[doc(hidden)]
@@ -49,5 +50,6 @@ pub mod topics;
 pub mod tunnel;
 
 pub use content::Content;
+pub use cron::{Cron, InvalidCron};
 pub use port::Port;
 pub use stock::{Stock, UnknownService};

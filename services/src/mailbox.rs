@@ -45,6 +45,7 @@ mod members;
 mod message;
 pub(crate) mod messages;
 mod names;
+mod outbox;
 mod partial;
 mod parts;
 mod recovery;
@@ -69,6 +70,7 @@ pub use self::{
     limits::Limits,
     members::{Meeting, Member, Standing},
     message::{Dead, DeadReason, Durability, Envelope, Message, PAYLOAD_BYTES_MAX, Receipt},
+    outbox::Outbox,
     parts::{Assembler, Leased, Part, pieces},
     report::{MailboxRow, NodeReport},
     service::MailboxService,

@@ -2,7 +2,11 @@
 //!
 //! Rows are ordered within a partition. A partition is called a *mailbox*, because the store was first
 //! written for the mailbox service.
+//!
+//! Both also keep the entities of [durable](qmesh::Server::durable) services, in files and tables of their own.
+//! [`Configured`] selects one of them by a setting.
 
+mod configured;
 mod embedded;
 pub(crate) mod encoding;
 mod postgres;
@@ -18,6 +22,7 @@ pub use self::embedded::{services_block, services_journal, services_page};
 #[cfg(any(test, feature = "__fuzzing"))]
 pub use self::postgres::fuzzing::services_connection_string;
 pub use self::{
+    configured::Configured,
     embedded::{DamagedRow, Embedded, Verification},
     postgres::Postgres,
 };
@@ -146,6 +151,12 @@ impl StoreError {
     pub fn new(why: impl fmt::Display) -> Self {
         Self(why.to_string())
     }
+}
+
+/// Creates the id of a durable service's store: the time in seconds, and random bits.
+fn new_state_id() -> u64 {
+    let now = jiff::Timestamp::now().as_second().unsigned_abs();
+    now << 28 | rand::random::<u64>() >> 36
 }
 
 /// Checks that a store has the `latest` format of its kind, or an earlier one.

@@ -31,7 +31,7 @@ from ports import free_port
 Found = TypeVar("Found")
 
 CALLS_PER_SECOND = 20
-PAGES = ["mesh", "node/asked", "services", "service/echo.Echo", "actors", "actors/far", "mailboxes", "topics", "traces", "events"]
+PAGES = ["mesh", "node/asked", "services", "service/echo.Echo", "actors", "actors/far", "mailboxes", "topics", "state", "traces", "events"]
 # This percent sign is not a valid URL escape.
 TOKEN = "a-token-that-nobody-guesses-100%"
 CONTRAST = 4.5
@@ -903,13 +903,25 @@ def topics_reach_the_terminal_and_back(browser: Browser, mesh: Mesh, url: str) -
     tab.close()
 
 
+def durable_services_are_listed(browser: Browser, mesh: Mesh, url: str) -> None:
+    tab = Tab(browser, url)
+    tab.open("state")
+    tab.says("No node serves a durable service.")
+    program = os.path.join(os.path.dirname(mesh.qmesh), "durable-node")
+    mesh.nodes["bank"] = subprocess.Popen([program, "--name", "bank", "--data-dir", mesh.data, "--preset", "lan"], stderr=subprocess.DEVNULL, text=True)
+    mesh.run("call", "bank.Account/deposit", '{"cents":5}', "--by-key", "ada", "--node", "asked")
+    tab.says("state-bank.Account.db")
+    tab.looks_right("state-in-use")
+    tab.close()
+
+
 def messages_are_shown(browser: Browser, qmesh: str) -> None:
     """Uses a separate mesh, since the other checks count nodes and failed calls."""
     with tempfile.TemporaryDirectory() as data:
         mesh = Mesh(qmesh, data)
         try:
             url = mesh.serve("clock.Clock", "asked", "--console", str(free_port())) or ""
-            for shows in (says_why_there_are_no_messages, mailboxes_are_counted, topics_reach_the_terminal_and_back):
+            for shows in (says_why_there_are_no_messages, mailboxes_are_counted, topics_reach_the_terminal_and_back, durable_services_are_listed):
                 began = time.monotonic()
                 shows(browser, mesh, url)
                 print(f"console: {shows.__name__} in {time.monotonic() - began:.1f} s", flush=True)

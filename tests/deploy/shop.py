@@ -92,7 +92,6 @@ class Shop:
             "PATH": f"{os.path.dirname(os.path.abspath(qmesh))}:{os.environ['PATH']}",
             "QMESH_DATA_DIR": f"{folder}/mesh",
             "QMESH_STOCK_DATABASE": f"{folder}/stock.db",
-            "QMESH_ORDERS_DATABASE": f"{folder}/orders.db",
         }
         self.log = f"{folder}/log"
         with open(self.log, "w") as log:

@@ -22,6 +22,21 @@ use crate::{
 /// Maximum weight of an instance in key placement. Larger weights are clamped.
 const WEIGHT_MAX: u32 = 1000;
 
+/// The key of a singleton's only entity.
+pub(crate) const SINGLETON_KEY: &str = "singleton";
+/// The upper half of the fingerprint in a singleton's directory record.
+const SINGLETON_MARK: u64 = 0x5349_4e47;
+
+/// Marks the fingerprint of a service as a singleton's.
+pub(crate) const fn mark_singleton(fingerprint: u64) -> u64 {
+    SINGLETON_MARK << 32 | fingerprint >> 32
+}
+
+/// Whether a service with this fingerprint is a singleton, so that all its calls have [`SINGLETON_KEY`].
+pub(crate) const fn is_singleton(fingerprint: u64) -> bool {
+    fingerprint >> 32 == SINGLETON_MARK
+}
+
 /// The key of a call. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct CallKey(Arc<Inner>);

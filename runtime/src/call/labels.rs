@@ -112,11 +112,14 @@ impl Labels {
         Arc::make_mut(inner.metadata.get_or_insert_default()).set(key, value);
     }
 
+    pub(crate) fn set_key(&mut self, key: CallKey) {
+        Arc::make_mut(self.0.get_or_insert_default()).key = Some(key);
+    }
+
     /// If the call has a key, attaches the guard that prevents the key from moving to another instance.
     pub(crate) fn hold_key(&mut self, hold: KeyHold) {
         if let Some(key) = self.key() {
-            let key = key.with_hold(hold);
-            Arc::make_mut(self.0.get_or_insert_default()).key = Some(key);
+            self.set_key(key.with_hold(hold));
         }
     }
 

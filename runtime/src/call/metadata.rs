@@ -6,6 +6,8 @@ use crate::call::{Failure, Reason};
 
 /// Maximum metadata entries per call. A call with more is *not sent*.
 pub(crate) const ENTRIES_MAX: usize = 64;
+/// The metadata key of a call's idempotency key. A gateway forwards the HTTP header of this name.
+pub(crate) const IDEMPOTENCY_KEY: &str = "idempotency-key";
 /// Maximum length of a metadata key. A call with a longer key is *not sent*.
 const KEY_BYTES_MAX: usize = 64;
 

@@ -156,6 +156,11 @@ impl ResponseMetadataBuffer {
         change(self.written.lock().get_or_insert_default())
     }
 
+    /// Copies the metadata, if any was written.
+    pub(crate) fn copy(&self) -> Option<ResponseMetadata> {
+        self.written.lock().as_deref().cloned()
+    }
+
     /// Takes the metadata, if any was written.
     pub(crate) fn take(&self) -> Option<Box<ResponseMetadata>> {
         self.written.lock().take()

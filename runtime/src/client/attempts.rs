@@ -118,15 +118,18 @@ pub(super) struct Destination<'a> {
     pub(super) name: &'a str,
     /// Whether the service declares the method idempotent.
     pub(super) is_idempotent: bool,
+    /// Whether the service honours idempotency keys.
+    pub(super) is_durable: bool,
 }
 
 impl<'a> Destination<'a> {
     pub(super) fn remote(remote: &'a PeerEndpoint, method: usize) -> Self {
-        Self { node: remote.node(), name: remote.name(), is_idempotent: remote.is_idempotent(method) }
+        let (is_idempotent, is_durable) = (remote.is_idempotent(method), remote.is_durable());
+        Self { node: remote.node(), name: remote.name(), is_idempotent, is_durable }
     }
 
     pub(super) fn local(node: &'a NodeInner, is_idempotent: bool) -> Self {
-        Self { node: node.id(), name: node.name(), is_idempotent }
+        Self { node: node.id(), name: node.name(), is_idempotent, is_durable: false }
     }
 }
 
@@ -186,6 +189,7 @@ impl CallAttempts {
             ReachedEndpoint::Local(local) if self.may_retry_local(&*local) => {
                 let (node, method) = (Arc::clone(&self.node), self.local_method(&*local));
                 let at = Destination::local(&node, method.is_ok_and(|found| found.method.idempotent));
+                let at = Destination { is_durable: local.store().is_some(), ..at };
                 match self.start_local(&local, arguments) {
                     Ok(call) => self.follow_encoded(at, call, arguments, classify).await,
                     Err(failure) => self.retry(at, failure).map(|()| None),

@@ -17,9 +17,9 @@ use tokio::time::Instant;
 
 use crate::{
     __private::{CallResult, Forms, Returns},
-    call::Failure,
+    call::{Failure, Reason, output_gate},
     client::{
-        CallOptions, Choice, Client, EncodedArguments, PeerEndpoint,
+        CallOptions, Choice, Client, DeferredCall, EncodedArguments, PeerEndpoint,
         answer::{self, decode},
         attempts::{CallAttempts, ReachedEndpoint, SentAttempt},
         invocation::Invocation,
@@ -97,7 +97,18 @@ impl<C: Contract, A, R: Returns> Call<C, A, R> {
         fail_fast,
         retries,
         metadata,
+        idempotency_key,
         traceparent,
+    }
+
+    pub(crate) fn into_deferred(self) -> Result<DeferredCall, Failure>
+    where
+        A: Serialize + DeserializeOwned,
+    {
+        let State::New(arguments) = &self.state else {
+            return Err(Failure::not_sent(Reason::Cancelled, "it has already started"));
+        };
+        DeferredCall::new(&self.invocation, arguments)
     }
 }
 
@@ -132,7 +143,7 @@ where
             Ok(local) => local,
             Err(failure) => return State::failed(failure),
         };
-        let skips_local = local.is_none() && table.local.as_ref().is_some_and(|other| !other.is_raw());
+        let skips_local = local.is_none() && table.local.as_ref().is_some_and(|other| !other.takes_bytes());
         let call = client.route().counted_call(terms.method, now);
         let Some(picked) = table.pick_for(terms.method, call, skips_local) else {
             return self.enter_retry_loop(client.new_attempts(terms), &arguments);
@@ -226,7 +237,7 @@ where
             // The client's next call waits until `turn` is dropped.
             let PinnedTurn { turn, endpoint } = pinning.wait_for_turn(&mut attempts).await?;
             match endpoint {
-                ReachedEndpoint::Local(local) if local.is_raw() => {
+                ReachedEndpoint::Local(local) if local.takes_bytes() => {
                     let mut encoded = EncodedArguments::new(attempts.route.spec.codec, &arguments)?;
                     let raw = in_turn(turn, attempts.call_local(&local, &mut encoded)).await?;
                     decode::<R>(forms, encoded.answer_codec(), &raw)
@@ -274,7 +285,13 @@ where
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<R::Output> {
         let this = self.get_mut();
         if let State::New(arguments) = &this.state {
-            this.invocation.record(arguments);
+            if output_gate::is_set()
+                && let Err(failure) = ready!(output_gate::poll_open(cx))
+            {
+                this.state = State::failed(failure);
+            } else {
+                this.invocation.record(arguments);
+            }
         }
         let answer = ready!(this.poll_answer(cx));
         Poll::Ready(R::output(this.invocation.end(answer)))

@@ -11,7 +11,7 @@ use serde_json::Value;
 pub use self::client::{DynamicCall, DynamicClient};
 
 use crate::{
-    call::{CallError, Caller, Failure, Reason, key::CallKey, stream::Receiver},
+    call::{CallError, Caller, Failure, IDEMPOTENCY_KEY, Reason, key::CallKey, stream::Receiver},
     client::{
         CallOptions, Route,
         answer::unreadable,
@@ -83,6 +83,7 @@ pub(crate) struct JsonCall<'a> {
     pub(crate) timeout: Duration,
     /// The routing key.
     pub(crate) key: Option<&'a str>,
+    pub(crate) idempotency_key: Option<&'a str>,
 }
 
 /// Calls a method by name. `guest` is the control client on whose behalf this node calls, or `None` if the
@@ -98,8 +99,11 @@ pub(crate) async fn call_json(
         Some(key) => Arc::new(full_route.subset(Selection::Key(CallKey::new(key)))),
         None => full_route,
     };
-    let options =
+    let mut options =
         CallOptions { timeout: Some(call.timeout), trace: parent, ..CallOptions::of(&route.selection) };
+    if let Some(key) = call.idempotency_key {
+        options.set_metadata(IDEMPOTENCY_KEY, key);
+    }
     call_on(node, &route, call.arguments, options).await
 }
 

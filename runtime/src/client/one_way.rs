@@ -5,7 +5,7 @@ use std::{
     fmt,
     pin::Pin,
     sync::{Arc, OnceLock},
-    task::{Context, Poll, ready},
+    task::{Context, Poll, Waker, ready},
 };
 
 use futures_util::{FutureExt, future::BoxFuture};
@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::{
     __private::Never,
-    call::{Failure, Reason},
+    call::{Failure, Reason, output_gate},
     client::{
         CallOptions, Client, EncodedArguments, PeerEndpoint,
         attempts::{CallAttempts, ReachedEndpoint},
@@ -25,7 +25,9 @@ use crate::{
         setters::setters,
     },
     codec::Role,
-    service::{Conditions, Contract, Envelope, LayeredSend, LocalEndpoint, one_way_timed_out},
+    service::{
+        Conditions, Contract, Endpoint, Envelope, LayeredSend, LocalEndpoint, negotiate, one_way_timed_out,
+    },
     wire::head::Head,
 };
 
@@ -105,6 +107,15 @@ where
         let SendState::New(arguments) = std::mem::replace(&mut self.state, SendState::Done) else {
             return Err(Failure::not_sent(Reason::Cancelled, "the send has already started"));
         };
+        if output_gate::is_set() {
+            let Poll::Ready(open) = output_gate::poll_open(&Context::from_waker(Waker::noop())) else {
+                return Err(Failure::not_sent(
+                    Reason::Overloaded,
+                    "the entity's earlier changes are not stored yet",
+                ));
+            };
+            open?;
+        }
         if self.invocation.client.has_layers() {
             // Capture the result of the inner send, which is available immediately even if the layers respond
             // later.
@@ -167,10 +178,16 @@ where
         let head = options.one_way_head(client.node().config())?;
         // Held until the send is queued, so that the sends of a pinned client keep their order.
         let pinned = client.pinning().map(|pinning| pinning.try_endpoint());
-        let local = match pinned.as_ref().map(Option::as_deref) {
-            None => Client::local_for_send(&client.route().table(client.node()))?,
-            Some(Some(Some(ReachedEndpoint::Local(local)))) => Some(downcast::<C>(Arc::clone(local))?),
-            Some(_) => None,
+        let table = client.route().table(client.node());
+        let local = match (pinned.as_ref().map(Option::as_deref), &table.local) {
+            (None, Some(local)) | (Some(Some(Some(ReachedEndpoint::Local(local)))), _)
+                if local.takes_bytes() =>
+            {
+                return self.send_encoded_now(local, &arguments, head);
+            }
+            (None, _) => Client::local_for_send(&table)?,
+            (Some(Some(Some(ReachedEndpoint::Local(local)))), _) => Some(downcast::<C>(Arc::clone(local))?),
+            (Some(_), _) => None,
         };
         let local = local.ok_or_else(not_ready)?;
         options.set_destination(client.node().name());
@@ -183,6 +200,16 @@ where
             None => Ok(()),
             Some(sending) => sending.finish_now(),
         }
+    }
+
+    /// Sends to a local endpoint that takes bytes, without waiting.
+    #[cold]
+    fn send_encoded_now(&self, local: &Arc<dyn Endpoint>, arguments: &A, head: Head) -> Result<(), Failure> {
+        let spec = &self.invocation.client.route().spec;
+        let method = negotiate::find(&spec.methods[self.invocation.method], &**local)?.number;
+        let (encoded, conditions) = (spec.codec.encode_arguments(arguments)?, Conditions::one_way(head));
+        let sending = Arc::clone(local).call_single(None, method, spec.codec, &encoded, conditions);
+        tokio::task::unconstrained(sending).now_or_never().ok_or_else(queue_full)?.map(drop)
     }
 
     /// Fast path: sends on an open channel to another node, if the send's `Head` (its hop limit, metadata,
@@ -292,7 +319,7 @@ where
             // The client's next call or send waits until `turn` is dropped.
             let PinnedTurn { turn, endpoint } = pinning.wait_for_turn(&mut attempts).await?;
             match endpoint {
-                ReachedEndpoint::Local(local) if local.is_raw() => {
+                ReachedEndpoint::Local(local) if local.takes_bytes() => {
                     let mut encoded = EncodedArguments::new(attempts.route.spec.codec, &arguments)?;
                     attempts.call_local(&local, &mut encoded).await.map(drop)
                 }
@@ -369,6 +396,13 @@ where
     #[inline]
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.get_mut();
+        if let SendState::New(_) = this.state
+            && output_gate::is_set()
+            && let Err(failure) = ready!(output_gate::poll_open(cx))
+        {
+            this.state = SendState::Done;
+            return Poll::Ready(this.end(Err(failure)));
+        }
         this.record();
         if let SendState::New(arguments) = &this.state
             && this.send_fast_path(arguments)

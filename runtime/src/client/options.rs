@@ -6,7 +6,7 @@ use tokio::time::Instant;
 
 use crate::{
     call::{
-        Failure, Labels, Metadata,
+        Failure, IDEMPOTENCY_KEY, Labels, Metadata,
         inherited::{self, Allowance, Terms, Traced},
         key::CallKey,
     },
@@ -179,6 +179,10 @@ impl CallTerms {
     /// The routing key.
     pub(crate) fn key(&self) -> Option<&CallKey> {
         self.labels.key()
+    }
+
+    pub(crate) fn has_idempotency_key(&self) -> bool {
+        self.labels.metadata().is_some_and(|metadata| metadata.get(IDEMPOTENCY_KEY).is_some())
     }
 
     /// Whether this is a keyed call from the `stopping` hook of an entity that is being handed over.

@@ -246,6 +246,10 @@ impl ChannelCaller {
         self.opened.methods.get(method).is_some_and(|method| method.idempotent)
     }
 
+    pub(crate) const fn is_durable(&self) -> bool {
+        self.opened.is_durable
+    }
+
     /// Checks that the service accepts calls of this method and size.
     #[inline]
     fn check(&self, method: usize, head: &Head, length: usize) -> Result<(), Failure> {

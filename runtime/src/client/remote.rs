@@ -123,6 +123,10 @@ impl PeerEndpoint {
         self.channel.load().as_ref().is_some_and(|channel| channel.is_idempotent(method))
     }
 
+    pub(crate) fn is_durable(&self) -> bool {
+        self.channel.load().as_ref().is_some_and(|channel| channel.is_durable())
+    }
+
     /// The session's minimum round-trip time, or zero without a session.
     pub(crate) fn distance(&self) -> Duration {
         self.peer.current().map(|link| link.distance()).unwrap_or_default()

@@ -37,6 +37,7 @@ impl CallAttempts {
         // An attempt has a ticket (the balancer's record of it) if there are several instances.
         self.terms.ticket().is_some()
             || self.terms.key().is_some()
+            || local.is_singleton()
             || local.methods().iter().find(is_wanted).is_some_and(untyped::is_untyped)
     }
 
@@ -55,7 +56,9 @@ impl CallAttempts {
         self.failed_nodes.push(at.node);
         // Only this attempt's outcome decides whether a retry is safe: the outcomes of earlier attempts were
         // already checked.
-        let is_safe = outcome != Outcome::Unknown || (at.is_idempotent && self.is_idempotent_for_caller());
+        let is_safe = outcome != Outcome::Unknown
+            || (at.is_idempotent && self.is_idempotent_for_caller())
+            || (at.is_durable && self.terms.has_idempotency_key() && reason != Reason::Panicked);
         let may_retry = is_safe && self.may_succeed_later(at.node, reason);
         // A retry after a key handover is free: the service is not at fault, and the next attempt adds no
         // load.

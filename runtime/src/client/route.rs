@@ -20,7 +20,7 @@ use qmesh_transport::NodeId;
 use tokio::time::Instant;
 
 use crate::{
-    call::{Caller, Method},
+    call::{Caller, Method, key},
     client::{
         PeerEndpoint,
         balance::{CountedCall, Member, MemberEndpoint, MethodSlot, Pool},
@@ -236,7 +236,7 @@ impl Route {
             known.extend_from_slice(&full_route.table(node).remotes);
         }
         let (service, selection) = (&self.spec.service, &self.selection);
-        let owner = selection.key().map(|key| node.key_owners(&snapshot, service).of(key.text()));
+        let owner = self.key(&snapshot).map(|key| node.key_owners(&snapshot, service).of(key));
         let admits = |name: &str, id| match (owner, self.spec.target) {
             (None, _) => selection.admits(name, id),
             (Some(owner), None) => owner == Some(id),
@@ -257,6 +257,15 @@ impl Route {
             if let Selection::Chosen(instance) = selection { Some(Arc::clone(instance)) } else { None };
         let group = Mutex::new(None);
         self.table.store(Arc::new(EndpointTable { version, local, remotes, pool, chosen, group }));
+    }
+
+    /// The key that selects the endpoint. A singleton has its own, unless the client selects a node.
+    fn key(&self, snapshot: &Snapshot) -> Option<&str> {
+        let name = &*self.spec.service;
+        let mut offers = snapshot.endpoints(name).iter().flat_map(|record| &record.services);
+        let is_singleton = self.selection.node_name().is_none()
+            && offers.find(|it| it.name == name).is_some_and(|it| key::is_singleton(it.fingerprint));
+        if is_singleton { Some(key::SINGLETON_KEY) } else { self.selection.key().map(|key| &**key.text()) }
     }
 
     /// The pool of these endpoints, if there are several.

@@ -41,6 +41,15 @@ macro_rules! setters {
             self
         }
     };
+    (@idempotency_key $what:literal) => {
+        /// Makes a `&mut self` call to a [durable](crate::Server::durable) service take effect at most once.
+        /// For 24 hours, a call from this caller to the same entity with the same key gets the first one's
+        /// response, and is *not executed* if its method or arguments differ. An *unknown* outcome is
+        /// therefore retried, except after a panic. The key has 1 to 256 bytes. Other services ignore it.
+        pub fn idempotency_key(self, key: impl Into<String>) -> Self {
+            self.metadata($crate::call::IDEMPOTENCY_KEY, key)
+        }
+    };
     (@traceparent $what:literal) => {
         #[doc = concat!("Makes the ", $what, " part of an HTTP request's trace, given that request's")]
         /// `traceparent` header (default: the trace of the handler that makes the

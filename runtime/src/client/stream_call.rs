@@ -17,7 +17,7 @@ use tokio::{sync::oneshot, time::Instant};
 
 use crate::{
     __private::{Answers, StreamForms, StreamResult, Upload},
-    call::idle::Idle,
+    call::{idle::Idle, output_gate},
     client::{
         CallOptions, Choice, Client, ReplyTimeout,
         answer::{self, unreadable, unreadable_error},
@@ -176,7 +176,7 @@ where
         },
     };
     let answer = match endpoint {
-        StreamEndpoint::Local(local) if local.is_raw() => {
+        StreamEndpoint::Local(local) if local.takes_bytes() => {
             Box::pin(call_raw(local, &mut attempts, request, reply_timeout)).await
         }
         StreamEndpoint::Local(local) => {
@@ -214,7 +214,7 @@ async fn call_local<C: Contract, A, U: Upload, R: Answers>(
     answer.map(|answered| answered.map(|value| R::cut_by(value, &withdrawal)))
 }
 
-/// Calls a local service that has no Rust contract. Values are encoded as they would be on a channel.
+/// Calls a local service that is durable or has no Rust contract. Values are encoded as they would be on a channel.
 async fn call_raw<C, A, U, R>(
     local: Arc<dyn Endpoint>,
     attempts: &mut CallAttempts,
@@ -320,6 +320,12 @@ where
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<R::Output> {
         let this = self.get_mut();
+        if let State::New(_) = this.state
+            && output_gate::is_set()
+            && let Err(failure) = std::task::ready!(output_gate::poll_open(cx))
+        {
+            this.state = State::Started(Box::pin(std::future::ready(Err(failure))));
+        }
         if let State::New(_) = this.state
             && let State::New(request) = std::mem::replace(&mut this.state, State::Done)
         {

@@ -64,7 +64,14 @@ pub(super) async fn answer(node: &Arc<NodeInner>, query: Query) -> JsonAnswer {
     };
     let timeout = query::timeout(timeout_ms).min(CALL_TIMEOUT_MAX);
     let key = poll.as_deref();
-    let call = JsonCall { service: &service, method: &method, arguments: &arguments, timeout, key };
+    let call = JsonCall {
+        service: &service,
+        method: &method,
+        arguments: &arguments,
+        timeout,
+        key,
+        idempotency_key: None,
+    };
     if poll.is_some() {
         return JsonAnswer::of(&server::call(node, &caller, call, Trace::Undecided).await);
     }

@@ -49,6 +49,7 @@ static PAGES: &[Page] = pages![
     "/service.js": MODULE = "service.js",
     "/services.js": MODULE = "services.js",
     "/spark.js": MODULE = "spark.js",
+    "/state.js": MODULE = "state.js",
     "/steady.js": MODULE = "steady.js",
     "/style.css": CSS = "style.css",
     "/subscription.js": MODULE = "subscription.js",

@@ -94,6 +94,7 @@ impl NodeInner {
             trusts_replaced_root: self.trusts_replaced_root(),
             schemas: self.schemas(),
             is_budget_exhausted: self.diagnostics().budget_alarm.is_raised(),
+            stores: self.stores(),
         }
     }
 

@@ -19,7 +19,7 @@ pub use diagnostics::EventsAnswer;
 pub use streams::StreamTimes;
 
 use crate::{
-    call::{CallError, Failure, Reason},
+    call::{CallError, Failure, IDEMPOTENCY_KEY, Reason},
     client::{self, DynamicError, ServiceError},
     codec::Json,
     config::{Config, Limits},
@@ -80,6 +80,7 @@ pub struct ControlClient {
     telemetry: Telemetry,
     /// The key for further calls without streams.
     key: Option<String>,
+    idempotency_key: Option<String>,
     /// The source of trace ids.
     random: Random,
     /// The trace id of the latest call.
@@ -177,6 +178,7 @@ impl ControlClient {
             sockets,
             telemetry,
             key,
+            idempotency_key: None,
             random,
             trace,
         })
@@ -191,6 +193,12 @@ impl ControlClient {
     /// [`ServiceClient::by_key`](crate::ServiceClient::by_key). `None` clears it.
     pub fn set_key(&mut self, key: Option<String>) {
         self.key = key;
+    }
+
+    /// Sets the [idempotency key](crate::Call::idempotency_key) for all further calls without streams. `None`
+    /// clears it.
+    pub fn set_idempotency_key(&mut self, key: Option<String>) {
+        self.idempotency_key = key;
     }
 
     /// Returns the name of the connected node.
@@ -401,6 +409,7 @@ impl ControlClient {
     ) -> Result<Result<Json, DynamicError<Json>>, ControlError> {
         let CallTrace { trace, recorded } = self.begin(MethodName { service, method });
         let mut head = CallHead { key: self.key.clone(), ..CallHead::default() };
+        head.metadata.extend(self.idempotency_key.clone().map(|key| (IDEMPOTENCY_KEY.to_owned(), key)));
         trace.put(&mut head, Limits::default().metadata_bytes_max as u64);
         let query = Query::Call {
             service: service.to_owned(),

@@ -100,7 +100,7 @@ pub(super) fn description(node: &NodeInner, service: &str) -> Answer {
         return Answer::Failed(Failure::not_executed(Reason::UnknownService, detail));
     };
     let mut description = endpoint.description();
-    if endpoint.entities().is_some() {
+    if endpoint.entities().is_some() && !endpoint.is_singleton() {
         description.mark_entities();
     }
     match serde_json::to_vec(&description).map(|json| json.len()) {

@@ -8,7 +8,7 @@ use prost::Message;
 use qmesh_transport::{CertificateRequest, ChannelWriter};
 
 use crate::{
-    call::{CallError, Caller, Failure, Reason},
+    call::{CallError, Caller, Failure, IDEMPOTENCY_KEY, Reason},
     client::{self, JsonCall},
     control::{
         certificates, describe, monitor,
@@ -114,11 +114,19 @@ pub(crate) async fn answer_to(node: &Arc<NodeInner>, control_client: &Caller, qu
         }
         Query::Call { service, method, arguments, timeout_ms, head, .. } => {
             let timeout = query::timeout(timeout_ms);
-            // The head carries the call's trace and key. A head that cannot be decoded is ignored, like an
+            // The head carries the call's trace and keys. A head that cannot be decoded is ignored, like an
             // unknown message.
             let mut head = CallHead::decode(&head[..]).unwrap_or_default();
             let (trace, key) = (Trace::take(&mut head), head.key.as_deref());
-            let json = JsonCall { service: &service, method: &method, arguments: &arguments, timeout, key };
+            let idempotency_key = head.metadata.get(IDEMPOTENCY_KEY).map(String::as_str);
+            let json = JsonCall {
+                service: &service,
+                method: &method,
+                arguments: &arguments,
+                timeout,
+                key,
+                idempotency_key,
+            };
             call(node, control_client, json, trace).await
         }
         Query::Revoke { list } => match node.adopt_list(&list) {

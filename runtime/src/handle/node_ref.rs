@@ -229,7 +229,14 @@ impl NodeRef {
         method: &str,
         arguments: &Json,
     ) -> Result<Json, DynamicError<Json>> {
-        let call = JsonCall { service, method, arguments, timeout: self.0.config().call_timeout, key: None };
+        let call = JsonCall {
+            service,
+            method,
+            arguments,
+            timeout: self.0.config().call_timeout,
+            key: None,
+            idempotency_key: None,
+        };
         client::call_json(&self.0, Some(caller.clone()), call, Trace::Undecided).await
     }
 

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use crate::{
     node::{NodeInner, peers::gossip},
+    report::StoreReport,
     service::Endpoint,
     supervisor::ActorInfo,
     telemetry::{
@@ -162,6 +163,35 @@ const OBSERVED: &[Observed] = &[
             |(name, actor): (String, ActorInfo)| Reading::labelled(actor.restarts, names::SERVICE, name);
         node.service_actors().map(restarts).collect()
     }),
+    observed("qmesh.state.active", "{entity}", Gauge, "Active entities of a durable service.", |node| {
+        per_store(node, |store| store.active)
+    }),
+    observed("qmesh.state.commits", "{commit}", Counter, "Group commits of a durable service.", |node| {
+        per_store(node, |store| store.commits)
+    }),
+    observed("qmesh.state.commit.time", "us", Counter, "Total duration of the group commits.", |node| {
+        per_store(node, |store| store.commit_us)
+    }),
+    observed("qmesh.state.writes", "{entity}", Counter, "Entity records that the commits wrote.", |node| {
+        per_store(node, |store| store.writes)
+    }),
+    observed(
+        "qmesh.state.fenced",
+        "{activation}",
+        Counter,
+        "Activations that the store has fenced.",
+        |node| per_store(node, |store| store.fenced),
+    ),
+    observed(
+        "qmesh.state.repeats",
+        "{call}",
+        Counter,
+        "Calls that got the stored reply of an earlier call.",
+        |node| per_store(node, |store| store.repeats),
+    ),
+    observed("qmesh.state.failures", "{request}", Counter, "Failed requests to the store.", |node| {
+        per_store(node, |store| store.failures)
+    }),
     observed("qmesh.directory.nodes", "{node}", Gauge, "Nodes that are alive, by state.", |node| {
         let snapshot = node.snapshot();
         count_by_label(
@@ -233,6 +263,13 @@ fn per_service(node: &NodeInner, read: impl Fn(&dyn Endpoint) -> u64) -> Vec<Rea
     let reading =
         |endpoint: Arc<dyn Endpoint>| Reading::labelled(read(&*endpoint), names::SERVICE, endpoint.name());
     node.endpoints().into_iter().map(reading).collect()
+}
+
+fn per_store(node: &NodeInner, read: fn(&StoreReport) -> u64) -> Vec<Reading> {
+    node.stores()
+        .into_iter()
+        .map(|(name, store)| Reading::labelled(read(&store), names::SERVICE, name))
+        .collect()
 }
 
 /// Registers the node's metrics with the application's OpenTelemetry meter. They report values for as long as

@@ -3,8 +3,9 @@
 
 use std::{
     any::Any,
+    collections::BTreeMap,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{
             AtomicU64,
             Ordering::{AcqRel, Relaxed, Release},
@@ -19,6 +20,7 @@ use crate::{
     call::{Caller, Failure, Reason},
     events::{EventLog, MeshEvent},
     node::NodeInner,
+    report::StoreReport,
     service::{
         AnyServer, Drain, Endpoint, Host, ServiceCore, ServiceStartError, SpawnableService, authorize::Policy,
     },
@@ -43,9 +45,18 @@ pub(crate) struct Services {
 struct OfferedService {
     endpoint: Arc<dyn Endpoint>,
     record: ServiceRecord,
+    /// Replaces the record's version once it is set.
+    late_version: Option<Arc<OnceLock<String>>>,
     /// For a *companion* service, which runs alongside a main service, the name of that main service. The
     /// companion accepts calls only while the main service does.
     main: Option<Arc<str>>,
+}
+
+impl OfferedService {
+    fn record(&self) -> ServiceRecord {
+        let version = self.late_version.as_ref().and_then(|slot| slot.get()).unwrap_or(&self.record.version);
+        ServiceRecord { version: version.clone(), ..self.record.clone() }
+    }
 }
 
 impl Services {
@@ -85,7 +96,7 @@ impl NodeInner {
 
     /// The records of the services that are ready, for the directory.
     pub(crate) fn offered(&self) -> Vec<ServiceRecord> {
-        let mut records: Vec<_> = self.services.offers.iter().map(|offer| offer.record.clone()).collect();
+        let mut records: Vec<_> = self.services.offers.iter().map(|offer| offer.record()).collect();
         records.retain(|record| self.service(&record.name).is_some());
         records.sort_unstable_by(|one, other| one.name.cmp(&other.name));
         records
@@ -151,7 +162,7 @@ impl NodeInner {
     ) -> Result<Arc<dyn Endpoint>, ServiceStartError> {
         server.check()?;
         let (name, record, restart) = (Arc::clone(server.name()), server.record(), server.restart());
-        let main = server.main();
+        let (main, late_version) = (server.main(), server.version_slot());
         let SpawnableService { endpoint, spawn } = server.start(Arc::<Self>::clone(self));
         let (node, failed) = (Arc::downgrade(self), Arc::clone(&name));
         let on_permanent_stop = move |reason: &str| {
@@ -170,9 +181,12 @@ impl NodeInner {
         let is_ready = endpoint.is_ready();
         match self.services.offers.entry(name.to_string()) {
             Entry::Occupied(_) => return Err(ServiceStartError::NameTaken(name)),
-            Entry::Vacant(free) => {
-                drop(free.insert(OfferedService { endpoint: Arc::clone(&endpoint), record, main }))
-            }
+            Entry::Vacant(free) => drop(free.insert(OfferedService {
+                endpoint: Arc::clone(&endpoint),
+                record,
+                late_version,
+                main,
+            })),
         }
         if !is_ready {
             // Reported before the actor starts, since the service may be ready soon after.
@@ -240,6 +254,15 @@ impl NodeInner {
                 "cannot remove the service from the directory"
             );
         }
+    }
+
+    /// The reports of the durable services, by name.
+    pub(crate) fn stores(&self) -> BTreeMap<String, StoreReport> {
+        let report = |endpoint: &Arc<dyn Endpoint>| {
+            let active = endpoint.entities()?.entities() as u64;
+            Some((endpoint.name().to_owned(), StoreReport { active, ..endpoint.store()?.report() }))
+        };
+        self.endpoints().iter().filter_map(report).collect()
     }
 
     /// The endpoints of the services on this node, by name.

@@ -61,6 +61,8 @@ pub(crate) struct Parts {
     /// Whether the host has joined a mesh by an invitation.
     pub(crate) has_joined: bool,
     pub(crate) data_dir: Option<DataDir>,
+    /// Where durable services keep their state. It may contain a password.
+    pub(crate) state_store: Option<String>,
     /// The CA in the data directory, if any, with which this node issues certificates.
     pub(crate) issuer: Option<Issuer>,
     /// Where the lists of revoked certificates are stored, if anywhere.
@@ -369,6 +371,10 @@ impl NodeInner {
     /// The node's own directory within the data directory.
     pub(crate) fn folder(&self) -> Option<&Path> {
         self.parts.data_dir.as_ref().map(DataDir::folder)
+    }
+
+    pub(crate) fn state_store(&self) -> Option<&str> {
+        self.parts.state_store.as_deref()
     }
 
     /// Writes the node's addresses, for other processes on this host.

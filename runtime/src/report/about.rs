@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::report::{Ejection, FailingCalls, NodeInfo, ServiceLoad, SessionLoad};
+use crate::report::{Ejection, FailingCalls, NodeInfo, ServiceLoad, SessionLoad, StoreReport};
 
 /// A node's status report: its own state and its view of the mesh.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -124,6 +124,9 @@ pub struct About {
     /// Whether the memory budget has rejected an external client within the last 30 seconds.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_budget_exhausted: bool,
+    /// The stores of the node's durable services, by service.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) stores: BTreeMap<String, StoreReport>,
 }
 
 impl About {

@@ -9,6 +9,7 @@ mod paths;
 mod reloads;
 mod revocations;
 mod services;
+mod stores;
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -107,6 +108,7 @@ pub(crate) fn find(mesh_reports: &MeshReports) -> Vec<Finding> {
         services::instances,
         services::unsaved,
         services::schemas,
+        stores::find,
         budgets::find,
         mailboxes::find,
         services::unserved,

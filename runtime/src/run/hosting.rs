@@ -1,6 +1,6 @@
 //! A node's network settings, and starting a node with them.
 
-use std::{net::IpAddr, path::Path, time::Duration};
+use std::{convert::Infallible, net::IpAddr, path::Path, time::Duration};
 
 use clap::{ArgAction, Args, ValueEnum};
 use if_addrs::Interface;
@@ -19,6 +19,7 @@ use crate::{
             addresses::{self, HttpAddress, List},
             durations, switches,
         },
+        secrets::Secret,
     },
     service::authorize::Rules,
     telemetry::Telemetry,
@@ -85,6 +86,10 @@ pub struct Hosting {
     /// process's memory limit).
     #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u32).range(1..))]
     memory_budget_mib: Option<u32>,
+    /// Where durable services keep their state: a directory, or a PostgreSQL URL for several instances
+    /// (default: the data directory).
+    #[arg(long, value_name = "DIR|URL", value_parser = |text: &str| Ok::<_, Infallible>(Secret(text.into())))]
+    state_store: Option<Secret>,
     /// Serve metrics for Prometheus at http://ADDRESS/metrics. A port alone is only reachable from
     /// this host.
     #[arg(long, value_name = "ADDRESS", value_parser = addresses::parse_metrics)]
@@ -217,6 +222,9 @@ impl Plan<'_> {
         }
         if let Some(zone) = hosting.zone.as_deref().map(str::trim).filter(|zone| !zone.is_empty()) {
             node = node.zone(zone);
+        }
+        if let Some(Secret(location)) = &hosting.state_store {
+            node = node.state_store(location.trim());
         }
         match self.rules {
             Some(rules) => node.authorize_by_settings(rules.clone()),

@@ -22,6 +22,16 @@ const SEPARATORS: &[char] = &['&', ';', ',', ' ', '\t', '\n'];
 /// In a URL, a user name without a password is treated as a secret token if it has at least this length.
 const TOKEN_CHARS_MIN: usize = 20;
 
+/// A value whose `Debug` output is redacted.
+#[derive(Clone)]
+pub(super) struct Secret(pub(super) String);
+
+impl std::fmt::Debug for Secret {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&hide_within(&self.0))
+    }
+}
+
 /// Redacts the secrets in the value of the setting `key`.
 pub(super) fn hide(key: &str, value: &str) -> String {
     if is_secret_key(key) { HIDDEN.to_owned() } else { hide_within(value) }

@@ -27,7 +27,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
     call::{Failure, LogSpan, Reason},
-    events::{self, MeshEvent},
     service::{
         Contract, Inbox, Serve, ServiceCore,
         actor::runner::CallRunner,
@@ -279,7 +278,7 @@ impl<C: Serve<S>, S: Send + 'static> ServiceState<C, S> {
             return Ok(());
         };
         if let Err(why) = self.runner.run_job(name, &*job).await? {
-            self.report_failed_job(name, why);
+            self.runner.core.report_failed_job(name, why);
         }
         self.schedule(index, period, actor);
         Ok(())
@@ -299,23 +298,12 @@ impl<C: Serve<S>, S: Send + 'static> ServiceState<C, S> {
             Ok(result) => result?,
             Err(_elapsed) => Err(format!("it did not finish within {}", HumanDuration(limit))),
         };
-        Ok(result.inspect_err(|why| self.report_failed_job(name, why.clone())))
+        Ok(result.inspect_err(|why| self.runner.core.report_failed_job(name, why.clone())))
     }
 
     /// Whether any call is running on the state.
     pub(super) fn is_used(&mut self) -> bool {
         self.runner.must_wait_for_handlers()
-    }
-
-    #[cold]
-    fn report_failed_job(&self, job: &str, why: String) {
-        let core = &self.runner.core;
-        let why = match core.entity() {
-            Some(key) => format!("{why} (entity `{key}`)"),
-            None => why,
-        };
-        let (service, job, why) = (core.name.to_string(), job.to_owned(), events::why(why));
-        core.host.events().emit_limited(&core.job_log, || MeshEvent::JobFailed { service, job, why });
     }
 }
 

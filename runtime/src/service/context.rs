@@ -1,6 +1,7 @@
 //! The handler's [`Context`], and the state shared by all calls of one channel or one service.
 
 use std::{
+    any::Any,
     fmt,
     sync::{
         Arc, OnceLock,
@@ -24,7 +25,7 @@ use crate::{
     },
     codec::{BadArguments, FieldNames},
     contract::CallbackId,
-    events::MeshEvent,
+    events::{self, MeshEvent},
     service::{
         ChangeSignal, Contract, Described, Host, Mailbox, OneWays, Replies, StateChanges,
         authorize::{self, Decision, Policies},
@@ -129,6 +130,8 @@ pub(super) struct EntityActivation {
     is_discarded: AtomicBool,
     /// Whether the entity has read its epoch.
     pub(super) uses_epoch: AtomicBool,
+    /// What a durable entity has loaded.
+    attachment: OnceLock<Box<dyn Any + Send + Sync>>,
 }
 
 /// A `&mut self` call that is blocking all other calls of its service.
@@ -369,7 +372,7 @@ impl Context {
     }
 
     #[inline]
-    pub(super) const fn head(&self) -> &Head {
+    pub(crate) const fn head(&self) -> &Head {
         &self.conditions.head
     }
 
@@ -526,7 +529,9 @@ impl ServiceCore {
     pub(super) fn of_entity(&self, key: &Arc<str>, epoch: u64) -> Self {
         let (address, [is_discarded, uses_epoch]) = (self.address_of(key), [false; 2].map(AtomicBool::new));
         let (key, service) = (Arc::clone(key), self.service_address());
-        let activation = EntityActivation { key, epoch, address, service, is_discarded, uses_epoch };
+        let attachment = OnceLock::new();
+        let activation =
+            EntityActivation { key, epoch, address, service, is_discarded, uses_epoch, attachment };
         Self {
             name: Arc::clone(&self.name),
             callback: None,
@@ -556,8 +561,23 @@ impl ServiceCore {
         self.activation.as_ref().map(|activation| &activation.key)
     }
 
+    /// The slot for what a durable entity has loaded, if this is an entity.
+    pub(crate) fn attachment(&self) -> Option<&OnceLock<Box<dyn Any + Send + Sync>>> {
+        self.activation.as_ref().map(|activation| &activation.attachment)
+    }
+
+    #[cold]
+    pub(crate) fn report_failed_job(&self, job: &str, why: String) {
+        let why = match self.entity() {
+            Some(key) => format!("{why} (entity `{key}`)"),
+            None => why,
+        };
+        let (service, job, why) = (self.name.to_string(), job.to_owned(), events::why(why));
+        self.host.events().emit_limited(&self.job_log, || MeshEvent::JobFailed { service, job, why });
+    }
+
     /// Discards the entity's state before its next call or job.
-    pub(super) fn discard(&self) {
+    pub(crate) fn discard(&self) {
         if let Some(activation) = &self.activation {
             activation.is_discarded.store(true, Release);
         }
@@ -565,7 +585,7 @@ impl ServiceCore {
 
     /// Whether this is an entity whose state is marked to be discarded.
     #[inline]
-    pub(super) fn is_discarded(&self) -> bool {
+    pub(crate) fn is_discarded(&self) -> bool {
         self.activation.as_ref().is_some_and(|activation| activation.is_discarded.load(Acquire))
     }
 

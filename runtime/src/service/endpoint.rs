@@ -18,13 +18,16 @@ use tokio::{
 };
 
 use crate::{
-    call::{Caller, CancelOnDrop, Failure, Method, Reason, inherited, key::CallKey},
+    call::{
+        Caller, CancelOnDrop, Failure, Method, Reason, inherited,
+        key::{CallKey, SINGLETON_KEY},
+    },
     codec::{BadArguments, Codec},
     description::Description,
     layer::{LayeredAnswer, Layers},
     service::{
         Activations, CallScope, Conditions, Contract, Envelope, LayeredSend, LocalStreams, RawReply,
-        Responder, Revision, Settled, StreamsByName, Withdrawal,
+        Responder, Revision, Settled, StoreStatus, StreamsByName, Withdrawal,
         actor::ServiceMessage,
         context::{BlockingCall, ServiceCore},
         inbox::Inbox,
@@ -45,8 +48,15 @@ pub(crate) trait Endpoint: fmt::Debug + Send + Sync + 'static {
     fn description(&self) -> Description;
     /// See [`Server::schema_digest`](crate::Server::schema_digest).
     fn schema_digest(&self) -> Option<u64>;
-    /// Whether the service has no Rust contract, so that even local typed clients call it with encoded bytes.
+    /// Whether the service has no Rust contract.
     fn is_raw(&self) -> bool;
+    /// The status of the store, if the service is durable.
+    fn store(&self) -> Option<&StoreStatus>;
+    /// Whether even local typed clients call the service with encoded bytes.
+    fn takes_bytes(&self) -> bool {
+        self.is_raw() || self.store().is_some()
+    }
+    fn is_singleton(&self) -> bool;
     /// The revision that notifies watchers of state changes.
     fn revision(&self) -> &Arc<Revision>;
     /// The codecs that the service supports.
@@ -134,6 +144,8 @@ pub(crate) struct LocalEndpoint<C: Contract> {
     layers: Option<Arc<Layers>>,
     /// The entities, if the service has any.
     entities: Option<Arc<Activations>>,
+    is_singleton: bool,
+    store: Option<Arc<StoreStatus>>,
     codecs: Vec<Codec>,
 }
 
@@ -163,13 +175,19 @@ impl<C: Contract> LocalEndpoint<C> {
             channels,
             layers: layers.map(Arc::new),
             entities: None,
+            is_singleton: false,
+            store: None,
             codecs,
         }
     }
 
     /// Attaches the entity list, which the entity manager maintains.
-    pub(crate) fn with_entities(self, activations: Arc<Activations>) -> Self {
-        Self { entities: Some(activations), ..self }
+    pub(crate) fn with_entities(self, activations: Arc<Activations>, is_singleton: bool) -> Self {
+        Self { entities: Some(activations), is_singleton, ..self }
+    }
+
+    pub(super) fn with_store(self, status: Arc<StoreStatus>) -> Self {
+        Self { store: Some(status), ..self }
     }
 
     pub(crate) const fn has_layers(&self) -> bool {
@@ -291,6 +309,7 @@ impl<C: Contract> LocalEndpoint<C> {
     fn check_deadlock(&self, method: usize, key: Option<&CallKey>) -> Result<(), Failure> {
         let Some(handler) = inherited::handler() else { return Ok(()) };
         let called = match key {
+            _ if self.is_singleton => self.core.address_of(SINGLETON_KEY),
             Some(key) if self.entities.is_some() => self.core.address_of(key.text()),
             _ => self.core.address(),
         };
@@ -394,7 +413,11 @@ impl<C: Contract> Endpoint for LocalEndpoint<C> {
 
     fn description(&self) -> Description {
         let described = self.core.described.as_ref().map(|described| described.description.clone());
-        Description { service: self.core.name.to_string(), ..described.unwrap_or_else(Description::of::<C>) }
+        let mut description = described.unwrap_or_else(Description::of::<C>);
+        if let Some(store) = &self.store {
+            description.set_state(&store.state);
+        }
+        Description { service: self.core.name.to_string(), ..description }
     }
 
     fn schema_digest(&self) -> Option<u64> {
@@ -403,6 +426,14 @@ impl<C: Contract> Endpoint for LocalEndpoint<C> {
 
     fn is_raw(&self) -> bool {
         C::FROM_RAW.is_some()
+    }
+
+    fn store(&self) -> Option<&StoreStatus> {
+        self.store.as_deref()
+    }
+
+    fn is_singleton(&self) -> bool {
+        self.is_singleton
     }
 
     fn revision(&self) -> &Arc<Revision> {

@@ -66,6 +66,8 @@ pub(crate) struct EntitySettings {
     pub(crate) idle_timeout: Duration,
     /// Maximum active entities per node.
     pub(crate) entities_max: usize,
+    /// Whether the service has one entity, which stays active without calls.
+    pub(crate) is_singleton: bool,
 }
 
 /// The factory and the lifecycle jobs of an entity's state.

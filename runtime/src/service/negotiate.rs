@@ -84,6 +84,7 @@ pub(crate) fn negotiate(
         metadata_bytes_max: limits.metadata_bytes_max as u64,
         has_ended: false,
         wants_pinning: open.reports_pinning,
+        is_durable: endpoint.store().is_some(),
     };
     Ok(Negotiated { codec, rights, orders, opened })
 }

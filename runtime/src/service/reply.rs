@@ -158,7 +158,7 @@ impl<T: 'static, E: 'static> Reply<T, E> {
         // Take the target only after encoding, so that `Drop` still reports a failure if `Serialize` panics.
         let mut send = |status, body: &[u8]| {
             if let Some(ReplyTarget::Wire(responder, _)) = self.target.take() {
-                responder.send(status, body);
+                responder.send(status, body, inherited::spent());
             }
         };
         let sent = match &answer {
@@ -264,8 +264,15 @@ impl Responder {
         })))
     }
 
-    fn send(self, status: u8, body: &[u8]) {
-        let retries_spent = inherited::spent();
+    /// Sends a result that was produced earlier.
+    pub(crate) fn settle(self, Settled { result, retries_spent }: Settled<RawReply>) {
+        match result {
+            Ok(RawReply { status, body }) => self.send(status, &body, retries_spent),
+            Err(failure) => self.fail(failure, retries_spent),
+        }
+    }
+
+    fn send(self, status: u8, body: &[u8], retries_spent: u32) {
         match self.0 {
             ResponderTarget::Channel(replies, call) => replies.send_answer(call, status, body, retries_spent),
             // Ignore a send error, since the caller may be gone.
@@ -273,7 +280,7 @@ impl Responder {
                 let reply = RawReply { status, body: Bytes::copy_from_slice(body) };
                 drop(caller.send(Settled { result: Ok(reply), retries_spent }));
             }
-            ResponderTarget::WithMetadata(inner) => inner.send(status, body),
+            ResponderTarget::WithMetadata(inner) => inner.send(status, body, retries_spent),
         }
     }
 
@@ -295,12 +302,14 @@ impl Responder {
 impl MetadataResponder {
     #[cold]
     #[inline(never)]
-    fn send(self, status: u8, body: &[u8]) {
+    fn send(self, status: u8, body: &[u8], retries_spent: u32) {
         let written = self.response_metadata.take();
         let body = if self.response_metadata.admit_reply(body.len()) { body } else { &[] };
         match written {
-            Some(written) => self.responder.send(status | status::NOTED, &notes::put(*written, body)),
-            None => self.responder.send(status, body),
+            Some(written) => {
+                self.responder.send(status | status::NOTED, &notes::put(*written, body), retries_spent)
+            }
+            None => self.responder.send(status, body, retries_spent),
         }
     }
 }

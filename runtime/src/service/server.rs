@@ -1,5 +1,7 @@
 //! The definition of a service, from which a node starts it: its factory, settings, policies and layers.
 
+mod extension;
+
 use std::{
     fmt,
     marker::PhantomData,
@@ -12,8 +14,9 @@ use parking_lot::Mutex;
 use qmesh_discovery::ServiceRecord;
 use ractor::{Actor, ActorCell, SpawnErr};
 
+pub(crate) use self::extension::Extension;
 use crate::{
-    call::{Caller, Method},
+    call::{Caller, Method, key},
     codec::Codec,
     contract::{CallbackId, wrong_name},
     layer::{CallLayer, LayerSide, Layers},
@@ -55,6 +58,7 @@ pub struct Server<C, S> {
     factory: Factory<S>,
     /// The limits for entities. Unused if the service has one state for all calls.
     entities: EntityLimits,
+    placement: Placement,
     /// Creates the service's actor, or its entity manager if the service has entities. This is a function
     /// pointer, so that the compiler can omit the code for the variant that the program does not use.
     spawnable: fn(Self, Arc<dyn Host>) -> SpawnableService,
@@ -62,6 +66,8 @@ pub struct Server<C, S> {
     queue: usize,
     restart: Option<RestartPolicy>,
     version: String,
+    /// Replaces `version` once it is set.
+    late_version: Option<Arc<OnceLock<String>>>,
     weight: u32,
     policies: Vec<Policy>,
     warm_up: Option<WarmUpHook>,
@@ -80,7 +86,17 @@ pub struct Server<C, S> {
     companions: Vec<Box<dyn AnyServer>>,
     /// For a companion, the name of its main service.
     main: Option<Arc<str>>,
+    /// The settings of a durable service.
+    extension: Option<Box<dyn Extension>>,
     contract: PhantomData<fn() -> C>,
+}
+
+/// How many states a service has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Placement {
+    PerInstance,
+    PerKey,
+    Singleton,
 }
 
 /// The idle timeout and the maximum number of entities.
@@ -102,6 +118,9 @@ pub(crate) enum ServiceStartError {
     /// A periodic job has a period of zero.
     #[error("its job `{0}` would run continuously: give `every` a period above zero")]
     NoPeriod(&'static str),
+    /// A setting for durability is invalid.
+    #[error("{0}")]
+    Durability(String),
     /// The supervisor could not start its actor.
     #[error("{0}")]
     Actor(String),
@@ -118,6 +137,8 @@ pub(crate) trait AnyServer: Send + Sync + 'static {
     /// The name of the contract.
     fn contract(&self) -> &'static str;
     fn record(&self) -> ServiceRecord;
+    /// The version that replaces the record's once it is set.
+    fn version_slot(&self) -> Option<Arc<OnceLock<String>>>;
     fn restart(&self) -> RestartPolicy;
     /// Turns the service into a callback, which is not listed in the directory.
     fn make_callback(&mut self, id: CallbackId);
@@ -161,9 +182,9 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
     ///
     /// An entity is active on one node at a time. When instances of the service join or leave, some entities
     /// move: the remaining calls and the [`stopping`](Self::stopping) hook run on the old node, and then the
-    /// entity is activated on the new node. Keep the state in a store that all nodes can reach, and load it
-    /// in the [`started`](Self::started) hook. During a partition or a process pause, an entity may be active
-    /// twice, so fence its writes with its [epoch](crate::Context::epoch).
+    /// entity is activated on the new node. Make it [`durable`](Self::durable) to keep its state. With a
+    /// store of your own, load the state in the [`started`](Self::started) hook, and fence its writes with
+    /// its [epoch](crate::Context::epoch): during a partition or a process pause, it may be active twice.
     ///
     /// ```
     /// # use qmesh::prelude::*;
@@ -192,7 +213,17 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
     /// # }
     /// ```
     pub fn per_key(factory: impl Fn(&str) -> S + Send + Sync + 'static) -> Self {
-        Self::of(Arc::new(move |key| Ok(factory(key))), Self::into_entity_manager)
+        let server = Self::of(Arc::new(move |key| Ok(factory(key))), Self::into_entity_manager);
+        Self { placement: Placement::PerKey, ..server }
+    }
+
+    /// Creates a server with one [entity](Self::per_key) in the whole mesh. It runs without being called, on
+    /// one of the instances, and moves when that instance stops or fails. Clients need no key.
+    ///
+    /// During a partition or a process pause, it may run twice. If it is [`durable`](Self::durable), only one
+    /// of the two can commit.
+    pub fn singleton(factory: impl Fn() -> S + Send + Sync + 'static) -> Self {
+        Self { placement: Placement::Singleton, ..Self::per_key(move |_key| factory()) }
     }
 
     fn of(factory: Factory<S>, spawnable: fn(Self, Arc<dyn Host>) -> SpawnableService) -> Self {
@@ -200,10 +231,12 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
             name: C::NAME.into(),
             factory,
             entities: EntityLimits { idle_timeout: IDLE_TIMEOUT, entities_max: ENTITIES_MAX },
+            placement: Placement::PerInstance,
             spawnable,
             queue: QUEUE,
             restart: None,
             version: String::new(),
+            late_version: None,
             weight: 1,
             policies: Vec::new(),
             warm_up: None,
@@ -216,6 +249,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
             callback: None,
             companions: Vec::new(),
             main: None,
+            extension: None,
             contract: PhantomData,
         }
     }
@@ -547,6 +581,13 @@ impl<C: Serve<S>, S: Send + 'static> AnyServer for Server<C, S> {
         if let Some(wrong) = wrong_name(&self.name) {
             return Err(ServiceStartError::InvalidName(wrong));
         }
+        if let Some(extension) = &self.extension {
+            if self.placement == Placement::PerInstance || self.callback.is_some() {
+                let why = "a durable service needs `per_key` or `singleton`, and `NodeBuilder::serve`";
+                return Err(ServiceStartError::Durability(why.to_owned()));
+            }
+            extension.check().map_err(ServiceStartError::Durability)?;
+        }
         let zero_period = self.lifecycle.intervals.iter().find(|(period, _)| period.is_zero());
         zero_period.map_or(Ok(()), |(_, job)| Err(ServiceStartError::NoPeriod(job.name)))
     }
@@ -560,12 +601,18 @@ impl<C: Serve<S>, S: Send + 'static> AnyServer for Server<C, S> {
     }
 
     fn record(&self) -> ServiceRecord {
+        let (fingerprint, is_singleton) =
+            (fingerprint(self.methods()), self.placement == Placement::Singleton);
         ServiceRecord {
             name: self.name.to_string(),
             version: self.version.clone(),
             weight: self.weight,
-            fingerprint: fingerprint(self.methods()),
+            fingerprint: if is_singleton { key::mark_singleton(fingerprint) } else { fingerprint },
         }
+    }
+
+    fn version_slot(&self) -> Option<Arc<OnceLock<String>>> {
+        self.late_version.clone()
     }
 
     fn restart(&self) -> RestartPolicy {
@@ -578,6 +625,7 @@ impl<C: Serve<S>, S: Send + 'static> AnyServer for Server<C, S> {
 
     fn take_companions(&mut self) -> Vec<Box<dyn AnyServer>> {
         let mut companions = std::mem::take(&mut self.companions);
+        companions.extend(self.extension.as_ref().map(|extension| extension.companion(&self.name)));
         for companion in &mut companions {
             companion.make_companion_of(&self.name, &self.policies);
         }
@@ -650,17 +698,27 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
         ServiceResources { inbox, core, endpoint, executor }
     }
 
-    fn into_entity_manager(mut self, host: Arc<dyn Host>) -> SpawnableService {
+    fn into_entity_manager(self, host: Arc<dyn Host>) -> SpawnableService {
+        let (endpoint, parts, executor) = self.into_manager_parts(host);
+        let spawn = looper(executor, move || entities::manage(Arc::clone(&parts)));
+        SpawnableService { endpoint: Arc::new(endpoint), spawn }
+    }
+
+    fn into_manager_parts(
+        mut self,
+        host: Arc<dyn Host>,
+    ) -> (LocalEndpoint<C>, Arc<ManagerParts<C, S>>, Executor) {
         let ServiceResources { inbox, core, endpoint, executor } = self.create_resources(host, true);
         let Self { factory, warm_up, lifecycle, queue, restart, .. } = self;
         let EntityLimits { idle_timeout, entities_max } = self.entities;
-        let settings = EntitySettings { queue, restart, idle_timeout, entities_max };
+        let is_singleton = self.placement == Placement::Singleton;
+        let idle_timeout = if is_singleton { Duration::MAX } else { idle_timeout };
+        let settings = EntitySettings { queue, restart, idle_timeout, entities_max, is_singleton };
         let (definition, activations) =
             (Arc::new(EntityDefinition { factory, lifecycle }), Arc::<Activations>::default());
-        let endpoint = Arc::new(endpoint.with_entities(Arc::clone(&activations)));
+        let endpoint = endpoint.with_entities(Arc::clone(&activations), is_singleton);
         let parts = Arc::new(ManagerParts { core, inbox, definition, settings, warm_up, activations });
-        let spawn = looper(executor, move || entities::manage(Arc::clone(&parts)));
-        SpawnableService { endpoint, spawn }
+        (endpoint, parts, executor)
     }
 
     fn into_actor(mut self, host: Arc<dyn Host>) -> SpawnableService {

@@ -189,6 +189,14 @@ impl Ports {
         Self { response_metadata: labels.response_metadata().cloned(), ..self }
     }
 
+    /// Sends the response to `to` instead, and returns its original destination.
+    pub(crate) const fn redirect_reply(
+        &mut self,
+        to: oneshot::Sender<SettledStream>,
+    ) -> Option<oneshot::Sender<SettledStream>> {
+        self.answer.replace(to)
+    }
+
     /// Creates the receiver for the stream that the caller sends. `form` decodes the items.
     pub fn receiver<T: 'static>(&mut self, form: StreamForm<T>) -> Receiver<T> {
         let (incoming, receiver) = form.incoming(self.codec, Reason::BadArguments);

@@ -17,7 +17,7 @@ pub(crate) mod verbatim;
 
 pub(crate) use self::{
     decoding::{Incoming, incoming},
-    encoding::{Outgoing, outgoing},
+    encoding::{ItemFrames, Outgoing, outgoing},
     metering::{ReadReporter, RemoteUpload},
     reading::StreamReader,
     receiving::{expect_end, receive},

@@ -265,6 +265,9 @@ pub(crate) struct Opened {
     /// Whether the caller must send `PINNED` before the first call of a pinned client.
     #[prost(bool, tag = "7")]
     pub(crate) wants_pinning: bool,
+    /// Whether the service applies a call with an idempotency key at most once.
+    #[prost(bool, tag = "8")]
+    pub(crate) is_durable: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -65,6 +65,8 @@ pub(crate) enum Command {
     Forward(commands::forward::Args),
     /// Publish a gRPC server's services, or a qtalk program, in the mesh.
     Import(commands::import::Args),
+    /// Inspect, delete, export and import the entities of a durable service.
+    State(commands::state::Args),
     /// Send, receive and manage durable messages, or run a mailbox node.
     Mailbox(mailbox::Args),
     /// Publish and subscribe to topics, or run a topic node.
@@ -194,6 +196,7 @@ impl Command {
             | Self::Events(_)
             | Self::Doctor(_)
             | Self::Health(_)
+            | Self::State(_)
             | Self::Trace(_)
             | Self::Why(_)
             | Self::Ca(_)

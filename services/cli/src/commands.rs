@@ -20,6 +20,7 @@ pub(crate) mod man;
 pub(crate) mod nodes;
 pub(crate) mod serve;
 pub(crate) mod services;
+pub(crate) mod state;
 pub(crate) mod subject;
 pub(crate) mod tap;
 pub(crate) mod top;

@@ -10,7 +10,7 @@
 //! - Commands that dial a qtalk peer: `peer`
 //! - Commands that run a node: `process`, `hosting`, `hosted_node`, `listeners`, `rules`, `signals`, `health`. Most of their work is done by
 //!   `runtime/src/run`, which any program can use
-//! - Output: `output`, `text`, `pretty`, `branches`, `next_steps`, `logs`,
+//! - Output: `output`, `output_file`, `text`, `pretty`, `branches`, `next_steps`, `logs`,
 //!   `buffered_log`, `exit`, and `top` for the screen of `qmesh top`
 //! - `demo`: `qmesh demo`
 
@@ -29,6 +29,7 @@ mod listeners;
 mod logs;
 mod next_steps;
 mod output;
+mod output_file;
 mod parse;
 mod payload;
 mod peer;
@@ -104,6 +105,9 @@ async fn dispatch(args: Args, process: Process) -> anyhow::Result<ExitCode> {
         Command::Load(load) => Box::pin(commands::load::run(load, process, output)).await,
         Command::Call(call) => {
             Box::pin(signals::run_until_interrupted(commands::call::run(call, telemetry, output))).await
+        }
+        Command::State(state) => {
+            Box::pin(signals::run_until_interrupted(commands::state::run(state, output))).await
         }
         Command::Health(health) => {
             Box::pin(signals::run_until_interrupted(commands::health::run(health, output))).await

@@ -7,7 +7,10 @@ use qmesh::{ControlClient, DynamicError, MethodInfo, Receiver, StreamAnswer, Str
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
-use crate::exit::{Exit, Problem};
+use crate::{
+    connect::{self, Target, identity::NamedIdentity},
+    exit::{Exit, Problem},
+};
 
 /// How long to wait for a service that the node does not know yet.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -47,6 +50,26 @@ pub(crate) async fn serving_nodes(
         }
         sleep(DISCOVERY_TIMEOUT / 20).await;
     }
+}
+
+/// Connects directly to a node that serves `service`. See [`serving_nodes`] for `start`.
+///
+/// # Errors
+/// No such node can be reached.
+pub(crate) async fn connect_to_server(
+    target: &Target,
+    caller: &NamedIdentity,
+    service: &str,
+    start: &str,
+) -> anyhow::Result<ControlClient> {
+    let mut client = target.connect_as(caller).await.map_err(|error| suggest_start_command(error, start))?;
+    let nodes = serving_nodes(&mut client, service, start).await?;
+    let Some(node) = nodes.first().filter(|_| !nodes.iter().any(|node| node == client.node())) else {
+        return Ok(client);
+    };
+    let serving = connect::to_node_known_by(&mut client, caller, node).await;
+    client.close().await;
+    serving
 }
 
 /// Fetches the description of a service's method.

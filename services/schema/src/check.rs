@@ -6,7 +6,7 @@ mod wire;
 
 use std::collections::BTreeMap;
 
-use qmesh::description::{MethodDescription, TypeDescription};
+use qmesh::description::{MethodDescription, StateDescription, TypeDescription};
 use serde::Serialize;
 
 pub use self::clients::Client;
@@ -99,6 +99,7 @@ impl Findings {
             |contract: &Contract| if is_from_proto(contract) { "a .proto file" } else { "a Rust trait" };
         self.record_if_differs("", origin(old), origin(new), Clients::RUST | Clients::GRPC);
         self.record_if_differs("", old.protobuf().full_name(), new.protobuf().full_name(), Clients::GRPC);
+        self.states(old.description().state(), new.description().state());
         for before in &old.description().methods {
             match method_description(new, &before.name) {
                 Some(after) => self.signatures(before, after),
@@ -128,6 +129,21 @@ impl Findings {
         comparison.finish();
         if is_from_proto(old) && is_from_proto(new) {
             wire::compare(&pairs, self);
+        }
+    }
+
+    /// Compares two versions of a durable service's state. State that is lost or unreadable affects all callers.
+    fn states(&mut self, old: Option<StateDescription>, new: Option<StateDescription>) {
+        let Some(old) = old else { return };
+        let mut add = |change: &str| self.add("stored state", change, Impact::old(Clients::ALL));
+        let Some(new) = new else { return add("is no longer durable") };
+        if new.version == old.version && new.shape != old.shape {
+            add(&format!("changes its shape without `.migrate({}, …)`", old.version));
+        }
+        for version in old.migrates.iter().chain([&old.version]) {
+            if *version != new.version && !new.migrates.contains(version) {
+                add(&format!("of version {version} is no longer read"));
+            }
         }
     }
 

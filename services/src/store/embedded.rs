@@ -18,6 +18,7 @@ mod record;
 mod rows;
 mod scan;
 mod snapshot;
+mod state;
 mod tables;
 mod verify;
 
@@ -33,6 +34,7 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use self::rows::Rows;
+pub(super) use self::state::state_file_name;
 pub use self::verify::{DamagedRow, Verification};
 #[cfg(any(test, feature = "__fuzzing"))]
 pub use self::{block::services_block, page::services_page, record::services_journal};
@@ -63,7 +65,8 @@ pub struct Embedded {
 }
 
 impl Embedded {
-    /// Uses the file `mailboxes.db` in the node's subdirectory of the data directory.
+    /// Uses a file in the node's subdirectory of the data directory: `mailboxes.db`, or `state-SERVICE.db` for a
+    /// durable service.
     #[must_use]
     pub fn in_data_dir() -> Self {
         Self { path: None, opened: None, open: Arc::default(), failure: None }

@@ -7,6 +7,7 @@
 //! - [`tables`] creates or checks the tables, and reads the identity of the store
 //! - [`session`] commits transactions, even if connections break
 //! - [`rows`] has the statements of these transactions
+//! - [`state`] keeps durable entities, on connections and in tables of its own
 
 mod connection;
 mod failure;
@@ -17,6 +18,7 @@ mod passfile;
 mod rows;
 mod session;
 mod settings;
+mod state;
 mod tables;
 mod tls;
 
@@ -89,10 +91,8 @@ impl Store for Postgres {
 
     async fn open(&mut self, _folder: Option<&Path>) -> Result<(), StoreError> {
         let session = Box::pin(Session::open(Arc::clone(&self.settings), self.id)).await?;
-        if self.id.is_none() && self.settings.trusts_any_server() {
-            tracing::warn!(
-                "PostgreSQL is on another host, and need not present a valid certificate; set sslmode=verify-full"
-            );
+        if self.id.is_none() {
+            self.settings.warn_if_unverified();
         }
         self.id = Some(session.id);
         // Check that the previous session's commits survived. The instance reloads its mailboxes anyway, so

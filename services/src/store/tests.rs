@@ -259,7 +259,7 @@ async fn a_foreign_file_is_left_unchanged() {
 
 /// A simulated disk that can fail a chosen sync and lose power.
 #[derive(Clone, Debug, Default)]
-struct Disk(Arc<Mutex<DiskState>>);
+pub(super) struct Disk(Arc<Mutex<DiskState>>);
 
 #[derive(Debug, Default)]
 struct DiskState {
@@ -280,8 +280,14 @@ impl Disk {
         Embedded::on(self.clone(), is_new)
     }
 
+    /// Makes one later sync fail. With 1, it is the next.
+    pub(super) fn fail_sync(&self, nth: u32) {
+        let state = &mut *self.0.lock();
+        state.fails_at = Some(state.syncs + nth);
+    }
+
     /// The disk after a power loss. Each unsynced sector, and any unsynced tail, is randomly kept or lost.
-    fn after_power_cut(&self, rng: &mut StdRng) -> Self {
+    pub(super) fn after_power_cut(&self, rng: &mut StdRng) -> Self {
         let state = self.0.lock();
         let mut survived = state.synced.clone();
         if rng.random() {

@@ -19,4 +19,5 @@ pub mod process;
 pub mod seeded;
 #[cfg(unix)]
 pub mod service_manager;
+pub mod small_disk;
 pub mod wait;

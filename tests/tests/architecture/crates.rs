@@ -151,6 +151,7 @@ const RUNTIME: Crate = Crate {
         "service",
         "node",
         "client",
+        "durable",
         // Control queries, and the entry points of programs.
         "control",
         "builder",
@@ -202,7 +203,7 @@ const SERVICES: Crate = Crate {
     layers: &[
         // Shared utilities.
         "content", "outside", "overview", "pattern", "port", "rate", "sorted", // The services.
-        "echo", "clock", "stock", "tunnel", "store", "topics", "mailbox",
+        "echo", "clock", "cron", "stock", "tunnel", "store", "topics", "mailbox",
         // Listeners for external clients.
         "nats", "qight", "lib",
     ],

@@ -110,6 +110,7 @@ fn packages_depend_in_one_direction() {
                 "qmesh-test-support",
             ],
         ),
+        ("qmesh-durable-tests", &["qmesh", "qmesh-gateway", "qmesh-services", "qmesh-test-support"]),
         ("qmesh-interop", &["qmesh", "qmesh-gateway", "qmesh-build"]),
         ("qmesh-test-support", &[]),
         ("qmesh-rustc-command", &[]),

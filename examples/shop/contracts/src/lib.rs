@@ -15,7 +15,7 @@ pub struct Article {
     pub pieces: u32,
 }
 
-#[derive(Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, Describe)]
 pub struct Order {
     /// The customer's name and their order number, such as `ada/1`.
     pub id: String,
@@ -38,50 +38,22 @@ pub trait Stock {
     async fn sell(&mut self, order: String) -> Result<(), ShopError>;
 }
 
-#[qmesh::service(name = "shop.Orders")]
-pub trait Orders {
-    #[idempotent]
-    async fn basket(&mut self, customer: String) -> Result<Basket, ShopError>;
-    #[idempotent]
-    async fn put(
-        &mut self,
-        customer: String,
-        article: String,
-        pieces: u32,
-    ) -> Result<(), ShopError>;
-    /// Records an order, and empties the customer's basket.
-    #[idempotent]
-    async fn place(
-        &mut self,
-        customer: String,
-        order: String,
-        basket: Basket,
-        cents: u32,
-    ) -> Result<Order, ShopError>;
-    #[idempotent]
-    async fn pay(&mut self, order: String) -> Result<Order, ShopError>;
-    #[idempotent]
-    async fn find(&mut self, order: String) -> Result<Order, ShopError>;
-}
-
-/// Handles one customer's requests, one at a time. The key is the customer's name.
+/// One customer's basket and orders. The key is the customer's name.
 #[qmesh::service(name = "shop.Customer")]
 pub trait Customer {
     #[idempotent]
-    async fn basket(&mut self) -> Basket;
+    async fn basket(&self) -> Basket;
     /// Sets the quantity of an article in the basket.
     #[idempotent]
-    async fn put(
-        &mut self,
-        cx: &Context,
-        article: String,
-        pieces: u32,
-    ) -> Result<Basket, CallError<ShopError>>;
+    async fn put(&mut self, article: String, pieces: u32) -> Basket;
     /// Places an order for the contents of the basket.
     #[idempotent]
     async fn order(&mut self, cx: &Context, number: u32) -> Result<Order, CallError<ShopError>>;
     #[idempotent]
     async fn pay(&mut self, cx: &Context, number: u32) -> Result<Order, CallError<ShopError>>;
+
+    #[idempotent]
+    async fn find(&self, cx: &Context, number: u32) -> Result<Order, ShopError>;
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize, thiserror::Error)]

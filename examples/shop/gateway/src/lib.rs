@@ -1,7 +1,5 @@
 //! The shop's public HTTP API, which forwards requests to the customer entities.
 
-pub mod customer;
-
 use axum::{
     Json, Router,
     extract::{Path, State},
@@ -9,7 +7,7 @@ use axum::{
     response::{IntoResponse, Response},
     routing::{get, put},
 };
-use contracts::{Article, Basket, CustomerClient, Order, OrdersClient, ShopError, StockClient};
+use contracts::{Article, Basket, CustomerClient, Order, ShopError, StockClient};
 use qmesh::prelude::*;
 
 pub fn routes(node: Node) -> Router {
@@ -55,8 +53,7 @@ async fn find(
     State(node): State<Node>,
     Path((name, number)): Path<(String, u32)>,
 ) -> Answer<Order> {
-    let id = customer::order_id(&name, number);
-    Ok(Json(node.client::<OrdersClient>().find(id).await?))
+    Ok(Json(customer(&node, &name).find(number).await?))
 }
 
 /// Returns a client for this customer's entity.

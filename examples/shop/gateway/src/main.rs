@@ -15,7 +15,7 @@ fn main() -> ExitCode {
     qmesh::run_with(async |program| {
         let settings: Settings = program.settings("gateway")?;
         let http = TcpListener::bind(settings.http).await?;
-        let node = program.start(|node| node.serve(gateway::customer::server())).await?;
+        let node = program.start(|node| node).await?;
         axum::serve(http, gateway::routes(node)).with_graceful_shutdown(program.draining()).await?;
         Ok(())
     })

@@ -1,99 +1,58 @@
-//! The order book: stores baskets, orders and their payment status.
+//! The customers. Each is a durable entity that holds a basket and orders, and calls the stock.
 
-use std::path::PathBuf;
+use std::collections::BTreeMap;
 
-use contracts::{Basket, Order, Orders, OrdersContract, OrdersServer, ShopError};
-use qmesh::{Server, prelude::*};
-use rusqlite::{Connection, OptionalExtension, params};
+use contracts::{
+    Basket, Customer, CustomerContract, CustomerServer, Order, ShopError, StockClient,
+};
+use qmesh::{Server, durable::Store, prelude::*};
 
-/// The `[orders]` table of the settings.
-#[derive(Clone, Deserialize)]
-pub struct Settings {
-    pub database: PathBuf,
+#[derive(Default, Serialize, Deserialize, Describe)]
+pub struct Buyer {
+    basket: Basket,
+    orders: BTreeMap<u32, Order>,
 }
 
-pub struct Book(Connection);
-
-pub fn server(settings: Settings) -> Server<OrdersContract, Book> {
-    OrdersServer::try_new(move || Book::open(&settings))
+pub fn server(store: impl Store) -> Server<CustomerContract, Buyer> {
+    CustomerServer::per_key(|_name| Buyer::default()).durable(store)
 }
 
-impl Orders for Book {
-    async fn basket(&mut self, customer: String) -> Result<Basket, ShopError> {
-        let sql = "SELECT article, pieces FROM baskets WHERE customer = ?1 AND pieces > 0";
-        Ok(self.lines(sql, &customer)?)
+impl Customer for Buyer {
+    async fn basket(&self) -> Basket {
+        self.basket.clone()
     }
 
-    async fn put(
-        &mut self,
-        customer: String,
-        article: String,
-        pieces: u32,
-    ) -> Result<(), ShopError> {
-        let sql = "INSERT OR REPLACE INTO baskets VALUES (?1, ?2, ?3)";
-        self.0.execute(sql, params![customer, article, pieces])?;
-        Ok(())
+    async fn put(&mut self, article: String, pieces: u32) -> Basket {
+        self.basket.insert(article, pieces);
+        self.basket.retain(|_, pieces| *pieces > 0);
+        self.basket.clone()
     }
 
-    async fn place(
-        &mut self,
-        customer: String,
-        order: String,
-        basket: Basket,
-        cents: u32,
-    ) -> Result<Order, ShopError> {
-        self.write(&customer, &order, &basket, cents)?;
-        self.find(order).await
-    }
-
-    async fn pay(&mut self, order: String) -> Result<Order, ShopError> {
-        let sql = "UPDATE orders SET paid = TRUE WHERE id = ?1";
-        self.0.execute(sql, [&order])?;
-        self.find(order).await
-    }
-
-    async fn find(&mut self, order: String) -> Result<Order, ShopError> {
-        self.read(&order)?.ok_or(ShopError::NoOrder(order))
-    }
-}
-
-impl Book {
-    fn open(settings: &Settings) -> rusqlite::Result<Self> {
-        let db = Connection::open(&settings.database)?;
-        db.execute_batch(include_str!("schema.sql"))?;
-        Ok(Self(db))
-    }
-
-    fn write(
-        &mut self,
-        customer: &str,
-        order: &str,
-        basket: &Basket,
-        cents: u32,
-    ) -> rusqlite::Result<()> {
-        let db = self.0.transaction()?;
-        let sql = "INSERT INTO orders VALUES (?1, ?2, FALSE) ON CONFLICT DO UPDATE SET cents = ?2";
-        db.execute(sql, params![order, cents])?;
-        db.execute("DELETE FROM lines WHERE id = ?1", [order])?;
-        for (article, pieces) in basket {
-            db.execute("INSERT INTO lines VALUES (?1, ?2, ?3)", params![order, article, pieces])?;
+    async fn order(&mut self, cx: &Context, number: u32) -> Result<Order, CallError<ShopError>> {
+        // After an order the basket is empty, so a repeated call returns that order.
+        if !self.basket.is_empty() {
+            let id = order_id(cx, number);
+            let cents = cx.client::<StockClient>().reserve(&id, self.basket.clone()).await?;
+            let paid = self.orders.get(&number).is_some_and(|order| order.paid);
+            let basket = std::mem::take(&mut self.basket);
+            self.orders.insert(number, Order { id, basket, cents, paid });
         }
-        db.execute("DELETE FROM baskets WHERE customer = ?1 AND pieces > 0", [customer])?;
-        db.commit()
+        self.find(cx, number).await.map_err(CallError::Service)
     }
 
-    fn read(&self, order: &str) -> rusqlite::Result<Option<Order>> {
-        let basket = self.lines("SELECT article, pieces FROM lines WHERE id = ?1", order)?;
-        let sql = "SELECT cents, paid FROM orders WHERE id = ?1";
-        let order = self.0.query_row(sql, [order], |row| {
-            Ok(Order { id: order.to_owned(), basket, cents: row.get(0)?, paid: row.get(1)? })
-        });
-        order.optional()
+    async fn pay(&mut self, cx: &Context, number: u32) -> Result<Order, CallError<ShopError>> {
+        let order = self.find(cx, number).await.map_err(CallError::Service)?;
+        cx.client::<StockClient>().sell(&order.id).await?;
+        self.orders.insert(number, Order { paid: true, ..order });
+        Ok(self.orders[&number].clone())
     }
 
-    /// Queries articles and their quantities. `of` is the customer or order id that `sql` takes.
-    fn lines(&self, sql: &str, of: &str) -> rusqlite::Result<Basket> {
-        let mut lines = self.0.prepare(sql)?;
-        lines.query_map([of], |row| Ok((row.get(0)?, row.get(1)?)))?.collect()
+    async fn find(&self, cx: &Context, number: u32) -> Result<Order, ShopError> {
+        self.orders.get(&number).cloned().ok_or_else(|| ShopError::NoOrder(order_id(cx, number)))
     }
+}
+
+/// Order numbers are unique only per customer, so the id includes the customer's name.
+fn order_id(cx: &Context, number: u32) -> String {
+    format!("{}/{number}", cx.key())
 }

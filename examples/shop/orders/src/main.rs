@@ -2,11 +2,8 @@
 
 use std::process::ExitCode;
 
+use qmesh_services::store::Configured;
+
 fn main() -> ExitCode {
-    qmesh::run_with(async |program| {
-        let settings = program.settings("orders")?;
-        program.start(|node| node.serve(orders::server(settings))).await?;
-        program.draining().await;
-        Ok(())
-    })
+    qmesh::run(|node| node.serve(orders::server(Configured)))
 }

@@ -17,6 +17,9 @@ impl Expansion<'_> {
             "Like [`new`](Self::new), but the factory may fail, for example when it opens a database.";
         let per_key = "Creates a server with one entity per key. `factory` builds an entity's state when the \
                        first call for its key arrives. Clients select the entity with `by_key`.";
+        let per_key = self.entity_constructor(per_key, &generate!(per_key), &generate!(&str));
+        let singleton = "Creates a server with one entity in the whole mesh, which runs without being called.";
+        let singleton = self.entity_constructor(singleton, &generate!(singleton), &generate!());
         generate! {
             #[doc = #about]
             #[derive(::core::fmt::Debug)]
@@ -55,20 +58,30 @@ impl Expansion<'_> {
                     #private::Server::try_new(factory)
                 }
 
-                #[doc = #per_key]
-                #[must_use]
-                #[allow(
-                    clippy::impl_trait_in_params,
-                    reason = "what a node serves is generic over the implementation"
-                )]
-                #visibility fn per_key<#implementation: #service>(
-                    factory: impl ::core::ops::Fn(&str) -> #implementation
-                        + ::core::marker::Send
-                        + ::core::marker::Sync
-                        + 'static,
-                ) -> #private::Server<#contract_type, #implementation> {
-                    #private::Server::per_key(factory)
-                }
+                #per_key
+
+                #singleton
+            }
+        }
+    }
+
+    /// A constructor of a server with entities, whose factory takes `parameter`.
+    fn entity_constructor(&self, about: &str, name: &TokenStream, parameter: &TokenStream) -> TokenStream {
+        let Self { private, visibility, service, contract_type, implementation, .. } = self;
+        generate! {
+            #[doc = #about]
+            #[must_use]
+            #[allow(
+                clippy::impl_trait_in_params,
+                reason = "what a node serves is generic over the implementation"
+            )]
+            #visibility fn #name<#implementation: #service>(
+                factory: impl ::core::ops::Fn(#parameter) -> #implementation
+                    + ::core::marker::Send
+                    + ::core::marker::Sync
+                    + 'static,
+            ) -> #private::Server<#contract_type, #implementation> {
+                #private::Server::#name(factory)
             }
         }
     }

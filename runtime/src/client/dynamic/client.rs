@@ -132,6 +132,7 @@ impl DynamicCall {
         fail_fast,
         retries,
         metadata,
+        idempotency_key,
         idle_timeout,
     }
 

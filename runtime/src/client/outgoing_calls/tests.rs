@@ -37,6 +37,7 @@ pub(super) fn caller_for(calls_max: u64) -> Arc<ChannelCaller> {
         metadata_bytes_max: 8,
         has_ended: false,
         wants_pinning: false,
+        is_durable: false,
     };
     ChannelCaller::standalone(opened, Codec::Exact)
 }

@@ -10,7 +10,7 @@ use super::{
     streams::{NamedStreamCall, NamedStreams, ReplyWithStream},
 };
 use crate::{
-    call::{Failure, Reason, idle::Idle, stream::Receiver},
+    call::{Failure, Reason, idle::Idle, output_gate, stream::Receiver},
     client::{
         CallOptions, Choice, DedicatedChannel, EncodedArguments, Route, answer,
         attempts::{CallAttempts, StreamEndpoint},
@@ -50,6 +50,7 @@ pub(crate) async fn call(
     arguments: Bytes,
     options: CallOptions,
 ) -> Result<RawReply, Failure> {
+    output_gate::open().await?;
     let StartedRecord { record, options } = CallRecord::begin(node, route, &arguments, options);
     let answer = match options.call_terms(0, node.config(), Instant::now()) {
         Ok(terms) => {
@@ -69,6 +70,7 @@ pub(crate) async fn call_with_streams<T: Send + 'static>(
     call: StreamingCall<T>,
     options: CallOptions,
 ) -> Result<ReplyWithStream<T>, Failure> {
+    output_gate::open().await?;
     let StartedRecord { record, options } = CallRecord::begin(node, route, &call.arguments, options);
     let answer = call_any_endpoint(node, route, call, &options).await;
     record.end(unless_rejected(answer, &options), |answered| &answered.reply)

@@ -70,6 +70,16 @@ pub(crate) fn route_to_method(
     route(node, guest, service, target, codec, vec![method])
 }
 
+/// Creates a route for this node's own calls of a method whose signature it knows.
+pub(crate) fn route_to_signature(
+    node: &NodeInner,
+    service: &str,
+    codec: Codec,
+    method: OpenMethod,
+) -> Arc<Route> {
+    route(node, None, service, None, codec, vec![method])
+}
+
 fn route(
     node: &NodeInner,
     guest: Option<Caller>,

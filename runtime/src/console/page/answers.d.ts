@@ -61,6 +61,20 @@ export interface About {
   unreachable: { peer: string | null; addresses: string[]; why: string }[];
   given_up: Record<string, string>;
   rejected: Record<string, number>;
+  stores?: Record<string, StoreReport>;
+}
+
+/** The store of a durable service on one node. */
+export interface StoreReport {
+  store: string;
+  version: number;
+  active: number;
+  commits: number;
+  commit_us: number;
+  writes: number;
+  fenced: number;
+  repeats: number;
+  failures: number;
 }
 
 export interface Happened {

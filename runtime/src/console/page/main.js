@@ -13,6 +13,7 @@ import { meshPage } from "./mesh.js";
 import { nodePage } from "./node.js";
 import { servicePage } from "./service.js";
 import { servicesPage } from "./services.js";
+import { statePage } from "./state.js";
 import { hold, isHeld } from "./steady.js";
 import { topicsPage } from "./topics.js";
 import { tracePage } from "./trace.js";
@@ -32,12 +33,12 @@ const PAUSE_MS = 1000;
 const NAMED_MAX = 5;
 const PAGES = [
   ["mesh", "Mesh"], ["services", "Services"], ["actors", "Actors"], ["mailboxes", "Mailboxes"], ["topics", "Topics"],
-  ["traces", "Traces"], ["events", "Events"],
+  ["state", "State"], ["traces", "Traces"], ["events", "Events"],
 ];
 /** @type {Record<string, (opened: Opened) => Page>} */
 const ROUTES = {
   mesh: meshPage, node: nodePage, services: servicesPage, service: servicePage, actors: actorsPage, traces: tracesPage,
-  trace: tracePage, events: eventsPage, mailboxes: mailboxesPage, topics: topicsPage,
+  trace: tracePage, events: eventsPage, mailboxes: mailboxesPage, topics: topicsPage, state: statePage,
 };
 /**
  * The navigation link to highlight for pages that have no link of their own.

@@ -35,6 +35,7 @@ pub const SETTINGS: &[Setting] = &[
     Setting::fixed("invitations"),
     Setting::fixed("relay"),
     Setting::fixed("memory_budget_mib"),
+    Setting::fixed("state_store"),
     Setting::fixed("metrics"),
     #[cfg(feature = "websocket")]
     Setting::fixed("web_proxy"),

@@ -22,6 +22,7 @@ use crate::{
     call::{
         Failure, Reason,
         inherited::nested_deadline,
+        key::{CallKey, SINGLETON_KEY},
         waiter::{EntityWork, Waiter},
     },
     events::{self, MeshEvent},
@@ -45,6 +46,8 @@ pub(crate) const CALLS_MAX: usize = 65_536;
 const EVENTS: usize = 1024;
 /// Maximum interval between sweeps for idle entities and for abandoned calls in their queues.
 const SWEEP_MAX: Duration = Duration::from_secs(10);
+/// The interval at which an instance checks that the singleton that it owns is active.
+const SINGLETON_SWEEP: Duration = Duration::from_millis(500);
 /// The number of sweeps per idle timeout.
 const SWEEPS_PER_TIMEOUT: u32 = 4;
 /// When there are too many entities, the manager passivates the surplus plus a headroom of `entities_max /
@@ -121,7 +124,9 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
     /// Manages the entities for as long as the future is polled.
     pub(super) async fn run(mut self) {
         let period = (self.parts.settings.idle_timeout / SWEEPS_PER_TIMEOUT).min(SWEEP_MAX);
+        let period = if self.parts.settings.is_singleton { SINGLETON_SWEEP } else { period };
         let period = period.max(Duration::from_millis(1));
+        self.wake_singleton();
         let mut next_sweep = Instant::now() + period;
         let mut changes = self.parts.core.keys().follow_changes();
         let signals = Arc::clone(&self.signals);
@@ -132,13 +137,17 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
             tokio::select! {
                 biased;
                 Some(event) = self.events.recv() => self.handle(event),
-                () = changes.changed() => self.stop_foreign_entities(),
+                () = changes.changed() => {
+                    self.stop_foreign_entities();
+                    self.wake_singleton();
+                }
                 () = sleep_until(due.into_iter().flatten().fold(next_sweep, Instant::min)) => {
                     let now = Instant::now();
                     self.check_deadlines(now);
                     if now >= next_sweep {
                         next_sweep = now + period;
                         self.sweep();
+                        self.wake_singleton();
                     }
                 }
                 () = signals.called.notified() => self.dispatch_queued_calls(),
@@ -151,6 +160,14 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
                 // Ignore a send error, since the node may have stopped waiting.
                 let _gone = stopped.send(());
             }
+        }
+    }
+
+    /// Activates a singleton if this instance owns it.
+    fn wake_singleton(&mut self) {
+        if self.parts.settings.is_singleton && !self.parts.core.host.drain().has_begun() {
+            // The error means that another instance owns it, or that it is backing off.
+            drop(self.admit(&SINGLETON_KEY.into(), None, true));
         }
     }
 
@@ -188,6 +205,9 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
 
     /// Puts a call of a batch into the queue of its entity.
     fn dispatch(&mut self, batch: &Batch<C>, mut envelope: Envelope<C>) -> Result<(), RejectedCall<C>> {
+        if self.parts.settings.is_singleton {
+            envelope.conditions.head.labels.set_key(CallKey::new(SINGLETON_KEY));
+        }
         let Some(key) = envelope.conditions.head.labels.key().cloned() else {
             let failure = self.missing_key_failure();
             return Err(RejectedCall { envelope, failure });

@@ -199,7 +199,7 @@ impl ItemFormat {
 impl ItemFrames {
     /// Returns the frames in `bytes`, followed by the stream's final frame: `CUT` if `cut` holds a failure,
     /// and `END` otherwise.
-    pub(super) fn last(mut bytes: Vec<u8>, cut: Option<&Failure>) -> Self {
+    pub(crate) fn last(mut bytes: Vec<u8>, cut: Option<&Failure>) -> Self {
         let (kind, payload) = match cut {
             Some(failure) => (kind::CUT, failure_code::to_wire(failure).encode_to_vec()),
             None => (kind::END, Vec::new()),
@@ -207,6 +207,10 @@ impl ItemFrames {
         bytes.extend_from_slice(&frame::header(kind, payload.len()));
         bytes.extend_from_slice(&payload);
         Self { pieces: [bytes.into(), Bytes::new()], is_last: true }
+    }
+
+    pub(crate) const fn len(&self) -> usize {
+        self.pieces[0].len() + self.pieces[1].len()
     }
 
     /// The bytes in one piece.

@@ -87,14 +87,15 @@ fn opened() -> impl Strategy<Value = Opened> {
         let [unknown, one_way, idempotent, upload, download] = flags;
         OpenedMethod { refused, unknown, one_way, idempotent, upload, download, name, signature, forbidden }
     });
-    let parts = (vec(method, 0..5), any::<[u64; 4]>(), any::<[bool; 2]>());
+    let parts = (vec(method, 0..5), any::<[u64; 4]>(), any::<[bool; 3]>());
     parts.prop_map(
         |(
             methods,
             [one_way_window, calls_max, message_bytes_max, metadata_bytes_max],
-            [has_ended, wants_pinning],
+            [has_ended, wants_pinning, is_durable],
         )| Opened {
             wants_pinning,
+            is_durable,
             has_ended,
             methods,
             one_way_window,

@@ -66,6 +66,9 @@ pub(crate) struct Args {
     /// The key of the entity to call, for example ada.
     #[arg(long, value_name = "KEY")]
     by_key: Option<String>,
+    /// Makes a call to a durable service take effect once, however often it is sent with this key.
+    #[arg(long, value_name = "KEY")]
+    idempotency_key: Option<String>,
     #[command(flatten)]
     target: Target,
     #[command(flatten)]
@@ -117,6 +120,7 @@ async fn call_service(
     let mut client = args.target.connect().await?;
     client.set_telemetry(telemetry);
     client.set_key(args.by_key.clone());
+    client.set_idempotency_key(args.idempotency_key.clone());
     wanted.service = find_service(&mut client, &wanted.service, args, output).await?;
     let started = Instant::now();
     let known = client.methods(&wanted.service, args.timeout).await?;
@@ -135,7 +139,7 @@ async fn call_service(
     let argument_hint = method.as_ref().and_then(|method| input::explain(&arguments, method));
     let result = match method {
         Some(method) if method.upload || method.download => {
-            check_key(args.by_key.as_ref(), &method)?;
+            check_keys(args, &method)?;
             // `answer` is the timeout for the response.
             let times = StreamTimes { answer: time_limit, idle: args.idle };
             streams::run(&client, &method, &arguments, times, output).await
@@ -164,9 +168,14 @@ fn explain(error: anyhow::Error, argument_hint: Option<String>, trace: Option<St
     }
 }
 
-/// Rejects `--by-key` for a streaming method.
-fn check_key(key: Option<&String>, method: &MethodInfo) -> anyhow::Result<()> {
-    if key.is_none() {
+/// Rejects `--by-key` and `--idempotency-key` for a streaming method.
+fn check_keys(args: &Args, method: &MethodInfo) -> anyhow::Result<()> {
+    if args.idempotency_key.is_some() {
+        return Err(
+            Problem::usage("a streaming call cannot be repeated, so it takes no --idempotency-key").into()
+        );
+    }
+    if args.by_key.is_none() {
         return Ok(());
     }
     let what =

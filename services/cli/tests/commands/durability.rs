@@ -5,15 +5,14 @@ use std::{
     env,
     fs::{self, File, OpenOptions},
     io::Write as _,
-    path::{Path, PathBuf},
-    process::Command,
+    path::Path,
     sync::{Arc, Mutex},
     time::Duration,
 };
 
 use qmesh::{Outcome, prelude::*};
 use qmesh_services::mailbox::{MailboxError, Mailboxes, Message, Receive};
-use qmesh_test_support::wait::until;
+use qmesh_test_support::{small_disk::SmallDisk, wait::until};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use tokio::{
     task::JoinSet,
@@ -38,26 +37,6 @@ struct Ledger {
     acknowledged: BTreeSet<String>,
     /// Messages that were redelivered although they were acknowledged. This set must stay empty.
     delivered_after_ack: BTreeSet<String>,
-}
-
-/// A small file system in memory. Mounting it needs root.
-struct SmallDisk(PathBuf);
-
-impl SmallDisk {
-    fn mount(host: &Host) -> Self {
-        let path = host.path().join("disk");
-        fs::create_dir(&path).unwrap();
-        let mount = Command::new("mount").args(["-t", "tmpfs", "-o", "size=64m", "none"]).arg(&path).status();
-        assert!(mount.unwrap().success());
-        Self(path)
-    }
-}
-
-impl Drop for SmallDisk {
-    fn drop(&mut self) {
-        // Ignore errors, which would mask the test's own failure.
-        let _unmounted = Command::new("umount").arg("--lazy").arg(&self.0).status();
-    }
 }
 
 /// Starts the node `bob`, which owns the mailbox of the same name.
@@ -183,8 +162,8 @@ fn fill(file: &Path) {
 #[ignore = "mounts a file system, which needs root"]
 async fn a_full_disk_loses_no_synced_message_and_redelivers_no_acknowledged_one() {
     let host = Host::new();
-    let disk = SmallDisk::mount(&host);
-    let filler = disk.0.join("filler");
+    let disk = SmallDisk::mount(host.path().join("disk"));
+    let filler = disk.path().join("filler");
     let fill_disk = async |random: &mut StdRng| {
         fill(&filler);
         sleep(Duration::from_millis(random.random_range(100..600))).await;
@@ -200,7 +179,7 @@ async fn a_full_disk_loses_no_synced_message_and_redelivers_no_acknowledged_one(
 #[ignore = "mounts a file system, which needs root"]
 async fn a_nearly_full_disk_rejects_sends_but_accepts_acks() {
     let host = Host::new();
-    let _disk = SmallDisk::mount(&host);
+    let _disk = SmallDisk::mount(host.path().join("disk"));
     let _mailbox_node =
         host.start(&[&SERVE[..], &["--file", "disk/mail", "--disk-reserve", "32"]].concat()).await;
     let node = start_bob(&host).await;
@@ -231,7 +210,7 @@ async fn a_nearly_full_disk_rejects_sends_but_accepts_acks() {
 async fn on_a_nearly_full_disk_all_messages_can_become_dead_letters() {
     for bytes in [900, 4700] {
         let host = Host::new();
-        let _disk = SmallDisk::mount(&host);
+        let _disk = SmallDisk::mount(host.path().join("disk"));
         let _mailbox_node =
             host.start(&[&SERVE[..], &["--file", "disk/mail", "--disk-reserve", "8"]].concat()).await;
         let node = start_bob(&host).await;

@@ -31,6 +31,7 @@ mod qtalk_listeners;
 mod qtalk_peers;
 mod revocations;
 mod shut_out;
+mod state;
 mod streams;
 mod telemetry;
 #[cfg(target_os = "linux")]

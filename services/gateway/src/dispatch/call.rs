@@ -28,6 +28,9 @@ use crate::dispatch::{
     status::Status,
 };
 
+/// The one header that is never left out of the metadata, because its caller relies on safe retries.
+const IDEMPOTENCY_KEY: &str = "idempotency-key";
+
 /// A caller's request, in its protocol's encoding.
 #[derive(Default)]
 pub(crate) struct ExternalCall {
@@ -57,7 +60,7 @@ impl ExternalCall {
     /// Creates a call with the metadata, trace context and key from `headers`.
     ///
     /// # Errors
-    /// The key is not UTF-8. Other headers that are not UTF-8 are left out.
+    /// The key or the idempotency key is not UTF-8. Other headers that are not UTF-8 are left out.
     pub(crate) fn from_headers(headers: &HeaderMap) -> Result<Self, Status> {
         let mut call = Self { has_headers: true, ..Self::default() };
         for name in headers.keys() {
@@ -65,6 +68,7 @@ impl ExternalCall {
                 "traceparent" => call.traceparent = text_of(headers, name).ok(),
                 "tracestate" => call.tracestate = text_of(headers, name).ok(),
                 "qmesh-key" => call.key = Some(text_of(headers, name)?),
+                IDEMPOTENCY_KEY => call.metadata.push((IDEMPOTENCY_KEY.to_owned(), text_of(headers, name)?)),
                 key if is_metadata(key) => {
                     call.metadata.extend(text_of(headers, name).ok().map(|value| (key.to_owned(), value)));
                 }
@@ -134,6 +138,11 @@ fn request(
     }
     if call.has_headers {
         for header in shared.node.trim_metadata(&mut call.metadata) {
+            if header == IDEMPOTENCY_KEY {
+                let text =
+                    "the header Idempotency-Key does not fit into the call's metadata; use a shorter key";
+                return Err(Status::refusal(Code::InvalidArgument, text));
+            }
             tracing::debug!(target: "qmesh::gateway", header, "a header does not fit into the metadata");
         }
     }

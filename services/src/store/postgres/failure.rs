@@ -48,7 +48,7 @@ impl From<tokio_postgres::Error> for Failure {
         }
         Self::Permanent(match error.code() {
             Some(&SqlState::UNDEFINED_TABLE) => {
-                format!("a mailbox table is missing ({why}); restore the database")
+                format!("a table is missing ({why}); restore the database")
             }
             Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {
                 format!(

@@ -155,6 +155,14 @@ fn configure_keepalive(config: &mut Config, parameters: &Parameters) -> Result<(
 // === impl Settings ===
 
 impl Settings {
+    pub(super) fn warn_if_unverified(&self) {
+        if self.trusts_any_server() {
+            tracing::warn!(
+                "PostgreSQL is on another host, and need not present a valid certificate; set sslmode=verify-full"
+            );
+        }
+    }
+
     pub(super) fn new(parameters: &Parameters) -> Result<Self, String> {
         let (hosts, config, tls) = (hosts(parameters)?, config(parameters)?, Tls::new(parameters)?);
         if tls.mode == Mode::Disable && !hosts.iter().all(Host::is_local) {

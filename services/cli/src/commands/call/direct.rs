@@ -35,6 +35,9 @@ const MAY_HAVE_RUN_HINT: &str = "it may have run: retry only if running it twice
 /// # Errors
 /// A [`Problem`] whose exit code reflects the outcome of the call.
 pub(super) async fn run(target: &Target, args: &Args, output: OutputFormat) -> anyhow::Result<()> {
+    if args.idempotency_key.is_some() {
+        return Err(Problem::usage("--idempotency-key applies only to a durable service in the mesh").into());
+    }
     if args.by_key.is_some() {
         return Err(Problem::usage("a qtalk peer has no keys, so --by-key does not apply").into());
     }

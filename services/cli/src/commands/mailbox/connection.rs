@@ -17,7 +17,7 @@ use crate::{
         identity::{NamedIdentity, client_identity},
     },
     exit::{Exit, Problem},
-    stock_calls::{TIMEOUTS, describe, open_stream, serving_nodes, suggest_start_command},
+    stock_calls::{TIMEOUTS, connect_to_server, describe, open_stream, suggest_start_command},
 };
 
 /// The command that runs a node with mailboxes.
@@ -57,13 +57,13 @@ impl MailboxConnection {
                 .client_credentials(&caller.name)
                 .map_err(|why| Problem::usage(format!("--as {name}: {why}")))?;
         }
-        let client = Box::pin(connect(&target, &caller)).await?;
+        let client = Box::pin(connect_to_server(&target, &caller, SERVICE, SERVE_COMMAND)).await?;
         Ok(Self { target, caller, client, was_refused: false })
     }
 
     /// Reconnects after the connection to the node was lost.
     pub(super) async fn reopen(&mut self) -> anyhow::Result<()> {
-        self.client = Box::pin(connect(&self.target, &self.caller)).await?;
+        self.client = Box::pin(connect_to_server(&self.target, &self.caller, SERVICE, SERVE_COMMAND)).await?;
         Ok(())
     }
 
@@ -147,18 +147,6 @@ impl MailboxConnection {
     pub(super) async fn close(self) {
         self.client.close().await;
     }
-}
-
-async fn connect(target: &Target, caller: &NamedIdentity) -> anyhow::Result<ControlClient> {
-    let mut client =
-        target.connect_as(caller).await.map_err(|error| suggest_start_command(error, SERVE_COMMAND))?;
-    let nodes = serving_nodes(&mut client, SERVICE, SERVE_COMMAND).await?;
-    let Some(node) = nodes.first().filter(|_| !nodes.iter().any(|node| node == client.node())) else {
-        return Ok(client);
-    };
-    let serving = connect::to_node_known_by(&mut client, caller, node).await;
-    client.close().await;
-    serving
 }
 
 pub(super) fn problem(error: MailboxError) -> Problem {

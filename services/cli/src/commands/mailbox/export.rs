@@ -3,12 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use tempfile::NamedTempFile;
 
 use super::backup::{InstanceArgs, describe_damage, explain, summarize};
 use crate::{
     exit::{Exit, Problem},
     output::{self, OutputFormat},
+    output_file::{create_temporary, persist},
     parse::paths,
     text,
 };
@@ -62,33 +62,4 @@ pub(super) async fn run(Args { file, force, instances }: Args, output: OutputFor
         return Err(Problem::new(Exit::Failed, describe_damage(contents.damaged)).hint(hint).into());
     }
     Ok(())
-}
-
-/// Creates a private temporary file next to `file`. It is removed on drop.
-fn create_temporary(file: &Path, force: bool) -> Result<NamedTempFile, Problem> {
-    let name = text::path(file);
-    match file.symlink_metadata() {
-        Ok(found) if !found.is_file() => {
-            Err(Problem::usage(format!("{name} is not a regular file")).hint("write - for standard output"))
-        }
-        Ok(_) if !force => Err(Problem::usage(format!("{name} exists")).hint("use --force to overwrite it")),
-        _ => tempfile::Builder::new()
-            .prefix(".qmesh-export-")
-            .tempfile_in(parent_directory(file))
-            .map_err(|why| Problem::usage(format!("{name} cannot be written: {why}"))),
-    }
-}
-
-/// Syncs the temporary file, and renames it to `file`.
-fn persist(temporary: NamedTempFile, file: &Path, force: bool) -> std::io::Result<()> {
-    temporary.as_file().sync_all()?;
-    if force { temporary.persist(file) } else { temporary.persist_noclobber(file) }?;
-    // Sync the directory too. Only Unix can open a directory as a file.
-    if cfg!(unix) { std::fs::File::open(parent_directory(file))?.sync_all() } else { Ok(()) }
-}
-
-fn parent_directory(file: &Path) -> &Path {
-    file.parent()
-        .filter(|parent_directory| !parent_directory.as_os_str().is_empty())
-        .unwrap_or_else(|| Path::new("."))
 }

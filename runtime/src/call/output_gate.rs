@@ -1,0 +1,166 @@
+//! The output gate of a durable entity: nothing that may show a change leaves before the change is stored.
+//!
+//! Turns are numbered from 1. While a handler is polled, its gate is in a thread-local, and the calls that the
+//! handler makes wait for all earlier turns.
+
+use std::{
+    cell::{Cell, RefCell},
+    future::poll_fn,
+    pin::pin,
+    sync::Arc,
+    task::{Context, Poll, Waker},
+};
+
+use parking_lot::Mutex;
+
+use crate::call::{Failure, Outcome};
+
+thread_local! {
+    /// Whether `CURRENT` is set. Every call reads this, so it has no destructor.
+    static IS_SET: Cell<bool> = const { Cell::new(false) };
+    static CURRENT: RefCell<Option<Arc<OutputGate>>> = const { RefCell::new(None) };
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct OutputGate(Mutex<Progress>);
+
+#[derive(Debug, Default)]
+struct Progress {
+    /// The last turn that has begun, that has ended, and that is stored.
+    begun: u64,
+    ended: u64,
+    stored: u64,
+    /// Set if the last turn will never end.
+    abandoned: Option<Failure>,
+    /// Set if no further turn will be stored.
+    failed: Option<Failure>,
+    wakers: Vec<Waker>,
+}
+
+/// Restores the thread-local, even if the poll panics.
+struct RestoreGuard(Option<Arc<OutputGate>>);
+
+impl OutputGate {
+    pub(crate) fn begin(&self) {
+        self.0.lock().begun += 1;
+    }
+
+    /// Ends the running turn, and returns its number.
+    pub(crate) fn end(&self) -> u64 {
+        let mut progress = self.0.lock();
+        progress.ended = progress.begun;
+        progress.ended
+    }
+
+    pub(crate) fn begun(&self) -> u64 {
+        self.0.lock().begun
+    }
+
+    pub(crate) fn ended(&self) -> u64 {
+        self.0.lock().ended
+    }
+
+    pub(crate) fn stored(&self) -> u64 {
+        self.0.lock().stored
+    }
+
+    pub(crate) fn store_failure(&self) -> Option<Failure> {
+        self.0.lock().failed.clone()
+    }
+
+    /// Records that all turns up to this one are stored.
+    pub(crate) fn store(&self, turn: u64) {
+        self.change(|progress| progress.stored = progress.stored.max(turn));
+    }
+
+    pub(crate) fn fail_store(&self, failure: Failure) {
+        self.change(|progress| progress.failed = Some(failure));
+    }
+
+    /// Records that the running turn will never end.
+    pub(crate) fn abandon(&self, failure: Failure) {
+        self.change(|progress| progress.abandoned = Some(failure));
+    }
+
+    fn change(&self, change: impl FnOnce(&mut Progress)) {
+        let mut progress = self.0.lock();
+        change(&mut progress);
+        let wakers = std::mem::take(&mut progress.wakers);
+        drop(progress);
+        wakers.into_iter().for_each(Waker::wake);
+    }
+
+    /// Resolves when this turn is stored, or never will be.
+    pub(crate) fn poll_stored(&self, turn: u64, cx: &Context<'_>) -> Poll<Result<(), Failure>> {
+        let mut progress = self.0.lock();
+        if progress.stored >= turn {
+            return Poll::Ready(Ok(()));
+        }
+        let abandoned = progress.abandoned.as_ref().filter(|_| turn > progress.ended);
+        if let Some(failure) = progress.failed.as_ref().or(abandoned) {
+            return Poll::Ready(Err(failure.clone()));
+        }
+        progress.register(cx);
+        Poll::Pending
+    }
+
+    /// Waits for a condition, which is checked now and after each commit. Cancel safe.
+    pub(crate) async fn changed(&self, is_met: impl Fn() -> bool) {
+        poll_fn(|cx| {
+            if is_met() {
+                return Poll::Ready(());
+            }
+            self.0.lock().register(cx);
+            if is_met() { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
+    }
+
+    /// Runs a handler whose calls pass through this gate.
+    pub(crate) async fn within<T>(self: &Arc<Self>, handler: impl Future<Output = T>) -> T {
+        let mut handler = pin!(handler);
+        poll_fn(|cx| {
+            let _restore = RestoreGuard(CURRENT.replace(Some(Arc::clone(self))));
+            IS_SET.set(true);
+            handler.as_mut().poll(cx)
+        })
+        .await
+    }
+}
+
+impl Progress {
+    fn register(&mut self, cx: &Context<'_>) {
+        if !self.wakers.iter().any(|waker| waker.will_wake(cx.waker())) {
+            self.wakers.push(cx.waker().clone());
+        }
+    }
+}
+
+impl Drop for RestoreGuard {
+    fn drop(&mut self) {
+        IS_SET.set(self.0.is_some());
+        CURRENT.set(self.0.take());
+    }
+}
+
+/// Whether a durable entity's handler is being polled.
+#[inline]
+pub(crate) fn is_set() -> bool {
+    IS_SET.try_with(Cell::get) == Ok(true)
+}
+
+/// Resolves when the current handler, if any, may make a call.
+///
+/// # Errors
+/// An earlier change of the entity was not stored: *not sent*.
+#[cold]
+pub(crate) fn poll_open(cx: &Context<'_>) -> Poll<Result<(), Failure>> {
+    let poll = |gate: &Arc<OutputGate>| gate.poll_stored(gate.ended(), cx);
+    let polled = CURRENT.with_borrow(|gate| gate.as_ref().map_or(Poll::Ready(Ok(())), poll));
+    polled.map_err(|failure| failure.with_outcome(Outcome::NotSent))
+}
+
+/// Like [`poll_open`], as a future.
+pub(crate) fn open() -> impl Future<Output = Result<(), Failure>> {
+    poll_fn(|cx| if is_set() { poll_open(cx) } else { Poll::Ready(Ok(())) })
+}

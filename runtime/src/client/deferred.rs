@@ -1,0 +1,125 @@
+//! Calls that are stored, and made later by any node.
+
+use std::{collections::BTreeMap, fmt, sync::Arc};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+use crate::{
+    call::{Failure, Reason, key::CallKey},
+    client::{
+        CallOptions,
+        invocation::Invocation,
+        raw::{self, MethodRoutes, route_to_signature},
+        selection::Selection,
+    },
+    codec::Codec,
+    node::NodeInner,
+    service::{Contract, RawReply},
+    telemetry::TraceParent,
+    wire::{frame::status, messages::OpenMethod, notes},
+};
+
+/// Metadata that a deferred call leaves free for the entry that is added when it is made.
+const ADDED_METADATA_BYTES: usize = 64;
+
+/// A call as data. This is a stored format.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct DeferredCall {
+    pub(crate) service: Arc<str>,
+    pub(crate) method: String,
+    signature: String,
+    pub(crate) key: Option<Arc<str>>,
+    /// Whether the arguments are Protobuf. Otherwise they are exact MessagePack.
+    is_protobuf: bool,
+    arguments: Bytes,
+    metadata: BTreeMap<String, String>,
+    traceparent: Option<String>,
+}
+
+/// Makes deferred calls, and keeps their channels open.
+#[derive(Debug, Default)]
+pub(crate) struct DeferredCalls(MethodRoutes);
+
+impl DeferredCall {
+    /// Fails for a call that could never be sent.
+    pub(super) fn new<C: Contract, A: Serialize + DeserializeOwned>(
+        Invocation { client, method, options, .. }: &Invocation<C>,
+        arguments: &A,
+    ) -> Result<Self, Failure> {
+        let (route, limits) = (client.route(), &client.node().config().limits);
+        if client.pinning().is_some() || route.spec.target.is_some() || route.selection.node_name().is_some()
+        {
+            let detail = "its client selects one instance, which may be gone by then; select by key instead";
+            return Err(Failure::not_sent(Reason::BadArguments, detail));
+        }
+        options.labels.check(limits.metadata_bytes_max.saturating_sub(ADDED_METADATA_BYTES))?;
+        let is_protobuf = C::PROTOBUF.is_some();
+        let arguments = codec(is_protobuf).encode_arguments(arguments)?;
+        if arguments.len() > limits.message_bytes_max {
+            let detail =
+                format!("it has {} bytes; the limit is {}", arguments.len(), limits.message_bytes_max);
+            return Err(Failure::not_sent(Reason::TooLarge, detail));
+        }
+        let (method, metadata) = (&C::METHODS[*method], options.labels.metadata());
+        Ok(Self {
+            service: Arc::clone(client.service_name()),
+            method: method.name.to_owned(),
+            signature: method.to_string(),
+            key: options.labels.key().map(|key| Arc::clone(key.text())),
+            is_protobuf,
+            arguments: arguments.into(),
+            metadata: metadata.map(|it| it.as_ref().clone().into_entries()).unwrap_or_default(),
+            traceparent: options.trace().w3c_headers().0,
+        })
+    }
+
+    /// The approximate size of the stored call.
+    pub(crate) fn bytes(&self) -> usize {
+        let metadata: usize = self.metadata.iter().map(|(key, value)| key.len() + value.len()).sum();
+        size_of::<Self>() + self.signature.len() + self.arguments.len() + metadata
+    }
+}
+
+const fn codec(is_protobuf: bool) -> Codec {
+    if is_protobuf { Codec::Protobuf } else { Codec::Exact }
+}
+
+impl DeferredCalls {
+    /// Makes a call with one more metadata entry. The inner error is the message of the service's own error.
+    pub(crate) async fn call(
+        &self,
+        node: &Arc<NodeInner>,
+        call: &DeferredCall,
+        added: (&str, &str),
+    ) -> Result<Result<(), String>, Failure> {
+        let DeferredCall { service, method, signature, .. } = call;
+        let route = self.0.get_or(&format!("{service}/{signature}"), || {
+            let method = OpenMethod { name: method.clone(), signature: signature.clone() };
+            route_to_signature(node, service, codec(call.is_protobuf), method)
+        });
+        let route = match &call.key {
+            Some(key) => Arc::new(route.subset(Selection::Key(CallKey::new(key)))),
+            None => route,
+        };
+        let trace = TraceParent::from(call.traceparent.as_ref()).into_trace();
+        let mut options = CallOptions { trace, ..CallOptions::of(&route.selection) };
+        options.labels.request_response_metadata();
+        for (key, value) in call.metadata.iter().map(|(key, value)| (&**key, &**value)).chain([added]) {
+            options.set_metadata(key, value);
+        }
+        let RawReply { status, mut body } = raw::call(node, &route, call.arguments.clone(), options).await?;
+        if status::is_value(status) {
+            return Ok(Ok(()));
+        }
+        let text = (status & status::NOTED != 0).then(|| notes::take(&mut body)).transpose()?;
+        Ok(Err(text.and_then(|notes| notes.text).unwrap_or_else(|| "an error without a message".to_owned())))
+    }
+}
+
+impl fmt::Display for DeferredCall {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.service, self.method)?;
+        self.key.as_ref().map_or(Ok(()), |key| write!(f, " for {key:?}"))
+    }
+}

@@ -1,0 +1,33 @@
+//! Durable entities: state that survives crashes and moves, without storage code.
+//!
+//! [`Server::durable`](crate::Server::durable) turns it on. The crate `qmesh-services` has stores for a file
+//! and for PostgreSQL, and `qmesh::testing` has one in memory. The types here are for authors of other stores.
+//!
+//! Each `&mut self` call or job is a *turn*. When it ends, the entity's state, reminders, outbox and reply
+//! join its next commit, and the next turn starts. One writer commits the changes of all entities together,
+//! and then releases their replies.
+
+mod admin;
+mod backup;
+mod context;
+mod definition;
+mod entity;
+mod gated;
+mod held;
+mod idempotency;
+mod jobs;
+mod outbox;
+mod record;
+mod scanner;
+mod server;
+mod service;
+mod store;
+mod turn;
+mod writer;
+
+#[cfg(any(test, feature = "__fuzzing"))]
+pub(crate) use self::{backup::fuzz as fuzz_backup, record::fuzz as fuzz_record};
+pub use self::{
+    definition::{Schedule, State},
+    store::{Action, Applied, Listed, Operation, Place, Row, Store, StoreError, StoredReply, Table, Write},
+};

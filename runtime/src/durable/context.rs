@@ -1,0 +1,136 @@
+//! What a handler can add to its commit: reminders, calls, and the deletion of the entity.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use serde::{Serialize, de::DeserializeOwned};
+
+use super::{
+    definition::{SCHEDULE_MARK, job_name},
+    entity::{Effects, Entity},
+    record::Delivery,
+    service::Service,
+};
+use crate::{
+    client::Call,
+    service::{Context, Contract, Returns},
+    time::duration::millis,
+};
+
+/// Maximum length of a reminder's name.
+const REMINDER_NAME_BYTES_MAX: usize = 256;
+
+impl Context {
+    /// Sets a reminder that is due after `delay`, and replaces one of the same name. It commits with the state,
+    /// and then runs its [job](crate::Server::reminder) even if the entity has moved or its node has restarted.
+    ///
+    /// A name such as `expire/7` uses the job `expire`, so that one job can serve several reminders. An unknown
+    /// job fails the call, and nothing is stored.
+    ///
+    /// # Panics
+    /// Outside a `&mut self` method or job of a [durable](crate::Server::durable) entity.
+    #[track_caller]
+    pub fn remind(&self, name: &str, delay: Duration) {
+        self.set_reminder(name, |now| now.saturating_add(millis(delay)));
+    }
+
+    /// Like [`remind`](Self::remind), for a time on the node's clock.
+    ///
+    /// # Panics
+    /// See [`remind`](Self::remind).
+    #[track_caller]
+    pub fn remind_at(&self, name: &str, time: SystemTime) {
+        self.set_reminder(name, |now| millis(time.duration_since(UNIX_EPOCH).unwrap_or_default()).max(now));
+    }
+
+    /// Cancels a reminder, if it is set.
+    ///
+    /// # Panics
+    /// See [`remind`](Self::remind).
+    #[track_caller]
+    pub fn cancel_reminder(&self, name: &str) {
+        self.with_effects(|effects, _| effects.reminders.insert(name.to_owned(), None));
+    }
+
+    /// The full name of the reminder whose job is running.
+    #[must_use]
+    pub fn reminder(&self) -> Option<String> {
+        Entity::of(self)?.as_ref().ok()?.inner.lock().effects.as_ref()?.reminder.clone()
+    }
+
+    /// Deletes the entity's state and reminders when this handler commits. The next call starts with a new
+    /// state. The outbox is still delivered, and idempotency keys are still honoured.
+    ///
+    /// # Panics
+    /// See [`remind`](Self::remind).
+    #[track_caller]
+    pub fn delete_entity(&self) {
+        self.with_effects(|effects, _| effects.deletes = true);
+    }
+
+    #[track_caller]
+    fn set_reminder(&self, name: &str, due: impl FnOnce(u64) -> u64) {
+        self.with_effects(|effects, service| {
+            let has_job =
+                !name.starts_with(SCHEDULE_MARK) && service.reminders.iter().any(|it| it == job_name(name));
+            if name.len() > REMINDER_NAME_BYTES_MAX {
+                effects.mistake =
+                    Some(format!("a reminder's name has at most {REMINDER_NAME_BYTES_MAX} bytes"));
+            } else if !has_job {
+                effects.mistake =
+                    Some(format!("the reminder has no job; add `.reminder({:?}, …)`", job_name(name)));
+            }
+            // Round up, because the clock and the delay are truncated to milliseconds.
+            effects.reminders.insert(name.to_owned(), Some(due(service.now()).saturating_add(2)));
+        });
+    }
+
+    #[track_caller]
+    fn with_effects<T>(&self, change: impl FnOnce(&mut Effects, &Service) -> T) {
+        let Some(Ok(entity)) = Entity::of(self) else {
+            panic!("{} is not durable: add `.durable(store)` to its server", self.core().name)
+        };
+        let mut inner = entity.inner.lock();
+        let effects = inner.effects.as_mut().expect("a `&self` method commits nothing: take `&mut self`");
+        change(effects, &entity.service);
+    }
+}
+
+impl<C: Contract, A: Serialize + DeserializeOwned, R: Returns> Call<C, A, R> {
+    /// Puts the call into the outbox of the [durable](crate::Server::durable) entity that `cx` belongs to. The
+    /// call commits with the entity's state, and is then retried until the receiver responds.
+    ///
+    /// A durable receiver applies it exactly once, and any other at least once. Calls from one entity to the
+    /// same service and key arrive in order. The response is dropped, and the receiver's own error is logged.
+    /// The call keeps its key and metadata, but not its timeout or its client's layers.
+    ///
+    /// # Panics
+    /// Outside a `&mut self` method or job of a durable entity.
+    #[track_caller]
+    pub fn after_commit(self, cx: &Context) {
+        self.defer(cx, false);
+    }
+
+    /// Like [`after_commit`](Self::after_commit), but also retries after the receiver's own error. This is for
+    /// receivers that are not durable, because a durable one repeats its first response.
+    ///
+    /// # Panics
+    /// See [`after_commit`](Self::after_commit).
+    #[track_caller]
+    pub fn after_commit_until_ok(self, cx: &Context) {
+        self.defer(cx, true);
+    }
+
+    #[track_caller]
+    fn defer(self, cx: &Context, retries_errors: bool) {
+        let call = self.into_deferred();
+        cx.with_effects(|effects, service| match call {
+            Ok(call) => {
+                let id = format!("{:011x}{:016x}", service.now(), service.node.random().next());
+                effects.deliveries.push(Delivery { id, call, retries_errors, turn: 0, has_started: false });
+            }
+            Err(failure) => {
+                effects.mistake = Some(format!("a call cannot be deferred: {}", failure.detail()))
+            }
+        });
+    }
+}

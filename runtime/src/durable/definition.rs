@@ -1,0 +1,130 @@
+//! What a program declares about a durable service: its store, reminders, schedules and migrations.
+
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+use bytes::Bytes;
+use schemars::{JsonSchema, Schema, generate::SchemaSettings, transform::RecursiveTransform};
+use serde::{Serialize, de::DeserializeOwned};
+
+use super::store::Store;
+use crate::{
+    codec::{BadArguments, Codec},
+    description::StateDescription,
+    service::NamedJob,
+    time::duration::millis,
+};
+
+/// Maximum size of an entity's encoded state. A call that exceeds it fails, and changes nothing.
+const STATE_BYTES_MAX: usize = 1 << 20;
+/// The first character of a schedule's reminder. Other reminders cannot have it.
+pub(super) const SCHEDULE_MARK: char = '@';
+
+/// The state of a durable entity. Derive `Serialize`, `Deserialize` and `Describe`.
+#[diagnostic::on_unimplemented(
+    message = "`{Self}` cannot be the state of a durable entity",
+    note = "add `#[derive(Serialize, Deserialize, Describe)]`, and `#[serde(skip)]` on fields that are not stored"
+)]
+pub trait State: Serialize + DeserializeOwned + JsonSchema + Send + 'static {}
+
+#[diagnostic::do_not_recommend]
+impl<S: Serialize + DeserializeOwned + JsonSchema + Send + 'static> State for S {}
+
+/// The times at which a [scheduled job](crate::Server::schedule) runs. `qmesh_services::Cron` is one.
+pub trait Schedule: Send + Sync + 'static {
+    /// Identifies the times. When it changes, entities compute their next run again.
+    fn name(&self) -> String;
+
+    /// Returns the first time after `time`, if there is one.
+    fn next_after(&self, time: SystemTime) -> Option<SystemTime>;
+}
+
+pub(super) type Migration<S> = Box<dyn Fn(&[u8]) -> Result<S, BadArguments> + Send + Sync>;
+
+pub(super) struct Definition<S> {
+    pub(super) store: Option<Arc<dyn Store>>,
+    /// The jobs of reminders and schedules, by name.
+    pub(super) jobs: BTreeMap<String, NamedJob<S>>,
+    pub(super) schedules: BTreeMap<String, Box<dyn Schedule>>,
+    /// The conversions to the current version, by the version that they read.
+    pub(super) migrations: BTreeMap<u32, Migration<S>>,
+    /// The first invalid setting.
+    pub(super) mistake: Option<String>,
+}
+
+impl<S: State> Definition<S> {
+    pub(super) fn version(&self) -> u32 {
+        self.migrations.last_key_value().map_or(1, |(from, _)| from.saturating_add(1))
+    }
+
+    pub(super) fn decode(&self, version: u32, bytes: &[u8]) -> Result<S, String> {
+        let current = self.version();
+        let decoded = match self.migrations.get(&version) {
+            Some(migrate) => migrate(bytes),
+            None if version == current => Codec::Exact.decode(bytes),
+            None if version > current => {
+                return Err(format!("it has version {version}, and this program reads up to {current}"));
+            }
+            None => return Err(format!("it has version {version}; add `.migrate({version}, …)`")),
+        };
+        decoded.map_err(|why| {
+            format!(
+                "it does not fit version {version} ({why}); a changed type needs `.migrate({version}, …)`"
+            )
+        })
+    }
+
+    /// The first time of a schedule after `now`, in Unix milliseconds.
+    pub(super) fn next_run(&self, name: &str, now: u64) -> Option<u64> {
+        let next = self.schedules.get(name)?.next_after(UNIX_EPOCH + Duration::from_millis(now))?;
+        Some(millis(next.duration_since(UNIX_EPOCH).ok()?).max(now + 1))
+    }
+
+    pub(super) fn describe(&self) -> StateDescription {
+        // Names and documentation are not stored, so they are not part of the shape.
+        let strip = RecursiveTransform(|schema: &mut Schema| {
+            for keyword in ["title", "description", "default", "examples"] {
+                schema.remove(keyword);
+            }
+        });
+        let settings = SchemaSettings::draft2020_12().for_serialize().with_transform(strip);
+        let settings =
+            settings.with(|settings| (settings.inline_subschemas, settings.meta_schema) = (true, None));
+        let shape = settings.into_generator().into_root_schema_for::<S>().into();
+        StateDescription {
+            version: self.version(),
+            migrates: self.migrations.keys().copied().collect(),
+            shape,
+        }
+    }
+}
+
+impl<S> Default for Definition<S> {
+    fn default() -> Self {
+        let (jobs, schedules, migrations) = Default::default();
+        Self { store: None, jobs, schedules, migrations, mistake: None }
+    }
+}
+
+/// The name of the job that handles a reminder: its name up to the first `/`.
+pub(super) fn job_name(reminder: &str) -> &str {
+    match reminder.split_once('/') {
+        Some((job, _)) if !job.starts_with(SCHEDULE_MARK) => job,
+        _ => reminder,
+    }
+}
+
+pub(super) fn encode<S: State>(state: &S) -> Result<Bytes, String> {
+    let bytes =
+        Codec::Exact.encode_value(state).map_err(|why| format!("the state cannot be encoded: {why}"))?;
+    if bytes.len() > STATE_BYTES_MAX {
+        let length = bytes.len();
+        return Err(format!(
+            "the state has {length} bytes, and the limit is {STATE_BYTES_MAX}: split the entity"
+        ));
+    }
+    Ok(bytes.into())
+}

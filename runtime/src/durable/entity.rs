@@ -1,0 +1,231 @@
+//! One activation of a durable entity: its claim, its record, and its commits.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
+use tokio::time::sleep;
+
+use super::{
+    held::HeldReply,
+    outbox,
+    record::{Delivery, Record},
+    service::Service,
+    store::{Action, Applied, StoreError, StoredReply, Write},
+    writer::{Completion, Source},
+};
+use crate::{
+    call::{Failure, Reason, output_gate::OutputGate},
+    service::{Context, ServiceCore},
+    task::{self, Owned},
+};
+
+/// Maximum replies that wait for an entity's next commit. Further calls wait in its queue.
+const HELD_MAX: usize = 1024;
+/// Maximum bytes of those replies.
+const HELD_BYTES_MAX: usize = 4 << 20;
+/// The minimum time for which an instance leaves a key alone after it was fenced. Jitter may double it.
+const FENCED_BACKOFF: Duration = Duration::from_millis(200);
+/// An entity is activated this long before a reminder is due, and then waits with a timer of its own.
+pub(super) const LOOKAHEAD_MS: u64 = 2000;
+
+/// What an activation has loaded: the entity, or the reason that its state is unreadable.
+pub(super) type Loaded = Result<Arc<Entity>, Failure>;
+
+pub(super) struct Entity {
+    pub(super) service: Arc<Service>,
+    pub(super) key: Arc<str>,
+    /// The fencing token.
+    token: u64,
+    pub(super) gate: Arc<OutputGate>,
+    pub(super) core: Weak<ServiceCore>,
+    pub(super) inner: Mutex<Inner>,
+}
+
+#[derive(Default)]
+pub(super) struct Inner {
+    /// The record as of the last finished turn.
+    pub(super) record: Record,
+    /// The encoding of the state in memory, as of the last finished turn.
+    pub(super) baseline: Bytes,
+    /// The effects of the running turn, if there is one.
+    pub(super) effects: Option<Effects>,
+    pub(super) next: NextCommit,
+    /// The number of commits that are queued or in flight.
+    commits: u8,
+    /// The replies that the store does not have yet, by id.
+    pub(super) unstored: BTreeMap<String, Bytes>,
+    /// The timer of the next reminder, and its due time.
+    pub(super) timer: Option<(u64, Owned)>,
+}
+
+/// The requests of a handler that take effect with its state.
+#[derive(Default)]
+pub(super) struct Effects {
+    /// The reminder that is being handled.
+    pub(super) reminder: Option<String>,
+    /// The new due times. `None` cancels a reminder.
+    pub(super) reminders: BTreeMap<String, Option<u64>>,
+    pub(super) deliveries: Vec<Delivery>,
+    pub(super) deletes: bool,
+    /// The first invalid request, which fails the turn.
+    pub(super) mistake: Option<String>,
+}
+
+#[derive(Default)]
+pub(super) struct NextCommit {
+    is_queued: bool,
+    /// Whether the record has changed. Otherwise, and without replies to store, the commit only checks the token.
+    pub(super) is_changed: bool,
+    pub(super) replies: Vec<StoredReply>,
+    held: Vec<HeldReply>,
+    held_bytes: usize,
+}
+
+/// A commit that the store is applying. Dropping it fails the commit.
+struct InFlight {
+    entity: Arc<Entity>,
+    /// The last turn that it includes.
+    turn: u64,
+    reply_ids: Vec<String>,
+    held: Vec<HeldReply>,
+    result: Result<(), Failure>,
+}
+
+impl Entity {
+    pub(super) fn new(service: Arc<Service>, cx: &Context, token: u64) -> Self {
+        let (key, core) = (cx.key().into(), Arc::downgrade(cx.core()));
+        Self { service, key, token, gate: Arc::default(), core, inner: Mutex::default() }
+    }
+
+    /// The entity that runs a handler or job. `None` if its service is not durable.
+    pub(super) fn of(cx: &Context) -> Option<&Loaded> {
+        cx.core().attachment()?.get()?.downcast_ref()
+    }
+
+    /// Makes the next call activate the entity again.
+    pub(super) fn discard(&self) {
+        self.core.upgrade().inspect(|core| core.discard());
+    }
+
+    /// Waits until the next commit can take another reply.
+    pub(super) async fn wait_for_room(&self) {
+        self.gate.changed(|| !self.inner.lock().next.is_full()).await;
+    }
+
+    /// Whether no commit is queued or in flight.
+    pub(super) fn is_settled(&self) -> bool {
+        self.inner.lock().commits == 0
+    }
+
+    /// Queues the next commit, which releases `reply`.
+    pub(super) fn commit(self: &Arc<Self>, mut inner: MutexGuard<'_, Inner>, reply: Option<HeldReply>) {
+        inner.next.held_bytes += reply.as_ref().map_or(0, HeldReply::bytes);
+        inner.next.held.extend(reply);
+        let is_queued = std::mem::replace(&mut inner.next.is_queued, true);
+        inner.commits += u8::from(!is_queued);
+        drop(inner);
+        if !is_queued {
+            self.service.queue.push(Arc::<Self>::clone(self));
+        }
+    }
+
+    /// Starts a timer for the next reminder, if that is due before the scanner would notice it.
+    pub(super) fn set_timer(&self, inner: &mut Inner) {
+        let Some((_, due)) = inner.record.next_reminder() else { return inner.timer = None };
+        let delay = due.saturating_sub(self.service.now());
+        if delay <= LOOKAHEAD_MS && inner.timer.as_ref().is_none_or(|(at, _)| *at != due) {
+            let (service, key) = (Arc::clone(&self.service), Arc::clone(&self.key));
+            let timer = task::spawn(async move {
+                sleep(Duration::from_millis(delay)).await;
+                service.wake(&key);
+            });
+            inner.timer = Some((due, timer));
+        }
+    }
+
+    fn outcome(&self, applied: Result<Applied, StoreError>) -> Result<(), Failure> {
+        let Service { fenced, status, node, .. } = &*self.service;
+        let why = match applied {
+            Ok(Applied::Done) => return Ok(()),
+            Ok(Applied::Fenced | Applied::Claimed(..)) => {
+                fenced.add(&self.key, FENCED_BACKOFF.mul_f64(node.random().share(1.0..2.0)));
+                status.update(|report| report.fenced += 1);
+                format!("the store has fenced this activation of `{}`", self.key)
+            }
+            Err(error) => format!("the store did not confirm the commit: {error}"),
+        };
+        Err(Failure::unknown(Reason::Unavailable, why))
+    }
+}
+
+impl NextCommit {
+    const fn is_full(&self) -> bool {
+        self.held.len() >= HELD_MAX || self.replies.len() >= HELD_MAX || self.held_bytes >= HELD_BYTES_MAX
+    }
+}
+
+impl Source for Entity {
+    fn key(&self) -> &Arc<str> {
+        &self.key
+    }
+
+    fn take(self: Arc<Self>) -> Option<(Action, Completion)> {
+        let mut inner = self.inner.lock();
+        let NextCommit { is_changed, replies, held, .. } = std::mem::take(&mut inner.next);
+        let reply_ids = replies.iter().map(|reply| reply.id.clone()).collect();
+        let action = if is_changed || !replies.is_empty() {
+            let due = inner.record.due();
+            inner.record.encode().map(|record| Action::Write(self.token, Write { record, due, replies }))
+        } else {
+            Ok(Action::Check(self.token))
+        };
+        let turn = self.gate.ended();
+        drop(inner);
+        // After a failed commit, the record includes turns whose replies may not be stored.
+        let failure = self.gate.store_failure();
+        let stopped = || Failure::unknown(Reason::Unavailable, "the service stopped during the commit");
+        let may_write = failure.is_none();
+        let mut commit =
+            InFlight { entity: self, turn, reply_ids, held, result: Err(failure.unwrap_or_else(stopped)) };
+        let action = action.map_err(|why| commit.result = commit.entity.outcome(Err(StoreError::new(why))));
+        let action = action.ok().filter(|_| may_write)?;
+        Some((action, Box::new(move |applied| commit.finish(applied))))
+    }
+}
+
+impl InFlight {
+    fn finish(mut self, applied: Result<Applied, StoreError>) {
+        self.result = self.entity.outcome(applied);
+    }
+}
+
+impl Drop for InFlight {
+    fn drop(&mut self) {
+        let Self { entity, turn, reply_ids, held, result } = self;
+        if result.is_err() {
+            entity.discard();
+        }
+        held.drain(..).for_each(|reply| reply.release(result.clone()));
+        let mut inner = entity.inner.lock();
+        inner.commits -= 1;
+        match result {
+            Ok(()) => {
+                entity.gate.store(*turn);
+                reply_ids.iter().for_each(|id| drop(inner.unstored.remove(id)));
+                outbox::start_deliveries(entity, &mut inner);
+            }
+            Err(failure) => entity.gate.fail_store(failure.clone()),
+        }
+    }
+}
+
+impl Drop for Entity {
+    fn drop(&mut self) {
+        drop(self.service.queue.run(&self.key, Action::Release(self.token)));
+    }
+}

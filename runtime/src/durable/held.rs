@@ -1,0 +1,176 @@
+//! Replies and stream items that wait for a commit.
+
+use std::{
+    collections::VecDeque,
+    sync::Arc,
+    task::{Context, Poll},
+    thread,
+};
+
+use tokio::sync::oneshot;
+
+use crate::{
+    call::{Failure, Reason, output_gate::OutputGate},
+    service::{RawReply, Responder, Settled, SettledStream},
+    telemetry::{CommitSpan, Telemetry},
+    wire::items::{ItemFrames, Outgoing},
+};
+
+/// Maximum bytes of a stream's items that wait for a commit. After that, the sender waits too.
+const ITEM_BYTES_MAX: usize = 4 << 20;
+
+/// The caller of a call, and the channel on which the handler's reply is intercepted. Dropping it passes a
+/// failure on, but never a response.
+pub(super) struct Interceptor(Option<Intercepted>);
+
+enum Intercepted {
+    Unary(Responder, oneshot::Receiver<Settled<RawReply>>),
+    Stream(oneshot::Sender<SettledStream>, oneshot::Receiver<SettledStream>),
+}
+
+/// A handler's reply, and its caller.
+pub(super) struct HeldReply {
+    answer: Answer,
+    span: Option<CommitSpan>,
+}
+
+enum Answer {
+    Unary(Responder, Settled<RawReply>),
+    Stream(oneshot::Sender<SettledStream>, SettledStream),
+}
+
+/// A stream whose items leave once the turns that may have produced them are stored.
+struct HeldItems {
+    items: Box<dyn Outgoing>,
+    gate: Arc<OutputGate>,
+    /// The frames, each with the turn that it waits for. Taking them early lets a handler finish its turn
+    /// although it sends more items than the stream's capacity.
+    waiting: VecDeque<(u64, ItemFrames)>,
+    bytes: usize,
+    has_ended: bool,
+    failure: Option<Failure>,
+}
+
+impl Interceptor {
+    pub(super) const ONE_WAY: Self = Self(None);
+
+    pub(super) const fn unary(caller: Responder, reply: oneshot::Receiver<Settled<RawReply>>) -> Self {
+        Self(Some(Intercepted::Unary(caller, reply)))
+    }
+
+    pub(super) fn stream(
+        caller: Option<oneshot::Sender<SettledStream>>,
+        reply: oneshot::Receiver<SettledStream>,
+    ) -> Self {
+        Self(caller.map(|caller| Intercepted::Stream(caller, reply)))
+    }
+
+    pub(super) const fn has_streams(&self) -> bool {
+        matches!(self.0, Some(Intercepted::Stream(..)))
+    }
+
+    /// Takes the reply of a handler that has finished.
+    pub(super) fn hold(mut self, gate: &Arc<OutputGate>) -> Option<HeldReply> {
+        let mut answer = self.take()?;
+        if let Answer::Stream(_, Settled { result: Ok(reply), .. }) = &mut answer {
+            reply.items = reply.items.take().map(|items| HeldItems::boxed(items, Arc::clone(gate)));
+        }
+        Some(HeldReply { answer, span: None })
+    }
+
+    /// Answers a unary call with an earlier reply.
+    pub(super) fn replay(mut self, result: Result<RawReply, Failure>) -> Option<HeldReply> {
+        let Answer::Unary(caller, _) = self.take()? else { return None };
+        Some(HeldReply { answer: Answer::Unary(caller, Settled::without_retries(result)), span: None })
+    }
+
+    fn take(&mut self) -> Option<Answer> {
+        fn received<T>(mut reply: oneshot::Receiver<Settled<T>>) -> Settled<T> {
+            reply.try_recv().unwrap_or_else(|_none| Settled::without_retries(Err(Failure::unanswered())))
+        }
+        Some(match self.0.take()? {
+            Intercepted::Unary(caller, reply) => Answer::Unary(caller, received(reply)),
+            Intercepted::Stream(caller, reply) => Answer::Stream(caller, received(reply)),
+        })
+    }
+}
+
+impl Drop for Interceptor {
+    fn drop(&mut self) {
+        let Some(answer) = self.take() else { return };
+        let own = match &answer {
+            Answer::Unary(_, settled) => settled.result.as_ref().err(),
+            Answer::Stream(_, settled) => settled.result.as_ref().err(),
+        };
+        let reason = if thread::panicking() { Reason::Panicked } else { Reason::Cancelled };
+        let failure = own.cloned().unwrap_or_else(|| Failure::unknown(reason, "the change was not stored"));
+        HeldReply { answer, span: None }.release(Err(failure));
+    }
+}
+
+impl HeldReply {
+    /// Starts the span of the wait, if the current handler is traced.
+    pub(super) fn traced(self, telemetry: &Telemetry, node: &str) -> Self {
+        Self { span: CommitSpan::begin(telemetry, node), ..self }
+    }
+
+    /// The result of a unary call.
+    pub(super) const fn result(&self) -> Option<&Result<RawReply, Failure>> {
+        if let Answer::Unary(_, settled) = &self.answer { Some(&settled.result) } else { None }
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        match &self.answer {
+            Answer::Unary(_, settled) => settled.result.as_ref().map_or(0, |reply| reply.body.len()),
+            Answer::Stream(_, settled) => settled.result.as_ref().map_or(0, |reply| reply.body.len()),
+        }
+    }
+
+    /// Sends the reply, or the failure of its commit.
+    pub(super) fn release(self, committed: Result<(), Failure>) {
+        if let Some(span) = self.span {
+            span.end(committed.as_ref().err());
+        }
+        match self.answer {
+            Answer::Unary(caller, settled) => {
+                caller.settle(Settled { result: committed.and(settled.result), ..settled });
+            }
+            // Ignore a send error, since the caller may be gone.
+            Answer::Stream(caller, settled) => {
+                drop(caller.send(Settled { result: committed.and(settled.result), ..settled }));
+            }
+        }
+    }
+}
+
+impl HeldItems {
+    fn boxed(items: Box<dyn Outgoing>, gate: Arc<OutputGate>) -> Box<dyn Outgoing> {
+        Box::new(Self { items, gate, waiting: VecDeque::new(), bytes: 0, has_ended: false, failure: None })
+    }
+}
+
+impl Outgoing for HeldItems {
+    fn poll_frames(&mut self, cx: &mut Context<'_>) -> Poll<ItemFrames> {
+        loop {
+            match self.waiting.front().map(|(turn, _)| self.gate.poll_stored(*turn, cx)) {
+                Some(Poll::Ready(Ok(()))) => {
+                    let (_, frames) = self.waiting.pop_front().expect("the front was just polled");
+                    self.bytes -= frames.len();
+                    return Poll::Ready(frames);
+                }
+                Some(Poll::Ready(Err(failure))) => {
+                    return Poll::Ready(ItemFrames::last(Vec::new(), Some(self.failure.insert(failure))));
+                }
+                _ if self.has_ended || self.bytes >= ITEM_BYTES_MAX => return Poll::Pending,
+                _ => {}
+            }
+            let frames = std::task::ready!(self.items.poll_frames(cx));
+            (self.bytes, self.has_ended) = (self.bytes + frames.len(), frames.is_last);
+            self.waiting.push_back((self.gate.begun(), frames));
+        }
+    }
+
+    fn give_up(self: Box<Self>, why: Failure) {
+        self.items.give_up(self.failure.unwrap_or(why));
+    }
+}

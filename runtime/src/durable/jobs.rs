@@ -1,0 +1,190 @@
+//! The work of a durable entity besides calls: loading, reminders, and the program's lifecycle jobs as turns.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::future::BoxFuture;
+use tokio::time::sleep_until;
+
+use super::{
+    definition::{self, Definition, SCHEDULE_MARK, State, job_name},
+    entity::{Entity, Loaded},
+    outbox,
+    record::{Record, Reminder},
+    service::Service,
+    store::{Action, Applied},
+    turn::Turn,
+};
+use crate::{
+    call::{Failure, Reason},
+    service::{Context, Job, Lifecycle, NamedJob},
+    time::duration::millis,
+};
+
+/// The delay before a failed reminder runs again. It doubles with each failure.
+const REMINDER_BACKOFF_MIN: Duration = Duration::from_secs(1);
+/// Maximum delay before a failed reminder runs again.
+const REMINDER_BACKOFF_MAX: Duration = Duration::from_mins(5);
+/// How long the scanner leaves an entity with unreadable state alone.
+const UNREADABLE_BACKOFF: Duration = Duration::from_mins(1);
+
+/// Loads the entity, and then runs the program's `started` job.
+struct Load<S>(Arc<Service>, Option<NamedJob<S>>);
+
+/// Runs a periodic job as a turn.
+struct Periodic<S>(NamedJob<S>);
+
+/// Runs the program's `stopping` job, and then waits for all commits.
+struct Flush<S>(Option<NamedJob<S>>);
+
+/// Makes the program's jobs durable.
+pub(super) fn wrap<S: State>(service: &Arc<Service>, lifecycle: &mut Lifecycle<S>) {
+    let name = |job: &Option<NamedJob<S>>, default| job.as_ref().map_or(default, |job| job.name);
+    let (started, stopping) = (lifecycle.started.take(), lifecycle.stopping.take());
+    lifecycle.started =
+        Some(NamedJob { name: name(&started, "load"), job: Arc::new(Load(Arc::clone(service), started)) });
+    lifecycle.stopping = Some(NamedJob { name: name(&stopping, "commit"), job: Arc::new(Flush(stopping)) });
+    for (_, job) in &mut lifecycle.intervals {
+        job.job = Arc::new(Periodic(job.clone()));
+    }
+}
+
+fn definition_of<S: State>(service: &Service) -> &Definition<S> {
+    service.definition.downcast_ref().expect("a service has the definition for its own state")
+}
+
+async fn run_as_turn<S: State>(job: &NamedJob<S>, state: &mut S, cx: &Context) -> Result<(), String> {
+    let Some(Ok(entity)) = Entity::of(cx) else { return Ok(()) };
+    let turn = Turn::begin(entity, None);
+    let result = entity.gate.within(job.job.run(state, cx)).await;
+    turn.finish(state, None, None).and(result)
+}
+
+/// Runs the reminders that are due, each as a turn.
+pub(super) async fn run_reminders<S: State>(entity: &Arc<Entity>, state: &mut S, cx: &Context) {
+    let (definition, until) = (definition_of::<S>(&entity.service), entity.service.now());
+    entity.inner.lock().timer = None;
+    // Reminders that a job sets are due after `until`, so this loop ends.
+    while let Some(name) = take_due(entity, until).filter(|_| !cx.core().is_discarded()) {
+        let turn = Turn::begin(entity, Some(name.clone()));
+        let result = match definition.jobs.get(job_name(&name)) {
+            Some(job) => entity.gate.within(job.job.run(state, cx)).await,
+            None => Err("this program has no job for it; add one with `.reminder`".to_owned()),
+        };
+        if result.is_ok() {
+            turn.remind_by_default(&name, definition.next_run(&name, entity.service.now().max(until)));
+        }
+        entity.inner.lock().next.is_changed = true;
+        if let Err(why) = turn.finish(state, None, None).and(result) {
+            cx.core().report_failed_job(&name, why);
+        }
+    }
+    entity.set_timer(&mut entity.inner.lock());
+}
+
+/// Returns the name of a due reminder. It gets its backoff now, so that a panic postpones it too.
+fn take_due(entity: &Entity, until: u64) -> Option<String> {
+    let record = &mut entity.inner.lock().record;
+    let name = record.next_reminder().filter(|(_, due)| *due <= until)?.0.to_owned();
+    let reminder = record.reminders.get_mut(&name)?;
+    let backoff =
+        REMINDER_BACKOFF_MIN.saturating_mul(1 << reminder.failures.min(16)).min(REMINDER_BACKOFF_MAX);
+    *reminder = Reminder { due: until + millis(backoff), failures: reminder.failures.saturating_add(1) };
+    Some(name)
+}
+
+impl<S: State> Load<S> {
+    /// Claims the entity and replaces `state` with the stored one.
+    ///
+    /// # Errors
+    /// The store is unavailable.
+    async fn load(&self, state: &mut S, cx: &Context) -> Result<Loaded, String> {
+        let (service, key) = (&self.0, Arc::from(cx.key()));
+        if let Some(until) = service.fenced.until(&key) {
+            sleep_until(until).await;
+        }
+        let claimed = service.queue.run(&key, Action::Claim).await;
+        let Applied::Claimed(token, record) =
+            claimed.map_err(|why| format!("the store is unavailable: {why}"))?
+        else {
+            return Err("the store did not grant the claim".to_owned());
+        };
+        let entity = Arc::new(Entity::new(Arc::clone(service), cx, token));
+        let restored = restore(&entity, record.as_deref(), state);
+        service.status.set_unreadable(&key, restored.as_ref().err());
+        Ok(restored.map(|()| entity).map_err(|why| {
+            service.unreadable.add(&key, UNREADABLE_BACKOFF);
+            let detail = format!("the stored state of `{key}` is unreadable, and stays unchanged: {why}");
+            service
+                .status
+                .warn(|| tracing::error!(target: "qmesh::durable", service = &*service.name, "{detail}"));
+            Failure::not_executed(Reason::Incompatible, detail)
+        }))
+    }
+}
+
+fn restore<S: State>(entity: &Arc<Entity>, stored: Option<&[u8]>, state: &mut S) -> Result<(), String> {
+    let definition = definition_of::<S>(&entity.service);
+    let mut record = stored.map(Record::decode).transpose()?.unwrap_or_default();
+    if let Some(bytes) = &record.state {
+        *state = definition.decode(record.version, bytes)?;
+    }
+    let baseline = definition::encode(state)?;
+    let count = record.reminders.len();
+    record
+        .reminders
+        .retain(|name, _| !name.starts_with(SCHEDULE_MARK) || definition.schedules.contains_key(name));
+    let mut is_changed = record.reminders.len() < count;
+    for name in definition.schedules.keys() {
+        if !record.reminders.contains_key(name)
+            && let Some(due) = definition.next_run(name, entity.service.now())
+        {
+            is_changed |= record.reminders.insert(name.clone(), Reminder::at(due)).is_none();
+        }
+    }
+    let mut inner = entity.inner.lock();
+    (inner.record, inner.baseline, inner.next.is_changed) = (record, baseline, is_changed);
+    entity.set_timer(&mut inner);
+    outbox::start_deliveries(entity, &mut inner);
+    if is_changed {
+        entity.commit(inner, None);
+    }
+    Ok(())
+}
+
+impl<'a, S: State> Job<'a, S> for Load<S> {
+    fn run(&self, state: &'a mut S, cx: &'a Context) -> BoxFuture<'a, Result<(), String>> {
+        let this = Self(Arc::clone(&self.0), self.1.clone());
+        Box::pin(async move {
+            let loaded = this.load(state, cx).await?;
+            let slot = cx.core().attachment().ok_or("a durable service needs entities")?;
+            slot.get_or_init(|| Box::new(loaded));
+            match &this.1 {
+                Some(started) => run_as_turn(started, state, cx).await,
+                None => Ok(()),
+            }
+        })
+    }
+}
+
+impl<'a, S: State> Job<'a, S> for Periodic<S> {
+    fn run(&self, state: &'a mut S, cx: &'a Context) -> BoxFuture<'a, Result<(), String>> {
+        let job = self.0.clone();
+        Box::pin(async move { run_as_turn(&job, state, cx).await })
+    }
+}
+
+impl<'a, S: State> Job<'a, S> for Flush<S> {
+    fn run(&self, state: &'a mut S, cx: &'a Context) -> BoxFuture<'a, Result<(), String>> {
+        let stopping = self.0.clone();
+        Box::pin(async move {
+            let Some(Ok(entity)) = Entity::of(cx) else { return Ok(()) };
+            let result = match &stopping {
+                Some(stopping) => run_as_turn(stopping, state, cx).await,
+                None => Ok(()),
+            };
+            // A failed commit has already been reported to the calls that it affects.
+            entity.gate.changed(|| entity.is_settled()).await;
+            result
+        })
+    }
+}

@@ -1,0 +1,114 @@
+//! The stored form of an entity: a format byte, a checksum, and MessagePack. Pure.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::{
+    client::DeferredCall,
+    codec::{Codec, EncodeError},
+};
+
+/// The format that this build writes. Later versions of qmesh must still be able to read it.
+const FORMAT: u8 = 1;
+const HEAD_BYTES: usize = 9;
+/// The due time of an entity with an outbox. It is constant, so that the store's index rarely changes.
+const DUE_NOW: u64 = 1;
+/// The latest due time, at the end of the year 9999.
+pub(super) const DUE_MAX: u64 = 253_402_300_799_999;
+
+/// Everything that commits with an entity, except replies.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Record {
+    /// The version of `state`.
+    pub(super) version: u32,
+    /// `None` before the first change, and after a deletion.
+    pub(super) state: Option<Bytes>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) reminders: BTreeMap<String, Reminder>,
+    #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
+    pub(super) outbox: VecDeque<Delivery>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Reminder {
+    /// In Unix milliseconds.
+    pub(super) due: u64,
+    /// The number of runs that did not succeed.
+    pub(super) failures: u32,
+}
+
+/// A call in the outbox.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Delivery {
+    /// The id by which a durable receiver recognizes a repeat.
+    pub(super) id: String,
+    pub(super) call: DeferredCall,
+    /// Whether the receiver's own error counts as a failed attempt.
+    pub(super) retries_errors: bool,
+    /// The turn that must be stored before the call leaves. 0 after a load.
+    #[serde(skip)]
+    pub(super) turn: u64,
+    #[serde(skip)]
+    pub(super) has_started: bool,
+}
+
+impl Record {
+    /// Returns `None` if there is nothing to store.
+    pub(super) fn encode(&self) -> Result<Option<Bytes>, EncodeError> {
+        if self.state.is_none() && self.reminders.is_empty() && self.outbox.is_empty() {
+            return Ok(None);
+        }
+        let mut bytes = Vec::with_capacity(64 + self.state.as_ref().map_or(0, Bytes::len));
+        bytes.resize(HEAD_BYTES, FORMAT);
+        Codec::MessagePack.append(self, &mut bytes)?;
+        let checksum = xxh3_64(&bytes[HEAD_BYTES..]);
+        bytes[1..HEAD_BYTES].copy_from_slice(&checksum.to_le_bytes());
+        Ok(Some(bytes.into()))
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Result<Self, String> {
+        match bytes.split_first_chunk::<HEAD_BYTES>() {
+            Some(([FORMAT, checksum @ ..], body)) if u64::from_le_bytes(*checksum) == xxh3_64(body) => {
+                Codec::MessagePack.decode(body).map_err(|why| format!("its record is malformed: {why}"))
+            }
+            Some(([format, ..], _)) if *format > FORMAT => {
+                Err(format!("its record has format {format}, which needs a later version of qmesh"))
+            }
+            _ => Err("its record has a wrong checksum; import a backup".to_owned()),
+        }
+    }
+
+    /// When the entity next has work without being called.
+    pub(super) fn due(&self) -> Option<u64> {
+        if self.outbox.is_empty() { self.next_reminder().map(|(_, due)| due) } else { Some(DUE_NOW) }
+    }
+
+    pub(super) fn next_reminder(&self) -> Option<(&str, u64)> {
+        self.reminders.iter().map(|(name, reminder)| (&**name, reminder.due)).min_by_key(|(_, due)| *due)
+    }
+
+    pub(super) fn outbox_bytes(&self) -> usize {
+        self.outbox.iter().map(|delivery| delivery.call.bytes()).sum()
+    }
+}
+
+impl Reminder {
+    pub(super) fn at(due: u64) -> Self {
+        Self { due: due.clamp(DUE_NOW, DUE_MAX), failures: 0 }
+    }
+}
+
+/// Parses arbitrary bytes as a record, and as a record's body.
+#[cfg(any(test, feature = "__fuzzing"))]
+pub(crate) fn fuzz(bytes: &[u8]) {
+    for bytes in [bytes, &[&[FORMAT][..], &xxh3_64(bytes).to_le_bytes(), bytes].concat()] {
+        if let Ok(record) = Record::decode(bytes)
+            && let Some(encoded) = record.encode().expect("a decoded record can be encoded")
+        {
+            assert_eq!(Record::decode(&encoded), Ok(record));
+        }
+    }
+}

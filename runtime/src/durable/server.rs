@@ -1,0 +1,274 @@
+//! The settings that make a server durable, and the loop that runs it.
+
+use std::sync::{Arc, OnceLock, Weak};
+
+use serde::de::DeserializeOwned;
+use tokio::time::Instant;
+
+use super::{
+    admin,
+    definition::{Definition, SCHEDULE_MARK, Schedule, State},
+    gated::{Gated, GatedCall},
+    jobs, scanner,
+    service::{EntityWaker, Service},
+    store::{Place, Store},
+};
+use crate::{
+    call::{Labels, inherited::Allowance, key::CallKey},
+    client::node_of,
+    codec::Codec,
+    service::{
+        AnyServer, CallScope, Conditions, Contract, Envelope, Extension, Host, Job, KeyHost, LocalEndpoint,
+        NamedJob, Serve, Server, SpawnableService, StoreStatus,
+    },
+    supervisor::Work,
+    wire::head::Head,
+};
+
+/// The durable part of a server, before it starts.
+struct Durable<S> {
+    definition: Definition<S>,
+    /// The running service, for its companion.
+    service: Arc<OnceLock<Arc<Service>>>,
+    /// The id of the store, which the companion announces as its version.
+    store_id: Arc<OnceLock<String>>,
+}
+
+struct Waker<C: Contract> {
+    endpoint: Weak<LocalEndpoint<Gated<C>>>,
+    scope: Arc<CallScope>,
+}
+
+/// Closes the table when the service stops or restarts.
+struct OpenTable<'a>(&'a Service);
+
+impl<C: Serve<S>, S: State> Server<C, S> {
+    /// Keeps the state of each [entity](Self::per_key) or of a [singleton](Self::singleton) in a store.
+    ///
+    /// After each `&mut self` call or job, the state commits together with the [reminders](crate::Context::remind)
+    /// and [outgoing calls](crate::Call::after_commit) that the handler added. No reply or stream item leaves
+    /// before that. The store fences earlier owners of the key, so all calls for a key are linearizable.
+    ///
+    /// - A returned `Err` commits too. A panic stores nothing, and the entity is loaded again.
+    /// - A call that a handler awaits is made before the handler's own commit, and may be repeated.
+    /// - Changes through `&self` are not stored. `#[serde(skip)]` fields have their default after a load, and a
+    ///   [`started`](Self::started) job can fill them. A job that needs a captured value is a plain closure
+    ///   that returns `std::future::ready(())`.
+    /// - The encoded state has at most 1 MiB.
+    ///
+    /// ```
+    /// # use qmesh::{prelude::*, testing::MemoryStore};
+    /// # use std::time::Duration;
+    /// #[qmesh::service(name = "docs.Cart")]
+    /// trait Cart {
+    ///     async fn add(&mut self, cx: &Context, item: String) -> usize;
+    /// }
+    ///
+    /// #[derive(Default, Serialize, Deserialize, Describe)]
+    /// struct Basket(Vec<String>);
+    ///
+    /// impl Cart for Basket {
+    ///     async fn add(&mut self, cx: &Context, item: String) -> usize {
+    ///         cx.remind("expire", Duration::from_secs(3600));
+    ///         self.0.push(item);
+    ///         self.0.len()
+    ///     }
+    /// }
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let server = CartServer::per_key(|_| Basket::default())
+    ///     .durable(MemoryStore::new())
+    ///     .reminder("expire", async |_: &mut Basket, cx: &Context| cx.delete_entity());
+    /// let cart = CartClient::local(server).await?.by_key("ada");
+    /// assert_eq!(cart.add("a pear").idempotency_key("click-7").await?, 1);
+    /// assert_eq!(cart.add("a pear").idempotency_key("click-7").await?, 1);
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use]
+    pub fn durable(mut self, store: impl Store) -> Self {
+        self.definition().store = Some(Arc::new(store));
+        self
+    }
+
+    /// Sets the job of the [reminders](crate::Context::remind) with this name. It runs like a `&mut self` call,
+    /// and its changes commit with the end of the reminder. After an error or a panic it runs again, with a
+    /// backoff from 1 s to 5 min.
+    #[must_use]
+    pub fn reminder(mut self, name: &str, job: impl for<'a> Job<'a, S> + 'static) -> Self {
+        let definition = self.definition();
+        if name.is_empty() || name.contains(['/', SCHEDULE_MARK]) {
+            definition.mistake = Some(format!("the reminder {name:?} needs a name without `/` and `@`"));
+        } else if definition.jobs.insert(name.to_owned(), NamedJob::new(job)).is_some() {
+            definition.mistake = Some(format!("the reminder {name:?} has two jobs"));
+        }
+        self
+    }
+
+    /// Runs a job at the times of a schedule, like a [reminder](Self::reminder) that sets its successor. Times
+    /// that were missed run once. Each entity has the schedule from its first activation, so this suits a
+    /// [singleton](Self::singleton).
+    #[must_use]
+    pub fn schedule(mut self, schedule: impl Schedule, job: impl for<'a> Job<'a, S> + 'static) -> Self {
+        let (definition, job) = (self.definition(), NamedJob::new(job));
+        let name = format!("{SCHEDULE_MARK}{} {}", job.name, schedule.name());
+        if definition.jobs.insert(name.clone(), job).is_some() {
+            definition.mistake = Some(format!("two jobs have the schedule {name:?}; merge them"));
+        }
+        definition.schedules.insert(name, Box::new(schedule));
+        self
+    }
+
+    /// Converts state that was stored as version `from` when its entity is loaded.
+    ///
+    /// The current version is 1 without migrations, and otherwise follows the highest `from`. Each change of
+    /// the type's stored shape needs one, so that older programs reject the new state instead of dropping its
+    /// fields. `qmesh contract check` enforces this. Converted state is stored with its next change.
+    #[must_use]
+    pub fn migrate<Old: DeserializeOwned>(
+        mut self,
+        from: u32,
+        convert: impl Fn(Old) -> S + Send + Sync + 'static,
+    ) -> Self {
+        let definition = self.definition();
+        let migration = Box::new(move |bytes: &[u8]| Codec::Exact.decode(bytes).map(&convert));
+        if definition.migrations.insert(from, migration).is_some() || from == 0 {
+            definition.mistake =
+                Some(format!("`.migrate({from}, …)`: versions start at 1, and have one each"));
+        }
+        self
+    }
+
+    fn definition(&mut self) -> &mut Definition<S> {
+        let new = || Durable {
+            definition: Definition::default(),
+            service: Arc::default(),
+            store_id: Arc::default(),
+        };
+        &mut self.extension::<Durable<S>>(new, start).definition
+    }
+}
+
+impl<S: State> Extension for Durable<S> {
+    fn check(&self) -> Result<(), String> {
+        self.definition.mistake.clone().map_or(Ok(()), Err)?;
+        let no_store = || "reminders, schedules and migrations need `.durable(store)`".to_owned();
+        self.definition.store.as_ref().map(drop).ok_or_else(no_store)
+    }
+
+    fn companion(&self, main: &str) -> Box<dyn AnyServer> {
+        admin::server(main, Arc::clone(&self.service), Arc::clone(&self.store_id))
+    }
+}
+
+fn start<C: Serve<S>, S: State>(server: Server<C, S>, host: Arc<dyn Host>) -> SpawnableService {
+    let (mut server, Durable { definition, service: slot, store_id }) = server.wrap::<Gated<C>, Durable<S>>();
+    let store = definition.store.clone().expect("the server has been checked");
+    let status = Arc::new(StoreStatus::new(definition.describe()));
+    let service = Arc::new(Service {
+        name: Arc::clone(&server.name),
+        node: node_of(&host),
+        version: definition.version(),
+        reminders: definition.jobs.keys().cloned().collect(),
+        definition: Arc::new(definition),
+        status: Arc::clone(&status),
+        table: None.into(),
+        queue: Default::default(),
+        waker: OnceLock::new(),
+        deliveries: Default::default(),
+        fenced: Default::default(),
+        unreadable: Default::default(),
+    });
+    slot.get_or_init(|| Arc::clone(&service));
+    jobs::wrap(&service, server.lifecycle_mut());
+    server.start_with_store(host, status, move |endpoint| {
+        let (core, caller) = (Arc::clone(&endpoint.core), service.node.as_caller());
+        let scope = Arc::new(CallScope { caller, guest: None, core: Arc::clone(&core), replies: None });
+        service.waker.get_or_init(|| Box::new(Waker { endpoint: Arc::downgrade(endpoint), scope }));
+        Box::new(move |entities| {
+            let (service, store, store_id) =
+                (Arc::clone(&service), Arc::clone(&store), Arc::clone(&store_id));
+            let core = Arc::clone(&core);
+            Box::pin(async move {
+                let result = run(&service, &*store, &store_id, entities).await;
+                core.host.set_ready(&core, false).and(result)
+            })
+        })
+    })
+}
+
+/// Opens the store, and runs the entities together with the loops that use the store.
+async fn run(
+    service: &Service,
+    store: &dyn Store,
+    id: &OnceLock<String>,
+    entities: Work,
+) -> Result<(), String> {
+    let Service { name, node, status, .. } = service;
+    // Stay out after a conflict. Otherwise this instance would take over with the wrong data.
+    status.report().conflict.map_or(Ok(()), Err)?;
+    let place = Place { service: name, folder: node.folder(), setting: node.state_store() };
+    if place.setting.is_some() && !store.uses_setting() {
+        let why =
+            "the setting `state_store` has no effect on this service, whose store is fixed in the program";
+        status.warn(|| tracing::warn!(target: "qmesh::durable", service = &**name, "{why}"));
+    }
+    let table = store.open(place).await.inspect_err(|error| status.fail(error));
+    let table = table.map_err(|why| format!("its store cannot be opened: {why}"))?;
+    status.update(|report| report.store = table.location());
+    let id = id.get_or_init(|| format!("{:016x}", table.id()));
+    KeyHost::wait_for_discovery(Arc::clone(node)).await;
+    check_conflict(service, |other| other != id)?;
+    *service.table.lock() = Some(Arc::clone(&table));
+    let (_open, writer) = (OpenTable(service), service.queue.open());
+    let conflict = async {
+        let mut changes = node.follow_changes();
+        loop {
+            check_conflict(service, |other| other < id.as_str())?;
+            changes.changed().await;
+        }
+    };
+    tokio::select! {
+        biased;
+        never = writer.run(&*table, status) => match never {},
+        result = entities => result,
+        never = scanner::wake_due_entities(service, &*table) => match never {},
+        never = scanner::expire_replies(service, &*table) => match never {},
+        result = conflict => result,
+    }
+}
+
+/// Fails if another instance announces a store id that this instance must yield to.
+fn check_conflict(service: &Service, wins: impl Fn(&str) -> bool) -> Result<(), String> {
+    let Service { name, node, status, .. } = service;
+    let (snapshot, companion) = (node.snapshot(), admin::name(name));
+    let mut others = snapshot.endpoints(&companion).iter().filter(|other| other.id != node.id());
+    let winner =
+        others.find(|other| other.services.iter().any(|it| it.name == companion && wins(&it.version)));
+    let Some(winner) = winner else { return Ok(()) };
+    let why = format!(
+        "{} serves {name} from another store; an embedded store has one instance, so stop one of the two, or \
+         give both the same PostgreSQL database with --state-store",
+        winner.name
+    );
+    status.update(|report| report.conflict = Some(why.clone()));
+    Err(why)
+}
+
+impl Drop for OpenTable<'_> {
+    fn drop(&mut self) {
+        let table = self.0.table.lock().take();
+        drop(table);
+    }
+}
+
+impl<C: Contract> EntityWaker for Waker<C> {
+    fn wake(&self, key: &str) {
+        if let Some(endpoint) = self.endpoint.upgrade().filter(|endpoint| endpoint.inbox.try_admit(1)) {
+            let head = Head::new(Allowance::USUAL, Labels::new(None, Some(CallKey::new(key))));
+            let envelope = Envelope::new(GatedCall::Wake, usize::MAX, Conditions::one_way(head));
+            endpoint.inbox.push_one(&self.scope, envelope, Instant::now());
+        }
+    }
+}

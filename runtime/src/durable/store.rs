@@ -1,0 +1,168 @@
+//! The interface of a store. A store treats records and replies as opaque bytes.
+
+use std::{fmt, path::Path, sync::Arc};
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::call::stream::{Receiver, Sender};
+
+/// Storage for durable services.
+#[async_trait]
+pub trait Store: Send + Sync + 'static {
+    /// Opens the table of one service, and creates it if it is missing.
+    async fn open(&self, place: Place<'_>) -> Result<Arc<dyn Table>, StoreError>;
+
+    /// Whether this store uses [`Place::setting`]. Otherwise the node warns that the setting has no effect.
+    fn uses_setting(&self) -> bool {
+        false
+    }
+}
+
+/// The service whose table is opened, and its node.
+#[derive(Clone, Copy)]
+#[non_exhaustive]
+pub struct Place<'a> {
+    /// The name of the service.
+    pub service: &'a str,
+    /// The node's subdirectory of the data directory, if it has one.
+    pub folder: Option<&'a Path>,
+    /// The node's [`state_store`](crate::NodeBuilder::state_store) setting. It may contain a password.
+    pub setting: Option<&'a str>,
+}
+
+/// The entities of one service. Its methods run concurrently, and must time out by themselves. All times are
+/// Unix milliseconds.
+#[async_trait]
+pub trait Table: Send + Sync + 'static {
+    /// Identifies the data. Instances with different ids refuse to share the service, and the lower id wins.
+    /// An id should therefore start with its creation time.
+    fn id(&self) -> u64;
+
+    /// Describes the store for operators, without secrets.
+    fn location(&self) -> String;
+
+    /// Applies operations on distinct keys, and returns a result for each. Each operation is atomic and
+    /// linearizable, and a write is durable on return. After an error, each may or may not take effect.
+    async fn commit(&self, operations: Vec<Operation>) -> Result<Vec<Applied>, StoreError>;
+
+    /// Returns an entity's record without claiming it.
+    async fn read(&self, key: &str) -> Result<Option<Bytes>, StoreError>;
+
+    /// Returns the bytes of an entity's stored reply.
+    async fn reply(&self, key: &str, id: &str) -> Result<Option<Bytes>, StoreError>;
+
+    /// Returns up to `limit` entities whose keys follow `after`, in byte order.
+    async fn list(&self, after: &str, limit: usize) -> Result<Vec<Listed>, StoreError>;
+
+    /// Returns the next `limit` pairs of [`Write::due`] and key that follow `after`, up to the time `until`.
+    async fn due(
+        &self,
+        after: (u64, &str),
+        until: u64,
+        limit: usize,
+    ) -> Result<Vec<(u64, String)>, StoreError>;
+
+    /// Deletes up to `limit` replies that expired before `now`, and returns their number.
+    async fn expire(&self, now: u64, limit: usize) -> Result<usize, StoreError>;
+
+    /// Sends all rows of one snapshot.
+    async fn export(&self, rows: &Sender<Row>) -> Result<(), StoreError>;
+
+    /// Replaces all rows atomically, and invalidates all tokens. Changes nothing if the stream fails.
+    async fn import(&self, rows: Receiver<Row>) -> Result<(), StoreError>;
+}
+
+/// An operation on one entity.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Operation {
+    /// The entity's key.
+    pub key: Arc<str>,
+    /// What to do.
+    pub action: Action,
+}
+
+/// The kinds of operations. All but a claim carry a fencing token, and have no effect unless it is current.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// Gives the entity a token that it has never had, and reads its record.
+    Claim,
+    /// Checks the token.
+    Check(u64),
+    /// Replaces the record, and adds replies.
+    Write(u64, Write),
+    /// Ends a claim, so that the store may forget the token.
+    Release(u64),
+}
+
+/// The new content of an entity.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Write {
+    /// The state, reminders and outbox. `None` deletes the record.
+    pub record: Option<Bytes>,
+    /// When the entity next has work without being called. It is never 0, and fits an `i64`.
+    pub due: Option<u64>,
+    /// The replies to add.
+    pub replies: Vec<StoredReply>,
+}
+
+/// The reply to a call with an idempotency key.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoredReply {
+    /// Identifies the call within its entity.
+    pub id: String,
+    /// When the store may delete the reply.
+    pub expires: u64,
+    /// The encoded reply.
+    pub bytes: Bytes,
+}
+
+/// The result of an [`Operation`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Applied {
+    /// The new token, and the record if there is one.
+    Claimed(u64, Option<Bytes>),
+    /// The token was current.
+    Done,
+    /// The token was not current.
+    Fenced,
+}
+
+/// An entity in a [list](Table::list).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Listed {
+    /// Its key.
+    pub key: String,
+    /// The size of its record.
+    pub bytes: u64,
+    /// See [`Write::due`].
+    pub due: Option<u64>,
+}
+
+/// A row of a backup, with its entity's key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Row {
+    /// A record, and [when it is due](Write::due).
+    Entity(String, Bytes, Option<u64>),
+    /// A stored reply.
+    Reply(String, StoredReply),
+}
+
+/// A store failure, with a human-readable message.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct StoreError(String);
+
+impl StoreError {
+    /// Creates an error with this message.
+    pub fn new(why: impl fmt::Display) -> Self {
+        Self(why.to_string())
+    }
+}
+
+impl fmt::Debug for Place<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Place").field("service", &self.service).finish_non_exhaustive()
+    }
+}

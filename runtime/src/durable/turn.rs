@@ -1,0 +1,157 @@
+//! A turn: one `&mut self` call or job, whose changes commit together or not at all.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::{
+    definition::{self, State},
+    entity::{Effects, Entity, Inner},
+    held::HeldReply,
+    record::{Delivery, Record, Reminder},
+    store::StoredReply,
+};
+use crate::call::{Failure, Reason, inherited};
+
+/// Maximum reminders of one entity. A call that exceeds it fails, and changes nothing.
+const REMINDERS_MAX: usize = 256;
+/// Maximum bytes in the outbox of one entity. A call that exceeds it fails, and changes nothing.
+const OUTBOX_BYTES_MAX: usize = 16 << 20;
+
+/// A running turn. Dropping it discards the activation, because the state may be half changed.
+pub(super) struct Turn<'a> {
+    entity: &'a Arc<Entity>,
+    is_finished: bool,
+}
+
+impl<'a> Turn<'a> {
+    /// Starts a turn. `reminder` is the name of the reminder that it handles.
+    pub(super) fn begin(entity: &'a Arc<Entity>, reminder: Option<String>) -> Self {
+        entity.gate.begin();
+        entity.inner.lock().effects = Some(Effects { reminder, ..Effects::default() });
+        Self { entity, is_finished: false }
+    }
+
+    /// Sets or cancels a reminder, unless the handler has done so.
+    pub(super) fn remind_by_default(&self, name: &str, due: Option<u64>) {
+        if let Some(effects) = &mut self.entity.inner.lock().effects {
+            effects.reminders.entry(name.to_owned()).or_insert(due);
+        }
+    }
+
+    /// Adds the turn's changes to the entity's next commit, which releases `reply`.
+    ///
+    /// # Errors
+    /// The changes are invalid, and are discarded. `reply` has the same error.
+    pub(super) fn finish<S: State>(
+        self,
+        state: &S,
+        reply: Option<HeldReply>,
+        stored: Option<StoredReply>,
+    ) -> Result<(), String> {
+        self.finish_encoded(definition::encode(state), reply, stored)
+    }
+
+    fn finish_encoded(
+        mut self,
+        state: Result<Bytes, String>,
+        reply: Option<HeldReply>,
+        stored: Option<StoredReply>,
+    ) -> Result<(), String> {
+        let entity = self.entity;
+        let mut inner = entity.inner.lock();
+        let effects = inner.effects.take().unwrap_or_default();
+        let state = match state.and_then(|state| check(&inner.record, &effects).map(|()| state)) {
+            Ok(state) => state,
+            Err(why) => {
+                inner.effects = Some(effects);
+                drop(inner);
+                return Err(self.reject(&why, reply));
+            }
+        };
+        if effects.deletes {
+            entity.discard();
+        }
+        let turn = entity.gate.end();
+        self.is_finished = true;
+        apply(&mut inner, effects, (entity.service.version, state), turn);
+        entity.set_timer(&mut inner);
+        let has_output = reply.is_some() || stored.is_some();
+        if let Some(stored) = stored {
+            inner.unstored.insert(stored.id.clone(), stored.bytes.clone());
+            inner.next.replies.push(stored);
+        }
+        if has_output || inner.next.is_changed || entity.gate.stored() + 1 < turn {
+            entity.commit(inner, reply);
+        } else {
+            drop(inner);
+            entity.gate.store(turn);
+        }
+        Ok(())
+    }
+
+    #[cold]
+    fn reject(self, why: &str, reply: Option<HeldReply>) -> String {
+        let why = format!("the handler ran, but nothing was stored: {why}");
+        let (service, key) = (&*self.entity.service.name, &*self.entity.key);
+        self.entity.service.status.warn(|| tracing::warn!(target: "qmesh::durable", service, key, "{why}"));
+        inherited::failed(Reason::TooLarge);
+        if let Some(reply) = reply {
+            reply.release(Err(Failure::unknown(Reason::TooLarge, &*why)));
+        }
+        why
+    }
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        if self.is_finished {
+            return;
+        }
+        self.entity.discard();
+        self.entity
+            .gate
+            .abandon(Failure::unknown(Reason::Unavailable, "the entity's last change was not stored"));
+        let mut inner = self.entity.inner.lock();
+        // Store the backoff that the reminder got before it ran.
+        if inner.effects.take().is_some_and(|effects| effects.reminder.is_some()) {
+            inner.next.is_changed = true;
+            self.entity.commit(inner, None);
+        }
+    }
+}
+
+fn check(record: &Record, effects: &Effects) -> Result<(), String> {
+    effects.mistake.clone().map_or(Ok(()), Err)?;
+    if !effects.reminders.is_empty() {
+        let kept = record.reminders.keys().filter(|name| !effects.reminders.contains_key(*name));
+        let count = kept.count() + effects.reminders.values().flatten().count();
+        if count > REMINDERS_MAX {
+            return Err(format!("the entity has {count} reminders, and the limit is {REMINDERS_MAX}"));
+        }
+    }
+    let added: usize = effects.deliveries.iter().map(|delivery| delivery.call.bytes()).sum();
+    if added > 0 && added + record.outbox_bytes() > OUTBOX_BYTES_MAX {
+        return Err(format!("the outbox exceeds its limit of {OUTBOX_BYTES_MAX} bytes"));
+    }
+    Ok(())
+}
+
+fn apply(inner: &mut Inner, effects: Effects, (version, state): (u32, Bytes), turn: u64) {
+    let Effects { reminders, deliveries, deletes, .. } = effects;
+    let Inner { record, baseline, next, .. } = inner;
+    next.is_changed |= deletes || !deliveries.is_empty();
+    for (name, due) in reminders {
+        next.is_changed |= match due {
+            Some(due) => record.reminders.insert(name, Reminder::at(due)) != Some(Reminder::at(due)),
+            None => record.reminders.remove(&name).is_some(),
+        };
+    }
+    record.outbox.extend(deliveries.into_iter().map(|delivery| Delivery { turn, ..delivery }));
+    if deletes {
+        (record.state, record.reminders) = Default::default();
+    } else if *baseline != state {
+        (record.version, record.state, next.is_changed) = (version, Some(state.clone()), true);
+        *baseline = state;
+    }
+}

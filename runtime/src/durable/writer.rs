@@ -1,0 +1,140 @@
+//! Group commit: one loop sends the waiting operations of all entities to the store together.
+//!
+//! Operations keep their order, so a claim sees the last commits of the entity's previous activation.
+
+use std::{
+    collections::{BTreeSet, VecDeque},
+    convert::Infallible,
+    sync::Arc,
+};
+
+use parking_lot::Mutex;
+use tokio::sync::{Notify, oneshot};
+
+use super::store::{Action, Applied, Operation, StoreError, Table};
+use crate::service::StoreStatus;
+
+/// Maximum operations in one commit.
+const BATCH_MAX: usize = 1024;
+/// Once a commit has this many bytes, no further operation is added.
+const BATCH_BYTES: usize = 4 << 20;
+
+/// Receives the result of an operation. It must treat being dropped as a failure.
+pub(super) type Completion = Box<dyn FnOnce(Result<Applied, StoreError>) + Send>;
+
+/// The source of one operation. The operation is built as late as possible, so that it covers many turns.
+pub(super) trait Source: Send + Sync {
+    fn key(&self) -> &Arc<str>;
+    fn take(self: Arc<Self>) -> Option<(Action, Completion)>;
+}
+
+/// The sources that wait for the writer. Each activation adds at most two.
+#[derive(Default)]
+pub(super) struct Queue {
+    /// `None` while no writer runs.
+    waiting: Mutex<Option<VecDeque<Arc<dyn Source>>>>,
+    added: Notify,
+}
+
+/// A source with a fixed operation.
+struct Single(Arc<str>, Mutex<Option<(Action, Completion)>>);
+
+/// Closes the queue when the writer stops.
+pub(super) struct Writer<'a>(&'a Queue);
+
+impl Queue {
+    pub(super) fn push(&self, source: Arc<dyn Source>) {
+        let mut waiting = self.waiting.lock();
+        match &mut *waiting {
+            Some(waiting) => {
+                waiting.push_back(source);
+                self.added.notify_one();
+            }
+            None => {
+                drop(waiting);
+                drop(source.take());
+            }
+        }
+    }
+
+    /// Queues an operation. The returned future only waits for the result.
+    pub(super) fn run(
+        &self,
+        key: &Arc<str>,
+        action: Action,
+    ) -> impl Future<Output = Result<Applied, StoreError>> + Send + use<> {
+        let (done, result) = oneshot::channel();
+        let complete: Completion = Box::new(move |applied| drop(done.send(applied)));
+        self.push(Arc::new(Single(Arc::clone(key), Mutex::new(Some((action, complete))))));
+        async { result.await.unwrap_or_else(|_dropped| Err(StoreError::new("the service has stopped"))) }
+    }
+
+    pub(super) fn open(&self) -> Writer<'_> {
+        *self.waiting.lock() = Some(VecDeque::new());
+        Writer(self)
+    }
+
+    /// Takes the next operations, up to the first that repeats a key.
+    fn take(&self) -> (Vec<Operation>, Vec<Completion>) {
+        let (mut operations, mut completions, mut keys, mut bytes) = (vec![], vec![], BTreeSet::new(), 0);
+        while operations.len() < BATCH_MAX && bytes < BATCH_BYTES {
+            let is_new = |source: &mut Arc<dyn Source>| keys.insert(Arc::clone(source.key()));
+            let next = self.waiting.lock().as_mut().and_then(|waiting| waiting.pop_front_if(is_new));
+            let Some(source) = next else { break };
+            let key = Arc::clone(source.key());
+            let Some((action, complete)) = source.take() else { continue };
+            if let Action::Write(_, write) = &action {
+                bytes += write.record.as_ref().map_or(0, |record| record.len());
+                bytes += write.replies.iter().map(|reply| reply.bytes.len()).sum::<usize>();
+            }
+            operations.push(Operation { key, action });
+            completions.push(complete);
+        }
+        (operations, completions)
+    }
+
+    fn is_empty(&self) -> bool {
+        self.waiting.lock().as_ref().is_none_or(VecDeque::is_empty)
+    }
+}
+
+impl Writer<'_> {
+    pub(super) async fn run(self, table: &dyn Table, status: &StoreStatus) -> Infallible {
+        loop {
+            while self.0.is_empty() {
+                self.0.added.notified().await;
+            }
+            let (operations, completions) = self.0.take();
+            if operations.is_empty() {
+                continue;
+            }
+            let writes = operations.iter().filter(|it| matches!(it.action, Action::Write(..))).count();
+            status.begin_commit();
+            let committed = table.commit(operations).await;
+            status.end_commit(committed.as_ref().map(|_| writes).map_err(ToString::to_string));
+            match committed {
+                Ok(results) => completions.into_iter().zip(results).for_each(|(done, it)| done(Ok(it))),
+                Err(error) => completions.into_iter().for_each(|done| done(Err(error.clone()))),
+            }
+            // A store that never waits must not starve the other loops of this task.
+            tokio::task::coop::consume_budget().await;
+        }
+    }
+}
+
+impl Drop for Writer<'_> {
+    fn drop(&mut self) {
+        let waiting = self.0.waiting.lock().take();
+        waiting.into_iter().flatten().for_each(|source| drop(source.take()));
+    }
+}
+
+impl Source for Single {
+    fn key(&self) -> &Arc<str> {
+        &self.0
+    }
+
+    fn take(self: Arc<Self>) -> Option<(Action, Completion)> {
+        self.1.lock().take()
+    }
+}

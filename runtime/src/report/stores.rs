@@ -1,0 +1,35 @@
+//! The status of a durable service's store on one node.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct StoreReport {
+    /// The location of the store. Empty until it is open.
+    pub(crate) store: String,
+    /// The version of the state that the program writes.
+    pub(crate) version: u32,
+    /// The number of active entities.
+    pub(crate) active: u64,
+    /// The number of group commits, their total duration, and the number of records that they wrote.
+    pub(crate) commits: u64,
+    pub(crate) commit_us: u64,
+    pub(crate) writes: u64,
+    /// The number of activations that the store has fenced.
+    pub(crate) fenced: u64,
+    /// The number of calls that got the stored reply of an earlier call.
+    pub(crate) repeats: u64,
+    /// The number of failed requests to the store, and the latest error if it is recent.
+    pub(crate) failures: u64,
+    pub(crate) failure: Option<String>,
+    /// How long the current commit has been running.
+    pub(crate) wait_ms: u64,
+    /// Why the instance refuses to serve, if another instance has another store.
+    pub(crate) conflict: Option<String>,
+    /// Some entities whose state is unreadable, with the reasons.
+    pub(crate) unreadable: BTreeMap<String, String>,
+    /// Some entities whose outbox is not being delivered, with the reasons.
+    pub(crate) stuck: BTreeMap<String, String>,
+}

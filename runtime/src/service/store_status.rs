@@ -1,0 +1,107 @@
+//! What a durable service knows about its store, for reports and metrics.
+
+use std::{collections::BTreeMap, fmt::Display, time::Duration};
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::{
+    description::StateDescription,
+    events,
+    report::StoreReport,
+    time::{
+        duration::{micros, millis},
+        rate_limit::RateLimit,
+    },
+};
+
+/// How long a failure of the store stays in the report.
+const FAILURE_SHOWN: Duration = Duration::from_secs(10);
+/// Maximum unreadable entities in a report, and maximum stuck outboxes.
+const REPORTED_KEYS_MAX: usize = 8;
+
+#[derive(Debug)]
+pub(crate) struct StoreStatus {
+    pub(crate) state: StateDescription,
+    inner: Mutex<Inner>,
+    log: RateLimit,
+}
+
+#[derive(Debug, Default)]
+struct Inner {
+    report: StoreReport,
+    committing_since: Option<Instant>,
+    failed_at: Option<Instant>,
+}
+
+impl StoreStatus {
+    pub(crate) fn new(state: StateDescription) -> Self {
+        let report = StoreReport { version: state.version, ..StoreReport::default() };
+        let inner = Mutex::new(Inner { report, ..Inner::default() });
+        Self { state, inner, log: RateLimit::new(4, Duration::from_secs(1)) }
+    }
+
+    pub(crate) fn report(&self) -> StoreReport {
+        let Inner { report, committing_since, failed_at } = &*self.inner.lock();
+        let is_recent = failed_at.is_some_and(|at| at.elapsed() < FAILURE_SHOWN);
+        StoreReport {
+            wait_ms: committing_since.map_or(0, |since| millis(since.elapsed())),
+            failure: report.failure.clone().filter(|_| is_recent),
+            ..report.clone()
+        }
+    }
+
+    pub(crate) fn update(&self, change: impl FnOnce(&mut StoreReport)) {
+        change(&mut self.inner.lock().report);
+    }
+
+    /// Runs `log`, unless the service has logged too much recently.
+    pub(crate) fn warn(&self, log: impl FnOnce()) {
+        if self.log.pass(Instant::now()).is_some() {
+            log();
+        }
+    }
+
+    pub(crate) fn begin_commit(&self) {
+        self.inner.lock().committing_since = Some(Instant::now());
+    }
+
+    /// Records the end of a commit, with the number of entities that it wrote.
+    pub(crate) fn end_commit(&self, result: Result<usize, String>) {
+        let mut inner = self.inner.lock();
+        let took = inner.committing_since.take().map_or(Duration::ZERO, |since| since.elapsed());
+        inner.report.commits += 1;
+        inner.report.commit_us += micros(took);
+        inner.report.writes += *result.as_ref().unwrap_or(&0) as u64;
+        drop(inner);
+        if let Err(why) = result {
+            self.fail(&why);
+        }
+    }
+
+    pub(crate) fn fail(&self, error: &dyn Display) {
+        let (why, mut inner) = (events::why(error.to_string()), self.inner.lock());
+        let is_new = inner.failed_at.replace(Instant::now()).is_none_or(|at| at.elapsed() >= FAILURE_SHOWN);
+        inner.report.failures += 1;
+        inner.report.failure = Some(why.clone());
+        drop(inner);
+        if is_new {
+            tracing::warn!(target: "qmesh::durable", why, "the store of a durable service has failed");
+        }
+    }
+
+    pub(crate) fn set_unreadable(&self, key: &str, why: Option<&String>) {
+        self.update(|report| set(&mut report.unreadable, key, why));
+    }
+
+    pub(crate) fn set_stuck(&self, key: &str, why: Option<&String>) {
+        self.update(|report| set(&mut report.stuck, key, why));
+    }
+}
+
+fn set(problems: &mut BTreeMap<String, String>, key: &str, why: Option<&String>) {
+    problems.remove(key);
+    if let Some(why) = why.filter(|_| problems.len() < REPORTED_KEYS_MAX) {
+        problems.insert(key.to_owned(), events::why(why.as_str()));
+    }
+}

@@ -1,0 +1,113 @@
+//! `qmesh state export` and `import`. The node produces and verifies the lines of a backup.
+
+use std::{path::Path, time::Duration};
+
+use anyhow::Context as _;
+use qmesh::{Failure, Outcome, Reason, Sender, StreamAnswer, StreamTimes, stream};
+use serde_json::{Value, json};
+use tokio::{
+    fs::File,
+    io::{
+        AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader,
+        BufWriter,
+    },
+};
+
+use super::{Connection, problem, report};
+use crate::{
+    exit::Problem,
+    output::{self, OutputFormat},
+    output_file::{create_temporary, persist},
+    stock_calls::{describe, open_stream},
+    text,
+};
+
+/// Maximum length of a line. An export writes none that is half as long.
+const LINE_BYTES_MAX: u64 = 4 << 20;
+/// The time that an import may take.
+const IMPORT_TIMEOUT: Duration = Duration::from_hours(24);
+
+pub(super) async fn export(
+    node: &mut Connection,
+    file: &Path,
+    force: bool,
+    output: OutputFormat,
+) -> anyhow::Result<()> {
+    let temporary = (file != Path::new("-")).then(|| create_temporary(file, force)).transpose()?;
+    let mut writer = BufWriter::new(match &temporary {
+        Some(temporary) => Box::new(File::from_std(temporary.as_file().try_clone()?)),
+        None => Box::new(tokio::io::stdout()) as Box<dyn AsyncWrite + Unpin>,
+    });
+    let mut lines =
+        open_stream(&mut node.client, &node.admin, "export", &json!({})).await?.map_err(problem)?;
+    let mut last = Value::Null;
+    while let Some(line) =
+        lines.recv().await.map_err(|it| Problem::from(it).hint("the backup is incomplete"))?
+    {
+        writer.write_all(format!("{line}\n").as_bytes()).await.context("the backup cannot be written")?;
+        last = line;
+    }
+    writer.flush().await.context("the backup cannot be written")?;
+    let entities = &last["end"]["entities"];
+    let summary = format!("exported entities: {entities}");
+    let Some(temporary) = temporary else {
+        output::notice(&summary, output);
+        return Ok(());
+    };
+    persist(temporary, file, force).with_context(|| format!("{} cannot be written", text::path(file)))?;
+    report(&json!({ "entities": entities }), &summary, output)
+}
+
+pub(super) async fn import(
+    node: &mut Connection,
+    file: &Path,
+    replace: bool,
+    output: OutputFormat,
+) -> anyhow::Result<()> {
+    let input: Box<dyn AsyncRead + Unpin> = if file == Path::new("-") {
+        Box::new(tokio::io::stdin())
+    } else {
+        let unreadable = |why| Problem::usage(format!("{} cannot be read: {why}", text::path(file)));
+        Box::new(File::open(file).await.map_err(unreadable)?)
+    };
+    let (method, (lines, upload)) = (describe(&mut node.client, &node.admin, "import").await?, stream(16));
+    let (arguments, times) =
+        (json!({ "replace": replace }), StreamTimes { answer: IMPORT_TIMEOUT, idle: None });
+    let sending = async {
+        let sent = send(input, &lines).await;
+        match &sent {
+            Ok(()) => lines.finish(),
+            Err(why) => lines.fail(Failure::new(Outcome::Unknown, Reason::BadArguments, why.clone())),
+        }
+        sent.map_err(|why| Problem::usage(why).hint("nothing was imported"))
+    };
+    let calling = async {
+        node.client.call_with_streams(&method, &arguments, Some(upload), times).await.map_err(problem)
+    };
+    match tokio::try_join!(sending, calling)? {
+        ((), StreamAnswer::Value(entities)) => {
+            report(&json!({ "entities": entities }), &format!("imported entities: {entities}"), output)
+        }
+        ((), StreamAnswer::Items(_)) => anyhow::bail!("{}/import returns a stream", node.admin),
+    }
+}
+
+/// Sends the lines until they end, or until the node refuses them. Its response then has the reason.
+async fn send(input: impl AsyncRead + Unpin, lines: &Sender<Value>) -> Result<(), String> {
+    let (mut input, mut line) = (BufReader::new(input), String::new());
+    for number in 1_u64.. {
+        let invalid =
+            |why: &dyn std::fmt::Display| format!("line {number} is not from `qmesh state export`: {why}");
+        line.clear();
+        if (&mut input).take(LINE_BYTES_MAX).read_line(&mut line).await.map_err(|why| invalid(&why))? == 0 {
+            break;
+        }
+        let text = line.trim_start_matches('\u{feff}').trim();
+        if !text.is_empty()
+            && lines.send(serde_json::from_str(text).map_err(|why| invalid(&why))?).await.is_err()
+        {
+            break;
+        }
+    }
+    Ok(())
+}

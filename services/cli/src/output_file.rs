@@ -1,0 +1,36 @@
+//! An output file that is private, and appears only once it is complete.
+
+use std::path::Path;
+
+use tempfile::NamedTempFile;
+
+use crate::{exit::Problem, text};
+
+/// Creates a private temporary file next to `file`. It is removed on drop.
+pub(crate) fn create_temporary(file: &Path, force: bool) -> Result<NamedTempFile, Problem> {
+    let name = text::path(file);
+    match file.symlink_metadata() {
+        Ok(found) if !found.is_file() => {
+            Err(Problem::usage(format!("{name} is not a regular file")).hint("write - for standard output"))
+        }
+        Ok(_) if !force => Err(Problem::usage(format!("{name} exists")).hint("use --force to overwrite it")),
+        _ => tempfile::Builder::new()
+            .prefix(".qmesh-export-")
+            .tempfile_in(parent_directory(file))
+            .map_err(|why| Problem::usage(format!("{name} cannot be written: {why}"))),
+    }
+}
+
+/// Syncs the temporary file, and renames it to `file`.
+pub(crate) fn persist(temporary: NamedTempFile, file: &Path, force: bool) -> std::io::Result<()> {
+    temporary.as_file().sync_all()?;
+    if force { temporary.persist(file) } else { temporary.persist_noclobber(file) }?;
+    // Sync the directory too. Only Unix can open a directory as a file.
+    if cfg!(unix) { std::fs::File::open(parent_directory(file))?.sync_all() } else { Ok(()) }
+}
+
+fn parent_directory(file: &Path) -> &Path {
+    file.parent()
+        .filter(|parent_directory| !parent_directory.as_os_str().is_empty())
+        .unwrap_or_else(|| Path::new("."))
+}

@@ -1,0 +1,38 @@
+//! The store for durable services that the node's settings select.
+
+use std::{env, path::Path, sync::Arc};
+
+use async_trait::async_trait;
+use qmesh::durable::{Place, Store, StoreError, Table};
+
+use super::{Embedded, Postgres, embedded::state_file_name};
+
+/// The store for [durable](qmesh::Server::durable) services that the setting `state_store` selects, so that a
+/// program moves from a file to PostgreSQL without a rebuild.
+///
+/// | `state_store` | The state is in |
+/// |---|---|
+/// | not set | a file in the node's part of the data directory |
+/// | a directory | a file in that directory |
+/// | `postgres://…`, or `host=… dbname=…` | [PostgreSQL](Postgres::with_variables), with the process's `PG*` variables |
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Configured;
+
+#[async_trait]
+impl Store for Configured {
+    async fn open(&self, place: Place<'_>) -> Result<Arc<dyn Table>, StoreError> {
+        match place.setting.filter(|setting| !setting.is_empty()) {
+            None => Embedded::in_data_dir().open(place).await,
+            Some(url) if url.contains("://") || url.contains('=') => {
+                Postgres::with_variables(url, env::vars_os()).map_err(StoreError::new)?.open(place).await
+            }
+            Some(directory) => {
+                Embedded::file(Path::new(directory).join(state_file_name(place.service))).open(place).await
+            }
+        }
+    }
+
+    fn uses_setting(&self) -> bool {
+        true
+    }
+}

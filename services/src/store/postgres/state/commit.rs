@@ -1,0 +1,125 @@
+//! One statement that applies the operations of many entities.
+
+use std::collections::HashMap;
+
+use qmesh::durable::{Action, Applied, Operation};
+use tokio_postgres::types::Type;
+
+use super::{Parameter, bigint, bytes, link::Link};
+use crate::store::postgres::failure::Failure;
+
+/// Returns the keys whose operation took effect, with the record for a claim. The last row makes the commit
+/// synchronous. The conditions `key = ANY` keep the plan on the primary key even if statistics are missing.
+const COMMIT: &str = "
+    WITH claimed AS (
+        INSERT INTO qmesh_entities (store, key, token, claimed)
+        SELECT $1, key, token, now() FROM unnest($2, $3) AS op (key, token)
+        ON CONFLICT (store, key) DO UPDATE SET token = excluded.token, claimed = excluded.claimed
+        RETURNING key, record
+    ), written AS (
+        UPDATE qmesh_entities AS e SET record = op.record, due = op.due
+        FROM unnest($4, $5, $6, $7) AS op (key, token, record, due)
+        WHERE e.store = $1 AND e.key = ANY ($4) AND e.key = op.key AND e.token = op.token
+        RETURNING e.key
+    ), replied AS (
+        INSERT INTO qmesh_replies SELECT $1, new.* FROM unnest($8, $9, $10, $11) AS new (key, id, expires, reply)
+        WHERE new.key IN (SELECT key FROM written)
+        ON CONFLICT (store, key, id) DO UPDATE SET expires = excluded.expires, reply = excluded.reply
+    ), checked AS (
+        SELECT e.key, op.token, op.releases AND e.record IS NULL AS is_unused
+        FROM qmesh_entities AS e, unnest($12, $13, $14) AS op (key, token, releases)
+        WHERE e.store = $1 AND e.key = ANY ($12) AND e.key = op.key AND e.token = op.token
+    ), released AS (
+        DELETE FROM qmesh_entities AS e USING checked
+        WHERE e.store = $1 AND e.key = ANY ($12) AND e.key = checked.key AND e.token = checked.token
+            AND checked.is_unused AND e.record IS NULL
+    )
+    SELECT key, record FROM claimed
+    UNION ALL SELECT key, NULL FROM written
+    UNION ALL SELECT key, NULL FROM checked
+    UNION ALL SELECT NULL, set_config('synchronous_commit', 'on', true)::bytea
+        WHERE current_setting('synchronous_commit') <> 'remote_apply'";
+
+/// The arrays of keys and tokens for one kind of operation.
+#[derive(Default)]
+struct Keys<'a>(Vec<&'a [u8]>, Vec<i64>);
+
+/// The arrays for rows of `qmesh_replies`.
+#[derive(Default)]
+pub(super) struct Replies<'a> {
+    keys: Vec<&'a [u8]>,
+    ids: Vec<&'a [u8]>,
+    expiries: Vec<i64>,
+    bytes: Vec<&'a [u8]>,
+}
+
+impl<'a> Keys<'a> {
+    fn push(&mut self, key: &'a str, token: u64) {
+        self.0.push(key.as_bytes());
+        self.1.push(token.cast_signed());
+    }
+
+    fn parameters(&self) -> [Parameter<'_>; 2] {
+        [(&self.0, Type::BYTEA_ARRAY), (&self.1, Type::INT8_ARRAY)]
+    }
+}
+
+impl<'a> Replies<'a> {
+    pub(super) fn push(&mut self, key: &'a str, reply: &'a qmesh::durable::StoredReply) {
+        self.keys.push(key.as_bytes());
+        self.ids.push(reply.id.as_bytes());
+        self.expiries.push(bigint(reply.expires));
+        self.bytes.push(&reply.bytes);
+    }
+
+    pub(super) fn parameters(&self) -> [Parameter<'_>; 4] {
+        let Self { keys, ids, expiries, bytes } = self;
+        [
+            (keys, Type::BYTEA_ARRAY),
+            (ids, Type::BYTEA_ARRAY),
+            (expiries, Type::INT8_ARRAY),
+            (bytes, Type::BYTEA_ARRAY),
+        ]
+    }
+}
+
+pub(super) async fn run(link: &Link, store: i64, operations: &[Operation]) -> Result<Vec<Applied>, Failure> {
+    // Random tokens stay unique even if the database loses a claim in a crash. Imported rows have the token 0.
+    let token = rand::random::<u64>() | 1;
+    let [mut claims, mut writes, mut checks] = <[Keys<'_>; 3]>::default();
+    let (mut records, mut dues, mut releases, mut replies) = (vec![], vec![], vec![], Replies::default());
+    for Operation { key, action } in operations {
+        match action {
+            Action::Claim => claims.push(key, token),
+            Action::Check(token) | Action::Release(token) => {
+                checks.push(key, *token);
+                releases.push(matches!(action, Action::Release(_)));
+            }
+            Action::Write(token, write) => {
+                writes.push(key, *token);
+                records.push(write.record.as_deref());
+                dues.push(write.due.map(bigint));
+                write.replies.iter().for_each(|reply| replies.push(key, reply));
+            }
+        }
+    }
+    let parameters: [&[Parameter<'_>]; 7] = [
+        &[(&store, Type::INT8)],
+        &claims.parameters(),
+        &writes.parameters(),
+        &[(&records, Type::BYTEA_ARRAY), (&dues, Type::INT8_ARRAY)],
+        &replies.parameters(),
+        &checks.parameters(),
+        &[(&releases, Type::BOOL_ARRAY)],
+    ];
+    let rows = link.query(COMMIT, &parameters.concat()).await?;
+    let effect = |row| Ok((tokio_postgres::Row::try_get::<_, Option<&[u8]>>(row, 0)?, bytes(row, 1)?));
+    let mut effects: HashMap<_, _> = rows.iter().map(effect).collect::<Result<_, tokio_postgres::Error>>()?;
+    let results =
+        operations.iter().map(|Operation { key, action }| match effects.remove(&Some(key.as_bytes())) {
+            None => Applied::Fenced,
+            Some(record) if *action == Action::Claim => Applied::Claimed(token, record),
+            Some(_) => Applied::Done,
+        });
+    Ok(results.collect())
+}

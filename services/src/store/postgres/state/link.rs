@@ -1,0 +1,73 @@
+//! A connection that concurrent statements share, and that is replaced when it fails.
+
+use std::{sync::Arc, time::Duration};
+
+use tokio::{
+    sync::Mutex,
+    time::{Instant, sleep, timeout},
+};
+use tokio_postgres::{Client, Row};
+
+use super::Parameter;
+use crate::store::postgres::{connection::Connection, failure::Failure, settings::Settings};
+
+/// Timeout of a statement for durable entities. After it, the outcome is unknown and the node reconnects.
+const STATEMENT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a statement waits for a database that is restarting.
+const RECONNECT_PATIENCE: Duration = Duration::from_secs(5);
+const RECONNECT_DELAY: Duration = Duration::from_millis(100);
+
+pub(super) struct Link {
+    settings: Arc<Settings>,
+    connection: Mutex<Option<Connection>>,
+}
+
+impl Link {
+    pub(super) fn new(settings: Arc<Settings>) -> Self {
+        Self { settings, connection: Mutex::default() }
+    }
+
+    pub(super) async fn query(
+        &self,
+        statement: &str,
+        parameters: &[Parameter<'_>],
+    ) -> Result<Vec<Row>, Failure> {
+        self.run(|client| async move { Ok(client.query_typed(statement, parameters).await?) }).await
+    }
+
+    /// Runs `work` once.
+    pub(super) async fn run<T, F: Future<Output = Result<T, Failure>>>(
+        &self,
+        work: impl FnOnce(Arc<Client>) -> F,
+    ) -> Result<T, Failure> {
+        let client = self.client().await?;
+        let late =
+            |_late| Err(Failure::Transient(format!("no answer within {} s", STATEMENT_TIMEOUT.as_secs())));
+        let result = timeout(STATEMENT_TIMEOUT, work(Arc::clone(&client))).await.unwrap_or_else(late);
+        if matches!(result, Err(Failure::Transient(_))) {
+            drop(self.connection.lock().await.take_if(|current| Arc::ptr_eq(&current.client, &client)));
+        }
+        result
+    }
+
+    async fn client(&self) -> Result<Arc<Client>, Failure> {
+        let deadline = Instant::now() + RECONNECT_PATIENCE;
+        let mut connection = self.connection.lock().await;
+        let mut failure = Failure::Transient("it cannot be reached".to_owned());
+        loop {
+            if let Some(open) = connection.as_ref().filter(|open| !open.client.is_closed()) {
+                return Ok(Arc::clone(&open.client));
+            }
+            if Instant::now() >= deadline {
+                return Err(failure);
+            }
+            match Box::pin(Connection::open(&self.settings)).await {
+                Ok(open) => *connection = Some(open),
+                Err(why) => {
+                    failure = why;
+                    sleep(RECONNECT_DELAY).await;
+                }
+            }
+        }
+    }
+}

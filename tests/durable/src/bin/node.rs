@@ -1,0 +1,22 @@
+//! Serves lists, accounts and counters from the store in its settings. `DEFECT` breaks the store of the lists.
+
+use std::{env, process::ExitCode};
+
+use qmesh::Context;
+use qmesh_durable_tests::{
+    account,
+    broken::{Broken, Defect},
+    services::{Count, CounterServer, ListServer, Values},
+};
+use qmesh_services::store::Configured;
+
+fn main() -> ExitCode {
+    let name = env::var("DEFECT").unwrap_or_default();
+    let defect = [Defect::NoGate, Defect::NoFence].into_iter().find(|defect| format!("{defect:?}") == name);
+    qmesh::run(move |node| {
+        let counters = CounterServer::per_key(|_| Count::default()).durable(Configured);
+        node.serve(ListServer::per_key(|_| Values::default()).durable(Broken(Configured, defect)))
+            .serve(account::server(Configured))
+            .serve(counters.reminder("later", async |_: &mut Count, cx: &Context| cx.delete_entity()))
+    })
+}
