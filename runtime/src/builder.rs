@@ -72,6 +72,8 @@ pub struct NodeBuilder {
     /// Where the known peers are stored, if the node has no data directory.
     peer_storage: Option<Storage>,
     state_store: Option<String>,
+    /// The environment variables that complete `state_store`. Only `run` reads them.
+    pub(crate) state_variables: Vec<(std::ffi::OsString, std::ffi::OsString)>,
     zone: Option<String>,
     config: Config,
     policies: Vec<Policy>,
@@ -155,6 +157,7 @@ impl NodeBuilder {
             data_dir: None,
             peer_storage: None,
             state_store: None,
+            state_variables: Vec::new(),
             zone: None,
             config: Config::default(),
             policies: Vec::new(),
@@ -321,9 +324,8 @@ impl NodeBuilder {
         let bound = self.bind(&credentials, &shards, data_dir.as_ref())?;
         let initial_addresses = self.addresses(&bound)?;
         let issuer = root.as_deref().and_then(|root| issuer(root, &credentials));
-        let revocations_dir = identity.authority_dir().or_else(|| root.clone());
         let mut seeds = std::mem::take(&mut self.seeds);
-        seeds.extend(root.map(SeedSource::Files));
+        seeds.extend(root.clone().map(SeedSource::Files));
         #[cfg(feature = "mdns")]
         seeds.extend(self.local_network(&credentials, &initial_addresses.announced, &bound)?);
         let gossip_carrier = Arc::new(GossipCarrier::default());
@@ -351,8 +353,9 @@ impl NodeBuilder {
             addresses: initial_addresses.announced.clone().into(),
             data_dir,
             state_store: self.state_store.take(),
+            state_variables: std::mem::take(&mut self.state_variables),
             issuer,
-            revocations_dir,
+            revocations_dir: identity.authority_dir().or(root),
             supervisor: supervisor.map_err(|error| StartError::Part(error.to_string()))?,
             tree,
             events: event_log,

@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, OnceLock},
+    sync::{Arc, OnceLock, atomic::Ordering::Relaxed},
     time::Duration,
 };
 
@@ -127,6 +127,7 @@ impl StateAdmin for Admin {
         else {
             return Err(busy());
         };
+        service.edits.fetch_add(1, Relaxed);
         let deleted = service.queue.run(&key, Action::Write(token, Write::default()));
         drop(service.queue.run(&key, Action::Release(token)));
         (deleted.await.map_err(unavailable)? == Applied::Done).then_some(()).ok_or_else(busy)?;
@@ -169,6 +170,7 @@ impl StateAdmin for Admin {
             }
             (Ok(entities), stored) => stored.map(|()| entities).map_err(unavailable)?,
         };
+        service.edits.fetch_add(1, Relaxed);
         service.status.update(|report| report.unreadable.clear());
         let (service, caller) = (&*service.name, cx.caller().name());
         tracing::info!(target: "qmesh::durable", service, entities, caller, "a backup was imported");

@@ -2,7 +2,10 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Weak},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -19,7 +22,7 @@ use super::{
     writer::{Completion, Source},
 };
 use crate::{
-    call::{Failure, Reason, output_gate::OutputGate},
+    call::{Failure, Outcome, Reason, output_gate::OutputGate},
     service::{Context, ServiceCore},
     task::{self, Owned},
 };
@@ -41,6 +44,8 @@ pub(super) struct Entity {
     pub(super) key: Arc<str>,
     /// The fencing token.
     token: u64,
+    /// [`Service::edits`] when the token was last known to be current.
+    edits: AtomicU64,
     pub(super) gate: Arc<OutputGate>,
     pub(super) core: Weak<ServiceCore>,
     pub(super) inner: Mutex<Inner>,
@@ -99,7 +104,8 @@ struct InFlight {
 impl Entity {
     pub(super) fn new(service: Arc<Service>, cx: &Context, token: u64) -> Self {
         let (key, core) = (cx.key().into(), Arc::downgrade(cx.core()));
-        Self { service, key, token, gate: Arc::default(), core, inner: Mutex::default() }
+        let edits = service.edits.load(Relaxed).into();
+        Self { service, key, token, edits, gate: Arc::default(), core, inner: Mutex::default() }
     }
 
     /// The entity that runs a handler or job. `None` if its service is not durable.
@@ -115,6 +121,19 @@ impl Entity {
     /// Waits until the next commit can take another reply.
     pub(super) async fn wait_for_room(&self) {
         self.gate.changed(|| !self.inner.lock().next.is_full()).await;
+    }
+
+    /// Checks the token after an operator's change, so that a call is retried before its handler has run.
+    pub(super) async fn check_after_edit(&self) -> Result<(), Failure> {
+        let edits = self.service.edits.load(Relaxed);
+        if self.edits.load(Relaxed) != edits {
+            let checked = self.outcome(self.service.queue.run(&self.key, Action::Check(self.token)).await);
+            checked
+                .inspect_err(|_| self.discard())
+                .map_err(|failure| failure.with_outcome(Outcome::NotExecuted))?;
+            self.edits.store(edits, Relaxed);
+        }
+        Ok(())
     }
 
     /// Whether no commit is queued or in flight.

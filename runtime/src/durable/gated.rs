@@ -11,6 +11,7 @@ use super::{
     held::{HeldReply, Interceptor},
     idempotency::{Once, Request},
     jobs, outbox,
+    service::Wake,
     turn::Turn,
 };
 use crate::{
@@ -41,7 +42,7 @@ pub(super) enum GatedCall<C: Contract> {
     /// `call` is dropped first, so that `reply` has its failure. `request` is set for `&mut self` methods.
     Call { call: C::Call, reply: Interceptor, request: Option<Request> },
     /// Runs the reminders that are due.
-    Wake,
+    Wake { _queued: Wake },
 }
 
 /// What to do with a `&mut self` call.
@@ -66,7 +67,7 @@ impl<C: Contract> Contract for Gated<C> {
     }
 
     fn method_of(call: &Self::Call, number: usize) -> Option<&'static Method> {
-        if matches!(call, GatedCall::Wake) { Some(&REMINDERS) } else { C::METHODS.get(number) }
+        if matches!(call, GatedCall::Wake { .. }) { Some(&REMINDERS) } else { C::METHODS.get(number) }
     }
 
     fn error_code(error: &dyn Any) -> Option<Code> {
@@ -134,6 +135,8 @@ impl<C: Serve<S>, S: State> Serve<S> for Gated<C> {
             Err(failure) => return refuse::<C>(call, failure),
         };
         let GatedCall::Call { reply, request, .. } = &mut call else {
+            // A job may set a reminder that needs the next wake-up.
+            drop(call);
             return Box::pin(jobs::run_reminders(entity, state, cx)).await;
         };
         let admission = match admit(entity, cx, request.take(), reply.has_streams()).await {
@@ -151,7 +154,11 @@ impl<C: Serve<S>, S: State> Serve<S> for Gated<C> {
             Admission::Run(once) => {
                 let turn = Turn::begin(entity, None);
                 entity.gate.within(C::exclusive(state, cx, call)).await;
-                let reply = reply.hold(&entity.gate).map(|reply| traced(entity, reply));
+                let mut reply = reply.hold(&entity.gate).map(|reply| traced(entity, reply));
+                if let Some(reply) = reply.as_mut().filter(|_| once.as_ref().is_some_and(|it| it.is_delivery))
+                {
+                    reply.reduce_to_acknowledgement();
+                }
                 let result = reply.as_ref().and_then(HeldReply::result);
                 let stored = once.map(|once| once.store(result, cx, entity.service.now()));
                 // The caller and the log have the error.
@@ -166,6 +173,7 @@ async fn ready_entity(cx: &Context) -> Result<&Arc<Entity>, Failure> {
     // Load unreadable state again for the next call, since an operator may have repaired it.
     let entity = loaded.as_ref().map_err(Failure::clone).inspect_err(|_| cx.discard_entity())?;
     entity.wait_for_room().await;
+    entity.check_after_edit().await?;
     Ok(entity)
 }
 

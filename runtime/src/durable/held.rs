@@ -2,22 +2,35 @@
 
 use std::{
     collections::VecDeque,
+    pin::Pin,
     sync::Arc,
     task::{Context, Poll},
     thread,
+    time::Duration,
 };
 
-use tokio::sync::oneshot;
+use bytes::Bytes;
+use tokio::{
+    sync::oneshot,
+    time::{Sleep, sleep},
+};
 
 use crate::{
     call::{Failure, Reason, output_gate::OutputGate},
     service::{RawReply, Responder, Settled, SettledStream},
     telemetry::{CommitSpan, Telemetry},
-    wire::items::{ItemFrames, Outgoing},
+    wire::{
+        frame::status,
+        items::{ItemFrames, Outgoing},
+    },
 };
 
 /// Maximum bytes of a stream's items that wait for a commit. After that, the sender waits too.
 const ITEM_BYTES_MAX: usize = 4 << 20;
+/// A stream at that limit fails after this time without a commit, because its handler may be the waiting sender.
+const ITEM_STALL_MAX: Duration = Duration::from_secs(30);
+/// Maximum size of an error that is returned to an outbox.
+const ERROR_BYTES_MAX: usize = 4 << 10;
 
 /// The caller of a call, and the channel on which the handler's reply is intercepted. Dropping it passes a
 /// failure on, but never a response.
@@ -48,6 +61,7 @@ struct HeldItems {
     waiting: VecDeque<(u64, ItemFrames)>,
     bytes: usize,
     has_ended: bool,
+    stall: Option<Pin<Box<Sleep>>>,
     failure: Option<Failure>,
 }
 
@@ -119,6 +133,18 @@ impl HeldReply {
         if let Answer::Unary(_, settled) = &self.answer { Some(&settled.result) } else { None }
     }
 
+    /// Drops all but a short error of the service. An outbox ignores the response, and would repeat its call
+    /// forever if that were too large or could not be encoded.
+    pub(super) fn reduce_to_acknowledgement(&mut self) {
+        let is_kept =
+            |reply: &RawReply| !status::is_value(reply.status) && reply.body.len() <= ERROR_BYTES_MAX;
+        if let Answer::Unary(_, Settled { result, .. }) = &mut self.answer
+            && !result.as_ref().is_ok_and(is_kept)
+        {
+            *result = Ok(RawReply { status: status::VALUE, body: Bytes::new() });
+        }
+    }
+
     pub(super) fn bytes(&self) -> usize {
         match &self.answer {
             Answer::Unary(_, settled) => settled.result.as_ref().map_or(0, |reply| reply.body.len()),
@@ -145,7 +171,15 @@ impl HeldReply {
 
 impl HeldItems {
     fn boxed(items: Box<dyn Outgoing>, gate: Arc<OutputGate>) -> Box<dyn Outgoing> {
-        Box::new(Self { items, gate, waiting: VecDeque::new(), bytes: 0, has_ended: false, failure: None })
+        Box::new(Self {
+            items,
+            gate,
+            waiting: VecDeque::new(),
+            bytes: 0,
+            has_ended: false,
+            stall: None,
+            failure: None,
+        })
     }
 }
 
@@ -155,13 +189,20 @@ impl Outgoing for HeldItems {
             match self.waiting.front().map(|(turn, _)| self.gate.poll_stored(*turn, cx)) {
                 Some(Poll::Ready(Ok(()))) => {
                     let (_, frames) = self.waiting.pop_front().expect("the front was just polled");
-                    self.bytes -= frames.len();
+                    (self.bytes, self.stall) = (self.bytes - frames.len(), None);
                     return Poll::Ready(frames);
                 }
                 Some(Poll::Ready(Err(failure))) => {
                     return Poll::Ready(ItemFrames::last(Vec::new(), Some(self.failure.insert(failure))));
                 }
-                _ if self.has_ended || self.bytes >= ITEM_BYTES_MAX => return Poll::Pending,
+                _ if self.has_ended => return Poll::Pending,
+                _ if self.bytes >= ITEM_BYTES_MAX => {
+                    let stall = self.stall.get_or_insert_with(|| Box::pin(sleep(ITEM_STALL_MAX)));
+                    std::task::ready!(stall.as_mut().poll(cx));
+                    let why = "a durable entity sent over 4 MiB of items before its commit; use `cx.spawn`";
+                    let failure = self.failure.insert(Failure::unknown(Reason::TooLarge, why));
+                    return Poll::Ready(ItemFrames::last(Vec::new(), Some(failure)));
+                }
                 _ => {}
             }
             let frames = std::task::ready!(self.items.poll_frames(cx));

@@ -5,11 +5,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use prost::Message as _;
 use qmesh_transport::Role;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::{entity::Entity, store::StoredReply};
+use super::{entity::Entity, outbox::DELIVERY_ID, store::StoredReply};
 use crate::{
     call::{Failure, IDEMPOTENCY_KEY, Reason},
     codec::Codec,
@@ -18,8 +17,6 @@ use crate::{
     wire::{failure_code, frame::status, notes},
 };
 
-/// The metadata key of the id of a call from an outbox.
-pub(super) const DELIVERY_ID: &str = "qmesh-delivery";
 /// Maximum length of an idempotency key. A call with a longer one is *not executed*.
 const IDEMPOTENCY_KEY_BYTES_MAX: usize = 256;
 /// How long the reply to a call with an idempotency key is stored.
@@ -48,7 +45,7 @@ impl Once {
         // A delivery does not belong to a caller, because its entity may move to another node.
         let is_from_node = || cx.on_behalf_of().is_none() && cx.caller().role() == Role::Node;
         let delivery = cx.metadata().get(DELIVERY_ID).filter(|_| is_from_node());
-        let Some(key) = cx.metadata().get(IDEMPOTENCY_KEY).or(delivery) else { return Ok(None) };
+        let Some(key) = delivery.or_else(|| cx.metadata().get(IDEMPOTENCY_KEY)) else { return Ok(None) };
         if !(1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&key.len()) {
             let detail = format!("an idempotency key must have 1 to {IDEMPOTENCY_KEY_BYTES_MAX} bytes");
             return Err(Failure::not_executed(Reason::BadArguments, detail));
@@ -107,9 +104,7 @@ impl Once {
         let metadata = cx.head().labels.response_metadata().and_then(|buffer| buffer.copy());
         let (status, body): (u8, Bytes) = match (result, metadata) {
             (None, _) => (status::VALUE, Bytes::new()),
-            (Some(Err(failure)), _) => {
-                (status::FAILURE, failure_code::to_wire(failure).encode_to_vec().into())
-            }
+            (Some(Err(failure)), _) => (status::FAILURE, failure_code::encode(failure).into()),
             (Some(Ok(reply)), None) => (reply.status, reply.body.clone()),
             (Some(Ok(reply)), Some(it)) => (reply.status | status::NOTED, notes::put(it, &reply.body).into()),
         };

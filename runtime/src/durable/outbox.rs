@@ -6,7 +6,6 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     entity::{Entity, Inner},
-    idempotency::DELIVERY_ID,
     record::Delivery,
 };
 use crate::{
@@ -14,6 +13,8 @@ use crate::{
     task,
 };
 
+/// The metadata key of the id of a call from an outbox.
+pub(super) const DELIVERY_ID: &str = "qmesh-delivery";
 /// With this many calls in its outbox, an entity rejects `&mut self` calls as *not executed: overloaded*.
 const OUTBOX_CALLS_MAX: usize = 1024;
 /// With this many bytes in its outbox, it does so too.
@@ -76,9 +77,14 @@ async fn deliver(entity: Arc<Entity>, Delivery { id, call, retries_errors, .. }:
         if since.elapsed() >= STUCK_AFTER {
             stuck.get_or_insert_with(|| Stuck(&entity));
             service.status.set_stuck(key, Some(&why));
+            // Check the claim, since an operator may have deleted the entity.
+            entity.commit(entity.inner.lock(), None);
         }
         sleep(backoff.mul_f64(service.node.random().share(0.5..1.0))).await;
         backoff = (backoff * 2).min(DELIVERY_BACKOFF_MAX);
+        if entity.gate.store_failure().is_some() {
+            return;
+        }
     }
     drop(stuck);
     let mut inner = entity.inner.lock();

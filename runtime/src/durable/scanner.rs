@@ -16,7 +16,7 @@ const SCAN_INTERVAL: Duration = Duration::from_secs(1);
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
 /// The rows per request to the store.
 const PAGE_ROWS: usize = 1024;
-/// The scanner pauses while the service has this many queued calls, so that a backlog leaves room for callers.
+/// The scanner pauses while the service has this many queued wake-ups, so that a backlog leaves room for callers.
 const QUEUED_MAX: usize = 512;
 const QUEUE_CHECK: Duration = Duration::from_millis(2);
 
@@ -34,12 +34,12 @@ pub(super) async fn wake_due_entities(service: &Service, table: &dyn Table) -> I
 async fn scan(service: &Service, table: &dyn Table) -> Result<(), StoreError> {
     let Service { node, name, .. } = service;
     let (mut after, until) = ((0, String::new()), service.now() + LOOKAHEAD_MS);
-    while let Some(endpoint) = node.service(name).filter(|_| !node.is_draining()) {
+    while !node.is_draining() {
         let mut page = table.due((after.0, &after.1), until, PAGE_ROWS).await?;
         let owners = node.key_owners(&node.snapshot(), name);
         for (_, key) in &page {
             if owners.of(key) == Some(node.id()) && service.unreadable.until(key).is_none() {
-                while endpoint.depth() >= QUEUED_MAX {
+                while service.waking.lock().len() >= QUEUED_MAX {
                     sleep(QUEUE_CHECK).await;
                 }
                 service.wake(key);

@@ -10,7 +10,7 @@ use super::{
     definition::{Definition, SCHEDULE_MARK, Schedule, State},
     gated::{Gated, GatedCall},
     jobs, scanner,
-    service::{EntityWaker, Service},
+    service::{EntityWaker, Service, Wake},
     store::{Place, Store},
 };
 use crate::{
@@ -54,7 +54,9 @@ impl<C: Serve<S>, S: State> Server<C, S> {
     /// - Changes through `&self` are not stored. `#[serde(skip)]` fields have their default after a load, and a
     ///   [`started`](Self::started) job can fill them. A job that needs a captured value is a plain closure
     ///   that returns `std::future::ready(())`.
-    /// - The encoded state has at most 1 MiB.
+    /// - The encoded state has at most 1 MiB. It is stored from its first change, so the factory must be
+    ///   deterministic.
+    /// - Only a handler's own calls wait for earlier commits. Spawned tasks and items of an upload do not.
     ///
     /// ```
     /// # use qmesh::{prelude::*, testing::MemoryStore};
@@ -176,6 +178,8 @@ fn start<C: Serve<S>, S: State>(server: Server<C, S>, host: Arc<dyn Host>) -> Sp
         table: None.into(),
         queue: Default::default(),
         waker: OnceLock::new(),
+        waking: Arc::default(),
+        edits: 0.into(),
         deliveries: Default::default(),
         fenced: Default::default(),
         unreadable: Default::default(),
@@ -208,7 +212,12 @@ async fn run(
     let Service { name, node, status, .. } = service;
     // Stay out after a conflict. Otherwise this instance would take over with the wrong data.
     status.report().conflict.map_or(Ok(()), Err)?;
-    let place = Place { service: name, folder: node.folder(), setting: node.state_store() };
+    let place = Place {
+        service: name,
+        folder: node.folder(),
+        setting: node.state_store(),
+        variables: node.state_variables(),
+    };
     if place.setting.is_some() && !store.uses_setting() {
         let why =
             "the setting `state_store` has no effect on this service, whose store is fixed in the program";
@@ -264,10 +273,11 @@ impl Drop for OpenTable<'_> {
 }
 
 impl<C: Contract> EntityWaker for Waker<C> {
-    fn wake(&self, key: &str) {
+    fn wake(&self, wake: Wake) {
         if let Some(endpoint) = self.endpoint.upgrade().filter(|endpoint| endpoint.inbox.try_admit(1)) {
-            let head = Head::new(Allowance::USUAL, Labels::new(None, Some(CallKey::new(key))));
-            let envelope = Envelope::new(GatedCall::Wake, usize::MAX, Conditions::one_way(head));
+            let head = Head::new(Allowance::USUAL, Labels::new(None, Some(CallKey::new(&wake.key))));
+            let envelope =
+                Envelope::new(GatedCall::Wake { _queued: wake }, usize::MAX, Conditions::one_way(head));
             endpoint.inbox.push_one(&self.scope, envelope, Instant::now());
         }
     }

@@ -2,8 +2,8 @@
 
 use std::{
     any::Any,
-    collections::BTreeMap,
-    sync::{Arc, OnceLock},
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, OnceLock, atomic::AtomicU64},
     time::Duration,
 };
 
@@ -35,6 +35,10 @@ pub(super) struct Service {
     pub(super) table: Mutex<Option<Arc<dyn Table>>>,
     pub(super) queue: Queue,
     pub(super) waker: OnceLock<Box<dyn EntityWaker>>,
+    /// The keys with a queued wake-up.
+    pub(super) waking: Arc<Mutex<BTreeSet<Arc<str>>>>,
+    /// How often `qmesh state` has fenced entities through this instance.
+    pub(super) edits: AtomicU64,
     pub(super) deliveries: DeferredCalls,
     /// The keys that this instance has lost to another. It waits before it claims them again, so that two
     /// instances which both consider themselves the owner make progress in turns.
@@ -46,7 +50,13 @@ pub(super) struct Service {
 /// Reaches the service's queue without knowing its contract.
 pub(super) trait EntityWaker: Send + Sync {
     /// Activates an entity, and runs its due reminders. Does nothing if the queue is full.
-    fn wake(&self, key: &str);
+    fn wake(&self, wake: Wake);
+}
+
+/// The only queued wake-up of an entity.
+pub(super) struct Wake {
+    pub(super) key: Arc<str>,
+    waking: Arc<Mutex<BTreeSet<Arc<str>>>>,
 }
 
 /// The times until which keys back off.
@@ -66,7 +76,18 @@ impl Service {
     }
 
     pub(super) fn wake(&self, key: &str) {
-        self.waker.get().inspect(|waker| waker.wake(key));
+        let key = Arc::<str>::from(key);
+        let is_new = self.waking.lock().insert(Arc::clone(&key));
+        let wake = is_new.then(|| Wake { key, waking: Arc::clone(&self.waking) });
+        if let Some((waker, wake)) = self.waker.get().zip(wake) {
+            waker.wake(wake);
+        }
+    }
+}
+
+impl Drop for Wake {
+    fn drop(&mut self) {
+        self.waking.lock().remove(&self.key);
     }
 }
 

@@ -1,6 +1,6 @@
 //! The interface of a store. A store treats records and replies as opaque bytes.
 
-use std::{fmt, path::Path, sync::Arc};
+use std::{ffi::OsString, fmt, path::Path, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -30,6 +30,8 @@ pub struct Place<'a> {
     pub folder: Option<&'a Path>,
     /// The node's [`state_store`](crate::NodeBuilder::state_store) setting. It may contain a password.
     pub setting: Option<&'a str>,
+    /// The process's environment variables, if `qmesh::run` has read the setting.
+    pub variables: &'a [(OsString, OsString)],
 }
 
 /// The entities of one service. Its methods run concurrently, and must time out by themselves. All times are

@@ -63,6 +63,7 @@ pub(crate) struct Parts {
     pub(crate) data_dir: Option<DataDir>,
     /// Where durable services keep their state. It may contain a password.
     pub(crate) state_store: Option<String>,
+    pub(crate) state_variables: Vec<(std::ffi::OsString, std::ffi::OsString)>,
     /// The CA in the data directory, if any, with which this node issues certificates.
     pub(crate) issuer: Option<Issuer>,
     /// Where the lists of revoked certificates are stored, if anywhere.
@@ -375,6 +376,11 @@ impl NodeInner {
 
     pub(crate) fn state_store(&self) -> Option<&str> {
         self.parts.state_store.as_deref()
+    }
+
+    /// The environment variables that complete [`Self::state_store`].
+    pub(crate) fn state_variables(&self) -> &[(std::ffi::OsString, std::ffi::OsString)] {
+        &self.parts.state_variables
     }
 
     /// Writes the node's addresses, for other processes on this host.

@@ -45,6 +45,11 @@ pub(crate) fn to_wire(failure: &Failure) -> WireFailure {
     }
 }
 
+/// Encodes a failure as the body of a reply.
+pub(crate) fn encode(failure: &Failure) -> Vec<u8> {
+    prost::Message::encode_to_vec(&to_wire(failure))
+}
+
 /// Maximum length in bytes of a failure's detail, which may quote a whole payload. Longer details are
 /// truncated.
 const DETAIL_MAX: usize = 1024;

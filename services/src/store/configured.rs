@@ -1,6 +1,6 @@
 //! The store for durable services that the node's settings select.
 
-use std::{env, path::Path, sync::Arc};
+use std::{path::Path, sync::Arc};
 
 use async_trait::async_trait;
 use qmesh::durable::{Place, Store, StoreError, Table};
@@ -14,7 +14,7 @@ use super::{Embedded, Postgres, embedded::state_file_name};
 /// |---|---|
 /// | not set | a file in the node's part of the data directory |
 /// | a directory | a file in that directory |
-/// | `postgres://…`, or `host=… dbname=…` | [PostgreSQL](Postgres::with_variables), with the process's `PG*` variables |
+/// | `postgres://…`, or `host=… dbname=…` | [PostgreSQL](Postgres::with_variables), with the `PG*` variables under `qmesh::run` |
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Configured;
 
@@ -24,7 +24,10 @@ impl Store for Configured {
         match place.setting.filter(|setting| !setting.is_empty()) {
             None => Embedded::in_data_dir().open(place).await,
             Some(url) if url.contains("://") || url.contains('=') => {
-                Postgres::with_variables(url, env::vars_os()).map_err(StoreError::new)?.open(place).await
+                Postgres::with_variables(url, place.variables.iter().cloned())
+                    .map_err(StoreError::new)?
+                    .open(place)
+                    .await
             }
             Some(directory) => {
                 Embedded::file(Path::new(directory).join(state_file_name(place.service))).open(place).await

@@ -182,6 +182,10 @@ const RUNTIME: Crate = Crate {
         ("control/certificates", "a certificate request may be forwarded to other nodes"),
         ("events/follow", "the event log creates the event stream, which reads from the log"),
         ("service/actor/keyed", "the runner hands off keyed calls, and gets them back if the key is local"),
+        (
+            "durable/entity",
+            "a commit starts the deliveries of the outbox, and each delivery ends in a commit",
+        ),
         ("service/entities", "the manager runs activations, which report back to it"),
         ("service/host", "a service's core holds its host, and passes itself to that host"),
         ("service/reply", "a reply writes to its channel's sending half, which encodes reply heads"),
@@ -304,6 +308,7 @@ const CLI: Crate = Crate {
         "session_path",
         "output",
         "exit",
+        "output_file",
         "buffered_log",
         "top",
         // Helpers of the commands.

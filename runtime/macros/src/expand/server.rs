@@ -18,7 +18,8 @@ impl Expansion<'_> {
         let per_key = "Creates a server with one entity per key. `factory` builds an entity's state when the \
                        first call for its key arrives. Clients select the entity with `by_key`.";
         let per_key = self.entity_constructor(per_key, &generate!(per_key), &generate!(&str));
-        let singleton = "Creates a server with one entity in the whole mesh, which runs without being called.";
+        let singleton =
+            "Creates a server with one entity in the whole mesh, which runs without being called.";
         let singleton = self.entity_constructor(singleton, &generate!(singleton), &generate!());
         generate! {
             #[doc = #about]

@@ -48,6 +48,7 @@ enum Action {
         #[command(flatten)]
         service: Service,
         /// The entity's key. A singleton has the key `singleton`.
+        #[arg(id = "entity", value_name = "KEY")]
         key: String,
     },
     /// Delete an entity's state, reminders and outbox.
@@ -55,6 +56,7 @@ enum Action {
         #[command(flatten)]
         service: Service,
         /// The entity's key.
+        #[arg(id = "entity", value_name = "KEY")]
         key: String,
     },
     /// Write a backup of one snapshot, while the service runs.

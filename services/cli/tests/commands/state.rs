@@ -110,6 +110,7 @@ async fn the_gateway_passes_idempotency_keys_but_no_state_commands() {
     let till = node(&host, "till").serve(tills()).start().await.unwrap();
     let gateway = Gateway::new(Callers::new()).trust_loopback().listen(&till, "127.0.0.1:0".parse().unwrap());
     let address = gateway.await.unwrap();
+    add(&host, "ready", &[]).await;
     for (path, key, body, status, expected) in [
         ("tests.Till/Add", "k", r#"{"cents":2}"#, "200", "2"),
         ("tests.Till/Add", "k", r#"{"cents":2}"#, "200", "2"),
@@ -168,7 +169,7 @@ async fn contract_check_requires_a_migration_for_a_changed_shape() {
     let coins = || TillServer::per_key(|_| Coins::default()).durable(Configured);
     for (server, code) in [(coins(), 1), (coins().migrate(1, |old: Takings| Coins(vec![old.cents])), 0)] {
         let till = node(&host, "till").serve(server).start().await.unwrap();
-        add(&host, "new", &["--idempotency-key", "k"]).await;
+        add(&host, "new", &[]).await;
         let run = host.run(&["contract", "check"]).await;
         assert!(run.code == code && run.stdout.contains("stored state") == (code == 1), "{run:?}");
         host.json(&["state", "delete", "tests.Till", "new"]).await;
@@ -181,19 +182,19 @@ async fn contract_check_requires_a_migration_for_a_changed_shape() {
 async fn a_full_disk_loses_no_state_and_the_service_recovers() {
     let host = Host::new();
     let disk = SmallDisk::mount(host.path().join("disk"));
+    let large = TillServer::per_key(|_| Coins(vec![0; 200_000])).durable(Configured);
     let till =
-        node(&host, "till").state_store(disk.path().to_str().unwrap()).serve(tills()).start().await.unwrap();
-    let add =
-        |key: u32| till.client::<TillClient>().by_key(&format!("{key:0200}")).add(1).idempotency_key("k");
-    add(0).await.unwrap();
+        node(&host, "till").state_store(disk.path().to_str().unwrap()).serve(large).start().await.unwrap();
+    let add = |key: u32| till.client::<TillClient>().by_key(&key.to_string()).add(1);
+    add(0).idempotency_key("k").await.unwrap();
     let (filler, mut stored) = (disk.fill(), 1);
-    while add(stored).timeout(Duration::from_secs(2)).await.is_ok() {
+    while add(stored).idempotency_key("k").timeout(Duration::from_secs(5)).await.is_ok() {
         stored += 1;
     }
     drop(filler);
     for key in 0..=stored {
-        assert_eq!(add(key).timeout(Duration::from_secs(60)).await, Ok(1));
-        assert_eq!(till.client::<TillClient>().by_key(&format!("{key:0200}")).add(1).await, Ok(2));
+        assert_eq!(add(key).idempotency_key("k").timeout(Duration::from_secs(60)).await, Ok(1));
+        assert_eq!(add(key).await, Ok(2));
     }
     till.shutdown().await;
 }

@@ -18,7 +18,7 @@ use qmesh::{
 };
 use tokio_postgres::types::{ToSql, Type};
 
-use self::link::Link;
+use self::link::{Link, Parameter};
 use super::{Postgres, failure::Failure, settings::Settings};
 
 const READ: &str = "SELECT record FROM qmesh_entities WHERE store = $1 AND key = $2";
@@ -40,8 +40,6 @@ const EXPIRE: &str = "
             SELECT ctid FROM qmesh_replies WHERE store = $1 AND expires < $2 LIMIT $3 FOR UPDATE SKIP LOCKED))
         RETURNING 1
     ) SELECT count(*) FROM replies";
-
-type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
 
 struct PostgresTable {
     /// The id of the service's row in `qmesh_stores`.
@@ -112,7 +110,13 @@ impl Table for PostgresTable {
     }
 
     async fn commit(&self, operations: Vec<Operation>) -> Result<Vec<Applied>, StoreError> {
-        Ok(commit::run(&self.writer, self.store, &operations).await?)
+        let before = self.writer.connections();
+        let results = commit::run(&self.writer, self.store, &operations).await;
+        // After a failover, the old primary may still answer reads, but lacks the new replies.
+        if self.writer.connections() != before {
+            self.reader.disconnect().await;
+        }
+        Ok(results?)
     }
 
     async fn read(&self, key: &str) -> Result<Option<Bytes>, StoreError> {

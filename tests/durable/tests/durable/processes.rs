@@ -65,7 +65,7 @@ impl Cluster {
     fn spawn(&self, number: usize) -> Subprocess {
         let mut command = Command::new(env!("CARGO_BIN_EXE_durable-node"));
         command.args(["--name", &format!("server-{number}"), "--state-store", &self.database.url()]);
-        command.arg("--data-dir").arg(self.directories[SIDES[number]].path());
+        command.env("RUST_LOG", "error").arg("--data-dir").arg(self.directories[SIDES[number]].path());
         Subprocess::start(command.env("DEFECT", self.defect.map(|it| format!("{it:?}")).unwrap_or_default()))
     }
 

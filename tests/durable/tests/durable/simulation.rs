@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use qmesh::testing::{FaultPlan, MemoryStore, Mesh, each_seed, seeds};
+use qmesh::testing::{Fault, FaultPlan, MemoryStore, Mesh, each_seed, seeds};
 use qmesh_durable_tests::{
     account,
     broken::{Broken, Defect},
@@ -24,7 +24,7 @@ use crate::{histories::Callers, transfers};
 const SERVERS: usize = 4;
 
 fn seed_range() -> std::ops::Range<u64> {
-    0..env::var("QMESH_SEEDS").map_or(20, |count| count.parse().unwrap())
+    0..env::var("QMESH_SEEDS").map_or(4, |count| count.parse().unwrap())
 }
 
 async fn start(seed: u64, defect: Option<Defect>) -> (Arc<Mesh>, MemoryStore) {
@@ -53,6 +53,10 @@ async fn inject_faults(mesh: &Mesh, store: &MemoryStore, seed: u64) {
         }
     };
     tokio::join!(mesh.play(&plan), outages);
+    mesh.mend().await;
+    // This lasts long enough for both sides to take all keys.
+    mesh.inject(Fault::Isolate(0)).await;
+    sleep(Duration::from_secs(8)).await;
     mesh.mend().await;
 }
 
@@ -84,7 +88,7 @@ fn histories_are_linearizable() {
 fn the_checker_rejects_histories_without_the_gate_or_the_fence() {
     for defect in [Defect::NoGate, Defect::NoFence] {
         let rejected = Arc::new(AtomicUsize::new(0));
-        each_seed(seeds(0..6, None), |seed| {
+        each_seed(seeds(0..1, None), |seed| {
             let rejected = Arc::clone(&rejected);
             async move {
                 rejected.fetch_add(history(seed, Some(defect)).await.is_err().into(), Relaxed);

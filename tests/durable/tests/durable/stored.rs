@@ -63,7 +63,8 @@ async fn administer(node: &Node, directory: &Path, method: &str, lines: &str) ->
 
 async fn check((node, sample): (Node, SampleClient)) {
     let list = node.client::<ListClient>().by_key("outbox");
-    eventually(TIMES.answer, "the reminder", async || sample.words().await.unwrap() == ["filled", "rung"]).await;
+    eventually(TIMES.answer, "the reminder", async || sample.words().await.unwrap() == ["filled", "rung"])
+        .await;
     eventually(TIMES.answer, "the call", async || list.read().await.unwrap() == [7]).await;
     node.shutdown().await;
 }

@@ -38,6 +38,14 @@ impl Notes for Notebook {
         if let Some(watcher) = &self.watcher {
             watcher.send(text.clone()).await.unwrap();
         }
+        if text == "count" {
+            cx.client::<CounterClient>().by_key("outbox").add().after_commit(cx);
+        }
+        while let Some(watcher) = self.watcher.as_ref().filter(|_| text == "flood") {
+            if watcher.send("x".repeat(100_000)).await.is_err() {
+                self.watcher = None;
+            }
+        }
         assert!(!text.ends_with("panic"), "as requested");
         self.notes.len()
     }
@@ -164,4 +172,23 @@ async fn a_second_store_does_not_take_over_the_service() {
         }
         mesh.crash(1);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_turn_that_floods_a_stream_does_not_hang() {
+    let (_mesh, _store, notes) = start().await;
+    let watched = notes.watch().await.unwrap();
+    let (written, items) = tokio::join!(notes.write("flood").timeout(60 * SECOND), watched.collect());
+    assert_eq!((written, items.unwrap_err().reason()), (Ok(2), Reason::TooLarge));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_outbox_waits_for_its_receiver() {
+    let (mesh, _store, _) = start().await;
+    mesh.crash(2);
+    mesh.client::<NotesClient>(0).by_key("ada").write("count").await.unwrap();
+    sleep(600 * SECOND).await;
+    mesh.restart(2).await;
+    sleep(60 * SECOND).await;
+    assert_eq!(mesh.client::<CounterClient>(2).by_key("outbox").add().await, Ok(2));
 }

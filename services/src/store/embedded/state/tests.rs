@@ -1,3 +1,5 @@
+//! The state file on a simulated disk.
+
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;

@@ -27,12 +27,14 @@ const BEGIN: &str = "
     BEGIN ISOLATION LEVEL READ COMMITTED;
     SET LOCAL idle_in_transaction_session_timeout = '60s';
     SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') <> 'remote_apply'";
-const CLEAR: [&str; 2] =
-    ["DELETE FROM qmesh_entities WHERE store = $1", "DELETE FROM qmesh_replies WHERE store = $1"];
+const CLEAR: [&str; 3] = [
+    "SELECT pg_advisory_xact_lock($1)",
+    "DELETE FROM qmesh_entities WHERE store = $1",
+    "DELETE FROM qmesh_replies WHERE store = $1",
+];
 const INSERT: &str = "
     WITH entities AS (
         INSERT INTO qmesh_entities SELECT $1, key, 0, now(), record, due FROM unnest($2, $3, $4) AS new (key, record, due)
-        ON CONFLICT (store, key) DO UPDATE SET token = 0, record = excluded.record, due = excluded.due
     )
     INSERT INTO qmesh_replies SELECT $1, new.* FROM unnest($5, $6, $7, $8) AS new ON CONFLICT DO NOTHING";
 

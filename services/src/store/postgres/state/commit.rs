@@ -10,10 +10,11 @@ use crate::store::postgres::failure::Failure;
 
 /// Returns the keys whose operation took effect, with the record for a claim. The last row makes the commit
 /// synchronous. The conditions `key = ANY` keep the plan on the primary key even if statistics are missing.
+/// Claims wait for an import, which holds the advisory lock.
 const COMMIT: &str = "
     WITH claimed AS (
         INSERT INTO qmesh_entities (store, key, token, claimed)
-        SELECT $1, key, token, now() FROM unnest($2, $3) AS op (key, token)
+        SELECT $1, key, token, now() FROM pg_advisory_xact_lock_shared($1), unnest($2, $3) AS op (key, token)
         ON CONFLICT (store, key) DO UPDATE SET token = excluded.token, claimed = excluded.claimed
         RETURNING key, record
     ), written AS (

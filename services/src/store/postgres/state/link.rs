@@ -1,14 +1,22 @@
 //! A connection that concurrent statements share, and that is replaced when it fails.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use tokio::{
     sync::Mutex,
     time::{Instant, sleep, timeout},
 };
-use tokio_postgres::{Client, Row};
+use tokio_postgres::{
+    Client, Row,
+    types::{ToSql, Type},
+};
 
-use super::Parameter;
 use crate::store::postgres::{connection::Connection, failure::Failure, settings::Settings};
 
 /// Timeout of a statement for durable entities. After it, the outcome is unknown and the node reconnects.
@@ -17,14 +25,26 @@ const STATEMENT_TIMEOUT: Duration = Duration::from_secs(10);
 const RECONNECT_PATIENCE: Duration = Duration::from_secs(5);
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 
+pub(super) type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
+
 pub(super) struct Link {
     settings: Arc<Settings>,
     connection: Mutex<Option<Connection>>,
+    connections: AtomicU64,
 }
 
 impl Link {
     pub(super) fn new(settings: Arc<Settings>) -> Self {
-        Self { settings, connection: Mutex::default() }
+        Self { settings, connection: Mutex::default(), connections: AtomicU64::new(0) }
+    }
+
+    /// The number of connections that have been opened.
+    pub(super) fn connections(&self) -> u64 {
+        self.connections.load(Relaxed)
+    }
+
+    pub(super) async fn disconnect(&self) {
+        *self.connection.lock().await = None;
     }
 
     pub(super) async fn query(
@@ -62,7 +82,10 @@ impl Link {
                 return Err(failure);
             }
             match Box::pin(Connection::open(&self.settings)).await {
-                Ok(open) => *connection = Some(open),
+                Ok(open) => {
+                    self.connections.fetch_add(1, Relaxed);
+                    *connection = Some(open);
+                }
                 Err(why) => {
                     failure = why;
                     sleep(RECONNECT_DELAY).await;
