@@ -18,6 +18,7 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
 const PAGE_ROWS: usize = 1024;
 /// The scanner pauses while the service has this many queued wake-ups, so that a backlog leaves room for callers.
 const QUEUED_MAX: usize = 512;
+/// How often a paused scanner checks that number.
 const QUEUE_CHECK: Duration = Duration::from_millis(2);
 
 pub(super) async fn wake_due_entities(service: &Service, table: &dyn Table) -> Infallible {

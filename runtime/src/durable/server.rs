@@ -226,6 +226,10 @@ async fn run(
     let table = store.open(place).await.inspect_err(|error| status.fail(error));
     let table = table.map_err(|why| format!("its store cannot be opened: {why}"))?;
     status.update(|report| report.store = table.location());
+    let is_empty =
+        table.list("", 1).await.map_err(|why| format!("its store cannot be read: {why}"))?.is_empty();
+    let (service_name, store) = (&**name, table.location());
+    tracing::info!(target: "qmesh::durable", service = service_name, store, is_empty, "the store is open");
     let id = id.get_or_init(|| format!("{:016x}", table.id()));
     KeyHost::wait_for_discovery(Arc::clone(node)).await;
     check_conflict(service, |other| other != id)?;

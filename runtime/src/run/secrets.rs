@@ -48,10 +48,12 @@ fn is_secret_key(key: &str) -> bool {
 }
 
 fn hide_in_urls(value: &str) -> String {
-    let mut parts = value.split("://");
+    // A URL with a single slash is a typo, but still has its password.
+    let mut parts = value.split(":/");
     let mut redacted = parts.next().unwrap_or_default().to_owned();
     for part in parts {
-        redacted.push_str("://");
+        let (slashes, part) = part.strip_prefix('/').map_or((":/", part), |part| ("://", part));
+        redacted.push_str(slashes);
         // Take the text up to the next white space. It may end with the scheme of the next URL, which is
         // harmless because a scheme contains no `@`.
         let end = part.find(char::is_whitespace).unwrap_or(part.len());
@@ -108,6 +110,7 @@ mod tests {
 
     #[test]
     fn secrets_are_redacted_in_any_position() {
+        assert!(!hide_within("postgres:/app:hunter2@db/app").contains("hunter2"));
         for (key, value, redacted) in [
             ("shop.db_password", "x", HIDDEN),
             ("shop.api-key", "x", HIDDEN),

@@ -13,7 +13,7 @@ use super::{Embedded, Postgres, embedded::state_file_name};
 /// | `state_store` | The state is in |
 /// |---|---|
 /// | not set | a file in the node's part of the data directory |
-/// | a directory | a file in that directory |
+/// | an existing directory | a file in that directory |
 /// | `postgres://…`, or `host=… dbname=…` | [PostgreSQL](Postgres::with_variables), with the `PG*` variables under `qmesh::run` |
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Configured;
@@ -23,11 +23,14 @@ impl Store for Configured {
     async fn open(&self, place: Place<'_>) -> Result<Arc<dyn Table>, StoreError> {
         match place.setting.filter(|setting| !setting.is_empty()) {
             None => Embedded::in_data_dir().open(place).await,
-            Some(url) if url.contains("://") || url.contains('=') => {
+            Some(url) if url.contains("://") || url.contains(['=', '@']) => {
                 Postgres::with_variables(url, place.variables.iter().cloned())
                     .map_err(StoreError::new)?
                     .open(place)
                     .await
+            }
+            Some(directory) if !Path::new(directory).is_dir() => {
+                Err(StoreError::new(format!("the state store {directory:?} is not a directory; create it")))
             }
             Some(directory) => {
                 Embedded::file(Path::new(directory).join(state_file_name(place.service))).open(place).await

@@ -15,7 +15,7 @@ pub(super) fn restart_loops(mesh_reports: &MeshReports) -> Vec<Finding> {
     for (node, about) in &mesh_reports.by_node {
         for RestartLoop { actor, failures, why } in &about.restart_loops {
             let what = format!("{actor} on {node} is in a restart loop, after {failures} failures: {why}");
-            let advice = "fix the cause, since each restart loses the state: `qmesh events --warnings` shows the \
+            let advice = "fix the cause, since each restart loses state in memory: `qmesh events --warnings` shows the \
                           failures, and `qmesh trace` the calls that led to them";
             found.push(warning("restart_loop", format!("{actor} on {node}"), what, advice).error());
         }

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 
 use crate::{
+    commands::services,
     connect::{Target, identity::client_identity},
     exit::{Exit, Problem},
     output::{self, OutputFormat, Shade, Table, TableCell},
@@ -118,9 +119,7 @@ pub(crate) async fn run(Args { action }: Args, output: OutputFormat) -> anyhow::
     | Action::Delete { service, .. }
     | Action::Export { service, .. }
     | Action::Import { service, .. }) = &action;
-    let (caller, admin) = (client_identity(&service.target.identity)?, format!("state.{}", service.name));
-    let client = Box::pin(connect_to_server(&service.target, &caller, &admin, ".durable(store)")).await?;
-    let mut node = Connection { client, admin };
+    let mut node = Box::pin(Connection::open(service)).await?;
     let result = match action {
         Action::List { after, limit, .. } => list(&mut node, after, limit, output).await,
         Action::Show { key, .. } => show(&node.call("show", json!({ "key": key })).await?, output),
@@ -136,6 +135,26 @@ pub(crate) async fn run(Args { action }: Args, output: OutputFormat) -> anyhow::
 }
 
 impl Connection {
+    async fn open(Service { name, target }: &Service) -> anyhow::Result<Self> {
+        let (caller, admin) = (client_identity(&target.identity)?, format!("state.{name}"));
+        let error = match Box::pin(connect_to_server(target, &caller, &admin, ".durable(store)")).await {
+            Ok(client) => return Ok(Self { client, admin }),
+            Err(error) => error,
+        };
+        let Ok(mut client) = target.connect_as(&caller).await else { return Err(error) };
+        let is_durable = services::find(&mut client, &admin).await?.is_ok_and(|found| found == admin);
+        let found = services::find(&mut client, name).await?;
+        client.close().await;
+        Err(match found {
+            _ if is_durable => error,
+            Ok(found) if found == *name => Problem::usage(format!("{name} is not durable"))
+                .hint("serve it with `.durable(store)`")
+                .into(),
+            Ok(found) => Problem::usage(format!("no node serves {name}; did you mean {found}?")).into(),
+            Err(unknown) => unknown.typo_error(name, Exit::NotSent).into(),
+        })
+    }
+
     async fn call<T: DeserializeOwned>(&mut self, method: &str, arguments: Value) -> anyhow::Result<T> {
         let arguments = arguments.to_string().parse()?;
         let response = self.client.call_text(&self.admin, method, arguments, TIMEOUTS.answer).await?;
@@ -183,6 +202,7 @@ async fn list(
     }
     let mut table = Table::new(["KEY", "BYTES", "NEXT WAKE-UP"]);
     for Listed { key, bytes, due } in entities {
+        let key = if key.contains(char::is_control) { format!("{key:?}") } else { key };
         let plain = [bytes.to_string(), due.map(local_time::date_and_time).unwrap_or_default()];
         table.row(
             [TableCell::new(key, Shade::Name)]

@@ -144,9 +144,16 @@ fn print_times(served: &story::ServerReport, took_us: u64, indent: &str) -> anyh
         };
         return Ok(output::prose(faint(&format!("{indent}{why}")))?);
     };
-    let rest = took_us.saturating_sub(queue).saturating_sub(handler);
-    let times = [("queue", queue), ("handler", handler), ("network and other", rest)];
-    let times = times.map(|(what, us)| format!("{what} {}", text::duration_us(us)));
+    let rest =
+        took_us.saturating_sub(queue).saturating_sub(handler).saturating_sub(served.commit_us.unwrap_or(0));
+    let times = [
+        ("queue", Some(queue)),
+        ("handler", Some(handler)),
+        ("commit", served.commit_us),
+        ("network and other", Some(rest)),
+    ];
+    let times: Vec<_> =
+        times.iter().filter_map(|(what, us)| Some(format!("{what} {}", text::duration_us((*us)?)))).collect();
     Ok(output::prose(format!("{indent}time: {}", times.join(", ")))?)
 }
 

@@ -114,6 +114,7 @@ async fn the_gateway_passes_idempotency_keys_but_no_state_commands() {
     for (path, key, body, status, expected) in [
         ("tests.Till/Add", "k", r#"{"cents":2}"#, "200", "2"),
         ("tests.Till/Add", "k", r#"{"cents":2}"#, "200", "2"),
+        ("tests.Till/Add", "\"k\"", r#"{"cents":2}"#, "200", "2"),
         ("tests.Till/Add", "k", r#"{"cents":3}"#, "400", "other arguments"),
         ("tests.Till/Add", &"k".repeat(9000), r#"{"cents":3}"#, "400", "key"),
         ("state.tests.Till/Delete", "d", r#"{"key":"ada"}"#, "40", ""),
@@ -130,6 +131,33 @@ async fn the_gateway_passes_idempotency_keys_but_no_state_commands() {
         stream.read_to_string(&mut response).await.unwrap();
         let (head, body) = response.split_once("\r\n\r\n").unwrap();
         assert!(head[9..].starts_with(status) && body.contains(expected), "{response}");
+    }
+    till.shutdown().await;
+}
+
+#[tokio::test]
+async fn a_trace_shows_the_commit() {
+    let host = Host::new();
+    let till = node(&host, "till").serve(tills()).start().await.unwrap();
+    add(&host, "ada", &[]).await;
+    let calls = host.json(&["trace", "--outcome", "ok", "--service", "tests.Till"]).await;
+    for command in ["trace", "why"] {
+        let shown = host.run(&[command, calls[0]["trace"].as_str().unwrap()]).await;
+        assert!(shown.stdout.contains("commit"), "{shown:?}");
+    }
+    till.shutdown().await;
+}
+
+#[tokio::test]
+async fn keys_are_escaped_and_a_wrong_service_is_explained() {
+    let host = Host::new();
+    let till = node(&host, "till").serve(tills()).serve(TillServer::new(Coins::default).named("tests.Jar"));
+    let till = till.start().await.unwrap();
+    add(&host, "a\x1b[31m\nb", &[]).await;
+    assert!(host.run(&["state", "list", "tests.Till"]).await.stdout.contains(r"a\u{1b}[31m\nb"));
+    for (service, reason) in [("tests.Til", "tests.Till?"), ("tests.Jar", "is not durable")] {
+        let run = host.run(&["state", "list", service]).await;
+        assert!(run.stderr.contains(reason), "{run:?}");
     }
     till.shutdown().await;
 }

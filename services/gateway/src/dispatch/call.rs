@@ -68,7 +68,11 @@ impl ExternalCall {
                 "traceparent" => call.traceparent = text_of(headers, name).ok(),
                 "tracestate" => call.tracestate = text_of(headers, name).ok(),
                 "qmesh-key" => call.key = Some(text_of(headers, name)?),
-                IDEMPOTENCY_KEY => call.metadata.push((IDEMPOTENCY_KEY.to_owned(), text_of(headers, name)?)),
+                IDEMPOTENCY_KEY => {
+                    // The IETF draft quotes the key, and most clients do not.
+                    let key = text_of(headers, name)?.trim_matches('"').to_owned();
+                    call.metadata.push((IDEMPOTENCY_KEY.to_owned(), key));
+                }
                 key if is_metadata(key) => {
                     call.metadata.extend(text_of(headers, name).ok().map(|value| (key.to_owned(), value)));
                 }

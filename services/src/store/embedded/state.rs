@@ -68,6 +68,9 @@ impl Store for Embedded {
         let path = self.path.clone().or_else(|| Some(place.folder?.join(state_file_name(place.service))));
         let path =
             path.ok_or_else(|| StoreError::new("the node has no data directory; use `Embedded::file`"))?;
+        if self.path.is_none() && !path.exists() {
+            warn_of_other_node(&path);
+        }
         let shared =
             Arc::new(Shared { path, service: place.service.to_owned(), status: Status::Closed.into() });
         let deadline = Instant::now() + IN_USE_MAX;
@@ -83,6 +86,18 @@ impl Store for Embedded {
         let id = file.id();
         *shared.status.lock() = Status::Open(Arc::new(file));
         Ok(Arc::new(FileTable { id, shared }))
+    }
+}
+
+/// Warns if another node of this data directory has the service's file, as after a change of the node's name.
+fn warn_of_other_node(path: &Path) {
+    let Some((nodes, name)) = path.parent().and_then(Path::parent).zip(path.file_name()) else { return };
+    let mut files = nodes.read_dir().into_iter().flatten().flatten().map(|node| node.path().join(name));
+    if let Some(other) = files.find(|file| file.exists()) {
+        tracing::warn!(
+            target: "qmesh::durable", other = %other.display(),
+            "this node starts with an empty store; to use the other one, start it with that node's --name"
+        );
     }
 }
 

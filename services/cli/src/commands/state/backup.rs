@@ -79,7 +79,9 @@ pub(super) async fn import(
             Ok(()) => lines.finish(),
             Err(why) => lines.fail(Failure::new(Outcome::Unknown, Reason::BadArguments, why.clone())),
         }
-        sent.map_err(|why| Problem::usage(why).hint("nothing was imported"))
+        sent.map_err(|why| {
+            Problem::usage(why).hint("nothing was imported; decompress a compressed backup first")
+        })
     };
     let calling = async {
         node.client.call_with_streams(&method, &arguments, Some(upload), times).await.map_err(problem)

@@ -72,6 +72,8 @@ pub(super) struct ServerReport {
     pub(super) is_known: bool,
     pub(super) queue_us: Option<u64>,
     pub(super) handler_us: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) commit_us: Option<u64>,
 }
 
 /// Returns the calls in order of start time.
@@ -158,7 +160,9 @@ fn server_times(spans: &[SpanInfo], server_span: &SpanInfo) -> ServerReport {
     let took = |name: &str| {
         children(spans, server_span).find(|phase| phase.name == name).map(|phase| phase.duration_us)
     };
-    ServerReport { is_known: true, queue_us: took("queue"), handler_us: took("handler") }
+    let phases = children(spans, server_span).flat_map(|phase| children(spans, phase).chain([phase]));
+    let commit_us = phases.filter(|span| span.name == "commit").map(|span| span.duration_us).max();
+    ServerReport { is_known: true, queue_us: took("queue"), handler_us: took("handler"), commit_us }
 }
 
 fn children<'a>(spans: &'a [SpanInfo], parent: &'a SpanInfo) -> impl Iterator<Item = &'a SpanInfo> {
@@ -222,7 +226,10 @@ mod tests {
         let [first, second] = &calls[0].attempts[..] else { panic!("{calls:#?}") };
         assert_eq!((first.number, first.after_us, second.number, second.after_us), (1, 10, 2, 20));
         assert_eq!(first.served, ServerReport::default());
-        assert_eq!(second.served, ServerReport { is_known: true, queue_us: Some(2), handler_us: Some(7) });
+        assert_eq!(
+            second.served,
+            ServerReport { is_known: true, queue_us: Some(2), handler_us: Some(7), commit_us: None }
+        );
         let candidate = |node: &str, score, state: &str, chosen| Candidate {
             node: node.to_owned(),
             score,

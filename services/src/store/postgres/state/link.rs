@@ -23,6 +23,7 @@ use crate::store::postgres::{connection::Connection, failure::Failure, settings:
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a statement waits for a database that is restarting.
 const RECONNECT_PATIENCE: Duration = Duration::from_secs(5);
+/// The delay between its attempts to connect.
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 
 pub(super) type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
