@@ -50,7 +50,7 @@ impl Account for Ledger {
         Ok(self.cents)
     }
 
-    async fn statement(&self) -> Ledger {
+    async fn statement(&self) -> Self {
         *self
     }
 }

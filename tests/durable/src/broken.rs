@@ -46,6 +46,7 @@ impl Broken<Arc<dyn Table>> {
             }
             (Some(Defect::NoGate), Action::Write(..)) => {
                 let table = Arc::clone(&self.0);
+                #[expect(clippy::disallowed_methods, reason = "an unowned write is the defect")]
                 tokio::spawn(async move {
                     tokio::time::sleep(Duration::from_millis(200)).await;
                     table.commit(vec![operation]).await

@@ -46,6 +46,7 @@ impl Caller for Transaction {
 impl Transaction {
     async fn connect(url: &str) -> Result<Self> {
         let (client, connection) = tokio_postgres::connect(url, NoTls).await?;
+        #[expect(clippy::disallowed_methods, reason = "the task ends with its client")]
         tokio::spawn(connection);
         client
             .batch_execute("CREATE TABLE IF NOT EXISTS counters (key text PRIMARY KEY, count bigint)")
