@@ -9,17 +9,13 @@ use tokio::time::Instant;
 
 use super::timing::Timing;
 
-/// Nodes that start together on few cores keep them saturated well after the last join, and a single process
-/// can then stall for over 10 s.
-const SETTLING_FACTOR: u32 = 5;
-
 /// The recent joins, and the delays that follow from their number.
 pub(super) struct Joins {
     /// The times of the joins within `Timing::join_window`, oldest first.
     times: VecDeque<Instant>,
     /// Until this time, silence neither starts nor repeats a roll call, which would add to the load.
     pub(super) busy_until: Instant,
-    /// Verdicts wait until this time, which is [`SETTLING_FACTOR`] times as far from the last join.
+    /// Verdicts wait until this time, which is a multiple of that time after the last join.
     pub(super) settled_at: Instant,
 }
 
@@ -35,7 +31,7 @@ impl Joins {
         self.times.drain(..expired.max(self.times.len().saturating_sub(limit)));
         let busy = timing.busy_after(self.times.len());
         self.busy_until = self.busy_until.max(now + busy);
-        self.settled_at = self.settled_at.max(now + busy * SETTLING_FACTOR);
+        self.settled_at = self.settled_at.max(now + busy * timing.settling_factor);
     }
 
     /// Records that a node has left or died. Only growth counts, so a rolling restart delays no verdict.

@@ -147,6 +147,16 @@ fn a_new_node_waits_for_starved_peers_until_it_has_met_its_seeds() {
 }
 
 #[test]
+fn a_process_that_stalls_in_a_mass_start_on_one_host_is_not_declared_dead() {
+    let mut mesh = Mesh::just_joined(&Config::local(), 200);
+    mesh.stop([1]);
+    mesh.run(13 * SECOND);
+    mesh.assert_dead([]);
+    mesh.run(17 * SECOND);
+    mesh.assert_dead([1]);
+}
+
+#[test]
 fn a_large_mesh_tolerates_a_pause_that_a_small_one_does_not() {
     for (size, dead) in [(40, &[1][..]), (100, &[][..])] {
         let mut mesh = Mesh::just_joined(&Config::local(), size);

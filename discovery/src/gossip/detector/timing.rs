@@ -32,6 +32,9 @@ pub(super) struct Timing {
     pub(super) audit_period: Duration,
     /// How long other nodes may keep reporting a node that has stopped.
     pub(super) stale_report_window: Duration,
+    /// Verdicts wait for this multiple of [`Self::busy_after`]. It is higher with intervals below that of `lan`,
+    /// which are for one host: a mass start saturates its cores, and a process can then stall for over 10 s.
+    pub(super) settling_factor: u32,
 }
 
 impl Timing {
@@ -49,6 +52,7 @@ impl Timing {
             suspect_timeout,
             audit_period,
             stale_report_window: config.stale_report_window(),
+            settling_factor: if interval < Config::lan().interval { 5 } else { 2 },
         }
     }
 
@@ -69,6 +73,7 @@ impl Timing {
             suspect_timeout: self.suspect_timeout.mul_f64(factor),
             audit_period: self.audit_period.mul_f64(factor),
             stale_report_window: self.stale_report_window.mul_f64(factor),
+            ..*self
         }
     }
 
