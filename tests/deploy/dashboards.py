@@ -29,7 +29,7 @@ FOLDER = os.path.join(ROOT, "examples/deploy/grafana/dashboards")
 SERVICES = ["clock.Clock", "echo.Echo"]
 RULES = '[[allow]]\ncallers = ["client/*", "node/first", "node/second"]\ncalls = ["*"]\n'
 # Four nodes with services, two loads, and one node with mailboxes, topics and a gateway.
-NODES = 7
+NODES = 8
 # The rate interval that Grafana would use, in seconds.
 WINDOW = 10
 # The CLI's exit codes when no service responded: no node, not sent, not executed, unknown.
@@ -144,6 +144,8 @@ def start(qmesh: str, data: str, ports: list[int]) -> Iterator[subprocess.Popen[
     gateway = ["--gateway", str(free_port()), "--gateway-allow", "echo.Echo/*"]
     command = [qmesh, "mailbox", "serve", "--name", "post", "--data-dir", data, "--metrics", str(ports[6]), *gateway]
     yield subprocess.Popen([*command, *patient], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    command = [os.path.join(os.path.dirname(qmesh), "durable-node"), "--name", "bank", "--data-dir", data, "--metrics", str(ports[7])]
+    yield subprocess.Popen([*command, *patient], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
     yield prometheus.scrape(data, [f"127.0.0.1:{port}" for port in ports[:NODES]], ports[NODES])
 
 
@@ -153,7 +155,7 @@ def main() -> None:
     for name, board in boards():
         look(name, board)
         shown += " ".join(text for _, text in queries(board))
-    unseen = [metric for metric in documented() if not re.search(rf"\b{metric}(_total|_seconds|_bytes|_ratio|_bucket|_count)*\b", shown)]
+    unseen = [metric for metric in documented() if not re.search(rf"\b{metric}(_total|_seconds|_microseconds|_bytes|_ratio|_bucket|_count)*\b", shown)]
     check(not unseen, f"no panel shows {unseen}")
     with tempfile.TemporaryDirectory() as data:
         ports = [free_port() for _ in range(NODES + 1)]
