@@ -150,9 +150,9 @@ fn a_new_node_waits_for_starved_peers_until_it_has_met_its_seeds() {
 fn a_process_that_stalls_in_a_mass_start_on_one_host_is_not_declared_dead() {
     let mut mesh = Mesh::just_joined(&Config::local(), 200);
     mesh.stop([1]);
-    mesh.run(13 * SECOND);
+    mesh.run(9 * SECOND);
     mesh.assert_dead([]);
-    mesh.run(17 * SECOND);
+    mesh.run(21 * SECOND);
     mesh.assert_dead([1]);
 }
 

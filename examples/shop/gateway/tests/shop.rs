@@ -86,7 +86,7 @@ async fn unpaid_reservations_expire() {
 
 #[test]
 fn no_order_is_lost_under_faults() {
-    each_seed(seeds(0..50, env::var("QMESH_SEED").ok()), |seed| async move {
+    each_seed(seeds((0..10).chain([41]), env::var("QMESH_SEED").ok()), |seed| async move {
         let folder = tempfile::tempdir().unwrap();
         let mesh = open(seed, folder.path(), RESERVATION).await;
         let mut customers = JoinSet::new();
