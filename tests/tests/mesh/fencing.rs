@@ -1,4 +1,4 @@
-//! The recipe of docs/guides/entities.md under pauses, partitions and a failing database: no acknowledged
+//! The recipe of docs/guides/fencing.md under pauses, partitions and a failing database: no acknowledged
 //! write is lost, and no response is stale afterwards.
 
 #[expect(unreachable_pub, reason = "the module is a verbatim copy of the page's code")]
@@ -90,7 +90,7 @@ async fn owner(mesh: &Mesh, key: &str) -> usize {
 #[test]
 fn the_page_shows_the_code_that_is_tested() {
     let (_, code) = include_str!("fencing/recipe.rs").split_once("use super::Database;\n").unwrap();
-    assert!(include_str!("../../../docs/guides/entities.md").contains(code));
+    assert!(include_str!("../../../docs/guides/fencing.md").contains(code));
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,4 +1,4 @@
-//! The code of docs/guides/entities.md. A test compares the two.
+//! The code of docs/guides/fencing.md. A test compares the two.
 
 use qmesh::prelude::*;
 
