@@ -73,8 +73,8 @@ impl fmt::Display for Protocol {
 /// With chitchat, each node probes one other node in every second interval. A missing response starts a roll
 /// call, which every node must answer within `silence_min`. A silent node is therefore declared dead after
 /// about `silence_min + 3.5 * interval`, or `interval * phi_threshold` if that is longer. An idle node sends
-/// at most about `240 / interval` bytes per second. From 40 to 100 nodes, durations that are shorter than
-/// those of [`lan`](Self::lan) grow by up to 2.5 times. `window` and `gap_max`
+/// at most about `240 / interval` bytes per second. From 50 to 90 nodes, short timeouts grow by up to 2.5
+/// times, but not beyond the values of [`lan`](Self::lan). `window` and `gap_max`
 /// apply only while the mesh has a node of a version without roll calls.
 ///
 /// With [pulses](Protocol::Pulse), a silent node counts as dead after `interval * phi_threshold`,

@@ -405,8 +405,11 @@ impl Detector {
     fn follow_size(&mut self, now: Instant) {
         let size = if self.is_forming(now) { self.expected.0 } else { self.members.live_count() + 1 };
         if size >= self.size.0 || now >= self.size.1 {
-            self.timing = self.configured.for_size(size);
-            (self.size, self.members.timing) = ((size, now + self.timing.join_window()), self.timing);
+            if size != self.size.0 {
+                self.timing = self.configured.for_size(size);
+                self.members.timing = self.timing;
+            }
+            self.size = (size, now + self.timing.join_window());
         }
     }
 

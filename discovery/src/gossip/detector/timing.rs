@@ -10,11 +10,13 @@ const REPAIR_SPACING_PER_NODE: Duration = Duration::from_micros(2_500);
 /// A node whose timer fires late suspends its timeouts for this multiple of the delay.
 const GRACE_FACTOR: u32 = 6;
 
-/// Above this number of nodes, all durations grow in proportion to the mesh. Nodes that share a host compete for
+/// Above this number of nodes, all durations grow linearly with the mesh. Nodes that share a host compete for
 /// its cores, so both their delays and their total cost at rest grow with their number.
-const SMALL_MESH_NODES: usize = 40;
-/// The durations stop growing at this number of nodes, or when they equal those of the preset `lan`.
-const LARGE_MESH_NODES: usize = 100;
+const SMALL_MESH_NODES: usize = 50;
+/// The durations stop growing at this number of nodes. They never grow beyond the values of the preset `lan`.
+const LARGE_MESH_NODES: usize = 90;
+/// The factor by which the durations have grown in a large mesh.
+const LARGE_MESH_FACTOR: f64 = 2.5;
 
 /// The durations. The examples are for the presets `local`, `lan` and `wan` in a small mesh.
 #[derive(Clone, Copy, Debug)]
@@ -58,7 +60,9 @@ impl Timing {
 
     /// The durations for a mesh of this size.
     pub(super) fn for_size(&self, nodes: usize) -> Self {
-        let factor = nodes.min(LARGE_MESH_NODES) as f64 / SMALL_MESH_NODES as f64;
+        let excess = nodes.clamp(SMALL_MESH_NODES, LARGE_MESH_NODES) - SMALL_MESH_NODES;
+        let growth = excess as f64 / (LARGE_MESH_NODES - SMALL_MESH_NODES) as f64;
+        let factor = 1.0 + (LARGE_MESH_FACTOR - 1.0) * growth;
         let lan = Config::lan();
         let factor = factor.min(lan.interval.div_duration_f64(self.interval));
         let factor = factor.min(lan.silence_min.div_duration_f64(self.answer_timeout));
@@ -114,8 +118,8 @@ impl Timing {
         self.interval.mul_f64(joins as f64 / 20.0)
     }
 
-    /// The time that this many nodes may need to meet if they start together: 24 s per hundred with `local`,
-    /// but at most the join window.
+    /// The time that this many nodes may need to meet if they start together: the join window, or a
+    /// proportional part of it in a small mesh.
     pub(super) fn forming_time(&self, nodes: usize) -> Duration {
         self.for_size(nodes).join_window().mul_f64((nodes as f64 / SMALL_MESH_NODES as f64).min(1.0))
     }
