@@ -26,7 +26,7 @@ use crate::{
     events::{self, EventLog, MeshEvent},
     handle::Node,
     node::{
-        NodeInner, Parts, ROOT,
+        NodeInner, Parts, ROOT, StateStore,
         addresses::{self, InitialAddresses},
         data_dir::{DataDir, DataDirError},
         peers::{
@@ -71,9 +71,7 @@ pub struct NodeBuilder {
     data_dir: Option<PathBuf>,
     /// Where the known peers are stored, if the node has no data directory.
     peer_storage: Option<Storage>,
-    state_store: Option<String>,
-    /// The environment variables that complete `state_store`. Only `run` reads them.
-    pub(crate) state_variables: Vec<(std::ffi::OsString, std::ffi::OsString)>,
+    pub(crate) state_store: StateStore,
     zone: Option<String>,
     config: Config,
     policies: Vec<Policy>,
@@ -156,8 +154,7 @@ impl NodeBuilder {
             memory: None,
             data_dir: None,
             peer_storage: None,
-            state_store: None,
-            state_variables: Vec::new(),
+            state_store: StateStore::default(),
             zone: None,
             config: Config::default(),
             policies: Vec::new(),
@@ -229,7 +226,7 @@ impl NodeBuilder {
     /// Sets where [durable](Server::durable) services with the store `qmesh_services::store::Configured` keep
     /// their state: a directory, or a PostgreSQL URL (default: the node's part of the data directory).
     pub fn state_store(mut self, location: impl Into<String>) -> Self {
-        self.state_store = Some(location.into());
+        self.state_store.location = Some(location.into());
         self
     }
 
@@ -352,8 +349,7 @@ impl NodeBuilder {
             sockets: bound,
             addresses: initial_addresses.announced.clone().into(),
             data_dir,
-            state_store: self.state_store.take(),
-            state_variables: std::mem::take(&mut self.state_variables),
+            state_store: std::mem::take(&mut self.state_store),
             issuer,
             revocations_dir: identity.authority_dir().or(root),
             supervisor: supervisor.map_err(|error| StartError::Part(error.to_string()))?,

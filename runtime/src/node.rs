@@ -44,7 +44,7 @@ pub use data_dir::DataDirError;
 #[cfg(feature = "opentelemetry")]
 pub(crate) use metrics::observe;
 pub(crate) use peers::peer::Peer;
-pub(crate) use state::{ClientRoutes, NodeInner, Parts};
+pub(crate) use state::{ClientRoutes, NodeInner, Parts, StateStore};
 pub(crate) use target::{Target, TargetLiveness, stale};
 pub(crate) use watched::{Watched, offers};
 

@@ -64,7 +64,9 @@ pub(super) async fn run_reminders<S: State>(entity: &Arc<Entity>, state: &mut S,
     let (definition, until) = (definition_of::<S>(&entity.service), entity.service.now());
     entity.inner.lock().timer = None;
     // Reminders that a job sets are due after `until`, so this loop ends.
-    while let Some(name) = take_due(entity, until).filter(|_| !cx.core().is_discarded()) {
+    while !cx.core().is_discarded()
+        && let Some(name) = take_due(entity, until)
+    {
         let turn = Turn::begin(entity, Some(name.clone()));
         let result = match definition.jobs.get(job_name(&name)) {
             Some(job) => entity.gate.within(job.job.run(state, cx)).await,

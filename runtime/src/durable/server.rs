@@ -17,6 +17,7 @@ use crate::{
     call::{Labels, inherited::Allowance, key::CallKey},
     client::node_of,
     codec::Codec,
+    node::StateStore,
     service::{
         AnyServer, CallScope, Conditions, Contract, Envelope, Extension, Host, Job, KeyHost, LocalEndpoint,
         NamedJob, Serve, Server, SpawnableService, StoreStatus,
@@ -212,12 +213,8 @@ async fn run(
     let Service { name, node, status, .. } = service;
     // Stay out after a conflict. Otherwise this instance would take over with the wrong data.
     status.report().conflict.map_or(Ok(()), Err)?;
-    let place = Place {
-        service: name,
-        folder: node.folder(),
-        setting: node.state_store(),
-        variables: node.state_variables(),
-    };
+    let StateStore { location, variables } = node.state_store();
+    let place = Place { service: name, folder: node.folder(), setting: location.as_deref(), variables };
     if place.setting.is_some() && !store.uses_setting() {
         let why =
             "the setting `state_store` has no effect on this service, whose store is fixed in the program";

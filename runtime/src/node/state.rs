@@ -2,6 +2,7 @@
 
 use std::{
     any::Any,
+    ffi::OsString,
     fmt,
     path::{Path, PathBuf},
     sync::{Arc, atomic::AtomicU64},
@@ -45,6 +46,14 @@ use crate::{
     wire::rank::LostDials,
 };
 
+/// The setting that selects the store of durable services. Both fields may contain secrets.
+#[derive(Default)]
+pub(crate) struct StateStore {
+    pub(crate) location: Option<String>,
+    /// The environment variables that complete the location. Only `run` reads them.
+    pub(crate) variables: Vec<(OsString, OsString)>,
+}
+
 /// The components that the builder passes to a node.
 pub(crate) struct Parts {
     /// The credentials with which the node started.
@@ -61,9 +70,7 @@ pub(crate) struct Parts {
     /// Whether the host has joined a mesh by an invitation.
     pub(crate) has_joined: bool,
     pub(crate) data_dir: Option<DataDir>,
-    /// Where durable services keep their state. It may contain a password.
-    pub(crate) state_store: Option<String>,
-    pub(crate) state_variables: Vec<(std::ffi::OsString, std::ffi::OsString)>,
+    pub(crate) state_store: StateStore,
     /// The CA in the data directory, if any, with which this node issues certificates.
     pub(crate) issuer: Option<Issuer>,
     /// Where the lists of revoked certificates are stored, if anywhere.
@@ -374,13 +381,8 @@ impl NodeInner {
         self.parts.data_dir.as_ref().map(DataDir::folder)
     }
 
-    pub(crate) fn state_store(&self) -> Option<&str> {
-        self.parts.state_store.as_deref()
-    }
-
-    /// The environment variables that complete [`Self::state_store`].
-    pub(crate) fn state_variables(&self) -> &[(std::ffi::OsString, std::ffi::OsString)] {
-        &self.parts.state_variables
+    pub(crate) fn state_store(&self) -> &StateStore {
+        &self.parts.state_store
     }
 
     /// Writes the node's addresses, for other processes on this host.

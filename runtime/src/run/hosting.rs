@@ -225,7 +225,7 @@ impl Plan<'_> {
         }
         if let Some(Secret(location)) = &hosting.state_store {
             node = node.state_store(location.trim());
-            node.state_variables = std::env::vars_os().collect();
+            node.state_store.variables = std::env::vars_os().collect();
         }
         match self.rules {
             Some(rules) => node.authorize_by_settings(rules.clone()),

@@ -191,7 +191,7 @@ impl Replies {
     }
 
     pub(crate) fn send_failure(&self, call: u32, failure: &Failure, retries_spent: u32) {
-        let body = failure_code::to_wire(failure).encode_to_vec();
+        let body = failure_code::encode(failure);
         self.send(call, status::FAILURE, &body, retries_spent);
     }
 

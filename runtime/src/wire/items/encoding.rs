@@ -10,7 +10,6 @@ use std::{
 };
 
 use bytes::Bytes;
-use prost::Message;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
@@ -201,7 +200,7 @@ impl ItemFrames {
     /// and `END` otherwise.
     pub(crate) fn last(mut bytes: Vec<u8>, cut: Option<&Failure>) -> Self {
         let (kind, payload) = match cut {
-            Some(failure) => (kind::CUT, failure_code::to_wire(failure).encode_to_vec()),
+            Some(failure) => (kind::CUT, failure_code::encode(failure)),
             None => (kind::END, Vec::new()),
         };
         bytes.extend_from_slice(&frame::header(kind, payload.len()));

@@ -1,11 +1,11 @@
 //! Mailbox durability under process crashes and disk faults.
 
 use std::{
+    cell::Cell,
     collections::{BTreeMap, BTreeSet},
     env,
-    fs::{self, File, OpenOptions},
+    fs::{self, OpenOptions},
     io::Write as _,
-    path::Path,
     sync::{Arc, Mutex},
     time::Duration,
 };
@@ -152,25 +152,19 @@ async fn kills_with_torn_tails_lose_nothing_synced_and_repeat_nothing_acknowledg
     run_with_kills(&host, &["--file", "mail"], async |_| (), append_garbage).await;
 }
 
-/// Fills the remaining disk space.
-fn fill(file: &Path) {
-    let mut file = File::create(file).unwrap();
-    while file.write_all(&[1; 4096]).is_ok() {}
-}
-
 #[tokio::test]
 #[ignore = "mounts a file system, which needs root"]
 async fn a_full_disk_loses_no_synced_message_and_redelivers_no_acknowledged_one() {
     let host = Host::new();
     let disk = SmallDisk::mount(host.path().join("disk"));
-    let filler = disk.path().join("filler");
+    let filler = Cell::new(None);
     let fill_disk = async |random: &mut StdRng| {
-        fill(&filler);
+        filler.set(Some(disk.fill()));
         sleep(Duration::from_millis(random.random_range(100..600))).await;
     };
     // With no disk reserve, the node does not reject sends early, so its writes fail.
     run_with_kills(&host, &["--file", "disk/mail", "--disk-reserve", "0"], fill_disk, |_| {
-        fs::remove_file(&filler).unwrap()
+        drop(filler.take())
     })
     .await;
 }

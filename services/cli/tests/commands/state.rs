@@ -68,7 +68,7 @@ async fn administer(host: &Host, store: &str) {
     assert!(shown["state"] == json!({"cents": 4}) && shown["reminders"]["close"].is_u64(), "{shown}");
     assert_eq!(host.json(&["state", "export", "tests.Till", "backup"]).await["entities"], 2);
 
-    // The active entity is fenced, and starts anew.
+    // The active entity is fenced, and its next activation has new state.
     host.json(&["state", "delete", "tests.Till", "ada"]).await;
     assert_eq!(host.run(&["state", "show", "tests.Till", "ada"]).await.code, 4);
     assert_eq!(add(host, "ada", &[]).await, 2);

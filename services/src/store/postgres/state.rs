@@ -1,12 +1,14 @@
 //! The entities of durable services in PostgreSQL.
 //!
-//! A commit is one statement outside a transaction block, so a paused node never holds a lock. It is never
-//! retried: after an error the entities are claimed again, which fences a statement that is still on its way.
+//! A commit is one statement outside a transaction block, so a paused node never holds a lock. It is not
+//! retried if its outcome is unknown: the entities are claimed again, which fences a statement that is still on its way.
 
 mod backup;
 mod commit;
 mod link;
 mod schema;
+#[cfg(all(test, unix))]
+mod tests;
 
 use std::sync::Arc;
 
@@ -33,7 +35,7 @@ const DUE: &str = "
 const EXPIRE: &str = "
     WITH claims AS (
         DELETE FROM qmesh_entities WHERE ctid = ANY (ARRAY(
-            SELECT ctid FROM qmesh_entities WHERE store = $1 AND record IS NULL AND claimed < now() - interval '1 day'
+            SELECT ctid FROM qmesh_entities WHERE store = $1 AND due = $4 AND claimed < now() - interval '1 day'
             LIMIT $3 FOR UPDATE SKIP LOCKED))
     ), replies AS (
         DELETE FROM qmesh_replies WHERE ctid = ANY (ARRAY(
@@ -53,10 +55,7 @@ struct PostgresTable {
 #[async_trait]
 impl Store for Postgres {
     async fn open(&self, place: Place<'_>) -> Result<Arc<dyn Table>, StoreError> {
-        let [writer, reader] = [(); 2].map(|()| Link::new(Arc::clone(&self.settings)));
-        let store = writer.run(|client| async move { schema::open(&client, place.service).await }).await?;
-        self.settings.warn_if_unverified();
-        Ok(Arc::new(PostgresTable { store, settings: Arc::clone(&self.settings), writer, reader }))
+        Ok(Arc::new(PostgresTable::open(Arc::clone(&self.settings), place.service).await?))
     }
 }
 
@@ -84,6 +83,13 @@ fn number(row: &tokio_postgres::Row, column: usize) -> Result<Option<u64>, tokio
 }
 
 impl PostgresTable {
+    async fn open(settings: Arc<Settings>, service: &str) -> Result<Self, Failure> {
+        let [writer, reader] = [(); 2].map(|()| Link::new(Arc::clone(&settings)));
+        let store = writer.run(|client| async move { schema::open(&client, service).await }).await?;
+        settings.warn_if_unverified();
+        Ok(Self { store, settings, writer, reader })
+    }
+
     /// Runs a statement whose first parameter is the store.
     async fn query<T>(
         &self,
@@ -151,8 +157,9 @@ impl Table for PostgresTable {
 
     async fn expire(&self, now: u64, limit: usize) -> Result<usize, StoreError> {
         let [now, limit] = [now, limit as u64].map(bigint);
-        let counts =
-            self.query(EXPIRE, &[(&now, Type::INT8), (&limit, Type::INT8)], |row| number(row, 0)).await?;
+        let parameters: &[Parameter<'_>] =
+            &[(&now, Type::INT8), (&limit, Type::INT8), (&commit::NO_RECORD, Type::INT8)];
+        let counts = self.query(EXPIRE, parameters, |row| number(row, 0)).await?;
         Ok(usize::try_from(counts.into_iter().flatten().sum::<u64>()).unwrap_or(usize::MAX))
     }
 

@@ -89,3 +89,39 @@ async fn a_singleton_runs_its_schedule_without_a_call_and_fails_over() {
     assert!(runs[5..].iter().all(|run| run.1 != owner));
     assert_eq!(mesh.client::<AlarmClient>((owner + 1) % 3).set("none", None).await, Ok(10));
 }
+
+/// The entity stays due during its job, so every scan of the store finds it.
+#[tokio::test(start_paused = true)]
+async fn a_long_job_leaves_room_in_its_queue_for_calls() {
+    let mesh = Mesh::builder().nodes(1).furnish(|_, node| {
+        let ring = async |clock: &mut Clock, _: &Context| {
+            sleep(30 * MINUTE).await;
+            clock.0 += 1;
+        };
+        node.serve(
+            AlarmServer::per_key(|_| Clock::default()).durable(MemoryStore::new()).reminder("ring", ring),
+        )
+    });
+    let mesh = mesh.build().await;
+    let alarm = mesh.client::<AlarmClient>(0).by_key("ada");
+    alarm.set("ring", Some(1)).await.unwrap();
+    sleep(29 * MINUTE).await;
+    assert_eq!(alarm.set("ring/other", None).timeout(2 * MINUTE).await, Ok(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_reminder_whose_turn_is_rejected_does_not_postpone_another() {
+    let mesh = Mesh::builder().nodes(1).furnish(|_, node| {
+        let server = AlarmServer::per_key(|_| Clock::default())
+            .durable(MemoryStore::new())
+            .reminder("bad", async |_: &mut Clock, cx: &Context| cx.remind("without a job", MINUTE))
+            .reminder("ring", async |clock: &mut Clock, _: &Context| clock.0 += 1);
+        node.serve(server)
+    });
+    let mesh = mesh.build().await;
+    let alarm = mesh.client::<AlarmClient>(0).by_key("ada");
+    let (bad, ring) = tokio::join!(alarm.set("bad", Some(1)), alarm.set("ring", Some(1)));
+    assert_eq!((bad, ring), (Ok(0), Ok(0)));
+    sleep(10 * MINUTE).await;
+    assert_eq!(alarm.set("bad", None).await, Ok(1));
+}

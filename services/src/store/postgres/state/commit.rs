@@ -8,38 +8,61 @@ use tokio_postgres::types::Type;
 use super::{Parameter, bigint, bytes, link::Link};
 use crate::store::postgres::failure::Failure;
 
-/// Returns the keys whose operation took effect, with the record for a claim. The last row makes the commit
-/// synchronous. The conditions `key = ANY` keep the plan on the primary key even if statistics are missing.
-/// Claims wait for an import, which holds the advisory lock.
-const COMMIT: &str = "
-    WITH claimed AS (
-        INSERT INTO qmesh_entities (store, key, token, claimed)
-        SELECT $1, key, token, now() FROM pg_advisory_xact_lock_shared($1), unnest($2, $3) AS op (key, token)
+/// The `due` of a row without a record. The index on `due` then finds the claims that crashed nodes have left,
+/// whereas an index on `record` would have to be updated by every write.
+pub(super) const NO_RECORD: i64 = -1;
+
+/// A part of the statement: common table expressions, and the query for the keys whose operation took effect.
+/// Each part that changes entities first waits for an import, which holds the advisory lock.
+struct Part {
+    expressions: &'static str,
+    results: &'static str,
+}
+
+const CLAIMS: Part = Part {
+    expressions: "claimed AS (
+        INSERT INTO qmesh_entities (store, key, token, claimed, due)
+        SELECT $1, key, token, now(), $15 FROM pg_advisory_xact_lock_shared($1), unnest($2, $3) AS op (key, token)
         ON CONFLICT (store, key) DO UPDATE SET token = excluded.token, claimed = excluded.claimed
-        RETURNING key, record
-    ), written AS (
+        RETURNING key, record)",
+    results: "SELECT key, record FROM claimed UNION ALL ",
+};
+/// Each row is found by a subquery with its whole primary key. With a join or `key = ANY`, the planner scans
+/// all rows of the store until the table has statistics.
+const WRITES: Part = Part {
+    expressions: "written AS (
         UPDATE qmesh_entities AS e SET record = op.record, due = op.due
         FROM unnest($4, $5, $6, $7) AS op (key, token, record, due)
-        WHERE e.store = $1 AND e.key = ANY ($4) AND e.key = op.key AND e.token = op.token
-        RETURNING e.key
-    ), replied AS (
+        WHERE e.key = op.key AND e.token = op.token AND e.ctid = ANY (ARRAY(
+            SELECT (SELECT ctid FROM qmesh_entities WHERE store = $1 AND key = k)
+            FROM pg_advisory_xact_lock_shared($1), unnest($4) AS k))
+        RETURNING e.key)",
+    results: "SELECT key, NULL::bytea FROM written UNION ALL ",
+};
+const REPLIES: Part = Part {
+    expressions: "replied AS (
         INSERT INTO qmesh_replies SELECT $1, new.* FROM unnest($8, $9, $10, $11) AS new (key, id, expires, reply)
         WHERE new.key IN (SELECT key FROM written)
-        ON CONFLICT (store, key, id) DO UPDATE SET expires = excluded.expires, reply = excluded.reply
-    ), checked AS (
-        SELECT e.key, op.token, op.releases AND e.record IS NULL AS is_unused
-        FROM qmesh_entities AS e, unnest($12, $13, $14) AS op (key, token, releases)
-        WHERE e.store = $1 AND e.key = ANY ($12) AND e.key = op.key AND e.token = op.token
-    ), released AS (
-        DELETE FROM qmesh_entities AS e USING checked
-        WHERE e.store = $1 AND e.key = ANY ($12) AND e.key = checked.key AND e.token = checked.token
-            AND checked.is_unused AND e.record IS NULL
-    )
-    SELECT key, record FROM claimed
-    UNION ALL SELECT key, NULL FROM written
-    UNION ALL SELECT key, NULL FROM checked
-    UNION ALL SELECT NULL, set_config('synchronous_commit', 'on', true)::bytea
-        WHERE current_setting('synchronous_commit') <> 'remote_apply'";
+        ON CONFLICT (store, key, id) DO UPDATE SET expires = excluded.expires, reply = excluded.reply)",
+    results: "",
+};
+const CHECKS: Part = Part {
+    expressions: "checked AS (
+        SELECT * FROM unnest($12, $13, $14) AS op (key, token, releases)
+        WHERE op.token = (SELECT token FROM qmesh_entities WHERE store = $1 AND key = op.key))",
+    results: "SELECT key, NULL::bytea FROM checked UNION ALL ",
+};
+/// The outer conditions are evaluated again if a claim changes the row meanwhile.
+const RELEASES: Part = Part {
+    expressions: "released AS (
+        DELETE FROM qmesh_entities WHERE record IS NULL AND token = ANY ($13) AND ctid = ANY (ARRAY(
+            SELECT (SELECT ctid FROM qmesh_entities WHERE store = $1 AND key = checked.key)
+            FROM pg_advisory_xact_lock_shared($1), checked WHERE releases)))",
+    results: "",
+};
+/// The last row of the result, which makes the commit synchronous.
+const SYNC: &str = "SELECT NULL, set_config('synchronous_commit', 'on', true)::bytea
+    WHERE current_setting('synchronous_commit') <> 'remote_apply'";
 
 /// The arrays of keys and tokens for one kind of operation.
 #[derive(Default)]
@@ -84,7 +107,17 @@ impl<'a> Replies<'a> {
     }
 }
 
+/// Joins the parts that a commit needs. Planning all of them takes longer than writing 32 rows.
+fn statement(parts: [Option<Part>; 5]) -> String {
+    let (expressions, results): (Vec<_>, String) =
+        parts.into_iter().flatten().map(|part| (part.expressions, part.results)).unzip();
+    format!("WITH {} {results}{SYNC}", expressions.join(", "))
+}
+
 pub(super) async fn run(link: &Link, store: i64, operations: &[Operation]) -> Result<Vec<Applied>, Failure> {
+    if operations.is_empty() {
+        return Ok(Vec::new());
+    }
     // Random tokens stay unique even if the database loses a claim in a crash. Imported rows have the token 0.
     let token = rand::random::<u64>() | 1;
     let [mut claims, mut writes, mut checks] = <[Keys<'_>; 3]>::default();
@@ -99,7 +132,7 @@ pub(super) async fn run(link: &Link, store: i64, operations: &[Operation]) -> Re
             Action::Write(token, write) => {
                 writes.push(key, *token);
                 records.push(write.record.as_deref());
-                dues.push(write.due.map(bigint));
+                dues.push(write.record.as_ref().map_or(Some(NO_RECORD), |_| write.due.map(bigint)));
                 write.replies.iter().for_each(|reply| replies.push(key, reply));
             }
         }
@@ -111,9 +144,16 @@ pub(super) async fn run(link: &Link, store: i64, operations: &[Operation]) -> Re
         &[(&records, Type::BYTEA_ARRAY), (&dues, Type::INT8_ARRAY)],
         &replies.parameters(),
         &checks.parameters(),
-        &[(&releases, Type::BOOL_ARRAY)],
+        &[(&releases, Type::BOOL_ARRAY), (&NO_RECORD, Type::INT8)],
     ];
-    let rows = link.query(COMMIT, &parameters.concat()).await?;
+    let statement = statement([
+        (!claims.0.is_empty()).then_some(CLAIMS),
+        (!writes.0.is_empty()).then_some(WRITES),
+        (!replies.keys.is_empty()).then_some(REPLIES),
+        (!checks.0.is_empty()).then_some(CHECKS),
+        releases.contains(&true).then_some(RELEASES),
+    ]);
+    let rows = link.query(&statement, &parameters.concat()).await?;
     let effect = |row| Ok((tokio_postgres::Row::try_get::<_, Option<&[u8]>>(row, 0)?, bytes(row, 1)?));
     let mut effects: HashMap<_, _> = rows.iter().map(effect).collect::<Result<_, tokio_postgres::Error>>()?;
     let results =

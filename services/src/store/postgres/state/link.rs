@@ -14,6 +14,7 @@ use tokio::{
 };
 use tokio_postgres::{
     Client, Row,
+    error::SqlState,
     types::{ToSql, Type},
 };
 
@@ -48,12 +49,24 @@ impl Link {
         *self.connection.lock().await = None;
     }
 
+    /// Runs a statement. Only a deadlock makes it run again, since the server has then rolled it back. Two
+    /// instances can deadlock when keys move between them in both directions.
     pub(super) async fn query(
         &self,
         statement: &str,
         parameters: &[Parameter<'_>],
     ) -> Result<Vec<Row>, Failure> {
-        self.run(|client| async move { Ok(client.query_typed(statement, parameters).await?) }).await
+        let work = |client: Arc<Client>| async move {
+            loop {
+                match client.query_typed(statement, parameters).await {
+                    Err(error) if error.code() == Some(&SqlState::T_R_DEADLOCK_DETECTED) => {
+                        tracing::debug!(target: "qmesh::durable", "repeating a statement after a deadlock");
+                    }
+                    result => return Ok(result?),
+                }
+            }
+        };
+        self.run(work).await
     }
 
     /// Runs `work` once.
