@@ -1,7 +1,7 @@
 //! State common to calls, calls with streams and one-way sends: the method, its options, the telemetry
 //! record, and dispatch through the client's layers.
 
-use std::sync::Arc;
+use std::{mem::ManuallyDrop, sync::Arc};
 
 use futures_util::future::BoxFuture;
 use serde::Serialize;
@@ -26,16 +26,45 @@ pub(crate) struct Invocation<C: Contract> {
     /// The start time, or `None` if not yet started.
     pub(crate) started_at: Option<Instant>,
     /// The telemetry record. Taken when the invocation completes.
-    recorded: Option<Box<RecordedCall>>,
+    recorded: Recorded,
     /// Whether this is the copy that the client's layers have forwarded. Telemetry records only the original.
     is_below_layers: bool,
+}
+
+/// An optional record. Most invocations have none, and the compiler's own drop code saves registers before it
+/// checks for that.
+#[derive(Default)]
+struct Recorded(ManuallyDrop<Option<Box<RecordedCall>>>);
+
+impl Drop for Recorded {
+    #[inline]
+    fn drop(&mut self) {
+        if self.0.is_some() {
+            self.clear();
+        }
+    }
+}
+
+impl Recorded {
+    #[cold]
+    #[inline(never)]
+    fn clear(&mut self) {
+        *self.0 = None;
+    }
 }
 
 impl<C: Contract> Invocation<C> {
     #[inline]
     pub(crate) fn new(client: Client<C>, method: usize) -> Self {
         let options = CallOptions::of(&client.route().selection);
-        Self { client, method, options, started_at: None, recorded: None, is_below_layers: false }
+        Self {
+            client,
+            method,
+            options,
+            started_at: None,
+            recorded: Recorded::default(),
+            is_below_layers: false,
+        }
     }
 
     pub(crate) fn method_name(&self) -> &'static str {
@@ -85,7 +114,7 @@ impl<C: Contract> Invocation<C> {
             watch.call(called, || self.options.trace(), || telemetry::tap_payload(arguments))
         });
         self.options.watched.clone_from(&watched);
-        self.recorded = RecordedCall::watched(recorded, watched).map(Box::new);
+        *self.recorded.0 = RecordedCall::watched(recorded, watched).map(Box::new);
     }
 
     fn begin_record(&mut self, method: &Method, retention: RetentionDecision) -> Option<RecordedCall> {
@@ -108,7 +137,7 @@ impl<C: Contract> Invocation<C> {
         &mut self,
         answer: Result<Result<T, E>, Failure>,
     ) -> Result<Result<T, E>, Failure> {
-        if matches!(answer, Ok(Ok(_))) && self.recorded.is_none() {
+        if matches!(answer, Ok(Ok(_))) && self.recorded.0.is_none() {
             answer
         } else {
             self.end_slow_path(answer)
@@ -121,7 +150,7 @@ impl<C: Contract> Invocation<C> {
         &mut self,
         answer: Result<Result<T, E>, Failure>,
     ) -> Result<Result<T, E>, Failure> {
-        let recorded = self.recorded.take();
+        let recorded = self.recorded.0.take();
         let (failed_calls, service) =
             (&self.client.node().diagnostics().failed_calls, self.client.service_name());
         match &answer {

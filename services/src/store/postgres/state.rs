@@ -7,7 +7,8 @@ mod backup;
 mod commit;
 mod link;
 mod schema;
-#[cfg(all(test, unix))]
+#[cfg(test)]
+#[cfg(unix)]
 mod tests;
 
 use std::sync::Arc;
