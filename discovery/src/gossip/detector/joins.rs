@@ -15,7 +15,7 @@ pub(super) struct Joins {
     times: VecDeque<Instant>,
     /// Until this time, silence neither starts nor repeats a roll call, which would add to the load.
     pub(super) busy_until: Instant,
-    /// Verdicts wait until this time, which is a multiple of that time after the last join.
+    /// Verdicts wait until this time. `Timing::settling_factor` sets how long that is.
     pub(super) settled_at: Instant,
 }
 

@@ -34,8 +34,8 @@ pub(super) struct Timing {
     pub(super) audit_period: Duration,
     /// How long other nodes may keep reporting a node that has stopped.
     pub(super) stale_report_window: Duration,
-    /// Verdicts wait for this multiple of [`Self::busy_after`]. It is higher with intervals below that of `lan`,
-    /// which are for one host: a mass start saturates its cores, and a process can then stall for over 10 s.
+    /// Verdicts wait for this multiple of [`Self::busy_after`]. An interval shorter than `lan`'s gets a higher
+    /// factor, because such nodes usually share a host. A mass start can stall a process there for over 10 s.
     pub(super) settling_factor: u32,
 }
 

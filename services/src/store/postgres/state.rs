@@ -1,7 +1,8 @@
 //! The entities of durable services in PostgreSQL.
 //!
 //! A commit is one statement outside a transaction block, so a paused node never holds a lock. It is not
-//! retried if its outcome is unknown: the entities are claimed again, which fences a statement that is still on its way.
+//! retried if its outcome is unknown: the entities are claimed again, which fences a statement that is still
+//! in flight.
 
 mod backup;
 mod commit;
