@@ -97,18 +97,22 @@ def lower_priority() -> None:
         Path("/proc/self/autogroup").write_text("19")
 
 
-def processes_of(session: int) -> set[int]:
-    """Returns the live processes of a session, and their descendants in other sessions."""
-    parents, found = {}, set()
+def processes_of(session: int) -> list[int]:
+    """Returns the live processes of a session, and their descendants in other sessions, parents first.
+
+    A script that is signalled after its child would see the child end, and go on with its next command.
+    """
+    parents, members = {}, set()
     for stat in Path("/proc").glob("[0-9]*/stat"):
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):
             state, parent, _group, own_session = stat.read_bytes().rpartition(b")")[2].split()[:4]
             if state != b"Z":
                 parents[int(stat.parent.name)] = int(parent)
                 if int(own_session) == session:
-                    found.add(int(stat.parent.name))
-    while children := {process for process, parent in parents.items() if parent in found} - found:
-        found |= children
+                    members.add(int(stat.parent.name))
+    found = [process for process in members if parents[process] not in members]
+    while children := [process for process, parent in parents.items() if parent in found and process not in found]:
+        found += children
     return found
 
 
