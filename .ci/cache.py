@@ -14,7 +14,7 @@ from collections import defaultdict
 from pathlib import Path
 
 REPOSITORY = Path(__file__).resolve().parent.parent
-WORKSPACES = (".", "examples/shop", "tests/bench", "tests/instructions")
+WORKSPACES = (".", "examples/shop", "tests/bench")
 # Older builds expire, so unused versions leave the cache.
 SECONDS_MAX = 30 * 24 * 3600
 
