@@ -79,7 +79,8 @@ pub mod diagnostics {
             About, ActorRow, Certainty, CertificateReport, Deadlock, Diagnosis, Ejection, FailingCalls,
             Finding, Flow, IssuedInfo, IssuerReport, Latency, MethodInfo, NodeInfo, RefusedInfo, ServiceInfo,
             ServiceLoad, SessionLoad, SpanInfo, Tap, TapRequest, Tapped, TraceFilter, TraceInfo, TraceRow,
-            Traffic, UnreachableInfo, UnsavedEntities, Waiting, Waterfall, WaterfallRow, deadlocks, rates,
+            Traffic, UnreachableInfo, UnsavedEntities, Waiting, Warning, Waterfall, WaterfallRow, deadlocks,
+            rates,
         },
         supervisor::{ActorInfo, ActorState},
         telemetry::{

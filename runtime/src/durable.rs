@@ -18,6 +18,7 @@ mod idempotency;
 mod jobs;
 mod outbox;
 mod record;
+mod rows;
 mod scanner;
 mod server;
 mod service;

@@ -18,7 +18,7 @@ mod traces;
 mod traffic;
 mod waterfall;
 
-pub use about::{About, RefusedInfo, UnreachableInfo, UnsavedEntities};
+pub use about::{About, RefusedInfo, UnreachableInfo, UnsavedEntities, Warning};
 pub(crate) use about::{Departure, RestartLoop};
 pub use actors::ActorRow;
 pub use certificates::{CertificateReport, IssuedInfo, IssuerReport};

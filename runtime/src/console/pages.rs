@@ -45,6 +45,7 @@ static PAGES: &[Page] = pages![
     "/overview.js": MODULE = "overview.js",
     "/publish.js": MODULE = "publish.js",
     "/queues.js": MODULE = "queues.js",
+    "/replicas.js": MODULE = "replicas.js",
     "/scroll.js": MODULE = "scroll.js",
     "/service.js": MODULE = "service.js",
     "/services.js": MODULE = "services.js",

@@ -91,6 +91,7 @@ impl NodeInner {
             unserved_callers: unserved,
             unsaved: self.unsaved(),
             failed_reloads: self.failed_reloads(),
+            warnings: self.diagnostics().warnings.current(),
             trusts_replaced_root: self.trusts_replaced_root(),
             schemas: self.schemas(),
             is_budget_exhausted: self.diagnostics().budget_alarm.is_raised(),

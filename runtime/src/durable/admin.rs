@@ -42,7 +42,7 @@ trait StateAdmin {
     /// Returns the stored record of an entity, without activating it.
     #[idempotent]
     async fn show(&self, cx: &Context, key: String) -> Result<Shown, Status>;
-    /// Deletes the state, reminders and outbox of an entity.
+    /// Deletes the state, rows, reminders and outbox of an entity.
     async fn delete(&self, cx: &Context, key: String) -> Result<(), Status>;
     /// Streams one snapshot of the store.
     async fn export(&self, cx: &Context) -> Result<Receiver<Line>, Status>;
@@ -128,7 +128,8 @@ impl StateAdmin for Admin {
             return Err(busy());
         };
         service.edits.fetch_add(1, Relaxed);
-        let deleted = service.queue.run(&key, Action::Write(token, Write::default()));
+        let deleted =
+            service.queue.run(&key, Action::Write(token, Write { clears_rows: true, ..Write::default() }));
         drop(service.queue.run(&key, Action::Release(token)));
         (deleted.await.map_err(unavailable)? == Applied::Done).then_some(()).ok_or_else(busy)?;
         service.status.set_unreadable(&key, None);

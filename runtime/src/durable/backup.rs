@@ -22,6 +22,7 @@ pub(super) enum Line {
     Piece { data: String },
     Entity { key: String, due: Option<u64>, data: String },
     Reply { key: String, id: String, expires: u64, data: String },
+    Row { key: String, id: String, data: String },
     End { entities: u64, checksum: String },
 }
 
@@ -50,6 +51,7 @@ impl Backup {
         let last = match row {
             Row::Entity(key, _, due) => Line::Entity { key, due, data },
             Row::Reply(key, StoredReply { id, expires, .. }) => Line::Reply { key, id, expires, data },
+            Row::OfEntity(key, id, _) => Line::Row { key, id, data },
         };
         pieces.into_iter().map(|data| Line::Piece { data }).chain([last]).collect()
     }
@@ -75,6 +77,7 @@ impl Backup {
             Line::Reply { key, id, expires, data } => {
                 Row::Reply(key, StoredReply { id, expires, bytes: self.finish(&data)? })
             }
+            Line::Row { key, id, data } => Row::OfEntity(key, id, self.finish(&data)?),
             Line::End { .. } => {
                 self.is_complete = self.append("")?.is_empty() && line == self.trailer();
                 let damaged = || "the backup does not match its checksum".to_owned();
@@ -102,6 +105,7 @@ impl Backup {
         let (key, id, time, bytes) = match row {
             Row::Entity(key, bytes, due) => (key, "", due.unwrap_or(0), bytes),
             Row::Reply(key, reply) => (key, &*reply.id, reply.expires, &reply.bytes),
+            Row::OfEntity(key, id, bytes) => (key, &**id, u64::MAX, bytes),
         };
         self.entities += u64::from(matches!(row, Row::Entity(..)));
         for part in [key.as_bytes(), id.as_bytes(), &time.to_le_bytes(), bytes] {

@@ -57,7 +57,7 @@ impl Context {
         Entity::of(self)?.as_ref().ok()?.inner.lock().effects.as_ref()?.reminder.clone()
     }
 
-    /// Deletes the entity's state and reminders when this handler commits. The next call starts with a new
+    /// Deletes the entity's state, rows and reminders when this handler commits. The next call starts with a new
     /// state. The outbox is still delivered, and idempotency keys are still honoured.
     ///
     /// # Panics
@@ -85,7 +85,7 @@ impl Context {
     }
 
     #[track_caller]
-    fn with_effects<T>(&self, change: impl FnOnce(&mut Effects, &Service) -> T) {
+    pub(super) fn with_effects<T>(&self, change: impl FnOnce(&mut Effects, &Service) -> T) {
         let Some(Ok(entity)) = Entity::of(self) else {
             panic!("{} is not durable: add `.durable(store)` to its server", self.core().name)
         };

@@ -29,7 +29,7 @@ use crate::{
 
 /// Maximum replies that wait for an entity's next commit. Further calls wait in its queue.
 const HELD_MAX: usize = 1024;
-/// Maximum bytes of those replies.
+/// Maximum bytes of those replies, together with the rows of that commit.
 const HELD_BYTES_MAX: usize = 4 << 20;
 /// The minimum time for which an instance leaves a key alone after it was fenced. Jitter may double it.
 const FENCED_BACKOFF: Duration = Duration::from_millis(200);
@@ -76,6 +76,8 @@ pub(super) struct Effects {
     /// The new due times. `None` cancels a reminder.
     pub(super) reminders: BTreeMap<String, Option<u64>>,
     pub(super) deliveries: Vec<Delivery>,
+    /// The new rows. `None` deletes a row.
+    pub(super) rows: BTreeMap<String, Option<Bytes>>,
     pub(super) deletes: bool,
     /// The first invalid request, which fails the turn.
     pub(super) mistake: Option<String>,
@@ -87,8 +89,11 @@ pub(super) struct NextCommit {
     /// Whether the record has changed. Otherwise, and without replies to store, the commit only checks the token.
     pub(super) is_changed: bool,
     pub(super) replies: Vec<StoredReply>,
+    pub(super) rows: BTreeMap<String, Option<Bytes>>,
+    pub(super) clears_rows: bool,
     held: Vec<HeldReply>,
-    held_bytes: usize,
+    /// The bytes of `held` and `rows`.
+    pub(super) held_bytes: usize,
 }
 
 /// A commit that the store is applying. Dropping it fails the commit.
@@ -195,11 +200,12 @@ impl Source for Entity {
 
     fn take(self: Arc<Self>) -> Option<(Action, Completion)> {
         let mut inner = self.inner.lock();
-        let NextCommit { is_changed, replies, held, .. } = std::mem::take(&mut inner.next);
+        let NextCommit { is_changed, replies, rows, clears_rows, held, .. } = std::mem::take(&mut inner.next);
         let reply_ids = replies.iter().map(|reply| reply.id.clone()).collect();
         let action = if is_changed || !replies.is_empty() {
             let due = inner.record.due();
-            inner.record.encode().map(|record| Action::Write(self.token, Write { record, due, replies }))
+            let write = |record| Write { record, due, replies, rows, clears_rows };
+            inner.record.encode().map(|record| Action::Write(self.token, write(record)))
         } else {
             Ok(Action::Check(self.token))
         };

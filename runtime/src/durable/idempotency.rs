@@ -19,6 +19,8 @@ use crate::{
 
 /// Maximum length of an idempotency key. A call with a longer one is *not executed*.
 const IDEMPOTENCY_KEY_BYTES_MAX: usize = 256;
+/// The metadata entry in which a node that passes a key on names the key's owner, in place of itself.
+const IDEMPOTENCY_SCOPE: &str = "idempotency-scope";
 /// How long the reply to a call with an idempotency key is stored.
 const KEY_RETENTION: Duration = Duration::from_hours(24);
 /// How long a call from an outbox is deduplicated. Its sender repeats it after an outage of any length.
@@ -50,9 +52,14 @@ impl Once {
             let detail = format!("an idempotency key must have 1 to {IDEMPOTENCY_KEY_BYTES_MAX} bytes");
             return Err(Failure::not_executed(Reason::BadArguments, detail));
         }
-        let id = match delivery {
-            Some(_) => format!("outbox {key}"),
-            None => format!("{} {key}", cx.on_behalf_of().unwrap_or_else(|| cx.caller())),
+        let scope = cx
+            .metadata()
+            .get(IDEMPOTENCY_SCOPE)
+            .filter(|scope| is_from_node() && scope.len() <= IDEMPOTENCY_KEY_BYTES_MAX);
+        let id = match (delivery, scope) {
+            (Some(_), _) => format!("outbox {key}"),
+            (None, Some(scope)) => format!("for {scope} {key}"),
+            (None, None) => format!("{} {key}", cx.on_behalf_of().unwrap_or_else(|| cx.caller())),
         };
         Ok(Some(Self { id, digest: request.digest(), is_delivery: delivery.is_some() }))
     }

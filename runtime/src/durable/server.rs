@@ -55,7 +55,7 @@ impl<C: Serve<S>, S: State> Server<C, S> {
     /// - Changes through `&self` are not stored. `#[serde(skip)]` fields have their default after a load, and a
     ///   [`started`](Self::started) job can fill them. A job that needs a captured value is a plain closure
     ///   that returns `std::future::ready(())`.
-    /// - The encoded state has at most 1 MiB. It is stored from its first change, so the factory must be
+    /// - The encoded state has at most 1 MiB, beside its [rows](crate::Context::put_row). It is stored from its first change, so the factory must be
     ///   deterministic.
     /// - Only a handler's own calls wait for earlier commits. Spawned tasks and items of an upload do not.
     ///

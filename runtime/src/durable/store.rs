@@ -1,6 +1,6 @@
-//! The interface of a store. A store treats records and replies as opaque bytes.
+//! The interface of a store. A store treats records, rows and replies as opaque bytes.
 
-use std::{ffi::OsString, fmt, path::Path, sync::Arc};
+use std::{collections::BTreeMap, ffi::OsString, fmt, path::Path, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -55,6 +55,9 @@ pub trait Table: Send + Sync + 'static {
     /// Returns the bytes of an entity's stored reply.
     async fn reply(&self, key: &str, id: &str) -> Result<Option<Bytes>, StoreError>;
 
+    /// Returns up to `limit` of an entity's rows whose ids follow `after`, in byte order.
+    async fn rows(&self, key: &str, after: &str, limit: usize) -> Result<Vec<(String, Bytes)>, StoreError>;
+
     /// Returns up to `limit` entities whose keys follow `after`, in byte order.
     async fn list(&self, after: &str, limit: usize) -> Result<Vec<Listed>, StoreError>;
 
@@ -92,7 +95,7 @@ pub enum Action {
     Claim,
     /// Checks the token.
     Check(u64),
-    /// Replaces the record, and adds replies.
+    /// Replaces the record, changes rows, and adds replies.
     Write(u64, Write),
     /// Ends a claim, so that the store may forget the token.
     Release(u64),
@@ -107,6 +110,12 @@ pub struct Write {
     pub due: Option<u64>,
     /// The replies to add.
     pub replies: Vec<StoredReply>,
+    /// The rows to set, by id. `None` deletes a row.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub rows: BTreeMap<String, Option<Bytes>>,
+    /// Whether to delete all of the entity's rows. `rows` is then empty.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub clears_rows: bool,
 }
 
 /// The reply to a call with an idempotency key.
@@ -149,6 +158,8 @@ pub enum Row {
     Entity(String, Bytes, Option<u64>),
     /// A stored reply.
     Reply(String, StoredReply),
+    /// The id and the content of a [row of the entity](Write::rows).
+    OfEntity(String, String, Bytes),
 }
 
 /// A store failure, with a human-readable message.

@@ -1,6 +1,6 @@
 //! A turn: one `&mut self` call or job, whose changes commit together or not at all.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 
@@ -138,9 +138,9 @@ fn check(record: &Record, effects: &Effects) -> Result<(), String> {
 }
 
 fn apply(inner: &mut Inner, effects: Effects, (version, state): (u32, Bytes), turn: u64) {
-    let Effects { reminders, deliveries, deletes, .. } = effects;
+    let Effects { reminders, deliveries, rows, deletes, .. } = effects;
     let Inner { record, baseline, next, .. } = inner;
-    next.is_changed |= deletes || !deliveries.is_empty();
+    next.is_changed |= deletes || !deliveries.is_empty() || !rows.is_empty();
     for (name, due) in reminders {
         next.is_changed |= match due {
             Some(due) => record.reminders.insert(name, Reminder::at(due)) != Some(Reminder::at(due)),
@@ -150,8 +150,14 @@ fn apply(inner: &mut Inner, effects: Effects, (version, state): (u32, Bytes), tu
     record.outbox.extend(deliveries.into_iter().map(|delivery| Delivery { turn, ..delivery }));
     if deletes {
         (record.state, record.reminders) = Default::default();
-    } else if *baseline != state {
+        (next.rows, next.clears_rows) = (BTreeMap::new(), true);
+        return;
+    }
+    // An entity with rows has a record, so that it is listed and can be deleted.
+    if *baseline != state || (record.state.is_none() && !rows.is_empty()) {
         (record.version, record.state, next.is_changed) = (version, Some(state.clone()), true);
         *baseline = state;
     }
+    next.held_bytes += rows.values().flatten().map(Bytes::len).sum::<usize>();
+    next.rows.extend(rows);
 }

@@ -85,6 +85,7 @@ impl Queue {
             let Some((action, complete)) = source.take() else { continue };
             if let Action::Write(_, write) = &action {
                 bytes += write.record.as_ref().map_or(0, |record| record.len());
+                bytes += write.rows.values().flatten().map(|row| row.len()).sum::<usize>();
                 bytes += write.replies.iter().map(|reply| reply.bytes.len()).sum::<usize>();
             }
             operations.push(Operation { key, action });

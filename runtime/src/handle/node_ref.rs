@@ -24,6 +24,7 @@ use crate::{
         NodeInner,
         diagnostics::{budget_alarm::BudgetAlarm, reloads::ReloadCheck},
     },
+    report::Warning,
     service::{
         Context, KeyHost, WarmUp,
         authorize::{Decision, Policies},
@@ -79,6 +80,12 @@ impl NodeRef {
         last_error: impl Fn() -> Option<String> + Send + Sync + 'static,
     ) -> ReloadCheck {
         self.0.diagnostics().reloads.register(what.into(), last_error)
+    }
+
+    /// Makes `qmesh doctor` report what `check` returns, until the node stops. `check` is called for each status
+    /// report, must be quick, and must not hold a `NodeRef`. Every member can read the warnings.
+    pub fn add_check(&self, check: impl Fn() -> Vec<Warning> + Send + Sync + 'static) {
+        self.0.diagnostics().warnings.register(Arc::new(check));
     }
 
     /// Returns the handle through which a memory budget reports its rejections to `qmesh doctor`. Unlike a

@@ -1,14 +1,14 @@
-//! Starts and stops services without a Rust contract on a running node.
+//! Starts and stops services on a running node.
 
 use std::{fmt, sync::Arc};
 
 use crate::{
     handle::node_ref::NodeRef,
     node::NodeInner,
-    service::{Endpoint, RawContract, RawService, Server, ServiceStartError},
+    service::{AnyServer as _, Endpoint, RawContract, RawService, Serve, Server, ServiceStartError},
 };
 
-/// A handle to a service started by [`NodeRef::serve_raw`]. The service runs until [`stop`](Self::stop) is
+/// A handle to a service started by [`NodeRef::serve`]. The service runs until [`stop`](Self::stop) is
 /// called or its node stops.
 #[must_use = "without this value, the service runs until its node stops"]
 pub struct Served {
@@ -35,20 +35,37 @@ pub enum ServeError {
 }
 
 impl NodeRef {
-    /// Starts a service on the running node, and announces it in the directory.
+    /// [`serve`](Self::serve), for a service without a Rust contract.
+    ///
+    /// # Errors
+    /// As [`serve`](Self::serve).
+    pub async fn serve_raw<S: RawService>(
+        &self,
+        server: Server<RawContract, S>,
+    ) -> Result<Served, ServeError> {
+        self.serve(server).await
+    }
+
+    /// Starts a service on the running node, and announces it in the directory. A service that is durable or has
+    /// companions needs [`NodeBuilder::serve`](crate::NodeBuilder::serve).
     ///
     /// # Errors
     /// [`ServeError`]. The service is not started.
     ///
     /// # Cancel safety
     /// If cancelled, the service may keep running until the node stops.
-    pub async fn serve_raw<S: RawService>(
+    pub async fn serve<C: Serve<S>, S: Send + 'static>(
         &self,
-        server: Server<RawContract, S>,
+        mut server: Server<C, S>,
     ) -> Result<Served, ServeError> {
         let node = self.inner();
         if node.has_ended() || node.is_draining() {
             return Err(ServeError::Stopping);
+        }
+        if !server.take_companions().is_empty() {
+            return Err(ServeError::Start(
+                "it is durable or has companions; use `NodeBuilder::serve`".to_owned(),
+            ));
         }
         let endpoint = node.start_service(Box::new(server)).await.map_err(|error| match error {
             ServiceStartError::NameTaken(name) => ServeError::NameTaken(name.to_string()),

@@ -7,12 +7,13 @@ mod failed_calls;
 mod refused_peers;
 pub(crate) mod reloads;
 mod unserved;
+mod warnings;
 
 use parking_lot::Mutex;
 
 use self::{
     budget_alarm::BudgetAlarm, dead_nodes::DeadNodes, failed_calls::FailedCalls, refused_peers::RefusedPeers,
-    reloads::Reloads, unserved::UnservedCalls,
+    reloads::Reloads, unserved::UnservedCalls, warnings::Warnings,
 };
 
 /// Whether a problem was known before.
@@ -52,4 +53,5 @@ pub(crate) struct Diagnostics {
     pub(crate) failed_calls: FailedCalls,
     pub(crate) reloads: Reloads,
     pub(crate) budget_alarm: BudgetAlarm,
+    pub(crate) warnings: Warnings,
 }

@@ -115,6 +115,9 @@ pub struct About {
     /// The errors of the certificates, tokens and keys that the node cannot reload, by subject.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) failed_reloads: BTreeMap<String, String>,
+    /// The problems that the node's services report themselves.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) warnings: Vec<Warning>,
     /// Whether the node still trusts a root CA that has a successor.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) trusts_replaced_root: bool,
@@ -200,4 +203,15 @@ pub struct RefusedInfo {
     pub times: u64,
     /// Whether the node is rejected because another process, which started later, uses the same certificate.
     pub same_key: bool,
+}
+
+/// A problem for `qmesh doctor` to report. See [`NodeRef::add_check`](crate::NodeRef::add_check).
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Warning {
+    /// What is affected, such as a service.
+    pub about: String,
+    /// A description of the problem.
+    pub what: String,
+    /// The suggested fix.
+    pub advice: String,
 }

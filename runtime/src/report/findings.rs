@@ -10,6 +10,7 @@ mod reloads;
 mod revocations;
 mod services;
 mod stores;
+mod warnings;
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -110,6 +111,7 @@ pub(crate) fn find(mesh_reports: &MeshReports) -> Vec<Finding> {
         services::schemas,
         stores::find,
         budgets::find,
+        warnings::find,
         mailboxes::find,
         services::unserved,
         members::rejections,

@@ -251,6 +251,8 @@ impl Mesh {
         let _one_at_a_time = starting.lock().await;
         self.crash(number);
         let (builder, name) = self.next_incarnation(number);
+        // A handle of a node that has stopped keeps its address bound.
+        self.network.crash(&name);
         self.log.note(format!("start {name}"));
         let started = task::Process::simulated().run(builder.start()).await;
         let node = started.unwrap_or_else(|error| panic!("{name} failed to start: {error}"));

@@ -47,6 +47,8 @@ struct Rows {
     tokens: BTreeMap<Arc<str>, u64>,
     entities: BTreeMap<String, (Bytes, Option<u64>)>,
     replies: BTreeMap<(String, String), StoredReply>,
+    /// By key and id.
+    of_entities: BTreeMap<(String, String), Bytes>,
 }
 
 struct MemoryTable {
@@ -129,6 +131,15 @@ impl Rows {
             Action::Release(_) => drop(self.tokens.remove(&key)),
             Action::Write(_, write) => {
                 self.entities.remove(&*key);
+                if write.clears_rows {
+                    self.of_entities.retain(|(of, _), _| **of != *key);
+                }
+                for (id, content) in write.rows {
+                    match content {
+                        Some(content) => self.of_entities.insert((key.to_string(), id), content),
+                        None => self.of_entities.remove(&(key.to_string(), id)),
+                    };
+                }
                 let record = write.record.map(|record| Row::Entity(key.to_string(), record, write.due));
                 let replies = write.replies.into_iter().map(|reply| Row::Reply(key.to_string(), reply));
                 replies.chain(record).for_each(|row| self.insert(row));
@@ -141,6 +152,7 @@ impl Rows {
         match row {
             Row::Entity(key, record, due) => drop(self.entities.insert(key, (record, due))),
             Row::Reply(key, reply) => drop(self.replies.insert((key, reply.id.clone()), reply)),
+            Row::OfEntity(key, id, content) => drop(self.of_entities.insert((key, id), content)),
         }
     }
 }
@@ -166,6 +178,15 @@ impl Table for MemoryTable {
     async fn reply(&self, key: &str, id: &str) -> Result<Option<Bytes>, StoreError> {
         let row = (key.to_owned(), id.to_owned());
         self.request(|rows, _| rows.replies.get(&row).map(|reply| reply.bytes.clone())).await
+    }
+
+    async fn rows(&self, key: &str, after: &str, limit: usize) -> Result<Vec<(String, Bytes)>, StoreError> {
+        self.request(|rows, _| {
+            let following = rows.of_entities.range((Excluded((key.to_owned(), after.to_owned())), Unbounded));
+            let page = following.take_while(|((of, _), _)| of == key).take(limit);
+            page.map(|((_, id), content)| (id.clone(), content.clone())).collect()
+        })
+        .await
     }
 
     async fn list(&self, after: &str, limit: usize) -> Result<Vec<Listed>, StoreError> {
@@ -204,12 +225,13 @@ impl Table for MemoryTable {
     }
 
     async fn export(&self, to: &Sender<Row>) -> Result<(), StoreError> {
-        let snapshot = self.request(|Rows { entities, replies, .. }, _| {
+        let snapshot = self.request(|Rows { entities, replies, of_entities, .. }, _| {
             let entities =
                 entities.iter().map(|(key, (record, due))| Row::Entity(key.clone(), record.clone(), *due));
-            Vec::from_iter(
-                entities.chain(replies.iter().map(|((key, _), it)| Row::Reply(key.clone(), it.clone()))),
-            )
+            let replies = replies.iter().map(|((key, _), it)| Row::Reply(key.clone(), it.clone()));
+            let rows =
+                of_entities.iter().map(|((key, id), it)| Row::OfEntity(key.clone(), id.clone(), it.clone()));
+            Vec::from_iter(entities.chain(replies).chain(rows))
         });
         for row in snapshot.await? {
             to.send(row).await.map_err(StoreError::new)?;

@@ -85,6 +85,10 @@ impl Table for Broken<Arc<dyn Table>> {
         self.0.reply(key, id).await
     }
 
+    async fn rows(&self, key: &str, after: &str, limit: usize) -> Result<Vec<(String, Bytes)>, StoreError> {
+        self.0.rows(key, after, limit).await
+    }
+
     async fn list(&self, after: &str, limit: usize) -> Result<Vec<Listed>, StoreError> {
         self.0.list(after, limit).await
     }

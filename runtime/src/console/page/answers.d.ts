@@ -373,3 +373,21 @@ export interface Answer {
   everywhere: Record<string, Partial<Answer>>;
   unknown: string;
 }
+
+/** The owner of a map, presence or document, or a node's replica of one. */
+export interface ReplicaRow {
+  kind: string;
+  name: string;
+  is_owner: boolean;
+  revision: number;
+  entries: number;
+  bytes: number;
+  readers: number;
+  stale: string | null;
+}
+
+export interface ReplicasReport {
+  node: string;
+  silent: string | null;
+  rows: ReplicaRow[];
+}

@@ -189,6 +189,11 @@ impl Table for FileTable {
         self.run(move |file| file.tables().reply(&key, &id)).await
     }
 
+    async fn rows(&self, key: &str, after: &str, limit: usize) -> Result<Vec<(String, Bytes)>, StoreError> {
+        let (key, after) = (key.to_owned(), after.to_owned());
+        self.run(move |file| file.tables().rows(&key, &after, limit)).await
+    }
+
     async fn list(&self, after: &str, limit: usize) -> Result<Vec<Listed>, StoreError> {
         let after = after.to_owned();
         self.run(move |file| file.tables().list(&after, limit)).await

@@ -27,6 +27,8 @@ use super::{Postgres, failure::Failure, settings::Settings};
 
 const READ: &str = "SELECT record FROM qmesh_entities WHERE store = $1 AND key = $2";
 const REPLY: &str = "SELECT reply FROM qmesh_replies WHERE store = $1 AND key = $2 AND id = $3";
+const ROWS: &str = "
+    SELECT id, content FROM qmesh_entity_rows WHERE store = $1 AND key = $2 AND id > $3 ORDER BY id LIMIT $4";
 const LIST: &str = "
     SELECT key, octet_length(record)::bigint, due FROM qmesh_entities
     WHERE store = $1 AND key > $2 AND record IS NOT NULL ORDER BY key LIMIT $3";
@@ -134,6 +136,15 @@ impl Table for PostgresTable {
     async fn reply(&self, key: &str, id: &str) -> Result<Option<Bytes>, StoreError> {
         let parameters: &[Parameter<'_>] = &[(&key.as_bytes(), Type::BYTEA), (&id.as_bytes(), Type::BYTEA)];
         Ok(self.query(REPLY, parameters, |row| bytes(row, 0)).await?.pop().flatten())
+    }
+
+    async fn rows(&self, key: &str, after: &str, limit: usize) -> Result<Vec<(String, Bytes)>, StoreError> {
+        let parameters: &[Parameter<'_>] = &[
+            (&key.as_bytes(), Type::BYTEA),
+            (&after.as_bytes(), Type::BYTEA),
+            (&bigint(limit as u64), Type::INT8),
+        ];
+        self.query(ROWS, parameters, |row| Ok((text(row, 0)?, bytes(row, 1)?.unwrap_or_default()))).await
     }
 
     async fn list(&self, after: &str, limit: usize) -> Result<Vec<Listed>, StoreError> {

@@ -26,6 +26,8 @@ const ENTITIES: TableDefinition<'_, &str, (u64, &[u8])> = TableDefinition::new("
 const DUE: TableDefinition<'_, (u64, &str), ()> = TableDefinition::new("due");
 /// The expiry and the bytes, by key and id.
 const REPLIES: TableDefinition<'_, (&str, &str), (u64, &[u8])> = TableDefinition::new("replies");
+/// The rows of entities, by key and id.
+const ROWS: TableDefinition<'_, (&str, &str), &[u8]> = TableDefinition::new("rows");
 const EXPIRIES: TableDefinition<'_, (u64, &str, &str), ()> = TableDefinition::new("expiries");
 
 pub(super) struct Tables {
@@ -54,7 +56,7 @@ impl Tables {
         let mut open = self.open.take().ok_or(Error::PreviousIo)?;
         open.open_table(META)?.insert("epoch", self.epoch + 1)?;
         // Opening a table creates it, for snapshots.
-        drop((open.open_table(ENTITIES)?, open.open_table(REPLIES)?));
+        drop((open.open_table(ENTITIES)?, open.open_table(REPLIES)?, open.open_table(ROWS)?));
         // Store the allocator's state, so that recovery does not walk the whole file.
         open.set_quick_repair(true);
         open.commit()?;
@@ -94,10 +96,27 @@ impl Tables {
                 (due != 0).then(|| index.insert((due, key), ())).transpose()?;
             }
         }
+        for (key, write) in writes.iter().filter(|(_, write)| write.clears_rows || !write.rows.is_empty()) {
+            self.write_rows(key, write)?;
+        }
         if writes.iter().any(|(_, write)| !write.replies.is_empty()) {
             self.add_replies(
                 writes.iter().flat_map(|(key, write)| write.replies.iter().map(|it| (&**key, it))),
             )?;
+        }
+        Ok(())
+    }
+
+    fn write_rows(&self, key: &str, write: &Write) -> Result<(), Error> {
+        let mut rows = self.transaction()?.open_table(ROWS)?;
+        if write.clears_rows {
+            rows.retain_in((key, "")..(&*format!("{key}\0"), ""), |_, _| false)?;
+        }
+        for (id, content) in &write.rows {
+            match content {
+                Some(content) => rows.insert((key, &**id), &content[..])?,
+                None => rows.remove((key, &**id))?,
+            };
         }
         Ok(())
     }
@@ -117,9 +136,12 @@ impl Tables {
     pub(super) fn insert(&self, row: Row) -> Result<(), Error> {
         match row {
             Row::Entity(key, record, due) => {
-                self.write(&[(key.into(), Write { record: Some(record), due, replies: Vec::new() })])
+                self.write(&[(key.into(), Write { record: Some(record), due, ..Write::default() })])
             }
             Row::Reply(key, reply) => self.add_replies(std::iter::once((&*key, &reply))),
+            Row::OfEntity(key, id, content) => {
+                self.write_rows(&key, &Write { rows: [(id, Some(content))].into(), ..Write::default() })
+            }
         }
     }
 
@@ -129,6 +151,7 @@ impl Tables {
         open.delete_table(DUE)?;
         open.delete_table(REPLIES)?;
         open.delete_table(EXPIRIES)?;
+        open.delete_table(ROWS)?;
         Ok(())
     }
 
@@ -140,6 +163,16 @@ impl Tables {
     pub(super) fn reply(&self, key: &str, id: &str) -> Result<Option<Bytes>, Error> {
         let replies = self.transaction()?.open_table(REPLIES)?;
         Ok(replies.get((key, id))?.map(|row| Bytes::copy_from_slice(row.value().1)))
+    }
+
+    pub(super) fn rows(&self, key: &str, after: &str, limit: usize) -> Result<Vec<(String, Bytes)>, Error> {
+        let (rows, next_key, mut page) =
+            (self.transaction()?.open_table(ROWS)?, format!("{key}\0"), Vec::new());
+        for row in rows.range((Excluded((key, after)), Excluded((&*next_key, ""))))?.take(limit) {
+            let (key, content) = row?;
+            page.push((key.value().1.to_owned(), Bytes::copy_from_slice(content.value())));
+        }
+        Ok(page)
     }
 
     pub(super) fn list(&self, after: &str, limit: usize) -> Result<Vec<Listed>, Error> {
@@ -206,6 +239,13 @@ pub(super) fn export(snapshot: &ReadTransaction, send: &mut dyn FnMut(Row) -> bo
         let ((key, id), (expires, bytes)) = (key.value(), row.value());
         let reply = StoredReply { id: id.to_owned(), expires, bytes: Bytes::copy_from_slice(bytes) };
         if !send(Row::Reply(key.to_owned(), reply)) {
+            return Ok(());
+        }
+    }
+    for row in snapshot.open_table(ROWS)?.iter()? {
+        let (key, content) = row?;
+        let (key, id) = key.value();
+        if !send(Row::OfEntity(key.to_owned(), id.to_owned(), Bytes::copy_from_slice(content.value()))) {
             break;
         }
     }

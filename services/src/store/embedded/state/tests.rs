@@ -31,7 +31,9 @@ fn a_power_cut_loses_no_confirmed_write_and_tears_none() {
             number += 1;
             let record = Bytes::from([&number.to_le_bytes()[..], &vec![7; length]].concat());
             let replies = vec![StoredReply { id: number.to_string(), expires: 1, bytes: Bytes::new() }];
-            let write = Write { record: Some(record.clone()), due: Some(number), replies };
+            let rows = [("number".to_owned(), Some(record.slice(..8)))].into();
+            let write =
+                Write { record: Some(record.clone()), due: Some(number), replies, rows, clears_rows: false };
             match apply(&file, key, Action::Write(token, write)) {
                 Some(applied) => assert_eq!(applied, Applied::Done),
                 None => break (key, record, token),
@@ -47,6 +49,10 @@ fn a_power_cut_loses_no_confirmed_write_and_tears_none() {
         }
         for (key, record) in &confirmed {
             assert_eq!(tables.record(&key.to_string()).unwrap().as_ref(), Some(record));
+            assert_eq!(
+                tables.rows(&key.to_string(), "", 9).unwrap(),
+                [("number".to_owned(), record.slice(..8))]
+            );
         }
         assert_eq!(tables.due((0, ""), u64::MAX >> 1, 100).unwrap().len(), confirmed.len());
     }

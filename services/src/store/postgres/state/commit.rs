@@ -46,6 +46,25 @@ const REPLIES: Part = Part {
         ON CONFLICT (store, key, id) DO UPDATE SET expires = excluded.expires, reply = excluded.reply)",
     results: "",
 };
+/// A null content deletes its row.
+const ROWS: Part = Part {
+    expressions: "changed_rows AS (
+        SELECT * FROM unnest($16, $17, $18) AS new (key, id, content) WHERE new.key IN (SELECT key FROM written)
+    ), set_rows AS (
+        INSERT INTO qmesh_entity_rows SELECT $1, * FROM changed_rows WHERE content IS NOT NULL
+        ON CONFLICT (store, key, id) DO UPDATE SET content = excluded.content
+    ), deleted_rows AS (
+        DELETE FROM qmesh_entity_rows WHERE ctid = ANY (ARRAY(
+            SELECT (SELECT ctid FROM qmesh_entity_rows WHERE store = $1 AND key = gone.key AND id = gone.id)
+            FROM changed_rows AS gone WHERE content IS NULL)))",
+    results: "",
+};
+const CLEARED_ROWS: Part = Part {
+    expressions: "cleared_rows AS (
+        DELETE FROM qmesh_entity_rows WHERE store = $1 AND key = ANY (ARRAY(
+            SELECT key FROM written WHERE key = ANY ($19))))",
+    results: "",
+};
 const CHECKS: Part = Part {
     expressions: "checked AS (
         SELECT * FROM unnest($12, $13, $14) AS op (key, token, releases)
@@ -75,6 +94,26 @@ pub(super) struct Replies<'a> {
     ids: Vec<&'a [u8]>,
     expiries: Vec<i64>,
     bytes: Vec<&'a [u8]>,
+}
+
+/// The arrays for `qmesh_entity_rows`.
+#[derive(Default)]
+pub(super) struct Rows<'a> {
+    keys: Vec<&'a [u8]>,
+    ids: Vec<&'a [u8]>,
+    contents: Vec<Option<&'a [u8]>>,
+}
+
+impl<'a> Rows<'a> {
+    pub(super) fn push(&mut self, key: &'a str, id: &'a str, content: Option<&'a [u8]>) {
+        self.keys.push(key.as_bytes());
+        self.ids.push(id.as_bytes());
+        self.contents.push(content);
+    }
+
+    pub(super) fn parameters(&self) -> [Parameter<'_>; 3] {
+        [(&self.keys, Type::BYTEA_ARRAY), (&self.ids, Type::BYTEA_ARRAY), (&self.contents, Type::BYTEA_ARRAY)]
+    }
 }
 
 impl<'a> Keys<'a> {
@@ -108,7 +147,7 @@ impl<'a> Replies<'a> {
 }
 
 /// Joins the parts that a commit needs. Planning all of them takes longer than writing 32 rows.
-fn statement(parts: [Option<Part>; 5]) -> String {
+fn statement(parts: [Option<Part>; 7]) -> String {
     let (expressions, results): (Vec<_>, String) =
         parts.into_iter().flatten().map(|part| (part.expressions, part.results)).unzip();
     format!("WITH {} {results}{SYNC}", expressions.join(", "))
@@ -122,6 +161,7 @@ pub(super) async fn run(link: &Link, store: i64, operations: &[Operation]) -> Re
     let token = rand::random::<u64>() | 1;
     let [mut claims, mut writes, mut checks] = <[Keys<'_>; 3]>::default();
     let (mut records, mut dues, mut releases, mut replies) = (vec![], vec![], vec![], Replies::default());
+    let (mut changed_rows, mut cleared) = (Rows::default(), vec![]);
     for Operation { key, action } in operations {
         match action {
             Action::Claim => claims.push(key, token),
@@ -134,10 +174,12 @@ pub(super) async fn run(link: &Link, store: i64, operations: &[Operation]) -> Re
                 records.push(write.record.as_deref());
                 dues.push(write.record.as_ref().map_or(Some(NO_RECORD), |_| write.due.map(bigint)));
                 write.replies.iter().for_each(|reply| replies.push(key, reply));
+                write.rows.iter().for_each(|(id, content)| changed_rows.push(key, id, content.as_deref()));
+                cleared.extend(write.clears_rows.then_some(key.as_bytes()));
             }
         }
     }
-    let parameters: [&[Parameter<'_>]; 7] = [
+    let parameters: [&[Parameter<'_>]; 9] = [
         &[(&store, Type::INT8)],
         &claims.parameters(),
         &writes.parameters(),
@@ -145,11 +187,15 @@ pub(super) async fn run(link: &Link, store: i64, operations: &[Operation]) -> Re
         &replies.parameters(),
         &checks.parameters(),
         &[(&releases, Type::BOOL_ARRAY), (&NO_RECORD, Type::INT8)],
+        &changed_rows.parameters(),
+        &[(&cleared, Type::BYTEA_ARRAY)],
     ];
     let statement = statement([
         (!claims.0.is_empty()).then_some(CLAIMS),
         (!writes.0.is_empty()).then_some(WRITES),
         (!replies.keys.is_empty()).then_some(REPLIES),
+        (!changed_rows.keys.is_empty()).then_some(ROWS),
+        (!cleared.is_empty()).then_some(CLEARED_ROWS),
         (!checks.0.is_empty()).then_some(CHECKS),
         releases.contains(&true).then_some(RELEASES),
     ]);

@@ -7,7 +7,7 @@ use crate::store::{new_state_id, postgres::failure::Failure};
 /// The format version that this build writes. Later versions of qmesh must still be able to read it.
 const FORMAT: i32 = 1;
 
-const EXISTS: &str = "SELECT to_regclass('qmesh_stores') IS NOT NULL";
+const EXISTS: &str = "SELECT to_regclass('qmesh_entity_rows') IS NOT NULL";
 /// The foreign key makes claims fail on a database that lacks the service, instead of starting with empty
 /// state. The lock orders instances that start together.
 const CREATE: &str = "
@@ -21,7 +21,10 @@ const CREATE: &str = "
     CREATE TABLE IF NOT EXISTS qmesh_replies (
         store bigint, key bytea, id bytea, expires bigint NOT NULL, reply bytea NOT NULL, PRIMARY KEY (store, key, id)
     );
-    CREATE INDEX IF NOT EXISTS qmesh_replies_expires ON qmesh_replies (store, expires)";
+    CREATE INDEX IF NOT EXISTS qmesh_replies_expires ON qmesh_replies (store, expires);
+    CREATE TABLE IF NOT EXISTS qmesh_entity_rows (
+        store bigint, key bytea, id bytea, content bytea NOT NULL, PRIMARY KEY (store, key, id)
+    ) WITH (fillfactor = 70)";
 const REGISTER: &str = "
     INSERT INTO qmesh_stores AS known VALUES ($1, $2, $3)
     ON CONFLICT (service) DO UPDATE SET id = known.id RETURNING id, format";

@@ -21,7 +21,7 @@ fn on(key: &str, action: Action) -> Operation {
 /// Writes `record`, and a reply with that id.
 fn write(token: u64, record: &'static str) -> Action {
     let reply = StoredReply { id: record.to_owned(), expires: u64::MAX, bytes: record.into() };
-    Action::Write(token, Write { record: Some(record.into()), due: None, replies: vec![reply] })
+    Action::Write(token, Write { record: Some(record.into()), replies: vec![reply], ..Write::default() })
 }
 
 /// Claims the keys in one commit, which gives all of them the same token.

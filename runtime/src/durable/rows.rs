@@ -1,0 +1,94 @@
+//! Rows: parts of a durable entity that are written one by one, instead of with each change of its state.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use super::entity::Entity;
+use crate::{
+    call::{Failure, Reason},
+    service::Context,
+};
+
+/// Maximum length of a row's id.
+const ROW_ID_BYTES_MAX: usize = 1024;
+/// Maximum size of a row's content.
+const ROW_CONTENT_BYTES_MAX: usize = 4 << 20;
+/// The rows per request to the store.
+const LOADED_PAGE_ROWS: usize = 2048;
+
+impl Context {
+    /// Stores a row of a [durable](crate::Server::durable) entity, and replaces one with the same id. It commits
+    /// with the state. Rows suit collections that are too large to write with each change: keep them in a
+    /// `#[serde(skip)]` field, which a [`started`](crate::Server::started) job fills from [`rows`](Self::rows).
+    ///
+    /// An id has 1 to 1024 bytes, and the content at most 4 MiB. Otherwise the call fails, and nothing is stored.
+    ///
+    /// # Panics
+    /// See [`remind`](Self::remind).
+    #[track_caller]
+    pub fn put_row(&self, id: &str, content: &[u8]) {
+        self.with_effects(|effects, _| {
+            if !(1..=ROW_ID_BYTES_MAX).contains(&id.len()) || content.len() > ROW_CONTENT_BYTES_MAX {
+                effects.mistake = Some(format!(
+                    "a row has an id of 1 to {ROW_ID_BYTES_MAX} bytes, and at most {ROW_CONTENT_BYTES_MAX} bytes"
+                ));
+            }
+            effects.rows.insert(id.to_owned(), Some([&checksum(id, content), content].concat().into()));
+        });
+    }
+
+    /// Deletes a [row](Self::put_row), if it exists.
+    ///
+    /// # Panics
+    /// See [`remind`](Self::remind).
+    #[track_caller]
+    pub fn delete_row(&self, id: &str) {
+        self.with_effects(|effects, _| effects.rows.insert(id.to_owned(), None));
+    }
+
+    /// Reads all [rows](Self::put_row) of the entity from the store, without the changes of the running handler.
+    ///
+    /// # Errors
+    /// The service is not durable, the store is unavailable, or a row is damaged.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn rows(&self) -> Result<BTreeMap<String, Bytes>, Failure> {
+        let not_durable = || Failure::not_executed(Reason::Incompatible, "only a durable entity has rows");
+        let entity = Entity::of(self).ok_or_else(not_durable)?.as_ref().map_err(Failure::clone)?;
+        entity.gate.changed(|| entity.is_settled()).await;
+        let (table, mut rows) = (entity.service.table()?, BTreeMap::<String, Bytes>::new());
+        loop {
+            let after = rows.last_key_value().map_or("", |(id, _)| id);
+            let page = table.rows(&entity.key, after, LOADED_PAGE_ROWS).await.map_err(|why| {
+                Failure::not_executed(Reason::Unavailable, format!("the store is unavailable: {why}"))
+            })?;
+            let is_last = page.len() < LOADED_PAGE_ROWS;
+            for (id, stored) in page {
+                let content = verify(entity, &id, &stored)?;
+                rows.insert(id, content);
+            }
+            if is_last {
+                return Ok(rows);
+            }
+        }
+    }
+}
+
+fn checksum(id: &str, content: &[u8]) -> [u8; 8] {
+    xxh3_64_with_seed(content, xxh3_64(id.as_bytes())).to_le_bytes()
+}
+
+/// Returns the content of a stored row.
+fn verify(entity: &Entity, id: &str, stored: &Bytes) -> Result<Bytes, Failure> {
+    match stored.split_first_chunk() {
+        Some((sum, content)) if *sum == checksum(id, content) => Ok(stored.slice_ref(content)),
+        _ => {
+            let why = format!("its row {id:?} has a wrong checksum; import a backup");
+            entity.service.status.set_unreadable(&entity.key, Some(&why));
+            Err(Failure::not_executed(Reason::Incompatible, why))
+        }
+    }
+}
