@@ -12,5 +12,8 @@
 //! - `topic_chat`: a chat over topics, with a subscribed mailbox that stores the history
 //! - `protobuf`: a contract from a `.proto` file, called in Protobuf and in JSON
 //! - `web`: a list that browsers share through a gateway, and that survives `kill -9` of its nodes
+//! - `editor`: a shared editor with a list of who is online and a live flag, on replicated data
 //! - `incident`: diagnosing a slow service, a deadlock and a network partition with a control client. To try
 //!   it by hand, use `-- --stay`
+
+pub mod processes;

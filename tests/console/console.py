@@ -31,7 +31,7 @@ from ports import free_port
 Found = TypeVar("Found")
 
 CALLS_PER_SECOND = 20
-PAGES = ["mesh", "node/asked", "services", "service/echo.Echo", "actors", "actors/far", "mailboxes", "topics", "state", "traces", "events"]
+PAGES = ["mesh", "node/asked", "services", "service/echo.Echo", "actors", "actors/far", "mailboxes", "topics", "state", "replicas", "traces", "events"]
 # This percent sign is not a valid URL escape.
 TOKEN = "a-token-that-nobody-guesses-100%"
 CONTRAST = 4.5
@@ -915,13 +915,27 @@ def durable_services_are_listed(browser: Browser, mesh: Mesh, url: str) -> None:
     tab.close()
 
 
+def replicas_are_listed(browser: Browser, mesh: Mesh, url: str) -> None:
+    tab = Tab(browser, url)
+    tab.open("replicas")
+    tab.says("No node serves replica.Maps.")
+    for name, command in (("replicas", ["serve", "--name", "replicas", "--preset", "lan"]), ("watch", ["watch", "<b>flags</b>", "--node", "replicas"])):
+        mesh.nodes[name] = subprocess.Popen([mesh.qmesh, "map", *command, "--data-dir", mesh.data], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, text=True)
+        wait("the page", lambda: "No node serves" not in tab.page.inner_text("main"))
+    tab.says("<b>flags</b>")
+    wait("the watch", lambda: tab.figure("watches") == "1")
+    tab.looks_right("replicas-in-use")
+    tab.close()
+
+
 def messages_are_shown(browser: Browser, qmesh: str) -> None:
     """Uses a separate mesh, since the other checks count nodes and failed calls."""
     with tempfile.TemporaryDirectory() as data:
         mesh = Mesh(qmesh, data)
         try:
             url = mesh.serve("clock.Clock", "asked", "--console", str(free_port())) or ""
-            for shows in (says_why_there_are_no_messages, mailboxes_are_counted, topics_reach_the_terminal_and_back, durable_services_are_listed):
+            for shows in (says_why_there_are_no_messages, mailboxes_are_counted, topics_reach_the_terminal_and_back, durable_services_are_listed,
+                          replicas_are_listed):
                 began = time.monotonic()
                 shows(browser, mesh, url)
                 print(f"console: {shows.__name__} in {time.monotonic() - began:.1f} s", flush=True)

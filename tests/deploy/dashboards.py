@@ -28,8 +28,8 @@ ROOT = os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "..")
 FOLDER = os.path.join(ROOT, "examples/deploy/grafana/dashboards")
 SERVICES = ["clock.Clock", "echo.Echo"]
 RULES = '[[allow]]\ncallers = ["client/*", "node/first", "node/second"]\ncalls = ["*"]\n'
-# Four nodes with services, two loads, and one node with mailboxes, topics and a gateway.
-NODES = 8
+# Four nodes with services, two loads, one node with mailboxes, topics and a gateway, one with entities, and one with maps.
+NODES = 9
 # The rate interval that Grafana would use, in seconds.
 WINDOW = 10
 # The CLI's exit codes when no service responded: no node, not sent, not executed, unknown.
@@ -146,6 +146,8 @@ def start(qmesh: str, data: str, ports: list[int]) -> Iterator[subprocess.Popen[
     yield subprocess.Popen([*command, *patient], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
     command = [os.path.join(os.path.dirname(qmesh), "durable-node"), "--name", "bank", "--data-dir", data, "--metrics", str(ports[7])]
     yield subprocess.Popen([*command, *patient], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    command = [qmesh, "map", "serve", "--name", "maps", "--data-dir", data, "--metrics", str(ports[8])]
+    yield subprocess.Popen([*command, *patient], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
     yield prometheus.scrape(data, [f"127.0.0.1:{port}" for port in ports[:NODES]], ports[NODES])
 
 
@@ -165,6 +167,8 @@ def main() -> None:
             base = f"http://127.0.0.1:{ports[NODES]}"
             prometheus.wait("scrape", lambda: len(prometheus.query(base, "up == 1")) == NODES)
             first_error(qmesh, data, base)
+            flag = [qmesh, "map", "set", "flags", "checkout", "true", "--node", "maps", "--data-dir", data]
+            subprocess.run(flag, stdout=subprocess.DEVNULL, check=True, timeout=60)
             end = time.monotonic() + 60
             while True:
                 missed = fail(qmesh, data, [ERROR, NONSENSE])

@@ -21,6 +21,9 @@ mod protobuf {}
 #[doc = include_str!("../../docs/guides/references.md")]
 mod references {}
 
+#[doc = include_str!("../../docs/guides/replicas.md")]
+mod replicas {}
+
 #[doc = include_str!("../../docs/guides/services.md")]
 mod services {}
 

@@ -8,7 +8,7 @@ use indicatif::MultiProgress;
 use qmesh::__cli::{args::NodeArgs, logs::LogFormat};
 
 use crate::{
-    commands::{self, mailbox, topic},
+    commands::{self, mailbox, map, topic},
     connect::Target,
     demo, exit,
     output::OutputFormat,
@@ -71,6 +71,8 @@ pub(crate) enum Command {
     Mailbox(mailbox::Args),
     /// Publish and subscribe to topics, or run a topic node.
     Topic(topic::Args),
+    /// Read, write and watch replicated maps, or run a node for maps, presence and documents.
+    Map(map::Args),
     /// Call a service method, or a function of a qtalk peer.
     Call(commands::call::Args),
     /// List the nodes of the mesh.
@@ -132,6 +134,7 @@ impl Command {
             Self::Forward(forward) => Some(&forward.node),
             Self::Mailbox(mailbox::Args { action: mailbox::Action::Serve(serve) }) => Some(&serve.node),
             Self::Topic(topic::Args { action: topic::Action::Serve(serve) }) => Some(&serve.node),
+            Self::Map(map::Args { action: map::Action::Serve(serve) }) => Some(&serve.node),
             _ => None,
         }
     }
@@ -167,6 +170,9 @@ impl Command {
             Self::Topic(topic::Args { action: topic::Action::Serve(serve) }) => {
                 serve.node.hosting.metrics = address
             }
+            Self::Map(map::Args { action: map::Action::Serve(serve) }) => {
+                serve.node.hosting.metrics = address
+            }
             _ => {}
         }
     }
@@ -182,7 +188,7 @@ impl Command {
             Self::Import(import) => Some(import.node.hosting.metrics),
             Self::Forward(forward) => Some(forward.node.hosting.metrics),
             Self::Load(load) => Some(load.hosting.metrics),
-            Self::Mailbox(_) | Self::Topic(_) => match self.node_args() {
+            Self::Mailbox(_) | Self::Topic(_) | Self::Map(_) => match self.node_args() {
                 Some(node) => Some(node.hosting.metrics),
                 None => None,
             },

@@ -17,6 +17,7 @@ pub(crate) mod join;
 pub(crate) mod load;
 pub(crate) mod mailbox;
 pub(crate) mod man;
+pub(crate) mod map;
 pub(crate) mod nodes;
 pub(crate) mod serve;
 pub(crate) mod services;

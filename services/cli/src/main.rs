@@ -102,6 +102,7 @@ async fn dispatch(args: Args, process: Process) -> anyhow::Result<ExitCode> {
         Command::Forward(forward) => Box::pin(commands::forward::run(forward, process, output)).await,
         Command::Mailbox(mailbox) => Box::pin(commands::mailbox::run(mailbox, process, output)).await,
         Command::Topic(topic) => Box::pin(commands::topic::run(topic, process, output)).await,
+        Command::Map(map) => Box::pin(commands::map::run(map, process, output)).await,
         Command::Load(load) => Box::pin(commands::load::run(load, process, output)).await,
         Command::Call(call) => {
             Box::pin(signals::run_until_interrupted(commands::call::run(call, telemetry, output))).await

@@ -7,6 +7,7 @@ pub use crate::protocols::{
     graphql::fuzzing::{gateway_graphql_document, gateway_graphql_request, gateway_graphql_socket},
     grpc::unary::fuzzing::gateway_unary,
     qtalk::publish::fuzzing::gateway_publish,
+    yjs::message::gateway_yjs,
 };
 pub use crate::{http::items::fuzzing::gateway_upload, import::fuzzing::gateway_descriptors};
 
@@ -22,4 +23,5 @@ qmesh_test_support::fuzz_test! {
     gateway_socket: 16 << 10,
     gateway_unary: 16 << 10,
     gateway_upload: 64 << 10,
+    gateway_yjs: 16 << 10,
 }

@@ -81,6 +81,8 @@ impl Ports {
             let bound = bind(address, Arc::clone(shared), &frontend).await;
             ports.push(bound.map_err(|why| io::Error::new(why.kind(), format!("{address}: {why}")))?);
         }
+        let fronts = qmesh_replicas::front::serve_when_needed(shared.node.clone());
+        drop(shared.node.spawn(shared.closed.clone().run_until_cancelled_owned(Box::pin(fronts))));
         let serving = serve(ports, Arc::clone(shared), shared.node.hold_drain());
         Ok(Self {
             _descriptors: Descriptors::expect(&shared.node, sockets_max(&addresses, &shared.limits)),

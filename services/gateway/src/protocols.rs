@@ -7,6 +7,7 @@
 //! - `grpc`: gRPC, gRPC-Web and Connect
 //! - `graphql`: GraphQL, with live queries
 //! - `browser`: resumable sessions over WebSocket, with binary frames
+//! - `yjs`: documents for `y-websocket` clients
 //! - `qtalk`, `gopherpipe`: protocols with ports of their own
 
 pub(crate) mod browser;
@@ -16,6 +17,7 @@ pub(crate) mod graphql;
 pub(crate) mod grpc;
 pub(crate) mod json;
 pub mod qtalk;
+pub(crate) mod yjs;
 
 use futures_util::{future::BoxFuture, stream::BoxStream};
 

@@ -4,35 +4,19 @@
 
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
-import { existsSync, readFileSync, writeFileSync } from "node:fs";
+import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import process from "node:process";
 import { test } from "node:test";
 import { isDeepStrictEqual } from "node:util";
 
-import { built, freePort, Program, repository, require, scratch, until } from "./programs.mjs";
+import { launch } from "./browser.mjs";
+import { built, freePort, Program, repository, scratch, until } from "./programs.mjs";
 import { Proxy } from "./proxy.mjs";
 
 /** @import { TestContext } from "node:test" */
 
-/** @type {typeof import("puppeteer-core")} */
-const puppeteer = require("puppeteer-core");
-
 const MARKUP = '<img src=x onerror="document.title=1"> & <b>tea</b>';
-/** Neither browser may contact external hosts. Puppeteer disables their updates and telemetry. */
-const BROWSERS = {
-  chromium: /** @type {const} */ ({ browser: "chrome" }),
-  "firefox-esr": /** @type {const} */ ({
-    browser: "firefox",
-    extraPrefsFirefox: { "network.dns.disabled": true, "network.captive-portal-service.enabled": false, "network.connectivity-service.enabled": false },
-  }),
-};
-const CHROMIUM_FLAGS = [
-  ...["--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync"],
-  "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
-  ...(process.getuid?.() === 0 ? ["--no-sandbox"] : []),
-];
-
 /** Writes the documented settings, and returns a function that starts nginx. @param {number} port @param {string} gateway */
 function nginxAt(port, gateway) {
   const subject = ["-subj", "/CN=127.0.0.1", "-keyout", "web.key", "-out", "web.pem"];
@@ -43,12 +27,9 @@ function nginxAt(port, gateway) {
   return () => new Program("nginx", "-p", scratch, "-c", "nginx.conf", "-e", "stderr");
 }
 
-/** Opens the page, behind a proxy of its own. @param {TestContext} t @param {keyof typeof BROWSERS} name @param {number} port */
+/** Opens the page, behind a proxy of its own. @param {TestContext} t @param {"chromium" | "firefox-esr"} name @param {number} port */
 async function open(t, name, port) {
-  const executablePath = process.env.PATH?.split(":").map((folder) => join(folder, name)).find(existsSync);
-  assert.ok(executablePath, `${name} is not on the PATH`);
-  const args = name === "chromium" ? CHROMIUM_FLAGS : [];
-  const browser = await puppeteer.launch({ ...BROWSERS[name], executablePath, args, acceptInsecureCerts: true, timeout: 90_000 });
+  const browser = await launch(name);
   const proxy = await Proxy.to(port);
   t.after(() => browser.close().finally(() => proxy.close()));
   const [page] = await browser.pages();

@@ -23,10 +23,12 @@ function tsc(...parameters) {
   return { status, stdout };
 }
 
-test("the modules have less than 15 kB when each is compressed, comments included", (t) => {
-  const bytes = contents(join(folder, "src")).reduce((sum, [, source]) => sum + gzipSync(source).length, 0);
+test("the main entry's modules have less than 15 kB when each is compressed, comments included, and replicas less than 5 kB", (t) => {
+  const { "replicas.js": replicas, ...main } = Object.fromEntries(contents(join(folder, "src")));
+  const bytes = Object.values(main).reduce((sum, source) => sum + gzipSync(source).length, 0);
   t.diagnostic(`${bytes} bytes`);
   assert.ok(bytes < 15_000, `${bytes} bytes`);
+  assert.ok(gzipSync(replicas).length < 5000);
 });
 
 test("the sources pass tsc, and the declarations are those of the sources", () => {
@@ -36,6 +38,13 @@ test("the sources pass tsc, and the declarations are those of the sources", () =
 
 test("the page of the example passes tsc", () => {
   assert.deepEqual(tsc("--project", join(repository, "examples/web")), { status: 0, stdout: "" });
+});
+
+test("the page of the editor passes tsc", () => {
+  const paths = { "@qmesh/client/replicas": [join(folder, "types/replicas.d.ts")], "*": [join(require.resolve("yjs/package.json"), "../../*")] };
+  const compilerOptions = { paths, allowJs: true, checkJs: true, strict: true, noEmit: true, skipLibCheck: true, module: "preserve", target: "es2022", types: [] };
+  writeFileSync(join(scratch, "editor.json"), JSON.stringify({ compilerOptions, include: [join(repository, "examples/editor/page")] }));
+  assert.deepEqual(tsc("--project", "editor.json"), { status: 0, stdout: "" });
 });
 
 test("these tests pass tsc", () => {

@@ -52,6 +52,15 @@ export class Program {
     return until(() => this.output.match(pattern), () => `${pattern} in: ${this.output}`);
   }
 
+  get id() {
+    return this.#child.pid;
+  }
+
+  /** @param {NodeJS.Signals} signal */
+  signal(signal) {
+    this.#child.kill(signal);
+  }
+
   /** @param {NodeJS.Signals} signal */
   async stop(signal) {
     this.#child.kill(signal);

@@ -12,8 +12,8 @@ pub(crate) struct Crate {
     pub(crate) cycles: &'static [(&'static str, &'static str)],
 }
 
-pub(crate) static CRATES: [Crate; 11] =
-    [TRANSPORT, QTALK, DISCOVERY, MACROS, BUILD, RUNTIME, INGRESS, SERVICES, SCHEMA, GATEWAY, CLI];
+pub(crate) static CRATES: [Crate; 12] =
+    [TRANSPORT, QTALK, DISCOVERY, MACROS, BUILD, RUNTIME, INGRESS, REPLICAS, SERVICES, SCHEMA, GATEWAY, CLI];
 
 /// The reason for most small cycles.
 const SUBMODULES: &str = "a module uses its submodules, which use items that it defines";
@@ -198,6 +198,19 @@ const RUNTIME: Crate = Crate {
 const INGRESS: Crate = Crate {
     name: "qmesh-ingress",
     layers: &["callers", "shares", "budget", "descriptors", "accept", "lib"],
+    exceptions: &[],
+    cycles: &[],
+};
+
+const REPLICAS: Crate = Crate {
+    name: "qmesh-replicas",
+    layers: &[
+        // Shared parts.
+        "error", "limits", "feed", "lib0", "census", "access", "protocol",
+        // The two sides of replication.
+        "owner", "replica", // The Rust API, and the services for external clients.
+        "watch", "map", "presence", "relay", "document", "replicas", "front", "service", "lib",
+    ],
     exceptions: &[],
     cycles: &[],
 };

@@ -71,13 +71,14 @@ fn sources(packages: &BTreeMap<String, Package>, names: &[&str]) -> Vec<&'static
     FILES.iter().filter(is_inside).filter(|file| !file.is_test_module()).collect()
 }
 
-const LIBRARIES: [&str; 7] = [
+const LIBRARIES: [&str; 8] = [
     "qmesh-transport",
     "qmesh-qtalk",
     "qmesh-discovery",
     "qmesh",
     "qmesh-macros",
     "qmesh-ingress",
+    "qmesh-replicas",
     "qmesh-services",
 ];
 
@@ -91,13 +92,25 @@ fn packages_depend_in_one_direction() {
         ("qmesh", &["qmesh-transport", "qmesh-discovery", "qmesh-macros"]),
         ("qmesh-ingress", &["qmesh"]),
         ("qmesh-services", &["qmesh", "qmesh-ingress"]),
+        ("qmesh-replicas", &["qmesh", "qmesh-ingress"]),
         ("qmesh-build", &[]),
         ("qmesh-schema", &["qmesh"]),
-        ("qmesh-gateway", &["qmesh", "qmesh-qtalk", "qmesh-ingress", "qmesh-schema"]),
-        ("qmesh-cli", &["qmesh", "qmesh-qtalk", "qmesh-services", "qmesh-schema", "qmesh-gateway"]),
+        ("qmesh-gateway", &["qmesh", "qmesh-qtalk", "qmesh-ingress", "qmesh-replicas", "qmesh-schema"]),
+        (
+            "qmesh-cli",
+            &["qmesh", "qmesh-qtalk", "qmesh-replicas", "qmesh-services", "qmesh-schema", "qmesh-gateway"],
+        ),
         (
             "qmesh-examples",
-            &["qmesh", "qmesh-qtalk", "qmesh-services", "qmesh-schema", "qmesh-gateway", "qmesh-build"],
+            &[
+                "qmesh",
+                "qmesh-qtalk",
+                "qmesh-replicas",
+                "qmesh-services",
+                "qmesh-schema",
+                "qmesh-gateway",
+                "qmesh-build",
+            ],
         ),
         (
             "qmesh-tests",

@@ -1,12 +1,23 @@
 //! `qmesh dev`: runs a node for development.
 
-use std::{future::pending, io, process::ExitCode};
+use std::{
+    fs::{File, TryLockError},
+    future::pending,
+    io,
+    path::Path,
+    process::ExitCode,
+    time::Duration,
+};
 
+use anyhow::Context as _;
 use qmesh::{__cli::console::ConsoleArgs, Node, OpenConsole, StartError};
 use qmesh_gateway::{__cli::GatewayArgs, Ports};
-use qmesh_services::Stock;
+use qmesh_replicas::ReplicaService;
+use qmesh_services::{Stock, store::Configured};
+use tokio::time::{Instant, sleep};
 
 use crate::{
+    commands::map,
     connect::identity::DataDir,
     exit::Problem,
     hosting::{self, Hosting, Plan, StartupSummary},
@@ -26,6 +37,11 @@ const NEXT_STEPS: [NextStep; 4] = [
 ];
 
 /// Arguments of `qmesh dev`.
+/// The longest that `dev` delays its announcement for services that warm up.
+const WARM_UP_WAIT: Duration = Duration::from_secs(10);
+/// The time between its checks.
+const WARM_UP_POLL: Duration = Duration::from_millis(20);
+
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "With --gateway, --qtalk or --gopherpipe, any local program can call any service as client/anonymous. Other callers need --gateway-allow."
@@ -42,6 +58,9 @@ pub(crate) struct Args {
     /// Do not serve the console.
     #[arg(long, conflicts_with_all = ["console", "console_token_file"])]
     no_console: bool,
+    /// Do not store maps, presence and documents here, because another node of the mesh does.
+    #[arg(long)]
+    no_replicas: bool,
     #[command(flatten)]
     pub(crate) hosting: Hosting,
     #[command(flatten)]
@@ -78,8 +97,9 @@ pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> a
         probes: &process.probes,
     };
     let console = (!args.no_console).then(|| args.console.by_default());
+    let replicas = if args.no_replicas { None } else { claim_replicas(&args.data_dir.path)? };
     let DevNode { node, console: _console, gateway } =
-        start(plan, console.as_ref(), &args.gateway, &args.data_dir, output).await?;
+        start(plan, console.as_ref(), &args.gateway, &args.data_dir, replicas.is_some(), output).await?;
     hosting::finish_announcement(&process.log.buffer, output)?;
     tokio::select! {
         () = signals::work_until_signal(&node, &mut signals, || {}, pending()) => {}
@@ -89,15 +109,33 @@ pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> a
     Ok(signals::shut_down(&node, signals).await)
 }
 
+/// Returns a lock, unless another development node has it. An embedded store serves one instance only.
+fn claim_replicas(data_dir: &Path) -> anyhow::Result<Option<File>> {
+    let path = data_dir.join("dev.lock");
+    let locked =
+        File::create(&path).map_err(TryLockError::Error).and_then(|file| file.try_lock().map(|()| file));
+    match locked {
+        Ok(file) => Ok(Some(file)),
+        Err(TryLockError::WouldBlock) => Ok(None),
+        Err(TryLockError::Error(why)) => Err(why).with_context(|| format!("cannot lock {}", path.display())),
+    }
+}
+
 async fn start(
     mut plan: Plan<'_>,
     console: Option<&ConsoleArgs>,
     gateway: &GatewayArgs,
     data_dir: &DataDir,
+    has_replicas: bool,
     output: OutputFormat,
 ) -> anyhow::Result<DevNode> {
     // `Stock` enumerates the built-in services.
-    let serve = |node| hosting::serve(&Stock::ALL, node);
+    let serve = |node| {
+        let node = hosting::serve(&Stock::ALL, node);
+        if has_replicas { ReplicaService::new(Configured).serve(node) } else { node }
+    };
+    let mut services = Stock::ALL.map(Stock::name).to_vec();
+    services.extend(map::SERVICES.iter().filter(|_| has_replicas));
     let mut started = plan.start(serve).await;
     if let Err(StartError::Seeds(error)) = &started
         && plan.mdns
@@ -110,8 +148,12 @@ async fn start(
     let console = console.map(|console| console.open(&node)).transpose()?.flatten();
     // `true`: the gateway trusts callers on the loopback interface.
     let gateway = gateway.open(&node, true).await?;
-    StartupSummary::new(&plan, &Stock::ALL.map(Stock::name), &node, console.as_ref(), gateway.as_ref())
-        .announce(output)?;
+    // Scripts probe the node as soon as it is announced.
+    let ready_by = Instant::now() + WARM_UP_WAIT;
+    while Instant::now() < ready_by && node.services().iter().any(|service| !service.warming.is_empty()) {
+        sleep(WARM_UP_POLL).await;
+    }
+    StartupSummary::new(&plan, &services, &node, console.as_ref(), gateway.as_ref()).announce(output)?;
     if output == OutputFormat::Table {
         let width = usize::from(output::terminal_width().unwrap_or(80));
         let commands = next_steps::format(data_dir, width, &NEXT_STEPS, output::has_colours(&io::stdout()));

@@ -19,7 +19,7 @@ async fn the_first_call_takes_two_commands() {
 #[tokio::test]
 async fn a_second_node_is_found_without_configuration() {
     let host = Host::new();
-    let dev = host.dev().await;
+    let dev = host.plain_dev().await;
     let second = host.start(&["serve", "echo.Echo"]).await;
     assert_eq!(second.summary["node"], "echo", "named after its service");
     let third = host.start(&["serve", "echo.Echo", "--zone", "west"]).await;
@@ -38,7 +38,7 @@ async fn a_second_node_is_found_without_configuration() {
 #[tokio::test]
 async fn any_node_can_be_queried_by_url_or_name() {
     let host = Host::new();
-    let _dev = host.dev().await;
+    let _dev = host.plain_dev().await;
     let second = host.start(&["serve", "echo.Echo", "--name", "b"]).await;
     host.eventually(&["services", "--node", "b"], |services| names(services, "name").len() == 2).await;
     for node in ["b", second.url()] {
@@ -85,7 +85,7 @@ async fn one_node_reports_the_trees_of_all_nodes() {
 #[tokio::test]
 async fn the_default_output_is_a_plain_table() {
     let host = Host::new();
-    let dev = host.dev().await;
+    let dev = host.plain_dev().await;
     let nodes = host.run(&["nodes"]).await.stdout;
     assert!(nodes.starts_with("NODE  STATE  ID      ADDRESS"), "{nodes}");
     assert!(nodes.contains(dev.url()) && nodes.ends_with("as seen by node dev\n"), "{nodes}");

@@ -47,7 +47,7 @@ async fn usage_errors_are_reported_before_connecting() {
 #[tokio::test]
 async fn a_failed_call_reports_whether_a_retry_is_safe() {
     let host = Host::new();
-    let _dev = host.dev().await;
+    let _dev = host.plain_dev().await;
     for (args, code, fragments) in [
         (
             &["call", "echo.Echo/Fail", r#"{"reason":"a test"}"#] as &[&str],

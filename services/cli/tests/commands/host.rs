@@ -109,6 +109,11 @@ impl Host {
         self.start(&["dev", "--no-mdns"]).await
     }
 
+    /// Starts a development node with the two stock services only.
+    pub(crate) async fn plain_dev(&self) -> NodeProcess {
+        self.start(&["dev", "--no-mdns", "--no-replicas"]).await
+    }
+
     /// Repeats a command until its output satisfies `wanted`.
     pub(crate) async fn eventually(&self, args: &[&str], wanted: impl Fn(&Value) -> bool) -> Value {
         let (code, printed) = self.eventually_with_code(args, wanted).await;

@@ -25,6 +25,7 @@ mod load;
 mod mailbox_backups;
 mod mailbox_stores;
 mod mailboxes;
+mod maps;
 mod names;
 mod probes;
 mod qtalk_listeners;

@@ -26,6 +26,7 @@ use crate::{
         graphql::{self, GraphQl},
         grpc::Grpc,
         json::Json,
+        yjs,
     },
 };
 
@@ -146,6 +147,9 @@ impl Router {
         }
         if request.uri().path() == browser::PATH {
             return Box::pin(ready(self.browser.serve(auth, request)));
+        }
+        if request.uri().path().starts_with(yjs::PATH) {
+            return Box::pin(ready(yjs::serve(&self.shared, auth, request)));
         }
         if Grpc::is_grpc_request(&request) {
             return self.grpc.serve(auth, request);

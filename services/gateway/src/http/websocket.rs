@@ -1,6 +1,6 @@
 //! Upgrades an HTTP/1.1 request to a WebSocket.
 
-use std::{io, sync::Arc};
+use std::{io, sync::Arc, time::Duration};
 
 use futures_util::{SinkExt as _, StreamExt as _};
 use http::{
@@ -25,6 +25,10 @@ use crate::{
 const UNAUTHENTICATED_BYTES_MAX: u64 = 64 << 10;
 /// Memory reserved for each WebSocket, in addition to its connection's.
 const WEBSOCKET_BYTES: usize = 4 << 10;
+/// Maximum length of the reason in a close frame.
+const CLOSE_REASON_BYTES: usize = 123;
+/// Time for a client to read the last frames and confirm the close.
+pub(crate) const CLOSING_TIME_MAX: Duration = Duration::from_secs(2);
 /// The WebSocket protocol version that RFC 6455 defines.
 const VERSION: HeaderValue = HeaderValue::from_static("13");
 
@@ -35,7 +39,17 @@ pub(crate) fn is_upgrade<B>(request: &Request<B>) -> bool {
 
 /// Whether a request offers this subprotocol.
 pub(crate) fn offers<B>(request: &Request<B>, protocol: &str) -> bool {
-    list_items(request.headers(), &SEC_WEBSOCKET_PROTOCOL).any(|item| item == protocol)
+    protocols(request).any(|item| item == protocol)
+}
+
+/// The subprotocols that a request offers.
+pub(crate) fn protocols<B>(request: &Request<B>) -> impl Iterator<Item = &str> {
+    list_items(request.headers(), &SEC_WEBSOCKET_PROTOCOL)
+}
+
+/// Shortens a message to fit into a close frame.
+pub(crate) fn close_reason(text: &str) -> String {
+    text[..text.floor_char_boundary(CLOSE_REASON_BYTES)].to_owned()
 }
 
 /// Completes the handshake, and passes the WebSocket to `run` on a task that stops with the port. The

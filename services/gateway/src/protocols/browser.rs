@@ -12,7 +12,7 @@ mod link;
 mod session;
 mod value;
 
-use std::{collections::HashMap, io, sync::Arc, time::Duration};
+use std::{collections::HashMap, io, sync::Arc};
 
 use futures_util::{SinkExt as _, StreamExt as _};
 use http::{Request, Response};
@@ -31,15 +31,13 @@ use crate::{
     dispatch::{access::RequestAuth, shared::Shared, status::Status},
     http::{
         body::Body,
-        websocket::{self, Message, WebSocket},
+        websocket::{self, CLOSING_TIME_MAX, Message, WebSocket},
     },
 };
 
 /// The path of the WebSocket endpoint.
 pub(crate) const PATH: &str = "/qmesh/socket";
 const SUBPROTOCOL: &str = "qmesh.v1";
-/// Time for a client to read the last frames and confirm the close.
-const CLOSING_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// The handler of the browser protocol.
 #[derive(Clone)]

@@ -11,12 +11,10 @@ use qmesh_ingress::Named;
 use tokio::sync::oneshot;
 
 use super::{frame::Hello, session::Session};
-use crate::http::websocket::{Message, WebSocket};
+use crate::http::websocket::{Message, WebSocket, close_reason};
 
 /// The close code with which a client ends its session.
 const NORMAL_CLOSURE: u16 = 1000;
-/// Maximum length of the reason in a close frame.
-const CLOSE_REASON_BYTES: usize = 123;
 
 /// An authenticated connection. Dropping it aborts the connection.
 pub(super) struct Link {
@@ -144,6 +142,6 @@ impl CloseReason {
     }
 
     fn new(code: u16, reason: &str) -> Self {
-        Self { code, reason: reason[..reason.floor_char_boundary(CLOSE_REASON_BYTES)].to_owned() }
+        Self { code, reason: close_reason(reason) }
     }
 }

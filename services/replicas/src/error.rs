@@ -1,0 +1,86 @@
+//! The error of all operations.
+
+use qmesh::{CallError, Code, Describe, ErrorCode, Failure, Outcome, Reason};
+use serde::{Deserialize, Serialize};
+
+/// The error of an operation on a map, presence or document. Only after `Unknown` may it have taken effect.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize, Describe)]
+#[serde(rename = "ReplicaError", rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Error {
+    /// The key does not have the expected revision.
+    #[error("the key has revision {revision}, where 0 means absent; read it, and try again")]
+    Conflict {
+        /// Its current revision, or 0 if it is absent.
+        revision: u64,
+    },
+    /// A caller lacks the right, or a rule denies the call.
+    #[error("{0}")]
+    Denied(String),
+    /// A name, key, value or update is not valid.
+    #[error("{0}")]
+    Invalid(String),
+    /// A size limit would be exceeded.
+    #[error("{0}")]
+    Limit(String),
+    /// The owner is unreachable or overloaded. A retry is safe.
+    #[error("{0}")]
+    Unavailable(String),
+    /// The operation may have taken effect.
+    #[error("{0}")]
+    Unknown(String),
+}
+
+impl Error {
+    /// Whether the same operation may succeed later without any other change.
+    #[must_use]
+    pub const fn is_transient(&self) -> bool {
+        matches!(self, Self::Unavailable(_) | Self::Unknown(_))
+    }
+
+    pub(crate) fn stopped() -> Self {
+        Self::Unavailable("this node has stopped".to_owned())
+    }
+}
+
+impl ErrorCode for Error {
+    fn code(&self) -> Code {
+        match self {
+            Self::Conflict { .. } => Code::Aborted,
+            Self::Denied(_) => Code::PermissionDenied,
+            Self::Invalid(_) => Code::InvalidArgument,
+            Self::Limit(_) => Code::ResourceExhausted,
+            Self::Unavailable(_) => Code::Unavailable,
+            Self::Unknown(_) => Code::Unknown,
+        }
+    }
+}
+
+impl From<Failure> for Error {
+    fn from(failure: Failure) -> Self {
+        let text = failure.to_string();
+        match failure.reason() {
+            _ if failure.outcome() == Outcome::Unknown => Self::Unknown(text),
+            Reason::Refused => Self::Denied(text),
+            Reason::BadArguments => Self::Invalid(text),
+            Reason::TooLarge => Self::Limit(text),
+            _ => Self::Unavailable(text),
+        }
+    }
+}
+
+impl From<CallError<Self>> for Error {
+    fn from(error: CallError<Self>) -> Self {
+        match error {
+            CallError::Service(error) => error,
+            CallError::Failed(failure) => failure.into(),
+        }
+    }
+}
+
+/// Ends a stream.
+impl From<Error> for Failure {
+    fn from(error: Error) -> Self {
+        qmesh::Status::new(error.code(), error.to_string()).into()
+    }
+}

@@ -1,0 +1,300 @@
+//! Where each item of a document is. With it, an update is checked against the document before yrs sees it. Pure.
+//!
+//! yrs links items by raw pointers, walks nested types recursively, and buffers without a limit what it cannot
+//! apply yet. So an item must lie in the same list as its neighbours, types have a maximum depth, and an update
+//! is reduced to the part whose dependencies are present.
+//!
+//! At a commit, yrs merges the pieces of a run from right to left, and frees them only at the end. That takes
+//! quadratic memory, so an update may split runs only in a few places where nothing keeps the pieces apart.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BinaryHeap, HashMap, HashSet},
+    ops::Range,
+};
+
+use super::update::{Block, Content, Id, Parent, Update};
+use crate::{
+    error::Error,
+    lib0::{malformed, put_number},
+};
+
+/// Maximum nesting of shared types in a document.
+const TYPE_DEPTH_MAX: u8 = 64;
+/// Maximum clients that have ever inserted into a document. Each `Y.Doc` is a client.
+const CLIENTS_MAX: usize = 50_000;
+/// Maximum memory that yrs may need to merge the blocks of one update. Only `mergeUpdates` of over 13,000
+/// consecutive keystrokes reaches it.
+const MERGE_BYTES_MAX: u64 = 256 << 20;
+
+#[derive(Default)]
+pub(super) struct Structure {
+    /// Each client's clocks from 0, without gaps.
+    clients: HashMap<u64, Vec<Span>>,
+    /// A list holds the items of a parent, or those of one key in it.
+    lists: HashMap<Place, List>,
+    /// The clocks within runs before which an item has been inserted.
+    separated: HashSet<Id>,
+}
+
+type Place = (Parent<Box<str>>, Option<Box<str>>);
+
+/// A run: consecutive clocks that yrs merges into one item, unless something lies between them.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Span {
+    end: u32,
+    right_origin: Option<Id>,
+    merge_bytes: u8,
+    /// `None` for garbage: the content of a deleted type.
+    list: Option<List>,
+    content: Content,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct List {
+    number: usize,
+    depth: u8,
+    has_key: bool,
+}
+
+/// The part of an update that can be applied.
+pub(super) struct Admitted {
+    pub(super) update: Vec<u8>,
+    /// Whether nothing was left out for a missing dependency.
+    pub(super) is_complete: bool,
+}
+
+/// The clocks before which an update splits items.
+#[derive(Default)]
+struct Splits {
+    all: HashSet<Id>,
+    /// Those where it inserts an item.
+    separated: HashSet<Id>,
+}
+
+/// The new blocks of each client, as indices.
+type Selection = BTreeMap<u64, Range<usize>>;
+
+impl Structure {
+    /// Records the applicable part of an update, and returns it. An error changes nothing. With `full`, an update
+    /// that inserts anything fails with that error. The merges of a stored update have been checked before.
+    pub(super) fn admit(
+        &mut self,
+        update: &Update<'_>,
+        full: Option<Error>,
+        is_stored: bool,
+    ) -> Result<Admitted, Error> {
+        let before = Vec::from_iter(update.blocks.keys().map(|client| (*client, self.clock(*client))));
+        let lists = self.lists.len();
+        let mut splits = Splits::default();
+        let added = self.add_all(update, full, &mut splits);
+        match added
+            .and_then(|it| if is_stored { Ok(it) } else { self.check_merges(update, &splits).map(|()| it) })
+        {
+            Ok(selection) => {
+                self.separated.extend(splits.separated);
+                Ok(self.encode(update, &selection))
+            }
+            Err(error) => {
+                before.into_iter().for_each(|(client, clock)| self.truncate(client, clock));
+                self.lists.retain(|_, list| list.number < lists);
+                Err(error)
+            }
+        }
+    }
+
+    /// The first clock that the document lacks.
+    fn clock(&self, client: u64) -> u32 {
+        self.clients.get(&client).and_then(|spans| spans.last()).map_or(0, |span| span.end)
+    }
+
+    fn span(&self, id: Id) -> Span {
+        let spans = &self.clients[&id.client];
+        spans[spans.partition_point(|span| span.end <= id.clock)]
+    }
+
+    fn truncate(&mut self, client: u64, clock: u32) {
+        match self.clients.get_mut(&client) {
+            Some(spans) if clock > 0 => {
+                let last = spans.partition_point(|span| span.end < clock);
+                spans.truncate(last + 1);
+                spans[last].end = clock;
+            }
+            _ => drop(self.clients.remove(&client)),
+        }
+    }
+
+    /// Adds blocks in the order of their dependencies.
+    fn add_all(
+        &mut self,
+        update: &Update<'_>,
+        full: Option<Error>,
+        splits: &mut Splits,
+    ) -> Result<Selection, Error> {
+        let known =
+            |client, blocks: &[Block<'_>]| blocks.partition_point(|it| it.clocks.end <= self.clock(client));
+        let starts = update.blocks.iter().map(|(client, blocks)| (*client, known(*client, blocks)));
+        let mut selection: Selection = starts.map(|(client, start)| (client, start..start)).collect();
+        let mut ready = Vec::from_iter(update.blocks.keys().copied());
+        // The clients that wait for a clock of another.
+        let mut waiting = HashMap::<u64, BinaryHeap<(Reverse<u32>, u64)>>::new();
+        while let Some(client) = ready.pop() {
+            let selected = selection.entry(client).or_default();
+            for block in &update.blocks[&client][selected.end..] {
+                if block.content == Content::Gap || block.clocks.start > self.clock(client) {
+                    break;
+                }
+                if let Some(missing) = block.dependencies().find(|id| id.clock >= self.clock(id.client)) {
+                    waiting.entry(missing.client).or_default().push((Reverse(missing.clock), client));
+                    break;
+                }
+                full.clone().map_or(Ok(()), Err)?;
+                self.add(client, block, splits)?;
+                selected.end += 1;
+            }
+            let waiters = waiting.entry(client).or_default();
+            while waiters.peek().is_some_and(|(Reverse(clock), _)| *clock < self.clock(client)) {
+                ready.extend(waiters.pop().map(|(_, waiter)| waiter));
+            }
+        }
+        Ok(selection)
+    }
+
+    fn add(&mut self, client: u64, block: &Block<'_>, splits: &mut Splits) -> Result<(), Error> {
+        let clock = self.clock(client);
+        // If the start of the block is known, the rest is inserted after it.
+        let known_start = (block.clocks.start < clock).then(|| Id { client, clock: clock - 1 });
+        let is_garbage = block.place.is_none() && block.origins == [None; 2];
+        let mut list = block.place.map(|(parent, key)| self.list(parent, key)).transpose()?.flatten();
+        let mut touches_garbage = false;
+        for neighbour in block.origins.into_iter().chain([known_start]).flatten().filter(|_| !is_garbage) {
+            let other = self.span(neighbour).list;
+            touches_garbage |= other.is_none();
+            if list.zip(other).is_some_and(|(list, other)| list != other) {
+                return Err(malformed("an item's neighbours have different parents"));
+            }
+            list = list.or(other);
+        }
+        if list.is_some_and(|list| list.has_key) && block.content == Content::Plain && block.clocks.len() > 1
+        {
+            return Err(malformed("a key has several values at once"));
+        }
+        if clock == 0 && self.clients.len() >= CLIENTS_MAX {
+            return Err(Error::Limit(format!(
+                "{CLIENTS_MAX} clients have edited the document; copy it to a new one"
+            )));
+        }
+        // Yjs makes such an item garbage, and yrs would keep it.
+        let list = list.filter(|_| !touches_garbage);
+        let Block { content, merge_bytes, origins: [origin, right_origin], .. } = *block;
+        let after_origin = known_start.or(origin).map(|id| Id { clock: id.clock + 1, ..id });
+        if list.is_some() {
+            splits.all.extend(after_origin.into_iter().chain(right_origin));
+            splits.separated.extend(right_origin.filter(|id| after_origin == Some(*id)));
+        }
+        let (spans, continues) =
+            (self.clients.entry(client).or_default(), after_origin == Some(Id { client, clock }));
+        let span = Span { end: block.clocks.end, right_origin, merge_bytes, list, content };
+        match spans.last_mut() {
+            Some(last) if continues && *last == (Span { end: clock, ..span }) => *last = span,
+            _ => spans.push(span),
+        }
+        Ok(())
+    }
+
+    /// Undoing a split copies the rest of its run. Deleted content is freed before that.
+    fn check_merges(&self, update: &Update<'_>, splits: &Splits) -> Result<(), Error> {
+        let deletions = update.deletions.iter().map(|(client, it)| (*client, merged(it.iter().cloned())));
+        let deletions = BTreeMap::from_iter(deletions);
+        let touches_deletion = |id: Id| {
+            let ranges = deletions.get(&id.client).map_or(&[][..], Vec::as_slice);
+            ranges.get(ranges.partition_point(|it| it.end < id.clock)).is_some_and(|it| it.start <= id.clock)
+        };
+        let copied = |&id: &Id| {
+            let run = self.span(Id { clock: id.clock.checked_sub(1)?, ..id });
+            let is_undone = !self.separated.contains(&id) && !touches_deletion(id);
+            is_undone.then(|| u64::from(run.end - id.clock) * u64::from(run.merge_bytes))
+        };
+        if splits.all.difference(&splits.separated).filter_map(copied).sum::<u64>() > MERGE_BYTES_MAX {
+            let advice = "apply it to a Y.Doc, and send `encodeStateAsUpdate` of that";
+            return Err(Error::Limit(format!("the update has too many adjacent pieces; {advice}")));
+        }
+        Ok(())
+    }
+
+    /// Returns `None` if the parent is deleted.
+    fn list(&mut self, parent: Parent<&str>, key: Option<&str>) -> Result<Option<List>, Error> {
+        let (parent, depth) = match parent {
+            Parent::Root(name) => (Parent::Root(name.into()), 0),
+            Parent::Type(id) => match self.span(id) {
+                Span { list: Some(list), content: Content::Type, .. } => (Parent::Type(id), list.depth + 1),
+                Span { list: Some(_), content: Content::Plain, .. } => {
+                    return Err(malformed("an item's parent is not a shared type"));
+                }
+                _ => return Ok(None),
+            },
+        };
+        if depth > TYPE_DEPTH_MAX {
+            return Err(Error::Limit(format!("shared types are nested deeper than {TYPE_DEPTH_MAX} levels")));
+        }
+        let new = List { number: self.lists.len(), depth, has_key: key.is_some() };
+        Ok(Some(*self.lists.entry((parent, key.map(Box::from))).or_insert(new)))
+    }
+
+    fn encode(&self, update: &Update<'_>, selection: &Selection) -> Admitted {
+        let mut is_complete = selection.iter().all(|(client, new)| new.end == update.blocks[client].len());
+        let (mut output, inserting) = (Vec::new(), selection.iter().filter(|(_, new)| !new.is_empty()));
+        put_number(&mut output, inserting.clone().count() as u64);
+        for (client, new) in inserting {
+            let blocks = &update.blocks[client][new.clone()];
+            for number in [blocks.len() as u64, *client, blocks[0].clocks.start.into()] {
+                put_number(&mut output, number);
+            }
+            for Block { clocks, encoded, .. } in blocks {
+                if self.span(Id { client: *client, clock: clocks.end - 1 }).list.is_some() {
+                    output.extend_from_slice(encoded);
+                } else {
+                    [0, (clocks.end - clocks.start).into()]
+                        .into_iter()
+                        .for_each(|it| put_number(&mut output, it));
+                }
+            }
+        }
+        let mut deletions = Vec::new();
+        for (client, ranges) in &update.deletions {
+            let clock = self.clock(*client);
+            is_complete &= ranges.iter().all(|range| range.end <= clock);
+            let known = merged(ranges.iter().map(|range| range.start..range.end.min(clock)));
+            deletions.extend((!known.is_empty()).then_some((*client, known)));
+        }
+        put_number(&mut output, deletions.len() as u64);
+        for (client, ranges) in deletions {
+            let numbers =
+                ranges.iter().flat_map(|range| [range.start, range.end - range.start].map(u64::from));
+            [client, ranges.len() as u64]
+                .into_iter()
+                .chain(numbers)
+                .for_each(|it| put_number(&mut output, it));
+        }
+        Admitted { update: output, is_complete }
+    }
+}
+
+impl Block<'_> {
+    fn dependencies(&self) -> impl Iterator<Item = Id> {
+        let parent = if let Some((Parent::Type(id), _)) = self.place { Some(id) } else { None };
+        self.origins.into_iter().chain([parent]).flatten()
+    }
+}
+
+/// Sorts ranges, and joins those that touch.
+fn merged(ranges: impl Iterator<Item = Range<u32>>) -> Vec<Range<u32>> {
+    let mut ranges = Vec::from_iter(ranges.filter(|range| !range.is_empty()));
+    ranges.sort_unstable_by_key(|range| range.start);
+    ranges.dedup_by(|next, last| {
+        let touches = next.start <= last.end;
+        last.end = if touches { last.end.max(next.end) } else { last.end };
+        touches
+    });
+    ranges
+}

@@ -1,0 +1,137 @@
+//! Maps and documents on real stores: restarts, backups, deletion, and the sample of their format.
+
+use std::{env, fs, path::Path};
+
+use futures_util::future::try_join_all;
+use qmesh::{ControlClient, StreamAnswer, StreamTimes, prelude::*};
+use qmesh_replicas::{
+    ReplicaService, Replicas,
+    yrs::{Text as _, Transact as _},
+};
+use qmesh_services::store::Configured;
+use qmesh_test_support::postgres::Server;
+use serde_json::{Value, json};
+
+use crate::{
+    documents::{insert, text},
+    scene::{secs, within},
+};
+
+const TIMES: StreamTimes = StreamTimes { answer: secs(60), idle: None };
+const SERVICES: [&str; 2] = ["replica.MapOwner", "replica.DocumentOwner"];
+
+async fn start(directory: &Path, store: &str) -> (Node, Replicas) {
+    let node = Node::builder("store").identity(Identity::dev(directory).unwrap()).state_store(store);
+    let node = ReplicaService::new(Configured).serve(node).start().await.unwrap();
+    let replicas = Replicas::new(&node);
+    replicas.map::<u32>("other").await.unwrap();
+    replicas.document("other").await.unwrap();
+    (node, replicas)
+}
+
+/// Calls `state.SERVICE/method`.
+async fn administer(
+    node: &Node,
+    directory: &Path,
+    call: [&str; 2],
+    arguments: Value,
+    lines: &[Value],
+) -> Vec<Value> {
+    let (identity, service) = (Identity::dev(directory).unwrap(), format!("state.{}", call[0]));
+    let mut client = ControlClient::connect(&node.addresses()[0], &identity, "test").await.unwrap();
+    let methods = client.methods(&service, TIMES.answer).await.unwrap().unwrap();
+    let method = methods.iter().find(|it| it.name == call[1]).unwrap();
+    if !method.upload && !method.download {
+        return vec![client.call(&service, call[1], arguments, TIMES.answer).await.unwrap().unwrap()];
+    }
+    match client
+        .call_with_streams(method, &arguments, Some(Receiver::of(lines.to_vec())), TIMES)
+        .await
+        .unwrap()
+    {
+        StreamAnswer::Value(value) => vec![value],
+        StreamAnswer::Items(items) => items.collect().await.unwrap(),
+    }
+}
+
+fn rows(backup: &[Value]) -> usize {
+    backup.iter().filter(|line| line.get("row").is_some()).count()
+}
+
+async fn survive_restarts_and_backups(directory: &Path, store: &str) {
+    let (node, replicas) = start(directory, store).await;
+    let (map, document) = (replicas.map::<u32>("m").await.unwrap(), replicas.document("d").await.unwrap());
+    // More keys than one page of rows has.
+    for round in 0..8 {
+        try_join_all((0..500).map(|key| map.set(&(round % 5 * 500 + key).to_string(), &round).into_future()))
+            .await
+            .unwrap();
+    }
+    map.delete("0").await.unwrap();
+    replicas.map("m2").await.unwrap().set("kept", &1).await.unwrap();
+    (0..2500).for_each(|_| insert(&document, 0, "x"));
+    document.saved().await.unwrap();
+    let maps = administer(&node, directory, [SERVICES[0], "export"], json!({}), &[]).await;
+    let documents = administer(&node, directory, [SERVICES[1], "export"], json!({}), &[]).await;
+    assert_eq!(rows(&maps), 2500, "a row for each key, and none for its history");
+    assert!(rows(&documents) < 1000, "the log is compacted");
+    node.shutdown().await;
+
+    let (node, replicas) = start(directory, store).await;
+    let map = replicas.map::<u32>("m").await.unwrap();
+    assert_eq!((map.entries().len(), map.revision(), map.get("1")), (2499, 4001, Ok(Some(5))));
+    assert_eq!(text(&replicas.document("d").await.unwrap()).len(), 2500);
+    administer(&node, directory, [SERVICES[0], "delete"], json!({ "key": "m" }), &[]).await;
+    assert_eq!(rows(&administer(&node, directory, [SERVICES[0], "export"], json!({}), &[]).await), 1);
+    // The revision goes back, and the writer still sees its write.
+    assert_eq!((map.set("new", &1).await, map.entries().len()), (Ok(1), 1));
+    administer(&node, directory, [SERVICES[0], "import"], json!({ "replace": true }), &maps).await;
+    within(30, "the replica has the backup", || map.entries().len() == 2499).await;
+    node.shutdown().await;
+}
+
+#[tokio::test]
+async fn replicas_in_a_file_survive_restarts_and_backups() {
+    let directory = tempfile::tempdir().unwrap();
+    Box::pin(survive_restarts_and_backups(directory.path(), "")).await;
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL; .ci/run runs it"]
+async fn replicas_in_postgres_survive_restarts_and_backups() {
+    let (directory, database) = (tempfile::tempdir().unwrap(), Server::start());
+    Box::pin(survive_restarts_and_backups(directory.path(), &database.url())).await;
+}
+
+#[tokio::test]
+#[ignore = "makes a fixture in the file QMESH_WRITE_REPLICAS, and checks nothing"]
+async fn write_a_sample_of_the_present_format() {
+    let directory = tempfile::tempdir().unwrap();
+    let (node, replicas) = start(directory.path(), "").await;
+    let (map, document) = (replicas.map("flags").await.unwrap(), replicas.document("plan").await.unwrap());
+    map.set("plain", &json!({ "on": true })).await.unwrap();
+    map.set("expiring", &json!(1)).ttl(secs(1)).await.unwrap();
+    let maps = administer(&node, directory.path(), [SERVICES[0], "export"], json!({}), &[]).await;
+    // The third update causes a compaction, and the fourth stays in the log.
+    insert(&document, 0, &"x".repeat(63_000));
+    document.doc().get_or_insert_text("text").remove_range(&mut document.doc().transact_mut(), 0, 63_000);
+    insert(&document, 0, &"x".repeat(3000));
+    insert(&document, 0, "!");
+    document.saved().await.unwrap();
+    let documents = administer(&node, directory.path(), [SERVICES[1], "export"], json!({}), &[]).await;
+    fs::write(env::var("QMESH_WRITE_REPLICAS").unwrap(), json!([maps, documents]).to_string()).unwrap();
+}
+
+#[tokio::test]
+async fn rows_of_format_1_open() {
+    let directory = tempfile::tempdir().unwrap();
+    let (node, replicas) = start(directory.path(), "").await;
+    let backups: [Vec<Value>; 2] = serde_json::from_str(include_str!("rows-1.json")).unwrap();
+    for (service, lines) in SERVICES.into_iter().zip(backups) {
+        administer(&node, directory.path(), [service, "import"], json!({ "replace": false }), &lines).await;
+    }
+    let map = replicas.map::<Value>("flags").await.unwrap();
+    within(30, "the expiry", || map.revision() == 3).await;
+    assert_eq!((map.entries().len(), map.get("plain")), (1, Ok(Some(json!({ "on": true })))));
+    assert_eq!(text(&replicas.document("plan").await.unwrap()), format!("!{}", "x".repeat(3000)));
+}

@@ -1,0 +1,158 @@
+// Benchmarks maps beside NATS KV, and documents beside the Yjs reference server. `tests/long replicas` runs it.
+//
+//     node --experimental-websocket tests/gateway/js/replicas.bench.mjs target/release NATS_SERVER YJS_SERVER
+
+import assert from "node:assert/strict";
+import { Buffer } from "node:buffer";
+import { once } from "node:events";
+import { readFileSync, statSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
+import process from "node:process";
+import { test } from "node:test";
+
+import { client } from "../../../services/js/src/index.js";
+import { freePort, Program, scratch, until } from "./programs.mjs";
+import { connect, nats, Node, OPEN, sleep, ws, Y } from "./replicas.mjs";
+
+/** @import { TestContext } from "node:test" */
+
+/** @typedef {{ put(key: string, value: string): Promise<unknown>, watch(seen: (value: string) => void): Promise<void> }} Store */
+
+const [SECONDS, WRITERS, WATCHERS, WATCHED_PER_SECOND, EDITORS] = [5, 64, 100, 100, 20];
+const VALUE = "v".repeat(64);
+
+/** One process with the owners and a gateway, like its peers. @param {TestContext} t @param {string} mesh */
+async function qmeshServer(t, mesh) {
+  const port = await freePort();
+  const node = await new Node(mesh, "store", "map", "serve", "--gateway", String(port), ...OPEN).ready();
+  t.after(() => node.program.stop("SIGKILL"));
+  return { port, node };
+}
+
+/** @param {TestContext} t @param {number} port @returns {Store} */
+function qmeshStore(t, port) {
+  const maps = client("replica.Maps", connect(t, port));
+  return {
+    put: (key, value) => maps.set({ name: "bench", key, value }),
+    watch: async (seen) => consume(await maps.watch({ name: "bench" }), ({ key, value }) => key === "watched" && seen(value)),
+  };
+}
+
+/** @param {import("@nats-io/kv").KV} bucket @returns {Store} */
+const natsStore = (bucket) => ({
+  put: (key, value) => bucket.put(key, value),
+  watch: async (seen) => consume(await bucket.watch(), (entry) => entry.key === "watched" && seen(entry.string())),
+});
+
+/** @template T @param {AsyncIterable<T>} items @param {(item: T) => void} take */
+function consume(items, take) {
+  (async () => {
+    for await (const item of items) take(item);
+  })().catch((error) => assert.equal(error.code, "CANCELLED"));
+}
+
+/** Returns the increase of a count per second, after a warm-up. @param {() => number} count */
+async function rate(count) {
+  await sleep(1000);
+  const [before, started] = [count(), performance.now()];
+  await sleep(SECONDS * 1000);
+  return Math.round(((count() - before) * 1000) / (performance.now() - started));
+}
+
+/** Overwrites 1,000 keys. @param {Store} store @param {(count: number) => boolean} goesOn */
+function write(store, goesOn) {
+  const progress = { started: 0, finished: 0 };
+  const writer = async () => {
+    for (; goesOn(progress.started); progress.finished++) await store.put(`k${progress.started++ % 1000}`, VALUE);
+  };
+  return { progress, finished: Promise.all(Array.from({ length: WRITERS }, writer)) };
+}
+
+/** @param {TestContext} t @param {string} name @param {() => Store | Promise<Store>} open */
+async function measureMap(t, name, open) {
+  const store = await open();
+  await store.put("first", VALUE);
+  let goesOn = true;
+  const { progress, finished } = write(store, () => goesOn);
+  const writes = await rate(() => progress.finished);
+  goesOn = false;
+  await finished;
+  /** @type {number[]} */
+  const latencies = [];
+  for (let count = 0; count < WATCHERS; count++) await (await open()).watch((value) => latencies.push(performance.now() - Number(value)));
+  await sleep(5000);
+  // Latency counts from the scheduled time, so that a stall is not omitted.
+  const [started, puts] = [performance.now(), []];
+  for (let count = 0; count < (SECONDS + 1) * WATCHED_PER_SECOND; count++) {
+    const due = started + (count * 1000) / WATCHED_PER_SECOND;
+    while (performance.now() < due) await sleep(1);
+    puts.push(store.put("watched", String(due)));
+  }
+  await Promise.all(puts);
+  await until(() => latencies.length === puts.length * WATCHERS);
+  const sorted = latencies.slice(WATCHED_PER_SECOND * WATCHERS).sort((a, b) => a - b);
+  const [p50, p99] = [0.5, 0.99].map((share) => sorted[Math.floor(share * sorted.length)].toFixed(1));
+  t.diagnostic(`${name}: ${writes} writes/s; to ${WATCHERS} watchers p50 ${p50} ms, p99 ${p99} ms`);
+}
+
+/** Each editor keeps `window` keystrokes in flight. Both servers echo an update to its author. @param {TestContext} t @param {string} name @param {string} url @param {number} window */
+async function measureDocument(t, name, url, window) {
+  let [deliveries, goesOn] = [0, true];
+  const editors = Array.from({ length: EDITORS }, async (_, index) => {
+    const [socket, doc] = [new ws.WebSocket(url), new Y.Doc()];
+    // A one-byte id, at a fixed offset of each update.
+    doc.clientID = index + 1;
+    doc.on("update", (update) => socket.send(Buffer.concat([Buffer.from([0, 2, update.length]), update])));
+    const type = () => goesOn && doc.getText("text").insert(doc.getText("text").length, "x");
+    socket.on("message", (/** @type {Buffer} */ message) => {
+      if (message[0] !== 0 || message[1] !== 2) return;
+      deliveries++;
+      if (message[5] === doc.clientID) type();
+    });
+    await once(socket, "open");
+    socket.send(Buffer.from([0, 0, 1, 0]));
+    await once(socket, "message");
+    return { socket, type };
+  });
+  const started = await Promise.all(editors);
+  await sleep(2000);
+  for (const { type } of started) Array.from({ length: window }, type);
+  t.diagnostic(`${name}, ${window} in flight: ${await rate(() => deliveries)} deliveries/s`);
+  goesOn = false;
+  for (const { socket } of started) socket.terminate();
+}
+
+test("NATS KV", async (t) => {
+  writeFileSync(join(scratch, "nats.conf"), "jetstream { sync_interval: always }");
+  const open = await nats(t, process.argv[3], "-c", "nats.conf");
+  await measureMap(t, "NATS KV", async () => natsStore(await (await open()).create("bench")));
+});
+
+test("qmesh maps", async (t) => {
+  const { port } = await qmeshServer(t, "maps");
+  await measureMap(t, "qmesh", () => qmeshStore(t, port));
+});
+
+test("documents", async (t) => {
+  const [{ port }, reference] = [await qmeshServer(t, "documents"), await freePort()];
+  await new Program("env", "HOST=127.0.0.1", `PORT=${reference}`, process.argv[4]).says(/running/);
+  for (const window of [1, 16]) {
+    await measureDocument(t, "Yjs reference server", `ws://127.0.0.1:${reference}/${window}`, window);
+    await measureDocument(t, "qmesh", `ws://127.0.0.1:${port}/qmesh/yjs/${window}`, window);
+  }
+});
+
+test("a million overwrites of 1,000 keys take the memory and disk of 1,000 keys", async (t) => {
+  const { port, node } = await qmeshServer(t, "sizes");
+  const store = qmeshStore(t, port);
+  await store.watch(() => {});
+  const sizesAfter = async (/** @type {number} */ writes) => {
+    await write(store, (count) => count < writes).finished;
+    const [, kib] = readFileSync(`/proc/${node.program.id}/status`, "utf8").match(/RssAnon:\s+(\d+)/) ?? [];
+    const sizes = [Number(kib), statSync(join(scratch, "sizes/nodes/store/state-replica.MapOwner.db")).size / 1024];
+    t.diagnostic(`after ${writes} writes: ${sizes[0]} KiB of memory, ${Math.round(sizes[1])} KiB on disk`);
+    return sizes;
+  };
+  const [before, after] = [await sizesAfter(1000), await sizesAfter(1_000_000)];
+  after.forEach((size, index) => assert.ok(size < 2 * before[index]));
+});
