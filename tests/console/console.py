@@ -920,7 +920,8 @@ def replicas_are_listed(browser: Browser, mesh: Mesh, url: str) -> None:
     tab.open("replicas")
     tab.says("No node serves replica.Maps.")
     for name, command in (("replicas", ["serve", "--name", "replicas", "--preset", "lan"]), ("watch", ["watch", "<b>flags</b>", "--node", "replicas"])):
-        mesh.nodes[name] = subprocess.Popen([mesh.qmesh, "map", *command, "--data-dir", mesh.data], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, text=True)
+        line = [mesh.qmesh, "map", *command, "--data-dir", mesh.data]
+        mesh.nodes[name] = subprocess.Popen(line, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, text=True)
         wait("the page", lambda: "No node serves" not in tab.page.inner_text("main"))
     tab.says("<b>flags</b>")
     wait("the watch", lambda: tab.figure("watches") == "1")

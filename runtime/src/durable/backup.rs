@@ -65,7 +65,7 @@ impl Backup {
             }
             Line::Backup { service, .. } if service != own_service => {
                 return Err(format!(
-                    "the backup is of {service}; to rename the service, edit its first line"
+                    "the backup is of {service}; import it there, or, to rename the service, edit its first line"
                 ));
             }
             Line::Backup { .. } => {

@@ -19,7 +19,7 @@ import { counted, Table } from "./table.js";
 export function replicasPage({ traffic }) {
   const figures = new Figures();
   const filter = search("Filter by name or node", () => show());
-  const owners = table("Owners", counted("Replicas", (row) => row.readers), counted("KiB", (row) => Math.ceil(row.bytes / 1024)));
+  const owners = table("Owners", counted("Replicas", (row) => row.readers), counted("Memory (KiB)", (row) => Math.ceil(row.bytes / 1024)));
   const replicas = table("Replicas", counted("Watches", (row) => row.readers),
     { label: "State", cell: (row) => (row.stale === null ? ["current", "muted"] : [`stale: ${row.stale}`, "warn"]) });
   /** @type {Overview<ReplicasReport>} */
@@ -65,7 +65,7 @@ function table(title, ...more) {
     { label: "Kind", cell: (row) => [row.kind, "muted"] },
     { label: "Node", cell: (row) => [row.node, "muted"] },
     counted("Revision", (row) => row.revision),
-    counted("Entries", (row) => row.entries),
+    counted("Entries or updates", (row) => row.entries),
     ...more,
   ];
   return new Table(title, columns, { key: (row) => `${row.node} ${row.kind} ${row.name}`, sort: [[0, false], [2, false]] });

@@ -243,7 +243,7 @@ impl Connection<'_> {
             open_stream(&mut self.client, SERVICE, "watch", &arguments).await?.map_err(problem)?;
         let (mut printer, ended) = (Printer::new(), |why: &str| {
             Problem::new(Exit::Failed, format!("the watch has ended: {why}"))
-                .hint("a new watch starts with a snapshot")
+                .hint("run the command again; a new watch starts with a snapshot")
         });
         while let Some(item) = notices.recv().await.map_err(|failure| ended(failure.detail()))? {
             let Notice { kind, key, value, revision, .. } = serde_json::from_value(item.clone())?;

@@ -29,7 +29,7 @@ pub struct Notice {
     /// The key of a `put` or `delete`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<String>,
-    /// The value of a `put`.
+    /// The value of a `put`. JSON omits it if it is `null`.
     #[serde(default, skip_serializing_if = "Value::is_null")]
     pub value: Value,
     /// The revision of a `reset`, `put` or `delete`.

@@ -199,7 +199,10 @@ impl Session {
             Some(Ok(Frame::Ping(_) | Frame::Pong(_))) => return Ok(()),
             Some(Ok(Frame::Text(_))) => return Err(Error::Invalid("Yjs messages are binary".to_owned())),
             Some(Err(error)) if error.kind() == io::ErrorKind::FileTooLarge => {
-                return Err(Error::Limit("the message is too large".to_owned()));
+                return Err(Error::Limit(
+                    "the message is too large; undo the edit, or split it into updates of up to 3 MiB"
+                        .to_owned(),
+                ));
             }
             Some(Err(error)) => return Err(lost(error)),
             Some(Ok(Frame::Close { .. })) | None => return Err(lost("the client has closed the connection")),
