@@ -77,11 +77,12 @@ export async function nats(t, program, ...flags) {
   const transport = require("@nats-io/transport-node");
   /** @type {typeof import("@nats-io/kv")} */
   const { Kvm } = require("@nats-io/kv");
-  return async () => {
+  const open = async () => {
     const connection = await transport.connect({ servers: `127.0.0.1:${port}` });
     t.after(() => connection.close());
     return new Kvm(connection);
   };
+  return { open, port };
 }
 
 /** Returns a seeded source of integers below a bound. @param {number} seed */

@@ -83,7 +83,7 @@ async function editUnderFaults(t, seed) {
 /** @param {TestContext} t @param {number} seed */
 async function compareWithNats(t, seed) {
   const [mesh, below] = [`model-${seed}`, random(seed)];
-  const bucket = await (await (await nats(t, "nats-server"))()).create("model");
+  const bucket = await (await (await nats(t, "nats-server")).open()).create("model");
   await store(mesh);
   const map = new SharedMap("model", connect(t, (await gateway(mesh, "front")).port));
   /** The revisions that both gave to each key's values. @type {Record<string, [bigint, number][]>} */
