@@ -57,7 +57,7 @@ async fn the_startup_summary_precedes_the_log() {
 #[ignore = "needs `script` of util-linux"]
 async fn tables_fit_without_splitting_words() {
     let host = Host::new();
-    let dev = host.dev().await;
+    let dev = host.plain_dev().await;
     let address = dev.url();
     let unknown = screen(&host, 0, "$qmesh nodes").await;
     assert!(unknown[1].starts_with("dev ") && unknown[1].contains("clock.Clock, echo.Echo"), "{unknown:#?}");
