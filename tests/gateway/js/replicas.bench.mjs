@@ -124,7 +124,7 @@ async function measureMap(t, name, open, wire) {
   for (let count = 0; count < WATCHERS; count++) await (await open()).watch((value) => latencies.push(performance.now() - Number(value)));
   await sleep(5000);
   // Latency counts from the scheduled time, so that a stall is not omitted.
-  const [started, puts] = [performance.now(), []];
+  const [started, puts] = [performance.now(), /** @type {Promise<unknown>[]} */ ([])];
   for (let count = 0; count < (SECONDS + 1) * WATCHED_PER_SECOND; count++) {
     const due = started + (count * 1000) / WATCHED_PER_SECOND;
     while (performance.now() < due) await sleep(1);

@@ -13,7 +13,6 @@ import { built, freePort, Program, require, scratch, until } from "./programs.mj
 export const Y = require("yjs");
 /** @type {typeof import("y-websocket")} */
 const { WebsocketProvider } = require("y-websocket");
-/** @type {typeof import("ws")} */
 export const ws = require("ws");
 
 export const OPEN = ["--gateway-allow", "replica.*/*", "--without-proof", "anonymous"];
