@@ -35,7 +35,7 @@ use crate::{
 const REPLICAS_MAX: usize = 10_000;
 /// How long an operation waits for the owner, and then for its change to reach the replica.
 pub(crate) const OPERATION_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long opening a name retries after transient failures, such as those of an owner that is moving.
+/// How long `Replica::open` retries transient failures, for example during a failover.
 const OPEN_RETRY_TIME: Duration = Duration::from_secs(3);
 /// Maximum concurrent syncs of one document from a node. Each may transfer the whole document.
 const SYNCS_MAX: usize = 4;

@@ -36,12 +36,12 @@ const NEXT_STEPS: [NextStep; 4] = [
     NextStep { command: "serve echo.Echo --name b", shows: "a second node" },
 ];
 
-/// Arguments of `qmesh dev`.
 /// The longest that `dev` delays its announcement for services that warm up.
 const WARM_UP_WAIT: Duration = Duration::from_secs(10);
 /// The time between its checks.
 const WARM_UP_POLL: Duration = Duration::from_millis(20);
 
+/// Arguments of `qmesh dev`.
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "With --gateway, --qtalk or --gopherpipe, any local program can call any service as client/anonymous. Other callers need --gateway-allow."

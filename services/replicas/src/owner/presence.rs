@@ -16,8 +16,8 @@ use crate::{
     },
 };
 
-/// The seconds for which a node's members last without an announcement. They are counted in ticks, so that a
-/// pause of the owner expires nobody.
+/// The lease of a node's members, in ticks of one second. A paused owner does not tick, so no lease expires
+/// during the pause.
 const LEASE_TICKS: u32 = 6;
 
 #[derive(Default)]

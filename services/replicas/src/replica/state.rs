@@ -178,7 +178,7 @@ impl State {
         self.publish(&changes);
     }
 
-    /// Removes the members that nobody has announced to the new owner in time.
+    /// Removes the members that the new owner has not confirmed within the grace period.
     pub(super) fn remove_departed(&mut self) {
         if Instant::now() >= self.departing.1 {
             let (departed, revision) = (std::mem::take(&mut self.departing.0), self.position.revision);

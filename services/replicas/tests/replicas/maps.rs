@@ -155,7 +155,7 @@ fn rights_and_limits_give_clear_refusals() {
         assert!(matches!(at(&mesh, 1).map::<Value>("").await, Err(Error::Invalid(_))));
         let shown = at(&mesh, 1).map::<Value>("shown").await.unwrap();
         assert!(matches!(shown.set("a", &json!(1)).await, Err(Error::Denied(_))));
-        // The node that serves the call may write, but lends nobody its right.
+        // The node that serves the call may write, but its callers do not inherit that right.
         let forwarded = mesh.client::<MapsClient>(1).set("shown", "a", json!(1), None, None).await;
         assert!(forwarded.unwrap_err().to_string().contains("has no right to write"));
 

@@ -17,7 +17,7 @@ const CHANGE_BYTES_MAX: usize = UPDATE_BYTES_MAX + (512 << 10);
 pub(crate) struct CheckedDoc {
     doc: Doc,
     structure: Structure,
-    /// The estimated memory, including that of content which has been deleted since.
+    /// The estimated memory. Deletions do not reduce it.
     pub(super) weight: usize,
 }
 

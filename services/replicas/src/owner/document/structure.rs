@@ -31,7 +31,7 @@ const MERGE_BYTES_MAX: u64 = 256 << 20;
 pub(super) struct Structure {
     /// Each client's clocks from 0, without gaps.
     clients: HashMap<u64, Vec<Span>>,
-    /// A list holds the items of a parent, or those of one key in it.
+    /// Each parent has one list for its sequence, and one for each key.
     lists: HashMap<Place, List>,
     /// The clocks within runs before which an item has been inserted.
     separated: HashSet<Id>,
