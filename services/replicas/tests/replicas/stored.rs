@@ -69,7 +69,8 @@ async fn survive_restarts_and_backups(directory: &Path, store: &str) {
     }
     map.delete("0").await.unwrap();
     replicas.map("m2").await.unwrap().set("kept", &1).await.unwrap();
-    (0..2500).for_each(|_| insert(&document, 0, "x"));
+    // The size of an update depends on the random client id. The log is compacted after 2,340 to 3,280 of them.
+    (0..3300).for_each(|_| insert(&document, 0, "x"));
     document.saved().await.unwrap();
     let maps = administer(&node, directory, [SERVICES[0], "export"], json!({}), &[]).await;
     let documents = administer(&node, directory, [SERVICES[1], "export"], json!({}), &[]).await;
@@ -80,7 +81,7 @@ async fn survive_restarts_and_backups(directory: &Path, store: &str) {
     let (node, replicas) = start(directory, store).await;
     let map = replicas.map::<u32>("m").await.unwrap();
     assert_eq!((map.entries().len(), map.revision(), map.get("1")), (2499, 4001, Ok(Some(5))));
-    assert_eq!(text(&replicas.document("d").await.unwrap()).len(), 2500);
+    assert_eq!(text(&replicas.document("d").await.unwrap()).len(), 3300);
     administer(&node, directory, [SERVICES[0], "delete"], json!({ "key": "m" }), &[]).await;
     assert_eq!(rows(&administer(&node, directory, [SERVICES[0], "export"], json!({}), &[]).await), 1);
     // The revision goes back, and the writer still sees its write.
