@@ -2,6 +2,7 @@
 //!
 //! - `hello`: a trait, a struct, two nodes, a call by name
 //! - `failover`: three nodes serve one service, two of them stop, and no call fails
+//! - `canary`: a bad version is aborted and a good one promoted, each in its own process
 //! - `supervision`: a service that panics is restarted, until it exceeds the restart limit
 //! - `cancellation`: cancelled calls and aborted streams, and how their handlers are notified
 //! - `file_copy`: a stream in each direction, a checksum on both sides, and an interrupted copy

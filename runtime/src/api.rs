@@ -47,11 +47,11 @@ pub mod calls {
 /// Supporting types for services: lifecycle hooks, readiness, authorization and change notification.
 pub mod server {
     pub use crate::{
-        call::notes::AnswerMetadataError,
+        call::{notes::AnswerMetadataError, pattern::RuleError},
         node::CallbackError,
         service::{
             ChangeSignal, Job, JobResult, Readiness, WarmUp,
-            authorize::{Decision, RuleError, Verdict},
+            authorize::{Decision, Verdict},
         },
     };
 }

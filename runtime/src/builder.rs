@@ -22,7 +22,7 @@ use crate::{
     call::Caller,
     client::Routes,
     config::{Config, ConfigError},
-    control::server::ControlServer,
+    control::{canaries, server::ControlServer},
     events::{self, EventLog, MeshEvent},
     handle::Node,
     node::{
@@ -36,6 +36,7 @@ use crate::{
             peer_store::{PeerStore, Storage},
             redial, seeds,
         },
+        policy::{self, PolicyState},
         renewal, revocations, runtime_guard,
     },
     random::Random,
@@ -73,6 +74,8 @@ pub struct NodeBuilder {
     peer_storage: Option<Storage>,
     pub(crate) state_store: StateStore,
     zone: Option<String>,
+    service_version: Option<String>,
+    service_weight: Option<u32>,
     config: Config,
     policies: Vec<Policy>,
     /// The policies that are [`Rules`], kept separately so that they can be validated and replaced.
@@ -156,6 +159,8 @@ impl NodeBuilder {
             peer_storage: None,
             state_store: StateStore::default(),
             zone: None,
+            service_version: None,
+            service_weight: None,
             config: Config::default(),
             policies: Vec::new(),
             rules: RuleSets::new(),
@@ -233,6 +238,18 @@ impl NodeBuilder {
     /// Sets a placement label, such as a rack or a region.
     pub fn zone(mut self, zone: impl Into<String>) -> Self {
         self.zone = Some(zone.into());
+        self
+    }
+
+    /// Sets the [version](Server::version) of all services of the node, instead of their own.
+    pub fn service_version(mut self, version: impl Into<String>) -> Self {
+        self.service_version = Some(version.into());
+        self
+    }
+
+    /// Sets the [weight](Server::weight) of all services of the node, instead of their own.
+    pub const fn service_weight(mut self, weight: u32) -> Self {
+        self.service_weight = Some(weight);
         self
     }
 
@@ -336,8 +353,9 @@ impl NodeBuilder {
         // A node is alone if it has no seeds and no operating system sockets (`bound.bound`).
         let (listeners, is_alone) = (bound.listeners.clone(), seeds.is_empty() && bound.bound.is_empty());
         let recorder = Recorder::new(&self.name, &self.config, &self.random);
-        let rules = Arc::new(NodeRules::new(std::mem::take(&mut self.rules)));
-        self.policies.push(rules.policy());
+        let (rules, policy) =
+            (Arc::new(NodeRules::new(std::mem::take(&mut self.rules))), PolicyState::default());
+        self.policies.extend([rules.policy(), policy.access()]);
         let inner = Arc::new(NodeInner::new(Parts {
             peer_store: self.peer_store(&credentials, data_dir.as_ref()),
             is_renewed_externally: identity.is_managed_externally(),
@@ -359,6 +377,9 @@ impl NodeBuilder {
             shards,
             policies: std::mem::take(&mut self.policies),
             rules,
+            policy,
+            service_version: self.service_version.take(),
+            service_weight: self.service_weight,
             random: Arc::clone(&self.random),
             clock: self.clock.clone(),
             telemetry: std::mem::take(&mut self.telemetry).of_node(&self.name, recorder),
@@ -366,13 +387,7 @@ impl NodeBuilder {
             control: &ControlServer,
             is_alone,
         }));
-        #[cfg(feature = "opentelemetry")]
-        crate::node::observe(&inner);
-        gossip_carrier.connect(&inner);
-        // Stop the node if its tokio runtime shuts down.
-        runtime_guard::watch(&inner);
-        // Load the stored certificate revocation lists.
-        inner.read_stored_lists();
+        prepare(&inner, &gossip_carrier);
         // If a later step fails, dropping this handle stops the node.
         let node = Node::new(Arc::clone(&inner));
         self.start_services_and_loops(&inner, listeners, events, seeds).await?;
@@ -468,6 +483,7 @@ impl NodeBuilder {
             .await?;
         start(node, "gossip", ActorKind::Gossip, |node| Box::pin(gossip::supervise(node))).await?;
         start(node, "revocations", ActorKind::Renewal, |node| Box::pin(revocations::run(node))).await?;
+        start(node, "policy", ActorKind::Renewal, |node| Box::pin(follow_policy(node))).await?;
         for (number, listening) in listeners.into_iter().enumerate() {
             let name = match listening.local_address() {
                 // Number the Unix listeners, because a socket path may be too long for an actor name.
@@ -493,6 +509,26 @@ impl NodeBuilder {
             addresses: events::addresses(&node.addresses()),
         });
         Ok(())
+    }
+}
+
+/// Connects a new node to its surroundings, and loads what it has to enforce from its first call on.
+fn prepare(node: &Arc<NodeInner>, gossip_carrier: &GossipCarrier) {
+    #[cfg(feature = "opentelemetry")]
+    crate::node::observe(node);
+    gossip_carrier.connect(node);
+    // Stop the node if its tokio runtime shuts down.
+    runtime_guard::watch(node);
+    node.read_stored_lists();
+    node.read_stored_policy();
+}
+
+/// Spreads the traffic policy, and runs its canaries.
+async fn follow_policy(node: Arc<NodeInner>) -> Result<(), String> {
+    tokio::select! {
+        biased;
+        never = policy::run(&node) => match never {},
+        never = canaries::run(&node) => match never {},
     }
 }
 

@@ -7,6 +7,7 @@
 //! | Sending to another node | `outgoing_calls.rs`; with streams, `outgoing_stream_call.rs` |
 //! | Waiting for an endpoint, and failing over | `attempts.rs`, `reach.rs` |
 //! | Retry policy and hedging | `retry.rs`, `retry_budget.rs`, `hedge.rs` |
+//! | The mesh's traffic policy | `steering.rs`, `balance/split.rs` |
 //! | Dialling a session | `node/peers/connection.rs`, `node/peers/dial.rs` |
 
 mod answer;
@@ -47,6 +48,7 @@ mod route;
 mod routes;
 mod selection;
 mod setters;
+mod steering;
 mod stream_call;
 mod table;
 mod turns;
@@ -54,6 +56,7 @@ mod turns;
 use std::{fmt, sync::Arc};
 
 pub(crate) use attempts::{CallAttempts, DedicatedChannel, StreamEndpoint};
+pub(crate) use balance::Placement;
 pub use call::Call;
 pub use candidates::Candidate;
 pub(crate) use choice::Choice;

@@ -1,6 +1,7 @@
 //! Control queries about a mesh, sent by control clients and consoles to a node, and by nodes to each other.
 
 pub(crate) mod about;
+pub(crate) mod canaries;
 pub(crate) mod certificates;
 pub(crate) mod changes;
 pub(crate) mod client;
@@ -9,6 +10,7 @@ pub(crate) mod describe;
 pub(crate) mod diagnosis;
 mod life;
 mod monitor;
+pub(crate) mod policy;
 mod probe;
 pub(crate) mod query;
 pub(crate) mod questions;

@@ -477,6 +477,108 @@ mesh_events! {
         why: String,
     } => "gossip was restarted: {why}";
 
+    /// The node obeys a new traffic policy.
+    INFO "policy_applied" PolicyApplied {
+        /// The policy's number.
+        number: u64,
+    } => "policy {number} is in force";
+
+    /// The node cannot read a new traffic policy. It passes the policy on, and keeps obeying its last one.
+    WARN "policy_unreadable" PolicyUnreadable {
+        /// The policy's number.
+        number: u64,
+        /// What the node does not understand.
+        why: String,
+    } => "policy {number} needs a newer version of qmesh: {why}";
+
+    /// An access rule in audit mode would have refused a call to a local service.
+    WARN "call_audited" CallAudited {
+        /// The service.
+        service: String,
+        /// The method.
+        method: String,
+        /// The caller that the rule denies: `node/NAME` or `client/NAME`.
+        caller: String,
+        /// The rule.
+        why: String,
+    } => "{caller} would be refused {service}/{method}: {why}";
+
+    /// A rate limit of the policy refused a call to a local service.
+    WARN "call_limited" CallLimited {
+        /// The service.
+        service: String,
+        /// The method.
+        method: String,
+        /// The caller and the limit.
+        why: String,
+    } => "a call of {service}/{method} was refused: {why}";
+
+    /// The policy has drained a local service.
+    INFO "service_drained" ServiceDrained {
+        /// The service.
+        service: String,
+    } => "{service} is drained";
+
+    /// A local service is no longer drained.
+    INFO "service_undrained" ServiceUndrained {
+        /// The service.
+        service: String,
+    } => "{service} is back in use";
+
+    /// A canary has passed a step, and gets a larger share of the calls.
+    INFO "canary_advanced" CanaryAdvanced {
+        /// The service.
+        service: String,
+        /// The canary's version.
+        version: String,
+        /// Its new share, such as `25%`.
+        share: String,
+        /// The canary's figures in the step.
+        canary: String,
+        /// The stable version's figures over the same time.
+        stable: String,
+    } => "the canary {version} of {service} now gets {share} (canary: {canary}; stable: {stable})";
+
+    /// A step of a canary is overdue, because its evidence is insufficient. Only the judge reports this.
+    WARN "canary_waiting" CanaryWaiting {
+        /// The service.
+        service: String,
+        /// The canary's version.
+        version: String,
+        /// What is missing.
+        why: String,
+        /// The canary's figures in the step.
+        canary: String,
+        /// The stable version's figures over the same time.
+        stable: String,
+    } => "the canary {version} of {service} waits: {why} (canary: {canary}; stable: {stable})";
+
+    /// A canary has passed its last step, and gets all calls.
+    INFO "canary_promoted" CanaryPromoted {
+        /// The service.
+        service: String,
+        /// The canary's version.
+        version: String,
+        /// The canary's figures in the last step.
+        canary: String,
+        /// The stable version's figures over the same time.
+        stable: String,
+    } => "the canary {version} of {service} is promoted (canary: {canary}; stable: {stable})";
+
+    /// A canary was worse than the stable version, and gets no more calls.
+    WARN "canary_aborted" CanaryAborted {
+        /// The service.
+        service: String,
+        /// The canary's version.
+        version: String,
+        /// In which way it was worse.
+        why: String,
+        /// The canary's figures in the step.
+        canary: String,
+        /// The stable version's figures over the same time.
+        stable: String,
+    } => "the canary {version} of {service} is aborted: {why} (canary: {canary}; stable: {stable})";
+
     /// A CA of the mesh revoked certificates. The node rejects them from now on.
     WARN "revoked" Revoked {
         /// The owners: `node/NAME` or `client/NAME`, at most eight.
@@ -563,7 +665,9 @@ impl MeshEvent {
             | Self::InstanceRestored { peer, .. }
             | Self::ChannelBroken { peer, .. } => Some(peer),
             Self::RecordRejected { from, .. } => Some(from),
-            Self::CallRefused { caller, .. } => caller.strip_prefix("node/"),
+            Self::CallRefused { caller, .. } | Self::CallAudited { caller, .. } => {
+                caller.strip_prefix("node/")
+            }
             _ => None,
         }
     }
@@ -581,6 +685,14 @@ impl MeshEvent {
             | Self::ServiceOverloaded { service, .. }
             | Self::InstanceEjected { service, .. }
             | Self::InstanceRestored { service, .. }
+            | Self::CallAudited { service, .. }
+            | Self::CallLimited { service, .. }
+            | Self::ServiceDrained { service }
+            | Self::ServiceUndrained { service }
+            | Self::CanaryAdvanced { service, .. }
+            | Self::CanaryWaiting { service, .. }
+            | Self::CanaryPromoted { service, .. }
+            | Self::CanaryAborted { service, .. }
             | Self::CallRefused { service, .. } => Some(service),
             _ => None,
         }

@@ -4,6 +4,7 @@
 //! Each function accepts arbitrary bytes, and panics if a decoded value does not round-trip.
 
 mod keys;
+mod policy;
 mod served;
 
 use std::{
@@ -26,6 +27,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 
+pub use policy::{runtime_policy, runtime_policy_file};
 pub use served::runtime_served;
 
 use crate::{
@@ -516,6 +518,8 @@ qmesh_test_support::fuzz_test! {
     runtime_head: 64 << 10,
     runtime_notes: 1 << 20,
     runtime_opened: 8 << 10,
+    runtime_policy: 256 << 10,
+    runtime_policy_file: 512 << 10,
     runtime_question: 32 << 10,
     runtime_record: 2 << 20,
     runtime_remote: 16 << 10,

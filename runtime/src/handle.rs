@@ -4,6 +4,7 @@ pub(crate) mod callback;
 mod diagnosis;
 pub(crate) mod drain_hold;
 pub(crate) mod node_ref;
+mod policy;
 mod remote;
 pub(crate) mod served;
 mod streams;
@@ -146,7 +147,8 @@ impl Node {
         arguments: &Json,
         timeout: Duration,
     ) -> Result<Json, DynamicError<Json>> {
-        let call = JsonCall { service, method, arguments, timeout, key: None, idempotency_key: None };
+        let call =
+            JsonCall { service, method, arguments, timeout, key: None, idempotency_key: None, version: None };
         client::call_json(self.inner(), None, call, Trace::Undecided).await
     }
 

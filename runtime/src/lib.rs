@@ -68,6 +68,7 @@
 //! - A [`Remote`] is a serializable reference to one instance, entity or [callback](Node::callback).
 //! - [`Node::dynamic`] calls a service by name with JSON, and [`NodeRef::raw`] with encoded bytes. Neither needs the contract.
 //! - [`Server::authorize`] and [`Rules`] restrict callers. Without them, every member of the mesh may call everything.
+//! - A signed [`policy`] steers a running mesh: access, rate limits, timeouts, canaries and drains.
 //! - [`Config`] holds every setting and limit, with presets for one host, a LAN and a WAN.
 //! - `qmesh::run` is a ready-made `main`: it reads the settings, starts the node, and drains it on a signal.
 //!
@@ -129,6 +130,8 @@ pub mod instructions;
 pub mod layer;
 #[cfg(feature = "node")]
 mod node;
+#[cfg(feature = "node")]
+pub mod policy;
 #[cfg(feature = "node")]
 mod random;
 #[cfg(feature = "node")]

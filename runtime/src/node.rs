@@ -3,7 +3,7 @@
 //! ```text
 //! node
 //!  |- gossip, seeds, peers, renewal, revocations    loops, restarted with backoff
-//!  |- redial, addresses                  loops, restarted with backoff
+//!  |- policy, redial, addresses          loops, restarted with backoff
 //!  |- listener/<address>                 a loop, restarted with backoff
 //!  |- connection/<peer>                  a supervisor: one session, dialled on demand
 //!  |    |- session                       a loop, restarted with backoff
@@ -27,6 +27,7 @@ mod keys;
 #[cfg(feature = "opentelemetry")]
 mod metrics;
 pub(crate) mod peers;
+pub(crate) mod policy;
 pub(crate) mod renewal;
 pub(crate) mod revocations;
 mod rights;
@@ -34,6 +35,7 @@ pub(crate) mod runtime_guard;
 mod services;
 mod shutdown;
 pub(crate) mod sockets;
+mod spread;
 mod state;
 mod target;
 mod watched;

@@ -12,6 +12,7 @@ mod instances;
 mod latency;
 mod mesh;
 pub(crate) mod names;
+pub(crate) mod policy;
 pub mod rates;
 mod stores;
 mod traces;

@@ -23,6 +23,7 @@ pub mod logs;
 #[cfg(not(feature = "telemetry"))]
 mod no_telemetry;
 pub mod parse;
+mod policy_file;
 mod probes;
 mod problem;
 mod program;
@@ -37,6 +38,7 @@ mod start;
 #[cfg(feature = "telemetry")]
 mod telemetry;
 pub mod terminal;
+mod toml_file;
 #[cfg(feature = "websocket")]
 mod web;
 pub mod wrap;

@@ -5,6 +5,7 @@
 
 mod acknowledgement;
 mod actor;
+mod admission;
 mod argument_order;
 pub(crate) mod authorize;
 mod batch;

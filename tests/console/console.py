@@ -31,7 +31,8 @@ from ports import free_port
 Found = TypeVar("Found")
 
 CALLS_PER_SECOND = 20
-PAGES = ["mesh", "node/asked", "services", "service/echo.Echo", "actors", "actors/far", "mailboxes", "topics", "state", "replicas", "traces", "events"]
+PAGES = ["mesh", "node/asked", "services", "service/echo.Echo", "actors", "actors/far", "mailboxes", "topics", "state", "replicas",
+         "policy", "traces", "events"]
 # This percent sign is not a valid URL escape.
 TOKEN = "a-token-that-nobody-guesses-100%"
 CONTRAST = 4.5
@@ -929,6 +930,24 @@ def replicas_are_listed(browser: Browser, mesh: Mesh, url: str) -> None:
     tab.close()
 
 
+def a_canary_is_charted(browser: Browser, mesh: Mesh, url: str) -> None:
+    tab = Tab(browser, url)
+    tab.open("policy")
+    tab.says("No policy file is in force.")
+    for name in ("old", "new"):
+        mesh.serve("echo.Echo", name, "--service-version", name)
+    mesh.start(["load", "echo.Echo", "--rate", "50"], "load")
+    file = os.path.join(mesh.data, "policy.toml")
+    with open(file, "w", encoding="utf-8") as policy:
+        policy.write('# <b>text</b>\n[service."echo.Echo"]\ncanary = { version = "new", steps = [50] }\n')
+    mesh.run("policy", "apply", file, "--node", "asked")
+    tab.says("# <b>text</b>")
+    tab.says("Canary new of echo.Echo")
+    wait("two lines in each chart", lambda: tab.page.locator('.plot path[d*="L"]').count() == 4)
+    tab.looks_right("policy-in-use")
+    tab.close()
+
+
 def messages_are_shown(browser: Browser, qmesh: str) -> None:
     """Uses a separate mesh, since the other checks count nodes and failed calls."""
     with tempfile.TemporaryDirectory() as data:
@@ -936,7 +955,7 @@ def messages_are_shown(browser: Browser, qmesh: str) -> None:
         try:
             url = mesh.serve("clock.Clock", "asked", "--console", str(free_port())) or ""
             for shows in (says_why_there_are_no_messages, mailboxes_are_counted, topics_reach_the_terminal_and_back, durable_services_are_listed,
-                          replicas_are_listed):
+                          replicas_are_listed, a_canary_is_charted):
                 began = time.monotonic()
                 shows(browser, mesh, url)
                 print(f"console: {shows.__name__} in {time.monotonic() - began:.1f} s", flush=True)

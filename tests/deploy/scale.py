@@ -4,6 +4,7 @@
 For each size, it starts `qmesh serve` that many times with one data directory, and follows each node's view in its log:
 
     join       seconds from the last start until every node lists all others
+    policy     seconds from the start of `qmesh policy apply` until the last node obeys the policy
     silent     seconds from SIGSTOP until no node lists the stopped one
     recover    seconds until all views are complete again, after the nodes took turns to run a tenth of the time
     CPU        milliseconds of CPU time per second and node, at rest
@@ -59,6 +60,7 @@ class Node:
         self.has_started = False
         self.view = {self.name}
         self.changed_at = 0.0
+        self.policy_at: float | None = None
 
     def read_log(self) -> list[str]:
         """Updates the view. Returns the nodes that were declared dead since the last call."""
@@ -68,6 +70,8 @@ class Node:
         for line in map(json.loads, lines):
             event, peer = line["fields"].get("message"), line["fields"].get("peer")
             self.has_started |= event == "started"
+            if event == "policy_applied":
+                self.policy_at = datetime.fromisoformat(line["timestamp"]).timestamp()
             if event == "joined":
                 self.view.add(peer)
             elif event == "died":
@@ -117,6 +121,16 @@ class Mesh:
         victim.process.send_signal(fault)
         return victim, self.converge(since, stable)
 
+    def apply_policy(self, qmesh: str, folder: Path) -> float:
+        (folder / "policy.toml").write_text('[service."echo.Echo"]\ntimeout = "2s"\n')
+        since = time.time()
+        command = [qmesh, "policy", "apply", "policy.toml", "--data-dir", "data", "--node", self.nodes[0].name]
+        subprocess.run(command, cwd=folder, stdout=subprocess.DEVNULL, timeout=PATIENCE, check=True)
+        self.converge(time.time(), stable=0.5)
+        times = [node.policy_at for node in self.nodes if node.policy_at]
+        check(len(times) == len(self.nodes), f"only {len(times)} nodes have logged the policy")
+        return round(max(times) - since, 3)
+
     def overload(self, seconds: float) -> None:
         self.phase = "overload"
         with ExitStack() as hogs:
@@ -163,6 +177,7 @@ def measure(args: argparse.Namespace, size: int) -> dict[str, Any]:
 
         mesh.phase = "other"
         time.sleep(args.settle)
+        figures["policy_s"] = mesh.apply_policy(os.path.abspath(args.qmesh), folder)
         stopped, figures["silent_s"] = mesh.detect(signal.SIGSTOP, stable=0)
         stopped.process.send_signal(signal.SIGCONT)
         mesh.nodes.append(stopped)
@@ -192,7 +207,8 @@ def main() -> None:
     args = parser.parse_args()
     check(min(args.nodes) >= 2 and args.measure > 0, "--nodes must be at least 2, and --measure more than 0")
     if args.output == "table":
-        print("| Nodes | Join s | Silent s | Recover s | CPU ms/s | Memory MiB | Kill s | False: start, overload, turns, other |\n" + "|---" * 8 + "|")
+        print("| Nodes | Join s | Policy s | Silent s | Recover s | CPU ms/s | Memory MiB | Kill s | False: start, overload, turns, other |")
+        print("|---" * 9 + "|")
     for size in args.nodes:
         figures = measure(args, size)
         *numbers, false_alarms = figures.values()

@@ -27,6 +27,7 @@ mod name;
 mod peer;
 mod pem;
 mod pem_files;
+mod policy;
 mod records;
 mod refused;
 mod replace;
@@ -67,6 +68,7 @@ pub use self::{
     },
     name::{NAME_CHARS_MAX, Role},
     peer::PeerIdentity,
+    policy::{PolicySignatureError, SignedPolicy},
     records::{IssueRecord, IssueRecords},
     refused::CertificateRefused,
     revocation::{REVOCATIONS_BYTES_MAX, RevocationError, RevocationList, Revocations, RevokedOwner},

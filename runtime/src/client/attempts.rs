@@ -22,6 +22,7 @@ use crate::{
     },
     codec::Codec,
     node::{NodeInner, peers::peer::SessionHold},
+    policy::model::FaultOutcome,
     service::{
         Conditions, Endpoint, RawReply, Settled,
         negotiate::{self, NumberedMethod},
@@ -173,9 +174,14 @@ impl CallAttempts {
         loop {
             let endpoint = self.reach(Purpose::Call).await?;
             if let Some(reply) = self.attempt(endpoint, arguments, classify).await? {
-                return Ok(reply);
+                return self.unless_dropped(reply);
             }
         }
+    }
+
+    /// Drops the reply if the policy injects an unknown outcome. Only the caller's own code then retries.
+    fn unless_dropped(&self, reply: RawReply) -> Result<RawReply, Failure> {
+        self.terms.steering.as_ref().and_then(|it| it.injected(FaultOutcome::Unknown)).map_or(Ok(reply), Err)
     }
 
     /// Runs one attempt. Returns `None` if the call should be retried.
@@ -349,16 +355,14 @@ impl CallAttempts {
                     return Err(streams_required(&self.route.spec.methods[method].name));
                 }
                 if channel.is_one_way(method) {
-                    // Drop the balancer's record of the attempt, because a one-way send has no reply to
-                    // record.
-                    *self.terms.ticket_mut() = None;
+                    self.terms.expect_no_reply();
                     let head = self.terms.one_way_head();
                     self.send(&head, arguments).await?;
                     return RawReply::of(self.route.spec.codec, &());
                 }
             }
             if let Some(reply) = self.attempt(endpoint, arguments, &answer::untyped).await? {
-                return Ok(reply);
+                return self.unless_dropped(reply);
             }
         }
     }

@@ -3,7 +3,7 @@
 //!
 //! | | |
 //! |---|---|
-//! | Picking an instance | `pool.rs` |
+//! | Picking a version, and then an instance | `split.rs`, `pool.rs`, `tier.rs` |
 //! | Tracking an attempt from pick to completion | `ticket.rs`, `instance.rs` |
 //! | Latency, calls in flight, stalls | `latency.rs` |
 //! | Outlier ejection and probes | `outliers.rs` |
@@ -12,7 +12,9 @@ mod instance;
 mod latency;
 mod outliers;
 mod pool;
+mod split;
 mod ticket;
+mod tier;
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -24,10 +26,12 @@ use self::instance::ServiceHealth;
 pub(crate) use self::{
     instance::Instance,
     latency::{MethodSlot, STALL_MIN},
-    pool::{Member, MemberEndpoint, PickRequest, Pool, RankedMember, Tier},
+    pool::{Member, MemberEndpoint, PickRequest, Pool, RankedMember},
+    split::{Placement, Split},
     ticket::{AnswerKind, Basis, CountedCall, Ticket},
+    tier::Tier,
 };
-use crate::{node::NodeInner, report::Ejection};
+use crate::{node::NodeInner, policy::model, report::Ejection};
 
 /// Statistics for each instance of the multi-instance services that this node calls. The directory limits the
 /// number of services and instances.
@@ -56,6 +60,8 @@ impl Instances {
         let KnownService { health, instances } = services.entry(Arc::clone(service)).or_insert_with(|| {
             KnownService { health: Arc::new(ServiceHealth::new(node, service)), instances: BTreeMap::new() }
         });
+        let ejection = node.policy().policy.services.get(&**service).and_then(|policy| policy.ejection);
+        health.with_outliers(|outliers, _| outliers.configure(ejection.unwrap_or(model::Ejection::DEFAULT)));
         instances
             .retain(|id, known| snapshot.node(*id).is_some_and(|record| known.is_same_incarnation(record)));
         let instance = |record: &NodeRecord| {

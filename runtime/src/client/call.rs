@@ -128,7 +128,8 @@ where
         if node.has_ended() {
             return State::failed(node.stopped_failure());
         }
-        let mut terms = match self.invocation.options.call_terms(self.invocation.method, node.config(), now) {
+        let (table, Invocation { method, options, .. }) = (client.route().table(node), &self.invocation);
+        let mut terms = match options.call_terms(*method, node.config(), table.policy_of(*method), now) {
             Ok(terms) => terms,
             Err(failure) => return State::failed(failure),
         };
@@ -138,7 +139,9 @@ where
         if terms.is_from_moving_entity() {
             return self.enter_retry_loop(client.new_attempts(terms).via_previous_owner(), &arguments);
         }
-        let table = client.route().table(node);
+        if terms.steering.as_ref().is_some_and(|steering| steering.needs_retry_loop()) {
+            return self.enter_retry_loop(client.new_attempts(terms), &arguments);
+        }
         let local = match Client::local_endpoint(&table) {
             Ok(local) => local,
             Err(failure) => return State::failed(failure),

@@ -21,6 +21,7 @@ use crate::{
     },
     codec::{Codec, Json},
     node::NodeInner,
+    policy::VERSION_KEY,
     report::MethodInfo,
     telemetry::{MethodName, Trace},
     wire::{frame::status, messages::OpenedMethod, methods, notes},
@@ -84,6 +85,8 @@ pub(crate) struct JsonCall<'a> {
     /// The routing key.
     pub(crate) key: Option<&'a str>,
     pub(crate) idempotency_key: Option<&'a str>,
+    /// The version that a tester chooses.
+    pub(crate) version: Option<&'a str>,
 }
 
 /// Calls a method by name. `guest` is the control client on whose behalf this node calls, or `None` if the
@@ -103,6 +106,13 @@ pub(crate) async fn call_json(
         CallOptions { timeout: Some(call.timeout), trace: parent, ..CallOptions::of(&route.selection) };
     if let Some(key) = call.idempotency_key {
         options.set_metadata(IDEMPOTENCY_KEY, key);
+    }
+    if let Some(version) = call.version {
+        // A call to a service that the policy does not name is never checked for the entry.
+        if !node.policy().policy.services.contains_key(call.service) {
+            return Err(super::steering::not_a_tester(None).into());
+        }
+        options.set_metadata(VERSION_KEY, version);
     }
     call_on(node, &route, call.arguments, options).await
 }

@@ -2,6 +2,8 @@
 //!
 //! A stalled attempt continues alongside the hedge, and the first reply wins, so a call that is merely slow
 //! can still complete at the first instance. A call is hedged at most once.
+//!
+//! A method that the mesh's policy lists under `hedge` is hedged much earlier: see `policy/hedger.rs`.
 
 use std::{future::pending, pin::Pin};
 
@@ -43,8 +45,8 @@ impl CallAttempts {
         let AttemptResult { result, retries_spent } = tokio::select! {
             biased;
             ended = &mut attempt => ended,
-            () = self.wait_for_stall(at.node), if may_repeat => {
-                return self.hedge(at, attempt, arguments, classify).await;
+            has_stalled = self.wait_to_hedge(at.node), if may_repeat => {
+                return self.hedge(at, attempt, has_stalled, arguments, classify).await;
             }
         };
         self.terms.record_attempt_end(retries_spent, result.as_ref().copied());
@@ -60,6 +62,19 @@ impl CallAttempts {
             .call_elsewhere(arguments, classify)
             .await
             .map_or(ReplySource::Answered, ReplySource::Replaced))
+    }
+
+    /// Resolves when the call may go to another instance, with whether the one on `node` has stalled.
+    async fn wait_to_hedge(&mut self, node: NodeId) -> bool {
+        let by_policy = self.terms.steering.as_ref().and_then(|steering| steering.hedge_at());
+        if let Some(at) = by_policy.filter(|at| *at < self.deadline()) {
+            sleep_until(at).await;
+            if self.terms.steering.as_mut().is_some_and(|it| it.begin_hedge()) && self.allow_hedge(node) {
+                return false;
+            }
+        }
+        self.wait_for_stall(node).await;
+        true
     }
 
     /// Resolves when the instance on `node` has stalled and the call may go to another instance.
@@ -99,10 +114,12 @@ impl CallAttempts {
         &mut self,
         at: Destination<'_>,
         mut first: RunningAttempt<'_>,
+        has_stalled: bool,
         arguments: &mut EncodedArguments,
         classify: Classify<'_>,
     ) -> Result<ReplySource, Failure> {
         let mut record = self.terms.detach_attempt();
+        let mut observation = self.terms.steering.as_mut().and_then(|steering| steering.first.take());
         let mut second = self.call_elsewhere(arguments, classify);
         let mut second_failure = None;
         let result = loop {
@@ -111,7 +128,12 @@ impl CallAttempts {
                 ended = &mut first => break ended.result,
                 other = &mut second, if second_failure.is_none() => match other {
                     Ok(reply) => {
-                        record.end(Err(&Failure::unknown(Reason::Unavailable, STALLED)));
+                        // An attempt that was merely slow is abandoned, and does not count as a failure.
+                        if has_stalled {
+                            let failure = Failure::unknown(Reason::Unavailable, STALLED);
+                            record.end(Err(&failure));
+                            observation.take().into_iter().for_each(|it| it.end(Err(&failure)));
+                        }
                         return Ok(ReplySource::Replaced(reply));
                     }
                     Err(failure) => second_failure = Some(failure),
@@ -119,6 +141,7 @@ impl CallAttempts {
             }
         };
         record.end(result.as_ref().copied());
+        observation.into_iter().for_each(|it| it.end(result.as_ref().copied()));
         let Err(failure) = result else { return Ok(ReplySource::Answered) };
         let other = if second_failure.is_none() { second.await.ok() } else { None };
         // The outcome is unknown, because one of the two attempts may have run.

@@ -213,7 +213,7 @@ impl<C: Contract> Invocation<C> {
     /// # Errors
     /// *Not sent*, if the options are invalid or the call may not start.
     fn call_facts(&self) -> Result<CallFacts, Failure> {
-        let terms = self.options.call_terms(self.method, self.client.node().config(), Instant::now())?;
+        let terms = self.options.terms_on(self.client.node(), self.client.route(), self.method)?;
         Ok(CallFacts {
             contract: C::NAME,
             service: Arc::clone(self.client.service_name()),

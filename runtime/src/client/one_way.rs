@@ -292,7 +292,7 @@ where
         self.invocation.started_at = Some(now);
         let client = &self.invocation.client;
         let node = client.node();
-        let terms = self.invocation.options.call_terms(self.invocation.method, node.config(), now)?;
+        let terms = self.invocation.options.call_terms(self.invocation.method, node.config(), None, now)?;
         let head = self.invocation.options.one_way_head(node.config())?;
         let deadline = terms.deadline();
         let mut attempts = client.new_attempts(terms);

@@ -11,15 +11,18 @@ use crate::{
         key::CallKey,
     },
     client::{
-        Choice,
+        Choice, Route,
         balance::{AnswerKind, CountedCall, Ticket},
         outgoing_calls::{AttemptResult, ChannelCaller, InFlight, Outbound},
         selection::Selection,
+        steering::{MethodPolicy, Steering},
         table::Picked,
     },
     config::Config,
+    node::NodeInner,
+    policy::model::Defaults,
     service::RawReply,
-    telemetry::{Attempt, Status, Trace, TracedAttempt, WatchedCall},
+    telemetry::{Attempt, Status, Trace, TracedAttempt, WatchedCall, names},
     wire::{frame::status, head::Head},
 };
 
@@ -48,6 +51,8 @@ pub(crate) struct CallTerms {
     pub(crate) trace: Trace,
     attempt: AttemptRecord,
     watched: Option<Arc<WatchedCall>>,
+    /// Set if the mesh's policy names the call.
+    pub(super) steering: Option<Box<Steering>>,
 }
 
 /// The tracing span and the balancer's record (`Ticket`) of the attempt in flight. Both receive the attempt's
@@ -58,6 +63,9 @@ pub(crate) struct AttemptRecord {
     /// Set if the balancer records the attempt.
     ticket: Option<Ticket>,
 }
+
+/// A timeout, retries, and the decisions of the policy.
+type Steered = (Option<Duration>, Option<u32>, Option<Box<Steering>>);
 
 impl CallOptions {
     /// Every option at its default.
@@ -89,7 +97,7 @@ impl CallOptions {
         self
     }
 
-    /// Computes the terms of a call that starts now.
+    /// Computes the terms of a call that starts now. `policy` is what the mesh's policy says about the method.
     ///
     /// # Errors
     /// *Not sent*, if the options are invalid or the call may not start.
@@ -98,20 +106,40 @@ impl CallOptions {
         &self,
         method: usize,
         config: &Config,
+        policy: Option<&Arc<MethodPolicy>>,
         now: Instant,
     ) -> Result<CallTerms, Failure> {
         self.labels.check(config.limits.metadata_bytes_max)?;
-        let mut limits = Terms::begin(config, self.timeout, self.retries, now)?;
+        let (mut timeout, mut retries, mut steering) = (self.timeout, self.retries, None);
+        if let Some(policy) = policy {
+            (timeout, retries, steering) = self.steered(policy)?;
+        }
+        let mut limits = Terms::begin(config, timeout, retries, now)?;
         limits.fails_fast = self.fails_fast;
         let (labels, watched) = (self.labels.for_new_call(), self.watched.clone());
-        Ok(CallTerms {
-            method,
-            limits,
-            labels,
-            trace: self.trace(),
-            attempt: AttemptRecord::default(),
-            watched,
-        })
+        let attempt = AttemptRecord::default();
+        Ok(CallTerms { method, limits, labels, trace: self.trace(), attempt, watched, steering })
+    }
+
+    /// Like [`call_terms`](Self::call_terms), for a caller that does not hold the route's table.
+    pub(crate) fn terms_on(
+        &self,
+        node: &NodeInner,
+        route: &Route,
+        method: usize,
+    ) -> Result<CallTerms, Failure> {
+        self.call_terms(method, node.config(), route.table(node).policy_of(method), Instant::now())
+    }
+
+    /// Returns the timeout and retries with the policy's defaults, and the policy's other decisions.
+    #[cold]
+    #[inline(never)]
+    fn steered(&self, policy: &Arc<MethodPolicy>) -> Result<Steered, Failure> {
+        let timeout = policy.defaults.timeout.filter(|_| self.timeout.is_none());
+        let retries = policy.defaults.retries.filter(|_| self.retries.is_none());
+        let steering = Steering::new(policy, Defaults { timeout, retries }, &self.labels)?;
+        let (timeout, retries) = (timeout.map(|it| it.value), retries.map(|it| it.value));
+        Ok((self.timeout.or(timeout), self.retries.or(retries), Some(Box::new(steering))))
     }
 
     /// Builds the `Head` of a one-way send: its hop limit, metadata, key and trace.
@@ -166,6 +194,11 @@ impl CallTerms {
         self.limits.deadline
     }
 
+    /// The timeout that the call has if its caller has set none.
+    pub(crate) fn default_timeout(&self, config: &Config) -> Duration {
+        self.steering.as_ref().and_then(|steering| steering.timeout()).unwrap_or(config.call_timeout)
+    }
+
     /// Whether the call fails at once if no node offers the service.
     pub(crate) const fn fails_fast(&self) -> bool {
         self.limits.fails_fast
@@ -210,6 +243,9 @@ impl CallTerms {
     pub(crate) fn count(&mut self, picked: &Picked<'_>, call: CountedCall) {
         if let Some(instance) = picked.instance {
             self.attempt.ticket = Some(Ticket::new(instance, call, picked.basis));
+            if let Some(steering) = &mut self.steering {
+                steering.begin_attempt(instance.node(), picked.remote.map(|it| it.remote.distance()));
+            }
         }
     }
 
@@ -218,8 +254,23 @@ impl CallTerms {
         self.attempt.ticket.as_ref()
     }
 
-    pub(crate) const fn ticket_mut(&mut self) -> &mut Option<Ticket> {
-        &mut self.attempt.ticket
+    /// Does not measure the latency of the next attempt. The duration of a call with streams depends on its
+    /// caller.
+    pub(crate) fn skip_latency(&mut self) {
+        if let Some(ticket) = &mut self.attempt.ticket {
+            ticket.skip_sample();
+        }
+        if let Some(first) = self.steering.as_mut().and_then(|steering| steering.first.as_mut()) {
+            first.skip_latency();
+        }
+    }
+
+    /// Drops the records of the next attempt, which turns out to be a one-way send.
+    pub(crate) fn expect_no_reply(&mut self) {
+        self.attempt.ticket = None;
+        if let Some(first) = self.steering.take().and_then(|steering| steering.first) {
+            first.discard();
+        }
     }
 
     /// Detaches the attempt in flight, so that it can run alongside the next attempt. The detached attempt
@@ -249,7 +300,10 @@ impl CallTerms {
         let Trace::Of(trace) = &self.trace else { return None };
         let basis = self.ticket().and_then(Ticket::basis);
         let TracedAttempt { trace, attempt } = Attempt::begin(trace, self.limits.retries_left(), |span| {
-            choice.describe(self.method, basis, span)
+            choice.describe(self.method, basis, span);
+            if let Some(steering) = &self.steering {
+                span.set_texts(names::POLICY, steering.rules(self.labels.key().is_none()));
+            }
         })?;
         self.attempt.span = Some(Box::new(attempt));
         Some(trace)
@@ -307,6 +361,9 @@ impl CallTerms {
     ) {
         self.limits.settle(retries_spent);
         self.attempt.end(end);
+        if let Some(steering) = &mut self.steering {
+            steering.end_attempt(end);
+        }
     }
 }
 

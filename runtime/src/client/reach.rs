@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::{
     call::{Failure, Reason},
@@ -12,6 +12,8 @@ use crate::{
         attempts::{CallAttempts, DedicatedChannel, Purpose, ReachedEndpoint, StreamEndpoint},
         balance::{CountedCall, PickRequest, STALL_MIN, Tier},
         open,
+        selection::Selection,
+        steering::Preparation,
         table::PickedEndpoint,
     },
     node::NodeInner,
@@ -49,11 +51,7 @@ impl CallAttempts {
     pub(crate) async fn reach_for_streams(&mut self) -> Result<StreamEndpoint, Failure> {
         loop {
             let picked = self.pick_endpoint(Purpose::Call).await?;
-            if let Some(ticket) = self.terms.ticket_mut() {
-                // The ticket is the balancer's record of the attempt. Do not measure the latency of a call
-                // with streams, because its duration depends on the caller.
-                ticket.skip_sample();
-            }
+            self.terms.skip_latency();
             let remote = match picked {
                 PickedEndpoint::Local(local) => return Ok(StreamEndpoint::Local(local)),
                 PickedEndpoint::Remote(remote) => remote,
@@ -113,6 +111,10 @@ impl CallAttempts {
         if let Some(picked) = self.picked.take() {
             return Ok(picked);
         }
+        let steering = self.terms.steering.as_mut().filter(|_| purpose == Purpose::Call);
+        if let Some(preparation) = steering.and_then(|steering| steering.prepare()) {
+            Box::pin(self.prepare(preparation)).await?;
+        }
         loop {
             if self.node.has_ended() {
                 return Err(self.node.stopped_failure().after(self.last_failure.as_ref()));
@@ -159,6 +161,23 @@ impl CallAttempts {
         }
     }
 
+    /// Injects the policy's fault, and restricts the call to the version that a tester has chosen.
+    async fn prepare(&mut self, Preparation { delay, failure, version }: Preparation) -> Result<(), Failure> {
+        if !delay.is_zero() && timeout_at(self.deadline(), sleep(delay)).await.is_err() {
+            let detail = "the deadline passed during a delay that the policy injects";
+            return Err(Failure::not_sent(Reason::DeadlineExceeded, detail));
+        }
+        failure.map_or(Ok(()), Err)?;
+        let is_balanced = !self.route.selection.is_explicit() && self.route.spec.target.is_none();
+        let Some(version) = version.filter(|_| is_balanced) else { return Ok(()) };
+        self.route = Arc::new(self.route.subset(Selection::Version(Arc::clone(&version))));
+        if self.route.table(&self.node).is_empty() {
+            let detail = format!("no instance of {} has the version {version:?}", self.route.spec.service);
+            return Err(Failure::not_sent(Reason::NoEndpoint, detail));
+        }
+        Ok(())
+    }
+
     /// The failure for a call that reached no endpoint, because it timed out or fails fast.
     pub(super) fn deadline_failure(&self) -> Failure {
         let (service, selection) = (&self.route.spec.service, &self.route.selection);
@@ -185,6 +204,12 @@ impl CallAttempts {
         }
         if let Some(absence) = selection.absence(service, &self.node.snapshot()) {
             return Failure::not_sent(Reason::NoEndpoint, absence);
+        }
+        if self.node.policy().number > 0 && !self.node.snapshot().endpoints(service).is_empty() {
+            let detail = format!(
+                "every instance of {service} is drained, has weight 0 or is an aborted canary: see `qmesh policy status`"
+            );
+            return Failure::not_sent(Reason::NoEndpoint, detail);
         }
         let known = self.node.service_names();
         let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };

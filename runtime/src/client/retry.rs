@@ -59,7 +59,8 @@ impl CallAttempts {
         let is_safe = outcome != Outcome::Unknown
             || (at.is_idempotent && self.is_idempotent_for_caller())
             || (at.is_durable && self.terms.has_idempotency_key() && reason != Reason::Panicked);
-        let may_retry = is_safe && self.may_succeed_later(at.node, reason);
+        // A retry at another instance would multiply a rate limit.
+        let may_retry = is_safe && failure.retry_after().is_none() && self.may_succeed_later(at.node, reason);
         // A retry after a key handover is free: the service is not at fault, and the next attempt adds no
         // load.
         let spends_retry =

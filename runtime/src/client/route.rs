@@ -23,16 +23,18 @@ use crate::{
     call::{Caller, Method, key},
     client::{
         PeerEndpoint,
-        balance::{CountedCall, Member, MemberEndpoint, MethodSlot, Pool},
+        balance::{CountedCall, Member, MemberEndpoint, MethodSlot, Placement, Pool, Split},
         referred::Referred,
         retry_budget::RetryBudget,
         routes,
         selection::Selection,
+        steering::{MethodPolicy, RouteFacts},
         table::{EndpointTable, RemoteEndpoint, TableVersion},
         turns::RouteTurns,
     },
     codec::Codec,
     node::{NodeInner, Target, offers},
+    policy::in_force::InForce,
     service::Endpoint,
     telemetry::CallMetrics,
     wire::{
@@ -230,11 +232,15 @@ impl Route {
         if before.version == version {
             return;
         }
-        let snapshot = node.snapshot();
+        let (snapshot, in_force) = (node.snapshot(), node.policy());
         let mut known = before.remotes.clone();
-        if let Some(full_route) = &self.full_route {
-            known.extend_from_slice(&full_route.table(node).remotes);
-        }
+        let policy = if let Some(full_route) = &self.full_route {
+            let full_table = full_route.table(node);
+            known.extend_from_slice(&full_table.remotes);
+            full_table.policy.clone()
+        } else {
+            self.policy(node, &in_force, &snapshot)
+        };
         let (service, selection) = (&self.spec.service, &self.selection);
         let owner = self.key(&snapshot).map(|key| node.key_owners(&snapshot, service).of(key));
         let admits = |name: &str, id| match (owner, self.spec.target) {
@@ -243,20 +249,57 @@ impl Route {
             // If the key has no owner, still call the referenced node, so that it reports why the call fails.
             (Some(owner), Some(target)) => target.callback.is_none() && owner.is_none_or(|owner| owner == id),
         };
-        let remotes = self.remotes(node, &snapshot, &known, &admits);
+        let place = |record: &NodeRecord| self.place(&in_force, record, owner.is_some());
+        let remotes = self.remotes(node, &snapshot, &known, &admits, &place);
         for target in &remotes {
             target.remote.request_session(node);
         }
         let local = match self.spec.target {
             _ if !admits(node.name(), node.id()) => None,
             Some(target) => target.local(node, service),
-            None => node.service(service),
+            None => {
+                // The directory lists this node's services only once the node has started.
+                let own = snapshot.node(node.id()).filter(|own| offers(own, service));
+                node.service(service).filter(|_| own.is_none_or(|own| place(own).is_some()))
+            }
         };
-        let pool = self.pool(node, &snapshot, &remotes, local.as_ref());
+        let pool = self.pool(node, &snapshot, &remotes, local.as_ref(), &place);
         let chosen =
             if let Selection::Chosen(instance) = selection { Some(Arc::clone(instance)) } else { None };
         let group = Mutex::new(None);
-        self.table.store(Arc::new(EndpointTable { version, local, remotes, pool, chosen, group }));
+        self.table.store(Arc::new(EndpointTable { version, local, remotes, pool, chosen, group, policy }));
+    }
+
+    fn policy(
+        &self,
+        node: &NodeInner,
+        in_force: &InForce,
+        snapshot: &Snapshot,
+    ) -> Option<Arc<[Option<Arc<MethodPolicy>>]>> {
+        if in_force.number == 0 {
+            return None;
+        }
+        let RouteSpec { service, guest, methods, .. } = &*self.spec;
+        let (random, guest) = (node.random(), guest.as_ref());
+        let facts = RouteFacts { in_force, snapshot, service, node: node.as_caller(), guest, random };
+        let all: Arc<[_]> =
+            methods.iter().map(|it| MethodPolicy::of(&facts, &it.name).map(Arc::new)).collect();
+        all.iter().any(Option::is_some).then_some(all)
+    }
+
+    /// The weight and group of a node's instance. `None` if there is none, or it gets no calls of this route.
+    /// The policy does not redirect calls that have a key or select a node.
+    fn place(&self, in_force: &InForce, record: &NodeRecord, has_key: bool) -> Option<Placement> {
+        let service = &*self.spec.service;
+        match &self.selection {
+            Selection::Any if !has_key => Placement::by_policy(in_force, record, service),
+            Selection::Version(version) => {
+                let has_version =
+                    record.services.iter().any(|it| it.name == service && it.version == **version);
+                Placement::announced(record, service).filter(|_| has_version || has_key)
+            }
+            _ => Placement::announced(record, service),
+        }
     }
 
     /// The key that selects the endpoint. A singleton has its own, unless the client selects a node.
@@ -275,6 +318,7 @@ impl Route {
         snapshot: &Snapshot,
         remotes: &[RemoteEndpoint],
         local: Option<&Arc<dyn Endpoint>>,
+        place: &dyn Fn(&NodeRecord) -> Option<Placement>,
     ) -> Option<Pool> {
         if remotes.len() + usize::from(local.is_some()) < 2 {
             return None;
@@ -287,11 +331,12 @@ impl Route {
         let endpoints = peers.chain(local.cloned().map(MemberEndpoint::Local));
         let zone = snapshot.node(node.id()).and_then(|own| own.zone.as_ref());
         let members = endpoints.zip(instances).zip(records).map(|((endpoint, instance), record)| {
-            let offered = record.services.iter().find(|service| service.name == *self.spec.service);
+            let Placement { weight, group } = place(record).unwrap_or(Placement::UNANNOUNCED);
             let is_in_other_zone = zone.is_some() && record.zone.as_ref() != zone;
-            Member { instance, endpoint, weight: offered.map_or(1, |it| it.weight), is_in_other_zone }
+            Member { instance, endpoint, weight, group, is_in_other_zone }
         });
-        Pool::new(members.collect())
+        let split = Split::of(&node.policy(), &self.spec.service).filter(|_| !self.selection.is_explicit());
+        Pool::new(members.collect(), split)
     }
 
     /// Builds the endpoints on other nodes. An endpoint that is already in `known` keeps its channel and its
@@ -302,6 +347,7 @@ impl Route {
         snapshot: &Snapshot,
         known: &[RemoteEndpoint],
         admits: &dyn Fn(&str, NodeId) -> bool,
+        place: &dyn Fn(&NodeRecord) -> Option<Placement>,
     ) -> Vec<RemoteEndpoint> {
         let is_selected =
             |record: &&Arc<NodeRecord>| record.id != node.id() && admits(&record.name, record.id);
@@ -320,9 +366,8 @@ impl Route {
                     known.unwrap_or_else(|| Arc::new(PeerEndpoint::new(peer, record))),
                 ));
             }
-            let offered = record.services.iter().find(|service| service.name == *self.spec.service)?;
             // An endpoint of weight 0 is skipped, unless this node already uses it or selects it explicitly.
-            let is_used = offered.weight > 0 || self.selection.is_explicit();
+            let is_used = place(record)?.weight > 0 || self.selection.is_explicit();
             let new = || is_used.then(|| Arc::new(PeerEndpoint::new(peer, record)));
             known.or_else(new).map(RemoteEndpoint::of)
         };

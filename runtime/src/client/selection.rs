@@ -24,6 +24,8 @@ pub(crate) enum Selection {
     Chosen(Arc<Instance>),
     /// The endpoint that owns a key.
     Key(CallKey),
+    /// The endpoints of the version that a tester has chosen.
+    Version(Arc<str>),
 }
 
 /// A user-supplied node name or id.
@@ -43,7 +45,8 @@ impl Selection {
     /// Whether calls may go to the endpoint on the given node.
     pub(crate) fn admits(&self, name: &str, id: NodeId) -> bool {
         match self {
-            Self::Any => true,
+            // `Route` compares the versions.
+            Self::Any | Self::Version(_) => true,
             Self::Named(node) => *node.text == *name || node.id == Some(id),
             Self::Node(record) => record.id == id,
             Self::Chosen(instance) => instance.node() == id,
@@ -57,7 +60,7 @@ impl Selection {
     pub(crate) const fn key(&self) -> Option<&CallKey> {
         match self {
             Self::Key(key) => Some(key),
-            Self::Any | Self::Named(_) | Self::Node(_) | Self::Chosen(_) => None,
+            Self::Any | Self::Named(_) | Self::Node(_) | Self::Chosen(_) | Self::Version(_) => None,
         }
     }
 
@@ -69,7 +72,7 @@ impl Selection {
     /// The node that the client selected, if any.
     pub(crate) fn node_name(&self) -> Option<&str> {
         match self {
-            Self::Any | Self::Key(_) => None,
+            Self::Any | Self::Key(_) | Self::Version(_) => None,
             Self::Named(node) => Some(&node.text),
             Self::Node(record) => Some(&record.name),
             Self::Chosen(instance) => Some(instance.name()),

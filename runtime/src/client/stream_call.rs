@@ -122,13 +122,12 @@ where
         mut request: StreamRequest<C, A, U, R>,
     ) -> BoxFuture<'static, StreamResult<R>> {
         let Invocation { client, method, options, .. } = &self.invocation;
-        let config = client.node().config();
-        let timeout = options.timeout.unwrap_or(config.call_timeout);
-        let terms = options.call_terms(*method, config, Instant::now());
+        let (terms, timeout) = (options.terms_on(client.node(), client.route(), *method), options.timeout);
         let idle = self.idle_timeout.map(|limit| Idle::new(limit, Arc::clone(client.node().tasks())));
         let client = client.clone();
         Box::pin(async move {
             let attempts = client.new_attempts(terms?);
+            let timeout = timeout.unwrap_or_else(|| attempts.terms.default_timeout(client.node().config()));
             if let Some(idle) = &idle {
                 // `watched` applies the idle timeout to a stream.
                 request.upload = request.upload.watched(idle);

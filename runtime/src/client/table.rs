@@ -11,6 +11,7 @@ use crate::{
         balance::{Basis, CountedCall, Instance, PickRequest, Pool},
         load::QUICK_CALL_MAX,
         outgoing_calls::ChannelCaller,
+        steering::MethodPolicy,
         turns::FOLLOWERS_MAX,
     },
     service::Endpoint,
@@ -37,6 +38,8 @@ pub(crate) struct EndpointTable {
     pub(super) chosen: Option<Arc<Instance>>,
     /// The group of quick calls (those that take under a millisecond) that the next call may join.
     pub(super) group: Mutex<Option<CallGroup>>,
+    /// What the policy says about each method. `None` if it names none.
+    pub(super) policy: Option<Arc<[Option<Arc<MethodPolicy>>]>>,
 }
 
 /// The most recent pick. Subsequent quick calls may reuse it, so that the group is sent in one write.
@@ -76,6 +79,11 @@ pub(super) enum PickedEndpoint {
 }
 
 impl EndpointTable {
+    #[inline]
+    pub(crate) fn policy_of(&self, method: usize) -> Option<&Arc<MethodPolicy>> {
+        self.policy.as_ref()?.get(method)?.as_ref()
+    }
+
     /// Picks an endpoint for the first attempt of a typed call.
     ///
     /// Simultaneous quick calls go to one endpoint, in one write. Spreading them over all endpoints would

@@ -71,6 +71,7 @@ pub(super) async fn answer(node: &Arc<NodeInner>, query: Query) -> JsonAnswer {
         timeout,
         key,
         idempotency_key: None,
+        version: None,
     };
     if poll.is_some() {
         return JsonAnswer::of(&server::call(node, &caller, call, Trace::Undecided).await);
@@ -129,7 +130,9 @@ impl<'a> DisplayAnswer<'a> {
                 let events = events.iter().map(described).collect::<Result<_, _>>()?;
                 Self::Events { events, missed: *missed }
             }
-            Answer::Nodes(_) | Answer::About(_) | Answer::Traces(_) => Self::WithTexts(with_texts(answer)?),
+            Answer::Nodes(_) | Answer::About(_) | Answer::Traces(_) | Answer::PolicyStatus(_) => {
+                Self::WithTexts(with_texts(answer)?)
+            }
             Answer::Everywhere(answers) => {
                 let displayed = answers.iter().map(|(node, answer)| Ok((&**node, Self::of(answer)?)));
                 Self::Everywhere(displayed.collect::<serde_json::Result<_>>()?)

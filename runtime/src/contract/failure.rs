@@ -1,6 +1,6 @@
 //! The failure of a call: its outcome, its reason, and where it occurred.
 
-use std::fmt;
+use std::{fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
@@ -122,6 +122,9 @@ struct FailureInner {
     /// An encoded `google.rpc.Status` with error details, or empty. Only the wire protocol carries it.
     #[serde(skip)]
     status_details: Vec<u8>,
+    /// The time until a rate limit admits the next call. Only the wire protocol carries it.
+    #[serde(skip)]
+    retry_after: Option<Duration>,
 }
 
 /// The error that a client receives from a method that returns `Result<T, E>`.
@@ -153,6 +156,7 @@ impl Failure {
             caller: None,
             code: None,
             status_details: Vec::new(),
+            retry_after: None,
         }))
     }
 
@@ -222,6 +226,11 @@ impl Failure {
         self
     }
 
+    pub(crate) fn with_retry_after(mut self, wait: impl Into<Option<Duration>>) -> Self {
+        self.0.retry_after = wait.into();
+        self
+    }
+
     /// Appends a clause to the explanation.
     pub(crate) fn add(&mut self, more: &str) {
         self.0.detail = format!("{}; {more}", self.0.detail);
@@ -262,6 +271,13 @@ impl Failure {
     #[must_use]
     pub fn status_details(&self) -> &[u8] {
         &self.0.status_details
+    }
+
+    /// Returns how long to wait, if a rate limit of the mesh's policy has refused the call. The runtime does
+    /// not retry such a call. Serializing the failure omits this time.
+    #[must_use]
+    pub fn retry_after(&self) -> Option<Duration> {
+        self.0.retry_after
     }
 
     /// Returns a human-readable explanation.

@@ -6,7 +6,7 @@ use qmesh_discovery::NodeState;
 use qmesh_transport::Address;
 
 use crate::{
-    control::traffic,
+    control::{policy, traffic},
     events,
     node::{
         NodeInner,
@@ -96,6 +96,7 @@ impl NodeInner {
             schemas: self.schemas(),
             is_budget_exhausted: self.diagnostics().budget_alarm.is_raised(),
             stores: self.stores(),
+            policy: Some(policy::of_node(self)),
         }
     }
 

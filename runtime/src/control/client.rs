@@ -1,6 +1,7 @@
 //! The control client, through which the CLI queries a node. It is never a member of the mesh.
 
 mod diagnostics;
+mod policy;
 mod renewal;
 mod streams;
 
@@ -36,6 +37,7 @@ use crate::{
         },
         sockets::Sockets,
     },
+    policy::VERSION_KEY,
     random::Random,
     report::{
         MethodInfo, NodeInfo, ServiceInfo, SpanInfo, Tap, TapQuery, TraceFilter, TraceInfo, Traffic,
@@ -81,6 +83,7 @@ pub struct ControlClient {
     /// The key for further calls without streams.
     key: Option<String>,
     idempotency_key: Option<String>,
+    version: Option<String>,
     /// The source of trace ids.
     random: Random,
     /// The trace id of the latest call.
@@ -179,6 +182,7 @@ impl ControlClient {
             telemetry,
             key,
             idempotency_key: None,
+            version: None,
             random,
             trace,
         })
@@ -199,6 +203,12 @@ impl ControlClient {
     /// clears it.
     pub fn set_idempotency_key(&mut self, key: Option<String>) {
         self.idempotency_key = key;
+    }
+
+    /// Sets the [version](VERSION_KEY) for all further calls without streams. The policy has to list this
+    /// client among the service's testers. `None` clears it.
+    pub fn set_version(&mut self, version: Option<String>) {
+        self.version = version;
     }
 
     /// Returns the name of the connected node.
@@ -410,6 +420,7 @@ impl ControlClient {
         let CallTrace { trace, recorded } = self.begin(MethodName { service, method });
         let mut head = CallHead { key: self.key.clone(), ..CallHead::default() };
         head.metadata.extend(self.idempotency_key.clone().map(|key| (IDEMPOTENCY_KEY.to_owned(), key)));
+        head.metadata.extend(self.version.clone().map(|version| (VERSION_KEY.to_owned(), version)));
         trace.put(&mut head, Limits::default().metadata_bytes_max as u64);
         let query = Query::Call {
             service: service.to_owned(),

@@ -31,7 +31,7 @@ const MAILBOXES: &str = "mailbox.Mailbox";
 /// Timeout for mailbox reports. After it, `doctor` reports that mailboxes were not checked.
 const MAILBOXES_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// The node through which a diagnosis queries the mesh.
+/// The node through which a diagnosis or a change of the policy queries the mesh.
 pub(crate) trait Source {
     type Error;
 
@@ -40,9 +40,9 @@ pub(crate) trait Source {
 }
 
 /// A [`Source`] that is a node in this process, with the caller on whose behalf it makes calls.
-struct LocalSource {
-    node: Arc<NodeInner>,
-    caller: Caller,
+pub(crate) struct LocalSource {
+    pub(crate) node: Arc<NodeInner>,
+    pub(crate) caller: Caller,
 }
 
 /// Diagnoses the mesh through a node of this process.

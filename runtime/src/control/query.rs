@@ -10,10 +10,12 @@ use crate::{
     codec::Json,
     description::Description,
     events::Happened,
-    node::diagnostics::dead_nodes::DeadNode,
+    node::{diagnostics::dead_nodes::DeadNode, policy::Transfer},
+    policy::canary::counts::StepReport,
     report::{
         About, CertificateReport, MethodInfo, NodeInfo, ServiceInfo, SpanInfo, Tap, TapQuery, TraceFilter,
         TraceInfo, Traffic,
+        policy::{NodeStatus, PolicyStatus},
     },
     supervisor::ActorInfo,
 };
@@ -90,6 +92,22 @@ pub(crate) enum Query {
     Revoke {
         list: String,
     },
+    /// Returns the node's verdicts on canaries, and its signed traffic policy unless that has the digest `known`.
+    Policy {
+        known: u64,
+    },
+    /// Submits a signed policy, which the node verifies and distributes if its current one has the digest
+    /// `replaces`.
+    SetPolicy {
+        policy: String,
+        replaces: u64,
+    },
+    /// Returns the node's part of the policy's status.
+    PolicyOfNode,
+    /// Returns the policy's status in the whole mesh.
+    PolicyStatus,
+    /// Reports a caller's counts to the judge of a canary. Only nodes send this.
+    CanaryCounts(StepReport),
     /// Requests a certificate for a joining host, with an encoded
     /// [`JoinRequest`](qmesh_transport::JoinRequest). Only nodes send this.
     Admit {
@@ -121,9 +139,16 @@ pub(crate) enum Query {
 }
 
 impl Query {
-    /// Whether this is a request for a certificate, which a node never forwards blindly.
-    pub(crate) const fn is_for_certificate(&self) -> bool {
-        matches!(self, Self::Admit { .. } | Self::Renew | Self::Return { .. } | Self::Extend { .. })
+    /// Whether the recipient trusts this query because a node sends it. A node never forwards one blindly.
+    pub(crate) const fn is_only_for_nodes(&self) -> bool {
+        matches!(
+            self,
+            Self::Admit { .. }
+                | Self::Renew
+                | Self::Return { .. }
+                | Self::Extend { .. }
+                | Self::CanaryCounts(_)
+        )
     }
 
     /// Returns the maximum duration of this query's long poll.
@@ -246,6 +271,11 @@ pub(crate) enum Answer {
     Revision(u64),
     Revocations(Vec<String>),
     Certificates(Box<CertificateReport>),
+    Policy(Transfer),
+    PolicyOfNode(Box<NodeStatus>),
+    PolicyStatus(Box<PolicyStatus>),
+    /// Whether the node took a policy or a caller's counts.
+    Accepted(bool),
     Failed(Failure),
     /// A certificate as PEM, followed by any intermediate certificates.
     Certificate(String),

@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::{
     call::{Failure, Reason},
     control::{
-        certificates, life, probe,
+        canaries, certificates, life, policy, probe,
         query::{Answer, Query},
         revision, traffic,
     },
@@ -81,11 +81,16 @@ pub(crate) async fn answer(node: &Arc<NodeInner>, query: Query) -> Answer {
             let lists = node.revocations().lists();
             Answer::Revocations(lists.iter().map(|list| list.text().to_owned()).collect())
         }
+        Query::Policy { known } => Answer::Policy(node.policy_transfer(known)),
+        Query::PolicyOfNode => Answer::PolicyOfNode(Box::new(policy::node_status(node))),
+        Query::CanaryCounts(_) => Answer::Unknown("only nodes report to a canary's judge".to_owned()),
         Query::Certificates => certificates::report(node).await,
         Query::Admit { .. } | Query::Renew | Query::Return { .. } | Query::Extend { .. } => {
             Answer::Unknown("only nodes ask each other for certificates".to_owned())
         }
         Query::Revoke { .. }
+        | Query::SetPolicy { .. }
+        | Query::PolicyStatus
         | Query::Methods { .. }
         | Query::Call { .. }
         | Query::Of { .. }
@@ -293,6 +298,7 @@ pub(crate) async fn answer_peer(
                 Ok(Query::Extend { certificate }) => {
                     certificates::answer_extension(&node, peer, certificate).await
                 }
+                Ok(Query::CanaryCounts(report)) => canaries::answer(&node, &report),
                 Ok(query) => answer(&node, query).await,
                 Err(error) => Answer::Unknown(error.to_string()),
             }

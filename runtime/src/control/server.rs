@@ -11,7 +11,7 @@ use crate::{
     call::{CallError, Caller, Failure, IDEMPOTENCY_KEY, Reason},
     client::{self, JsonCall},
     control::{
-        certificates, describe, monitor,
+        certificates, describe, monitor, policy,
         query::{self, Answer, Query},
         questions, relay,
     },
@@ -21,7 +21,9 @@ use crate::{
             admissions::NoCertificate,
             control_channel::{ControlHandler, question_bytes_max},
         },
+        policy::Transfer,
     },
+    policy::VERSION_KEY,
     report::Ended,
     supervisor::Work,
     telemetry::Trace,
@@ -83,6 +85,10 @@ impl ControlHandler for ControlServer {
         Box::pin(questions::fetch_lists(link))
     }
 
+    fn fetch_policy<'a>(&'a self, link: &'a Link, known: u64) -> BoxFuture<'a, Result<Transfer, Failure>> {
+        Box::pin(policy::fetch(link, known))
+    }
+
     fn relay<'a>(&'a self, node: &'a Arc<NodeInner>, link: &'a Arc<Link>) -> BoxFuture<'a, ()> {
         Box::pin(relay::run(node, link))
     }
@@ -126,6 +132,7 @@ pub(crate) async fn answer_to(node: &Arc<NodeInner>, control_client: &Caller, qu
                 timeout,
                 key,
                 idempotency_key,
+                version: head.metadata.get(VERSION_KEY).map(String::as_str),
             };
             call(node, control_client, json, trace).await
         }
@@ -133,10 +140,12 @@ pub(crate) async fn answer_to(node: &Arc<NodeInner>, control_client: &Caller, qu
             Ok(()) => questions::answer(node, Query::Revocations).await,
             Err(error) => Answer::Failed(Failure::not_executed(Reason::BadArguments, error.to_string())),
         },
+        Query::SetPolicy { policy, replaces } => policy::set(node, &policy, replaces),
+        Query::PolicyStatus => Answer::PolicyStatus(Box::new(policy::status(node).await)),
         Query::Return { certificates } => {
             certificates::answer_client(node, control_client, certificates).await
         }
-        Query::Of { query, .. } | Query::Everywhere { query } if query.is_for_certificate() => {
+        Query::Of { query, .. } | Query::Everywhere { query } if query.is_only_for_nodes() => {
             questions::answer(node, *query).await
         }
         Query::Of { node: other, query } => questions::ask_named(node, &other, *query).await,

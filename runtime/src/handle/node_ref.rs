@@ -64,6 +64,12 @@ impl NodeRef {
         self.0.name()
     }
 
+    /// Whether the [policy](crate::policy) has drained the whole node. It keeps running, but is not ready.
+    #[must_use]
+    pub fn is_drained(&self) -> bool {
+        self.0.policy().drained.contains(&crate::policy::Drained::node(self.name()))
+    }
+
     /// Records that a call found no instance of this service, so that `qmesh doctor` reports it. Clients do
     /// this automatically. This method is for proxies that fail a request without making a call.
     pub fn note_unserved(&self, service: &str) {
@@ -243,6 +249,7 @@ impl NodeRef {
             timeout: self.0.config().call_timeout,
             key: None,
             idempotency_key: None,
+            version: None,
         };
         client::call_json(&self.0, Some(caller.clone()), call, Trace::Undecided).await
     }

@@ -86,6 +86,7 @@ impl NodeInner {
             // The revocation lists of a new CA were ignored until now.
             self.read_stored_lists();
             self.lists_announced.bump();
+            self.reverify_policy();
         }
         Ok(())
     }

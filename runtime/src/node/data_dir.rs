@@ -100,11 +100,23 @@ impl DataDir {
         drop(self.lock.unlock());
     }
 
+    /// Like [`write`](Self::write), but a power failure leaves either the old or the new content.
+    pub(crate) fn write_durably(&self, file: &str, content: &str) -> Result<(), DataDirError> {
+        self.replace(file, |temporary| {
+            fs::write(temporary, content)?;
+            File::options().write(true).open(temporary)?.sync_all()
+        })
+    }
+
     /// Replaces a file atomically.
     fn write(&self, file: &str, content: &str) -> Result<(), DataDirError> {
+        self.replace(file, |temporary| fs::write(temporary, content))
+    }
+
+    fn replace(&self, file: &str, write: impl FnOnce(&Path) -> io::Result<()>) -> Result<(), DataDirError> {
         let path = self.folder.join(file);
         let temporary = self.folder.join(format!("{file}.new"));
-        let written = fs::write(&temporary, content).and_then(|()| fs::rename(&temporary, &path));
+        let written = write(&temporary).and_then(|()| fs::rename(&temporary, &path));
         written.map_err(|source| DataDirError::Io { path, source })
     }
 }

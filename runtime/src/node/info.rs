@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use qmesh_discovery::NodeRecord;
+use qmesh_discovery::{NodeRecord, NodeState};
 use qmesh_transport::{Address, NodeId};
 
 use crate::{
     node::{NodeInner, ROOT},
-    report::{NodeInfo, ServiceInfo},
+    report::{NodeInfo, ServiceInfo, policy::Drained},
     supervisor::ActorInfo,
     time::duration::micros,
 };
@@ -29,7 +29,7 @@ impl NodeInner {
         infos
     }
 
-    pub(super) fn node_info(&self, record: &NodeRecord) -> NodeInfo {
+    pub(crate) fn node_info(&self, record: &NodeRecord) -> NodeInfo {
         let is_own = record.id == self.id();
         let peer = self.known_peer(record.id);
         let link = peer.as_ref().and_then(|peer| peer.current());
@@ -38,7 +38,12 @@ impl NodeInner {
         NodeInfo {
             name: record.name.clone(),
             id: record.id.to_string(),
-            state: format!("{:?}", record.state).to_lowercase(),
+            state: match record.state {
+                NodeState::Ready if self.policy().drained.contains(&Drained::node(&record.name)) => {
+                    "drained".to_owned()
+                }
+                state => format!("{state:?}").to_lowercase(),
+            },
             addresses: record.addresses.iter().map(Address::to_string).collect(),
             services: record.services.iter().map(|service| service.name.clone()).collect(),
             observed: self.translated_addresses(record, link.as_deref()),

@@ -1,25 +1,17 @@
-//! Applies certificate revocation lists, and spreads them through the mesh.
-//!
-//! Each node announces its lists' sequence numbers to its peers when a session starts and when a list
-//! changes. A node with an older list fetches the newer one from a peer. A list therefore reaches all nodes
-//! within a few round trips, over the existing sessions.
-//!
-//! A peer may announce a list that it does not have. So all announcing peers are queried, with staggered
-//! starts, until one returns the list. Peers that have failed before are queried last.
+//! Applies certificate revocation lists, and [spreads](super::spread) them by their sequence numbers.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc};
 
-use futures_util::{
-    future::BoxFuture,
-    stream::{FuturesUnordered, StreamExt},
-};
+use futures_util::future::BoxFuture;
 use qmesh_transport::{Authority, NodeId, RevocationError, RevocationList, Revocations, RevokedOwner};
-use tokio::time::sleep;
 
 use crate::{
     call::Failure,
     events::{self, MeshEvent},
-    node::NodeInner,
+    node::{
+        NodeInner,
+        spread::{self, Spreading},
+    },
     wire::{
         control,
         link::{AnnouncedList, Link},
@@ -27,15 +19,6 @@ use crate::{
     },
 };
 
-/// Time that one peer has to return a newer revocation list before the next peer is also queried.
-const HEAD_START: Duration = Duration::from_millis(200);
-/// Maximum multiple of `HEAD_START` by which a query is delayed. If more peers are queried, the remaining
-/// queries all start together.
-const TURNS_MAX: u32 = 8;
-/// Initial backoff for a peer that announced a revocation list and failed to return it.
-const BACKOFF_MIN: Duration = Duration::from_secs(1);
-/// Maximum number of times that [`BACKOFF_MIN`] doubles.
-const DOUBLINGS_MAX: u32 = 5;
 /// Maximum revocation lists that a peer may announce. The rest are ignored.
 const ANNOUNCED_MAX: usize = 32;
 /// Maximum owners of revoked certificates listed in an event. The rest are counted.
@@ -43,49 +26,14 @@ const OWNERS_MAX: usize = 8;
 
 /// Fetches newer lists as peers announce them.
 pub(crate) async fn run(node: Arc<NodeInner>) -> Result<(), String> {
-    let mut announcements = node.lists_announced.follow();
-    let mut queries = FuturesUnordered::<BoxFuture<'_, ListsResponse>>::new();
-    let mut queried: Vec<Arc<Link>> = Vec::new();
-    loop {
-        let mut links = node.links();
-        links.retain(|link| node.lacks_list_from(link));
-        if links.is_empty() {
-            // No list is missing any longer, so cancel the pending queries.
-            (queries, queried) = (FuturesUnordered::new(), Vec::new());
-            announcements.changed().await;
-            continue;
-        }
-        links.retain(|link| !queried.iter().any(|queried| Arc::ptr_eq(queried, link)));
-        links.sort_by_key(|link| (link.announced_lists.lock().failures, node.random().next()));
-        for link in links {
-            let position = u32::try_from(queried.len()).unwrap_or(u32::MAX).min(TURNS_MAX);
-            let delay = match link.announced_lists.lock().failures {
-                0 => HEAD_START * position,
-                failures => BACKOFF_MIN * (1 << (failures - 1).min(DOUBLINGS_MAX)),
-            };
-            queried.push(Arc::clone(&link));
-            let node = &node;
-            queries.push(Box::pin(async move {
-                sleep(delay).await;
-                let lists = node.parts.control.fetch_lists(&link).await;
-                ListsResponse { link, lists }
-            }));
-        }
-        tokio::select! {
-            biased;
-            Some(response) = queries.next() => {
-                queried.retain(|queried| !Arc::ptr_eq(queried, &response.link));
-                node.apply_response(response);
-            }
-            () = announcements.changed() => {}
-        }
-    }
+    let lack = |node: &NodeInner, link: &Link| {
+        node.lacks_list_from(link).then(|| link.announced_lists.lock().failures)
+    };
+    match spread::run(&node, Spreading { announcements: node.lists_announced.follow(), lack, fetch }).await {}
 }
 
-/// A peer's response to a request for its lists.
-struct ListsResponse {
-    link: Arc<Link>,
-    lists: Result<Vec<String>, Failure>,
+fn fetch<'a>(node: &'a NodeInner, link: &'a Link) -> BoxFuture<'a, ()> {
+    Box::pin(async { node.apply_response(link, node.parts.control.fetch_lists(link).await) })
 }
 
 impl NodeInner {
@@ -204,7 +152,7 @@ impl NodeInner {
     }
 
     /// Applies a peer's lists. Records a failure if this node still lacks a list that the peer has announced.
-    fn apply_response(&self, ListsResponse { link, lists }: ListsResponse) {
+    fn apply_response(&self, link: &Link, lists: Result<Vec<String>, Failure>) {
         let peer = link.session().peer().name();
         let has_responded = lists.is_ok();
         match lists {
@@ -213,7 +161,7 @@ impl NodeInner {
                 tracing::debug!(target: "qmesh::runtime", peer, %why, "no list of revoked certificates was received");
             }
         }
-        if self.lacks_list_from(&link) {
+        if self.lacks_list_from(link) {
             let mut announced = link.announced_lists.lock();
             announced.failures = announced.failures.saturating_add(1);
             if has_responded {

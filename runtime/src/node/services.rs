@@ -19,7 +19,8 @@ use qmesh_discovery::{AnnounceError, NodeState, ServiceRecord};
 use crate::{
     call::{Caller, Failure, Reason},
     events::{EventLog, MeshEvent},
-    node::NodeInner,
+    node::{NodeInner, Parts},
+    policy::in_force::InForce,
     report::StoreReport,
     service::{
         AnyServer, Drain, Endpoint, Host, ServiceCore, ServiceStartError, SpawnableService, authorize::Policy,
@@ -96,7 +97,15 @@ impl NodeInner {
 
     /// The records of the services that are ready, for the directory.
     pub(crate) fn offered(&self) -> Vec<ServiceRecord> {
-        let mut records: Vec<_> = self.services.offers.iter().map(|offer| offer.record()).collect();
+        let (Parts { service_version, service_weight, .. }, policy) = (&self.parts, self.policy());
+        let record = |offer: &OfferedService| {
+            let record = offer.record();
+            let is_drained = |name| policy.is_drained(self.name(), name);
+            let is_drained = is_drained(&record.name) || offer.main.as_deref().is_some_and(is_drained);
+            let weight = if is_drained { 0 } else { service_weight.unwrap_or(record.weight) };
+            ServiceRecord { version: service_version.clone().unwrap_or(record.version), weight, ..record }
+        };
+        let mut records: Vec<_> = self.services.offers.iter().map(|offer| record(&offer)).collect();
         records.retain(|record| self.service(&record.name).is_some());
         records.sort_unstable_by(|one, other| one.name.cmp(&other.name));
         records
@@ -163,6 +172,7 @@ impl NodeInner {
         server.check()?;
         let (name, record, restart) = (Arc::clone(server.name()), server.record(), server.restart());
         let (main, late_version) = (server.main(), server.version_slot());
+        let policy = self.policy();
         let SpawnableService { endpoint, spawn } = server.start(Arc::<Self>::clone(self));
         let (node, failed) = (Arc::downgrade(self), Arc::clone(&name));
         let on_permanent_stop = move |reason: &str| {
@@ -187,6 +197,9 @@ impl NodeInner {
                 late_version,
                 main,
             })),
+        }
+        if !Arc::ptr_eq(&policy, &self.policy()) {
+            endpoint.reauthorize();
         }
         if !is_ready {
             // Reported before the actor starts, since the service may be ready soon after.
@@ -304,6 +317,10 @@ impl Host for NodeInner {
 
     fn policies(&self) -> &[Policy] {
         Self::policies(self)
+    }
+
+    fn policy(&self) -> Arc<InForce> {
+        Self::policy(self)
     }
 
     fn events(&self) -> &Arc<EventLog> {

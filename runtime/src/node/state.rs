@@ -29,6 +29,7 @@ use crate::{
             handshakes::Handshakes, hello::LocalHello, nat::SeenMessages, peer_store::PeerStore,
             relay::usage::RelayUsage, seeds::UnresponsiveSeeds,
         },
+        policy::PolicyState,
         services::Services,
         shutdown::ShutdownProgress,
         sockets::Sockets,
@@ -85,6 +86,11 @@ pub(crate) struct Parts {
     pub(crate) policies: Vec<Policy>,
     /// The node-wide rules, which are one of the policies and can be replaced at run time.
     pub(crate) rules: Arc<NodeRules>,
+    /// The mesh's traffic policy, whose access rules are one of the policies.
+    pub(crate) policy: PolicyState,
+    /// What the directory shows of all services, instead of their own version and weight.
+    pub(crate) service_version: Option<String>,
+    pub(crate) service_weight: Option<u32>,
     pub(crate) random: Arc<Random>,
     pub(crate) clock: WallClock,
     pub(crate) telemetry: Telemetry,

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::report::{Ejection, FailingCalls, NodeInfo, ServiceLoad, SessionLoad, StoreReport};
+use crate::report::{
+    Ejection, FailingCalls, NodeInfo, ServiceLoad, SessionLoad, StoreReport, policy::NodePolicy,
+};
 
 /// A node's status report: its own state and its view of the mesh.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -130,6 +132,9 @@ pub struct About {
     /// The stores of the node's durable services, by service.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) stores: BTreeMap<String, StoreReport>,
+    /// The node's traffic policy. `None` if its version does not support policies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) policy: Option<NodePolicy>,
 }
 
 impl About {

@@ -6,6 +6,7 @@ mod certificates;
 mod mailboxes;
 mod members;
 mod paths;
+mod policy;
 mod reloads;
 mod revocations;
 mod services;
@@ -104,6 +105,7 @@ pub(crate) fn find(mesh_reports: &MeshReports) -> Vec<Finding> {
         certificates::rotation,
         reloads::find,
         revocations::find,
+        policy::find,
         members::versions,
         services::restart_loops,
         services::instances,

@@ -12,7 +12,8 @@ pub struct NodeInfo {
     pub name: String,
     /// The node's id.
     pub id: String,
-    /// `starting`, `ready`, `draining` or `gone`.
+    /// `starting`, `ready`, `drained`, `draining` or `gone`. A node is `drained` by the policy, and `draining`
+    /// while it shuts down.
     pub state: String,
     /// The addresses at which other nodes reach the node.
     pub addresses: Vec<String>,

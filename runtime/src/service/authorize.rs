@@ -15,7 +15,7 @@ use std::{
 use arc_swap::ArcSwap;
 
 pub(crate) use rules::idle::ServedMethods;
-pub use rules::{RuleError, Rules, Verdict};
+pub use rules::{Rules, Verdict};
 
 use crate::call::Caller;
 

@@ -19,7 +19,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::{
     call::{
-        Caller, Cancel, Failure, LogSpan, Metadata, Method, Reason, inherited,
+        Caller, Cancel, Failure, LogSpan, Metadata, Method, inherited,
         key::CallKey,
         stream::{Receiver, Sender, stream_until},
     },
@@ -28,7 +28,7 @@ use crate::{
     events::{self, MeshEvent},
     service::{
         ChangeSignal, Contract, Described, Host, Mailbox, OneWays, Replies, StateChanges,
-        authorize::{self, Decision, Policies},
+        authorize::{Decision, Policies},
         keys::Keys,
     },
     task::{self, Tasks},
@@ -414,22 +414,6 @@ impl CallScope {
     pub(super) fn may_be_pinned(&self) -> bool {
         let remote = self.replies.as_ref().map(|replies| &replies.has_pinned_caller);
         remote.unwrap_or(&self.core.has_pinned_caller).load(Acquire)
-    }
-
-    /// Returns the failure for a call that the policies deny. Also counts the call and emits a rate-limited
-    /// event.
-    #[cold]
-    pub(crate) fn refuse(&self, method: &str) -> Failure {
-        self.core.host.counters().refused_call();
-        let core = &*self.core;
-        core.host.events().emit_limited(&core.refusal_log, || MeshEvent::CallRefused {
-            service: core.name.to_string(),
-            method: method.to_owned(),
-            caller: self.caller.to_string(),
-            guest: self.guest.as_ref().map(ToString::to_string),
-        });
-        let refusal = authorize::refusal(&self.caller, self.guest.as_ref(), &core.name, method);
-        Failure::not_executed(Reason::Refused, refusal)
     }
 
     /// Returns the failure for a one-way send whose arguments cannot be decoded. Also logs it, because the

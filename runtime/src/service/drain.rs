@@ -116,6 +116,11 @@ impl Drain {
         counts.into_iter().map(|(which, count)| format!("{} of {which}", counted(count, "stream"))).collect()
     }
 
+    /// The number of open streams of a service.
+    pub(crate) fn streams_of(&self, service: &str) -> usize {
+        self.streams.lock().iter().filter(|(_, stream)| stream.service == service).count()
+    }
+
     /// Runs an outgoing streaming call, and records when it makes progress.
     pub(crate) async fn watch<T>(&self, call: impl Future<Output = T>) -> T {
         self.outgoing.fetch_add(1, Relaxed);

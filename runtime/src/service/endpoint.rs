@@ -34,7 +34,7 @@ use crate::{
         incoming_calls::{self, ServedChannel},
         layered::{self, LayeredCall, one_way_timed_out},
         negotiate,
-        rights::{ChannelCallers, ChannelRights, OpenChannels, Rights},
+        rights::{Access, AgreedMethod, ChannelCallers, ChannelRights, OpenChannels, Rights},
         streams_by_name,
     },
     wire::{frame::FrameError, key_messages::Takeovers},
@@ -164,7 +164,8 @@ impl<C: Contract> LocalEndpoint<C> {
         let channels = Arc::<OpenChannels>::default();
         let callers = ChannelCallers { caller: caller.clone(), guest: None };
         let methods = (0..core.methods::<C>().len()).map(Some);
-        let own_rights = channels.add(callers, methods, |caller, method| admits::<C>(&core, caller, method));
+        let own_rights =
+            channels.add(callers, methods, |callers, method| access::<C>(&core, callers, method));
         let own_rights = Arc::new(own_rights);
         let own_scope = Arc::new(CallScope { caller, guest: None, core: Arc::clone(&core), replies: None });
         Self {
@@ -293,13 +294,11 @@ impl<C: Contract> LocalEndpoint<C> {
         Either::Left(layered::call(layers, inbox, Arc::clone(scope), envelope, answer))
     }
 
-    /// Fails if a policy forbids this node to call the method.
+    /// Fails if a policy forbids this node to call the method, or a rate limit is reached.
     #[inline]
     fn check_own_policy(&self, method: usize) -> Result<(), Failure> {
-        if self.own_rights.method(method).is_some_and(|method| method.is_allowed) {
-            return Ok(());
-        }
-        Err(self.own_scope.refuse(self.core.method_name::<C>(method)))
+        let denied = AgreedMethod { number: method, access: Access::DENIED };
+        self.own_scope.admit::<C>(self.own_rights.method(method).unwrap_or(denied))
     }
 
     /// Fails if the call comes from a handler of this same service and would deadlock, because the calling
@@ -372,9 +371,10 @@ impl<C: Contract> LocalEndpoint<C> {
         };
         let core = Arc::clone(&self.core);
         let scope = CallScope { caller: guest.clone(), guest: None, core, replies: None };
-        if !admits::<C>(&self.core, guest, method) {
-            return Err(scope.refuse(self.core.method_name::<C>(method)));
-        }
+        scope.admit::<C>(AgreedMethod {
+            number: method,
+            access: self.core.access::<C>(guest, None, method),
+        })?;
         Ok(Arc::new(scope))
     }
 }
@@ -389,11 +389,8 @@ fn would_deadlock(service: &str, caller: &str, called: &str, exclusive: &str) ->
     Failure::not_sent(Reason::TooManyHops, detail)
 }
 
-/// Whether the policies let `caller` call the method with this index.
-fn admits<C: Contract>(core: &ServiceCore, caller: &Caller, method: usize) -> bool {
-    core.methods::<C>()
-        .get(method)
-        .is_some_and(|method| core.policies.admits(caller, &core.name, method.name))
+fn access<C: Contract>(core: &ServiceCore, callers: &ChannelCallers, method: usize) -> Access {
+    core.access::<C>(&callers.caller, callers.guest.as_ref(), method)
 }
 
 fn is_one_way<C: Contract>(core: &ServiceCore, method: usize) -> bool {
@@ -542,11 +539,11 @@ impl<C: Contract> Endpoint for LocalEndpoint<C> {
     }
 
     fn rights(&self, callers: ChannelCallers, methods: Vec<Option<usize>>) -> ChannelRights {
-        self.channels.add(callers, methods, |caller, method| admits::<C>(&self.core, caller, method))
+        self.channels.add(callers, methods, |callers, method| access::<C>(&self.core, callers, method))
     }
 
     fn reauthorize(&self) {
-        let open = self.channels.reevaluate(|caller, method| admits::<C>(&self.core, caller, method));
+        let open = self.channels.reevaluate(|callers, method| access::<C>(&self.core, callers, method));
         open.iter().for_each(|rights| self.send_rights_update(rights));
     }
 

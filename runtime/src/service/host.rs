@@ -5,6 +5,7 @@ use std::{any::Any, fmt, sync::Arc};
 use crate::{
     call::Caller,
     events::EventLog,
+    policy::in_force::InForce,
     service::{Drain, KeyHost, ServiceCore, authorize::Policy},
     task::Shards,
     telemetry::{Telemetry, counters::Counters},
@@ -18,6 +19,8 @@ pub(crate) trait Host: KeyHost + fmt::Debug + 'static {
     fn as_caller(&self) -> Caller;
     /// The policies that apply to every service of the node.
     fn policies(&self) -> &[Policy];
+    /// The mesh's traffic policy.
+    fn policy(&self) -> Arc<InForce>;
     fn events(&self) -> &Arc<EventLog>;
     fn counters(&self) -> &Counters;
     fn telemetry(&self) -> &Telemetry;

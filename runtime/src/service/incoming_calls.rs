@@ -22,7 +22,7 @@ use crate::{
         encoded_sends::{EncodedSends, SendRun},
         incoming_stream_call,
         layered_calls::LayeredCalls,
-        rights::{AgreedMethod, ChannelRights},
+        rights::{Access, AgreedMethod, ChannelRights},
     },
     task::when_woken,
     telemetry::Trace,
@@ -279,7 +279,8 @@ impl<C: Contract> CallReceiver<C> {
         }
         let credit = usize::try_from(self.credit).unwrap_or(usize::MAX);
         let run = SendRun::at_front_of(chunk.rest(), credit.min(count_max))?;
-        let agreed = self.agreed.rights.method(run.method).filter(|method| method.is_allowed)?;
+        let agreed =
+            self.agreed.rights.method(run.method).filter(|method| method.access == Access::ALLOWED)?;
         let is_one_way = C::METHODS.get(agreed.number).is_some_and(|method| method.one_way);
         (is_one_way && !self.replies.is_backlogged()).then_some((run, agreed.number))
     }
@@ -307,33 +308,31 @@ impl<C: Contract> CallReceiver<C> {
                     return Err(FrameError::Malformed(kind));
                 }
                 let conditions = Conditions { deadline: Some(deadline), cancel, head };
-                if method.is_allowed {
-                    match self.agreed.arguments(method.number, payload) {
-                        Ok(arguments) => self.add_call(call, method.number, conditions, &arguments),
-                        Err(error) => {
-                            let failure = self.scope.core.unreadable::<C>(method.number, &error);
-                            self.refuse_call(call, method.number, &conditions.head.trace, &failure);
-                        }
-                    }
-                } else {
-                    let failure = self.scope.refuse(self.scope.core.method_name::<C>(method.number));
+                if let Err(failure) = self.scope.admit::<C>(method) {
                     self.refuse_call(call, method.number, &conditions.head.trace, &failure);
+                    return Ok(());
+                }
+                match self.agreed.arguments(method.number, payload) {
+                    Ok(arguments) => self.add_call(call, method.number, conditions, &arguments),
+                    Err(error) => {
+                        let failure = self.scope.core.unreadable::<C>(method.number, &error);
+                        self.refuse_call(call, method.number, &conditions.head.trace, &failure);
+                    }
                 }
                 Ok(())
             }
             kind::ONE_WAY => {
                 self.spend_credit()?;
                 let AgreedCall { method, head } = self.agreed.take_call(&mut payload, kind)?;
-                if method.is_allowed {
-                    match self.agreed.arguments(method.number, payload) {
-                        Ok(arguments) => self.add_one_way(method.number, head, &arguments),
-                        Err(error) => self.refuse_unreadable(method.number, &head.trace, &error),
-                    }
-                } else {
+                if let Err(failure) = self.scope.admit::<C>(method) {
                     // No response is sent. The sender learned that the policies deny the method when it
                     // opened the channel.
-                    let failure = self.scope.refuse(self.scope.core.method_name::<C>(method.number));
                     self.refuse_one_way(method.number, &head.trace, &failure);
+                    return Ok(());
+                }
+                match self.agreed.arguments(method.number, payload) {
+                    Ok(arguments) => self.add_one_way(method.number, head, &arguments),
+                    Err(error) => self.refuse_unreadable(method.number, &head.trace, &error),
                 }
                 Ok(())
             }

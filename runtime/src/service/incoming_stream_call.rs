@@ -74,13 +74,11 @@ async fn serve<C: Contract>(
     let scope = Arc::new(CallScope { caller, guest, core: Arc::clone(&endpoint.core), replies: None });
     // Aborts the call if the policies revoke its permission.
     let withdrawal = Withdrawal::new(&scope, &agreed.rights, method.number, name);
-    let decoded = if method.is_allowed {
+    let decoded = scope.admit::<C>(method).and_then(|()| {
         let arguments = agreed.arguments(number, &arguments);
         let call = arguments.and_then(|bytes| core.decode_stream::<C>(number, codec, &bytes, &mut ports));
         call.map_err(|error| core.unreadable::<C>(number, &error))
-    } else {
-        Err(scope.refuse(name))
-    };
+    });
     let incoming = ports.incoming.take().map(|items| report_reads(items, &conditions.head, frames));
     let (is_refused, trace) = (decoded.is_err(), conditions.head.trace.clone());
     let admitted = match decoded {

@@ -7,7 +7,7 @@ use crate::{
     config::Limits,
     service::{
         ArgumentOrder, ArgumentOrders, Endpoint, authorize,
-        rights::{ChannelCallers, ChannelRights, Rights},
+        rights::{Access, ChannelCallers, ChannelRights, Rights},
         untyped,
     },
     wire::{
@@ -127,7 +127,7 @@ fn forbidden(endpoint: &dyn Endpoint, rights: &Rights) -> impl Iterator<Item = S
     // `guest` is the CLI client on whose behalf `caller` calls, if any.
     let ChannelCallers { caller, guest } = &rights.callers;
     rights.methods().map(move |agreed| {
-        let method = agreed.filter(|agreed| !agreed.is_allowed);
+        let method = agreed.filter(|agreed| agreed.access == Access::DENIED);
         let method = method.and_then(|agreed| endpoint.methods().get(agreed.number));
         let method = method.filter(|method| method.one_way);
         let refusal =

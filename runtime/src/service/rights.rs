@@ -8,7 +8,7 @@ use std::{
     sync::{
         Arc, OnceLock,
         atomic::{
-            AtomicBool, AtomicU64,
+            AtomicU8, AtomicU64,
             Ordering::{Relaxed, SeqCst},
         },
     },
@@ -32,8 +32,18 @@ pub(crate) struct ChannelCallers {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct AgreedMethod {
     pub(crate) number: usize,
-    /// Whether the policies let the caller call the method now.
-    pub(crate) is_allowed: bool,
+    pub(crate) access: Access,
+}
+
+/// Whether the policies let the callers of a channel call a method now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Access(u8);
+
+impl Access {
+    pub(crate) const ALLOWED: Self = Self(0);
+    /// Allowed, but each call is audited or counted against a rate limit.
+    pub(crate) const CHECKED: Self = Self(1);
+    pub(crate) const DENIED: Self = Self(2);
 }
 
 /// The rights of the callers of one channel.
@@ -50,7 +60,8 @@ pub(crate) struct Rights {
 #[derive(Debug)]
 struct MethodRight {
     number: usize,
-    is_allowed: AtomicBool,
+    /// An [`Access`].
+    access: AtomicU8,
 }
 
 /// The rights on all open channels of one service.
@@ -76,29 +87,29 @@ pub(crate) struct ChannelRights {
 
 impl OpenChannels {
     /// Evaluates the policies for a new channel. `methods` maps the caller's method numbers to the service's
-    /// methods. `admits` returns whether the policies allow a caller to call a method.
+    /// methods. `access` evaluates the policies for one method.
     pub(crate) fn add(
         self: &Arc<Self>,
         callers: ChannelCallers,
         methods: impl IntoIterator<Item = Option<usize>>,
-        admits: impl Fn(&Caller, usize) -> bool,
+        access: impl Fn(&ChannelCallers, usize) -> Access,
     ) -> ChannelRights {
-        let right = |number| MethodRight { number, is_allowed: AtomicBool::new(false) };
+        let right = |number| MethodRight { number, access: AtomicU8::new(Access::DENIED.0) };
         let methods = methods.into_iter().map(|number| number.map(right)).collect();
         let rights = Arc::new(Rights { callers, methods, rights_update: OnceLock::new() });
         // Register before evaluating, so that a change between the two steps is not missed.
         let key = self.rights.lock().insert(Arc::clone(&rights));
-        let opened_in_round = self.evaluate(&rights, &admits);
+        let opened_in_round = self.evaluate(&rights, &access);
         ChannelRights { rights, channels: Arc::clone(self), key, opened_in_round }
     }
 
     /// Re-evaluates the policies for all open channels, and returns their rights.
-    pub(crate) fn reevaluate(&self, admits: impl Fn(&Caller, usize) -> bool) -> Vec<Arc<Rights>> {
+    pub(crate) fn reevaluate(&self, access: impl Fn(&ChannelCallers, usize) -> Access) -> Vec<Arc<Rights>> {
         self.rounds.fetch_add(1, SeqCst);
         // The policies are user code, so they run without the lock.
         let open = self.open();
         for rights in &open {
-            self.evaluate(rights, &admits);
+            self.evaluate(rights, &access);
         }
         self.changes.bump();
         open
@@ -110,14 +121,11 @@ impl OpenChannels {
     }
 
     /// Evaluates the policies for one channel. Returns the round that the result belongs to.
-    fn evaluate(&self, rights: &Rights, admits: &impl Fn(&Caller, usize) -> bool) -> u64 {
+    fn evaluate(&self, rights: &Rights, access: &impl Fn(&ChannelCallers, usize) -> Access) -> u64 {
         loop {
             let round = self.rounds.load(SeqCst);
             for method in rights.methods.iter().flatten() {
-                let ChannelCallers { caller, guest } = &rights.callers;
-                let is_allowed = admits(caller, method.number)
-                    && guest.as_ref().is_none_or(|guest| admits(guest, method.number));
-                method.is_allowed.store(is_allowed, Relaxed);
+                method.access.store(access(&rights.callers, method.number).0, Relaxed);
             }
             // Repeat if another re-evaluation has started in the meantime, because the loop above may have
             // overwritten the newer results.
@@ -132,8 +140,8 @@ impl Rights {
     /// The service's method for a method number of the caller.
     #[inline]
     pub(crate) fn method(&self, caller_method: usize) -> Option<AgreedMethod> {
-        let MethodRight { number, is_allowed } = self.methods.get(caller_method)?.as_ref()?;
-        Some(AgreedMethod { number: *number, is_allowed: is_allowed.load(Relaxed) })
+        let MethodRight { number, access } = self.methods.get(caller_method)?.as_ref()?;
+        Some(AgreedMethod { number: *number, access: Access(access.load(Relaxed)) })
     }
 
     /// The service's methods, by the method numbers of the caller.
@@ -174,7 +182,7 @@ impl ChannelRights {
 
     /// Whether the policies currently allow the service's method with this index.
     pub(crate) fn allows(&self, number: usize) -> bool {
-        self.methods().flatten().any(|method| method.number == number && method.is_allowed)
+        self.methods().flatten().any(|method| method.number == number && method.access != Access::DENIED)
     }
 }
 

@@ -340,7 +340,8 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
         self
     }
 
-    /// Sets the version shown in the directory (default empty). It does not affect who can call the service.
+    /// Sets the version shown in the directory (default empty). The mesh's [policy](crate::policy) can split
+    /// calls between versions.
     #[must_use]
     pub fn version(mut self, version: impl Into<String>) -> Self {
         self.version = version.into();

@@ -38,6 +38,8 @@ pub(crate) const GUEST: &str = "qmesh.guest";
 pub(crate) const CANDIDATES: &str = "qmesh.candidates";
 /// Which step of the balancer chose the endpoint.
 pub(crate) const CHOICE: &str = "qmesh.choice";
+/// The rules of the traffic policy that have decided an attempt, each with its line.
+pub(crate) const POLICY: &str = "qmesh.policy";
 /// The number of candidate endpoints omitted from the list.
 pub(crate) const CANDIDATES_LEFT_OUT: &str = "qmesh.candidates.left_out";
 /// The nodes that were tried before.

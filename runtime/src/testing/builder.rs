@@ -143,6 +143,7 @@ impl MeshBuilder {
             tasks_before,
             watcher: None,
             identity: Identity::seeded(&authority, self.seed),
+            authority,
             config: self.config,
             gossip: self.gossip,
             listen: self.listen,

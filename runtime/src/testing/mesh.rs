@@ -10,7 +10,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use qmesh_transport::{Address, Identity, MemoryNetwork};
+use qmesh_transport::{Address, Authority, Identity, MemoryNetwork};
 use tokio::time::Instant;
 
 use crate::{
@@ -50,6 +50,7 @@ pub struct Mesh {
     pub(super) tasks_before: usize,
     /// The task that periodically checks the services' queues.
     pub(super) watcher: Option<task::Owned>,
+    pub(super) authority: Authority,
     pub(super) identity: Identity,
     pub(super) config: Config,
     pub(super) gossip: GossipProtocol,
@@ -167,6 +168,12 @@ impl Mesh {
     #[must_use]
     pub const fn network(&self) -> &MemoryNetwork {
         &self.network
+    }
+
+    /// The mesh's CA, which signs [policies](Node::change_policy) and revocations.
+    #[must_use]
+    pub const fn authority(&self) -> &Authority {
+        &self.authority
     }
 
     /// Returns the virtual time since the mesh started.

@@ -51,6 +51,21 @@ impl RateLimit {
         }
         Some(self.suppressed.swap(0, AcqRel))
     }
+
+    /// The time until the next event may pass.
+    pub(crate) fn wait(&self, now: Instant) -> Duration {
+        self.backlog(now).saturating_sub(Duration::from_nanos(self.burst_nanos))
+    }
+
+    /// Whether a whole burst may pass, as with a new limiter.
+    pub(crate) fn is_full(&self, now: Instant) -> bool {
+        self.backlog(now).is_zero()
+    }
+
+    fn backlog(&self, now: Instant) -> Duration {
+        Duration::from_nanos(self.due.load(Relaxed))
+            .saturating_sub(now.saturating_duration_since(self.created_at))
+    }
 }
 
 fn nanos(time: Duration) -> u64 {

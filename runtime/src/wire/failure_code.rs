@@ -1,8 +1,11 @@
 //! Wire codes for outcomes and reasons. A code never changes its meaning.
 
+use std::time::Duration;
+
 use crate::{
     call::{Failure, Outcome, Reason},
     contract::Code,
+    time::duration::micros,
     wire::messages::WireFailure,
 };
 
@@ -42,6 +45,7 @@ pub(crate) fn to_wire(failure: &Failure) -> WireFailure {
         detail: truncate(failure.detail()),
         code: failure.code().map_or(0, Code::number),
         status_details: within_limit(failure.status_details()),
+        retry_after_us: failure.retry_after().map(micros),
     }
 }
 
@@ -83,6 +87,7 @@ pub(crate) fn from_wire(wire: WireFailure) -> Failure {
         detail,
     )
     .with_code(code)
+    .with_retry_after(wire.retry_after_us.map(Duration::from_micros))
     .with_status_details(within_limit(&wire.status_details))
 }
 

@@ -26,6 +26,7 @@ use crate::{
         credit::SessionCredit,
         frame::LargeFrames,
         idle_close_offers::IdleCloseOffers,
+        messages::PolicyStamp,
         outbox::Outbox,
         path_kind::PathKind,
         proofs::Proofs,
@@ -83,6 +84,16 @@ pub(crate) struct Link {
     pub(crate) monitors: Arc<Semaphore>,
     /// The revocation lists that the peer has announced.
     pub(crate) announced_lists: Mutex<AnnouncedLists>,
+    pub(crate) announced_policy: Mutex<AnnouncedPolicy>,
+}
+
+/// The traffic policy that a peer has announced.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct AnnouncedPolicy {
+    /// Reset once it has been fetched.
+    pub(crate) stamp: PolicyStamp,
+    /// The number of times in a row that the peer failed to return it.
+    pub(crate) failures: u32,
 }
 
 /// The revocation lists that a peer has announced.
@@ -197,6 +208,7 @@ impl Link {
             questions: Arc::new(Semaphore::new(QUESTIONS_MAX)),
             monitors: Arc::new(Semaphore::new(MONITORS_MAX)),
             announced_lists: Mutex::default(),
+            announced_policy: Mutex::default(),
         }
     }
 

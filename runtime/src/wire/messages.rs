@@ -41,7 +41,7 @@ pub(crate) struct Hello {
 /// All messages on the control channel after the `Hello`.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Control {
-    #[prost(oneof = "control::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 12, 13, 14, 15")]
+    #[prost(oneof = "control::Kind", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 12, 13, 14, 15, 16")]
     pub(crate) kind: Option<control::Kind>,
 }
 
@@ -84,6 +84,8 @@ pub(crate) mod control {
         /// The bytes of a metered upload that its handler has read.
         #[prost(message, tag = "15")]
         Read(super::Consumed),
+        #[prost(message, tag = "16")]
+        Policy(super::PolicyStamp),
     }
 }
 
@@ -169,6 +171,19 @@ pub(crate) struct ListNumber {
     /// The 16-byte id of the root CA that this CA replaces, or empty.
     #[prost(bytes = "vec", tag = "4")]
     pub(crate) replaces: Vec<u8>,
+}
+
+/// Announces the sender's traffic policy. A node that lacks it or its verdicts requests them.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(crate) struct PolicyStamp {
+    #[prost(uint64, tag = "1")]
+    pub(crate) number: u64,
+    /// A hash of the signed content.
+    #[prost(fixed64, tag = "2")]
+    pub(crate) digest: u64,
+    /// A hash of the verdicts on canaries; 0 if there is none.
+    #[prost(fixed64, tag = "3")]
+    pub(crate) verdicts: u64,
 }
 
 /// How many bytes of a stream the sender has consumed, counted from the end of the call or its reply.
@@ -429,6 +444,9 @@ pub(crate) struct WireFailure {
     /// An encoded `google.rpc.Status` with error details, or empty.
     #[prost(bytes = "vec", tag = "5")]
     pub(crate) status_details: Vec<u8>,
+    /// The time until a rate limit admits the next call, if one has refused this call.
+    #[prost(uint64, optional, tag = "6")]
+    pub(crate) retry_after_us: Option<u64>,
 }
 
 #[cfg(test)]

@@ -97,6 +97,14 @@ pub(crate) enum Command {
     Trace(commands::trace::Args),
     /// Explain how a call was routed and where its time was spent.
     Why(commands::why::Args),
+    /// Check, apply and undo the mesh's traffic policy: access rules, rate limits, timeouts and canaries.
+    Policy(commands::policy::Args),
+    /// Follow the rollout of a new version.
+    Canary(commands::canary::Args),
+    /// Take a node, or one service on it, out of use without ending its process.
+    Drain(commands::drain::Args),
+    /// Put a drained node or service back into use.
+    Undrain(commands::drain::Instances),
     /// Manage the mesh's certificate authority (CA) and certificates.
     Ca(commands::ca::Args),
     /// Show the effective settings of `qmesh serve` and their sources.
@@ -205,6 +213,10 @@ impl Command {
             | Self::State(_)
             | Self::Trace(_)
             | Self::Why(_)
+            | Self::Policy(_)
+            | Self::Canary(_)
+            | Self::Drain(_)
+            | Self::Undrain(_)
             | Self::Ca(_)
             | Self::Config(_)
             | Self::Join(_)

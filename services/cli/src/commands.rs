@@ -2,11 +2,13 @@
 
 pub(crate) mod ca;
 pub(crate) mod call;
+pub(crate) mod canary;
 pub(crate) mod completions;
 pub(crate) mod config;
 pub(crate) mod contract;
 pub(crate) mod dev;
 pub(crate) mod doctor;
+pub(crate) mod drain;
 pub(crate) mod events;
 pub(crate) mod expose;
 pub(crate) mod forward;
@@ -19,6 +21,7 @@ pub(crate) mod mailbox;
 pub(crate) mod man;
 pub(crate) mod map;
 pub(crate) mod nodes;
+pub(crate) mod policy;
 pub(crate) mod serve;
 pub(crate) mod services;
 pub(crate) mod state;

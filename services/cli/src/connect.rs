@@ -2,6 +2,7 @@
 //! host or of the local network.
 
 mod address_files;
+pub(crate) mod authority;
 pub(crate) mod identity;
 mod local_network;
 mod race;

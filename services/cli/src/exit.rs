@@ -23,6 +23,8 @@ Exit codes:
   5    the call was not sent: a retry is safe
   6    the call was not executed: a retry is safe
   7    the outcome of the call is unknown: it may have run
+  8    the canary was aborted
+  9    the canary or the drain has not ended within --timeout
   130  interrupted by Ctrl-C; 143 by SIGTERM
 
 A command looks for a node in this order:
@@ -50,6 +52,10 @@ pub(crate) enum Exit {
     NotExecuted = 6,
     /// The handler may have run.
     Unknown = 7,
+    /// A canary was worse than the stable version.
+    Aborted = 8,
+    /// A canary or a drain is still in progress.
+    InProgress = 9,
 }
 
 /// The exit code of a command that was terminated by SIGTERM, as shells report it.
@@ -218,7 +224,7 @@ impl From<Failure> for Problem {
         };
         let hint = match failure.outcome() {
             _ if failure.reason() == Reason::Refused => {
-                "nothing was executed: the serving node's rules decide who may call"
+                "nothing was executed: the serving node's rules and the mesh's policy decide who may call"
             }
             Outcome::Unknown => "it may have run: retry only if running it twice does no harm",
             _ if is_invalid => "nothing was executed: correct the call, then retry",

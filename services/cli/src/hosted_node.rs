@@ -2,6 +2,7 @@
 
 use std::{future::pending, process::ExitCode};
 
+use clap::builder::NonEmptyStringValueParser;
 use qmesh::{
     __cli::{args::NodeArgs, reload::Reloader, rules::read},
     DataDirError, Node, NodeBuilder, OpenConsole, StartError,
@@ -27,6 +28,24 @@ pub(crate) struct NodeSpec<'a> {
     /// The names of its services.
     pub(crate) services: &'a [&'a str],
     pub(crate) gateway: &'a GatewayArgs,
+}
+
+/// Flags for how the mesh balances calls to a command's services.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct InstanceArgs {
+    /// The version that the services announce, for the canaries and splits of `qmesh policy`.
+    #[arg(long, value_name = "VERSION", value_parser = NonEmptyStringValueParser::new())]
+    service_version: Option<String>,
+    /// The services' share of calls, relative to their other instances [default: 1].
+    #[arg(long, value_name = "WEIGHT")]
+    service_weight: Option<u32>,
+}
+
+impl InstanceArgs {
+    pub(crate) fn apply(&self, node: NodeBuilder) -> NodeBuilder {
+        let node = self.service_version.iter().fold(node, NodeBuilder::service_version);
+        self.service_weight.into_iter().fold(node, NodeBuilder::service_weight)
+    }
 }
 
 /// A running node.

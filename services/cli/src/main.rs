@@ -104,50 +104,37 @@ async fn dispatch(args: Args, process: Process) -> anyhow::Result<ExitCode> {
         Command::Topic(topic) => Box::pin(commands::topic::run(topic, process, output)).await,
         Command::Map(map) => Box::pin(commands::map::run(map, process, output)).await,
         Command::Load(load) => Box::pin(commands::load::run(load, process, output)).await,
-        Command::Call(call) => {
-            Box::pin(signals::run_until_interrupted(commands::call::run(call, telemetry, output))).await
-        }
-        Command::State(state) => {
-            Box::pin(signals::run_until_interrupted(commands::state::run(state, output))).await
-        }
-        Command::Health(health) => {
-            Box::pin(signals::run_until_interrupted(commands::health::run(health, output))).await
-        }
-        Command::Nodes(target) => {
-            Box::pin(signals::run_until_interrupted(commands::nodes::run(target, output))).await
-        }
-        Command::Services(services) => {
-            Box::pin(signals::run_until_interrupted(commands::services::run(services, output))).await
-        }
-        Command::Contract(contract) => {
-            Box::pin(signals::run_until_interrupted(commands::contract::run(contract, output))).await
-        }
-        Command::Tree(tree) => {
-            Box::pin(signals::run_until_interrupted(commands::tree::run(tree, output))).await
-        }
-        Command::Top(target) => {
-            Box::pin(signals::run_until_interrupted(commands::top::run(target, output))).await
-        }
-        Command::Tap(tap) => Box::pin(signals::run_until_interrupted(commands::tap::run(tap, output))).await,
-        Command::Events(events) => {
-            Box::pin(signals::run_until_interrupted(commands::events::run(events, output))).await
-        }
-        Command::Doctor(doctor) => {
-            Box::pin(signals::run_until_interrupted(commands::doctor::run(doctor, output))).await
-        }
-        Command::Trace(trace) => {
-            Box::pin(signals::run_until_interrupted(commands::trace::run(trace, output))).await
-        }
-        Command::Why(why) => Box::pin(signals::run_until_interrupted(commands::why::run(why, output))).await,
+        Command::Call(call) => interruptible(commands::call::run(call, telemetry, output)).await,
+        Command::State(args) => interruptible(commands::state::run(args, output)).await,
+        Command::Health(args) => interruptible(commands::health::run(args, output)).await,
+        Command::Nodes(args) => interruptible(commands::nodes::run(args, output)).await,
+        Command::Services(args) => interruptible(commands::services::run(args, output)).await,
+        Command::Contract(args) => interruptible(commands::contract::run(args, output)).await,
+        Command::Tree(args) => interruptible(commands::tree::run(args, output)).await,
+        Command::Top(args) => interruptible(commands::top::run(args, output)).await,
+        Command::Tap(args) => interruptible(commands::tap::run(args, output)).await,
+        Command::Events(args) => interruptible(commands::events::run(args, output)).await,
+        Command::Doctor(args) => interruptible(commands::doctor::run(args, output)).await,
+        Command::Trace(args) => interruptible(commands::trace::run(args, output)).await,
+        Command::Why(args) => interruptible(commands::why::run(args, output)).await,
+        Command::Policy(args) => interruptible(commands::policy::run(args, output)).await,
+        Command::Canary(args) => interruptible(commands::canary::run(args, output)).await,
+        Command::Drain(args) => interruptible(commands::drain::run(args, output)).await,
+        Command::Undrain(args) => interruptible(commands::drain::undo(args, output)).await,
+        Command::Ca(args) => interruptible(commands::ca::run(args, output)).await,
+        Command::Join(args) => interruptible(commands::join::run(args, output)).await,
         Command::Config(config) => commands::config::run(&config, process.settings.as_ref(), output),
-        Command::Ca(ca) => Box::pin(signals::run_until_interrupted(commands::ca::run(ca, output))).await,
-        Command::Join(join) => {
-            Box::pin(signals::run_until_interrupted(commands::join::run(join, output))).await
-        }
         Command::Demo(demo) => Box::pin(demo::run(demo, telemetry, output)).await,
         Command::Subject(subject) => commands::subject::run(&subject, output),
         Command::Completions(completions) => commands::completions::run(&completions, &Args::command()),
         Command::Man(man) => commands::man::run(&man, Args::command()),
         Command::DemoWorker(worker) => Box::pin(demo::work(worker, telemetry)).await,
     }
+}
+
+/// Boxed, to keep the future of [`dispatch`] small.
+fn interruptible(
+    command: impl Future<Output = anyhow::Result<ExitCode>>,
+) -> impl Future<Output = anyhow::Result<ExitCode>> {
+    Box::pin(signals::run_until_interrupted(command))
 }

@@ -53,6 +53,15 @@ fn remote_service() -> World {
     })
 }
 
+/// One node calls the other, under a policy that names other calls.
+fn under_policy() -> World {
+    remote_service().apply(
+        r#"{"allow": [{"line": 1, "callers": ["node/*"], "calls": ["*/*"]}],
+            "deny": [{"scope": {"line": 2, "callers": ["*"], "calls": ["instructions.Peer/sum"]}, "audit": true}],
+            "services": {"other.Service": {"defaults": {"retries": {"line": 3, "value": 1}}}}}"#,
+    )
+}
+
 /// One node balances its calls across three others.
 fn three_instances() -> World {
     World::new(true, |mesh| {
@@ -137,6 +146,12 @@ fn call_between_nodes(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
 }
 
+#[library_benchmark(config = budget(23_896))]
+#[bench::one_at_a_time(under_policy())]
+fn call_not_in_policy(world: World) -> Counted<u64> {
+    world.count(|world| world.call(black_box(TIMES)))
+}
+
 #[library_benchmark(config = budget(24_691))]
 #[bench::one_at_a_time(three_instances())]
 fn call_balanced(world: World) -> Counted<u64> {
@@ -216,6 +231,7 @@ library_benchmark_group!(
     benchmarks = [
         call_in_one_node,
         call_between_nodes,
+        call_not_in_policy,
         call_balanced,
         call_unrecorded,
         call_kept,

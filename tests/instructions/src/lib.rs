@@ -96,6 +96,20 @@ impl World {
         Self { client: configure(self.client), ..self }
     }
 
+    /// Puts a policy in force on all nodes. It is JSON, because TOML needs the feature `run`.
+    #[must_use]
+    pub fn apply(self, json: &str) -> Self {
+        let change = qmesh::policy::Change::Apply(serde_json::from_str(json).expect("the policy is valid"));
+        self.runtime.block_on(async {
+            let node = self.mesh.node(0);
+            node.change_policy(self.mesh.authority(), &change).await.expect("the policy is accepted");
+            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+            assert_eq!(node.policy_status().await.in_force.len(), self.mesh.len());
+            self.client.echo(1).await.expect("the service answers");
+        });
+        self
+    }
+
     /// Runs the measured code `path` in this mesh, and returns its result together with the mesh.
     pub fn count<T>(self, path: impl FnOnce(&Self) -> T) -> Counted<T> {
         Counted { result: path(&self), world: self }

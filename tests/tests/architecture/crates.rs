@@ -143,6 +143,7 @@ const RUNTIME: Crate = Crate {
         "events",
         "supervisor",
         "report",
+        "policy",
         "http",
         // A call: its telemetry, its wire format, the server side, the node, and the client side.
         "telemetry",

@@ -61,6 +61,7 @@ mod paths;
 mod pauses;
 mod pinned;
 mod poison;
+mod policy;
 mod queues;
 mod raw;
 mod reauthorize;

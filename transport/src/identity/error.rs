@@ -32,7 +32,7 @@ pub enum IdentityError {
     NoAuthorityKey(PathBuf),
     /// An intermediate CA cannot create CAs or revoke certificates.
     #[error(
-        "this authority is an intermediate; only the root of the mesh can create authorities and revoke certificates"
+        "this authority is an intermediate; only the root of the mesh can create authorities, revoke certificates and sign policies"
     )]
     NotTheRoot,
     /// The CA is not stored in a directory, so it cannot be replaced.

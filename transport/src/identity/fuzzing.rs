@@ -85,6 +85,8 @@ pub fn transport_join_answer(bytes: &[u8]) {
 pub fn transport_revocations(bytes: &[u8]) {
     let Ok(text) = str::from_utf8(bytes) else { return };
     assert!(credentials().read_revocations(text).is_err(), "an unsigned list was accepted");
+    // A policy has the same envelope.
+    assert!(credentials().read_policy(text).is_err(), "an unsigned policy was accepted");
     let list = authority().revoke("lobby", Role::Node).expect("the list is not full");
     let (head, _) = list.text().split_once("number ").expect("a list has a number");
     let lines = format!("{head}{text}\n");

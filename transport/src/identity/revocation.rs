@@ -17,6 +17,7 @@
 //! and applies to the certificates of both roots.
 
 mod lists;
+pub(super) mod signed;
 mod stored;
 
 use std::{
@@ -25,20 +26,15 @@ use std::{
     sync::Arc,
 };
 
-use data_encoding::BASE64_NOPAD;
 use parking_lot::RwLock;
 use rustls_pki_types::CertificateDer;
 
-use self::lists::Lists;
 pub(super) use self::stored::{back_up_corrupt_list, path, read_all, signers};
-use super::{
-    PeerIdentity, Role,
-    lineage::IssuingHost,
-    name,
-    peer::is_signed_by,
-    replacement::{Replacement, find_root},
-    trust::authority_id,
+use self::{
+    lists::Lists,
+    signed::{Signer, Verified},
 };
+use super::{PeerIdentity, Role, lineage::IssuingHost, name, replacement::Replacement};
 use crate::NodeId;
 
 /// Maximum number of owners that one CA can revoke. Beyond it, `qmesh ca revoke` fails, and the mesh needs a
@@ -49,7 +45,6 @@ pub(super) const REVOKED_MAX: usize = 10_000;
 pub const REVOCATIONS_BYTES_MAX: usize = 1024 * 1024;
 
 const TITLE: &str = "qmesh revocations 1";
-const SIGNATURE: &str = "signature ";
 
 /// A numbered list of revoked certificates, signed by the CA that revoked them. A list with a higher number
 /// supersedes earlier ones. Cheap to clone.
@@ -64,13 +59,6 @@ struct Inner {
     /// For each owner, the number of the list that revoked its certificates.
     revoked: Revoked,
     replacement: Option<Replacement>,
-}
-
-/// The CA that signs a list.
-pub(super) struct ListSigner<'a> {
-    pub(super) mesh: &'a str,
-    pub(super) authority: NodeId,
-    pub(super) replacement: Option<Replacement>,
 }
 
 /// Maps each revoked owner to a list number.
@@ -129,21 +117,18 @@ pub(crate) struct OwnerKey {
 impl RevocationList {
     /// Builds a new list. `sign` signs with the CA's key.
     pub(super) fn new<E>(
-        ListSigner { mesh, authority, replacement }: ListSigner<'_>,
+        signer: Signer<'_>,
         number: u64,
         revoked: Revoked,
         sign: impl FnOnce(&[u8]) -> Result<Vec<u8>, E>,
     ) -> Result<Self, E> {
-        let mut text = format!("{TITLE}\nmesh {mesh}\nauthority {authority}\nnumber {number}\n");
+        let mut content = String::new();
         for (OwnerKey { role, name }, number) in &revoked {
             // Writing to a string cannot fail.
-            let _written = writeln!(text, "{role} {name} {number}");
+            let _written = writeln!(content, "{role} {name} {number}");
         }
-        if let Some(replacement) = &replacement {
-            let _written = writeln!(text, "{replacement}");
-        }
-        let signature = BASE64_NOPAD.encode(&sign(text.as_bytes())?);
-        let _written = writeln!(text, "{SIGNATURE}{signature}");
+        let text = signer.sign(TITLE, number, &content, sign)?;
+        let Signer { authority, replacement, .. } = signer;
         Ok(Self(Arc::new(Inner { text, authority, number, revoked, replacement })))
     }
 
@@ -157,30 +142,8 @@ impl RevocationList {
         if text.len() > REVOCATIONS_BYTES_MAX {
             return Err(RevocationError::TooLarge);
         }
-        let (signed, signature) = text
-            .rfind(SIGNATURE)
-            .filter(|at| text[..*at].ends_with('\n'))
-            .map(|at| (&text[..at], text[at + SIGNATURE.len()..].trim_end()))
-            .ok_or(RevocationError::Malformed)?;
-        let mut lines = signed.lines();
-        let mut field = |name: &str| {
-            let line = lines.next()?;
-            line.strip_prefix(name)?.strip_prefix(' ')
-        };
-        let is_list = field("qmesh revocations") == Some("1") && field("mesh") == Some(mesh);
-        let authority: NodeId = field("authority")
-            .filter(|_| is_list)
-            .and_then(|id| id.parse().ok())
-            .ok_or(RevocationError::Malformed)?;
-        let replacement = signed.lines().next_back().and_then(Replacement::parse);
-        let trusted = signing_root(authority, replacement.as_ref(), mesh, authorities)?;
-        let signature =
-            BASE64_NOPAD.decode(signature.as_bytes()).map_err(|_no_base64| RevocationError::Malformed)?;
-        // Verify the signature before parsing the rest, so that the parser only sees trusted input.
-        if !is_signed_by(trusted, signed.as_bytes(), &signature) {
-            return Err(RevocationError::Signature);
-        }
-        let number = field("number").and_then(|text| text.parse().ok()).ok_or(RevocationError::Malformed)?;
+        let Verified { authority, number, replacement, lines } =
+            signed::verify(TITLE, text, mesh, authorities)?;
         let entry = |RevokedOwner { role, name, number }| (OwnerKey { role, name }, number);
         let revoked: Revoked = lines.filter_map(parse_owner).take(REVOKED_MAX).map(entry).collect();
         Ok(Self(Arc::new(Inner { text: text.to_owned(), authority, number, revoked, replacement })))
@@ -250,25 +213,6 @@ impl RevocationList {
     pub(super) fn owners(&self) -> &Revoked {
         &self.0.revoked
     }
-}
-
-/// Returns the certificate whose key must have signed a list of `authority`: a trusted root, or the successor
-/// of one.
-fn signing_root<'a>(
-    authority: NodeId,
-    replacement: Option<&'a Replacement>,
-    mesh: &str,
-    trusted: &'a [CertificateDer<'static>],
-) -> Result<&'a CertificateDer<'static>, RevocationError> {
-    if let Some(replacement) = replacement
-        && let Some(predecessor) = find_root(trusted, replacement.predecessor)
-    {
-        // Check this even if the list's own CA is trusted, so that no root retires another unasked.
-        let is_successor = authority_id(&replacement.root) == Some(authority)
-            && replacement.is_endorsed_by(predecessor, mesh);
-        return is_successor.then_some(&replacement.root).ok_or(RevocationError::Signature);
-    }
-    find_root(trusted, authority).ok_or(RevocationError::UnknownAuthority)
 }
 
 /// Parses a line that names a revoked owner. Returns `None` for other lines, which are reserved for newer

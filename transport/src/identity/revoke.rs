@@ -9,7 +9,7 @@ use super::{
     error::check_name,
     files,
     replacement::Replacement,
-    revocation::{self, ListSigner, OwnerKey, Revoked},
+    revocation::{self, OwnerKey, Revoked, signed::Signer},
     trust::authority_id,
 };
 
@@ -244,7 +244,7 @@ impl Authority {
         retires: bool,
     ) -> Result<RevocationList, IdentityError> {
         let replacement = self.replacement().map(|own| Replacement { is_retired: retires, ..own.clone() });
-        let signer = ListSigner { mesh: self.mesh(), authority: self.trusted().id, replacement };
+        let signer = Signer { mesh: self.mesh(), authority: self.trusted().id, replacement };
         RevocationList::new(signer, number, revoked, |text| self.sign(text))
     }
 }

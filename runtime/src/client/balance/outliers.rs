@@ -17,9 +17,9 @@ use std::{collections::BTreeMap, time::Duration};
 
 use tokio::time::Instant;
 
-/// An instance becomes a suspect after this many consecutive failures.
-const FAILURES_IN_A_ROW: u32 = 5;
-/// An instance also becomes a suspect if half of the attempts in a window of this size fail.
+use crate::policy::model::Ejection;
+
+/// An instance becomes a suspect after several failures in a row, or if half of the attempts in a window of this size fail.
 const WINDOW: u32 = 20;
 /// Minimum attempts completed at other instances between two probes.
 const ATTEMPTS_PER_PROBE: u32 = 8;
@@ -28,16 +28,15 @@ const PROBES_TO_PASS: u32 = 3;
 /// The log-likelihood ratio at which an instance is ejected. About one in a million experiments reaches it by
 /// chance.
 const EVIDENCE_MIN: f64 = 14.0;
-/// Initial backoff between probes of an ejected instance. It doubles up to [`BACKOFF_MAX`].
-const BACKOFF_MIN: Duration = Duration::from_secs(1);
-/// Maximum backoff between probes of an ejected instance.
-const BACKOFF_MAX: Duration = Duration::from_secs(30);
 /// An instance is healthy again when this much time has passed without a failure.
 const FAILURE_TTL: Duration = Duration::from_secs(60);
 
 /// Failure histories of the instances that have failed recently, keyed by `K`.
 #[derive(Debug)]
-pub(super) struct Outliers<K>(BTreeMap<K, History>);
+pub(super) struct Outliers<K> {
+    histories: BTreeMap<K, History>,
+    settings: Ejection,
+}
 
 #[derive(Debug)]
 struct History {
@@ -120,17 +119,24 @@ pub(super) struct Ejected<'a> {
 
 impl<K: Copy + Ord> Outliers<K> {
     pub(super) const fn new() -> Self {
-        Self(BTreeMap::new())
+        Self { histories: BTreeMap::new(), settings: Ejection::DEFAULT }
+    }
+
+    pub(super) fn configure(&mut self, settings: Ejection) {
+        self.settings = settings;
+        if !settings.enabled {
+            self.histories.clear();
+        }
     }
 
     /// Whether no instance is tracked, in which case successes need not be reported.
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.histories.is_empty()
     }
 
     /// Forgets old failures.
     pub(super) fn expire(&mut self, now: Instant) {
-        self.0.retain(|_, history| now.saturating_duration_since(history.last_failure) < FAILURE_TTL);
+        self.histories.retain(|_, history| now.saturating_duration_since(history.last_failure) < FAILURE_TTL);
     }
 
     pub(super) fn health(&self, instance: K) -> Health {
@@ -143,11 +149,11 @@ impl<K: Copy + Ord> Outliers<K> {
 
     /// Whether the latest attempt at an instance that is not on probation has failed.
     pub(super) fn has_just_failed(&self, instance: K) -> bool {
-        self.0.get(&instance).is_some_and(|history| history.failures & 1 == 1)
+        self.histories.get(&instance).is_some_and(|history| history.failures & 1 == 1)
     }
 
     pub(super) fn ejected(&self, instance: K) -> Option<Ejected<'_>> {
-        let History { reason, probation, .. } = self.0.get(&instance)?;
+        let History { reason, probation, .. } = self.histories.get(&instance)?;
         probation.as_ref().filter(|it| it.backoff.is_some()).map(|it| Ejected { since: it.since, reason })
     }
 
@@ -158,7 +164,7 @@ impl<K: Copy + Ord> Outliers<K> {
         };
         // Ignore the backoff if the other instances are failing too, because a probe then does no harm.
         let is_backoff_over = backoff.is_none_or(|backoff| backoff.until <= now)
-            || round.failures_in_a_row >= FAILURES_IN_A_ROW;
+            || round.failures_in_a_row >= self.settings.failures_in_a_row;
         *probes_passed > 0 || (is_backoff_over && round.attempts >= ATTEMPTS_PER_PROBE)
     }
 
@@ -182,51 +188,54 @@ impl<K: Copy + Ord> Outliers<K> {
         now: Instant,
     ) -> Option<Transition> {
         let (has_failed, is_healthy) = (observation.failure.is_some(), self.probation(instance).is_none());
-        let others = self.0.iter_mut().filter(|(other, _)| **other != instance);
+        let others = self.histories.iter_mut().filter(|(other, _)| **other != instance);
         for probation in others.filter_map(|(_, other)| other.probation.as_mut()) {
             probation.observe_other(has_failed, is_healthy);
         }
-        if let Some(reason) = observation.failure {
+        if let Some(reason) = observation.failure.filter(|_| self.settings.enabled) {
             let new = || History { failures: 0, last_failure: now, reason: String::new(), probation: None };
-            let history = self.0.entry(instance).or_insert_with(new);
+            let history = self.histories.entry(instance).or_insert_with(new);
             (history.last_failure, history.reason) = (now, reason);
         }
         if is_healthy {
             self.observe_healthy(instance, has_failed, now);
             return None;
         }
-        let History { reason, probation, .. } = self.0.get_mut(&instance).filter(|_| observation.is_probe)?;
+        let History { reason, probation, .. } =
+            self.histories.get_mut(&instance).filter(|_| observation.is_probe)?;
         let probation = probation.as_mut()?;
         let was_ejected = probation.backoff.is_some();
-        probation.observe_probe(has_failed, observation.jitter, now);
+        probation.observe_probe(has_failed, observation.jitter, &self.settings, now);
         if probation.probes_passed >= PROBES_TO_PASS {
-            self.0.remove(&instance);
+            self.histories.remove(&instance);
             return was_ejected.then_some(Transition::Restored);
         }
         (probation.backoff.is_some() && !was_ejected).then(|| Transition::Ejected { reason: reason.clone() })
     }
 
     fn observe_healthy(&mut self, instance: K, has_failed: bool, now: Instant) {
-        let Some(history) = self.0.get_mut(&instance) else { return };
+        let Some(history) = self.histories.get_mut(&instance) else { return };
         let failures = (history.failures << 1 | u32::from(has_failed)) & ((1 << WINDOW) - 1);
         history.failures = failures;
         if failures == 0 {
-            self.0.remove(&instance);
-        } else if failures.trailing_ones() >= FAILURES_IN_A_ROW || failures.count_ones() >= WINDOW / 2 {
+            self.histories.remove(&instance);
+        } else if failures.trailing_ones() >= self.settings.failures_in_a_row
+            || failures.count_ones() >= WINDOW / 2
+        {
             history.probation = Some(Probation::new(now));
             // The control group has changed, so the experiments start over.
-            for probation in self.0.values_mut().filter_map(|other| other.probation.as_mut()) {
+            for probation in self.histories.values_mut().filter_map(|other| other.probation.as_mut()) {
                 (probation.probes, probation.control) = Default::default();
             }
         }
     }
 
     fn probation(&self, instance: K) -> Option<&Probation> {
-        self.0.get(&instance)?.probation.as_ref()
+        self.histories.get(&instance)?.probation.as_ref()
     }
 
     fn probation_mut(&mut self, instance: K) -> Option<&mut Probation> {
-        self.0.get_mut(&instance)?.probation.as_mut()
+        self.histories.get_mut(&instance)?.probation.as_mut()
     }
 }
 
@@ -246,14 +255,15 @@ impl Probation {
         }
     }
 
-    fn observe_probe(&mut self, has_failed: bool, jitter: f64, now: Instant) {
+    fn observe_probe(&mut self, has_failed: bool, jitter: f64, settings: &Ejection, now: Instant) {
         let has_control = self.in_flight.take().is_some_and(|round| round.has_healthy_reply);
         if has_control || self.probes_passed > 0 {
             self.probes.add(has_failed);
         }
         self.probes_passed = if has_failed { 0 } else { self.probes_passed + 1 };
         if has_failed && (self.backoff.is_some() || (has_control && self.evidence() >= EVIDENCE_MIN)) {
-            let length = self.backoff.map_or(BACKOFF_MIN, |last| (last.length * 2).min(BACKOFF_MAX));
+            let length =
+                self.backoff.map_or(settings.backoff_min, |last| (last.length * 2).min(settings.backoff_max));
             self.backoff = Some(Backoff { length, until: now + length.mul_f64(jitter) });
         }
     }

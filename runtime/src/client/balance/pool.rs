@@ -1,4 +1,5 @@
-//! Chooses among several instances of a service.
+//! Chooses among several instances of a service. If the policy splits the calls between versions, these steps
+//! apply to the instances of the version that `split.rs` has chosen.
 //!
 //! 1. An instance that is avoided because of its failures gets the call if a probe (a test call) is due.
 //! 2. The candidates are narrowed to the healthiest instances, then to the caller's zone, then to near
@@ -19,7 +20,9 @@ use super::{
     instance::{Instance, ServiceHealth},
     latency::{Latency, micros},
     outliers::Health,
+    split::{Group, Split},
     ticket::{Basis, CountedCall},
+    tier::Tier,
 };
 use crate::{client::PeerEndpoint, service::Endpoint};
 
@@ -39,7 +42,9 @@ pub(crate) struct Pool {
     members: Vec<Member>,
     /// The index of the local instance.
     local: Option<usize>,
+    /// Never set with a split.
     has_equal_weights: bool,
+    split: Option<Split>,
     service: Arc<ServiceHealth>,
     ranking: Mutex<Ranking>,
 }
@@ -49,6 +54,7 @@ pub(crate) struct Member {
     pub(crate) instance: Arc<Instance>,
     pub(crate) endpoint: MemberEndpoint,
     pub(crate) weight: u32,
+    pub(crate) group: Group,
     pub(crate) is_in_other_zone: bool,
 }
 
@@ -72,24 +78,6 @@ struct Rank {
     tier: Tier,
     is_in_other_zone: bool,
     round_trip_us: u32,
-}
-
-/// An instance's priority class, best first. An instance gets a call only if no instance has a better tier.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Tier {
-    /// The instance is a suspect or ejected, and should get the next call as a probe.
-    ProbeDue,
-    Healthy,
-    Stalled,
-    Suspect,
-    Ejected,
-    NoSession,
-    /// The instance has weight 0.
-    ZeroWeight,
-    /// The call has already failed at this instance. `Tried` and `Lost` instances get no calls.
-    Tried,
-    /// The instance's node is unreachable.
-    Lost,
 }
 
 /// The parameters of a pick.
@@ -129,7 +117,7 @@ struct MemberStats {
 
 impl Pool {
     /// Returns `None` for fewer than two members.
-    pub(crate) fn new(members: Vec<Member>) -> Option<Self> {
+    pub(crate) fn new(members: Vec<Member>, split: Option<Split>) -> Option<Self> {
         let [first, _, ..] = members.as_slice() else { return None };
         let rank = |one: &Member| Rank {
             tier: Tier::Lost,
@@ -138,7 +126,8 @@ impl Pool {
         };
         Some(Self {
             local: members.iter().position(|one| matches!(one.endpoint, MemberEndpoint::Local(_))),
-            has_equal_weights: members.iter().all(|one| one.weight == first.weight),
+            has_equal_weights: split.is_none() && members.iter().all(|one| one.weight == first.weight),
+            split,
             service: Arc::clone(&first.instance.service),
             ranking: Mutex::new(Ranking { ranks: members.iter().map(rank).collect(), picks: 0 }),
             members,
@@ -171,6 +160,14 @@ impl Pool {
         let Some(local) = self.local.filter(|_| !self.is_uniform()) else { return false };
         let mut ranking = self.ranking.lock();
         self.rank(&mut ranking, &PickRequest::default());
+        let is_canary = |group| group == Group::Canary;
+        if let Some(split) = &self.split {
+            let chosen = self.choose_group(split, &ranking.ranks, &PickRequest::default());
+            let is_last_resort = |group| group == Group::Unlisted && group != chosen;
+            self.exclude_groups(&mut ranking.ranks, |group| {
+                is_canary(group) != is_canary(chosen) || is_last_resort(group)
+            });
+        }
         ranking.ranks.iter().any(|other| other.tier < ranking.ranks[local].tier)
     }
 
@@ -180,6 +177,10 @@ impl Pool {
         let ranks = &mut ranking.ranks;
         if let Some(pick) = self.pick_among_equals(ranks, request) {
             return Some(pick);
+        }
+        if let Some(split) = &self.split {
+            let chosen = self.choose_group(split, ranks, request);
+            self.exclude_groups(ranks, |group| group != chosen);
         }
         loop {
             let best = ranks.iter().copied().min().filter(|best| best.tier < Tier::Tried)?;
@@ -197,6 +198,28 @@ impl Pool {
                 return Some(self.improve(first, ranks, best, call).unwrap_or(pick));
             }
             ranks[pick.index].tier = Tier::Stalled;
+        }
+    }
+
+    #[cold]
+    fn choose_group(&self, split: &Split, ranks: &[Rank], request: &PickRequest<'_>) -> Group {
+        let tier = |index: usize| match (ranks[index].tier, request.call) {
+            (Tier::Healthy, Some(call)) if self.stats_of(index, call).method.has_stalled(call.now) => {
+                Tier::Stalled
+            }
+            (tier, _) => tier,
+        };
+        let best_tier = |group| {
+            let members = (0..ranks.len()).filter(|index| self.members[*index].group == group);
+            members.map(tier).min().unwrap_or(Tier::Lost)
+        };
+        split.choose(best_tier, request.call.is_some() && request.excluded.is_empty(), &self.service.random)
+    }
+
+    #[cold]
+    fn exclude_groups(&self, ranks: &mut [Rank], is_excluded: impl Fn(Group) -> bool) {
+        for (_, rank) in self.members.iter().zip(ranks).filter(|(member, _)| is_excluded(member.group)) {
+            rank.tier = Tier::Tried;
         }
     }
 

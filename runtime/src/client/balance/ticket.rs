@@ -228,10 +228,10 @@ impl Ticket {
 }
 
 /// Whether the failure counts against the instance, because another instance might have succeeded. Limits of
-/// the caller's own node do not count.
+/// the caller's own node, and rate limits, do not count.
 fn blames_instance(failure: &Failure) -> bool {
     match failure.reason() {
-        Reason::Overloaded => failure.outcome() != Outcome::NotSent,
+        Reason::Overloaded => failure.outcome() != Outcome::NotSent && failure.retry_after().is_none(),
         Reason::DeadlineExceeded
         | Reason::Unreachable
         | Reason::ConnectionLost

@@ -3,7 +3,6 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use tokio::time::Instant;
 
 use super::{
     record::{CallRecord, StartedRecord},
@@ -52,7 +51,7 @@ pub(crate) async fn call(
 ) -> Result<RawReply, Failure> {
     output_gate::open().await?;
     let StartedRecord { record, options } = CallRecord::begin(node, route, &arguments, options);
-    let answer = match options.call_terms(0, node.config(), Instant::now()) {
+    let answer = match options.terms_on(node, route, 0) {
         Ok(terms) => {
             route.budget.deposit();
             let mut encoded = EncodedArguments::verbatim(route.spec.codec, arguments);
@@ -88,9 +87,8 @@ async fn call_any_endpoint<T: Send + 'static>(
     StreamingCall { arguments, upload, wants_items, idle_timeout, form }: StreamingCall<T>,
     options: &CallOptions,
 ) -> Result<ReplyWithStream<T>, Failure> {
-    let config = node.config();
-    let timeout = options.timeout.unwrap_or(config.call_timeout);
-    let terms = options.call_terms(0, config, Instant::now())?;
+    let terms = options.terms_on(node, route, 0)?;
+    let timeout = options.timeout.unwrap_or_else(|| terms.default_timeout(node.config()));
     let idle = idle_timeout.map(|limit| Idle::new(limit, Arc::clone(node.tasks())));
     let upload = match &idle {
         Some(idle) => upload.map(|items| idle.upload(items)),

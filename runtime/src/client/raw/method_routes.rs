@@ -42,7 +42,7 @@ impl MethodRoutes {
 /// *Not sent*, if the call may not start.
 pub(crate) fn terms_by_name(node: &NodeInner, timeout: Duration) -> Result<CallTerms, Failure> {
     let options = CallOptions { timeout: Some(timeout), ..CallOptions::NONE };
-    options.call_terms(0, node.config(), Instant::now())
+    options.call_terms(0, node.config(), None, Instant::now())
 }
 
 /// Creates the retry state for a JSON call on behalf of this node or a control client (`guest`).

@@ -360,6 +360,7 @@ export interface Failure {
 
 /** A response has one of these fields, depending on the query. */
 export interface Answer {
+  policy_status: PolicyStatus;
   nodes: NodeInfo[];
   services: ServiceInfo[];
   methods: MethodInfo[];
@@ -390,4 +391,46 @@ export interface ReplicasReport {
   node: string;
   silent: string | null;
   rows: ReplicaRow[];
+}
+
+/** The traffic policy, and which nodes obey it. */
+export interface PolicyStatus {
+  number: number;
+  source: string;
+  unix_ms: number;
+  faults: Record<string, number>;
+  drained: { node: string; service: string | null }[];
+  canaries: CanaryStatus[];
+  in_force: string[];
+  too_old: Record<string, string>;
+  lagging: Record<string, string>;
+  absent: string[];
+}
+
+export interface CanaryStatus {
+  service: string;
+  version: string;
+  state: string;
+  percent: number;
+  steps: number[];
+  judge: string | null;
+  why: string;
+  stable: CanaryFigures;
+  canary: CanaryFigures;
+  samples: CanarySample[];
+}
+
+export interface CanarySample {
+  unix_ms: number;
+  stable: CanaryFigures;
+  canary: CanaryFigures;
+}
+
+export interface CanaryFigures {
+  calls: number;
+  failures: number;
+  service_errors: number;
+  p99_us: number | null;
+  p50_text?: string;
+  p99_text?: string;
 }

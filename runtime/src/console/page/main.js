@@ -11,6 +11,7 @@ import { things } from "./format.js";
 import { mailboxesPage } from "./mailboxes.js";
 import { meshPage } from "./mesh.js";
 import { nodePage } from "./node.js";
+import { policyPage } from "./policy.js";
 import { replicasPage } from "./replicas.js";
 import { servicePage } from "./service.js";
 import { servicesPage } from "./services.js";
@@ -34,13 +35,13 @@ const PAUSE_MS = 1000;
 const NAMED_MAX = 5;
 const PAGES = [
   ["mesh", "Mesh"], ["services", "Services"], ["actors", "Actors"], ["mailboxes", "Mailboxes"], ["topics", "Topics"],
-  ["state", "State"], ["replicas", "Replicas"], ["traces", "Traces"], ["events", "Events"],
+  ["state", "State"], ["replicas", "Replicas"], ["policy", "Policy"], ["traces", "Traces"], ["events", "Events"],
 ];
 /** @type {Record<string, (opened: Opened) => Page>} */
 const ROUTES = {
   mesh: meshPage, node: nodePage, services: servicesPage, service: servicePage, actors: actorsPage, traces: tracesPage,
   trace: tracePage, events: eventsPage, mailboxes: mailboxesPage, topics: topicsPage, state: statePage,
-  replicas: replicasPage,
+  replicas: replicasPage, policy: policyPage,
 };
 /**
  * The navigation link to highlight for pages that have no link of their own.

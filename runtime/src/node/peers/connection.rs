@@ -262,6 +262,7 @@ async fn hold_session(
     // Start gossiping with the peer immediately.
     node.gopher_map().greet(peer.id());
     node.announce_revocation_lists(&link);
+    node.announce_policy(&link);
     node.remember_issuer(&link);
     let control = control_channel::run(node, Some(peer), &link, &mut frames, &mut writer);
     let ended = tokio::select! {

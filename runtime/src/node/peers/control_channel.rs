@@ -10,7 +10,7 @@ use qmesh_transport::{CertificateRequest, ChannelWriter};
 use crate::{
     call::{Caller, Failure},
     config::Limits,
-    node::{NodeInner, Peer, Watched, peers::admissions::NoCertificate},
+    node::{NodeInner, Peer, Watched, peers::admissions::NoCertificate, policy::Transfer},
     report::Ended,
     supervisor::Work,
     wire::{
@@ -66,6 +66,9 @@ pub(crate) trait ControlHandler: fmt::Debug + Send + Sync {
 
     /// Fetches a peer's revocation lists.
     fn fetch_lists<'a>(&'a self, link: &'a Link) -> BoxFuture<'a, Result<Vec<String>, Failure>>;
+
+    /// Fetches a peer's verdicts, and its traffic policy unless that has the digest `known`.
+    fn fetch_policy<'a>(&'a self, link: &'a Link, known: u64) -> BoxFuture<'a, Result<Transfer, Failure>>;
 
     /// Relays a control client's calls with streams until its session closes.
     fn relay<'a>(&'a self, node: &'a Arc<NodeInner>, link: &'a Arc<Link>) -> BoxFuture<'a, ()>;
@@ -148,6 +151,7 @@ async fn read(
             Some(Kind::Revocations(announced)) if peer.is_some() => {
                 node.handle_announced_lists(link, announced)
             }
+            Some(Kind::Policy(stamp)) if peer.is_some() => node.handle_announced_policy(link, stamp),
             // An offer to close the idle session, or the acceptance of such an offer.
             Some(Kind::Rest(agrees)) => link.idle_close.handle_message(agrees),
             // The peer reports that it has lost its session with another node.
@@ -163,7 +167,14 @@ async fn read(
             Some(Kind::Proof(proof)) => link.proofs.handle_message(proof),
             // Ignore the rest. Members send queries on dedicated channels, and unknown kinds come from newer
             // versions.
-            Some(Kind::Request(_) | Kind::Response(_) | Kind::Revocations(_) | Kind::Ended(_)) | None => {}
+            Some(
+                Kind::Request(_)
+                | Kind::Response(_)
+                | Kind::Revocations(_)
+                | Kind::Policy(_)
+                | Kind::Ended(_),
+            )
+            | None => {}
         }
         link.control.wait_for_room().await;
     }

@@ -11,11 +11,12 @@ use clap::{
     error::{ContextKind, ContextValue},
 };
 
-use super::{
-    file::{Entry, Value},
-    setting::{Origin, Setting, read_variable},
+use super::setting::{Origin, Setting, read_variable};
+use crate::run::{
+    parse::paths,
+    problem::ProgramError,
+    toml_file::{Entry, Value},
 };
-use crate::run::{parse::paths, problem::ProgramError};
 
 /// The conventional log filter variable of Rust programs. `QMESH_LOG` overrides it.
 const RUST_LOG: &str = "RUST_LOG";

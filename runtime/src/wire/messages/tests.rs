@@ -139,6 +139,7 @@ fn failure() -> impl Strategy<Value = WireFailure> {
         detail,
         code: reason % 20,
         status_details: vec![7; outcome as usize % 3],
+        retry_after_us: outcome.is_multiple_of(2).then_some(reason.into()),
     })
 }
 

@@ -14,13 +14,13 @@ use std::{
 };
 
 use clap::Subcommand;
-use qmesh::{Authority, ControlClient, Credentials, Identity, IdentityError, IssueOptions, PrivateKey, Role};
+use qmesh::{Authority, Credentials, IdentityError, IssueOptions, PrivateKey, Role};
 use serde_json::json;
 
 use crate::{
     connect::{
-        Target,
-        identity::{self, DataDir, NamedIdentity},
+        authority::{AuthorityArgs, MeshArgs},
+        identity,
     },
     exit::{Exit, Problem},
     output::{self, OutputFormat, Shade, Table, TableCell, bold},
@@ -30,9 +30,6 @@ use crate::{
     },
     text,
 };
-
-/// The client name with which these commands connect.
-const CLIENT_NAME: &str = "ca";
 
 /// Arguments of `qmesh ca`.
 #[derive(Debug, clap::Args)]
@@ -79,27 +76,6 @@ enum Action {
     List(MeshArgs),
     /// Replace the root CA of a running mesh. Members renew their certificates, and keep their keys.
     Rotate(rotate::Args),
-}
-
-/// Flags that select the CA, and a node of its mesh.
-#[derive(Debug, clap::Args)]
-struct MeshArgs {
-    /// The node through which to reach the mesh, by name or HOST:PORT (default: any node on this host, or
-    /// else in the local network).
-    #[arg(long, env = "QMESH_NODE", hide_env_values = true, value_name = "NODE")]
-    node: Option<String>,
-    #[command(flatten)]
-    authority: AuthorityArgs,
-}
-
-/// Flags that select the CA.
-#[derive(Debug, clap::Args)]
-struct AuthorityArgs {
-    /// The CA directory (default: `authority` in the data directory, which `dev` and `serve` use).
-    #[arg(long, value_name = "DIR")]
-    dir: Option<PathBuf>,
-    #[command(flatten)]
-    data_dir: DataDir,
 }
 
 /// Runs a `ca` subcommand.
@@ -252,35 +228,4 @@ fn print_next_step(options: &IssueOptions, renewed: bool, certificate: &Path) ->
         bold(&format!("{qmesh} {command}"))
     ))?;
     Ok(())
-}
-
-// === impl MeshArgs ===
-
-impl MeshArgs {
-    /// Connects to a node, with a new certificate from `authority`.
-    async fn connect(&self, authority: &Authority) -> anyhow::Result<ControlClient> {
-        let target = Target::by_data_dir(self.node.clone(), self.authority.data_dir.clone());
-        let caller = NamedIdentity { identity: Identity::issued_by(authority), name: CLIENT_NAME.to_owned() };
-        Box::pin(target.connect_as(&caller)).await
-    }
-}
-
-// === impl AuthorityArgs ===
-
-impl AuthorityArgs {
-    fn dir(&self) -> PathBuf {
-        self.dir.clone().unwrap_or_else(|| self.data_dir.authority())
-    }
-
-    /// Opens the CA in the directory.
-    fn open(&self) -> Result<Authority, IdentityError> {
-        let dir = self.dir();
-        Authority::open(&dir).map_err(|error| identity::name_authority_file(error, &dir))
-    }
-
-    /// Returns the flags that make a suggested command use the same CA.
-    fn flags(&self) -> String {
-        let dir = self.dir.as_ref().map(|dir| format!(" --dir {}", text::path(dir)));
-        dir.unwrap_or_else(|| identity::data_dir_flag(&self.data_dir))
-    }
 }

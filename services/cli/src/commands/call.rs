@@ -69,6 +69,9 @@ pub(crate) struct Args {
     /// Makes a call to a durable service take effect once, however often it is sent with this key.
     #[arg(long, value_name = "KEY")]
     idempotency_key: Option<String>,
+    /// The version of the service to call. The policy has to list this client among the service's testers.
+    #[arg(long, value_name = "VERSION", conflicts_with = "by_key")]
+    service_version: Option<String>,
     #[command(flatten)]
     target: Target,
     #[command(flatten)]
@@ -121,6 +124,7 @@ async fn call_service(
     client.set_telemetry(telemetry);
     client.set_key(args.by_key.clone());
     client.set_idempotency_key(args.idempotency_key.clone());
+    client.set_version(args.service_version.clone());
     wanted.service = find_service(&mut client, &wanted.service, args, output).await?;
     let started = Instant::now();
     let known = client.methods(&wanted.service, args.timeout).await?;
@@ -139,7 +143,7 @@ async fn call_service(
     let argument_hint = method.as_ref().and_then(|method| input::explain(&arguments, method));
     let result = match method {
         Some(method) if method.upload || method.download => {
-            check_keys(args, &method)?;
+            check_streaming(args, &method)?;
             // `answer` is the timeout for the response.
             let times = StreamTimes { answer: time_limit, idle: args.idle };
             streams::run(&client, &method, &arguments, times, output).await
@@ -168,8 +172,12 @@ fn explain(error: anyhow::Error, argument_hint: Option<String>, trace: Option<St
     }
 }
 
-/// Rejects `--by-key` and `--idempotency-key` for a streaming method.
-fn check_keys(args: &Args, method: &MethodInfo) -> anyhow::Result<()> {
+/// Rejects the flags that a streaming method does not support.
+fn check_streaming(args: &Args, method: &MethodInfo) -> anyhow::Result<()> {
+    if args.service_version.is_some() {
+        let problem = Problem::usage("--service-version does not support streaming methods");
+        return Err(problem.hint("call it through a gateway, with the header qmesh-version").into());
+    }
     if args.idempotency_key.is_some() {
         return Err(
             Problem::usage("a streaming call cannot be repeated, so it takes no --idempotency-key").into()

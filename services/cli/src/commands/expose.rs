@@ -8,7 +8,7 @@ use qmesh_gateway::__cli::GatewayArgs;
 use qmesh_services::tunnel::{DRAIN_MAX, Exposure};
 
 use crate::{
-    hosted_node::{HostedNode, NodeSpec},
+    hosted_node::{HostedNode, InstanceArgs, NodeSpec},
     output::OutputFormat,
     parse::{durations, plain},
     process::Process,
@@ -33,6 +33,8 @@ pub(crate) struct Args {
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = durations::parse_nonzero_seconds)]
     check_every: Duration,
     #[command(flatten)]
+    instance: InstanceArgs,
+    #[command(flatten)]
     pub(crate) node: NodeArgs,
     #[command(flatten)]
     gateway: GatewayArgs,
@@ -50,11 +52,14 @@ enum ProxyProtocol {
 /// # Errors
 /// The node does not start.
 pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> anyhow::Result<ExitCode> {
-    let Args { server, tunnel, proxy_protocol, check_every, node, gateway } = args;
+    let Args { server, tunnel, proxy_protocol, check_every, instance, node, gateway } = args;
     let exposure = Exposure::of(server).proxy_header(proxy_protocol.is_some()).check_every(check_every);
     let spec = NodeSpec { name: &tunnel, services: &[tunnel.as_str()], gateway: &gateway };
     let serve = |node: qmesh::NodeBuilder| {
-        node.configure(|config| config.drain_timeout = DRAIN_MAX).serve(exposure.server(&tunnel))
+        instance
+            .apply(node)
+            .configure(|config| config.drain_timeout = DRAIN_MAX)
+            .serve(exposure.server(&tunnel))
     };
     Box::pin(HostedNode::start(node, process, spec, output, serve)).await?.run().await
 }

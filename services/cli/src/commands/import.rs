@@ -10,7 +10,9 @@ use qmesh_gateway::{__cli::GatewayArgs, import::Target, qtalk::publish::PeerMeth
 use qmesh_qtalk::Address;
 
 use self::{grpc::GrpcArgs, qtalk::QtalkProgram};
-use crate::{output::OutputFormat, parse::durations, peer::PeerFormat, process::Process};
+use crate::{
+    hosted_node::InstanceArgs, output::OutputFormat, parse::durations, peer::PeerFormat, process::Process,
+};
 
 /// Arguments of `qmesh import`.
 #[derive(Debug, clap::Args)]
@@ -52,6 +54,8 @@ pub(crate) struct Args {
     check_every: Option<Duration>,
     #[command(flatten)]
     grpc: GrpcArgs,
+    #[command(flatten)]
+    instance: InstanceArgs,
     #[command(flatten)]
     pub(crate) node: NodeArgs,
     #[command(flatten)]

@@ -8,7 +8,7 @@ use qmesh_services::Stock;
 
 use crate::{
     exit::Problem,
-    hosted_node::{HostedNode, NodeSpec},
+    hosted_node::{HostedNode, InstanceArgs, NodeSpec},
     hosting,
     output::OutputFormat,
     parse::stock,
@@ -26,6 +26,8 @@ pub(crate) struct Args {
     /// Check whether the rules allow a call, without starting a node, for example client/ops echo.Echo/say.
     #[arg(long, num_args = 2, value_names = ["CALLER", "SERVICE/METHOD"])]
     check: Vec<String>,
+    #[command(flatten)]
+    instance: InstanceArgs,
     #[command(flatten)]
     pub(crate) node: NodeArgs,
     #[command(flatten)]
@@ -50,7 +52,7 @@ pub(crate) async fn run(mut args: Args, process: Process, output: OutputFormat) 
     let services: Vec<_> = args.services.iter().map(|stock| stock.name()).collect();
     let spec =
         NodeSpec { name: &default_node_name(&args.services), services: &services, gateway: &args.gateway };
-    let serve = |node| hosting::serve(&args.services, node);
+    let serve = |node| hosting::serve(&args.services, args.instance.apply(node));
     Box::pin(HostedNode::start(args.node, process, spec, output, serve)).await?.run().await
 }
 

@@ -116,6 +116,9 @@ fn explain_attempt(attempt: &Attempt, call: &Call) -> anyhow::Result<()> {
     for why in &attempt.blocked {
         output::prose(faint(&format!("    a better path does not work: {why}")))?;
     }
+    for rule in &attempt.policy {
+        output::prose(format!("    policy, {rule}"))?;
+    }
     output::prose(format!("    {}", explain_selection(attempt)))?;
     if attempt.candidates.len() > 1 {
         let mut table = Table::new(["    CANDIDATE", "LATENCY", "STATE", ""]).droppable(&["LATENCY"]);

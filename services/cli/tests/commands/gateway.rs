@@ -14,14 +14,20 @@ const TOKEN: &str = "5f1c0e7a9b3d4e2f8a6c";
 
 /// Makes an HTTP call, and returns the status and the body of the response.
 async fn post(node: &NodeProcess, path: &str, token: Option<&str>, json: &str) -> (u16, String) {
-    let address = node.summary["gateway"].as_str().unwrap().strip_prefix("http://").unwrap();
     let bearer = token.map(|token| format!("authorization: Bearer {token}\r\n")).unwrap_or_default();
-    let head = format!("host: {address}\r\nconnection: close\r\ncontent-type: application/json\r\n{bearer}");
-    let request = format!("POST {path} HTTP/1.1\r\n{head}content-length: {}\r\n\r\n{json}", json.len());
+    let response = exchange(node, &format!("POST {path}"), &bearer, json).await;
+    (response[9..12].parse().unwrap(), response.split_once("\r\n\r\n").unwrap().1.to_owned())
+}
+
+/// Sends a request such as `GET /` with more header lines, and returns the whole response.
+pub(crate) async fn exchange(node: &NodeProcess, target: &str, headers: &str, json: &str) -> String {
+    let address = node.summary["gateway"].as_str().unwrap().strip_prefix("http://").unwrap();
+    let head = format!("host: {address}\r\nconnection: close\r\ncontent-type: application/json\r\n{headers}");
+    let request = format!("{target} HTTP/1.1\r\n{head}content-length: {}\r\n\r\n{json}", json.len());
     let (mut stream, mut response) = (TcpStream::connect(address).await.unwrap(), String::new());
     stream.write_all(request.as_bytes()).await.unwrap();
     stream.read_to_string(&mut response).await.unwrap();
-    (response[9..12].parse().unwrap(), response.split_once("\r\n\r\n").unwrap().1.to_owned())
+    response
 }
 
 async fn say(node: &NodeProcess, token: Option<&str>) -> (u16, String) {

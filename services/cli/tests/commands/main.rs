@@ -27,6 +27,7 @@ mod mailbox_stores;
 mod mailboxes;
 mod maps;
 mod names;
+mod policy;
 mod probes;
 mod qtalk_listeners;
 mod qtalk_peers;

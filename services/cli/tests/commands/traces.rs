@@ -5,7 +5,7 @@ use serde_json::Value;
 use crate::host::{Host, ProcessOutput, names};
 
 /// The trace's id, which a failed call prints to standard error.
-fn trace_id(failed: &ProcessOutput) -> String {
+pub(crate) fn trace_id(failed: &ProcessOutput) -> String {
     let line = failed.stderr.lines().find_map(|line| line.trim().strip_prefix("explain the call: "));
     let (_program, id) =
         line.and_then(|line| line.split_once(" why ")).unwrap_or_else(|| panic!("{failed:?}"));

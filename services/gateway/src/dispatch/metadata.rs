@@ -1,7 +1,7 @@
 //! Maps between HTTP headers and call metadata.
 
 use http::{HeaderMap, HeaderName, HeaderValue};
-use qmesh::Code;
+use qmesh::{Code, policy::VERSION_KEY};
 
 use crate::dispatch::status::Status;
 
@@ -14,7 +14,7 @@ pub(crate) fn is_metadata(name: &str) -> bool {
     let first_word = name.split_once('-').map_or(name, |(first, _)| first);
     let has_reserved_prefix =
         matches!(first_word, "accept" | "connect" | "content" | "grpc" | "proxy" | "qmesh" | "sec")
-            && name != SERVER_AUTHORIZATION;
+            && !matches!(name, SERVER_AUTHORIZATION | VERSION_KEY);
     let is_http_header = matches!(
         name,
         "alt-svc"

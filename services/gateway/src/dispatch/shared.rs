@@ -45,6 +45,11 @@ impl Shared {
         self.drain_started.cancelled().await;
     }
 
+    /// Whether load balancers should send requests here.
+    pub(crate) fn is_ready(&self) -> bool {
+        !self.drain_started.is_cancelled() && !self.node.is_drained()
+    }
+
     /// Authenticates a caller. Uses the first of these that is present: the peer's certificate, the `token`
     /// argument, the bearer token in `auth`, or the rule for callers without credentials. May wait for the
     /// keys of a JWT's issuer. Cancel safe.

@@ -1,5 +1,7 @@
 //! Errors of external calls. This is the only place that maps failures to status codes.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use connectrpc::ErrorDetail;
 use qmesh::{
@@ -27,6 +29,8 @@ pub(crate) struct Status {
     pub(crate) error: Option<Bytes>,
     /// The response headers and trailers that the service set.
     pub(crate) metadata: AnswerMetadata,
+    /// The time until a rate limit admits the next call.
+    pub(crate) retry_after: Option<Duration>,
 }
 
 impl Status {
@@ -51,7 +55,20 @@ impl Status {
     }
 
     fn new(code: Code, text: String, outcome: Option<Outcome>, reason: &'static str) -> Self {
-        Self { code, text, outcome, reason, error: None, metadata: AnswerMetadata::default() }
+        Self {
+            code,
+            text,
+            outcome,
+            reason,
+            error: None,
+            metadata: AnswerMetadata::default(),
+            retry_after: None,
+        }
+    }
+
+    /// The value of `Retry-After`, rounded up.
+    pub(crate) fn retry_after_seconds(&self) -> u64 {
+        self.retry_after.map_or(0, |wait| wait.as_secs() + u64::from(wait.subsec_nanos() > 0)).max(1)
     }
 
     /// The gRPC error details that the service attached.
@@ -145,7 +162,9 @@ impl From<Failure> for Status {
             Reason::Panicked => format!("{outcome}: the handler panicked"),
             _ => failure.to_string(),
         };
-        Self { metadata, ..Self::new(code_of(reason, outcome), text, Some(outcome), reason_name(reason)) }
+        let retry_after = failure.retry_after();
+        let code = if retry_after.is_some() { Code::ResourceExhausted } else { code_of(reason, outcome) };
+        Self { metadata, retry_after, ..Self::new(code, text, Some(outcome), reason_name(reason)) }
     }
 }
 

@@ -49,8 +49,8 @@ impl Status {
         if self.code == Code::Unauthenticated {
             headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
-        if (self.code == Code::Unavailable && self.outcome.is_some()) || self.is_out_of_memory() {
-            headers.insert(RETRY_AFTER, HeaderValue::from_static("1"));
+        if (self.code == Code::Unavailable && self.outcome.is_some()) || self.is_throttled() {
+            headers.insert(RETRY_AFTER, self.retry_after_seconds().into());
         }
         response
     }
@@ -71,8 +71,8 @@ impl Status {
         serde_json::to_vec(&problem).expect("strings and numbers serialize")
     }
 
-    /// Whether the call was rejected because the node's memory budget is exhausted.
-    fn is_out_of_memory(&self) -> bool {
+    /// Whether the call was rejected by a rate limit, or by the node's memory budget.
+    fn is_throttled(&self) -> bool {
         (self.code, self.reason, self.outcome)
             == (Code::ResourceExhausted, OVERLOADED, Some(Outcome::NotExecuted))
     }
@@ -81,7 +81,7 @@ impl Status {
         let has_not_run = matches!(self.outcome, Some(Outcome::NotSent | Outcome::NotExecuted));
         match self.code {
             Code::Unimplemented if self.outcome.is_some() => StatusCode::NOT_FOUND,
-            _ if self.is_out_of_memory() => StatusCode::TOO_MANY_REQUESTS,
+            _ if self.is_throttled() => StatusCode::TOO_MANY_REQUESTS,
             Code::ResourceExhausted if has_not_run => StatusCode::PAYLOAD_TOO_LARGE,
             // Respond with 500 instead of 429, because clients would retry and this call may have run.
             Code::ResourceExhausted if self.outcome.is_some() => StatusCode::INTERNAL_SERVER_ERROR,

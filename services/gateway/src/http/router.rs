@@ -99,10 +99,10 @@ impl Router {
 
     /// Reports whether the gateway accepts calls. Probes send no token, and name any host.
     fn health(&self) -> Response<Body> {
-        let (status, text) = if self.shared.drain_started.is_cancelled() {
-            (StatusCode::SERVICE_UNAVAILABLE, "NOT_SERVING\n")
-        } else {
+        let (status, text) = if self.shared.is_ready() {
             (StatusCode::OK, "SERVING\n")
+        } else {
+            (StatusCode::SERVICE_UNAVAILABLE, "NOT_SERVING\n")
         };
         let mut response = body::typed(status, "text/plain", body::full(text));
         response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));

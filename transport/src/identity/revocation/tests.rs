@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use rustls_pki_types::UnixTime;
 
-use super::*;
+use super::{signed::SIGNATURE, *};
 use crate::{
     AdmitError, Authority, CertificateRefused, Credentials, Identity, IdentityError, IssueOptions, Issuer,
 };

@@ -9,10 +9,8 @@ use std::{
 use super::unreadable::{DeserializeError, ErrorKind, Location};
 use crate::run::{
     parse::names::{self, Match},
-    settings::{
-        file::{Entry, Value},
-        setting::{Origin, read_variable, variable},
-    },
+    settings::setting::{Origin, read_variable, variable},
+    toml_file::{Entry, Value},
 };
 
 /// A settings key and its value.

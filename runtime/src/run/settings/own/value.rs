@@ -18,7 +18,7 @@ use super::{
 };
 use crate::run::{
     parse::{durations, switches},
-    settings::file::Value,
+    toml_file::Value,
 };
 
 /// Visits an integer as the first of `i64`, `u64` and `i128` that can hold it.

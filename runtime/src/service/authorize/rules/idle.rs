@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::service::authorize::rules::{CallPattern, Rules};
+use crate::{call::pattern::CallPattern, service::authorize::rules::Rules};
 
 /// A `deny` pattern that matches no method on this node, although its service name is close to the name of a
 /// local service.
@@ -66,11 +66,6 @@ impl CallPattern {
 impl fmt::Display for UnmatchedDenial<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { pattern, service, methods } = self;
-        let (service_pattern, method) = (&pattern.service.0, &pattern.method.0);
-        write!(
-            f,
-            "the deny rule for {service_pattern}/{method} matches nothing here: {service} has {}",
-            methods.join(", ")
-        )
+        write!(f, "the deny rule for {pattern} matches nothing here: {service} has {}", methods.join(", "))
     }
 }

@@ -3,6 +3,7 @@
 use qmesh_transport::{Authority, Identity};
 
 use super::{idle::ServedMethods, *};
+use crate::call::pattern::Glob;
 
 fn caller(name: &str) -> Caller {
     let authority = Authority::ephemeral("home").unwrap();

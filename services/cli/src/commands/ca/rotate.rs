@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, process::ExitCode, time::Duration};
 
-use qmesh::{Authority, ControlClient, diagnostics::CertificateReport};
+use qmesh::{Authority, ControlClient, diagnostics::CertificateReport, policy::Change};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
@@ -59,7 +59,10 @@ pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
     let inventory = Inventory::collect(&authority, Some(&mut node)).await?;
     match (args.finish, authority.is_replacing()) {
         (false, false) => check_can_begin(&args, &authority, &inventory)?,
-        (true, true) => check_can_finish(&args, &authority, &inventory)?,
+        (true, true) => {
+            check_can_finish(&args, &authority, &inventory)?;
+            renew_policy(&authority, &mut node).await?;
+        }
         // The step is repeated.
         _ => {}
     }
@@ -88,6 +91,16 @@ pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
         inventory.gaps.iter().for_each(|gap| notice(gap, output));
     }
     Ok(code)
+}
+
+/// Signs the mesh's policy with the new root, while nodes still accept the old signature.
+async fn renew_policy(authority: &Authority, node: &mut ControlClient) -> anyhow::Result<()> {
+    if node.policy_status().await?.number > 0 {
+        node.change_policy(authority, &Change::Renew).await.map_err(|error| {
+            Problem::new(Exit::Failed, format!("cannot sign the policy with the new authority: {error}"))
+        })?;
+    }
+    Ok(())
 }
 
 /// Checks that all nodes can follow, that one of them will have the new key, and that external clients will

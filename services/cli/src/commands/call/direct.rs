@@ -38,6 +38,9 @@ pub(super) async fn run(target: &Target, args: &Args, output: OutputFormat) -> a
     if args.idempotency_key.is_some() {
         return Err(Problem::usage("--idempotency-key applies only to a durable service in the mesh").into());
     }
+    if args.service_version.is_some() {
+        return Err(Problem::usage("--service-version applies only to a service in the mesh").into());
+    }
     if args.by_key.is_some() {
         return Err(Problem::usage("a qtalk peer has no keys, so --by-key does not apply").into());
     }

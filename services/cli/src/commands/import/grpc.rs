@@ -76,7 +76,7 @@ pub(super) async fn run(
     let services: Vec<_> = servers.keys().cloned().collect();
     let services: Vec<_> = services.iter().map(String::as_str).collect();
     let spec = NodeSpec { name: &name, services: &services, gateway: &args.gateway };
-    let serve = |node| servers.into_values().fold(node, NodeBuilder::serve);
+    let serve = |node| servers.into_values().fold(args.instance.apply(node), NodeBuilder::serve);
     let mut hosted = Box::pin(HostedNode::start(args.node, process, spec, output, serve)).await?;
     if !is_waiting {
         return Box::pin(hosted.run()).await;

@@ -52,7 +52,17 @@ pub(super) async fn run(
     output: OutputFormat,
 ) -> anyhow::Result<ExitCode> {
     let Args {
-        service, methods, peer_format, server_ca, server_token, check_every, grpc, node, gateway, ..
+        service,
+        methods,
+        peer_format,
+        server_ca,
+        server_token,
+        check_every,
+        grpc,
+        instance,
+        node,
+        gateway,
+        ..
     } = args;
     let Some(name) = service.filter(|_| !methods.is_empty()) else {
         let what = "a qtalk program does not describe itself, so it needs --as and --method";
@@ -83,7 +93,8 @@ pub(super) async fn run(
         .await
         .map_err(|error| peer::unreachable(&imported.program, &error, Exit::Failed))?;
     let spec = NodeSpec { name: "import", services: &[imported.name.as_str()], gateway: &gateway };
-    let hosted = Box::pin(HostedNode::start(node, process, spec, output, |node| node)).await?;
+    let hosted =
+        Box::pin(HostedNode::start(node, process, spec, output, |node| instance.apply(node))).await?;
     let publisher = Publisher::new(&hosted.node);
     let publication = imported.publish(&publisher, &peer).await.map_err(|error| match error {
         PublishError::SessionEnded => {

@@ -51,6 +51,9 @@ pub(super) struct Attempt {
     pub(super) pinned: bool,
     /// The load balancer step that chose the endpoint. Older nodes do not report it.
     pub(super) choice: Option<String>,
+    /// The rules of the mesh's policy that have decided the attempt.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) policy: Vec<String>,
     pub(super) retries_left: Option<u64>,
     pub(super) served: ServerReport,
 }
@@ -143,6 +146,7 @@ fn attempt(spans: &[SpanInfo], span: &SpanInfo, after_us: u64) -> Attempt {
         candidates_left_out: number(span, "qmesh.candidates.left_out").unwrap_or_default(),
         tried: string_list(span, "qmesh.tried"),
         choice: text(span, "qmesh.choice"),
+        policy: string_list(span, "qmesh.policy"),
         pinned: flag(span, "qmesh.pinned"),
         retries_left: number(span, "qmesh.retries.left"),
         served: served(spans, span),

@@ -131,7 +131,10 @@ impl From<Status> for ConnectError {
         let mut error = service_details.into_iter().fold(error, Self::with_detail);
         metadata::add_to(error.response_headers_mut(), "", &status.metadata.headers);
         metadata::add_to(error.trailers_mut(), "", &status.metadata.trailers);
-        if status.reason == OVERLOADED && code == ErrorCode::Unavailable {
+        if let Some(wait) = status.retry_after {
+            let millis = u64::try_from(wait.as_micros().div_ceil(1000)).unwrap_or(u64::MAX);
+            error.trailers_mut().insert("grpc-retry-pushback-ms", millis.into());
+        } else if status.reason == OVERLOADED && code == ErrorCode::Unavailable {
             error.trailers_mut().insert("grpc-retry-pushback-ms", rand::random_range(PUSHBACK_MS).into());
         }
         error

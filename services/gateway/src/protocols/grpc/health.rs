@@ -1,6 +1,6 @@
 //! `grpc.health.v1.Health`: reports whether the gateway is serving, and whether a service has an endpoint.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use connectrpc::{
     CodecFormat, ConnectError, EncodedResponse, EncodedStream, Limits, Payload, Response,
@@ -18,6 +18,8 @@ use qmesh::{Caller, Code};
 use super::routes::resolve_service;
 use crate::dispatch::{catalog::Services, shared::Shared, status::Status};
 
+/// Interval at which a gRPC health watch checks whether `qmesh drain` has drained the gateway's node.
+const DRAIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The full names of the methods.
 pub(super) const METHODS: [&str; 2] = ["grpc.health.v1.Health.Check", "grpc.health.v1.Health.Watch"];
 
@@ -92,6 +94,7 @@ impl Watch {
                 () = self.shared.draining() => {}
                 changed = self.catalog.changed() => changed.ok()?,
                 _ = self.directory.next() => {}
+                () = tokio::time::sleep(DRAIN_CHECK_INTERVAL) => {}
             }
         }
     }
@@ -101,11 +104,7 @@ impl Watch {
 /// call none of its methods. An ambiguous name is not serving, because its calls are rejected.
 fn health(shared: &Shared, caller: Option<&Caller>, name: &str) -> ServingStatus {
     let serving = |is_served: bool| {
-        if is_served && !shared.drain_started.is_cancelled() {
-            ServingStatus::SERVING
-        } else {
-            ServingStatus::NOT_SERVING
-        }
+        if is_served && shared.is_ready() { ServingStatus::SERVING } else { ServingStatus::NOT_SERVING }
     };
     if name.is_empty() {
         return serving(true);

@@ -1,0 +1,146 @@
+//! Divides a service's calls between its versions, as the policy says. This comes before all other steps of
+//! load balancing, so that neither locality nor load changes a version's share.
+
+use std::sync::Arc;
+
+use qmesh_discovery::NodeRecord;
+
+use super::tier::Tier;
+use crate::{
+    policy::{
+        canary::{
+            Progress, Rollout,
+            counts::{End, Side},
+        },
+        in_force::InForce,
+        model::{ServicePolicy, Share},
+    },
+    random::Random,
+};
+
+/// The versions that share a service's calls.
+#[derive(Debug)]
+pub(crate) struct Split {
+    canary: Option<(Arc<Rollout>, Progress)>,
+    /// The relative share of each stable group. The first group has the versions that `split` does not list.
+    shares: Vec<u32>,
+}
+
+/// The instances among which the balancer picks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Group {
+    /// Any version but the canary's, unless `split` lists it.
+    Unlisted,
+    /// The version at this position in `split`.
+    Listed(usize),
+    Canary,
+}
+
+/// Where the policy puts an instance.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Placement {
+    pub(crate) weight: u32,
+    pub(crate) group: Group,
+}
+
+impl Placement {
+    /// A local instance that the directory does not list yet.
+    pub(crate) const UNANNOUNCED: Self = Self { weight: 1, group: Group::Unlisted };
+
+    /// The weight that the instance announces.
+    pub(crate) fn announced(record: &NodeRecord, service: &str) -> Option<Self> {
+        let offered = record.services.iter().find(|offered| offered.name == service)?;
+        Some(Self { weight: offered.weight, group: Group::Unlisted })
+    }
+
+    /// Whether the instance gets balanced calls, and is not a canary that has yet to pass.
+    pub(crate) fn is_in_use(in_force: &InForce, record: &NodeRecord, service: &str) -> bool {
+        let is_promoted =
+            || in_force.rollouts.get(service).is_some_and(|it| it.progress() == Progress::Promoted);
+        Self::by_policy(in_force, record, service)
+            .is_some_and(|it| it.weight > 0 && (it.group != Group::Canary || is_promoted()))
+    }
+
+    /// Returns `None` if the policy keeps all balanced calls from the instance.
+    pub(crate) fn by_policy(in_force: &InForce, record: &NodeRecord, service: &str) -> Option<Self> {
+        let offered = record.services.iter().find(|offered| offered.name == service)?;
+        if in_force.is_drained(&record.name, service) {
+            return None;
+        }
+        let Some(ServicePolicy { weights, split, .. }) = in_force.policy.services.get(service) else {
+            return Self::announced(record, service);
+        };
+        let canary = in_force.rollouts.get(service).filter(|it| it.canary.version == offered.version);
+        let mut listed = split.iter().flat_map(|split| &split.value).enumerate();
+        let group = match (canary, listed.find(|(_, (version, _))| **version == offered.version)) {
+            (Some(rollout), _) => (rollout.progress() != Progress::Aborted).then_some(Group::Canary)?,
+            (None, Some((position, (_, share)))) => (*share > 0).then_some(Group::Listed(position))?,
+            (None, None) => Group::Unlisted,
+        };
+        // A version that the policy names gets its share even if it was started with weight 0.
+        let announced = offered.weight.max(u32::from(group != Group::Unlisted));
+        match weights.as_ref().and_then(|weights| weights.value.get(&record.name)) {
+            Some(0) => None,
+            weight => Some(Self { weight: weight.copied().unwrap_or(announced), group }),
+        }
+    }
+}
+
+impl Split {
+    /// Returns `None` if the policy does not divide the service's calls.
+    pub(crate) fn of(in_force: &InForce, service: &str) -> Option<Self> {
+        let split = in_force.policy.services.get(service)?.split.as_ref();
+        let canary = in_force.rollouts.get(service).map(|rollout| (Arc::clone(rollout), rollout.progress()));
+        let canary = canary.filter(|(_, progress)| *progress != Progress::Aborted);
+        let shares =
+            split.map_or_else(|| vec![1], |split| [0].iter().chain(split.value.values()).copied().collect());
+        (split.is_some() || canary.is_some()).then_some(Self { canary, shares })
+    }
+
+    /// Chooses the group of an attempt. `best_tier` returns the best tier among a group's instances.
+    ///
+    /// A running canary gets only first attempts of calls with a reply, since nothing else is judged. Its calls
+    /// go to the stable version while that is healthier, but never the other way round.
+    pub(super) fn choose(
+        &self,
+        best_tier: impl Fn(Group) -> Tier,
+        is_judged: bool,
+        random: &Random,
+    ) -> Group {
+        let tier = |group| best_tier(group).max(Tier::Healthy);
+        let stable = self.choose_stable(&tier, random);
+        let Some((rollout, progress)) = &self.canary else { return stable };
+        let share = progress.share(&rollout.canary);
+        let is_drawn = share == Share::ALL || (is_judged && share.draw(random));
+        let (canary_tier, stable_tier) = (tier(Group::Canary), tier(stable));
+        if canary_tier <= stable_tier && (is_drawn || stable_tier >= Tier::ZeroWeight) {
+            return Group::Canary;
+        }
+        // Ejection would otherwise hide a failing canary from its judge.
+        if is_drawn && canary_tier == Tier::Ejected && matches!(progress, Progress::Step(_)) {
+            rollout.counter.count(Side::Canary, End::Failure, None);
+        }
+        stable
+    }
+
+    /// Draws by share among the healthiest groups. Unlisted versions are the last resort.
+    fn choose_stable(&self, tier: &impl Fn(Group) -> Tier, random: &Random) -> Group {
+        let groups = std::iter::once(Group::Unlisted).chain((0..).map(Group::Listed));
+        let (mut best, mut total) = (None, 0);
+        for (group, share) in groups.zip(&self.shares) {
+            let tier = tier(group);
+            let rank = (tier >= Tier::Tried, *share == 0, tier);
+            if best.is_none_or(|(best, _)| rank < best) {
+                (best, total) = (Some((rank, group)), 0);
+            }
+            if best.is_some_and(|(best, _)| rank == best) {
+                // Reservoir sampling: each group replaces the choice with its part of the total so far.
+                total += *share as usize;
+                if random.below(total) < *share as usize {
+                    best = Some((rank, group));
+                }
+            }
+        }
+        best.map_or(Group::Unlisted, |(_, group)| group)
+    }
+}

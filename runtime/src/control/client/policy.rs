@@ -1,0 +1,46 @@
+//! Control queries for the traffic policy.
+
+use qmesh_transport::Authority;
+
+use crate::{
+    control::{
+        client::{ControlClient, ControlError, REPLY_TIMEOUT},
+        policy::{self, TOO_OLD},
+        query::{Answer, Query},
+    },
+    policy::{Change, ChangeError, Policy, PolicyStatus, Remark},
+    time::WallClock,
+};
+
+impl ControlClient {
+    /// Like [`Node::change_policy`](crate::Node::change_policy), through the connected node.
+    ///
+    /// # Errors
+    /// [`ChangeError`]. If the node did not respond, it may have made the change.
+    pub async fn change_policy(
+        &mut self,
+        authority: &Authority,
+        change: &Change,
+    ) -> Result<Option<u64>, ChangeError> {
+        policy::change(self, authority, change, WallClock::default().now_ms()).await
+    }
+
+    /// Like [`Node::policy_status`](crate::Node::policy_status).
+    ///
+    /// # Errors
+    /// [`ControlError::NoAnswer`], which is also returned if the node's version does not support policies.
+    pub async fn policy_status(&mut self) -> Result<PolicyStatus, ControlError> {
+        match self.ask(&Query::PolicyStatus, REPLY_TIMEOUT).await? {
+            Answer::PolicyStatus(status) => Ok(*status),
+            _ => Err(ControlError::NoAnswer(self.node().to_owned(), TOO_OLD.to_owned())),
+        }
+    }
+
+    /// Returns the names in a policy that match nothing in the mesh now, and the rules that cannot work.
+    ///
+    /// # Errors
+    /// [`ControlError::NoAnswer`].
+    pub async fn review_policy(&mut self, policy: &Policy) -> Result<Vec<Remark>, ControlError> {
+        policy::review(self, policy).await
+    }
+}

@@ -1,0 +1,66 @@
+//! Stores the policy in the node's directory, so that it is in force before the node serves its first call.
+
+use std::{fs, io};
+
+use qmesh_transport::SignedPolicy;
+use serde::{Deserialize, Serialize};
+
+use super::Known;
+use crate::{events, node::NodeInner, policy::canary::Verdict};
+
+const FILE: &str = "policy.json";
+const FORMAT: u32 = 1;
+
+#[derive(Serialize, Deserialize)]
+struct Stored {
+    format: u32,
+    /// The signed policy in force, and then the newest one if that is another.
+    policies: Vec<String>,
+    verdicts: Vec<Verdict>,
+}
+
+impl NodeInner {
+    pub(super) fn store_policy(&self, known: &Known) -> Result<(), String> {
+        let Some(data_dir) = &self.parts.data_dir else { return Ok(()) };
+        let policies = known.obeyed.iter().chain(&known.newest).map(SignedPolicy::text);
+        let mut policies: Vec<_> = policies.map(str::to_owned).collect();
+        policies.dedup();
+        let stored =
+            Stored { format: FORMAT, policies, verdicts: known.verdicts.values().cloned().collect() };
+        data_dir.write_durably(FILE, &serde_json::json!(stored).to_string()).map_err(|error| {
+            tracing::error!(target: "qmesh::runtime", %error, "the policy was not stored");
+            events::why(format_args!("it cannot store the policy: {error}"))
+        })
+    }
+
+    /// Reads the stored policy when the node starts. A damaged file only causes a warning, because the policy
+    /// can be fetched from a peer.
+    pub(crate) fn read_stored_policy(&self) {
+        let Some(path) = self.folder().map(|folder| folder.join(FILE)) else { return };
+        let read = match fs::read(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return,
+            read => read.map_err(|error| error.to_string()).and_then(|json| self.adopt_stored(&json)),
+        };
+        if let Err(why) = read {
+            let path = path.display();
+            tracing::warn!(target: "qmesh::runtime", why, "{path} was not read: no policy is in force until a peer sends one");
+            let lost = events::why(format_args!("its stored policy is lost, so apply it again: {why}"));
+            self.parts.policy.known.lock().unstored = Some(lost);
+        }
+    }
+
+    fn adopt_stored(&self, json: &[u8]) -> Result<(), String> {
+        let Stored { format, policies, verdicts } = serde_json::from_slice(json).map_err(events::why)?;
+        if format != FORMAT {
+            return Err(format!("its format {format} needs a newer version of qmesh"));
+        }
+        let credentials = self.current_credentials();
+        let policies: Result<Vec<_>, _> = policies.iter().map(|text| credentials.read_policy(text)).collect();
+        let policies = policies.map_err(events::why)?;
+        self.update_policy(|known| {
+            policies.into_iter().for_each(|signed| self.install(known, signed));
+            known.merge(verdicts);
+        });
+        Ok(())
+    }
+}

@@ -1,0 +1,37 @@
+//! The traffic policy of a mesh: access rules, rate limits, timeouts, version splits, canaries and drains.
+//!
+//! The mesh's root CA signs each [`Change`]. Nodes verify it, store it, and pass it on to their peers. Use
+//! [`Node::change_policy`](crate::Node::change_policy), a
+//! [`ControlClient`](crate::diagnostics::ControlClient::change_policy) or `qmesh policy apply`.
+//! `docs/operate/policy.md` in the repository describes the file.
+
+pub(crate) mod canary;
+pub(crate) mod document;
+pub(crate) mod hedger;
+pub(crate) mod in_force;
+mod limiter;
+pub(crate) mod model;
+pub(crate) mod review;
+
+pub use self::{
+    document::{Change, ChangeError},
+    model::Policy,
+    review::Remark,
+};
+pub use crate::report::policy::{
+    CanaryFigures, CanarySample, CanaryState, CanaryStatus, Drained, DrainedLoad, PolicyStatus,
+};
+
+/// The [metadata](crate::Metadata) key with which a tester chooses the version of a service.
+pub const VERSION_KEY: &str = "qmesh-version";
+
+/// A mistake in a policy file.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("line {line}: {what}")]
+#[non_exhaustive]
+pub struct PolicyError {
+    /// The line of the mistake, counted from 1.
+    pub line: usize,
+    /// What is wrong, and how to correct it.
+    pub what: String,
+}

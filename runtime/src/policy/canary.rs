@@ -1,0 +1,85 @@
+//! Canaries: a version that gets a growing share of calls, until it is promoted or aborted.
+//!
+//! Callers draw the version of each call, and count first attempts by version (`counts.rs`). Every second they
+//! report to a judge, one of the service's instances, which compares the versions (`trial.rs`,
+//! `comparison.rs`). Its [`Verdict`]s spread with the policy. Verdicts are totally ordered, with an abort
+//! last, so any number of judges converge. Without a judge, the share stays as it is.
+
+mod comparison;
+pub(crate) mod counts;
+pub(crate) mod trial;
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use self::{counts::Counter, trial::Trial};
+use crate::{
+    policy::model::{Canary, Share},
+    report::policy::{CanaryFigures, CanaryState},
+};
+
+/// How far a rollout has come. A later state supersedes an earlier one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Progress {
+    /// The index of the current step.
+    Step(usize),
+    Promoted,
+    Aborted,
+}
+
+/// The result of one step. Of two verdicts on a rollout, the greater one holds.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Verdict {
+    pub(crate) service: String,
+    pub(crate) rollout: u64,
+    pub(crate) progress: Progress,
+    pub(crate) judge: String,
+    /// The reason, without the figures.
+    pub(crate) why: String,
+    pub(crate) stable: CanaryFigures,
+    pub(crate) canary: CanaryFigures,
+}
+
+/// A canary of the policy in force.
+#[derive(Debug)]
+pub(crate) struct Rollout {
+    pub(crate) canary: Canary,
+    /// The latest verdict.
+    pub(crate) verdict: Mutex<Option<Verdict>>,
+    /// This node's calls since its last report.
+    pub(crate) counter: Counter,
+    /// The evidence, if this node is or was a judge.
+    pub(crate) trial: Mutex<Option<Trial>>,
+}
+
+impl Rollout {
+    pub(crate) fn new(canary: &Canary) -> Self {
+        let (verdict, counter, trial) = Default::default();
+        Self { canary: canary.clone(), verdict, counter, trial }
+    }
+
+    pub(crate) fn progress(&self) -> Progress {
+        self.verdict.lock().as_ref().map_or(Progress::Step(0), |verdict| verdict.progress)
+    }
+}
+
+impl Progress {
+    /// The canary's share of the calls. A rollout whose steps were shortened stays at the last one.
+    pub(crate) fn share(self, canary: &Canary) -> Share {
+        match self {
+            Self::Step(step) => canary.steps.get(step).or_else(|| canary.steps.last()).copied(),
+            Self::Promoted => Some(Share::ALL),
+            Self::Aborted => None,
+        }
+        .unwrap_or(Share(0))
+    }
+
+    pub(crate) const fn state(self) -> CanaryState {
+        match self {
+            Self::Step(_) => CanaryState::Running,
+            Self::Promoted => CanaryState::Promoted,
+            Self::Aborted => CanaryState::Aborted,
+        }
+    }
+}

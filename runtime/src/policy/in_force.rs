@@ -1,0 +1,197 @@
+//! The policy that a node obeys, with the state of its rules, and the decisions that it makes.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use tokio::time::Instant;
+
+use crate::{
+    call::{Caller, Failure, Reason},
+    config::deadline_after,
+    policy::{
+        canary::Rollout,
+        document::{Document, Revision},
+        hedger::Hedger,
+        limiter::Limiter,
+        model::{Fault, Limit, Policy, Scope},
+    },
+    report::policy::Drained,
+    time::duration::HumanDuration,
+};
+
+/// The policy that a node obeys. The default is the state before any policy.
+#[derive(Debug, Default)]
+pub(crate) struct InForce {
+    pub(crate) number: u64,
+    /// When the policy was applied. Drains do not change this.
+    pub(crate) unix_ms: u64,
+    pub(crate) undo_steps: usize,
+    pub(crate) policy: Policy,
+    pub(crate) drained: BTreeSet<Drained>,
+    /// By service.
+    pub(crate) rollouts: BTreeMap<String, Arc<Rollout>>,
+    /// By service and method.
+    hedgers: BTreeMap<String, BTreeMap<String, Arc<Hedger>>>,
+    /// One for each of the policy's limits.
+    limiters: Vec<Arc<Limiter>>,
+    /// One for each of the policy's faults.
+    fault_ends: Vec<Instant>,
+}
+
+/// A caller, and the external client on whose behalf it calls, if any.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Callers<'a> {
+    pub(crate) node: &'a Caller,
+    pub(crate) guest: Option<&'a Caller>,
+}
+
+/// The access rule that denies a call.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Denial {
+    /// The line of a `[[deny]]`. `None` if no `[[allow]]` matches.
+    line: Option<usize>,
+    /// Whether the call is only reported.
+    pub(crate) is_audited: bool,
+}
+
+impl InForce {
+    /// `now_ms` is the node's wall clock.
+    pub(crate) fn new(number: u64, document: &Document, now_ms: u64) -> serde_json::Result<Self> {
+        let Revision { unix_ms, policy } = document.current()?;
+        // A clock that is behind counts from now, so a fault never outlasts its duration.
+        let (age, now) = (Duration::from_millis(now_ms.saturating_sub(unix_ms)), Instant::now());
+        let hedgers = policy.services.iter().filter_map(|(name, service)| {
+            let methods = service.hedge.as_ref()?.value.iter();
+            Some((name.clone(), methods.map(|method| (method.clone(), Arc::new(Hedger::new()))).collect()))
+        });
+        let rollouts =
+            policy.canaries().map(|(service, canary)| (service.clone(), Arc::new(Rollout::new(canary))));
+        Ok(Self {
+            number,
+            unix_ms,
+            undo_steps: document.undo_steps(),
+            drained: document.drained.clone(),
+            rollouts: rollouts.collect(),
+            hedgers: hedgers.collect(),
+            limiters: policy.limits.iter().map(|_| Arc::default()).collect(),
+            fault_ends: policy
+                .faults
+                .iter()
+                .map(|it| deadline_after(now, it.lasts.saturating_sub(age)))
+                .collect(),
+            policy,
+        })
+    }
+
+    /// Takes over the state of unchanged rules: the evidence on canaries, the tokens and the latencies.
+    pub(crate) fn continuing(mut self, before: &Self) -> Self {
+        for (service, rollout) in &mut self.rollouts {
+            if let Some(earlier) = before.rollouts.get(service).filter(|it| it.canary == rollout.canary) {
+                *rollout = Arc::clone(earlier);
+            }
+        }
+        for (limit, limiter) in self.policy.limits.iter().zip(&mut self.limiters) {
+            let moved =
+                |it: &Limit| Limit { scope: Scope { line: limit.scope.line, ..it.scope.clone() }, ..*it };
+            if let Some(index) = before.policy.limits.iter().position(|earlier| moved(earlier) == *limit) {
+                *limiter = Arc::clone(&before.limiters[index]);
+            }
+        }
+        for (service, hedgers) in &mut self.hedgers {
+            for (method, hedger) in hedgers {
+                before.hedger(service, method).into_iter().for_each(|earlier| *hedger = Arc::clone(earlier));
+            }
+        }
+        self
+    }
+
+    pub(crate) fn is_drained(&self, node: &str, service: &str) -> bool {
+        self.drained.iter().any(|drained| drained.covers(node, service))
+    }
+
+    pub(crate) fn hedger(&self, service: &str, method: &str) -> Option<&Arc<Hedger>> {
+        self.hedgers.get(service)?.get(method)
+    }
+
+    /// The faults that have not expired, with their ends.
+    pub(crate) fn faults(&self) -> impl Iterator<Item = (&Fault, Instant)> {
+        let all = self.policy.faults.iter().zip(self.fault_ends.iter().copied());
+        all.filter(|(_, end)| Instant::now() < *end)
+    }
+
+    /// Returns the rule that denies a call to one caller. An enforced rule takes precedence.
+    pub(crate) fn denial(&self, caller: &Caller, service: &str, method: &str) -> Option<Denial> {
+        let Policy { audit, allow, deny, .. } = &self.policy;
+        let denied = deny.iter().filter(|rule| rule.scope.matches(caller, service, method));
+        let denied =
+            denied.map(|rule| Denial { line: Some(rule.scope.line), is_audited: *audit || rule.audit });
+        let is_allowed = allow.is_empty() || allow.iter().any(|rule| rule.matches(caller, service, method));
+        let unlisted = (!is_allowed).then_some(Denial { line: None, is_audited: *audit });
+        denied.chain(unlisted).min_by_key(|denial| denial.is_audited)
+    }
+
+    /// Like [`denial`](Self::denial), for both callers.
+    pub(crate) fn any_denial(&self, callers: Callers<'_>, service: &str, method: &str) -> Option<Denial> {
+        let denials = callers.each().filter_map(|caller| self.denial(caller, service, method));
+        denials.min_by_key(|denial| denial.is_audited)
+    }
+
+    /// Whether each of these calls has to be audited or counted against a rate limit.
+    pub(crate) fn checks_each_call(&self, callers: Callers<'_>, service: &str, method: &str) -> bool {
+        self.any_denial(callers, service, method).is_some() || self.limit(callers, service, method).is_some()
+    }
+
+    /// Counts a call against its rate limit, if it has one.
+    ///
+    /// # Errors
+    /// The limit is reached: *not executed*.
+    pub(crate) fn take_token(
+        &self,
+        callers: Callers<'_>,
+        service: &str,
+        method: &str,
+    ) -> Result<(), Failure> {
+        let Some((limit, limiter, caller)) = self.limit(callers, service, method) else { return Ok(()) };
+        limiter.take(limit, service, caller).map_err(|wait| {
+            let (line, human_wait) = (limit.scope.line, HumanDuration(wait));
+            let detail =
+                format!("{caller} exceeds the rate limit in line {line} of the policy; wait {human_wait}");
+            Failure::not_executed(Reason::Overloaded, detail).with_retry_after(wait)
+        })
+    }
+
+    /// The first limit that matches the external client, or else the first that matches the node. A gateway's
+    /// clients therefore do not use up each other's tokens.
+    fn limit<'a>(
+        &self,
+        callers: Callers<'a>,
+        service: &str,
+        method: &str,
+    ) -> Option<(&Limit, &Limiter, &'a Caller)> {
+        callers.each().find_map(|caller| {
+            let mut limits = self.policy.limits.iter().zip(&self.limiters);
+            let (limit, limiter) = limits.find(|(limit, _)| limit.scope.matches(caller, service, method))?;
+            Some((limit, &**limiter, caller))
+        })
+    }
+}
+
+impl<'a> Callers<'a> {
+    /// The external client first.
+    pub(crate) fn each(self) -> impl Iterator<Item = &'a Caller> {
+        self.guest.into_iter().chain([self.node])
+    }
+}
+
+impl Denial {
+    /// Names the rule.
+    pub(crate) fn rule(self) -> String {
+        match self.line {
+            Some(line) => format!("line {line} of the policy denies it"),
+            None => "no [[allow]] of the policy matches".to_owned(),
+        }
+    }
+}

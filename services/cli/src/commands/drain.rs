@@ -1,0 +1,157 @@
+//! `qmesh drain` and `qmesh undrain`: take a node, or one service on it, out of use and back.
+
+use std::{collections::BTreeSet, process::ExitCode, time::Duration};
+
+use qmesh::{
+    ControlClient,
+    policy::{Change, Drained, DrainedLoad, PolicyStatus},
+};
+use qmesh_services::mailbox;
+use tokio::time::{Instant, sleep};
+
+use super::policy::change::{Editor, STATUS_INTERVAL, report};
+use crate::{
+    connect::authority::MeshArgs,
+    exit::{Exit, Problem},
+    output::{self, OutputFormat},
+    parse::{durations, names},
+    text,
+};
+
+/// Arguments of `qmesh drain`.
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "Callers stop choosing the instances, and their keys move to other instances. Calls and streams \
+in progress go on. A drain lasts until `qmesh undrain`, also if the node restarts."
+)]
+pub(crate) struct Args {
+    #[command(flatten)]
+    instances: Instances,
+    /// Drain also the last instance of a service, a node with mailboxes, or a node that is not running.
+    #[arg(long)]
+    force: bool,
+    /// How long to wait for calls, streams and entities to leave. Exits with code 9 if some remain.
+    #[arg(long, default_value = "60s", value_parser = durations::parse_seconds, value_name = "DURATION")]
+    timeout: Duration,
+}
+
+/// Arguments that select instances.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Instances {
+    /// The name of the node.
+    #[arg(value_name = "NAME", value_parser = names::parse_exact)]
+    name: names::Name,
+    /// One service of the node (default: all).
+    #[arg(value_name = "SERVICE")]
+    service: Option<String>,
+    #[command(flatten)]
+    mesh: MeshArgs,
+}
+
+/// Drains the instances, and waits until they are idle.
+///
+/// # Errors
+/// There is no such instance, it is the last one, or it stays busy.
+pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
+    let mut drained = args.instances.selected(output);
+    let mut editor = Editor::connect(&args.instances.mesh).await?;
+    let services = if args.force { Vec::new() } else { check(&mut editor.node, &mut drained).await? };
+    let (has_changed, mut status) = editor.change(Change::Drain(drained.clone())).await?;
+    // A concurrent drain may have taken the other instances since the check.
+    if let Some(service) =
+        services.iter().find(|service| has_changed && !status.in_use.contains_key(*service))
+    {
+        editor.change(Change::Undrain(drained.clone())).await?;
+        return Err(last_instance(&drained, service).into());
+    }
+    let started = Instant::now();
+    let is_done = |status: &PolicyStatus| {
+        !status.lagging.contains_key(&drained.node) && remaining(status, &drained).is_empty()
+    };
+    while !is_done(&status) && started.elapsed() < args.timeout {
+        sleep(STATUS_INTERVAL).await;
+        status = editor.node.policy_status().await?;
+    }
+    editor.node.close().await;
+    report(has_changed, &status, output)?;
+    if let Some(why) = status.too_old.get(&drained.node) {
+        let what = format!("{} keeps its keys, and only newer callers avoid it: {why}", drained.node);
+        return Err(Problem::new(Exit::Failed, what).into());
+    }
+    if !is_done(&status) {
+        let problem =
+            Problem::new(Exit::InProgress, format!("{drained} is draining, but is not known to be idle"));
+        return Err(remaining(&status, &drained).into_iter().fold(problem, Problem::add_hint).into());
+    }
+    if output == OutputFormat::Table {
+        let service = drained.service.as_ref().map(|service| format!(" {service}")).unwrap_or_default();
+        let undrain = format!("{} undrain {}{service}", text::program(), drained.node);
+        output::line(format!("{drained} is drained and idle; to put it back: {undrain}"))?;
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+/// Ends a drain.
+///
+/// # Errors
+/// The CA cannot sign, or no node responds.
+pub(crate) async fn undo(instances: Instances, output: OutputFormat) -> anyhow::Result<ExitCode> {
+    let drained = instances.selected(output);
+    let mut editor = Editor::connect(&instances.mesh).await?;
+    let all = editor.node.policy_status().await?.drained;
+    let overlaps = |it: &Drained| {
+        it.node == drained.node && (it.service.is_none() || drained.service.is_none() || *it == drained)
+    };
+    if !all.is_empty() && !all.iter().any(overlaps) {
+        let all: Vec<_> = all.iter().map(ToString::to_string).collect();
+        output::notice(&format!("warning: {drained} is not drained; drained: {}", all.join(", ")), output);
+    }
+    editor.change_and_report(Change::Undrain(drained), output).await
+}
+
+/// Checks that the instances exist, and that each of their services keeps another one. Returns the services.
+async fn check(node: &mut ControlClient, drained: &mut Drained) -> anyhow::Result<Vec<String>> {
+    let nodes: BTreeSet<_> = node.nodes().await?.into_iter().map(|node| node.name).collect();
+    drained.node = names::resolve("node", &drained.node, &nodes)?;
+    let (mut services, in_use) = (node.services().await?, node.policy_status().await?.in_use);
+    services.retain(|service| service.nodes.contains(&drained.node));
+    if let Some(typed) = &drained.service {
+        let served = services.iter().map(|service| service.name.clone()).collect();
+        drained.service = Some(names::resolve("service", typed, &served)?);
+    }
+    if services.iter().any(|it| it.name == mailbox::SERVICE && drained.covers(&drained.node, &it.name)) {
+        let what = format!("{} has mailboxes, which a drain does not move", drained.node);
+        return Err(Problem::new(Exit::Failed, what)
+            .hint("stop the node instead, which hands them over")
+            .into());
+    }
+    let mut affected = Vec::new();
+    for (service, nodes) in in_use {
+        match nodes.iter().filter(|node| drained.covers(node, &service)).count() {
+            0 => {}
+            all if all == nodes.len() => return Err(last_instance(drained, &service).into()),
+            _ => affected.push(service),
+        }
+    }
+    Ok(affected)
+}
+
+fn last_instance(drained: &Drained, service: &str) -> Problem {
+    let what = format!("{} has the last instance of {service} that is in use", drained.node);
+    Problem::new(Exit::Failed, what).hint("start another instance, or add --force")
+}
+
+/// Describes the work that the instances still have.
+fn remaining(status: &PolicyStatus, drained: &Drained) -> Vec<String> {
+    let describe = |DrainedLoad { service, calls, streams, entities, .. }: &DrainedLoad| {
+        format!("{service}: calls {calls}, streams {streams}, active entities {entities}")
+    };
+    status.busy.iter().filter(|load| drained.covers(&load.node, &load.service)).map(describe).collect()
+}
+
+impl Instances {
+    fn selected(&self, output: OutputFormat) -> Drained {
+        let node = names::get_with_notice(&self.name, output);
+        self.service.as_ref().map_or_else(|| Drained::node(&node), |service| Drained::service(&node, service))
+    }
+}

@@ -1,0 +1,169 @@
+//! `qmesh policy`: checks, compares, applies and undoes the mesh's traffic policy.
+
+pub(super) mod change;
+mod status;
+
+use std::{
+    path::{Path, PathBuf},
+    process::ExitCode,
+};
+
+use clap::Subcommand;
+use qmesh::{
+    ControlClient,
+    policy::{Change, Policy, Remark},
+};
+use serde_json::json;
+use similar::TextDiff;
+
+use crate::{
+    connect::{Target, authority::MeshArgs},
+    exit::{Exit, Problem},
+    output::{self, OutputFormat, Shade, notice, shaded},
+    parse::encoding,
+    text,
+};
+
+/// Arguments of `qmesh policy`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "A policy is one TOML file. For example:
+
+  [[limit]]
+  callers = [\"client/*\"]
+  calls = [\"echo.Echo/*\"]
+  per_instance = \"20/s\"
+
+  [service.\"echo.Echo\"]
+  timeout = \"2s\"
+  canary = { version = \"2.0\" }
+
+Other tables: [[allow]], [[deny]], [[fault]]. Other keys of a service: retries, method, hedge, weights, split, \
+testers, ejection.")]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Check a policy file for mistakes, and for names that match nothing in the running mesh.
+    Check {
+        /// The policy file.
+        file: PathBuf,
+        /// Check only the file, without a mesh.
+        #[arg(long)]
+        offline: bool,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Show how a file differs from the policy in force. Exits with code 1 if it does.
+    Diff {
+        /// The policy file.
+        file: PathBuf,
+        #[command(flatten)]
+        target: Target,
+    },
+    /// Sign a policy with the root CA, and put it in force. Exits with code 1 unless all running nodes obey it.
+    Apply {
+        /// The policy file.
+        file: PathBuf,
+        #[command(flatten)]
+        mesh: MeshArgs,
+    },
+    /// Show the policy in force, the nodes that obey it, the drains and the canaries.
+    Status(Target),
+    /// Restore the policy before the last `apply`.
+    Undo(MeshArgs),
+}
+
+/// Runs a `policy` subcommand.
+///
+/// # Errors
+/// The file has a mistake, the CA cannot sign, or no node responds.
+pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
+    match args.action {
+        Action::Check { file, offline, target } => check(&file, (!offline).then_some(&target), output).await,
+        Action::Diff { file, target } => diff(&file, &target, output).await,
+        Action::Status(target) => status::run(&target, output).await,
+        Action::Apply { file, mesh } => {
+            let policy = read(&file)?;
+            let mut editor = change::Editor::connect(&mesh).await?;
+            let warnings = review(&mut editor.node, &file, &policy).await?;
+            warnings
+                .iter()
+                .for_each(|warning| notice(&format!("warning: {}", locate(&file, warning)), output));
+            editor.change_and_report(Change::Apply(policy), output).await
+        }
+        Action::Undo(mesh) => {
+            change::Editor::connect(&mesh).await?.change_and_report(Change::Undo, output).await
+        }
+    }
+}
+
+fn read(file: &Path) -> Result<Policy, Problem> {
+    let path = text::path(file);
+    let source =
+        encoding::read_file(file).map_err(|error| Problem::usage(format!("cannot read {path}: {error}")))?;
+    Policy::parse(&source)
+        .map_err(|error| Problem::usage(format!("{path}, {error}")).facts(json!({"line": error.line})))
+}
+
+/// Returns the warnings about a policy, and fails if one of its rules cannot work.
+async fn review(node: &mut ControlClient, file: &Path, policy: &Policy) -> anyhow::Result<Vec<Remark>> {
+    let remarks = node.review_policy(policy).await?;
+    match remarks.iter().find(|remark| remark.is_error) {
+        Some(error) => Err(Problem::usage(locate(file, error)).facts(json!({"line": error.line})).into()),
+        None => Ok(remarks),
+    }
+}
+
+fn locate(file: &Path, Remark { line, what, .. }: &Remark) -> String {
+    format!("{}, line {line}: {what}", text::path(file))
+}
+
+async fn check(file: &Path, target: Option<&Target>, output: OutputFormat) -> anyhow::Result<ExitCode> {
+    let (policy, mut warnings) = (read(file)?, Vec::new());
+    if let Some(target) = target {
+        let mut node = target.connect().await.map_err(|error| match error.downcast::<Problem>() {
+            Ok(problem) => problem.add_hint("to check the file without a mesh, add --offline").into(),
+            Err(error) => error,
+        })?;
+        warnings = review(&mut node, file, &policy).await?;
+        node.close().await;
+    }
+    if output == OutputFormat::Json {
+        output::json(&json!({"warnings": warnings}))?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    for warning in &warnings {
+        output::prose(format!("{} {}", shaded("warning:", Shade::Warning), locate(file, warning)))?;
+    }
+    output::line(format!("{} is a valid policy", text::path(file)))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn diff(file: &Path, target: &Target, output: OutputFormat) -> anyhow::Result<ExitCode> {
+    let policy = read(file)?;
+    let mut node = target.connect().await?;
+    let in_force = node.policy_status().await?;
+    node.close().await;
+    let [old, new] = [&*in_force.source, policy.source()].map(|source| source.lines().collect::<Vec<_>>());
+    let diff = TextDiff::configure().newline_terminated(false).diff_slices(&old, &new);
+    let diff =
+        diff.unified_diff().missing_newline_hint(false).header("in force", &text::path(file)).to_string();
+    if output == OutputFormat::Json {
+        output::json(&json!({"number": in_force.number, "diff": diff}))?;
+    } else if diff.is_empty() {
+        output::line(format!("{} is the policy in force", text::path(file)))?;
+    } else {
+        for line in diff.lines() {
+            let shade = match line.as_bytes().first() {
+                Some(b'+') => Shade::Good,
+                Some(b'-') => Shade::Bad,
+                _ => Shade::Plain,
+            };
+            output::line(shaded(line, shade))?;
+        }
+    }
+    Ok(if diff.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(Exit::Failed as u8) })
+}

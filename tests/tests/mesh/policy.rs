@@ -1,0 +1,7 @@
+//! The traffic policy: how it spreads, its rules, drains and canaries.
+
+mod canaries;
+mod drains;
+mod fleet;
+mod rules;
+mod spreading;

@@ -1,0 +1,118 @@
+//! Rollouts in a whole mesh. The judge's error rates are tested in `runtime/src/policy/canary`.
+
+use qmesh::{
+    policy::{CanaryState, CanaryStatus, Change, ChangeError, Drained},
+    testing::Fault,
+};
+use qmesh_tests::{millis, secs};
+use tokio::time::sleep;
+
+use super::fleet::{Behavior, CALLER, Fleet, HEALTHY, NEW, SERVICE, apply, events};
+
+const FLAKY: Behavior = Behavior { failures: 0.02, ..HEALTHY };
+const BAD: Behavior = Behavior { failures: 0.1, ..HEALTHY };
+
+async fn start_rollout(stable: Behavior, canary: Behavior) -> Fleet {
+    let fleet = Fleet::start().await;
+    fleet.set(0..2, stable);
+    fleet.set([NEW], canary);
+    let canary = "canary = { version = \"2\", steps = [10, 25, 50], hold = \"4s\", tolerance = 3 }";
+    fleet.apply(&format!("{SERVICE}\n{canary}")).await;
+    fleet
+}
+
+async fn status(fleet: &Fleet) -> CanaryStatus {
+    fleet.mesh.node(CALLER).policy_status().await.canaries.remove(0)
+}
+
+/// Calls from a node until the rollout has ended.
+async fn finish(fleet: &Fleet, from: usize) -> CanaryStatus {
+    for _ in 0..200 {
+        fleet.load(from, 8, 1000).await;
+        let status = fleet.mesh.node(from).policy_status().await.canaries.remove(0);
+        if status.state > CanaryState::Waiting {
+            return status;
+        }
+    }
+    panic!("the rollout does not end: {:?}", status(fleet).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_good_canary_waits_for_traffic_and_then_gets_all_calls() {
+    let fleet = start_rollout(FLAKY, FLAKY).await;
+    fleet.load(CALLER, 1, 20).await;
+    sleep(secs(60)).await;
+    let waiting = status(&fleet).await;
+    assert!(waiting.state == CanaryState::Waiting && waiting.why.contains("too few calls"), "{waiting:?}");
+    assert_eq!(events(&fleet.mesh.named(&waiting.judge.unwrap()).unwrap(), "canary_waiting").len(), 1);
+
+    assert_eq!(finish(&fleet, CALLER).await.state, CanaryState::Promoted);
+    assert_eq!(events(&fleet.mesh.node(CALLER), "canary_advanced").len(), 2);
+    assert!(fleet.load(0, 8, 200).await.share(NEW) > 0.9);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_canary_that_fails_is_slow_or_hangs_is_aborted_before_its_last_step() {
+    let [slow, hung] = [millis(60), secs(3600)].map(|latency| Behavior { latency, ..FLAKY });
+    let broken = Behavior { failures: 1.0, ..HEALTHY };
+    for (canary, from) in [(BAD, CALLER), (slow, CALLER), (slow, 0), (hung, CALLER), (broken, CALLER)] {
+        let fleet = start_rollout(FLAKY, canary).await;
+        let ended = finish(&fleet, from).await;
+        let node = fleet.mesh.node(from);
+        assert_eq!(ended.state, CanaryState::Aborted, "{canary:?}: {ended:?}");
+        assert!(events(&node, "canary_advanced").len() < 2, "{canary:?}");
+        assert!(events(&node, "canary_aborted")[0].contains(&format!("canary: {}", ended.canary)));
+        // Another change of the file does not start the rollout again.
+        fleet.apply(&format!("# A comment.\n{}", node.policy_status().await.source)).await;
+        let handler_runs = fleet.handler_runs();
+        fleet.set(0..2, HEALTHY);
+        let tally = fleet.load(NEW, 8, 200).await;
+        assert_eq!((tally.answers[0] + tally.answers[1], fleet.handler_runs()), (200, handler_runs + 200));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_dead_or_partitioned_judge_never_promotes_a_bad_canary() {
+    let faults: [fn(usize) -> Fault; 4] =
+        [Fault::Crash, Fault::Pause, Fault::Isolate, |judge| Fault::Cut(judge, CALLER)];
+    for fault in faults {
+        let fleet = start_rollout(FLAKY, BAD).await;
+        fleet.load(CALLER, 8, 600).await;
+        let judge = status(&fleet).await.judge.unwrap().replace("node-", "").parse().unwrap();
+        fleet.mesh.inject(fault(judge)).await;
+        sleep(secs(30)).await;
+        assert_eq!(finish(&fleet, CALLER).await.state, CanaryState::Aborted, "{:?}", fault(judge));
+        for node in fleet.mesh.nodes() {
+            assert_eq!(events(&node, "canary_promoted"), [""; 0]);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_canary_that_callers_cannot_reach_is_not_promoted() {
+    let fleet = start_rollout(HEALTHY, BAD).await;
+    fleet.mesh.inject(Fault::Isolate(NEW)).await;
+    sleep(secs(30)).await;
+    for from in [CALLER, NEW] {
+        fleet.load(from, 8, 6000).await;
+        assert!(fleet.mesh.node(from).policy_status().await.canaries[0].percent < 11.0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_drain_keeps_the_evidence_and_no_change_releases_an_aborted_canary() {
+    let fleet = start_rollout(HEALTHY, BAD).await;
+    fleet.load(CALLER, 8, 500).await;
+    let calls = status(&fleet).await.stable.calls;
+    fleet.change(Change::Drain(Drained::node("elsewhere"))).await;
+    assert!(calls > 0 && status(&fleet).await.stable.calls >= calls);
+
+    assert_eq!(finish(&fleet, CALLER).await.state, CanaryState::Aborted);
+    let node = fleet.mesh.node(CALLER);
+    assert_eq!(node.policy_status().await.in_use["tests.Shelf"].len(), 2);
+    let emptied = node.change_policy(fleet.mesh.authority(), &apply("")).await;
+    assert!(matches!(emptied, Err(ChangeError::ReleasesAbortedCanary(_))), "{emptied:?}");
+    fleet.change(Change::Undo).await;
+    let tally = fleet.load(CALLER, 8, 200).await;
+    assert_eq!((tally.answers[NEW], tally.failed, node.policy_status().await.canaries), (0, 0, vec![]));
+}
