@@ -29,6 +29,7 @@ use crate::{
         NodeInner, Parts, ROOT, StateStore,
         addresses::{self, InitialAddresses},
         data_dir::{DataDir, DataDirError},
+        known_policy::PolicyState,
         peers::{
             self,
             gossip::{self, GossipCarrier},
@@ -36,8 +37,7 @@ use crate::{
             peer_store::{PeerStore, Storage},
             redial, seeds,
         },
-        policy::{self, PolicyState},
-        renewal, revocations, runtime_guard,
+        policy, renewal, revocations, runtime_guard,
     },
     random::Random,
     service::{

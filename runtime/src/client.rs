@@ -12,7 +12,7 @@
 
 mod answer;
 mod attempts;
-mod balance;
+pub(crate) mod balance;
 mod call;
 mod candidates;
 mod choice;
@@ -56,7 +56,6 @@ mod turns;
 use std::{fmt, sync::Arc};
 
 pub(crate) use attempts::{CallAttempts, DedicatedChannel, StreamEndpoint};
-pub(crate) use balance::Placement;
 pub use call::Call;
 pub use candidates::Candidate;
 pub(crate) use choice::Choice;

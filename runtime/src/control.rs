@@ -11,6 +11,7 @@ pub(crate) mod diagnosis;
 mod life;
 mod monitor;
 pub(crate) mod policy;
+pub(crate) mod policy_change;
 mod probe;
 pub(crate) mod query;
 pub(crate) mod questions;

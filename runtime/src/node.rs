@@ -24,6 +24,7 @@ mod info;
 pub(crate) mod interfaces;
 pub(crate) mod issuers;
 mod keys;
+pub(crate) mod known_policy;
 #[cfg(feature = "opentelemetry")]
 mod metrics;
 pub(crate) mod peers;

@@ -181,7 +181,7 @@ impl CallAttempts {
 
     /// Drops the reply if the policy injects an unknown outcome. Only the caller's own code then retries.
     fn unless_dropped(&self, reply: RawReply) -> Result<RawReply, Failure> {
-        self.terms.steering.as_ref().and_then(|it| it.injected(FaultOutcome::Unknown)).map_or(Ok(reply), Err)
+        self.terms.steering().and_then(|it| it.injected(FaultOutcome::Unknown)).map_or(Ok(reply), Err)
     }
 
     /// Runs one attempt. Returns `None` if the call should be retried.

@@ -139,7 +139,7 @@ where
         if terms.is_from_moving_entity() {
             return self.enter_retry_loop(client.new_attempts(terms).via_previous_owner(), &arguments);
         }
-        if terms.steering.as_ref().is_some_and(|steering| steering.needs_retry_loop()) {
+        if terms.steering().is_some_and(|steering| steering.needs_retry_loop()) {
             return self.enter_retry_loop(client.new_attempts(terms), &arguments);
         }
         let local = match Client::local_endpoint(&table) {

@@ -66,10 +66,10 @@ impl CallAttempts {
 
     /// Resolves when the call may go to another instance, with whether the one on `node` has stalled.
     async fn wait_to_hedge(&mut self, node: NodeId) -> bool {
-        let by_policy = self.terms.steering.as_ref().and_then(|steering| steering.hedge_at());
+        let by_policy = self.terms.steering().and_then(|steering| steering.hedge_at());
         if let Some(at) = by_policy.filter(|at| *at < self.deadline()) {
             sleep_until(at).await;
-            if self.terms.steering.as_mut().is_some_and(|it| it.begin_hedge()) && self.allow_hedge(node) {
+            if self.terms.steering_mut().is_some_and(|it| it.begin_hedge()) && self.allow_hedge(node) {
                 return false;
             }
         }
@@ -119,7 +119,7 @@ impl CallAttempts {
         classify: Classify<'_>,
     ) -> Result<ReplySource, Failure> {
         let mut record = self.terms.detach_attempt();
-        let mut observation = self.terms.steering.as_mut().and_then(|steering| steering.first.take());
+        let mut observation = self.terms.steering_mut().and_then(|steering| steering.first.take());
         let mut second = self.call_elsewhere(arguments, classify);
         let mut second_failure = None;
         let result = loop {

@@ -50,9 +50,15 @@ pub(crate) struct CallTerms {
     labels: Labels,
     pub(crate) trace: Trace,
     attempt: AttemptRecord,
+    extras: Option<Box<Extras>>,
+}
+
+/// What few calls have. It is boxed, because terms above 128 bytes are moved by calls of `memcpy`.
+#[derive(Debug)]
+struct Extras {
     watched: Option<Arc<WatchedCall>>,
     /// Set if the mesh's policy names the call.
-    pub(super) steering: Option<Box<Steering>>,
+    steering: Option<Box<Steering>>,
 }
 
 /// The tracing span and the balancer's record (`Ticket`) of the attempt in flight. Both receive the attempt's
@@ -116,9 +122,10 @@ impl CallOptions {
         }
         let mut limits = Terms::begin(config, timeout, retries, now)?;
         limits.fails_fast = self.fails_fast;
-        let (labels, watched) = (self.labels.for_new_call(), self.watched.clone());
-        let attempt = AttemptRecord::default();
-        Ok(CallTerms { method, limits, labels, trace: self.trace(), attempt, watched, steering })
+        let has_extras = self.watched.is_some() || steering.is_some();
+        let extras = has_extras.then(|| Box::new(Extras { watched: self.watched.clone(), steering }));
+        let (labels, attempt) = (self.labels.for_new_call(), AttemptRecord::default());
+        Ok(CallTerms { method, limits, labels, trace: self.trace(), attempt, extras })
     }
 
     /// Like [`call_terms`](Self::call_terms), for a caller that does not hold the route's table.
@@ -179,6 +186,21 @@ impl CallOptions {
 }
 
 impl CallTerms {
+    #[inline]
+    pub(super) fn steering(&self) -> Option<&Steering> {
+        self.extras.as_ref()?.steering.as_deref()
+    }
+
+    #[inline]
+    pub(super) fn steering_mut(&mut self) -> Option<&mut Steering> {
+        self.extras.as_mut()?.steering.as_deref_mut()
+    }
+
+    #[inline]
+    fn watched(&self) -> Option<&WatchedCall> {
+        self.extras.as_ref()?.watched.as_deref()
+    }
+
     /// The head of a one-way send on these terms.
     pub(crate) fn one_way_head(&self) -> Head {
         self.head(Allowance::one_way(self.limits.hops())).traced(self.trace.clone())
@@ -196,7 +218,7 @@ impl CallTerms {
 
     /// The timeout that the call has if its caller has set none.
     pub(crate) fn default_timeout(&self, config: &Config) -> Duration {
-        self.steering.as_ref().and_then(|steering| steering.timeout()).unwrap_or(config.call_timeout)
+        self.steering().and_then(|steering| steering.timeout()).unwrap_or(config.call_timeout)
     }
 
     /// Whether the call fails at once if no node offers the service.
@@ -232,7 +254,7 @@ impl CallTerms {
     /// Records the next attempt's destination node, if the call's traffic is being watched.
     #[inline]
     pub(crate) fn set_destination(&self, node: &str) {
-        if let Some(called) = &self.watched {
+        if let Some(called) = self.watched() {
             called.set_target(node);
         }
     }
@@ -243,7 +265,7 @@ impl CallTerms {
     pub(crate) fn count(&mut self, picked: &Picked<'_>, call: CountedCall) {
         if let Some(instance) = picked.instance {
             self.attempt.ticket = Some(Ticket::new(instance, call, picked.basis));
-            if let Some(steering) = &mut self.steering {
+            if let Some(steering) = self.steering_mut() {
                 steering.begin_attempt(instance.node(), picked.remote.map(|it| it.remote.distance()));
             }
         }
@@ -260,7 +282,7 @@ impl CallTerms {
         if let Some(ticket) = &mut self.attempt.ticket {
             ticket.skip_sample();
         }
-        if let Some(first) = self.steering.as_mut().and_then(|steering| steering.first.as_mut()) {
+        if let Some(first) = self.steering_mut().and_then(|steering| steering.first.as_mut()) {
             first.skip_latency();
         }
     }
@@ -268,7 +290,9 @@ impl CallTerms {
     /// Drops the records of the next attempt, which turns out to be a one-way send.
     pub(crate) fn expect_no_reply(&mut self) {
         self.attempt.ticket = None;
-        if let Some(first) = self.steering.take().and_then(|steering| steering.first) {
+        if let Some(first) =
+            self.extras.as_mut().and_then(|extras| extras.steering.take()).and_then(|steering| steering.first)
+        {
             first.discard();
         }
     }
@@ -284,7 +308,7 @@ impl CallTerms {
     /// the attempt, which carries the attempt's share of the call's retries.
     #[inline]
     pub(crate) fn begin_attempt(&mut self, choice: Choice<'_>) -> Head {
-        if let Some(called) = &self.watched {
+        if let Some(called) = self.watched() {
             called.set_target(choice.node_name());
         }
         let allowance = self.limits.grant();
@@ -301,7 +325,7 @@ impl CallTerms {
         let basis = self.ticket().and_then(Ticket::basis);
         let TracedAttempt { trace, attempt } = Attempt::begin(trace, self.limits.retries_left(), |span| {
             choice.describe(self.method, basis, span);
-            if let Some(steering) = &self.steering {
+            if let Some(steering) = self.steering() {
                 span.set_texts(names::POLICY, steering.rules(self.labels.key().is_none()));
             }
         })?;
@@ -361,7 +385,7 @@ impl CallTerms {
     ) {
         self.limits.settle(retries_spent);
         self.attempt.end(end);
-        if let Some(steering) = &mut self.steering {
+        if let Some(steering) = self.steering_mut() {
             steering.end_attempt(end);
         }
     }

@@ -111,7 +111,7 @@ impl CallAttempts {
         if let Some(picked) = self.picked.take() {
             return Ok(picked);
         }
-        let steering = self.terms.steering.as_mut().filter(|_| purpose == Purpose::Call);
+        let steering = self.terms.steering_mut().filter(|_| purpose == Purpose::Call);
         if let Some(preparation) = steering.and_then(|steering| steering.prepare()) {
             Box::pin(self.prepare(preparation)).await?;
         }

@@ -13,10 +13,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::{
-    control::{
-        query::{Answer, Query},
-        questions,
-    },
+    control::query::Answer,
     events::MeshEvent,
     node::NodeInner,
     policy::{
@@ -106,9 +103,7 @@ async fn report(node: &Arc<NodeInner>, running: Running<'_>, skipped: &Mutex<BTr
     if judge.id == node.id() {
         return receive(node, &report);
     }
-    let sent =
-        timeout(COUNTS_TIMEOUT, questions::ask_with_timeout(node, &judge, Query::CanaryCounts(report)));
-    if matches!(sent.await, Ok(Ok(Answer::Accepted(true)))) {
+    if timeout(COUNTS_TIMEOUT, node.control().send_counts(node, &judge, report)).await == Ok(true) {
         skipped.lock().remove(&judge.id);
     } else {
         tracing::debug!(target: "qmesh::runtime", service, judge = judge.name, "a canary's counts were not delivered");
@@ -116,7 +111,7 @@ async fn report(node: &Arc<NodeInner>, running: Running<'_>, skipped: &Mutex<BTr
     }
 }
 
-/// Handles a peer's [`Query::CanaryCounts`]. A node that does not know the rollout cannot be its judge.
+/// Handles a peer's `Query::CanaryCounts`. A node that does not know the rollout cannot be its judge.
 pub(super) fn answer(node: &NodeInner, report: &StepReport) -> Answer {
     receive(node, report);
     let in_force = node.policy();

@@ -10,7 +10,7 @@ use crate::{
     codec::Json,
     description::Description,
     events::Happened,
-    node::{diagnostics::dead_nodes::DeadNode, policy::Transfer},
+    node::{diagnostics::dead_nodes::DeadNode, known_policy::Transfer},
     policy::canary::counts::StepReport,
     report::{
         About, CertificateReport, MethodInfo, NodeInfo, ServiceInfo, SpanInfo, Tap, TapQuery, TraceFilter,

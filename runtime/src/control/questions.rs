@@ -19,7 +19,7 @@ use crate::{
         query::{Answer, Query},
         revision, traffic,
     },
-    node::{NodeInner, peers::accept},
+    node::{NodeInner, known_policy::Transfer, peers::accept},
     supervisor::Work,
     time::duration::HumanDuration,
     wire::{
@@ -237,6 +237,15 @@ async fn ask(
         return Err(Failure::not_sent(Reason::Incompatible, "the node's version does not support queries"));
     }
     ask_on(&link, &query, deadline).await
+}
+
+/// Fetches a peer's policy, unless it has the digest `known`, and its verdicts.
+pub(super) async fn fetch_policy(link: &Link, known: u64) -> Result<Transfer, Failure> {
+    let answer = ask_on(link, &Query::Policy { known }, Instant::now() + QUERY_TIMEOUT).await?;
+    match serde_json::from_slice(&answer) {
+        Ok(Answer::Policy(transfer)) => Ok(transfer),
+        _ => Err(Failure::unknown(Reason::Protocol, "the peer sent an unexpected response")),
+    }
 }
 
 /// Fetches a peer's certificate revocation lists.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use prost::Message;
+use qmesh_discovery::NodeRecord;
 use qmesh_transport::{CertificateRequest, ChannelWriter};
 
 use crate::{
@@ -17,13 +18,13 @@ use crate::{
     },
     node::{
         NodeInner, Watched,
+        known_policy::Transfer,
         peers::{
             admissions::NoCertificate,
             control_channel::{ControlHandler, question_bytes_max},
         },
-        policy::Transfer,
     },
-    policy::VERSION_KEY,
+    policy::{VERSION_KEY, canary::counts::StepReport},
     report::Ended,
     supervisor::Work,
     telemetry::Trace,
@@ -86,7 +87,21 @@ impl ControlHandler for ControlServer {
     }
 
     fn fetch_policy<'a>(&'a self, link: &'a Link, known: u64) -> BoxFuture<'a, Result<Transfer, Failure>> {
-        Box::pin(policy::fetch(link, known))
+        Box::pin(questions::fetch_policy(link, known))
+    }
+
+    fn send_counts<'a>(
+        &'a self,
+        node: &'a Arc<NodeInner>,
+        judge: &'a Arc<NodeRecord>,
+        report: StepReport,
+    ) -> BoxFuture<'a, bool> {
+        Box::pin(async move {
+            matches!(
+                questions::ask_with_timeout(node, judge, Query::CanaryCounts(report)).await,
+                Ok(Answer::Accepted(true))
+            )
+        })
     }
 
     fn relay<'a>(&'a self, node: &'a Arc<NodeInner>, link: &'a Arc<Link>) -> BoxFuture<'a, ()> {
@@ -141,7 +156,10 @@ pub(crate) async fn answer_to(node: &Arc<NodeInner>, control_client: &Caller, qu
             Err(error) => Answer::Failed(Failure::not_executed(Reason::BadArguments, error.to_string())),
         },
         Query::SetPolicy { policy, replaces } => policy::set(node, &policy, replaces),
-        Query::PolicyStatus => Answer::PolicyStatus(Box::new(policy::status(node).await)),
+        Query::PolicyStatus => Answer::PolicyStatus(Box::new(policy::status(
+            node,
+            questions::everywhere(node, &Query::PolicyOfNode).await,
+        ))),
         Query::Return { certificates } => {
             certificates::answer_client(node, control_client, certificates).await
         }

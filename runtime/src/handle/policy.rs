@@ -5,7 +5,7 @@ use std::sync::Arc;
 use qmesh_transport::Authority;
 
 use crate::{
-    control::{diagnosis::LocalSource, policy},
+    control::{diagnosis::LocalSource, policy, policy_change, query::Query, questions},
     handle::Node,
     policy::{Change, ChangeError, PolicyStatus},
 };
@@ -25,12 +25,12 @@ impl Node {
     ) -> Result<Option<u64>, ChangeError> {
         let node = self.inner();
         let mut source = LocalSource { node: Arc::clone(node), caller: node.as_caller() };
-        Box::pin(policy::change(&mut source, authority, change, node.clock().now_ms())).await
+        Box::pin(policy_change::change(&mut source, authority, change, node.clock().now_ms())).await
     }
 
     /// Queries all nodes for the policy that they obey, the canaries that they judge, and the work of their
     /// drained instances. An unresponsive node delays the result by two seconds.
     pub async fn policy_status(&self) -> PolicyStatus {
-        policy::status(self.inner()).await
+        policy::status(self.inner(), questions::everywhere(self.inner(), &Query::PolicyOfNode).await)
     }
 }

@@ -24,12 +24,12 @@ use crate::{
         diagnostics::Diagnostics,
         epochs::Epochs,
         issuers::known::KnownIssuers,
+        known_policy::PolicyState,
         peers::{
             PeerEvent, Peers, admissions::Admissions, control_channel::ControlHandler, ends::LossReports,
             handshakes::Handshakes, hello::LocalHello, nat::SeenMessages, peer_store::PeerStore,
             relay::usage::RelayUsage, seeds::UnresponsiveSeeds,
         },
-        policy::PolicyState,
         services::Services,
         shutdown::ShutdownProgress,
         sockets::Sockets,

@@ -7,26 +7,15 @@
 
 mod comparison;
 pub(crate) mod counts;
+mod progress;
 pub(crate) mod trial;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::progress::Progress;
 use self::{counts::Counter, trial::Trial};
-use crate::{
-    policy::model::{Canary, Share},
-    report::policy::{CanaryFigures, CanaryState},
-};
-
-/// How far a rollout has come. A later state supersedes an earlier one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum Progress {
-    /// The index of the current step.
-    Step(usize),
-    Promoted,
-    Aborted,
-}
+use crate::{policy::model::Canary, report::policy::CanaryFigures};
 
 /// The result of one step. Of two verdicts on a rollout, the greater one holds.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -61,25 +50,5 @@ impl Rollout {
 
     pub(crate) fn progress(&self) -> Progress {
         self.verdict.lock().as_ref().map_or(Progress::Step(0), |verdict| verdict.progress)
-    }
-}
-
-impl Progress {
-    /// The canary's share of the calls. A rollout whose steps were shortened stays at the last one.
-    pub(crate) fn share(self, canary: &Canary) -> Share {
-        match self {
-            Self::Step(step) => canary.steps.get(step).or_else(|| canary.steps.last()).copied(),
-            Self::Promoted => Some(Share::ALL),
-            Self::Aborted => None,
-        }
-        .unwrap_or(Share(0))
-    }
-
-    pub(crate) const fn state(self) -> CanaryState {
-        match self {
-            Self::Step(_) => CanaryState::Running,
-            Self::Promoted => CanaryState::Promoted,
-            Self::Aborted => CanaryState::Aborted,
-        }
     }
 }

@@ -4,7 +4,7 @@ mod table;
 
 use std::{collections::BTreeMap, time::Duration};
 
-use self::table::{Field, Table};
+use self::table::{Field, Result, Table};
 use crate::{
     call::pattern::{CallPattern, CallerPattern},
     policy::{
@@ -29,8 +29,6 @@ const STEPS: [Share; 3] = [Share(50_000), Share(250_000), Share(500_000)];
 const HOLD: Duration = Duration::from_mins(2);
 /// The default tolerance of a canary: 0.5 %.
 const TOLERANCE: Share = Share(5000);
-
-type Result<T> = std::result::Result<T, PolicyError>;
 
 impl Policy {
     /// Parses a policy from TOML. Needs the feature `run`.

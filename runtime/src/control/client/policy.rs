@@ -5,7 +5,8 @@ use qmesh_transport::Authority;
 use crate::{
     control::{
         client::{ControlClient, ControlError, REPLY_TIMEOUT},
-        policy::{self, TOO_OLD},
+        policy::TOO_OLD,
+        policy_change,
         query::{Answer, Query},
     },
     policy::{Change, ChangeError, Policy, PolicyStatus, Remark},
@@ -22,7 +23,7 @@ impl ControlClient {
         authority: &Authority,
         change: &Change,
     ) -> Result<Option<u64>, ChangeError> {
-        policy::change(self, authority, change, WallClock::default().now_ms()).await
+        policy_change::change(self, authority, change, WallClock::default().now_ms()).await
     }
 
     /// Like [`Node::policy_status`](crate::Node::policy_status).
@@ -41,6 +42,6 @@ impl ControlClient {
     /// # Errors
     /// [`ControlError::NoAnswer`].
     pub async fn review_policy(&mut self, policy: &Policy) -> Result<Vec<Remark>, ControlError> {
-        policy::review(self, policy).await
+        policy_change::review(self, policy).await
     }
 }

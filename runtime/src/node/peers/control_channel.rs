@@ -5,12 +5,14 @@ use std::{fmt, sync::Arc};
 use bytes::Bytes;
 use futures_util::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use prost::Message;
+use qmesh_discovery::NodeRecord;
 use qmesh_transport::{CertificateRequest, ChannelWriter};
 
 use crate::{
     call::{Caller, Failure},
     config::Limits,
-    node::{NodeInner, Peer, Watched, peers::admissions::NoCertificate, policy::Transfer},
+    node::{NodeInner, Peer, Watched, known_policy::Transfer, peers::admissions::NoCertificate},
+    policy::canary::counts::StepReport,
     report::Ended,
     supervisor::Work,
     wire::{
@@ -69,6 +71,14 @@ pub(crate) trait ControlHandler: fmt::Debug + Send + Sync {
 
     /// Fetches a peer's verdicts, and its traffic policy unless that has the digest `known`.
     fn fetch_policy<'a>(&'a self, link: &'a Link, known: u64) -> BoxFuture<'a, Result<Transfer, Failure>>;
+
+    /// Sends a caller's counts of a canary to a judge. Returns whether the judge has accepted them.
+    fn send_counts<'a>(
+        &'a self,
+        node: &'a Arc<NodeInner>,
+        judge: &'a Arc<NodeRecord>,
+        report: StepReport,
+    ) -> BoxFuture<'a, bool>;
 
     /// Relays a control client's calls with streams until its session closes.
     fn relay<'a>(&'a self, node: &'a Arc<NodeInner>, link: &'a Arc<Link>) -> BoxFuture<'a, ()>;

@@ -5,8 +5,11 @@ use std::{fs, io};
 use qmesh_transport::SignedPolicy;
 use serde::{Deserialize, Serialize};
 
-use super::Known;
-use crate::{events, node::NodeInner, policy::canary::Verdict};
+use crate::{
+    events,
+    node::{NodeInner, known_policy::Known},
+    policy::canary::Verdict,
+};
 
 const FILE: &str = "policy.json";
 const FORMAT: u32 = 1;

@@ -6,9 +6,9 @@
 use std::{collections::VecDeque, time::Duration};
 
 use super::{
-    Progress,
     comparison::{Comparison, Results},
     counts::{Counts, Report},
+    progress::Progress,
 };
 use crate::{
     policy::model::Canary,

@@ -2,12 +2,13 @@
 
 use std::{collections::BTreeMap, fmt::Display, ops::RangeInclusive, str::FromStr};
 
-use super::Result;
 use crate::{
     policy::{PolicyError, model::Setting},
     report::names::{Match, did_you_mean, find},
     run::toml_file::{Entry, Value},
 };
+
+pub(super) type Result<T> = std::result::Result<T, PolicyError>;
 
 /// A table whose keys are all known.
 pub(super) struct Table<'a> {

@@ -1,3 +1,5 @@
+//! Tests how a policy file is read, and how its mistakes are reported.
+
 use super::*;
 
 /// Also a seed of the fuzzer.
