@@ -151,7 +151,7 @@ impl RouteFacts<'_> {
 }
 
 impl Steering {
-    /// `defaults` are those of the policy's defaults that the call uses.
+    /// `defaults` has only the settings that the caller has not overridden.
     ///
     /// # Errors
     /// The call chooses a version, and its caller is no tester: *not sent*.
@@ -273,7 +273,7 @@ impl Steering {
     }
 }
 
-/// The failure of a call that may not choose a version. `line` is that of the service's testers.
+/// Refuses a call that may not choose a version. `line` locates `testers` in the policy file.
 pub(super) fn not_a_tester(line: Option<usize>) -> Failure {
     let detail = match line {
         Some(line) => format!("only the testers in line {line} of the policy may send {VERSION_KEY}"),

@@ -1,7 +1,7 @@
 //! Runs the canaries of the policy: reports this node's counts to a judge, and judges the reports of others.
 //!
-//! The judge is the first instance that responds, in an order on which all callers agree: the stable instances
-//! by rendezvous hashing, and then the canary's. A node judges whatever it receives, so there is no election.
+//! The judge is the first instance that responds, and all callers try them in the same order: by rendezvous
+//! hashing, with stable instances first. Any node evaluates the reports that it gets, so there is no election.
 
 use std::{collections::BTreeMap, convert::Infallible, future::ready, sync::Arc, time::Duration};
 
@@ -97,7 +97,7 @@ async fn report(node: &Arc<NodeInner>, running: Running<'_>, skipped: &Mutex<BTr
     let Running { service, rollout, step } = running;
     let Some(counts) = rollout.counter.take() else { return };
     let report = StepReport { service: service.to_owned(), rollout: rollout.canary.rollout, step, counts };
-    // If all judges are skipped, retry the one that has been for longest.
+    // If all judges are skipped, retry the one whose backoff ends first.
     let judges = judges(node, service, rollout).into_iter();
     let Some(judge) = judges.min_by_key(|judge| skipped.lock().get(&judge.id).copied()) else { return };
     if judge.id == node.id() {

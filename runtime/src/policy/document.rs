@@ -19,7 +19,7 @@ const DOCUMENT_BYTES_MAX: usize = 700 * 1024;
 #[non_exhaustive]
 pub enum Change {
     /// Replaces the policy. A canary whose service and version stay the same keeps its progress. Injected
-    /// faults start anew, unless the file is unchanged.
+    /// faults restart, unless the file is unchanged.
     Apply(Policy),
     /// Restores the policy before the last [`Apply`](Self::Apply). Its faults keep their original expiry. If that
     /// removes an aborted canary, its instances are drained.

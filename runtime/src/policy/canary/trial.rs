@@ -94,7 +94,7 @@ impl Trial {
     pub(crate) fn add(&mut self, report: &Report) {
         self.idle_ticks = 0;
         let Interval { counts, discounted } = &mut self.step.open;
-        // The time before the canary's first call, such as that of its deployment, does not count.
+        // The hold starts at the canary's first call, so deployment time does not count.
         if report.canary.calls > 0 && counts.canary.calls == 0 && self.step.intervals == 0 {
             self.step.ticks = 0;
         }

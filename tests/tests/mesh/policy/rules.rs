@@ -100,7 +100,7 @@ async fn injected_faults_hit_their_share_and_expire() {
     fleet.apply(&fault("delay = \"300ms\"")).await;
     assert!(fleet.load(CALLER, 8, 200).await.latencies.p99() > millis(300));
     sleep(secs(60)).await;
-    // Neither the same file nor a node that gets it later starts the fault anew.
+    // The fault stays expired when the same file is applied again, and on a restarted node.
     fleet.apply(&fault("delay = \"300ms\"")).await;
     fleet.mesh.crash(CALLER);
     fleet.mesh.restart(CALLER).await;
