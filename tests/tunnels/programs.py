@@ -161,6 +161,15 @@ def check_databases(here: Stage) -> None:
         here.expose(server, "db")
     both = here.forward("db", "--protocol", "postgres")
 
+    # The forwarder learns of the servers by gossip, and may take one to be far while its session is new.
+    reached: set[int] = set()
+
+    def reaches_both() -> bool:
+        reached.add(int(ask(both, "show port")))
+        return reached == set(servers)
+
+    wait("a session with each server", reaches_both)
+
     def asleep() -> list[int]:
         query = "select count(*) from pg_stat_activity where query like 'select pg_sleep%' and state = 'active'"
         return [int(ask(server, query)) for server in servers]

@@ -237,3 +237,18 @@ async fn a_low_latency_instance_is_preferred() {
     sleep(secs(5)).await;
     assert_node_0_is_preferred(&cluster, CALLER).await;
 }
+
+/// A session's first round trip includes the handshake, which a busy host delays.
+#[tokio::test(start_paused = true)]
+async fn an_instance_that_seemed_far_is_used_again_even_with_few_calls() {
+    let cluster = Cluster::of_three().await;
+    cluster.mesh.inject(Fault::Link(CALLER, 0, Link::with_delay(millis(75)))).await;
+    assert_eq!(cluster.load(CALLER, Method::Read, 1, 3).await.answers[0], 0);
+    cluster.mesh.inject(Fault::Link(CALLER, 0, Link::with_delay(millis(1)))).await;
+    sleep(secs(1)).await;
+    let candidates = cluster.mesh.node(CALLER).candidates::<fixture::BarnClient>("tests.Barn");
+    let ranks: Vec<_> = candidates.iter().map(|one| one.rank).collect();
+    assert_eq!(ranks, [ranks[0]; 3]);
+    let tally = cluster.load(CALLER, Method::Read, 1, 30).await;
+    assert!(tally.answers[0] > 0, "{tally:?}");
+}

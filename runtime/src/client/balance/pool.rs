@@ -10,7 +10,7 @@
 //!    2001). Load therefore never shifts traffic between instances with different weights.
 //! 5. If that instance is slow or has queued calls, the call spills over to a farther instance.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use qmesh_transport::NodeId;
@@ -35,6 +35,9 @@ const SLOW_MARGIN_US: u32 = 2_000;
 const SPILL_MARGIN_US: u32 = 50_000;
 /// Number of picks between two reads of the sessions' round-trip times.
 const PICKS_PER_MEASUREMENT: u32 = 64;
+/// Maximum age of a round-trip time that may make an instance far, however few picks there are. A new session's
+/// first estimate is often too high.
+const FAR_MEASUREMENT_AGE_MAX: Duration = Duration::from_millis(100);
 
 /// Two or more instances of a service.
 #[derive(Debug)]
@@ -70,6 +73,8 @@ struct Ranking {
     ranks: Vec<Rank>,
     /// Counts picks modulo `PICKS_PER_MEASUREMENT`. Round-trip times are read again when it is 0.
     picks: u32,
+    /// When to read the round-trip times again. Only set while one of them exceeds `NEAR_MARGIN_US`.
+    measure_at: Option<Instant>,
 }
 
 /// A member's rank. Lower is better.
@@ -129,7 +134,11 @@ impl Pool {
             has_equal_weights: split.is_none() && members.iter().all(|one| one.weight == first.weight),
             split,
             service: Arc::clone(&first.instance.service),
-            ranking: Mutex::new(Ranking { ranks: members.iter().map(rank).collect(), picks: 0 }),
+            ranking: Mutex::new(Ranking {
+                ranks: members.iter().map(rank).collect(),
+                picks: 0,
+                measure_at: None,
+            }),
             members,
         })
     }
@@ -341,8 +350,12 @@ impl Pool {
         MemberStats { index, in_flight: activity.in_flight, method: activity.methods[call.slot.index()] }
     }
 
-    fn rank(&self, Ranking { ranks, picks }: &mut Ranking, request: &PickRequest<'_>) {
+    fn rank(&self, Ranking { ranks, picks, measure_at }: &mut Ranking, request: &PickRequest<'_>) {
+        let now = || request.call.map_or_else(Instant::now, |call| call.now);
         *picks = (*picks + 1) % PICKS_PER_MEASUREMENT;
+        if measure_at.take_if(|at| *at <= now()).is_some() {
+            *picks = 0;
+        }
         for (member, rank) in self.members.iter().zip(ranks.iter_mut()) {
             let had_session = rank.tier < Tier::NoSession;
             rank.tier = member.base_tier(request);
@@ -350,6 +363,9 @@ impl Pool {
                 && (*picks == 0 || !had_session)
             {
                 rank.round_trip_us = micros(peer.distance());
+                if rank.round_trip_us > NEAR_MARGIN_US {
+                    measure_at.get_or_insert_with(|| now() + FAR_MEASUREMENT_AGE_MAX);
+                }
             }
         }
         if !self.service.has_failures() {
