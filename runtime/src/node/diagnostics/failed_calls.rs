@@ -54,7 +54,8 @@ impl FailedCalls {
                 | Reason::Refused
                 | Reason::Stale
         );
-        if !is_callers_fault {
+        let is_rate_limited = failure.retry_after().is_some();
+        if !is_callers_fault && !is_rate_limited {
             self.add(service, failure.endpoint(), events::why(failure.detail()));
         }
     }

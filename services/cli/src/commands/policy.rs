@@ -104,6 +104,11 @@ fn read(file: &Path) -> Result<Policy, Problem> {
     let path = text::path(file);
     let source =
         encoding::read_file(file).map_err(|error| Problem::usage(format!("cannot read {path}: {error}")))?;
+    // A failed redirection leaves an empty file, which would remove every rule.
+    if source.trim().is_empty() {
+        let hint = "to remove all rules, apply a file that has only a comment";
+        return Err(Problem::usage(format!("{path} is empty")).hint(hint));
+    }
     Policy::parse(&source)
         .map_err(|error| Problem::usage(format!("{path}, {error}")).facts(json!({"line": error.line})))
 }

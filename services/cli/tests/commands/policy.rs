@@ -50,6 +50,7 @@ async fn a_file_is_checked_compared_applied_and_undone() {
     let _nodes = two_versions(&host).await;
     let typo = with_file(&host, "apply", "[service.\"echo.Echo\"]\ntimout = \"1s\"").await;
     expect(&typo, 2, &["policy.toml, line 2", "did you mean timeout?"]);
+    expect(&with_file(&host, "apply", "\n").await, 2, &["policy.toml is empty", "only a comment"]);
     let unknown = with_file(&host, "check", "\n[service.\"echo.Ecko\"]\nretries = 1").await;
     expect(&unknown, 0, &["warning: policy.toml, line 2", "did you mean echo.Echo?"]);
     expect(

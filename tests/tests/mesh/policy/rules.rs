@@ -69,6 +69,7 @@ async fn a_rate_limit_counts_each_caller_and_says_how_long_to_wait() {
         drop(client.write().await);
     }
     assert_eq!(events(&fleet.mesh.node(1), "instance_ejected"), [""; 0]);
+    assert_eq!(fleet.mesh.node(1).diagnose().await.findings, []);
 }
 
 #[tokio::test(start_paused = true)]
