@@ -76,9 +76,12 @@ impl Once {
         let unstored = entity.inner.lock().unstored.get(&self.id).cloned();
         let stored = match unstored {
             Some(bytes) => Some(bytes),
-            None => entity.service.table()?.reply(&entity.key, &self.id).await.map_err(|why| {
-                Failure::not_executed(Reason::Unavailable, format!("the store is unavailable: {why}"))
-            })?,
+            None => entity
+                .service
+                .table()?
+                .reply(&entity.key, &self.id)
+                .await
+                .map_err(|why| entity.service.read_failed(&why))?,
         };
         let Some(stored) = stored else { return Ok(None) };
         let damaged = || Failure::unknown(Reason::BadReply, "the stored reply is damaged");

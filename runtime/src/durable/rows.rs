@@ -62,9 +62,10 @@ impl Context {
         let (table, mut rows) = (entity.service.table()?, BTreeMap::<String, Bytes>::new());
         loop {
             let after = rows.last_key_value().map_or("", |(id, _)| id);
-            let page = table.rows(&entity.key, after, LOADED_PAGE_ROWS).await.map_err(|why| {
-                Failure::not_executed(Reason::Unavailable, format!("the store is unavailable: {why}"))
-            })?;
+            let page = table
+                .rows(&entity.key, after, LOADED_PAGE_ROWS)
+                .await
+                .map_err(|why| entity.service.read_failed(&why))?;
             let is_last = page.len() < LOADED_PAGE_ROWS;
             for (id, stored) in page {
                 let content = verify(entity, &id, &stored)?;

@@ -10,7 +10,10 @@ use std::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::{store::Table, writer::Queue};
+use super::{
+    store::{StoreError, Table},
+    writer::Queue,
+};
 use crate::{
     call::{Failure, Reason},
     client::DeferredCalls,
@@ -73,6 +76,13 @@ impl Service {
         let closed =
             || Failure::not_executed(Reason::Unavailable, format!("{} has no open store", self.name));
         self.table.lock().clone().ok_or_else(closed)
+    }
+
+    /// Records a failed read for operators, and returns the caller's failure.
+    pub(super) fn read_failed(&self, error: &StoreError) -> Failure {
+        self.status.fail(error);
+        let detail = format!("the store is unavailable: {}", StoreError::withheld());
+        Failure::not_executed(Reason::Unavailable, detail)
     }
 
     pub(super) fn wake(&self, key: &str) {

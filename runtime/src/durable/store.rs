@@ -172,6 +172,11 @@ impl StoreError {
     pub fn new(why: impl fmt::Display) -> Self {
         Self(why.to_string())
     }
+
+    /// What callers get instead of a store's own error. That has paths and addresses, and callers may be anonymous.
+    pub(super) fn withheld() -> Self {
+        Self::new("`qmesh doctor` and the log of the service's node have the cause")
+    }
 }
 
 impl fmt::Debug for Place<'_> {

@@ -115,7 +115,7 @@ impl Writer<'_> {
             status.end_commit(committed.as_ref().map(|_| writes).map_err(ToString::to_string));
             match committed {
                 Ok(results) => completions.into_iter().zip(results).for_each(|(done, it)| done(Ok(it))),
-                Err(error) => completions.into_iter().for_each(|done| done(Err(error.clone()))),
+                Err(_recorded) => completions.into_iter().for_each(|done| done(Err(StoreError::withheld()))),
             }
             // A store that never waits must not starve the other loops of this task.
             tokio::task::coop::consume_budget().await;

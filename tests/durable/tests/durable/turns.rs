@@ -157,6 +157,21 @@ async fn a_key_retries_an_unknown_outcome_and_rejects_other_arguments() {
     );
 }
 
+/// A store's errors have paths and addresses, and a gateway passes failures on to anyone.
+#[tokio::test(start_paused = true)]
+async fn only_operators_see_why_a_store_has_failed() {
+    const CAUSE: &str = "the test's store is down";
+    let (mesh, store, notes) = start().await;
+    store.set_available(false);
+    // The lookup of a stored reply, a commit, and an activation.
+    for call in [notes.write("a").idempotency_key("k"), notes.write("b"), notes.by_key("bob").write("c")] {
+        let failure = call.retries(0).await.unwrap_err();
+        assert!(failure.detail().contains("qmesh doctor") && !failure.detail().contains(CAUSE), "{failure}");
+    }
+    let findings = mesh.node(2).diagnose().await.findings;
+    assert!(findings.iter().any(|finding| finding.what.contains(CAUSE)), "{findings:?}");
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_second_store_does_not_take_over_the_service() {
     let stores = [MemoryStore::new(), MemoryStore::new()];
