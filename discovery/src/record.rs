@@ -99,6 +99,18 @@ impl NodeRecord {
     pub const fn order(&self) -> (u64, u64) {
         (self.generation, self.version)
     }
+
+    /// The service with this name, if the node offers it.
+    #[must_use]
+    pub fn service(&self, name: &str) -> Option<&ServiceRecord> {
+        self.services.iter().find(|service| service.name == name)
+    }
+
+    /// Whether the node offers this version of a service.
+    #[must_use]
+    pub fn has_version(&self, service: &str, version: &str) -> bool {
+        self.service(service).is_some_and(|offered| offered.version == version)
+    }
 }
 
 #[cfg(test)]

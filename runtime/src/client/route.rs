@@ -293,11 +293,8 @@ impl Route {
         let service = &*self.spec.service;
         match &self.selection {
             Selection::Any if !has_key => Placement::by_policy(in_force, record, service),
-            Selection::Version(version) => {
-                let has_version =
-                    record.services.iter().any(|it| it.name == service && it.version == **version);
-                Placement::announced(record, service).filter(|_| has_version || has_key)
-            }
+            Selection::Version(version) => Placement::announced(record, service)
+                .filter(|_| has_key || record.has_version(service, version)),
             _ => Placement::announced(record, service),
         }
     }

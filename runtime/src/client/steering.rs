@@ -127,9 +127,11 @@ impl MethodPolicy {
 impl RouteFacts<'_> {
     fn running_canary(&self) -> Option<(Arc<Rollout>, Vec<NodeId>)> {
         let rollout = self.in_force.rollouts.get(self.service)?;
-        let instances = self.snapshot.endpoints(self.service).iter().filter(|record| {
-            record.services.iter().any(|it| it.name == self.service && it.version == rollout.canary.version)
-        });
+        let instances = self
+            .snapshot
+            .endpoints(self.service)
+            .iter()
+            .filter(|record| record.has_version(self.service, &rollout.canary.version));
         matches!(rollout.progress(), Progress::Step(_))
             .then(|| (Arc::clone(rollout), instances.map(|record| record.id).collect()))
     }

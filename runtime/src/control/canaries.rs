@@ -85,12 +85,10 @@ fn running(in_force: &InForce) -> impl Iterator<Item = Running<'_>> {
 /// The possible judges, best first.
 fn judges(node: &NodeInner, service: &str, rollout: &Rollout) -> Vec<Arc<NodeRecord>> {
     let (mut records, seed) = (node.snapshot().endpoints(service).to_vec(), xxh3_64(service.as_bytes()));
-    records.sort_by_key(|it| (is_canary(it, service, rollout), xxh3_64_with_seed(it.id.as_bytes(), seed)));
+    records.sort_by_key(|it| {
+        (it.has_version(service, &rollout.canary.version), xxh3_64_with_seed(it.id.as_bytes(), seed))
+    });
     records
-}
-
-fn is_canary(record: &NodeRecord, service: &str, rollout: &Rollout) -> bool {
-    record.services.iter().any(|it| it.name == service && it.version == rollout.canary.version)
 }
 
 async fn report(node: &Arc<NodeInner>, running: Running<'_>, skipped: &Mutex<BTreeMap<NodeId, Instant>>) {
@@ -172,7 +170,7 @@ pub(super) fn statuses(node: &NodeInner, in_force: &InForce) -> impl Iterator<It
 fn status(node: &NodeInner, service: &str, rollout: &Rollout) -> CanaryStatus {
     let (progress, verdict) = (rollout.progress(), rollout.verdict.lock().clone());
     let all = judges(node, service, rollout);
-    let instances = all.iter().filter(|record| is_canary(record, service, rollout));
+    let instances = all.iter().filter(|record| record.has_version(service, &rollout.canary.version));
     let mut trial = rollout.trial.lock();
     let mut status = CanaryStatus {
         instances: instances.map(|record| record.name.clone()).collect(),

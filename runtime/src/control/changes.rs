@@ -108,7 +108,7 @@ impl Watch {
     fn is_affected_by(&self, change: &Change) -> bool {
         let Change::Updated { before, after } = change else { return true };
         let endpoint = |record: &NodeRecord| {
-            let offered = record.services.iter().find(|offered| offered.name == self.service)?;
+            let offered = record.service(&self.service)?;
             Some((record.incarnation, record.state, offered.weight))
         };
         endpoint(before) != endpoint(after)

@@ -254,8 +254,7 @@ fn check_conflict(service: &Service, wins: impl Fn(&str) -> bool) -> Result<(), 
     let Service { name, node, status, .. } = service;
     let (snapshot, companion) = (node.snapshot(), admin::name(name));
     let mut others = snapshot.endpoints(&companion).iter().filter(|other| other.id != node.id());
-    let winner =
-        others.find(|other| other.services.iter().any(|it| it.name == companion && wins(&it.version)));
+    let winner = others.find(|other| other.service(&companion).is_some_and(|it| wins(&it.version)));
     let Some(winner) = winner else { return Ok(()) };
     let why = format!(
         "{} serves {name} from another store; an embedded store has one instance, so stop one of the two, or \

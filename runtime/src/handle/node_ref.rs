@@ -67,7 +67,7 @@ impl NodeRef {
     /// Whether the [policy](crate::policy) has drained the whole node. It keeps running, but is not ready.
     #[must_use]
     pub fn is_drained(&self) -> bool {
-        self.0.policy().drained.contains(&crate::policy::Drained::node(self.name()))
+        self.0.policy().is_node_drained(self.name())
     }
 
     /// Records that a call found no instance of this service, so that `qmesh doctor` reports it. Clients do

@@ -7,7 +7,7 @@ use qmesh_transport::{Address, NodeId};
 
 use crate::{
     node::{NodeInner, ROOT},
-    report::{NodeInfo, ServiceInfo, policy::Drained},
+    report::{NodeInfo, ServiceInfo},
     supervisor::ActorInfo,
     time::duration::micros,
 };
@@ -39,9 +39,7 @@ impl NodeInner {
             name: record.name.clone(),
             id: record.id.to_string(),
             state: match record.state {
-                NodeState::Ready if self.policy().drained.contains(&Drained::node(&record.name)) => {
-                    "drained".to_owned()
-                }
+                NodeState::Ready if self.policy().is_node_drained(&record.name) => "drained".to_owned(),
                 state => format!("{state:?}").to_lowercase(),
             },
             addresses: record.addresses.iter().map(Address::to_string).collect(),

@@ -61,7 +61,7 @@ impl NodeInner {
 
 /// The instance of a service on the node of this record.
 fn candidate(record: &NodeRecord, service: &str) -> Option<Candidate> {
-    let offered = record.services.iter().find(|offered| offered.name == service)?;
+    let offered = record.service(service)?;
     Some(Candidate { node: record.id, weight: offered.weight })
 }
 

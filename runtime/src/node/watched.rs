@@ -31,5 +31,5 @@ impl Watched {
 
 /// Whether the node of this record runs the service. A draining node still counts.
 pub(crate) fn offers(record: &NodeRecord, service: &str) -> bool {
-    record.services.iter().any(|offered| offered.name == service)
+    record.service(service).is_some()
 }

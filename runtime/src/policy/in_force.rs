@@ -112,6 +112,10 @@ impl InForce {
         self.drained.iter().any(|drained| drained.covers(node, service))
     }
 
+    pub(crate) fn is_node_drained(&self, node: &str) -> bool {
+        self.drained.contains(&Drained::node(node))
+    }
+
     pub(crate) fn hedger(&self, service: &str, method: &str) -> Option<&Arc<Hedger>> {
         self.hedgers.get(service)?.get(method)
     }

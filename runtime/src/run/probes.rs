@@ -20,11 +20,14 @@ impl Probes {
     /// until the node has started.
     #[cfg(feature = "telemetry")]
     pub(super) fn check(&self, path: &str) -> Option<bool> {
+        use qmesh_discovery::NodeState;
+
         use super::health;
 
         let node = self.0.lock().upgrade();
         let is_ready = |node: Arc<NodeInner>| {
-            node.snapshot().node(node.id()).is_some_and(|own| node.node_info(own).state == "ready")
+            node.snapshot().node(node.id()).is_some_and(|own| own.state == NodeState::Ready)
+                && !node.policy().is_node_drained(node.name())
                 && health::reasons_not_ready("ready", &node.tree().list()).is_empty()
                 && !node.is_shut_out()
         };

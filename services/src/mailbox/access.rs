@@ -104,7 +104,7 @@ impl Settings {
 impl Instances {
     /// Whether a node serves mailboxes and is allowed to.
     pub(super) fn is_instance(&self, record: &NodeRecord) -> bool {
-        record.services.iter().any(|service| service.name == SERVICE) && self.allow(&record.name)
+        record.service(SERVICE).is_some() && self.allow(&record.name)
     }
 
     pub(super) fn allow(&self, node: &str) -> bool {

@@ -119,7 +119,7 @@ impl Exposers {
             rank: *rank,
             is_local: node.id == self.node.id(),
             connections: open.get(&node.id).copied().unwrap_or_default(),
-            weight: node.services.iter().find(|one| one.name == tunnel).map_or(0, |one| one.weight),
+            weight: node.service(tunnel).map_or(0, |one| one.weight),
         };
         let candidates: Vec<_> = untried.iter().map(candidate).collect();
         Some(untried.swap_remove(pick(&candidates, self.turn.fetch_add(1, Relaxed))?))

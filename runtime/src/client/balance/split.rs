@@ -49,7 +49,7 @@ impl Placement {
 
     /// The weight that the instance announces.
     pub(crate) fn announced(record: &NodeRecord, service: &str) -> Option<Self> {
-        let offered = record.services.iter().find(|offered| offered.name == service)?;
+        let offered = record.service(service)?;
         Some(Self { weight: offered.weight, group: Group::Unlisted })
     }
 
@@ -63,7 +63,7 @@ impl Placement {
 
     /// Returns `None` if the policy keeps all balanced calls from the instance.
     pub(crate) fn by_policy(in_force: &InForce, record: &NodeRecord, service: &str) -> Option<Self> {
-        let offered = record.services.iter().find(|offered| offered.name == service)?;
+        let offered = record.service(service)?;
         if in_force.is_drained(&record.name, service) {
             return None;
         }

@@ -141,7 +141,7 @@ impl DeadNode {
     /// Whether `record` is a new node that offers all of this node's services. Nodes without services are
     /// matched by name: `gateway-2` replaces `gateway`, but `load` does not.
     fn is_replaced_by(&self, record: &NodeRecord) -> bool {
-        let is_served = |name: &String| record.services.iter().any(|service| service.name == *name);
+        let is_served = |name: &String| record.service(name).is_some();
         let is_alike = match &self.node.services[..] {
             [] => without_replica_suffix(&self.node.name) == without_replica_suffix(&record.name),
             services => services.iter().all(is_served),
