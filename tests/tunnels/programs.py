@@ -159,16 +159,14 @@ def check_databases(here: Stage) -> None:
     servers = [here.database("postgres-1"), here.database("postgres-2")]
     for server in servers:
         here.expose(server, "db")
-    both = here.forward("db", "--protocol", "postgres")
+    both = here.forward("db", "--protocol", "postgres", "--name", "app")
 
-    # The forwarder learns of the servers by gossip, and may take one to be far while its session is new.
-    reached: set[int] = set()
+    def has_both_nearby() -> bool:
+        """A session starts on QUIC, whose first round trips can be long enough on a busy host to make a server count as far."""
+        nodes = json.loads(run(here.qmesh, "nodes", "--node", "app", "--data-dir", f"{here.folder}/mesh", "-o", "json"))
+        return [node["path"] for node in nodes if "db" in node["services"]] == ["unix", "unix"]
 
-    def reaches_both() -> bool:
-        reached.add(int(ask(both, "show port")))
-        return reached == set(servers)
-
-    wait("a session with each server", reaches_both)
+    wait("a Unix session with each server", has_both_nearby)
 
     def asleep() -> list[int]:
         query = "select count(*) from pg_stat_activity where query like 'select pg_sleep%' and state = 'active'"

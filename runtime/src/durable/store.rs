@@ -175,7 +175,7 @@ impl StoreError {
 
     /// What callers get instead of a store's own error. That has paths and addresses, and callers may be anonymous.
     pub(super) fn withheld() -> Self {
-        Self::new("`qmesh doctor` and the log of the service's node have the cause")
+        Self::new("a request to the store failed; `qmesh doctor` and the node's log say why")
     }
 }
 

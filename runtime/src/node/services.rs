@@ -175,9 +175,9 @@ impl NodeInner {
         let policy = self.policy();
         let SpawnableService { endpoint, spawn } = server.start(Arc::<Self>::clone(self));
         let (node, failed) = (Arc::downgrade(self), Arc::clone(&name));
-        let on_permanent_stop = move |reason: &str| {
+        let on_permanent_stop = move |_reason: &str| {
             if let Some(node) = node.upgrade() {
-                node.remove_failed_service(&failed, reason);
+                node.remove_failed_service(&failed);
             }
         };
         let spec = ChildSpec {
@@ -248,18 +248,15 @@ impl NodeInner {
     }
 
     /// Removes a service that has failed more often than its policy allows. Queued calls do not
-    /// run.
-    fn remove_failed_service(&self, name: &str, reason: &str) {
+    /// run. Their callers may be anonymous, so only the event and `doctor` have the service's last error.
+    fn remove_failed_service(&self, name: &str) {
         let endpoint = self.services.offers.get(name).map(|offer| Arc::clone(&offer.endpoint));
         let Some(endpoint) = endpoint else { return };
         // Insert into `given_up` before removing from `offers`, so that a claim for the service's keys always
         // finds the endpoint in one of the two maps.
         self.services.given_up.insert(name.to_owned(), Arc::clone(&endpoint));
         self.services.offers.remove(name);
-        endpoint.close(&format!(
-            "{name} failed too often on {} and is no longer restarted: {reason}",
-            self.name()
-        ));
+        endpoint.close(&format!("{name} failed too often on {} and is no longer restarted", self.name()));
         self.services_changed();
         if let Err(error) = self.announce_services() {
             tracing::error!(

@@ -83,10 +83,14 @@ impl StoreStatus {
         let (why, mut inner) = (events::why(error.to_string()), self.inner.lock());
         let is_new = inner.failed_at.replace(Instant::now()).is_none_or(|at| at.elapsed() >= FAILURE_SHOWN);
         inner.report.failures += 1;
-        inner.report.failure = Some(why.clone());
+        let has_other_cause = inner.report.failure.replace(why.clone()).is_some_and(|before| before != why);
         drop(inner);
+        let log =
+            || tracing::warn!(target: "qmesh::durable", why, "the store of a durable service has failed");
         if is_new {
-            tracing::warn!(target: "qmesh::durable", why, "the store of a durable service has failed");
+            log();
+        } else if has_other_cause {
+            self.warn(log);
         }
     }
 
