@@ -30,8 +30,8 @@ pub(crate) use tree::{ActorKind, ActorProbe, ActorReport, Tree};
 pub(crate) type Spawn =
     Box<dyn Fn(ActorCell) -> BoxFuture<'static, Result<ActorCell, SpawnErr>> + Send + Sync + 'static>;
 
-/// A function that runs when a child is stopped permanently. It receives the reason.
-pub(crate) type OnPermanentStop = Box<dyn Fn(&str) + Send + Sync + 'static>;
+/// A function that runs when a child is stopped permanently.
+pub(crate) type OnPermanentStop = Box<dyn Fn() + Send + Sync + 'static>;
 
 /// The description of a child.
 pub(crate) struct ChildSpec {
@@ -41,7 +41,7 @@ pub(crate) struct ChildSpec {
     /// `None` if the child is never restarted and its exit is not reported.
     pub(crate) restart: Option<RestartPolicy>,
     pub(crate) spawn: Spawn,
-    /// Called once, with the reason, when the child failed more often than its policy allows.
+    /// Called once when the child failed more often than its policy allows.
     pub(crate) on_permanent_stop: Option<OnPermanentStop>,
     /// Reports the child's load for the supervision tree.
     pub(crate) probe: Option<ActorProbe>,
@@ -338,7 +338,7 @@ impl State {
                 if let Some(child) = self.children.remove(name)
                     && let Some(on_permanent_stop) = child.spec.on_permanent_stop
                 {
-                    on_permanent_stop(reason);
+                    on_permanent_stop();
                 }
             }
         }

@@ -94,7 +94,7 @@ impl NodeInner {
         let guard = CallbackGuard { id, node: Arc::clone(self), callback: Arc::clone(&callback) };
         // The supervisor calls `on_permanent_stop` when it no longer restarts the callback.
         let (failed, node_name) = (Arc::clone(&callback), self.name().to_owned());
-        let on_permanent_stop = move |_reason: &str| {
+        let on_permanent_stop = move || {
             let detail = format!("the callback failed too often on {node_name} and is no longer restarted");
             failed.end(Failure::not_executed(Reason::Stale, detail));
         };

@@ -175,7 +175,7 @@ impl NodeInner {
         let policy = self.policy();
         let SpawnableService { endpoint, spawn } = server.start(Arc::<Self>::clone(self));
         let (node, failed) = (Arc::downgrade(self), Arc::clone(&name));
-        let on_permanent_stop = move |_reason: &str| {
+        let on_permanent_stop = move || {
             if let Some(node) = node.upgrade() {
                 node.remove_failed_service(&failed);
             }
