@@ -1,54 +1,31 @@
 """Runs the steps in .ci/steps, in parallel where .ci/schedule.toml allows it.
 
-Without a step, runs all of them. With steps, runs only those and the steps that install or build their prerequisites.
+Without a step, runs the steps of every run and the steps whose subject has changed, and then others in rotation while time
+remains. With steps, runs only those and the steps that install or build their prerequisites.
 A full run needs Rust, a C compiler, git, Python 3.11 and root on Debian.
 """
 
 import argparse
 import contextlib
+import math
 import os
 import shutil
 import signal
 import subprocess
 import sys
 import time
-import tomllib
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 
-CI = Path(__file__).resolve().parent
-LOGS = CI.parent / "target" / "ci"
-# The step that installs the `programs` of the selected steps.
-APT = "apt"
-LOAD_MAX = 4
+from schedule import APT, CI, LOAD_MAX, LOGS, Step, read_schedule, with_needs
+from selection import History, changed_steps, rotation
+
+# The rotation fills a run up to this duration.
+MINUTES = 40
+# A step whose subject has changed starts only if it should end by then, so that a slow machine still gives a verdict.
+CHANGED_MINUTES_MAX = 75
 POLL_SECONDS = 0.1
 KILL_AFTER_SECONDS = 5
-
-
-@dataclass
-class Step:
-    """An entry of schedule.toml, which explains the fields."""
-
-    name: str
-    load: int
-    minutes: float = 10
-    cargo: bool = False
-    needs: list[str] = field(default_factory=list)
-    after: list[str] = field(default_factory=list)
-    programs: list[str] = field(default_factory=list)
-
-    @property
-    def script(self) -> Path:
-        return CI / "steps" / self.name
-
-    @property
-    def log(self) -> Path:
-        return LOGS / f"{self.name}.log"
-
-    @property
-    def summary(self) -> str:
-        """The line below the shebang."""
-        return self.script.read_text().splitlines()[1].removeprefix("# ")
 
 
 @dataclass
@@ -58,32 +35,6 @@ class Outcome:
     problem: str
     seconds: float = 0
     cpu_seconds: float = 0
-
-
-def read_schedule() -> dict[str, Step]:
-    steps: dict[str, Step] = {}
-    for name, fields in tomllib.loads((CI / "schedule.toml").read_text()).items():
-        step = Step(name, **fields)
-        if step.programs:
-            step.needs.append(APT)
-        # Together, these two rules guarantee that some step can always start.
-        if unknown := set(step.needs + step.after) - set(steps):
-            sys.exit(f"ci: schedule.toml must list {', '.join(sorted(unknown))} above {name}")
-        if not 0 <= step.load <= LOAD_MAX:
-            sys.exit(f"ci: the load of {name} must be between 0 and {LOAD_MAX}")
-        steps[name] = step
-    if unmatched := set(steps) ^ {script.name for script in (CI / "steps").iterdir()}:
-        sys.exit(f"ci: each step needs a file in .ci/steps and an entry in schedule.toml: {', '.join(sorted(unmatched))}")
-    return steps
-
-
-def select(steps: dict[str, Step], names: list[str]) -> list[Step]:
-    """Returns the named steps and their prerequisites, in the order of the schedule."""
-    selected = set(names or steps)
-    for step in reversed(steps.values()):
-        if step.name in selected:
-            selected.update(step.needs)
-    return [step for step in steps.values() if step.name in selected]
 
 
 def clock(seconds: float) -> str:
@@ -150,13 +101,34 @@ class Job:
 class Run:
     """Schedules the selected steps, and collects their outcomes."""
 
-    def __init__(self, steps: list[Step], keep_going: bool) -> None:
-        self.steps, self.keep_going, self.started = steps, keep_going, time.monotonic()
+    def __init__(self, keep_going: bool) -> None:
+        self.keep_going, self.started = keep_going, time.monotonic()
+        self.steps: list[Step] = []
         self.jobs: dict[str, Job] = {}
         self.outcomes: dict[str, Outcome] = {}
+        # The steps that are left out if they would not end by this minute of the run.
+        self.deadlines: dict[str, float] = {}
         self.interrupted = False
-        programs = sorted({program for step in steps for program in step.programs})
-        self.environment = os.environ | {"CI_PROGRAMS": " ".join(programs), "CI_KEEP_GOING": "1" if keep_going else ""}
+
+    @property
+    def minutes(self) -> float:
+        return (time.monotonic() - self.started) / 60
+
+    def goes_on(self) -> bool:
+        return not self.interrupted and (self.keep_going or not self.failed())
+
+    def add(self, steps: list[Step], deadline: float | None = None) -> None:
+        """Selects more steps. `deadline` applies to those that are not selected yet."""
+        new = [step for step in steps if step not in self.steps]
+        if any(step.programs for step in new):
+            self.outcomes.pop(APT, None)
+        self.steps += new
+        if deadline is not None:
+            self.deadlines |= {step.name: deadline for step in new}
+
+    def environment(self) -> dict[str, str]:
+        programs = sorted({program for step in self.steps for program in step.programs})
+        return os.environ | {"CI_PROGRAMS": " ".join(programs), "CI_KEEP_GOING": "1" if self.keep_going else ""}
 
     def failed(self) -> list[str]:
         return [name for name, outcome in self.outcomes.items() if outcome.problem]
@@ -173,15 +145,32 @@ class Run:
             and not (step.cargo and any(other.cargo for other in running))
         )
 
+    def slowness(self) -> float:
+        """How much longer than usual the builds of this run have taken."""
+        builds = [step for step in self.steps if step.cargo and step.load and step.name in self.outcomes]
+        usual = sum(step.takes for step in builds)
+        return max(1, sum(self.outcomes[step.name].seconds for step in builds) / 60 / usual) if usual else 1
+
+    def is_too_late_for(self, step: Step) -> bool:
+        """Whether the step would miss its deadline, or make the steps without a deadline miss it."""
+        if step.name not in self.deadlines:
+            return False
+        reserved = sum(other.takes for other in self.steps if other.name not in self.deadlines and other.name not in self.outcomes)
+        # A prerequisite is useless unless a step that needs it fits too.
+        dependent = 0 if step.paths else min((other.takes for other in self.steps if step.name in other.needs), default=math.inf)
+        return self.minutes + (step.takes + dependent + reserved) * self.slowness() > self.deadlines[step.name]
+
     def start_steps(self) -> None:
-        for step in self.steps:
+        for step in sorted(self.steps, key=lambda step: step.position):
             if step.name in self.jobs or step.name in self.outcomes:
                 continue
             if missing := [name for name in step.needs if name in self.failed()]:
                 self.outcomes[step.name] = Outcome(f"skipped, needs {', '.join(missing)}")
+            elif not set(step.needs) <= {other.name for other in self.steps} or (self.can_start(step) and self.is_too_late_for(step)):
+                self.steps.remove(step)
             elif self.can_start(step):
                 print(f"--- {step.name} started at {clock(time.monotonic() - self.started)}")
-                self.jobs[step.name] = Job(step, self.environment)
+                self.jobs[step.name] = Job(step, self.environment())
 
     def finish(self, job: Job, outcome: Outcome) -> None:
         job.stop()
@@ -193,7 +182,7 @@ class Run:
 
     def run(self) -> None:
         try:
-            while len(self.outcomes) < len(self.steps) and not self.interrupted and (self.keep_going or not self.failed()):
+            while len(self.outcomes) < len(self.steps) and self.goes_on():
                 self.start_steps()
                 time.sleep(POLL_SECONDS)
                 for job in list(self.jobs.values()):
@@ -214,29 +203,57 @@ class Run:
         if self.failed():
             print(f"\nci: failed after {total}: {' '.join(self.failed())} (logs in {LOGS})")
         elif not unfinished:
-            print(f"\nci: all {len(self.steps)} steps passed in {total}")
+            print(f"\nci: all {len(self.steps)} selected steps passed in {total}")
         return not unfinished and not self.failed()
+
+
+def run_selection(run: Run, steps: dict[str, Step], since: str | None, minutes: float, history: History) -> list[str]:
+    """Runs the steps of every run and the changed ones, then the rotation. Returns the changed steps that found no time."""
+    changed = changed_steps(steps, since, history)
+    run.add(with_needs(steps, [step.name for step in steps.values() if step.always]))
+    run.add(with_needs(steps, changed), max(minutes, CHANGED_MINUTES_MAX))
+    run.run()
+    if run.goes_on() and (rotating := rotation(steps, set(run.outcomes), (minutes - run.minutes) / run.slowness(), history)):
+        print(f"\nci: in rotation: {' '.join(rotating)}")
+        run.add(with_needs(steps, rotating), minutes)
+        run.run()
+    return [name for name in changed if steps[name] not in run.steps]
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog=".ci/run", description=__doc__)
     parser.add_argument("steps", nargs="*", metavar="STEP")
+    parser.add_argument("--all", action="store_true", help="run every step, however long that takes")
+    parser.add_argument("--since", metavar="COMMIT", help="count changes from this commit (default: the last one at which each step passed here)")
+    parser.add_argument("--minutes", type=float, help=f"the duration that the rotation fills (default: {MINUTES})")
     parser.add_argument("--list", action="store_true", help="list the steps instead of running them")
     parser.add_argument("--keep-going", action="store_true", help="continue after a failure, and list the failed steps at the end")
     arguments, steps = parser.parse_args(), read_schedule()
     if unknown := [name for name in arguments.steps if name not in steps]:
         parser.error(f"no such step: {' '.join(unknown)}; --list shows the steps")
-    selected = select(steps, arguments.steps)
+    if sum(map(bool, (arguments.steps, arguments.all, arguments.since or arguments.minutes is not None))) > 1:
+        parser.error("steps, --all, and --since or --minutes each select the steps; give only one of them")
+    named = with_needs(steps, arguments.steps or steps)
     if arguments.list:
-        for step in selected:
-            print(f"{step.name:14} {step.summary}")
+        for step in named:
+            print(f"{step.name:14} {'always' if step.always else 'selected' if step.paths else 'if needed':10} {step.summary}")
         return
     LOGS.mkdir(parents=True, exist_ok=True)
-    run = Run(selected, arguments.keep_going)
+    run, history, unchecked = Run(arguments.keep_going), History(), []
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, run.interrupt)
-    run.run()
-    sys.exit(0 if run.report() else 1)
+    if arguments.steps or arguments.all:
+        run.add(named)
+        run.run()
+    else:
+        unchecked = run_selection(run, steps, arguments.since, MINUTES if arguments.minutes is None else arguments.minutes, history)
+    has_passed = run.report()
+    if left_out := [step.name for step in named if step.paths and step not in run.steps]:
+        print(f"ci: left out: {' '.join(left_out)}; `.ci/run --all` runs every step")
+    if unchecked:
+        print(f"ci: warning: no time was left for these changed subjects; run `.ci/run {' '.join(unchecked)}`")
+    history.save([name for name, outcome in run.outcomes.items() if not outcome.problem])
+    sys.exit(0 if has_passed else 1)
 
 
 if __name__ == "__main__":

@@ -4,13 +4,18 @@ on:
   push:
     branches: [main]
   pull_request:
+  # Every step, once a day.
+  schedule:
+    - cron: "17 3 * * *"
+  workflow_dispatch:
 
 permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.workflow }}-${{ github.ref }}
-  cancel-in-progress: true
+  group: ${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
+  # A cancelled push would leave its changes unchecked.
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
   ci:
@@ -33,4 +38,9 @@ jobs:
         with:
           tool: cargo-deny@0.19.0
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: .ci/run --keep-going
+      - if: github.event_name == 'push' || github.event_name == 'pull_request'
+        run: .ci/run --keep-going --since "$BASE"
+        env:
+          BASE: ${{ github.event.pull_request.base.sha || github.event.before }}
+      - if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+        run: .ci/run --keep-going --all

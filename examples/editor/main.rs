@@ -19,7 +19,7 @@ use qmesh::prelude::*;
 use qmesh_examples::processes::{exit_with_parent, supervise};
 use qmesh_gateway::{Callers, Gateway};
 use qmesh_replicas::{Event, ReplicaService, Replicas};
-use qmesh_services::store::Configured;
+use qmesh_store::Configured;
 
 const SOURCES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/editor");
 

@@ -228,7 +228,7 @@ impl NodeBuilder {
         self
     }
 
-    /// Sets where [durable](Server::durable) services with the store `qmesh_services::store::Configured` keep
+    /// Sets where [durable](Server::durable) services with the store `qmesh_store::Configured` keep
     /// their state: a directory, or a PostgreSQL URL (default: the node's part of the data directory).
     pub fn state_store(mut self, location: impl Into<String>) -> Self {
         self.state_store.location = Some(location.into());

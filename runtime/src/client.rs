@@ -85,7 +85,7 @@ use crate::{
     builder::StartError,
     call::{Failure, key::CallKey},
     client::{
-        invocation::Invocation, local_call::downcast, options::CallTerms, pinning::Pinning,
+        invocation::Invocation, local_call::typed, options::CallTerms, pinning::Pinning,
         selection::Selection, table::EndpointTable,
     },
     codec::Codec,
@@ -93,7 +93,7 @@ use crate::{
     handle::Node,
     layer::{CallLayer, LayerSide, Layers},
     node::{NodeInner, Target},
-    service::{Contract, LocalEndpoint, Serve, Server, StreamReply},
+    service::{Contract, Endpoint, Serve, Server, StreamReply},
 };
 
 /// Calls the services of contract `C`, on this node or anywhere in the mesh.
@@ -385,7 +385,7 @@ impl<C: Contract> Client<C> {
         C: Serve<S>,
     {
         let identity = Identity::issued_by(&Authority::ephemeral("local")?);
-        let (network, name) = (MemoryNetwork::new(0), Arc::clone(&server.name));
+        let (network, name) = (MemoryNetwork::new(0), Arc::clone(&server.settings.name));
         let node = Node::builder("local").identity(identity).memory(&network).serve(server).start().await?;
         Ok(Self::with_node(Arc::clone(node.inner()), &name, None, Some(node)))
     }
@@ -462,10 +462,10 @@ impl<C: Contract> Client<C> {
     /// # Errors
     /// *Not sent*, if the only endpoint has another version of the contract.
     #[inline]
-    fn local_endpoint(table: &EndpointTable) -> Result<Option<Arc<LocalEndpoint<C>>>, Failure> {
+    fn local_endpoint(table: &EndpointTable) -> Result<Option<Arc<Endpoint>>, Failure> {
         match &table.local {
             None => Ok(None),
-            Some(local) => match downcast(Arc::clone(local)) {
+            Some(local) => match typed::<C>(Arc::clone(local)) {
                 Err(_other) if local.takes_bytes() || table.remotes().next().is_some() => Ok(None),
                 here => here.map(Some),
             },
@@ -475,7 +475,7 @@ impl<C: Contract> Client<C> {
     /// Like [`local_endpoint`](Self::local_endpoint), for a one-way send. A send stays local unless the
     /// balancer ranks another instance in a better tier (priority class) than the local instance.
     #[inline]
-    fn local_for_send(table: &EndpointTable) -> Result<Option<Arc<LocalEndpoint<C>>>, Failure> {
+    fn local_for_send(table: &EndpointTable) -> Result<Option<Arc<Endpoint>>, Failure> {
         if table.local.is_none() || table.avoids_local() { Ok(None) } else { Self::local_endpoint(table) }
     }
 

@@ -1,6 +1,6 @@
 //! Durable entities: state that survives crashes and moves, without storage code.
 //!
-//! [`Server::durable`](crate::Server::durable) turns it on. The crate `qmesh-services` has stores for a file
+//! [`Server::durable`](crate::Server::durable) turns it on. The crate `qmesh-store` has stores for a file
 //! and for PostgreSQL, and `qmesh::testing` has one in memory. The types here are for authors of other stores.
 //!
 //! Each `&mut self` call or job is a *turn*. When it ends, the entity's state, reminders, outbox and reply

@@ -1,6 +1,8 @@
 //! Access to private code on the hot path, for the benchmarks that count instructions
 //! (`tests/instructions`).
 
+use std::marker::PhantomData;
+
 use bytes::{Bytes, BytesMut};
 
 use crate::{
@@ -32,13 +34,13 @@ pub fn decode_frames(bytes: Bytes) -> usize {
 
 /// The queue of a service.
 #[derive(Debug)]
-pub struct Queue<C: Contract>(Inbox<C>);
+pub struct Queue<C: Contract>(Inbox, PhantomData<C>);
 
 impl<C: Contract> Queue<C> {
     /// Creates a queue with `capacity` slots.
     #[must_use]
     pub fn new(capacity: usize) -> Self {
-        Self(Inbox::new(C::NAME.into(), capacity, std::sync::Arc::default()))
+        Self(Inbox::new(C::NAME.into(), capacity, std::sync::Arc::default()), PhantomData)
     }
 
     /// Repeatedly acquires and releases a slot. Returns the number of successes.

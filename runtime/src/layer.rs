@@ -28,7 +28,10 @@ pub struct Request {
 }
 
 /// Makes the call, with its metadata as modified by the layers.
-type Forward = Box<dyn FnOnce(Option<Arc<Metadata>>) -> BoxFuture<'static, Result<Response, Failure>> + Send>;
+pub(crate) type Forward = Box<dyn FnOnce(Option<Arc<Metadata>>) -> Responding + Send>;
+
+/// The pending response to a call.
+pub(crate) type Responding = BoxFuture<'static, Result<Response, Failure>>;
 
 /// The response to a call on its way back through the layers. A failed call yields an error instead.
 pub struct Response {

@@ -207,10 +207,13 @@ pub mod prelude {
 pub mod __cli {
     pub use qmesh_transport::RETURN_LIFETIME;
 
+    #[cfg(feature = "websocket")]
+    pub use crate::run::https_proxy;
     pub use crate::run::{
-        Exporting, Probes, args, console, health, hosting, https_proxy, identity, local_time, logs, parse,
-        reload, rules, run_with_flags, settings, show, signals, terminal, with_causes, wrap,
+        Exporting, Probes, args, console, health, hosting, identity, local_time, logs, parse, reload, rules,
+        run_with_flags, settings, show, signals, terminal, with_causes, wrap,
     };
+    pub use crate::time::own_delay;
 }
 
 /// Internals used by the code that `#[qmesh::service]` generates. Not a stable API.

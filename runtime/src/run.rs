@@ -54,11 +54,12 @@ use crate::builder::NodeBuilder;
 pub use self::no_telemetry::Exporting;
 #[cfg(feature = "telemetry")]
 pub use self::telemetry::Exporting;
+#[cfg(feature = "websocket")]
+pub use self::web::https_proxy;
 pub use self::{
     probes::Probes,
     problem::{ProgramError, with_causes},
     program::Program,
-    web::https_proxy,
 };
 
 /// The result of a program's *work*, the async closure passed to [`run_with`]. `?` converts any error into
@@ -128,6 +129,11 @@ pub fn run_with_flags<F: clap::Args>(work: impl AsyncFnOnce(Program, F) -> Progr
 }
 
 fn launch(add_flags: fn(Command) -> Command, work: impl AsyncFnOnce(Program) -> ProgramResult) -> ExitCode {
+    launch_boxed(add_flags, Box::new(|program| Box::pin(async { work(program).await })))
+}
+
+/// Not generic, so that a program does not compile the runtime's setup again after each edit.
+fn launch_boxed(add_flags: fn(Command) -> Command, work: lifetime::Work<'_>) -> ExitCode {
     let parsed = match start::read(add_flags) {
         Ok(parsed) => parsed,
         Err(code) => return code,

@@ -190,7 +190,7 @@ impl Telemetry {
     pub(crate) fn calling_service(&self) -> Option<String> {
         let handler = inherited::handler()?;
         let watch = self.watch.as_ref();
-        Some(watch.map_or_else(|| (handler.contract)().to_owned(), |watch| watch.service_of(handler)))
+        Some(watch.map_or_else(|| (*handler.contract).to_owned(), |watch| watch.service_of(handler)))
     }
 
     /// Like `calling_service`, but includes the method.

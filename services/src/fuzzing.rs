@@ -9,7 +9,6 @@ pub use crate::{
     mailbox::messages::services_lease,
     nats::fuzzing::services_nats,
     qight::fuzzing::services_qight,
-    store::{services_block, services_connection_string, services_journal, services_page},
     topics::fuzzing::services_topic_frames,
     tunnel::fuzzing::{services_postgres, services_socks},
 };
@@ -18,14 +17,10 @@ pub use crate::{
 qmesh_test_support::fuzz_test! {
     "services_";
     services_backup: 256 << 10,
-    services_block: 64 << 10,
-    services_journal: 4 << 20,
     services_lease: 1 << 10,
-    services_page: 1 << 20,
     services_nats: 1 << 10,
     services_qight: 16 << 10,
     services_topic_frames: 4 << 10,
     services_postgres: 4 << 10,
-    services_connection_string: 64 << 10,
     services_socks: 2 << 10,
 }

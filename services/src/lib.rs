@@ -30,7 +30,6 @@
 
 pub mod clock;
 mod content;
-mod cron;
 pub mod echo;
 #[cfg(any(test, feature = "__fuzzing"))]
 #[doc(hidden)]
@@ -43,13 +42,12 @@ mod pattern;
 mod port;
 pub mod qight;
 mod rate;
-mod sorted;
 mod stock;
 pub mod store;
 pub mod topics;
 pub mod tunnel;
 
 pub use content::Content;
-pub use cron::{Cron, InvalidCron};
 pub use port::Port;
+pub use qmesh_store::{Cron, InvalidCron};
 pub use stock::{Stock, UnknownService};

@@ -61,7 +61,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use qmesh::{Context, Receiver};
 
-pub(crate) use self::entry::is_sound;
 pub use self::{
     access::{Acting, Settings},
     client::{Deliveries, Delivery, Mailboxes},

@@ -22,6 +22,9 @@ pub trait Dialer: fmt::Debug + Send + Sync + 'static {
     async fn dial(&self, address: &Address, expected: Option<NodeId>) -> Result<Arc<dyn Session>, DialError>;
 }
 
+/// The reason of [`DialError::not_accepting`].
+const NOT_ACCEPTING: &str = "it is not accepting sessions";
+
 /// An error from dialling an address. No state is left behind, so it is safe to retry.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -87,4 +90,17 @@ pub enum DialError {
         /// A description of the failure.
         reason: String,
     },
+}
+
+impl DialError {
+    pub(crate) fn not_accepting(address: Address) -> Self {
+        Self::RefusedByPeer { address, reason: NOT_ACCEPTING.to_owned() }
+    }
+
+    /// Whether the peer refused the dial regardless of our certificate, because it is shutting down or has too
+    /// many handshakes in progress.
+    #[must_use]
+    pub fn is_not_accepting(&self) -> bool {
+        matches!(self, Self::RefusedByPeer { reason, .. } if reason == NOT_ACCEPTING)
+    }
 }

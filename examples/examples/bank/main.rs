@@ -8,7 +8,7 @@ use std::{path::Path, time::Duration};
 
 use anyhow::Result;
 use qmesh::prelude::*;
-use qmesh_services::store::Configured;
+use qmesh_store::Configured;
 
 use self::account::{AccountClient, Ledger};
 

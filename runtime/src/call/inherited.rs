@@ -53,8 +53,8 @@ impl Allowance {
 /// Identifies the running handler, which is the origin of any nested calls.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Handler {
-    /// Returns the name of the contract.
-    pub(crate) contract: fn() -> &'static str,
+    /// The name of the contract. The second reference keeps this field one word wide.
+    pub(crate) contract: &'static &'static str,
     pub(crate) method: &'static Method,
     /// The memory address of the service, used as an id. It distinguishes services when several nodes in one
     /// process serve the same contract.

@@ -77,7 +77,7 @@ pub(super) enum Purpose {
 /// An endpoint that is ready for calls. A remote endpoint comes with its open channel.
 #[derive(Clone, Debug)]
 pub(crate) enum ReachedEndpoint {
-    Local(Arc<dyn Endpoint>),
+    Local(Arc<Endpoint>),
     Remote { remote: Arc<PeerEndpoint>, channel: Arc<ChannelCaller> },
 }
 
@@ -88,7 +88,7 @@ pub(crate) enum ReachedEndpoint {
     reason = "destructured immediately; a box would allocate for each stream"
 )]
 pub(crate) enum StreamEndpoint {
-    Local(Arc<dyn Endpoint>),
+    Local(Arc<Endpoint>),
     Remote(DedicatedChannel),
 }
 
@@ -192,8 +192,8 @@ impl CallAttempts {
         classify: Classify<'_>,
     ) -> Result<Option<RawReply>, Failure> {
         match endpoint {
-            ReachedEndpoint::Local(local) if self.may_retry_local(&*local) => {
-                let (node, method) = (Arc::clone(&self.node), self.local_method(&*local));
+            ReachedEndpoint::Local(local) if self.may_retry_local(&local) => {
+                let (node, method) = (Arc::clone(&self.node), self.local_method(&local));
                 let at = Destination::local(&node, method.is_ok_and(|found| found.method.idempotent));
                 let at = Destination { is_durable: local.store().is_some(), ..at };
                 match self.start_local(&local, arguments) {
@@ -251,7 +251,7 @@ impl CallAttempts {
     /// Calls a local endpoint once. A one-way method returns as soon as the send is queued.
     pub(super) async fn call_local(
         &mut self,
-        local: &Arc<dyn Endpoint>,
+        local: &Arc<Endpoint>,
         arguments: &mut EncodedArguments,
     ) -> Result<RawReply, Failure> {
         let ended = self.start_local(local, arguments)?.await;
@@ -261,13 +261,13 @@ impl CallAttempts {
 
     fn start_local(
         &mut self,
-        local: &Arc<dyn Endpoint>,
+        local: &Arc<Endpoint>,
         arguments: &mut EncodedArguments,
     ) -> Result<impl Future<Output = AttemptResult> + Send + use<>, Failure> {
         let deadline = self.deadline();
         let choice = Choice::local(&self.node).after(&self.failed_nodes);
         let conditions = Conditions::call(deadline, self.terms.begin_attempt(choice));
-        let NumberedMethod { number: method, method: declared } = self.local_method(&**local)?;
+        let NumberedMethod { number: method, method: declared } = self.local_method(local)?;
         if declared.upload || declared.download {
             return Err(streams_required(declared.name));
         }
@@ -285,7 +285,7 @@ impl CallAttempts {
         })
     }
 
-    fn local_method(&self, local: &dyn Endpoint) -> Result<NumberedMethod, Failure> {
+    fn local_method(&self, local: &Endpoint) -> Result<NumberedMethod, Failure> {
         let requested = self.route.spec.methods.get(self.terms.method).ok_or_else(|| {
             Failure::not_sent(Reason::Protocol, "the contract has no method with this index")
         })?;

@@ -23,10 +23,10 @@ use crate::{
         answer::{self, decode},
         attempts::{CallAttempts, ReachedEndpoint, SentAttempt},
         invocation::Invocation,
-        local_call::{LocalCall, Make, downcast, in_turn},
+        local_call::{LocalCall, Make, typed},
         options::CallTerms,
         outgoing_calls::{AttemptResult, ChannelCaller, InFlight},
-        pinning::{PinnedTurn, Pinning},
+        pinning::{PinnedTurn, Pinning, in_turn},
         setters::setters,
     },
     codec::Role,
@@ -142,7 +142,7 @@ where
         if terms.steering().is_some_and(|steering| steering.needs_retry_loop()) {
             return self.enter_retry_loop(client.new_attempts(terms), &arguments);
         }
-        let local = match Client::local_endpoint(&table) {
+        let local = match Client::<C>::local_endpoint(&table) {
             Ok(local) => local,
             Err(failure) => return State::failed(failure),
         };
@@ -238,41 +238,20 @@ where
         let (pinning, mut attempts) = (Arc::clone(pinning), self.invocation.client.new_attempts(terms));
         State::Boxed(Box::pin(async move {
             // The client's next call waits until `turn` is dropped.
-            let PinnedTurn { turn, endpoint } = pinning.wait_for_turn(&mut attempts).await?;
-            match endpoint {
-                ReachedEndpoint::Local(local) if local.takes_bytes() => {
-                    let mut encoded = EncodedArguments::new(attempts.route.spec.codec, &arguments)?;
-                    let raw = in_turn(turn, attempts.call_local(&local, &mut encoded)).await?;
-                    decode::<R>(forms, encoded.answer_codec(), &raw)
-                }
-                ReachedEndpoint::Local(local) => {
-                    let local = downcast::<C>(local)?;
+            match pinning.wait_for_turn(&mut attempts).await? {
+                PinnedTurn { turn, endpoint: ReachedEndpoint::Local(local) } if !local.takes_bytes() => {
+                    let local = typed::<C>(local)?;
                     local.inbox.admit(attempts.deadline(), Instant::now()).await?;
                     let call = LocalCall::<C, A, R> { local, arguments, make };
                     let answer = call.attempt_once(&attempts.node, attempts.terms, Instant::now())?;
                     in_turn(turn, answer).await
                 }
-                ReachedEndpoint::Remote { remote, channel } => {
-                    let codec = channel.codec();
-                    let arguments = codec.encode_arguments(&arguments)?;
-                    let choice = Choice::remote(&attempts.node, &attempts.route, &remote).pinned(true);
-                    let sent = attempts.terms.send_attempt(
-                        choice,
-                        &channel,
-                        &arguments,
-                        Instant::now(),
-                        Waker::noop(),
-                    );
-                    drop(turn);
-                    let answer = match sent {
-                        Ok(call) => attempts
-                            .terms
-                            .end_attempt(call.await, |reply| answer::typed::<C, _>(forms.1, codec, reply)),
-                        Err(failure) => Err(failure),
-                    };
-                    answer
-                        .map_err(|failure| failure.at(remote.name()))
-                        .and_then(|raw| decode::<R>(forms, codec, &raw))
+                turn => {
+                    let codec = turn.codec(&attempts);
+                    let encoded = EncodedArguments::new(codec, &arguments)?;
+                    let classify = |codec, reply: &_| answer::typed::<C, _>(forms.1, codec, reply);
+                    let raw = turn.call_encoded(attempts, encoded, &classify).await?;
+                    decode::<R>(forms, codec, &raw)
                 }
             }
         }))

@@ -3,14 +3,14 @@
 
 use std::{mem::ManuallyDrop, sync::Arc};
 
+use erased_serde::Serialize;
 use futures_util::future::BoxFuture;
-use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::{
     call::{Failure, Method, Reason},
     client::{CallOptions, Client},
-    layer::{CallFacts, LayeredAnswer},
+    layer::{CallFacts, LayeredAnswer, Responding, Response},
     service::Contract,
     telemetry::{
         self, CallShape, CallTrace, CalledMethod, MeasuredMethod, MethodName, RecordedCall,
@@ -74,7 +74,7 @@ impl<C: Contract> Invocation<C> {
     /// Makes the sampling decision, and records the invocation if it is traced or a control client is
     /// watching the traffic. Must be called before the invocation starts.
     #[inline]
-    pub(crate) fn record<A: Serialize>(&mut self, arguments: &A) {
+    pub(crate) fn record(&mut self, arguments: &dyn Serialize) {
         if self.is_below_layers {
             return;
         }
@@ -87,13 +87,13 @@ impl<C: Contract> Invocation<C> {
 
     /// Like [`record`](Self::record), for an invocation whose caller has set the trace explicitly.
     #[cold]
-    fn record_in_explicit_trace<A: Serialize>(&mut self, arguments: &A) {
+    fn record_in_explicit_trace(&mut self, arguments: &dyn Serialize) {
         let Trace::Of(given) = self.options.trace.clone() else { return };
         telemetry::adopt(&given.span_parent.context, || self.record_in_current_trace(arguments));
     }
 
     #[inline]
-    fn record_in_current_trace<A: Serialize>(&mut self, arguments: &A) {
+    fn record_in_current_trace(&mut self, arguments: &dyn Serialize) {
         let telemetry = self.client.node().telemetry();
         // `retention` decides whether the trace is stored. `watched` is set while a control client watches
         // the traffic.
@@ -105,13 +105,13 @@ impl<C: Contract> Invocation<C> {
     }
 
     #[cold]
-    fn record_now<A: Serialize>(&mut self, arguments: &A, retention: Option<RetentionDecision>) {
+    fn record_now(&mut self, arguments: &dyn Serialize, retention: Option<RetentionDecision>) {
         let Some(method) = C::METHODS.get(self.method) else { return };
         let recorded = retention.and_then(|retention| self.begin_record(method, retention));
         let watched = self.client.node().telemetry().watched().and_then(|watch| {
             let service = self.client.service_name();
             let called = CalledMethod { service, method: method.name, guest: None };
-            watch.call(called, || self.options.trace(), || telemetry::tap_payload(arguments))
+            watch.call(called, &|| self.options.trace(), &|| telemetry::tap_payload(arguments))
         });
         self.options.watched.clone_from(&watched);
         *self.recorded.0 = RecordedCall::watched(recorded, watched).map(Box::new);
@@ -194,18 +194,27 @@ impl<C: Contract> Invocation<C> {
     where
         F: Future<Output = Result<T, Failure>> + Send + 'static,
     {
-        let (layers, facts) = (self.client.layers.clone(), self.call_facts());
+        let responding = self.forward_through_layers(Box::new(|below| {
+            let answer = forward(below);
+            Box::pin(async { answer.await.map(Response::of) })
+        }));
+        Box::pin(async { responding?.await?.into_answer() })
+    }
+
+    /// The part of [`through_layers`](Self::through_layers) that all methods of the contract share.
+    fn forward_through_layers(
+        &self,
+        forward: Box<dyn FnOnce(Self) -> Responding + Send>,
+    ) -> Result<Responding, Failure> {
+        let no_layers = || Failure::not_sent(Reason::Unavailable, "the client has no layers");
+        let (layers, facts) = (self.client.layers.clone().ok_or_else(no_layers)?, self.call_facts()?);
         let (client, method, options) = (self.client.without_layers(), self.method, self.options.clone());
-        Box::pin(async move {
-            let no_layers = || Failure::not_sent(Reason::Unavailable, "the client has no layers");
-            let (layers, facts) = (layers.ok_or_else(no_layers)?, facts?);
-            let deadline = facts.deadline;
-            let continue_below = move |metadata| {
-                let options = options.after_layers(deadline, metadata);
-                forward(Self { options, is_below_layers: true, ..Self::new(client, method) })
-            };
-            layers.call(facts, continue_below).await
-        })
+        let deadline = facts.deadline;
+        let continue_below = move |metadata| {
+            let options = options.after_layers(deadline, metadata);
+            forward(Self { options, is_below_layers: true, ..Self::new(client, method) })
+        };
+        Ok(layers.call(facts, Box::new(continue_below)))
     }
 
     /// Returns the layers' view of the invocation.

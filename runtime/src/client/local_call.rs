@@ -3,7 +3,7 @@
 //! Moved arguments cannot be resent, so a call that may fail over to another instance keeps an encoded copy.
 //! The copy is skipped if the method is so quick that encoding would add noticeable overhead.
 
-use std::{future, pin::pin, sync::Arc, task::Poll};
+use std::{future, pin::pin, sync::Arc};
 
 use futures_util::{FutureExt as _, future::BoxFuture};
 use serde::{Serialize, de::DeserializeOwned};
@@ -23,10 +23,9 @@ use crate::{
     },
     node::NodeInner,
     service::{
-        CallResult, Conditions, Contract, Endpoint, Envelope, Forms, LocalAnswer, LocalEndpoint, Reply,
-        Returns, Settled,
+        AnyCall, CallResult, Conditions, Contract, Endpoint, Envelope, Forms, LocalAnswer, Reply, Returns,
+        Settled,
     },
-    task,
 };
 
 /// Builds the typed call for a local endpoint.
@@ -34,7 +33,7 @@ pub type Make<C, A, R> = fn(A, Reply<<R as Returns>::Value, <R as Returns>::Erro
 
 /// A call to the local endpoint that has not started yet.
 pub(super) struct LocalCall<C: Contract, A, R: Returns> {
-    pub(super) local: Arc<LocalEndpoint<C>>,
+    pub(super) local: Arc<Endpoint>,
     pub(super) arguments: A,
     pub(super) make: Make<C, A, R>,
 }
@@ -144,7 +143,7 @@ where
     ) -> Result<impl Future<Output = LocalAnswer<R::Value, R::Error>> + Send + use<C, A, R>, Failure> {
         let (to, answer) = oneshot::channel();
         let conditions = Conditions::call(terms.deadline(), terms.begin_attempt(Choice::local(node)));
-        let call = (self.make)(self.arguments, Reply::local(to));
+        let call = AnyCall::new::<C>((self.make)(self.arguments, Reply::local(to)), terms.method);
         // `run_own` queues a call that this node makes to its own service.
         let queued = self.local.run_own(Envelope::new(call, terms.method, conditions), answer, now);
         if let Err(failure) = &queued {
@@ -156,32 +155,24 @@ where
 
 /// Converts the result of a local call, or its timeout, into an `AttemptResult`.
 #[inline]
-fn result<C: Contract, T>(local: &LocalEndpoint<C>, ended: Result<Settled<T>, Elapsed>) -> AttemptResult<T> {
+fn result<T>(local: &Endpoint, ended: Result<Settled<T>, Elapsed>) -> AttemptResult<T> {
     match ended {
         Ok(Settled { result, retries_spent }) => AttemptResult { result, retries_spent: Some(retries_spent) },
         Err(_elapsed) => AttemptResult { result: Err(local.unanswered()), retries_spent: None },
     }
 }
 
-/// Awaits a pinned client's local call or send. The first poll of `call` delivers the request to the
-/// service's queue or layers. `turn` is then dropped, which lets the client's next call start.
-pub(super) async fn in_turn<T>(turn: impl Send, call: impl Future<Output = T>) -> T {
-    let mut call = pin!(call);
-    let first = task::poll_once(call.as_mut()).await;
-    drop(turn);
-    match first {
-        Poll::Ready(answer) => answer,
-        Poll::Pending => call.await,
-    }
-}
-
-/// Downcasts the local endpoint to its contract's type.
+/// Checks that the local endpoint takes typed calls of the contract `C`.
 ///
 /// # Errors
 /// *Not sent*, if the endpoint has another contract.
-pub(crate) fn downcast<C: Contract>(local: Arc<dyn Endpoint>) -> Result<Arc<LocalEndpoint<C>>, Failure> {
-    local.as_any().downcast().map_err(|_other| {
-        let detail = "this node serves another contract of the same name; use the trait that the node serves";
-        Failure::not_sent(Reason::Incompatible, detail)
-    })
+#[inline]
+pub(crate) fn typed<C: Contract>(local: Arc<Endpoint>) -> Result<Arc<Endpoint>, Failure> {
+    if local.serves::<C>() { Ok(local) } else { Err(other_contract()) }
+}
+
+#[cold]
+fn other_contract() -> Failure {
+    let detail = "this node serves another contract of the same name; use the trait that the node serves";
+    Failure::not_sent(Reason::Incompatible, detail)
 }

@@ -19,15 +19,13 @@ use crate::{
         CallOptions, Client, EncodedArguments, PeerEndpoint,
         attempts::{CallAttempts, ReachedEndpoint},
         invocation::Invocation,
-        local_call::{downcast, in_turn},
+        local_call::typed,
         outgoing_calls::{ChannelCaller, SendMode, TrySend},
-        pinning::{PinnedTurn, Pinning},
+        pinning::{PinnedTurn, Pinning, in_turn},
         setters::setters,
     },
     codec::Role,
-    service::{
-        Conditions, Contract, Endpoint, Envelope, LayeredSend, LocalEndpoint, negotiate, one_way_timed_out,
-    },
+    service::{AnyCall, Conditions, Contract, Endpoint, Envelope, LayeredSend, negotiate, one_way_timed_out},
     wire::head::Head,
 };
 
@@ -185,8 +183,8 @@ where
             {
                 return self.send_encoded_now(local, &arguments, head);
             }
-            (None, _) => Client::local_for_send(&table)?,
-            (Some(Some(Some(ReachedEndpoint::Local(local)))), _) => Some(downcast::<C>(Arc::clone(local))?),
+            (None, _) => Client::<C>::local_for_send(&table)?,
+            (Some(Some(Some(ReachedEndpoint::Local(local)))), _) => Some(typed::<C>(Arc::clone(local))?),
             (Some(_), _) => None,
         };
         let local = local.ok_or_else(not_ready)?;
@@ -195,7 +193,7 @@ where
             let is_revoked = local.core.callback.is_some() && local.inbox.is_closed();
             return Err(if is_revoked { local.inbox.closed_failure() } else { queue_full() });
         }
-        let envelope = Envelope::new((self.make)(arguments), *method, Conditions::one_way(head));
+        let envelope = envelope::<C>((self.make)(arguments), *method, Conditions::one_way(head));
         match local.send_own(envelope, Instant::now())? {
             None => Ok(()),
             Some(sending) => sending.finish_now(),
@@ -204,9 +202,9 @@ where
 
     /// Sends to a local endpoint that takes bytes, without waiting.
     #[cold]
-    fn send_encoded_now(&self, local: &Arc<dyn Endpoint>, arguments: &A, head: Head) -> Result<(), Failure> {
+    fn send_encoded_now(&self, local: &Arc<Endpoint>, arguments: &A, head: Head) -> Result<(), Failure> {
         let spec = &self.invocation.client.route().spec;
-        let method = negotiate::find(&spec.methods[self.invocation.method], &**local)?.number;
+        let method = negotiate::find(&spec.methods[self.invocation.method], local)?.number;
         let (encoded, conditions) = (spec.codec.encode_arguments(arguments)?, Conditions::one_way(head));
         let sending = Arc::clone(local).call_single(None, method, spec.codec, &encoded, conditions);
         tokio::task::unconstrained(sending).now_or_never().ok_or_else(queue_full)?.map(drop)
@@ -299,7 +297,7 @@ where
         if let Some(pinning) = client.pinning() {
             return Ok(Some(self.start_pinned(Arc::clone(pinning), arguments, attempts, head)));
         }
-        if let Some(local) = Client::local_for_send(&client.route().table(node))? {
+        if let Some(local) = Client::<C>::local_for_send(&client.route().table(node))? {
             return self.start_local(local, arguments, deadline, head);
         }
         let mut encoded = EncodedArguments::new(client.route().spec.codec, &arguments)?;
@@ -324,10 +322,10 @@ where
                     attempts.call_local(&local, &mut encoded).await.map(drop)
                 }
                 ReachedEndpoint::Local(local) => {
-                    let local = downcast::<C>(local)?;
+                    let local = typed::<C>(local)?;
                     attempts.terms.set_destination(attempts.node.name());
                     wait_for_slot(&local, attempts.deadline()).await?;
-                    let envelope = Envelope::new(make(arguments), method, Conditions::one_way(head));
+                    let envelope = envelope::<C>(make(arguments), method, Conditions::one_way(head));
                     in_turn(turn, send_local(&local, envelope, attempts.deadline())).await
                 }
                 ReachedEndpoint::Remote { remote, channel } => {
@@ -343,7 +341,7 @@ where
     /// Sends to the local endpoint. Returns a future for any remaining work.
     fn start_local(
         &self,
-        local: Arc<LocalEndpoint<C>>,
+        local: Arc<Endpoint>,
         arguments: A,
         deadline: Instant,
         head: Head,
@@ -352,7 +350,7 @@ where
         let conditions = Conditions::one_way(head);
         self.invocation.options.set_destination(self.invocation.client.node().name());
         if local.inbox.try_admit(1) {
-            let envelope = Envelope::new(make(arguments), method, conditions);
+            let envelope = envelope::<C>(make(arguments), method, conditions);
             let sending = local.send_own(envelope, Instant::now())?;
             let wait =
                 |sending: LayeredSend| -> BoxFuture<'static, _> { Box::pin(sending.finish_by(deadline)) };
@@ -360,27 +358,28 @@ where
         }
         Ok(Some(Box::pin(async move {
             wait_for_slot(&local, deadline).await?;
-            send_local(&local, Envelope::new(make(arguments), method, conditions), deadline).await
+            send_local(&local, envelope::<C>(make(arguments), method, conditions), deadline).await
         })))
     }
+}
+
+#[inline]
+fn envelope<C: Contract>(call: C::Call, method: usize, conditions: Conditions) -> Envelope {
+    Envelope::new(AnyCall::new::<C>(call, method), method, conditions)
 }
 
 fn queue_full() -> Failure {
     Failure::not_sent(Reason::Overloaded, "the service's queue has no free slot for a one-way send")
 }
 
-async fn wait_for_slot<C: Contract>(local: &LocalEndpoint<C>, deadline: Instant) -> Result<(), Failure> {
+async fn wait_for_slot(local: &Endpoint, deadline: Instant) -> Result<(), Failure> {
     timeout_at(deadline, local.inbox.admit_without_deadline())
         .await
         .map_err(|_elapsed| one_way_timed_out())?
 }
 
 /// Sends to a local endpoint, in the slot reserved for the send.
-async fn send_local<C: Contract>(
-    local: &Arc<LocalEndpoint<C>>,
-    envelope: Envelope<C>,
-    deadline: Instant,
-) -> Result<(), Failure> {
+async fn send_local(local: &Arc<Endpoint>, envelope: Envelope, deadline: Instant) -> Result<(), Failure> {
     match local.send_own(envelope, Instant::now())? {
         None => Ok(()),
         Some(sending) => sending.finish_by(deadline).await,

@@ -1,27 +1,36 @@
 //! Pinning: a client sticks to one endpoint, where its calls start in the order in which they were issued.
 
-use std::sync::{
-    Arc,
-    atomic::{
-        AtomicUsize,
-        Ordering::{AcqRel, Acquire},
+use std::{
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{
+            AtomicUsize,
+            Ordering::{AcqRel, Acquire},
+        },
     },
+    task::{Poll, Waker},
 };
 
+use futures_util::future::BoxFuture;
 use tokio::{
     sync::OwnedMutexGuard,
     task::yield_now,
-    time::{error::Elapsed, timeout_at},
+    time::{Instant, error::Elapsed, timeout_at},
 };
 use try_lock::{Locked, TryLock};
 
 use crate::{
     call::{Failure, Reason},
     client::{
-        PeerEndpoint,
+        Choice, EncodedArguments, PeerEndpoint,
+        answer::Classify,
         attempts::{CallAttempts, ReachedEndpoint},
         outgoing_calls::ChannelCaller,
     },
+    codec::Codec,
+    service::RawReply,
+    task,
 };
 
 /// State shared by all clones of a pinned client.
@@ -112,6 +121,61 @@ impl Pinning {
         }
         self.with_endpoint(|known| *known = Some(endpoint.clone())).await;
         Ok(PinnedTurn { turn, endpoint })
+    }
+}
+
+impl PinnedTurn {
+    /// The codec in which the endpoint takes a call's arguments.
+    pub(super) fn codec(&self, attempts: &CallAttempts) -> Codec {
+        match &self.endpoint {
+            ReachedEndpoint::Local(_) => attempts.route.spec.codec,
+            ReachedEndpoint::Remote { channel, .. } => channel.codec(),
+        }
+    }
+
+    /// Makes a call with arguments in that [codec](Self::codec), and passes the turn on once the call has
+    /// started.
+    pub(super) fn call_encoded(
+        self,
+        mut attempts: CallAttempts,
+        mut arguments: EncodedArguments,
+        classify: Classify<'_>,
+    ) -> BoxFuture<'_, Result<RawReply, Failure>> {
+        Box::pin(async move {
+            let (remote, channel) = match self.endpoint {
+                ReachedEndpoint::Local(local) => {
+                    return in_turn(self.turn, attempts.call_local(&local, &mut arguments)).await;
+                }
+                ReachedEndpoint::Remote { remote, channel } => (remote, channel),
+            };
+            let (codec, terms) = (channel.codec(), &mut attempts.terms);
+            let choice = Choice::remote(&attempts.node, &attempts.route, &remote).pinned(true);
+            let sent = terms.send_attempt(
+                choice,
+                &channel,
+                arguments.in_codec(codec)?,
+                Instant::now(),
+                Waker::noop(),
+            );
+            drop(self.turn);
+            let answer = match sent {
+                Ok(call) => terms.end_attempt(call.await, |reply| classify(codec, reply)),
+                Err(failure) => Err(failure),
+            };
+            answer.map_err(|failure| failure.at(remote.name()))
+        })
+    }
+}
+
+/// Awaits a pinned client's local call or send. The first poll of `call` delivers the request to the
+/// service's queue or layers. `turn` is then dropped, which lets the client's next call start.
+pub(super) async fn in_turn<T>(turn: TurnPermit, call: impl Future<Output = T>) -> T {
+    let mut call = pin!(call);
+    let first = task::poll_once(call.as_mut()).await;
+    drop(turn);
+    match first {
+        Poll::Ready(answer) => answer,
+        Poll::Pending => call.await,
     }
 }
 

@@ -31,7 +31,7 @@ impl CallAttempts {
     /// Whether a call that fails at the local endpoint may be retried. A retry can help in three cases:
     /// another instance may succeed, the call's key may move, or the method is untyped. An untyped method
     /// runs in another program, which may exit while this node keeps running.
-    pub(super) fn may_retry_local(&self, local: &dyn Endpoint) -> bool {
+    pub(super) fn may_retry_local(&self, local: &Endpoint) -> bool {
         let wanted = self.route.spec.methods.get(self.terms.method);
         let is_wanted = |method: &&Method| wanted.is_some_and(|wanted| wanted.name == method.name);
         // An attempt has a ticket (the balancer's record of it) if there are several instances.

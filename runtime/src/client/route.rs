@@ -314,7 +314,7 @@ impl Route {
         node: &NodeInner,
         snapshot: &Snapshot,
         remotes: &[RemoteEndpoint],
-        local: Option<&Arc<dyn Endpoint>>,
+        local: Option<&Arc<Endpoint>>,
         place: &dyn Fn(&NodeRecord) -> Option<Placement>,
     ) -> Option<Pool> {
         if remotes.len() + usize::from(local.is_some()) < 2 {

@@ -23,7 +23,7 @@ use crate::{
         answer::{self, unreadable, unreadable_error},
         attempts::{CallAttempts, DedicatedChannel, ReachedEndpoint, StreamEndpoint},
         invocation::Invocation,
-        local_call::downcast,
+        local_call::typed,
         open::{self, OpenChannel},
         outgoing_calls::AttemptResult,
         outgoing_stream_call::{self, StreamCaller},
@@ -32,7 +32,7 @@ use crate::{
     },
     codec::Codec,
     service::{
-        Conditions, Contract, Endpoint, Envelope, Form, LocalEndpoint, RawReply, Settled, StreamReply,
+        AnyCall, Conditions, Contract, Endpoint, Envelope, Form, RawReply, Settled, StreamReply,
         StreamsByName, negotiate,
     },
     task,
@@ -179,7 +179,7 @@ where
             Box::pin(call_raw(local, &mut attempts, request, reply_timeout)).await
         }
         StreamEndpoint::Local(local) => {
-            call_local(&downcast(local)?, &mut attempts, request, reply_timeout).await
+            call_local(&typed::<C>(local)?, &mut attempts, request, reply_timeout).await
         }
         StreamEndpoint::Remote(channel) => call_remote(channel, &mut attempts, request, reply_timeout).await,
     };
@@ -187,7 +187,7 @@ where
 }
 
 async fn call_local<C: Contract, A, U: Upload, R: Answers>(
-    local: &Arc<LocalEndpoint<C>>,
+    local: &Arc<Endpoint>,
     attempts: &mut CallAttempts,
     StreamRequest { arguments, upload, make, .. }: StreamRequest<C, A, U, R>,
     reply_timeout: ReplyTimeout,
@@ -203,7 +203,8 @@ async fn call_local<C: Contract, A, U: Upload, R: Answers>(
         cancel: Some(Arc::default()),
         head: attempts.terms.begin_attempt(Choice::local(&attempts.node)),
     };
-    let envelope = Envelope::new(call, attempts.terms.method, conditions);
+    let envelope =
+        Envelope::new(AnyCall::new::<C>(call, attempts.terms.method), attempts.terms.method, conditions);
     let answer = withdrawal.answer_unless_revoked(local.run_own(envelope, answer, Instant::now())?);
     let (answer, retries_spent) = match reply_timeout.wait_for(answer).await {
         Ok(Settled { result, retries_spent }) => (result, Some(retries_spent)),
@@ -215,7 +216,7 @@ async fn call_local<C: Contract, A, U: Upload, R: Answers>(
 
 /// Calls a local service that is durable or has no Rust contract. Values are encoded as they would be on a channel.
 async fn call_raw<C, A, U, R>(
-    local: Arc<dyn Endpoint>,
+    local: Arc<Endpoint>,
     attempts: &mut CallAttempts,
     request: StreamRequest<C, A, U, R>,
     reply_timeout: ReplyTimeout,
@@ -228,7 +229,7 @@ where
 {
     let StreamRequest { arguments, upload, forms: (items_form, value_form, error_form), .. } = request;
     let (codec, limit) = (attempts.route.spec.codec, attempts.node.config().limits.message_bytes_max);
-    let method = negotiate::find(&attempts.route.spec.methods[attempts.terms.method], &*local)?.number;
+    let method = negotiate::find(&attempts.route.spec.methods[attempts.terms.method], &local)?.number;
     let arguments = codec.encode_arguments(&arguments)?;
     let conditions = Conditions {
         deadline: reply_timeout.handler_deadline(),

@@ -30,7 +30,7 @@ pub(super) struct TableVersion {
 pub(crate) struct EndpointTable {
     pub(super) version: TableVersion,
     /// The endpoint on this node, if there is one.
-    pub(crate) local: Option<Arc<dyn Endpoint>>,
+    pub(crate) local: Option<Arc<Endpoint>>,
     pub(super) remotes: Vec<RemoteEndpoint>,
     /// The balancer, set if there are several endpoints. Its members are `remotes`, followed by `local`.
     pub(super) pool: Option<Pool>,
@@ -74,7 +74,7 @@ pub(crate) struct Picked<'a> {
 /// A picked endpoint that outlives its table.
 #[derive(Debug)]
 pub(super) enum PickedEndpoint {
-    Local(Arc<dyn Endpoint>),
+    Local(Arc<Endpoint>),
     Remote(Arc<PeerEndpoint>),
 }
 

@@ -115,7 +115,7 @@ impl NodeInner {
     }
 
     fn schemas(&self) -> BTreeMap<String, String> {
-        let schema = |endpoint: &Arc<dyn Endpoint>| {
+        let schema = |endpoint: &Arc<Endpoint>| {
             Some((endpoint.name().to_owned(), format!("{:016x}", endpoint.schema_digest()?)))
         };
         self.endpoints().iter().filter_map(schema).collect()
@@ -145,7 +145,7 @@ impl NodeInner {
 
     /// Returns, by service, the entities whose state could not be saved.
     fn unsaved(&self) -> BTreeMap<String, UnsavedEntities> {
-        let unsaved = |endpoint: &Arc<dyn Endpoint>| {
+        let unsaved = |endpoint: &Arc<Endpoint>| {
             let Unsaved { entities, why } = endpoint.entities()?.unsaved();
             let found = UnsavedEntities { count: entities as u64, why: events::why(why) };
             (entities > 0).then(|| (endpoint.name().to_owned(), found))

@@ -45,7 +45,7 @@ use crate::{
     },
     supervisor::ActorInfo,
     telemetry::{self, CallShape, CallTrace, MarkedTrace, MethodName, RetentionDecision, Telemetry},
-    time::duration::millis,
+    time::{duration::millis, own_delay::timeout_while_running},
     wire::{
         frame::{Frames, RawFrame, kind},
         framed,
@@ -522,8 +522,8 @@ impl ControlClient {
     }
 
     async fn ask(&mut self, query: &Query, reply_timeout: Duration) -> Result<Answer, ControlError> {
-        let answer = timeout(reply_timeout, self.exchange(query)).await;
-        let answer = answer.unwrap_or_else(|_| Err("no answer in time".to_owned()));
+        let answer = timeout_while_running(reply_timeout, self.exchange(query)).await.output;
+        let answer = answer.unwrap_or_else(|| Err("no answer in time".to_owned()));
         answer.map_err(|why| ControlError::NoAnswer(self.node.clone(), why))
     }
 

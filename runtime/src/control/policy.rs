@@ -42,7 +42,7 @@ pub(super) fn of_node(node: &NodeInner) -> NodePolicy {
 /// Handles `Query::PolicyOfNode`.
 pub(super) fn node_status(node: &NodeInner) -> NodeStatus {
     let in_force = node.policy();
-    let load = |endpoint: &Arc<dyn Endpoint>| DrainedLoad {
+    let load = |endpoint: &Arc<Endpoint>| DrainedLoad {
         node: node.name().to_owned(),
         service: endpoint.name().to_owned(),
         calls: endpoint.depth(),

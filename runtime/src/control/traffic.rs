@@ -50,7 +50,7 @@ pub(crate) async fn tap(node: &NodeInner, request: &TapQuery) -> Result<Tap, Fai
 pub(crate) fn services(node: &NodeInner) -> Vec<ServiceLoad> {
     let now = Instant::now();
     let actors: BTreeMap<_, _> = node.service_actors().collect();
-    let load = |endpoint: Arc<dyn Endpoint>| {
+    let load = |endpoint: Arc<Endpoint>| {
         let (depth, oldest) = (endpoint.depth(), endpoint.oldest_wait(now));
         let (runs, queued_call) = match endpoint.blocking_call() {
             Some(blocking) if blocking.runs => (Some(blocking), None),

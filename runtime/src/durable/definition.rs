@@ -33,7 +33,7 @@ pub trait State: Serialize + DeserializeOwned + JsonSchema + Send + 'static {}
 #[diagnostic::do_not_recommend]
 impl<S: Serialize + DeserializeOwned + JsonSchema + Send + 'static> State for S {}
 
-/// The times at which a [scheduled job](crate::Server::schedule) runs. `qmesh_services::Cron` is one.
+/// The times at which a [scheduled job](crate::Server::schedule) runs. `qmesh_store::Cron` is one.
 pub trait Schedule: Send + Sync + 'static {
     /// Identifies the times. When it changes, entities compute their next run again.
     fn name(&self) -> String;

@@ -19,8 +19,8 @@ use crate::{
     codec::Codec,
     node::StateStore,
     service::{
-        AnyServer, CallScope, Conditions, Contract, Envelope, Extension, Host, Job, KeyHost, LocalEndpoint,
-        NamedJob, Serve, Server, SpawnableService, StoreStatus,
+        AnyCall, AnyServer, CallScope, Conditions, Endpoint, Envelope, Extension, Host, Job, KeyHost,
+        MakeAround, NamedJob, Serve, Server, SpawnableService, StoreStatus,
     },
     supervisor::Work,
     wire::head::Head,
@@ -35,8 +35,10 @@ struct Durable<S> {
     store_id: Arc<OnceLock<String>>,
 }
 
-struct Waker<C: Contract> {
-    endpoint: Weak<LocalEndpoint<Gated<C>>>,
+struct Waker {
+    endpoint: Weak<Endpoint>,
+    /// Wraps a wake-up as a call of the service's contract.
+    call: fn(Wake) -> AnyCall,
     scope: Arc<CallScope>,
 }
 
@@ -170,7 +172,7 @@ fn start<C: Serve<S>, S: State>(server: Server<C, S>, host: Arc<dyn Host>) -> Sp
     let store = definition.store.clone().expect("the server has been checked");
     let status = Arc::new(StoreStatus::new(definition.describe()));
     let service = Arc::new(Service {
-        name: Arc::clone(&server.name),
+        name: Arc::clone(&server.settings.name),
         node: node_of(&host),
         version: definition.version(),
         reminders: definition.jobs.keys().cloned().collect(),
@@ -187,10 +189,21 @@ fn start<C: Serve<S>, S: State>(server: Server<C, S>, host: Arc<dyn Host>) -> Sp
     });
     slot.get_or_init(|| Arc::clone(&service));
     jobs::wrap(&service, server.lifecycle_mut());
-    server.start_with_store(host, status, move |endpoint| {
+    let call = |wake| AnyCall::new::<Gated<C>>(GatedCall::Wake { _queued: wake }, usize::MAX);
+    server.start_with_store(host, status, around_entities(service, store, store_id, call))
+}
+
+/// Wraps each run of the entity manager in a [`run`] of the store.
+fn around_entities(
+    service: Arc<Service>,
+    store: Arc<dyn Store>,
+    store_id: Arc<OnceLock<String>>,
+    call: fn(Wake) -> AnyCall,
+) -> MakeAround {
+    Box::new(move |endpoint| {
         let (core, caller) = (Arc::clone(&endpoint.core), service.node.as_caller());
         let scope = Arc::new(CallScope { caller, guest: None, core: Arc::clone(&core), replies: None });
-        service.waker.get_or_init(|| Box::new(Waker { endpoint: Arc::downgrade(endpoint), scope }));
+        service.waker.get_or_init(|| Box::new(Waker { endpoint: Arc::downgrade(endpoint), call, scope }));
         Box::new(move |entities| {
             let (service, store, store_id) =
                 (Arc::clone(&service), Arc::clone(&store), Arc::clone(&store_id));
@@ -272,12 +285,11 @@ impl Drop for OpenTable<'_> {
     }
 }
 
-impl<C: Contract> EntityWaker for Waker<C> {
+impl EntityWaker for Waker {
     fn wake(&self, wake: Wake) {
         if let Some(endpoint) = self.endpoint.upgrade().filter(|endpoint| endpoint.inbox.try_admit(1)) {
             let head = Head::new(Allowance::USUAL, Labels::new(None, Some(CallKey::new(&wake.key))));
-            let envelope =
-                Envelope::new(GatedCall::Wake { _queued: wake }, usize::MAX, Conditions::one_way(head));
+            let envelope = Envelope::new((self.call)(wake), usize::MAX, Conditions::one_way(head));
             endpoint.inbox.push_one(&self.scope, envelope, Instant::now());
         }
     }

@@ -93,7 +93,7 @@ impl Shapes for ShapesService {
 /// A node, and the session through which its caller is connected.
 struct Fixture {
     runtime: Runtime,
-    endpoint: Arc<dyn Endpoint>,
+    endpoint: Arc<Endpoint>,
     link: Arc<Link>,
     limits: Limits,
     _node: Node,

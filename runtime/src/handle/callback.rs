@@ -84,7 +84,7 @@ impl NodeRef {
         C: HasClient + Serve<S>,
         S: Send + 'static,
     {
-        let (node, name) = (self.inner(), Arc::clone(&server.name));
+        let (node, name) = (self.inner(), Arc::clone(&server.settings.name));
         let guard = node.start_callback(Box::new(server)).await?;
         let remote = Remote::new(Target::here(node, Some(guard.id)).reference(&name, None));
         Ok(Callback { remote, guard })

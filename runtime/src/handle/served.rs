@@ -5,7 +5,7 @@ use std::{fmt, sync::Arc};
 use crate::{
     handle::node_ref::NodeRef,
     node::NodeInner,
-    service::{AnyServer as _, Endpoint, RawContract, RawService, Serve, Server, ServiceStartError},
+    service::{AnyServer, Endpoint, RawContract, RawService, Serve, Server, ServiceStartError},
 };
 
 /// A handle to a service started by [`NodeRef::serve`]. The service runs until [`stop`](Self::stop) is
@@ -13,7 +13,7 @@ use crate::{
 #[must_use = "without this value, the service runs until its node stops"]
 pub struct Served {
     node: Arc<NodeInner>,
-    endpoint: Arc<dyn Endpoint>,
+    endpoint: Arc<Endpoint>,
 }
 
 /// An error starting a service on a running node.
@@ -56,18 +56,19 @@ impl NodeRef {
     /// If cancelled, the service may keep running until the node stops.
     pub async fn serve<C: Serve<S>, S: Send + 'static>(
         &self,
-        mut server: Server<C, S>,
+        server: Server<C, S>,
     ) -> Result<Served, ServeError> {
         let node = self.inner();
         if node.has_ended() || node.is_draining() {
             return Err(ServeError::Stopping);
         }
+        let mut server: Box<dyn AnyServer> = Box::new(server);
         if !server.take_companions().is_empty() {
             return Err(ServeError::Start(
                 "it is durable or has companions; use `NodeBuilder::serve`".to_owned(),
             ));
         }
-        let endpoint = node.start_service(Box::new(server)).await.map_err(|error| match error {
+        let endpoint = node.start_service(server).await.map_err(|error| match error {
             ServiceStartError::NameTaken(name) => ServeError::NameTaken(name.to_string()),
             other => ServeError::Start(other.to_string()),
         })?;

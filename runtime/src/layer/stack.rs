@@ -25,7 +25,7 @@ use tower::Service;
 
 use crate::{
     call::{Caller, Cancel, Failure, Metadata, Outcome, Reason},
-    layer::{CallLayer, Forward, Next, Request, Response},
+    layer::{CallLayer, Forward, Next, Request, Responding, Response},
     task,
 };
 
@@ -110,23 +110,12 @@ impl Layers {
     /// # Cancel safety
     /// When the future is dropped, the call is cancelled if it was forwarded, and is never
     /// forwarded otherwise.
-    pub(crate) async fn call<T: LayeredAnswer, F>(
-        &self,
-        facts: CallFacts,
-        forward: impl FnOnce(Option<Arc<Metadata>>) -> F + Send + 'static,
-    ) -> Result<T, Failure>
-    where
-        F: Future<Output = Result<T, Failure>> + Send + 'static,
-    {
+    pub(crate) fn call(self: Arc<Self>, facts: CallFacts, forward: Forward) -> Responding {
         let forward = forward_once(Arc::clone(&facts.forward_state), forward);
-        let response = self.run_until_abandoned(Request { facts, forward }).await?;
-        let wrong_type =
-            |_| Failure::unknown(Reason::BadReply, "a layer returned the answer of another call");
-        response.answer.downcast().map(|answer| *answer).map_err(wrong_type)
+        Box::pin(async move { self.run_until_abandoned(Request { facts, forward }).await })
     }
 
-    /// Runs the layers until they respond or the call is abandoned. This is the non-generic part of
-    /// [`call`](Self::call).
+    /// Runs the layers until they respond or the call is abandoned.
     async fn run_until_abandoned(&self, request: Request) -> Result<Response, Failure> {
         let forward_state = Arc::clone(&request.facts.forward_state);
         let _abandon = AbandonGuard(&forward_state);
@@ -197,24 +186,13 @@ impl Layers {
 
 /// Builds the function that the innermost layer calls. It makes the call, unless the call was already
 /// abandoned.
-fn forward_once<T: LayeredAnswer, F>(
-    forward_state: Arc<ForwardState>,
-    forward: impl FnOnce(Option<Arc<Metadata>>) -> F + Send + 'static,
-) -> Forward
-where
-    F: Future<Output = Result<T, Failure>> + Send + 'static,
-{
+fn forward_once(forward_state: Arc<ForwardState>, forward: Forward) -> Forward {
     Box::new(move |metadata| {
         if !forward_state.forward() {
             let why = "the caller gave up before the layers forwarded the call";
             return Box::pin(ready(Err(Failure::not_executed(Reason::Cancelled, why))));
         }
-        let call_future = forward(metadata);
-        Box::pin(async move {
-            let answer = call_future.await?;
-            let is_service_error = answer.is_service_error();
-            Ok(Response { answer: Box::new(answer), is_service_error })
-        })
+        forward(metadata)
     })
 }
 
@@ -294,6 +272,26 @@ impl LayerSide {
         match self {
             Self::Client => Outcome::NotSent,
             Self::Service => Outcome::NotExecuted,
+        }
+    }
+}
+
+impl Response {
+    /// Erases the type of a call's result, for its way back through the layers.
+    pub(crate) fn of<T: LayeredAnswer>(answer: T) -> Self {
+        Self { is_service_error: answer.is_service_error(), answer: Box::new(answer) }
+    }
+
+    /// Takes the call's result out again.
+    ///
+    /// # Errors
+    /// A layer returned the response to a call of another type.
+    pub(crate) fn into_answer<T: LayeredAnswer>(self) -> Result<T, Failure> {
+        match self.answer.downcast() {
+            Ok(answer) => Ok(*answer),
+            Err(_other) => {
+                Err(Failure::unknown(Reason::BadReply, "a layer returned the answer of another call"))
+            }
         }
     }
 }

@@ -40,7 +40,7 @@ struct Table {
 struct RunningCallback {
     /// The sequence number, in start order. It is displayed instead of the id.
     number: u64,
-    endpoint: Arc<dyn Endpoint>,
+    endpoint: Arc<Endpoint>,
     /// Set when the callback stops accepting calls.
     ended: Cancel,
     /// Set when the callback has left the table.
@@ -123,7 +123,7 @@ impl NodeInner {
     fn add_callback(
         &self,
         id: CallbackId,
-        endpoint: &Arc<dyn Endpoint>,
+        endpoint: &Arc<Endpoint>,
     ) -> Result<Arc<RunningCallback>, CallbackError> {
         if endpoint.entities().is_some() {
             return Err(CallbackError::Entities);
@@ -165,7 +165,7 @@ impl NodeInner {
     }
 
     /// Returns the endpoint of the named callback, if it accepts calls.
-    pub(crate) fn callback(&self, service: &str, id: CallbackId) -> Option<Arc<dyn Endpoint>> {
+    pub(crate) fn callback(&self, service: &str, id: CallbackId) -> Option<Arc<Endpoint>> {
         self.active_callback(service, id).map(|callback| Arc::clone(&callback.endpoint))
     }
 
@@ -180,7 +180,7 @@ impl NodeInner {
     }
 
     /// Returns the endpoints of all services by name, followed by the callbacks in start order.
-    pub(crate) fn endpoints_with_callbacks(&self) -> Vec<Arc<dyn Endpoint>> {
+    pub(crate) fn endpoints_with_callbacks(&self) -> Vec<Arc<Endpoint>> {
         let mut callbacks: Vec<_> = self.callbacks.0.lock().running.values().cloned().collect();
         callbacks.sort_unstable_by_key(|callback| callback.number);
         let mut endpoints = self.endpoints();

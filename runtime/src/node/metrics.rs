@@ -259,9 +259,9 @@ fn directions(received: u64, sent: u64) -> Vec<Reading> {
     vec![of(received, "receive"), of(sent, "transmit")]
 }
 
-fn per_service(node: &NodeInner, read: impl Fn(&dyn Endpoint) -> u64) -> Vec<Reading> {
+fn per_service(node: &NodeInner, read: impl Fn(&Endpoint) -> u64) -> Vec<Reading> {
     let reading =
-        |endpoint: Arc<dyn Endpoint>| Reading::labelled(read(&*endpoint), names::SERVICE, endpoint.name());
+        |endpoint: Arc<Endpoint>| Reading::labelled(read(&endpoint), names::SERVICE, endpoint.name());
     node.endpoints().into_iter().map(reading).collect()
 }
 

@@ -37,14 +37,14 @@ pub(crate) struct Services {
     offers: DashMap<String, OfferedService>,
     /// Services that failed too often and are no longer restarted. Their last `&self` calls may still be in
     /// flight and hold keys.
-    given_up: DashMap<String, Arc<dyn Endpoint>>,
+    given_up: DashMap<String, Arc<Endpoint>>,
     /// Incremented whenever the services change, which invalidates the clients' routes.
     version: AtomicU64,
 }
 
 #[derive(Debug)]
 struct OfferedService {
-    endpoint: Arc<dyn Endpoint>,
+    endpoint: Arc<Endpoint>,
     record: ServiceRecord,
     /// Replaces the record's version once it is set.
     late_version: Option<Arc<OnceLock<String>>>,
@@ -77,7 +77,7 @@ impl Services {
 
 impl NodeInner {
     /// Returns the endpoint of a service that accepts calls.
-    pub(crate) fn service(&self, name: &str) -> Option<Arc<dyn Endpoint>> {
+    pub(crate) fn service(&self, name: &str) -> Option<Arc<Endpoint>> {
         let offer = self.services.offers.get(name).filter(|offer| offer.endpoint.is_ready())?;
         let (endpoint, main) = (Arc::clone(&offer.endpoint), offer.main.clone());
         // Release the map's lock, which the next lookup may need.
@@ -86,7 +86,7 @@ impl NodeInner {
     }
 
     /// Returns the endpoint of a service that may hold keys, whether or not it accepts calls.
-    pub(super) fn endpoint_with_keys(&self, name: &str) -> Option<Arc<dyn Endpoint>> {
+    pub(super) fn endpoint_with_keys(&self, name: &str) -> Option<Arc<Endpoint>> {
         let offered = self.services.offers.get(name).map(|offer| Arc::clone(&offer.endpoint));
         offered.or_else(|| self.services.given_up.get(name).map(|endpoint| Arc::clone(&endpoint)))
     }
@@ -168,7 +168,7 @@ impl NodeInner {
     pub(crate) async fn start_service(
         self: &Arc<Self>,
         server: Box<dyn AnyServer>,
-    ) -> Result<Arc<dyn Endpoint>, ServiceStartError> {
+    ) -> Result<Arc<Endpoint>, ServiceStartError> {
         server.check()?;
         let (name, record, restart) = (Arc::clone(server.name()), server.record(), server.restart());
         let (main, late_version) = (server.main(), server.version_slot());
@@ -217,7 +217,7 @@ impl NodeInner {
     }
 
     /// Removes a service from the node and from the directory. Queued calls do not run.
-    pub(crate) async fn stop_service(&self, endpoint: &Arc<dyn Endpoint>) {
+    pub(crate) async fn stop_service(&self, endpoint: &Arc<Endpoint>) {
         let name = endpoint.name();
         self.services.given_up.remove_if(name, |_, given_up| Arc::ptr_eq(given_up, endpoint));
         if self.services.offers.remove_if(name, |_, offer| Arc::ptr_eq(&offer.endpoint, endpoint)).is_none() {
@@ -268,7 +268,7 @@ impl NodeInner {
 
     /// The reports of the durable services, by name.
     pub(crate) fn stores(&self) -> BTreeMap<String, StoreReport> {
-        let report = |endpoint: &Arc<dyn Endpoint>| {
+        let report = |endpoint: &Arc<Endpoint>| {
             let active = endpoint.entities()?.entities() as u64;
             Some((endpoint.name().to_owned(), StoreReport { active, ..endpoint.store()?.report() }))
         };
@@ -276,7 +276,7 @@ impl NodeInner {
     }
 
     /// The endpoints of the services on this node, by name.
-    pub(crate) fn endpoints(&self) -> Vec<Arc<dyn Endpoint>> {
+    pub(crate) fn endpoints(&self) -> Vec<Arc<Endpoint>> {
         let mut endpoints: Vec<_> =
             self.services.offers.iter().map(|entry| Arc::clone(&entry.endpoint)).collect();
         endpoints.sort_unstable_by(|one, other| one.name().cmp(other.name()));
@@ -285,7 +285,7 @@ impl NodeInner {
 }
 
 /// Reports the load of an endpoint for the supervision tree.
-pub(super) fn probe(endpoint: Arc<dyn Endpoint>) -> ActorProbe {
+pub(super) fn probe(endpoint: Arc<Endpoint>) -> ActorProbe {
     Arc::new(move |now| {
         let (depth, oldest) = (endpoint.depth(), endpoint.oldest_wait(now));
         let entities = endpoint.entities().map(|activations| activations.entities());

@@ -192,7 +192,7 @@ impl NodeInner {
 
     /// Reports what a slow drain waits for.
     #[cold]
-    fn report_waiting(&self, endpoints: &[Arc<dyn Endpoint>], remaining: Duration) {
+    fn report_waiting(&self, endpoints: &[Arc<Endpoint>], remaining: Duration) {
         let calls = endpoints.iter().map(|endpoint| (endpoint.depth(), endpoint.name()));
         let calls = calls.filter(|(depth, _)| *depth > 0);
         let mut what = self.drain().streams();
@@ -263,9 +263,9 @@ impl NodeInner {
 
 /// Runs the `stopping` hooks of all services, and then waits until no entity is active. The wait is needed
 /// because an entity's hook may activate entities of a service whose hooks have already run.
-async fn run_stopping_hooks(endpoints: &[Arc<dyn Endpoint>]) {
+async fn run_stopping_hooks(endpoints: &[Arc<Endpoint>]) {
     join_all(endpoints.iter().map(|endpoint| endpoint.finish())).await;
-    let has_entities = |endpoint: &Arc<dyn Endpoint>| {
+    let has_entities = |endpoint: &Arc<Endpoint>| {
         endpoint
             .entities()
             .is_some_and(|activations| !endpoint.is_closed() && endpoint.depth() + activations.entities() > 0)

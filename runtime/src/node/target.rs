@@ -91,7 +91,7 @@ impl Target {
     }
 
     /// Returns the endpoint, if it is local and accepts calls.
-    pub(crate) fn local(&self, node: &NodeInner, service: &str) -> Option<Arc<dyn Endpoint>> {
+    pub(crate) fn local(&self, node: &NodeInner, service: &str) -> Option<Arc<Endpoint>> {
         if *self != Self::here(node, self.callback) {
             return None;
         }
@@ -102,7 +102,7 @@ impl Target {
     ///
     /// # Errors
     /// *Not executed*, if the reference is stale or its service is warming up.
-    pub(crate) fn find_here(&self, node: &NodeInner, service: &str) -> Result<Arc<dyn Endpoint>, Failure> {
+    pub(crate) fn find_here(&self, node: &NodeInner, service: &str) -> Result<Arc<Endpoint>, Failure> {
         if self.incarnation != node.incarnation() {
             return Err(stale(&EndReason::Replaced));
         }

@@ -7,7 +7,7 @@ use std::{
     process::ExitCode,
 };
 
-use futures_util::future::{Either, select};
+use futures_util::future::{Either, LocalBoxFuture, select};
 
 use crate::{
     handle::Node,
@@ -21,13 +21,12 @@ use crate::{
     },
 };
 
+/// The program's own work.
+pub(super) type Work<'a> = Box<dyn FnOnce(Program) -> LocalBoxFuture<'a, ProgramResult> + 'a>;
+
 /// Runs the program and its node until the work finishes or a signal arrives, then shuts both down
 /// gracefully.
-pub(super) async fn run_to_exit(
-    parsed: ParsedArgs,
-    logs: Logs,
-    work: impl AsyncFnOnce(Program) -> ProgramResult,
-) -> ExitCode {
+pub(super) async fn run_to_exit(parsed: ParsedArgs, logs: Logs, work: Work<'_>) -> ExitCode {
     let ParsedArgs { mut args, settings } = parsed;
     // Warn about environment variables that look like misspelled settings.
     settings.warn();

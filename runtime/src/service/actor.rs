@@ -3,7 +3,9 @@
 //! If a handler panics, its call gets no response (*unknown*) and the state is lost. The supervisor restarts
 //! the actor, and the factory creates a new state. Calls that had not started stay in the queue.
 
+mod exclusive_turn;
 mod guards;
+mod handlers;
 mod keyed;
 mod mailbox;
 mod message;
@@ -14,8 +16,6 @@ mod shared_turn;
 mod taken_batch;
 
 use std::{
-    fmt,
-    marker::PhantomData,
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     pin::pin,
     sync::{Arc, atomic::Ordering::Acquire},
@@ -28,7 +28,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::{
     call::{Failure, LogSpan, Reason},
     service::{
-        Contract, Inbox, Serve, ServiceCore,
+        Inbox, ServiceCore,
         actor::runner::CallRunner,
         lifecycle::{Factory, Lifecycle, NamedJob},
         warm_up::{WarmUp, WarmUpHook},
@@ -40,6 +40,7 @@ use crate::{
 
 pub(super) use panic::panicked;
 
+pub(crate) use handlers::AnyState;
 pub(crate) use mailbox::{Mailbox, Recipient};
 pub(crate) use message::ServiceMessage;
 
@@ -51,43 +52,44 @@ const RESTART_WAIT: Duration = Duration::from_millis(500);
 
 /// The ractor actor of a service. `Process` is the node's simulated process, and has no effect outside a
 /// simulation.
-pub(crate) struct ServiceActor<C, S>(Process, PhantomData<fn(S) -> C>);
+#[derive(Debug)]
+pub(crate) struct ServiceActor(Process);
 
-pub(crate) struct ServiceArguments<C: Contract, S> {
-    pub(crate) inbox: Arc<Inbox<C>>,
+pub(crate) struct ServiceArguments {
+    pub(crate) inbox: Arc<Inbox>,
     pub(crate) core: Arc<ServiceCore>,
-    pub(crate) factory: Factory<S>,
+    pub(crate) factory: Factory<AnyState>,
     pub(crate) warm_up: Option<WarmUpHook>,
-    pub(crate) lifecycle: Lifecycle<S>,
+    pub(crate) lifecycle: Lifecycle<AnyState>,
     /// Whether a queued call cuts short the restart backoff after a handler panics.
     pub(crate) restarts_on_demand: bool,
 }
 
-pub(crate) struct ServiceState<C: Serve<S>, S> {
-    runner: CallRunner<C, S>,
+pub(crate) struct ServiceState {
+    runner: CallRunner,
     /// `None` once the warm-up has started.
     warm_up: Option<WarmUpHook>,
-    lifecycle: Lifecycle<S>,
+    lifecycle: Lifecycle<AnyState>,
     /// Whether the `stopping` hook has run. The state is then saved, so no further call may change it.
     has_stopped: bool,
     restarts_on_demand: bool,
 }
 
-impl<C: Serve<S>, S: Send + 'static> ServiceActor<C, S> {
+impl ServiceActor {
     pub(crate) fn new() -> Self {
-        Self(Process::current(), PhantomData)
+        Self(Process::current())
     }
 }
 
-impl<C: Serve<S>, S: Send + 'static> Actor for ServiceActor<C, S> {
+impl Actor for ServiceActor {
     type Msg = ServiceMessage;
-    type State = ServiceState<C, S>;
-    type Arguments = ServiceArguments<C, S>;
+    type State = ServiceState;
+    type Arguments = ServiceArguments;
 
     async fn pre_start(
         &self,
         actor: ActorRef<ServiceMessage>,
-        arguments: ServiceArguments<C, S>,
+        arguments: ServiceArguments,
     ) -> Result<Self::State, ActorProcessingErr> {
         let ServiceArguments { inbox, core, factory, warm_up, lifecycle, restarts_on_demand } = arguments;
         // `renew` cancels the tasks that the previous state spawned, and allows new tasks. The factory's
@@ -123,13 +125,13 @@ impl<C: Serve<S>, S: Send + 'static> Actor for ServiceActor<C, S> {
     }
 }
 
-impl<C: Serve<S>, S: Send + 'static> ServiceState<C, S> {
+impl ServiceState {
     /// Wraps `service`, a newly created state. Messages for this state are sent to `actor`.
     pub(super) fn new(
-        service: S,
-        inbox: Arc<Inbox<C>>,
+        service: AnyState,
+        inbox: Arc<Inbox>,
         core: Arc<ServiceCore>,
-        lifecycle: Lifecycle<S>,
+        lifecycle: Lifecycle<AnyState>,
         actor: Mailbox,
     ) -> Self {
         let runner = CallRunner::new(service, inbox, core, actor);
@@ -317,7 +319,7 @@ fn leave_directory(core: &ServiceCore) {
 
 /// Rejects the queued calls of a service that could not start, so that their callers can try another
 /// instance. One-way sends have no waiting caller and stay queued.
-fn reject_queued_calls<C: Contract>(inbox: &Inbox<C>, core: &ServiceCore) {
+fn reject_queued_calls(inbox: &Inbox, core: &ServiceCore) {
     let failure = Failure::not_executed(Reason::Unavailable, format!("{} could not restart", core.name));
     inbox.refuse_where(|call, queued_at| {
         (!call.is_one_way() && queued_at.elapsed() >= RESTART_WAIT).then(|| failure.clone())
@@ -350,10 +352,4 @@ fn spawn_warm_up(core: &Arc<ServiceCore>, warm_up: WarmUpHook, actor: ActorRef<S
         // Ignore a send error, since the actor may have been stopped.
         drop(actor.cast(ServiceMessage::WarmUpFinished(warm_up_result)));
     });
-}
-
-impl<C, S> fmt::Debug for ServiceActor<C, S> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ServiceActor")
-    }
 }

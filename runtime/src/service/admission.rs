@@ -5,17 +5,15 @@ use crate::{
     events::MeshEvent,
     policy::in_force::Callers,
     service::{
-        CallScope, Contract, ServiceCore, authorize,
+        CallScope, ServiceCore, authorize,
         rights::{Access, AgreedMethod},
     },
 };
 
 impl ServiceCore {
     /// Evaluates all policies for the method with this index.
-    pub(super) fn access<C: Contract>(&self, node: &Caller, guest: Option<&Caller>, method: usize) -> Access {
-        self.methods::<C>()
-            .get(method)
-            .map_or(Access::DENIED, |it| self.access_to(Callers { node, guest }, it))
+    pub(super) fn access(&self, node: &Caller, guest: Option<&Caller>, method: usize) -> Access {
+        self.methods.get(method).map_or(Access::DENIED, |it| self.access_to(Callers { node, guest }, it))
     }
 
     fn access_to(&self, callers: Callers<'_>, method: &Method) -> Access {
@@ -36,15 +34,8 @@ impl CallScope {
     /// # Errors
     /// A policy denies the call, or it exceeds a rate limit: *not executed*.
     #[inline]
-    pub(super) fn admit<C: Contract>(
-        &self,
-        AgreedMethod { number, access }: AgreedMethod,
-    ) -> Result<(), Failure> {
-        if access == Access::ALLOWED {
-            Ok(())
-        } else {
-            self.check(self.core.methods::<C>().get(number), access)
-        }
+    pub(super) fn admit(&self, AgreedMethod { number, access }: AgreedMethod) -> Result<(), Failure> {
+        if access == Access::ALLOWED { Ok(()) } else { self.check(self.core.methods.get(number), access) }
     }
 
     #[cold]

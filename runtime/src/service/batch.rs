@@ -11,7 +11,7 @@ use crate::{
         inherited::{Handler, Inherited},
     },
     service::{
-        CallScope, Conditions, Contract, OneWays, ServiceCore, encoded_sends::EncodedSends, reply::unanswered,
+        AnyCall, CallScope, Conditions, OneWays, ServiceCore, encoded_sends::EncodedSends, reply::unanswered,
     },
     telemetry::{HandlerObserver, HandlerTrace, QueuedCall},
 };
@@ -21,26 +21,26 @@ use crate::{
 pub(crate) const BATCH: usize = 64;
 
 /// A call, its method index, and its `Conditions`: the deadline, cancellation flag and other properties.
-pub(crate) struct Envelope<C: Contract> {
-    pub(crate) call: C::Call,
+pub(crate) struct Envelope {
+    pub(crate) call: AnyCall,
     method: u16,
     pub(crate) conditions: Conditions,
 }
 
 /// Calls from one caller on one channel that arrived together. They stay together until the actor runs them.
 /// Each call holds an inbox slot until it finishes.
-pub(crate) struct Batch<C: Contract> {
+pub(crate) struct Batch {
     pub(crate) scope: Arc<CallScope>,
-    pub(crate) calls: VecDeque<Envelope<C>>,
+    pub(crate) calls: VecDeque<Envelope>,
     /// A run of one-way sends that are not decoded yet. If set, `calls` holds only already decoded sends of
     /// the same run.
     pub(super) encoded: Option<Box<EncodedSends>>,
     pub(crate) queued_at: Instant,
 }
 
-impl<C: Contract> Envelope<C> {
+impl Envelope {
     #[inline]
-    pub(crate) fn new(call: C::Call, method: usize, conditions: Conditions) -> Self {
+    pub(crate) fn new(call: AnyCall, method: usize, conditions: Conditions) -> Self {
         // The index fits, because a contract has at most 256 methods.
         Self { call, method: u16::try_from(method).unwrap_or(u16::MAX), conditions }
     }
@@ -85,7 +85,7 @@ impl<C: Contract> Envelope<C> {
 
     #[inline]
     pub(super) fn method(&self) -> Option<&'static Method> {
-        C::method_of(&self.call, self.method_number())
+        self.call.method
     }
 }
 
@@ -94,8 +94,8 @@ fn skipped(reason: Reason, detail: &str) -> Failure {
     Failure::not_executed(reason, detail)
 }
 
-impl<C: Contract> Batch<C> {
-    pub(crate) fn new(scope: Arc<CallScope>, calls: VecDeque<Envelope<C>>, queued_at: Instant) -> Self {
+impl Batch {
+    pub(crate) fn new(scope: Arc<CallScope>, calls: VecDeque<Envelope>, queued_at: Instant) -> Self {
         Self { scope, calls, encoded: None, queued_at }
     }
 
@@ -111,17 +111,17 @@ impl<C: Contract> Batch<C> {
     }
 
     /// A batch of one call.
-    pub(crate) fn of_one(scope: Arc<CallScope>, envelope: Envelope<C>, queued_at: Instant) -> Self {
+    pub(crate) fn of_one(scope: Arc<CallScope>, envelope: Envelope, queued_at: Instant) -> Self {
         Self::new(scope, VecDeque::from([envelope]), queued_at)
     }
 
     /// Reports the start of a call's handler to telemetry, and sets the limits that its nested calls inherit.
     #[inline]
-    pub(crate) fn begin(&self, envelope: &Envelope<C>, inherited: &mut Inherited) {
+    pub(crate) fn begin(&self, envelope: &Envelope, inherited: &mut Inherited) {
         let core = &self.scope.core;
         let handler = envelope.method().map(|method| {
             let (service, at) = (core.service_address(), core.address());
-            Handler { contract: || C::NAME, method, service, at, number: 0 }
+            Handler { contract: &core.contract.name, method, service, at, number: 0 }
         });
         inherited.renew(handler, envelope.conditions.deadline, envelope.conditions.head.allowance);
         if self.may_be_observed() || !envelope.conditions.head.trace.is_undecided() {
@@ -153,7 +153,7 @@ impl<C: Contract> Batch<C> {
     }
 
     #[inline(never)]
-    fn begin_observed(&self, envelope: &Envelope<C>, inherited: &mut Inherited) {
+    fn begin_observed(&self, envelope: &Envelope, inherited: &mut Inherited) {
         if let Some(call) = self.observed(envelope, self.observes_all()) {
             let HandlerTrace { traced, observer } = HandlerObserver::begin(call, &inherited.log_span);
             inherited.observe(traced, observer);
@@ -162,17 +162,17 @@ impl<C: Contract> Batch<C> {
 
     /// Rejects a call of this batch with `failure`, without running it.
     #[cold]
-    pub(crate) fn refuse_one(&self, envelope: Envelope<C>, failure: Failure) {
+    pub(crate) fn refuse_one(&self, envelope: Envelope, failure: Failure) {
         if let Some(call) = self.observed(&envelope, self.scope.core.telemetry.sink.records_failures()) {
             call.refused(&failure);
         }
-        C::refuse(envelope.call, failure);
+        (self.scope.core.contract.refuse)(envelope.call, failure);
     }
 
     /// Describes the call for telemetry. Returns `None` if nothing observes the call: it is not traced, no
     /// live watcher sampled it, and `observes_all` is false.
     #[inline]
-    fn observed<'a>(&'a self, envelope: &'a Envelope<C>, observes_all: bool) -> Option<QueuedCall<'a>> {
+    fn observed<'a>(&'a self, envelope: &'a Envelope, observes_all: bool) -> Option<QueuedCall<'a>> {
         let (trace, scope) = (&envelope.conditions.head.trace, &*self.scope);
         let weight = scope.core.telemetry.sink.watched().and_then(|watch| watch.sample_weight());
         if trace.is_undecided() && !observes_all && weight.is_none() {
@@ -218,7 +218,7 @@ impl<C: Contract> Batch<C> {
             self.refuse_one(envelope, failure.clone());
         }
         if let Some(sends) = self.encoded.take() {
-            sends.refuse::<C>(&self.scope, failure);
+            sends.refuse(&self.scope, failure);
         }
     }
 
@@ -228,7 +228,7 @@ impl<C: Contract> Batch<C> {
     }
 }
 
-impl<C: Contract> Drop for Batch<C> {
+impl Drop for Batch {
     /// Reports the remaining calls as rejected. One-way sends are counted here, because they have no reply
     /// handle that would report a failure when dropped. `unanswered(false)` is the failure for a call that is
     /// dropped before its handler has started.
@@ -242,7 +242,7 @@ impl<C: Contract> Drop for Batch<C> {
             call.refused(&unanswered(false));
         }
         if let Some(sends) = &self.encoded {
-            sends.refuse::<C>(&self.scope, &unanswered(false));
+            sends.refuse(&self.scope, &unanswered(false));
         }
     }
 }

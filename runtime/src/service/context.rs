@@ -27,7 +27,7 @@ use crate::{
     contract::CallbackId,
     events::{self, MeshEvent},
     service::{
-        ChangeSignal, Contract, Described, Host, Mailbox, OneWays, Replies, StateChanges,
+        AnyContract, ChangeSignal, Described, Host, Mailbox, OneWays, Replies, StateChanges,
         authorize::{Decision, Policies},
         keys::Keys,
     },
@@ -80,11 +80,14 @@ pub(crate) struct CallScope {
 pub(crate) struct ServiceCore {
     /// The name of the service in the mesh.
     pub(crate) name: Arc<str>,
+    pub(crate) contract: &'static AnyContract,
+    /// The methods. A method's number is its index here.
+    pub(crate) methods: &'static [Method],
     /// Set if the service is a callback.
     pub(crate) callback: Option<CallbackId>,
     pub(crate) host: Arc<dyn Host>,
     pub(crate) policies: Policies,
-    /// The methods of a service without a Rust contract.
+    /// The description of a service without a Rust contract.
     pub(super) described: Option<Arc<Described>>,
     /// The fields of the contract's types. Collected for the first call in JSON.
     pub(super) field_names: Arc<OnceLock<Arc<FieldNames>>>,
@@ -419,10 +422,10 @@ impl CallScope {
     /// Returns the failure for a one-way send whose arguments cannot be decoded. Also logs it, because the
     /// sender gets no response.
     #[cold]
-    pub(super) fn unreadable_send<C: Contract>(&self, method: usize, error: &BadArguments) -> Failure {
+    pub(super) fn unreadable_send(&self, method: usize, error: &BadArguments) -> Failure {
         let (service, caller) = (&*self.core.name, self.caller.name());
         tracing::debug!(target: "qmesh::service", service, caller, %error, "refused a one-way send");
-        self.core.unreadable::<C>(method, error)
+        self.core.unreadable(method, error)
     }
 
     /// Reports to telemetry a call that was rejected before it reached the queue.
@@ -518,6 +521,8 @@ impl ServiceCore {
             EntityActivation { key, epoch, address, service, is_discarded, uses_epoch, attachment };
         Self {
             name: Arc::clone(&self.name),
+            contract: self.contract,
+            methods: self.methods,
             callback: None,
             host: Arc::clone(&self.host),
             policies: Policies::default(),

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use crate::{
     call::{Failure, Labels, inherited::Allowance},
     codec::{BadArguments, Codec},
-    service::{CallScope, Conditions, Contract, OneWays},
+    service::{CallScope, Conditions, OneWays, erased::Encoded},
     telemetry::Trace,
     wire::{
         frame::{self, HEADER_BYTES, kind},
@@ -118,16 +118,20 @@ impl EncodedSends {
     /// Takes the next send, which must exist. If its arguments cannot be decoded, rejects it and returns
     /// `None`.
     #[inline(always)]
-    pub(super) fn take<C: Contract>(&mut self, scope: &CallScope) -> Option<C::Call> {
+    pub(super) fn take<T>(
+        &mut self,
+        scope: &CallScope,
+        decode: impl FnOnce(Encoded<'_>) -> Result<T, BadArguments>,
+    ) -> Option<T> {
         let (start, length) = (self.offset, usize::from(self.frames[self.offset + HEADER_BYTES - 1]));
         self.offset += HEADER_BYTES + length;
         self.remaining -= 1;
         let (method, codec, arguments) =
             (self.method, self.codec, &self.frames[start + PREFIX_BYTES..self.offset]);
-        match scope.core.decode_one_way::<C>(method, codec, arguments) {
+        match scope.core.decode_one_way_with(method, codec, arguments, decode) {
             Ok(call) => Some(call),
             Err(error) => {
-                self.refuse_unreadable::<C>(scope, &error);
+                self.refuse_unreadable(scope, &error);
                 None
             }
         }
@@ -139,20 +143,26 @@ impl EncodedSends {
     }
 
     /// Counts all remaining sends as rejected.
-    pub(super) fn refuse<C: Contract>(&self, scope: &CallScope, failure: &Failure) {
-        self.count_refused::<C>(self.remaining, scope, failure);
+    pub(super) fn refuse(&self, scope: &CallScope, failure: &Failure) {
+        self.count_refused(self.remaining, scope, failure);
     }
 
     #[cold]
     #[inline(never)]
-    fn refuse_unreadable<C: Contract>(&self, scope: &CallScope, error: &BadArguments) {
-        self.count_refused::<C>(1, scope, &scope.unreadable_send::<C>(self.method, error));
+    fn refuse_unreadable(&self, scope: &CallScope, error: &BadArguments) {
+        self.count_refused(1, scope, &scope.unreadable_send(self.method, error));
     }
 
     #[cold]
-    fn count_refused<C: Contract>(&self, sends: usize, scope: &CallScope, failure: &Failure) {
+    fn count_refused(&self, sends: usize, scope: &CallScope, failure: &Failure) {
         for _ in 0..sends {
-            scope.observe_refusal_since(self.queued_at, self.method, C::METHODS, &Trace::Undecided, failure);
+            scope.observe_refusal_since(
+                self.queued_at,
+                self.method,
+                scope.core.methods,
+                &Trace::Undecided,
+                failure,
+            );
         }
         scope.finish_one_way(OneWays { refused: sends as u64, ..OneWays::default() });
     }

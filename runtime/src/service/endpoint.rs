@@ -1,8 +1,6 @@
 //! The endpoint through which callers reach a service on this node.
 
 use std::{
-    any::Any,
-    fmt,
     sync::{Arc, atomic::Ordering::Acquire},
     time::Duration,
 };
@@ -40,99 +38,10 @@ use crate::{
     wire::{frame::FrameError, key_messages::Takeovers},
 };
 
-/// A service on this node, independent of the type of its contract.
-pub(crate) trait Endpoint: fmt::Debug + Send + Sync + 'static {
-    fn name(&self) -> &str;
-    fn methods(&self) -> &'static [Method];
-    /// The contract, under the name that the service has on this node.
-    fn description(&self) -> Description;
-    /// See [`Server::schema_digest`](crate::Server::schema_digest).
-    fn schema_digest(&self) -> Option<u64>;
-    /// Whether the service has no Rust contract.
-    fn is_raw(&self) -> bool;
-    /// The status of the store, if the service is durable.
-    fn store(&self) -> Option<&StoreStatus>;
-    /// Whether even local typed clients call the service with encoded bytes.
-    fn takes_bytes(&self) -> bool {
-        self.is_raw() || self.store().is_some()
-    }
-    fn is_singleton(&self) -> bool;
-    /// The revision that notifies watchers of state changes.
-    fn revision(&self) -> &Arc<Revision>;
-    /// The codecs that the service supports.
-    fn codecs(&self) -> &[Codec];
-    /// Whether the service accepts calls, which requires its warm-up to have finished.
-    fn is_ready(&self) -> bool;
-    /// Whether the service rejects all calls, because it failed too often or its node is stopping.
-    fn is_closed(&self) -> bool;
-    /// Records that a pinned client on this node is about to call the service.
-    fn report_pinning(&self);
-    /// How many calls hold a slot.
-    fn depth(&self) -> usize;
-    /// How long the oldest call has waited.
-    fn oldest_wait(&self, now: Instant) -> Duration;
-    /// The `&mut self` call that is blocking all other calls, if any.
-    fn blocking_call(&self) -> Option<BlockingCall>;
-    /// The number of slots, which limits the queued and running calls.
-    fn capacity(&self) -> usize;
-    /// Serves one channel until it ends.
-    ///
-    /// # Errors
-    /// The caller broke the protocol.
-    fn serve(self: Arc<Self>, channel: ServedChannel) -> BoxFuture<'static, Result<(), FrameError>>;
-    /// Evaluates the policies for the callers of a new channel. `methods` maps the callers' method numbers to
-    /// the service's.
-    fn rights(&self, callers: ChannelCallers, methods: Vec<Option<usize>>) -> ChannelRights;
-    /// Re-evaluates the policies for all open channels, and for this node's own calls.
-    fn reauthorize(&self);
-    /// Makes one call without a channel, for this node or for the CLI client `guest`. Resolves to the call's
-    /// final result (`Settled`). A one-way send completes when it is queued.
-    ///
-    /// # Errors
-    /// The call was not queued.
-    fn call_single<'a>(
-        self: Arc<Self>,
-        guest: Option<&'a Caller>,
-        method: usize,
-        codec: Codec,
-        arguments: &'a [u8],
-        conditions: Conditions,
-    ) -> BoxFuture<'a, Result<Settled<RawReply>, Failure>>;
-    /// Makes one streaming call without a channel, for this node or for a CLI client.
-    ///
-    /// # Errors
-    /// The call was not queued.
-    fn call_with_streams<'a>(
-        self: Arc<Self>,
-        call: StreamsByName<'a>,
-        conditions: Conditions,
-    ) -> BoxFuture<'a, Result<LocalStreams, Failure>>;
-    /// The entities; none if the service has one state for all calls.
-    fn entities(&self) -> Option<&Arc<Activations>>;
-    /// Releases a key to the instance `to` after the key's last call has finished. `view` is the fingerprint
-    /// of the set of instances that `to` knows. Resolves to `true` if this instance then holds no keys that
-    /// other instances own.
-    fn yield_key(self: Arc<Self>, to: NodeId, key: Arc<str>, view: u64) -> BoxFuture<'static, bool>;
-    /// Lists the keys owned by the instance `requester` whose entities were activated here. `was_absent`
-    /// means that `requester` may also have activated entities for this instance's keys.
-    fn takeovers(self: Arc<Self>, requester: NodeId, was_absent: bool) -> BoxFuture<'static, Takeovers>;
-    /// Runs the service's `stopping` hook, if any. No call runs afterwards.
-    fn finish(&self) -> BoxFuture<'static, ()>;
-    /// Rejects all queued and future calls. Running handlers continue.
-    fn close(&self, why: &str);
-    /// As [`close`](Self::close), and drops the running handlers.
-    fn end(&self, why: &str);
-    /// Stops only this service: rejects all queued and future calls with `failure`, and notifies callers with
-    /// open channels. Running handlers continue.
-    fn revoke(&self, failure: Failure);
-    /// Drops the running handlers of a service that is closed.
-    fn end_handlers(&self);
-    fn as_any(self: Arc<Self>) -> Arc<dyn Any + Send + Sync>;
-}
-
+/// A service on this node.
 #[derive(Debug)]
-pub(crate) struct LocalEndpoint<C: Contract> {
-    pub(crate) inbox: Arc<Inbox<C>>,
+pub(crate) struct Endpoint {
+    pub(crate) inbox: Arc<Inbox>,
     pub(crate) core: Arc<ServiceCore>,
     /// The context shared by all calls that this node makes itself.
     own_scope: Arc<CallScope>,
@@ -149,13 +58,19 @@ pub(crate) struct LocalEndpoint<C: Contract> {
     codecs: Vec<Codec>,
 }
 
-impl<C: Contract> LocalEndpoint<C> {
+impl Endpoint {
+    /// Whether the service has the contract `C`, and so takes typed calls of it.
+    #[inline]
+    pub(crate) fn serves<C: Contract>(&self) -> bool {
+        self.core.contract.is::<C>()
+    }
+
     pub(super) const fn has_entities(&self) -> bool {
         self.entities.is_some()
     }
 
     pub(crate) fn new(
-        inbox: Arc<Inbox<C>>,
+        inbox: Arc<Inbox>,
         core: Arc<ServiceCore>,
         layers: Option<Layers>,
         caller: Caller,
@@ -163,9 +78,8 @@ impl<C: Contract> LocalEndpoint<C> {
     ) -> Self {
         let channels = Arc::<OpenChannels>::default();
         let callers = ChannelCallers { caller: caller.clone(), guest: None };
-        let methods = (0..core.methods::<C>().len()).map(Some);
-        let own_rights =
-            channels.add(callers, methods, |callers, method| access::<C>(&core, callers, method));
+        let methods = (0..core.methods.len()).map(Some);
+        let own_rights = channels.add(callers, methods, |callers, method| access(&core, callers, method));
         let own_rights = Arc::new(own_rights);
         let own_scope = Arc::new(CallScope { caller, guest: None, core: Arc::clone(&core), replies: None });
         Self {
@@ -200,10 +114,10 @@ impl<C: Contract> LocalEndpoint<C> {
     pub(crate) fn run<T: LayeredAnswer>(
         self: &Arc<Self>,
         scope: &Arc<CallScope>,
-        envelope: Envelope<C>,
+        envelope: Envelope,
         answer: oneshot::Receiver<Settled<T>>,
         now: Instant,
-    ) -> impl Future<Output = Settled<T>> + Send + use<C, T> {
+    ) -> impl Future<Output = Settled<T>> + Send + use<T> {
         let cancel = envelope.conditions.cancel.clone();
         let unanswered = |_dropped| Settled::without_retries(Err(Failure::unanswered()));
         let answer = async move { answer.await.unwrap_or_else(unanswered) };
@@ -222,10 +136,10 @@ impl<C: Contract> LocalEndpoint<C> {
     /// A policy denies the call, or the calling handler would deadlock. The slot is released.
     pub(crate) fn run_own<T: LayeredAnswer>(
         self: &Arc<Self>,
-        envelope: Envelope<C>,
+        envelope: Envelope,
         answer: oneshot::Receiver<Settled<T>>,
         now: Instant,
-    ) -> Result<impl Future<Output = Settled<T>> + Send + use<C, T>, Failure> {
+    ) -> Result<impl Future<Output = Settled<T>> + Send + use<T>, Failure> {
         let method = envelope.method_number();
         let key = envelope.conditions.head.labels.key();
         let allowed = self.check_own_policy(method).and_then(|()| self.check_deadlock(method, key));
@@ -235,7 +149,7 @@ impl<C: Contract> LocalEndpoint<C> {
 
     /// Returns the signal that aborts a local streaming call if the policies revoke its permission.
     pub(crate) fn own_withdrawal(&self, method: usize) -> Withdrawal {
-        Withdrawal::new(&self.own_scope, &self.own_rights, method, self.core.method_name::<C>(method))
+        Withdrawal::new(&self.own_scope, &self.own_rights, method, self.core.method_name(method))
     }
 
     /// Like [`own_withdrawal`](Self::own_withdrawal), but for a call by the CLI client that is the caller in
@@ -243,7 +157,7 @@ impl<C: Contract> LocalEndpoint<C> {
     pub(super) fn guest_withdrawal(&self, scope: &Arc<CallScope>, method: usize) -> Withdrawal {
         let callers = ChannelCallers { caller: scope.caller.clone(), guest: None };
         let rights = Arc::new(self.rights(callers, vec![Some(method)]));
-        Withdrawal::new(scope, &rights, method, self.core.method_name::<C>(method))
+        Withdrawal::new(scope, &rights, method, self.core.method_name(method))
     }
 
     /// Queues a one-way send that holds a slot, or passes it to the layers. Returns `None` if the send was
@@ -251,7 +165,7 @@ impl<C: Contract> LocalEndpoint<C> {
     pub(crate) fn send(
         self: &Arc<Self>,
         scope: &Arc<CallScope>,
-        envelope: Envelope<C>,
+        envelope: Envelope,
         now: Instant,
     ) -> Option<LayeredSend> {
         let sent = std::future::ready(Settled::without_retries(Ok(())));
@@ -267,7 +181,7 @@ impl<C: Contract> LocalEndpoint<C> {
     /// A policy denies the send. The slot is released.
     pub(crate) fn send_own(
         self: &Arc<Self>,
-        envelope: Envelope<C>,
+        envelope: Envelope,
         now: Instant,
     ) -> Result<Option<LayeredSend>, Failure> {
         self.check_own_policy(envelope.method_number()).inspect_err(|_refused| self.inbox.release(1))?;
@@ -279,7 +193,7 @@ impl<C: Contract> LocalEndpoint<C> {
     fn push<T: LayeredAnswer, F>(
         self: &Arc<Self>,
         scope: &Arc<CallScope>,
-        envelope: Envelope<C>,
+        envelope: Envelope,
         answer: F,
         now: Instant,
     ) -> Either<LayeredCall<T>, F>
@@ -298,7 +212,7 @@ impl<C: Contract> LocalEndpoint<C> {
     #[inline]
     fn check_own_policy(&self, method: usize) -> Result<(), Failure> {
         let denied = AgreedMethod { number: method, access: Access::DENIED };
-        self.own_scope.admit::<C>(self.own_rights.method(method).unwrap_or(denied))
+        self.own_scope.admit(self.own_rights.method(method).unwrap_or(denied))
     }
 
     /// Fails if the call comes from a handler of this same service and would deadlock, because the calling
@@ -315,12 +229,11 @@ impl<C: Contract> LocalEndpoint<C> {
         if handler.at != called {
             return Ok(());
         }
-        let is_called_method_exclusive =
-            self.core.methods::<C>().get(method).is_some_and(|method| method.exclusive);
+        let is_called_method_exclusive = self.core.methods.get(method).is_some_and(|method| method.exclusive);
         if self.has_layers() || !(is_called_method_exclusive || handler.method.exclusive) {
             return Ok(());
         }
-        let (caller, called) = (handler.method.name, self.core.method_name::<C>(method));
+        let (caller, called) = (handler.method.name, self.core.method_name(method));
         Err(would_deadlock(
             &self.core.name,
             caller,
@@ -345,7 +258,7 @@ impl<C: Contract> LocalEndpoint<C> {
     /// call.
     pub(super) fn send_rights_update(&self, rights: &Rights) {
         if let Some(replies) = rights.rights_update()
-            && self.core.methods::<C>().iter().any(|method| method.one_way)
+            && self.core.methods.iter().any(|method| method.one_way)
         {
             replies.send_rights_update(&negotiate::rights_update(self, rights));
         }
@@ -364,17 +277,14 @@ impl<C: Contract> LocalEndpoint<C> {
     ) -> Result<Arc<CallScope>, Failure> {
         let Some(guest) = guest else {
             self.check_own_policy(method)?;
-            if !is_one_way::<C>(&self.core, method) {
+            if !is_one_way(&self.core, method) {
                 self.check_deadlock(method, key)?;
             }
             return Ok(Arc::clone(&self.own_scope));
         };
         let core = Arc::clone(&self.core);
         let scope = CallScope { caller: guest.clone(), guest: None, core, replies: None };
-        scope.admit::<C>(AgreedMethod {
-            number: method,
-            access: self.core.access::<C>(guest, None, method),
-        })?;
+        scope.admit(AgreedMethod { number: method, access: self.core.access(guest, None, method) })?;
         Ok(Arc::new(scope))
     }
 }
@@ -389,102 +299,143 @@ fn would_deadlock(service: &str, caller: &str, called: &str, exclusive: &str) ->
     Failure::not_sent(Reason::TooManyHops, detail)
 }
 
-fn access<C: Contract>(core: &ServiceCore, callers: &ChannelCallers, method: usize) -> Access {
-    core.access::<C>(&callers.caller, callers.guest.as_ref(), method)
+fn access(core: &ServiceCore, callers: &ChannelCallers, method: usize) -> Access {
+    core.access(&callers.caller, callers.guest.as_ref(), method)
 }
 
-fn is_one_way<C: Contract>(core: &ServiceCore, method: usize) -> bool {
-    core.methods::<C>().get(method).is_some_and(|method| method.one_way)
+fn is_one_way(core: &ServiceCore, method: usize) -> bool {
+    core.methods.get(method).is_some_and(|method| method.one_way)
 }
 
-// === impl LocalEndpoint ===
+// === impl Endpoint ===
 
-impl<C: Contract> Endpoint for LocalEndpoint<C> {
-    fn name(&self) -> &str {
+/// The operations of the node, and of callers without a contract.
+impl Endpoint {
+    pub(crate) fn name(&self) -> &str {
         &self.core.name
     }
 
-    fn methods(&self) -> &'static [Method] {
-        self.core.methods::<C>()
+    pub(crate) fn methods(&self) -> &'static [Method] {
+        self.core.methods
     }
 
-    fn description(&self) -> Description {
+    /// The contract, under the name that the service has on this node.
+    pub(crate) fn description(&self) -> Description {
         let described = self.core.described.as_ref().map(|described| described.description.clone());
-        let mut description = described.unwrap_or_else(Description::of::<C>);
+        let mut description = described.unwrap_or_else(self.core.contract.describe);
         if let Some(store) = &self.store {
             description.set_state(&store.state);
         }
         Description { service: self.core.name.to_string(), ..description }
     }
 
-    fn schema_digest(&self) -> Option<u64> {
+    /// See [`Server::schema_digest`](crate::Server::schema_digest).
+    pub(crate) fn schema_digest(&self) -> Option<u64> {
         self.core.described.as_ref()?.schema_digest
     }
 
-    fn is_raw(&self) -> bool {
-        C::FROM_RAW.is_some()
+    /// Whether the service has no Rust contract.
+    pub(crate) fn is_raw(&self) -> bool {
+        self.core.contract.is_raw
     }
 
-    fn store(&self) -> Option<&StoreStatus> {
+    /// The status of the store, if the service is durable.
+    pub(crate) fn store(&self) -> Option<&StoreStatus> {
         self.store.as_deref()
     }
 
-    fn is_singleton(&self) -> bool {
+    /// Whether even local typed clients call the service with encoded bytes.
+    pub(crate) fn takes_bytes(&self) -> bool {
+        self.is_raw() || self.store.is_some()
+    }
+
+    pub(crate) fn is_singleton(&self) -> bool {
         self.is_singleton
     }
 
-    fn revision(&self) -> &Arc<Revision> {
+    /// The revision that notifies watchers of state changes.
+    pub(crate) fn revision(&self) -> &Arc<Revision> {
         self.core.changes.revision()
     }
 
-    fn codecs(&self) -> &[Codec] {
+    /// The codecs that the service supports.
+    pub(crate) fn codecs(&self) -> &[Codec] {
         &self.codecs
     }
 
-    fn is_ready(&self) -> bool {
+    /// Whether the service accepts calls, which requires its warm-up to have finished.
+    pub(crate) fn is_ready(&self) -> bool {
         self.core.ready.load(Acquire)
     }
 
-    fn is_closed(&self) -> bool {
+    /// Whether the service rejects all calls, because it failed too often or its node is stopping.
+    pub(crate) fn is_closed(&self) -> bool {
         self.inbox.is_closed()
     }
 
-    fn report_pinning(&self) {
+    /// Records that a pinned client on this node is about to call the service.
+    pub(crate) fn report_pinning(&self) {
         self.core.has_pinned_caller.store(true, std::sync::atomic::Ordering::Release);
     }
 
-    fn depth(&self) -> usize {
+    /// How many calls hold a slot.
+    pub(crate) fn depth(&self) -> usize {
         self.inbox.occupied()
     }
 
-    fn oldest_wait(&self, now: Instant) -> Duration {
+    /// How long the oldest call has waited.
+    pub(crate) fn oldest_wait(&self, now: Instant) -> Duration {
         self.inbox.oldest_wait(now)
     }
 
-    fn blocking_call(&self) -> Option<BlockingCall> {
+    /// The `&mut self` call that is blocking all other calls, if any.
+    pub(crate) fn blocking_call(&self) -> Option<BlockingCall> {
         *self.core.blocking_call.lock()
     }
 
-    fn capacity(&self) -> usize {
+    /// The number of slots, which limits the queued and running calls.
+    pub(crate) fn capacity(&self) -> usize {
         self.inbox.capacity()
     }
 
-    fn serve(self: Arc<Self>, channel: ServedChannel) -> BoxFuture<'static, Result<(), FrameError>> {
+    /// Serves one channel until it ends.
+    ///
+    /// # Errors
+    /// The caller broke the protocol.
+    pub(crate) fn serve(
+        self: Arc<Self>,
+        channel: ServedChannel,
+    ) -> BoxFuture<'static, Result<(), FrameError>> {
         Box::pin(incoming_calls::run(self, channel))
     }
 
-    fn entities(&self) -> Option<&Arc<Activations>> {
+    /// The entities; none if the service has one state for all calls.
+    pub(crate) fn entities(&self) -> Option<&Arc<Activations>> {
         self.entities.as_ref()
     }
 
-    fn yield_key(self: Arc<Self>, to: NodeId, key: Arc<str>, view: u64) -> BoxFuture<'static, bool> {
+    /// Releases a key to the instance `to` after the key's last call has finished. `view` is the fingerprint
+    /// of the set of instances that `to` knows. Resolves to `true` if this instance then holds no keys that
+    /// other instances own.
+    pub(crate) fn yield_key(
+        self: Arc<Self>,
+        to: NodeId,
+        key: Arc<str>,
+        view: u64,
+    ) -> BoxFuture<'static, bool> {
         if self.entities.as_ref().is_some_and(|activations| activations.record_claim(&key)) {
             self.inbox.send_to_actor(ServiceMessage::Work);
         }
         Box::pin(async move { self.core.keys().yield_to(to, &key, view).await })
     }
 
-    fn takeovers(self: Arc<Self>, requester: NodeId, was_absent: bool) -> BoxFuture<'static, Takeovers> {
+    /// Lists the keys owned by the instance `requester` whose entities were activated here. `was_absent`
+    /// means that `requester` may also have activated entities for this instance's keys.
+    pub(crate) fn takeovers(
+        self: Arc<Self>,
+        requester: NodeId,
+        was_absent: bool,
+    ) -> BoxFuture<'static, Takeovers> {
         Box::pin(async move {
             let Some(activations) =
                 self.entities.as_ref().filter(|activations| activations.has_ever_activated())
@@ -503,7 +454,8 @@ impl<C: Contract> Endpoint for LocalEndpoint<C> {
         })
     }
 
-    fn finish(&self) -> BoxFuture<'static, ()> {
+    /// Runs the service's `stopping` hook, if any. No call runs afterwards.
+    pub(crate) fn finish(&self) -> BoxFuture<'static, ()> {
         let (stopped, stopped_receiver) = oneshot::channel();
         if self.core.has_stopping_hook && !self.inbox.send_to_actor(ServiceMessage::Stop(stopped)) {
             // The service has not started yet, so its hook cannot run. Close the service, because changes
@@ -514,17 +466,21 @@ impl<C: Contract> Endpoint for LocalEndpoint<C> {
         Box::pin(async move { drop(stopped_receiver.await) })
     }
 
-    fn close(&self, why: &str) {
+    /// Rejects all queued and future calls. Running handlers continue.
+    pub(crate) fn close(&self, why: &str) {
         self.inbox.close(Failure::not_executed(Reason::Unavailable, why));
         self.core.tasks.renew();
     }
 
-    fn end(&self, why: &str) {
+    /// As [`close`](Self::close), and drops the running handlers.
+    pub(crate) fn end(&self, why: &str) {
         self.close(why);
         self.end_handlers();
     }
 
-    fn revoke(&self, failure: Failure) {
+    /// Stops only this service: rejects all queued and future calls with `failure`, and notifies callers with
+    /// open channels. Running handlers continue.
+    pub(crate) fn revoke(&self, failure: Failure) {
         self.inbox.close(failure);
         self.channels.open().iter().for_each(|rights| rights.notify_stopped());
         self.core.tasks.renew();
@@ -533,21 +489,30 @@ impl<C: Contract> Endpoint for LocalEndpoint<C> {
         }
     }
 
-    fn end_handlers(&self) {
+    /// Drops the running handlers of a service that is closed.
+    pub(crate) fn end_handlers(&self) {
         self.core.calls.end();
         self.core.tasks.end();
     }
 
-    fn rights(&self, callers: ChannelCallers, methods: Vec<Option<usize>>) -> ChannelRights {
-        self.channels.add(callers, methods, |callers, method| access::<C>(&self.core, callers, method))
+    /// Evaluates the policies for the callers of a new channel. `methods` maps the callers' method numbers to
+    /// the service's.
+    pub(crate) fn rights(&self, callers: ChannelCallers, methods: Vec<Option<usize>>) -> ChannelRights {
+        self.channels.add(callers, methods, |callers, method| access(&self.core, callers, method))
     }
 
-    fn reauthorize(&self) {
-        let open = self.channels.reevaluate(|callers, method| access::<C>(&self.core, callers, method));
+    /// Re-evaluates the policies for all open channels, and for this node's own calls.
+    pub(crate) fn reauthorize(&self) {
+        let open = self.channels.reevaluate(|callers, method| access(&self.core, callers, method));
         open.iter().for_each(|rights| self.send_rights_update(rights));
     }
 
-    fn call_single<'a>(
+    /// Makes one call without a channel, for this node or for the CLI client `guest`. Resolves to the call's
+    /// final result (`Settled`). A one-way send completes when it is queued.
+    ///
+    /// # Errors
+    /// The call was not queued.
+    pub(crate) fn call_single<'a>(
         self: Arc<Self>,
         guest: Option<&'a Caller>,
         method: usize,
@@ -556,13 +521,13 @@ impl<C: Contract> Endpoint for LocalEndpoint<C> {
         conditions: Conditions,
     ) -> BoxFuture<'a, Result<Settled<RawReply>, Failure>> {
         Box::pin(async move {
-            negotiate::codec_named(codec.name(), &*self)?;
+            negotiate::codec_named(codec.name(), &self)?;
             let scope = self.scope_without_channel(guest, method, conditions.head.labels.key())?;
             let since = Instant::now();
             let deadline = conditions.deadline.unwrap_or(since);
-            let unreadable = |error: BadArguments| self.core.unreadable::<C>(method, &error);
-            if is_one_way::<C>(&self.core, method) {
-                let call = self.core.decode_one_way::<C>(method, codec, arguments).map_err(unreadable)?;
+            let unreadable = |error: BadArguments| self.core.unreadable(method, &error);
+            if is_one_way(&self.core, method) {
+                let call = self.core.decode_one_way(method, codec, arguments).map_err(unreadable)?;
                 // Wait for a slot until the deadline. One-way sends are not subject to load shedding.
                 let admitted = timeout_at(deadline, self.inbox.admit_without_deadline()).await;
                 admitted.map_err(|_late| one_way_timed_out())??;
@@ -574,25 +539,25 @@ impl<C: Contract> Endpoint for LocalEndpoint<C> {
             }
             let (to, answer) = oneshot::channel();
             let responder = || Responder::single(to).with_response_metadata(&conditions.head.labels);
-            let call = self.core.decode::<C>(method, codec, arguments, responder).map_err(unreadable)?;
+            let call = self.core.decode(method, codec, arguments, responder).map_err(unreadable)?;
             self.inbox.admit(deadline, since).await?;
             let envelope = Envelope::new(call, method, conditions);
             Ok(self.run(&scope, envelope, answer, Instant::now()).await)
         })
     }
 
-    fn call_with_streams<'a>(
+    /// Makes one streaming call without a channel, for this node or for a CLI client.
+    ///
+    /// # Errors
+    /// The call was not queued.
+    pub(crate) fn call_with_streams<'a>(
         self: Arc<Self>,
         call: StreamsByName<'a>,
         conditions: Conditions,
     ) -> BoxFuture<'a, Result<LocalStreams, Failure>> {
         Box::pin(async move {
-            negotiate::codec_named(call.codec.name(), &*self)?;
+            negotiate::codec_named(call.codec.name(), &self)?;
             streams_by_name::call(self, call, conditions).await
         })
-    }
-
-    fn as_any(self: Arc<Self>) -> Arc<dyn Any + Send + Sync> {
-        self
     }
 }

@@ -45,8 +45,8 @@ use self::{gate::Gate, manager::EntityManager};
 use crate::{
     call::Failure,
     service::{
-        Contract, Inbox, Mailbox, Recipient, Serve, ServiceCore, WarmUp,
-        actor::ServiceMessage,
+        Inbox, Mailbox, Recipient, ServiceCore, WarmUp,
+        actor::{AnyState, ServiceMessage},
         keys::HeldKey,
         lifecycle::{Factory, Lifecycle},
         warm_up::WarmUpHook,
@@ -71,17 +71,17 @@ pub(crate) struct EntitySettings {
 }
 
 /// The factory and the lifecycle jobs of an entity's state.
-pub(crate) struct EntityDefinition<S> {
-    pub(crate) factory: Factory<S>,
-    pub(crate) lifecycle: Lifecycle<S>,
+pub(crate) struct EntityDefinition {
+    pub(crate) factory: Factory<AnyState>,
+    pub(crate) lifecycle: Lifecycle<AnyState>,
 }
 
 /// The parts of a service that its entity manager needs.
-pub(crate) struct ManagerParts<C: Contract, S> {
+pub(crate) struct ManagerParts {
     pub(crate) core: Arc<ServiceCore>,
     /// The queue of the service.
-    pub(crate) inbox: Arc<Inbox<C>>,
-    pub(crate) definition: Arc<EntityDefinition<S>>,
+    pub(crate) inbox: Arc<Inbox>,
+    pub(crate) definition: Arc<EntityDefinition>,
     pub(crate) settings: EntitySettings,
     pub(crate) warm_up: Option<WarmUpHook>,
     /// The shared view of the entities.
@@ -121,7 +121,7 @@ struct ManagerSignals {
     stop: Mutex<Option<oneshot::Sender<()>>>,
 }
 
-impl<S> EntityDefinition<S> {
+impl EntityDefinition {
     /// Whether the entity has a `started` or `stopping` hook, and so is assumed to keep its state in a store.
     /// Without a store, a reload would only lose the state in memory.
     const fn has_store(&self) -> bool {
@@ -130,7 +130,7 @@ impl<S> EntityDefinition<S> {
 }
 
 /// Warms up the service, and manages its entities until the node stops.
-pub(crate) fn manage<C: Serve<S>, S: Send + 'static>(parts: Arc<ManagerParts<C, S>>) -> Work {
+pub(crate) fn manage(parts: Arc<ManagerParts>) -> Work {
     Box::pin(async move {
         let core = Arc::clone(&parts.core);
         core.host.set_ready(&core, false)?;
@@ -162,7 +162,7 @@ impl Recipient for ManagerSignals {
     }
 }
 
-impl<S> fmt::Debug for EntityDefinition<S> {
+impl fmt::Debug for EntityDefinition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Blueprint")
     }

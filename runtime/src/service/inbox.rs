@@ -31,7 +31,7 @@ use crate::{
     call::{Failure, Reason},
     events::{EventLog, MeshEvent},
     service::{
-        Batch, CallScope, Contract, Envelope, Mailbox,
+        Batch, CallScope, Envelope, Mailbox,
         actor::ServiceMessage,
         encoded_sends::{EncodedSends, SendRun},
     },
@@ -53,13 +53,13 @@ pub(crate) const OLDEST_MAX: Duration = Duration::from_millis(100);
 /// Minimum interval between events about rejected calls. Each event includes the number of rejections.
 const OVERLOAD_REPORT_EVERY: Duration = Duration::from_secs(1);
 
-pub(crate) struct Inbox<C: Contract> {
+pub(crate) struct Inbox {
     /// The name of the service.
     name: Arc<str>,
     /// The free slots. All entities of a service share the slots of the service.
     slots: Arc<Semaphore>,
     capacity: usize,
-    queue: Mutex<Queue<C>>,
+    queue: Mutex<Queue>,
     throughput: Throughput,
     /// The queueing time of the most recently dequeued calls, in microseconds.
     pub(crate) age: Arc<AtomicU64>,
@@ -93,13 +93,13 @@ struct CurrentBatch {
     calls: usize,
 }
 
-struct Queue<C: Contract> {
-    waiting: VecDeque<Batch<C>>,
+struct Queue {
+    waiting: VecDeque<Batch>,
     /// `None` while the actor is idle.
     current_batch: Option<CurrentBatch>,
     recent: RecentWork,
     /// Buffers of finished batches, for reuse. Dropped when the service is idle.
-    spare_buffers: Vec<VecDeque<Envelope<C>>>,
+    spare_buffers: Vec<VecDeque<Envelope>>,
     /// When the calls that the actor is processing were queued.
     current_queued_at: Option<Instant>,
     actor: Option<Mailbox>,
@@ -112,7 +112,7 @@ struct Queue<C: Contract> {
     closed: Option<Failure>,
 }
 
-impl<C: Contract> Inbox<C> {
+impl Inbox {
     /// Creates the named service's inbox with `capacity` slots. Rejected calls are reported to `events`.
     pub(crate) fn new(name: Arc<str>, capacity: usize, events: Arc<EventLog>) -> Self {
         Self::with_slots(name, Arc::new(Semaphore::new(capacity)), capacity, events)
@@ -244,7 +244,7 @@ impl<C: Contract> Inbox<C> {
 
     /// Queues calls that hold slots, and leaves `calls` empty. If the service has stopped, the calls are
     /// rejected.
-    pub(crate) fn push(&self, scope: &Arc<CallScope>, calls: &mut VecDeque<Envelope<C>>, now: Instant) {
+    pub(crate) fn push(&self, scope: &Arc<CallScope>, calls: &mut VecDeque<Envelope>, now: Instant) {
         let mut queue = self.queue.lock();
         if let Some(failure) = queue.closed.clone() {
             drop(queue);
@@ -281,7 +281,7 @@ impl<C: Contract> Inbox<C> {
     }
 
     /// Queues one call that holds a slot.
-    pub(crate) fn push_one(&self, scope: &Arc<CallScope>, envelope: Envelope<C>, now: Instant) {
+    pub(crate) fn push_one(&self, scope: &Arc<CallScope>, envelope: Envelope, now: Instant) {
         self.push(scope, &mut VecDeque::from([envelope]), now);
     }
 
@@ -314,7 +314,7 @@ impl<C: Contract> Inbox<C> {
     }
 
     /// Takes the next calls in order; `None` if the queue is empty.
-    pub(crate) fn take(&self, now: Instant) -> Option<Batch<C>> {
+    pub(crate) fn take(&self, now: Instant) -> Option<Batch> {
         let mut queue = self.queue.lock();
         let Some(batch) = queue.waiting.pop_front() else {
             self.become_idle(queue);
@@ -331,7 +331,7 @@ impl<C: Contract> Inbox<C> {
 
     /// Finishes the actor's current batch, and recycles its empty buffer. Returns whether more calls are
     /// queued. If not, the next call notifies the actor again.
-    pub(crate) fn finish(&self, buffer: VecDeque<Envelope<C>>, now: Instant) -> bool {
+    pub(crate) fn finish(&self, buffer: VecDeque<Envelope>, now: Instant) -> bool {
         let mut queue = self.queue.lock();
         if let Some(current_batch) = queue.current_batch.take() {
             queue.recent.add(now.saturating_duration_since(current_batch.at), current_batch.calls);
@@ -347,7 +347,7 @@ impl<C: Contract> Inbox<C> {
         true
     }
 
-    fn become_idle(&self, mut queue: MutexGuard<'_, Queue<C>>) {
+    fn become_idle(&self, mut queue: MutexGuard<'_, Queue>) {
         queue.is_actor_notified = false;
         queue.current_queued_at = None;
         queue.spare_buffers = Vec::new();
@@ -356,7 +356,7 @@ impl<C: Contract> Inbox<C> {
     }
 
     /// Puts calls that the actor dequeued but did not start back at the front of the queue, in order.
-    pub(crate) fn put_back(&self, batch: Batch<C>) {
+    pub(crate) fn put_back(&self, batch: Batch) {
         let mut queue = self.queue.lock();
         let Some(failure) = queue.closed.clone() else {
             queue.current_queued_at = None;
@@ -456,7 +456,7 @@ impl RecentWork {
     }
 }
 
-impl<C: Contract> Queue<C> {
+impl Queue {
     /// Notifies the actor of work, unless it has already been notified.
     fn notify_actor(&mut self) {
         if self.is_actor_notified {
@@ -474,7 +474,7 @@ impl<C: Contract> Queue<C> {
 
 // === impl Inbox ===
 
-impl<C: Contract> fmt::Debug for Inbox<C> {
+impl fmt::Debug for Inbox {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Inbox").field("occupied", &self.occupied()).field("capacity", &self.capacity).finish()
     }

@@ -17,8 +17,8 @@ use crate::{
     codec::{BadArguments, Codec},
     config::{Limits, deadline_after},
     service::{
-        ArgumentOrders, BATCH, Batch, CallScope, Conditions, Contract, Envelope, Inbox, LocalEndpoint,
-        OneWays, Replies, Responder,
+        AnyCall, ArgumentOrders, BATCH, Batch, CallScope, Conditions, Endpoint, Envelope, Inbox, OneWays,
+        Replies, Responder,
         encoded_sends::{EncodedSends, SendRun},
         incoming_stream_call,
         layered_calls::LayeredCalls,
@@ -65,17 +65,17 @@ pub(crate) struct Agreed {
 }
 
 /// Receives the calls of one channel and hands them to the service.
-struct CallReceiver<C: Contract> {
-    endpoint: Arc<LocalEndpoint<C>>,
+struct CallReceiver {
+    endpoint: Arc<Endpoint>,
     replies: Arc<Replies>,
     scope: Arc<CallScope>,
     agreed: Agreed,
     /// If the service has layers, calls are collected here instead of in `batch`.
-    layered: Option<LayeredCalls<C>>,
+    layered: Option<LayeredCalls>,
     /// Whether *runs* of consecutive one-way sends may be queued undecoded. This requires a typed service
     /// without layers, entities or argument reordering.
     can_queue_runs: bool,
-    batch: VecDeque<Envelope<C>>,
+    batch: VecDeque<Envelope>,
     batch_max: usize,
     /// The expected size of the next batch, so that its buffer is allocated only once.
     batch_expected: usize,
@@ -101,16 +101,11 @@ pub(crate) struct AgreedCall {
 ///
 /// # Errors
 /// The caller broke the protocol.
-pub(crate) async fn run<C: Contract>(
-    endpoint: Arc<LocalEndpoint<C>>,
-    channel: ServedChannel,
-) -> Result<(), FrameError> {
+pub(crate) async fn run(endpoint: Arc<Endpoint>, channel: ServedChannel) -> Result<(), FrameError> {
     let mut channel = channel;
     let first = match channel.frames.next().await {
         Ok(Some(chunk)) if chunk.kind() == Some(kind::STREAM) => {
-            // Boxed because this future is large, and would otherwise inflate the more common channels of
-            // plain calls.
-            return Box::pin(incoming_stream_call::run(endpoint, channel, chunk)).await;
+            return incoming_stream_call::run(endpoint, channel, chunk).await;
         }
         first => first,
     };
@@ -129,7 +124,7 @@ pub(crate) async fn run<C: Contract>(
     if agreed.takes_news && agreed.rights.send_updates_through(&replies) {
         endpoint.send_rights_update(&agreed.rights);
     }
-    if (endpoint.core.callback.is_some() || C::FROM_RAW.is_some()) && endpoint.inbox.is_closed() {
+    if (endpoint.core.callback.is_some() || endpoint.is_raw()) && endpoint.inbox.is_closed() {
         agreed.rights.notify_stopped();
     }
     let pace = link.stream_pace(&agreed.limits);
@@ -182,9 +177,9 @@ impl Drop for RepliesGuard {
 
 // === impl CallReceiver ===
 
-impl<C: Contract> CallReceiver<C> {
+impl CallReceiver {
     fn new(
-        endpoint: Arc<LocalEndpoint<C>>,
+        endpoint: Arc<Endpoint>,
         replies: Arc<Replies>,
         scope: Arc<CallScope>,
         agreed: Agreed,
@@ -195,7 +190,7 @@ impl<C: Contract> CallReceiver<C> {
             can_queue_runs: layered.is_none()
                 && agreed.orders.is_empty()
                 && !endpoint.has_entities()
-                && C::FROM_RAW.is_none(),
+                && !endpoint.is_raw(),
             batch_max: endpoint.inbox.capacity().min(BATCH),
             credit: agreed.limits.one_way_window,
             layered,
@@ -281,7 +276,7 @@ impl<C: Contract> CallReceiver<C> {
         let run = SendRun::at_front_of(chunk.rest(), credit.min(count_max))?;
         let agreed =
             self.agreed.rights.method(run.method).filter(|method| method.access == Access::ALLOWED)?;
-        let is_one_way = C::METHODS.get(agreed.number).is_some_and(|method| method.one_way);
+        let is_one_way = self.scope.core.methods.get(agreed.number).is_some_and(|method| method.one_way);
         (is_one_way && !self.replies.is_backlogged()).then_some((run, agreed.number))
     }
 
@@ -308,14 +303,14 @@ impl<C: Contract> CallReceiver<C> {
                     return Err(FrameError::Malformed(kind));
                 }
                 let conditions = Conditions { deadline: Some(deadline), cancel, head };
-                if let Err(failure) = self.scope.admit::<C>(method) {
+                if let Err(failure) = self.scope.admit(method) {
                     self.refuse_call(call, method.number, &conditions.head.trace, &failure);
                     return Ok(());
                 }
                 match self.agreed.arguments(method.number, payload) {
                     Ok(arguments) => self.add_call(call, method.number, conditions, &arguments),
                     Err(error) => {
-                        let failure = self.scope.core.unreadable::<C>(method.number, &error);
+                        let failure = self.scope.core.unreadable(method.number, &error);
                         self.refuse_call(call, method.number, &conditions.head.trace, &failure);
                     }
                 }
@@ -324,7 +319,7 @@ impl<C: Contract> CallReceiver<C> {
             kind::ONE_WAY => {
                 self.spend_credit()?;
                 let AgreedCall { method, head } = self.agreed.take_call(&mut payload, kind)?;
-                if let Err(failure) = self.scope.admit::<C>(method) {
+                if let Err(failure) = self.scope.admit(method) {
                     // No response is sent. The sender learned that the policies deny the method when it
                     // opened the channel.
                     self.refuse_one_way(method.number, &head.trace, &failure);
@@ -367,7 +362,7 @@ impl<C: Contract> CallReceiver<C> {
                     Responder::call(Arc::clone(&self.replies), call)
                         .with_response_metadata(&conditions.head.labels)
                 };
-                match self.scope.core.decode::<C>(method, codec, arguments, responder) {
+                match self.scope.core.decode(method, codec, arguments, responder) {
                     Ok(typed) => return self.add(typed, method, conditions),
                     Err(error) => (error, conditions.head.trace),
                 }
@@ -380,19 +375,19 @@ impl<C: Contract> CallReceiver<C> {
                 }
             }
         };
-        self.refuse_call(call, method, &trace, &self.scope.core.unreadable::<C>(method, &error));
+        self.refuse_call(call, method, &trace, &self.scope.core.unreadable(method, &error));
     }
 
     #[cold]
     fn refuse_call(&mut self, call: u32, method: usize, trace: &Trace, failure: &Failure) {
         self.refused += 1;
-        self.scope.observe_refusal(method, self.scope.core.methods::<C>(), trace, failure);
+        self.scope.observe_refusal(method, self.scope.core.methods, trace, failure);
         self.replies.send_failure(call, failure, 0);
     }
 
     #[inline]
     fn add_one_way(&mut self, method: usize, head: Head, arguments: &[u8]) {
-        match self.scope.core.decode_one_way::<C>(method, self.agreed.codec, arguments) {
+        match self.scope.core.decode_one_way(method, self.agreed.codec, arguments) {
             Ok(typed) => {
                 self.one_way += 1;
                 match &mut self.layered {
@@ -408,7 +403,7 @@ impl<C: Contract> CallReceiver<C> {
 
     #[cold]
     fn refuse_unreadable(&mut self, method: usize, trace: &Trace, error: &BadArguments) {
-        self.refuse_one_way(method, trace, &self.scope.unreadable_send::<C>(method, error));
+        self.refuse_one_way(method, trace, &self.scope.unreadable_send(method, error));
     }
 
     /// Takes the credit for a one-way send.
@@ -435,7 +430,7 @@ impl<C: Contract> CallReceiver<C> {
     #[cold]
     fn refuse_one_way(&mut self, method: usize, trace: &Trace, failure: &Failure) {
         self.refused += 1;
-        self.scope.observe_refusal(method, self.scope.core.methods::<C>(), trace, failure);
+        self.scope.observe_refusal(method, self.scope.core.methods, trace, failure);
         // Count the send as received before counting it as rejected.
         self.replies.one_way.enter(std::mem::take(&mut self.one_way) + 1);
         self.replies.finish_one_way(OneWays { refused: 1, ..OneWays::default() });
@@ -478,7 +473,7 @@ impl<C: Contract> CallReceiver<C> {
 
     /// Adds a call to the batch.
     #[inline]
-    fn add(&mut self, call: C::Call, method: usize, conditions: Conditions) {
+    fn add(&mut self, call: AnyCall, method: usize, conditions: Conditions) {
         if self.batch.capacity() == 0 {
             self.batch.reserve_exact(self.batch_expected);
         }
@@ -487,11 +482,7 @@ impl<C: Contract> CallReceiver<C> {
 }
 
 /// Takes a slot for a call or a one-way send that arrived at `since`.
-pub(super) async fn admit<C: Contract>(
-    inbox: &Inbox<C>,
-    conditions: &Conditions,
-    since: Instant,
-) -> Result<(), Failure> {
+pub(super) async fn admit(inbox: &Inbox, conditions: &Conditions, since: Instant) -> Result<(), Failure> {
     match conditions.deadline {
         Some(deadline) => inbox.admit(deadline, since).await,
         None => inbox.admit_without_deadline().await,

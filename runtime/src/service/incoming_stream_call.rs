@@ -12,8 +12,8 @@ use crate::{
     call::{CancelOnDrop, Failure, meter::StreamDirection},
     config::deadline_after,
     service::{
-        CallScope, Conditions, Contract, Envelope, LocalEndpoint, Ports, RawStreamReply, ServedStream,
-        Settled, SettledStream, Withdrawal,
+        CallScope, Conditions, Endpoint, Envelope, Ports, RawStreamReply, ServedStream, Settled,
+        SettledStream, Withdrawal,
         incoming_calls::{Agreed, AgreedCall, ServedChannel},
         put_reply_head,
         rights::AgreedMethod,
@@ -35,20 +35,21 @@ pub(super) const SLOT_WAIT_MAX: Duration = Duration::from_secs(10);
 ///
 /// # Errors
 /// The caller broke the protocol.
-pub(crate) async fn run<C: Contract>(
-    endpoint: Arc<LocalEndpoint<C>>,
+pub(crate) async fn run(
+    endpoint: Arc<Endpoint>,
     mut channel: ServedChannel,
     chunk: Chunk,
 ) -> Result<(), FrameError> {
-    let ended = serve(endpoint, &mut channel, chunk).await;
+    // Boxed because this future is large, and would otherwise inflate the more common channels of plain calls.
+    let ended = Box::pin(serve(endpoint, &mut channel, chunk)).await;
     ended.inspect_err(|error| {
         channel.frames.stop(error.reset_code());
         channel.writer.reset(error.reset_code());
     })
 }
 
-async fn serve<C: Contract>(
-    endpoint: Arc<LocalEndpoint<C>>,
+async fn serve(
+    endpoint: Arc<Endpoint>,
     channel: &mut ServedChannel,
     mut chunk: Chunk,
 ) -> Result<(), FrameError> {
@@ -58,7 +59,7 @@ async fn serve<C: Contract>(
     let conditions = Conditions { deadline, cancel: Some(Arc::default()), head };
     let _streams = link.add_streaming_call();
     let (core, number) = (&endpoint.core, method.number);
-    let (service, name) = (core.name.to_string().into(), core.method_name::<C>(number));
+    let (service, name) = (core.name.to_string().into(), core.method_name(number));
     let stream = ServedStream { service, method: name.into(), caller: caller.clone() };
     let drain_guard = endpoint.core.host.drain().track(Some(stream));
     // Tracks the responses that the caller has not read yet.
@@ -74,10 +75,10 @@ async fn serve<C: Contract>(
     let scope = Arc::new(CallScope { caller, guest, core: Arc::clone(&endpoint.core), replies: None });
     // Aborts the call if the policies revoke its permission.
     let withdrawal = Withdrawal::new(&scope, &agreed.rights, method.number, name);
-    let decoded = scope.admit::<C>(method).and_then(|()| {
+    let decoded = scope.admit(method).and_then(|()| {
         let arguments = agreed.arguments(number, &arguments);
-        let call = arguments.and_then(|bytes| core.decode_stream::<C>(number, codec, &bytes, &mut ports));
-        call.map_err(|error| core.unreadable::<C>(number, &error))
+        let call = arguments.and_then(|bytes| core.decode_stream(number, codec, &bytes, &mut ports));
+        call.map_err(|error| core.unreadable(number, &error))
     });
     let incoming = ports.incoming.take().map(|items| report_reads(items, &conditions.head, frames));
     let (is_refused, trace) = (decoded.is_err(), conditions.head.trace.clone());
@@ -95,7 +96,7 @@ async fn serve<C: Contract>(
             Either::Left(withdrawal.answer_unless_revoked(answer))
         }
         Err(failure) => {
-            scope.observe_refusal(method.number, endpoint.core.methods::<C>(), &trace, &failure);
+            scope.observe_refusal(method.number, endpoint.core.methods, &trace, &failure);
             Either::Right(ready(Settled::without_retries(Err(failure))))
         }
     };
@@ -160,11 +161,7 @@ async fn run_both_directions(
 }
 
 /// Takes a slot for the call.
-async fn admit<C: Contract>(
-    endpoint: &LocalEndpoint<C>,
-    deadline: Option<Instant>,
-    unread: &Unread,
-) -> Result<(), Failure> {
+async fn admit(endpoint: &Endpoint, deadline: Option<Instant>, unread: &Unread) -> Result<(), Failure> {
     if unread.is_full() {
         return Err(unread.call_refused());
     }

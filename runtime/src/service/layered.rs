@@ -11,15 +11,15 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::{
     call::{CancelOnDrop, Failure, Metadata, Reason},
-    layer::{CallFacts, ForwardState, LayeredAnswer, Layers},
-    service::{Batch, CallScope, Contract, Envelope, Settled, inbox::Inbox},
+    layer::{CallFacts, ForwardState, LayeredAnswer, Layers, Responding, Response},
+    service::{Batch, CallScope, Envelope, Settled, inbox::Inbox},
 };
 
 /// A call that holds a slot. If it is dropped before it is queued, it is rejected and the slot is released.
-struct AdmittedCall<C: Contract> {
-    inbox: Arc<Inbox<C>>,
+struct AdmittedCall {
+    inbox: Arc<Inbox>,
     /// Empty once the call is queued.
-    call: Batch<C>,
+    call: Batch,
 }
 
 /// A call on its way through the layers.
@@ -42,17 +42,38 @@ pub(crate) struct LayeredSend {
 ///
 /// # Cancel safety
 /// As for [`Layers::call`].
-pub(super) fn call<C: Contract, T: LayeredAnswer>(
+pub(super) fn call<T: LayeredAnswer>(
     layers: Arc<Layers>,
-    inbox: Arc<Inbox<C>>,
+    inbox: Arc<Inbox>,
     scope: Arc<CallScope>,
-    envelope: Envelope<C>,
+    envelope: Envelope,
     pending_response: impl Future<Output = Settled<T>> + Send + 'static,
 ) -> LayeredCall<T> {
+    let pending_response = Box::pin(async {
+        let Settled { result, retries_spent } = pending_response.await;
+        Settled { result: result.map(Response::of), retries_spent }
+    });
+    let LayeredCall { forward_state, settled } =
+        call_untyped(layers, inbox, scope, envelope, pending_response);
+    let settled = Box::pin(async {
+        let Settled { result, retries_spent } = settled.await;
+        Settled { result: result.and_then(Response::into_answer), retries_spent }
+    });
+    LayeredCall { forward_state, settled }
+}
+
+/// The part of [`call`] that does not depend on the type of the response.
+fn call_untyped(
+    layers: Arc<Layers>,
+    inbox: Arc<Inbox>,
+    scope: Arc<CallScope>,
+    envelope: Envelope,
+    pending_response: BoxFuture<'static, Settled<Response>>,
+) -> LayeredCall<Response> {
     let conditions = &envelope.conditions;
     let forward_state = Arc::<ForwardState>::default();
     let facts = CallFacts {
-        contract: C::NAME,
+        contract: scope.core.contract.name,
         service: Arc::clone(&scope.core.name),
         method: envelope.method_name(),
         caller: Some(scope.caller.clone()),
@@ -66,26 +87,26 @@ pub(super) fn call<C: Contract, T: LayeredAnswer>(
     let settled = async move {
         let retries_spent = Arc::new(AtomicU32::new(0));
         let reported = Arc::clone(&retries_spent);
-        let forward = move |metadata| {
+        let forward = move |metadata| -> Responding {
             call.queue(metadata);
             let cancel = CancelOnDrop(cancel);
             // Until the service responds, assume that the call has used all its granted retries. A layer may
             // respond without waiting for the service.
             reported.store(retries_granted, Relaxed);
-            async move {
+            Box::pin(async move {
                 let Settled { result, retries_spent } = pending_response.await;
                 cancel.done();
                 reported.store(retries_spent, Relaxed);
                 result
-            }
+            })
         };
-        let result = layers.call(facts, forward).await;
+        let result = layers.call(facts, Box::new(forward)).await;
         Settled { result, retries_spent: retries_spent.load(Relaxed) }
     };
     LayeredCall { forward_state, settled: Box::pin(settled) }
 }
 
-impl<C: Contract> AdmittedCall<C> {
+impl AdmittedCall {
     /// Queues the call with its metadata as modified by the layers.
     fn queue(mut self, metadata: Option<Arc<Metadata>>) {
         if let Some(envelope) = self.call.calls.front_mut() {
@@ -96,7 +117,7 @@ impl<C: Contract> AdmittedCall<C> {
     }
 }
 
-impl<C: Contract> Drop for AdmittedCall<C> {
+impl Drop for AdmittedCall {
     fn drop(&mut self) {
         self.inbox.release(self.call.calls.len());
     }

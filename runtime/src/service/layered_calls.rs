@@ -10,22 +10,22 @@ use crate::{
     call::Failure,
     codec::{BadArguments, Codec},
     service::{
-        Batch, CallScope, Conditions, Contract, Envelope, LocalEndpoint, RawReply, Replies, Responder,
-        Settled, incoming_calls::admit,
+        Batch, CallScope, Conditions, Endpoint, Envelope, RawReply, Replies, Responder, Settled,
+        incoming_calls::admit,
     },
     task,
 };
 
 /// Calls that arrived together and are waiting to be passed to the layers.
-pub(super) struct LayeredCalls<C: Contract> {
-    endpoint: Arc<LocalEndpoint<C>>,
+pub(super) struct LayeredCalls {
+    endpoint: Arc<Endpoint>,
     replies: Arc<Replies>,
     scope: Arc<CallScope>,
-    arrived: VecDeque<ArrivedCall<C>>,
+    arrived: VecDeque<ArrivedCall>,
 }
 
-struct ArrivedCall<C: Contract> {
-    envelope: Envelope<C>,
+struct ArrivedCall {
+    envelope: Envelope,
     /// None for a one-way send.
     response: Option<PendingResponse>,
 }
@@ -45,10 +45,10 @@ struct ResponseGuard {
     call: Option<u32>,
 }
 
-impl<C: Contract> LayeredCalls<C> {
+impl LayeredCalls {
     /// Returns `None` if the service has no layers.
     pub(super) fn new(
-        endpoint: &Arc<LocalEndpoint<C>>,
+        endpoint: &Arc<Endpoint>,
         replies: &Arc<Replies>,
         scope: &Arc<CallScope>,
     ) -> Option<Self> {
@@ -77,7 +77,7 @@ impl<C: Contract> LayeredCalls<C> {
         arguments: &[u8],
     ) -> Result<(), BadArguments> {
         let (to, settled) = oneshot::channel();
-        let typed = self.scope.core.decode::<C>(method, codec, arguments, || {
+        let typed = self.scope.core.decode(method, codec, arguments, || {
             Responder::single(to).with_response_metadata(&conditions.head.labels)
         })?;
         let envelope = Envelope::new(typed, method, conditions);
@@ -85,7 +85,7 @@ impl<C: Contract> LayeredCalls<C> {
         Ok(())
     }
 
-    pub(super) fn add_one_way(&mut self, envelope: Envelope<C>) {
+    pub(super) fn add_one_way(&mut self, envelope: Envelope) {
         self.arrived.push_back(ArrivedCall { envelope, response: None });
     }
 
@@ -105,7 +105,7 @@ impl<C: Contract> LayeredCalls<C> {
         }
     }
 
-    fn refuse(&self, envelope: Envelope<C>, response: Option<PendingResponse>, failure: &Failure) {
+    fn refuse(&self, envelope: Envelope, response: Option<PendingResponse>, failure: &Failure) {
         if let Some(PendingResponse { call, .. }) = response {
             self.replies.send_failure(call, failure, 0);
         }
@@ -114,11 +114,7 @@ impl<C: Contract> LayeredCalls<C> {
 
     /// Runs a call through the layers to its response. Returns `None` for a one-way send that is already
     /// queued.
-    fn begin(
-        &self,
-        envelope: Envelope<C>,
-        response: Option<PendingResponse>,
-    ) -> Option<BoxFuture<'static, ()>> {
+    fn begin(&self, envelope: Envelope, response: Option<PendingResponse>) -> Option<BoxFuture<'static, ()>> {
         let (endpoint, now) = (&self.endpoint, Instant::now());
         let Some(PendingResponse { call, settled }) = response else {
             let sending = endpoint.send(&self.scope, envelope, now)?;

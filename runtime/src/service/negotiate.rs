@@ -49,7 +49,7 @@ pub(crate) struct Negotiated {
 /// The codec is unknown, or the caller asks for too many methods: *not executed*.
 pub(crate) fn negotiate(
     open: &Open,
-    endpoint: &dyn Endpoint,
+    endpoint: &Endpoint,
     limits: &Limits,
     callers: ChannelCallers,
 ) -> Result<Negotiated, Failure> {
@@ -99,7 +99,7 @@ fn is_typed_client(open: &Open, callers: &ChannelCallers) -> bool {
 ///
 /// # Errors
 /// The service does not support the codec: *not executed*.
-pub(crate) fn codec_named(name: &str, endpoint: &dyn Endpoint) -> Result<Codec, Failure> {
+pub(crate) fn codec_named(name: &str, endpoint: &Endpoint) -> Result<Codec, Failure> {
     let supported = endpoint.codecs().iter().copied();
     supported.clone().find(|codec| codec.name() == name).ok_or_else(|| {
         let supported = supported.map(Codec::name).collect::<Vec<_>>().join(", ");
@@ -115,7 +115,7 @@ pub(crate) fn codec_named(name: &str, endpoint: &dyn Endpoint) -> Result<Codec, 
 
 /// Builds a permission update for an open channel, listing the one-way methods that its callers may not use
 /// now.
-pub(crate) fn rights_update(endpoint: &dyn Endpoint, rights: &Rights) -> Opened {
+pub(crate) fn rights_update(endpoint: &Endpoint, rights: &Rights) -> Opened {
     let method = |forbidden| OpenedMethod { forbidden, ..OpenedMethod::default() };
     Opened { methods: forbidden(endpoint, rights).map(method).collect(), ..Opened::default() }
 }
@@ -123,7 +123,7 @@ pub(crate) fn rights_update(endpoint: &dyn Endpoint, rights: &Rights) -> Opened 
 /// For each of the callers' method numbers, the reason that the method is denied. The reason is empty for an
 /// allowed method. It is also empty for a method that is not one-way, because the response to each call of
 /// such a method reports the denial.
-fn forbidden(endpoint: &dyn Endpoint, rights: &Rights) -> impl Iterator<Item = String> {
+fn forbidden(endpoint: &Endpoint, rights: &Rights) -> impl Iterator<Item = String> {
     // `guest` is the CLI client on whose behalf `caller` calls, if any.
     let ChannelCallers { caller, guest } = &rights.callers;
     rights.methods().map(move |agreed| {
@@ -138,7 +138,7 @@ fn forbidden(endpoint: &dyn Endpoint, rights: &Rights) -> impl Iterator<Item = S
 
 /// Computes the argument order of each method whose signature differs from the caller's only in ways that
 /// rearranging the arguments can fix.
-fn orders(requested: &[OpenMethod], endpoint: &dyn Endpoint) -> ArgumentOrders {
+fn orders(requested: &[OpenMethod], endpoint: &Endpoint) -> ArgumentOrders {
     let order = |(number, method): (usize, &Method)| {
         let mut same_name = requested.iter().filter(|requested| requested.name == method.name);
         // Do not rearrange a method that the caller lists twice, because a channel has only one argument
@@ -152,7 +152,7 @@ fn orders(requested: &[OpenMethod], endpoint: &dyn Endpoint) -> ArgumentOrders {
     endpoint.methods().iter().enumerate().filter_map(order).collect()
 }
 
-fn verdict_for(requested: &OpenMethod, endpoint: &dyn Endpoint, orders: &ArgumentOrders) -> MethodVerdict {
+fn verdict_for(requested: &OpenMethod, endpoint: &Endpoint, orders: &ArgumentOrders) -> MethodVerdict {
     let mut rearranged =
         orders.keys().map(|&number| NumberedMethod { number, method: &endpoint.methods()[number] });
     match rearranged
@@ -177,7 +177,7 @@ fn verdict_for(requested: &OpenMethod, endpoint: &dyn Endpoint, orders: &Argumen
 ///
 /// # Errors
 /// The service has no method of that name, or its signature differs: *not executed*.
-pub(crate) fn find(requested: &OpenMethod, endpoint: &dyn Endpoint) -> Result<NumberedMethod, Failure> {
+pub(crate) fn find(requested: &OpenMethod, endpoint: &Endpoint) -> Result<NumberedMethod, Failure> {
     let service = endpoint.name();
     let found = endpoint.methods().iter().enumerate().find(|(_, method)| method.name == requested.name);
     let Some((number, method)) = found else {

@@ -1,170 +1,48 @@
 //! The definition of a service, from which a node starts it: its factory, settings, policies and layers.
 
 mod extension;
+mod settings;
+mod start;
 
-use std::{
-    fmt,
-    marker::PhantomData,
-    sync::{Arc, OnceLock, atomic::AtomicBool},
-    time::Duration,
+use std::{fmt, marker::PhantomData, sync::Arc, time::Duration};
+
+use self::{settings::Placement, start::Definition};
+pub(crate) use self::{
+    settings::{AnyServer, Extension, ServiceStartError, Settings, SpawnableService},
+    start::MakeAround,
 };
-
-use futures_util::future::BoxFuture;
-use parking_lot::Mutex;
-use qmesh_discovery::ServiceRecord;
-use ractor::{Actor, ActorCell, SpawnErr};
-
-pub(crate) use self::extension::Extension;
 use crate::{
-    call::{Caller, Method, key},
+    call::Caller,
     codec::Codec,
-    contract::{CallbackId, wrong_name},
     layer::{CallLayer, LayerSide, Layers},
     service::{
-        Contract, Described, Endpoint, LocalEndpoint, Serve,
-        actor::{ServiceActor, ServiceArguments},
-        authorize::{Decision, Policies, Policy, Rules},
-        context::ServiceCore,
-        entities::{self, Activations, EntityDefinition, EntitySettings, ManagerParts},
+        AnyContract, Described, Serve,
+        actor::AnyState,
+        authorize::{Decision, Rules},
         host::Host,
-        inbox::Inbox,
         lifecycle::{Factory, Job, Lifecycle, NamedJob},
         warm_up::{WarmUp, WarmUpHook},
     },
-    supervisor::{RestartPolicy, looper},
-    task::{Executor, Tasks},
-    telemetry::ServiceTelemetry,
-    time::rate_limit::RateLimit,
+    supervisor::RestartPolicy,
 };
-
-/// Minimum interval between events about calls that policies denied. Each event includes the number of
-/// denials.
-const REPORT_EVERY: Duration = Duration::from_secs(1);
-/// Default limit of queued and running calls. Further calls wait up to 100 ms, and are then *not executed*.
-const QUEUE: usize = 1024;
-/// Default idle time after which an entity is passivated.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
-/// Default limit of active entities per node.
-const ENTITIES_MAX: usize = 100_000;
-/// Maximum burst of events about failed jobs. After it, one event per second is emitted.
-const JOB_EVENTS: u32 = 16;
 
 /// The definition of a service with contract `C`. Pass it to
 /// [`NodeBuilder::serve`](crate::NodeBuilder::serve) to run it.
 ///
 /// It holds a factory instead of a value, because the service needs a new state after a panic.
 pub struct Server<C, S> {
-    pub(crate) name: Arc<str>,
+    pub(crate) settings: Settings,
     factory: Factory<S>,
-    /// The limits for entities. Unused if the service has one state for all calls.
-    entities: EntityLimits,
-    placement: Placement,
-    /// Creates the service's actor, or its entity manager if the service has entities. This is a function
-    /// pointer, so that the compiler can omit the code for the variant that the program does not use.
-    spawnable: fn(Self, Arc<dyn Host>) -> SpawnableService,
-    /// The maximum number of queued and running calls.
-    queue: usize,
-    restart: Option<RestartPolicy>,
-    version: String,
-    /// Replaces `version` once it is set.
-    late_version: Option<Arc<OnceLock<String>>>,
-    weight: u32,
-    policies: Vec<Policy>,
-    warm_up: Option<WarmUpHook>,
     lifecycle: Lifecycle<S>,
-    layers: Option<Layers>,
-    /// Whether the service runs on one of the node's shards (threads with a single-threaded runtime).
-    on_shard: bool,
-    /// Whether `&self` calls always start on the actor's thread.
-    is_sequential: bool,
-    /// Set for a service without a Rust contract.
-    described: Option<Arc<Described>>,
-    codecs: Vec<Codec>,
-    /// Set for a callback.
-    callback: Option<CallbackId>,
-    /// Additional services that are started after this one.
-    companions: Vec<Box<dyn AnyServer>>,
-    /// For a companion, the name of its main service.
-    main: Option<Arc<str>>,
-    /// The settings of a durable service.
-    extension: Option<Box<dyn Extension>>,
+    /// Starts the service. A durable service replaces this function.
+    spawnable: fn(Self, Arc<dyn Host>) -> SpawnableService,
     contract: PhantomData<fn() -> C>,
 }
-
-/// How many states a service has.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Placement {
-    PerInstance,
-    PerKey,
-    Singleton,
-}
-
-/// The idle timeout and the maximum number of entities.
-#[derive(Clone, Copy, Debug)]
-struct EntityLimits {
-    idle_timeout: Duration,
-    entities_max: usize,
-}
-
-/// The reason that a node cannot start a service.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum ServiceStartError {
-    /// The node serves another service of the same name.
-    #[error("{0} is already served")]
-    NameTaken(Arc<str>),
-    /// The service name is invalid.
-    #[error("{0}")]
-    InvalidName(String),
-    /// A periodic job has a period of zero.
-    #[error("its job `{0}` would run continuously: give `every` a period above zero")]
-    NoPeriod(&'static str),
-    /// A setting for durability is invalid.
-    #[error("{0}")]
-    Durability(String),
-    /// The supervisor could not start its actor.
-    #[error("{0}")]
-    Actor(String),
-}
-
-/// A [`Server`] without the types of its contract and state.
-pub(crate) trait AnyServer: Send + Sync + 'static {
-    /// Checks the settings.
-    ///
-    /// # Errors
-    /// The service cannot run with these settings.
-    fn check(&self) -> Result<(), ServiceStartError>;
-    fn name(&self) -> &Arc<str>;
-    /// The name of the contract.
-    fn contract(&self) -> &'static str;
-    fn record(&self) -> ServiceRecord;
-    /// The version that replaces the record's once it is set.
-    fn version_slot(&self) -> Option<Arc<OnceLock<String>>>;
-    fn restart(&self) -> RestartPolicy;
-    /// Turns the service into a callback, which is not listed in the directory.
-    fn make_callback(&mut self, id: CallbackId);
-    /// Takes the companion services out of this server. Each companion gets this service as its main service,
-    /// and a copy of this service's policies.
-    fn take_companions(&mut self) -> Vec<Box<dyn AnyServer>>;
-    /// Turns the service into a companion of `main`.
-    fn make_companion_of(&mut self, main: &Arc<str>, policies: &[Policy]);
-    /// The name of the main service, if this one is a companion.
-    fn main(&self) -> Option<Arc<str>>;
-    fn start(self: Box<Self>, host: Arc<dyn Host>) -> SpawnableService;
-}
-
-/// A service that the supervisor can start and restart.
-pub(crate) struct SpawnableService {
-    pub(crate) endpoint: Arc<dyn Endpoint>,
-    pub(crate) spawn: SpawnService,
-}
-
-pub(crate) type SpawnService =
-    Box<dyn Fn(ActorCell) -> BoxFuture<'static, Result<ActorCell, SpawnErr>> + Send + Sync + 'static>;
 
 impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
     /// Creates a server whose state is built by `factory`, at startup and after every panic.
     pub fn new(factory: impl Fn() -> S + Send + Sync + 'static) -> Self {
-        Self::of(Arc::new(move |_no_key| Ok(factory())), Self::into_actor)
+        Self::of(Arc::new(move |_no_key| Ok(factory())), Placement::PerInstance)
     }
 
     /// Like [`new`](Self::new), but with a factory that can fail, for example because it opens a database.
@@ -173,7 +51,10 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
     /// [`StartError::Service`](crate::StartError::Service) contains the error message. If it fails after a
     /// panic, that counts as another failure of the service, and the [restart policy](Self::restart) applies.
     pub fn try_new<E: fmt::Display>(factory: impl Fn() -> Result<S, E> + Send + Sync + 'static) -> Self {
-        Self::of(Arc::new(move |_no_key| factory().map_err(|error| format!("{error:#}"))), Self::into_actor)
+        Self::of(
+            Arc::new(move |_no_key| factory().map_err(|error| format!("{error:#}"))),
+            Placement::PerInstance,
+        )
     }
 
     /// Creates a server with one *entity* per key. Each entity has its own queue and its own state, which
@@ -213,8 +94,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
     /// # }
     /// ```
     pub fn per_key(factory: impl Fn(&str) -> S + Send + Sync + 'static) -> Self {
-        let server = Self::of(Arc::new(move |key| Ok(factory(key))), Self::into_entity_manager);
-        Self { placement: Placement::PerKey, ..server }
+        Self::of(Arc::new(move |key| Ok(factory(key))), Placement::PerKey)
     }
 
     /// Creates a server with one [entity](Self::per_key) in the whole mesh. It runs without being called, on
@@ -223,55 +103,45 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
     /// During a partition or a process pause, it may run twice. If it is [`durable`](Self::durable), only one
     /// of the two can commit.
     pub fn singleton(factory: impl Fn() -> S + Send + Sync + 'static) -> Self {
-        Self { placement: Placement::Singleton, ..Self::per_key(move |_key| factory()) }
+        Self::of(Arc::new(move |_no_key| Ok(factory())), Placement::Singleton)
     }
 
-    fn of(factory: Factory<S>, spawnable: fn(Self, Arc<dyn Host>) -> SpawnableService) -> Self {
+    fn of(factory: Factory<S>, placement: Placement) -> Self {
+        let settings = Settings::new(AnyContract::of::<C>(), C::PROTOBUF.is_some(), placement);
         Self {
-            name: C::NAME.into(),
+            settings,
             factory,
-            entities: EntityLimits { idle_timeout: IDLE_TIMEOUT, entities_max: ENTITIES_MAX },
-            placement: Placement::PerInstance,
-            spawnable,
-            queue: QUEUE,
-            restart: None,
-            version: String::new(),
-            late_version: None,
-            weight: 1,
-            policies: Vec::new(),
-            warm_up: None,
             lifecycle: Lifecycle::NONE,
-            layers: None,
-            on_shard: false,
-            is_sequential: false,
-            described: None,
-            codecs: Codec::ALL.into_iter().chain(C::PROTOBUF.map(|_| Codec::Protobuf)).collect(),
-            callback: None,
-            companions: Vec::new(),
-            main: None,
-            extension: None,
+            spawnable: Self::spawnable,
             contract: PhantomData,
         }
     }
 
+    fn spawnable(self, host: Arc<dyn Host>) -> SpawnableService {
+        self.erase().start(host)
+    }
+
+    fn erase(self) -> Definition {
+        let (factory, lifecycle) =
+            (AnyState::factory::<C, S>(self.factory), AnyState::lifecycle::<C, S>(self.lifecycle));
+        Definition { settings: self.settings, factory, lifecycle }
+    }
+
     /// Sets the server's methods from a description, and its codecs.
-    pub(super) fn described(self, described: Arc<Described>, codecs: &[Codec]) -> Self {
-        let name = described.description.service.as_str().into();
-        Self { name, described: Some(described), codecs: codecs.to_vec(), ..self }
+    pub(super) fn described(mut self, described: Arc<Described>, codecs: &[Codec]) -> Self {
+        self.settings.name = described.description.service.as_str().into();
+        (self.settings.described, self.settings.codecs) = (Some(described), codecs.to_vec());
+        self
     }
 
     /// Identifies the schema of a [raw](crate::raw) service. `qmesh doctor` reports a service whose instances
     /// have different digests. Other services ignore the digest.
     #[must_use]
     pub fn schema_digest(mut self, digest: u64) -> Self {
-        if let Some(described) = &mut self.described {
+        if let Some(described) = &mut self.settings.described {
             Arc::make_mut(described).schema_digest = Some(digest);
         }
         self
-    }
-
-    fn methods(&self) -> &'static [Method] {
-        self.described.as_ref().map_or(C::METHODS, |described| described.methods)
     }
 
     /// Sets the name of the service in the mesh (default: the name of its contract).
@@ -298,7 +168,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
     /// ```
     #[must_use]
     pub fn named(mut self, name: impl Into<String>) -> Self {
-        self.name = name.into().into();
+        self.settings.name = name.into().into();
         self
     }
 
@@ -307,7 +177,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
     /// the service has [entities](Self::per_key), this is the maximum number of queued calls per entity.
     #[must_use]
     pub fn queue(mut self, calls: usize) -> Self {
-        self.queue = calls.clamp(1, tokio::sync::Semaphore::MAX_PERMITS);
+        self.settings.queue = calls.clamp(1, tokio::sync::Semaphore::MAX_PERMITS);
         self
     }
 
@@ -317,7 +187,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
     /// [entities](Self::per_key).
     #[must_use]
     pub fn idle_timeout(mut self, time: Duration) -> Self {
-        self.entities.idle_timeout = time;
+        self.settings.entities.idle_timeout = time;
         self
     }
 
@@ -325,7 +195,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
     /// are passivated, least recently used first. Has no effect without [entities](Self::per_key).
     #[must_use]
     pub fn entities_max(mut self, count: usize) -> Self {
-        self.entities.entities_max = count;
+        self.settings.entities.entities_max = count;
         self
     }
 
@@ -336,7 +206,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
     /// panics, a queued call cuts the backoff short, so that one bad request does not delay other requests.
     #[must_use]
     pub const fn restart(mut self, policy: RestartPolicy) -> Self {
-        self.restart = Some(policy);
+        self.settings.restart = Some(policy);
         self
     }
 
@@ -344,14 +214,14 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
     /// calls between versions.
     #[must_use]
     pub fn version(mut self, version: impl Into<String>) -> Self {
-        self.version = version.into();
+        self.settings.version = version.into();
         self
     }
 
     /// Sets this endpoint's share of calls, relative to other endpoints of the service (default 1).
     #[must_use]
     pub const fn weight(mut self, weight: u32) -> Self {
-        self.weight = weight;
+        self.settings.weight = weight;
         self
     }
 
@@ -360,8 +230,8 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
     /// effect.
     #[must_use]
     pub fn codec(mut self, codec: Codec) -> Self {
-        if matches!(codec, Codec::Custom(_)) && !self.codecs.contains(&codec) {
-            self.codecs.push(codec);
+        if matches!(codec, Codec::Custom(_)) && !self.settings.codecs.contains(&codec) {
+            self.settings.codecs.push(codec);
         }
         self
     }
@@ -374,7 +244,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
     /// must not block the thread or compute for long: all sessions of the shard would wait for it.
     #[must_use]
     pub const fn on_shard(mut self) -> Self {
-        self.on_shard = true;
+        self.settings.on_shard = true;
         self
     }
 
@@ -384,7 +254,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
     /// from the queue in order too, but once the handlers take more than 30 µs, they run on several threads.
     #[must_use]
     pub const fn sequential(mut self) -> Self {
-        self.is_sequential = true;
+        self.settings.is_sequential = true;
         self
     }
 
@@ -409,7 +279,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
         F: Future<Output = Result<(), E>> + Send + 'static,
         E: fmt::Display,
     {
-        self.warm_up = Some(WarmUpHook::new(warm_up));
+        self.settings.warm_up = Some(WarmUpHook::new(warm_up));
         self
     }
 
@@ -501,7 +371,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
         mut self,
         policy: impl Fn(&Caller, &str, &str) -> Decision + Send + Sync + 'static,
     ) -> Self {
-        self.policies.push(Arc::new(policy));
+        self.settings.policies.push(Arc::new(policy));
         self
     }
 
@@ -519,7 +389,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
     /// A [callback](crate::Node::callback) has no companions.
     #[must_use]
     pub fn companion<D: Serve<T>, T: Send + 'static>(mut self, server: Server<D, T>) -> Self {
-        self.companions.push(Box::new(server));
+        self.settings.companions.push(Box::new(server));
         self
     }
 
@@ -570,7 +440,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
     /// ```
     #[must_use]
     pub fn layer(mut self, layer: impl CallLayer) -> Self {
-        self.layers = Some(Layers::with(self.layers.as_ref(), LayerSide::Service, layer));
+        self.settings.layers = Some(Layers::with(self.settings.layers.as_ref(), LayerSide::Service, layer));
         self
     }
 }
@@ -578,68 +448,16 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
 // === impl Server ===
 
 impl<C: Serve<S>, S: Send + 'static> AnyServer for Server<C, S> {
-    fn check(&self) -> Result<(), ServiceStartError> {
-        if let Some(wrong) = wrong_name(&self.name) {
-            return Err(ServiceStartError::InvalidName(wrong));
-        }
-        if let Some(extension) = &self.extension {
-            if self.placement == Placement::PerInstance || self.callback.is_some() {
-                let why = "a durable service needs `per_key` or `singleton`, and `NodeBuilder::serve`";
-                return Err(ServiceStartError::Durability(why.to_owned()));
-            }
-            extension.check().map_err(ServiceStartError::Durability)?;
-        }
-        let zero_period = self.lifecycle.intervals.iter().find(|(period, _)| period.is_zero());
-        zero_period.map_or(Ok(()), |(_, job)| Err(ServiceStartError::NoPeriod(job.name)))
+    fn settings(&self) -> &Settings {
+        &self.settings
     }
 
-    fn name(&self) -> &Arc<str> {
-        &self.name
+    fn settings_mut(&mut self) -> &mut Settings {
+        &mut self.settings
     }
 
-    fn contract(&self) -> &'static str {
-        C::NAME
-    }
-
-    fn record(&self) -> ServiceRecord {
-        let (fingerprint, is_singleton) =
-            (fingerprint(self.methods()), self.placement == Placement::Singleton);
-        ServiceRecord {
-            name: self.name.to_string(),
-            version: self.version.clone(),
-            weight: self.weight,
-            fingerprint: if is_singleton { key::mark_singleton(fingerprint) } else { fingerprint },
-        }
-    }
-
-    fn version_slot(&self) -> Option<Arc<OnceLock<String>>> {
-        self.late_version.clone()
-    }
-
-    fn restart(&self) -> RestartPolicy {
-        self.restart.unwrap_or(RestartPolicy::UNLIMITED)
-    }
-
-    fn make_callback(&mut self, id: CallbackId) {
-        self.callback = Some(id);
-    }
-
-    fn take_companions(&mut self) -> Vec<Box<dyn AnyServer>> {
-        let mut companions = std::mem::take(&mut self.companions);
-        companions.extend(self.extension.as_ref().map(|extension| extension.companion(&self.name)));
-        for companion in &mut companions {
-            companion.make_companion_of(&self.name, &self.policies);
-        }
-        companions
-    }
-
-    fn make_companion_of(&mut self, main: &Arc<str>, policies: &[Policy]) {
-        self.main = Some(Arc::clone(main));
-        self.policies.extend_from_slice(policies);
-    }
-
-    fn main(&self) -> Option<Arc<str>> {
-        self.main.clone()
+    fn job_without_period(&self) -> Option<&'static str> {
+        self.lifecycle.intervals.iter().find(|(period, _)| period.is_zero()).map(|(_, job)| job.name)
     }
 
     fn start(self: Box<Self>, host: Arc<dyn Host>) -> SpawnableService {
@@ -647,116 +465,12 @@ impl<C: Serve<S>, S: Send + 'static> AnyServer for Server<C, S> {
     }
 }
 
-/// The per-node resources of a service, with or without entities.
-struct ServiceResources<C: Contract> {
-    inbox: Arc<Inbox<C>>,
-    core: Arc<ServiceCore>,
-    endpoint: LocalEndpoint<C>,
-    executor: Executor,
-}
-
-impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
-    fn create_resources(&mut self, host: Arc<dyn Host>, has_entities: bool) -> ServiceResources<C> {
-        let name = Arc::clone(&self.name);
-        let slots = if has_entities { entities::CALLS_MAX } else { self.queue };
-        let inbox = Arc::new(Inbox::<C>::new(Arc::clone(&name), slots, Arc::clone(host.events())));
-        let caller = host.as_caller();
-        let shard = self.on_shard.then(|| host.shards().of(name.as_bytes()));
-        let executor = shard.unwrap_or_default();
-        let is_ready = !has_entities && self.warm_up.is_none() && self.lifecycle.started.is_none();
-        let sink = host.telemetry().clone();
-        let metrics = sink.call_metrics(&name, self.methods(), false);
-        let (service, node) = (Arc::clone(&name), host.name().to_owned());
-        let core = Arc::new(ServiceCore {
-            name,
-            callback: self.callback,
-            is_sequential: self.is_sequential,
-            has_pinned_caller: false.into(),
-            policies: Policies::new([host.policies(), &self.policies].concat()),
-            described: self.described.clone(),
-            field_names: Arc::default(),
-            host,
-            refusal_log: RateLimit::new(1, REPORT_EVERY),
-            telemetry: ServiceTelemetry { service, node, sink, metrics },
-            ready: AtomicBool::new(is_ready),
-            blocking_call: Mutex::default(),
-            calls: Tasks::default(),
-            tasks: Tasks::default(),
-            actor: Mutex::default(),
-            has_stopping_hook: has_entities || self.lifecycle.stopping.is_some(),
-            job_log: Arc::new(RateLimit::new(JOB_EVENTS, REPORT_EVERY)),
-            keys: OnceLock::new(),
-            activation: None,
-            changes: Arc::default(),
-        });
-        if *core.name != *C::NAME
-            && let Some(watch) = core.telemetry.sink.watch()
-        {
-            watch.name_service(core.address(), Arc::clone(&core.name));
-        }
-        let (layers, codecs) = (self.layers.take(), self.codecs.clone());
-        let endpoint = LocalEndpoint::new(Arc::clone(&inbox), Arc::clone(&core), layers, caller, codecs);
-        ServiceResources { inbox, core, endpoint, executor }
-    }
-
-    fn into_entity_manager(self, host: Arc<dyn Host>) -> SpawnableService {
-        let (endpoint, parts, executor) = self.into_manager_parts(host);
-        let spawn = looper(executor, move || entities::manage(Arc::clone(&parts)));
-        SpawnableService { endpoint: Arc::new(endpoint), spawn }
-    }
-
-    fn into_manager_parts(
-        mut self,
-        host: Arc<dyn Host>,
-    ) -> (LocalEndpoint<C>, Arc<ManagerParts<C, S>>, Executor) {
-        let ServiceResources { inbox, core, endpoint, executor } = self.create_resources(host, true);
-        let Self { factory, warm_up, lifecycle, queue, restart, .. } = self;
-        let EntityLimits { idle_timeout, entities_max } = self.entities;
-        let is_singleton = self.placement == Placement::Singleton;
-        let idle_timeout = if is_singleton { Duration::MAX } else { idle_timeout };
-        let settings = EntitySettings { queue, restart, idle_timeout, entities_max, is_singleton };
-        let (definition, activations) =
-            (Arc::new(EntityDefinition { factory, lifecycle }), Arc::<Activations>::default());
-        let endpoint = endpoint.with_entities(Arc::clone(&activations), is_singleton);
-        let parts = Arc::new(ManagerParts { core, inbox, definition, settings, warm_up, activations });
-        (endpoint, parts, executor)
-    }
-
-    fn into_actor(mut self, host: Arc<dyn Host>) -> SpawnableService {
-        let ServiceResources { inbox, core, endpoint, executor } = self.create_resources(host, false);
-        let Self { factory, warm_up, lifecycle, restart, .. } = self;
-        let spawn = move |supervisor: ActorCell| {
-            let arguments = ServiceArguments {
-                inbox: Arc::clone(&inbox),
-                core: Arc::clone(&core),
-                factory: Arc::clone(&factory),
-                warm_up: warm_up.clone(),
-                lifecycle: lifecycle.clone(),
-                restarts_on_demand: restart.is_none(),
-            };
-            let spawned = Actor::spawn_linked(None, ServiceActor::<C, S>::new(), arguments, supervisor);
-            let spawned = executor.within(spawned);
-            let spawned: BoxFuture<'static, _> = Box::pin(async { Ok(spawned.await?.0.get_cell()) });
-            spawned
-        };
-        SpawnableService { endpoint: Arc::new(endpoint), spawn: Box::new(spawn) }
-    }
-}
-
-/// A number that changes when a method is added, removed or altered (XXH3, 64 bits, over the sorted
-/// signatures).
-fn fingerprint(methods: &[Method]) -> u64 {
-    let mut signatures: Vec<String> = methods.iter().map(ToString::to_string).collect();
-    signatures.sort_unstable();
-    xxhash_rust::xxh3::xxh3_64(signatures.join("\n").as_bytes())
-}
-
 impl<C, S> fmt::Debug for Server<C, S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Server")
-            .field("name", &self.name)
-            .field("queue", &self.queue)
-            .field("restart", &self.restart)
+            .field("name", &self.settings.name)
+            .field("queue", &self.settings.queue)
+            .field("restart", &self.settings.restart)
             .finish_non_exhaustive()
     }
 }

@@ -10,8 +10,7 @@ use crate::{
     call::{Caller, Failure},
     codec::Codec,
     service::{
-        Conditions, Contract, Envelope, LocalEndpoint, Ports, SettledStream, Withdrawal,
-        incoming_stream_call::SLOT_WAIT_MAX,
+        Conditions, Endpoint, Envelope, Ports, SettledStream, Withdrawal, incoming_stream_call::SLOT_WAIT_MAX,
     },
     wire::items::Incoming,
 };
@@ -42,16 +41,16 @@ pub(crate) struct LocalStreams {
 ///
 /// # Errors
 /// The call was not queued.
-pub(super) async fn call<C: Contract>(
-    endpoint: Arc<LocalEndpoint<C>>,
+pub(super) async fn call(
+    endpoint: Arc<Endpoint>,
     StreamsByName { guest, method, codec, arguments, item_bytes_max }: StreamsByName<'_>,
     conditions: Conditions,
 ) -> Result<LocalStreams, Failure> {
     let scope = endpoint.scope_without_channel(guest, method, conditions.head.labels.key())?;
     let (to, answer) = oneshot::channel();
     let mut ports = Ports::new(codec, item_bytes_max, to).with_response_metadata(&conditions.head.labels);
-    let decoded = endpoint.core.decode_stream::<C>(method, codec, arguments, &mut ports);
-    let call = decoded.map_err(|error| endpoint.core.unreadable::<C>(method, &error))?;
+    let decoded = endpoint.core.decode_stream(method, codec, arguments, &mut ports);
+    let call = decoded.map_err(|error| endpoint.core.unreadable(method, &error))?;
     let now = Instant::now();
     let deadline = conditions.deadline.unwrap_or(now + SLOT_WAIT_MAX);
     endpoint.inbox.admit(deadline, now).await?;

@@ -2,7 +2,7 @@
 
 use std::{future::pending, io};
 
-pub(crate) use qmesh::__cli::hosting::{GossipArgs, Hosting, Plan};
+pub(crate) use qmesh::__cli::hosting::{Hosting, Plan};
 use qmesh::{Address, Node, NodeBuilder, OpenConsole};
 use qmesh_gateway::{PortAddress, Ports};
 use qmesh_services::Stock;

@@ -1,15 +1,12 @@
 //! Writes the log of the command line to standard error.
 
-use std::{env, io};
+use std::env;
 
-use indicatif::MultiProgress;
 use qmesh::__cli::logs::{self, OF_A_NODE};
+use qmesh_demo::AboveBars;
 use tracing_subscriber::{EnvFilter, fmt::writer::BoxMakeWriter};
 
 use crate::{args::Command, buffered_log::BufferedLog, process::Log};
-
-/// Writes to standard error above the progress bars that are drawn there.
-struct AboveBars(MultiProgress);
 
 /// Installs the logger. The filter comes from `RUST_LOG` or the settings of `qmesh serve`. The default is
 /// warnings, plus mesh events for commands that run a node.
@@ -20,8 +17,7 @@ pub(crate) fn install(command: &Command) -> Log {
     let default = if command.runs_a_node() {
         OF_A_NODE
     } else if bars.is_some() {
-        // The progress output already reports nodes joining and leaving.
-        "warn,qmesh::event=off,mdns_sd=off"
+        qmesh_demo::LOG_FILTER
     } else {
         "warn,mdns_sd=off"
     };
@@ -38,16 +34,4 @@ pub(crate) fn install(command: &Command) -> Log {
     );
     let filter = logs::install(filter.as_deref().unwrap_or(default), command.log_format(), writer);
     Log { filter, buffer }
-}
-
-// === impl AboveBars ===
-
-impl io::Write for AboveBars {
-    fn write(&mut self, text: &[u8]) -> io::Result<usize> {
-        self.0.suspend(|| io::stderr().write(text))
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        io::stderr().flush()
-    }
 }

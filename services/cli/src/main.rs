@@ -10,9 +10,9 @@
 //! - Commands that dial a qtalk peer: `peer`
 //! - Commands that run a node: `process`, `hosting`, `hosted_node`, `listeners`, `rules`, `signals`, `health`. Most of their work is done by
 //!   `runtime/src/run`, which any program can use
-//! - Output: `output`, `output_file`, `text`, `pretty`, `branches`, `next_steps`, `logs`,
-//!   `buffered_log`, `exit`, and `top` for the screen of `qmesh top`
-//! - `demo`: `qmesh demo`
+//! - Output: `output_file`, `pretty`, `branches`, `logs`, `buffered_log`, and `top` for the screen of
+//!   `qmesh top`. Tables, errors and exit codes are in the crate `qmesh-terminal`
+//! - `qmesh demo` is the crate `qmesh-demo`
 
 mod args;
 mod branches;
@@ -20,15 +20,11 @@ mod buffered_log;
 mod command_line;
 mod commands;
 mod connect;
-mod demo;
-mod exit;
 mod health;
 mod hosted_node;
 mod hosting;
 mod listeners;
 mod logs;
-mod next_steps;
-mod output;
 mod output_file;
 mod parse;
 mod payload;
@@ -39,13 +35,14 @@ mod rules;
 mod session_path;
 mod signals;
 mod stock_calls;
-mod text;
 mod top;
 
 use std::process::ExitCode;
 
 use clap::CommandFactory as _;
 use qmesh::__cli::{Exporting, Probes, settings::Settings};
+use qmesh_demo as demo;
+use qmesh_terminal::{exit, next_steps, output, text};
 
 use crate::{
     args::{Args, Command},
@@ -124,7 +121,7 @@ async fn dispatch(args: Args, process: Process) -> anyhow::Result<ExitCode> {
         Command::Ca(args) => interruptible(commands::ca::run(args, output)).await,
         Command::Join(args) => interruptible(commands::join::run(args, output)).await,
         Command::Config(config) => commands::config::run(&config, process.settings.as_ref(), output),
-        Command::Demo(demo) => Box::pin(demo::run(demo, telemetry, output)).await,
+        Command::Demo(demo) => Box::pin(demo::run(demo, demo::Program::Qmesh, telemetry, output)).await,
         Command::Subject(subject) => commands::subject::run(&subject, output),
         Command::Completions(completions) => commands::completions::run(&completions, &Args::command()),
         Command::Man(man) => commands::man::run(&man, Args::command()),

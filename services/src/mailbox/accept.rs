@@ -3,6 +3,7 @@
 use std::{slice, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use qmesh_store::encoding::append;
 
 use crate::mailbox::{
     Change, MailboxError, Message, Receipt,
@@ -13,7 +14,6 @@ use crate::mailbox::{
     limits::millis,
     mailbox_state::NewMessage,
 };
-use crate::store::encoding::append;
 
 /// Maximum difference between a signature's timestamp and the instance's clock. Beyond it, the message is
 /// rejected.

@@ -1,26 +1,16 @@
 //! The encoding of stored rows: MessagePack with field names, specified in `docs/protocol/formats.md`.
-//!
-//! Each entry ends with its own checksum, and also contains the checksum of its body. Both are ordinary
-//! fields, so they work in any store and during a handover, and an older version that shares a database
-//! ignores them.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use serde::{
-    Deserialize, Serialize,
-    de::{DeserializeOwned, IgnoredAny},
+pub(super) use qmesh_store::{
+    checksums::{append_sealed, checksum, seal, unseal},
+    encoding::{decode, encode},
 };
-use xxhash_rust::xxh3::xxh3_64;
+use serde::{Deserialize, Serialize};
 
-pub(super) use crate::store::encoding::{decode, encode};
-use crate::{
-    mailbox::{Dead, Envelope, Message, PAYLOAD_BYTES_MAX, Row, StoreError},
-    store::encoding::append,
-};
+use crate::mailbox::{Dead, Envelope, Message, PAYLOAD_BYTES_MAX, Row, StoreError};
 
-/// The MessagePack bytes that precede an entry's checksum: the field name `check` and the marker for a `u32`.
-const CHECK_FIELD: &[u8] = b"\xa5check\xce";
 /// The content type of a dead letter whose payload is the raw bytes of a damaged message.
 const DAMAGED_TYPE: &str = "application/vnd.qmesh.damaged";
 
@@ -87,42 +77,6 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// The checksum of an entry or body. It is never 0.
-pub(super) fn checksum(bytes: &[u8]) -> u32 {
-    let [_, _, _, _, low @ ..] = xxh3_64(bytes).to_be_bytes();
-    u32::from_be_bytes(low).max(1)
-}
-
-/// Encodes a struct as an entry, with its checksum.
-pub(super) fn seal(value: &impl Serialize) -> Bytes {
-    let mut bytes = Vec::with_capacity(160);
-    append_sealed(value, &mut bytes);
-    bytes.into()
-}
-
-pub(super) fn append_sealed(value: &impl Serialize, bytes: &mut Vec<u8>) {
-    let start = bytes.len();
-    append(value, bytes);
-    // A map of up to 15 fields has its length in the first byte.
-    assert!((0x80..0x8f).contains(&bytes[start]), "an entry is a struct of up to 14 fields");
-    bytes[start] += 1;
-    bytes.extend_from_slice(CHECK_FIELD);
-    let check = checksum(&bytes[start..]);
-    bytes.extend_from_slice(&check.to_be_bytes());
-}
-
-/// Decodes an entry and verifies its checksum. Entries written by an earlier version have none.
-pub(super) fn unseal<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, StoreError> {
-    match bytes.split_last_chunk() {
-        Some((checked, check))
-            if checked.ends_with(CHECK_FIELD) && checksum(checked) != u32::from_be_bytes(*check) =>
-        {
-            Err(StoreError::new("its entry has a wrong checksum"))
-        }
-        _ => decode(bytes),
-    }
-}
-
 /// Encodes values into one allocation with an initial size of `capacity` bytes.
 pub(super) fn encode_each<T>(
     values: impl Iterator<Item = T>,
@@ -137,12 +91,6 @@ pub(super) fn encode_each<T>(
     }));
     let mut all = Bytes::from(all);
     lengths.into_iter().map(|length| all.split_to(length)).collect()
-}
-
-/// Whether a row and its body pass their checks. Rows whose `at` is 0 are settings, or other records without
-/// a body.
-pub(crate) fn is_sound(row: &Row) -> bool {
-    if row.seq.at == 0 { unseal::<IgnoredAny>(&row.entry).is_ok() } else { envelope("", row).is_ok() }
 }
 
 /// The message of a row of `mailbox`. `None` if the message is deleted, and an error if the row is damaged.
@@ -166,6 +114,8 @@ pub(super) fn envelope(mailbox: &str, row: &Row) -> Result<Option<Envelope>, Sto
 
 #[cfg(test)]
 mod tests {
+    use qmesh_store::checksums::is_sound;
+
     use super::*;
     use crate::mailbox::{DeadReason, Seq};
 
@@ -202,10 +152,27 @@ mod tests {
             flipped[bit / 8] ^= 1 << (bit % 8);
             let flipped = Bytes::from(flipped);
             let row = Row { seq, entry: flipped.slice(..sealed.len()), body: flipped.slice(sealed.len()..) };
+            assert_eq!(is_sound(&row), envelope("", &row).is_ok(), "the store and the service agree: {bit}");
             assert!(
                 !is_sound(&row) || (unseal(&row.entry) == Ok(entry.clone()) && row.body == body),
                 "{bit}"
             );
+        }
+    }
+
+    #[test]
+    fn the_store_and_the_service_agree_on_a_damaged_row_without_checksums() {
+        let body = encode(&Body { unix_ms: 1, message: Message::to("bob", "").id("a") });
+        let entry = encode(
+            &serde_json::json!({"sender": "node/ada", "id": "a", "at": 1, "bytes": 2, "ttl": 3, "ends": 4}),
+        );
+        let whole = [&entry[..], &body].concat();
+        for bit in 0..whole.len() * 8 {
+            let mut flipped = whole.clone();
+            flipped[bit / 8] ^= 1 << (bit % 8);
+            let (flipped, seq) = (Bytes::from(flipped), Seq { at: 1, origin: 0 });
+            let row = Row { seq, entry: flipped.slice(..entry.len()), body: flipped.slice(entry.len()..) };
+            assert_eq!(is_sound(&row), envelope("", &row).is_ok(), "{bit}");
         }
     }
 }

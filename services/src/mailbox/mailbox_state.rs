@@ -17,6 +17,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use qmesh_store::mailbox::SMALL_BODY_BYTES;
 use tokio::sync::Notify;
 
 pub(super) use self::receiving::ReceiveParams;
@@ -34,7 +35,6 @@ use crate::{
         names::Side,
     },
     rate::Rate,
-    store::SMALL_BODY_BYTES,
 };
 
 /// The row that has the settings of a mailbox.

@@ -7,6 +7,7 @@ mod backlogs;
 mod backups;
 mod dead_letters;
 mod deliveries;
+mod disk_faults;
 mod hand_over;
 mod instances;
 mod nats;

@@ -12,8 +12,10 @@ pub(crate) struct Crate {
     pub(crate) cycles: &'static [(&'static str, &'static str)],
 }
 
-pub(crate) static CRATES: [Crate; 12] =
-    [TRANSPORT, QTALK, DISCOVERY, MACROS, BUILD, RUNTIME, INGRESS, REPLICAS, SERVICES, SCHEMA, GATEWAY, CLI];
+pub(crate) static CRATES: [Crate; 15] = [
+    TRANSPORT, QTALK, DISCOVERY, MACROS, BUILD, RUNTIME, INGRESS, REPLICAS, STORE, SERVICES, SCHEMA, GATEWAY,
+    TERMINAL, DEMO, CLI,
+];
 
 /// The reason for most small cycles.
 const SUBMODULES: &str = "a module uses its submodules, which use items that it defines";
@@ -216,16 +218,42 @@ const REPLICAS: Crate = Crate {
     cycles: &[],
 };
 
+const STORE: Crate = Crate {
+    name: "qmesh-store",
+    layers: &[
+        "cron",
+        "sorted",
+        "mailbox",
+        "format",
+        "encoding",
+        "checksums",
+        "embedded",
+        "postgres",
+        "configured",
+        "testing",
+        "lib",
+    ],
+    exceptions: &[],
+    cycles: &[
+        ("embedded/commit", "the tables create a writer, which rewrites their blocks"),
+        ("embedded/direct", "the file uses direct writes, which are aligned to its page size"),
+        (
+            "postgres/settings",
+            "the settings hold the TLS setup and the session's timeout, and configure both",
+        ),
+    ],
+};
+
 const SERVICES: Crate = Crate {
     name: "qmesh-services",
     layers: &[
         // Shared utilities.
-        "content", "outside", "overview", "pattern", "port", "rate", "sorted", // The services.
-        "echo", "clock", "cron", "stock", "tunnel", "store", "topics", "mailbox",
+        "content", "outside", "overview", "pattern", "port", "rate", // The services.
+        "echo", "clock", "stock", "tunnel", "store", "topics", "mailbox",
         // Listeners for external clients.
         "nats", "qight", "lib",
     ],
-    exceptions: &[("store", "mailbox", "the file store verifies the checksums inside mailbox rows")],
+    exceptions: &[],
     cycles: &[
         ("mailbox/backup/import", "the backup client's steps share the protocol's types and one transport"),
         ("mailbox/client", SUBMODULES),
@@ -233,12 +261,6 @@ const SERVICES: Crate = Crate {
         ("mailbox/signature", "an envelope carries a signature, which covers that envelope"),
         ("nats", SUBMODULES),
         ("qight", SUBMODULES),
-        ("store/embedded/commit", "the tables create a writer, which rewrites their blocks"),
-        ("store/embedded/direct", "the file uses direct writes, which are aligned to its page size"),
-        (
-            "store/postgres/settings",
-            "the settings hold the TLS setup and the session's timeout, and configure both",
-        ),
         ("topics/hub", "the hub owns the table and the links, and subscriptions refer back to the hub"),
         ("tunnel/forwarder", "the forwarder routes PostgreSQL sessions, which return its error type"),
         ("tunnel/ledger", "the relay counts bytes in the ledger, by the relay's `Side`"),
@@ -312,16 +334,43 @@ const GATEWAY: Crate = Crate {
     ],
 };
 
+const TERMINAL: Crate = Crate {
+    name: "qmesh-terminal",
+    layers: &["text", "output", "exit", "next_steps", "lib"],
+    exceptions: &[],
+    cycles: &[],
+};
+
+const DEMO: Crate = Crate {
+    name: "qmesh-demo",
+    layers: &[
+        "names",
+        "logs",
+        "words",
+        "input",
+        "record",
+        "worker",
+        "processes",
+        "ledger",
+        "progress",
+        "gray_failure",
+        "background_load",
+        "run",
+        "report",
+        "lib",
+        "main",
+    ],
+    exceptions: &[],
+    cycles: &[],
+};
+
 const CLI: Crate = Crate {
     name: "qmesh-cli",
     layers: &[
-        // Output and errors.
-        "text",
+        // Output.
         "pretty",
         "branches",
         "session_path",
-        "output",
-        "exit",
         "output_file",
         "buffered_log",
         "top",
@@ -331,7 +380,6 @@ const CLI: Crate = Crate {
         "signals",
         "health",
         "connect",
-        "next_steps",
         "stock_calls",
         "peer",
         "rules",
@@ -341,7 +389,6 @@ const CLI: Crate = Crate {
         "hosted_node",
         "listeners",
         // The commands, and the entry point.
-        "demo",
         "commands",
         "args",
         "command_line",
@@ -349,5 +396,5 @@ const CLI: Crate = Crate {
         "main",
     ],
     exceptions: &[],
-    cycles: &[("commands/import", SUBMODULES), ("demo", SUBMODULES)],
+    cycles: &[("commands/import", SUBMODULES)],
 };

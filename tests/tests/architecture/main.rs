@@ -71,7 +71,7 @@ fn sources(packages: &BTreeMap<String, Package>, names: &[&str]) -> Vec<&'static
     FILES.iter().filter(is_inside).filter(|file| !file.is_test_module()).collect()
 }
 
-const LIBRARIES: [&str; 8] = [
+const LIBRARIES: [&str; 9] = [
     "qmesh-transport",
     "qmesh-qtalk",
     "qmesh-discovery",
@@ -79,6 +79,7 @@ const LIBRARIES: [&str; 8] = [
     "qmesh-macros",
     "qmesh-ingress",
     "qmesh-replicas",
+    "qmesh-store",
     "qmesh-services",
 ];
 
@@ -91,14 +92,26 @@ fn packages_depend_in_one_direction() {
         ("qmesh-macros", &[]),
         ("qmesh", &["qmesh-transport", "qmesh-discovery", "qmesh-macros"]),
         ("qmesh-ingress", &["qmesh"]),
-        ("qmesh-services", &["qmesh", "qmesh-ingress"]),
+        ("qmesh-store", &["qmesh"]),
+        ("qmesh-services", &["qmesh", "qmesh-ingress", "qmesh-store"]),
+        ("qmesh-terminal", &["qmesh"]),
+        ("qmesh-demo", &["qmesh", "qmesh-terminal"]),
         ("qmesh-replicas", &["qmesh", "qmesh-ingress"]),
         ("qmesh-build", &[]),
         ("qmesh-schema", &["qmesh"]),
         ("qmesh-gateway", &["qmesh", "qmesh-qtalk", "qmesh-ingress", "qmesh-replicas", "qmesh-schema"]),
         (
             "qmesh-cli",
-            &["qmesh", "qmesh-qtalk", "qmesh-replicas", "qmesh-services", "qmesh-schema", "qmesh-gateway"],
+            &[
+                "qmesh",
+                "qmesh-qtalk",
+                "qmesh-replicas",
+                "qmesh-services",
+                "qmesh-schema",
+                "qmesh-gateway",
+                "qmesh-demo",
+                "qmesh-terminal",
+            ],
         ),
         (
             "qmesh-examples",
@@ -107,6 +120,7 @@ fn packages_depend_in_one_direction() {
                 "qmesh-qtalk",
                 "qmesh-replicas",
                 "qmesh-services",
+                "qmesh-store",
                 "qmesh-schema",
                 "qmesh-gateway",
                 "qmesh-build",
@@ -117,14 +131,21 @@ fn packages_depend_in_one_direction() {
             &[
                 "qmesh",
                 "qmesh-services",
+                "qmesh-store",
                 "qmesh-transport",
                 "qmesh-discovery",
                 "qmesh-build",
                 "qmesh-test-support",
+                "qmesh-node-features",
             ],
         ),
-        ("qmesh-durable-tests", &["qmesh", "qmesh-gateway", "qmesh-services", "qmesh-test-support"]),
+        (
+            "qmesh-durable-tests",
+            &["qmesh", "qmesh-gateway", "qmesh-services", "qmesh-store", "qmesh-test-support"],
+        ),
         ("qmesh-interop", &["qmesh", "qmesh-gateway", "qmesh-build"]),
+        ("qmesh-features", &[]),
+        ("qmesh-node-features", &["qmesh", "qmesh-transport", "qmesh-discovery", "qmesh-features"]),
         ("qmesh-test-support", &[]),
         ("qmesh-rustc-command", &[]),
     ]);
@@ -159,12 +180,15 @@ fn wrapped_libraries_are_used_by_their_owner_only() {
     ];
     let exceptions = [
         // TLS to PostgreSQL is not a session of the mesh.
-        ("qmesh-services", "rustls", "services/src/store/postgres/tls.rs"),
+        ("qmesh-store", "rustls", "services/store/src/postgres/tls.rs"),
         ("qmesh-tests", "syn", "tests/tests/architecture/source.rs"),
     ];
     let packages = packages();
     let mut rule = Rule::new("only the crate that wraps a library may use it");
-    for Package { name, directory, dependencies } in packages.values() {
+    // `qmesh-features` has no code, and only selects features.
+    for Package { name, directory, dependencies } in
+        packages.values().filter(|it| it.name != "qmesh-features")
+    {
         let files: Vec<_> = FILES.iter().filter(|file| belongs_to_package(&file.path, directory)).collect();
         for (dependency, owner) in wrapped.iter().filter(|(_, owner)| owner != name) {
             let violation = || format!("{name} depends on {dependency}, which only {owner} may");
@@ -360,22 +384,47 @@ fn only_the_run_module_touches_process_state() {
     rule.check();
 }
 
-/// A program that handles flags, logging and signals itself does not build these crates.
-#[test]
-fn dependencies_of_the_run_feature_are_optional() {
+/// Checks that a program with this package builds none of the `unwanted` crates.
+fn check_not_built(rule: &'static str, package: &[&str], unwanted: &[&str]) {
     let output = Command::new(env!("CARGO"))
-        .args(["tree", "--offline", "--package", "qmesh", "--edges", "normal", "--prefix", "none"])
+        .args(["tree", "--offline", "--edges", "normal", "--prefix", "none", "--package"])
+        .args(package)
         .current_dir(root())
         .output()
         .expect("cargo runs");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let tree = String::from_utf8_lossy(&output.stdout);
-    let mut rule = Rule::new("the crate qmesh must not depend on these without the feature `run`");
-    for name in ["clap", "sd-notify", "toml", "tracing-subscriber"] {
+    let mut rule = Rule::new(rule);
+    for name in unwanted {
         let is_built = tree.lines().any(|line| line.split(' ').next() == Some(name));
-        rule.require(!is_built, || name.to_owned());
+        rule.require(!is_built, || (*name).to_owned());
     }
     rule.check();
+}
+
+/// A program that handles flags, logging and signals itself does not build these crates.
+#[test]
+fn dependencies_of_the_run_feature_are_optional() {
+    let rule = "the crate qmesh must not depend on these without the feature `run`";
+    check_not_built(rule, &["qmesh"], &["clap", "sd-notify", "toml", "tracing-subscriber"]);
+}
+
+#[test]
+fn a_durable_program_builds_no_built_in_service() {
+    check_not_built(
+        "qmesh-store must not depend on these",
+        &["qmesh-store"],
+        &["qmesh-services", "qmesh-ingress"],
+    );
+    let rule = "qmesh-store must not depend on these without the feature `postgres`";
+    check_not_built(rule, &["qmesh-store", "--no-default-features"], &["tokio-postgres", "x509-cert"]);
+}
+
+#[test]
+fn the_demo_builds_only_what_it_needs() {
+    let unwanted =
+        ["qmesh-services", "qmesh-gateway", "opentelemetry", "hickory-resolver", "tungstenite", "ratatui"];
+    check_not_built("qmesh-demo must not depend on these", &["qmesh-demo"], &unwanted);
 }
 
 #[test]

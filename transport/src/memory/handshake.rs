@@ -89,10 +89,7 @@ async fn dial_without_timeout(
     }
     let mut wire = HandshakeWire { frames: near, shared: ours.shared.clone(), direction };
     let failed = |error| match error {
-        ReceiveError::Closed => DialError::RefusedByPeer {
-            address: address.clone(),
-            reason: "it is not accepting sessions".to_owned(),
-        },
+        ReceiveError::Closed => DialError::not_accepting(address.clone()),
         ReceiveError::Unexpected => {
             DialError::Transport { address: address.clone(), reason: "an unexpected frame".to_owned() }
         }

@@ -39,7 +39,12 @@ pub(super) fn dial_error(error: &ConnectionError, verdict: &Verdict, address: &A
         ConnectionError::ConnectionClosed(close)
             if close.error_code == TransportErrorCode::CONNECTION_REFUSED =>
         {
-            DialError::RefusedByPeer { address, reason: "it is not accepting sessions".to_owned() }
+            DialError::not_accepting(address)
+        }
+        ConnectionError::ApplicationClosed(close)
+            if matches!(close_code(close), CloseCode::DROPPED | CloseCode::SHUTDOWN) =>
+        {
+            DialError::not_accepting(address)
         }
         ConnectionError::ApplicationClosed(close) => {
             let reason = format!("it closed ({}): {}", close_code(close).0, close_reason(close));

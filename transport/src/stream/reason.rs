@@ -49,9 +49,7 @@ pub(super) fn dial_error(
     };
     match peers_alert(error) {
         Some(alert) => DialError::RefusedByPeer { address, reason: describe_alert(alert) },
-        None if received == 0 && has_ended(error) => {
-            DialError::RefusedByPeer { address, reason: "it is not accepting sessions".to_owned() }
-        }
+        None if received == 0 && has_ended(error) => DialError::not_accepting(address),
         None => DialError::Transport { address, reason: error.to_string() },
     }
 }

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use qmesh_services::store::Configured;
+use qmesh_store::Configured;
 
 fn main() -> ExitCode {
     qmesh::run(|node| node.serve(orders::server(Configured)))

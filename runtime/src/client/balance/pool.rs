@@ -63,7 +63,7 @@ pub(crate) struct Member {
 
 #[derive(Debug)]
 pub(crate) enum MemberEndpoint {
-    Local(Arc<dyn Endpoint>),
+    Local(Arc<Endpoint>),
     Peer(Arc<PeerEndpoint>),
 }
 

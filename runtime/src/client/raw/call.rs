@@ -123,12 +123,12 @@ async fn call_any_endpoint<T: Send + 'static>(
 
 async fn call_local<T: Send + 'static>(
     attempts: &mut CallAttempts,
-    endpoint: Arc<dyn Endpoint>,
+    endpoint: Arc<Endpoint>,
     streams: NamedStreams<T>,
     arguments: &[u8],
 ) -> Result<ReplyWithStream<T>, Failure> {
     let NumberedMethod { number: method, method: declared } =
-        negotiate::find(&attempts.route.spec.methods[0], &*endpoint)?;
+        negotiate::find(&attempts.route.spec.methods[0], &endpoint)?;
     check(declared.name, Shape { upload: declared.upload, items: declared.download }, &streams)?;
     let head = attempts.terms.begin_attempt(Choice::local(&attempts.node));
     let item_bytes_max = attempts.node.config().limits.message_bytes_max;

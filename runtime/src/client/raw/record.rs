@@ -67,7 +67,7 @@ impl<'a> CallRecord<'a> {
             telemetry::begin_on_behalf(telemetry, options.trace.clone(), name, metrics);
         let watched = telemetry.watched().and_then(|watch| {
             let called = CalledMethod { service: name.service, method: name.method, guest: guest.as_ref() };
-            watch.call(called, || trace.clone(), || render_arguments(route.spec.codec, arguments))
+            watch.call(called, &|| trace.clone(), &|| render_arguments(route.spec.codec, arguments))
         });
         let recorded = recorded.map(|recorded| match guest {
             Some(guest) => recorded.requested_by(guest),

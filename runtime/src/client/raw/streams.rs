@@ -110,7 +110,7 @@ impl<T: Send + 'static> NamedStreams<T> {
     /// *Not sent* or *not executed*, if the service rejects the call.
     pub(crate) async fn at_endpoint(
         self,
-        endpoint: Arc<dyn Endpoint>,
+        endpoint: Arc<Endpoint>,
         head: Head,
         request: StreamsByName<'_>,
     ) -> Result<NamedStreamCall<T>, Failure> {

@@ -138,6 +138,7 @@ async fn ask_without_session(sockets: &Sockets, address: &Address) -> Result<Str
         match response {
             Ok(response) => return response,
             Err(DialError::Scheme(_)) => {}
+            Err(error) if error.is_not_accepting() => problem = error,
             Err(refused @ (DialError::RefusedByPeer { .. } | DialError::RefusedPeer { .. })) => {
                 return Err(refused.to_string());
             }

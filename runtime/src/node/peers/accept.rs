@@ -18,6 +18,7 @@ use crate::{
     },
     report::EndReason,
     service::{
+        Endpoint,
         incoming_calls::{Agreed, ServedChannel},
         negotiate::{Negotiated, negotiate},
         rights::ChannelCallers,
@@ -134,7 +135,7 @@ pub(crate) async fn negotiate_channel(
     let negotiated = delegated_caller_of(&request).and_then(|guest| {
         let endpoint = endpoint(node, &request)?;
         let callers = ChannelCallers { caller: caller.clone(), guest: guest.clone() };
-        let agreed = negotiate(&request, &*endpoint, &limits, callers)?;
+        let agreed = negotiate(&request, &endpoint, &limits, callers)?;
         Ok((endpoint, guest, agreed))
     });
     // Whether the caller accepts updates of its permissions while the channel is open.
@@ -209,7 +210,7 @@ fn named_target(node: &NodeInner, request: &Open) -> Result<Option<Target>, Fail
 }
 
 /// Returns the requested endpoint, if it accepts calls.
-fn endpoint(node: &NodeInner, request: &Open) -> Result<Arc<dyn crate::service::Endpoint>, Failure> {
+fn endpoint(node: &NodeInner, request: &Open) -> Result<Arc<Endpoint>, Failure> {
     let (service, target) = (&*request.service, named_target(node, request)?);
     if node.is_draining() {
         return Err(target.map_or_else(|| draining_failure(node), |_| stale(&EndReason::Left)));

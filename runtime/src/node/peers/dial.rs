@@ -174,6 +174,9 @@ impl From<DialError> for DialProblem {
         match error {
             DialError::Unreachable(_) => Self::Silent(error.to_string()),
             DialError::NobodyListens(_) => Self::NobodyListens(error.to_string()),
+            _ if error.is_not_accepting() => {
+                Self::Other(format!("{error}; it may be shutting down or overloaded"))
+            }
             _ if error.is_refusal() => Self::Refused(error.to_string()),
             _ => Self::Other(error.to_string()),
         }
@@ -190,6 +193,6 @@ impl MaybeRefusal for DialProblem {
 
 impl MaybeRefusal for DialError {
     fn is_refusal(&self) -> bool {
-        matches!(self, Self::RefusedPeer { .. } | Self::RefusedByPeer { .. })
+        matches!(self, Self::RefusedPeer { .. } | Self::RefusedByPeer { .. }) && !self.is_not_accepting()
     }
 }

@@ -6,10 +6,13 @@ use std::sync::{Arc, atomic::AtomicBool};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use crate::service::{CallScope, Contract, Mailbox, OneWays, actor::taken_batch::TakenBatch};
+use crate::service::{
+    CallScope, Mailbox, OneWays,
+    actor::{handlers::AnyState, taken_batch::TakenBatch},
+};
 
 /// State shared by a service's handlers until the service stops or restarts.
-pub(super) struct RunState<C: Contract> {
+pub(super) struct RunState {
     /// Notified when a `&self` handler has finished.
     pub(super) handler_ended: Notify,
     pub(super) has_panicked: AtomicBool,
@@ -18,14 +21,14 @@ pub(super) struct RunState<C: Contract> {
     /// The calls of the current batch that have not started yet. The future that runs `&self` handlers (a
     /// [turn](super::shared_turn)) stores them here when it is first polled, and the actor then takes them
     /// back.
-    pub(super) remaining_batch: Mutex<Option<TakenBatch<C>>>,
+    pub(super) remaining_batch: Mutex<Option<TakenBatch>>,
 }
 
 /// A running `&self` handler's reference to the service state.
-pub(super) struct SharedStateGuard<C: Contract, H> {
+pub(super) struct SharedStateGuard {
     /// `None` only during `drop`.
-    pub(super) service: Option<Arc<H>>,
-    pub(super) run_state: Arc<RunState<C>>,
+    pub(super) service: Option<Arc<AnyState>>,
+    pub(super) run_state: Arc<RunState>,
 }
 
 /// One-way sends whose handlers have started. Any still unhandled on drop are reported as *unknown*.
@@ -37,17 +40,24 @@ pub(super) struct StartedOneWays<'a> {
     pub(super) handled: u64,
 }
 
-impl<C: Contract> RunState<C> {
+impl RunState {
     /// Gives the rest of its batch back to the actor.
     #[inline(always)]
-    pub(super) fn return_batch(&self, taken: TakenBatch<C>) {
+    pub(super) fn return_batch(&self, taken: TakenBatch) {
         if !taken.is_split {
             *self.remaining_batch.lock() = Some(taken);
         }
     }
 }
 
-impl<C: Contract, H> Drop for SharedStateGuard<C, H> {
+impl SharedStateGuard {
+    #[inline]
+    pub(super) fn state(&self) -> &AnyState {
+        self.service.as_deref().expect("the guard must hold the state until it is dropped")
+    }
+}
+
+impl Drop for SharedStateGuard {
     fn drop(&mut self) {
         // Release the state before notifying, because the waiter needs exclusive access.
         self.service = None;

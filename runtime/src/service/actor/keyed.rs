@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout};
 use crate::{
     call::{Failure, Reason},
     service::{
-        Batch, Contract, Host, Inbox, Serve, ServiceCore,
+        Batch, Host, Inbox, ServiceCore,
         actor::{ServiceMessage, runner::CallRunner, taken_batch::TakenBatch},
         keys::{HeldKey, Keys},
     },
@@ -28,14 +28,14 @@ const CHECK_EVERY: Duration = Duration::from_millis(50);
 
 /// The calls that wait for their keys. They keep their inbox slots. Dropping this returns them to the
 /// service's queue.
-pub(super) struct KeyedCalls<C: Contract> {
-    inbox: Arc<Inbox<C>>,
-    waiting: Arc<WaitingCalls<C>>,
+pub(super) struct KeyedCalls {
+    inbox: Arc<Inbox>,
+    waiting: Arc<WaitingCalls>,
 }
 
 /// The waiting calls by key, each in its own batch. Only the actor adds or removes a key, so a new call
 /// cannot overtake the calls waiting for the same key.
-struct WaitingCalls<C: Contract>(Mutex<BTreeMap<Arc<str>, VecDeque<Batch<C>>>>);
+struct WaitingCalls(Mutex<BTreeMap<Arc<str>, VecDeque<Batch>>>);
 
 impl ServiceCore {
     /// The keys that this instance holds.
@@ -53,11 +53,11 @@ impl ServiceCore {
     }
 }
 
-impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
+impl CallRunner {
     /// Acquires the key for the first call of the batch. Removes the call from the batch if it must wait for
     /// the key or cannot get it.
     #[cold]
-    pub(super) fn take_key(&mut self, taken: &mut TakenBatch<C>) {
+    pub(super) fn take_key(&mut self, taken: &mut TakenBatch) {
         let Some(mut envelope) = taken.batch.calls.pop_front() else { return };
         let Some(key) = envelope.conditions.head.labels.key().cloned() else { return };
         let has_waiting_calls =
@@ -128,15 +128,15 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
     }
 }
 
-impl<C: Contract> KeyedCalls<C> {
-    fn new(inbox: &Arc<Inbox<C>>) -> Self {
+impl KeyedCalls {
+    fn new(inbox: &Arc<Inbox>) -> Self {
         Self { inbox: Arc::clone(inbox), waiting: Arc::new(WaitingCalls(Mutex::default())) }
     }
 }
 
-impl<C: Contract> WaitingCalls<C> {
+impl WaitingCalls {
     /// Rejects the cancelled and expired calls for a key. Returns whether any calls are still waiting.
-    fn refuse_abandoned(&self, key: &Arc<str>, keys: &Keys, inbox: &Inbox<C>) -> bool {
+    fn refuse_abandoned(&self, key: &Arc<str>, keys: &Keys, inbox: &Inbox) -> bool {
         let soon = Instant::now() + CHECK_EVERY;
         let (mut abandoned, mut has_waiting_calls) = (Vec::new(), false);
         if let Some(calls) = self.0.lock().get_mut(key) {
@@ -162,7 +162,7 @@ impl<C: Contract> WaitingCalls<C> {
 }
 
 /// The reason for a call to stop waiting for its key: it is cancelled, or its deadline is before `soon`.
-fn reason_to_refuse<C: Contract>(call: &Batch<C>, soon: Instant) -> Option<Reason> {
+fn reason_to_refuse(call: &Batch, soon: Instant) -> Option<Reason> {
     let conditions = &call.calls.front()?.conditions;
     if conditions.is_cancelled() {
         return Some(Reason::Cancelled);
@@ -172,7 +172,7 @@ fn reason_to_refuse<C: Contract>(call: &Batch<C>, soon: Instant) -> Option<Reaso
 
 // === impl KeyedCalls ===
 
-impl<C: Contract> Drop for KeyedCalls<C> {
+impl Drop for KeyedCalls {
     fn drop(&mut self) {
         let waiting = std::mem::take(&mut *self.waiting.0.lock());
         for call in waiting.into_values().flatten().rev() {

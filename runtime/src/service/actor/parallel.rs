@@ -22,9 +22,10 @@ use parking_lot::Mutex;
 use tokio::{runtime::Handle, sync::Notify, time::Instant};
 
 use crate::service::{
-    Contract, Inbox, Serve, ServiceCore,
+    Inbox, ServiceCore,
     actor::{
         guards::SharedStateGuard,
+        handlers::AnyState,
         shared_turn::{self, Turn},
         taken_batch::TakenBatch,
     },
@@ -47,18 +48,18 @@ const JOB_TIME: Duration = Duration::from_millis(20);
 const SMOOTHED: u32 = 8;
 
 /// The threads of one service state, and the calls that wait for them.
-pub(super) struct Parallel<C: Contract, H> {
+pub(super) struct Parallel {
     threads_max: usize,
     /// The recent time per call, in nanoseconds.
     nanos_per_call: AtomicU64,
-    queue: Mutex<Queue<C, H>>,
+    queue: Mutex<Queue>,
     /// Notified when the queue has made the `awaited` progress.
     shortened: Notify,
 }
 
-struct Queue<C: Contract, H> {
+struct Queue {
     /// Batches of one call. Each holds the state, so `&mut self` calls wait for them.
-    calls: VecDeque<(SharedStateGuard<C, H>, TakenBatch<C>)>,
+    calls: VecDeque<(SharedStateGuard, TakenBatch)>,
     threads: usize,
     /// Set while the actor waits.
     awaited: Option<Progress>,
@@ -72,7 +73,7 @@ pub(super) enum Progress {
     ThreadsExited,
 }
 
-impl<C: Contract, H> Queue<C, H> {
+impl Queue {
     fn has_reached(&self, progress: Progress) -> bool {
         self.threads == 0 || matches!(progress, Progress::QueuedAtMost(len) if self.calls.len() <= len)
     }
@@ -86,7 +87,7 @@ pub(super) enum Placement {
     After(Progress),
 }
 
-impl<C: Contract, H: Send + Sync + 'static> Parallel<C, H> {
+impl Parallel {
     /// Returns `None` if the current runtime has only one thread, for a sequential service, and for an entity,
     /// since entities run in parallel with each other.
     pub(super) fn new(core: &ServiceCore) -> Option<Arc<Self>> {
@@ -113,7 +114,7 @@ impl<C: Contract, H: Send + Sync + 'static> Parallel<C, H> {
     }
 
     /// Decides where the next call of `taken` runs. It must be a `&self` call.
-    pub(super) fn place(&self, taken: &TakenBatch<C>, inbox: &Inbox<C>) -> Placement {
+    pub(super) fn place(&self, taken: &TakenBatch, inbox: &Inbox) -> Placement {
         let time_per_call = self.time_per_call();
         let (queued, threads) = {
             let queue = self.queue.lock();
@@ -147,42 +148,33 @@ impl<C: Contract, H: Send + Sync + 'static> Parallel<C, H> {
     }
 
     /// Queues a batch of one call.
-    pub(super) fn push<S: 'static>(self: &Arc<Self>, held: SharedStateGuard<C, H>, call: TakenBatch<C>)
-    where
-        C: Serve<S, State = H>,
-    {
+    pub(super) fn push(self: &Arc<Self>, held: SharedStateGuard, call: TakenBatch) {
         let mut queue = self.queue.lock();
         queue.calls.push_back((held, call));
         if queue.threads < self.threads_max {
             queue.threads += 1;
             drop(queue);
-            Arc::clone(self).start_thread::<S>(Process::current());
+            Arc::clone(self).start_thread(Process::current());
         }
     }
 
     /// Runs calls on a thread of the blocking pool. The job is requeued regularly, so that a busy service
     /// cannot keep other jobs out of a full pool.
-    fn start_thread<S: 'static>(self: Arc<Self>, process: Process)
-    where
-        C: Serve<S, State = H>,
-    {
+    fn start_thread(self: Arc<Self>, process: Process) {
         task::spawn_thread(move || {
-            if self.run_calls::<S>(&process) {
-                self.start_thread::<S>(process);
+            if self.run_calls(&process) {
+                self.start_thread(process);
             }
         });
     }
 
     /// Runs calls for about [`JOB_TIME`]. Returns whether the thread must continue.
-    fn run_calls<S: 'static>(&self, process: &Process) -> bool
-    where
-        C: Serve<S, State = H>,
-    {
+    fn run_calls(&self, process: &Process) -> bool {
         let job_ends = Instant::now() + JOB_TIME;
         while let Some((held, call)) = self.next_call() {
             let (actor, core) = (held.run_state.actor.clone(), Arc::clone(&call.batch.scope.core));
             let began = Instant::now();
-            let mut turn = Turn::new(process.run(shared_turn::run::<C, S>(held, call)));
+            let mut turn = Turn::new(process.run(AnyState::shared_turn(held, call, None)));
             match shared_turn::start(&mut turn) {
                 Poll::Ready(true) => {}
                 Poll::Ready(false) => shared_turn::report_panic(&actor),
@@ -199,7 +191,7 @@ impl<C: Contract, H: Send + Sync + 'static> Parallel<C, H> {
 
     /// Takes the next call for this thread. After `None`, the thread must exit. No call starts on a state
     /// that is lost.
-    fn next_call(&self) -> Option<(SharedStateGuard<C, H>, TakenBatch<C>)> {
+    fn next_call(&self) -> Option<(SharedStateGuard, TakenBatch)> {
         let mut queue = self.queue.lock();
         let next = queue.calls.pop_front_if(|(held, _)| !held.run_state.has_panicked.load(Acquire));
         queue.threads -= usize::from(next.is_none());

@@ -20,25 +20,20 @@ use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use ractor::ActorProcessingErr;
 use tokio::{sync::Notify, time::Instant};
-use tokio_util::sync::ReusableBoxFuture;
 
 use crate::{
-    call::{
-        LogSpan, Method,
-        inherited::{self, Allowance, Inherited},
-    },
+    call::LogSpan,
     service::{
-        Batch, CallScope, Conditions, Context, Contract, Envelope, Holder, Inbox, Mailbox, Serve,
-        ServiceCore,
+        Batch, CallScope, Conditions, Context, Envelope, Inbox, Mailbox, ServiceCore,
         actor::{
-            guards::{RunState, SharedStateGuard, StartedOneWays},
+            guards::{RunState, SharedStateGuard},
+            handlers::AnyState,
             keyed::KeyedCalls,
             panic::{panicked, poll_caught},
             parallel::{Parallel, Placement},
             shared_turn::{self, Turn},
             taken_batch::TakenBatch,
         },
-        context::BlockingGuard,
         lifecycle::Job,
         revision::StateLoss,
     },
@@ -46,47 +41,24 @@ use crate::{
 };
 
 /// A service's state, and the resources needed to run calls on it.
-pub(crate) struct CallRunner<C: Serve<S>, S> {
+pub(crate) struct CallRunner {
     /// The service's state. Only running `&self` handlers clone this `Arc`, so it is unique when none runs.
-    service: Arc<C::State>,
-    pub(super) run_state: Arc<RunState<C>>,
-    pub(super) inbox: Arc<Inbox<C>>,
+    service: Arc<AnyState>,
+    pub(super) run_state: Arc<RunState>,
+    pub(super) inbox: Arc<Inbox>,
     pub(super) core: Arc<ServiceCore>,
     /// The allocation of the last `&self` turn that finished on its first poll, kept for reuse.
     spare_future: Option<Turn>,
     /// The threads for CPU-intensive `&self` calls, if the runtime has several.
-    parallel: Option<Arc<Parallel<C, C::State>>>,
+    parallel: Option<Arc<Parallel>>,
     /// The calls waiting for their keys. `None` until the first call has to wait.
-    pub(super) keyed: Option<KeyedCalls<C>>,
+    pub(super) keyed: Option<KeyedCalls>,
     /// When dropped, signals the loss of the state to watchers.
     _loss: StateLoss,
 }
 
-/// A turn of `&mut self` handlers. It holds the batch and the count of one-way sends, because both must be
-/// updated when a handler has to wait.
-struct ExclusiveTurn<'a, 'scope, C: Contract> {
-    /// The batch whose calls the turn runs.
-    taken: &'a mut TakenBatch<C>,
-    one_way: &'a mut StartedOneWays<'scope>,
-    core: &'a ServiceCore,
-    method: &'static Method,
-    /// Set once the handler has waited. After that, no further handler runs in this turn.
-    blocking: Option<BlockingGuard<'a>>,
-}
-
-impl<C: Contract> ExclusiveTurn<'_, '_, C> {
-    /// Called when the handler returns `Pending`. Returns the later calls to the queue, releases the slots of
-    /// the earlier calls, and records that the handler is blocking the service.
-    #[inline(never)]
-    fn on_pending(&mut self) {
-        self.taken.hand_back_all_but_current();
-        self.one_way.report_handled();
-        self.blocking.get_or_insert_with(|| self.core.block(self.method.name, true));
-    }
-}
-
-impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
-    pub(super) fn new(service: S, inbox: Arc<Inbox<C>>, core: Arc<ServiceCore>, actor: Mailbox) -> Self {
+impl CallRunner {
+    pub(super) fn new(service: AnyState, inbox: Arc<Inbox>, core: Arc<ServiceCore>, actor: Mailbox) -> Self {
         *core.actor.lock() = Some(actor.clone());
         let run_state = RunState {
             handler_ended: Notify::new(),
@@ -94,7 +66,7 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
             actor,
             remaining_batch: Mutex::new(None),
         };
-        let service = Arc::new(<C::State as Holder<S>>::hold(service));
+        let service = Arc::new(service);
         let loss = StateLoss(Arc::clone(&core.changes));
         Self {
             service,
@@ -115,9 +87,9 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
     /// A handler panicked. The calls that had not started are back in the queue.
     pub(super) async fn run(
         &mut self,
-        batch: Batch<C>,
+        batch: Batch,
         now: Instant,
-    ) -> Result<VecDeque<Envelope<C>>, ActorProcessingErr> {
+    ) -> Result<VecDeque<Envelope>, ActorProcessingErr> {
         let mut taken = TakenBatch::new(Arc::clone(&self.inbox), batch, now);
         while let Some(next) = taken.next_call().filter(|_| !self.core.is_discarded()) {
             if next.waits_for_key() {
@@ -146,7 +118,7 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
     #[inline]
     fn place_in_parallel(
         &self,
-        taken: &mut TakenBatch<C>,
+        taken: &mut TakenBatch,
     ) -> Result<Option<BoxFuture<'static, ()>>, ActorProcessingErr> {
         let Some(parallel) = &self.parallel else { return Ok(None) };
         let placement = parallel.place(taken, &self.inbox);
@@ -156,7 +128,7 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
         Ok(match placement {
             Placement::Actor => None,
             Placement::Threads => {
-                parallel.push::<S>(self.hold_state(), taken.split_next());
+                parallel.push(self.hold_state(), taken.split_next());
                 Some(Box::pin(ready(())))
             }
             Placement::After(progress) => {
@@ -167,7 +139,7 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
         })
     }
 
-    fn hold_state(&self) -> SharedStateGuard<C, C::State> {
+    fn hold_state(&self) -> SharedStateGuard {
         SharedStateGuard { service: Some(Arc::clone(&self.service)), run_state: Arc::clone(&self.run_state) }
     }
 
@@ -176,17 +148,9 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
     ///
     /// # Errors
     /// A handler panicked.
-    fn run_shared(&mut self, taken: TakenBatch<C>) -> Result<TakenBatch<C>, ActorProcessingErr> {
+    fn run_shared(&mut self, taken: TakenBatch) -> Result<TakenBatch, ActorProcessingErr> {
         let (held, calls) = (self.hold_state(), taken.batch.len());
-        // Box the turn to keep it out of the actor's future, which ractor moves for each message.
-        let turn = shared_turn::run::<C, S>(held, taken);
-        let mut turn = match self.spare_future.take() {
-            Some(mut spare) => {
-                spare.set(turn);
-                spare
-            }
-            None => ReusableBoxFuture::new(turn),
-        };
+        let mut turn = AnyState::shared_turn(held, taken, self.spare_future.take());
         let began = self.parallel.as_ref().map(|parallel| (parallel, Instant::now()));
         let polled = shared_turn::start(&mut turn);
         let rest = self
@@ -213,7 +177,7 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
     /// A handler panicked.
     async fn run_exclusive(
         &mut self,
-        taken: &mut TakenBatch<C>,
+        taken: &mut TakenBatch,
         next: &'static str,
     ) -> Result<(), ActorProcessingErr> {
         while self.must_wait_for_handlers() {
@@ -224,56 +188,8 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
         if self.run_state.has_panicked.load(Ordering::Acquire) {
             return Err(panicked());
         }
-        let service = exclusive_state::<C, S>(&mut self.service);
-        let scope = Arc::clone(&taken.batch.scope);
-        let mut context = Context::new(Arc::clone(&scope), Conditions::one_way(Head::USUAL));
-        let mut one_way = StartedOneWays::new(&scope);
-        // The deadline, retry budget and trace that a handler's nested calls inherit.
-        let mut inherited = Inherited::new(None, Allowance::USUAL);
-        while let Some(method) = taken.next_method(true) {
-            let number = taken.enter_next(&mut context, &mut inherited);
-            let is_one_way = method.one_way;
-            let can_share_context =
-                is_one_way && !inherited.observes_one_call() && !taken.batch.observes_each_call();
-            let mut turn =
-                ExclusiveTurn { taken, one_way: &mut one_way, core: &scope.core, method, blocking: None };
-            let (service, context) = (&mut *service, &context);
-            // Consecutive one-way sends share one setup of the handler context. Sends that have not started
-            // stay in the batch, so that a panic or a wait loses none of them.
-            let mut run = pin!(async move {
-                loop {
-                    let mut handler = pin!(match turn.taken.take_entered_or_encoded() {
-                        Some(call) => C::exclusive(service, context, call),
-                        None => return,
-                    });
-                    turn.one_way.started += u64::from(is_one_way);
-                    poll_fn(|cx| {
-                        let polled = handler.as_mut().poll(cx);
-                        if polled.is_pending() {
-                            turn.on_pending();
-                        }
-                        polled
-                    })
-                    .await;
-                    turn.one_way.handled = turn.one_way.started;
-                    if !(can_share_context && turn.taken.enter_if_same_context(number, context)) {
-                        return;
-                    }
-                    inherited::reset_budget(context.head().allowance);
-                }
-            });
-            let result = poll_fn(|cx| inherited.poll(|| poll_caught(run.as_mut(), cx))).await;
-            // After a panic, still signal a change to watchers, because the handler may have saved changes
-            // first.
-            result.inspect_err(|_panic| self.core.changes.record_before_loss())?;
-            inherited.end();
-            if context.is_cancelled() {
-                scope.core.host.counters().ran_cancelled();
-            }
-        }
-        // Signal one change for all of these calls, because no read could run between them.
-        self.core.changes.made();
-        Ok(())
+        let service = exclusive_state(&mut self.service);
+        service.exclusive_turn(taken).await
     }
 
     /// Runs a lifecycle job on the state, after all `&self` handlers have finished.
@@ -284,7 +200,7 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
     pub(super) async fn run_job(
         &mut self,
         name: &'static str,
-        job: &dyn for<'a> Job<'a, S>,
+        job: &dyn for<'a> Job<'a, AnyState>,
     ) -> Result<Result<(), String>, ActorProcessingErr> {
         while self.must_wait_for_handlers() {
             let _blocking = self.core.block(name, false);
@@ -298,7 +214,7 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
         let scope = CallScope { caller, guest: None, core, replies: None };
         let context = Context::new(Arc::new(scope), Conditions::one_way(Head::USUAL));
         let _blocking = self.core.block(name, true);
-        let service = exclusive_state::<C, S>(&mut self.service);
+        let service = exclusive_state(&mut self.service);
         // Call the job inside the future, so that a panic is also caught if a closure does work before it
         // returns its future.
         let mut running = pin!(async { job.run(service, &context).await });
@@ -310,23 +226,20 @@ impl<C: Serve<S>, S: Send + 'static> CallRunner<C, S> {
     pub(super) fn must_wait_for_handlers(&mut self) -> bool {
         Arc::get_mut(&mut self.service).is_none() && !self.run_state.has_panicked.load(Ordering::Acquire)
     }
-}
 
-impl<C: Serve<S>, S> CallRunner<C, S> {
     /// Returns the calls that wait for a thread to the inbox, so that they run on the next state.
     pub(super) fn hand_back_queued(&self) {
         self.parallel.as_ref().inspect(|parallel| parallel.hand_back());
     }
 }
 
-impl<C: Serve<S>, S> Drop for CallRunner<C, S> {
+impl Drop for CallRunner {
     fn drop(&mut self) {
         self.hand_back_queued();
     }
 }
 
 /// Exclusive access to the state. No `&self` call may be running.
-fn exclusive_state<C: Serve<S>, S>(held: &mut Arc<C::State>) -> &mut S {
-    let held = Arc::get_mut(held).expect("no `&self` call may be running");
-    <C::State as Holder<S>>::state(held)
+fn exclusive_state(held: &mut Arc<AnyState>) -> &mut AnyState {
+    Arc::get_mut(held).expect("no `&self` call may be running")
 }

@@ -12,6 +12,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::future::BoxFuture;
 use tokio::time::sleep_until;
 use tokio_util::sync::ReusableBoxFuture;
 
@@ -22,6 +23,7 @@ use crate::{
         actor::{
             ServiceMessage,
             guards::{SharedStateGuard, StartedOneWays},
+            handlers::AnyState,
             panic::poll_caught,
             taken_batch::TakenBatch,
         },
@@ -47,14 +49,15 @@ pub(super) type Turn = ReusableBoxFuture<'static, bool>;
     reason = "an `async fn` would keep its arguments twice, and be slower to move"
 )]
 pub(super) fn run<C: Serve<S>, S>(
-    held: SharedStateGuard<C, C::State>,
-    mut taken: TakenBatch<C>,
+    held: SharedStateGuard,
+    mut taken: TakenBatch,
+    typed: fn(&AnyState) -> &C::State,
 ) -> impl Future<Output = bool> + Send + use<C, S> {
     async move {
         // Borrow `held` as a whole, so that the future captures the guard and not just the fields that it
         // uses.
-        let SharedStateGuard { service, run_state } = &held;
-        let service = service.as_deref().expect("the guard must hold the state until it is dropped");
+        let held = &held;
+        let (service, run_state) = (typed(held.state()), &held.run_state);
         let scope = Arc::clone(&taken.batch.scope);
         // Declare the call's inbox slot here so that it is released last, after the handler is dropped.
         let _slot;
@@ -79,7 +82,7 @@ pub(super) fn run<C: Serve<S>, S>(
         while is_state_intact && let Some(method) = taken.next_method(false) {
             one_way.started += u64::from(method.one_way);
             taken.enter_next(&mut context, &mut inherited);
-            let mut handler = pin!(C::shared(service, &context, taken.take_entered()));
+            let mut handler = pin!(C::shared(service, &context, taken.take_entered().into_typed::<C>()));
             let mut poll = |cx: &mut TaskContext<'_>| {
                 inherited.poll(|| poll_caught(handler.as_mut(), cx)).map(|result| result.is_ok())
             };
@@ -132,16 +135,18 @@ fn pending_once() -> impl Future<Output = ()> {
 }
 
 /// Resolves when the caller cancels the call, or [`GRACE`] after the deadline.
-async fn wait_until_abandoned(context: &Context) {
-    let late = async {
-        match context.deadline() {
-            Some(deadline) => sleep_until(deadline + GRACE).await,
-            None => std::future::pending().await,
+fn wait_until_abandoned(context: &Context) -> BoxFuture<'_, ()> {
+    Box::pin(async move {
+        let late = async {
+            match context.deadline() {
+                Some(deadline) => sleep_until(deadline + GRACE).await,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            biased;
+            () = late => {}
+            () = context.cancelled() => {}
         }
-    };
-    tokio::select! {
-        biased;
-        () = late => {}
-        () = context.cancelled() => {}
-    }
+    })
 }

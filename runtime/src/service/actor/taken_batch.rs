@@ -6,15 +6,18 @@ use tokio::time::Instant;
 
 use crate::{
     call::{Failure, Method, inherited::Inherited},
-    service::{BATCH, Batch, Conditions, Context, Contract, Envelope, Inbox, encoded_sends::RUN_TIME_MAX},
+    service::{
+        AnyCall, BATCH, Batch, Conditions, Context, Contract, Envelope, Inbox, encoded_sends::RUN_TIME_MAX,
+        erased,
+    },
     wire::{head::Head, unread::Unread},
 };
 
 /// A batch that the actor has dequeued. On drop, including during a panic, the calls that have not started
 /// return to the queue.
-pub(super) struct TakenBatch<C: Contract> {
-    inbox: Arc<Inbox<C>>,
-    pub(super) batch: Batch<C>,
+pub(super) struct TakenBatch {
+    inbox: Arc<Inbox>,
+    pub(super) batch: Batch,
     /// The number of started or rejected calls whose inbox slots have not been released yet.
     pub(super) slots_to_release: usize,
     taken_at: Instant,
@@ -25,10 +28,10 @@ pub(super) struct TakenBatch<C: Contract> {
 }
 
 /// The inbox slot of a call whose handler runs in its own task. Dropping it releases the slot.
-pub(super) struct OccupiedSlot<C: Contract>(Arc<Inbox<C>>);
+pub(super) struct OccupiedSlot(Arc<Inbox>);
 
-impl<C: Contract> TakenBatch<C> {
-    pub(super) const fn new(inbox: Arc<Inbox<C>>, batch: Batch<C>, now: Instant) -> Self {
+impl TakenBatch {
+    pub(super) const fn new(inbox: Arc<Inbox>, batch: Batch, now: Instant) -> Self {
         Self { inbox, batch, slots_to_release: 0, taken_at: now, is_unstarted: true, is_split: false }
     }
 
@@ -52,7 +55,7 @@ impl<C: Contract> TakenBatch<C> {
     /// Returns the next call, decoding it if necessary. One-way sends that fail to decode are rejected and
     /// skipped.
     #[inline]
-    pub(super) fn next_call(&mut self) -> Option<&Envelope<C>> {
+    pub(super) fn next_call(&mut self) -> Option<&Envelope> {
         if self.batch.calls.is_empty() && self.batch.encoded_len() > 0 {
             self.decode_next();
         }
@@ -77,7 +80,7 @@ impl<C: Contract> TakenBatch<C> {
         while self.has_encoded_send()
             && let Batch { scope, calls, encoded: Some(sends), .. } = &mut self.batch
         {
-            match sends.take::<C>(scope) {
+            match sends.take(scope, scope.core.contract.decode_one_way) {
                 Some(send) => return calls.push_back(Envelope::new(send, sends.method, sends.conditions())),
                 None => self.slots_to_release += 1,
             }
@@ -125,7 +128,7 @@ impl<C: Contract> TakenBatch<C> {
     /// send before it.
     #[inline]
     pub(super) fn enter_if_same_context(&mut self, method: usize, context: &Context) -> bool {
-        let has_same_context = |next: &Envelope<C>| {
+        let has_same_context = |next: &Envelope| {
             next.method_number() == method && next.conditions.head.is_interchangeable_with(context.head())
         };
         // An encoded send needs no comparison, because it always has the method and context of the previous
@@ -142,16 +145,18 @@ impl<C: Contract> TakenBatch<C> {
     /// [`enter_if_same_context`](Self::enter_if_same_context). Returns `None` if the call is an encoded send
     /// that fails to decode.
     #[inline(always)]
-    pub(super) fn take_entered_or_encoded(&mut self) -> Option<C::Call> {
+    pub(super) fn take_entered_or_encoded<C: Contract>(&mut self) -> Option<C::Call> {
         match &mut self.batch {
-            Batch { scope, calls, encoded: Some(sends), .. } if calls.is_empty() => sends.take::<C>(scope),
-            _ => Some(self.take_entered()),
+            Batch { scope, calls, encoded: Some(sends), .. } if calls.is_empty() => {
+                sends.take(scope, erased::decode_one_way::<C>)
+            }
+            _ => Some(self.take_entered().into_typed::<C>()),
         }
     }
 
     /// Takes the call that was entered.
     #[inline]
-    pub(super) fn take_entered(&mut self) -> C::Call {
+    pub(super) fn take_entered(&mut self) -> AnyCall {
         let Some(Envelope { call, conditions, .. }) = self.batch.calls.pop_front() else {
             unreachable!("the entered call must be in the batch")
         };
@@ -173,13 +178,13 @@ impl<C: Contract> TakenBatch<C> {
 
     /// Returns the failure for a queued call that should not start, or `None` if it should.
     #[inline]
-    fn reason_to_skip(&self, call: &Envelope<C>, known_time: Option<Instant>) -> Option<Failure> {
+    fn reason_to_skip(&self, call: &Envelope, known_time: Option<Instant>) -> Option<Failure> {
         call.reason_to_skip(|| known_time.unwrap_or_else(Instant::now))
             .or_else(|| self.batch.scope.unread().filter(|unread| unread.is_full()).map(Unread::call_refused))
     }
 
     /// Detaches the running call's slot from this batch, for a handler that continues in its own task.
-    pub(super) fn take_current_slot(&mut self) -> OccupiedSlot<C> {
+    pub(super) fn take_current_slot(&mut self) -> OccupiedSlot {
         self.slots_to_release -= 1;
         OccupiedSlot(Arc::clone(&self.inbox))
     }
@@ -202,13 +207,13 @@ impl<C: Contract> TakenBatch<C> {
     }
 }
 
-impl<C: Contract> Drop for TakenBatch<C> {
+impl Drop for TakenBatch {
     fn drop(&mut self) {
         self.hand_back();
     }
 }
 
-impl<C: Contract> Drop for OccupiedSlot<C> {
+impl Drop for OccupiedSlot {
     fn drop(&mut self) {
         self.0.release(1);
     }

@@ -21,7 +21,7 @@ use tokio::{
 use crate::{
     call::waiter::{EntityWork, StoppingHook, Waiter},
     service::{
-        Inbox, Mailbox, Recipient, Serve, ServiceCore,
+        Inbox, Mailbox, Recipient, ServiceCore,
         actor::{ServiceMessage, ServiceState, panicked},
         entities::{
             EntityDefinition, Event, ManagerParts, ManagerSignals, absences::Staleness,
@@ -36,10 +36,10 @@ use crate::{
 const RELOAD_BACKOFF: Duration = Duration::from_secs(1);
 
 /// One activation of an entity, from the creation of its state to its `stopping` hook or a panic.
-pub(super) struct Activation<C: Serve<S>, S> {
+pub(super) struct Activation {
     key: Arc<str>,
-    definition: Arc<EntityDefinition<S>>,
-    inbox: Arc<Inbox<C>>,
+    definition: Arc<EntityDefinition>,
+    inbox: Arc<Inbox>,
     /// State shared by the calls of this activation.
     core: Arc<ServiceCore>,
     /// The service that the entity belongs to. Entity tasks are dropped when it stops.
@@ -48,7 +48,7 @@ pub(super) struct Activation<C: Serve<S>, S> {
     signals: Arc<ManagerSignals>,
     /// Timeout of the `started` hook.
     start_timeout: Duration,
-    task_state: Mutex<TaskState<C, S>>,
+    task_state: Mutex<TaskState>,
 }
 
 /// The parameters that differ between activations of an entity.
@@ -58,10 +58,10 @@ pub(super) struct ActivationTerms {
     pub(super) start_timeout: Duration,
 }
 
-struct TaskState<C: Serve<S>, S> {
+struct TaskState {
     messages: VecDeque<ServiceMessage>,
     /// The state, while no task is handling messages. `None` before the first message.
-    state: Option<ServiceState<C, S>>,
+    state: Option<ServiceState>,
     is_running: bool,
     has_ended: bool,
     /// Whether the `started` hook has read the epoch, which means that the entity fences its writes.
@@ -71,12 +71,12 @@ struct TaskState<C: Serve<S>, S> {
     stopping_hook: Option<Arc<StoppingHook>>,
 }
 
-impl<C: Serve<S>, S: Send + 'static> Activation<C, S> {
+impl Activation {
     /// Activates the entity with this key. An event reports when the activation stops.
     pub(super) fn begin(
         key: &Arc<str>,
-        inbox: &Arc<Inbox<C>>,
-        parts: &ManagerParts<C, S>,
+        inbox: &Arc<Inbox>,
+        parts: &ManagerParts,
         (signals, events): (&Arc<ManagerSignals>, &mpsc::Sender<Event>),
         ActivationTerms { epoch, start_timeout }: ActivationTerms,
     ) -> Arc<Self> {
@@ -177,7 +177,7 @@ impl<C: Serve<S>, S: Send + 'static> Activation<C, S> {
     }
 
     /// Takes the next message. If there is none, stores the state so that the task can exit.
-    fn next_message(&self, state: &mut Option<ServiceState<C, S>>) -> Option<ServiceMessage> {
+    fn next_message(&self, state: &mut Option<ServiceState>) -> Option<ServiceMessage> {
         let mut task_state = self.task_state.lock();
         let next = task_state.messages.pop_front();
         if next.is_none() {
@@ -190,7 +190,7 @@ impl<C: Serve<S>, S: Send + 'static> Activation<C, S> {
     /// Handles a message. Returns whether the activation has stopped gracefully.
     async fn handle(
         self: &Arc<Self>,
-        state: &mut Option<ServiceState<C, S>>,
+        state: &mut Option<ServiceState>,
         message: ServiceMessage,
     ) -> Result<bool, ActorProcessingErr> {
         if self.definition.has_store() {
@@ -218,7 +218,7 @@ impl<C: Serve<S>, S: Send + 'static> Activation<C, S> {
         Ok(false)
     }
 
-    async fn start(self: &Arc<Self>, state: &mut ServiceState<C, S>) -> Result<(), ActorProcessingErr> {
+    async fn start(self: &Arc<Self>, state: &mut ServiceState) -> Result<(), ActorProcessingErr> {
         let starting = self.waiter(None).run(state.handle(ServiceMessage::Start, self.mailbox()));
         timeout(self.start_timeout, starting).await.map_err(|_elapsed| {
             let name = self.definition.lifecycle.started.as_ref().map_or("", |job| job.name);
@@ -236,10 +236,7 @@ impl<C: Serve<S>, S: Send + 'static> Activation<C, S> {
 
     /// Stops an activation whose state may be stale. Returns `false` if it stays active because it may have
     /// unsaved state.
-    async fn stop_if_stale(
-        &self,
-        service_state: &mut ServiceState<C, S>,
-    ) -> Result<bool, ActorProcessingErr> {
+    async fn stop_if_stale(&self, service_state: &mut ServiceState) -> Result<bool, ActorProcessingErr> {
         let TaskState { staleness, is_fenced, .. } = *self.task_state.lock();
         let is_certain = staleness == Staleness::Certain;
         // Skip the `stopping` hook if the state is certainly stale and not fenced, because the hook would
@@ -263,7 +260,7 @@ impl<C: Serve<S>, S: Send + 'static> Activation<C, S> {
 
     /// Runs the `stopping` hook, unless calls are using the state. Returns whether the activation has
     /// stopped.
-    async fn stop(&self, service_state: &mut ServiceState<C, S>) -> Result<bool, ActorProcessingErr> {
+    async fn stop(&self, service_state: &mut ServiceState) -> Result<bool, ActorProcessingErr> {
         let waiter = self.waiter(self.task_state.lock().stopping_hook.clone());
         let failed = if self.inbox.waiting() > 0 || service_state.is_used() {
             None
@@ -280,7 +277,7 @@ impl<C: Serve<S>, S: Send + 'static> Activation<C, S> {
         Ok(false)
     }
 
-    fn create_state(self: &Arc<Self>) -> Result<ServiceState<C, S>, ActorProcessingErr> {
+    fn create_state(self: &Arc<Self>) -> Result<ServiceState, ActorProcessingErr> {
         let EntityDefinition { factory, lifecycle } = &*self.definition;
         let service_state =
             catch_unwind(AssertUnwindSafe(|| factory(&self.key))).map_err(|_panic| panicked())??;
@@ -289,7 +286,7 @@ impl<C: Serve<S>, S: Send + 'static> Activation<C, S> {
     }
 }
 
-impl<C: Serve<S>, S> TaskState<C, S> {
+impl TaskState {
     fn must_reload(&self) -> bool {
         self.staleness >= if self.is_fenced { Staleness::Possible } else { Staleness::Likely }
     }
@@ -306,7 +303,7 @@ impl<C: Serve<S>, S> TaskState<C, S> {
 
 // === impl Activation ===
 
-impl<C: Serve<S>, S: Send + 'static> Recipient for Activation<C, S> {
+impl Recipient for Activation {
     fn take(self: Arc<Self>, message: ServiceMessage) -> bool {
         let is_running = {
             let mut task_state = self.task_state.lock();
@@ -324,7 +321,7 @@ impl<C: Serve<S>, S: Send + 'static> Recipient for Activation<C, S> {
     }
 }
 
-impl<C: Serve<S>, S> fmt::Debug for Activation<C, S> {
+impl fmt::Debug for Activation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Activation").field(&self.key).finish()
     }

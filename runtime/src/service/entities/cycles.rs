@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::{
     call::{Failure, Reason, waiter::EntityWork},
-    service::{Contract, Envelope, Host, Inbox, entity_waits::Wait},
+    service::{Envelope, Host, Inbox, entity_waits::Wait},
     wire::key_messages::{KeyQuestionBody, Waiters, WaitingCall},
 };
 
@@ -38,7 +38,7 @@ struct Step {
 
 /// Rejects the call that `wait` describes if, after a delay, it is still queued and closes a cycle. `called`
 /// is the address (the numeric id) of the called entity, and `inbox` is that entity's queue.
-pub(super) async fn watch<C: Contract>(host: Arc<dyn Host>, inbox: Arc<Inbox<C>>, called: u64, wait: Wait) {
+pub(super) async fn watch(host: Arc<dyn Host>, inbox: Arc<Inbox>, called: u64, wait: Wait) {
     sleep(SEARCH_AFTER).await;
     if inbox.waiting() == 0 {
         return;
@@ -56,7 +56,7 @@ pub(super) async fn watch<C: Contract>(host: Arc<dyn Host>, inbox: Arc<Inbox<C>>
         format!("entities wait for each other in a cycle: {cycle}; make one of these calls a one-way send");
     let failure = Failure::not_executed(Reason::TooManyHops, detail);
     let is_watched_call =
-        |call: &Envelope<C>| call.conditions.cancel.as_ref().is_some_and(|it| Arc::ptr_eq(it, &wait.cancel));
+        |call: &Envelope| call.conditions.cancel.as_ref().is_some_and(|it| Arc::ptr_eq(it, &wait.cancel));
     inbox.refuse_where(|call, _| is_watched_call(call).then(|| failure.clone()));
 }
 

@@ -12,7 +12,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::{
     call::{Failure, Reason, waiter::StoppingHook},
     service::{
-        Inbox, Serve,
+        Inbox,
         entities::{
             Event, ManagerParts, ManagerSignals,
             absences::Staleness,
@@ -48,9 +48,9 @@ const FAILED_STARTS_MAX: u32 = 5;
 const RESTART_BACKOFF: Duration = Duration::from_millis(10);
 
 /// The entity manager's record of an entity. Its queue survives reactivation.
-pub(super) struct Entity<C: Serve<S>, S> {
+pub(super) struct Entity {
     key: Arc<str>,
-    pub(super) inbox: Arc<Inbox<C>>,
+    pub(super) inbox: Arc<Inbox>,
     pub(super) phase: Phase,
     /// Whether another instance now owns the key. If so, the entity accepts no further calls.
     pub(super) is_leaving: bool,
@@ -65,7 +65,7 @@ pub(super) struct Entity<C: Serve<S>, S> {
     /// The ongoing attempts to activate the entity. `None` from a successful activation until the next
     /// attempt.
     attempts: Option<Box<StartAttempts>>,
-    activation: Option<Arc<Activation<C, S>>>,
+    activation: Option<Arc<Activation>>,
     usage: Arc<Usage>,
     failures: RestartHistory,
     /// Set while the `stopping` hook keeps failing.
@@ -147,9 +147,9 @@ struct Lockout {
     why: String,
 }
 
-impl<C: Serve<S>, S: Send + 'static> Entity<C, S> {
+impl Entity {
     /// Creates the entry for a key that is not claimed yet. Its calls use the slots of `inbox`.
-    pub(super) fn new(key: &Arc<str>, inbox: &Inbox<C>, signals: &Arc<ManagerSignals>) -> Self {
+    pub(super) fn new(key: &Arc<str>, inbox: &Inbox, signals: &Arc<ManagerSignals>) -> Self {
         let calls = CallCount { count: 0, idle_since: Instant::now(), notify_when_idle: false };
         let (calls, held) = (Mutex::new(calls), OnceLock::new());
         let usage = Usage { key: Arc::clone(key), signals: Arc::clone(signals), calls, held };
@@ -173,18 +173,13 @@ impl<C: Serve<S>, S: Send + 'static> Entity<C, S> {
     }
 
     /// Handles a successful claim: stores the hold on the key, and activates the entity.
-    pub(super) fn claimed(
-        &mut self,
-        held: HeldKey,
-        parts: &ManagerParts<C, S>,
-        events: &mpsc::Sender<Event>,
-    ) {
+    pub(super) fn claimed(&mut self, held: HeldKey, parts: &ManagerParts, events: &mpsc::Sender<Event>) {
         // Ignore the error if a hold is already stored, as it is for an entity that reclaims its key.
         let _is_first = self.usage.held.set(held);
         self.activate(parts, events);
     }
 
-    pub(super) fn activate(&mut self, parts: &ManagerParts<C, S>, events: &mpsc::Sender<Event>) {
+    pub(super) fn activate(&mut self, parts: &ManagerParts, events: &mpsc::Sender<Event>) {
         (self.phase, self.unsaved) = (Phase::Active, None);
         let since = Instant::now();
         let first =

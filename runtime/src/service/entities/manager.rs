@@ -27,7 +27,7 @@ use crate::{
     },
     events::{self, MeshEvent},
     service::{
-        Batch, Contract, Envelope, Serve,
+        Batch, Envelope,
         entities::{
             Event, ManagerParts, ManagerSignals,
             entity::{Entity, Phase},
@@ -61,10 +61,10 @@ const PASSIVATION_RETRY: Duration = Duration::from_millis(100);
 const REPORT_EVERY: Duration = Duration::from_secs(1);
 
 /// Owns the entities of a service.
-pub(super) struct EntityManager<C: Serve<S>, S> {
-    parts: Arc<ManagerParts<C, S>>,
+pub(super) struct EntityManager {
+    parts: Arc<ManagerParts>,
     signals: Arc<ManagerSignals>,
-    entities: BTreeMap<Arc<str>, Entity<C, S>>,
+    entities: BTreeMap<Arc<str>, Entity>,
     events: mpsc::Receiver<Event>,
     /// The sending end of `events`.
     sender: mpsc::Sender<Event>,
@@ -87,8 +87,8 @@ pub(super) struct EntityManager<C: Serve<S>, S> {
 }
 
 /// A call that no entity accepts.
-struct RejectedCall<C: Contract> {
-    envelope: Envelope<C>,
+struct RejectedCall {
+    envelope: Envelope,
     failure: Failure,
 }
 
@@ -98,8 +98,8 @@ struct IdleEntity<'a> {
     key: &'a Arc<str>,
 }
 
-impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
-    pub(super) fn new(parts: Arc<ManagerParts<C, S>>, signals: Arc<ManagerSignals>) -> Self {
+impl EntityManager {
+    pub(super) fn new(parts: Arc<ManagerParts>, signals: Arc<ManagerSignals>) -> Self {
         let (sender, events) = mpsc::channel(EVENTS);
         // Clear the activations of an earlier manager that failed.
         parts.activations.end_all(parts.core.host.latest_epoch());
@@ -204,7 +204,7 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
     }
 
     /// Puts a call of a batch into the queue of its entity.
-    fn dispatch(&mut self, batch: &Batch<C>, mut envelope: Envelope<C>) -> Result<(), RejectedCall<C>> {
+    fn dispatch(&mut self, batch: &Batch, mut envelope: Envelope) -> Result<(), RejectedCall> {
         if self.parts.settings.is_singleton {
             envelope.conditions.head.labels.set_key(CallKey::new(SINGLETON_KEY));
         }

@@ -4,10 +4,10 @@ use tokio::time::Instant;
 
 use crate::{
     call::Failure,
-    service::{Batch, Contract, Envelope, Inbox},
+    service::{Batch, Envelope, Inbox},
 };
 
-impl<C: Contract> Inbox<C> {
+impl Inbox {
     /// Rejects the queued calls that are cancelled or past their deadline.
     pub(crate) fn refuse_abandoned(&self, now: Instant) {
         self.refuse_where(|call, _| call.reason_to_skip(|| now));
@@ -15,7 +15,7 @@ impl<C: Contract> Inbox<C> {
 
     /// Rejects the queued calls for which `refusal` returns a failure. `refusal` also gets the time at which
     /// the call was queued.
-    pub(crate) fn refuse_where(&self, mut refusal: impl FnMut(&Envelope<C>, Instant) -> Option<Failure>) {
+    pub(crate) fn refuse_where(&self, mut refusal: impl FnMut(&Envelope, Instant) -> Option<Failure>) {
         let (mut abandoned, now) = (Vec::new(), Instant::now());
         {
             let mut queue = self.queue.lock();

@@ -77,8 +77,8 @@ impl Watch {
     pub(crate) fn call(
         self: &Arc<Self>,
         target: CalledMethod<'_>,
-        trace: impl FnOnce() -> Trace,
-        payload: impl FnOnce() -> Payload,
+        trace: &dyn Fn() -> Trace,
+        payload: &dyn Fn() -> Payload,
     ) -> Option<Arc<WatchedCall>> {
         let active = self.active.load(Relaxed);
         let weight = self.sample_weight();
@@ -184,7 +184,7 @@ impl WatchedCall {
 
 /// Serializes a call's arguments as JSON for a tap, up to the size limit. The error is displayed after "no
 /// arguments: ", so its "they" refers to the arguments.
-pub(crate) fn tap_payload(arguments: &impl Serialize) -> Payload {
+pub(crate) fn tap_payload(arguments: &dyn erased_serde::Serialize) -> Payload {
     let mut bytes = LimitedWriter(Vec::new());
     let mut json = serde_json::Serializer::new(&mut bytes);
     match arguments.serialize(serde_stacker::Serializer::new(&mut json)) {

@@ -22,6 +22,6 @@ impl ServiceNames {
     /// Returns the name of the service that `handler` belongs to.
     pub(super) fn of(&self, handler: Handler) -> String {
         let names = self.0.lock();
-        names.get(&handler.service).map_or_else(handler.contract, AsRef::as_ref).to_owned()
+        names.get(&handler.service).map_or(*handler.contract, AsRef::as_ref).to_owned()
     }
 }

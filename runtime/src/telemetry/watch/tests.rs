@@ -15,7 +15,7 @@ fn watch() -> (Arc<Watch>, Tasks) {
 async fn call_for_one_second(watch: &Arc<Watch>, calls: u32) {
     for _ in 0..calls {
         let target = CalledMethod { service: "s", method: "m", guest: None };
-        let called = watch.call(target, || Trace::Undecided, || tap_payload(&1));
+        let called = watch.call(target, &|| Trace::Undecided, &|| tap_payload(&1));
         if let Some(called) = called {
             called.set_target("there");
             called.end(Status::Ok, None);
@@ -62,7 +62,7 @@ async fn sampling_covers_every_part_of_a_periodic_load() {
     for call in 0..256_000_u32 {
         let service = if call % 16 == 0 { "rare" } else { "usual" };
         let target = CalledMethod { service, method: "m", guest: None };
-        if let Some(called) = watch.call(target, || Trace::Undecided, || tap_payload(&1)) {
+        if let Some(called) = watch.call(target, &|| Trace::Undecided, &|| tap_payload(&1)) {
             called.end(Status::Ok, None);
         }
         advance(Duration::from_micros(20)).await;
@@ -92,7 +92,7 @@ async fn flows_beyond_the_limit_are_merged_into_one() {
     watch.extend_measurement(&tasks);
     for method in 0..1030 {
         let target = CalledMethod { service: "s", method: &method.to_string(), guest: None };
-        let called = watch.call(target, || Trace::Undecided, || tap_payload(&1)).unwrap();
+        let called = watch.call(target, &|| Trace::Undecided, &|| tap_payload(&1)).unwrap();
         called.end(Status::Failed(crate::Reason::Refused), None);
         advance(Duration::from_millis(2)).await;
     }

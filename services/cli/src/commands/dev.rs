@@ -26,6 +26,7 @@ use crate::{
     parse::names::{self, Name},
     process::Process,
     signals::{self, Signals},
+    text,
 };
 
 /// Commands to suggest once the node is running.
@@ -156,7 +157,13 @@ async fn start(
     StartupSummary::new(&plan, &services, &node, console.as_ref(), gateway.as_ref()).announce(output)?;
     if output == OutputFormat::Table {
         let width = usize::from(output::terminal_width().unwrap_or(80));
-        let commands = next_steps::format(data_dir, width, &NEXT_STEPS, output::has_colours(&io::stdout()));
+        let commands = next_steps::format(
+            &text::program(),
+            data_dir,
+            width,
+            &NEXT_STEPS,
+            output::has_colours(&io::stdout()),
+        );
         output::line(format!(
             "\nIn another terminal, in this directory (Ctrl-C ends a command):\n\n{commands}"
         ))?;

@@ -6,8 +6,9 @@ use qmesh::{Identity, Invitation, JoinError, Role};
 use serde_json::json;
 
 use crate::{
-    connect::identity::{DataDir, data_dir_flag},
+    connect::identity::DataDir,
     exit::{Exit, Problem},
+    next_steps::data_dir_flag,
     output::{self, OutputFormat, bold},
     text,
 };

@@ -241,7 +241,7 @@ impl Connection<'_> {
         let arguments = json!({ "name": self.name });
         let mut notices =
             open_stream(&mut self.client, SERVICE, "watch", &arguments).await?.map_err(problem)?;
-        let (mut printer, ended) = (Printer::new(), |why: &str| {
+        let (mut printer, ended) = (Printer::default(), |why: &str| {
             Problem::new(Exit::Failed, format!("the watch has ended: {why}"))
                 .hint("run the command again; a new watch starts with a snapshot")
         });

@@ -65,7 +65,7 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
             Err(missing) => notice(&missing.describe(&service), output),
         }
     }
-    let (mut state, mut printer, mut remaining) = (TapState::default(), Printer::new(), args.count);
+    let (mut state, mut printer, mut remaining) = (TapState::default(), Printer::default(), args.count);
     let mut columns = Columns::default();
     let waiting =
         format!("waiting for calls; press Ctrl-C to stop; to explain one: {} why TRACE", text::program());

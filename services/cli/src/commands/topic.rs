@@ -192,7 +192,7 @@ async fn subscribe(args: SubscribeArgs, output: OutputFormat) -> anyhow::Result<
     let request = json!({ "request": args.group.iter().fold(request, Subscribe::group) });
     let mut client = connect(&args.target).await?;
     let mut events = open_stream(&mut client, SERVICE, "subscribe", &request).await?.map_err(problem)?;
-    let (mut printer, mut remaining) = (Printer::new(), args.count.unwrap_or(u64::MAX));
+    let (mut printer, mut remaining) = (Printer::default(), args.count.unwrap_or(u64::MAX));
     while remaining > 0
         && let Some(value) = events.recv().await.map_err(subscription_error)?
     {

@@ -61,6 +61,6 @@ impl AuthorityArgs {
     /// Returns the flags that make a suggested command use the same CA.
     pub(crate) fn flags(&self) -> String {
         let dir = self.dir.as_ref().map(|dir| format!(" --dir {}", text::path(dir)));
-        dir.unwrap_or_else(|| identity::data_dir_flag(&self.data_dir))
+        dir.unwrap_or_else(|| crate::next_steps::data_dir_flag(&self.data_dir))
     }
 }

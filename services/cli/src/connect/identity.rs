@@ -1,19 +1,13 @@
 //! The identity that the CLI presents to nodes.
 
-use std::{io::ErrorKind, path::Path};
+use std::io::ErrorKind;
 
 pub(crate) use qmesh::__cli::identity::{
     DataDir, IdentityArgs, NodeIdentity, name_authority_file, name_certificate_file,
 };
-use qmesh::{
-    __cli::identity::{DATA_DIR, permission_denied},
-    Identity, Role,
-};
+use qmesh::{__cli::identity::permission_denied, Identity, Role};
 
-use crate::{
-    exit::{Exit, Problem},
-    text,
-};
+use crate::exit::{Exit, Problem};
 
 /// The client name used when the CLI has no certificate of its own.
 const CLIENT_NAME: &str = "cli";
@@ -83,17 +77,4 @@ fn require_authority(data_dir: &DataDir) -> anyhow::Result<()> {
              or ask a node on another host: --node HOST:PORT --cert FILE (from `qmesh ca issue NAME --client`)",
         )
         .into())
-}
-
-/// Returns ` --data-dir DIR` for a suggested command, unless the directory is the default.
-pub(crate) fn data_dir_flag(data_dir: &DataDir) -> String {
-    if data_dir.path == Path::new(DATA_DIR) {
-        return String::new();
-    }
-    format!(" --data-dir {}", text::path(&data_dir.path))
-}
-
-/// Returns a shell line that makes later commands use this directory.
-pub(crate) fn export_data_dir(data_dir: &DataDir) -> String {
-    format!("export QMESH_DATA_DIR={}", text::path(&data_dir.path))
 }

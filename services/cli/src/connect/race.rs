@@ -2,13 +2,20 @@
 
 use std::{fmt, time::Duration};
 
-use qmesh::{Address, ControlClient, ControlError, DialError};
+use qmesh::{
+    __cli::own_delay::{Waited, timeout_while_running},
+    Address, ControlClient, ControlError, DialError, HumanDuration,
+};
 use tokio::{task::JoinSet, time::timeout};
 
 use super::{identity::NamedIdentity, vacancy};
 
 /// Delay before the next candidate is tried in parallel.
 const HEAD_START: Duration = Duration::from_millis(250);
+/// A dial is repeated if it failed while this command was paused, or waited for a CPU, for longer than this.
+const OWN_DELAY_MAX: Duration = Duration::from_millis(500);
+/// Maximum dials of one candidate by a delayed command.
+const DIALS_MAX: u32 = 3;
 
 /// An address where a node may listen.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -90,21 +97,37 @@ async fn attempt(
     candidate: Candidate,
     time_limit: Duration,
 ) -> Result<ControlClient, Vec<FailedAttempt>> {
-    let address = &candidate.address;
-    let dialled = timeout(time_limit, ControlClient::dial(address, &caller.identity, &caller.name));
-    let dialled = tokio::select! {
-        dialled = dialled => match dialled {
-            Ok(dialled) => dialled.map_err(|error| Cause::of(error, address)),
-            Err(_late) => Err(Cause::Other("no answer".to_owned())),
-        },
-        () = vacancy::wait_for_closed_port(address) => {
-            Err(Cause::Other("nothing is listening there".to_owned()))
+    let mut dials = 1;
+    let dialled = loop {
+        let Waited { output, own_delay } =
+            timeout_while_running(time_limit, dial(&caller, &candidate.address)).await;
+        match output.unwrap_or_else(|| Err(Cause::Other("no answer".to_owned()))) {
+            // The handshake has timeouts on both sides, so a delayed command can fail with a healthy node.
+            Err(_) if own_delay > OWN_DELAY_MAX && dials < DIALS_MAX => dials += 1,
+            Err(Cause::Other(why)) if own_delay > OWN_DELAY_MAX => {
+                let delay = HumanDuration(own_delay);
+                break Err(Cause::Other(format!(
+                    "{why}, but this command itself could not run for {delay}: check the load of this host"
+                )));
+            }
+            dialled => break dialled,
         }
     };
     let mut client = dialled.map_err(|why| vec![FailedAttempt { candidate, why }])?;
     // A slow issuer must not make the node count as unreachable, so this is outside of the time limit.
     client.renew_certificate(&caller.identity, &caller.name).await;
     Ok(client)
+}
+
+async fn dial(caller: &NamedIdentity, address: &Address) -> Result<ControlClient, Cause> {
+    tokio::select! {
+        dialled = ControlClient::dial(address, &caller.identity, &caller.name) => {
+            dialled.map_err(|error| Cause::of(error, address))
+        }
+        () = vacancy::wait_for_closed_port(address) => {
+            Err(Cause::Other("nothing is listening there".to_owned()))
+        }
+    }
 }
 
 // === impl FailedAttempt ===
@@ -136,6 +159,9 @@ impl fmt::Display for FailedAttempt {
 impl Cause {
     fn of(error: ControlError, address: &Address) -> Self {
         match error {
+            ControlError::Dial(error) if error.is_not_accepting() => {
+                Self::Other("it is not accepting sessions".to_owned())
+            }
             ControlError::Dial(DialError::RefusedByPeer { reason, .. }) | ControlError::Hello(reason) => {
                 Self::RefusedByNode(reason)
             }

@@ -1,7 +1,13 @@
 //! What commands report about nodes that are dead, isolated or refused. A node is "shut out" if it has no
 //! sessions because its handshakes are rejected.
 
+use std::{net::SocketAddr, time::Duration};
+
 use serde_json::Value;
+use tokio::{
+    net::{TcpListener, UdpSocket},
+    time::{sleep, timeout},
+};
 
 use crate::host::{Host, NodeProcess, names};
 
@@ -111,6 +117,60 @@ async fn a_refused_node_is_unhealthy_but_an_isolated_node_is_healthy() {
     for (host, node) in [(&host, &refused), (&others, &stranger)] {
         let table = host.run(&["nodes", "--node", node.url()]).await.stdout;
         assert!(table.contains("\n1 node is refused by others: "), "{table}");
+    }
+}
+
+/// The seed closes each connection before the handshake, as a node does while it shuts down.
+#[tokio::test]
+async fn a_peer_that_accepts_no_sessions_does_not_shut_a_node_out() {
+    let (host, leaving) = (Host::new(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let seed = format!("tcp://{}", leaving.local_addr().unwrap());
+    let checks = async {
+        let node = host.start(&["serve", "echo.Echo", "--seed", &seed]).await;
+        while count_events(&host, &node, "seed_silent").await == 0 {}
+        let (_code, report) = host.eventually_with_code(&["doctor"], |_| true).await;
+        assert_eq!(kinds(&report), ["unreachable"], "{report:#}");
+        let health = host.run(&["health", "--node", node.url()]).await;
+        assert_eq!(health.code, 0, "{health:?}");
+    };
+    let close_each = async {
+        loop {
+            drop(leaving.accept().await.unwrap());
+        }
+    };
+    tokio::select! {
+        ended = timeout(Duration::from_secs(60), checks) => ended.expect("the node dials its seed"),
+        () = close_each => {}
+    }
+}
+
+#[tokio::test]
+async fn a_command_that_is_paused_while_it_dials_does_not_blame_the_node() {
+    let host = Host::new();
+    let node = host.dev().await;
+    // A relay that drops the first datagram shows that the command has begun its handshake.
+    let relay = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let health = host.spawn(&["health", "--node", &format!("quic://{}", relay.local_addr().unwrap())]);
+    // The command's probe for a closed port is empty.
+    let mut datagram = [0; 65_536];
+    while relay.recv(&mut datagram).await.unwrap() == 0 {}
+    health.signal("STOP");
+    // Longer than the timeouts of the dial and of the handshake.
+    sleep(Duration::from_secs(6)).await;
+    health.signal("CONT");
+    let node_address: SocketAddr = node.url().trim_start_matches("quic://").parse().unwrap();
+    let forward = async {
+        let mut command_address = None;
+        loop {
+            let (length, from) = relay.recv_from(&mut datagram).await.unwrap();
+            let to = if from == node_address { command_address.unwrap() } else { node_address };
+            command_address = if from == node_address { command_address } else { Some(from) };
+            relay.send_to(&datagram[..length], to).await.unwrap();
+        }
+    };
+    tokio::select! {
+        output = health.exited() => assert_eq!(output.code, 0, "{output:?}"),
+        () = forward => {}
     }
 }
 

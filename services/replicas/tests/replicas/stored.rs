@@ -8,7 +8,7 @@ use qmesh_replicas::{
     ReplicaService, Replicas,
     yrs::{Text as _, Transact as _},
 };
-use qmesh_services::store::Configured;
+use qmesh_store::Configured;
 use qmesh_test_support::postgres::Server;
 use serde_json::{Value, json};
 

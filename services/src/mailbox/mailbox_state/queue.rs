@@ -5,10 +5,9 @@ use std::{
     sync::Arc,
 };
 
-use crate::{
-    mailbox::{Seq, entry::Entry},
-    sorted::Sorted,
-};
+use qmesh_store::sorted::Sorted;
+
+use crate::mailbox::{Seq, entry::Entry};
 
 /// The messages of a mailbox, or its dead letters.
 #[derive(Debug, Default)]

@@ -5,10 +5,9 @@ use std::{
     hash::{BuildHasher as _, BuildHasherDefault, Hash, Hasher, RandomState},
 };
 
-use crate::{
-    mailbox::{Limits, Seq, entry::Entry, limits::millis},
-    sorted::Sorted,
-};
+use qmesh_store::sorted::Sorted;
+
+use crate::mailbox::{Limits, Seq, entry::Entry, limits::millis};
 
 /// Hashes of (sender, message id) pairs. The hash has a secret key, so a sender cannot force a collision with
 /// another sender's id.

@@ -8,7 +8,7 @@ use qmesh_durable_tests::{
     broken::{Broken, Defect},
     services::{Count, CounterServer, ListServer, Values},
 };
-use qmesh_services::store::Configured;
+use qmesh_store::Configured;
 
 fn main() -> ExitCode {
     let name = env::var("DEFECT").unwrap_or_default();

@@ -7,7 +7,7 @@ use qmesh::{
     prelude::*,
     testing::{MemoryStore, Mesh},
 };
-use qmesh_services::Cron;
+use qmesh_store::Cron;
 use tokio::time::{Instant, sleep};
 
 #[qmesh::service(name = "test.Alarm")]

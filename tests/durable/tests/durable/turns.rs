@@ -9,7 +9,7 @@ use qmesh::{
 };
 use qmesh_durable_tests::services::{Count, CounterClient, CounterServer};
 use qmesh_services::mailbox::{MailboxService, Mailboxes, Message, Outbox as _};
-use qmesh_services::store::Embedded;
+use qmesh_store::Embedded;
 use tokio::time::{sleep, timeout};
 
 #[qmesh::service(name = "test.Notes")]

@@ -8,10 +8,10 @@ use tokio::time::Instant;
 use super::EntityManager;
 use crate::{
     call::{Failure, Reason, inherited::nested_deadline},
-    service::{Serve, entities::entity::Phase},
+    service::entities::entity::Phase,
 };
 
-impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
+impl EntityManager {
     /// Schedules a deadline check of this entity's calls for `at` or earlier.
     pub(super) fn watch_deadline(&mut self, key: &Arc<str>, at: Instant) {
         if self.entities.get(key).is_some_and(|entity| entity.check_at.is_none_or(|planned| at < planned)) {

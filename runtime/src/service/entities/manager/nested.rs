@@ -11,7 +11,7 @@ use super::EntityManager;
 use crate::{
     call::{Failure, Reason, key::KeyHold, waiter::Waiter},
     service::{
-        CallScope, Envelope, Serve,
+        CallScope, Envelope,
         entities::{cycles, entity::Entity},
         entity_waits::Wait,
     },
@@ -25,10 +25,10 @@ pub(super) const DEPTH_MAX: u32 = 8;
 /// it, calls are *not executed: deadline exceeded*.
 const OTHER_INSTANCES_WAIT_MAX: Duration = Duration::from_secs(2);
 
-impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
+impl EntityManager {
     /// Returns the entity that made this call, if any, together with the `stopping` hook on whose behalf the
     /// call is made.
-    pub(super) fn waiter_of(&self, envelope: &Envelope<C>) -> Option<Waiter> {
+    pub(super) fn waiter_of(&self, envelope: &Envelope) -> Option<Waiter> {
         let mut waiter = envelope.conditions.head.labels.waiter()?.clone();
         if waiter.stopping_hook.is_none() && self.is_stopping {
             waiter.stopping_hook = self.parts.core.host.entity_waits().stopping_hook_at(waiter.entity);
@@ -40,9 +40,9 @@ impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
     /// wait-for graph.
     pub(super) fn hold(
         &self,
-        entity: &Entity<C, S>,
+        entity: &Entity,
         scope: &CallScope,
-        envelope: &Envelope<C>,
+        envelope: &Envelope,
         waiter: Option<Waiter>,
     ) -> KeyHold {
         let (Some(waiter), Some(cancel)) = (waiter, &envelope.conditions.cancel) else {

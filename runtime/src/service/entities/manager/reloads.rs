@@ -12,13 +12,10 @@ use tokio::time::Instant;
 use super::EntityManager;
 use crate::{
     events::MeshEvent,
-    service::{
-        Serve,
-        entities::{
-            Event,
-            absences::{Absences, Query, Review, Staleness},
-            gate::GateLease,
-        },
+    service::entities::{
+        Event,
+        absences::{Absences, Query, Review, Staleness},
+        gate::GateLease,
     },
     task::{self, Executor},
     wire::key_messages::{KeyQuestionBody, TakeoverQuestion, Takeovers},
@@ -63,7 +60,7 @@ impl Reloads {
     }
 }
 
-impl<C: Serve<S>, S: Send + 'static> EntityManager<C, S> {
+impl EntityManager {
     /// Checks whether this instance may have been declared dead, and opens or closes the gate.
     pub(super) fn review(&mut self) {
         if !self.parts.definition.has_store() {

@@ -156,7 +156,7 @@ async fn print(
     codec: Codec,
     args: &Args,
 ) -> anyhow::Result<Option<FrameReader>> {
-    let mut printer = Printer::new();
+    let mut printer = Printer::default();
     let mut is_output_open = match first.filter(|_| !args.raw) {
         Some(first) => printer.json(&first).await?,
         None => true,

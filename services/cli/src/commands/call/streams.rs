@@ -68,7 +68,7 @@ pub(super) async fn run(
 /// Prints one line of JSON per item, in either output format. If standard output is closed, the call is
 /// cancelled without an error.
 async fn print(mut items: Receiver<Json>, first_is_array: &Cell<bool>) -> anyhow::Result<()> {
-    let (mut printer, mut count) = (Printer::new(), 0_u64);
+    let (mut printer, mut count) = (Printer::default(), 0_u64);
     while let Some(item) = items.recv().await.map_err(|failure| {
         let items = if count == 1 { "item" } else { "items" };
         failure_with_hint(failure, first_is_array)

@@ -232,7 +232,7 @@ impl Reader {
         let connection = Box::pin(MailboxConnection::open(named.target)).await?;
         let sink = MessagePrinter {
             credentials: connection.credentials()?,
-            printer: Printer::new(),
+            printer: Printer::default(),
             output,
             is_raw: raw,
             is_closed: false,

@@ -1,0 +1,101 @@
+//! A *turn* of `&mut self` handlers: one future that runs consecutive `&mut self` calls from the front of a
+//! batch, one after another.
+
+use std::{future::poll_fn, pin::pin, sync::Arc};
+
+use ractor::ActorProcessingErr;
+
+use crate::{
+    call::{
+        Method,
+        inherited::{self, Allowance, Inherited},
+    },
+    service::{
+        Conditions, Context, Serve, ServiceCore,
+        actor::{guards::StartedOneWays, panic::poll_caught, taken_batch::TakenBatch},
+        context::BlockingGuard,
+    },
+    wire::head::Head,
+};
+
+/// The progress of a turn. It holds the batch and the count of one-way sends, because both must be
+/// updated when a handler has to wait.
+struct ExclusiveTurn<'a, 'scope> {
+    /// The batch whose calls the turn runs.
+    taken: &'a mut TakenBatch,
+    one_way: &'a mut StartedOneWays<'scope>,
+    core: &'a ServiceCore,
+    method: &'static Method,
+    /// Set once the handler has waited. After that, no further handler runs in this turn.
+    blocking: Option<BlockingGuard<'a>>,
+}
+
+impl ExclusiveTurn<'_, '_> {
+    /// Called when the handler returns `Pending`. Returns the later calls to the queue, releases the slots of
+    /// the earlier calls, and records that the handler is blocking the service.
+    #[inline(never)]
+    fn on_pending(&mut self) {
+        self.taken.hand_back_all_but_current();
+        self.one_way.report_handled();
+        self.blocking.get_or_insert_with(|| self.core.block(self.method.name, true));
+    }
+}
+
+/// Runs the turn.
+///
+/// # Errors
+/// A handler panicked.
+pub(super) async fn run<C: Serve<S>, S: Send>(
+    service: &mut S,
+    taken: &mut TakenBatch,
+) -> Result<(), ActorProcessingErr> {
+    let scope = Arc::clone(&taken.batch.scope);
+    let mut context = Context::new(Arc::clone(&scope), Conditions::one_way(Head::USUAL));
+    let mut one_way = StartedOneWays::new(&scope);
+    // The deadline, retry budget and trace that a handler's nested calls inherit.
+    let mut inherited = Inherited::new(None, Allowance::USUAL);
+    while let Some(method) = taken.next_method(true) {
+        let number = taken.enter_next(&mut context, &mut inherited);
+        let is_one_way = method.one_way;
+        let can_share_context =
+            is_one_way && !inherited.observes_one_call() && !taken.batch.observes_each_call();
+        let mut turn =
+            ExclusiveTurn { taken, one_way: &mut one_way, core: &scope.core, method, blocking: None };
+        let (service, context) = (&mut *service, &context);
+        // Consecutive one-way sends share one setup of the handler context. Sends that have not started
+        // stay in the batch, so that a panic or a wait loses none of them.
+        let mut run = pin!(async move {
+            loop {
+                let mut handler = pin!(match turn.taken.take_entered_or_encoded::<C>() {
+                    Some(call) => C::exclusive(service, context, call),
+                    None => return,
+                });
+                turn.one_way.started += u64::from(is_one_way);
+                poll_fn(|cx| {
+                    let polled = handler.as_mut().poll(cx);
+                    if polled.is_pending() {
+                        turn.on_pending();
+                    }
+                    polled
+                })
+                .await;
+                turn.one_way.handled = turn.one_way.started;
+                if !(can_share_context && turn.taken.enter_if_same_context(number, context)) {
+                    return;
+                }
+                inherited::reset_budget(context.head().allowance);
+            }
+        });
+        let result = poll_fn(|cx| inherited.poll(|| poll_caught(run.as_mut(), cx))).await;
+        // After a panic, still signal a change to watchers, because the handler may have saved changes
+        // first.
+        result.inspect_err(|_panic| scope.core.changes.record_before_loss())?;
+        inherited.end();
+        if context.is_cancelled() {
+            scope.core.host.counters().ran_cancelled();
+        }
+    }
+    // Signal one change for all of these calls, because no read could run between them.
+    scope.core.changes.made();
+    Ok(())
+}

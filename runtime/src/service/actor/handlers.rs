@@ -1,0 +1,106 @@
+//! A service's state without its type, and the functions that run handlers on it. Only these functions are
+//! compiled for each service.
+
+use std::{any::Any, sync::Arc};
+
+use futures_util::future::BoxFuture;
+use ractor::ActorProcessingErr;
+
+use crate::service::{
+    Context, Holder, Job, Serve,
+    actor::{
+        exclusive_turn,
+        guards::SharedStateGuard,
+        shared_turn::{self, Turn},
+        taken_batch::TakenBatch,
+    },
+    lifecycle::{Factory, Lifecycle, NamedJob},
+};
+
+/// The state of any service.
+pub(crate) struct AnyState {
+    /// A [`Serve::State`].
+    held: Box<dyn Any + Send + Sync>,
+    handlers: &'static Handlers,
+}
+
+struct Handlers {
+    shared: fn(SharedStateGuard, TakenBatch, Option<Turn>) -> Turn,
+    exclusive:
+        for<'a> fn(&'a mut AnyState, &'a mut TakenBatch) -> BoxFuture<'a, Result<(), ActorProcessingErr>>,
+}
+
+/// A job for the state `S`, which runs on an [`AnyState`].
+struct TypedJob<S> {
+    job: Arc<dyn for<'a> Job<'a, S>>,
+    state: fn(&mut AnyState) -> &mut S,
+}
+
+const OWN_STATE: &str = "handlers and jobs run only on the state of their own service";
+
+impl AnyState {
+    /// Erases the type of the states that `factory` creates.
+    pub(crate) fn factory<C: Serve<S>, S: Send + 'static>(factory: Factory<S>) -> Factory<Self> {
+        let handlers = &const { Handlers { shared: shared::<C, S>, exclusive: exclusive::<C, S> } };
+        Arc::new(move |key| {
+            Ok(Self { held: Box::new(<C::State as Holder<S>>::hold(factory(key)?)), handlers })
+        })
+    }
+
+    /// Erases the type of the state that the jobs take.
+    pub(crate) fn lifecycle<C: Serve<S>, S: Send + 'static>(lifecycle: Lifecycle<S>) -> Lifecycle<Self> {
+        let erase = |NamedJob { name, job }| NamedJob {
+            name,
+            job: Arc::new(TypedJob { job, state: Self::exclusive::<C, S> }),
+        };
+        let mut intervals = Vec::new();
+        for (period, job) in lifecycle.intervals {
+            intervals.push((period, erase(job)));
+        }
+        Lifecycle {
+            started: lifecycle.started.map(erase),
+            intervals,
+            stopping: lifecycle.stopping.map(erase),
+        }
+    }
+
+    /// Creates a [turn of `&self` handlers](shared_turn), in the allocation of `spare` if there is one.
+    #[inline]
+    pub(super) fn shared_turn(held: SharedStateGuard, taken: TakenBatch, spare: Option<Turn>) -> Turn {
+        (held.state().handlers.shared)(held, taken, spare)
+    }
+
+    /// Creates a [turn of `&mut self` handlers](exclusive_turn).
+    #[inline]
+    pub(super) fn exclusive_turn<'a>(
+        &'a mut self,
+        taken: &'a mut TakenBatch,
+    ) -> BoxFuture<'a, Result<(), ActorProcessingErr>> {
+        (self.handlers.exclusive)(self, taken)
+    }
+
+    #[inline]
+    fn exclusive<C: Serve<S>, S>(&mut self) -> &mut S {
+        <C::State as Holder<S>>::state(self.held.downcast_mut().expect(OWN_STATE))
+    }
+}
+
+fn shared<C: Serve<S>, S: 'static>(held: SharedStateGuard, taken: TakenBatch, spare: Option<Turn>) -> Turn {
+    let turn = shared_turn::run::<C, S>(held, taken, |state| state.held.downcast_ref().expect(OWN_STATE));
+    let Some(mut spare) = spare else { return Turn::new(turn) };
+    spare.set(turn);
+    spare
+}
+
+fn exclusive<'a, C: Serve<S>, S: Send + 'static>(
+    state: &'a mut AnyState,
+    taken: &'a mut TakenBatch,
+) -> BoxFuture<'a, Result<(), ActorProcessingErr>> {
+    Box::pin(exclusive_turn::run::<C, S>(state.exclusive::<C, S>(), taken))
+}
+
+impl<'a, S: 'static> Job<'a, AnyState> for TypedJob<S> {
+    fn run(&self, state: &'a mut AnyState, cx: &'a Context) -> BoxFuture<'a, Result<(), String>> {
+        self.job.run((self.state)(state), cx)
+    }
+}

@@ -1,0 +1,120 @@
+//! A contract and its calls without their types.
+//!
+//! The queue, the actor, the channels and the entities use these, so they are compiled once, in this crate. A
+//! contract adds only its decoding, and the two loops that poll its handlers (`actor/handlers.rs`).
+
+use std::any::{Any, TypeId};
+
+use crate::{
+    call::{Failure, Method},
+    codec::{BadArguments, Codec},
+    description::Description,
+    service::{Contract, Ports, QueuedRawCall, Responder},
+};
+
+/// A [`Contract::Call`] of any contract.
+pub(crate) struct AnyCall {
+    call: Box<dyn Any + Send>,
+    /// `None` if the contract has no method with the call's number.
+    pub(super) method: Option<&'static Method>,
+}
+
+/// The constants and functions of a [`Contract`].
+#[derive(Debug)]
+pub(crate) struct AnyContract {
+    id: TypeId,
+    pub(crate) name: &'static str,
+    pub(super) methods: &'static [Method],
+    /// Whether this is the placeholder of a service without a Rust contract.
+    pub(super) is_raw: bool,
+    pub(super) describe: fn() -> Description,
+    pub(super) decode: fn(Encoded<'_>, &mut dyn FnMut() -> Responder) -> Result<AnyCall, BadArguments>,
+    pub(super) decode_one_way: fn(Encoded<'_>) -> Result<AnyCall, BadArguments>,
+    pub(super) decode_stream: fn(Encoded<'_>, &mut Ports) -> Result<AnyCall, BadArguments>,
+    pub(super) refuse: fn(AnyCall, Failure),
+}
+
+/// A call as it came over the wire.
+#[derive(Clone, Copy)]
+pub(super) struct Encoded<'a> {
+    /// The methods of the service. Those of a raw service are not in its contract.
+    pub(super) methods: &'static [Method],
+    pub(super) method: usize,
+    pub(super) codec: Codec,
+    pub(super) arguments: &'a [u8],
+}
+
+// === impl AnyCall ===
+
+impl AnyCall {
+    /// Wraps a call of the method with this number.
+    #[inline]
+    pub(crate) fn new<C: Contract>(call: C::Call, method: usize) -> Self {
+        Self { method: C::method_of(&call, method), call: Box::new(call) }
+    }
+
+    #[inline]
+    pub(super) fn into_typed<C: Contract>(self) -> C::Call {
+        match self.call.downcast() {
+            Ok(call) => *call,
+            Err(_other) => unreachable!("a service's queue holds only calls of its own contract"),
+        }
+    }
+}
+
+// === impl AnyContract ===
+
+impl AnyContract {
+    pub(crate) const fn of<C: Contract>() -> &'static Self {
+        &const {
+            Self {
+                id: TypeId::of::<C>(),
+                name: C::NAME,
+                methods: C::METHODS,
+                is_raw: C::FROM_RAW.is_some(),
+                describe: Description::of::<C>,
+                decode: decode::<C>,
+                decode_one_way: |call| Ok(AnyCall::new::<C>(decode_one_way::<C>(call)?, call.method)),
+                decode_stream: decode_stream::<C>,
+                refuse: |call, failure| C::refuse(call.into_typed::<C>(), failure),
+            }
+        }
+    }
+
+    #[inline]
+    pub(crate) fn is<C: Contract>(&self) -> bool {
+        self.id == TypeId::of::<C>()
+    }
+}
+
+fn decode<C: Contract>(
+    Encoded { methods, method, codec, arguments }: Encoded<'_>,
+    responder: &mut dyn FnMut() -> Responder,
+) -> Result<AnyCall, BadArguments> {
+    let call = match C::FROM_RAW {
+        None => C::decode(method, codec, arguments, responder)?,
+        Some(from) => from(QueuedRawCall::call(methods, method, codec, arguments, responder)?),
+    };
+    Ok(AnyCall::new::<C>(call, method))
+}
+
+#[inline(always)]
+pub(super) fn decode_one_way<C: Contract>(
+    Encoded { methods, method, codec, arguments }: Encoded<'_>,
+) -> Result<C::Call, BadArguments> {
+    match C::FROM_RAW {
+        None => C::decode_one_way(method, codec, arguments),
+        Some(from) => Ok(from(QueuedRawCall::one_way(methods, method, codec, arguments)?)),
+    }
+}
+
+fn decode_stream<C: Contract>(
+    Encoded { methods, method, codec, arguments }: Encoded<'_>,
+    ports: &mut Ports,
+) -> Result<AnyCall, BadArguments> {
+    let call = match C::FROM_RAW {
+        None => C::decode_stream(method, codec, arguments, ports)?,
+        Some(from) => from(QueuedRawCall::with_streams(methods, method, codec, arguments, ports)?),
+    };
+    Ok(AnyCall::new::<C>(call, method))
+}

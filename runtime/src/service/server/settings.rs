@@ -1,0 +1,242 @@
+//! The part of a server that does not depend on the types of its contract and state.
+
+use std::{
+    any::Any,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use futures_util::future::BoxFuture;
+use qmesh_discovery::ServiceRecord;
+use ractor::{ActorCell, SpawnErr};
+
+use crate::{
+    call::{Method, key},
+    codec::Codec,
+    contract::{CallbackId, wrong_name},
+    layer::Layers,
+    service::{AnyContract, Described, Endpoint, authorize::Policy, host::Host, warm_up::WarmUpHook},
+    supervisor::RestartPolicy,
+};
+
+/// Default limit of queued and running calls. Further calls wait up to 100 ms, and are then *not executed*.
+const QUEUE: usize = 1024;
+/// Default idle time after which an entity is passivated.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+/// Default limit of active entities per node.
+const ENTITIES_MAX: usize = 100_000;
+
+/// The settings of a server.
+pub(crate) struct Settings {
+    pub(super) contract: &'static AnyContract,
+    pub(crate) name: Arc<str>,
+    /// The limits for entities. Unused if the service has one state for all calls.
+    pub(super) entities: EntityLimits,
+    pub(super) placement: Placement,
+    /// The maximum number of queued and running calls.
+    pub(super) queue: usize,
+    pub(super) restart: Option<RestartPolicy>,
+    pub(super) version: String,
+    /// Replaces `version` once it is set.
+    pub(super) late_version: Option<Arc<OnceLock<String>>>,
+    pub(super) weight: u32,
+    pub(super) policies: Vec<Policy>,
+    pub(super) warm_up: Option<WarmUpHook>,
+    pub(super) layers: Option<Layers>,
+    /// Whether the service runs on one of the node's shards (threads with a single-threaded runtime).
+    pub(super) on_shard: bool,
+    /// Whether `&self` calls always start on the actor's thread.
+    pub(super) is_sequential: bool,
+    /// Set for a service without a Rust contract.
+    pub(super) described: Option<Arc<Described>>,
+    pub(super) codecs: Vec<Codec>,
+    /// Set for a callback.
+    pub(super) callback: Option<CallbackId>,
+    /// Additional services that are started after this one.
+    pub(super) companions: Vec<Box<dyn AnyServer>>,
+    /// For a companion, the name of its main service.
+    pub(super) main: Option<Arc<str>>,
+    /// The settings of a durable service.
+    pub(super) extension: Option<Box<dyn Extension>>,
+}
+
+/// How many states a service has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Placement {
+    PerInstance,
+    PerKey,
+    Singleton,
+}
+
+/// The idle timeout and the maximum number of entities.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct EntityLimits {
+    pub(super) idle_timeout: Duration,
+    pub(super) entities_max: usize,
+}
+
+/// The reason that a node cannot start a service.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum ServiceStartError {
+    /// The node serves another service of the same name.
+    #[error("{0} is already served")]
+    NameTaken(Arc<str>),
+    /// The service name is invalid.
+    #[error("{0}")]
+    InvalidName(String),
+    /// A periodic job has a period of zero.
+    #[error("its job `{0}` would run continuously: give `every` a period above zero")]
+    NoPeriod(&'static str),
+    /// A setting for durability is invalid.
+    #[error("{0}")]
+    Durability(String),
+    /// The supervisor could not start its actor.
+    #[error("{0}")]
+    Actor(String),
+}
+
+/// A [`Server`](super::Server) without the types of its contract and state.
+pub(crate) trait AnyServer: Send + Sync + 'static {
+    fn settings(&self) -> &Settings;
+    fn settings_mut(&mut self) -> &mut Settings;
+    /// The name of a periodic job whose period is zero.
+    fn job_without_period(&self) -> Option<&'static str>;
+    fn start(self: Box<Self>, host: Arc<dyn Host>) -> SpawnableService;
+}
+
+/// The settings of a higher layer, which adds durability.
+pub(crate) trait Extension: Any + Send + Sync {
+    /// # Errors
+    /// The settings are invalid.
+    fn check(&self) -> Result<(), String>;
+    /// Creates the companion of the service `main`.
+    fn companion(&self, main: &str) -> Box<dyn AnyServer>;
+}
+
+/// A service that the supervisor can start and restart.
+pub(crate) struct SpawnableService {
+    pub(crate) endpoint: Arc<Endpoint>,
+    pub(crate) spawn: SpawnService,
+}
+
+pub(crate) type SpawnService =
+    Box<dyn Fn(ActorCell) -> BoxFuture<'static, Result<ActorCell, SpawnErr>> + Send + Sync + 'static>;
+
+impl Settings {
+    pub(super) fn new(contract: &'static AnyContract, has_protobuf: bool, placement: Placement) -> Self {
+        Self {
+            name: contract.name.into(),
+            contract,
+            entities: EntityLimits { idle_timeout: IDLE_TIMEOUT, entities_max: ENTITIES_MAX },
+            placement,
+            queue: QUEUE,
+            restart: None,
+            version: String::new(),
+            late_version: None,
+            weight: 1,
+            policies: Vec::new(),
+            warm_up: None,
+            layers: None,
+            on_shard: false,
+            is_sequential: false,
+            described: None,
+            codecs: Codec::ALL.into_iter().chain(has_protobuf.then_some(Codec::Protobuf)).collect(),
+            callback: None,
+            companions: Vec::new(),
+            main: None,
+            extension: None,
+        }
+    }
+
+    pub(super) fn methods(&self) -> &'static [Method] {
+        self.described.as_ref().map_or(self.contract.methods, |described| described.methods)
+    }
+}
+
+impl dyn AnyServer {
+    /// Checks the settings.
+    ///
+    /// # Errors
+    /// The service cannot run with these settings.
+    pub(crate) fn check(&self) -> Result<(), ServiceStartError> {
+        let settings = self.settings();
+        if let Some(wrong) = wrong_name(&settings.name) {
+            return Err(ServiceStartError::InvalidName(wrong));
+        }
+        if let Some(extension) = &settings.extension {
+            if settings.placement == Placement::PerInstance || settings.callback.is_some() {
+                let why = "a durable service needs `per_key` or `singleton`, and `NodeBuilder::serve`";
+                return Err(ServiceStartError::Durability(why.to_owned()));
+            }
+            extension.check().map_err(ServiceStartError::Durability)?;
+        }
+        self.job_without_period().map_or(Ok(()), |job| Err(ServiceStartError::NoPeriod(job)))
+    }
+
+    pub(crate) fn name(&self) -> &Arc<str> {
+        &self.settings().name
+    }
+
+    /// The name of the contract.
+    pub(crate) fn contract(&self) -> &'static str {
+        self.settings().contract.name
+    }
+
+    pub(crate) fn record(&self) -> ServiceRecord {
+        let settings = self.settings();
+        let (fingerprint, is_singleton) =
+            (fingerprint(settings.methods()), settings.placement == Placement::Singleton);
+        ServiceRecord {
+            name: settings.name.to_string(),
+            version: settings.version.clone(),
+            weight: settings.weight,
+            fingerprint: if is_singleton { key::mark_singleton(fingerprint) } else { fingerprint },
+        }
+    }
+
+    /// The version that replaces the record's once it is set.
+    pub(crate) fn version_slot(&self) -> Option<Arc<OnceLock<String>>> {
+        self.settings().late_version.clone()
+    }
+
+    pub(crate) fn restart(&self) -> RestartPolicy {
+        self.settings().restart.unwrap_or(RestartPolicy::UNLIMITED)
+    }
+
+    /// Turns the service into a callback, which is not listed in the directory.
+    pub(crate) fn make_callback(&mut self, id: CallbackId) {
+        self.settings_mut().callback = Some(id);
+    }
+
+    /// Takes the companion services out of this server. Each companion gets this service as its main service,
+    /// and a copy of this service's policies.
+    pub(crate) fn take_companions(&mut self) -> Vec<Box<dyn AnyServer>> {
+        let settings = self.settings_mut();
+        let mut companions = std::mem::take(&mut settings.companions);
+        companions.extend(settings.extension.as_ref().map(|extension| extension.companion(&settings.name)));
+        for companion in &mut companions {
+            companion.make_companion_of(&settings.name, &settings.policies);
+        }
+        companions
+    }
+
+    /// Turns the service into a companion of `main`.
+    pub(crate) fn make_companion_of(&mut self, main: &Arc<str>, policies: &[Policy]) {
+        let settings = self.settings_mut();
+        settings.main = Some(Arc::clone(main));
+        settings.policies.extend_from_slice(policies);
+    }
+
+    /// The name of the main service, if this one is a companion.
+    pub(crate) fn main(&self) -> Option<Arc<str>> {
+        self.settings().main.clone()
+    }
+}
+
+/// A number that changes when a method is added, removed or altered (XXH3, 64 bits, over the sorted
+/// signatures).
+fn fingerprint(methods: &[Method]) -> u64 {
+    let mut signatures: Vec<String> = methods.iter().map(ToString::to_string).collect();
+    signatures.sort_unstable();
+    xxhash_rust::xxh3::xxh3_64(signatures.join("\n").as_bytes())
+}

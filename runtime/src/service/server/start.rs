@@ -1,0 +1,164 @@
+//! Creates the queue, the endpoint and the actor or entity manager of a service.
+
+use std::{
+    sync::{Arc, OnceLock, atomic::AtomicBool},
+    time::Duration,
+};
+
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use ractor::{Actor, ActorCell};
+
+use super::settings::{EntityLimits, Placement, Settings, SpawnableService};
+use crate::{
+    service::{
+        Endpoint, StoreStatus,
+        actor::{AnyState, ServiceActor, ServiceArguments},
+        authorize::Policies,
+        context::ServiceCore,
+        entities::{self, Activations, EntityDefinition, EntitySettings, ManagerParts},
+        host::Host,
+        inbox::Inbox,
+        lifecycle::{Factory, Lifecycle},
+    },
+    supervisor::{Work, looper},
+    task::{Executor, Tasks},
+    telemetry::ServiceTelemetry,
+    time::rate_limit::RateLimit,
+};
+
+/// Minimum interval between events about calls that policies denied. Each event includes the number of
+/// denials.
+const REPORT_EVERY: Duration = Duration::from_secs(1);
+/// Maximum burst of events about failed jobs. After it, one event per second is emitted.
+const JOB_EVENTS: u32 = 16;
+
+/// A server whose types are erased.
+pub(super) struct Definition {
+    pub(super) settings: Settings,
+    pub(super) factory: Factory<AnyState>,
+    pub(super) lifecycle: Lifecycle<AnyState>,
+}
+
+/// Wraps each run of a service's entity manager.
+pub(crate) type Around = Box<dyn Fn(Work) -> Work + Send + Sync>;
+
+/// Creates the [`Around`] of a service once its endpoint exists.
+pub(crate) type MakeAround = Box<dyn FnOnce(&Arc<Endpoint>) -> Around>;
+
+/// The per-node resources of a service, with or without entities.
+struct ServiceResources {
+    inbox: Arc<Inbox>,
+    core: Arc<ServiceCore>,
+    endpoint: Endpoint,
+    executor: Executor,
+}
+
+impl Definition {
+    pub(super) fn start(self, host: Arc<dyn Host>) -> SpawnableService {
+        match self.settings.placement {
+            Placement::PerInstance => self.into_actor(host),
+            Placement::PerKey | Placement::Singleton => self.into_entity_manager(host),
+        }
+    }
+
+    /// Starts the entity manager of a durable service.
+    pub(super) fn start_with_store(
+        self,
+        host: Arc<dyn Host>,
+        status: Arc<StoreStatus>,
+        around: MakeAround,
+    ) -> SpawnableService {
+        let (endpoint, parts, executor) = self.into_manager_parts(host);
+        let endpoint = Arc::new(endpoint.with_store(status));
+        let around = around(&endpoint);
+        let spawn = looper(executor, move || around(entities::manage(Arc::clone(&parts))));
+        SpawnableService { endpoint, spawn }
+    }
+
+    fn create_resources(&mut self, host: Arc<dyn Host>, has_entities: bool) -> ServiceResources {
+        let name = Arc::clone(&self.settings.name);
+        let slots = if has_entities { entities::CALLS_MAX } else { self.settings.queue };
+        let inbox = Arc::new(Inbox::new(Arc::clone(&name), slots, Arc::clone(host.events())));
+        let caller = host.as_caller();
+        let shard = self.settings.on_shard.then(|| host.shards().of(name.as_bytes()));
+        let executor = shard.unwrap_or_default();
+        let is_ready = !has_entities && self.settings.warm_up.is_none() && self.lifecycle.started.is_none();
+        let sink = host.telemetry().clone();
+        let metrics = sink.call_metrics(&name, self.settings.methods(), false);
+        let (service, node) = (Arc::clone(&name), host.name().to_owned());
+        let core = Arc::new(ServiceCore {
+            name,
+            contract: self.settings.contract,
+            methods: self.settings.methods(),
+            callback: self.settings.callback,
+            is_sequential: self.settings.is_sequential,
+            has_pinned_caller: false.into(),
+            policies: Policies::new([host.policies(), &self.settings.policies].concat()),
+            described: self.settings.described.clone(),
+            field_names: Arc::default(),
+            host,
+            refusal_log: RateLimit::new(1, REPORT_EVERY),
+            telemetry: ServiceTelemetry { service, node, sink, metrics },
+            ready: AtomicBool::new(is_ready),
+            blocking_call: Mutex::default(),
+            calls: Tasks::default(),
+            tasks: Tasks::default(),
+            actor: Mutex::default(),
+            has_stopping_hook: has_entities || self.lifecycle.stopping.is_some(),
+            job_log: Arc::new(RateLimit::new(JOB_EVENTS, REPORT_EVERY)),
+            keys: OnceLock::new(),
+            activation: None,
+            changes: Arc::default(),
+        });
+        if *core.name != *core.contract.name
+            && let Some(watch) = core.telemetry.sink.watch()
+        {
+            watch.name_service(core.address(), Arc::clone(&core.name));
+        }
+        let (layers, codecs) = (self.settings.layers.take(), self.settings.codecs.clone());
+        let endpoint = Endpoint::new(Arc::clone(&inbox), Arc::clone(&core), layers, caller, codecs);
+        ServiceResources { inbox, core, endpoint, executor }
+    }
+
+    fn into_entity_manager(self, host: Arc<dyn Host>) -> SpawnableService {
+        let (endpoint, parts, executor) = self.into_manager_parts(host);
+        let spawn = looper(executor, move || entities::manage(Arc::clone(&parts)));
+        SpawnableService { endpoint: Arc::new(endpoint), spawn }
+    }
+
+    fn into_manager_parts(mut self, host: Arc<dyn Host>) -> (Endpoint, Arc<ManagerParts>, Executor) {
+        let ServiceResources { inbox, core, endpoint, executor } = self.create_resources(host, true);
+        let Self { factory, lifecycle, settings } = self;
+        let Settings { warm_up, queue, restart, entities, placement, .. } = settings;
+        let EntityLimits { idle_timeout, entities_max } = entities;
+        let is_singleton = placement == Placement::Singleton;
+        let idle_timeout = if is_singleton { Duration::MAX } else { idle_timeout };
+        let settings = EntitySettings { queue, restart, idle_timeout, entities_max, is_singleton };
+        let (definition, activations) =
+            (Arc::new(EntityDefinition { factory, lifecycle }), Arc::<Activations>::default());
+        let endpoint = endpoint.with_entities(Arc::clone(&activations), is_singleton);
+        let parts = Arc::new(ManagerParts { core, inbox, definition, settings, warm_up, activations });
+        (endpoint, parts, executor)
+    }
+
+    fn into_actor(mut self, host: Arc<dyn Host>) -> SpawnableService {
+        let ServiceResources { inbox, core, endpoint, executor } = self.create_resources(host, false);
+        let Self { factory, lifecycle, settings: Settings { warm_up, restart, .. } } = self;
+        let spawn = move |supervisor: ActorCell| {
+            let arguments = ServiceArguments {
+                inbox: Arc::clone(&inbox),
+                core: Arc::clone(&core),
+                factory: Arc::clone(&factory),
+                warm_up: warm_up.clone(),
+                lifecycle: lifecycle.clone(),
+                restarts_on_demand: restart.is_none(),
+            };
+            let spawned = Actor::spawn_linked(None, ServiceActor::new(), arguments, supervisor);
+            let spawned = executor.within(spawned);
+            let spawned: BoxFuture<'static, _> = Box::pin(async { Ok(spawned.await?.0.get_cell()) });
+            spawned
+        };
+        SpawnableService { endpoint: Arc::new(endpoint), spawn: Box::new(spawn) }
+    }
+}

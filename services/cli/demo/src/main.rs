@@ -1,0 +1,57 @@
+//! The demo as a program of its own. It equals `qmesh demo`, except that it exports no telemetry.
+
+use std::{env, process::ExitCode};
+
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use qmesh::{
+    __cli::{
+        args::lenient,
+        logs::{self, LogFormat},
+    },
+    Telemetry,
+};
+use qmesh_demo::{AboveBars, LOG_FILTER, Program, WorkerArgs};
+use qmesh_terminal::{exit, output::OutputFormat};
+use tracing_subscriber::{EnvFilter, fmt::writer::BoxMakeWriter};
+
+/// Run a failover demo: kill one node under load, make another fail, and lose no calls.
+#[derive(Debug, Parser)]
+#[command(version, args_conflicts_with_subcommands = true, disable_help_subcommand = true)]
+struct Args {
+    /// Output format.
+    #[arg(short, long, value_enum, default_value = "table", value_name = "FORMAT", ignore_case = true)]
+    output: OutputFormat,
+    #[command(flatten)]
+    demo: qmesh_demo::Args,
+    #[command(subcommand)]
+    worker: Option<Worker>,
+}
+
+#[derive(Debug, Subcommand)]
+enum Worker {
+    #[command(hide = true)]
+    DemoWorker(WorkerArgs),
+}
+
+fn main() -> ExitCode {
+    let args =
+        Args::from_arg_matches(&lenient(Args::command()).get_matches()).unwrap_or_else(|error| error.exit());
+    let (bars, output) = (args.demo.bars.clone(), args.output);
+    let filter = env::var(EnvFilter::DEFAULT_ENV)
+        .ok()
+        .filter(|filter| !filter.trim().is_empty() && EnvFilter::try_new(filter).is_ok());
+    let writer = BoxMakeWriter::new(move || AboveBars(bars.clone()));
+    let _logs = logs::install(filter.as_deref().unwrap_or(LOG_FILTER), LogFormat::default(), writer);
+    run(args).unwrap_or_else(|error| exit::report(&error, output))
+}
+
+fn run(Args { output, demo, worker }: Args) -> anyhow::Result<ExitCode> {
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+    let outcome = match worker {
+        Some(Worker::DemoWorker(worker)) => runtime.block_on(qmesh_demo::work(worker, Telemetry::none())),
+        None => runtime.block_on(qmesh_demo::run(demo, Program::DemoOnly, Telemetry::none(), output)),
+    };
+    // Do not wait for the thread that reads a worker's standard input.
+    runtime.shutdown_background();
+    outcome
+}

@@ -1,0 +1,85 @@
+//! Formats counts, durations and suggested commands.
+
+use std::{env, path::Path, time::Duration};
+
+use qmesh::HumanDuration;
+
+/// How many digits of a trace's id are shown. They are enough to tell traces apart.
+pub const TRACE_CHARS: usize = 12;
+
+/// A count with its noun: `1 node`, `2 nodes`.
+pub fn count(count: usize, singular: &str) -> String {
+    if count == 1 { format!("1 {singular}") } else { format!("{count} {singular}s") }
+}
+
+/// Formats a duration in milliseconds.
+pub fn duration_ms(ms: u64) -> String {
+    HumanDuration(Duration::from_millis(ms)).to_string()
+}
+
+/// Formats a duration in microseconds.
+pub fn duration_us(us: u64) -> String {
+    HumanDuration(Duration::from_micros(us)).to_string()
+}
+
+/// Selects the addresses of a node that are worth showing. It omits Unix sockets, and a TCP address with the
+/// same host and port as a QUIC address. If that leaves nothing, it returns all addresses.
+pub fn addresses(addresses: &[String]) -> Vec<&str> {
+    let port = |address: &str| address.split_once("://").map(|(_, port)| port.to_owned());
+    let is_shown = |address: &&String| {
+        let is_quic_on_same_port =
+            |other: &String| other.starts_with("quic://") && port(other) == port(address);
+        let is_implied = address.starts_with("unix:")
+            || (address.starts_with("tcp://") && addresses.iter().any(is_quic_on_same_port));
+        !is_implied
+    };
+    let shown: Vec<_> = addresses.iter().filter(is_shown).map(String::as_str).collect();
+    if shown.is_empty() { addresses.iter().map(String::as_str).collect() } else { shown }
+}
+
+/// The name of this program as the user typed it, for commands that can be copied.
+pub fn program() -> String {
+    env::args().next().map_or_else(|| "qmesh".to_owned(), |typed| quoted(&typed))
+}
+
+/// Replaces `qmesh` in a hint's backquoted commands with the name that this program was invoked by, so that
+/// they can be pasted.
+pub fn with_program_name(hint: &str) -> String {
+    hint.replace("`qmesh ", &format!("`{} ", program()))
+}
+
+/// A path, quoted for a shell if necessary.
+pub fn path(path: &Path) -> String {
+    quoted(&path.display().to_string())
+}
+
+fn quoted(word: &str) -> String {
+    let is_plain = |c: char| c.is_alphanumeric() || "/._-+:@%".contains(c);
+    if !word.is_empty() && word.chars().all(is_plain) {
+        word.to_owned()
+    } else {
+        format!("'{}'", word.replace('\'', r"'\''"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_is_shown_with_the_address_that_peers_use() {
+        let shown = |texts: &[&str]| {
+            addresses(&texts.iter().map(|text| (*text).to_owned()).collect::<Vec<_>>()).join(" ")
+        };
+        assert_eq!(shown(&["quic://a:1", "tcp://a:1", "unix:///x"]), "quic://a:1");
+        assert_eq!(shown(&["quic://a:1", "tcp://a:2", "ws://a/"]), "quic://a:1 tcp://a:2 ws://a/");
+        assert_eq!(shown(&["unix:///x"]), "unix:///x");
+    }
+
+    #[test]
+    fn words_are_quoted_where_a_shell_would_split_them() {
+        for (word, text) in [("./.qmesh", "./.qmesh"), ("my mesh", "'my mesh'"), ("it's", r"'it'\''s'")] {
+            assert_eq!(quoted(word), text);
+        }
+    }
+}

@@ -1,0 +1,222 @@
+//! The file layout: a head, the journal, and redb's pages.
+
+use std::{
+    fs::{self, File, OpenOptions},
+    io,
+    ops::{Bound::Unbounded, Range},
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+};
+
+#[cfg(target_os = "linux")]
+use parking_lot::Mutex;
+use redb::{BackendError, StorageBackend, backends::FileBackend};
+
+#[cfg(target_os = "linux")]
+use super::direct::Direct;
+
+/// The minimum size of a redb page, which is always a power of two. The head occupies one page.
+pub(super) const PAGE_BYTES: usize = 4096;
+/// The byte range of the journal. redb's pages follow it.
+pub(super) const JOURNAL: Range<u64> = PAGE_BYTES as u64..4 << 20;
+
+/// Byte-level access to the whole file.
+#[derive(Clone, Debug)]
+pub(crate) struct Disk {
+    bytes: Arc<dyn StorageBackend>,
+    #[cfg(target_os = "linux")]
+    direct: Option<Arc<Mutex<Direct>>>,
+    has_failed: Arc<AtomicBool>,
+}
+
+impl Disk {
+    pub(crate) fn new(bytes: impl StorageBackend) -> Self {
+        Self {
+            bytes: Arc::new(bytes),
+            #[cfg(target_os = "linux")]
+            direct: None,
+            has_failed: Arc::default(),
+        }
+    }
+
+    #[cfg(target_os = "linux")]
+    fn with_direct_io(self, direct: Option<Direct>) -> Self {
+        Self { direct: direct.map(|direct| Arc::new(Mutex::new(direct))), ..self }
+    }
+
+    pub(super) fn len(&self) -> Result<u64, BackendError> {
+        self.flush(0, usize::MAX)?;
+        self.bytes.len()
+    }
+
+    /// The offset at which redb's pages end, excluding a torn last page.
+    pub(super) fn pages_end(&self) -> Result<u64, BackendError> {
+        let length = self.len()?.max(JOURNAL.end);
+        Ok(length - length % PAGE_BYTES as u64)
+    }
+
+    pub(super) fn set_len(&self, length: u64) -> Result<(), BackendError> {
+        self.flush(0, usize::MAX)?;
+        self.run_write(|| self.bytes.set_len(length))
+    }
+
+    /// Reads a byte range of the file, padded with zeros past its end.
+    pub(super) fn bytes(&self, range: Range<u64>) -> io::Result<Vec<u8>> {
+        let up_to = |end: u64| usize::try_from(end.saturating_sub(range.start)).map_err(io::Error::other);
+        let (mut bytes, present) = (vec![0; up_to(range.end)?], up_to(self.len()?.min(range.end))?);
+        if present > 0 {
+            self.read(range.start, &mut bytes[..present])?;
+        }
+        Ok(bytes)
+    }
+
+    pub(super) fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+        self.flush(offset, out.len())?;
+        self.bytes.read(offset, out)
+    }
+
+    pub(super) fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+        #[cfg(target_os = "linux")]
+        if let Some(direct) = &self.direct {
+            return self.run_write(|| Ok(direct.lock().write(offset, data)?));
+        }
+        self.run_write(|| self.bytes.write(offset, data))
+    }
+
+    pub(super) fn sync_data(&self) -> Result<(), BackendError> {
+        self.flush(0, usize::MAX)?;
+        self.run_write(|| self.bytes.sync_data())
+    }
+
+    /// Passes all buffered writes in this byte range to the OS.
+    #[cfg(target_os = "linux")]
+    pub(super) fn flush(&self, offset: u64, length: usize) -> Result<(), BackendError> {
+        match self.direct.as_deref().map(Mutex::lock) {
+            Some(mut direct) if direct.overlaps_buffered(offset, length) => {
+                self.run_write(|| Ok(direct.flush()?))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    pub(super) const fn flush(&self, _offset: u64, _length: usize) -> Result<(), BackendError> {
+        Ok(())
+    }
+
+    /// Runs a write or sync. After a failure, rejects all further writes and syncs, including those that redb
+    /// makes when it is dropped.
+    fn run_write(&self, write: impl FnOnce() -> Result<(), BackendError>) -> Result<(), BackendError> {
+        if self.has_failed.load(Relaxed) {
+            return Err(io::Error::other("an earlier write or sync has failed").into());
+        }
+        write().inspect_err(|_| self.has_failed.store(true, Relaxed))
+    }
+}
+
+/// The error for corrupt data.
+pub(super) fn damage(why: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, why)
+}
+
+/// Opens and locks a file. The lock lasts until all its handles are dropped.
+pub(super) fn open(path: &Path) -> Result<(Disk, File), redb::Error> {
+    lock_for_writing(path, options().open(path)?)
+}
+
+/// Opens a file for reading, with a lock that excludes writers.
+pub(super) fn open_to_read(path: &Path) -> Result<Disk, redb::Error> {
+    let backend = FileBackend::new(File::open(path)?);
+    check_lock(backend.try_lock_shared_range(Unbounded, Unbounded))?;
+    Ok(Disk::new(backend))
+}
+
+/// Creates a file unless it exists. The file gets its final name only after `fill` has synced it, so an
+/// incomplete file with that name must be damaged.
+pub(super) fn create<T>(
+    path: &Path,
+    fill: impl FnOnce(Disk, File) -> Result<T, redb::Error>,
+) -> Result<Option<T>, redb::Error> {
+    if path.try_exists()? {
+        return Ok(None);
+    }
+    if let Ok(target) = fs::read_link(path) {
+        return create(&path.parent().unwrap_or(path).join(target), fill);
+    }
+    let mut temp_path = path.as_os_str().to_owned();
+    temp_path.push(".qmesh-partial");
+    let (disk, file) =
+        lock_for_writing(temp_path.as_ref(), options().create(true).truncate(false).open(&temp_path)?)?;
+    // Check again: another process may have created the file before this process acquired the lock.
+    let filled = path.try_exists().map_err(redb::Error::from).and_then(|exists| {
+        if exists {
+            return Ok(None);
+        }
+        file.set_len(0)?;
+        fill(disk, file.try_clone()?).map(Some)
+    });
+    if matches!(filled, Ok(Some(_))) {
+        fs::rename(&temp_path, path)?;
+        #[cfg(unix)]
+        File::open(fs::canonicalize(path)?.parent().unwrap_or(path))?.sync_all()?;
+    } else if Path::new(&temp_path).exists() {
+        fs::remove_file(&temp_path)?;
+    }
+    filled
+}
+
+fn options() -> OpenOptions {
+    let mut options = OpenOptions::new();
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    options.read(true).write(true);
+    options
+}
+
+fn lock_for_writing(
+    #[cfg_attr(not(target_os = "linux"), expect(unused_variables, reason = "for direct writes"))] path: &Path,
+    file: File,
+) -> Result<(Disk, File), redb::Error> {
+    let backend = FileBackend::new(file.try_clone()?);
+    check_lock(backend.try_lock_range(Unbounded, Unbounded))?;
+    let disk = Disk::new(backend);
+    #[cfg(target_os = "linux")]
+    let disk = disk.with_direct_io(Direct::open(path, file.try_clone()?));
+    Ok((disk, file))
+}
+
+/// Checks that the lock was acquired. On a file system without locks this succeeds, and the operator must
+/// ensure that only one process uses the file.
+fn check_lock(locked: Result<bool, BackendError>) -> Result<(), redb::Error> {
+    match locked.map_err(io::Error::from) {
+        Ok(false) => Err(redb::Error::DatabaseAlreadyOpen),
+        Err(why) if why.kind() != io::ErrorKind::Unsupported => Err(why.into()),
+        Ok(true) | Err(_) => Ok(()),
+    }
+}
+
+#[cfg(unix)]
+pub(super) fn free_bytes(file: &File) -> io::Result<Option<u64>> {
+    let disk = rustix::fs::fstatvfs(file)?;
+    // Some file systems do not report a size.
+    Ok((disk.f_blocks > 0).then(|| disk.f_bavail.saturating_mul(disk.f_frsize)))
+}
+
+#[cfg(not(unix))]
+pub(super) fn free_bytes(_file: &File) -> io::Result<Option<u64>> {
+    Ok(None)
+}
+
+/// Whether an open file is still linked in a directory.
+#[cfg(unix)]
+pub(super) fn is_linked(file: &File) -> io::Result<bool> {
+    Ok(std::os::unix::fs::MetadataExt::nlink(&file.metadata()?) > 0)
+}
+
+#[cfg(not(unix))]
+pub(super) fn is_linked(_file: &File) -> io::Result<bool> {
+    Ok(true)
+}

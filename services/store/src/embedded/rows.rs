@@ -1,0 +1,216 @@
+//! The rows of an open file. Recent changes are in the journal and the memtable, and older rows are in the
+//! tables.
+
+use std::{fs::File, io, time::Duration};
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::{
+    file::{Disk, damage, free_bytes, is_linked},
+    head::{Head, State},
+    inspection::Inspection,
+    journal::Journal,
+    memtable::{LatestChange, Memtable},
+    pages::{PageSums, Pages},
+    record::Epoch,
+    scan::{FoundRow, scan},
+    tables::{Reader, Tables},
+};
+use crate::{
+    checksums::is_sound,
+    mailbox::{Applied, Batch, Change, Row, RowKey},
+};
+
+/// A smaller file is never compacted.
+const COMPACT_BYTES_MIN: u64 = 12 << 20;
+
+pub(super) struct Rows {
+    disk: Disk,
+    head: Head,
+    tables: Tables,
+    journal: Journal,
+    memtable: Memtable,
+    /// Used to query the file's size and the free disk space.
+    file: Option<File>,
+    /// Whether the last batch was empty.
+    is_idle: bool,
+    /// When the file was last confirmed to be linked. `None` if it was deleted.
+    linked_at: Option<Instant>,
+}
+
+impl Rows {
+    /// Creates an empty store on an empty disk.
+    pub(super) fn create(disk: Disk, file: Option<File>) -> Result<Self, redb::Error> {
+        let pages = Pages::new(disk.clone(), PageSums::default());
+        Ok(Self { file, ..Self::start(disk, Head::new(), pages, &[], true)? })
+    }
+
+    /// Opens the store and replays the journal. A file that may have lost rows is left unmodified.
+    pub(super) fn open(disk: Disk, file: Option<File>) -> Result<Self, redb::Error> {
+        let inspection = Inspection::of(&disk)?;
+        if !inspection.problems.is_empty() {
+            return Err(damage(inspection.problems.join(", and ")).into());
+        }
+        let damaged = rewrites_for_damaged_rows(&disk, &inspection)?;
+        let Inspection { parsed_head, snapshot, sums, mut replay, has_damaged_sectors, .. } = inspection;
+        replay.changes.extend(damaged);
+        let mut head = parsed_head.head().unwrap_or_else(Head::new);
+        if head.state != State::Opening {
+            (head.state, head.commit) = (State::Opening, snapshot.commit().unwrap_or(0));
+            // Sync first: after a kill, the commit that the head is about to record may still be only in the
+            // page cache.
+            disk.sync_data().map_err(io::Error::from)?;
+        }
+        head.write(&disk)?;
+        disk.sync_data().map_err(io::Error::from)?;
+        let pages = Pages::new(disk.clone(), sums);
+        snapshot.install(&pages)?;
+        Ok(Self { file, ..Self::start(disk, head, pages, &replay.changes, has_damaged_sectors)? })
+    }
+
+    fn start(
+        disk: Disk,
+        head: Head,
+        pages: Pages,
+        changes: &[(RowKey, Change)],
+        needs_erasing: bool,
+    ) -> Result<Self, redb::Error> {
+        let (mut tables, mut memtable) = (Tables::open(pages, head.salt)?, Memtable::default());
+        memtable.record(changes, false);
+        // Commit even without changes, to start a new epoch: the old journal may have complete records after
+        // a torn record, and they must never be replayed.
+        let commit = tables.commit(&memtable)?;
+        if needs_erasing {
+            Journal::erase(&disk)?;
+        }
+        let head = Head { state: State::Open, commit, ..head };
+        head.write(&disk)?;
+        disk.sync_data().map_err(io::Error::from)?;
+        let journal = Journal::new(disk.clone(), Epoch { salt: head.salt, commit });
+        Ok(Self {
+            disk,
+            head,
+            tables,
+            journal,
+            memtable: Memtable::default(),
+            file: None,
+            is_idle: false,
+            linked_at: Some(Instant::now()),
+        })
+    }
+
+    pub(super) const fn id(&self) -> u64 {
+        self.head.id
+    }
+
+    pub(super) fn apply(
+        &mut self,
+        Batch { changes, reads, is_synced }: Batch,
+    ) -> Result<Applied, redb::Error> {
+        let was_idle = std::mem::replace(&mut self.is_idle, changes.is_empty() && reads.is_empty());
+        let is_in_journal = changes.is_empty() || self.journal.append(&changes)?;
+        self.memtable.record(&changes, is_in_journal);
+        if !is_in_journal {
+            self.commit_memtable()?;
+        } else if is_synced {
+            self.journal.sync()?;
+        }
+        if was_idle && self.is_idle {
+            self.compact()?;
+        }
+        let free_bytes = self.file.as_ref().map(free_bytes).transpose()?.flatten();
+        let free_bytes = free_bytes.map(|free| free.saturating_sub(self.tables.rewrite_bytes()));
+        let free_bytes = if self.is_deleted()? { Some(0) } else { free_bytes };
+        Ok(Applied { rows: self.read(&reads)?, lost: Vec::new(), free_bytes })
+    }
+
+    /// Whether the file was unlinked, so that its rows are lost when this process exits. Checks at most once
+    /// a second.
+    fn is_deleted(&mut self) -> io::Result<bool> {
+        if let Some(file) = &self.file
+            && self.linked_at.is_some_and(|at| at.elapsed() >= Duration::from_secs(1))
+        {
+            self.linked_at = is_linked(file)?.then(Instant::now);
+            if self.linked_at.is_none() {
+                tracing::error!(
+                    "the mailbox file is deleted, so sends are refused; export the messages before the node stops"
+                );
+            }
+        }
+        Ok(self.linked_at.is_none())
+    }
+
+    /// Returns the tables, after committing all pending changes.
+    pub(super) fn tables(&mut self) -> Result<&mut Tables, redb::Error> {
+        if !self.memtable.is_empty() {
+            self.commit_memtable()?;
+        }
+        Ok(&mut self.tables)
+    }
+
+    pub(super) fn close(mut self) -> Result<(), redb::Error> {
+        self.tables()?;
+        self.tables.close()?;
+        Head { state: State::Closed, ..self.head }.write(&self.disk)?;
+        Ok(self.disk.sync_data().map_err(io::Error::from)?)
+    }
+
+    /// Moves the recent changes into the tables, and so empties the journal.
+    fn commit_memtable(&mut self) -> Result<(), redb::Error> {
+        self.head.commit = self.tables.commit(&self.memtable)?;
+        // Pass the head to the OS before any send is confirmed to its sender. The next sync makes the head
+        // durable.
+        self.head.write(&self.disk)?;
+        self.memtable.clear();
+        self.journal.restart(self.head.commit);
+        Ok(())
+    }
+
+    fn read(&self, keys: &[RowKey]) -> Result<Vec<Option<Row>>, redb::Error> {
+        let mut reader = None;
+        let mut stored = |key| match &reader {
+            Some(reader) => Reader::row(reader, key),
+            None => reader.insert(self.tables.reader()?).row(key),
+        };
+        let read = |key| {
+            let Some(change) = self.memtable.get(key) else { return stored(key) };
+            let LatestChange::Set { entry, body } = change else { return Ok(None) };
+            let body = match body {
+                Some(body) => Bytes::copy_from_slice(body),
+                None => stored(key)?.map(|row| row.body).unwrap_or_default(),
+            };
+            Ok(Some(Row { seq: key.seq, entry: Bytes::copy_from_slice(entry), body }))
+        };
+        keys.iter().map(read).collect()
+    }
+
+    /// Returns the space of deleted messages to the file system.
+    fn compact(&mut self) -> Result<(), redb::Error> {
+        let bytes = self.file.as_ref().map(File::metadata).transpose()?.map_or(0, |file| file.len());
+        if bytes < COMPACT_BYTES_MIN { Ok(()) } else { self.tables()?.compact_if_drained() }
+    }
+}
+
+/// Returns changes that rewrite each damaged row. The mailbox service then detects the damage when it reads
+/// the row, because it verifies checksums of its own. Some damaged rows would pass that verification, such as
+/// rows written before format 4. The entry of such a row is emptied.
+fn rewrites_for_damaged_rows(
+    disk: &Disk,
+    inspection: &Inspection,
+) -> Result<Vec<(RowKey, Change)>, redb::Error> {
+    let mut changes = Vec::new();
+    if inspection.may_have_damaged_rows() {
+        scan(disk, inspection, &mut |FoundRow { mailbox, row, damage, .. }| {
+            if damage.is_any() {
+                let entry = if is_sound(&row) { Bytes::new() } else { row.entry };
+                changes.push((RowKey { mailbox, seq: row.seq }, Change::Set { entry, body: Some(row.body) }));
+            }
+            Ok(())
+        })?;
+    }
+    if !changes.is_empty() {
+        tracing::warn!(target: "qmesh::mailbox", rows = changes.len(), "the mailbox file has damaged rows; check its disk");
+    }
+    Ok(changes)
+}

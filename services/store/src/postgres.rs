@@ -1,0 +1,163 @@
+//! Mailboxes in a PostgreSQL database that all instances share.
+//!
+//! The modules, from connection string to rows:
+//!
+//! - [`parameters`] reads libpq's connection strings and variables, and [`settings`] checks them
+//! - [`connection`] finds a writable server, with [`tls`] and [`passfile`]
+//! - [`tables`] creates or checks the tables, and reads the identity of the store
+//! - [`session`] commits transactions, even if connections break
+//! - [`rows`] has the statements of these transactions
+//! - [`state`] keeps durable entities, on connections and in tables of its own
+
+mod connection;
+mod failure;
+#[cfg(any(test, feature = "__fuzzing"))]
+pub(crate) mod fuzzing;
+mod parameters;
+mod passfile;
+mod rows;
+mod session;
+mod settings;
+mod state;
+mod tables;
+mod tls;
+
+use std::{ffi::OsString, fmt, path::Path, sync::Arc};
+
+use async_trait::async_trait;
+
+use self::{parameters::Parameters, session::Session, settings::Settings};
+use crate::mailbox::{Applied, Batch, Row, Seq, Store, StoreError};
+
+/// A store in a PostgreSQL database. All instances use the same database, and any instance can take over the
+/// mailboxes of an instance that stops.
+///
+/// It reconnects automatically to the first host that accepts writes.
+pub struct Postgres {
+    settings: Arc<Settings>,
+    /// The identity found on the first open. Later opens must find the same identity.
+    id: Option<u64>,
+    session: Option<Session>,
+}
+
+// === impl Postgres ===
+
+impl Postgres {
+    /// Creates a store from a libpq connection string: a URL such as
+    /// `postgres://qmesh@db.example/mail?sslrootcert=system`, or `host=… user=…`. The store creates its three
+    /// tables if they are missing.
+    ///
+    /// It reads no `PG*` variables, and no files of the home directory: see [`with_variables`](Self::with_variables).
+    ///
+    /// # Errors
+    /// The string is malformed, has an unsupported parameter, or requests plaintext to a remote host.
+    pub fn at(url: &str) -> Result<Self, StoreError> {
+        Self::with_variables(url, std::iter::empty::<(OsString, OsString)>())
+    }
+
+    /// Like [`at`](Self::at), with environment variables such as the process's. As in libpq, `PGHOST`,
+    /// `PGPASSWORD` and the other `PG*` variables supply what the URL omits, and `HOME` locates `.pgpass` and
+    /// `.postgresql`.
+    ///
+    /// ```
+    /// use qmesh_store::Postgres;
+    ///
+    /// let store = Postgres::with_variables("postgres:///mail", [("PGHOST", "db.example"), ("PGSSLROOTCERT", "system")])?;
+    /// # Ok::<(), qmesh_store::mailbox::StoreError>(())
+    /// ```
+    ///
+    /// # Errors
+    /// As for [`at`](Self::at). The same checks apply to the variables.
+    pub fn with_variables(
+        url: &str,
+        variables: impl IntoIterator<Item = (impl Into<OsString>, impl Into<OsString>)>,
+    ) -> Result<Self, StoreError> {
+        let variables = variables.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
+        let settings = Parameters::read(url, &variables).and_then(|parameters| Settings::new(&parameters));
+        let settings = settings.map_err(|why| StoreError::new(format!("PostgreSQL: {why}")))?;
+        Ok(Self { settings: Arc::new(settings), id: None, session: None })
+    }
+
+    fn session(&mut self) -> Result<&mut Session, StoreError> {
+        self.session.as_mut().ok_or_else(|| StoreError::new("the store is closed"))
+    }
+}
+
+#[async_trait]
+impl Store for Postgres {
+    fn is_shared(&self) -> bool {
+        true
+    }
+
+    async fn open(&mut self, _folder: Option<&Path>) -> Result<(), StoreError> {
+        let session = Box::pin(Session::open(Arc::clone(&self.settings), self.id)).await?;
+        if self.id.is_none() {
+            self.settings.warn_if_unverified();
+        }
+        self.id = Some(session.id);
+        // Check that the previous session's commits survived. The instance reloads its mailboxes anyway, so
+        // this log line is the only sign of commits lost in an outage.
+        if let Some(earlier) = self.session.replace(session)
+            && let Err(why) = Box::pin(earlier.check_commits()).await
+        {
+            tracing::error!(%why, "the database differs from what this node last wrote");
+        }
+        Ok(())
+    }
+
+    fn id(&self) -> Option<u64> {
+        self.id
+    }
+
+    async fn mailboxes(&mut self) -> Result<Vec<String>, StoreError> {
+        self.session()?.commit(true, |client, _| async move { rows::names(&client).await }).await
+    }
+
+    async fn load(&mut self, mailbox: &str) -> Result<Vec<Row>, StoreError> {
+        let mut all: Vec<Row> = Vec::new();
+        loop {
+            let page = self.load_page(mailbox, all.last().map(|row| row.seq)).await?;
+            let is_last = page.len() < rows::PAGE_ROWS_MAX;
+            all.extend(page);
+            if is_last {
+                return Ok(all);
+            }
+        }
+    }
+
+    async fn load_page(&mut self, mailbox: &str, after: Option<Seq>) -> Result<Vec<Row>, StoreError> {
+        self.session()?
+            .commit(true, |client, holder| async move { rows::page(&client, holder, mailbox, after).await })
+            .await
+    }
+
+    async fn apply(&mut self, batch: Batch) -> Result<Applied, StoreError> {
+        let (session, batch) = (self.session()?, &batch);
+        if batch.changes.is_empty() && batch.reads.is_empty() {
+            return Ok(Applied::default());
+        }
+        // Sync read-only batches too: losing a commit in a crash restarts the service, which is too costly
+        // for a read.
+        let is_synced = batch.is_synced || batch.changes.is_empty();
+        session
+            .commit(is_synced, |client, holder| async move { rows::apply(&client, holder, batch).await })
+            .await
+    }
+
+    async fn close(&mut self) -> Result<(), StoreError> {
+        if let Some(session) = self.session.take() {
+            session.close().await;
+        }
+        Ok(())
+    }
+}
+
+/// Shows nothing of the URL, which may have a password.
+impl fmt::Debug for Postgres {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Postgres").finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests;

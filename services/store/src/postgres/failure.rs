@@ -1,0 +1,67 @@
+//! Classifies database errors as transient or permanent.
+
+use std::error::Error as _;
+
+use tokio_postgres::error::{DbError, Severity, SqlState};
+
+use crate::mailbox::StoreError;
+
+/// A failure with a human-readable reason.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Failure {
+    /// The connection is unusable, or the server rolled the transaction back for a transient reason.
+    #[error("{0}")]
+    Transient(String),
+    /// A retry would fail in the same way.
+    #[error("{0}")]
+    Permanent(String),
+}
+
+/// The error with its cause. The details of a server's error are left out: they may quote a row.
+pub(super) fn describe(error: &tokio_postgres::Error) -> String {
+    match (error.as_db_error(), error.source()) {
+        (Some(error), _) => error.message().to_owned(),
+        (None, Some(cause)) => format!("{error}: {cause}"),
+        (None, None) => error.to_string(),
+    }
+}
+
+fn is_transient(error: &DbError) -> bool {
+    let repeatable = [
+        SqlState::READ_ONLY_SQL_TRANSACTION,
+        SqlState::T_R_DEADLOCK_DETECTED,
+        SqlState::T_R_SERIALIZATION_FAILURE,
+    ];
+    // Class 08 is connection errors. PgBouncer uses it for all of its own errors.
+    matches!(error.parsed_severity(), Some(Severity::Fatal | Severity::Panic))
+        || error.code().code().starts_with("08")
+        || repeatable.contains(error.code())
+}
+
+// === impl Failure ===
+
+impl From<tokio_postgres::Error> for Failure {
+    fn from(error: tokio_postgres::Error) -> Self {
+        let why = describe(&error);
+        if error.is_closed() || error.as_db_error().is_some_and(is_transient) {
+            return Self::Transient(why);
+        }
+        Self::Permanent(match error.code() {
+            Some(&SqlState::UNDEFINED_TABLE) => {
+                format!("a table is missing ({why}); restore the database")
+            }
+            Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {
+                format!(
+                    "{why}; let the role own the database, or create the tables and grants of docs/operate/postgres.md"
+                )
+            }
+            _ => why,
+        })
+    }
+}
+
+impl From<Failure> for StoreError {
+    fn from(failure: Failure) -> Self {
+        Self::new(format!("PostgreSQL: {failure}"))
+    }
+}
