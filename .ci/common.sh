@@ -7,6 +7,7 @@ export CARGO_TERM_COLOR=${CARGO_TERM_COLOR:-never}
 export CARGO_INCREMENTAL=0
 # Line tables slow down compiling and linking, and a panic reports its line without them.
 export CARGO_PROFILE_DEV_DEBUG=false CARGO_PROFILE_BENCH_DEBUG=false
+export RUSTC_WORKSPACE_WRAPPER=$PWD/.ci/optimise
 # All workspaces share one target directory, and therefore their common dependencies.
 export CARGO_TARGET_DIR=$PWD/target
 export PYTHONDONTWRITEBYTECODE=1

@@ -293,6 +293,18 @@ where
         let terms = self.invocation.options.call_terms(self.invocation.method, node.config(), None, now)?;
         let head = self.invocation.options.one_way_head(node.config())?;
         let deadline = terms.deadline();
+        // Without layers, a send is queued before the lock on the pinned endpoint is released.
+        if let Some(pinned) = client.pinning().and_then(|pinning| pinning.try_endpoint())
+            && let Some(ReachedEndpoint::Local(local)) = &*pinned
+            && local.serves::<C>()
+            && !local.has_layers()
+            && local.inbox.try_admit(1)
+        {
+            self.invocation.options.set_destination(node.name());
+            let envelope =
+                envelope::<C>((self.make)(arguments), self.invocation.method, Conditions::one_way(head));
+            return local.send_own(envelope, now).map(|_no_layers| None);
+        }
         let mut attempts = client.new_attempts(terms);
         if let Some(pinning) = client.pinning() {
             return Ok(Some(self.start_pinned(Arc::clone(pinning), arguments, attempts, head)));

@@ -100,6 +100,9 @@ struct Queue {
     recent: RecentWork,
     /// Buffers of finished batches, for reuse. Dropped when the service is idle.
     spare_buffers: Vec<VecDeque<Envelope>>,
+    /// A buffer of one call, which a service keeps while it is idle. `None` for an entity, since there may be
+    /// very many of them.
+    idle_buffer: Option<VecDeque<Envelope>>,
     /// When the calls that the actor is processing were queued.
     current_queued_at: Option<Instant>,
     actor: Option<Mailbox>,
@@ -115,7 +118,9 @@ struct Queue {
 impl Inbox {
     /// Creates the named service's inbox with `capacity` slots. Rejected calls are reported to `events`.
     pub(crate) fn new(name: Arc<str>, capacity: usize, events: Arc<EventLog>) -> Self {
-        Self::with_slots(name, Arc::new(Semaphore::new(capacity)), capacity, events)
+        let mut inbox = Self::with_slots(name, Arc::new(Semaphore::new(capacity)), capacity, events);
+        inbox.queue.get_mut().idle_buffer = Some(VecDeque::new());
+        inbox
     }
 
     /// Creates the inbox of an entity. It shares the slots of `self`, so a call keeps its slot when it moves
@@ -131,6 +136,7 @@ impl Inbox {
             current_batch: None,
             recent: RecentWork::default(),
             spare_buffers: Vec::new(),
+            idle_buffer: None,
             current_queued_at: None,
             actor: None,
             is_actor_notified: false,
@@ -180,11 +186,13 @@ impl Inbox {
 
     /// Takes slots for `count` calls if they are free now and the estimated wait is too short to
     /// make any call late.
+    #[inline]
     pub(crate) fn admit_now(&self, count: usize) -> bool {
         self.throughput.estimate_wait() < OLDEST_MAX && self.try_admit(count)
     }
 
     /// Takes `count` slots if they are free now.
+    #[inline]
     pub(crate) fn try_admit(&self, count: usize) -> bool {
         let Ok(count) = u32::try_from(count) else { return false };
         self.slots.try_acquire_many(count).map(tokio::sync::SemaphorePermit::forget).is_ok()
@@ -238,6 +246,7 @@ impl Inbox {
     }
 
     /// Releases slots.
+    #[inline]
     pub(crate) fn release(&self, count: usize) {
         self.slots.add_permits(count);
     }
@@ -256,7 +265,7 @@ impl Inbox {
         match queue.waiting.back_mut() {
             Some(last) if last.can_take(scope, calls.len()) => last.calls.append(calls),
             _ => {
-                let buffer = queue.spare_buffers.pop().unwrap_or_default();
+                let buffer = queue.spare_buffer();
                 let calls = std::mem::replace(calls, buffer);
                 queue.waiting.push_back(Batch::new(Arc::clone(scope), calls, now));
             }
@@ -275,14 +284,29 @@ impl Inbox {
             return batch.refuse(&failure);
         }
         self.throughput.calls_waiting.fetch_add(batch.len(), Relaxed);
-        batch.calls = queue.spare_buffers.pop().unwrap_or_default();
+        batch.calls = queue.spare_buffer();
         queue.waiting.push_back(batch);
         queue.notify_actor();
     }
 
     /// Queues one call that holds a slot.
     pub(crate) fn push_one(&self, scope: &Arc<CallScope>, envelope: Envelope, now: Instant) {
-        self.push(scope, &mut VecDeque::from([envelope]), now);
+        let mut queue = self.queue.lock();
+        if queue.closed.is_some() {
+            drop(queue);
+            return self.push(scope, &mut VecDeque::from([envelope]), now);
+        }
+        self.throughput.calls_waiting.fetch_add(1, Relaxed);
+        match queue.waiting.back_mut() {
+            Some(last) if last.can_take(scope, 1) => last.calls.push_back(envelope),
+            _ => {
+                let mut calls = queue.spare_buffer();
+                calls.reserve_exact(1);
+                calls.push_back(envelope);
+                queue.waiting.push_back(Batch::new(Arc::clone(scope), calls, now));
+            }
+        }
+        queue.notify_actor();
     }
 
     /// Hands the queue to an actor that has just started.
@@ -338,6 +362,9 @@ impl Inbox {
             self.throughput.nanos_per_call.store(queue.recent.nanos_per_call(), Relaxed);
         }
         if queue.waiting.is_empty() {
+            if let Some(idle_buffer) = queue.idle_buffer.as_mut().filter(|_| buffer.capacity() == 1) {
+                *idle_buffer = buffer;
+            }
             self.become_idle(queue);
             return false;
         }
@@ -389,6 +416,7 @@ impl Inbox {
     }
 
     /// Whether the service has stopped, and so rejects all calls.
+    #[inline]
     pub(crate) fn is_closed(&self) -> bool {
         self.slots.is_closed()
     }
@@ -457,6 +485,11 @@ impl RecentWork {
 }
 
 impl Queue {
+    /// An empty buffer for a batch.
+    fn spare_buffer(&mut self) -> VecDeque<Envelope> {
+        self.spare_buffers.pop().or_else(|| self.idle_buffer.as_mut().map(std::mem::take)).unwrap_or_default()
+    }
+
     /// Notifies the actor of work, unless it has already been notified.
     fn notify_actor(&mut self) {
         if self.is_actor_notified {

@@ -6,12 +6,12 @@ use clap::{
 };
 use indicatif::MultiProgress;
 use qmesh::__cli::{args::NodeArgs, logs::LogFormat};
+use qmesh_demo as demo;
+use qmesh_terminal::{exit, output::OutputFormat};
 
 use crate::{
     commands::{self, mailbox, map, topic},
     connect::Target,
-    demo, exit,
-    output::OutputFormat,
     parse::addresses::HttpAddress,
 };
 

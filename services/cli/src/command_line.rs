@@ -7,6 +7,10 @@ use clap::{
     builder::StyledStr,
     error::{ContextKind, ContextValue, Error},
 };
+use qmesh_terminal::{
+    exit::{self, Problem},
+    output::{self, OutputFormat, has_colours},
+};
 
 use qmesh::__cli::{
     args::lenient,
@@ -15,8 +19,6 @@ use qmesh::__cli::{
 
 use crate::{
     args::Args,
-    exit::{self, Problem},
-    output::{self, OutputFormat, has_colours},
     parse::{paths, stock},
 };
 

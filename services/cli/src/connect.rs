@@ -12,19 +12,18 @@ use std::{net::IpAddr, path::Path, time::Duration};
 
 use clap::Args;
 use qmesh::{Address, ControlClient, ControlError, NodeInfo};
+use qmesh_terminal::{
+    exit::{Exit, Problem},
+    output::{OutputFormat, notice},
+    text,
+};
 use tokio::time::sleep;
 
 use self::{
     identity::{DataDir, IdentityArgs, NamedIdentity},
     race::{Candidate, FailedAttempt},
 };
-use crate::{
-    exit::{Exit, Problem},
-    health,
-    output::{OutputFormat, notice},
-    parse::names,
-    text,
-};
+use crate::{health, parse::names};
 
 /// Flags that select the node to connect to.
 #[derive(Debug, Args)]

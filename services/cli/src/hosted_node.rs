@@ -8,13 +8,12 @@ use qmesh::{
     DataDirError, Node, NodeBuilder, OpenConsole, StartError,
 };
 use qmesh_gateway::{__cli::GatewayArgs, Ports};
+use qmesh_terminal::{exit::Problem, output::OutputFormat};
 
 use crate::{
     buffered_log::BufferedLog,
     connect::identity::NodeIdentity,
-    exit::Problem,
     hosting::{self, Plan, StartupSummary},
-    output::OutputFormat,
     parse::names,
     process::Process,
     signals::{self, INTERRUPTED, Signals},

@@ -6,13 +6,13 @@ pub(crate) use qmesh::__cli::hosting::{Hosting, Plan};
 use qmesh::{Address, Node, NodeBuilder, OpenConsole};
 use qmesh_gateway::{PortAddress, Ports};
 use qmesh_services::Stock;
-use serde::Serialize;
-
-use crate::{
-    buffered_log::BufferedLog,
+use qmesh_terminal::{
     output::{self, OutputFormat, Shade, Table, TableCell, bold},
     text,
 };
+use serde::Serialize;
+
+use crate::buffered_log::BufferedLog;
 
 /// The startup summary of a node.
 #[derive(Debug, Serialize)]

@@ -5,14 +5,13 @@ use std::{net::SocketAddr, path::PathBuf};
 use qmesh::{Node, Rules, outside::PortCertificate};
 use qmesh_gateway::__cli::{GatewayArgs, parse_address, parse_rules};
 use qmesh_services::{Port, nats::NatsListener, outside::Callers, topics::Topics};
+use qmesh_terminal::{
+    exit::Problem,
+    output::{self, OutputFormat, bold},
+};
 use serde_json::json;
 
-use crate::{
-    exit::Problem,
-    hosted_node::HostedNode,
-    output::{self, OutputFormat, bold},
-    parse::paths,
-};
+use crate::{hosted_node::HostedNode, parse::paths};
 
 /// Flags for external listeners and their authentication.
 #[derive(Debug, clap::Args)]

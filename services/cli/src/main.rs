@@ -42,7 +42,7 @@ use std::process::ExitCode;
 use clap::CommandFactory as _;
 use qmesh::__cli::{Exporting, Probes, settings::Settings};
 use qmesh_demo as demo;
-use qmesh_terminal::{exit, next_steps, output, text};
+use qmesh_terminal::exit;
 
 use crate::{
     args::{Args, Command},

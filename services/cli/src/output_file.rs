@@ -2,9 +2,8 @@
 
 use std::path::Path;
 
+use qmesh_terminal::{exit::Problem, text};
 use tempfile::NamedTempFile;
-
-use crate::{exit::Problem, text};
 
 /// Creates a private temporary file next to `file`. It is removed on drop.
 pub(crate) fn create_temporary(file: &Path, force: bool) -> Result<NamedTempFile, Problem> {

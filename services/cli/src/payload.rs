@@ -5,9 +5,10 @@ use std::path::PathBuf;
 use anyhow::Context as _;
 use bytes::Bytes;
 use qmesh_services::{Content, topics::Header};
+use qmesh_terminal::exit::Problem;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
-use crate::{exit::Problem, parse::paths};
+use crate::parse::paths;
 
 /// Maximum payload size. One extra byte is read to detect an oversized payload.
 const PAYLOAD_BYTES_MAX: u64 = qmesh_services::mailbox::PAYLOAD_BYTES_MAX as u64;

@@ -4,8 +4,7 @@ use std::{fs, io, path::Path};
 
 use anyhow::Context as _;
 use qmesh_qtalk::{Address, Codec, Dialect, Dialer, Handlers, Peer, PeerConfig, Session};
-
-use crate::exit::{Exit, Problem};
+use qmesh_terminal::exit::{Exit, Problem};
 
 /// The peer's codec and dialect, which qtalk does not negotiate.
 #[derive(Clone, Copy, Debug, clap::Args)]

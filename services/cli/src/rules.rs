@@ -3,13 +3,13 @@
 use std::process::ExitCode;
 
 use qmesh::{Decision, Role, Rules};
-use serde_json::json;
-
-use crate::{
+use qmesh_terminal::{
     exit::Problem,
     output::{self, OutputFormat, notice},
-    parse::{method::Method, stock},
 };
+use serde_json::json;
+
+use crate::parse::{method::Method, stock};
 
 /// The end of `qmesh serve --help`.
 pub(crate) const HELP: &str = r#"An example for --authorize. A call is allowed if an [[allow]] rule matches it and no [[deny]] rule does:

@@ -3,9 +3,8 @@
 use std::{process::ExitCode, time::Duration};
 
 pub(crate) use qmesh::__cli::signals::{INTERRUPTED, Signals, TERMINATE, shut_down, work_until_signal};
+use qmesh_terminal::exit::TERMINATED;
 use tokio::time::sleep;
-
-use crate::exit::TERMINATED;
 
 /// Grace period for a cancelled command to notify the node.
 const CANCEL_GRACE: Duration = Duration::from_millis(50);

@@ -4,13 +4,11 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use qmesh::{ControlClient, DynamicError, MethodInfo, Receiver, StreamAnswer, StreamTimes};
+use qmesh_terminal::exit::{Exit, Problem};
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
-use crate::{
-    connect::{self, Target, identity::NamedIdentity},
-    exit::{Exit, Problem},
-};
+use crate::connect::{self, Target, identity::NamedIdentity};
 
 /// How long to wait for a service that the node does not know yet.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);

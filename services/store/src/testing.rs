@@ -1,6 +1,6 @@
 //! A simulated disk, and helpers for the tests of this crate and of the mailbox service.
 
-#![cfg_attr(not(test), expect(clippy::unwrap_used, reason = "only tests use this module"))]
+#![expect(clippy::unwrap_used, reason = "only tests use this module")]
 
 use std::{io, sync::Arc};
 

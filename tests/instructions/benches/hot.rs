@@ -128,7 +128,7 @@ fn directory_lookup(world: World) -> Counted<usize> {
     world.count(|world| world.look_up(black_box(TIMES as usize)))
 }
 
-#[library_benchmark(config = budget(116))]
+#[library_benchmark(config = budget(98))]
 #[bench::one_endpoint(remote_service())]
 fn endpoint_pick(world: World) -> Counted<usize> {
     world.count(|world| pick(&world.client, black_box(TIMES as usize)))
@@ -182,19 +182,19 @@ fn call_through_layers(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
 }
 
-#[library_benchmark(config = budget(3_830))]
+#[library_benchmark(config = budget(1_777))]
 #[bench::flat_out(local_service())]
 fn send_in_one_node(world: World) -> Counted<u64> {
     world.count(|world| world.send(black_box(TIMES)))
 }
 
-#[library_benchmark(config = budget(889))]
+#[library_benchmark(config = budget(956))]
 #[bench::flat_out(remote_service())]
 fn send_between_nodes(world: World) -> Counted<u64> {
     world.count(|world| world.send(black_box(TIMES)))
 }
 
-#[library_benchmark(config = quic_budget(8_735))]
+#[library_benchmark(config = quic_budget(9_608))]
 #[bench::by_64_callers(Loopback::warmed_by(Loopback::call))]
 fn call_over_quic(nodes: Loopback) -> Loopback {
     nodes.call(black_box(TIMES_OVER_QUIC));

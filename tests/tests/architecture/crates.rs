@@ -184,6 +184,10 @@ const RUNTIME: Crate = Crate {
         ("client/route", "a route owns its remote endpoints, which open channels with the route's state"),
         ("control/certificates", "a certificate request may be forwarded to other nodes"),
         ("events/follow", "the event log creates the event stream, which reads from the log"),
+        (
+            "service/actor/handlers",
+            "a state holds the functions that create its turns, which run on that state",
+        ),
         ("service/actor/keyed", "the runner hands off keyed calls, and gets them back if the key is local"),
         (
             "durable/entity",

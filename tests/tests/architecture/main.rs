@@ -83,72 +83,75 @@ const LIBRARIES: [&str; 9] = [
     "qmesh-services",
 ];
 
+/// Each package, with the packages that it may depend on.
+const ALLOWED: &[(&str, &[&str])] = &[
+    ("qmesh-transport", &[]),
+    ("qmesh-qtalk", &["qmesh-transport"]),
+    ("qmesh-discovery", &["qmesh-transport"]),
+    ("qmesh-macros", &[]),
+    ("qmesh", &["qmesh-transport", "qmesh-discovery", "qmesh-macros"]),
+    ("qmesh-ingress", &["qmesh"]),
+    ("qmesh-store", &["qmesh"]),
+    ("qmesh-services", &["qmesh", "qmesh-ingress", "qmesh-store"]),
+    ("qmesh-terminal", &["qmesh"]),
+    ("qmesh-demo", &["qmesh", "qmesh-terminal"]),
+    ("qmesh-replicas", &["qmesh", "qmesh-ingress"]),
+    ("qmesh-build", &[]),
+    ("qmesh-schema", &["qmesh"]),
+    ("qmesh-gateway", &["qmesh", "qmesh-qtalk", "qmesh-ingress", "qmesh-replicas", "qmesh-schema"]),
+    (
+        "qmesh-cli",
+        &[
+            "qmesh",
+            "qmesh-qtalk",
+            "qmesh-replicas",
+            "qmesh-services",
+            "qmesh-schema",
+            "qmesh-gateway",
+            "qmesh-demo",
+            "qmesh-terminal",
+        ],
+    ),
+    (
+        "qmesh-examples",
+        &[
+            "qmesh",
+            "qmesh-qtalk",
+            "qmesh-replicas",
+            "qmesh-services",
+            "qmesh-store",
+            "qmesh-schema",
+            "qmesh-gateway",
+            "qmesh-build",
+        ],
+    ),
+    (
+        "qmesh-tests",
+        &[
+            "qmesh",
+            "qmesh-services",
+            "qmesh-store",
+            "qmesh-transport",
+            "qmesh-discovery",
+            "qmesh-build",
+            "qmesh-test-support",
+            "qmesh-node-features",
+        ],
+    ),
+    (
+        "qmesh-durable-tests",
+        &["qmesh", "qmesh-gateway", "qmesh-services", "qmesh-store", "qmesh-test-support"],
+    ),
+    ("qmesh-interop", &["qmesh", "qmesh-gateway", "qmesh-build"]),
+    ("qmesh-features", &[]),
+    ("qmesh-node-features", &["qmesh", "qmesh-transport", "qmesh-discovery", "qmesh-features"]),
+    ("qmesh-test-support", &[]),
+    ("qmesh-rustc-command", &[]),
+];
+
 #[test]
 fn packages_depend_in_one_direction() {
-    let allowed: BTreeMap<&str, &[&str]> = BTreeMap::from([
-        ("qmesh-transport", &[][..]),
-        ("qmesh-qtalk", &["qmesh-transport"]),
-        ("qmesh-discovery", &["qmesh-transport"]),
-        ("qmesh-macros", &[]),
-        ("qmesh", &["qmesh-transport", "qmesh-discovery", "qmesh-macros"]),
-        ("qmesh-ingress", &["qmesh"]),
-        ("qmesh-store", &["qmesh"]),
-        ("qmesh-services", &["qmesh", "qmesh-ingress", "qmesh-store"]),
-        ("qmesh-terminal", &["qmesh"]),
-        ("qmesh-demo", &["qmesh", "qmesh-terminal"]),
-        ("qmesh-replicas", &["qmesh", "qmesh-ingress"]),
-        ("qmesh-build", &[]),
-        ("qmesh-schema", &["qmesh"]),
-        ("qmesh-gateway", &["qmesh", "qmesh-qtalk", "qmesh-ingress", "qmesh-replicas", "qmesh-schema"]),
-        (
-            "qmesh-cli",
-            &[
-                "qmesh",
-                "qmesh-qtalk",
-                "qmesh-replicas",
-                "qmesh-services",
-                "qmesh-schema",
-                "qmesh-gateway",
-                "qmesh-demo",
-                "qmesh-terminal",
-            ],
-        ),
-        (
-            "qmesh-examples",
-            &[
-                "qmesh",
-                "qmesh-qtalk",
-                "qmesh-replicas",
-                "qmesh-services",
-                "qmesh-store",
-                "qmesh-schema",
-                "qmesh-gateway",
-                "qmesh-build",
-            ],
-        ),
-        (
-            "qmesh-tests",
-            &[
-                "qmesh",
-                "qmesh-services",
-                "qmesh-store",
-                "qmesh-transport",
-                "qmesh-discovery",
-                "qmesh-build",
-                "qmesh-test-support",
-                "qmesh-node-features",
-            ],
-        ),
-        (
-            "qmesh-durable-tests",
-            &["qmesh", "qmesh-gateway", "qmesh-services", "qmesh-store", "qmesh-test-support"],
-        ),
-        ("qmesh-interop", &["qmesh", "qmesh-gateway", "qmesh-build"]),
-        ("qmesh-features", &[]),
-        ("qmesh-node-features", &["qmesh", "qmesh-transport", "qmesh-discovery", "qmesh-features"]),
-        ("qmesh-test-support", &[]),
-        ("qmesh-rustc-command", &[]),
-    ]);
+    let allowed: BTreeMap<_, _> = ALLOWED.iter().copied().collect();
     let packages = packages();
     let mut rule =
         Rule::new("transport <- discovery <- runtime <- ingress <- services <- { cli, examples, tests }");

@@ -190,6 +190,7 @@ impl TakenBatch {
     }
 
     /// Releases the slots of finished calls, and returns the calls that have not started to the queue.
+    #[inline]
     pub(super) fn hand_back(&mut self) {
         self.is_unstarted = false;
         self.inbox.release(std::mem::take(&mut self.slots_to_release));

@@ -15,6 +15,11 @@ use std::{
 
 use clap::Subcommand;
 use qmesh::{Authority, Credentials, IdentityError, IssueOptions, PrivateKey, Role};
+use qmesh_terminal::{
+    exit::{Exit, Problem},
+    output::{self, OutputFormat, Shade, Table, TableCell, bold},
+    text,
+};
 use serde_json::json;
 
 use crate::{
@@ -22,13 +27,10 @@ use crate::{
         authority::{AuthorityArgs, MeshArgs},
         identity,
     },
-    exit::{Exit, Problem},
-    output::{self, OutputFormat, Shade, Table, TableCell, bold},
     parse::{
         encoding,
         names::{self, Name},
     },
-    text,
 };
 
 /// Arguments of `qmesh ca`.

@@ -11,14 +11,16 @@ use qmesh::{
     CallError, ControlClient, ControlError, Failure, HumanDuration, Json, MethodInfo, Reason, ServiceError,
     StreamTimes, Telemetry,
 };
+use qmesh_terminal::{
+    exit::{Exit, Problem},
+    output::{self, OutputFormat},
+};
 use tokio::time::{Instant, sleep};
 
 use self::input::Arguments;
 use crate::{
     commands::services::{self, UnknownService},
     connect::Target,
-    exit::{Exit, Problem},
-    output::{self, OutputFormat},
     parse::{
         durations,
         method::Method,

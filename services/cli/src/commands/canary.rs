@@ -7,12 +7,14 @@ use qmesh::{
     HumanDuration,
     policy::{CanaryState, CanaryStatus},
 };
+use qmesh_terminal::{
+    exit::{Exit, Problem},
+    output::{self, OutputFormat, Shade, bold, notice, shaded},
+};
 use tokio::time::{Instant, sleep};
 
 use crate::{
     connect::Target,
-    exit::{Exit, Problem},
-    output::{self, OutputFormat, Shade, bold, notice, shaded},
     parse::{durations, names},
 };
 

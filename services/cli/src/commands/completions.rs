@@ -3,8 +3,7 @@
 use std::process::ExitCode;
 
 use clap_complete::Shell;
-
-use crate::output;
+use qmesh_terminal::output;
 
 /// Arguments of `qmesh completions`.
 #[derive(Debug, clap::Args)]

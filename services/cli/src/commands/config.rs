@@ -4,8 +4,7 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 use qmesh::__cli::{args::NodeArgs, settings::Settings, show};
-
-use crate::output::OutputFormat;
+use qmesh_terminal::output::OutputFormat;
 
 /// Arguments of `qmesh config`.
 #[derive(Debug, clap::Args)]

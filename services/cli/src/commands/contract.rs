@@ -10,8 +10,7 @@ mod show;
 use std::process::ExitCode;
 
 use clap::Subcommand;
-
-use crate::output::OutputFormat;
+use qmesh_terminal::output::OutputFormat;
 
 /// Arguments of `qmesh contract`.
 #[derive(Debug, clap::Args)]

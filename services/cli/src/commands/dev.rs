@@ -14,19 +14,21 @@ use qmesh::{__cli::console::ConsoleArgs, Node, OpenConsole, StartError};
 use qmesh_gateway::{__cli::GatewayArgs, Ports};
 use qmesh_replicas::ReplicaService;
 use qmesh_services::{Stock, store::Configured};
+use qmesh_terminal::{
+    exit::Problem,
+    next_steps::{self, NextStep},
+    output::{self, OutputFormat},
+    text,
+};
 use tokio::time::{Instant, sleep};
 
 use crate::{
     commands::map,
     connect::identity::DataDir,
-    exit::Problem,
     hosting::{self, Hosting, Plan, StartupSummary},
-    next_steps::{self, NextStep},
-    output::{self, OutputFormat},
     parse::names::{self, Name},
     process::Process,
     signals::{self, Signals},
-    text,
 };
 
 /// Commands to suggest once the node is running.

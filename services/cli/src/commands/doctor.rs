@@ -3,15 +3,14 @@
 use std::{collections::BTreeMap, process::ExitCode};
 
 use qmesh::{ControlClient, Diagnosis, Severity};
-use serde_json::json;
-
-use crate::{
-    connect::Target,
+use qmesh_terminal::{
     exit::{Exit, Problem},
     output::{self, OutputFormat, Shade, coloured, faint, has_colours},
-    session_path::SessionPath,
     text,
 };
+use serde_json::json;
+
+use crate::{connect::Target, session_path::SessionPath};
 
 /// Arguments of `qmesh doctor`.
 #[derive(Debug, clap::Args)]

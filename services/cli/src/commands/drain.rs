@@ -7,15 +7,17 @@ use qmesh::{
     policy::{Change, Drained, DrainedLoad, PolicyStatus},
 };
 use qmesh_services::mailbox;
+use qmesh_terminal::{
+    exit::{Exit, Problem},
+    output::{self, OutputFormat},
+    text,
+};
 use tokio::time::{Instant, sleep};
 
 use super::policy::change::{Editor, STATUS_INTERVAL, report};
 use crate::{
     connect::authority::MeshArgs,
-    exit::{Exit, Problem},
-    output::{self, OutputFormat},
     parse::{durations, names},
-    text,
 };
 
 /// Arguments of `qmesh drain`.

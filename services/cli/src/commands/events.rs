@@ -6,12 +6,12 @@ use std::{collections::BTreeSet, io, process::ExitCode, time::Duration};
 
 use jiff::Timestamp;
 use qmesh::{__cli::local_time, ControlClient, ControlError, Happened, MeshEvent, Severity};
+use qmesh_terminal::output::{self, Columns, OutputFormat, Shade, coloured, has_colours, notice};
 use tokio::time::sleep;
 
 use self::merge::EventMerger;
 use crate::{
     connect::Target,
-    output::{self, Columns, OutputFormat, Shade, coloured, has_colours, notice},
     parse::{moments, names, one_of::OneOf},
 };
 

@@ -6,10 +6,10 @@ use clap::ValueEnum;
 use qmesh::{__cli::args::NodeArgs, Address};
 use qmesh_gateway::__cli::GatewayArgs;
 use qmesh_services::tunnel::{DRAIN_MAX, Exposure};
+use qmesh_terminal::output::OutputFormat;
 
 use crate::{
     hosted_node::{HostedNode, InstanceArgs, NodeSpec},
-    output::OutputFormat,
     parse::{durations, plain},
     process::Process,
 };

@@ -6,13 +6,15 @@ use clap::ValueEnum;
 use qmesh::{__cli::args::NodeArgs, Address, Node};
 use qmesh_gateway::__cli::GatewayArgs;
 use qmesh_services::tunnel::{Forwarder, Forwarding, Protocol};
+use qmesh_terminal::{
+    exit::Problem,
+    output::{self, OutputFormat, bold},
+};
 use serde::Serialize;
 use tokio::task::JoinSet;
 
 use crate::{
-    exit::Problem,
     hosted_node::{HostedNode, NodeSpec},
-    output::{self, OutputFormat, bold},
     parse::plain,
     process::Process,
 };

@@ -7,10 +7,10 @@ use std::{
 
 use qmesh::__cli::args::NodeArgs;
 use qmesh_gateway::__cli::{GatewayArgs, parse_address};
+use qmesh_terminal::output::OutputFormat;
 
 use crate::{
     hosted_node::{HostedNode, NodeSpec},
-    output::OutputFormat,
     process::Process,
 };
 

@@ -2,14 +2,13 @@
 
 use std::process::ExitCode;
 
-use serde_json::json;
-
-use crate::{
-    connect::Target,
+use qmesh_terminal::{
     exit::{Exit, Problem},
-    health,
     output::{self, OutputFormat},
 };
+use serde_json::json;
+
+use crate::{connect::Target, health};
 
 /// Arguments of `qmesh health`.
 #[derive(Debug, clap::Args)]

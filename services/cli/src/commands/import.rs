@@ -8,11 +8,10 @@ use std::{ffi::OsString, path::PathBuf, process::ExitCode, str::FromStr, time::D
 use qmesh::__cli::args::NodeArgs;
 use qmesh_gateway::{__cli::GatewayArgs, import::Target, qtalk::publish::PeerMethod};
 use qmesh_qtalk::Address;
+use qmesh_terminal::output::OutputFormat;
 
 use self::{grpc::GrpcArgs, qtalk::QtalkProgram};
-use crate::{
-    hosted_node::InstanceArgs, output::OutputFormat, parse::durations, peer::PeerFormat, process::Process,
-};
+use crate::{hosted_node::InstanceArgs, parse::durations, peer::PeerFormat, process::Process};
 
 /// Arguments of `qmesh import`.
 #[derive(Debug, clap::Args)]

@@ -3,15 +3,15 @@
 use std::{io::Read as _, process::ExitCode};
 
 use qmesh::{Identity, Invitation, JoinError, Role};
-use serde_json::json;
-
-use crate::{
-    connect::identity::DataDir,
+use qmesh_terminal::{
     exit::{Exit, Problem},
     next_steps::data_dir_flag,
     output::{self, OutputFormat, bold},
     text,
 };
+use serde_json::json;
+
+use crate::connect::identity::DataDir;
 
 /// Maximum size of a token on standard input. A valid token has fewer than 3000 characters.
 const TOKEN_BYTES_MAX: u64 = 64 << 10;

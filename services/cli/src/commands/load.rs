@@ -7,6 +7,10 @@ use std::{collections::BTreeMap, convert::Infallible, process::ExitCode, time::D
 use heck::ToSnakeCase as _;
 use qmesh::{Failure, Node};
 use qmesh_services::Stock;
+use qmesh_terminal::{
+    exit::Problem,
+    output::{self, OutputFormat},
+};
 use serde::Serialize;
 use tokio::{
     sync::watch,
@@ -17,9 +21,7 @@ use tokio::{
 use self::schedule::{Schedule, Start, Timing};
 use crate::{
     connect::identity::{IdentityArgs, NodeIdentity},
-    exit::Problem,
     hosting::{self, Hosting, Plan},
-    output::{self, OutputFormat},
     parse::{
         names::{self, Name},
         stock,

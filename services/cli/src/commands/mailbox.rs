@@ -15,15 +15,14 @@ use std::process::ExitCode;
 
 use clap::Subcommand;
 use qmesh_services::mailbox::Settings;
+use qmesh_terminal::{
+    output::{self, OutputFormat},
+    text,
+};
 use serde_json::json;
 
 use self::connection::{MailboxConnection, MailboxTarget};
-use crate::{
-    output::{self, OutputFormat},
-    process::Process,
-    signals::run_until_interrupted,
-    text,
-};
+use crate::{process::Process, signals::run_until_interrupted};
 
 /// Arguments of `qmesh mailbox`.
 #[derive(Debug, clap::Args)]
@@ -119,7 +118,7 @@ pub(crate) struct Forget {
 /// Runs the command.
 ///
 /// # Errors
-/// A [`Problem`](crate::exit::Problem) whose exit code reflects the outcome of the call.
+/// A [`Problem`](qmesh_terminal::exit::Problem) whose exit code reflects the outcome of the call.
 pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> anyhow::Result<ExitCode> {
     match args.action {
         Action::Serve(args) => Box::pin(serve::run(*args, process, output)).await,

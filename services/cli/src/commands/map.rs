@@ -10,14 +10,16 @@ use qmesh_replicas::{
     Error,
     front::{Counter, MapEntry, Notice, NoticeKind, Page},
 };
+use qmesh_terminal::{
+    exit::{Exit, Problem},
+    output::{self, OutputFormat, Printer, Shade, Table, TableCell},
+};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 pub(crate) use self::serve::SERVICES;
 use crate::{
     connect::Target,
-    exit::{Exit, Problem},
-    output::{self, OutputFormat, Printer, Shade, Table, TableCell},
     parse::durations,
     process::Process,
     signals::run_until_interrupted,

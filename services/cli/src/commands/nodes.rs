@@ -3,15 +3,13 @@
 use std::{process::ExitCode, time::Duration};
 
 use qmesh::NodeInfo;
-use tokio::time::timeout;
-
-use crate::{
-    connect::Target,
-    health,
+use qmesh_terminal::{
     output::{self, OutputFormat, Shade, Table, TableCell, faint},
-    session_path::SessionPath,
     text,
 };
+use tokio::time::timeout;
+
+use crate::{connect::Target, health, session_path::SessionPath};
 
 /// Timeout for asking the other nodes which peers they refuse.
 const OTHER_REPORTS_TIMEOUT: Duration = Duration::from_millis(500);

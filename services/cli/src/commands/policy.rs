@@ -13,15 +13,17 @@ use qmesh::{
     ControlClient,
     policy::{Change, Policy, Remark},
 };
+use qmesh_terminal::{
+    exit::{Exit, Problem},
+    output::{self, OutputFormat, Shade, notice, shaded},
+    text,
+};
 use serde_json::json;
 use similar::TextDiff;
 
 use crate::{
     connect::{Target, authority::MeshArgs},
-    exit::{Exit, Problem},
-    output::{self, OutputFormat, Shade, notice, shaded},
     parse::encoding,
-    text,
 };
 
 /// Arguments of `qmesh policy`.

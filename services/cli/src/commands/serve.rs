@@ -5,12 +5,11 @@ use std::process::ExitCode;
 use qmesh::__cli::{args::NodeArgs, rules::read};
 use qmesh_gateway::__cli::GatewayArgs;
 use qmesh_services::Stock;
+use qmesh_terminal::{exit::Problem, output::OutputFormat};
 
 use crate::{
-    exit::Problem,
     hosted_node::{HostedNode, InstanceArgs, NodeSpec},
     hosting,
-    output::OutputFormat,
     parse::stock,
     process::Process,
     rules,

@@ -4,11 +4,13 @@
 use std::{process::ExitCode, time::Duration};
 
 use qmesh::{ControlClient, ControlError, MethodInfo, ServiceInfo};
+use qmesh_terminal::{
+    exit::{Exit, Problem},
+    output::{self, OutputFormat, Shade, Table, TableCell, faint},
+};
 
 use crate::{
     connect::Target,
-    exit::{Exit, Problem},
-    output::{self, OutputFormat, Shade, Table, TableCell, faint},
     parse::names::{self, Match},
 };
 

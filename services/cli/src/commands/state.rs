@@ -6,14 +6,16 @@ use std::{collections::BTreeMap, path::PathBuf, process::ExitCode};
 
 use clap::Subcommand;
 use qmesh::{__cli::local_time, CallError, Code, ControlClient, Json, ServiceError, Status, durable::Listed};
+use qmesh_terminal::{
+    exit::{Exit, Problem},
+    output::{self, OutputFormat, Shade, Table, TableCell},
+};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 
 use crate::{
     commands::services,
     connect::{Target, identity::client_identity},
-    exit::{Exit, Problem},
-    output::{self, OutputFormat, Shade, Table, TableCell},
     parse::paths,
     pretty,
     stock_calls::{TIMEOUTS, connect_to_server},

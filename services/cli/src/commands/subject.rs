@@ -4,9 +4,8 @@ use std::process::ExitCode;
 
 use clap::builder::NonEmptyStringValueParser;
 use qmesh_gateway::JwtIssuer;
+use qmesh_terminal::output::{self, OutputFormat};
 use serde_json::json;
-
-use crate::output::{self, OutputFormat};
 
 /// Arguments of `qmesh subject`.
 #[derive(Debug, clap::Args)]

@@ -8,16 +8,15 @@ use std::{
 };
 
 use qmesh::{__cli::local_time, ControlClient, ControlError, Failure, Reason, Tap, Tapped};
-use serde_json::json;
-use tokio::time::sleep;
-
-use crate::{
-    commands::services,
-    connect::Target,
+use qmesh_terminal::{
     exit::{Exit, Problem},
     output::{self, Columns, OutputFormat, Printer, Shade, notice},
     text,
 };
+use serde_json::json;
+use tokio::time::sleep;
+
+use crate::{commands::services, connect::Target};
 
 /// Arguments of `qmesh tap`.
 #[derive(Debug, clap::Args)]

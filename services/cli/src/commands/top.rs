@@ -11,6 +11,11 @@ use qmesh::{
     ControlClient, Finding,
     rates::{MeshRates, Window},
 };
+use qmesh_terminal::{
+    exit::Problem,
+    output::{self, OutputFormat},
+    text,
+};
 use ratatui::{
     DefaultTerminal,
     crossterm::event::{self, Event, KeyEventKind},
@@ -22,9 +27,6 @@ use tokio::{
 
 use crate::{
     connect::Target,
-    exit::Problem,
-    output::{self, OutputFormat},
-    text,
     top::{self, KeyAction, ViewState},
 };
 

@@ -10,19 +10,21 @@ use qmesh_services::{
     Content,
     topics::{Event, NodeReport, Published, SERVICE, Subscribe, TopicError, Topics, WhenSlow},
 };
+use qmesh_terminal::{
+    exit::{Exit, Problem},
+    output::{self, OutputFormat, Printer, Shade, Table, TableCell},
+    text,
+};
 use serde_json::json;
 
 use crate::{
     connect::Target,
-    exit::{Exit, Problem},
     hosted_node::{HostedNode, NodeSpec},
     listeners::{self, ListenerArgs},
-    output::{self, OutputFormat, Printer, Shade, Table, TableCell},
     payload::{PayloadArgs, one_line},
     process::Process,
     signals::run_until_interrupted,
     stock_calls::{open_stream, serving_nodes, suggest_start_command},
-    text,
 };
 
 /// Call timeout. It exceeds the ten seconds that a publisher waits for a slow subscriber.

@@ -8,14 +8,16 @@ use std::{cmp::Reverse, collections::BTreeSet, process::ExitCode, time::Duration
 
 use jiff::Timestamp;
 use qmesh::{__cli::local_time, ControlClient, HumanDuration, TraceFilter, TraceInfo, TraceRow};
+use qmesh_terminal::{
+    output::{self, OutputFormat, Shade, Table, TableCell, faint, notice},
+    text,
+};
 
 use selection::select;
 
 use crate::{
     connect::Target,
-    output::{self, OutputFormat, Shade, Table, TableCell, faint, notice},
     parse::{durations, moments, names, one_of::OneOf},
-    text,
 };
 
 /// Arguments of `qmesh trace`.

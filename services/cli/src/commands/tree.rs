@@ -3,14 +3,16 @@
 use std::{collections::BTreeMap, process::ExitCode};
 
 use qmesh::{ActorInfo, ActorRow, ActorState, Failure, Reason};
+use qmesh_terminal::{
+    exit::{Exit, Problem},
+    output::{self, OutputFormat, Shade, Table, TableCell, faint},
+    text,
+};
 use serde_json::json;
 
 use crate::{
     branches::branches,
     connect::{self, Target},
-    exit::{Exit, Problem},
-    output::{self, OutputFormat, Shade, Table, TableCell, faint},
-    text,
 };
 
 /// Arguments of `qmesh tree`.

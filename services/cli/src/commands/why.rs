@@ -4,9 +4,8 @@ mod story;
 
 use std::process::ExitCode;
 
-use crate::{
-    commands::trace::retained,
-    connect::Target,
+use crate::{commands::trace::retained, connect::Target};
+use qmesh_terminal::{
     output::{self, OutputFormat, Shade, Table, TableCell, bold, faint, shaded},
     text,
 };

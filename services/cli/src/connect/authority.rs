@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 
 use qmesh::{Authority, ControlClient, Identity, IdentityError};
+use qmesh_terminal::text;
 
 use super::{
     Target,
     identity::{self, DataDir, NamedIdentity},
 };
-use crate::text;
 
 /// The client name of commands that hold the CA.
 const CLIENT_NAME: &str = "ca";
@@ -61,6 +61,6 @@ impl AuthorityArgs {
     /// Returns the flags that make a suggested command use the same CA.
     pub(crate) fn flags(&self) -> String {
         let dir = self.dir.as_ref().map(|dir| format!(" --dir {}", text::path(dir)));
-        dir.unwrap_or_else(|| crate::next_steps::data_dir_flag(&self.data_dir))
+        dir.unwrap_or_else(|| qmesh_terminal::next_steps::data_dir_flag(&self.data_dir))
     }
 }

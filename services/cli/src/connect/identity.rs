@@ -6,8 +6,7 @@ pub(crate) use qmesh::__cli::identity::{
     DataDir, IdentityArgs, NodeIdentity, name_authority_file, name_certificate_file,
 };
 use qmesh::{__cli::identity::permission_denied, Identity, Role};
-
-use crate::exit::{Exit, Problem};
+use qmesh_terminal::exit::{Exit, Problem};
 
 /// The client name used when the CLI has no certificate of its own.
 const CLIENT_NAME: &str = "cli";

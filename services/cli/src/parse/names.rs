@@ -4,8 +4,7 @@ use std::collections::BTreeSet;
 
 use qmesh::__cli::parse::names::to_node_name;
 pub(crate) use qmesh::__cli::parse::names::{Match, Name, did_you_mean, find, join};
-
-use crate::{
+use qmesh_terminal::{
     exit::Problem,
     output::{OutputFormat, notice},
 };

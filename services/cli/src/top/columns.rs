@@ -3,8 +3,7 @@
 use qmesh::rates::{
     CallerRow, Calls, EdgeRow, EndpointRow, HumanRate, HumanShare, MethodRow, NodeRow, ServiceRow, failures,
 };
-
-use crate::text;
+use qmesh_terminal::text;
 
 /// A row type of a table.
 pub(super) trait TableRow: Sized + 'static {

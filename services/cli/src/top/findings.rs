@@ -2,6 +2,7 @@
 //! on a separate page.
 
 use qmesh::{Finding, Severity};
+use qmesh_terminal::text;
 use ratatui::{
     Frame,
     layout::Rect,
@@ -10,10 +11,7 @@ use ratatui::{
     widgets::{Block, BorderType, Paragraph, Wrap},
 };
 
-use crate::{
-    text,
-    top::view_state::{Detail, ViewState},
-};
+use crate::top::view_state::{Detail, ViewState};
 
 /// Maximum number of findings in the banner above the tables.
 const BANNER_MAX: usize = 3;

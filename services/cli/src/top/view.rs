@@ -1,6 +1,7 @@
 //! The screen of `qmesh top`.
 
 use qmesh::rates::{EndpointRow, HumanRate, HumanShare, MeshRates, NodeRow, ServiceRow};
+use qmesh_terminal::text;
 use ratatui::{
     Frame,
     layout::{Alignment, Constraint, Layout, Rect},
@@ -9,13 +10,10 @@ use ratatui::{
     widgets::{Block, BorderType, Cell, Clear, Paragraph, Row, Table as Widget, TableState},
 };
 
-use crate::{
-    text,
-    top::{
-        columns::{Column, TableRow, Tone},
-        findings,
-        view_state::{self, Detail, HISTORY_MAX, Pane, Table, ViewState},
-    },
+use crate::top::{
+    columns::{Column, TableRow, Tone},
+    findings,
+    view_state::{self, Detail, HISTORY_MAX, Pane, Table, ViewState},
 };
 
 /// Below this height, only one table is shown.

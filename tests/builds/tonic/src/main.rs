@@ -30,7 +30,11 @@ impl cart_server::Cart for Basket {
 async fn main() -> Result<(), Box<dyn Error>> {
     let identity = Identity::from_pem(fs::read("cert.pem")?, fs::read("key.pem")?);
     let clients = Certificate::from_pem(fs::read("ca.pem")?);
-    let mut server = Server::builder().tls_config(ServerTlsConfig::new().identity(identity).client_ca_root(clients))?;
-    server.add_service(cart_server::CartServer::new(Basket::default())).serve("127.0.0.1:50051".parse()?).await?;
+    let mut server =
+        Server::builder().tls_config(ServerTlsConfig::new().identity(identity).client_ca_root(clients))?;
+    server
+        .add_service(cart_server::CartServer::new(Basket::default()))
+        .serve("127.0.0.1:50051".parse()?)
+        .await?;
     Ok(())
 }

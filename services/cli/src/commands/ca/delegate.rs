@@ -3,15 +3,17 @@
 use std::path::PathBuf;
 
 use qmesh::{Authority, IdentityError};
+use qmesh_terminal::{
+    exit::{Exit, Problem},
+    output::{self, OutputFormat, bold},
+    text,
+};
 use serde_json::json;
 
 use super::AuthorityArgs;
 use crate::{
     connect::identity,
-    exit::{Exit, Problem},
-    output::{self, OutputFormat, bold},
     parse::names::{self, Name},
-    text,
 };
 
 /// Arguments of `qmesh ca delegate`.

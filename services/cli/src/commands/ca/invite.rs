@@ -1,13 +1,15 @@
 //! `qmesh ca invite`: prints a token that a new host exchanges for a certificate.
 
 use qmesh::{Address, Issuer, Role};
+use qmesh_terminal::{
+    exit::{Exit, Problem},
+    output::{self, OutputFormat, notice},
+};
 use serde_json::json;
 
 use super::AuthorityArgs;
 use crate::{
     connect::{self, identity},
-    exit::{Exit, Problem},
-    output::{self, OutputFormat, notice},
     parse::{
         addresses::{self, List},
         names::{self, Name},

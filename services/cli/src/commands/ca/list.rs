@@ -1,13 +1,13 @@
 //! `qmesh ca list`: lists the issued certificates and the revocations.
 
 use qmesh::{__cli::local_time, Authority, RevocationList, RevokedOwner, diagnostics::IssuedInfo};
+use qmesh_terminal::output::{self, OutputFormat, Shade, Table, TableCell, bold, notice};
 use serde_json::{Value, json};
 
 use super::{
     MeshArgs,
     inventory::{Inventory, State},
 };
-use crate::output::{self, OutputFormat, Shade, Table, TableCell, bold, notice};
 
 /// Number of characters of a key id in the table.
 const ID_CHARS: usize = 8;

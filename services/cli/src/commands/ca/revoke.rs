@@ -3,16 +3,16 @@
 use std::{process::ExitCode, time::Duration};
 
 use qmesh::{Authority, ControlClient, ControlError, RevocationList, Role};
+use qmesh_terminal::{
+    exit::{Exit, Problem},
+    output::{self, OutputFormat, bold, notice},
+    text,
+};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::{MeshArgs, inventory::Inventory};
-use crate::{
-    exit::{Exit, Problem},
-    output::{self, OutputFormat, bold, notice},
-    parse::names::{self, Name},
-    text,
-};
+use crate::parse::names::{self, Name};
 
 /// Arguments of `qmesh ca revoke`.
 #[derive(Debug, clap::Args)]

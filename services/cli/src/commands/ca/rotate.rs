@@ -3,6 +3,11 @@
 use std::{collections::BTreeMap, process::ExitCode, time::Duration};
 
 use qmesh::{Authority, ControlClient, diagnostics::CertificateReport, policy::Change};
+use qmesh_terminal::{
+    exit::{Exit, Problem},
+    output::{self, OutputFormat, bold, notice},
+    text,
+};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
@@ -10,11 +15,6 @@ use super::{
     MeshArgs,
     inventory::{Inventory, State},
     revoke::adopt_newer_list,
-};
-use crate::{
-    exit::{Exit, Problem},
-    output::{self, OutputFormat, bold, notice},
-    text,
 };
 
 /// Arguments of `qmesh ca rotate`.

@@ -11,17 +11,17 @@ use bytes::{Bytes, BytesMut};
 use qmesh::{HumanDuration, Json, stream};
 use qmesh_gateway::qtalk::{frame_of_json, json_of_frame};
 use qmesh_qtalk::{CallError, Codec, FrameError, FrameReader, FrameWriter, Peer, Reply, Target};
+use qmesh_terminal::{
+    exit::{Exit, Problem},
+    output::{OutputFormat, Printer},
+};
 use tokio::{
     io::AsyncReadExt as _,
     time::{Instant, timeout, timeout_at},
 };
 
 use super::{Args, input, print_answer};
-use crate::{
-    exit::{Exit, Problem},
-    output::{OutputFormat, Printer},
-    peer,
-};
+use crate::peer;
 
 /// Timeout for closing the session, which flushes the data queued for the peer.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);

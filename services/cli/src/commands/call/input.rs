@@ -10,18 +10,14 @@ use std::{
 };
 
 use qmesh::{Failure, Json, MethodInfo, Outcome, Reason, Sender};
+use qmesh_terminal::{exit::Problem, output, text};
 use serde::de::IgnoredAny;
 use tokio::{io::AsyncReadExt as _, sync::mpsc, time::timeout};
 
 use super::signature::parameters;
-use crate::{
-    exit::Problem,
-    output,
-    parse::{
-        encoding,
-        json::{NotJson, VALUE_MAX, Values, shorten},
-    },
-    text,
+use crate::parse::{
+    encoding,
+    json::{NotJson, VALUE_MAX, Values, shorten},
 };
 
 /// The arguments as they were typed.

@@ -5,13 +5,13 @@ use std::{cell::Cell, time::Duration};
 use qmesh::{
     CallError, ControlClient, Failure, Json, MethodInfo, Reason, Receiver, StreamAnswer, StreamTimes, stream,
 };
-use tokio::time::timeout;
-
-use super::{input, print_answer, problem};
-use crate::{
+use qmesh_terminal::{
     exit::Problem,
     output::{OutputFormat, Printer},
 };
+use tokio::time::timeout;
+
+use super::{input, print_answer, problem};
 
 /// How long to wait for the service's reply after reading standard input has failed. When this time is up,
 /// the call is cancelled.

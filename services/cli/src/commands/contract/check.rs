@@ -3,18 +3,17 @@
 use std::{path::PathBuf, process::ExitCode};
 
 use qmesh_schema::{Break, Client};
+use qmesh_terminal::{
+    exit::{Exit, Problem},
+    output::{self, OutputFormat, Shade, Table, TableCell},
+    text,
+};
 
 use super::{
     lock_file,
     running::{self, ServiceSelection},
 };
-use crate::{
-    connect::Target,
-    exit::{Exit, Problem},
-    output::{self, OutputFormat, Shade, Table, TableCell},
-    parse::names,
-    text,
-};
+use crate::{connect::Target, parse::names};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "The exit code is 1 if a change breaks old callers.")]

@@ -4,17 +4,17 @@ use std::{path::PathBuf, process::ExitCode};
 
 use anyhow::Context as _;
 use qmesh_schema::{Contract, Lock};
+use qmesh_terminal::{
+    exit::{Exit, Problem},
+    output::{self, OutputFormat, Shade, Table, TableCell, notice},
+};
 use serde::Serialize;
 
 use super::{
     lock_file::{self, Guard},
     running::{self, ServiceSelection},
 };
-use crate::{
-    connect::Target,
-    exit::{Exit, Problem},
-    output::{self, OutputFormat, Shade, Table, TableCell, notice},
-};
+use crate::connect::Target;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {

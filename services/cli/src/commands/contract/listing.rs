@@ -4,8 +4,7 @@ use qmesh_schema::{
     Contract,
     types::{Definition, Field, Shape, Tagging, Type},
 };
-
-use crate::output::{Shade, bold, faint, shaded};
+use qmesh_terminal::output::{Shade, bold, faint, shaded};
 
 #[derive(Default)]
 struct Lines(Vec<String>);

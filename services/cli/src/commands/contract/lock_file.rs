@@ -7,8 +7,7 @@ use std::{
 };
 
 use qmesh_schema::Lock;
-
-use crate::exit::{Exit, Problem};
+use qmesh_terminal::exit::{Exit, Problem};
 
 /// The default file name.
 pub(super) const DEFAULT_NAME: &str = "contracts.lock";

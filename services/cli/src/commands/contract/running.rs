@@ -3,13 +3,12 @@
 use std::time::Duration;
 
 use qmesh::{ControlClient, Reason, description::Description};
-
-use crate::{
-    commands::services,
-    connect::Target,
+use qmesh_terminal::{
     exit::{Exit, Problem},
     output::{OutputFormat, notice},
 };
+
+use crate::{commands::services, connect::Target};
 
 /// How long to wait for an endpoint of a service.
 const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -10,6 +10,10 @@ use anyhow::Context as _;
 use clap::ValueEnum;
 use qmesh::description::Description;
 use qmesh_schema::{Contract, Lock, ProtoFile};
+use qmesh_terminal::{
+    exit::{Exit, Problem},
+    output::{self, OutputFormat, notice},
+};
 use serde_json::{Value, json};
 
 use super::{
@@ -18,8 +22,6 @@ use super::{
 };
 use crate::{
     connect::Target,
-    exit::{Exit, Problem},
-    output::{self, OutputFormat, notice},
     parse::names::{self, Match},
 };
 

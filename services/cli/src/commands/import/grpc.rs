@@ -12,13 +12,15 @@ use qmesh::{
     raw::{RawAnswer, RawCall, RawContract, RawError, RawServer, RawService, Served},
 };
 use qmesh_gateway::import::{Import, ImportError, ImportedService, Target};
+use qmesh_terminal::{
+    exit::{Exit, Problem},
+    output::OutputFormat,
+};
 use tokio::time::timeout;
 
 use super::Args;
 use crate::{
-    exit::{Exit, Problem},
     hosted_node::{HostedNode, NodeSpec},
-    output::OutputFormat,
     process::Process,
 };
 

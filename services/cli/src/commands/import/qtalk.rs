@@ -5,6 +5,10 @@ use std::{ffi::OsString, fmt, future::pending, io, process::ExitCode, time::Dura
 use qmesh::raw::ServeError;
 use qmesh_gateway::qtalk::publish::{PeerMethod, Publication, PublishError, Publisher};
 use qmesh_qtalk::{Address, Dialer, Peer};
+use qmesh_terminal::{
+    exit::{Exit, Problem},
+    output::OutputFormat,
+};
 use tokio::{
     process::Command,
     time::{Instant, sleep},
@@ -12,9 +16,7 @@ use tokio::{
 
 use super::Args;
 use crate::{
-    exit::{Exit, Problem},
     hosted_node::{HostedNode, NodeSpec},
-    output::OutputFormat,
     peer::{self, PeerFormat},
     process::Process,
 };

@@ -15,16 +15,18 @@ use qmesh_services::mailbox::{
         BackupError, Backups, Contents, SERVICE,
     },
 };
+use qmesh_terminal::{
+    exit::{Exit, Problem},
+    output::{self, OutputFormat},
+    text,
+};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::connection::{MailboxConnection, MailboxTarget, problem};
 use crate::{
     connect::{self, Target, identity::NamedIdentity},
-    exit::{Exit, Problem},
-    output::{self, OutputFormat},
     parse::durations,
-    text,
 };
 
 /// Response timeout for an instance.

@@ -7,6 +7,7 @@ use qmesh::{
     CallError, ControlClient, Credentials, DynamicError, Outcome, Receiver, ServiceError, StreamAnswer,
 };
 use qmesh_services::mailbox::{MailboxError, SERVICE};
+use qmesh_terminal::exit::{Exit, Problem};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -16,7 +17,6 @@ use crate::{
         self, Target,
         identity::{NamedIdentity, client_identity},
     },
-    exit::{Exit, Problem},
     stock_calls::{TIMEOUTS, connect_to_server, describe, open_stream, suggest_start_command},
 };
 

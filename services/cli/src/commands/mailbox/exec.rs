@@ -12,13 +12,12 @@ use std::{
 
 use anyhow::Context as _;
 use qmesh_services::mailbox::{Ending, Envelope};
+use qmesh_terminal::exit::Problem;
 use tokio::{
     io::AsyncWriteExt as _,
     process::{Child, Command},
     time::{sleep, timeout},
 };
-
-use crate::exit::Problem;
 
 /// The exit code that rejects a message: `EX_DATAERR` of `sysexits.h`.
 const EXIT_REJECT: i32 = 65;

@@ -3,14 +3,16 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
+use qmesh_terminal::{
+    exit::{Exit, Problem},
+    output::{self, OutputFormat},
+    text,
+};
 
 use super::backup::{InstanceArgs, describe_damage, explain, summarize};
 use crate::{
-    exit::{Exit, Problem},
-    output::{self, OutputFormat},
     output_file::{create_temporary, persist},
     parse::paths,
-    text,
 };
 
 /// Arguments of `qmesh mailbox export`.

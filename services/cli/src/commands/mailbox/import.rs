@@ -3,18 +3,18 @@
 use std::path::{Path, PathBuf};
 
 use qmesh_services::mailbox::backup::{Contents, Imported, verify};
+use qmesh_terminal::{
+    exit::Problem,
+    output::{self, OutputFormat},
+    text,
+};
 use tokio::{
     fs::File,
     io::{AsyncRead, AsyncSeekExt as _},
 };
 
 use super::backup::{InstanceArgs, count, describe_damage, explain, summarize};
-use crate::{
-    exit::Problem,
-    output::{self, OutputFormat},
-    parse::paths,
-    text,
-};
+use crate::parse::paths;
 
 /// Arguments of `qmesh mailbox import`.
 #[derive(Debug, clap::Args)]

@@ -3,8 +3,7 @@
 use std::collections::BTreeSet;
 
 use qmesh_services::mailbox::NodeReport;
-
-use crate::output::{self, OutputFormat, Shade, Table, TableCell};
+use qmesh_terminal::output::{self, OutputFormat, Shade, Table, TableCell};
 
 pub(super) fn print(reports: &[NodeReport], output: OutputFormat) -> anyhow::Result<()> {
     if output == OutputFormat::Json {

@@ -9,6 +9,10 @@ use qmesh_services::{
     Content,
     mailbox::{Assembler, Dead, Ending, Envelope, Lease, Leased, MailboxError, Receive, Settlement},
 };
+use qmesh_terminal::{
+    exit::Problem,
+    output::{self, OutputFormat, Printer, faint},
+};
 use serde::Serialize;
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -19,8 +23,6 @@ use super::{
     exec::{Exec, parse_command},
 };
 use crate::{
-    exit::Problem,
-    output::{self, OutputFormat, Printer, faint},
     parse::durations,
     payload::one_line,
     signals::{Signals, exit_code},

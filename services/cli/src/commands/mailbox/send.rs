@@ -4,16 +4,15 @@ use std::time::Duration;
 
 use qmesh::{Caller, Receiver};
 use qmesh_services::mailbox::{Durability, Message, Receipt, pieces};
+use qmesh_terminal::{
+    exit::Problem,
+    output::{self, OutputFormat},
+};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::connection::{CALL_TIMEOUT, MOVE_RETRY_DELAY, MailboxConnection, MailboxTarget, problem};
-use crate::{
-    exit::Problem,
-    output::{self, OutputFormat},
-    parse::durations,
-    payload::PayloadArgs,
-};
+use crate::{parse::durations, payload::PayloadArgs};
 
 /// Arguments of `qmesh mailbox send`.
 #[derive(Debug, clap::Args)]

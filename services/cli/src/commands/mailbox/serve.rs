@@ -10,13 +10,15 @@ use qmesh_services::{
     qight::QightListener,
     topics::{self, Topics},
 };
+use qmesh_terminal::{
+    exit::{Exit, Problem},
+    output::OutputFormat,
+};
 use tokio::time::sleep;
 
 use crate::{
-    exit::{Exit, Problem},
     hosted_node::{HostedNode, NodeSpec},
     listeners::{self, ListenerArgs, OpenPort},
-    output::OutputFormat,
     parse::{durations, paths},
     process::Process,
 };

@@ -3,15 +3,14 @@
 use std::path::{Path, PathBuf};
 
 use qmesh_services::store::{DamagedRow, Embedded, Verification};
-use serde::Serialize;
-
-use crate::{
-    connect::identity::DataDir,
+use qmesh_terminal::{
     exit::{Exit, Problem},
     output::{self, OutputFormat},
-    parse::paths,
     text,
 };
+use serde::Serialize;
+
+use crate::{connect::identity::DataDir, parse::paths};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Stop the node first. The file is not modified. The exit code is 1 if it is damaged.")]

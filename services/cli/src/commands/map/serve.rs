@@ -6,10 +6,10 @@ use qmesh::{__cli::args::NodeArgs, Rules};
 use qmesh_gateway::__cli::GatewayArgs;
 use qmesh_replicas::{ReplicaService, Right};
 use qmesh_services::store::Configured;
+use qmesh_terminal::output::OutputFormat;
 
 use crate::{
     hosted_node::{HostedNode, NodeSpec},
-    output::OutputFormat,
     process::Process,
 };
 

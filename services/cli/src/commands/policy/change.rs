@@ -6,15 +6,15 @@ use qmesh::{
     Authority, ControlClient,
     policy::{Change, PolicyStatus},
 };
+use qmesh_terminal::{
+    exit::{Exit, Problem},
+    output::{self, OutputFormat},
+};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::status::print_nodes;
-use crate::{
-    connect::authority::MeshArgs,
-    exit::{Exit, Problem},
-    output::{self, OutputFormat},
-};
+use crate::connect::authority::MeshArgs;
 
 /// How long to wait until all nodes obey a changed policy. The nodes that do not are then named.
 const SPREAD_TIMEOUT: Duration = Duration::from_secs(5);

@@ -3,13 +3,12 @@
 use std::process::ExitCode;
 
 use qmesh::{__cli::local_time, policy::PolicyStatus};
-
-use crate::{
-    commands::canary,
-    connect::Target,
+use qmesh_terminal::{
     output::{self, OutputFormat, bold, faint},
     text,
 };
+
+use crate::{commands::canary, connect::Target};
 
 pub(super) async fn run(target: &Target, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let mut node = target.connect().await?;

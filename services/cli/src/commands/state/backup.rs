@@ -4,6 +4,11 @@ use std::{path::Path, time::Duration};
 
 use anyhow::Context as _;
 use qmesh::{Failure, Outcome, Reason, Sender, StreamAnswer, StreamTimes, stream};
+use qmesh_terminal::{
+    exit::Problem,
+    output::{self, OutputFormat},
+    text,
+};
 use serde_json::{Value, json};
 use tokio::{
     fs::File,
@@ -15,11 +20,8 @@ use tokio::{
 
 use super::{Connection, problem, report};
 use crate::{
-    exit::Problem,
-    output::{self, OutputFormat},
     output_file::{create_temporary, persist},
     stock_calls::{describe, open_stream},
-    text,
 };
 
 /// Maximum length of a line. An export writes none that is half as long.

@@ -3,8 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use qmesh::{ControlClient, Failure, SpanInfo, TraceFilter, TraceInfo};
-
-use crate::{
+use qmesh_terminal::{
     exit::{Exit, Problem},
     output::{OutputFormat, notice},
 };

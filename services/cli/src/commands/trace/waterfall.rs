@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use qmesh::{SpanInfo, Waterfall};
-
-use crate::{
-    branches::branches,
+use qmesh_terminal::{
     output::{self, Shade, bold, faint, shaded},
     text,
 };
+
+use crate::branches::branches;
 
 /// Fallback width for a terminal that does not report its size.
 const DEFAULT_WIDTH: usize = 80;
