@@ -123,7 +123,7 @@ impl RawServer {
 // === impl RawContract ===
 
 /// This contract is a placeholder: its method table is empty, and its `decode` functions always fail. The
-/// real methods come from [`Described`].
+/// real methods come from `Described`.
 impl Contract for RawContract {
     const NAME: &'static str = "qmesh.Raw";
     const METHODS: &'static [Method] = &[];

@@ -59,7 +59,7 @@ pub fn line(text: impl AsRef<str>) -> io::Result<()> {
 /// Prints a line, word-wrapped to the terminal width.
 ///
 /// # Errors
-/// As [`line`].
+/// As [`line()`].
 pub fn prose(text: impl AsRef<str>) -> io::Result<()> {
     line(wrapped(text.as_ref()))
 }
@@ -114,7 +114,7 @@ pub fn sanitize(text: &str) -> Cow<'_, str> {
 /// Prints a value as one line of JSON.
 ///
 /// # Errors
-/// As [`line`].
+/// As [`line()`].
 pub fn json(value: &impl Serialize) -> io::Result<()> {
     line(json_text(value)?)
 }
@@ -133,7 +133,7 @@ pub fn json_text(value: &impl Serialize) -> io::Result<String> {
 /// Prints bytes as they are.
 ///
 /// # Errors
-/// As [`line`].
+/// As [`line()`].
 pub fn bytes(bytes: &[u8]) -> io::Result<()> {
     let mut stdout = io::stdout().lock();
     match stdout.write_all(bytes).and_then(|()| stdout.flush()) {

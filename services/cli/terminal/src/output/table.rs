@@ -62,7 +62,7 @@ impl Table {
     /// Prints the table.
     ///
     /// # Errors
-    /// As [`line`].
+    /// As [`line()`].
     pub fn print(&self) -> io::Result<()> {
         let available = terminal_width();
         line(self.render(has_colours(&io::stdout()), available))?;
