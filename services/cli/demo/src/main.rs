@@ -17,7 +17,7 @@ use tracing_subscriber::{EnvFilter, fmt::writer::BoxMakeWriter};
 /// Run a failover demo: kill one node under load, make another fail, and lose no calls.
 #[derive(Debug, Parser)]
 #[command(version, args_conflicts_with_subcommands = true, disable_help_subcommand = true)]
-struct Args {
+struct CommandLine {
     /// Output format.
     #[arg(short, long, value_enum, default_value = "table", value_name = "FORMAT", ignore_case = true)]
     output: OutputFormat,
@@ -34,8 +34,8 @@ enum Worker {
 }
 
 fn main() -> ExitCode {
-    let args =
-        Args::from_arg_matches(&lenient(Args::command()).get_matches()).unwrap_or_else(|error| error.exit());
+    let args = CommandLine::from_arg_matches(&lenient(CommandLine::command()).get_matches())
+        .unwrap_or_else(|error| error.exit());
     let (bars, output) = (args.demo.bars.clone(), args.output);
     let filter = env::var(EnvFilter::DEFAULT_ENV)
         .ok()
@@ -45,7 +45,7 @@ fn main() -> ExitCode {
     run(args).unwrap_or_else(|error| exit::report(&error, output))
 }
 
-fn run(Args { output, demo, worker }: Args) -> anyhow::Result<ExitCode> {
+fn run(CommandLine { output, demo, worker }: CommandLine) -> anyhow::Result<ExitCode> {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let outcome = match worker {
         Some(Worker::DemoWorker(worker)) => runtime.block_on(qmesh_demo::work(worker, Telemetry::none())),
