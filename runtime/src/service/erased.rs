@@ -37,7 +37,7 @@ pub(crate) struct AnyContract {
 /// A call as it came over the wire.
 #[derive(Clone, Copy)]
 pub(super) struct Encoded<'a> {
-    /// The methods of the service. Those of a raw service are not in its contract.
+    /// The methods of the service. A raw service takes them from its description.
     pub(super) methods: &'static [Method],
     pub(super) method: usize,
     pub(super) codec: Codec,
