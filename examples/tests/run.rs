@@ -4,10 +4,15 @@ use std::{
     env,
     path::{Path, PathBuf},
     process::{Command, Stdio},
+    sync::atomic::{AtomicUsize, Ordering::Relaxed},
+    thread,
 };
 
 use anyhow::{Context, Result, ensure};
 use qmesh_test_support::process::Subprocess;
+
+/// How many examples run at a time. Most of them wait more than they compute.
+const CONCURRENCY: usize = 3;
 
 /// Returns the directory of the built examples, which is next to the directory of this test binary.
 fn examples_directory() -> Result<PathBuf> {
@@ -24,30 +29,34 @@ fn files(source: &Path) -> Result<Vec<PathBuf>> {
     Ok(std::fs::read_dir(source)?.map(|entry| entry.map(|entry| entry.path())).collect::<Result<_, _>>()?)
 }
 
+fn check_example(source: &Path) -> Result<()> {
+    let name = source.file_stem().context("the source has no file name")?;
+    for file in files(source)? {
+        let lines = std::fs::read_to_string(&file)?.lines().count();
+        ensure!(lines <= 120, "{} has {lines} lines; the limit for examples is 120", file.display());
+    }
+    let finished = Command::new(examples_directory()?.join(name))
+        .output()
+        .with_context(|| format!("{}", source.display()))?;
+    ensure!(finished.status.success(), "{}: {}", source.display(), String::from_utf8_lossy(&finished.stderr));
+    Ok(())
+}
+
 #[test]
 fn every_example_is_short_and_succeeds() -> Result<()> {
-    let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples");
-    let mut examples = 0;
-    for source in std::fs::read_dir(sources)? {
-        let source = source?.path();
-        let name = source.file_stem().context("the source has no file name")?;
-        for file in files(&source)? {
-            let lines = std::fs::read_to_string(&file)?.lines().count();
-            ensure!(lines <= 120, "{} has {lines} lines; the limit for examples is 120", file.display());
+    let sources = files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("examples"))?;
+    ensure!(sources.len() >= 10, "only {} examples", sources.len());
+    let next = AtomicUsize::new(0);
+    let check_remaining = || -> Result<()> {
+        while let Some(source) = sources.get(next.fetch_add(1, Relaxed)) {
+            check_example(source)?;
         }
-        let finished = Command::new(examples_directory()?.join(name))
-            .output()
-            .with_context(|| format!("{}", source.display()))?;
-        ensure!(
-            finished.status.success(),
-            "{}: {}",
-            source.display(),
-            String::from_utf8_lossy(&finished.stderr)
-        );
-        examples += 1;
-    }
-    ensure!(examples >= 10, "only {examples} examples");
-    Ok(())
+        Ok(())
+    };
+    thread::scope(|scope| {
+        let workers: Vec<_> = (0..CONCURRENCY).map(|_| scope.spawn(check_remaining)).collect();
+        workers.into_iter().try_for_each(|worker| worker.join().expect("a worker does not panic"))
+    })
 }
 
 fn chat(arguments: &[&str]) -> Result<Subprocess> {

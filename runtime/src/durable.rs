@@ -24,6 +24,7 @@ mod server;
 mod service;
 mod store;
 mod turn;
+mod waker;
 mod writer;
 
 #[cfg(any(test, feature = "__fuzzing"))]

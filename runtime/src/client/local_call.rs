@@ -23,8 +23,7 @@ use crate::{
     },
     node::NodeInner,
     service::{
-        AnyCall, CallResult, Conditions, Contract, Endpoint, Envelope, Forms, LocalAnswer, Reply, Returns,
-        Settled,
+        CallResult, Conditions, Contract, Endpoint, Envelope, Forms, LocalAnswer, Reply, Returns, Settled,
     },
 };
 
@@ -143,9 +142,9 @@ where
     ) -> Result<impl Future<Output = LocalAnswer<R::Value, R::Error>> + Send + use<C, A, R>, Failure> {
         let (to, answer) = oneshot::channel();
         let conditions = Conditions::call(terms.deadline(), terms.begin_attempt(Choice::local(node)));
-        let call = AnyCall::new::<C>((self.make)(self.arguments, Reply::local(to)), terms.method);
+        let call = (self.make)(self.arguments, Reply::local(to));
         // `run_own` queues a call that this node makes to its own service.
-        let queued = self.local.run_own(Envelope::new(call, terms.method, conditions), answer, now);
+        let queued = self.local.run_own(Envelope::local::<C>(call, terms.method, conditions), answer, now);
         if let Err(failure) = &queued {
             terms.record_attempt_end(Some(0), Err(failure));
         }

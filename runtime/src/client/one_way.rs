@@ -25,7 +25,7 @@ use crate::{
         setters::setters,
     },
     codec::Role,
-    service::{AnyCall, Conditions, Contract, Endpoint, Envelope, LayeredSend, negotiate, one_way_timed_out},
+    service::{Conditions, Contract, Endpoint, Envelope, LayeredSend, negotiate, one_way_timed_out},
     wire::head::Head,
 };
 
@@ -166,7 +166,7 @@ where
 
     /// Sends to the endpoint on this node, without waiting.
     fn send_local_now(&self, arguments: A) -> Result<(), Failure> {
-        let Invocation { client, method, options, .. } = &self.invocation;
+        let Invocation { client, options, .. } = &self.invocation;
         let not_ready = || {
             // If the client was created from a reference, `referred` returns the reference's target.
             let end =
@@ -193,11 +193,20 @@ where
             let is_revoked = local.core.callback.is_some() && local.inbox.is_closed();
             return Err(if is_revoked { local.inbox.closed_failure() } else { queue_full() });
         }
-        let envelope = envelope::<C>((self.make)(arguments), *method, Conditions::one_way(head));
-        match local.send_own(envelope, Instant::now())? {
-            None => Ok(()),
-            Some(sending) => sending.finish_now(),
-        }
+        self.queue_local(&local, arguments, head, Instant::now())?.map_or(Ok(()), LayeredSend::finish_now)
+    }
+
+    /// Queues the send in the slot reserved for it. Returns the remaining work, if the service has layers.
+    #[inline]
+    fn queue_local(
+        &self,
+        local: &Arc<Endpoint>,
+        arguments: A,
+        head: Head,
+        now: Instant,
+    ) -> Result<Option<LayeredSend>, Failure> {
+        let (call, conditions) = ((self.make)(arguments), Conditions::one_way(head));
+        local.send_own(Envelope::local::<C>(call, self.invocation.method, conditions), now)
     }
 
     /// Sends to a local endpoint that takes bytes, without waiting.
@@ -301,9 +310,7 @@ where
             && local.inbox.try_admit(1)
         {
             self.invocation.options.set_destination(node.name());
-            let envelope =
-                envelope::<C>((self.make)(arguments), self.invocation.method, Conditions::one_way(head));
-            return local.send_own(envelope, now).map(|_no_layers| None);
+            return self.queue_local(local, arguments, head, now).map(|_no_layers| None);
         }
         let mut attempts = client.new_attempts(terms);
         if let Some(pinning) = client.pinning() {
@@ -337,7 +344,7 @@ where
                     let local = typed::<C>(local)?;
                     attempts.terms.set_destination(attempts.node.name());
                     wait_for_slot(&local, attempts.deadline()).await?;
-                    let envelope = envelope::<C>(make(arguments), method, Conditions::one_way(head));
+                    let envelope = Envelope::local::<C>(make(arguments), method, Conditions::one_way(head));
                     in_turn(turn, send_local(&local, envelope, attempts.deadline())).await
                 }
                 ReachedEndpoint::Remote { remote, channel } => {
@@ -358,26 +365,19 @@ where
         deadline: Instant,
         head: Head,
     ) -> Result<Option<BoxFuture<'static, Result<(), Failure>>>, Failure> {
-        let (method, make) = (self.invocation.method, self.make);
-        let conditions = Conditions::one_way(head);
         self.invocation.options.set_destination(self.invocation.client.node().name());
         if local.inbox.try_admit(1) {
-            let envelope = envelope::<C>(make(arguments), method, conditions);
-            let sending = local.send_own(envelope, Instant::now())?;
+            let sending = self.queue_local(&local, arguments, head, Instant::now())?;
             let wait =
                 |sending: LayeredSend| -> BoxFuture<'static, _> { Box::pin(sending.finish_by(deadline)) };
             return Ok(sending.map(wait));
         }
+        let (method, make, conditions) = (self.invocation.method, self.make, Conditions::one_way(head));
         Ok(Some(Box::pin(async move {
             wait_for_slot(&local, deadline).await?;
-            send_local(&local, envelope::<C>(make(arguments), method, conditions), deadline).await
+            send_local(&local, Envelope::local::<C>(make(arguments), method, conditions), deadline).await
         })))
     }
-}
-
-#[inline]
-fn envelope<C: Contract>(call: C::Call, method: usize, conditions: Conditions) -> Envelope {
-    Envelope::new(AnyCall::new::<C>(call, method), method, conditions)
 }
 
 fn queue_full() -> Failure {

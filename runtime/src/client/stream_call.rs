@@ -32,8 +32,8 @@ use crate::{
     },
     codec::Codec,
     service::{
-        AnyCall, Conditions, Contract, Endpoint, Envelope, Form, RawReply, Settled, StreamReply,
-        StreamsByName, negotiate,
+        Conditions, Contract, Endpoint, Envelope, Form, RawReply, Settled, StreamReply, StreamsByName,
+        negotiate,
     },
     task,
     wire::frame::status,
@@ -203,8 +203,7 @@ async fn call_local<C: Contract, A, U: Upload, R: Answers>(
         cancel: Some(Arc::default()),
         head: attempts.terms.begin_attempt(Choice::local(&attempts.node)),
     };
-    let envelope =
-        Envelope::new(AnyCall::new::<C>(call, attempts.terms.method), attempts.terms.method, conditions);
+    let envelope = Envelope::local::<C>(call, attempts.terms.method, conditions);
     let answer = withdrawal.answer_unless_revoked(local.run_own(envelope, answer, Instant::now())?);
     let (answer, retries_spent) = match reply_timeout.wait_for(answer).await {
         Ok(Settled { result, retries_spent }) => (result, Some(retries_spent)),

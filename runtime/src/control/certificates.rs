@@ -274,7 +274,7 @@ impl Search {
 async fn query_issuer<'a>(link: &'a Link, query: &Query) -> IssuerAnswer<'a> {
     let answer = questions::ask_on(link, query, Instant::now() + ISSUER_TIMEOUT).await;
     let answer = answer.map_err(|failure| Refusal::of(failure.at(link.session().peer().name())));
-    let answer = answer.and_then(|answer| serde_json::from_slice(&answer).map_err(Refusal::of));
+    let answer = answer.and_then(|answer| Answer::from_json(&answer).map_err(Refusal::of));
     IssuerAnswer { link, answer: answer.and_then(extract_certificate) }
 }
 

@@ -541,7 +541,7 @@ impl ControlClient {
             let message = Control::decode(payload).map_err(|error| error.to_string())?;
             match message.kind {
                 Some(Kind::Response(response)) if response.id == id => {
-                    return serde_json::from_slice(&response.answer).map_err(|error| error.to_string());
+                    return Answer::from_json(&response.answer).map_err(|error| error.to_string());
                 }
                 _ => {}
             }

@@ -36,7 +36,7 @@ async fn ask_peers(node: Weak<NodeInner>, mut changes: ChangeSubscription) {
         };
         queried.push(link.session().peer().id());
         let answer = ask_on(&link, &Query::Dead, Instant::now() + QUERY_TIMEOUT).await;
-        match (answer.map(|json| serde_json::from_slice(&json)), node.upgrade()) {
+        match (answer.map(|json| Answer::from_json(&json)), node.upgrade()) {
             (Ok(Ok(Answer::Dead(list))), Some(node)) => {
                 list.into_iter().for_each(|dead| node.diagnostics().dead_nodes.lock().add(dead));
             }

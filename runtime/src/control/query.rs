@@ -294,6 +294,15 @@ pub(crate) enum Answer {
     Unknown(String),
 }
 
+impl Answer {
+    /// The body of an `async fn` is compiled in each crate that polls it. This function keeps the large
+    /// decoder out of those bodies.
+    #[inline(never)]
+    pub(crate) fn from_json(json: &[u8]) -> serde_json::Result<Self> {
+        serde_json::from_slice(json)
+    }
+}
+
 /// Converts milliseconds to a call timeout, clamped to one day.
 pub(crate) fn timeout(milliseconds: u64) -> Duration {
     Duration::from_millis(milliseconds.min(24 * 60 * 60 * 1000))

@@ -165,7 +165,7 @@ pub(super) async fn ask_with_timeout(
 ) -> Result<Answer, Failure> {
     let deadline = Instant::now() + QUERY_TIMEOUT + query.wait_max();
     let answer = ask(node, record, query, deadline).await?;
-    Ok(serde_json::from_slice(&answer).unwrap_or_else(|error| Answer::Unknown(error.to_string())))
+    Ok(Answer::from_json(&answer).unwrap_or_else(|error| Answer::Unknown(error.to_string())))
 }
 
 /// Queries all nodes in the directory. A node that does not respond in time is listed with the reason.
@@ -187,7 +187,7 @@ pub(crate) async fn everywhere(node: &Arc<NodeInner>, query: &Query) -> BTreeMap
             }
             Ok(answer) => {
                 bytes_left -= answer.len();
-                serde_json::from_slice(&answer).unwrap_or_else(|error| Answer::Unknown(error.to_string()))
+                Answer::from_json(&answer).unwrap_or_else(|error| Answer::Unknown(error.to_string()))
             }
         };
         answers.insert(name, answer);
@@ -242,7 +242,7 @@ async fn ask(
 /// Fetches a peer's policy, unless it has the digest `known`, and its verdicts.
 pub(super) async fn fetch_policy(link: &Link, known: u64) -> Result<Transfer, Failure> {
     let answer = ask_on(link, &Query::Policy { known }, Instant::now() + QUERY_TIMEOUT).await?;
-    match serde_json::from_slice(&answer) {
+    match Answer::from_json(&answer) {
         Ok(Answer::Policy(transfer)) => Ok(transfer),
         _ => Err(Failure::unknown(Reason::Protocol, "the peer sent an unexpected response")),
     }
@@ -251,7 +251,7 @@ pub(super) async fn fetch_policy(link: &Link, known: u64) -> Result<Transfer, Fa
 /// Fetches a peer's certificate revocation lists.
 pub(crate) async fn fetch_lists(link: &Link) -> Result<Vec<String>, Failure> {
     let answer = ask_on(link, &Query::Revocations, Instant::now() + QUERY_TIMEOUT).await?;
-    match serde_json::from_slice(&answer) {
+    match Answer::from_json(&answer) {
         Ok(Answer::Revocations(lists)) => Ok(lists),
         _ => Err(Failure::unknown(Reason::Protocol, "the peer sent an unexpected response")),
     }

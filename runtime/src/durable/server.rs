@@ -1,29 +1,27 @@
 //! The settings that make a server durable, and the loop that runs it.
 
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
 
 use serde::de::DeserializeOwned;
-use tokio::time::Instant;
 
 use super::{
     admin,
     definition::{Definition, SCHEDULE_MARK, Schedule, State},
-    gated::{Gated, GatedCall},
+    gated::Gated,
     jobs, scanner,
-    service::{EntityWaker, Service, Wake},
+    service::Service,
     store::{Place, Store},
+    waker::{self, Waker, WrapWake},
 };
 use crate::{
-    call::{Labels, inherited::Allowance, key::CallKey},
     client::node_of,
     codec::Codec,
     node::StateStore,
     service::{
-        AnyCall, AnyServer, CallScope, Conditions, Endpoint, Envelope, Extension, Host, Job, KeyHost,
-        MakeAround, NamedJob, Serve, Server, SpawnableService, StoreStatus,
+        AnyServer, Extension, Host, Job, KeyHost, MakeAround, NamedJob, Serve, Server, SpawnableService,
+        StoreStatus,
     },
     supervisor::Work,
-    wire::head::Head,
 };
 
 /// The durable part of a server, before it starts.
@@ -33,13 +31,6 @@ struct Durable<S> {
     service: Arc<OnceLock<Arc<Service>>>,
     /// The id of the store, which the companion announces as its version.
     store_id: Arc<OnceLock<String>>,
-}
-
-struct Waker {
-    endpoint: Weak<Endpoint>,
-    /// Wraps a wake-up as a call of the service's contract.
-    call: fn(Wake) -> AnyCall,
-    scope: Arc<CallScope>,
 }
 
 /// Closes the table when the service stops or restarts.
@@ -189,8 +180,7 @@ fn start<C: Serve<S>, S: State>(server: Server<C, S>, host: Arc<dyn Host>) -> Sp
     });
     slot.get_or_init(|| Arc::clone(&service));
     jobs::wrap(&service, server.lifecycle_mut());
-    let call = |wake| AnyCall::new::<Gated<C>>(GatedCall::Wake { _queued: wake }, usize::MAX);
-    server.start_with_store(host, status, around_entities(service, store, store_id, call))
+    server.start_with_store(host, status, around_entities(service, store, store_id, waker::wrap::<C>))
 }
 
 /// Wraps each run of the entity manager in a [`run`] of the store.
@@ -198,12 +188,11 @@ fn around_entities(
     service: Arc<Service>,
     store: Arc<dyn Store>,
     store_id: Arc<OnceLock<String>>,
-    call: fn(Wake) -> AnyCall,
+    wrap: WrapWake,
 ) -> MakeAround {
     Box::new(move |endpoint| {
-        let (core, caller) = (Arc::clone(&endpoint.core), service.node.as_caller());
-        let scope = Arc::new(CallScope { caller, guest: None, core: Arc::clone(&core), replies: None });
-        service.waker.get_or_init(|| Box::new(Waker { endpoint: Arc::downgrade(endpoint), call, scope }));
+        let core = Arc::clone(&endpoint.core);
+        service.waker.get_or_init(|| Waker::new(endpoint, service.node.as_caller(), wrap));
         Box::new(move |entities| {
             let (service, store, store_id) =
                 (Arc::clone(&service), Arc::clone(&store), Arc::clone(&store_id));
@@ -282,15 +271,5 @@ impl Drop for OpenTable<'_> {
     fn drop(&mut self) {
         let table = self.0.table.lock().take();
         drop(table);
-    }
-}
-
-impl EntityWaker for Waker {
-    fn wake(&self, wake: Wake) {
-        if let Some(endpoint) = self.endpoint.upgrade().filter(|endpoint| endpoint.inbox.try_admit(1)) {
-            let head = Head::new(Allowance::USUAL, Labels::new(None, Some(CallKey::new(&wake.key))));
-            let envelope = Envelope::new((self.call)(wake), usize::MAX, Conditions::one_way(head));
-            endpoint.inbox.push_one(&self.scope, envelope, Instant::now());
-        }
     }
 }

@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use super::{
     store::{StoreError, Table},
+    waker::Waker,
     writer::Queue,
 };
 use crate::{
@@ -37,7 +38,7 @@ pub(super) struct Service {
     /// The open table. `None` while the service starts or restarts.
     pub(super) table: Mutex<Option<Arc<dyn Table>>>,
     pub(super) queue: Queue,
-    pub(super) waker: OnceLock<Box<dyn EntityWaker>>,
+    pub(super) waker: OnceLock<Waker>,
     /// The keys with a queued wake-up.
     pub(super) waking: Arc<Mutex<BTreeSet<Arc<str>>>>,
     /// How often `qmesh state` has fenced entities through this instance.
@@ -48,12 +49,6 @@ pub(super) struct Service {
     pub(super) fenced: Backoffs,
     /// The keys that the scanner skips.
     pub(super) unreadable: Backoffs,
-}
-
-/// Reaches the service's queue without knowing its contract.
-pub(super) trait EntityWaker: Send + Sync {
-    /// Activates an entity, and runs its due reminders. Does nothing if the queue is full.
-    fn wake(&self, wake: Wake);
 }
 
 /// The only queued wake-up of an entity.

@@ -1,7 +1,7 @@
 //! A program's logging, which goes to standard error.
 
 use std::{
-    fmt,
+    env, fmt,
     io::{self, IsTerminal as _},
 };
 
@@ -66,6 +66,14 @@ struct BriefFormat<E> {
     /// The formatter for all other lines.
     full: E,
     is_terminal: bool,
+}
+
+/// The filter in `RUST_LOG`. Other programs also read that variable, so an empty or invalid value counts as
+/// unset.
+#[must_use]
+pub fn filter_from_env() -> Option<String> {
+    let filter = env::var(EnvFilter::DEFAULT_ENV).ok();
+    filter.filter(|filter| !filter.trim().is_empty() && EnvFilter::try_new(filter).is_ok())
 }
 
 /// Installs the logger, unless the program already has one. An invalid `filter` is ignored; validate it with

@@ -11,7 +11,8 @@ use crate::{
         inherited::{Handler, Inherited},
     },
     service::{
-        AnyCall, CallScope, Conditions, OneWays, ServiceCore, encoded_sends::EncodedSends, reply::unanswered,
+        AnyCall, CallScope, Conditions, Contract, OneWays, ServiceCore, encoded_sends::EncodedSends,
+        reply::unanswered,
     },
     telemetry::{HandlerObserver, HandlerTrace, QueuedCall},
 };
@@ -43,6 +44,12 @@ impl Envelope {
     pub(crate) fn new(call: AnyCall, method: usize, conditions: Conditions) -> Self {
         // The index fits, because a contract has at most 256 methods.
         Self { call, method: u16::try_from(method).unwrap_or(u16::MAX), conditions }
+    }
+
+    /// Wraps a typed call that this node makes to its own service.
+    #[inline]
+    pub(crate) fn local<C: Contract>(call: C::Call, method: usize, conditions: Conditions) -> Self {
+        Self::new(AnyCall::new::<C>(call, method), method, conditions)
     }
 
     #[inline]

@@ -1,10 +1,8 @@
 //! Writes the log of the command line to standard error.
 
-use std::env;
-
 use qmesh::__cli::logs::{self, OF_A_NODE};
 use qmesh_demo::AboveBars;
-use tracing_subscriber::{EnvFilter, fmt::writer::BoxMakeWriter};
+use tracing_subscriber::fmt::writer::BoxMakeWriter;
 
 use crate::{args::Command, buffered_log::BufferedLog, process::Log};
 
@@ -21,10 +19,7 @@ pub(crate) fn install(command: &Command) -> Log {
     } else {
         "warn,mdns_sd=off"
     };
-    // An empty variable counts as unset.
-    let from_env = env::var(EnvFilter::DEFAULT_ENV).ok().filter(|from_env| !from_env.trim().is_empty());
-    let from_env = from_env.filter(|from_env| EnvFilter::try_new(from_env).is_ok());
-    let filter = command.log_filter().map(str::to_owned).or(from_env);
+    let filter = command.log_filter().map(str::to_owned).or_else(logs::filter_from_env);
     let writer = bars.map_or_else(
         || {
             let buffer = buffer.clone();

@@ -1,7 +1,7 @@
 //! Checks that each crate keeps the layer order given in `crates.rs`, and has only the import cycles that are
 //! listed there.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::LazyLock};
 
 use crate::{
     Rule,
@@ -13,10 +13,10 @@ use crate::{
 /// Maximum number of files in one import cycle.
 const CYCLE_FILES_MAX: usize = 13;
 
-fn graphs() -> Vec<(&'static Crate, Graph)> {
+static GRAPHS: LazyLock<Vec<(&Crate, Graph)>> = LazyLock::new(|| {
     let packages = packages();
     CRATES.iter().map(|each| (each, graph(&sources(&packages, &[each.name])))).collect()
-}
+});
 
 /// The position and the name of a module's layer. That layer is the longest entry of `layers` that names the
 /// module or one of its ancestors.
@@ -48,9 +48,9 @@ fn every_product_crate_has_a_layer_order() {
 fn layers_use_only_lower_layers() {
     let mut rule =
         Rule::new("a layer uses only those listed before it in tests/tests/architecture/crates.rs");
-    for (Crate { name, layers, exceptions, .. }, graph) in graphs() {
+    for (Crate { name, layers, exceptions, .. }, graph) in &*GRAPHS {
         let (mut used_layers, mut used_exceptions) = (BTreeSet::new(), BTreeSet::new());
-        for (module, imports) in &graph {
+        for (module, imports) in graph {
             let Some((position, from)) = layer_of(layers, module) else {
                 rule.require(false, || format!("{name}: {module} is in no layer"));
                 continue;
@@ -79,8 +79,8 @@ fn layers_use_only_lower_layers() {
 #[test]
 fn import_cycles_are_listed_and_small() {
     let mut rule = Rule::new("an import cycle is small, and is listed in tests/tests/architecture/crates.rs");
-    for (Crate { name, cycles: listed, .. }, graph) in graphs() {
-        let cycles = cycles(&graph);
+    for (Crate { name, cycles: listed, .. }, graph) in &*GRAPHS {
+        let cycles = cycles(graph);
         for cycle in &cycles {
             let is_listed = listed.iter().any(|(member, _)| cycle.iter().any(|module| module == member));
             rule.require(is_listed && cycle.len() <= CYCLE_FILES_MAX, || {

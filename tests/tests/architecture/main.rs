@@ -425,9 +425,17 @@ fn a_durable_program_builds_no_built_in_service() {
 
 #[test]
 fn the_demo_builds_only_what_it_needs() {
-    let unwanted =
-        ["qmesh-services", "qmesh-gateway", "opentelemetry", "hickory-resolver", "tungstenite", "ratatui"];
-    check_not_built("qmesh-demo must not depend on these", &["qmesh-demo"], &unwanted);
+    let unwanted = [
+        "qmesh-services",
+        "qmesh-gateway",
+        "aws-lc-sys",
+        "opentelemetry",
+        "hickory-resolver",
+        "tungstenite",
+        "ratatui",
+    ];
+    let demo = ["qmesh-demo", "--no-default-features", "--features", "ring"];
+    check_not_built("`cargo demo` must not depend on these", &demo, &unwanted);
 }
 
 #[test]

@@ -11,7 +11,7 @@
 //! file. `processes` starts and kills workers, `run` is the main loop, and `ledger` tracks the calls.
 //! `progress` and `report` print. `background_load` keeps the mesh busy after the run, for `--stay`.
 //!
-//! The demo is a crate of its own so that `cargo run -p qmesh-demo` builds only what it needs.
+//! The demo is a crate of its own so that `cargo demo` builds only what it needs.
 
 mod background_load;
 mod gray_failure;

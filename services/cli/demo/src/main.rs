@@ -1,6 +1,6 @@
 //! The demo as a program of its own. It equals `qmesh demo`, except that it exports no telemetry.
 
-use std::{env, process::ExitCode};
+use std::process::ExitCode;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use qmesh::{
@@ -12,7 +12,7 @@ use qmesh::{
 };
 use qmesh_demo::{AboveBars, LOG_FILTER, Program, WorkerArgs};
 use qmesh_terminal::{exit, output::OutputFormat};
-use tracing_subscriber::{EnvFilter, fmt::writer::BoxMakeWriter};
+use tracing_subscriber::fmt::writer::BoxMakeWriter;
 
 /// Run a failover demo: kill one node under load, make another fail, and lose no calls.
 #[derive(Debug, Parser)]
@@ -37,9 +37,7 @@ fn main() -> ExitCode {
     let args = CommandLine::from_arg_matches(&lenient(CommandLine::command()).get_matches())
         .unwrap_or_else(|error| error.exit());
     let (bars, output) = (args.demo.bars.clone(), args.output);
-    let filter = env::var(EnvFilter::DEFAULT_ENV)
-        .ok()
-        .filter(|filter| !filter.trim().is_empty() && EnvFilter::try_new(filter).is_ok());
+    let filter = logs::filter_from_env();
     let writer = BoxMakeWriter::new(move || AboveBars(bars.clone()));
     let _logs = logs::install(filter.as_deref().unwrap_or(LOG_FILTER), LogFormat::default(), writer);
     run(args).unwrap_or_else(|error| exit::report(&error, output))

@@ -31,6 +31,7 @@ mod policy;
 mod probes;
 mod qtalk_listeners;
 mod qtalk_peers;
+mod released;
 mod revocations;
 mod shut_out;
 mod state;
