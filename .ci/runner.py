@@ -226,17 +226,21 @@ def main() -> None:
     parser.add_argument("--all", action="store_true", help="run every step, however long that takes")
     parser.add_argument("--since", metavar="COMMIT", help="count changes from this commit (default: the last one at which each step passed here)")
     parser.add_argument("--minutes", type=float, help=f"the duration that the rotation fills (default: {MINUTES})")
-    parser.add_argument("--list", action="store_true", help="list the steps instead of running them")
+    parser.add_argument("--list", action="store_true", help="list the steps, and why each would run, instead of running them")
     parser.add_argument("--keep-going", action="store_true", help="continue after a failure, and list the failed steps at the end")
     arguments, steps = parser.parse_args(), read_schedule()
     if unknown := [name for name in arguments.steps if name not in steps]:
         parser.error(f"no such step: {' '.join(unknown)}; --list shows the steps")
     if sum(map(bool, (arguments.steps, arguments.all, arguments.since or arguments.minutes is not None))) > 1:
         parser.error("steps, --all, and --since or --minutes each select the steps; give only one of them")
+    if arguments.minutes is not None and not 0 <= arguments.minutes < math.inf:
+        parser.error("--minutes needs a number that is 0 or more")
     named = with_needs(steps, arguments.steps or steps)
     if arguments.list:
+        changed = changed_steps(steps, arguments.since, History())
         for step in named:
-            print(f"{step.name:14} {'always' if step.always else 'selected' if step.paths else 'if needed':10} {step.summary}")
+            when = "always" if step.always else "changed" if step.name in changed else "rotation" if step.paths else "if needed"
+            print(f"{step.name:14} {when:10} {step.summary}")
         return
     LOGS.mkdir(parents=True, exist_ok=True)
     run, history, unchecked = Run(arguments.keep_going), History(), []

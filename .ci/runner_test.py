@@ -133,6 +133,8 @@ class RunnerTest(unittest.TestCase):
     def test_changed_subjects_run_until_they_have_passed_and_the_rest_is_listed(self) -> None:
         self.subjects("a", "b", "c", takes=50)
         self.commit("a")
+        self.assertRegex(self.ci("--list"), r"\na +changed .*\nb +rotation ")
+        self.assertIn("0 or more", self.ci("--minutes", "nan", code=2))
         self.assertIn("left out: b c;", self.ci())
         self.assertEqual(self.passed(), ["lint", "a"])
         (self.root / "b").touch()

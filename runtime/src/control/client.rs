@@ -522,9 +522,9 @@ impl ControlClient {
     }
 
     async fn ask(&mut self, query: &Query, reply_timeout: Duration) -> Result<Answer, ControlError> {
-        let answer = timeout_while_running(reply_timeout, self.exchange(query)).await.output;
-        let answer = answer.unwrap_or_else(|| Err("no answer in time".to_owned()));
-        answer.map_err(|why| ControlError::NoAnswer(self.node.clone(), why))
+        let mut waited = timeout_while_running(reply_timeout, self.exchange(query)).await;
+        let answer = waited.output.take().unwrap_or_else(|| Err("no answer in time".to_owned()));
+        answer.map_err(|why| ControlError::NoAnswer(self.node.clone(), waited.explain(&why)))
     }
 
     async fn exchange(&mut self, query: &Query) -> Result<Answer, String> {

@@ -3,17 +3,29 @@
 //! The queue, the actor, the channels and the entities use these, so they are compiled once, in this crate. A
 //! contract adds only its decoding, and the two loops that poll its handlers (`actor/handlers.rs`).
 
-use std::any::{Any, TypeId};
+use std::{
+    any::{Any, TypeId},
+    cell::RefCell,
+};
 
 use crate::{
     call::{Failure, Method},
     codec::{BadArguments, Codec},
     description::Description,
-    service::{Contract, Ports, QueuedRawCall, Responder},
+    service::{BATCH, Contract, Ports, QueuedRawCall, Responder},
 };
+
+/// Maximum size of an allocation that a thread keeps for its next call.
+const SPARE_BYTES_MAX: usize = 512;
+
+thread_local! {
+    /// The emptied allocations of up to one batch of calls. A batch overflows the allocator's own cache.
+    static SPARE: RefCell<Vec<Box<dyn Any + Send>>> = const { RefCell::new(Vec::new()) };
+}
 
 /// A [`Contract::Call`] of any contract.
 pub(crate) struct AnyCall {
+    /// An `Option`, so that the call can leave the allocation.
     call: Box<dyn Any + Send>,
     /// `None` if the contract has no method with the call's number.
     pub(super) method: Option<&'static Method>,
@@ -50,16 +62,37 @@ impl AnyCall {
     /// Wraps a call of the method with this number.
     #[inline]
     pub(crate) fn new<C: Contract>(call: C::Call, method: usize) -> Self {
-        Self { method: C::method_of(&call, method), call: Box::new(call) }
+        let method = C::method_of(&call, method);
+        let mut slot = match take_spare().map(<Box<dyn Any + Send>>::downcast) {
+            Some(Ok(spare)) => spare,
+            _ => Box::new(None),
+        };
+        *slot = Some(call);
+        Self { call: slot, method }
     }
 
     #[inline]
-    pub(super) fn into_typed<C: Contract>(self) -> C::Call {
-        match self.call.downcast() {
-            Ok(call) => *call,
-            Err(_other) => unreachable!("a service's queue holds only calls of its own contract"),
-        }
+    pub(super) fn into_typed<C: Contract>(mut self) -> C::Call {
+        let Some(call) = self.call.downcast_mut().and_then(Option::take) else {
+            unreachable!("a service's queue holds only calls of its own contract")
+        };
+        keep_spare(self.call);
+        call
     }
+}
+
+fn take_spare() -> Option<Box<dyn Any + Send>> {
+    SPARE.try_with(|spare| spare.borrow_mut().pop()).ok()?
+}
+
+fn keep_spare(empty: Box<dyn Any + Send>) {
+    // While the thread exits, the allocation is freed instead.
+    let _exiting = SPARE.try_with(|spare| {
+        let mut spare = spare.borrow_mut();
+        if spare.len() < BATCH && size_of_val(&*empty) <= SPARE_BYTES_MAX {
+            spare.push(empty);
+        }
+    });
 }
 
 // === impl AnyContract ===

@@ -4,10 +4,17 @@ use std::{pin::pin, time::Duration};
 
 use tokio::time::{Instant, timeout};
 
+use super::duration::HumanDuration;
+
 /// A stall of this process uses up at most this much of a time limit.
 const SLICE: Duration = Duration::from_millis(100);
 /// Timers may fire this late on a healthy host. On Windows, they have a resolution of 16 ms.
 const TIMER_SLACK: Duration = Duration::from_millis(20);
+
+/// A failure after a longer delay of this process may be its own: the peer has timeouts too.
+const OWN_DELAY_MAX: Duration = Duration::from_millis(500);
+/// Maximum attempts of a delayed process.
+const ATTEMPTS_MAX: u32 = 3;
 
 /// The result of [`timeout_while_running`].
 #[derive(Debug)]
@@ -15,7 +22,23 @@ pub struct Waited<T> {
     /// `None` if the time limit has passed.
     pub output: Option<T>,
     /// How long this process was paused, or waited for a CPU.
-    pub own_delay: Duration,
+    own_delay: Duration,
+}
+
+impl<T> Waited<T> {
+    /// Whether to repeat the work, if the attempt with this number has failed. The first has the number 1.
+    pub fn deserves_another(&self, attempt: u32) -> bool {
+        self.own_delay > OWN_DELAY_MAX && attempt < ATTEMPTS_MAX
+    }
+
+    /// Adds this process's delay to the reason of a failure, if it may have caused the failure.
+    pub fn explain(&self, why: &str) -> String {
+        if self.own_delay <= OWN_DELAY_MAX {
+            return why.to_owned();
+        }
+        let delay = HumanDuration(self.own_delay);
+        format!("{why}, but this process itself could not run for {delay}: check the load of this host")
+    }
 }
 
 /// Waits for `work` until this process has been able to run for `limit`.

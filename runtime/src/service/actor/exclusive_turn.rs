@@ -1,7 +1,12 @@
 //! A *turn* of `&mut self` handlers: one future that runs consecutive `&mut self` calls from the front of a
 //! batch, one after another.
 
-use std::{future::poll_fn, pin::pin, sync::Arc};
+use std::{
+    future::poll_fn,
+    pin::{Pin, pin},
+    sync::Arc,
+    task::{self, Poll},
+};
 
 use ractor::ActorProcessingErr;
 
@@ -28,6 +33,25 @@ struct ExclusiveTurn<'a, 'scope> {
     method: &'static Method,
     /// Set once the handler has waited. After that, no further handler runs in this turn.
     blocking: Option<BlockingGuard<'a>>,
+}
+
+/// A handler of a turn. Unlike a `poll_fn`, it is inlined into the loop over one-way sends.
+struct Running<'r, 'a, 'scope, F> {
+    handler: Pin<&'r mut F>,
+    turn: &'r mut ExclusiveTurn<'a, 'scope>,
+}
+
+impl<F: Future<Output = ()>> Future for Running<'_, '_, '_, F> {
+    type Output = ();
+
+    #[inline(always)]
+    fn poll(mut self: Pin<&mut Self>, cx: &mut task::Context<'_>) -> Poll<()> {
+        let polled = self.handler.as_mut().poll(cx);
+        if polled.is_pending() {
+            self.turn.on_pending();
+        }
+        polled
+    }
 }
 
 impl ExclusiveTurn<'_, '_> {
@@ -66,19 +90,12 @@ pub(super) async fn run<C: Serve<S>, S: Send>(
         // stay in the batch, so that a panic or a wait loses none of them.
         let mut run = pin!(async move {
             loop {
-                let mut handler = pin!(match turn.taken.take_entered_or_encoded::<C>() {
+                let handler = pin!(match turn.taken.take_entered_or_encoded::<C>() {
                     Some(call) => C::exclusive(service, context, call),
                     None => return,
                 });
                 turn.one_way.started += u64::from(is_one_way);
-                poll_fn(|cx| {
-                    let polled = handler.as_mut().poll(cx);
-                    if polled.is_pending() {
-                        turn.on_pending();
-                    }
-                    polled
-                })
-                .await;
+                Running { handler, turn: &mut turn }.await;
                 turn.one_way.handled = turn.one_way.started;
                 if !(can_share_context && turn.taken.enter_if_same_context(number, context)) {
                     return;

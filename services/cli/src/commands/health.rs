@@ -1,7 +1,8 @@
 //! `qmesh health`: reports whether a node is ready or alive, for probes.
 
-use std::process::ExitCode;
+use std::{process::ExitCode, time::Duration};
 
+use qmesh::{__cli::own_delay::timeout_while_running, About, ActorInfo, ControlError, NodeInfo};
 use qmesh_terminal::{
     exit::{Exit, Problem},
     output::{self, OutputFormat},
@@ -21,16 +22,20 @@ pub(crate) struct Args {
     target: Target,
 }
 
+/// What a node reports about itself.
+struct Reports {
+    name: String,
+    nodes: Vec<NodeInfo>,
+    tree: Vec<ActorInfo>,
+    about: About,
+}
+
 /// Checks that a node and its services are ready, and that other nodes accept it.
 ///
 /// # Errors
 /// The node is not ready, or does not respond.
 pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
-    let mut client = args.target.connect().await?;
-    let (nodes, tree, about) = (client.nodes().await, client.tree().await, client.about().await);
-    let name = client.node().to_owned();
-    client.close().await;
-    let (nodes, tree, about) = (nodes?, tree?, about?);
+    let Reports { name, nodes, tree, about } = ask_despite_delays(&args.target).await?;
     let own_node = nodes.iter().find(|node| node.name == name);
     let state = own_node.map_or("gone", |node| node.state.as_str());
     // `about` is the node's report on itself. Its `given_up` lists the services that have failed permanently.
@@ -59,4 +64,25 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
         OutputFormat::Table => output::line(format!("{name} is {expected}"))?,
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Connects again if the session ended while this command could not run. A failed probe restarts the node.
+async fn ask_despite_delays(target: &Target) -> anyhow::Result<Reports> {
+    let mut attempt = 1;
+    loop {
+        // The dial and the queries have time limits of their own.
+        let mut waited = timeout_while_running(Duration::MAX, Box::pin(ask(target))).await;
+        match waited.output.take().expect("there is no time limit") {
+            Err(error) if error.is::<ControlError>() && waited.deserves_another(attempt) => attempt += 1,
+            reports => return reports,
+        }
+    }
+}
+
+async fn ask(target: &Target) -> anyhow::Result<Reports> {
+    let mut client = target.connect().await?;
+    let (nodes, tree, about) = (client.nodes().await, client.tree().await, client.about().await);
+    let name = client.node().to_owned();
+    client.close().await;
+    Ok(Reports { name, nodes: nodes?, tree: tree?, about: about? })
 }

@@ -2,20 +2,13 @@
 
 use std::{fmt, time::Duration};
 
-use qmesh::{
-    __cli::own_delay::{Waited, timeout_while_running},
-    Address, ControlClient, ControlError, DialError, HumanDuration,
-};
+use qmesh::{__cli::own_delay::timeout_while_running, Address, ControlClient, ControlError, DialError};
 use tokio::{task::JoinSet, time::timeout};
 
 use super::{identity::NamedIdentity, vacancy};
 
 /// Delay before the next candidate is tried in parallel.
 const HEAD_START: Duration = Duration::from_millis(250);
-/// A dial is repeated if it failed while this command was paused, or waited for a CPU, for longer than this.
-const OWN_DELAY_MAX: Duration = Duration::from_millis(500);
-/// Maximum dials of one candidate by a delayed command.
-const DIALS_MAX: u32 = 3;
 
 /// An address where a node may listen.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -99,17 +92,10 @@ async fn attempt(
 ) -> Result<ControlClient, Vec<FailedAttempt>> {
     let mut dials = 1;
     let dialled = loop {
-        let Waited { output, own_delay } =
-            timeout_while_running(time_limit, dial(&caller, &candidate.address)).await;
-        match output.unwrap_or_else(|| Err(Cause::Other("no answer".to_owned()))) {
-            // The handshake has timeouts on both sides, so a delayed command can fail with a healthy node.
-            Err(_) if own_delay > OWN_DELAY_MAX && dials < DIALS_MAX => dials += 1,
-            Err(Cause::Other(why)) if own_delay > OWN_DELAY_MAX => {
-                let delay = HumanDuration(own_delay);
-                break Err(Cause::Other(format!(
-                    "{why}, but this command itself could not run for {delay}: check the load of this host"
-                )));
-            }
+        let mut waited = timeout_while_running(time_limit, dial(&caller, &candidate.address)).await;
+        match waited.output.take().unwrap_or_else(|| Err(Cause::Other("no answer".to_owned()))) {
+            Err(_) if waited.deserves_another(dials) => dials += 1,
+            Err(Cause::Other(why)) => break Err(Cause::Other(waited.explain(&why))),
             dialled => break dialled,
         }
     };

@@ -3,6 +3,8 @@
 
 use std::{net::SocketAddr, time::Duration};
 
+use futures_util::future::join_all;
+use qmesh_test_support::process::{ProcessOutput, signal};
 use serde_json::Value;
 use tokio::{
     net::{TcpListener, UdpSocket},
@@ -145,32 +147,47 @@ async fn a_peer_that_accepts_no_sessions_does_not_shut_a_node_out() {
 }
 
 #[tokio::test]
-async fn a_command_that_is_paused_while_it_dials_does_not_blame_the_node() {
+async fn a_probe_that_is_paused_at_any_point_does_not_blame_the_node() {
     let host = Host::new();
     let node = host.dev().await;
-    // A relay that drops the first datagram shows that the command has begun its handshake.
+    let address = node.url().trim_start_matches("quic://").parse().unwrap();
+    // These cover the handshake and the queries.
+    for output in join_all((1..=12).map(|datagram| probe_paused_at(&host, address, datagram))).await {
+        assert_eq!(output.code, 0, "{output:?}");
+    }
+}
+
+/// Runs `qmesh health` through a relay, which drops the command's datagram with this number and pauses it.
+async fn probe_paused_at(host: &Host, node: SocketAddr, number: u32) -> ProcessOutput {
     let relay = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let health = host.spawn(&["health", "--node", &format!("quic://{}", relay.local_addr().unwrap())]);
-    // The command's probe for a closed port is empty.
-    let mut datagram = [0; 65_536];
-    while relay.recv(&mut datagram).await.unwrap() == 0 {}
-    health.signal("STOP");
-    // Longer than the timeouts of the dial and of the handshake.
-    sleep(Duration::from_secs(6)).await;
-    health.signal("CONT");
-    let node_address: SocketAddr = node.url().trim_start_matches("quic://").parse().unwrap();
+    let id = health.id();
     let forward = async {
-        let mut command_address = None;
+        let (mut datagram, mut command, mut count) = (vec![0; 65_536], None, 0);
         loop {
-            let (length, from) = relay.recv_from(&mut datagram).await.unwrap();
-            let to = if from == node_address { command_address.unwrap() } else { node_address };
-            command_address = if from == node_address { command_address } else { Some(from) };
-            relay.send_to(&datagram[..length], to).await.unwrap();
+            match relay.recv_from(&mut datagram).await.unwrap() {
+                // The command's probe for a closed port.
+                (0, _) => {}
+                (length, from) if from == node => {
+                    relay.send_to(&datagram[..length], command.unwrap()).await.unwrap();
+                }
+                (length, from) => {
+                    (command, count) = (Some(from), count + 1);
+                    if count == number {
+                        signal(id, "STOP");
+                        // Longer than the timeouts of the dial, the handshake and an idle session.
+                        sleep(Duration::from_secs(6)).await;
+                        signal(id, "CONT");
+                    } else {
+                        relay.send_to(&datagram[..length], node).await.unwrap();
+                    }
+                }
+            }
         }
     };
     tokio::select! {
-        output = health.exited() => assert_eq!(output.code, 0, "{output:?}"),
-        () = forward => {}
+        output = health.exited() => output,
+        () = forward => unreachable!("the relay does not end"),
     }
 }
 
