@@ -53,6 +53,20 @@ impl Encoder {
         self.out.as_mut_vec()
     }
 
+    /// Writes the shortest form of an integer. With spare capacity, small ones need no further call.
+    fn put_unsigned(&mut self, value: u64) {
+        let ([low, high, ..], out) = (value.to_le_bytes(), self.out.as_mut_vec());
+        let has_room = out.capacity() - out.len() >= 3;
+        match value {
+            0..0x80 if has_room => out.extend_from_slice(&[low]),
+            0x80..0x100 if has_room => out.extend_from_slice(&[Marker::U8.to_u8(), low]),
+            0x100..0x1_0000 if has_room => out.extend_from_slice(&[Marker::U16.to_u8(), high, low]),
+            _ => {
+                let Ok(_) = encode::write_uint(&mut self.out, value);
+            }
+        }
+    }
+
     pub(crate) fn into_bytes(self) -> Vec<u8> {
         self.out.into_vec()
     }
@@ -413,7 +427,7 @@ impl<'a> Serializer for &'a mut Encoder {
 
     #[inline]
     fn serialize_u64(self, value: u64) -> WriteResult {
-        let Ok(_) = encode::write_uint(&mut self.out, value);
+        self.put_unsigned(value);
         Ok(())
     }
 

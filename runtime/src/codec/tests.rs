@@ -226,6 +226,12 @@ fn untagged_tagged_and_flattened_values_round_trip() {
 }
 
 #[test]
+fn unsigned_integers_have_their_shortest_form() {
+    let numbers: Vec<u64> = (0..64).flat_map(|bits| [(1 << bits) - 1, 1 << bits]).collect();
+    assert_eq!(Codec::MessagePack.encode(&numbers).unwrap(), rmp_serde::to_vec(&numbers).unwrap());
+}
+
+#[test]
 fn all_numbers_and_keys_round_trip() {
     assert_round_trip([0, 1, u64::MAX.into(), u128::from(u64::MAX) + 1, u128::MAX]);
     assert_round_trip([

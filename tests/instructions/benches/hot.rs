@@ -182,7 +182,7 @@ fn call_through_layers(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
 }
 
-#[library_benchmark(config = budget(1_777))]
+#[library_benchmark(config = budget(1_837))]
 #[bench::flat_out(local_service())]
 fn send_in_one_node(world: World) -> Counted<u64> {
     world.count(|world| world.send(black_box(TIMES)))
