@@ -1,10 +1,11 @@
 #!/usr/bin/env python3
 """Runs nodes with one-hour certificates from another CA, in files that change as a Kubernetes secret volume does.
 
-    certificates.py QMESH [RELEASED_QMESH]
+    certificates.py QMESH [RELEASED_QMESH with-succession|without-succession]
 
 openssl issues them in the form of cert-manager and step: a root, an intermediate, and P-256 keys in SEC 1. With a
 second binary, a node of that version, which must reload its certificate on SIGHUP, shares a mesh with this one.
+A new key is deferred while a peer lacks key succession; otherwise it applies at once.
 """
 
 import itertools
@@ -211,7 +212,7 @@ def a_root_is_removed_while_the_certificate_waits(mesh: Mesh) -> None:
     agree("a client of the removed root is admitted", refused.returncode == 0, False)
 
 
-def a_released_node_keeps_its_session(mesh: Mesh, released: str) -> None:
+def a_released_node_keeps_its_session(mesh: Mesh, released: str, has_succession: bool) -> None:
     ca = Ca(mesh)
     short = ca.issue("node/old", 8)
     theirs, ours = Volume(mesh, short, ca), Volume(mesh, ca.issue("node/new"), ca)
@@ -222,7 +223,7 @@ def a_released_node_keeps_its_session(mesh: Mesh, released: str) -> None:
     theirs.update(ca.issue("node/old", key=short.key), ca)
     process.send_signal(signal.SIGHUP)
     ours.update(ca.issue("node/new"), ca)
-    new.wait_for("old runs an older version")
+    new.wait_for("certificate_renewed" if has_succession else "old runs an older version")
     time.sleep(max(0, short.end + 3 - time.time()))
     agree("lost sessions", new.log.read_text().count("suspected"), 0)
     client = Volume(mesh, ca.issue("client/ops"), ca)
@@ -230,13 +231,15 @@ def a_released_node_keeps_its_session(mesh: Mesh, released: str) -> None:
 
 
 def main() -> None:
+    if sys.argv[2:] and sys.argv[3:] not in (["with-succession"], ["without-succession"]):
+        sys.exit(__doc__)
     with stage(Mesh) as mesh:
         everything_is_replaced(mesh)
         a_leaf_outlives_its_intermediate(mesh)
         doctor_names_what_cannot_be_loaded(mesh)
         a_root_is_removed_while_the_certificate_waits(mesh)
-        for released in sys.argv[2:]:
-            a_released_node_keeps_its_session(mesh, os.path.abspath(released))
+        if sys.argv[2:]:
+            a_released_node_keeps_its_session(mesh, os.path.abspath(sys.argv[2]), sys.argv[3] == "with-succession")
     print("certificates: running nodes follow their certificate, key and roots")
 
 

@@ -19,13 +19,13 @@ use crate::{
 const SPARE_BYTES_MAX: usize = 512;
 
 thread_local! {
-    /// The emptied allocations of up to one batch of calls. A batch overflows the allocator's own cache.
+    /// A free list of up to `BATCH` empty boxes. A batch exceeds the allocator's thread cache.
     static SPARE: RefCell<Vec<Box<dyn Any + Send>>> = const { RefCell::new(Vec::new()) };
 }
 
 /// A [`Contract::Call`] of any contract.
 pub(crate) struct AnyCall {
-    /// An `Option`, so that the call can leave the allocation.
+    /// Holds an `Option<C::Call>`, so that the call can be taken and the box reused.
     call: Box<dyn Any + Send>,
     /// `None` if the contract has no method with the call's number.
     pub(super) method: Option<&'static Method>,
@@ -150,4 +150,17 @@ fn decode_stream<C: Contract>(
         Some(from) => from(QueuedRawCall::with_streams(methods, method, codec, arguments, ports)?),
     };
     Ok(AnyCall::new::<C>(call, method))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_free_list_is_bounded_in_count_and_size() {
+        keep_spare(Box::new([0_u8; SPARE_BYTES_MAX + 1]));
+        assert!(take_spare().is_none());
+        (0..2 * BATCH).for_each(|_| keep_spare(Box::new(None::<u64>)));
+        assert_eq!(std::iter::from_fn(take_spare).count(), BATCH);
+    }
 }

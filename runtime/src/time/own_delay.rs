@@ -11,7 +11,7 @@ const SLICE: Duration = Duration::from_millis(100);
 /// Timers may fire this late on a healthy host. On Windows, they have a resolution of 16 ms.
 const TIMER_SLACK: Duration = Duration::from_millis(20);
 
-/// A failure after a longer delay of this process may be its own: the peer has timeouts too.
+/// A longer stall of this process may cause a failure, because the peer has timeouts too.
 const OWN_DELAY_MAX: Duration = Duration::from_millis(500);
 /// Maximum attempts of a delayed process.
 const ATTEMPTS_MAX: u32 = 3;
@@ -27,7 +27,7 @@ pub struct Waited<T> {
 
 impl<T> Waited<T> {
     /// Whether to repeat the work, if the attempt with this number has failed. The first has the number 1.
-    pub fn deserves_another(&self, attempt: u32) -> bool {
+    pub fn should_retry(&self, attempt: u32) -> bool {
         self.own_delay > OWN_DELAY_MAX && attempt < ATTEMPTS_MAX
     }
 

@@ -2,7 +2,9 @@
 
 use std::{process::ExitCode, time::Duration};
 
-use qmesh::{__cli::own_delay::timeout_while_running, About, ActorInfo, ControlError, NodeInfo};
+use qmesh::{
+    __cli::own_delay::timeout_while_running, About, ActorInfo, ControlClient, ControlError, NodeInfo,
+};
 use qmesh_terminal::{
     exit::{Exit, Problem},
     output::{self, OutputFormat},
@@ -66,14 +68,15 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
     Ok(ExitCode::SUCCESS)
 }
 
-/// Connects again if the session ended while this command could not run. A failed probe restarts the node.
+/// Connects again if the session ended while this command could not run. A failed liveness probe
+/// restarts the node.
 async fn ask_despite_delays(target: &Target) -> anyhow::Result<Reports> {
     let mut attempt = 1;
     loop {
         // The dial and the queries have time limits of their own.
         let mut waited = timeout_while_running(Duration::MAX, Box::pin(ask(target))).await;
         match waited.output.take().expect("there is no time limit") {
-            Err(error) if error.is::<ControlError>() && waited.deserves_another(attempt) => attempt += 1,
+            Err(error) if error.is::<ControlError>() && waited.should_retry(attempt) => attempt += 1,
             reports => return reports,
         }
     }
@@ -81,8 +84,12 @@ async fn ask_despite_delays(target: &Target) -> anyhow::Result<Reports> {
 
 async fn ask(target: &Target) -> anyhow::Result<Reports> {
     let mut client = target.connect().await?;
-    let (nodes, tree, about) = (client.nodes().await, client.tree().await, client.about().await);
-    let name = client.node().to_owned();
+    let reports = read_reports(&mut client).await;
     client.close().await;
-    Ok(Reports { name, nodes: nodes?, tree: tree?, about: about? })
+    Ok(reports?)
+}
+
+async fn read_reports(client: &mut ControlClient) -> Result<Reports, ControlError> {
+    let (nodes, tree, about) = (client.nodes().await?, client.tree().await?, client.about().await?);
+    Ok(Reports { name: client.node().to_owned(), nodes, tree, about })
 }

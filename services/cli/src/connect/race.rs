@@ -94,7 +94,7 @@ async fn attempt(
     let dialled = loop {
         let mut waited = timeout_while_running(time_limit, dial(&caller, &candidate.address)).await;
         match waited.output.take().unwrap_or_else(|| Err(Cause::Other("no answer".to_owned()))) {
-            Err(_) if waited.deserves_another(dials) => dials += 1,
+            Err(_) if waited.should_retry(dials) => dials += 1,
             Err(Cause::Other(why)) => break Err(Cause::Other(waited.explain(&why))),
             dialled => break dialled,
         }

@@ -269,7 +269,7 @@ async fn backpressure_works_in_both_directions() {
             break;
         }
         before = sent;
-        assert!(sent < 200_000, "{sent} items were sent without a reader");
+        assert!(sent < 120_000, "{sent} items were sent without a reader");
     }
     // The command handles the signal although it cannot print.
     child.signal("INT");
