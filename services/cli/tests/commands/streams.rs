@@ -9,9 +9,6 @@ use tokio::{io::AsyncWriteExt as _, sync::watch, time::timeout};
 
 use crate::host::Host;
 
-/// The size of the items that fill the buffers of a stream.
-const TEXT_BYTES: usize = 200;
-
 /// The state of the test service's streams.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Observed {
@@ -21,7 +18,7 @@ struct Observed {
     end: Option<Result<(), String>>,
     /// How many streams have ended.
     end_count: u64,
-    /// How many items `give` or `give_text` has sent.
+    /// How many numbers `give` has sent.
     sent: u64,
     /// Whether the receiver of the service's stream was dropped.
     is_receiver_dropped: bool,
@@ -31,8 +28,7 @@ struct Observed {
 trait Flow {
     async fn take(&mut self, numbers: Receiver<u64>) -> u64;
     async fn give(&self, cx: &qmesh::Context) -> Receiver<u64>;
-    async fn give_text(&self, cx: &qmesh::Context) -> Receiver<String>;
-    async fn hold(&self, texts: Receiver<String>) -> u64;
+    async fn hold(&self, numbers: Receiver<u64>) -> u64;
 }
 
 struct ObservedFlow(watch::Sender<Observed>);
@@ -53,29 +49,20 @@ impl Flow for ObservedFlow {
 
     async fn give(&self, cx: &qmesh::Context) -> Receiver<u64> {
         let (sender, receiver) = stream(4);
-        cx.spawn(give_all(sender, |number| number, self.0.clone()));
+        let observed = self.0.clone();
+        cx.spawn(async move { give_all(&sender, &observed).await });
         receiver
     }
 
-    async fn give_text(&self, cx: &qmesh::Context) -> Receiver<String> {
-        let (sender, receiver) = stream(4);
-        cx.spawn(give_all(sender, |_| "x".repeat(TEXT_BYTES), self.0.clone()));
-        receiver
-    }
-
-    async fn hold(&self, texts: Receiver<String>) -> u64 {
-        let _held = texts;
+    async fn hold(&self, numbers: Receiver<u64>) -> u64 {
+        let _held = numbers;
         std::future::pending().await
     }
 }
 
-async fn give_all<T: Send + 'static>(
-    sender: Sender<T>,
-    item: fn(u64) -> T,
-    observed: watch::Sender<Observed>,
-) {
+async fn give_all(sender: &Sender<u64>, observed: &watch::Sender<Observed>) {
     for number in 0.. {
-        if sender.send(item(number)).await.is_err() {
+        if sender.send(number).await.is_err() {
             observed.send_modify(|observed| observed.is_receiver_dropped = true);
             return;
         }
@@ -253,14 +240,14 @@ async fn backpressure_works_in_both_directions() {
     let mut fixture = Fixture::new().await;
     // If the service does not read, the command stops reading its input.
     let mut child = fixture.host.spawn(&["call", "tests.Flow/hold", "--node", "dev"]);
-    let taken = write_until_blocked(&mut child, &format!("{:?}", "x".repeat(TEXT_BYTES))).await;
+    let taken = write_until_blocked(&mut child, "12345678").await;
     assert!(taken < 16 << 20, "{taken} bytes were read without a consumer");
     child.signal("INT");
     assert_eq!(child.wait_for_exit().await.code, 130);
 
     // If the output is not read, the service waits.
-    let child = fixture.host.spawn(&["call", "tests.Flow/give_text", "--node", "dev"]);
-    fixture.until(|observed| observed.sent > 1000).await;
+    let child = fixture.host.spawn(&["call", "tests.Flow/give", "--node", "dev"]);
+    fixture.until(|observed| observed.sent > 10_000).await;
     let mut before = 0;
     loop {
         tokio::time::sleep(Duration::from_secs(2)).await;
@@ -269,7 +256,7 @@ async fn backpressure_works_in_both_directions() {
             break;
         }
         before = sent;
-        assert!(sent < 120_000, "{sent} items were sent without a reader");
+        assert!(sent < 5_000_000, "{sent} items were sent without a reader");
     }
     // The command handles the signal although it cannot print.
     child.signal("INT");

@@ -49,7 +49,7 @@ async fn reminders_are_replaced_cancelled_and_fire_after_a_move_without_a_call()
     let (alarm, start) = (|key: u32| mesh.client::<AlarmClient>(2).by_key(&key.to_string()), Instant::now());
     for key in 0..8 {
         for (name, seconds) in
-            [("ring/a", Some(60)), ("ring/b", Some(60)), ("ring/a", Some(600)), ("ring/b", None)]
+            [("ring/a", Some(60)), ("ring/b", Some(60)), ("ring/a", Some(3600)), ("ring/b", None)]
         {
             alarm(key).set(name, seconds).await.unwrap();
         }
@@ -58,10 +58,10 @@ async fn reminders_are_replaced_cancelled_and_fire_after_a_move_without_a_call()
     mesh.crash(0);
     mesh.crash(1);
     mesh.restart(1).await;
-    sleep(20 * MINUTE).await;
+    sleep(120 * MINUTE).await;
     let rung: Vec<_> =
         rung.lock().iter().map(|(name, at)| (name.clone(), (*at - start).as_secs() / 3)).collect();
-    assert_eq!(rung, vec![("ring/a".to_owned(), 200); 8]);
+    assert_eq!(rung, vec![("ring/a".to_owned(), 1200); 8]);
     assert_eq!(alarm(3).set("ring", None).await, Ok(1));
 }
 
