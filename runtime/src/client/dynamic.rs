@@ -56,7 +56,7 @@ pub(crate) async fn methods(
         // Wait for an endpoint. It may be local, because the service may start on this node during the wait.
         None => {
             let terms = terms_by_name(node, timeout)?;
-            attempts_by_name(node, None, service, Vec::new(), terms).reach_for_streams().await?
+            attempts_by_name(node, None, service, Vec::new(), None, terms).reach_for_streams().await?
         }
     };
     let described: Vec<_> = match endpoint {

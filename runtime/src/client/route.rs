@@ -174,6 +174,7 @@ impl Route {
             codec: codec.name().to_owned(),
             methods: self.spec.methods.clone(),
             patience_ms: 0,
+            key: None,
             guest: self.spec.guest.as_ref().map(delegated_caller::to_wire),
             // The service may send updates when this caller's permissions change.
             takes_news: true,

@@ -193,7 +193,7 @@ impl ControlClient {
         self.telemetry = telemetry;
     }
 
-    /// Sets the key for all further calls without streams, like
+    /// Sets the key for all further calls, like
     /// [`ServiceClient::by_key`](crate::ServiceClient::by_key). `None` clears it.
     pub fn set_key(&mut self, key: Option<String>) {
         self.key = key;

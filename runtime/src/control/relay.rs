@@ -118,8 +118,8 @@ async fn route(
         Ok(terms) => terms,
         Err(failure) => return accept::refuse(node, &mut writer, &failure).await,
     };
-    let mut attempts =
-        client::attempts_by_name(node, Some(guest), &request.service, request.methods.clone(), terms);
+    let (methods, key) = (request.methods.clone(), request.key.as_deref());
+    let mut attempts = client::attempts_by_name(node, Some(guest), &request.service, methods, key, terms);
     let opened = tokio::select! {
         biased;
         opened = attempts.reach_for_streams() => opened,

@@ -244,6 +244,9 @@ pub(crate) struct Open {
     /// Whether the caller can send `PINNED`. Until it does, its `&self` calls may run on several threads.
     #[prost(bool, tag = "9")]
     pub(crate) reports_pinning: bool,
+    /// The key of a control client's call, by which the node selects the endpoint.
+    #[prost(string, optional, tag = "10")]
+    pub(crate) key: Option<String>,
 }
 
 #[derive(Clone, PartialEq, Message)]

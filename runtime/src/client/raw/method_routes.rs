@@ -8,8 +8,10 @@ use heck::ToSnakeCase as _;
 use tokio::time::Instant;
 
 use crate::{
-    call::{Caller, Failure},
-    client::{CallOptions, Route, RouteSpec, attempts::CallAttempts, options::CallTerms},
+    call::{Caller, Failure, key::CallKey},
+    client::{
+        CallOptions, Route, RouteSpec, attempts::CallAttempts, options::CallTerms, selection::Selection,
+    },
     codec::Codec,
     node::{NodeInner, Target},
     wire::messages::OpenMethod,
@@ -51,9 +53,14 @@ pub(crate) fn attempts_by_name(
     guest: Option<Caller>,
     service: &str,
     methods: Vec<OpenMethod>,
+    key: Option<&str>,
     terms: CallTerms,
 ) -> CallAttempts {
-    CallAttempts::new(Arc::clone(node), route(node, guest, service, None, Codec::Json, methods), terms)
+    let mut route = route(node, guest, service, None, Codec::Json, methods);
+    if let Some(key) = key {
+        route = Arc::new(route.subset(Selection::Key(CallKey::new(key))));
+    }
+    CallAttempts::new(Arc::clone(node), route, terms)
 }
 
 /// Creates a route for calls of one method. `guest` is the external caller on whose behalf this node calls,

@@ -12,7 +12,7 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::{
-    call::{CallError, Failure, idle::IdleClock, stream::Receiver},
+    call::{CallError, Failure, idle::IdleClock, key::CallKey, stream::Receiver},
     client::{
         DynamicError, NamedStreamCall, NamedStreams, ServiceError, StreamAnswer,
         open::{self, OpenChannel},
@@ -91,8 +91,10 @@ impl ControlClient {
     ) -> Result<StreamAnswer<T>, DynamicError<T>> {
         let target = MethodName { service: &method.service, method: &method.name };
         let CallTrace { trace, recorded } = self.begin(target);
-        // The head of the call has default values, plus the trace context.
-        let head = Head::USUAL.traced(trace);
+        let mut head = Head::USUAL.traced(trace);
+        if let Some(key) = &self.key {
+            head.labels.set_key(CallKey::new(key));
+        }
         let result_or_failure = self.start(method, &head, arguments, upload, times).await;
         if let Some(recorded) = recorded {
             recorded.end(&result_or_failure.as_ref().map(Result::as_ref).map_err(Failure::clone));
@@ -112,6 +114,7 @@ impl ControlClient {
         StreamTimes { answer: timeout, idle }: StreamTimes,
     ) -> Result<Result<StreamAnswer<T>, ServiceError<T>>, Failure> {
         let deadline = deadline_after(Instant::now(), timeout);
+        head.labels.key().map_or(Ok(()), CallKey::check)?;
         let arguments = Codec::Json.encode(arguments)?;
         let open = self.open(method, deadline).await?;
         let idle = idle.map(IdleClock::new);
@@ -152,6 +155,7 @@ impl ControlClient {
             methods: vec![OpenMethod { name: method.name.clone(), signature: method.signature.clone() }],
             // How long the node may wait for an endpoint.
             patience_ms: millis(deadline.saturating_duration_since(Instant::now())).max(1),
+            key: self.key.clone(),
             ..Open::default()
         };
         let open = open::open(&self.session, request, &Limits::default(), None, deadline).await?;

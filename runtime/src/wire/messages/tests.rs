@@ -57,12 +57,13 @@ fn list_number() -> impl Strategy<Value = ListNumber> {
 fn open() -> impl Strategy<Value = Open> {
     let method = (text(), text()).prop_map(|(name, signature)| OpenMethod { name, signature });
     let parts = (text(), text(), vec(method, 0..5), any::<u64>(), prop::option::of(guest()), any::<bool>());
-    let target = (any::<Option<u64>>(), vec(any::<u8>(), 0..20), any::<bool>());
+    let target = (any::<Option<u64>>(), vec(any::<u8>(), 0..20), any::<bool>(), prop::option::of(text()));
     (parts, target).prop_map(
         |(
             (service, codec, methods, patience_ms, guest, takes_news),
-            (incarnation, callback, reports_pinning),
+            (incarnation, callback, reports_pinning, key),
         )| Open {
+            key,
             reports_pinning,
             incarnation,
             callback,

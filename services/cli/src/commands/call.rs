@@ -145,7 +145,7 @@ async fn call_service(
     let argument_hint = method.as_ref().and_then(|method| input::explain(&arguments, method));
     let result = match method {
         Some(method) if method.upload || method.download => {
-            check_streaming(args, &method)?;
+            check_streaming(args)?;
             // `answer` is the timeout for the response.
             let times = StreamTimes { answer: time_limit, idle: args.idle };
             streams::run(&client, &method, &arguments, times, output).await
@@ -175,7 +175,7 @@ fn explain(error: anyhow::Error, argument_hint: Option<String>, trace: Option<St
 }
 
 /// Rejects the flags that a streaming method does not support.
-fn check_streaming(args: &Args, method: &MethodInfo) -> anyhow::Result<()> {
+fn check_streaming(args: &Args) -> anyhow::Result<()> {
     if args.service_version.is_some() {
         let problem = Problem::usage("--service-version does not support streaming methods");
         return Err(problem.hint("call it through a gateway, with the header qmesh-version").into());
@@ -185,12 +185,7 @@ fn check_streaming(args: &Args, method: &MethodInfo) -> anyhow::Result<()> {
             Problem::usage("a streaming call cannot be repeated, so it takes no --idempotency-key").into()
         );
     }
-    if args.by_key.is_none() {
-        return Ok(());
-    }
-    let what =
-        format!("{}/{} is a streaming method, which --by-key does not support", method.service, method.name);
-    Err(Problem::usage(what).hint("call it from a program, with `client.by_key(…)`").into())
+    Ok(())
 }
 
 /// Rejects `--idle` for a non-streaming method.

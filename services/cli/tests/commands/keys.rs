@@ -1,12 +1,13 @@
 //! `qmesh call --by-key`: calls to entities.
 
-use qmesh::{Identity, Node};
+use qmesh::{Identity, Node, Receiver};
 
 use crate::host::Host;
 
 #[qmesh::service(name = "tests.Tally")]
 trait Tally {
     async fn add(&mut self, number: u64) -> u64;
+    async fn follow(&self) -> Receiver<u64>;
 }
 
 #[derive(Default)]
@@ -16,6 +17,10 @@ impl Tally for Sum {
     async fn add(&mut self, number: u64) -> u64 {
         self.0 += number;
         self.0
+    }
+
+    async fn follow(&self) -> Receiver<u64> {
+        Receiver::of([self.0])
     }
 }
 
@@ -41,4 +46,23 @@ async fn by_key_selects_the_entity() {
     let run = host.run(&["call", "tests.Tally/add", TWO, "--node", "dev"]).await;
     assert!(run.code == 2 && run.stderr.contains("--by-key"), "{run:?}");
     node.shutdown().await;
+}
+
+#[tokio::test]
+async fn a_streaming_call_reaches_the_owner_of_its_key() {
+    let host = Host::new();
+    let data_dir = host.path().join(".qmesh");
+    let mut nodes = Vec::new();
+    for name in ["one", "two"] {
+        let node = Node::builder(name).identity(Identity::dev(&data_dir).unwrap()).data_dir(&data_dir);
+        nodes.push(node.serve(TallyServer::per_key(|key| Sum(key.parse().unwrap()))).start().await.unwrap());
+    }
+    for name in ["one", "two"] {
+        let has_both = |services: &serde_json::Value| services.to_string().contains(r#"["one","two"]"#);
+        host.eventually(&["services", "--node", name], has_both).await;
+    }
+    for (key, connected) in [("1", "one"), ("1", "two"), ("2", "one"), ("2", "two")] {
+        let run = host.run(&["call", "tests.Tally/follow", "--by-key", key, "--node", connected]).await;
+        assert_eq!((run.code, run.stdout.trim()), (0, key), "{run:?}");
+    }
 }
