@@ -17,7 +17,8 @@ use crate::{
 
 /// The name of the signal that service managers send.
 pub const TERMINATE: &str = "SIGTERM";
-const HANGUP: &str = "SIGHUP";
+/// The name of the signal that a closed terminal sends.
+pub const HANGUP: &str = "SIGHUP";
 
 /// The exit code of a process killed by SIGINT, as shells report it.
 pub const INTERRUPTED: u8 = 130;
@@ -34,6 +35,8 @@ pub struct Signals {
     last: Option<ReceivedSignal>,
     /// Whether SIGHUP may mean that the terminal was closed.
     can_hang_up: bool,
+    /// Whether SIGHUP always is a shutdown signal.
+    stops_at_hangup: bool,
     #[cfg(unix)]
     interrupt: tokio::signal::unix::Signal,
     #[cfg(unix)]
@@ -119,14 +122,27 @@ impl ReceivedSignal {
 // === impl Signals ===
 
 impl Signals {
-    /// Waits for the next shutdown signal, and returns its name. SIGHUP is ignored.
+    /// Makes SIGHUP a shutdown signal, unless the process ignores it, as under `nohup`.
+    ///
+    /// # Errors
+    /// Fails if the handler cannot be installed.
+    pub fn with_hangup(self) -> Result<Self, ProgramError> {
+        #[cfg(unix)]
+        if terminal::ignores_hangups() {
+            return Ok(self);
+        }
+        Self { stops_at_hangup: true, ..self }.with_reload()
+    }
+
+    /// Waits for the next shutdown signal, and returns its name. SIGHUP counts only
+    /// [on request](Self::with_hangup).
     ///
     /// # Cancel safety
     /// Cancel safe.
     pub async fn next(&mut self) -> &'static str {
         loop {
             let received = ReceivedSignal { signal: self.next_raw().await, at: Instant::now() };
-            if received.signal != HANGUP && !received.is_duplicate_of(self.last) {
+            if (self.stops_at_hangup || received.signal != HANGUP) && !received.is_duplicate_of(self.last) {
                 self.last = Some(received);
                 return received.signal;
             }
@@ -162,7 +178,14 @@ impl Signals {
 
         let interrupt = listen(SignalKind::interrupt(), "SIGINT")?;
         let terminate = listen(SignalKind::terminate(), TERMINATE)?;
-        Ok(Self { last: None, can_hang_up: false, interrupt, terminate, hangup: None })
+        Ok(Self {
+            last: None,
+            can_hang_up: false,
+            stops_at_hangup: false,
+            interrupt,
+            terminate,
+            hangup: None,
+        })
     }
 
     /// Listens for SIGHUP, too.
@@ -213,6 +236,7 @@ impl Signals {
         Ok(Self {
             last: None,
             can_hang_up: false,
+            stops_at_hangup: false,
             interrupt: windows::ctrl_c().map_err(failed)?,
             close: windows::ctrl_close().map_err(failed)?,
             shutdown: windows::ctrl_shutdown().map_err(failed)?,

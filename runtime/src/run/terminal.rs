@@ -50,7 +50,7 @@ pub(super) fn has_controlling_terminal() -> bool {
 /// a shell that sends itself SIGHUP. A child inherits an ignored signal, so the shell survives only if this
 /// process ignores SIGHUP.
 #[cfg(unix)]
-fn ignores_hangups() -> bool {
+pub(super) fn ignores_hangups() -> bool {
     let probe = std::process::Command::new("/bin/sh").args(["-c", "kill -HUP $$"]).env_clear().output();
     probe.is_ok_and(|probe| probe.status.success())
 }

@@ -2,10 +2,14 @@
 
 use std::{process::ExitCode, time::Duration};
 
-pub(crate) use qmesh::__cli::signals::{INTERRUPTED, Signals, TERMINATE, shut_down, work_until_signal};
+pub(crate) use qmesh::__cli::signals::{
+    HANGUP, INTERRUPTED, Signals, TERMINATE, shut_down, work_until_signal,
+};
 use qmesh_terminal::exit::TERMINATED;
 use tokio::time::sleep;
 
+/// The exit code of a process killed by SIGHUP, as shells report it.
+const HUNG_UP: u8 = 129;
 /// Grace period for a cancelled command to notify the node.
 const CANCEL_GRACE: Duration = Duration::from_millis(50);
 
@@ -25,5 +29,9 @@ pub(crate) async fn run_until_interrupted(
 
 /// Returns the exit code for termination by this signal.
 pub(crate) fn exit_code(signal: &str) -> ExitCode {
-    ExitCode::from(if signal == TERMINATE { TERMINATED } else { INTERRUPTED })
+    ExitCode::from(match signal {
+        TERMINATE => TERMINATED,
+        HANGUP => HUNG_UP,
+        _ => INTERRUPTED,
+    })
 }

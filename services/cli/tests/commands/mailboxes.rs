@@ -81,6 +81,21 @@ async fn dead_letters_are_shown_and_retried_and_doctor_reports_when_they_are_ful
 }
 
 #[tokio::test]
+async fn a_hangup_releases_the_messages_of_a_receiver() {
+    // A child inherits an ignored signal, as under `nohup`, but not a handled one.
+    let _handled = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::hangup()).unwrap();
+    let host = Host::new();
+    let _node = start_mailbox_node(&host, &[]).await;
+    host.json(&["mailbox", "send", "bob", "job", "--id", "1"]).await;
+    let mut worker =
+        host.spawn(&["mailbox", "receive", "bob", "--as", "bob", "--exec", "echo begun; exec sleep 20"]);
+    assert_eq!(worker.read_line().await.unwrap(), "begun");
+    worker.signal("HUP");
+    assert_eq!(worker.exited().await.code, 129);
+    assert_eq!(names(&read(&host, &["fetch"]).await, "id"), ["1"]);
+}
+
+#[tokio::test]
 async fn a_file_that_is_not_a_mailbox_store_is_rejected_and_left_unchanged() {
     let host = Host::new();
     let (file, text) = (host.path().join("notes.txt"), "not a mailbox\n".repeat(1000));

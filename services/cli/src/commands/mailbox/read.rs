@@ -255,7 +255,7 @@ impl Reader {
         output: OutputFormat,
         work: impl AsyncFnOnce(&mut Self) -> anyhow::Result<()>,
     ) -> anyhow::Result<ExitCode> {
-        let mut signals = Signals::listen()?;
+        let mut signals = Signals::listen()?.with_hangup()?;
         let mut reader = tokio::select! {
             biased;
             signal = signals.next() => return Ok(exit_code(signal)),
