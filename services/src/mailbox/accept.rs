@@ -138,7 +138,7 @@ impl Submission<'_> {
                 due,
                 attempts: 0,
                 fate: MessageState::Live,
-                unchecked: is_on_second_node && !rights.is_owner(),
+                unchecked: !rights.is_owner(),
                 sum: checksum(body),
                 damaged: false,
                 alone: false,

@@ -38,7 +38,8 @@ pub(super) struct Entry {
     /// Whether the message is live, stuck, a dead letter or deleted.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) fate: MessageState,
-    /// Whether the message was accepted by a second (fallback) node, which could not authorize its sender.
+    /// Whether the sender must be checked again when rows are merged. The accepting instance may have lacked the
+    /// current settings: as a second (fallback) node, or because it did not know the instance that has them.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) unchecked: bool,
     /// The [`checksum`] of its body, or 0 in entries written by an earlier version.

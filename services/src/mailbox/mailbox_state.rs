@@ -230,7 +230,7 @@ impl MailboxState {
         let Some(entry) = self.remove(Side::Dead, seq) else { return Ok(false) };
         // In an entry, `ends` is the expiry time and `fate` is the state.
         let ends = ctx.now.saturating_add(entry.ttl);
-        let entry = Entry { fate: MessageState::Live, attempts: 0, due: 0, ends, ..entry };
+        let entry = Entry { fate: MessageState::Live, attempts: 0, due: 0, ends, unchecked: false, ..entry };
         self.write(seq, Change::Set { entry: seal(&entry), body: None }, ctx);
         self.add_live(seq, entry, ctx);
         self.dead_letter_stuck(ctx);

@@ -95,7 +95,7 @@ pub enum DeadReason {
     Expired,
     /// A receiver rejected it.
     Rejected,
-    /// A second (fallback) node accepted it, but the mailbox does not allow its sender.
+    /// A node without the mailbox's settings accepted it, but the mailbox does not allow its sender.
     Refused,
 }
 

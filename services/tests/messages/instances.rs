@@ -212,6 +212,35 @@ async fn the_messages_of_a_forgotten_node_are_merged_when_it_returns() {
     assert_eq!(bob.peek(&on_north).await.iter().map(text).collect::<Vec<_>>(), ["1", "2"]);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_merge_sets_aside_what_was_accepted_without_the_list_of_senders() {
+    let scene = Scene::new();
+    let (ada, bob, eve) = (scene.user("ada").await, scene.user("bob").await, scene.user("eve").await);
+    let post = scene.instance("post", |_| {}).await;
+    sleep(secs(3)).await;
+    // Some mailboxes will move to each instance.
+    for name in names() {
+        eve.mail.send(Message::to(&name, "before the list")).await.unwrap();
+        bob.mail.configure(&name, Settings::default().sender("node/ada")).await.unwrap();
+    }
+    drop(post);
+    sleep(secs(60)).await;
+    let _north = scene.instance("north", |_| {}).await;
+    sleep(secs(10)).await;
+    for name in names() {
+        for (user, payload) in [(&ada, "listed"), (&bob, "owner"), (&eve, "stranger")] {
+            user.mail.send(Message::to(&name, payload)).await.unwrap();
+        }
+    }
+    let _post = scene.instance("post", |_| {}).await;
+    sleep(secs(10)).await;
+    for name in names() {
+        let (live, dead) = (bob.peek(&name).await, bob.peek(&format!("{name}.dead")).await);
+        assert_eq!(live.iter().map(text).collect::<Vec<_>>(), ["before the list", "listed", "owner"]);
+        assert_eq!((dead.len(), dead[0].dead.as_ref().unwrap().reason), (1, DeadReason::Refused));
+    }
+}
+
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/run runs it"]
 async fn with_postgres_any_node_serves_any_mailbox_also_after_crashes() {

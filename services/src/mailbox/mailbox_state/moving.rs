@@ -52,10 +52,7 @@ impl MailboxState {
         let seq = row.seq;
         if seq == SETTINGS {
             if self.merge_settings(&row, ctx) {
-                // Check the senders of any messages that this instance accepted as the second (fallback)
-                // node.
-                let unchecked = self.live.items.iter().filter(|(_, item)| item.entry.unchecked);
-                for seq in unchecked.map(|(seq, _)| seq).collect::<Vec<_>>() {
+                for seq in self.refused() {
                     self.check_sender(seq, ctx);
                 }
             }
@@ -83,19 +80,22 @@ impl MailboxState {
         self.check_sender(seq, ctx);
     }
 
-    /// Applies the mailbox's sender rules to a message that a second (fallback) node accepted. That node did
-    /// not know the rules.
+    /// Makes a message a dead letter if it was accepted without the settings that refuse its sender.
     fn check_sender(&mut self, seq: Seq, ctx: &mut StepContext<'_>) {
-        let Some(item) = self.live.items.get(seq).filter(|item| item.entry.unchecked) else { return };
-        // Leave the message unchecked for now, since the settings may still come from a third instance.
-        if self.settings == Settings::default() {
-            return;
-        }
-        let is_refused = !self.settings.allow_sender(&item.entry.sender);
-        self.change(Side::Live, seq, ctx, |entry| entry.unchecked = false);
-        if is_refused {
+        if self.live.items.get(seq).is_some_and(|item| self.is_refused(&item.entry)) {
             self.dead_letter(seq, DeadReason::Refused, "", ctx);
         }
+    }
+
+    /// Returns the live messages that [`check_sender`](Self::check_sender) would set aside.
+    pub(super) fn refused(&self) -> Vec<Seq> {
+        self.live.items.iter().filter(|(_, item)| self.is_refused(&item.entry)).map(|(seq, _)| seq).collect()
+    }
+
+    fn is_refused(&self, entry: &Entry) -> bool {
+        // The placeholder for damaged settings says nothing about the messages from before the damage.
+        let is_exempt = self.origin.is_lost && entry.at <= self.origin.set_at;
+        entry.unchecked && !is_exempt && !self.settings.allow_sender(&entry.sender)
     }
 
     /// Returns the next rows to hand over: settings, then messages in order, dead letters and deduplication

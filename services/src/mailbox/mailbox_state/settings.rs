@@ -6,6 +6,7 @@ use crate::mailbox::{
     Change, Row, Settings,
     entry::{seal, unseal},
     mailbox_state::{MailboxState, SETTINGS, StepContext, damage::LOST_SETTINGS},
+    names::Side,
 };
 
 /// The fields of [`Settings`], and their [`Origin`].
@@ -23,7 +24,7 @@ struct SettingsRow {
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::mailbox) struct Origin {
     /// When the settings were set. 0 if they come from a backup, or from an earlier version.
-    set_at: u64,
+    pub(super) set_at: u64,
     /// Whether the settings are a placeholder for damaged settings.
     pub(in crate::mailbox) is_lost: bool,
 }
@@ -32,6 +33,10 @@ impl MailboxState {
     pub(in crate::mailbox) fn configure(&mut self, settings: Settings, ctx: &mut StepContext<'_>) {
         let set_at = ctx.now.max(self.origin.set_at.saturating_add(1));
         self.store_settings(settings, Origin { set_at, is_lost: false }, ctx);
+        // New settings apply to later messages. The stored ones stay, also when the mailbox moves.
+        for seq in self.refused() {
+            self.change(Side::Live, seq, ctx, |entry| entry.unchecked = false);
+        }
     }
 
     /// Loads the settings from the store.
