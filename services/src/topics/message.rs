@@ -79,8 +79,11 @@ impl Publication {
         if !is_name || value.contains(['\r', '\n']) {
             self.invalid_header = Some(name.to_owned());
         }
-        let before = self.headers.strip_suffix("\r\n").unwrap_or(HEADERS_FIRST_LINE);
-        self.headers = format!("{before}{name}: {value}\r\n\r\n");
+        match self.headers.strip_suffix("\r\n") {
+            Some(before) => self.headers.truncate(before.len()),
+            None => self.headers.push_str(HEADERS_FIRST_LINE),
+        }
+        self.headers.extend([name, ": ", value, "\r\n\r\n"]);
         self
     }
 
@@ -243,5 +246,18 @@ impl fmt::Debug for Message {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut message = f.debug_struct("Message");
         message.field("topic", &self.topic()).field("bytes", &self.payload().len()).finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn adding_a_header_does_not_copy_the_earlier_ones() {
+        let add = |publication: Publication, _| publication.header("a", "");
+        let allocated =
+            allocation_counter::measure(|| drop((0..10_000).fold(Publication::new("a", ""), add)));
+        assert!((1..1 << 20).contains(&allocated.bytes_total), "{allocated:?}");
     }
 }
