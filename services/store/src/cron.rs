@@ -18,6 +18,10 @@ use qmesh::durable::Schedule;
 /// A job at fixed times of day runs once when daylight saving time repeats an hour, and at the end of the gap
 /// when it skips one. A job with `*` or a step in its hours or minutes follows the elapsed time.
 ///
+/// If neither the day of the month nor the weekday is a plain `*` or `?`, a date needs to match only one of them,
+/// even with a step such as `*/2`. A `+` before the weekday requires both: `0 3 1-7 * +SUN` is the first Sunday.
+/// Sunday is 0 or 7, and Monday is 1, with any number of fields.
+///
 /// ```
 /// let nightly = qmesh_store::Cron::new("0 3 * * *", "Europe/Berlin")?;
 /// # Ok::<(), qmesh_store::InvalidCron>(())
@@ -39,17 +43,19 @@ pub struct InvalidCron(String);
 struct Time(Zoned);
 
 impl Cron {
-    /// Parses an expression of five fields, or six with seconds first, and the IANA name of a time zone.
+    /// Parses an expression of five fields, six with seconds first, or seven with years last, and the IANA name of
+    /// a time zone.
     ///
     /// # Errors
-    /// The expression is malformed or never matches, or the system's time zone database lacks the zone.
+    /// The expression is malformed or matches no future time, or the system's time zone database lacks the zone.
     pub fn new(expression: &str, zone: &str) -> Result<Self, InvalidCron> {
         let invalid =
             |why: &dyn std::fmt::Display| InvalidCron(format!("{expression:?} is not a schedule: {why}"));
         let parser = CronParser::builder().fixed_time_rule(FixedTimeRule::NoWildcard).build();
         let unknown = |_unknown| {
             InvalidCron(format!(
-                "the time zone {zone:?} is unknown; use a name such as Europe/Berlin, and install tzdata"
+                "the time zone {zone:?} is unknown; use a name such as Europe/Berlin, and install tzdata, or \
+                 tzdata-legacy for an old name such as US/Eastern"
             ))
         };
         let cron = Self {
@@ -57,7 +63,9 @@ impl Cron {
             zone: if zone == "UTC" { TimeZone::UTC } else { TimeZone::get(zone).map_err(unknown)? },
             name: format!("{} {zone}", expression.trim()),
         };
-        cron.next_after(SystemTime::UNIX_EPOCH).map(|_| cron).ok_or_else(|| invalid(&"no date matches it"))
+        cron.next_after(SystemTime::now())
+            .map(|_| cron)
+            .ok_or_else(|| invalid(&"no date matches it from now on"))
     }
 }
 
@@ -141,10 +149,22 @@ mod tests {
     }
 
     #[test]
+    fn either_day_field_matches_unless_a_plus_requires_both() {
+        // The first of February is a Sunday.
+        let from = "2026-02-01T00:00Z";
+        assert_eq!(runs("0 3 */2 * 1", from, 3), ["01 02:00", "02 02:00", "03 02:00"]);
+        assert_eq!(runs("0 3 */2 * +1", from, 2), ["09 02:00", "23 02:00"]);
+        assert_eq!(runs("0 3 1-7 * +SUN", from, 3), ["01 02:00", "01 02:00", "05 01:00"]);
+        assert_eq!(runs("0 0 12 ? * 2", from, 2), ["03 11:00", "10 11:00"]);
+    }
+
+    #[test]
     fn mistakes_are_named() {
         for (expression, zone, why) in [
             ("0 3 * *", "UTC", "is not a schedule"),
             ("0 0 30 2 *", "UTC", "no date matches"),
+            ("0 0 0 1 1 * 2020", "UTC", "no date matches"),
+            ("0 3 * * *", "US/Nowhere", "tzdata-legacy"),
             ("0 3 * * *", "Berlin", "Europe/Berlin"),
         ] {
             let error = Cron::new(expression, zone).unwrap_err().to_string();
