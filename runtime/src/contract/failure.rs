@@ -6,6 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::contract::code::Code;
 
+/// The status details that mark a reused idempotency key: a `google.rpc.ErrorInfo` of the domain `qmesh`. A new
+/// [`Reason`] would break the callers that expect `BadArguments`.
+const KEY_REUSED: &[u8] =
+    b"\x1a\x4b\x0a\x28type.googleapis.com/google.rpc.ErrorInfo\x12\x1f\x0a\x16IDEMPOTENCY_KEY_REUSED\x12\x05qmesh";
+
 /// The execution status of a failed call. This alone determines whether a retry is safe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "node", derive(schemars::JsonSchema))]
@@ -167,6 +172,16 @@ impl Failure {
     pub fn with_status_details(mut self, status: Vec<u8>) -> Self {
         self.0.status_details = status;
         self
+    }
+
+    /// Whether a durable service has rejected the call because its idempotency key belongs to a different call.
+    #[must_use]
+    pub fn is_key_reused(&self) -> bool {
+        self.0.status_details == KEY_REUSED
+    }
+
+    pub(crate) fn key_reused(detail: &str) -> Self {
+        Self::not_executed(Reason::BadArguments, detail).with_status_details(KEY_REUSED.to_vec())
     }
 
     pub(crate) fn not_sent(reason: Reason, detail: impl Into<String>) -> Self {

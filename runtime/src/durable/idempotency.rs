@@ -89,7 +89,7 @@ impl Once {
         if u64::from_le_bytes(*digest) != self.digest {
             let detail = "the idempotency key was used for another method, other arguments or another \
                           encoding; use a new key for each operation";
-            return Err(Failure::not_executed(Reason::BadArguments, detail));
+            return Err(Failure::key_reused(detail));
         }
         let mut result = RawReply::read(*status, stored.slice_ref(body)).map_err(|_malformed| damaged())?;
         if let Ok(RawReply { status, body }) = &mut result

@@ -14,7 +14,7 @@ use qmesh_transport::{Credentials, NodeId};
 use crate::telemetry::observe::{Metric, Reading};
 use crate::{
     call::{Caller, Failure, stream::Receiver, trim_metadata},
-    client::{self, Client, DynamicError, JsonCall, RawClient, ServiceClient},
+    client::{self, Client, DynamicClient, DynamicError, JsonCall, RawClient, ServiceClient},
     codec::{Codec, Json},
     config::Limits,
     control::{changes, describe},
@@ -252,6 +252,12 @@ impl NodeRef {
             version: None,
         };
         client::call_json(&self.0, Some(caller.clone()), call, Trace::Undecided).await
+    }
+
+    /// Creates a client that needs no contract, like [`Node::dynamic`].
+    #[must_use]
+    pub fn dynamic(&self, service: &str) -> DynamicClient {
+        DynamicClient::new(Arc::clone(&self.0), service)
     }
 
     /// Creates a client that calls a service with bytes encoded in `codec`, on behalf of an external client.

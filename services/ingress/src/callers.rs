@@ -29,7 +29,7 @@ use qmesh::{Caller, NodeRef, PeerIdentity};
 use tokio_util::task::AbortOnDropHandle;
 
 use self::{
-    claims::{Expected, Unverified},
+    claims::{Claims, Expected, Unverified},
     keys::KeySet,
     origin::{Reader, TextFile},
     rejection::{Rejection, RejectionLog},
@@ -75,6 +75,7 @@ pub struct Named {
     /// When the caller's token or certificate expires.
     pub until: Option<SystemTime>,
     credential: Option<Credential>,
+    claims: Option<Claims>,
 }
 
 /// Reloads the token file and the key set until it is dropped. See [`Callers::follow`].
@@ -226,7 +227,7 @@ impl Callers {
         let file = self.token_file.as_ref()?;
         let caller = file.current().caller(&fingerprint)?;
         let credential = Some(Credential { set: Arc::<Source<Tokens>>::clone(file), fingerprint });
-        Some(Named { caller, until: None, credential })
+        Some(Named { caller, until: None, credential, claims: None })
     }
 
     /// Checks `token` as a JWT.
@@ -262,7 +263,12 @@ impl Jwt {
 
     fn signed_by(&self, key: Fingerprint, token: Unverified<'_>) -> Named {
         let credential = Credential { set: Arc::<Source<KeySet>>::clone(&self.keys), fingerprint: key };
-        Named { caller: token.caller, until: token.until, credential: Some(credential) }
+        Named {
+            caller: token.caller,
+            until: token.until,
+            credential: Some(credential),
+            claims: Some(token.claims),
+        }
     }
 }
 
@@ -271,7 +277,13 @@ impl Jwt {
 impl Named {
     /// A caller whose credentials neither expire nor can be withdrawn.
     const fn lasting(caller: Caller) -> Self {
-        Self { caller, until: None, credential: None }
+        Self { caller, until: None, credential: None, claims: None }
+    }
+
+    /// Returns the claims of the caller's JWT, as a JSON object.
+    #[must_use]
+    pub fn claims(&self) -> Option<Arc<str>> {
+        self.claims.clone().map(|Claims(json)| json)
     }
 
     /// Returns the conditions under which the caller stays authenticated.

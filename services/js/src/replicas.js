@@ -30,6 +30,29 @@ import { QmeshError } from "./error.js";
 /** Errors that a retry does not cure. */
 const FINAL = ["INVALID_ARGUMENT", "PERMISSION_DENIED", "UNAUTHENTICATED", "UNIMPLEMENTED"];
 const WRITE_TIMEOUT_MS = 20_000;
+const MEMBER_BYTES_MAX = 16 << 10;
+
+/** Throws unless JSON represents a value as it is, within a size. @param {unknown} value */
+function check(value, bytesMax = Infinity) {
+  /** @this {any} @param {string} key @param {unknown} part */
+  function exact(key, part) {
+    if (this[key] instanceof Uint8Array) throw new TypeError("JSON has no bytes: encode them as a string");
+    const isExact = typeof part === "bigint" ? part >= -(2n ** 63n) && part < 2n ** 64n : typeof part !== "number" || Number.isFinite(part);
+    if (!isExact) throw new TypeError(`${part} is neither a finite number nor a 64-bit integer: use a string`);
+    return typeof part === "bigint" ? Number(part) : part;
+  }
+  let bytes;
+  try {
+    bytes = new TextEncoder().encode(JSON.stringify(value, exact)).length;
+  } catch (cause) {
+    throw new QmeshError({ code: "INVALID_ARGUMENT", outcome: "notSent", message: /** @type {Error} */ (cause).message, cause });
+  }
+  if (bytes > bytesMax) throw new QmeshError({ code: "RESOURCE_EXHAUSTED", outcome: "notSent", message: `the value has ${bytes} bytes, and the limit is ${bytesMax}` });
+}
+
+/** @typedef {(type: "change", listener: (event: CustomEvent<string | null>) => void, options?: Parameters<EventTarget["addEventListener"]>[2]) => void} Listen */
+/** @typedef {{ addEventListener: Listen, removeEventListener: Listen } & EventTarget} Changing */
+const ChangeTarget = /** @type {new () => Changing} */ (EventTarget);
 
 /**
  * Runs `attempt` again and again, until the signal aborts, the connection is closed, or an error is final.
@@ -54,7 +77,7 @@ async function repeat(connection, signal, attempt, ended) {
  * only one entry has changed.
  * @template T
  */
-class Replica extends EventTarget {
+class Replica extends ChangeTarget {
   /** @protected @type {Map<string, Entry<T>>} */
   records = new Map();
   /** The revision of the last change. */
@@ -68,6 +91,8 @@ class Replica extends EventTarget {
   /** @protected */
   connection;
   #isCurrent = false;
+  /** @type {ReturnType<typeof setTimeout> | undefined} */
+  #expiry;
 
   /** @param {string} service @param {string} name @param {Connection} connection */
   constructor(service, name, connection) {
@@ -88,7 +113,7 @@ class Replica extends EventTarget {
     this.ready.catch(() => {});
   }
 
-  /** Whether changes may be missing. Reads then return the last known entries. */
+  /** Whether changes may be missing. Reads then return the last known entries that have not expired. */
   get stale() {
     return !this.#isCurrent || this.connection.state !== "online";
   }
@@ -96,6 +121,7 @@ class Replica extends EventTarget {
   /** Stops the watch. In a presence, this copy's members leave. */
   close() {
     this.closing.abort();
+    clearTimeout(this.#expiry);
   }
 
   /** @param {AsyncIterable<any>} notices @param {() => void} synced */
@@ -120,7 +146,16 @@ class Replica extends EventTarget {
 
   /** @param {string} [key] */
   #notify(key) {
+    if (!key) this.#notifyAtExpiry();
     this.dispatchEvent(new CustomEvent("change", { detail: key }));
+  }
+
+  #notifyAtExpiry() {
+    clearTimeout(this.#expiry);
+    if (!this.stale || this.closing.signal.aborted || this.connection.state === "closed") return;
+    const now = Date.now();
+    const next = [...this.records.values()].reduce((next, { expiresMs = 0 }) => (expiresMs > now ? Math.min(next, expiresMs) : next), Infinity);
+    if (next - now < 2 ** 31) this.#expiry = setTimeout(() => this.#notify(), Math.max(next - now, 100));
   }
 }
 
@@ -140,23 +175,26 @@ export class SharedMap extends Replica {
 
   /** @param {string} key */
   get(key) {
-    return this.records.get(key)?.value;
+    return this.entry(key)?.value;
   }
 
   /** Returns the value with its revision, for a compare-and-set. @param {string} key */
   entry(key) {
-    return this.records.get(key);
+    const entry = this.records.get(key);
+    // The owner removes expired entries by its clock. Without the owner, the local clock decides.
+    return this.stale && (entry?.expiresMs ?? Infinity) <= Date.now() ? undefined : entry;
   }
 
   entries() {
-    return [...this.records];
+    return [...this.records].filter(([key]) => this.entry(key));
   }
 
   /**
    * Sets a value, and returns its revision.
    * @param {string} key @param {T} value @param {WriteOptions} [options] @returns {Promise<bigint>}
    */
-  set(key, value, options = {}) {
+  async set(key, value, options = {}) {
+    check(value);
     return this.#write("set", { key, value, if_revision: options.ifRevision, ttl_ms: options.ttlMs }, options, (revision) => revision);
   }
 
@@ -211,7 +249,8 @@ export class Presence extends Replica {
   }
 
   /**
-   * Adds a member. `joined` resolves when others can see it, and rejects if it is refused.
+   * Adds a member. `joined` resolves when others can see it, and rejects if it is refused. `update` throws
+   * if its value is invalid or too large. A later refusal sets `error` and fires `change`, and the next `update` joins again.
    * @param {string} key @param {T} value
    * @returns {{ joined: Promise<void>, update(value: T): void, leave(): void }}
    */
@@ -220,7 +259,10 @@ export class Presence extends Replica {
     const [{ signal }, holder] = [leaving, crypto.getRandomValues(new Uint32Array(4)).join("-")];
     this.closing.signal.addEventListener("abort", () => leaving.abort(), { signal });
     let renew = () => {};
+    let isUpdated = false;
     const attempt = async (/** @type {() => void} */ joined) => {
+      isUpdated = false;
+      check(value);
       let isDue = false;
       let wake = () => {};
       renew = () => ((isDue = true), wake());
@@ -236,14 +278,23 @@ export class Presence extends Replica {
       joined();
       while (!(await pings.next()).done) renew();
     };
-    /** @type {Promise<void>} */
-    const joined = new Promise((resolve, reject) => {
+    /** @param {() => void} resolve @param {(error: unknown) => void} reject */
+    const hold = (resolve, reject) => {
       repeat(this.connection, signal, () => attempt(resolve), (error, isFinal) => {
         if (!isFinal) return;
-        if (signal.aborted) resolve();
-        else reject((this.error = error));
+        if (signal.aborted) return resolve();
+        reject((this.error = error));
+        renew = () => ((this.error = undefined), hold(resolve, reject));
+        // The refusal may be that of an earlier value.
+        if (isUpdated) renew();
+        else this.dispatchEvent(new CustomEvent("change"));
       });
-    });
-    return { joined, update: (next) => ((value = next), renew()), leave: () => leaving.abort() };
+    };
+    const update = (/** @type {T} */ next) => {
+      check({ key, caller: "", value: next }, MEMBER_BYTES_MAX);
+      [value, isUpdated] = [next, true];
+      renew();
+    };
+    return { joined: new Promise(hold), update, leave: () => leaving.abort() };
   }
 }

@@ -34,12 +34,20 @@ export type WriteOptions = {
      */
     timeout?: number;
 };
+export type Listen = (type: "change", listener: (event: CustomEvent<string | null>) => void, options?: Parameters<EventTarget["addEventListener"]>[2]) => void;
+export type Changing = {
+    addEventListener: Listen;
+    removeEventListener: Listen;
+} & EventTarget;
+/** @typedef {(type: "change", listener: (event: CustomEvent<string | null>) => void, options?: Parameters<EventTarget["addEventListener"]>[2]) => void} Listen */
+/** @typedef {{ addEventListener: Listen, removeEventListener: Listen } & EventTarget} Changing */
+declare const ChangeTarget: new () => Changing;
 /**
  * A local copy. It fires `change` when its entries or `stale` have changed. The event's `detail` is the key, if
  * only one entry has changed.
  * @template T
  */
-declare class Replica<T> extends EventTarget {
+declare class Replica<T> extends ChangeTarget {
     #private;
     name: string;
     /** @protected @type {Map<string, Entry<T>>} */
@@ -56,7 +64,7 @@ declare class Replica<T> extends EventTarget {
     protected connection: Connection;
     /** @param {string} service @param {string} name @param {Connection} connection */
     constructor(service: string, name: string, connection: Connection);
-    /** Whether changes may be missing. Reads then return the last known entries. */
+    /** Whether changes may be missing. Reads then return the last known entries that have not expired. */
     get stale(): boolean;
     /** Stops the watch. In a presence, this copy's members leave. */
     close(): void;
@@ -101,7 +109,8 @@ export declare class Presence<T = unknown> extends Replica<Member<T>> {
     constructor(name: string, connection?: Connection);
     members(): Member<T>[];
     /**
-     * Adds a member. `joined` resolves when others can see it, and rejects if it is refused.
+     * Adds a member. `joined` resolves when others can see it, and rejects if it is refused. `update` throws
+     * if its value is invalid or too large. A later refusal sets `error` and fires `change`, and the next `update` joins again.
      * @param {string} key @param {T} value
      * @returns {{ joined: Promise<void>, update(value: T): void, leave(): void }}
      */

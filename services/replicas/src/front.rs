@@ -5,9 +5,12 @@
 
 mod maps;
 mod presence;
+mod status;
 mod watching;
 
 use qmesh::{NodeRef, raw::ServeError};
+#[doc(hidden)]
+pub use qmesh_ingress::replicas::check_exact;
 
 pub(crate) use self::{maps::server as maps_server, presence::server as presence_server};
 pub use self::{

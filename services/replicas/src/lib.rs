@@ -22,7 +22,7 @@
 //! ```
 //!
 //! # Modules, in reading order
-//! - `error`, `limits`, `feed`, `lib0`, `census`, `access`: shared parts
+//! - `error`, `limits`, `feed`, `lib0`, `census`, `access`, `authorizer`: shared parts
 //! - `protocol`: the contracts between replicas and owners
 //! - `owner`: the entities
 //! - `replica`: a node's copy of one name, and the tasks that keep it current
@@ -31,6 +31,7 @@
 //! - `service`: adds all services to a node
 
 mod access;
+mod authorizer;
 mod census;
 #[cfg(feature = "documents")]
 mod document;
@@ -59,6 +60,7 @@ pub use yrs;
 pub use crate::document::Document;
 pub use crate::{
     access::Right,
+    authorizer::{AccessRequest, DataKind},
     error::Error,
     map::{Map, Write},
     presence::{Member, Membership, Presence},

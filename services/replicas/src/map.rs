@@ -9,7 +9,7 @@ use crate::{
     error::Error,
     limits,
     protocol::{MapOwnerClient, Operation, Request, Written},
-    replica::{Replica, remote},
+    replica::Replica,
     watch::{Entry, Watch},
 };
 
@@ -50,13 +50,21 @@ impl<T: Serialize + DeserializeOwned> Map<T> {
     /// Returns the entry of a key, which has the revision for a [compare-and-set](Write::if_revision).
     #[must_use]
     pub fn entry(&self, key: &str) -> Option<Entry<T>> {
-        self.replica.shared.read().records.get(key).cloned().map(Entry::new)
+        let is_live = self.liveness();
+        self.replica.shared.read().records.get(key).cloned().map(Entry::new).filter(is_live)
     }
 
     /// Returns all entries, ordered by key.
     #[must_use]
     pub fn entries(&self) -> Vec<Entry<T>> {
-        self.replica.shared.read().records.values().cloned().map(Entry::new).collect()
+        let is_live = self.liveness();
+        self.replica.shared.read().records.values().cloned().map(Entry::new).filter(is_live).collect()
+    }
+
+    /// The owner removes expired entries by its clock. Without the owner, this node's clock decides.
+    fn liveness(&self) -> impl Fn(&Entry<T>) -> bool {
+        let now = self.is_stale().then(|| self.replica.remote.node.now());
+        move |entry| entry.expires().zip(now).is_none_or(|(expiry, now)| expiry > now)
     }
 
     /// The revision of the last change that this node has.
@@ -66,7 +74,7 @@ impl<T: Serialize + DeserializeOwned> Map<T> {
     }
 
     /// Whether the replica is cut off from the owner, or lags behind it. It notices that within five seconds.
-    /// Reads then return the last known values, even if they have expired.
+    /// Reads then return the last known values that have not expired.
     #[must_use]
     pub fn is_stale(&self) -> bool {
         self.replica.is_stale()
@@ -137,8 +145,11 @@ impl<'a, R: 'a> IntoFuture for Write<'a, R> {
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            let written =
-                remote::write(self.owner, self.request?, None, self.idempotency_key.as_deref()).await?;
+            let mut call = self.owner.write(self.request?);
+            if let Some(key) = &self.idempotency_key {
+                call = call.idempotency_key(key);
+            }
+            let written = call.await?;
             self.replica.catch_up(written.position).await.map(|()| (self.result)(written))
         })
     }

@@ -7,7 +7,6 @@ use tokio::time::timeout;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::{
-    access::Right,
     error::Error,
     limits::{self, MEMBER_BYTES_MAX, MEMBERS_MAX},
     replica::{OPERATION_TIMEOUT, Replica},
@@ -49,16 +48,14 @@ impl<T: Serialize + DeserializeOwned> Presence<T> {
     /// Adds a member, and returns when this node sees it.
     ///
     /// # Errors
-    /// The node may not write, the presence is full, the value is too large, or the owner is unavailable.
+    /// The node may not read, the presence is full, the value is too large, or the owner is unavailable.
     ///
     /// # Cancel safety
     /// If cancelled, the member leaves.
     pub async fn join(&self, key: &str, value: &T) -> Result<Membership<T>, Error> {
         let remote = &self.0.remote;
         let caller = format!("node/{}", remote.node.name());
-        if remote.check(None, OPERATION_TIMEOUT).await?.right < Right::Write {
-            return Err(Error::Denied(format!("{caller} has no right to write {:?}", remote.name)));
-        }
+        remote.check(None, OPERATION_TIMEOUT).await?;
         self.hold(&caller, &remote.node.random().to_string(), key, value)?.visible().await
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use qmesh::{Caller, NodeRef};
+use qmesh_ingress::Named;
 
 pub use crate::lib0::{Decoder, put_bytes, put_number};
 use crate::{
@@ -81,12 +82,27 @@ impl Relay {
         name: &str,
         caller: &Caller,
     ) -> Result<(Self, Awareness, Right), Error> {
-        let (remote, origin) =
-            (Remote::new(node.clone(), Kind::Document, name)?, Origin::new(SERVICE, METHOD, [caller]));
+        Self::open_as(node, name, Origin::new(SERVICE, METHOD, [caller], None)).await
+    }
+
+    /// Like [`open`](Self::open), and shows the claims of the client's token to the authorizer.
+    ///
+    /// # Errors
+    /// As [`open`](Self::open).
+    pub async fn open_for(
+        node: &NodeRef,
+        name: &str,
+        client: &Named,
+    ) -> Result<(Self, Awareness, Right), Error> {
+        Self::open_as(node, name, Origin::new(SERVICE, METHOD, [&client.caller], client.claims())).await
+    }
+
+    async fn open_as(node: &NodeRef, name: &str, origin: Origin) -> Result<(Self, Awareness, Right), Error> {
+        let remote = Remote::new(node.clone(), Kind::Document, name)?;
         let right = remote.check(Some(&origin), OPERATION_TIMEOUT).await?.right;
         let presence =
             Presence::new(Replica::open(Remote { kind: Kind::Awareness, ..remote.clone() }).await?);
-        let awareness = Awareness { presence, caller: caller.to_string() };
+        let awareness = Awareness { presence, caller: origin.caller().to_owned() };
         Ok((Self::new(Replica::open(remote).await?, Some(origin)), awareness, right))
     }
 
@@ -114,7 +130,7 @@ impl Relay {
         mut admit: impl FnMut(usize) -> Result<(), Error>,
     ) -> Result<Difference, Error> {
         let _permit = self.replica.syncs.acquire().await;
-        let call = with_origin!(self.owner.sync(Blob(state_vector)), &self.origin);
+        let call = with_origin!(self.owner.sync(Blob(state_vector)), self.replica.remote, &self.origin);
         let mut items = call.idle_timeout(OPERATION_TIMEOUT).await?;
         let empty = || Error::Unavailable("the owner sent no state vector".to_owned());
         let (Blob(state_vector), mut update) = (items.recv().await?.ok_or_else(empty)?, Vec::new());
@@ -139,7 +155,7 @@ impl Relay {
                 bytes += update.len() + size_of::<Blob>();
                 batch.push(Blob(update));
             }
-            results.extend(with_origin!(self.owner.update(batch), &self.origin).await?);
+            results.extend(with_origin!(self.owner.update(batch), self.replica.remote, &self.origin).await?);
         }
         Ok(results)
     }

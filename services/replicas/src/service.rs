@@ -2,10 +2,12 @@
 
 use std::{fmt, sync::Arc};
 
+use futures_util::TryFutureExt as _;
 use qmesh::{NodeBuilder, durable::Store};
 
 use crate::{
-    access::Right,
+    access::{Access, Right},
+    authorizer::{self, AccessRequest, Authorizer},
     front,
     owner::{self, Settings},
 };
@@ -22,15 +24,14 @@ const OWNED_BYTES_MAX: usize = 1 << 30;
 pub struct ReplicaService<S> {
     store: S,
     settings: Settings,
+    authorizer: Option<Authorizer>,
 }
 
 impl<S: Store + Clone> ReplicaService<S> {
     /// Creates the services with a store of [durable](qmesh::Server::durable) entities.
     pub fn new(store: S) -> Self {
-        Self {
-            store,
-            settings: Settings { access: Arc::new(|_, _| Right::Write), memory_max: OWNED_BYTES_MAX },
-        }
+        let access = Access { right: Arc::new(|_, _| Right::Write), needs_grant: false };
+        Self { store, settings: Settings { access, memory_max: OWNED_BYTES_MAX }, authorizer: None }
     }
 
     /// Sets the rights by caller and name (default: all may write). A caller is `node/NAME` or `client/NAME`. A
@@ -38,7 +39,40 @@ impl<S: Store + Clone> ReplicaService<S> {
     ///
     /// `right` runs for each call, so it must be quick. Open streams follow a change within ten seconds.
     pub fn access(mut self, right: impl Fn(&str, &str) -> Right + Send + Sync + 'static) -> Self {
-        self.settings.access = Arc::new(right);
+        self.settings.access.right = Arc::new(right);
+        self
+    }
+
+    /// Decides the rights of clients asynchronously, for example from a database or from their tokens' claims. A
+    /// client has the lower of this right and that of [`access`](Self::access), which alone applies to nodes.
+    ///
+    /// A decision is cached for up to three seconds, and open streams follow a change within 15. If `decide` fails
+    /// or takes three seconds, the client gets [`Unavailable`](crate::Error::Unavailable) without the cause, which
+    /// goes to the log and to `qmesh doctor`. All instances need the same authorizer.
+    ///
+    /// ```
+    /// # use qmesh_replicas::{ReplicaService, Right};
+    /// # let store = qmesh::testing::MemoryStore::new();
+    /// let service = ReplicaService::new(store).authorize(async |request| {
+    ///     let is_member = request.claims.get("team").is_some_and(|team| *team == *request.name);
+    ///     Ok(if is_member { Right::Write } else { Right::None })
+    /// });
+    /// ```
+    pub fn authorize<F>(mut self, decide: impl Fn(AccessRequest) -> F + Send + Sync + 'static) -> Self
+    where
+        F: Future<Output = Result<Right, Box<dyn std::error::Error + Send + Sync>>> + Send + 'static,
+    {
+        self.authorizer = Some(Authorizer::Code(Arc::new(move |request| {
+            Box::pin(decide(request).map_err(|why| why.to_string()))
+        })));
+        self
+    }
+
+    /// Like [`authorize`](Self::authorize), which it replaces, but asks a service of the mesh. Its method `check`
+    /// has the parameter `request`, with the fields of [`AccessRequest`]. The response has the field `right`, with
+    /// `"none"`, `"read"` or `"write"`.
+    pub fn authorizer(mut self, service: impl Into<String>) -> Self {
+        self.authorizer = Some(Authorizer::Service(service.into()));
         self
     }
 
@@ -51,7 +85,9 @@ impl<S: Store + Clone> ReplicaService<S> {
 
     /// Adds the services to a node.
     pub fn serve(self, node: NodeBuilder) -> NodeBuilder {
-        let Self { store, settings } = self;
+        let Self { store, mut settings, authorizer } = self;
+        settings.access.needs_grant = authorizer.is_some();
+        let node = authorizer.map(authorizer::server).into_iter().fold(node, NodeBuilder::serve);
         #[cfg(feature = "documents")]
         let node = node.serve(owner::document::server(store.clone(), settings.clone()));
         node.serve(owner::presence::server(settings.clone()))

@@ -74,6 +74,9 @@ pub struct Method {
     /// Whether a `get` route makes the method a GraphQL query. It also stays a mutation, for clients that
     /// were written before the route counted.
     pub(crate) is_query_and_mutation: bool,
+    /// The method belongs to a built-in service, and changes data although it takes `&self`. Neither a `GET` nor
+    /// a live query may call it.
+    pub is_shared_write: bool,
     pub(crate) messages: Option<Messages>,
     /// Whether the method can be called in `msgpack-exact`.
     pub(crate) allows_binary: bool,
@@ -213,6 +216,7 @@ impl Method {
             error: None,
             http: HttpRules::default(),
             is_query_and_mutation: false,
+            is_shared_write: false,
             messages: None,
             allows_binary: false,
         }

@@ -11,8 +11,8 @@ pub(super) enum Command<'a> {
     /// `CONNECT`, with the client's options as JSON.
     Connect(&'a str),
     Publish(Parts<'a>),
-    /// A `PUB` or `HPUB` command whose subjects are not UTF-8.
-    Unreadable,
+    /// A publication or subscription whose line is not UTF-8, with its name in an error message.
+    Unreadable(&'static str),
     Subscribe {
         filter: &'a str,
         group: Option<&'a str>,
@@ -92,20 +92,25 @@ pub(super) fn take<'a>(bytes: &mut &'a [u8]) -> Result<Option<Command<'a>>, Viol
     Ok(Some(command))
 }
 
-/// Skips a publication whose line is not UTF-8. `rest` follows the line.
+/// Skips a command whose line is not UTF-8. `rest` follows the line.
 fn take_unreadable<'a>(
     line: &[u8],
     mut rest: &'a [u8],
     bytes: &mut &'a [u8],
 ) -> Result<Option<Command<'a>>, Violation> {
     let mut words = line.trim_ascii().split(u8::is_ascii_whitespace);
-    let is_publication =
-        |verb: &[u8]| verb.eq_ignore_ascii_case(b"PUB") || verb.eq_ignore_ascii_case(b"HPUB");
-    let length = words.next().filter(|verb| is_publication(verb)).and_then(|_verb| words.next_back());
-    let length = length.and_then(|length| str::from_utf8(length).ok()).ok_or(Violation::Malformed)?;
-    let Some(_skipped) = take_publish("", "", "0", length, &mut rest)? else { return Ok(None) };
+    let what = match &words.next().unwrap_or_default().to_ascii_uppercase()[..] {
+        b"PUB" | b"HPUB" => {
+            let length =
+                words.next_back().and_then(|it| str::from_utf8(it).ok()).ok_or(Violation::Malformed)?;
+            let Some(_skipped) = take_publish("", "", "0", length, &mut rest)? else { return Ok(None) };
+            "Publish"
+        }
+        b"SUB" | b"UNSUB" => "Subscription",
+        _ => return Err(Violation::Malformed),
+    };
     *bytes = rest;
-    Ok(Some(Command::Unreadable))
+    Ok(Some(Command::Unreadable(what)))
 }
 
 fn parse_other<'a>(verb_is: impl Fn(&str) -> bool, words: &[&'a str]) -> Result<Command<'a>, Violation> {

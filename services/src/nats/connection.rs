@@ -293,7 +293,7 @@ impl Client {
             Command::Publish(parts) => {
                 self.publish(parts).await.map_err(|why| (format!("Publish to \"{}\"", parts.topic), why))
             }
-            Command::Unreadable => Err(("Publish".to_owned(), "a subject has to be UTF-8".to_owned())),
+            Command::Unreadable(what) => Err((what.to_owned(), "a subject has to be UTF-8".to_owned())),
             Command::Subscribe { filter, group, sid } => Box::pin(self.subscribe(filter, group, sid))
                 .await
                 .map_err(|why| (subscription_to(filter, group), why)),
@@ -363,11 +363,11 @@ impl Client {
             return Err("headers must begin with NATS/1.0, and end with an empty line".to_owned());
         }
         if let Some(request) = Request::of(parts, &self.shared.node, &self.account)
-            && let Some(Named { caller, .. }) = &self.authenticated
+            && let Some(named @ Named { caller, .. }) = &self.authenticated
         {
             match self.shared.calls.take(&caller.to_string(), 1).filter(|_| self.calls.len() < CALLS_MAX) {
                 Some(share) => {
-                    let call = request.call(Arc::clone(&self.shared), caller.clone());
+                    let call = request.call(Arc::clone(&self.shared), named.clone());
                     self.calls.spawn(call.inspect(move |_| drop(share)));
                 }
                 None => self.reply(request.refuse("this client has too many calls in flight").parts()),

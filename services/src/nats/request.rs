@@ -4,17 +4,25 @@ use std::sync::Arc;
 
 use heck::ToSnakeCase as _;
 use qmesh::{
-    CallError, Caller, Codec, Failure, Json, NodeRef, Outcome, Reason, ServiceError,
+    CallError, Codec, Failure, Json, NodeRef, Outcome, Reason, ServiceError,
     raw::{Meter, RawBody, RawError, RawRequest},
     trace::{self, TraceParent},
 };
-use qmesh_ingress::budget::{Account, ReplyMeter, Reservation, json_tree_bytes};
+use qmesh_ingress::{
+    Named,
+    budget::{Account, ReplyMeter, Reservation, json_tree_bytes},
+    replicas,
+};
 
 use super::Shared;
 use crate::topics::{PAYLOAD_BYTES_MAX, Parts};
 
 /// The headers that tell a client that no subscriber got its request.
 pub(super) const NO_RESPONDERS: &[u8] = b"NATS/1.0 503\r\n\r\n";
+
+/// The error text of the mailbox service, whose instances expect their callers to follow redirects.
+const MAILBOX_ERROR: &str = "the service answered with an error; mailbox.Mailbox is for nodes, so request \
+    mailbox.Messages.send or another of its methods, which reach every mailbox";
 
 /// Memory reserved for each request, apart from its arguments.
 const REQUEST_OVERHEAD_BYTES: usize = 8 << 10;
@@ -42,7 +50,9 @@ impl Request {
         let (service, method) = parts.topic.rsplit_once('.').filter(|_| !parts.reply_to.is_empty())?;
         node.directory().snapshot().endpoints(service).first()?;
         let text = if parts.payload.trim_ascii().is_empty() { b"{}" } else { parts.payload };
-        let arguments = parse(text, account);
+        let exact = if replicas::is_service(service) { replicas::check_exact(text) } else { Ok(()) };
+        let exact = exact.map_err(|why| Failure::new(Outcome::NotSent, Reason::BadArguments, why));
+        let arguments = exact.and_then(|()| parse(text, account));
         let header = |wanted| {
             parts.fields().filter(move |(name, _)| name.eq_ignore_ascii_case(wanted)).map(|(_, value)| value)
         };
@@ -59,11 +69,15 @@ impl Request {
 
     /// Rejects the request without making a call.
     pub(super) fn refuse(self, why: &str) -> Reply {
-        Reply::of(self.reply_to, Err(Failure::new(Outcome::NotSent, Reason::Overloaded, why).into()))
+        Reply::of(
+            self.reply_to,
+            &self.service,
+            Err(Failure::new(Outcome::NotSent, Reason::Overloaded, why).into()),
+        )
     }
 
-    pub(super) async fn call(self, shared: Arc<Shared>, caller: Caller) -> Reply {
-        let node = &shared.node;
+    pub(super) async fn call(self, shared: Arc<Shared>, client: Named) -> Reply {
+        let (node, claims, caller) = (&shared.node, client.claims(), client.caller);
         let allowed = self.arguments.and_then(|arguments| {
             let checked = shared.check_rules(&caller, &self.service, &self.method);
             checked.map(|()| arguments).map_err(|why| Failure::new(Outcome::NotSent, Reason::Refused, why))
@@ -71,7 +85,9 @@ impl Request {
         let result = match allowed {
             Ok((arguments, reservation)) => {
                 let arguments = arguments.as_str().as_bytes().to_vec().into();
-                let request = RawRequest { method: self.method.into(), arguments, ..RawRequest::default() };
+                let mut request =
+                    RawRequest { method: self.method.into(), arguments, ..RawRequest::default() };
+                replicas::add_claims(node, &self.service, claims.as_deref(), &mut request.metadata);
                 let meter: Arc<dyn Meter> = Arc::new(ReplyMeter::new(reservation));
                 let client = node.raw(&self.service, Codec::Json, &caller);
                 match trace::within(self.parent, client.call_metered(request, Some(meter))).await {
@@ -87,7 +103,7 @@ impl Request {
             }
             Err(failure) => Err(failure.into()),
         };
-        Reply::of(self.reply_to, result)
+        Reply::of(self.reply_to, &self.service, result)
     }
 }
 
@@ -110,7 +126,7 @@ fn parse(text: &[u8], account: &Account) -> Result<(Json, Reservation), Failure>
 
 impl Reply {
     /// Builds the reply from a call's result. Errors use the standard error headers of NATS services.
-    fn of(reply_to: String, result: Result<Json, CallError<ServiceError<Json>>>) -> Self {
+    fn of(reply_to: String, service: &str, result: Result<Json, CallError<ServiceError<Json>>>) -> Self {
         let error = |code: u16, text: &str| {
             let text: String = text.chars().filter(|character| !character.is_control()).take(1024).collect();
             format!("NATS/1.0\r\nNats-Service-Error-Code: {code}\r\nNats-Service-Error: {text}\r\n\r\n")
@@ -118,7 +134,12 @@ impl Reply {
         let (headers, payload) = match result {
             Ok(value) => (String::new(), value.to_string()),
             Err(CallError::Service(ServiceError(service_error))) => {
-                (error(422, "the service answered with an error"), service_error.to_string())
+                let text = if service == "mailbox.Mailbox" {
+                    MAILBOX_ERROR
+                } else {
+                    "the service answered with an error"
+                };
+                (error(422, text), service_error.to_string())
             }
             Err(CallError::Failed(failure)) => (
                 error(code(&failure), &failure.to_string()),
@@ -128,7 +149,7 @@ impl Reply {
         if headers.len() + payload.len() > PAYLOAD_BYTES_MAX {
             let too_large =
                 Failure::new(Outcome::Unknown, Reason::TooLarge, "the reply exceeds the limit of 1 MiB");
-            return Self::of(reply_to, Err(too_large.into()));
+            return Self::of(reply_to, service, Err(too_large.into()));
         }
         Self { reply_to, headers, payload }
     }

@@ -146,3 +146,22 @@ async fn the_port_opens_only_after_topics_have_started() {
     let _port = listener.listen(&node, &topics, "127.0.0.1:0".parse().unwrap()).await.unwrap();
     assert!(matches!(topics.subscribe("a").now_or_never(), Some(Ok(_))));
 }
+
+#[tokio::test]
+async fn a_client_survives_a_subscription_that_is_not_utf_8_and_learns_which_service_sends_mail() {
+    let (scene, topics) = (Scene::new(), Topics::new());
+    let _post = scene.instance("post", |_| {}).await;
+    let node = scene.builder("ada").serve(topics.server()).start().await.unwrap();
+    node.describe("mailbox.Mailbox").await.unwrap();
+    let listener = NatsListener::new(Callers::new().without_proof("billing").unwrap());
+    let port = listener.listen(&node, &topics, "127.0.0.1:0".parse().unwrap()).await.unwrap();
+    let mut client = BufReader::new(TcpStream::connect(port.address()).await.unwrap());
+    let commands = b"CONNECT {\"headers\":true}\r\nSUB caf\xe9 1\r\nUNSUB \xe9\r\nSUB answers 2\r\n\
+                     PUB mailbox.Mailbox.purge answers 15\r\n{\"mailbox\":\"a\"}\r\n";
+    client.write_all(commands).await.unwrap();
+    let mut lines = String::new();
+    while !lines.contains("Nats-Service-Error:") {
+        assert!(client.read_line(&mut lines).await.unwrap() > 0, "{lines}");
+    }
+    assert!(lines.contains("has to be UTF-8") && lines.contains("mailbox.Messages.send"), "{lines}");
+}

@@ -139,7 +139,8 @@ describe("replicas", { concurrency: 2, timeout: 600_000 }, () => {
       assert.equal(flags.get("on"), true);
       await assert.rejects(flags.set("on", false), { code: "PERMISSION_DENIED", message: /client\/bob has no right to write/ });
       await assert.rejects(new SharedMap("secret", asBob).ready, { code: "PERMISSION_DENIED" });
-      await assert.rejects(new Presence("open-room", asBob).join("bob", null).joined, { code: "PERMISSION_DENIED" });
+      await new Presence("open-room", asBob).join("bob", null).joined;
+      await assert.rejects(new Presence("secret", asBob).join("bob", null).joined, { code: "PERMISSION_DENIED" });
       const closed = (/** @type {string} */ token) => new Promise((resolve) => editor(t, port, "secret", token).on("closed", ({ code }) => resolve(code)));
       assert.deepEqual(await Promise.all([bob, "c".repeat(24)].map(closed)), [4403, 4401]);
       const [writer, reader] = [ada, bob].map((token) => editor(t, port, "open-plan", token));

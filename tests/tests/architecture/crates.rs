@@ -204,7 +204,7 @@ const RUNTIME: Crate = Crate {
 
 const INGRESS: Crate = Crate {
     name: "qmesh-ingress",
-    layers: &["callers", "shares", "budget", "descriptors", "accept", "lib"],
+    layers: &["callers", "shares", "replicas", "budget", "descriptors", "accept", "lib"],
     exceptions: &[],
     cycles: &[],
 };
@@ -213,10 +213,26 @@ const REPLICAS: Crate = Crate {
     name: "qmesh-replicas",
     layers: &[
         // Shared parts.
-        "error", "limits", "feed", "lib0", "census", "access", "protocol",
+        "error",
+        "limits",
+        "feed",
+        "lib0",
+        "census",
+        "access",
+        "authorizer",
+        "protocol",
         // The two sides of replication.
-        "owner", "replica", // The Rust API, and the services for external clients.
-        "watch", "map", "presence", "relay", "document", "replicas", "front", "service", "lib",
+        "owner",
+        "replica", // The Rust API, and the services for external clients.
+        "watch",
+        "map",
+        "presence",
+        "relay",
+        "document",
+        "replicas",
+        "front",
+        "service",
+        "lib",
     ],
     exceptions: &[],
     cycles: &[],

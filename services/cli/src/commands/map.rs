@@ -122,6 +122,7 @@ struct Connection<'a> {
 }
 
 fn parse_value(text: &str) -> Result<Value, String> {
+    qmesh_replicas::front::check_exact(text.as_bytes())?;
     serde_json::from_str(text)
         .map_err(|why| format!("it is not JSON ({why}); a string needs quotes: '\"text\"'"))
 }

@@ -94,6 +94,9 @@ async fn the_gateway_reports_limits_and_a_tester_chooses_the_version() {
         let response = exchange(&old, "POST /echo.Echo/say", &headers, SAY[2]).await;
         assert!(response.contains(expected), "{expected}: {response}");
     }
+    let connect = "authorization: Bearer 5f1c0e7a9b3d4e2f8a6c\r\nconnect-protocol-version: 1\r\n";
+    let response = exchange(&old, "POST /echo.Echo/Say", connect, SAY[2]).await;
+    assert!(response.contains("pushback-ms") && response.contains("\nretry-after: 3"), "{response}");
     let failed = host.run(&["call", "echo.Echo/say", "{}", "--service-version", "2", "--node", "old"]).await;
     let why = host.run(&["why", &trace_id(&failed)]).await;
     expect(&why, 0, &["attempt 1 at new", "policy, line 7: a tester has chosen the version 2"]);

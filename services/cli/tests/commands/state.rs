@@ -115,7 +115,7 @@ async fn the_gateway_passes_idempotency_keys_but_no_state_commands() {
         ("tests.Till/Add", "k", r#"{"cents":2}"#, "200", "2"),
         ("tests.Till/Add", "k", r#"{"cents":2}"#, "200", "2"),
         ("tests.Till/Add", "\"k\"", r#"{"cents":2}"#, "200", "2"),
-        ("tests.Till/Add", "k", r#"{"cents":3}"#, "400", "other arguments"),
+        ("tests.Till/Add", "k", r#"{"cents":3}"#, "422", "other arguments"),
         ("tests.Till/Add", &"k".repeat(9000), r#"{"cents":3}"#, "400", "key"),
         ("state.tests.Till/Delete", "d", r#"{"key":"ada"}"#, "40", ""),
         ("tests.Till/Add", "l", r#"{"cents":3}"#, "200", "5"),

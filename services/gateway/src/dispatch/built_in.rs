@@ -1,4 +1,4 @@
-//! Hints for callers of built-in service methods that only work from Rust.
+//! What the gateway knows about built-in services beyond their contracts.
 
 const MAILBOX: &str = "mailbox.Mailbox";
 const TOPICS: &str = "topics.Topics";
@@ -18,6 +18,15 @@ pub(crate) fn advice(service: &str, method: &str) -> Option<&'static str> {
         (TOPICS, _) => "it is for nodes and `qmesh topic`; other programs call Publish and Subscribe",
         _ => return None,
     })
+}
+
+/// Returns the service whose changes alter the responses of this one.
+pub(crate) fn state_holder(service: &str) -> &str {
+    match service {
+        "replica.Maps" => "replica.MapOwner",
+        "replica.Documents" => "replica.DocumentOwner",
+        _ => service,
+    }
 }
 
 #[cfg(test)]

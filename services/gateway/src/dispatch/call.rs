@@ -12,7 +12,7 @@ use qmesh::{
     Caller, Code, Failure, Outcome, Reason, Receiver,
     raw::{RawAnswer, RawBody, RawRequest},
 };
-use qmesh_ingress::{Validity, budget::ReplyMeter};
+use qmesh_ingress::{Validity, budget::ReplyMeter, replicas};
 use qmesh_schema::Method;
 
 pub(crate) use self::conversion::{AnswerFormat, Encoding, limited};
@@ -47,6 +47,8 @@ pub(crate) struct ExternalCall {
     pub(crate) key: Option<String>,
     /// The call's streams fail when the caller's credentials lapse.
     pub(crate) validity: Validity,
+    /// The claims of the caller's JWT.
+    pub(crate) claims: Option<Arc<str>>,
 }
 
 /// Counts a finished call. A call that is dropped early counts as cancelled.
@@ -150,6 +152,7 @@ fn request(
             tracing::debug!(target: "qmesh::gateway", header, "a header does not fit into the metadata");
         }
     }
+    replicas::add_claims(&shared.node, contract.name(), call.claims.as_deref(), &mut call.metadata);
     Ok(RawRequest {
         method: Arc::clone(&method.name),
         arguments: conversion.arguments(&Target { shared, caller, service, method }, &call.arguments)?,

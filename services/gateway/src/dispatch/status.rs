@@ -8,6 +8,7 @@ use qmesh::{
     Code, Failure, Outcome, Reason,
     raw::{AnswerMetadata, RawError},
 };
+use qmesh_ingress::replicas::HTTP_STATUS;
 
 use crate::dispatch::details::{self, ErrorDetails};
 
@@ -152,7 +153,9 @@ const fn reason_name(reason: Reason) -> &'static str {
 impl From<Failure> for Status {
     fn from(failure: Failure) -> Self {
         let trailers = Vec::from_iter(details::trailer(failure.status_details()));
-        let metadata = AnswerMetadata { trailers, ..AnswerMetadata::default() };
+        let headers =
+            Vec::from_iter(failure.is_key_reused().then(|| (HTTP_STATUS.to_owned(), "422".to_owned())));
+        let metadata = AnswerMetadata { headers, trailers };
         if let Some(code) = failure.code() {
             return Self { metadata, ..Self::new(code, failure.detail().to_owned(), None, SERVICE_ERROR) };
         }

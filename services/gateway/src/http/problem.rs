@@ -6,6 +6,7 @@ use http::{
     header::{RETRY_AFTER, WWW_AUTHENTICATE},
 };
 use qmesh::{Code, Outcome};
+use qmesh_ingress::replicas::HTTP_STATUS;
 use serde::Serialize;
 use serde_json::value::RawValue;
 
@@ -49,7 +50,7 @@ impl Status {
         if self.code == Code::Unauthenticated {
             headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
-        if (self.code == Code::Unavailable && self.outcome.is_some()) || self.is_throttled() {
+        if self.has_retry_after() {
             headers.insert(RETRY_AFTER, self.retry_after_seconds().into());
         }
         response
@@ -71,6 +72,11 @@ impl Status {
         serde_json::to_vec(&problem).expect("strings and numbers serialize")
     }
 
+    /// Whether the response has `Retry-After`.
+    pub(crate) fn has_retry_after(&self) -> bool {
+        (self.code == Code::Unavailable && self.outcome.is_some()) || self.is_throttled()
+    }
+
     /// Whether the call was rejected by a rate limit, or by the node's memory budget.
     fn is_throttled(&self) -> bool {
         (self.code, self.reason, self.outcome)
@@ -78,6 +84,10 @@ impl Status {
     }
 
     pub(crate) fn http_status(&self) -> StatusCode {
+        let chosen = self.metadata.headers.iter().find(|(name, _)| name == HTTP_STATUS);
+        if let Some(status) = chosen.and_then(|(_, it)| it.parse().ok()).filter(StatusCode::is_client_error) {
+            return status;
+        }
         let has_not_run = matches!(self.outcome, Some(Outcome::NotSent | Outcome::NotExecuted));
         match self.code {
             Code::Unimplemented if self.outcome.is_some() => StatusCode::NOT_FOUND,

@@ -120,6 +120,7 @@ impl Json {
         }
         let mut call = ExternalCall::from_headers(&head.headers)?;
         (call.timeout, call.validity) = (timeout::from_headers(&head.headers)?, authenticated.validity());
+        call.claims = authenticated.claims();
         let body = body.take().expect("the body is taken only here");
         if is_lines {
             Box::pin(upload::read(&self.shared, &authenticated.caller, method, body, &mut call)).await?;

@@ -75,7 +75,7 @@ async fn connect(
     tokio::select! {
         biased;
         denied = until_denied(shared, &named) => denied,
-        Err(error) = session::run(shared, &named.caller, name, socket) => {
+        Err(error) = session::run(shared, &named, name, socket) => {
             Status::refusal(qmesh::ErrorCode::code(&error), error.to_string())
         }
     }

@@ -1,6 +1,10 @@
 //! Parses a JWT (RFC 7519), and checks its claims. Sans-I/O.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::{
+    fmt,
+    sync::Arc,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
 
 use data_encoding::BASE64URL_NOPAD;
 use qmesh::Caller;
@@ -30,7 +34,12 @@ pub(super) struct Unverified<'a> {
     pub(super) caller: Caller,
     /// `None` if the token expires later than the system can represent.
     pub(super) until: Option<SystemTime>,
+    pub(super) claims: Claims,
 }
+
+/// The claims of a JWT, as a JSON object.
+#[derive(Clone)]
+pub(super) struct Claims(pub(super) Arc<str>);
 
 type Object = Map<String, Value>;
 
@@ -50,7 +59,12 @@ impl Expected {
         let until = check_times(&claims, now)?;
         let key_id = header.get("kid").and_then(Value::as_str).map(str::to_owned);
         let signed = Signed { algorithm, key_id, message, signature };
-        Ok(Unverified { signed, caller: self.caller(&claims)?, until })
+        Ok(Unverified {
+            signed,
+            caller: self.caller(&claims)?,
+            until,
+            claims: Claims(Value::Object(claims).to_string().into()),
+        })
     }
 
     fn check_parties(&self, claims: &Object) -> Result<(), Rejection> {
@@ -105,4 +119,13 @@ fn check_times(claims: &Object, now: SystemTime) -> Result<Option<SystemTime>, R
     let starts = if claims.contains_key("nbf") { time("nbf")? } else { Duration::ZERO };
     let early = starts.saturating_sub(now);
     if early > LEEWAY { Err(Rejection::Early(early.as_secs())) } else { Ok(UNIX_EPOCH.checked_add(expires)) }
+}
+
+// === impl Claims ===
+
+/// Omits the content, which is personal data.
+impl fmt::Debug for Claims {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Claims")
+    }
 }

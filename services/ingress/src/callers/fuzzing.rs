@@ -29,10 +29,12 @@ pub fn ingress_jwt(bytes: &[u8]) {
 }
 
 /// Fuzzes the texts that a listener loads: a key set, a discovery document and a token file.
+/// They also pass through the check of a map's values.
 ///
 /// # Panics
 /// An invariant of the loaded content is violated.
 pub fn ingress_documents(bytes: &[u8]) {
+    drop(crate::replicas::check_exact(bytes));
     let Ok(text) = str::from_utf8(bytes) else { return };
     if let Ok(keys) = KeySet::parse(text, false) {
         for algorithm in ["RS256", "ES256", "ES512", "EdDSA", "HS256"] {

@@ -2,18 +2,21 @@
 
 use std::{sync::Arc, time::Duration};
 
-use qmesh::{Context, Describe, FromNode, Receiver, Server, ServiceClient as _};
+use qmesh::{Context, Describe, Failure, FromNode, Receiver, Server, ServiceClient as _};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::watching::{self, Notice};
+use super::{
+    status,
+    watching::{self, Notice},
+};
 use crate::{
-    access::{ORIGIN, Origin},
+    access::Origin,
     census::{Census, Kind, NodeReport},
     error::Error,
     limits,
     protocol::{MapOwnerClient, Operation, Record, Records, Request, Written},
-    replica::remote::{self, Remote},
+    replica::remote::{Remote, with_origin},
     watch::Entry,
 };
 
@@ -126,10 +129,6 @@ pub(crate) fn server() -> Server<MapsContract, Front> {
     MapsServer::new(|| Front).version(env!("CARGO_PKG_VERSION"))
 }
 
-fn owner(cx: &Context, name: &str) -> Result<MapOwnerClient, Error> {
-    Ok(Remote::new(cx.node_ref(), Kind::Map, name)?.client())
-}
-
 async fn read(
     cx: &Context,
     method: &str,
@@ -137,13 +136,30 @@ async fn read(
     [prefix, after]: [String; 2],
     limit: u32,
 ) -> Result<Records, Error> {
-    let origin = Origin::of(cx, SERVICE, method).to_string();
-    Ok(owner(cx, name)?.read(prefix, after, limit).metadata(ORIGIN, origin).await?)
+    let (remote, origin) = (Remote::new(cx.node_ref(), Kind::Map, name)?, Origin::of(cx, SERVICE, method));
+    let owner = remote.client::<MapOwnerClient>();
+    Ok(with_origin!(owner.read(prefix, after, limit), remote, Some(&origin)).await?)
 }
 
 async fn write(cx: &Context, method: &str, name: &str, request: Request) -> Result<Written, Error> {
-    let (origin, key) = (Origin::of(cx, SERVICE, method), cx.metadata().get("idempotency-key"));
-    remote::write(&owner(cx, name)?, request, Some(&origin), key).await
+    let (remote, origin) = (Remote::new(cx.node_ref(), Kind::Map, name)?, Origin::of(cx, SERVICE, method));
+    let (owner, key) = (remote.client::<MapOwnerClient>(), cx.metadata().get("idempotency-key"));
+    // An owner that returns may bring an authorizer. It would store its refusal of an unchecked call under the key.
+    if key.is_some() && remote.node.directory().snapshot().endpoints("replica.MapOwner").is_empty() {
+        owner.check().await?;
+    }
+    let mut call = with_origin!(owner.write(request), remote, Some(&origin));
+    if let Some(key) = key {
+        // The key belongs to the origin, so that it holds across nodes.
+        call = call.idempotency_key(key).metadata("idempotency-scope", origin.caller());
+    }
+    let written = call.await.map_err(|error| {
+        if error.failure().is_some_and(Failure::is_key_reused) {
+            status::set(cx, 422);
+        }
+        Error::from(error)
+    });
+    written.inspect_err(|error| status::set_for_limit(cx, error, if method == "add" { 400 } else { 413 }))
 }
 
 fn entry(record: Arc<Record>) -> Result<MapEntry, Error> {
@@ -224,7 +240,7 @@ impl Maps for Front {
 
     async fn overview(&self, cx: &Context) -> Vec<NodeReport> {
         let ask = |instance: MapsClient| async move { instance.report().timeout(REPORT_TIMEOUT).await };
-        let report = |FromNode { node, answer }: FromNode<Result<NodeReport, qmesh::Failure>>| {
+        let report = |FromNode { node, answer }: FromNode<Result<NodeReport, Failure>>| {
             answer.unwrap_or_else(|why| NodeReport { node, silent: Some(why.to_string()), rows: Vec::new() })
         };
         cx.node_ref().client::<MapsClient>().each(ask).await.into_iter().map(report).collect()

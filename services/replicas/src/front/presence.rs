@@ -10,9 +10,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::time::{Instant, interval, sleep_until};
 
-use super::watching::{self, Notice};
+use super::{
+    status,
+    watching::{self, Notice},
+};
 use crate::{
-    access::{Origin, Right},
+    access::Origin,
     census::Kind,
     error::Error,
     presence::{self, Membership},
@@ -71,8 +74,9 @@ impl Presence for Front {
     ) -> Result<Receiver<u32>, Error> {
         let (remote, origin) =
             (Remote::new(cx.node_ref(), Kind::Presence, &name)?, Origin::of(cx, SERVICE, "join"));
-        let room = presence::Presence::new(watching::open(remote.clone(), &origin, Right::Write).await?);
-        let membership = room.hold(origin.caller(), &holder, &key, &value)?.visible().await?;
+        let room = presence::Presence::new(watching::open(remote.clone(), &origin).await?);
+        let held = room.hold(origin.caller(), &holder, &key, &value);
+        let membership = held.inspect_err(|error| status::set_for_limit(cx, error, 413))?.visible().await?;
         let ((pings, receiver), draining) = (cx.stream(1), cx.draining());
         cx.spawn(async move {
             let ended = tokio::select! {
@@ -83,7 +87,7 @@ impl Presence for Front {
                     return std::future::pending().await;
                 }
                 ended = renew(&membership, renewals, &pings) => ended,
-                Err(error) = Box::pin(watching::keep_checking(&remote, &origin, Right::Write)) => Err(error),
+                Err(error) = Box::pin(watching::keep_checking(&remote, &origin)) => Err(error),
             };
             match ended {
                 Ok(()) => pings.finish(),

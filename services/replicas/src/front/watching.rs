@@ -9,7 +9,7 @@ use serde_json::Value;
 use tokio::time::sleep;
 
 use crate::{
-    access::{Origin, Right},
+    access::Origin,
     error::Error,
     replica::{OPERATION_TIMEOUT, Replica, remote::Remote},
     watch::{Entry, Event, Watch},
@@ -68,41 +68,31 @@ impl Notice {
     }
 }
 
-/// Checks the origin's right, and opens the node's replica.
-pub(super) async fn open(remote: Remote, origin: &Origin, needed: Right) -> Result<Arc<Replica>, Error> {
-    check(&remote, origin, needed).await?;
-    Replica::open(remote).await
-}
-
-async fn check(remote: &Remote, origin: &Origin, needed: Right) -> Result<(), Error> {
+/// Checks that the origin may read, and opens the node's replica.
+pub(super) async fn open(remote: Remote, origin: &Origin) -> Result<Arc<Replica>, Error> {
     match remote.check(Some(origin), OPERATION_TIMEOUT).await {
-        Ok(checked) if checked.right >= needed => Ok(()),
-        Ok(_) => Err(Error::Denied(format!(
-            "{} or its node has no right to write {:?}",
-            origin.caller(),
-            remote.name
-        ))),
+        Ok(_) => Replica::open(remote).await,
         Err(Error::Unknown(why)) => Err(Error::Unavailable(why)),
         Err(error) => Err(error),
     }
 }
 
-/// Fails when the origin has lost its right. It keeps the right while the owner is unreachable.
-pub(super) async fn keep_checking(
-    remote: &Remote,
-    origin: &Origin,
-    needed: Right,
-) -> Result<Infallible, Error> {
+/// Fails when the origin has lost its right, or the authorizer fails. The origin keeps its right while the owner is
+/// unreachable, because no changes arrive then.
+pub(super) async fn keep_checking(remote: &Remote, origin: &Origin) -> Result<Infallible, Error> {
     loop {
         sleep(RIGHT_CHECK_INTERVAL).await;
-        check(remote, origin, needed)
-            .await
-            .or_else(|error| if error.is_transient() { Ok(()) } else { Err(error) })?;
+        remote.authorize(origin).await?;
+        if let Err(error) = remote.check(Some(origin), OPERATION_TIMEOUT).await
+            && !error.is_transient()
+        {
+            return Err(error);
+        }
     }
 }
 
 pub(super) async fn watch(cx: &Context, remote: Remote, origin: Origin) -> Result<Receiver<Notice>, Error> {
-    let replica = open(remote, &origin, Right::Read).await?;
+    let replica = open(remote, &origin).await?;
     let account = Budget::of(&cx.node_ref()).caller(cx.on_behalf_of().unwrap_or_else(|| cx.caller()));
     let (notices, receiver) = cx.stream(BUFFERED_NOTICES);
     cx.spawn(async move {
@@ -110,7 +100,7 @@ pub(super) async fn watch(cx: &Context, remote: Remote, origin: Origin) -> Resul
             biased;
             ended = send(Watch::new(replica.changes()), &notices, &account) => ended,
             () = notices.closed() => Ok(()),
-            Err(error) = Box::pin(keep_checking(&replica.remote, &origin, Right::Read)) => Err(error),
+            Err(error) = Box::pin(keep_checking(&replica.remote, &origin)) => Err(error),
         };
         match ended {
             Ok(()) => notices.finish(),

@@ -25,8 +25,6 @@ pub(crate) struct PresenceState(Option<Members>);
 
 struct Members {
     owner: Owner,
-    /// The right that a node needs to have members.
-    needed: Right,
     /// Each member with its session, by id.
     members: BTreeMap<Arc<str>, (Arc<Record>, u64)>,
     leases: BTreeMap<u64, Lease>,
@@ -46,14 +44,12 @@ pub(crate) fn server(settings: Settings) -> Server<PresenceOwnerContract, Presen
 
 impl Load for PresenceState {
     async fn load(&mut self, cx: &Context, settings: Settings) -> Result<(), Error> {
-        let (kind, needed, name) = match cx.key().strip_prefix(AWARENESS_PREFIX) {
-            Some(name) => (Kind::Awareness, Right::Read, name),
-            None => {
-                (Kind::Presence, Right::Write, cx.key().strip_prefix(PRESENCE_PREFIX).unwrap_or_default())
-            }
+        let (kind, name) = match cx.key().strip_prefix(AWARENESS_PREFIX) {
+            Some(name) => (Kind::Awareness, name),
+            None => (Kind::Presence, cx.key().strip_prefix(PRESENCE_PREFIX).unwrap_or_default()),
         };
         let owner = Owner::new(cx, settings, kind, name, 0)?;
-        self.0 = Some(Members { owner, needed, members: BTreeMap::new(), leases: BTreeMap::new(), bytes: 0 });
+        self.0 = Some(Members { owner, members: BTreeMap::new(), leases: BTreeMap::new(), bytes: 0 });
         Ok(())
     }
 }
@@ -93,7 +89,7 @@ impl PresenceOwner for PresenceState {
     ) -> Result<(u64, Vec<String>), Error> {
         let (state, Announcement { session, sequence, members }) =
             (self.0.as_mut().expect(LOADED), announcement);
-        state.owner.require(cx, state.needed)?;
+        state.owner.require(cx, Right::Read)?;
         let new = || Lease { id: cx.node_ref().random(), sequence: 0, ticks_left: LEASE_TICKS };
         let lease = state.leases.entry(session).or_insert_with(new);
         if sequence < lease.sequence {

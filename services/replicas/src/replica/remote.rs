@@ -5,22 +5,29 @@ use std::{sync::Arc, time::Duration};
 use qmesh::{NodeRef, Receiver, ServiceClient};
 
 use crate::{
-    access::{ORIGIN, Origin},
+    access::{Origin, Right},
+    authorizer,
     census::Kind,
     error::Error,
     limits,
     protocol::{
         AWARENESS_PREFIX, Checked, DocumentOwnerClient, Item, MapOwnerClient, PRESENCE_PREFIX,
-        PresenceOwnerClient, Request, Written,
+        PresenceOwnerClient,
     },
 };
 
-/// Adds the origin, if there is one, to a call.
+/// Adds the origin, if there is one, to a call to the owner of a [`Remote`]. It first awaits the authorizer, and
+/// returns its error from the enclosing function.
 macro_rules! with_origin {
-    ($call:expr, $origin:expr) => {
-        match ($call, $origin) {
-            (call, Some(origin)) => call.metadata($crate::access::ORIGIN, origin.to_string()),
-            (call, None) => call,
+    ($call:expr, $remote:expr, $origin:expr) => {
+        match $origin {
+            Some(origin) => {
+                let grant = $crate::access::grant($remote.authorize(origin).await?);
+                $call
+                    .metadata($crate::access::ORIGIN, origin.to_string())
+                    .metadata($crate::access::GRANT, grant)
+            }
+            None => $call,
         }
     };
 }
@@ -55,36 +62,27 @@ impl Remote {
         }?)
     }
 
+    /// Returns the right that the application's authorizer gives the origin, if one applies.
+    pub(crate) async fn authorize(&self, origin: &Origin) -> Result<Option<Right>, Error> {
+        authorizer::ask(&self.node, origin, self.kind, &self.name).await
+    }
+
     /// Checks that the owner is reachable, and that this node and the origin may read.
     pub(crate) async fn check(&self, origin: Option<&Origin>, timeout: Duration) -> Result<Checked, Error> {
         Ok(match self.kind {
-            Kind::Map => with_origin!(self.client::<MapOwnerClient>().check(), origin).timeout(timeout).await,
+            Kind::Map => {
+                with_origin!(self.client::<MapOwnerClient>().check(), self, origin).timeout(timeout).await
+            }
             Kind::Document => {
-                with_origin!(self.client::<DocumentOwnerClient>().check(), origin).timeout(timeout).await
+                with_origin!(self.client::<DocumentOwnerClient>().check(), self, origin)
+                    .timeout(timeout)
+                    .await
             }
             Kind::Presence | Kind::Awareness => {
-                with_origin!(self.client::<PresenceOwnerClient>().check(), origin).timeout(timeout).await
+                with_origin!(self.client::<PresenceOwnerClient>().check(), self, origin)
+                    .timeout(timeout)
+                    .await
             }
         }?)
     }
-}
-
-/// Changes a key of a map. An idempotency key belongs to the origin, so that it holds across nodes.
-pub(crate) async fn write(
-    owner: &MapOwnerClient,
-    request: Request,
-    origin: Option<&Origin>,
-    idempotency_key: Option<&str>,
-) -> Result<Written, Error> {
-    let mut call = owner.write(request);
-    if let Some(origin) = origin {
-        call = call.metadata(ORIGIN, origin.to_string());
-    }
-    if let Some(key) = idempotency_key {
-        call = call.idempotency_key(key);
-        if let Some(origin) = origin {
-            call = call.metadata("idempotency-scope", origin.caller());
-        }
-    }
-    Ok(call.await?)
 }

@@ -170,3 +170,16 @@ fn rights_and_limits_give_clear_refusals() {
         assert_eq!(map.set("c", &large).await, Ok(4));
     });
 }
+
+#[test]
+fn entries_expire_in_a_replica_that_is_cut_off() {
+    simulate(async {
+        let mesh = small_mesh().await;
+        let map = at(&mesh, 2).map::<i64>("m").await.unwrap();
+        map.set("lock", &1).ttl(secs(20)).await.unwrap();
+        mesh.inject(Fault::Isolate(2)).await;
+        within(6, "it is stale", || map.is_stale()).await;
+        assert_eq!(map.get("lock"), Ok(Some(1)));
+        within(20, "it has expired", || map.get("lock") == Ok(None) && map.entries().is_empty()).await;
+    });
+}

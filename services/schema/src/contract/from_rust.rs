@@ -22,7 +22,8 @@ pub(super) fn resolve(description: Description, mut numbers: Numbers) -> Result<
         lacking.sort();
         lacking.dedup();
         if lacking.is_empty() {
-            methods.push(method(described, pascal_name, &mut reader));
+            let is_shared_write = is_shared_write(&description, described);
+            methods.push(Method { is_shared_write, ..method(described, pascal_name, &mut reader) });
         } else {
             rust_only.push(RustOnly { name: described.name.clone(), lacking });
         }
@@ -32,6 +33,16 @@ pub(super) fn resolve(description: Description, mut numbers: Numbers) -> Result<
     binary::mark(&types, &mut methods);
     let protobuf = descriptors::build(&description, &types, &numbers, &mut methods)?;
     Ok(Contract { description, types, methods, rust_only, protobuf, numbers })
+}
+
+/// These built-in services take `&self` only to run concurrently. Their reads are idempotent, or return a stream.
+fn is_shared_write(description: &Description, method: &MethodDescription) -> bool {
+    let service = description.service.as_str();
+    let has_method = |name| description.methods.iter().any(|it| it.name == name);
+    let is_built_in = ["mailbox.Messages", "topics.Topics", "replica.Maps", "replica.Documents"]
+        .contains(&service)
+        || (service.starts_with("state.") && ["show", "export", "import"].into_iter().all(has_method));
+    is_built_in && !method.exclusive && !method.download && (!method.idempotent || method.name == "delete")
 }
 
 /// All types that a method takes and returns.

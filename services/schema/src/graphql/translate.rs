@@ -18,9 +18,8 @@ const KEY_DOCS: &str = "The key of the entity. Without it, the header `qmesh-key
 const UPLOAD_DOCS: &str = "The items of the stream that the method takes.";
 const ALSO_QUERY_DOCS: &str = "The same as the query of this name.";
 const UNION_DOCS: &str = "Exactly one field is not null.";
-/// Built-in services whose methods take `&self` only to run concurrently. They are not queries, because a
-/// query must be safe to repeat.
-const MUTATING_SERVICES: [&str; 2] = ["mailbox.Messages", "topics.Topics"];
+const WRITING_QUERY_DOCS: &str =
+    "Deprecated: use the mutation of this name. This field changes data, so it needs POST.";
 
 /// Whether a type is for arguments or for responses. GraphQL has separate types for the two.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -135,13 +134,21 @@ impl<'a> Translation<'a> {
             definitions[Schema::QUERY].fields.push(field.clone());
             field.docs = ALSO_QUERY_DOCS.to_owned();
         }
+        // Released clients send these writes as queries.
+        let was_query = contract.name() == "replica.Maps"
+            || (contract.name().starts_with("state.") && &*method.name == "delete");
+        if method.is_shared_write && was_query {
+            definitions[Schema::QUERY]
+                .fields
+                .push(Field { docs: WRITING_QUERY_DOCS.to_owned(), ..field.clone() });
+        }
         let index = if method.download {
             *subscription
         } else if method.reads_only
             && !method.is_query_and_mutation
             && !method.one_way
             && !method.upload
-            && !MUTATING_SERVICES.contains(&contract.name())
+            && !method.is_shared_write
         {
             Schema::QUERY
         } else {

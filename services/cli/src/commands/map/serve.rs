@@ -25,6 +25,9 @@ pub(crate) struct Args {
     /// Let callers read and write these names. May be repeated (default: all callers, all names).
     #[arg(long, value_name = "[CALLERS=]NAMES", value_parser = Grant::parse)]
     write: Vec<Grant>,
+    /// A service whose method `check` decides the right of each client, within what --read and --write allow.
+    #[arg(long, value_name = "SERVICE", value_parser = parse_service)]
+    authorizer: Option<String>,
     /// The memory for the open maps and documents that this node owns, in MiB.
     #[arg(long, value_name = "MIB", default_value = "1024")]
     owner_memory: u32,
@@ -58,8 +61,15 @@ impl Grant {
     }
 }
 
+fn parse_service(text: &str) -> Result<String, &'static str> {
+    let is_name = !text.is_empty() && !text.contains(['/', ':', ' ']);
+    is_name
+        .then(|| text.to_owned())
+        .ok_or("name a service, such as app.Rights; `qmesh import` adds a gRPC server")
+}
+
 pub(super) async fn run(args: Args, process: Process, output: OutputFormat) -> anyhow::Result<ExitCode> {
-    let Args { read, write, owner_memory, node, gateway } = args;
+    let Args { read, write, authorizer, owner_memory, node, gateway } = args;
     let mut service =
         ReplicaService::new(Configured).memory_max((owner_memory as usize).saturating_mul(1 << 20));
     if !read.is_empty() || !write.is_empty() {
@@ -72,6 +82,7 @@ pub(super) async fn run(args: Args, process: Process, output: OutputFormat) -> a
             }
         });
     }
+    let service = authorizer.into_iter().fold(service, ReplicaService::authorizer);
     let spec = NodeSpec { name: "replicas", services: &SERVICES, gateway: &gateway };
     Box::pin(HostedNode::start(node, process, spec, output, |node| service.serve(node))).await?.run().await
 }

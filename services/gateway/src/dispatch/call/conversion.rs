@@ -21,7 +21,10 @@ use qmesh::{
     Caller, Code, Codec, Failure, Outcome, Reason, Receiver,
     raw::{Meter, RawAnswer, RawBody, RawError, RawRequest},
 };
-use qmesh_ingress::budget::{Reservation, Shortage, convert_within};
+use qmesh_ingress::{
+    budget::{Reservation, Shortage, convert_within},
+    replicas,
+};
 use qmesh_schema::{ConvertError, Converter, Form, Format, Method, Part};
 use tokio::time::Instant;
 
@@ -73,6 +76,14 @@ type UnreadUpload = Arc<Mutex<Option<Receiver<Bytes>>>>;
 // === impl Target ===
 
 impl Target<'_> {
+    /// Rejects converted input that a map or presence would not keep as it is.
+    fn check_exact(&self, input: &[u8]) -> Result<(), String> {
+        // Only these methods take arbitrary values, which always travel as JSON.
+        let has_value = replicas::is_service(self.service.contract.name())
+            && matches!(&*self.method.name, "set" | "join");
+        if has_value { replicas::check_exact(input) } else { Ok(()) }
+    }
+
     fn for_arguments(&self) -> Reservation {
         self.shared.memory.account(self.caller).into_reservation()
     }
@@ -125,13 +136,15 @@ impl Conversion {
             )
         });
         let converted = convert_within(arguments.len(), || target.for_arguments(), attempt);
-        converted.map_err(|shortage| shortage.why)?.map_err(|why| {
+        let converted = converted.map_err(|shortage| shortage.why)?.map_err(|why| {
             let is_too_large = matches!(why, ConvertError::TooLarge(_));
             Status::refusal(
                 if is_too_large { Code::ResourceExhausted } else { Code::InvalidArgument },
                 why.to_string(),
             )
-        })
+        })?;
+        target.check_exact(&converted).map_err(|why| Status::refusal(Code::InvalidArgument, why))?;
+        Ok(converted)
     }
 
     /// Converts the item at position `number` of the caller's upload.
@@ -145,7 +158,10 @@ impl Conversion {
             self.for_input(target, bytes_max).to_mesh(Part::UploadItem, self.encoding.upload, item.clone())
         });
         let (reason, why) = match convert_within(item.len(), || target.for_item(), attempt) {
-            Ok(Ok(item)) => return Ok(item),
+            Ok(Ok(item)) => match target.check_exact(&item) {
+                Ok(()) => return Ok(item),
+                Err(why) => (Reason::BadArguments, why),
+            },
             Ok(Err(why @ ConvertError::TooLarge(_))) => (Reason::TooLarge, why.to_string()),
             Ok(Err(why)) => (Reason::BadArguments, why.to_string()),
             Err(Shortage { why, .. }) => (why.reason(), why.to_string()),

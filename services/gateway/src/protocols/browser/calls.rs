@@ -185,8 +185,16 @@ async fn begin(
     let service = requested.find_service().await?;
     let method = method(&requested, &service, &call)?;
     let Call { arguments, timeout, key, traceparent, metadata, .. } = call;
-    let call =
-        ExternalCall { arguments, upload, timeout, key, traceparent, metadata, ..ExternalCall::default() };
+    let call = ExternalCall {
+        arguments,
+        upload,
+        timeout,
+        key,
+        traceparent,
+        metadata,
+        claims: named.claims(),
+        ..ExternalCall::default()
+    };
     let response =
         Box::pin(call::call(shared, &named.caller, &service, method, value::encoding(), call)).await?;
     Ok(match response.body {

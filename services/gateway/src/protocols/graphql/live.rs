@@ -105,8 +105,8 @@ impl Live {
 /// Whether a failure is transient, and may clear without a change in the service.
 fn is_transient_failure(result: &PartResult) -> bool {
     result.as_ref().is_err_and(|status| {
-        let transient_codes =
-            [Code::Unavailable, Code::Unknown, Code::DeadlineExceeded, Code::ResourceExhausted];
-        status.outcome.is_some() && transient_codes.contains(&status.code)
+        let transient_codes = [Code::Unknown, Code::DeadlineExceeded, Code::ResourceExhausted];
+        status.code == Code::Unavailable
+            || (status.outcome.is_some() && transient_codes.contains(&status.code))
     })
 }

@@ -109,6 +109,7 @@ impl RequestContext {
             tracestate: self.tracestate.clone(),
             key: arguments.key.as_ref().or(self.key.as_ref()).cloned(),
             validity: self.authenticated.validity(),
+            claims: self.authenticated.claims(),
         }
     }
 }
@@ -143,6 +144,11 @@ impl Operation {
             Ok(match (part.field(schema).map(|field| &field.source), &introspection) {
                 (Some(&Source::Method { contract, method }), _) => {
                     let called = &view.services[contract].contract.methods()[method];
+                    if called.is_shared_write && plan[0].is(&Source::Live, schema) {
+                        return Err(
+                            Error::invalid("this field changes data, so send it as a mutation").at(part.at)
+                        );
+                    }
                     // An imported `get` is described as exclusive and idempotent, and signals no change.
                     let signals_change = !(called.reads_only || called.idempotent);
                     if signals_change && plan[0].is(&Source::Live, schema) {
@@ -164,6 +170,17 @@ impl Operation {
         let reserved = account.reserve(operation_bytes(selected, &parts));
         let _reservation = reserved.map_err(|why| Error::from(&Status::from(why)))?;
         Ok(Self { view, kind: prepared.kind, plan, parts, account, _reservation })
+    }
+
+    /// Whether the operation is a mutation, or a query with a field that changes data.
+    pub(super) fn is_write(&self) -> bool {
+        let is_write = |part: &Part| match *part {
+            Part::Call { service, method, .. } => {
+                self.view.services[service].contract.methods()[method].is_shared_write
+            }
+            Part::Known(_) => false,
+        };
+        self.kind == OperationType::Mutation || self.parts.iter().any(is_write)
     }
 
     /// Runs a query or a mutation, and returns the response.

@@ -104,7 +104,7 @@ async fn handle_request(
     let context = RequestContext::new(shared, authenticated, call_headers);
     let operation = Operation::new(&engine.cache, &context, parameters).await.map_err(Rejection::Document)?;
     match operation.kind {
-        OperationType::Mutation if head.method == Method::GET => {
+        _ if head.method == Method::GET && operation.is_write() => {
             Err(Rejection::Method("POST", Error::invalid("a mutation needs POST")))
         }
         OperationType::Subscription => {

@@ -245,7 +245,7 @@ impl Call {
             .context
             .time_remaining()
             .map(|remaining| remaining - (remaining / 16).min(DEADLINE_MARGIN_MAX));
-        call.validity = self.authenticated.validity();
+        (call.validity, call.claims) = (self.authenticated.validity(), self.authenticated.claims());
 
         let (caller, service, method) =
             (&self.authenticated.caller, &self.target.service, self.target.method());

@@ -4,7 +4,10 @@ use std::{collections::BTreeMap, ops::Range};
 
 use connectrpc::{ConnectError, ConnectRpcBody, ErrorCode, ErrorDetail};
 use data_encoding::BASE64_NOPAD;
-use http::{Response, header::CONTENT_TYPE};
+use http::{
+    Response,
+    header::{CONTENT_TYPE, RETRY_AFTER},
+};
 use http_body_util::BodyExt as _;
 use prost::Message as _;
 use prost_types::{
@@ -51,7 +54,7 @@ pub(super) async fn into_trailers_only(response: Response<ConnectRpcBody>) -> Re
     let (mut head, body) = response.into_parts();
     head.headers.remove("grpc-status");
     head.headers.remove("grpc-message");
-    if head.headers.keys().any(|name| name != CONTENT_TYPE) {
+    if head.headers.keys().any(|name| name != CONTENT_TYPE && name != RETRY_AFTER) {
         return Response::from_parts(head, body.map_err(|never| match never {}).boxed_unsync());
     }
     let Ok(body) = body.collect().await;
@@ -120,6 +123,7 @@ impl ErrorInfo {
 impl From<Status> for ConnectError {
     fn from(status: Status) -> Self {
         let service_details = status.error_details();
+        let retry_after = status.has_retry_after().then(|| status.retry_after_seconds());
         let mut info = ErrorInfo::new(status.outcome, status.reason);
         if let Some(error) = status.error.filter(|error| error.len() <= ERROR_BYTES_MAX) {
             info.metadata.insert("error".to_owned(), String::from_utf8_lossy(&error).into_owned());
@@ -131,6 +135,9 @@ impl From<Status> for ConnectError {
         let mut error = service_details.into_iter().fold(error, Self::with_detail);
         metadata::add_to(error.response_headers_mut(), "", &status.metadata.headers);
         metadata::add_to(error.trailers_mut(), "", &status.metadata.trailers);
+        error
+            .response_headers_mut()
+            .extend(retry_after.map(|seconds| (RETRY_AFTER, http::HeaderValue::from(seconds))));
         if let Some(wait) = status.retry_after {
             let millis = u64::try_from(wait.as_micros().div_ceil(1000)).unwrap_or(u64::MAX);
             error.trailers_mut().insert("grpc-retry-pushback-ms", millis.into());

@@ -118,7 +118,8 @@ impl Exchange {
             arguments::parameters(&resolved, state.listener_state.settings.codec, frame).map_err(refused)?;
         let arguments = offers.callbacks.replace_functions(&state, &resolved, peer, arguments);
         let arguments = Box::pin(arguments).await.map_err(refused)?;
-        let call = ExternalCall { arguments, validity: authenticated.validity(), ..ExternalCall::default() };
+        let (validity, claims) = (authenticated.validity(), authenticated.claims());
+        let call = ExternalCall { arguments, validity, claims, ..ExternalCall::default() };
         Ok((Self { state, resolved }, call))
     }
 

@@ -10,8 +10,10 @@ use futures_util::{
     FutureExt as _, SinkExt as _, StreamExt as _,
     future::{BoxFuture, OptionFuture},
 };
-use qmesh::Caller;
-use qmesh_ingress::budget::{Account, Reservation};
+use qmesh_ingress::{
+    Named,
+    budget::{Account, Reservation},
+};
 use qmesh_replicas::{
     Error, Member, Right, Watch,
     relay::{AwarenessState, Difference, Incoming, Relay, Updates},
@@ -78,13 +80,13 @@ fn lost(why: impl ToString) -> Error {
 
 pub(super) async fn run(
     shared: &Shared,
-    caller: &Caller,
+    named: &Named,
     name: &str,
     socket: &mut WebSocket,
 ) -> Result<Infallible, Error> {
-    let (relay, awareness, right) = Box::pin(Relay::open(&shared.node, name, caller)).await?;
+    let (relay, awareness, right) = Box::pin(Relay::open_for(&shared.node, name, named)).await?;
     let (updates, states) = (relay.updates(), awareness.watch());
-    let (account, awareness) = (shared.memory.account(caller), Tracker::new(awareness));
+    let (account, awareness) = (shared.memory.account(&named.caller), Tracker::new(awareness));
     let (known, sync, unsent, unsent_bytes, output) = Default::default();
     let mut session = Session { relay, right, account, awareness, known, sync, unsent, unsent_bytes, output };
     let mut call = Call::default();
