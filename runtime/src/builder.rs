@@ -181,6 +181,7 @@ impl NodeBuilder {
 
     /// Sets the node's identity, including the certificate authorities that it trusts. Required.
     pub fn identity(mut self, identity: Identity) -> Self {
+        self.state_store.has_ephemeral_mesh = identity.is_ephemeral();
         self.identity = Some(identity);
         self
     }
@@ -232,6 +233,13 @@ impl NodeBuilder {
     /// their state: a directory, or a PostgreSQL URL (default: the node's part of the data directory).
     pub fn state_store(mut self, location: impl Into<String>) -> Self {
         self.state_store.location = Some(location.into());
+        self
+    }
+
+    /// Uses the store with this id, although it belongs to another mesh, or replaces the store that a durable
+    /// service had before. The node's refusal has the id in hexadecimal. Call it again for further stores.
+    pub fn accept_store(mut self, id: u64) -> Self {
+        self.state_store.accepted.push(id);
         self
     }
 

@@ -13,6 +13,7 @@ mod context;
 mod definition;
 mod entity;
 mod gated;
+mod guard;
 mod held;
 mod idempotency;
 mod jobs;
@@ -27,6 +28,8 @@ mod turn;
 mod waker;
 mod writer;
 
+#[doc(hidden)]
+pub use self::guard::{Owned, StoreGuard, StoreId, StoreRecord};
 #[cfg(any(test, feature = "__fuzzing"))]
 pub(crate) use self::{backup::fuzz as fuzz_backup, record::fuzz as fuzz_record};
 pub use self::{

@@ -30,7 +30,7 @@ pub use instances::{Ejection, FailingCalls};
 pub(crate) use latency::BUCKETS;
 pub use latency::Latency;
 pub use mesh::{MethodInfo, NodeInfo, ServiceInfo};
-pub(crate) use stores::StoreReport;
+pub(crate) use stores::{StoreReport, UnusableStore};
 pub use traces::{SpanInfo, TraceFilter, TraceInfo, TraceRow};
 pub(crate) use traffic::TapQuery;
 pub use traffic::{Flow, ServiceLoad, SessionLoad, Tap, TapRequest, Tapped, Traffic, Waiting};

@@ -52,7 +52,6 @@ mod recovery;
 mod report;
 mod service;
 mod signature;
-mod store_record;
 mod subscriptions;
 mod trace;
 

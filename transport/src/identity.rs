@@ -254,6 +254,17 @@ impl Identity {
         self.issue(Role::Client, name)
     }
 
+    /// Whether the CA is [in memory](Authority::ephemeral), so that the next run of the program has another.
+    #[must_use]
+    pub fn is_ephemeral(&self) -> bool {
+        match &*self.0 {
+            Source::Issued { authority, .. } => authority.dir().is_none(),
+            #[cfg(feature = "testing")]
+            Source::Seeded { authority, .. } => authority.dir().is_none(),
+            Source::Host(_) | Source::Provided(_) | Source::Files(_) => false,
+        }
+    }
+
     /// Whether the credentials come from [files](Self::pem_files), which may be replaced at any time.
     #[must_use]
     pub fn is_in_files(&self) -> bool {

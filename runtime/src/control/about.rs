@@ -96,6 +96,7 @@ impl NodeInner {
             schemas: self.schemas(),
             is_budget_exhausted: self.diagnostics().budget_alarm.is_raised(),
             stores: self.stores(),
+            unusable_stores: self.unusable_stores(),
             policy: Some(policy::of_node(self)),
         }
     }

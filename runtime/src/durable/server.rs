@@ -8,6 +8,7 @@ use super::{
     admin,
     definition::{Definition, SCHEDULE_MARK, Schedule, State},
     gated::Gated,
+    guard::{StoreGuard, StoreId},
     jobs, scanner,
     service::Service,
     store::{Place, Store},
@@ -193,12 +194,15 @@ fn around_entities(
     Box::new(move |endpoint| {
         let core = Arc::clone(&endpoint.core);
         service.waker.get_or_init(|| Waker::new(endpoint, service.node.as_caller(), wrap));
+        let Service { node, name, status, .. } = &*service;
+        let (health, file) = (Arc::clone(&status.health), format!("store-{name}.json"));
+        let guard = Arc::new(StoreGuard::new(Arc::clone(node), Arc::clone(name), health, file));
         Box::new(move |entities| {
             let (service, store, store_id) =
                 (Arc::clone(&service), Arc::clone(&store), Arc::clone(&store_id));
-            let core = Arc::clone(&core);
+            let (core, guard) = (Arc::clone(&core), Arc::clone(&guard));
             Box::pin(async move {
-                let result = run(&service, &*store, &store_id, entities).await;
+                let result = run(&service, &*store, &guard, &store_id, entities).await;
                 core.host.set_ready(&core, false).and(result)
             })
         })
@@ -209,13 +213,16 @@ fn around_entities(
 async fn run(
     service: &Service,
     store: &dyn Store,
+    guard: &StoreGuard,
     id: &OnceLock<String>,
     entities: Work,
 ) -> Result<(), String> {
     let Service { name, node, status, .. } = service;
     // Stay out after a conflict. Otherwise this instance would take over with the wrong data.
     status.report().conflict.map_or(Ok(()), Err)?;
-    let StateStore { location, variables } = node.state_store();
+    let unusable = |why| format!("its store cannot be used: {why}");
+    guard.may_open().map_err(unusable)?;
+    let StateStore { location, variables, .. } = node.state_store();
     let place = Place { service: name, folder: node.folder(), setting: location.as_deref(), variables };
     if place.setting.is_some() && !store.uses_setting() {
         let why =
@@ -225,6 +232,7 @@ async fn run(
     let table = store.open(place).await.inspect_err(|error| status.fail(error));
     let table = table.map_err(|why| format!("its store cannot be opened: {why}"))?;
     status.update(|report| report.store = table.location());
+    let record = guard.admit(&table).await.map_err(unusable)?;
     let is_empty =
         table.list("", 1).await.map_err(|why| format!("its store cannot be read: {why}"))?.is_empty();
     let (service_name, store) = (&**name, table.location());
@@ -232,6 +240,9 @@ async fn run(
     let id = id.get_or_init(|| format!("{:016x}", table.id()));
     KeyHost::wait_for_discovery(Arc::clone(node)).await;
     check_conflict(service, |other| other != id)?;
+    if let Some(record) = record {
+        guard.remember(record).await.map_err(unusable)?;
+    }
     *service.table.lock() = Some(Arc::clone(&table));
     let (_open, writer) = (OpenTable(service), service.queue.open());
     let conflict = async {
@@ -248,6 +259,7 @@ async fn run(
         never = scanner::wake_due_entities(service, &*table) => match never {},
         never = scanner::expire_replies(service, &*table) => match never {},
         result = conflict => result,
+        refusal = guard.watch_owner(StoreId(table.id()), &table) => Err(unusable(refusal)),
     }
 }
 

@@ -45,6 +45,16 @@ pub trait Table: Send + Sync + 'static {
     /// Describes the store for operators, without secrets.
     fn location(&self) -> String;
 
+    /// Replaces the store's *owner* with `new` if it is `expected`, atomically and durably, and returns the owner
+    /// after that. The owner is a line of up to 1 KiB that identifies a mesh. It is empty at first, and imports
+    /// do not change it.
+    ///
+    /// The node reads it every few seconds, with two equal arguments, and is not ready while that fails. `None`
+    /// means that the store records no owner. The node then does not notice a lost store either.
+    async fn swap_owner(&self, _expected: &str, _new: &str) -> Result<Option<String>, StoreError> {
+        Ok(None)
+    }
+
     /// Applies operations on distinct keys, and returns a result for each. Each operation is atomic and
     /// linearizable, and a write is durable on return. After an error, each may or may not take effect.
     async fn commit(&self, operations: Vec<Operation>) -> Result<Vec<Applied>, StoreError>;

@@ -21,9 +21,10 @@ use crate::{
     events::{EventLog, MeshEvent},
     node::{NodeInner, Parts},
     policy::in_force::InForce,
-    report::StoreReport,
+    report::{StoreReport, UnusableStore},
     service::{
-        AnyServer, Drain, Endpoint, Host, ServiceCore, ServiceStartError, SpawnableService, authorize::Policy,
+        AnyServer, Drain, Endpoint, Host, ServiceCore, ServiceStartError, SpawnableService, StoreHealth,
+        authorize::Policy,
     },
     supervisor::{ActorKind, ActorProbe, ActorReport, ChildSpec},
     task::Shards,
@@ -38,6 +39,8 @@ pub(crate) struct Services {
     /// Services that failed too often and are no longer restarted. Their last `&self` calls may still be in
     /// flight and hold keys.
     given_up: DashMap<String, Arc<Endpoint>>,
+    /// The stores of durable services and mailboxes, by service.
+    stores: DashMap<String, Arc<StoreHealth>>,
     /// Incremented whenever the services change, which invalidates the clients' routes.
     version: AtomicU64,
 }
@@ -223,6 +226,7 @@ impl NodeInner {
         if self.services.offers.remove_if(name, |_, offer| Arc::ptr_eq(&offer.endpoint, endpoint)).is_none() {
             return;
         }
+        self.services.stores.remove(name);
         // Close the callers' channels, because another service may reuse the name.
         let detail = format!("{} no longer serves {name}", self.name());
         endpoint.revoke(Failure::not_executed(Reason::Unavailable, detail));
@@ -275,6 +279,16 @@ impl NodeInner {
         self.endpoints().iter().filter_map(report).collect()
     }
 
+    /// Makes the node's readiness depend on the store of a running service.
+    pub(crate) fn depend_on_store(&self, service: &str, health: &Arc<StoreHealth>) {
+        self.services.stores.insert(service.to_owned(), Arc::clone(health));
+    }
+
+    /// The stores that keep the node from being ready, by service.
+    pub(crate) fn unusable_stores(&self) -> BTreeMap<String, UnusableStore> {
+        self.services.stores.iter().filter_map(|store| Some((store.key().clone(), store.report()?))).collect()
+    }
+
     /// The endpoints of the services on this node, by name.
     pub(crate) fn endpoints(&self) -> Vec<Arc<Endpoint>> {
         let mut endpoints: Vec<_> =
@@ -299,7 +313,12 @@ pub(super) fn probe(endpoint: Arc<Endpoint>) -> ActorProbe {
 
 impl Default for Services {
     fn default() -> Self {
-        Self { offers: DashMap::new(), given_up: DashMap::new(), version: AtomicU64::new(1) }
+        Self {
+            offers: DashMap::new(),
+            given_up: DashMap::new(),
+            stores: DashMap::new(),
+            version: AtomicU64::new(1),
+        }
     }
 }
 

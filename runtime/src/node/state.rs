@@ -47,12 +47,16 @@ use crate::{
     wire::rank::LostDials,
 };
 
-/// The setting that selects the store of durable services. Both fields may contain secrets.
+/// The settings for stores. `location` and `variables` may contain secrets.
 #[derive(Default)]
 pub(crate) struct StateStore {
     pub(crate) location: Option<String>,
     /// The environment variables that complete the location. Only `run` reads them.
     pub(crate) variables: Vec<(OsString, OsString)>,
+    /// The ids of the stores that the operator has accepted.
+    pub(crate) accepted: Vec<u64>,
+    /// Whether the mesh's CA ends with the process, so that it cannot keep a store.
+    pub(crate) has_ephemeral_mesh: bool,
 }
 
 /// The components that the builder passes to a node.
@@ -385,6 +389,11 @@ impl NodeInner {
     /// The node's own directory within the data directory.
     pub(crate) fn folder(&self) -> Option<&Path> {
         self.parts.data_dir.as_ref().map(DataDir::folder)
+    }
+
+    /// Replaces a file in the node's [folder](Self::folder), if it has one. It blocks.
+    pub(crate) fn write_durably(&self, file: &str, content: &str) -> Result<(), DataDirError> {
+        self.parts.data_dir.as_ref().map_or(Ok(()), |data_dir| data_dir.write_durably(file, content))
     }
 
     pub(crate) fn state_store(&self) -> &StateStore {

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::report::{
-    Ejection, FailingCalls, NodeInfo, ServiceLoad, SessionLoad, StoreReport, policy::NodePolicy,
+    Ejection, FailingCalls, NodeInfo, ServiceLoad, SessionLoad, StoreReport, UnusableStore,
+    policy::NodePolicy,
 };
 
 /// A node's status report: its own state and its view of the mesh.
@@ -132,12 +133,22 @@ pub struct About {
     /// The stores of the node's durable services, by service.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) stores: BTreeMap<String, StoreReport>,
+    /// The stores of durable services and mailboxes that are unusable, by service.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) unusable_stores: BTreeMap<String, UnusableStore>,
     /// The node's traffic policy. `None` if its version does not support policies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) policy: Option<NodePolicy>,
 }
 
 impl About {
+    /// Describes each store that keeps the node from being ready, because it is refused or keeps failing.
+    #[must_use]
+    pub fn store_problems(&self) -> Vec<String> {
+        let stores = self.unusable_stores.iter();
+        stores.map(|(service, store)| format!("the store of {service} is unusable: {}", store.why)).collect()
+    }
+
     /// Returns the reason why the node is excluded from the mesh. A node is excluded if it has no session,
     /// and a handshake with a responding node was rejected by either side. A node that has merely not found
     /// any peer yet is not excluded.

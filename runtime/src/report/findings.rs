@@ -11,6 +11,7 @@ mod reloads;
 mod revocations;
 mod services;
 mod stores;
+mod unusable_stores;
 mod warnings;
 
 use std::{collections::BTreeMap, time::Duration};
@@ -107,6 +108,7 @@ pub(crate) fn find(mesh_reports: &MeshReports) -> Vec<Finding> {
         revocations::find,
         policy::find,
         members::versions,
+        unusable_stores::find,
         services::restart_loops,
         services::instances,
         services::unsaved,

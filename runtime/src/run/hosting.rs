@@ -90,6 +90,9 @@ pub struct Hosting {
     /// (default: the data directory).
     #[arg(long, value_name = "DIR|URL", value_parser = |text: &str| Ok::<_, Infallible>(Secret(text.into())))]
     state_store: Option<Secret>,
+    /// Use a store that the node has refused, because it is new or another mesh's. The refusal has its id.
+    #[arg(long, value_name = "ID", value_parser = addresses::parse_store_ids)]
+    accept_store: Vec<List<u64>>,
     /// Serve metrics for Prometheus at http://ADDRESS/metrics. A port alone is only reachable from
     /// this host.
     #[arg(long, value_name = "ADDRESS", value_parser = addresses::parse_metrics)]
@@ -226,6 +229,9 @@ impl Plan<'_> {
         if let Some(Secret(location)) = &hosting.state_store {
             node = node.state_store(location.trim());
             node.state_store.variables = std::env::vars_os().collect();
+        }
+        for id in hosting.accept_store.iter().flatten() {
+            node = node.accept_store(*id);
         }
         match self.rules {
             Some(rules) => node.authorize_by_settings(rules.clone()),

@@ -30,6 +30,7 @@ impl Probes {
                 && !node.policy().is_node_drained(node.name())
                 && health::reasons_not_ready("ready", &node.tree().list()).is_empty()
                 && !node.is_shut_out()
+                && node.unusable_stores().is_empty()
         };
         match path {
             "/livez" => Some(node.is_some_and(|node| node.given_up().is_empty())),

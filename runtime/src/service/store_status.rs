@@ -1,10 +1,11 @@
 //! What a durable service knows about its store, for reports and metrics.
 
-use std::{collections::BTreeMap, fmt::Display, time::Duration};
+use std::{collections::BTreeMap, fmt::Display, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::store_health::StoreHealth;
 use crate::{
     description::StateDescription,
     events,
@@ -23,6 +24,7 @@ const REPORTED_KEYS_MAX: usize = 8;
 #[derive(Debug)]
 pub(crate) struct StoreStatus {
     pub(crate) state: StateDescription,
+    pub(crate) health: Arc<StoreHealth>,
     inner: Mutex<Inner>,
     log: RateLimit,
 }
@@ -38,7 +40,7 @@ impl StoreStatus {
     pub(crate) fn new(state: StateDescription) -> Self {
         let report = StoreReport { version: state.version, ..StoreReport::default() };
         let inner = Mutex::new(Inner { report, ..Inner::default() });
-        Self { state, inner, log: RateLimit::new(4, Duration::from_secs(1)) }
+        Self { state, health: Arc::default(), inner, log: RateLimit::new(4, Duration::from_secs(1)) }
     }
 
     pub(crate) fn report(&self) -> StoreReport {
@@ -74,6 +76,9 @@ impl StoreStatus {
         inner.report.commit_us += micros(took);
         inner.report.writes += *result.as_ref().unwrap_or(&0) as u64;
         drop(inner);
+        if result != Ok(0) {
+            self.health.end_write(result.as_ref().err());
+        }
         if let Err(why) = result {
             self.fail(&why);
         }

@@ -31,4 +31,5 @@ pub(crate) mod top;
 pub(crate) mod topic;
 pub(crate) mod trace;
 pub(crate) mod tree;
+mod verify;
 pub(crate) mod why;

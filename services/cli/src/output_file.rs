@@ -2,15 +2,24 @@
 
 use std::path::Path;
 
+use qmesh_services::store::Embedded;
 use qmesh_terminal::{exit::Problem, text};
 use tempfile::NamedTempFile;
 
 /// Creates a private temporary file next to `file`. It is removed on drop.
 pub(crate) fn create_temporary(file: &Path, force: bool) -> Result<NamedTempFile, Problem> {
     let name = text::path(file);
+    let is_store = || {
+        Embedded::is_store(file)
+            .map_err(|why| Problem::usage(format!("{name} exists, and cannot be read: {why}")))
+    };
     match file.symlink_metadata() {
         Ok(found) if !found.is_file() => {
             Err(Problem::usage(format!("{name} is not a regular file")).hint("write - for standard output"))
+        }
+        Ok(_) if is_store()? => {
+            Err(Problem::usage(format!("{name} is the file of a store"))
+                .hint("write the backup to another file"))
         }
         Ok(_) if !force => Err(Problem::usage(format!("{name} exists")).hint("use --force to overwrite it")),
         _ => tempfile::Builder::new()

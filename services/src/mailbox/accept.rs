@@ -118,6 +118,7 @@ impl Submission<'_> {
     ) -> Result<Admission, MailboxError> {
         let Self { mailbox, messages, rights, .. } = *self;
         rights.check_send(mailbox, state.settings(mailbox))?;
+        state.check_attached()?;
         if is_on_second_node {
             // Record that this instance holds rows of a mailbox that another instance owns.
             state.mark_stray(mailbox);
@@ -154,7 +155,7 @@ impl Submission<'_> {
         let results = state.accept(mailbox, new_messages.collect(), now);
         let is_synced =
             messages.iter().zip(&results).any(|(message, result)| !message.is_buffered && result.is_ok());
-        Ok(Admission { results, commit: state.commit(mailbox, [], is_synced), is_on_second_node })
+        Ok(Admission { results, commit: state.confirm(mailbox, is_synced), is_on_second_node })
     }
 }
 

@@ -34,6 +34,7 @@ impl Instance {
                 if end.is_none() {
                     check(state)?;
                 }
+                state.check_attached()?;
                 state.check_mailbox(mailbox)?;
                 let is_last = state.step(mailbox, self.now(), |queues, ctx| {
                     let end = *end.get_or_insert_with(|| queues.last(side).unwrap_or(SETTINGS));
@@ -49,7 +50,7 @@ impl Instance {
                     }
                     slice.last().is_none_or(|last| *last >= end)
                 });
-                Ok((is_last, state.commit(mailbox, [], true)))
+                Ok((is_last, state.confirm(mailbox, true)))
             });
             let stored = match slice_result.await {
                 Ok((is_last, commit)) => commit.wait().await.map(|_no_rows| is_last),

@@ -56,6 +56,7 @@ pub(super) async fn begin(
     let Name { mailbox, side } = Name::parse(&request.mailbox)?;
     let is_new = instance.with_mailbox(mailbox, |state| {
         rights.check_receive(mailbox, state.settings(mailbox))?;
+        state.check_attached()?;
         state.check_mailbox(mailbox)?;
         Ok(state.step(mailbox, instance.now(), |queues, _| queues.open(receiver)))
     });
@@ -120,6 +121,7 @@ impl ReceiverGuard {
         let mailbox = &self.mailbox;
         self.instance
             .with_mailbox(mailbox, |state| {
+                state.check_attached()?;
                 let maybe_leases = state.step_quietly(mailbox, self.instance.now(), |queues, ctx| {
                     self.rights.check_receive(mailbox, &queues.settings)?;
                     let max_count = if is_batch {

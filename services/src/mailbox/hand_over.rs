@@ -116,7 +116,7 @@ impl Instance {
                 state.begin_transfer_in(mailbox, holder, membership.is_whole);
                 state.import(mailbox, rows, self.now())?;
             }
-            Ok(state.commit(mailbox, [], true))
+            Ok(state.confirm(mailbox, true))
         });
         self.changed.notify_waiters();
         commit?.wait().await.map(drop)

@@ -9,7 +9,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use qmesh::{NodeRef, ServiceClient as _};
+use qmesh::{NodeRef, ServiceClient as _, durable::StoreGuard};
 use tokio::{
     sync::Notify,
     task::yield_now,
@@ -23,7 +23,6 @@ use crate::{
         instance_state::{InstancePhase, InstanceState, MEMBERS},
         limits::millis,
         members::Location,
-        store_record::LastStore,
     },
     rate::RATE_PERIOD,
 };
@@ -45,6 +44,7 @@ pub(super) struct Instance {
     pub(super) instances: Instances,
     state: Mutex<InstanceState>,
     pub(super) store: SharedStore,
+    pub(super) guard: Arc<StoreGuard>,
     store_busy_since: Mutex<Option<Instant>>,
     /// The wall-clock time at `started`. Later jumps of the system clock do not affect a running instance.
     started_ms: u64,
@@ -64,8 +64,9 @@ impl Instance {
         shared: SharedStore,
         limits: Limits,
         instances: Instances,
-        last_store: &LastStore,
+        guard: Arc<StoreGuard>,
     ) -> Result<Self, StoreError> {
+        guard.may_open().map_err(StoreError::new)?;
         let mut store = shared.lock().await;
         store.open(node.folder()).await?;
         let instance = Self {
@@ -80,8 +81,10 @@ impl Instance {
             changed: Notify::new(),
             store_mismatch_warning: Once::new(),
             node,
+            guard,
         };
-        Box::pin(instance.recover(&mut **store, last_store)).await?;
+        drop(store);
+        Box::pin(instance.recover()).await?;
         Ok(instance)
     }
 
@@ -144,8 +147,15 @@ impl Instance {
             state.take_work()
         };
         work.batch.is_synced |= is_synced;
+        let has_changes = !work.batch.changes.is_empty();
         let mut applied = self.timed(store.apply(std::mem::take(&mut work.batch))).await;
-        self.state.lock().finish_work(work, &mut applied);
+        if has_changes {
+            self.guard.end_write(applied.as_ref().err());
+        }
+        let mut state = self.state.lock();
+        state.is_detached = store.is_detached();
+        self.guard.set_problem(state.store_problem());
+        state.finish_work(work, &mut applied);
         applied.map(drop)
     }
 

@@ -7,6 +7,7 @@ use std::{
     sync::Arc,
 };
 
+use qmesh::durable::StoreRecord;
 use tokio::sync::oneshot;
 
 use crate::mailbox::{
@@ -15,7 +16,6 @@ use crate::mailbox::{
     mailbox_state::{Counts, MailboxState, NewMessage, SETTINGS, StepContext},
     members::{Location, Members, StoredMembers, rank},
     partial::Marks,
-    store_record::StoreRecord,
 };
 
 /// The reserved mailbox that stores the member list and the [`Marks`] of partially held mailboxes. No message
@@ -25,6 +25,10 @@ pub(super) const MEMBERS: &str = "";
 const UNSTORED_BYTES_MAX: u64 = 256 << 20;
 /// When a batch has this many changes, timers wait for the next batch. This limits the disk space that a batch needs.
 const TIMED_CHANGES: usize = 16_384;
+
+/// The problem of a [detached](crate::mailbox::Store::is_detached) store. Callers see it, so it has no path.
+const DETACHED: &str =
+    "the mailbox file was deleted or replaced; run `qmesh mailbox export` before its node stops";
 
 /// The state of one instance.
 #[derive(Debug)]
@@ -40,6 +44,8 @@ pub(super) struct InstanceState {
     pub(super) store: Option<StoreRecord>,
     /// Whether the shared store differs from the store that the node used before.
     pub(super) has_lost_database: bool,
+    /// Whether the store was [detached](crate::mailbox::Store::is_detached) after the last batch.
+    pub(super) is_detached: bool,
     /// The mailboxes being loaded from a shared store, and whether the instance still owns each.
     pub(super) loading: BTreeMap<String, bool>,
     pub(super) mailboxes: BTreeMap<Arc<str>, MailboxState>,
@@ -84,6 +90,8 @@ struct Waiter {
     mailbox: Arc<str>,
     /// The positions of this caller's rows among the batch's reads.
     reads: Range<usize>,
+    /// Whether the caller takes success as proof that its changes last.
+    is_confirmation: bool,
     done: oneshot::Sender<Result<Vec<Option<Row>>, MailboxError>>,
 }
 
@@ -103,6 +111,7 @@ impl InstanceState {
             marks: Marks::default(),
             store: None,
             has_lost_database: false,
+            is_detached: false,
             loading: BTreeMap::new(),
             mailboxes: BTreeMap::new(),
             timers: BTreeSet::new(),
@@ -138,6 +147,17 @@ impl InstanceState {
     /// Whether the instance runs without the store that has its mailboxes.
     pub(super) fn has_lost_store(&self) -> bool {
         self.has_lost_database || self.members.has_lost_store(&self.name)
+    }
+
+    /// Why the node is not ready, if its store is the reason.
+    pub(super) fn store_problem(&self) -> Option<&'static str> {
+        let lost = "the store that this node had is missing or was replaced; see `qmesh doctor`";
+        self.is_detached.then_some(DETACHED).or_else(|| self.has_lost_store().then_some(lost))
+    }
+
+    /// Checks that changes would outlast the node.
+    pub(super) fn check_attached(&self) -> Result<(), MailboxError> {
+        if self.is_detached { Err(MailboxError::Full(DETACHED.to_owned())) } else { Ok(()) }
     }
 
     pub(super) fn settings(&self, mailbox: &str) -> &Settings {
@@ -262,6 +282,7 @@ impl InstanceState {
     }
 
     pub(super) fn check_disk(&self, bytes: u64) -> Result<(), MailboxError> {
+        self.check_attached()?;
         if self.unstored_bytes >= UNSTORED_BYTES_MAX {
             return Err(MailboxError::Full(format!("the store of {} cannot keep up", self.name)));
         }
@@ -403,12 +424,22 @@ impl InstanceState {
             && batch.changes.last().is_none_or(|(key, _)| key.mailbox != mailbox)
         {
             batch.reads.push(RowKey { mailbox: Arc::clone(&mailbox), seq: SETTINGS });
-            waiters.push(Waiter { mailbox, reads: first..first, done });
+            waiters.push(Waiter { mailbox, reads: first..first, is_confirmation: false, done });
         } else {
-            waiters.push(Waiter { mailbox, reads: first..batch.reads.len(), done });
+            waiters.push(Waiter { mailbox, reads: first..batch.reads.len(), is_confirmation: false, done });
         }
         batch.is_synced |= is_synced;
         Commit(waiting)
+    }
+
+    /// Like [`commit`](Self::commit), for changes that are confirmed to a caller. It fails on a detached store,
+    /// from which exports and handovers can still read.
+    pub(super) fn confirm(&mut self, mailbox: &str, is_synced: bool) -> Commit {
+        let commit = self.commit(mailbox, [], is_synced);
+        if let Some(waiter) = self.pending.waiters.last_mut() {
+            waiter.is_confirmation = true;
+        }
+        commit
     }
 
     pub(super) fn has_work(&self) -> bool {
@@ -428,7 +459,11 @@ impl InstanceState {
         };
         self.free_bytes = *free_bytes;
         lost.iter().for_each(|mailbox| self.unload(mailbox));
-        for Waiter { mailbox, reads, done } in work.waiters {
+        for Waiter { mailbox, reads, is_confirmation, done } in work.waiters {
+            if is_confirmation && self.is_detached {
+                drop(done.send(Err(MailboxError::Store(DETACHED.to_owned()))));
+                continue;
+            }
             let read = || rows.get_mut(reads).unwrap_or_default().iter_mut().map(Option::take).collect();
             // Ignore a failure: the caller may have been cancelled.
             drop(done.send((!lost.contains(&mailbox)).then(read).ok_or(MailboxError::Moving)));

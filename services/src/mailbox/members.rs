@@ -15,10 +15,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use qmesh::durable::StoreId;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
-
-use crate::mailbox::store_record::StoreId;
 
 /// Maximum instances in the member list, including those that left. Further ones are ignored.
 const MEMBERS_MAX: usize = 1100;
@@ -376,7 +375,7 @@ impl Members {
                 // stores the entry before sending it. The local store must therefore be new or an older copy,
                 // so mark the original store as lost.
                 if is_own && member.standing != Standing::Left && !are_different(member.store, self.store) {
-                    member.store = self.store.map(StoreId::other);
+                    member.store = self.store.map(|StoreId(id)| StoreId(!id));
                 }
                 self.replace(name, member);
             }

@@ -1,34 +1,38 @@
 //! Reads mailboxes from the store into memory, a page at a time, and checks that the store is the right one.
 
-use std::sync::Arc;
+use std::{future::pending, sync::Arc};
 
-use qmesh::ServiceClient as _;
+use futures_util::future::BoxFuture;
+use qmesh::{
+    ServiceClient as _,
+    durable::{self, Owned, StoreId, StoreRecord},
+};
 
 use crate::{
     mailbox::{
         MailboxError, NodeReport, Seq, Store, StoreError,
         entry::unseal,
         instance::Instance,
-        instance_state::{InstanceState, MEMBERS},
+        instance_state::{InstancePhase, InstanceState, MEMBERS},
         mailbox_state::SETTINGS,
         members::{Location, Members, StoredMembers},
-        store_record::{LastStore, StoreId, StoreRecord},
     },
     overview::{REPORT_MAX, reports},
 };
 
+/// The location recorded for every shared store. The real address may change in a failover, and may contain a
+/// password.
+const DATABASE: &str = "the database";
+
 impl Instance {
     /// Checks the identity of the open store. If the store is not shared, loads all mailboxes.
-    pub(super) async fn recover(
-        &self,
-        store: &mut dyn Store,
-        last_store: &LastStore,
-    ) -> Result<(), StoreError> {
-        let record = StoreRecord::of(store);
+    pub(super) async fn recover(&self) -> Result<(), StoreError> {
+        let record = record_of(&**self.store.lock().await);
         let (id, earlier) = match &record {
-            Some(record) => (Some(record.id), last_store.earlier(&self.node, record).await?),
+            Some(record) => (Some(record.id), self.check_identity(record).await.map_err(StoreError::new)?),
             None => (None, None),
         };
+        let store = &mut **self.store.lock().await;
         let is_lost = if store.is_shared() {
             self.peers_report_lost_store(id).await?.unwrap_or_else(|| earlier.is_some() && earlier != id)
         } else {
@@ -42,15 +46,35 @@ impl Instance {
             self.with(InstanceState::mark_legacy_partial_mailboxes);
             false
         };
-        self.flush(store, true).await?;
         self.with(|state| (state.store, state.has_lost_database) = (record.clone(), is_lost));
+        self.flush(store, true).await?;
         // Record this store for the next start, with one exception: a shared database that replaces a lost
         // database is not recorded. A file that replaces a lost file can be recorded, because this instance's
         // entry in the member list still identifies the lost file.
         match record.filter(|_| !is_lost) {
-            Some(record) => last_store.set(&self.node, record).await,
+            Some(record) => self.guard.remember(record).await.map_err(StoreError::new),
             None => Ok(()),
         }
+    }
+
+    /// Returns once another mesh has taken the store over.
+    pub(super) async fn watch_owner(&self) -> StoreError {
+        match self.with(|state| state.store.as_ref().map(|store| store.id)) {
+            Some(id) => StoreError::new(self.guard.watch_owner(id, self).await),
+            None => pending().await,
+        }
+    }
+
+    /// Refuses the store of another mesh. Returns the store that the node last had in the same location.
+    async fn check_identity(&self, current: &StoreRecord) -> Result<Option<StoreId>, durable::StoreError> {
+        self.guard.check_owner(current.id, self).await?;
+        let earlier = self.guard.earlier(current).await?;
+        // Earlier versions kept no record, so look for their store file instead.
+        let has_file = || self.node.folder().is_some_and(|folder| folder.join("mailboxes.db").exists());
+        if earlier.is_none() && current.location == DATABASE && has_file() {
+            self.guard.warn_of_move("");
+        }
+        Ok(earlier.filter(|earlier| earlier.location == current.location).map(|earlier| earlier.id))
     }
 
     /// Whether every other instance on this shared store reports it as a replacement for a lost store. `None`
@@ -157,4 +181,27 @@ impl Instance {
         self.changed.notify_waiters();
         Ok(())
     }
+}
+
+impl Owned for Instance {
+    fn swap<'a>(
+        &'a self,
+        expected: &'a str,
+        new: &'a str,
+    ) -> BoxFuture<'a, Result<Option<String>, durable::StoreError>> {
+        Box::pin(async move {
+            let mut store = self.store.lock().await;
+            if self.with(|state| matches!(state.phase, InstancePhase::Ended(_))) {
+                return Ok(None);
+            }
+            let owner = self.timed(store.swap_owner(expected, new)).await;
+            owner.inspect_err(|why| self.fail(why)).map_err(durable::StoreError::new)
+        })
+    }
+}
+
+/// Returns the record of an open store, or `None` if the store has no identity.
+fn record_of(store: &dyn Store) -> Option<StoreRecord> {
+    let location = if store.is_shared() { DATABASE.to_owned() } else { store.location() };
+    Some(StoreRecord::new(StoreId(store.id()?), location))
 }

@@ -3,12 +3,12 @@
 use std::{
     fmt,
     future::ready,
-    sync::{Arc, Once},
+    sync::{Arc, Once, OnceLock},
     time::Duration,
 };
 
 use bytes::Bytes;
-use qmesh::{Context, Decision, Receiver, RestartPolicy, Server, ServiceClient as _};
+use qmesh::{Context, Decision, Receiver, RestartPolicy, Server, ServiceClient as _, durable::StoreGuard};
 use tokio::{
     sync::{Semaphore, oneshot},
     time::{sleep, timeout},
@@ -29,7 +29,6 @@ use crate::{
         names::{Name, Side},
         parts::join,
         report::{CurrentInstance, observe},
-        store_record::LastStore,
         subscriptions::Subscriptions,
         trace,
     },
@@ -86,7 +85,7 @@ struct Persistent {
     current_instance: CurrentInstance,
     register_metrics: Once,
     uploads: Semaphore,
-    last_store: LastStore,
+    store_guard: OnceLock<Arc<StoreGuard>>,
 }
 
 struct Running {
@@ -175,7 +174,7 @@ impl MailboxService {
             current_instance: CurrentInstance::default(),
             register_metrics: Once::new(),
             uploads: Semaphore::new(UPLOADS_MAX),
-            last_store: LastStore::default(),
+            store_guard: OnceLock::new(),
         });
         let backups = backup::server(
             &persistent.current_instance,
@@ -219,14 +218,14 @@ impl MailboxService {
 
 impl Handler {
     async fn open(&mut self, cx: &Context) -> Result<(), StoreError> {
-        let Persistent { service, current_instance, register_metrics, last_store, .. } = &*self.persistent;
+        let Persistent { service, current_instance, register_metrics, store_guard, .. } = &*self.persistent;
         let instance = Arc::new(
             Instance::open(
                 cx.node_ref(),
                 Arc::clone(&service.store),
                 service.limits.clone(),
                 service.instances.clone(),
-                last_store,
+                Arc::clone(store_guard.get_or_init(|| Arc::new(StoreGuard::of(cx, "mailboxes.json")))),
             )
             .await?,
         );
@@ -237,6 +236,7 @@ impl Handler {
             tokio::select! {
                 biased;
                 written = guard.0.write() => written,
+                refusal = guard.0.watch_owner() => Err(refusal),
                 () = guard.0.watch_directory() => Ok(()),
             }
         });
@@ -302,8 +302,9 @@ impl Handler {
     ) -> Result<T, MailboxError> {
         let instance = self.instance();
         let changed = instance.with_mailbox(mailbox, |state| {
+            state.check_attached()?;
             state.check_mailbox(mailbox)?;
-            Ok((state.step(mailbox, instance.now(), step), state.commit(mailbox, [], true)))
+            Ok((state.step(mailbox, instance.now(), step), state.confirm(mailbox, true)))
         });
         let (result, commit) = changed.await?;
         commit.wait().await.map(|_no_rows| result)
@@ -485,9 +486,10 @@ impl Mailbox for Handler {
         let instance = self.instance();
         let replaced = instance.with(|state| state.store.clone().filter(|_| state.has_lost_database));
         if let Some(record) = replaced.filter(|_| node == cx.node()) {
-            let stored = self.persistent.last_store.set(&instance.node, record).await;
+            let stored = instance.guard.remember(record).await;
             stored.map_err(|why| MailboxError::Store(why.to_string()))?;
             instance.with(|state| state.has_lost_database = false);
+            instance.guard.set_problem(None);
             instance.changed.notify_waiters();
             return Ok(());
         }

@@ -12,6 +12,7 @@ mod inspection;
 mod journal;
 mod memtable;
 mod numbers;
+mod owner;
 mod page;
 mod pages;
 mod record;
@@ -20,6 +21,7 @@ mod scan;
 mod snapshot;
 mod state;
 mod tables;
+mod verification;
 mod verify;
 
 use std::{
@@ -33,13 +35,14 @@ use async_trait::async_trait;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
+pub(super) use self::file::Disk;
 use self::rows::Rows;
 pub(super) use self::state::state_file_name;
-pub use self::verify::{DamagedRow, Verification};
+pub use self::verification::{DamagedRow, Verification};
+#[cfg(any(test, feature = "__testing"))]
+pub(super) use self::verify::salvage;
 #[cfg(any(test, feature = "__fuzzing"))]
 pub use self::{block::store_block, page::store_page, record::store_journal};
-#[cfg(any(test, feature = "__testing"))]
-pub(super) use self::{file::Disk, verify::salvage};
 use crate::mailbox::{Applied, Batch, Row, Seq, Store, StoreError};
 
 /// The file name in a node's data directory.
@@ -62,6 +65,7 @@ pub struct Embedded {
     open: Arc<Mutex<Option<Rows>>>,
     /// The error that closed the store permanently, if any.
     failure: Option<StoreError>,
+    is_detached: bool,
 }
 
 impl Embedded {
@@ -69,7 +73,7 @@ impl Embedded {
     /// durable service.
     #[must_use]
     pub fn in_data_dir() -> Self {
-        Self { path: None, opened: None, open: Arc::default(), failure: None }
+        Self { path: None, opened: None, open: Arc::default(), failure: None, is_detached: false }
     }
 
     /// Uses this file, creating it if it is missing. An empty file counts as damaged.
@@ -81,8 +85,7 @@ impl Embedded {
     #[cfg(any(test, feature = "__testing"))]
     pub(super) fn on(backend: impl redb::StorageBackend, is_new: bool) -> Result<Self, StoreError> {
         let (disk, path) = (Disk::new(backend), PathBuf::from(FILE));
-        let rows = if is_new { Rows::create(disk, None) } else { Rows::open(disk, None) };
-        let rows = rows.map_err(|why| explain(&path, &why))?;
+        let rows = open_rows(disk, is_new).map_err(|why| explain("mailbox", &path, &why))?;
         Ok(Self {
             opened: Some((path, rows.id())),
             open: Arc::new(Mutex::new(Some(rows))),
@@ -114,7 +117,11 @@ impl Embedded {
         });
         let result = result.await.inspect_err(|why| self.failure = Some(why.clone()))?;
         result.map_err(|why| {
-            let error = explain(self.opened.as_ref().map_or_else(|| Path::new(FILE), |(path, _)| path), &why);
+            let error = explain(
+                "mailbox",
+                self.opened.as_ref().map_or_else(|| Path::new(FILE), |(path, _)| path),
+                &why,
+            );
             self.failure = (!is_damage(&why)).then(|| error.clone());
             error
         })
@@ -127,13 +134,13 @@ fn is_damage(error: &redb::Error) -> bool {
         || matches!(error, redb::Error::Io(why) if matches!(why.kind(), InvalidData | UnexpectedEof))
 }
 
-/// Builds an error that describes the problem with a file and how to fix it.
-fn explain(path: &Path, error: &redb::Error) -> StoreError {
+/// Builds an error that describes the problem with a file and how to fix it. `kind` is `mailbox` or `state`.
+fn explain(kind: &str, path: &Path, error: &redb::Error) -> StoreError {
     let path = path.display();
     let why = if let redb::Error::Io(why) = error { why.to_string() } else { error.to_string() };
     StoreError::new(match error {
         redb::Error::DatabaseAlreadyOpen => format!("{path} is in use; stop the node that has it open"),
-        _ if is_damage(error) => format!("{path} is damaged: {why}; run `qmesh mailbox verify {path}`"),
+        _ if is_damage(error) => format!("{path} is damaged: {why}; run `qmesh {kind} verify {path}`"),
         _ => format!("{path}: {why}"),
     })
 }
@@ -142,12 +149,28 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
     tokio::task::spawn_blocking(work).await.map_err(StoreError::new)
 }
 
-fn open_file(path: &Path) -> Result<Rows, redb::Error> {
-    if let Some(rows) = file::create(path, |disk, file| Rows::create(disk, Some(file)))? {
-        return Ok(rows);
+/// Creates or opens a file, and waits briefly if it is in use. `open` learns whether the file is new.
+async fn open_file<T: Send + 'static>(
+    path: &Path,
+    open: impl Fn(Disk, bool) -> Result<T, redb::Error> + Clone + Send + 'static,
+) -> Result<Result<T, redb::Error>, StoreError> {
+    let deadline = Instant::now() + IN_USE_MAX;
+    loop {
+        let (path, open) = (path.to_owned(), open.clone());
+        let attempt = move || {
+            file::create(&path, |disk| open(disk, true))?.map_or_else(|| open(file::open(&path)?, false), Ok)
+        };
+        match blocking(attempt).await? {
+            Err(redb::Error::DatabaseAlreadyOpen) if Instant::now() < deadline => {
+                sleep(IN_USE_MAX / 100).await
+            }
+            opened => return Ok(opened),
+        }
     }
-    let (disk, file) = file::open(path)?;
-    Rows::open(disk, Some(file))
+}
+
+fn open_rows(disk: Disk, is_new: bool) -> Result<Rows, redb::Error> {
+    if is_new { Rows::create(disk) } else { Rows::open(disk) }
 }
 
 // === impl Embedded ===
@@ -173,17 +196,7 @@ impl Store for Embedded {
         let path = path.ok_or_else(|| {
             StoreError::new("the node has no data directory; set a path with Embedded::file")
         })?;
-        let deadline = Instant::now() + IN_USE_MAX;
-        let opened = loop {
-            let path = path.clone();
-            match blocking(move || open_file(&path)).await? {
-                Err(redb::Error::DatabaseAlreadyOpen) if Instant::now() < deadline => {
-                    sleep(IN_USE_MAX / 100).await
-                }
-                opened => break opened,
-            }
-        };
-        let rows = opened.map_err(|why| explain(&path, &why))?;
+        let rows = open_file(&path, open_rows).await?.map_err(|why| explain("mailbox", &path, &why))?;
         self.opened = Some((path, rows.id()));
         *self.open.lock() = Some(rows);
         Ok(())
@@ -191,6 +204,15 @@ impl Store for Embedded {
 
     fn id(&self) -> Option<u64> {
         self.opened.as_ref().map(|(_, id)| *id)
+    }
+
+    async fn swap_owner(&mut self, expected: &str, new: &str) -> Result<Option<String>, StoreError> {
+        let (expected, new) = (expected.to_owned(), new.to_owned());
+        self.with_rows(move |rows| rows.swap_owner(&expected, new)).await.map(Some)
+    }
+
+    fn is_detached(&self) -> bool {
+        self.is_detached
     }
 
     async fn mailboxes(&mut self) -> Result<Vec<String>, StoreError> {
@@ -214,7 +236,15 @@ impl Store for Embedded {
     }
 
     async fn apply(&mut self, batch: Batch) -> Result<Applied, StoreError> {
-        self.with_rows(move |rows| rows.apply(batch)).await
+        let (applied, is_detached) =
+            self.with_rows(move |rows| Ok((rows.apply(batch)?, rows.is_detached()?))).await?;
+        if is_detached && !self.is_detached {
+            tracing::error!(
+                "the mailbox file was deleted or replaced; export the messages before the node stops"
+            );
+        }
+        self.is_detached = is_detached;
+        Ok(if is_detached { Applied { free_bytes: Some(0), ..applied } } else { applied })
     }
 
     async fn close(&mut self) -> Result<(), StoreError> {

@@ -36,6 +36,18 @@ pub trait Store: Send + 'static {
         String::new()
     }
 
+    /// Reads or replaces the mesh that owns the store, like [`qmesh::durable::Table::swap_owner`]. `None` lets
+    /// any mesh use the store.
+    async fn swap_owner(&mut self, _expected: &str, _new: &str) -> Result<Option<String>, StoreError> {
+        Ok(None)
+    }
+
+    /// Whether the next start would not find the last batch, as when the file was deleted or replaced. The
+    /// service then confirms no change, but still reads, so that an export can save the rows.
+    fn is_detached(&self) -> bool {
+        false
+    }
+
     /// Returns the names of all mailboxes that have rows.
     async fn mailboxes(&mut self) -> Result<Vec<String>, StoreError>;
 

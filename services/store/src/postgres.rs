@@ -109,6 +109,11 @@ impl Store for Postgres {
         self.id
     }
 
+    async fn swap_owner(&mut self, expected: &str, new: &str) -> Result<Option<String>, StoreError> {
+        let swap = |client: Arc<_>, _| async move { tables::swap_owner(&client, expected, new).await };
+        Ok(Some(tables::owner_in(&self.session()?.commit(true, swap).await?)?))
+    }
+
     async fn mailboxes(&mut self) -> Result<Vec<String>, StoreError> {
         self.session()?.commit(true, |client, _| async move { rows::names(&client).await }).await
     }

@@ -2,7 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "only tests use this module")]
 
-use std::{io, sync::Arc};
+use std::{io, ops::Range, sync::Arc};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -13,6 +13,10 @@ use crate::{
     embedded::{self, Embedded, Verification},
     mailbox::{Batch, Change, RowKey, Seq, Store, StoreError},
 };
+
+pub const PAGE: usize = 4096;
+/// The offset at which the journal ends and redb's header starts.
+pub const TABLES: usize = 4 << 20;
 
 /// A simulated disk that can fail a chosen sync and lose power.
 #[derive(Clone, Debug, Default)]
@@ -29,6 +33,45 @@ pub struct DiskState {
     pub syncs: u32,
     /// Whether the disk never loses power, so that `synced` is not needed.
     pub keeps_power: bool,
+}
+
+/// Damage to a file.
+#[derive(Debug)]
+pub enum Corruption {
+    Flip(usize, u8),
+    Zero(Range<usize>),
+    Truncate(usize),
+}
+
+impl Corruption {
+    /// Chooses damage to a file of this length, mostly in its [`used_pages`].
+    pub fn random(length: usize, used: &[usize], rng: &mut StdRng) -> Self {
+        let page = used[rng.random_range(0..used.len())];
+        let at = match rng.random_range(0..20) {
+            0 => rng.random_range(0..length),
+            1 => rng.random_range(0..60),
+            2 => TABLES + rng.random_range(0..320),
+            // The keys and pointers of a page come first.
+            3..8 => page + rng.random_range(0..128),
+            _ => page + rng.random_range(0..PAGE),
+        };
+        match rng.random_range(0..10) {
+            0 => Self::Truncate(at),
+            1 => Self::Zero(at / 512 * 512..(at / 512 + 1) * 512),
+            2 | 3 => Self::Zero(at / PAGE * PAGE..(at / PAGE + 1) * PAGE),
+            _ => Self::Flip(at, 1 << rng.random_range(0..8)),
+        }
+    }
+
+    pub fn apply(&self, bytes: &[u8]) -> Vec<u8> {
+        let mut bytes = bytes.to_vec();
+        match self {
+            Self::Flip(at, bit) => bytes[*at] ^= bit,
+            Self::Zero(range) => bytes[range.clone()].fill(0),
+            Self::Truncate(length) => bytes.truncate(*length),
+        }
+        bytes
+    }
 }
 
 impl Disk {
@@ -110,6 +153,24 @@ impl StorageBackend for Disk {
         cached[offset..][..data.len()].copy_from_slice(data);
         Ok(())
     }
+}
+
+pub fn disk_with(bytes: Vec<u8>) -> Disk {
+    Disk(Arc::new(Mutex::new(DiskState { cached: bytes, keeps_power: true, ..DiskState::default() })))
+}
+
+pub fn bytes_of(disk: &Disk) -> Vec<u8> {
+    disk.0.lock().cached.clone()
+}
+
+/// The offsets of the head, of the journal's records that follow `commit`, and of the non-empty table pages.
+pub fn used_pages(bytes: &[u8], commit: &[u8]) -> Vec<usize> {
+    let is_used = |start: &usize| {
+        let page = &bytes[*start..][..PAGE];
+        let is_old_journal = (2 * PAGE..TABLES).contains(start) && page[492..500] != *commit;
+        !is_old_journal && page != [0; PAGE] && page != [0xff; PAGE]
+    };
+    (0..bytes.len()).step_by(PAGE).filter(is_used).collect()
 }
 
 pub fn key(mailbox: &str, at: u64) -> RowKey {

@@ -193,6 +193,12 @@ impl Authority {
 // === impl Credentials ===
 
 impl Credentials {
+    /// The key ids of the roots that the trusted roots have [replaced](Authority::begin_replacement).
+    #[must_use]
+    pub fn replaced_authority_ids(&self) -> Vec<NodeId> {
+        self.authorities().iter().filter_map(predecessor_of).collect()
+    }
+
     /// Whether our certificate comes from a root CA that is being [replaced](Authority::begin_replacement),
     /// so that it should be renewed.
     #[must_use]

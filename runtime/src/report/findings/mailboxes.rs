@@ -47,6 +47,13 @@ struct MailboxRow {
     full: Option<String>,
 }
 
+impl MailboxReport {
+    /// Whether this report yields a finding about the store of `node`.
+    pub(super) fn explains_store_of(&self, node: &str) -> bool {
+        self.node == node && (self.has_lost_store || self.full.is_some() || self.store_wait_ms >= STALLED_MS)
+    }
+}
+
 pub(super) fn find(mesh_reports: &MeshReports) -> Vec<Finding> {
     let reports = &mesh_reports.mailboxes;
     let mut found = Vec::new();
@@ -108,7 +115,7 @@ fn instance_findings(report: &MailboxReport) -> Vec<Finding> {
             "most rows are ids of finished messages, which expire by themselves; to keep this rate, raise \
              --rows-max or shorten --deduplication"
         } else {
-            "receive or purge messages, or free disk space; if the log says that the file is deleted, export now"
+            "receive or purge messages, or free disk space; if the file is deleted or replaced, export now"
         };
         let what = format!("the mailboxes of {node} refuse all messages ({why})");
         found.push(warning("mailboxes_full", node, what, advice));

@@ -21,6 +21,16 @@ pub fn parse_nodes(text: &str) -> Result<List<Address>, String> {
     parse_list(text, str::parse)
 }
 
+/// Parses the ids of stores.
+pub(crate) fn parse_store_ids(text: &str) -> Result<List<u64>, String> {
+    parse_list(text, |id| {
+        let id = id.trim();
+        let number = u64::from_str_radix(id, 16).ok().filter(|_| id.len() == 16);
+        number
+            .ok_or_else(|| format!("`{id}` is not a store's id; copy its 16 digits from the node's refusal"))
+    })
+}
+
 /// Parses DNS names with ports.
 ///
 /// # Errors

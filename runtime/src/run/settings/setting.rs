@@ -36,6 +36,7 @@ pub const SETTINGS: &[Setting] = &[
     Setting::fixed("relay"),
     Setting::fixed("memory_budget_mib"),
     Setting::fixed("state_store"),
+    Setting::fixed("accept_store"),
     Setting::fixed("metrics"),
     #[cfg(feature = "websocket")]
     Setting::fixed("web_proxy"),

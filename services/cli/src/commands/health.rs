@@ -53,7 +53,14 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
     } else {
         // A node is shut out if it has no sessions because its handshakes are rejected.
         let shut_out = about.reason_shut_out().map(|why| format!("the node is shut out: {why}"));
-        ("ready", health::reasons_not_ready(state, &tree).into_iter().chain(shut_out).collect())
+        (
+            "ready",
+            health::reasons_not_ready(state, &tree)
+                .into_iter()
+                .chain(shut_out)
+                .chain(about.store_problems())
+                .collect(),
+        )
     };
     if !reasons.is_empty() {
         let facts = json!({ "node": name, "state": state, "complaints": reasons });

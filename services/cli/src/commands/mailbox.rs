@@ -9,7 +9,6 @@ mod list;
 mod read;
 mod send;
 mod serve;
-mod verify;
 
 use std::process::ExitCode;
 
@@ -22,7 +21,7 @@ use qmesh_terminal::{
 use serde_json::json;
 
 use self::connection::{MailboxConnection, MailboxTarget};
-use crate::{process::Process, signals::run_until_interrupted};
+use crate::{commands::verify, process::Process, signals::run_until_interrupted};
 
 /// Arguments of `qmesh mailbox`.
 #[derive(Debug, clap::Args)]
@@ -153,7 +152,7 @@ async fn run_action(action: Action, output: OutputFormat) -> anyhow::Result<()> 
         ),
         Action::Export(args) => Box::pin(export::run(args, output)).await,
         Action::Import(args) => Box::pin(import::run(args, output)).await,
-        Action::Verify(args) => verify::run(args, output).await,
+        Action::Verify(args) => verify::run(args, "mailbox", output).await,
         Action::Set(args) => Box::pin(set(args, output)).await,
         Action::List(target) => {
             list::print(&Box::pin(call_once::<Vec<_>>(target, "overview", json!({}))).await?, output)

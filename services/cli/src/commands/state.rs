@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Value, json};
 
 use crate::{
-    commands::services,
+    commands::{services, verify},
     connect::{Target, identity::client_identity},
     parse::paths,
     pretty,
@@ -30,7 +30,15 @@ use crate::{
 These commands call the service state.SERVICE, so a node's rules decide who may use them.")]
 pub(crate) struct Args {
     #[command(subcommand)]
-    action: Action,
+    command: Command,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    #[command(flatten)]
+    OnNode(Box<Action>),
+    /// Check a stopped node's state file, and salvage the intact data.
+    Verify(verify::Args),
 }
 
 #[derive(Debug, Subcommand)]
@@ -115,7 +123,11 @@ struct Entity {
 ///
 /// # Errors
 /// No node serves the service durably, or that node refuses.
-pub(crate) async fn run(Args { action }: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
+pub(crate) async fn run(Args { command }: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
+    let action = match command {
+        Command::OnNode(action) => *action,
+        Command::Verify(args) => return verify::run(args, "state", output).await.map(|()| ExitCode::SUCCESS),
+    };
     let (Action::List { service, .. }
     | Action::Show { service, .. }
     | Action::Delete { service, .. }

@@ -1,4 +1,4 @@
-//! How a node and `qmesh mailbox verify` handle a damaged mailbox file.
+//! How a node and `verify` handle a damaged file.
 
 use serde_json::{Value, json};
 
@@ -62,4 +62,20 @@ async fn a_flipped_bit_loses_one_message_and_a_lost_page_needs_salvage() {
     let forgotten = host.run(&["mailbox", "forget", "post"]).await;
     assert_eq!(forgotten.code, 0, "{forgotten:?}");
     assert_eq!(count(&host, &["peek", "--max", "99"]).await, 19);
+}
+
+#[tokio::test]
+async fn a_state_file_of_a7e3c939_with_a_flipped_key_is_reported_and_salvaged() {
+    let host = Host::new();
+    let sample = include_bytes!("released/a7e3c939/state-replica.MapOwner.db.zst");
+    let (mut bytes, file) = (zstd::decode_all(&sample[..]).unwrap(), host.path().join("file"));
+    std::fs::write(&file, &bytes).unwrap();
+    assert_eq!(host.json(&["state", "verify", "file"]).await["has_entities"], true);
+    let key = bytes.windows(6).rposition(|text| text == b"colour").unwrap();
+    bytes[key] ^= 1;
+    std::fs::write(&file, &bytes).unwrap();
+    let found = host.run(&["state", "verify", "file", "--salvage", "new"]).await;
+    assert!(found.code == 1 && found.stdout.contains("rows between"), "{found:?}");
+    assert!(found.stderr.contains("--accept-store") && std::fs::read(&file).unwrap() == bytes, "{found:?}");
+    assert_eq!(host.json(&["state", "verify", "new"]).await["is_sound"], true);
 }

@@ -31,13 +31,15 @@ async fn a_single_node_distinguishes_a_missing_file_from_a_first_start() {
     assert_eq!(first.exited().await, 0);
     std::fs::remove_file(host.path().join("mail.db")).unwrap();
 
-    let _second = serve(&host, "post", &["--file", "mail.db"]).await;
+    let second = serve(&host, "post", &["--file", "mail.db", "--metrics", "0"]).await;
+    assert!(second.get("/readyz").await.starts_with("HTTP/1.1 503"));
     let refused = host.run(&["mailbox", "send", "bob", "hello"]).await;
     assert!(refused.code == 6 && refused.stderr.contains("forget"), "{refused:?}");
     wait_for_finding(&host, "mailbox_store_lost").await;
     assert_eq!(host.run(&["mailbox", "forget", "post"]).await.code, 0);
     host.json(&["mailbox", "send", "bob", "hello"]).await;
     assert_eq!(host.json(&["doctor"]).await["findings"], json!([]));
+    assert!(second.get("/readyz").await.starts_with("HTTP/1.1 200"));
 }
 
 #[tokio::test]

@@ -35,6 +35,7 @@ mod released;
 mod revocations;
 mod shut_out;
 mod state;
+mod store_owners;
 mod streams;
 mod telemetry;
 #[cfg(target_os = "linux")]

@@ -71,7 +71,7 @@ impl Instance {
                     MailboxImport { mailbox, checkpoint, now: self.now(), written: Written::default() };
                 let stored =
                     restored.by_ref().take(records.len()).try_for_each(|one| importer.store(state, one));
-                Ok((Written { error: stored.err(), ..importer.written }, state.commit(mailbox, [], true)))
+                Ok((Written { error: stored.err(), ..importer.written }, state.confirm(mailbox, true)))
             });
             match stored.await {
                 Ok((Written { done, counts, error }, commit)) => {

@@ -4,14 +4,13 @@ use std::{
     fs::{self, File, OpenOptions},
     io,
     ops::{Bound::Unbounded, Range},
-    path::Path,
+    path::{Path, PathBuf},
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
 };
 
-#[cfg(target_os = "linux")]
 use parking_lot::Mutex;
 use redb::{BackendError, StorageBackend, backends::FileBackend};
 
@@ -30,6 +29,18 @@ pub(crate) struct Disk {
     #[cfg(target_os = "linux")]
     direct: Option<Arc<Mutex<Direct>>>,
     has_failed: Arc<AtomicBool>,
+    /// The head as this process last wrote it.
+    head: Arc<Mutex<Vec<u8>>>,
+    /// `None` for a simulated disk, and for a file that is only read.
+    file: Option<Arc<NamedFile>>,
+}
+
+/// An open file, and the path at which the next start looks for it.
+#[derive(Debug)]
+#[cfg_attr(not(unix), expect(dead_code, reason = "only Unix identifies an open file"))]
+struct NamedFile {
+    file: File,
+    path: PathBuf,
 }
 
 impl Disk {
@@ -39,6 +50,8 @@ impl Disk {
             #[cfg(target_os = "linux")]
             direct: None,
             has_failed: Arc::default(),
+            head: Arc::default(),
+            file: None,
         }
     }
 
@@ -86,6 +99,52 @@ impl Disk {
         self.run_write(|| self.bytes.write(offset, data))
     }
 
+    /// Writes the start of the file, without syncing.
+    pub(super) fn write_head(&self, bytes: Vec<u8>) -> io::Result<()> {
+        let mut head = self.head.lock();
+        *head = bytes;
+        Ok(self.write(0, &head)?)
+    }
+
+    /// Fails if another process has truncated the file or copied another over it. All later writes then fail too.
+    pub(super) fn check_head(&self) -> io::Result<()> {
+        let head = self.head.lock();
+        if self.bytes.len()? > JOURNAL.end {
+            let mut found = vec![0; head.len()];
+            self.bytes.read(0, &mut found)?;
+            if found == *head {
+                return Ok(());
+            }
+        }
+        self.has_failed.store(true, Relaxed);
+        Err(io::Error::other("it was overwritten or truncated while it was open"))
+    }
+
+    /// Whether the file was deleted, moved or replaced, so that the next start would not find it.
+    pub(super) fn is_detached(&self) -> io::Result<bool> {
+        let Some(named) = &self.file else { return Ok(false) };
+        match fs::metadata(&named.path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(true),
+            #[cfg(unix)]
+            Ok(found) => {
+                use std::os::unix::fs::MetadataExt as _;
+                let open = named.file.metadata()?;
+                Ok((found.dev(), found.ino()) != (open.dev(), open.ino()))
+            }
+            other => other.map(|_| false),
+        }
+    }
+
+    pub(super) fn free_bytes(&self) -> io::Result<Option<u64>> {
+        #[cfg(unix)]
+        if let Some(named) = &self.file {
+            let disk = rustix::fs::fstatvfs(&named.file)?;
+            // Some file systems do not report a size.
+            return Ok((disk.f_blocks > 0).then(|| disk.f_bavail.saturating_mul(disk.f_frsize)));
+        }
+        Ok(None)
+    }
+
     pub(super) fn sync_data(&self) -> Result<(), BackendError> {
         self.flush(0, usize::MAX)?;
         self.run_write(|| self.bytes.sync_data())
@@ -123,8 +182,8 @@ pub(super) fn damage(why: impl Into<Box<dyn std::error::Error + Send + Sync>>) -
 }
 
 /// Opens and locks a file. The lock lasts until all its handles are dropped.
-pub(super) fn open(path: &Path) -> Result<(Disk, File), redb::Error> {
-    lock_for_writing(path, options().open(path)?)
+pub(super) fn open(path: &Path) -> Result<Disk, redb::Error> {
+    lock_for_writing(path, &options(), path)
 }
 
 /// Opens a file for reading, with a lock that excludes writers.
@@ -138,7 +197,7 @@ pub(super) fn open_to_read(path: &Path) -> Result<Disk, redb::Error> {
 /// incomplete file with that name must be damaged.
 pub(super) fn create<T>(
     path: &Path,
-    fill: impl FnOnce(Disk, File) -> Result<T, redb::Error>,
+    fill: impl FnOnce(Disk) -> Result<T, redb::Error>,
 ) -> Result<Option<T>, redb::Error> {
     if path.try_exists()? {
         return Ok(None);
@@ -148,15 +207,14 @@ pub(super) fn create<T>(
     }
     let mut temp_path = path.as_os_str().to_owned();
     temp_path.push(".qmesh-partial");
-    let (disk, file) =
-        lock_for_writing(temp_path.as_ref(), options().create(true).truncate(false).open(&temp_path)?)?;
+    let disk = lock_for_writing(temp_path.as_ref(), options().create(true).truncate(false), path)?;
     // Check again: another process may have created the file before this process acquired the lock.
     let filled = path.try_exists().map_err(redb::Error::from).and_then(|exists| {
         if exists {
             return Ok(None);
         }
-        file.set_len(0)?;
-        fill(disk, file.try_clone()?).map(Some)
+        disk.set_len(0).map_err(io::Error::from)?;
+        fill(disk.clone()).map(Some)
     });
     if matches!(filled, Ok(Some(_))) {
         fs::rename(&temp_path, path)?;
@@ -176,16 +234,14 @@ fn options() -> OpenOptions {
     options
 }
 
-fn lock_for_writing(
-    #[cfg_attr(not(target_os = "linux"), expect(unused_variables, reason = "for direct writes"))] path: &Path,
-    file: File,
-) -> Result<(Disk, File), redb::Error> {
+fn lock_for_writing(path: &Path, options: &OpenOptions, final_path: &Path) -> Result<Disk, redb::Error> {
+    let file = options.open(path)?;
     let backend = FileBackend::new(file.try_clone()?);
     check_lock(backend.try_lock_range(Unbounded, Unbounded))?;
     let disk = Disk::new(backend);
     #[cfg(target_os = "linux")]
     let disk = disk.with_direct_io(Direct::open(path, file.try_clone()?));
-    Ok((disk, file))
+    Ok(Disk { file: Some(Arc::new(NamedFile { file, path: std::path::absolute(final_path)? })), ..disk })
 }
 
 /// Checks that the lock was acquired. On a file system without locks this succeeds, and the operator must
@@ -196,27 +252,4 @@ fn check_lock(locked: Result<bool, BackendError>) -> Result<(), redb::Error> {
         Err(why) if why.kind() != io::ErrorKind::Unsupported => Err(why.into()),
         Ok(true) | Err(_) => Ok(()),
     }
-}
-
-#[cfg(unix)]
-pub(super) fn free_bytes(file: &File) -> io::Result<Option<u64>> {
-    let disk = rustix::fs::fstatvfs(file)?;
-    // Some file systems do not report a size.
-    Ok((disk.f_blocks > 0).then(|| disk.f_bavail.saturating_mul(disk.f_frsize)))
-}
-
-#[cfg(not(unix))]
-pub(super) fn free_bytes(_file: &File) -> io::Result<Option<u64>> {
-    Ok(None)
-}
-
-/// Whether an open file is still linked in a directory.
-#[cfg(unix)]
-pub(super) fn is_linked(file: &File) -> io::Result<bool> {
-    Ok(std::os::unix::fs::MetadataExt::nlink(&file.metadata()?) > 0)
-}
-
-#[cfg(not(unix))]
-pub(super) fn is_linked(_file: &File) -> io::Result<bool> {
-    Ok(true)
 }

@@ -13,7 +13,7 @@ use crate::format::check_format;
 /// The format version that this build writes. Later versions of qmesh must still be able to read it.
 pub(super) const FORMAT: u32 = 4;
 /// The first bytes of the head. The format follows.
-const MAGIC: &[u8; 16] = b"qmesh mailboxes\n";
+pub(super) const MAGIC: &[u8; 16] = b"qmesh mailboxes\n";
 /// The size of the head. It fits in one sector, so the head is written atomically.
 const HEAD_BYTES: u64 = 56;
 
@@ -57,7 +57,7 @@ impl Head {
 
     /// Writes the head without syncing. From then on, older versions of qmesh reject the file.
     pub(super) fn write(&self, disk: &Disk) -> io::Result<()> {
-        Ok(disk.write(0, &self.to_bytes())?)
+        disk.write_head(self.to_bytes())
     }
 
     fn to_bytes(self) -> Vec<u8> {
@@ -87,7 +87,7 @@ impl ParsedHead {
         Ok(match (Head::from_bytes(&bytes), bytes.strip_prefix(MAGIC).and_then(|rest| u32_at(rest, 0))) {
             (Some(head), Some(FORMAT)) => Self::Present(head),
             (Some(_), _) | (None, Some(FORMAT)) => Self::Damaged("the head has a wrong checksum"),
-            (None, None | Some(0)) => Self::Damaged("the head is lost, or this is not a mailbox file"),
+            (None, None | Some(0)) => Self::Damaged("the head is lost, or this is not the file of a store"),
             (None, Some(format)) => {
                 check_format(format, FORMAT).map_err(io::Error::other)?;
                 Self::Earlier(format)

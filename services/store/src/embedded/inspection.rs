@@ -5,7 +5,7 @@ use std::io;
 use super::{
     block,
     checksum::Seed,
-    file::{Disk, JOURNAL},
+    file::{Disk, JOURNAL, damage},
     head::{ParsedHead, State},
     journal::Sectors,
     page::{self, Key},
@@ -14,9 +14,10 @@ use super::{
     snapshot::{Slot, Snapshot},
 };
 
+const JOURNAL_LOSS: &str = "records of the journal are lost";
+
 pub(super) struct Inspection {
-    pub(super) parsed_head: ParsedHead,
-    /// `None` if the tables have a format before 4.
+    /// `None` for a state file, and for mailboxes in a format before 4.
     pub(super) salt: Option<u64>,
     /// The latest commit, or what is left of it.
     pub(super) snapshot: Snapshot,
@@ -32,12 +33,12 @@ pub(super) struct Inspection {
 }
 
 impl Inspection {
-    pub(super) fn of(disk: &Disk) -> io::Result<Self> {
-        let (parsed_head, sectors, mut sums) =
-            (ParsedHead::read(disk)?, Sectors::read(disk)?, PageSums::default());
+    pub(super) fn of_mailboxes(disk: &Disk, parsed_head: ParsedHead) -> io::Result<Self> {
+        let (sectors, mut sums) = (Sectors::read(disk)?, PageSums::default());
         let head = parsed_head.head();
         let synced = head.map_or(0, |head| head.commit).max(sectors.latest_commit());
-        let mut snapshot = latest_snapshot(disk, synced, &mut sums)?;
+        let mut snapshot =
+            latest_snapshot(disk, Slot::read(disk, synced == 0)?, synced, Snapshot::commit, &mut sums)?;
         let salt =
             head.filter(|head| head.commit > 0).map(|head| head.salt).or_else(|| snapshot.meta("salt"));
         let table_problem = tables_problem(disk, &snapshot, salt)?;
@@ -65,30 +66,59 @@ impl Inspection {
         }
         let (has_all_rows, has_damaged_sectors) = (table_problem.is_none(), sectors.has_damage());
         problems.extend(table_problem);
-        problems.extend(replay.has_loss.then(|| "records of the journal are lost".to_owned()));
-        Ok(Self { parsed_head, salt, snapshot, has_all_rows, sums, replay, has_damaged_sectors, problems })
+        problems.extend(replay.has_loss.then(|| JOURNAL_LOSS.to_owned()));
+        Ok(Self { salt, snapshot, has_all_rows, sums, replay, has_damaged_sectors, problems })
+    }
+
+    /// Inspects the state file with this id, whose head records the checkpoint `synced`. Its rows have no
+    /// checksums for the file, so all damage is a problem.
+    pub(super) fn of_state(disk: &Disk, id: u64, synced: u64) -> io::Result<Self> {
+        let (sectors, mut sums) = (Sectors::read(disk)?, PageSums::default());
+        let (synced, epoch_of) = (synced.max(sectors.latest_commit()), |it: &Snapshot| it.meta("epoch"));
+        let mut snapshot = latest_snapshot(disk, Slot::read(disk, true)?, synced, epoch_of, &mut sums)?;
+        let mut problems = Vec::from_iter(tables_problem(disk, &snapshot, None)?);
+        let (has_all_rows, has_damaged_sectors) = (problems.is_empty(), sectors.has_damage());
+        let replay = sectors.replay(Epoch { salt: id, commit: epoch_of(&snapshot).unwrap_or(synced) });
+        if epoch_of(&snapshot).is_none() && snapshot.leaves("entities").is_empty() {
+            // Only the checkpoint before is left to salvage.
+            snapshot = latest_snapshot(disk, Slot::read(disk, false)?, 0, epoch_of, &mut sums)?;
+        }
+        let has_loss = replay.has_loss || replay.damage.iter().any(|damage| damage.is_any());
+        problems.extend(has_loss.then(|| JOURNAL_LOSS.to_owned()));
+        Ok(Self { salt: None, snapshot, has_all_rows, sums, replay, has_damaged_sectors, problems })
+    }
+
+    /// Fails if the file may have lost rows.
+    pub(super) fn check(self) -> io::Result<Self> {
+        if self.problems.is_empty() { Ok(self) } else { Err(damage(self.problems.join(", and "))) }
     }
 
     /// Whether every row's checksums must be verified to show that its entry and body are intact.
-    pub(super) fn may_have_damaged_rows(&self) -> bool {
-        let was_opening = self.parsed_head.head().is_some_and(|head| head.state == State::Opening);
+    pub(super) fn may_have_damaged_rows(&self, parsed_head: ParsedHead) -> bool {
+        let was_opening = parsed_head.head().is_some_and(|head| head.state == State::Opening);
         was_opening || !self.snapshot.is_sound() || self.replay.damage.iter().any(|damage| damage.is_any())
     }
 }
 
 /// Returns the latest intact commit. `synced` is the last commit known to be on disk. If a later commit is
 /// torn, the previous one is used.
-fn latest_snapshot(disk: &Disk, synced: u64, sums: &mut PageSums) -> io::Result<Snapshot> {
+fn latest_snapshot(
+    disk: &Disk,
+    slots: Vec<Slot>,
+    synced: u64,
+    commit_of: fn(&Snapshot) -> Option<u64>,
+    sums: &mut PageSums,
+) -> io::Result<Snapshot> {
     let mut damaged = Vec::new();
-    for slot in Slot::read(disk, synced == 0)? {
+    for slot in slots {
         let snapshot = Snapshot::read(disk, slot, sums)?;
-        match snapshot.commit() {
+        match commit_of(&snapshot) {
             Some(commit) if commit < synced => {}
             Some(_) if snapshot.is_sound() => return Ok(snapshot),
             _ => damaged.push(snapshot),
         }
     }
-    Ok(damaged.into_iter().min_by_key(|snapshot| snapshot.commit() != Some(synced)).unwrap_or_default())
+    Ok(damaged.into_iter().min_by_key(|snapshot| commit_of(snapshot) != Some(synced)).unwrap_or_default())
 }
 
 fn tables_problem(disk: &Disk, snapshot: &Snapshot, salt: Option<u64>) -> io::Result<Option<String>> {

@@ -1,14 +1,13 @@
 //! The rows of an open file. Recent changes are in the journal and the memtable, and older rows are in the
 //! tables.
 
-use std::{fs::File, io, time::Duration};
+use std::io;
 
 use bytes::Bytes;
-use tokio::time::Instant;
 
 use super::{
-    file::{Disk, damage, free_bytes, is_linked},
-    head::{Head, State},
+    file::Disk,
+    head::{Head, ParsedHead, State},
     inspection::Inspection,
     journal::Journal,
     memtable::{LatestChange, Memtable},
@@ -31,29 +30,23 @@ pub(super) struct Rows {
     tables: Tables,
     journal: Journal,
     memtable: Memtable,
-    /// Used to query the file's size and the free disk space.
-    file: Option<File>,
     /// Whether the last batch was empty.
     is_idle: bool,
-    /// When the file was last confirmed to be linked. `None` if it was deleted.
-    linked_at: Option<Instant>,
 }
 
 impl Rows {
     /// Creates an empty store on an empty disk.
-    pub(super) fn create(disk: Disk, file: Option<File>) -> Result<Self, redb::Error> {
+    pub(super) fn create(disk: Disk) -> Result<Self, redb::Error> {
         let pages = Pages::new(disk.clone(), PageSums::default());
-        Ok(Self { file, ..Self::start(disk, Head::new(), pages, &[], true)? })
+        Self::start(disk, Head::new(), pages, &[], true)
     }
 
     /// Opens the store and replays the journal. A file that may have lost rows is left unmodified.
-    pub(super) fn open(disk: Disk, file: Option<File>) -> Result<Self, redb::Error> {
-        let inspection = Inspection::of(&disk)?;
-        if !inspection.problems.is_empty() {
-            return Err(damage(inspection.problems.join(", and ")).into());
-        }
-        let damaged = rewrites_for_damaged_rows(&disk, &inspection)?;
-        let Inspection { parsed_head, snapshot, sums, mut replay, has_damaged_sectors, .. } = inspection;
+    pub(super) fn open(disk: Disk) -> Result<Self, redb::Error> {
+        let parsed_head = ParsedHead::read(&disk)?;
+        let inspection = Inspection::of_mailboxes(&disk, parsed_head)?.check()?;
+        let damaged = rewrites_for_damaged_rows(&disk, parsed_head, &inspection)?;
+        let Inspection { snapshot, sums, mut replay, has_damaged_sectors, .. } = inspection;
         replay.changes.extend(damaged);
         let mut head = parsed_head.head().unwrap_or_else(Head::new);
         if head.state != State::Opening {
@@ -66,7 +59,7 @@ impl Rows {
         disk.sync_data().map_err(io::Error::from)?;
         let pages = Pages::new(disk.clone(), sums);
         snapshot.install(&pages)?;
-        Ok(Self { file, ..Self::start(disk, head, pages, &replay.changes, has_damaged_sectors)? })
+        Self::start(disk, head, pages, &replay.changes, has_damaged_sectors)
     }
 
     fn start(
@@ -88,16 +81,7 @@ impl Rows {
         head.write(&disk)?;
         disk.sync_data().map_err(io::Error::from)?;
         let journal = Journal::new(disk.clone(), Epoch { salt: head.salt, commit });
-        Ok(Self {
-            disk,
-            head,
-            tables,
-            journal,
-            memtable: Memtable::default(),
-            file: None,
-            is_idle: false,
-            linked_at: Some(Instant::now()),
-        })
+        Ok(Self { disk, head, tables, journal, memtable: Memtable::default(), is_idle: false })
     }
 
     pub(super) const fn id(&self) -> u64 {
@@ -108,6 +92,7 @@ impl Rows {
         &mut self,
         Batch { changes, reads, is_synced }: Batch,
     ) -> Result<Applied, redb::Error> {
+        self.disk.check_head()?;
         let was_idle = std::mem::replace(&mut self.is_idle, changes.is_empty() && reads.is_empty());
         let is_in_journal = changes.is_empty() || self.journal.append(&changes)?;
         self.memtable.record(&changes, is_in_journal);
@@ -119,26 +104,21 @@ impl Rows {
         if was_idle && self.is_idle {
             self.compact()?;
         }
-        let free_bytes = self.file.as_ref().map(free_bytes).transpose()?.flatten();
+        let free_bytes = self.disk.free_bytes()?;
         let free_bytes = free_bytes.map(|free| free.saturating_sub(self.tables.rewrite_bytes()));
-        let free_bytes = if self.is_deleted()? { Some(0) } else { free_bytes };
         Ok(Applied { rows: self.read(&reads)?, lost: Vec::new(), free_bytes })
     }
 
-    /// Whether the file was unlinked, so that its rows are lost when this process exits. Checks at most once
-    /// a second.
-    fn is_deleted(&mut self) -> io::Result<bool> {
-        if let Some(file) = &self.file
-            && self.linked_at.is_some_and(|at| at.elapsed() >= Duration::from_secs(1))
-        {
-            self.linked_at = is_linked(file)?.then(Instant::now);
-            if self.linked_at.is_none() {
-                tracing::error!(
-                    "the mailbox file is deleted, so sends are refused; export the messages before the node stops"
-                );
-            }
+    pub(super) fn is_detached(&self) -> io::Result<bool> {
+        self.disk.is_detached()
+    }
+
+    pub(super) fn swap_owner(&mut self, expected: &str, new: String) -> Result<String, redb::Error> {
+        if self.tables.owner == expected && new != expected {
+            self.tables.owner = new;
+            self.commit_memtable()?;
         }
-        Ok(self.linked_at.is_none())
+        Ok(self.tables.owner.clone())
     }
 
     /// Returns the tables, after committing all pending changes.
@@ -150,6 +130,7 @@ impl Rows {
     }
 
     pub(super) fn close(mut self) -> Result<(), redb::Error> {
+        self.disk.check_head()?;
         self.tables()?;
         self.tables.close()?;
         Head { state: State::Closed, ..self.head }.write(&self.disk)?;
@@ -187,7 +168,7 @@ impl Rows {
 
     /// Returns the space of deleted messages to the file system.
     fn compact(&mut self) -> Result<(), redb::Error> {
-        let bytes = self.file.as_ref().map(File::metadata).transpose()?.map_or(0, |file| file.len());
+        let bytes = self.disk.pages_end().map_err(io::Error::from)?;
         if bytes < COMPACT_BYTES_MIN { Ok(()) } else { self.tables()?.compact_if_drained() }
     }
 }
@@ -197,10 +178,11 @@ impl Rows {
 /// rows written before format 4. The entry of such a row is emptied.
 fn rewrites_for_damaged_rows(
     disk: &Disk,
+    parsed_head: ParsedHead,
     inspection: &Inspection,
 ) -> Result<Vec<(RowKey, Change)>, redb::Error> {
     let mut changes = Vec::new();
-    if inspection.may_have_damaged_rows() {
+    if inspection.may_have_damaged_rows(parsed_head) {
         scan(disk, inspection, &mut |FoundRow { mailbox, row, damage, .. }| {
             if damage.is_any() {
                 let entry = if is_sound(&row) { Bytes::new() } else { row.entry };

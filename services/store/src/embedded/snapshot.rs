@@ -83,17 +83,21 @@ struct Walk<'a> {
 // === impl Slot ===
 
 impl Slot {
-    /// Returns the commits with a valid checksum, latest first. With `is_strict`, returns only the primary
-    /// commit if redb recorded it as synced.
+    /// Returns the commits with a valid checksum, latest first. With `is_strict`, returns none before the
+    /// primary commit if redb recorded that as synced.
     pub(super) fn read(disk: &Disk, is_strict: bool) -> io::Result<Vec<Self>> {
         let header = disk.bytes(JOURNAL.end..JOURNAL.end + (SLOTS_AT + 2 * SLOT_BYTES) as u64)?;
         let flags = header[MAGIC.len()];
         let mut slots = Vec::from_iter(header[SLOTS_AT..].chunks(SLOT_BYTES).map(|slot| Self(slot.to_vec())));
+        let is_intact =
+            |slot: &Self| u128_at(&slot.0, SLOT_CHECKSUM_AT) == Some(xxh3_128(&slot.0[..SLOT_CHECKSUM_AT]));
         if is_strict && flags & TWO_PHASE != 0 {
-            slots.remove(usize::from(flags & SECOND_IS_PRIMARY == 0));
+            let primary = slots[usize::from(flags & SECOND_IS_PRIMARY)].clone();
+            slots.retain(|slot| {
+                is_intact(&primary) && u64_at(&slot.0, TRANSACTION_AT) >= u64_at(&primary.0, TRANSACTION_AT)
+            });
         }
-        slots
-            .retain(|slot| u128_at(&slot.0, SLOT_CHECKSUM_AT) == Some(xxh3_128(&slot.0[..SLOT_CHECKSUM_AT])));
+        slots.retain(is_intact);
         slots.sort_by_key(|slot| Reverse(u64_at(&slot.0, TRANSACTION_AT)));
         Ok(slots)
     }

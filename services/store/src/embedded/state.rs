@@ -1,9 +1,11 @@
 //! The entities of a durable service in one file.
 //!
-//! The file has the layout and the journal of a mailbox file, but opens without reading its tables. Its lock
-//! excludes other processes, so fencing tokens are kept in memory.
+//! The file has the layout, the journal and the inspection of a mailbox file. Its lock excludes other
+//! processes, so fencing tokens are kept in memory.
 
+mod head;
 mod open_file;
+mod scan;
 mod tables;
 #[cfg(test)]
 mod tests;
@@ -19,17 +21,16 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use qmesh::{
     Receiver, Sender,
-    durable::{Applied, Listed, Operation, Place, Row, Store, StoreError, Table},
+    durable::{Action, Applied, Listed, Operation, Place, Row, Store, StoreError, Table},
 };
-use tokio::{
-    runtime::Handle,
-    sync::mpsc,
-    task::spawn_blocking,
-    time::{Instant, sleep},
-};
+use tokio::{runtime::Handle, sync::mpsc, task::spawn_blocking};
 
 use self::open_file::OpenFile;
-use super::{Embedded, IN_USE_MAX, file, is_damage};
+pub(super) use self::{
+    head::MAGIC,
+    scan::{has_entities, verify},
+};
+use super::{Embedded, file};
 
 struct FileTable {
     id: u64,
@@ -55,11 +56,7 @@ pub(crate) fn state_file_name(service: &str) -> String {
 }
 
 fn explain(path: &Path, error: &redb::Error) -> StoreError {
-    if is_damage(error) {
-        let path = path.display();
-        return StoreError::new(format!("{path} is damaged ({error}); move it away, and import a backup"));
-    }
-    StoreError::new(super::explain(path, error))
+    StoreError::new(super::explain("state", path, error))
 }
 
 #[async_trait]
@@ -71,20 +68,16 @@ impl Store for Embedded {
         if self.path.is_none() && !path.exists() {
             warn_of_other_node(&path);
         }
-        let shared =
-            Arc::new(Shared { path, service: place.service.to_owned(), status: Status::Closed.into() });
-        let deadline = Instant::now() + IN_USE_MAX;
-        let file = loop {
-            let opening = Arc::clone(&shared);
-            match spawn_blocking(move || opening.create_or_open()).await.map_err(StoreError::new)? {
-                Err(redb::Error::DatabaseAlreadyOpen) if Instant::now() < deadline => {
-                    sleep(IN_USE_MAX / 100).await
-                }
-                opened => break opened.map_err(|why| explain(&shared.path, &why))?,
-            }
+        let service = place.service.to_owned();
+        let open = move |disk, is_new| {
+            if is_new { OpenFile::create(disk, &service) } else { OpenFile::open(disk, &service) }
         };
-        let id = file.id();
-        *shared.status.lock() = Status::Open(Arc::new(file));
+        let file = super::open_file(&path, open)
+            .await
+            .map_err(StoreError::new)?
+            .map_err(|why| explain(&path, &why))?;
+        let (id, status) = (file.id(), Status::Open(Arc::new(file)).into());
+        let shared = Arc::new(Shared { path, service: place.service.to_owned(), status });
         Ok(Arc::new(FileTable { id, shared }))
     }
 }
@@ -102,15 +95,8 @@ fn warn_of_other_node(path: &Path) {
 }
 
 impl Shared {
-    fn create_or_open(&self) -> Result<OpenFile, redb::Error> {
-        let created =
-            file::create(&self.path, |disk, file| OpenFile::create(disk, Some(file), &self.service))?;
-        created.map_or_else(|| self.open(), Ok)
-    }
-
     fn open(&self) -> Result<OpenFile, redb::Error> {
-        let (disk, file) = file::open(&self.path)?;
-        OpenFile::open(disk, Some(file), &self.service)
+        OpenFile::open(file::open(&self.path)?, &self.service)
     }
 
     fn file(&self, id: u64) -> Result<Arc<OpenFile>, StoreError> {
@@ -146,6 +132,19 @@ impl Shared {
 }
 
 impl FileTable {
+    /// Like [`run`](Self::run), for work whose result must outlast the node.
+    async fn run_attached<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&OpenFile) -> Result<T, redb::Error> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        self.run(|file| file.if_attached(work)).await?.ok_or_else(|| {
+            let path = self.location();
+            StoreError::new(format!(
+                "{path} was deleted or replaced; run `qmesh state export` before the node stops"
+            ))
+        })
+    }
+
     async fn run<T: Send + 'static>(
         &self,
         work: impl FnOnce(&OpenFile) -> Result<T, redb::Error> + Send + 'static,
@@ -174,9 +173,16 @@ impl Table for FileTable {
     }
 
     async fn commit(&self, operations: Vec<Operation>) -> Result<Vec<Applied>, StoreError> {
-        let deleted =
-            || StoreError::new(format!("{} is deleted; run `qmesh state export` now", self.location()));
-        self.run(|file| file.commit(operations)).await?.ok_or_else(deleted)
+        if operations.iter().any(|it| matches!(it.action, Action::Write(..))) {
+            self.run_attached(|file| file.commit(operations)).await
+        } else {
+            self.run(|file| file.commit(operations)).await
+        }
+    }
+
+    async fn swap_owner(&self, expected: &str, new: &str) -> Result<Option<String>, StoreError> {
+        let (expected, new) = (expected.to_owned(), new.to_owned());
+        self.run_attached(move |file| file.swap_owner(&expected, new)).await.map(Some)
     }
 
     async fn read(&self, key: &str) -> Result<Option<Bytes>, StoreError> {
@@ -227,7 +233,7 @@ impl Table for FileTable {
 
     async fn import(&self, mut rows: Receiver<Row>) -> Result<(), StoreError> {
         let runtime = Handle::current();
-        let imported = self.run(move |file| file.import(&mut || runtime.block_on(rows.recv())));
+        let imported = self.run_attached(move |file| file.import(&mut || runtime.block_on(rows.recv())));
         imported.await?.map_err(StoreError::new)
     }
 }

@@ -15,6 +15,7 @@ use super::{
     block::rows,
     commit::{Totals, Writer},
     memtable::Memtable,
+    owner,
     pages::Pages,
 };
 use crate::mailbox::{Row, RowKey, Seq};
@@ -44,6 +45,8 @@ pub(super) struct Tables {
     peak_bytes: u64,
     /// Whether the tables have a format before 4. The first commit upgrades them.
     needs_upgrade: bool,
+    /// The mesh that owns the file. The next commit stores it.
+    pub(super) owner: String,
 }
 
 /// The tables as of one commit.
@@ -63,10 +66,12 @@ impl Tables {
         let peak_bytes = pages.len().map_err(std::io::Error::other)? / 2;
         let database = Builder::new().set_cache_size(CACHE_BYTES).create_with_backend(pages)?;
         let mut totals = Totals { salt, ..Totals::default() };
+        let mut owner = String::new();
         let needs_upgrade = match database.begin_read()?.open_table(META) {
             Err(TableError::TableDoesNotExist(_)) => false,
             meta => {
                 let meta = meta?;
+                owner = owner::read(&meta)?;
                 let needs_upgrade = meta.get("epoch")?.is_some();
                 for (name, total) in totals.by_name().into_iter().filter(|_| !needs_upgrade) {
                     *total = meta.get(name)?.map_or(0, |number| number.value());
@@ -74,7 +79,7 @@ impl Tables {
                 needs_upgrade
             }
         };
-        Ok(Self { database, totals, peak_bytes, needs_upgrade })
+        Ok(Self { database, totals, peak_bytes, needs_upgrade, owner })
     }
 
     /// The disk space needed by a commit that changes all blocks. redb writes the new pages before it frees
@@ -99,6 +104,7 @@ impl Tables {
         for (name, total) in self.totals.by_name() {
             meta.insert(name, *total)?;
         }
+        owner::write(&mut meta, &self.owner)?;
         drop(meta);
         transaction.commit()?;
         Ok(self.totals.commit)

@@ -1,67 +1,43 @@
 //! Verifies a file that no node has open, and salvages its intact rows into a new file.
 
-use std::{collections::BTreeSet, io, path::Path};
-
-use serde::Serialize;
+use std::{
+    fs::File,
+    io::{self, Read as _},
+    path::Path,
+};
 
 use super::{
     Embedded, explain,
     file::{self, Disk},
+    head::{self, ParsedHead},
     inspection::Inspection,
     rows::Rows,
     scan::{FoundRow, scan},
+    state,
+    verification::{DamagedRow, LISTED_ROWS_MAX, Verification},
 };
 use crate::{
     checksums::is_sound,
     mailbox::{Batch, Change, RowKey, StoreError},
 };
 
-/// Maximum damaged rows that a [`Verification`] lists. The rest are only counted.
-const LISTED_ROWS_MAX: usize = 100;
 /// Salvage writes its rows in batches of about this size.
 const BATCH_BYTES: usize = 4 << 20;
 
-/// The result of [`Embedded::verify`].
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
-pub struct Verification {
-    /// The format of the file, unless its head is damaged.
-    pub format: Option<u32>,
-    /// Damage whose extent is unknown. If there is any, the file does not open, and any row or change may be
-    /// lost.
-    pub problems: Vec<String>,
-    /// The number of intact rows: messages, dead letters, deduplication ids and settings. Salvage copies
-    /// these rows.
-    pub sound_rows: u64,
-    /// The number of intact rows recovered from a lost part of the file. They may have been changed or
-    /// deleted since.
-    pub stray_rows: u64,
-    /// The mailboxes whose settings were recovered from a lost part of the file.
-    pub stray_settings: BTreeSet<String>,
-    /// The number of rows with a damaged entry or body.
-    pub damaged_rows: u64,
-    /// The first hundred damaged rows.
-    pub damaged: Vec<DamagedRow>,
-}
-
-/// A row with a damaged entry or body.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
-pub struct DamagedRow {
-    /// Its mailbox. The row with an empty name is the member list.
-    pub mailbox: String,
-    /// When the message was accepted, in approximate Unix microseconds. 0 for settings.
-    pub at: u64,
-}
-
 impl Embedded {
-    /// Checks the structure of a file and each of its rows. It blocks, and never changes the file.
+    /// Checks the structure and the rows of a mailbox file or a state file. It blocks, and never changes the file.
     ///
     /// # Errors
     /// The file cannot be read, has a newer format, or is open in a node. Damage is not an error.
     pub fn verify(file: &Path) -> Result<Verification, StoreError> {
-        let verified = file::open_to_read(file).and_then(|disk| Verification::of(&disk, |_| Ok(())));
-        verified.map_err(|why| explain(file, &why))
+        let verified = file::open_to_read(file).and_then(|disk| {
+            if is_state_file(&disk)? {
+                state::verify(&disk, None)
+            } else {
+                Verification::of(&disk, |_| Ok(()))
+            }
+        });
+        verified.map_err(|why| explain("mailbox", file, &why))
     }
 
     /// Like [`verify`](Self::verify), and also writes the intact rows to `new_file`. The result is a new
@@ -70,16 +46,38 @@ impl Embedded {
     /// # Errors
     /// As for `verify`, or `new_file` already exists or cannot be written. No partial file is left behind.
     pub fn salvage(file: &Path, new_file: &Path) -> Result<Verification, StoreError> {
-        let disk = file::open_to_read(file).map_err(|why| explain(file, &why))?;
-        let salvaged = file::create(new_file, |new_disk, _| salvage(&disk, new_disk)).and_then(|salvaged| {
+        let disk = file::open_to_read(file).map_err(|why| explain("mailbox", file, &why))?;
+        let salvaged = file::create(new_file, |new_disk| salvage(&disk, new_disk)).and_then(|salvaged| {
             Ok(salvaged.ok_or_else(|| io::Error::other("it exists already; name a new file"))?)
         });
-        salvaged.map_err(|why| StoreError::new(format!("cannot salvage into {}", explain(new_file, &why))))
+        salvaged.map_err(|why| {
+            StoreError::new(format!("cannot salvage into {}", explain("mailbox", new_file, &why)))
+        })
+    }
+
+    /// Whether a file begins like a mailbox file or a state file. A node may have it open.
+    ///
+    /// # Errors
+    /// The file cannot be read.
+    pub fn is_store(file: &Path) -> io::Result<bool> {
+        let mut start = Vec::new();
+        File::open(file)?.take(head::MAGIC.len() as u64).read_to_end(&mut start)?;
+        Ok(start == head::MAGIC || start == state::MAGIC)
     }
 }
 
+/// Tells the two kinds of files apart, also if the head is damaged.
+fn is_state_file(disk: &Disk) -> io::Result<bool> {
+    let start = disk.bytes(0..head::MAGIC.len() as u64)?;
+    let likeness = |magic: &[u8]| start.iter().zip(magic).filter(|(one, other)| one == other).count();
+    Ok(start != head::MAGIC && (likeness(state::MAGIC) + 1 >= start.len() || state::has_entities(disk)?))
+}
+
 pub(crate) fn salvage(disk: &Disk, new_disk: Disk) -> Result<Verification, redb::Error> {
-    let (mut rows, mut changes, mut bytes) = (Rows::create(new_disk, None)?, Vec::new(), 0);
+    if is_state_file(disk)? {
+        return state::verify(disk, Some(new_disk));
+    }
+    let (mut rows, mut changes, mut bytes) = (Rows::create(new_disk)?, Vec::new(), 0);
     let mut write = |changes| rows.apply(Batch { changes, ..Batch::default() }).map(drop);
     let verification = Verification::of(disk, |FoundRow { mailbox, row, .. }| {
         bytes += size_of::<(RowKey, Change)>() + row.entry.len() + row.body.len();
@@ -107,8 +105,9 @@ impl Verification {
         disk: &Disk,
         mut on_intact_row: impl FnMut(FoundRow) -> Result<(), redb::Error>,
     ) -> Result<Self, redb::Error> {
-        let inspection = Inspection::of(disk)?;
-        let (format, problems) = (inspection.parsed_head.format(), inspection.problems.clone());
+        let parsed_head = ParsedHead::read(disk)?;
+        let inspection = Inspection::of_mailboxes(disk, parsed_head)?;
+        let (format, problems) = (parsed_head.format(), inspection.problems.clone());
         let mut verification = Self { format, problems, ..Self::default() };
         scan(disk, &inspection, &mut |found| {
             if verification.count(&found) { on_intact_row(found) } else { Ok(()) }

@@ -7,6 +7,7 @@
 mod backup;
 mod commit;
 mod link;
+mod owner;
 mod schema;
 #[cfg(test)]
 #[cfg(unix)]
@@ -129,6 +130,10 @@ impl Table for PostgresTable {
         Ok(results?)
     }
 
+    async fn swap_owner(&self, expected: &str, new: &str) -> Result<Option<String>, StoreError> {
+        self.replace_owner(expected, new).await.map(Some)
+    }
+
     async fn read(&self, key: &str) -> Result<Option<Bytes>, StoreError> {
         Ok(self.query(READ, &[(&key.as_bytes(), Type::BYTEA)], |row| bytes(row, 0)).await?.pop().flatten())
     }
@@ -177,6 +182,8 @@ impl Table for PostgresTable {
     }
 
     async fn export(&self, rows: &Sender<Row>) -> Result<(), StoreError> {
+        // Another database would yield an empty backup.
+        self.check_identity().await?;
         Ok(Box::pin(backup::export(&self.settings, self.store, rows)).await?)
     }
 

@@ -1,6 +1,6 @@
 //! The tables, their format, and the identity of the store.
 
-use tokio_postgres::{Client, types::Type};
+use tokio_postgres::{Client, Row, types::Type};
 
 use super::failure::Failure;
 use crate::format::check_format;
@@ -27,19 +27,28 @@ const CREATE: &str = "
 const NEW_ID: &str = "INSERT INTO qmesh_mailboxes VALUES ($1, $2, 'infinity') ON CONFLICT DO NOTHING";
 const ID: &str = "SELECT holder FROM qmesh_mailboxes WHERE name = $1";
 
+/// The owner is in the name of another special row, after this prefix. The lock orders its changes.
+const OWNER_ROW: &str = "qmesh owner ";
+const OWNER: &str = "
+    SELECT (SELECT substr(name, length($1) + 1) FROM qmesh_mailboxes WHERE starts_with(name, $1) LIMIT 1),
+        has_table_privilege('qmesh_rows', 'INSERT') AND has_table_privilege('qmesh_rows', 'UPDATE')";
+const SWAP_OWNER: &str = "
+    WITH earlier AS (DELETE FROM qmesh_mailboxes WHERE name = $1 || $2 RETURNING 1)
+    INSERT INTO qmesh_mailboxes SELECT $1 || $3, 0, 'infinity'
+    WHERE EXISTS (SELECT FROM earlier) OR NOT EXISTS (SELECT FROM qmesh_mailboxes WHERE starts_with(name, $1))";
+
 /// Checks the tables within a transaction and returns the store's identity. `known` is the identity from an
 /// earlier connection. If it is `None`, this also creates the tables in an empty database, and assigns an
 /// identity if the store has none.
 pub(super) async fn open(client: &Client, known: Option<u64>) -> Result<u64, Failure> {
     client.batch_execute(LOCK).await?;
-    let missing = client.query_typed(MISSING, &[(&TABLES.as_slice(), Type::TEXT_ARRAY)]).await?;
-    let mut missing = missing.iter().map(|row| row.try_get(0)).collect::<Result<Vec<&str>, _>>()?;
+    let mut missing = missing(client, &TABLES).await?;
     if missing == TABLES && known.is_none() {
         client.batch_execute(CREATE).await?;
         missing.clear();
     }
     // Check the format before reporting missing tables, because a later format may have other tables.
-    if !missing.contains(&TABLES[0]) {
+    if missing.iter().all(|name| name != TABLES[0]) {
         check_format(format(client).await?, FORMAT).map_err(|why| Failure::Permanent(why.to_string()))?;
     }
     if !missing.is_empty() {
@@ -56,6 +65,16 @@ pub(super) async fn open(client: &Client, known: Option<u64>) -> Result<u64, Fai
     check_id(found.map(|row| row.try_get(0)).transpose()?, known)
 }
 
+/// Those of `tables` that do not exist.
+pub(super) async fn missing(client: &Client, tables: &[&str]) -> Result<Vec<String>, tokio_postgres::Error> {
+    client
+        .query_typed(MISSING, &[(&tables, Type::TEXT_ARRAY)])
+        .await?
+        .iter()
+        .map(|row| row.try_get(0))
+        .collect()
+}
+
 /// Returns the identity that was `found`, or fails if it differs from `known`.
 pub(super) fn check_id(found: Option<i64>, known: Option<u64>) -> Result<u64, Failure> {
     found.map(i64::cast_unsigned).filter(|found| known.is_none_or(|known| known == *found)).ok_or_else(|| {
@@ -63,6 +82,32 @@ pub(super) fn check_id(found: Option<i64>, known: Option<u64>) -> Result<u64, Fa
                    check the hosts of the URL and restart the node";
         Failure::Permanent(why.to_owned())
     })
+}
+
+/// Replaces the owner within a transaction if it is `expected`, and returns a row for [`owner_in`].
+pub(super) async fn swap_owner(
+    client: &Client,
+    expected: &str,
+    new: &str,
+) -> Result<Row, tokio_postgres::Error> {
+    if new != expected {
+        client.batch_execute(LOCK).await?;
+        client
+            .query_typed(SWAP_OWNER, &[(&OWNER_ROW, Type::TEXT), (&expected, Type::TEXT), (&new, Type::TEXT)])
+            .await?;
+    }
+    client.query_typed_one(OWNER, &[(&OWNER_ROW, Type::TEXT)]).await
+}
+
+/// Reads a row with the owner of a store, and whether the role may write to it. So a node without calls notices
+/// revoked privileges too.
+pub(super) fn owner_in(row: &Row) -> Result<String, Failure> {
+    if !row.try_get::<_, bool>(1)? {
+        let why =
+            "permission denied to write to the tables; give the role the grants of docs/operate/postgres.md";
+        return Err(Failure::Permanent(why.to_owned()));
+    }
+    Ok(row.try_get::<_, Option<String>>(0)?.unwrap_or_default())
 }
 
 /// Returns the format of the tables. New tables get the latest format.

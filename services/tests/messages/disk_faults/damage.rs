@@ -2,7 +2,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    ops::Range,
     sync::Arc,
     time::Duration,
 };
@@ -14,15 +13,12 @@ use qmesh_store::{
     Embedded, Verification,
     checksums::is_sound,
     mailbox::{Batch, Row, RowKey, Store as _, StoreError},
-    testing::{Disk, DiskState, apply, key, set},
+    testing::{Corruption, Disk, DiskState, PAGE, TABLES, apply, bytes_of, disk_with, key, set, used_pages},
 };
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use super::node_on;
 
-const PAGE: usize = 4096;
-/// The offset at which the journal ends and redb's header starts.
-const TABLES: usize = 4 << 20;
 const MAILBOXES: [&str; 3] = ["post", "post/a", "post/b"];
 
 type Rows = BTreeMap<RowKey, Row>;
@@ -36,21 +32,6 @@ struct Sample {
     /// The offsets of the pages in use: the file header, the journal's records, and the non-empty table
     /// pages.
     used: Vec<usize>,
-}
-
-#[derive(Debug)]
-enum Corruption {
-    Flip(usize, u8),
-    Zero(Range<usize>),
-    Truncate(usize),
-}
-
-fn disk_with(bytes: Vec<u8>) -> Disk {
-    Disk(Arc::new(Mutex::new(DiskState { cached: bytes, keeps_power: true, ..DiskState::default() })))
-}
-
-fn bytes_of(disk: &Disk) -> Vec<u8> {
-    disk.0.lock().cached.clone()
 }
 
 fn find(bytes: &[u8], text: &[u8]) -> usize {
@@ -104,13 +85,7 @@ async fn samples() -> Vec<Sample> {
 
 impl Sample {
     async fn new(bytes: Vec<u8>, unacked: &BTreeMap<String, Bytes>) -> Self {
-        let is_used = |start: &usize| {
-            let (page, commit) = (&bytes[*start..][..PAGE], &bytes[40..48]);
-            // A journal sector records which table commit it follows. Sectors of earlier commits are unused.
-            let is_old_journal = (2 * PAGE..TABLES).contains(start) && page[492..500] != *commit;
-            !is_old_journal && page != [0; PAGE] && page != [0xff; PAGE]
-        };
-        let used = (0..bytes.len()).step_by(PAGE).filter(is_used).collect();
+        let used = used_pages(&bytes, &bytes[40..48]);
         let sample = Self {
             rows: rows_on(&disk_with(bytes.clone())).await.unwrap(),
             bytes,
@@ -121,32 +96,8 @@ impl Sample {
         sample
     }
 
-    fn random_corruption(&self, rng: &mut StdRng) -> Corruption {
-        let page = self.used[rng.random_range(0..self.used.len())];
-        let at = match rng.random_range(0..20) {
-            0 => rng.random_range(0..self.bytes.len()),
-            1 => rng.random_range(0..56),
-            2 => TABLES + rng.random_range(0..320),
-            // The keys and pointers of a page come first.
-            3..8 => page + rng.random_range(0..128),
-            _ => page + rng.random_range(0..PAGE),
-        };
-        match rng.random_range(0..10) {
-            0 => Corruption::Truncate(at),
-            1 => Corruption::Zero(at / 512 * 512..(at / 512 + 1) * 512),
-            2 | 3 => Corruption::Zero(at / PAGE * PAGE..(at / PAGE + 1) * PAGE),
-            _ => Corruption::Flip(at, 1 << rng.random_range(0..8)),
-        }
-    }
-
     fn corrupted_by(&self, corruption: &Corruption) -> Vec<u8> {
-        let mut bytes = self.bytes.clone();
-        match corruption {
-            Corruption::Flip(at, bit) => bytes[*at] ^= bit,
-            Corruption::Zero(range) => bytes[range.clone()].fill(0),
-            Corruption::Truncate(length) => bytes.truncate(*length),
-        }
-        bytes
+        corruption.apply(&self.bytes)
     }
 
     /// Checks that a node either delivers each message unchanged or has a dead letter for it that is marked
@@ -184,7 +135,7 @@ async fn after_any_damage_each_message_is_unchanged_or_its_loss_is_reported() {
     let (mut refused, mut quarantined) = (0, 0);
     for number in 0..1000 {
         let sample = &samples[number % samples.len()];
-        let corruption = sample.random_corruption(&mut rng);
+        let corruption = Corruption::random(sample.bytes.len(), &sample.used, &mut rng);
         let (case, disk) =
             (format!("damage {number}: {corruption:?}"), disk_with(sample.corrupted_by(&corruption)));
         match rows_on(&disk).await {

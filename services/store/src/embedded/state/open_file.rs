@@ -1,40 +1,38 @@
 //! An open state file. A commit is one synced write to the journal. A checkpoint commits the tables, and so
 //! empties the journal.
 
-use std::{collections::HashMap, fs::File, io, sync::Arc};
+use std::{collections::HashMap, io, sync::Arc};
 
 use parking_lot::{Mutex, MutexGuard};
 use qmesh::{
     Failure,
     durable::{Action, Applied, Operation, Row, Write},
 };
-use xxhash_rust::xxh3::xxh3_64;
 
-use super::tables::{self, Tables};
+use super::{
+    head::Head,
+    tables::{self, Tables},
+};
 use crate::{
     embedded::{
-        file::{Disk, damage, is_linked},
-        journal::{Journal, Sectors},
-        numbers::{u32_at, u64_at},
+        file::{Disk, damage},
+        inspection::Inspection,
+        journal::Journal,
+        pages::{PageSums, Pages},
         record::Epoch,
     },
     encoding::{decode, encode},
-    format::new_state_id,
     mailbox::{Change, RowKey, Seq},
 };
 
-/// The format version that this build writes. Later versions of qmesh must still be able to read it.
-const FORMAT: u32 = 1;
-/// The first bytes of the head. The format, the id, the hash of the service's name and a checksum follow.
-const MAGIC: &[u8; 16] = b"qmesh entities\n\0";
-const HEAD_BYTES: u64 = 44;
-
 pub(super) struct OpenFile {
-    id: u64,
+    disk: Disk,
+    head: Head,
+    /// The mesh that owns the file. Reading it does not wait for an import.
+    owner: Mutex<String>,
     /// Held for a whole commit. Readers need only `tables`, so they do not wait for a sync.
     writer: Mutex<Writer>,
     tables: Mutex<Tables>,
-    file: Option<File>,
 }
 
 struct Writer {
@@ -44,78 +42,95 @@ struct Writer {
     last_token: u64,
 }
 
-fn head(id: u64, service: &str) -> Vec<u8> {
-    let mut bytes = [&MAGIC[..], &FORMAT.to_le_bytes(), &id.to_le_bytes()].concat();
-    bytes.extend(xxh3_64(service.as_bytes()).to_le_bytes());
-    bytes.extend(xxh3_64(&bytes).to_le_bytes());
-    bytes
-}
-
-/// Checks the head, and returns the id.
-fn read_head(disk: &Disk, service: &str) -> io::Result<u64> {
-    let bytes = disk.bytes(0..HEAD_BYTES)?;
-    let (id, is_intact) =
-        (u64_at(&bytes, 20).unwrap_or(0), u64_at(&bytes, 36) == Some(xxh3_64(&bytes[..36])));
-    match u32_at(&bytes, 16).filter(|_| bytes.starts_with(MAGIC)) {
-        _ if bytes == head(id, service) => Ok(id),
-        Some(FORMAT) if is_intact => {
-            Err(io::Error::other("it belongs to another service; give each its own file"))
-        }
-        Some(format) if format > FORMAT => {
-            Err(io::Error::other(format!("it has format {format}, which needs a later version of qmesh")))
-        }
-        _ => Err(damage("the head is lost, or this is not a state file")),
+/// Decodes a change of the journal.
+pub(super) fn write_of((key, change): (RowKey, Change)) -> io::Result<(Arc<str>, Write)> {
+    match change {
+        Change::Set { entry, .. } => Ok((key.mailbox, decode(&entry).map_err(damage)?)),
+        Change::Delete => Err(damage("its journal has an unknown record")),
     }
 }
 
 impl OpenFile {
-    pub(super) fn create(disk: Disk, file: Option<File>, service: &str) -> Result<Self, redb::Error> {
-        let id = new_state_id();
-        disk.write(0, &head(id, service)).map_err(io::Error::from)?;
-        Journal::erase(&disk)?;
-        Self::start(Tables::open(&disk)?, disk, file, id)
+    pub(super) fn create(disk: Disk, service: &str) -> Result<Self, redb::Error> {
+        let tables = Tables::open(Pages::new(disk.clone(), PageSums::default()))?;
+        Self::start(tables, disk, Head::new(None).for_service(service)?, true)
     }
 
-    pub(super) fn open(disk: Disk, file: Option<File>, service: &str) -> Result<Self, redb::Error> {
-        let (id, sectors) = (read_head(&disk, service)?, Sectors::read(&disk)?);
-        let tables = Tables::open(&disk)?;
-        if tables.epoch == 0 || sectors.latest_commit() > tables.epoch {
-            return Err(damage("its tables have lost commits").into());
-        }
-        let replay = sectors.replay(Epoch { salt: id, commit: tables.epoch });
-        if replay.has_loss || replay.damage.iter().any(|damage| damage.is_any()) {
-            return Err(damage("its journal has lost commits").into());
-        }
-        let write = |(key, change): (RowKey, Change)| match change {
-            Change::Set { entry, .. } => Ok((key.mailbox, decode(&entry).map_err(damage)?)),
-            Change::Delete => Err(damage("its journal has an unknown record")),
-        };
-        tables.write(&replay.changes.into_iter().map(write).collect::<io::Result<Vec<_>>>()?)?;
-        let file = Self::start(tables, disk.clone(), file, id)?;
-        if sectors.has_damage() {
-            Journal::erase(&disk)?;
-        }
-        Ok(file)
+    /// Checks every page, and replays the journal. A damaged file is left unmodified.
+    pub(super) fn open(disk: Disk, service: &str) -> Result<Self, redb::Error> {
+        let (head, inspection) = Head::inspect(&disk)?;
+        let Inspection { snapshot, sums, replay, has_damaged_sectors, .. } = inspection.check()?;
+        let head = head.expect("a damaged head is a problem").for_service(service)?;
+        let writes = replay.changes.into_iter().map(write_of).collect::<io::Result<Vec<_>>>()?;
+        // After a kill, the checkpoint that becomes the only one may still be only in the page cache.
+        disk.sync_data().map_err(io::Error::from)?;
+        let pages = Pages::new(disk.clone(), sums);
+        snapshot.install(&pages)?;
+        let tables = Tables::open(pages)?;
+        tables.write(&writes)?;
+        Self::start(tables, disk, head, has_damaged_sectors)
     }
 
     /// Starts a new epoch, so that no record after a torn one is ever replayed.
-    fn start(mut tables: Tables, disk: Disk, file: Option<File>, id: u64) -> Result<Self, redb::Error> {
-        let journal = Journal::new(disk, Epoch { salt: id, commit: tables.checkpoint()? });
+    pub(super) fn start(
+        mut tables: Tables,
+        disk: Disk,
+        head: Head,
+        needs_erasing: bool,
+    ) -> Result<Self, redb::Error> {
+        let head = Head { checkpoint: tables.checkpoint()?, ..head };
+        disk.write_head(head.to_bytes())?;
+        if needs_erasing {
+            Journal::erase(&disk)?;
+        }
+        let journal = Journal::new(disk.clone(), Epoch { salt: head.id, commit: head.checkpoint });
         // Tokens from before a reopening must not become valid again.
         let writer = Writer { journal, tokens: HashMap::new(), last_token: rand::random::<u64>() >> 1 };
-        Ok(Self { id, writer: writer.into(), tables: tables.into(), file })
+        Ok(Self { disk, head, owner: tables.owner()?.into(), writer: writer.into(), tables: tables.into() })
+    }
+
+    fn checkpoint(&self, journal: &mut Journal, tables: &mut Tables) -> Result<(), redb::Error> {
+        self.disk.check_head()?;
+        let checkpoint = tables.checkpoint()?;
+        self.disk.write_head(Head { checkpoint, ..self.head }.to_bytes())?;
+        journal.restart(checkpoint);
+        Ok(())
     }
 
     pub(super) const fn id(&self) -> u64 {
-        self.id
+        self.head.id
+    }
+
+    /// Returns the result of `work`, or `None` if the next start would not find the file.
+    pub(super) fn if_attached<T>(
+        &self,
+        work: impl FnOnce(&Self) -> Result<T, redb::Error>,
+    ) -> Result<Option<T>, redb::Error> {
+        self.disk.check_head()?;
+        // The first check keeps refused writes out of the export that saves the data.
+        if self.disk.is_detached()? {
+            return Ok(None);
+        }
+        let result = work(self)?;
+        Ok((!self.disk.is_detached()?).then_some(result))
+    }
+
+    pub(super) fn swap_owner(&self, expected: &str, new: String) -> Result<String, redb::Error> {
+        let mut owner = self.owner.lock();
+        if *owner == expected && new != expected {
+            let (mut writer, mut tables) = (self.writer.lock(), self.tables());
+            tables.set_owner(&new)?;
+            self.checkpoint(&mut writer.journal, &mut tables)?;
+            *owner = new;
+        }
+        Ok(owner.clone())
     }
 
     pub(super) fn tables(&self) -> MutexGuard<'_, Tables> {
         self.tables.lock()
     }
 
-    /// Returns `None` instead of writing to a deleted file.
-    pub(super) fn commit(&self, operations: Vec<Operation>) -> Result<Option<Vec<Applied>>, redb::Error> {
+    pub(super) fn commit(&self, operations: Vec<Operation>) -> Result<Vec<Applied>, redb::Error> {
         let Writer { journal, tokens, last_token } = &mut *self.writer.lock();
         let (mut results, mut writes) = (Vec::with_capacity(operations.len()), Vec::<(_, Write)>::new());
         for Operation { key, action } in operations {
@@ -140,10 +155,7 @@ impl OpenFile {
             });
         }
         if writes.is_empty() {
-            return Ok(Some(results));
-        }
-        if self.file.as_ref().map(is_linked).transpose()? == Some(false) {
-            return Ok(None);
+            return Ok(results);
         }
         let change = |(key, write): &(Arc<str>, Write)| {
             (
@@ -158,16 +170,16 @@ impl OpenFile {
         let mut tables = self.tables();
         tables.write(&writes)?;
         if !is_in_journal {
-            journal.restart(tables.checkpoint()?);
+            self.checkpoint(journal, &mut tables)?;
         }
-        Ok(Some(results))
+        Ok(results)
     }
 
     /// Passes the rows of one snapshot to `send`, until that returns `false`. Commits continue meanwhile.
     pub(super) fn export(&self, send: &mut dyn FnMut(Row) -> bool) -> Result<(), redb::Error> {
         let snapshot = {
             let (mut writer, mut tables) = (self.writer.lock(), self.tables());
-            writer.journal.restart(tables.checkpoint()?);
+            self.checkpoint(&mut writer.journal, &mut tables)?;
             tables.snapshot()?
         };
         tables::export(&snapshot, send)
@@ -179,7 +191,7 @@ impl OpenFile {
         next: &mut dyn FnMut() -> Result<Option<Row>, Failure>,
     ) -> Result<Result<(), Failure>, redb::Error> {
         let (mut writer, mut tables) = (self.writer.lock(), self.tables());
-        writer.journal.restart(tables.checkpoint()?);
+        self.checkpoint(&mut writer.journal, &mut tables)?;
         tables.clear()?;
         loop {
             match next() {
@@ -189,7 +201,7 @@ impl OpenFile {
             }
         }
         writer.tokens.clear();
-        writer.journal.restart(tables.checkpoint()?);
+        self.checkpoint(&mut writer.journal, &mut tables)?;
         Ok(Ok(()))
     }
 }

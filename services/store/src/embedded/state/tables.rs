@@ -12,10 +12,7 @@ use redb::{
     WriteTransaction,
 };
 
-use crate::embedded::{
-    file::Disk,
-    pages::{PageSums, Pages},
-};
+use crate::embedded::{owner, pages::Pages};
 
 /// The size of redb's page cache for each durable service.
 const STATE_CACHE_BYTES: usize = 32 << 20;
@@ -35,12 +32,11 @@ pub(super) struct Tables {
     open: Option<WriteTransaction>,
     database: Database,
     /// The number of checkpoints.
-    pub(super) epoch: u64,
+    epoch: u64,
 }
 
 impl Tables {
-    pub(super) fn open(disk: &Disk) -> Result<Self, Error> {
-        let pages = Pages::new(disk.clone(), PageSums::default());
+    pub(super) fn open(pages: Pages) -> Result<Self, Error> {
         let database = Builder::new().set_cache_size(STATE_CACHE_BYTES).create_with_backend(pages)?;
         let open = database.begin_write()?;
         let epoch = open.open_table(META)?.get("epoch")?.map_or(0, |epoch| epoch.value());
@@ -57,12 +53,20 @@ impl Tables {
         open.open_table(META)?.insert("epoch", self.epoch + 1)?;
         // Opening a table creates it, for snapshots.
         drop((open.open_table(ENTITIES)?, open.open_table(REPLIES)?, open.open_table(ROWS)?));
-        // Store the allocator's state, so that recovery does not walk the whole file.
-        open.set_quick_repair(true);
+        // In two phases, so that a damaged checkpoint cannot pass for a torn one.
+        open.set_two_phase_commit(true);
         open.commit()?;
         self.epoch += 1;
         self.open = Some(self.database.begin_write()?);
         Ok(self.epoch)
+    }
+
+    pub(super) fn owner(&self) -> Result<String, Error> {
+        owner::read(&self.transaction()?.open_table(META)?)
+    }
+
+    pub(super) fn set_owner(&self, new: &str) -> Result<(), Error> {
+        owner::write(&mut self.transaction()?.open_table(META)?, new)
     }
 
     /// Returns to the last checkpoint.

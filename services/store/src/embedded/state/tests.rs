@@ -1,5 +1,7 @@
 //! The state file on a simulated disk.
 
+mod damage;
+
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
@@ -10,13 +12,13 @@ use super::open_file::OpenFile;
 use crate::{embedded::file::Disk, testing::Disk as FakeDisk};
 
 fn apply(file: &OpenFile, key: u8, action: Action) -> Option<Applied> {
-    file.commit(vec![Operation { key: Arc::from(key.to_string()), action }]).ok()??.pop()
+    file.commit(vec![Operation { key: Arc::from(key.to_string()), action }]).ok()?.pop()
 }
 
 #[test]
 fn a_power_cut_loses_no_confirmed_write_and_tears_none() {
     let (mut rng, mut disk) = (StdRng::seed_from_u64(1), FakeDisk::default());
-    let mut file = OpenFile::create(Disk::new(disk.clone()), None, "s").unwrap();
+    let mut file = OpenFile::create(Disk::new(disk.clone()), "s").unwrap();
     let (mut confirmed, mut number) = (BTreeMap::new(), 0_u64);
     for _ in 0..40 {
         disk.fail_sync(rng.random_range(1..40));
@@ -41,7 +43,7 @@ fn a_power_cut_loses_no_confirmed_write_and_tears_none() {
             confirmed.insert(key, record);
         };
         disk = disk.after_power_cut(&mut rng);
-        file = OpenFile::open(Disk::new(disk.clone()), None, "s").unwrap();
+        file = OpenFile::open(Disk::new(disk.clone()), "s").unwrap();
         assert_eq!(apply(&file, key, Action::Check(old_token)), Some(Applied::Fenced));
         let tables = file.tables();
         if tables.reply(&key.to_string(), &number.to_string()).unwrap().is_some() {
@@ -61,7 +63,7 @@ fn a_power_cut_loses_no_confirmed_write_and_tears_none() {
 #[test]
 fn the_file_of_another_service_is_rejected() {
     let disk = FakeDisk::default();
-    drop(OpenFile::create(Disk::new(disk.clone()), None, "a").unwrap());
-    let error = OpenFile::open(Disk::new(disk), None, "b").err().unwrap().to_string();
+    drop(OpenFile::create(Disk::new(disk.clone()), "a").unwrap());
+    let error = OpenFile::open(Disk::new(disk), "b").err().unwrap().to_string();
     assert!(error.contains("another service"), "{error}");
 }

@@ -2,12 +2,17 @@
 
 use tokio_postgres::{Client, types::Type};
 
-use crate::{format::new_state_id, postgres::failure::Failure};
+use crate::{
+    format::new_state_id,
+    postgres::{failure::Failure, tables::missing},
+};
 
 /// The format version that this build writes. Later versions of qmesh must still be able to read it.
 const FORMAT: i32 = 1;
 
-const EXISTS: &str = "SELECT to_regclass('qmesh_entity_rows') IS NOT NULL";
+const TABLES: [&str; 4] = ["qmesh_stores", "qmesh_entities", "qmesh_replies", "qmesh_entity_rows"];
+/// Whether a version that has all four tables has recorded an owner.
+const HAS_OWNER: &str = "SELECT EXISTS (SELECT FROM qmesh_stores WHERE id < 0)";
 /// The foreign key makes claims fail on a database that lacks the service, instead of starting with empty
 /// state. The lock orders instances that start together.
 const CREATE: &str = "
@@ -29,10 +34,19 @@ const REGISTER: &str = "
     INSERT INTO qmesh_stores AS known VALUES ($1, $2, $3)
     ON CONFLICT (service) DO UPDATE SET id = known.id RETURNING id, format";
 
-/// Creates the tables if they are missing, and returns the id of the service's rows.
+/// Creates the tables in an empty database, and returns the id of the service's rows.
 pub(super) async fn open(client: &Client, service: &str) -> Result<i64, Failure> {
-    if !client.query_typed_one(EXISTS, &[]).await?.try_get::<_, bool>(0)? {
+    let missing = missing(client, &TABLES).await?;
+    // The first tables of this format had no rows of entities.
+    if missing == TABLES
+        || (missing == TABLES[3..] && !client.query_typed_one(HAS_OWNER, &[]).await?.try_get::<_, bool>(0)?)
+    {
         client.batch_execute(CREATE).await?;
+    } else if !missing.is_empty() {
+        return Err(Failure::Permanent(format!(
+            "tables are missing ({}); restore the database",
+            missing.join(", ")
+        )));
     }
     let new = new_state_id().cast_signed();
     let row = client

@@ -1,0 +1,247 @@
+//! Checks that a store is the right one, for durable services and mailboxes alike.
+//!
+//! The node records the id of its store, which reveals a lost or replaced store. The store records its owner,
+//! which reveals another mesh.
+
+mod owner;
+mod record;
+
+use std::{
+    fmt::{self, Display},
+    future::pending,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use tokio::time::sleep;
+
+use self::owner::Owner;
+pub use self::record::{StoreId, StoreRecord};
+use super::store::{StoreError, Table};
+use crate::{
+    client::node_of,
+    node::NodeInner,
+    service::{Context, StoreHealth},
+    task::offload,
+};
+
+/// How often a node checks that an open store still answers, and still belongs to its mesh.
+const OWNER_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// Maximum attempts to record a store's owner while other nodes change it.
+const OWNER_SWAPS_MAX: usize = 8;
+
+/// Guards the store of one service, across restarts of that service. Not a stable API.
+pub struct StoreGuard {
+    node: Arc<NodeInner>,
+    service: Arc<str>,
+    health: Arc<StoreHealth>,
+    /// The name of the record's file in the node's folder.
+    file: String,
+    /// The latest record, also for a node without a folder.
+    record: Mutex<Option<StoreRecord>>,
+    /// Whether the store has been this mesh's. A running node does not take it back from another mesh.
+    was_owned: AtomicBool,
+    refusal: OnceLock<StoreError>,
+}
+
+/// An open store of either kind. Not a stable API.
+pub trait Owned: Sync {
+    /// See [`Table::swap_owner`].
+    fn swap<'a>(
+        &'a self,
+        expected: &'a str,
+        new: &'a str,
+    ) -> BoxFuture<'a, Result<Option<String>, StoreError>>;
+}
+
+// === impl StoreGuard ===
+
+#[expect(clippy::missing_errors_doc, reason = "an error is a refusal, or comes from the store or the record")]
+impl StoreGuard {
+    /// The guard for the store of the service that `cx` belongs to.
+    #[must_use]
+    pub fn of(cx: &Context, file: &str) -> Self {
+        Self::new(node_of(cx.host()), Arc::clone(&cx.core().name), Arc::default(), file.to_owned())
+    }
+
+    pub(super) fn new(
+        node: Arc<NodeInner>,
+        service: Arc<str>,
+        health: Arc<StoreHealth>,
+        file: String,
+    ) -> Self {
+        let (record, was_owned, refusal) = Default::default();
+        Self { node, service, health, file, record, was_owned, refusal }
+    }
+
+    /// Call it before each opening. A refused store stays closed, since the operator may be restoring it.
+    pub fn may_open(&self) -> Result<(), StoreError> {
+        self.node.depend_on_store(&self.service, &self.health);
+        self.refusal.get().cloned().map_or(Ok(()), Err)
+    }
+
+    /// Refuses the store of another mesh, and records this mesh in any other. Returns whether the store records
+    /// owners.
+    pub async fn check_owner(&self, id: StoreId, store: &dyn Owned) -> Result<bool, StoreError> {
+        self.health.begin_check();
+        let result = self.record_owner(id, store).await;
+        self.health.end_check(result.as_ref().err());
+        result
+    }
+
+    /// Repeats that check, which also follows a replacement of the root CA, and returns the first refusal.
+    pub async fn watch_owner(&self, id: StoreId, store: &dyn Owned) -> StoreError {
+        let mut has_failed = false;
+        while self.was_owned.load(Relaxed) {
+            sleep(OWNER_CHECK_INTERVAL).await;
+            let error = self.check_owner(id, store).await.err();
+            if let Some(refusal) = self.refusal.get() {
+                return refusal.clone();
+            }
+            if let Some(why) = error.as_ref().filter(|_| !has_failed) {
+                let service = &*self.service;
+                tracing::warn!(target: "qmesh::store", service, %why, "the node is not ready, as a store fails");
+            }
+            has_failed = error.is_some();
+        }
+        pending().await
+    }
+
+    /// Returns the record of the store that the service had last. Warns if that was in another location.
+    pub async fn earlier(&self, current: &StoreRecord) -> Result<Option<StoreRecord>, StoreError> {
+        let mut earlier = self.record.lock().clone();
+        if let Some(folder) = self.node.folder().filter(|_| earlier.is_none()) {
+            let path = folder.join(&self.file);
+            earlier = blocking(move || StoreRecord::read(&path)).await?;
+            self.record.lock().clone_from(&earlier);
+        }
+        if let Some(other) =
+            earlier.as_ref().filter(|it| it.location != current.location && it.id != current.id)
+        {
+            self.warn_of_move(&other.location);
+        }
+        Ok(earlier)
+    }
+
+    /// Warns that the service's store was `before`, or in the data directory if that is empty.
+    pub fn warn_of_move(&self, before: &str) {
+        let before = if before.is_empty() { "the node's data directory" } else { before };
+        tracing::warn!(
+            target: "qmesh::store", service = &*self.service, before,
+            "the node has a different store than before; the data stays in the earlier one, unless an export and \
+             an import move it"
+        );
+    }
+
+    /// Records the store for the next start.
+    pub async fn remember(&self, record: StoreRecord) -> Result<(), StoreError> {
+        if self.node.folder().is_some() && self.record.lock().as_ref() != Some(&record) {
+            let (node, file) = (Arc::clone(&self.node), self.file.clone());
+            let text = serde_json::to_string(&record).map_err(StoreError::new)?;
+            blocking(move || node.write_durably(&file, &text).map_err(StoreError::new)).await?;
+        }
+        *self.record.lock() = Some(record);
+        Ok(())
+    }
+
+    /// Keeps the node from being ready while there is a problem.
+    pub fn set_problem(&self, problem: Option<&'static str>) {
+        self.health.set_problem(problem);
+    }
+
+    /// Counts a write. The node is not ready while writes keep failing.
+    pub fn end_write(&self, error: Option<impl Display>) {
+        self.health.end_write(error);
+    }
+
+    /// Refuses a table that is another mesh's, or that replaces the service's earlier one. Returns the record to
+    /// [remember](Self::remember) once the service uses the table.
+    pub(super) async fn admit(&self, table: &Arc<dyn Table>) -> Result<Option<StoreRecord>, StoreError> {
+        let (id, location) = (StoreId(table.id()), table.location());
+        if !self.check_owner(id, table).await? {
+            return Ok(None);
+        }
+        let current = StoreRecord::in_folder(id, &location, self.node.folder());
+        if self.earlier(&current).await?.is_some_and(|it| it.location == current.location && it.id != id) {
+            let why = format!("the store that this node had is missing or was replaced ({location})");
+            let advice = "stop the node and put that store back, or accept the loss and import a backup";
+            self.refuse_unless(self.is_accepted(id), id, &why, advice)?;
+        }
+        Ok(Some(current))
+    }
+
+    async fn record_owner(&self, id: StoreId, store: &dyn Owned) -> Result<bool, StoreError> {
+        let own = Owner::of(&self.node.current_credentials(), self.node.state_store().has_ephemeral_mesh);
+        let (mut expected, mut new) = (String::new(), String::new());
+        for _ in 0..OWNER_SWAPS_MAX {
+            let Some(stored) = store.swap(&expected, &new).await? else { return Ok(false) };
+            new = match Owner::parse(&stored) {
+                Some(found) if found.is_same_mesh(&own) => found.with_roots_of(&own).to_string(),
+                Some(other) => {
+                    let why = format!("it belongs to another mesh, {}", other.describe());
+                    let advice = "give each mesh its own file, database or schema, or take the store over";
+                    let may_take =
+                        !self.was_owned.load(Relaxed) && (other.is_ephemeral || self.is_accepted(id));
+                    self.refuse_unless(may_take, id, &why, advice)?;
+                    own.to_string()
+                }
+                None => own.to_string(),
+            };
+            if new == stored {
+                self.was_owned.store(true, Relaxed);
+                return Ok(true);
+            }
+            expected = stored;
+        }
+        Err(StoreError::new("the store does not keep the mesh that the node records in it"))
+    }
+
+    fn is_accepted(&self, id: StoreId) -> bool {
+        self.node.state_store().accepted.contains(&id.0)
+    }
+
+    fn refuse_unless(
+        &self,
+        is_allowed: bool,
+        id: StoreId,
+        why: &str,
+        advice: &str,
+    ) -> Result<(), StoreError> {
+        let service = &*self.service;
+        if is_allowed {
+            tracing::warn!(target: "qmesh::store", service, %id, "the node accepts a store, although {why}");
+            return Ok(());
+        }
+        let refusal = StoreError::new(format!("{why}; {advice}: restart with `--accept-store {id}`"));
+        tracing::error!(target: "qmesh::store", service, "the node refuses a store: {refusal}");
+        self.health.refuse(id.to_string(), why);
+        Err(self.refusal.get_or_init(|| refusal).clone())
+    }
+}
+
+impl fmt::Debug for StoreGuard {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("StoreGuard").field(&self.service).finish()
+    }
+}
+
+impl Owned for Arc<dyn Table> {
+    fn swap<'a>(
+        &'a self,
+        expected: &'a str,
+        new: &'a str,
+    ) -> BoxFuture<'a, Result<Option<String>, StoreError>> {
+        self.swap_owner(expected, new)
+    }
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
+) -> Result<T, StoreError> {
+    offload(work).await.ok_or_else(|| StoreError::new("the node has stopped"))?
+}

@@ -1,0 +1,62 @@
+//! The mesh that owns a store: its name, and the root CAs that it has had. Pure.
+
+use std::fmt;
+
+use qmesh_transport::Credentials;
+use serde::{Deserialize, Serialize};
+
+/// Maximum root CAs that a store records. A node adds at most half as many, and the oldest are dropped.
+const OWNER_ROOTS_MAX: usize = 32;
+/// The characters of a root's key id that a store records.
+const ROOT_ID_CHARACTERS: usize = 16;
+
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Owner {
+    mesh: String,
+    /// The latest come first.
+    roots: Vec<String>,
+    /// Whether the mesh ends with its process. The next mesh may then take the store.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_ephemeral: bool,
+}
+
+impl Owner {
+    pub(super) fn of(credentials: &Credentials, is_ephemeral: bool) -> Self {
+        let (mut ids, replaced) = (credentials.authority_ids(), credentials.replaced_authority_ids());
+        ids.retain(|id| !replaced.contains(id));
+        let roots = ids.iter().chain(&replaced).take(OWNER_ROOTS_MAX / 2);
+        let roots = roots.map(|id| format!("{id:.ROOT_ID_CHARACTERS$}")).collect();
+        Self { mesh: credentials.mesh().to_owned(), roots, is_ephemeral }
+    }
+
+    /// `None` if the store has no owner. An unreadable owner differs from every mesh.
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        (!text.is_empty()).then(|| serde_json::from_str(text).unwrap_or_default())
+    }
+
+    pub(super) fn is_same_mesh(&self, other: &Self) -> bool {
+        self.mesh == other.mesh && self.roots.iter().any(|root| other.roots.contains(root))
+    }
+
+    /// Keeps the earlier roots too, for the nodes that have not followed a replacement yet.
+    pub(super) fn with_roots_of(mut self, other: &Self) -> Self {
+        if other.roots.iter().any(|root| !self.roots.contains(root)) {
+            self.roots.retain(|root| !other.roots.contains(root));
+            self.roots = other.roots.iter().cloned().chain(self.roots).take(OWNER_ROOTS_MAX).collect();
+        }
+        self
+    }
+
+    pub(super) fn describe(&self) -> String {
+        match self.roots.first() {
+            Some(root) => format!("{:?} with the root CA {root}", self.mesh),
+            None => "or the record of its mesh is damaged".to_owned(),
+        }
+    }
+}
+
+impl fmt::Display for Owner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&serde_json::to_string(self).map_err(|_never| fmt::Error)?)
+    }
+}

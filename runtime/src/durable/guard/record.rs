@@ -1,0 +1,92 @@
+//! The record of the store that a service last used. It distinguishes a lost store from a first start.
+
+use std::{fmt, fs, io::ErrorKind, path::Path};
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
+
+use crate::durable::store::StoreError;
+
+/// The version of the record.
+const FORMAT: u32 = 1;
+
+/// The identity of a store. Serialized as a string, since JavaScript would round the number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct StoreId(pub u64);
+
+/// A store's identity and location. Not a stable API.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoreRecord {
+    format: u32,
+    /// Its identity.
+    pub id: StoreId,
+    /// Another store in the same location is a loss, and one in another location is the operator's choice.
+    pub location: String,
+}
+
+// === impl StoreRecord ===
+
+impl StoreRecord {
+    /// Creates a record in the latest format.
+    #[must_use]
+    pub const fn new(id: StoreId, location: String) -> Self {
+        Self { format: FORMAT, id, location }
+    }
+
+    /// Like [`new`](Self::new), but the location of a file in `folder` stays the same when that folder moves.
+    pub(super) fn in_folder(id: StoreId, location: &str, folder: Option<&Path>) -> Self {
+        let inside = folder.and_then(|folder| Path::new(location).strip_prefix(folder).ok()?.to_str());
+        Self::new(id, inside.unwrap_or(location).to_owned())
+    }
+
+    pub(super) fn read(path: &Path) -> Result<Option<Self>, StoreError> {
+        let why = match fs::read(path).map(|text| serde_json::from_slice::<Self>(&text)) {
+            Ok(Ok(record)) if record.format == FORMAT => return Ok(Some(record)),
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+            Err(error) => return Err(StoreError::new(format!("{}: {error}", path.display()))),
+            Ok(Ok(_)) => "the file was written by a later version".to_owned(),
+            Ok(Err(why)) => why.to_string(),
+        };
+        let path = path.display();
+        Err(StoreError::new(format!("{path}: {why}; delete it to trust the store that the node has now")))
+    }
+}
+
+// === impl StoreId ===
+
+impl fmt::Display for StoreId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+impl Serialize for StoreId {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(&self.to_string())
+    }
+}
+
+impl<'de> Deserialize<'de> for StoreId {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        u64::from_str_radix(&String::deserialize(deserializer)?, 16).map(Self).map_err(D::Error::custom)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_format_1_record_opens_and_other_content_gets_an_actionable_error() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("mailboxes.json");
+        assert_eq!(StoreRecord::read(&path).unwrap(), None);
+        fs::write(&path, r#"{"format":1,"id":"00000000000000ff","location":"mail.db"}"#).unwrap();
+        let record = StoreRecord { format: 1, id: StoreId(255), location: "mail.db".to_owned() };
+        assert_eq!(StoreRecord::read(&path).unwrap(), Some(record));
+        for wrong in ["", r#"{"format":2,"id":"ff","location":""}"#, r#"{"format":1,"id":"x","location":""}"#]
+        {
+            fs::write(&path, wrong).unwrap();
+            assert!(StoreRecord::read(&path).unwrap_err().to_string().contains("delete it"), "{wrong}");
+        }
+    }
+}

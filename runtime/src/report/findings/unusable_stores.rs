@@ -1,0 +1,28 @@
+//! Findings about stores that keep their node from being ready.
+
+use super::{Finding, MeshReports, warning};
+
+pub(super) fn find(mesh_reports: &MeshReports) -> Vec<Finding> {
+    let mut found = Vec::new();
+    for (node, about) in &mesh_reports.by_node {
+        let ids = Vec::from_iter(about.unusable_stores.values().filter_map(|it| it.refused_id.as_deref()));
+        for (service, store) in &about.unusable_stores {
+            let what = format!("{node} cannot use the store of {service}: {}", store.why);
+            let has_finding = match about.stores.get(service) {
+                Some(durable) => durable.failure.is_some(),
+                None => mesh_reports.mailboxes.iter().any(|report| report.explains_store_of(node)),
+            };
+            if store.refused_id.is_some() {
+                let advice = format!(
+                    "restart {node} with its own store, or with `--accept-store {}` to use what it has now",
+                    ids.join(",")
+                );
+                found.push(warning("store_refused", service, what, advice).error());
+            } else if !has_finding {
+                found
+                    .push(warning("store_unusable", service, what, "check the database or the disk").error());
+            }
+        }
+    }
+    found
+}

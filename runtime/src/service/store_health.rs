@@ -1,0 +1,72 @@
+//! Whether the store of a durable service or of mailboxes is usable. Otherwise its node is not ready.
+
+use std::{fmt::Display, time::Duration};
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::{events, report::UnusableStore};
+
+/// A store is unusable after this many failed writes in a row.
+const FAILED_WRITES_MIN: u32 = 2;
+/// How long failed writes keep a node from being ready. A node that is not ready may get no further write.
+const FAILED_WRITES_SHOWN: Duration = Duration::from_secs(10);
+/// A store is unusable if its periodic check takes this long.
+const CHECK_STALLED: Duration = Duration::from_secs(10);
+
+#[derive(Debug, Default)]
+pub(crate) struct StoreHealth(Mutex<Inner>);
+
+#[derive(Debug, Default)]
+struct Inner {
+    refusal: Option<UnusableStore>,
+    /// A problem that the service has found itself.
+    problem: Option<&'static str>,
+    checking_since: Option<Instant>,
+    failed_check: Option<String>,
+    failed_writes: Option<FailedWrites>,
+}
+
+#[derive(Debug)]
+struct FailedWrites {
+    count: u32,
+    last_at: Instant,
+    why: String,
+}
+
+impl StoreHealth {
+    pub(crate) fn report(&self) -> Option<UnusableStore> {
+        let Inner { refusal, problem, checking_since, failed_check, failed_writes } = &*self.0.lock();
+        let writes = failed_writes
+            .as_ref()
+            .filter(|it| it.count >= FAILED_WRITES_MIN && it.last_at.elapsed() < FAILED_WRITES_SHOWN);
+        let stall = checking_since.filter(|it| it.elapsed() >= CHECK_STALLED).map(|_| "it does not answer");
+        let reasons = [*problem, failed_check.as_deref(), writes.map(|it| &*it.why), stall];
+        let why = reasons.into_iter().flatten().next();
+        refusal.clone().or_else(|| Some(UnusableStore { why: why?.to_owned(), refused_id: None }))
+    }
+
+    /// Refuses the store with this id until the node stops.
+    pub(crate) fn refuse(&self, id: String, why: &str) {
+        self.0.lock().refusal = Some(UnusableStore { why: events::why(why), refused_id: Some(id) });
+    }
+
+    pub(crate) fn set_problem(&self, problem: Option<&'static str>) {
+        self.0.lock().problem = problem;
+    }
+
+    pub(crate) fn begin_check(&self) {
+        self.0.lock().checking_since = Some(Instant::now());
+    }
+
+    pub(crate) fn end_check(&self, error: Option<impl Display>) {
+        let mut inner = self.0.lock();
+        (inner.checking_since, inner.failed_check) = (None, error.map(events::why));
+    }
+
+    pub(crate) fn end_write(&self, error: Option<impl Display>) {
+        let failed = &mut self.0.lock().failed_writes;
+        let count = failed.as_ref().map_or(1, |failed| failed.count.saturating_add(1));
+        *failed = error.map(|why| FailedWrites { count, last_at: Instant::now(), why: events::why(why) });
+    }
+}

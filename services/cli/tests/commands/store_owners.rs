@@ -1,0 +1,64 @@
+//! Which stores a mesh keeps: after a new root CA, with an ephemeral CA, and after a change of the setting.
+
+use std::fs;
+
+use qmesh::{Authority, Config, Identity, Node};
+use qmesh_replicas::{ReplicaService, Replicas};
+use qmesh_services::store::Configured;
+use serde_json::Value;
+
+use crate::host::{Host, NodeProcess};
+
+async fn serve(host: &Host, flags: &[&str]) -> NodeProcess {
+    let node = host.start(&[&["map", "serve", "--name", "maps"], flags].concat()).await;
+    let is_served = |it: &Value| it["name"] == "replica.MapOwner" && it["nodes"][0] == "maps";
+    host.eventually(&["services"], |all| all.as_array().unwrap().iter().any(is_served)).await;
+    node
+}
+
+async fn add_and_stop(host: &Host, node: NodeProcess) -> u32 {
+    let sum = host.run(&["map", "add", "flags", "visits", "1"]).await;
+    host.json(&["state", "export", "replica.MapOwner", "backup", "--force"]).await;
+    node.signal("TERM");
+    assert_eq!(node.exited().await, 0);
+    sum.stdout.trim().parse().unwrap()
+}
+
+#[tokio::test]
+async fn a_mesh_keeps_its_stores_when_it_replaces_its_root() {
+    let host = Host::new();
+    let authority = || Authority::open(&host.path().join(".qmesh/authority")).unwrap();
+    for sum in 1..=3 {
+        assert_eq!(add_and_stop(&host, serve(&host, &[]).await).await, sum);
+        authority().begin_replacement().unwrap();
+        Identity::dev(host.path().join(".qmesh")).unwrap().credentials("maps").unwrap();
+        authority().finish_replacement().unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_backup_moves_to_another_store_and_to_another_mesh() {
+    let (host, other) = (Host::new(), Host::new());
+    assert_eq!(add_and_stop(&host, serve(&host, &[]).await).await, 1);
+    let backup = host.path().join("backup");
+    for (host, sum) in [(&host, 2), (&other, 3)] {
+        fs::create_dir(host.path().join("disk")).unwrap();
+        let node = serve(host, &["--state-store", "disk"]).await;
+        host.json(&["state", "import", "replica.MapOwner", backup.to_str().unwrap()]).await;
+        assert_eq!(add_and_stop(host, node).await, sum);
+    }
+}
+
+#[tokio::test]
+async fn a_program_with_an_ephemeral_ca_opens_its_store_again() {
+    let host = Host::new();
+    for revision in 1..=2 {
+        let identity = Identity::issued_by(&Authority::ephemeral("test").unwrap());
+        let node = Node::builder("maps").identity(identity).config(Config::local());
+        let node = ReplicaService::new(Configured).serve(node.state_store(host.path().to_str().unwrap()));
+        let node = node.start().await.unwrap();
+        let map = Replicas::new(&node).map::<u64>("flags").await.unwrap();
+        assert_eq!(map.set("run", &revision).await, Ok(revision));
+        node.shutdown().await;
+    }
+}
