@@ -9,6 +9,7 @@
 
 mod admin;
 mod backup;
+mod barrier;
 mod context;
 mod definition;
 mod entity;
@@ -18,14 +19,18 @@ mod held;
 mod idempotency;
 mod jobs;
 mod outbox;
+mod pause;
 mod record;
 mod rows;
 mod scanner;
 mod server;
 mod service;
 mod store;
+mod stored_reply;
+mod stuck;
 mod turn;
 mod waker;
+mod work;
 mod writer;
 
 #[doc(hidden)]

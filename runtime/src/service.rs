@@ -12,6 +12,7 @@ mod batch;
 mod call_table;
 mod context;
 mod contract;
+mod dependencies;
 mod described;
 mod drain;
 mod encoded_sends;

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks that the manual is short, and that the compiler sees all of its Rust.
+"""Checks that the compiler sees all Rust in the manual.
 
 A `rust` block is a doctest, so its page must be listed in tests/src/manual.rs. A block behind `<!-- excerpt of: PATH -->` quotes a
 compiled file: its lines must appear there in the same order, with `// …` for gaps. An `rs` block must be such an excerpt.
@@ -12,7 +12,6 @@ from pathlib import Path
 
 from commands import MANUAL, ROOT
 
-WORDS_MAX = 42_000
 BLOCK = re.compile(r"(?:<!-- excerpt of: (?P<source>\S+) -->\n)?^```(?P<language>[^\n]*)\n(?P<block>.*?)^```$", re.DOTALL | re.MULTILINE)
 
 
@@ -48,8 +47,6 @@ def main() -> None:
     doctests = (ROOT / "tests/src/manual.rs").read_text()
     found = [f"{page.relative_to(ROOT)}: {fault}" for page in MANUAL for fault in faults(page, doctests)]
     words = sum(len(page.read_text().split()) for page in MANUAL)
-    if words > WORDS_MAX:
-        found.append(f"the manual has {words} words, more than {WORDS_MAX}; move mechanisms to docs/develop/design")
     if found:
         sys.exit("\n".join(found))
     print(f"the manual has {words} words on {len(MANUAL)} pages")

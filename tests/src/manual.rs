@@ -9,6 +9,9 @@ mod calls {}
 #[doc = include_str!("../../docs/guides/contracts.md")]
 mod contracts {}
 
+#[doc = include_str!("../../docs/guides/durable-work.md")]
+mod durable_work {}
+
 #[doc = include_str!("../../docs/guides/entities.md")]
 mod entities {}
 

@@ -61,6 +61,8 @@ pub(crate) struct Handler {
     pub(crate) service: usize,
     /// The id of the state that the handler runs on: equal to `service`, or the entity's address.
     pub(crate) at: usize,
+    /// The id of the entity, which is the same on every node. 0 for other services.
+    pub(crate) entity_id: u64,
     /// Identifies the handler among the node's handlers that are waiting for a nested call. 0 until a number
     /// is needed.
     pub(crate) number: u64,

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use crate::call::{
-    Failure, Metadata,
+    ENTITY_SCOPE, Failure, IDEMPOTENCY_KEY, IDEMPOTENCY_SCOPE, Metadata,
     key::{CallKey, KeyHold},
     meter::Meter,
     notes::ResponseMetadataBuffer,
@@ -110,6 +110,18 @@ impl Labels {
     pub(crate) fn add_metadata(&mut self, key: String, value: String) {
         let inner = Arc::make_mut(self.0.get_or_insert_default());
         Arc::make_mut(inner.metadata.get_or_insert_default()).set(key, value);
+    }
+
+    /// Names the current entity as the owner of the call's idempotency key, so that the key holds after the
+    /// entity has moved. Does nothing if the key has an owner.
+    pub(crate) fn scope_idempotency_key(&mut self) {
+        let has = |key| self.metadata().is_some_and(|metadata| metadata.get(key).is_some());
+        if has(IDEMPOTENCY_KEY)
+            && !has(IDEMPOTENCY_SCOPE)
+            && let Some(Waiter { entity_id, .. }) = Waiter::current()
+        {
+            self.add_metadata(IDEMPOTENCY_SCOPE.to_owned(), format!("{ENTITY_SCOPE}{entity_id:016x}"));
+        }
     }
 
     pub(crate) fn set_key(&mut self, key: CallKey) {

@@ -8,6 +8,10 @@ use crate::call::{Failure, Reason};
 pub(crate) const ENTRIES_MAX: usize = 64;
 /// The metadata key of a call's idempotency key. A gateway forwards the HTTP header of this name.
 pub(crate) const IDEMPOTENCY_KEY: &str = "idempotency-key";
+/// The metadata entry in which a node names the owner of an idempotency key, in place of itself.
+pub(crate) const IDEMPOTENCY_SCOPE: &str = "idempotency-scope";
+/// The start of that entry if the owner is an entity.
+pub(crate) const ENTITY_SCOPE: &str = "entity/";
 /// Maximum length of a metadata key. A call with a longer key is *not sent*.
 const KEY_BYTES_MAX: usize = 64;
 

@@ -152,10 +152,13 @@ pub(crate) fn is_set() -> bool {
 /// Resolves when the current handler, if any, may make a call.
 ///
 /// # Errors
-/// An earlier change of the entity was not stored: *not sent*.
+/// The entity can store no further change: *not sent*.
 #[cold]
 pub(crate) fn poll_open(cx: &Context<'_>) -> Poll<Result<(), Failure>> {
-    let poll = |gate: &Arc<OutputGate>| gate.poll_stored(gate.ended(), cx);
+    let poll = |gate: &Arc<OutputGate>| match gate.store_failure() {
+        Some(failure) => Poll::Ready(Err(failure)),
+        None => gate.poll_stored(gate.ended(), cx),
+    };
     let polled = CURRENT.with_borrow(|gate| gate.as_ref().map_or(Poll::Ready(Ok(())), poll));
     polled.map_err(|failure| failure.with_outcome(Outcome::NotSent))
 }

@@ -13,8 +13,10 @@ use crate::call::inherited;
 /// The entity that makes a call.
 #[derive(Clone, Debug)]
 pub(crate) struct Waiter {
-    /// The entity's id on the calling node (see `ServiceCore::address`).
+    /// The entity's address on the calling node (see `ServiceCore::address`).
     pub(crate) entity: u64,
+    /// Its id on every node. It is not sent with the call.
+    pub(crate) entity_id: u64,
     pub(crate) work: EntityWork,
     /// The `stopping` hook on whose behalf the call is made, if any. It is not sent to other nodes.
     pub(crate) stopping_hook: Option<Arc<StoppingHook>>,
@@ -59,6 +61,7 @@ impl Waiter {
         // `at` identifies the state that the handler runs on. It differs from `service` only for an entity.
         (handler.at != handler.service).then_some(Self {
             entity: handler.at as u64,
+            entity_id: handler.entity_id,
             work,
             stopping_hook: None,
         })

@@ -13,7 +13,7 @@ use crate::{
         raw::{self, MethodRoutes, route_to_signature},
         selection::Selection,
     },
-    codec::Codec,
+    codec::{Codec, Json},
     node::NodeInner,
     service::{Contract, RawReply},
     telemetry::TraceParent,
@@ -72,6 +72,11 @@ impl DeferredCall {
             metadata: metadata.map(|it| it.as_ref().clone().into_entries()).unwrap_or_default(),
             traceparent: options.trace().w3c_headers().0,
         })
+    }
+
+    /// The arguments, if JSON can represent them.
+    pub(crate) fn arguments(&self) -> Option<Json> {
+        Json::transcode(Codec::Exact, &self.arguments).ok().filter(|_| !self.is_protobuf)
     }
 
     /// The approximate size of the stored call.

@@ -93,6 +93,7 @@ impl CallOptions {
 
     pub(crate) fn set_metadata(&mut self, key: impl Into<String>, value: impl Into<String>) {
         self.labels.add_metadata(key.into(), value.into());
+        self.labels.scope_idempotency_key();
     }
 
     /// Updates the options after the client's layers, which have used some of the timeout and may have
@@ -100,6 +101,7 @@ impl CallOptions {
     pub(crate) fn after_layers(mut self, deadline: Option<Instant>, metadata: Option<Arc<Metadata>>) -> Self {
         self.timeout = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
         self.labels.set_metadata(metadata);
+        self.labels.scope_idempotency_key();
         self
     }
 

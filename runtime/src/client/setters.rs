@@ -46,6 +46,9 @@ macro_rules! setters {
         /// For 24 hours, a call from this caller to the same entity with the same key gets the first one's
         /// response, and is *not executed* if its method or arguments differ. An *unknown* outcome is
         /// therefore retried, except after a panic. The key has 1 to 256 bytes. Other services ignore it.
+        ///
+        /// In a handler or job of an entity, the caller is that entity, on whichever node it runs. Elsewhere,
+        /// also in a spawned task, it is the node.
         pub fn idempotency_key(self, key: impl Into<String>) -> Self {
             self.metadata($crate::call::IDEMPOTENCY_KEY, key)
         }

@@ -1,24 +1,29 @@
 //! `state.SERVICE`: the companion through which `qmesh state` inspects and changes a durable service's store.
 
+mod streams;
+
 use std::{
     collections::BTreeMap,
     sync::{Arc, OnceLock, atomic::Ordering::Relaxed},
-    time::Duration,
 };
 
 use serde::{Deserialize, Serialize};
-use tokio::time::timeout;
 
+use self::streams::BUFFERED_ROWS;
 use super::{
-    backup::{Backup, Line},
+    backup::Line,
+    pause::{self, MARKER_KEY},
     record::Record,
-    service::Service,
-    store::{Action, Applied, Listed, Row, StoreError, Table, Write},
+    rows,
+    service::{Service, unavailable},
+    store::{Listed, Table, Write},
+    stuck::{self, Cursor, Page, SHOWN_WORK_MAX},
+    work::{self, Remedy, Work},
 };
 use crate::{
     call::{
         Failure, Reason,
-        stream::{Receiver, Sender, stream},
+        stream::{Receiver, stream},
     },
     codec::{Codec, Json},
     contract::{Code, Status},
@@ -27,10 +32,8 @@ use crate::{
 
 /// Maximum entities in one page of a list.
 const LISTED_MAX: usize = 1000;
-/// An import or export is aborted if its client stalls for this long, because it holds a transaction.
-const BACKUP_STALL_MAX: Duration = Duration::from_secs(30);
-/// The rows between a store and a backup's stream.
-const BUFFERED_ROWS: usize = 16;
+/// Maximum rows that are shown with an entity.
+const SHOWN_ROWS_MAX: usize = 100;
 
 /// The stored entities of a durable service. It accepts only callers with a certificate that are connected to
 /// its node.
@@ -48,6 +51,31 @@ trait StateAdmin {
     async fn export(&self, cx: &Context) -> Result<Receiver<Line>, Status>;
     /// Restores an export atomically, and returns its number of entities. Existing ones need `replace`.
     async fn import(&self, cx: &Context, replace: bool, lines: Receiver<Line>) -> Result<u64, Status>;
+    /// Verifies an export without storing it, and returns its last line.
+    async fn check(&self, cx: &Context, lines: Receiver<Line>) -> Result<Line, Status>;
+    /// Holds back this instance's commits for a few seconds, or releases them. Returns their number so far.
+    async fn hold(&self, cx: &Context, is_held: bool) -> Result<u64, Status>;
+    /// Pauses or resumes the service. This instance follows at once, and the others within a second.
+    async fn pause(&self, cx: &Context, is_paused: bool) -> Result<(), Status>;
+    /// Lists a page of the reminders and outbox calls that fail or hang.
+    #[idempotent]
+    async fn stuck(&self, cx: &Context, after: Option<Cursor>) -> Result<Page, Status>;
+    /// Runs a reminder or an outbox call again now. Returns `false` if the entity is not here.
+    async fn retry(
+        &self,
+        cx: &Context,
+        key: String,
+        id: String,
+        only_if_active: bool,
+    ) -> Result<bool, Status>;
+    /// Removes a reminder or an outbox call. Returns `false` if the entity is not here.
+    async fn discard(
+        &self,
+        cx: &Context,
+        key: String,
+        id: String,
+        only_if_active: bool,
+    ) -> Result<bool, Status>;
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -59,6 +87,11 @@ struct Shown {
     reminders: BTreeMap<String, u64>,
     /// The receivers of the calls in the outbox.
     outbox: Vec<String>,
+    /// The first reminders and calls in detail.
+    work: Vec<Work>,
+    /// The start of the first rows, by id.
+    rows: BTreeMap<String, String>,
+    has_more_rows: bool,
 }
 
 struct Admin(Arc<OnceLock<Arc<Service>>>);
@@ -78,12 +111,9 @@ pub(super) fn server(
     )
 }
 
-fn unavailable(why: impl std::fmt::Display) -> Status {
-    Status::new(Code::Unavailable, why.to_string())
-}
-
-fn not_stored(key: &str) -> Status {
-    Status::new(Code::NotFound, format!("no entity {key:?} is stored"))
+async fn stored(table: &dyn Table, key: &str) -> Result<bytes::Bytes, Status> {
+    let record = table.read(key).await.map_err(unavailable)?.filter(|_| key != MARKER_KEY);
+    record.ok_or_else(|| Status::new(Code::NotFound, format!("no entity {key:?} is stored")))
 }
 
 impl Admin {
@@ -95,6 +125,25 @@ impl Admin {
         let service = self.0.get().ok_or_else(|| unavailable("the service has not started"))?;
         Ok((service, service.table().map_err(|failure| unavailable(failure.detail()))?))
     }
+
+    async fn remedy(
+        &self,
+        cx: &Context,
+        key: &str,
+        id: &str,
+        only_if_active: bool,
+        remedy: Remedy,
+    ) -> Result<bool, Status> {
+        let (service, table) = self.open(cx)?;
+        stored(&*table, key).await?;
+        if (only_if_active || !service.owns(key)) && service.active.get(key).is_none() {
+            return Ok(false);
+        }
+        stuck::remedy(service, key, id, remedy).await?;
+        let (service, caller) = (&*service.name, cx.caller().name());
+        tracing::info!(target: "qmesh::durable", service, key, id, ?remedy, caller, "stuck work was changed");
+        Ok(true)
+    }
 }
 
 impl StateAdmin for Admin {
@@ -103,10 +152,12 @@ impl StateAdmin for Admin {
     }
 
     async fn show(&self, cx: &Context, key: String) -> Result<Shown, Status> {
-        let bytes =
-            self.open(cx)?.1.read(&key).await.map_err(unavailable)?.ok_or_else(|| not_stored(&key))?;
-        let Record { version, state, reminders, outbox } =
-            Record::decode(&bytes).map_err(|why| Status::new(Code::DataLoss, why))?;
+        let (service, table) = self.open(cx)?;
+        let record = Record::of(&key, Some(&stored(&*table, &key).await?));
+        let record = record.map_err(|why| Status::new(Code::DataLoss, why))?;
+        let work = work::of(&key, &record, service.now()).take(SHOWN_WORK_MAX).collect();
+        let rows = table.rows(&key, "", SHOWN_ROWS_MAX + 1).await.map_err(unavailable)?;
+        let Record { version, state, reminders, outbox, .. } = record;
         let state = state.map(|state| Json::transcode(Codec::Exact, &state)).transpose().map_err(|why| {
             Status::new(Code::Unimplemented, format!("JSON cannot represent this state: {why}"))
         })?;
@@ -116,22 +167,20 @@ impl StateAdmin for Admin {
             state,
             reminders: reminders.into_iter().map(|(name, reminder)| (name, reminder.due)).collect(),
             outbox: outbox.iter().map(|delivery| delivery.call.to_string()).collect(),
+            work,
+            has_more_rows: rows.len() > SHOWN_ROWS_MAX,
+            rows: rows
+                .iter()
+                .take(SHOWN_ROWS_MAX)
+                .map(|(id, row)| (id.clone(), rows::preview(id, row)))
+                .collect(),
         })
     }
 
     async fn delete(&self, cx: &Context, key: String) -> Result<(), Status> {
-        let ((service, table), key) = (self.open(cx)?, Arc::<str>::from(key));
-        table.read(&key).await.map_err(unavailable)?.ok_or_else(|| not_stored(&key))?;
-        let busy = || Status::new(Code::Aborted, "the entity was activated during the deletion; try again");
-        let Applied::Claimed(token, _) = service.queue.run(&key, Action::Claim).await.map_err(unavailable)?
-        else {
-            return Err(busy());
-        };
-        service.edits.fetch_add(1, Relaxed);
-        let deleted =
-            service.queue.run(&key, Action::Write(token, Write { clears_rows: true, ..Write::default() }));
-        drop(service.queue.run(&key, Action::Release(token)));
-        (deleted.await.map_err(unavailable)? == Applied::Done).then_some(()).ok_or_else(busy)?;
+        let (service, table) = self.open(cx)?;
+        stored(&*table, &key).await?;
+        service.edit(&key, |_| Ok(Write { clears_rows: true, ..Write::default() })).await?;
         service.status.set_unreadable(&key, None);
         let (service, key, caller) = (&*service.name, &*key, cx.caller().name());
         tracing::info!(target: "qmesh::durable", service, key, caller, "an entity was deleted");
@@ -142,7 +191,7 @@ impl StateAdmin for Admin {
         let ((service, table), (lines, receiver)) = (self.open(cx)?, stream(BUFFERED_ROWS));
         let name = Arc::clone(&service.name);
         cx.spawn(async move {
-            match export(&*table, &name, &lines).await {
+            match streams::export(&*table, &name, &lines).await {
                 Ok(()) => lines.finish(),
                 Err(why) => lines.fail(Failure::unknown(Reason::Unavailable, why.to_string())),
             }
@@ -156,64 +205,55 @@ impl StateAdmin for Admin {
             let why = "the store has entities; `--replace` deletes all of them";
             return Err(Status::new(Code::FailedPrecondition, why));
         }
-        let (rows, receiver) = stream(BUFFERED_ROWS);
-        let reading = async {
-            let read = read_backup(lines, &service.name, &rows).await;
-            match &read {
-                Ok(_) => rows.finish(),
-                Err(why) => rows.fail(Failure::unknown(Reason::BadArguments, why.clone())),
-            }
-            read
-        };
-        let entities = match tokio::join!(biased; reading, table.import(receiver)) {
-            (Err(why), _) => {
-                return Err(Status::new(Code::InvalidArgument, format!("nothing was imported: {why}")));
-            }
-            (Ok(entities), stored) => stored.map(|()| entities).map_err(unavailable)?,
-        };
+        let entities = streams::import(&*table, service, lines).await?;
         service.edits.fetch_add(1, Relaxed);
+        service.active.stop_all(&Failure::unknown(Reason::Unavailable, "an operator has imported a backup"));
         service.status.update(|report| report.unreadable.clear());
         let (service, caller) = (&*service.name, cx.caller().name());
         tracing::info!(target: "qmesh::durable", service, entities, caller, "a backup was imported");
         Ok(entities)
     }
-}
 
-async fn export(table: &dyn Table, service: &str, lines: &Sender<Line>) -> Result<(), StoreError> {
-    let send = async |line| {
-        let sent = timeout(BACKUP_STALL_MAX, lines.send(line)).await;
-        sent.map_err(|_late| StoreError::new("the client has stalled"))?.map_err(StoreError::new)
-    };
-    let ((rows, mut receiver), mut backup) = (stream(BUFFERED_ROWS), Backup::default());
-    send(Backup::header(service)).await?;
-    let reading = async { table.export(&rows).await.map(|()| rows.finish()) };
-    let writing = async {
-        while let Some(row) = receiver.recv().await.map_err(StoreError::new)? {
-            for line in backup.write(row) {
-                send(line).await?;
-            }
-        }
+    async fn check(&self, cx: &Context, lines: Receiver<Line>) -> Result<Line, Status> {
+        Ok(streams::read(lines, &self.open(cx)?.0.name, None).await?.trailer())
+    }
+
+    async fn hold(&self, cx: &Context, is_held: bool) -> Result<u64, Status> {
+        Ok(self.open(cx)?.0.queue.barrier.hold(is_held).await)
+    }
+
+    async fn pause(&self, cx: &Context, is_paused: bool) -> Result<(), Status> {
+        let (service, table) = self.open(cx)?;
+        service.edit(MARKER_KEY, |_| Ok(pause::write(is_paused))).await?;
+        service.follow_pause(&*table).await.map_err(unavailable)?;
+        service.queue.barrier.settled().await;
+        let (service, caller) = (&*service.name, cx.caller().name());
+        tracing::info!(target: "qmesh::durable", service, is_paused, caller, "the service was paused or resumed");
         Ok(())
-    };
-    tokio::try_join!(biased; reading, writing)?;
-    send(backup.trailer()).await
-}
+    }
 
-/// Sends the rows of a backup, and returns its number of entities. It stops early if the store has failed.
-async fn read_backup(mut lines: Receiver<Line>, service: &str, rows: &Sender<Row>) -> Result<u64, String> {
-    let mut backup = Backup::default();
-    loop {
-        let line = timeout(BACKUP_STALL_MAX, lines.recv()).await.map_err(|_late| "the client has stalled")?;
-        let Some(line) = line.map_err(|failure| failure.detail().to_owned())? else {
-            return backup
-                .is_complete
-                .then_some(backup.entities)
-                .ok_or_else(|| "the backup is truncated".to_owned());
-        };
-        if let Some(row) = backup.read(line, service)?
-            && rows.send(row).await.is_err()
-        {
-            return Ok(backup.entities);
-        }
+    async fn stuck(&self, cx: &Context, after: Option<Cursor>) -> Result<Page, Status> {
+        let (service, table) = self.open(cx)?;
+        stuck::page(&*table, after.unwrap_or_default(), LISTED_MAX, service.now()).await.map_err(unavailable)
+    }
+
+    async fn retry(
+        &self,
+        cx: &Context,
+        key: String,
+        id: String,
+        only_if_active: bool,
+    ) -> Result<bool, Status> {
+        self.remedy(cx, &key, &id, only_if_active, Remedy::Retry).await
+    }
+
+    async fn discard(
+        &self,
+        cx: &Context,
+        key: String,
+        id: String,
+        only_if_active: bool,
+    ) -> Result<bool, Status> {
+        self.remedy(cx, &key, &id, only_if_active, Remedy::Drop).await
     }
 }

@@ -5,12 +5,13 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::{
-    definition::{SCHEDULE_MARK, job_name},
+    definition::{Mistake, SCHEDULE_MARK, job_name},
     entity::{Effects, Entity},
     record::Delivery,
     service::Service,
 };
 use crate::{
+    call::Reason,
     client::Call,
     service::{Context, Contract, Returns},
     time::duration::millis,
@@ -73,11 +74,12 @@ impl Context {
             let has_job =
                 !name.starts_with(SCHEDULE_MARK) && service.reminders.iter().any(|it| it == job_name(name));
             if name.len() > REMINDER_NAME_BYTES_MAX {
-                effects.mistake =
-                    Some(format!("a reminder's name has at most {REMINDER_NAME_BYTES_MAX} bytes"));
+                effects.mistake = Some(Mistake::too_large(format!(
+                    "a reminder's name has at most {REMINDER_NAME_BYTES_MAX} bytes"
+                )));
             } else if !has_job {
-                effects.mistake =
-                    Some(format!("the reminder has no job; add `.reminder({:?}, …)`", job_name(name)));
+                let why = format!("the reminder has no job; add `.reminder({:?}, …)`", job_name(name));
+                effects.mistake = Some(Mistake::invalid(why));
             }
             // Round up, because the clock and the delay are truncated to milliseconds.
             effects.reminders.insert(name.to_owned(), Some(due(service.now()).saturating_add(2)));
@@ -101,7 +103,7 @@ impl<C: Contract, A: Serialize + DeserializeOwned, R: Returns> Call<C, A, R> {
     ///
     /// A durable receiver applies it exactly once, and any other at least once. Calls from one entity to the
     /// same service and key arrive in order. The response is dropped, and the receiver's own error is logged.
-    /// The call keeps its key and metadata, but not its timeout or its client's layers.
+    /// The call keeps its key, idempotency key and metadata, but not its timeout or its client's layers.
     ///
     /// # Panics
     /// Outside a `&mut self` method or job of a durable entity.
@@ -125,11 +127,14 @@ impl<C: Contract, A: Serialize + DeserializeOwned, R: Returns> Call<C, A, R> {
         let call = self.into_deferred();
         cx.with_effects(|effects, service| match call {
             Ok(call) => {
-                let id = format!("{:011x}{:016x}", service.now(), service.node.random().next());
-                effects.deliveries.push(Delivery { id, call, retries_errors, turn: 0, has_started: false });
+                let random = service.node.random().next();
+                effects.deliveries.push(Delivery::new(call, retries_errors, service.now(), random));
             }
             Err(failure) => {
-                effects.mistake = Some(format!("a call cannot be deferred: {}", failure.detail()))
+                let why = format!("a call cannot be deferred: {}", failure.detail());
+                let is_too_large = failure.reason() == Reason::TooLarge;
+                effects.mistake =
+                    Some(if is_too_large { Mistake::too_large(why) } else { Mistake::invalid(why) });
             }
         });
     }

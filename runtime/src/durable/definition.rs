@@ -12,6 +12,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::store::Store;
 use crate::{
+    call::Reason,
     codec::{BadArguments, Codec},
     description::StateDescription,
     service::NamedJob,
@@ -53,6 +54,24 @@ pub(super) struct Definition<S> {
     pub(super) migrations: BTreeMap<u32, Migration<S>>,
     /// The first invalid setting.
     pub(super) mistake: Option<String>,
+}
+
+/// Why the changes of a turn cannot be stored.
+#[derive(Clone)]
+pub(super) struct Mistake {
+    pub(super) reason: Reason,
+    pub(super) why: String,
+}
+
+impl Mistake {
+    pub(super) const fn too_large(why: String) -> Self {
+        Self { reason: Reason::TooLarge, why }
+    }
+
+    /// A defect of the program, which a gateway reports as an internal error.
+    pub(super) const fn invalid(why: String) -> Self {
+        Self { reason: Reason::BadReply, why }
+    }
 }
 
 impl<S: State> Definition<S> {
@@ -117,14 +136,24 @@ pub(super) fn job_name(reminder: &str) -> &str {
     }
 }
 
-pub(super) fn encode<S: State>(state: &S) -> Result<Bytes, String> {
-    let bytes =
-        Codec::Exact.encode_value(state).map_err(|why| format!("the state cannot be encoded: {why}"))?;
+pub(super) fn encode<S: State>(state: &S) -> Result<Bytes, Mistake> {
+    let bytes = Codec::Exact.encode_value(state);
+    let bytes = bytes.map_err(|why| Mistake::invalid(format!("the state cannot be encoded: {why}")))?;
     if bytes.len() > STATE_BYTES_MAX {
         let length = bytes.len();
-        return Err(format!(
+        return Err(Mistake::too_large(format!(
             "the state has {length} bytes, and the limit is {STATE_BYTES_MAX}: split the entity"
-        ));
+        )));
     }
     Ok(bytes.into())
+}
+
+/// Checks that the next activation could load an encoded state.
+pub(super) fn read_back<S: State>(bytes: &[u8]) -> Result<(), Mistake> {
+    Codec::Exact.decode::<S>(bytes).map(drop).map_err(|why| {
+        Mistake::invalid(format!(
+            "the state could not be loaded again ({why}); a field that is not always written needs \
+             `#[serde(default)]`"
+        ))
+    })
 }

@@ -12,8 +12,10 @@ use std::{
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::sleep;
+use tokio_util::sync::DropGuard;
 
 use super::{
+    definition::Mistake,
     held::HeldReply,
     outbox,
     record::{Delivery, Record},
@@ -36,14 +38,14 @@ const FENCED_BACKOFF: Duration = Duration::from_millis(200);
 /// An entity is activated this long before a reminder is due, and then waits with a timer of its own.
 pub(super) const LOOKAHEAD_MS: u64 = 2000;
 
-/// What an activation has loaded: the entity, or the reason that its state is unreadable.
+/// What an activation has loaded: the entity, or the reason that it cannot run.
 pub(super) type Loaded = Result<Arc<Entity>, Failure>;
 
 pub(super) struct Entity {
     pub(super) service: Arc<Service>,
     pub(super) key: Arc<str>,
     /// The fencing token.
-    token: u64,
+    pub(super) token: u64,
     /// [`Service::edits`] when the token was last known to be current.
     edits: AtomicU64,
     pub(super) gate: Arc<OutputGate>,
@@ -66,6 +68,10 @@ pub(super) struct Inner {
     pub(super) unstored: BTreeMap<String, Bytes>,
     /// The timer of the next reminder, and its due time.
     pub(super) timer: Option<(u64, Owned)>,
+    /// The running deliveries by id. Dropping a guard cancels its delivery.
+    pub(super) deliveries: BTreeMap<String, DropGuard>,
+    /// The name of the reminder whose job is running. Dropping the guard cancels the job.
+    pub(super) job: Option<(String, DropGuard)>,
 }
 
 /// The requests of a handler that take effect with its state.
@@ -80,7 +86,7 @@ pub(super) struct Effects {
     pub(super) rows: BTreeMap<String, Option<Bytes>>,
     pub(super) deletes: bool,
     /// The first invalid request, which fails the turn.
-    pub(super) mistake: Option<String>,
+    pub(super) mistake: Option<Mistake>,
 }
 
 #[derive(Default)]
@@ -121,6 +127,19 @@ impl Entity {
     /// Makes the next call activate the entity again.
     pub(super) fn discard(&self) {
         self.core.upgrade().inspect(|core| core.discard());
+    }
+
+    /// Ends the activation at once. It makes no further commit or call.
+    pub(super) fn stop(&self, failure: Failure) {
+        self.core.upgrade().inspect(|core| core.discard_now());
+        self.gate.fail_store(failure);
+        let inner = &mut *self.inner.lock();
+        (inner.deliveries, inner.job) = Default::default();
+    }
+
+    /// Whether the activation will take no further call.
+    pub(super) fn is_discarded(&self) -> bool {
+        self.core.upgrade().is_none_or(|core| core.is_discarded())
     }
 
     /// Waits until the next commit can take another reply.
@@ -244,13 +263,17 @@ impl Drop for InFlight {
                 reply_ids.iter().for_each(|id| drop(inner.unstored.remove(id)));
                 outbox::start_deliveries(entity, &mut inner);
             }
-            Err(failure) => entity.gate.fail_store(failure.clone()),
+            Err(failure) => {
+                entity.gate.fail_store(failure.clone());
+                inner.deliveries.clear();
+            }
         }
     }
 }
 
 impl Drop for Entity {
     fn drop(&mut self) {
+        self.service.active.forget_if_ended(&self.key);
         drop(self.service.queue.run(&self.key, Action::Release(self.token)));
     }
 }

@@ -155,12 +155,9 @@ impl<C: Serve<S>, S: State> Serve<S> for Gated<C> {
                 let turn = Turn::begin(entity, None);
                 entity.gate.within(C::exclusive(state, cx, call)).await;
                 let mut reply = reply.hold(&entity.gate).map(|reply| traced(entity, reply));
-                if let Some(reply) = reply.as_mut().filter(|_| once.as_ref().is_some_and(|it| it.is_delivery))
-                {
-                    reply.reduce_to_acknowledgement();
-                }
-                let result = reply.as_ref().and_then(HeldReply::result);
-                let stored = once.map(|once| once.store(result, cx, entity.service.now()));
+                let result = reply.as_mut().and_then(HeldReply::result);
+                let stored =
+                    once.map(|once| once.finish(result, cx, entity.service.now())).unwrap_or_default();
                 // The caller and the log have the error.
                 drop(turn.finish(state, reply, stored));
             }
@@ -195,7 +192,7 @@ async fn admit(
         }
     }
     // Two entities with full outboxes must still accept each other's deliveries.
-    if !once.as_ref().is_some_and(|once| once.is_delivery) {
+    if !once.as_ref().is_some_and(Once::is_delivery) {
         outbox::check_room(entity)?;
     }
     Ok(Admission::Run(once))

@@ -9,7 +9,6 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
 use tokio::{
     sync::oneshot,
     time::{Sleep, sleep},
@@ -19,18 +18,13 @@ use crate::{
     call::{Failure, Reason, output_gate::OutputGate},
     service::{RawReply, Responder, Settled, SettledStream},
     telemetry::{CommitSpan, Telemetry},
-    wire::{
-        frame::status,
-        items::{ItemFrames, Outgoing},
-    },
+    wire::items::{ItemFrames, Outgoing},
 };
 
 /// Maximum bytes of a stream's items that wait for a commit. After that, the sender waits too.
 const ITEM_BYTES_MAX: usize = 4 << 20;
 /// A stream at that limit fails after this time without a commit, because its handler may be the waiting sender.
 const ITEM_STALL_MAX: Duration = Duration::from_secs(30);
-/// Maximum size of an error that is returned to an outbox.
-const ERROR_BYTES_MAX: usize = 4 << 10;
 
 /// The caller of a call, and the channel on which the handler's reply is intercepted. Dropping it passes a
 /// failure on, but never a response.
@@ -129,20 +123,8 @@ impl HeldReply {
     }
 
     /// The result of a unary call.
-    pub(super) const fn result(&self) -> Option<&Result<RawReply, Failure>> {
-        if let Answer::Unary(_, settled) = &self.answer { Some(&settled.result) } else { None }
-    }
-
-    /// Drops all but a short error of the service. An outbox ignores the response, and would repeat its call
-    /// forever if that were too large or could not be encoded.
-    pub(super) fn reduce_to_acknowledgement(&mut self) {
-        let is_kept =
-            |reply: &RawReply| !status::is_value(reply.status) && reply.body.len() <= ERROR_BYTES_MAX;
-        if let Answer::Unary(_, Settled { result, .. }) = &mut self.answer
-            && !result.as_ref().is_ok_and(is_kept)
-        {
-            *result = Ok(RawReply { status: status::VALUE, body: Bytes::new() });
-        }
+    pub(super) const fn result(&mut self) -> Option<&mut Result<RawReply, Failure>> {
+        if let Answer::Unary(_, settled) = &mut self.answer { Some(&mut settled.result) } else { None }
     }
 
     pub(super) fn bytes(&self) -> usize {

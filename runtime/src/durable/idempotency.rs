@@ -1,6 +1,4 @@
-//! Idempotency keys: which calls are the same, and the stored form of their reply.
-//!
-//! A stored reply is the digest of the request, the status, and the body with its response metadata.
+//! Idempotency keys: which calls are the same, and which replies are stored for them.
 
 use std::time::Duration;
 
@@ -8,19 +6,19 @@ use bytes::Bytes;
 use qmesh_transport::Role;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::{entity::Entity, outbox::DELIVERY_ID, store::StoredReply};
+use super::{entity::Entity, outbox::DELIVERY_ID, store::StoredReply, stored_reply::Reply};
 use crate::{
-    call::{Failure, IDEMPOTENCY_KEY, Reason},
+    call::{ENTITY_SCOPE, Failure, IDEMPOTENCY_KEY, IDEMPOTENCY_SCOPE, Reason},
     codec::Codec,
     service::{Context, RawReply},
     time::duration::millis,
-    wire::{failure_code, frame::status, notes},
+    wire::frame::status,
 };
 
 /// Maximum length of an idempotency key. A call with a longer one is *not executed*.
 const IDEMPOTENCY_KEY_BYTES_MAX: usize = 256;
-/// The metadata entry in which a node that passes a key on names the key's owner, in place of itself.
-const IDEMPOTENCY_SCOPE: &str = "idempotency-scope";
+/// Maximum size of an error that is returned to an outbox.
+const ERROR_BYTES_MAX: usize = 4 << 10;
 /// How long the reply to a call with an idempotency key is stored.
 const KEY_RETENTION: Duration = Duration::from_hours(24);
 /// How long a call from an outbox is deduplicated. Its sender repeats it after an outage of any length.
@@ -33,35 +31,43 @@ pub(super) struct Request {
     pub(super) arguments: Box<[u8]>,
 }
 
-/// A call that takes effect at most once.
+/// A call that takes effect at most once, with the ids under which its reply may be stored.
 pub(super) struct Once {
-    id: String,
     digest: u64,
-    /// Whether the call comes from an outbox.
-    pub(super) is_delivery: bool,
+    /// From its idempotency key.
+    keyed: Option<String>,
+    /// From its id in an outbox.
+    delivered: Option<String>,
+    /// The id that commit a7e3c939 gave to the key of an entity. It is only read.
+    of_node: Option<String>,
 }
 
 impl Once {
-    /// Returns `None` if the call has no key.
+    /// Returns `None` if the call has no key, and does not come from an outbox.
     pub(super) fn of(cx: &Context, request: &Request) -> Result<Option<Self>, Failure> {
-        // A delivery does not belong to a caller, because its entity may move to another node.
         let is_from_node = || cx.on_behalf_of().is_none() && cx.caller().role() == Role::Node;
-        let delivery = cx.metadata().get(DELIVERY_ID).filter(|_| is_from_node());
-        let Some(key) = delivery.or_else(|| cx.metadata().get(IDEMPOTENCY_KEY)) else { return Ok(None) };
-        if !(1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&key.len()) {
+        let from_node = |name| cx.metadata().get(name).filter(|_| is_from_node());
+        let delivery = from_node(DELIVERY_ID);
+        let scope = from_node(IDEMPOTENCY_SCOPE).filter(|scope| scope.len() <= IDEMPOTENCY_KEY_BYTES_MAX);
+        // The key of a delivery must not belong to the node, which delivers for many entities.
+        let key = cx.metadata().get(IDEMPOTENCY_KEY).filter(|_| delivery.is_none() || scope.is_some());
+        if key.iter().chain(&delivery).any(|key| !(1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&key.len())) {
             let detail = format!("an idempotency key must have 1 to {IDEMPOTENCY_KEY_BYTES_MAX} bytes");
             return Err(Failure::not_executed(Reason::BadArguments, detail));
         }
-        let scope = cx
-            .metadata()
-            .get(IDEMPOTENCY_SCOPE)
-            .filter(|scope| is_from_node() && scope.len() <= IDEMPOTENCY_KEY_BYTES_MAX);
-        let id = match (delivery, scope) {
-            (Some(_), _) => format!("outbox {key}"),
-            (None, Some(scope)) => format!("for {scope} {key}"),
-            (None, None) => format!("{} {key}", cx.on_behalf_of().unwrap_or_else(|| cx.caller())),
-        };
-        Ok(Some(Self { id, digest: request.digest(), is_delivery: delivery.is_some() }))
+        let of_caller = |key| format!("{} {key}", cx.on_behalf_of().unwrap_or_else(|| cx.caller()));
+        let is_awaited_by_entity = delivery.is_none() && scope.is_some_and(|it| it.starts_with(ENTITY_SCOPE));
+        Ok(key.or(delivery).map(|_| Self {
+            digest: request.digest(),
+            keyed: key.map(|key| scope.map_or_else(|| of_caller(key), |scope| format!("for {scope} {key}"))),
+            delivered: delivery.map(|id| format!("outbox {id}")),
+            of_node: key.filter(|_| is_awaited_by_entity).map(of_caller),
+        }))
+    }
+
+    /// Whether the call comes from an outbox.
+    pub(super) const fn is_delivery(&self) -> bool {
+        self.delivered.is_some()
     }
 
     /// Returns the result of an earlier call with this key, and restores its response metadata.
@@ -73,54 +79,73 @@ impl Once {
         entity: &Entity,
         cx: &Context,
     ) -> Result<Option<Result<RawReply, Failure>>, Failure> {
-        let unstored = entity.inner.lock().unstored.get(&self.id).cloned();
-        let stored = match unstored {
-            Some(bytes) => Some(bytes),
-            None => entity
-                .service
-                .table()?
-                .reply(&entity.key, &self.id)
-                .await
-                .map_err(|why| entity.service.read_failed(&why))?,
+        let (delivered, keyed, of_node) = tokio::try_join!(
+            biased;
+            find(entity, self.delivered.as_deref()),
+            find(entity, self.keyed.as_deref()),
+            find(entity, self.of_node.as_deref())
+        )?;
+        let of_node = of_node.filter(|reply| reply.digest == self.digest);
+        let Some(Reply { digest, result, metadata }) = delivered.or(keyed).or(of_node) else {
+            return Ok(None);
         };
-        let Some(stored) = stored else { return Ok(None) };
-        let damaged = || Failure::unknown(Reason::BadReply, "the stored reply is damaged");
-        let ([digest @ .., status], body) = stored.split_first_chunk::<9>().ok_or_else(damaged)?;
-        if u64::from_le_bytes(*digest) != self.digest {
+        if digest != self.digest {
             let detail = "the idempotency key was used for another method, other arguments or another \
                           encoding; use a new key for each operation";
             return Err(Failure::key_reused(detail));
         }
-        let mut result = RawReply::read(*status, stored.slice_ref(body)).map_err(|_malformed| damaged())?;
-        if let Ok(RawReply { status, body }) = &mut result
-            && *status & status::NOTED != 0
-        {
-            let metadata = notes::take(body)?;
-            *status ^= status::NOTED;
-            if let Some(buffer) = cx.head().labels.response_metadata() {
-                buffer.write(|written| *written = metadata);
-            }
+        if let Some(buffer) = cx.head().labels.response_metadata() {
+            buffer.write(|written| *written = metadata);
         }
-        Ok(Some(result))
+        Ok(Some(if self.is_delivery() { Ok(acknowledgement(Some(&result))) } else { result }))
     }
 
-    /// Encodes the result of the call. A one-way send has none.
-    pub(super) fn store(
+    /// Returns the replies to store, and reduces the result for an outbox. A one-way send has no result.
+    pub(super) fn finish(
         self,
-        result: Option<&Result<RawReply, Failure>>,
+        result: Option<&mut Result<RawReply, Failure>>,
         cx: &Context,
         now: u64,
-    ) -> StoredReply {
-        let metadata = cx.head().labels.response_metadata().and_then(|buffer| buffer.copy());
-        let (status, body): (u8, Bytes) = match (result, metadata) {
-            (None, _) => (status::VALUE, Bytes::new()),
-            (Some(Err(failure)), _) => (status::FAILURE, failure_code::encode(failure).into()),
-            (Some(Ok(reply)), None) => (reply.status, reply.body.clone()),
-            (Some(Ok(reply)), Some(it)) => (reply.status | status::NOTED, notes::put(it, &reply.body).into()),
+    ) -> Vec<StoredReply> {
+        let store = |id: String, result, retention| {
+            let metadata = cx.head().labels.response_metadata().and_then(|buffer| buffer.copy());
+            let reply = Reply { digest: self.digest, result, metadata: metadata.unwrap_or_default() };
+            StoredReply { bytes: reply.encode(cx.key(), &id), id, expires: now + millis(retention) }
         };
-        let retention = if self.is_delivery { DELIVERY_RETENTION } else { KEY_RETENTION };
-        let bytes = [&self.digest.to_le_bytes()[..], &[status], &body].concat().into();
-        StoredReply { id: self.id, expires: now + millis(retention), bytes }
+        let whole = || result.as_deref().cloned().unwrap_or_else(|| Ok(acknowledgement(None)));
+        let mut stored = Vec::from_iter(self.keyed.map(|id| store(id, whole(), KEY_RETENTION)));
+        if let Some(id) = self.delivered {
+            let reduced = Ok(acknowledgement(result.as_deref()));
+            result.into_iter().for_each(|result| result.clone_from(&reduced));
+            stored.push(store(id, reduced, DELIVERY_RETENTION));
+        }
+        stored
+    }
+}
+
+async fn find(entity: &Entity, id: Option<&str>) -> Result<Option<Reply>, Failure> {
+    let (Entity { service, key, .. }, Some(id)) = (entity, id) else { return Ok(None) };
+    let unstored = entity.inner.lock().unstored.get(id).cloned();
+    let stored = match unstored {
+        Some(bytes) => Some(bytes),
+        None => service.table()?.reply(key, id).await.map_err(|why| service.read_failed(&why))?,
+    };
+    let damaged = || {
+        let why = "a stored reply is damaged; its call has taken effect".to_owned();
+        service.status.set_unreadable(key, Some(&why));
+        Failure::unknown(Reason::BadReply, why)
+    };
+    stored.map(|stored| Reply::decode(key, id, &stored).ok_or_else(damaged)).transpose()
+}
+
+/// Drops all but a short error of the service. An outbox ignores the response, and would repeat its call forever
+/// if that were too large or could not be encoded.
+fn acknowledgement(result: Option<&Result<RawReply, Failure>>) -> RawReply {
+    match result {
+        Some(Ok(reply)) if !status::is_value(reply.status) && reply.body.len() <= ERROR_BYTES_MAX => {
+            reply.clone()
+        }
+        _ => RawReply { status: status::VALUE, body: Bytes::new() },
     }
 }
 

@@ -4,11 +4,12 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
 use tokio::time::sleep_until;
+use tokio_util::sync::CancellationToken;
 
 use super::{
     definition::{self, Definition, SCHEDULE_MARK, State, job_name},
-    entity::{Entity, Loaded},
-    outbox,
+    entity::{Entity, Inner, Loaded},
+    outbox, pause,
     record::{Record, Reminder},
     service::Service,
     store::{Action, Applied},
@@ -23,7 +24,7 @@ use crate::{
 /// The delay before a failed reminder runs again. It doubles with each failure.
 const REMINDER_BACKOFF_MIN: Duration = Duration::from_secs(1);
 /// Maximum delay before a failed reminder runs again.
-const REMINDER_BACKOFF_MAX: Duration = Duration::from_mins(5);
+pub(super) const REMINDER_BACKOFF_MAX: Duration = Duration::from_mins(5);
 /// How long the scanner leaves an entity with unreadable state alone.
 const UNREADABLE_BACKOFF: Duration = Duration::from_mins(1);
 
@@ -56,7 +57,7 @@ async fn run_as_turn<S: State>(job: &NamedJob<S>, state: &mut S, cx: &Context) -
     let Some(Ok(entity)) = Entity::of(cx) else { return Ok(()) };
     let turn = Turn::begin(entity, None);
     let result = entity.gate.within(job.job.run(state, cx)).await;
-    turn.finish(state, None, None).and(result)
+    turn.finish(state, None, Vec::new()).and(result)
 }
 
 /// Runs the reminders that are due, each as a turn.
@@ -65,33 +66,42 @@ pub(super) async fn run_reminders<S: State>(entity: &Arc<Entity>, state: &mut S,
     entity.inner.lock().timer = None;
     // Reminders that a job sets are due after `until`, so this loop ends.
     while !cx.core().is_discarded()
-        && let Some(name) = take_due(entity, until)
+        && let Some((name, cancel)) = take_due(entity, until)
     {
         let turn = Turn::begin(entity, Some(name.clone()));
         let result = match definition.jobs.get(job_name(&name)) {
-            Some(job) => entity.gate.within(job.job.run(state, cx)).await,
-            None => Err("this program has no job for it; add one with `.reminder`".to_owned()),
+            Some(job) => cancel.run_until_cancelled(entity.gate.within(job.job.run(state, cx))).await,
+            None => Some(Err("this program has no job for it; add one with `.reminder`".to_owned())),
         };
-        if result.is_ok() {
-            turn.remind_by_default(&name, definition.next_run(&name, entity.service.now().max(until)));
+        // An operator has cancelled the job, so its changes are dropped with the turn.
+        let Some((result, _)) = result.zip(entity.inner.lock().job.take()) else { return };
+        match &result {
+            Ok(()) => {
+                turn.remind_by_default(&name, definition.next_run(&name, entity.service.now().max(until)))
+            }
+            Err(why) => turn.record_error(why),
         }
         entity.inner.lock().next.is_changed = true;
-        if let Err(why) = turn.finish(state, None, None).and(result) {
+        if let Err(why) = turn.finish(state, None, Vec::new()).and(result) {
             cx.core().report_failed_job(&name, why);
         }
     }
     entity.set_timer(&mut entity.inner.lock());
 }
 
-/// Returns the name of a due reminder. It gets its backoff now, so that a panic postpones it too.
-fn take_due(entity: &Entity, until: u64) -> Option<String> {
-    let record = &mut entity.inner.lock().record;
+/// Returns the name of a due reminder, and the token that cancels its job. The reminder gets its backoff now, so
+/// that a panic postpones it too.
+fn take_due(entity: &Entity, until: u64) -> Option<(String, CancellationToken)> {
+    let Inner { record, job, .. } = &mut *entity.inner.lock();
     let name = record.next_reminder().filter(|(_, due)| *due <= until)?.0.to_owned();
     let reminder = record.reminders.get_mut(&name)?;
     let backoff =
         REMINDER_BACKOFF_MIN.saturating_mul(1 << reminder.failures.min(16)).min(REMINDER_BACKOFF_MAX);
-    *reminder = Reminder { due: until + millis(backoff), failures: reminder.failures.saturating_add(1) };
-    Some(name)
+    reminder.since.get_or_insert(reminder.due);
+    (reminder.due, reminder.failures) = (until + millis(backoff), reminder.failures.saturating_add(1));
+    let cancel = CancellationToken::new();
+    *job = Some((name.clone(), cancel.clone().drop_guard()));
+    Some((name, cancel))
 }
 
 impl<S: State> Load<S> {
@@ -104,6 +114,9 @@ impl<S: State> Load<S> {
         if let Some(until) = service.fenced.until(&key) {
             sleep_until(until).await;
         }
+        if service.pause.is_on() {
+            return Ok(Err(wait_out_pause(service, cx)));
+        }
         let claimed = service.queue.run(&key, Action::Claim).await;
         let Applied::Claimed(token, record) =
             claimed.map_err(|why| format!("the store is unavailable: {why}"))?
@@ -113,24 +126,41 @@ impl<S: State> Load<S> {
         let entity = Arc::new(Entity::new(Arc::clone(service), cx, token));
         let restored = restore(&entity, record.as_deref(), state);
         service.status.set_unreadable(&key, restored.as_ref().err());
-        Ok(restored.map(|()| entity).map_err(|why| {
+        if let Err(why) = restored {
             service.unreadable.add(&key, UNREADABLE_BACKOFF);
             let detail = format!("the stored state of `{key}` is unreadable, and stays unchanged: {why}");
             service
                 .status
                 .warn(|| tracing::error!(target: "qmesh::durable", service = &*service.name, "{detail}"));
-            Failure::not_executed(Reason::Incompatible, detail)
-        }))
+            return Ok(Err(Failure::not_executed(Reason::Incompatible, detail)));
+        }
+        // A pause that begins after this check finds the entity among the active ones.
+        service.active.insert(&entity);
+        if service.pause.is_on() {
+            return Ok(Err(wait_out_pause(service, cx)));
+        }
+        start_work(&entity);
+        Ok(Ok(entity))
     }
+}
+
+/// Returns the failure for the calls of a paused activation, and ends that activation with the pause.
+fn wait_out_pause(service: &Arc<Service>, cx: &Context) -> Failure {
+    let (paused, core) = (Arc::clone(service), Arc::clone(cx.core()));
+    cx.spawn(async move {
+        paused.pause.ended().await;
+        core.discard_now();
+    });
+    pause::failure(&service.name)
 }
 
 fn restore<S: State>(entity: &Arc<Entity>, stored: Option<&[u8]>, state: &mut S) -> Result<(), String> {
     let definition = definition_of::<S>(&entity.service);
-    let mut record = stored.map(Record::decode).transpose()?.unwrap_or_default();
+    let mut record = Record::of(&entity.key, stored)?;
     if let Some(bytes) = &record.state {
         *state = definition.decode(record.version, bytes)?;
     }
-    let baseline = definition::encode(state)?;
+    let baseline = definition::encode(state).map_err(|mistake| mistake.why)?;
     let count = record.reminders.len();
     record
         .reminders
@@ -145,12 +175,17 @@ fn restore<S: State>(entity: &Arc<Entity>, stored: Option<&[u8]>, state: &mut S)
     }
     let mut inner = entity.inner.lock();
     (inner.record, inner.baseline, inner.next.is_changed) = (record, baseline, is_changed);
+    Ok(())
+}
+
+/// Starts the timer and the deliveries of a record that was loaded or edited, and commits its changes.
+pub(super) fn start_work(entity: &Arc<Entity>) {
+    let mut inner = entity.inner.lock();
     entity.set_timer(&mut inner);
     outbox::start_deliveries(entity, &mut inner);
-    if is_changed {
+    if inner.next.is_changed {
         entity.commit(inner, None);
     }
-    Ok(())
 }
 
 impl<'a, S: State> Job<'a, S> for Load<S> {

@@ -2,7 +2,9 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
+use futures_util::FutureExt as _;
 use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
 
 use super::{
     entity::{Entity, Inner},
@@ -10,7 +12,7 @@ use super::{
 };
 use crate::{
     call::{Failure, Reason},
-    task,
+    events, task,
 };
 
 /// The metadata key of the id of a call from an outbox.
@@ -23,41 +25,39 @@ const OUTBOX_FULL_BYTES: usize = 4 << 20;
 const DELIVERY_BACKOFF_MIN: Duration = Duration::from_millis(50);
 /// Maximum delay after a failed delivery.
 const DELIVERY_BACKOFF_MAX: Duration = Duration::from_secs(10);
-/// A delivery that has failed for this long is reported as stuck.
-const STUCK_AFTER: Duration = Duration::from_secs(10);
-
-/// Withdraws the report of a stuck delivery when it is dropped.
-struct Stuck<'a>(&'a Entity);
+/// The attempts of a delivery are stored once it has failed for this long.
+const ATTEMPTS_STORED_AFTER: Duration = Duration::from_secs(1);
 
 pub(super) fn check_room(entity: &Entity) -> Result<(), Failure> {
     let record = &entity.inner.lock().record;
     if record.outbox.len() < OUTBOX_CALLS_MAX && record.outbox_bytes() < OUTBOX_FULL_BYTES {
         return Ok(());
     }
-    let detail =
-        format!("the outbox of `{}` is full; `qmesh doctor` shows a receiver that is stuck", entity.key);
+    let detail = format!("the outbox of `{}` is full; `qmesh state stuck` shows why", entity.key);
     Err(Failure::not_executed(Reason::Overloaded, detail))
 }
 
 /// Starts the first stored delivery to each receiver, unless it has started.
 pub(super) fn start_deliveries(entity: &Arc<Entity>, inner: &mut Inner) {
-    if inner.record.outbox.is_empty() {
+    if inner.record.outbox.is_empty() || entity.gate.store_failure().is_some() {
         return;
     }
     let (Some(core), stored) = (entity.core.upgrade(), entity.gate.stored()) else { return };
     let mut receivers = BTreeSet::new();
-    for delivery in inner.record.outbox.iter_mut().take_while(|delivery| delivery.turn <= stored) {
-        let Delivery { call, has_started, .. } = delivery;
-        if receivers.insert((call.service.clone(), call.key.clone())) && !std::mem::replace(has_started, true)
-        {
-            task::spawn_in(&core.tasks, deliver(Arc::clone(entity), delivery.clone()));
+    for delivery in inner.record.outbox.iter().take_while(|delivery| delivery.turn <= stored) {
+        let Delivery { id, call, .. } = delivery;
+        if receivers.insert((&call.service, &call.key)) && !inner.deliveries.contains_key(id) {
+            let (cancel, delivering) =
+                (CancellationToken::new(), deliver(Arc::clone(entity), delivery.clone()));
+            inner.deliveries.insert(id.clone(), cancel.clone().drop_guard());
+            task::spawn_in(&core.tasks, cancel.run_until_cancelled_owned(Box::pin(delivering)).map(drop));
         }
     }
 }
 
 async fn deliver(entity: Arc<Entity>, Delivery { id, call, retries_errors, .. }: Delivery) {
     let (service, key, since) = (&entity.service, &*entity.key, Instant::now());
-    let (mut backoff, mut stuck) = (DELIVERY_BACKOFF_MIN, None);
+    let mut backoff = DELIVERY_BACKOFF_MIN;
     loop {
         let why = match service.deliveries.call(&service.node, &call, (DELIVERY_ID, &id)).await {
             Ok(Ok(())) => break,
@@ -74,28 +74,27 @@ async fn deliver(entity: Arc<Entity>, Delivery { id, call, retries_errors, .. }:
             Ok(Err(error)) => format!("{}/{}: {error}", call.service, call.method),
             Err(failure) => failure.to_string(),
         };
-        if since.elapsed() >= STUCK_AFTER {
-            stuck.get_or_insert_with(|| Stuck(&entity));
-            service.status.set_stuck(key, Some(&why));
-            // Check the claim, since an operator may have deleted the entity.
-            entity.commit(entity.inner.lock(), None);
-        }
+        record_failure(&entity, &id, &why, since.elapsed() >= ATTEMPTS_STORED_AFTER);
         sleep(backoff.mul_f64(service.node.random().share(0.5..1.0))).await;
         backoff = (backoff * 2).min(DELIVERY_BACKOFF_MAX);
-        if entity.gate.store_failure().is_some() {
-            return;
-        }
     }
-    drop(stuck);
     let mut inner = entity.inner.lock();
     inner.record.outbox.retain(|delivery| delivery.id != id);
+    inner.deliveries.remove(&id);
     inner.next.is_changed = true;
     start_deliveries(&entity, &mut inner);
     entity.commit(inner, None);
 }
 
-impl Drop for Stuck<'_> {
-    fn drop(&mut self) {
-        self.0.service.status.set_stuck(&self.0.key, None);
+fn record_failure(entity: &Arc<Entity>, id: &str, why: &str, is_stored: bool) {
+    let mut inner = entity.inner.lock();
+    let Some(delivery) = inner.record.outbox.iter_mut().find(|delivery| delivery.id == id) else { return };
+    delivery.failures = Some(delivery.failures.unwrap_or(0).saturating_add(1));
+    delivery.error = Some(events::why(why));
+    if is_stored {
+        entity.service.suspects.add(&entity.key);
+        // The commit also ends the delivery if the activation has been fenced.
+        inner.next.is_changed = true;
+        entity.commit(inner, None);
     }
 }

@@ -15,7 +15,7 @@ use crate::{
 const FORMAT: u8 = 1;
 const HEAD_BYTES: usize = 9;
 /// The due time of an entity with an outbox. It is constant, so that the store's index rarely changes.
-const DUE_NOW: u64 = 1;
+pub(super) const DUE_NOW: u64 = 1;
 /// The latest due time, at the end of the year 9999.
 pub(super) const DUE_MAX: u64 = 253_402_300_799_999;
 
@@ -30,14 +30,23 @@ pub(super) struct Record {
     pub(super) reminders: BTreeMap<String, Reminder>,
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
     pub(super) outbox: VecDeque<Delivery>,
+    /// The hash of the entity's key. Records of commit a7e3c939 have none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    key_hash: Option<u64>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Reminder {
     /// In Unix milliseconds.
     pub(super) due: u64,
     /// The number of runs that did not succeed.
     pub(super) failures: u32,
+    /// The due time of the first of those runs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) since: Option<u64>,
+    /// Why the last run failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) error: Option<String>,
 }
 
 /// A call in the outbox.
@@ -51,8 +60,12 @@ pub(super) struct Delivery {
     /// The turn that must be stored before the call leaves. 0 after a load.
     #[serde(skip)]
     pub(super) turn: u64,
-    #[serde(skip)]
-    pub(super) has_started: bool,
+    /// The number of failed attempts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) failures: Option<u32>,
+    /// Why the last attempt failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) error: Option<String>,
 }
 
 impl Record {
@@ -69,7 +82,17 @@ impl Record {
         Ok(Some(bytes.into()))
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Result<Self, String> {
+    /// Reads what the store has for a key.
+    pub(super) fn of(key: &str, stored: Option<&[u8]>) -> Result<Self, String> {
+        let (mut record, hash) =
+            (stored.map(Self::decode).transpose()?.unwrap_or_default(), xxh3_64(key.as_bytes()));
+        if *record.key_hash.get_or_insert(hash) != hash {
+            return Err("its record belongs to another key; import a backup".to_owned());
+        }
+        Ok(record)
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self, String> {
         match bytes.split_first_chunk::<HEAD_BYTES>() {
             Some(([FORMAT, checksum @ ..], body)) if u64::from_le_bytes(*checksum) == xxh3_64(body) => {
                 Codec::MessagePack.decode(body).map_err(|why| format!("its record is malformed: {why}"))
@@ -97,18 +120,44 @@ impl Record {
 
 impl Reminder {
     pub(super) fn at(due: u64) -> Self {
-        Self { due: due.clamp(DUE_NOW, DUE_MAX), failures: 0 }
+        Self { due: due.clamp(DUE_NOW, DUE_MAX), failures: 0, since: None, error: None }
     }
 }
 
-/// Parses arbitrary bytes as a record, and as a record's body.
+impl Delivery {
+    pub(super) fn new(call: DeferredCall, retries_errors: bool, now: u64, random: u64) -> Self {
+        let id = format!("{now:011x}{random:016x}");
+        Self { id, call, retries_errors, turn: 0, failures: None, error: None }
+    }
+
+    /// When the call was made. Its id starts with that time.
+    pub(super) fn since(&self) -> u64 {
+        self.id.get(..11).and_then(|time| u64::from_str_radix(time, 16).ok()).unwrap_or(0)
+    }
+}
+
+/// Parses arbitrary bytes as a record, as a record's body, and as a stored reply.
 #[cfg(any(test, feature = "__fuzzing"))]
 pub(crate) fn fuzz(bytes: &[u8]) {
+    drop(super::stored_reply::Reply::decode("key", "id", &Bytes::copy_from_slice(bytes)));
     for bytes in [bytes, &[&[FORMAT][..], &xxh3_64(bytes).to_le_bytes(), bytes].concat()] {
         if let Ok(record) = Record::decode(bytes)
             && let Some(encoded) = record.encode().expect("a decoded record can be encoded")
         {
             assert_eq!(Record::decode(&encoded), Ok(record));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_is_unreadable_under_another_key() {
+        let record = Record { state: Some(Bytes::from_static(b"\x07")), ..Record::of("ada", None).unwrap() };
+        let stored = record.encode().unwrap();
+        assert_eq!(Record::of("ada", stored.as_deref()), Ok(record));
+        assert!(Record::of("adc", stored.as_deref()).unwrap_err().contains("another key"));
     }
 }

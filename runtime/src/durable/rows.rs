@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::entity::Entity;
+use super::{definition::Mistake, entity::Entity};
 use crate::{
     call::{Failure, Reason},
     service::Context,
@@ -15,6 +15,8 @@ use crate::{
 const ROW_ID_BYTES_MAX: usize = 1024;
 /// Maximum size of a row's content.
 const ROW_CONTENT_BYTES_MAX: usize = 4 << 20;
+/// The bytes of a row that `qmesh state show` prints.
+const PREVIEW_BYTES: usize = 128;
 /// The rows per request to the store.
 const LOADED_PAGE_ROWS: usize = 2048;
 
@@ -31,9 +33,10 @@ impl Context {
     pub fn put_row(&self, id: &str, content: &[u8]) {
         self.with_effects(|effects, _| {
             if !(1..=ROW_ID_BYTES_MAX).contains(&id.len()) || content.len() > ROW_CONTENT_BYTES_MAX {
-                effects.mistake = Some(format!(
+                let why = format!(
                     "a row has an id of 1 to {ROW_ID_BYTES_MAX} bytes, and at most {ROW_CONTENT_BYTES_MAX} bytes"
-                ));
+                );
+ effects.mistake = Some(if id.is_empty() { Mistake::invalid(why) } else { Mistake::too_large(why) });
             }
             effects.rows.insert(id.to_owned(), Some([&checksum(id, content), content].concat().into()));
         });
@@ -82,11 +85,22 @@ fn checksum(id: &str, content: &[u8]) -> [u8; 8] {
     xxh3_64_with_seed(content, xxh3_64(id.as_bytes())).to_le_bytes()
 }
 
+fn content<'a>(id: &str, stored: &'a [u8]) -> Option<&'a [u8]> {
+    let (sum, content) = stored.split_first_chunk()?;
+    (*sum == checksum(id, content)).then_some(content)
+}
+
+/// Describes a stored row for operators: its size, and its start with all but printable ASCII escaped.
+pub(super) fn preview(id: &str, stored: &[u8]) -> String {
+    let Some(content) = content(id, stored) else { return "damaged".to_owned() };
+    format!("{} bytes: {}", content.len(), content[..content.len().min(PREVIEW_BYTES)].escape_ascii())
+}
+
 /// Returns the content of a stored row.
 fn verify(entity: &Entity, id: &str, stored: &Bytes) -> Result<Bytes, Failure> {
-    match stored.split_first_chunk() {
-        Some((sum, content)) if *sum == checksum(id, content) => Ok(stored.slice_ref(content)),
-        _ => {
+    match content(id, stored) {
+        Some(content) => Ok(stored.slice_ref(content)),
+        None => {
             let why = format!("its row {id:?} has a wrong checksum; import a backup");
             entity.service.status.set_unreadable(&entity.key, Some(&why));
             Err(Failure::not_executed(Reason::Incompatible, why))

@@ -2,12 +2,14 @@
 
 use std::{convert::Infallible, time::Duration};
 
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::{
     entity::LOOKAHEAD_MS,
+    record::DUE_NOW,
     service::Service,
     store::{StoreError, Table},
+    stuck::OVERDUE_MS,
 };
 
 /// How often each instance looks for due reminders and undelivered outboxes.
@@ -16,10 +18,17 @@ const SCAN_INTERVAL: Duration = Duration::from_secs(1);
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
 /// The rows per request to the store.
 const PAGE_ROWS: usize = 1024;
-/// The scanner pauses while the service has this many queued wake-ups, so that a backlog leaves room for callers.
-const QUEUED_MAX: usize = 512;
-/// How often a paused scanner checks that number.
+/// After this many wake-ups the scanner waits for them to start, so that a backlog leaves room for callers.
+const WAKE_BATCH: usize = 512;
+/// It waits at most this long, so that entities that are slow to start delay no others.
+const WAKE_BATCH_WAIT: Duration = Duration::from_millis(250);
+/// The scanner adds no batch while the service has this many queued wake-ups.
+const QUEUED_MAX: usize = 16_384;
+/// How often a waiting scanner checks the wake-ups.
 const QUEUE_CHECK: Duration = Duration::from_millis(2);
+/// No reply expires for this long after a start or a pause. Senders then repeat their calls, however long the
+/// outage has lasted and however old a restored backup is.
+const EXPIRY_GRACE: Duration = Duration::from_mins(10);
 
 pub(super) async fn wake_due_entities(service: &Service, table: &dyn Table) -> Infallible {
     loop {
@@ -34,16 +43,22 @@ pub(super) async fn wake_due_entities(service: &Service, table: &dyn Table) -> I
 
 async fn scan(service: &Service, table: &dyn Table) -> Result<(), StoreError> {
     let Service { node, name, .. } = service;
-    let (mut after, until) = ((0, String::new()), service.now() + LOOKAHEAD_MS);
-    while !node.is_draining() {
-        let mut page = table.due((after.0, &after.1), until, PAGE_ROWS).await?;
+    let (mut after, now, mut batch) = ((0, String::new()), service.now(), Vec::new());
+    service.follow_pause(table).await?;
+    while !node.is_draining() && !service.pause.is_on() {
+        let mut page = table.due((after.0, &after.1), now + LOOKAHEAD_MS, PAGE_ROWS).await?;
         let owners = node.key_owners(&node.snapshot(), name);
-        for (_, key) in &page {
-            if owners.of(key) == Some(node.id()) && service.unreadable.until(key).is_none() {
-                while service.waking.lock().len() >= QUEUED_MAX {
-                    sleep(QUEUE_CHECK).await;
-                }
-                service.wake(key);
+        for (due, key) in page.iter().filter(|(_, key)| owners.of(key) == Some(node.id())) {
+            if *due != DUE_NOW && due.saturating_add(OVERDUE_MS) < now {
+                service.suspects.add_late(key);
+            }
+            // An entity sets its own timer at the end of a turn.
+            let is_in_turn = service.active.get(key).is_some_and(|it| it.inner.lock().effects.is_some());
+            if !is_in_turn && service.unreadable.until(key).is_none() && service.wake(key) {
+                batch.push(key.clone());
+            }
+            if batch.len() == WAKE_BATCH {
+                wait_for_start(service, std::mem::take(&mut batch)).await;
             }
         }
         let Some(last) = page.pop().filter(|_| page.len() + 1 == PAGE_ROWS) else { break };
@@ -52,12 +67,27 @@ async fn scan(service: &Service, table: &dyn Table) -> Result<(), StoreError> {
     Ok(())
 }
 
+async fn wait_for_start(service: &Service, mut keys: Vec<String>) {
+    let deadline = Instant::now() + WAKE_BATCH_WAIT;
+    let mut must_wait = || {
+        let waking = service.waking.lock();
+        keys.retain(|key| waking.contains(&**key));
+        waking.len() >= QUEUED_MAX || (!keys.is_empty() && Instant::now() < deadline)
+    };
+    while must_wait() {
+        sleep(QUEUE_CHECK).await;
+    }
+}
+
 pub(super) async fn expire_replies(service: &Service, table: &dyn Table) -> Infallible {
+    let started = Instant::now();
     loop {
-        match table.expire(service.now(), PAGE_ROWS).await {
-            Ok(PAGE_ROWS) => continue,
-            Ok(_) => {}
-            Err(error) => service.status.fail(&error),
+        if service.pause.last_seen().map_or(started, |seen| seen.max(started)).elapsed() >= EXPIRY_GRACE {
+            match table.expire(service.now(), PAGE_ROWS).await {
+                Ok(PAGE_ROWS) => continue,
+                Ok(_) => {}
+                Err(error) => service.status.fail(&error),
+            }
         }
         sleep(EXPIRY_INTERVAL).await;
     }

@@ -12,6 +12,7 @@ use super::{
     jobs, scanner,
     service::Service,
     store::{Place, Store},
+    stuck,
     waker::{self, Waker, WrapWake},
 };
 use crate::{
@@ -46,9 +47,9 @@ impl<C: Serve<S>, S: State> Server<C, S> {
     ///
     /// - A returned `Err` commits too. A panic stores nothing, and the entity is loaded again.
     /// - A call that a handler awaits is made before the handler's own commit, and may be repeated.
-    /// - Changes through `&self` are not stored. `#[serde(skip)]` fields have their default after a load, and a
-    ///   [`started`](Self::started) job can fill them. A job that needs a captured value is a plain closure
-    ///   that returns `std::future::ready(())`.
+    /// - Changes through `&self` are not stored. `#[serde(skip)]` fields have their default after a load, even
+    ///   if the factory sets them. Pass clients and settings to [`dependency`](Self::dependency) instead.
+    /// - Each changed state is decoded once before it is stored. If that fails, so does the call.
     /// - The encoded state has at most 1 MiB, beside its [rows](crate::Context::put_row). It is stored from its first change, so the factory must be
     ///   deterministic.
     /// - Only a handler's own calls wait for earlier commits. Spawned tasks and items of an upload do not.
@@ -178,6 +179,9 @@ fn start<C: Serve<S>, S: State>(server: Server<C, S>, host: Arc<dyn Host>) -> Sp
         deliveries: Default::default(),
         fenced: Default::default(),
         unreadable: Default::default(),
+        active: Default::default(),
+        pause: Default::default(),
+        suspects: Default::default(),
     });
     slot.get_or_init(|| Arc::clone(&service));
     jobs::wrap(&service, server.lifecycle_mut());
@@ -243,6 +247,7 @@ async fn run(
     if let Some(record) = record {
         guard.remember(record).await.map_err(unusable)?;
     }
+    service.follow_pause(&*table).await.map_err(|why| format!("its store cannot be read: {why}"))?;
     *service.table.lock() = Some(Arc::clone(&table));
     let (_open, writer) = (OpenTable(service), service.queue.open());
     let conflict = async {
@@ -258,6 +263,7 @@ async fn run(
         result = entities => result,
         never = scanner::wake_due_entities(service, &*table) => match never {},
         never = scanner::expire_replies(service, &*table) => match never {},
+        never = stuck::report(service, &*table) => match never {},
         result = conflict => result,
         refusal = guard.watch_owner(StoreId(table.id()), &table) => Err(unusable(refusal)),
     }

@@ -3,21 +3,29 @@
 use std::{
     any::Any,
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, OnceLock, atomic::AtomicU64},
+    sync::{
+        Arc, OnceLock, Weak,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{
-    store::{StoreError, Table},
+    entity::Entity,
+    pause::{self, Pause},
+    store::{Action, Applied, StoreError, Table, Write},
+    stuck::Suspects,
     waker::Waker,
     writer::Queue,
 };
 use crate::{
-    call::{Failure, Reason},
+    call::{Failure, Outcome, Reason},
     client::DeferredCalls,
+    contract::{Code, Status},
     node::NodeInner,
     service::StoreStatus,
 };
@@ -49,7 +57,14 @@ pub(super) struct Service {
     pub(super) fenced: Backoffs,
     /// The keys that the scanner skips.
     pub(super) unreadable: Backoffs,
+    pub(super) active: Active,
+    pub(super) pause: Pause,
+    pub(super) suspects: Suspects,
 }
+
+/// The latest activation of each loaded entity.
+#[derive(Default)]
+pub(super) struct Active(Mutex<BTreeMap<Arc<str>, Weak<Entity>>>);
 
 /// The only queued wake-up of an entity.
 pub(super) struct Wake {
@@ -80,13 +95,78 @@ impl Service {
         Failure::not_executed(Reason::Unavailable, detail)
     }
 
-    pub(super) fn wake(&self, key: &str) {
+    /// Reads whether the service is paused, and stops its entities if so.
+    pub(super) async fn follow_pause(&self, table: &dyn Table) -> Result<(), StoreError> {
+        self.pause.read(table).await?;
+        self.status.update(|report| report.is_paused = self.pause.is_on());
+        if self.pause.is_on() {
+            self.active.stop_all(&pause::failure(&self.name).with_outcome(Outcome::Unknown));
+        }
+        Ok(())
+    }
+
+    pub(super) fn owns(&self, key: &str) -> bool {
+        self.node.key_owners(&self.node.snapshot(), &self.name).of(key) == Some(self.node.id())
+    }
+
+    /// Changes a stored record for an operator, and fences the entity's activation.
+    pub(super) async fn edit(
+        &self,
+        key: &str,
+        change: impl FnOnce(Option<Bytes>) -> Result<Write, Status>,
+    ) -> Result<(), Status> {
+        let key = Arc::from(key);
+        let busy = || Status::new(Code::Aborted, "the entity was activated during the change; try again");
+        let Applied::Claimed(token, record) =
+            self.queue.run(&key, Action::Claim).await.map_err(unavailable)?
+        else {
+            return Err(busy());
+        };
+        self.edits.fetch_add(1, Relaxed);
+        let written = change(record).map(|write| self.queue.run(&key, Action::Write(token, write)));
+        drop(self.queue.run(&key, Action::Release(token)));
+        if let Some(entity) = self.active.get(&key) {
+            entity.stop(Failure::unknown(Reason::Unavailable, "an operator has changed the entity"));
+        }
+        (written?.await.map_err(unavailable)? == Applied::Done).then_some(()).ok_or_else(busy)
+    }
+
+    /// Queues a wake-up. Returns `false` if the entity already has one.
+    pub(super) fn wake(&self, key: &str) -> bool {
         let key = Arc::<str>::from(key);
         let is_new = self.waking.lock().insert(Arc::clone(&key));
         let wake = is_new.then(|| Wake { key, waking: Arc::clone(&self.waking) });
         if let Some((waker, wake)) = self.waker.get().zip(wake) {
             waker.wake(wake);
         }
+        is_new
+    }
+}
+
+/// The status for an operator whose request the store has failed.
+pub(super) fn unavailable(why: impl std::fmt::Display) -> Status {
+    Status::new(Code::Unavailable, why.to_string())
+}
+
+impl Active {
+    pub(super) fn insert(&self, entity: &Arc<Entity>) {
+        self.0.lock().insert(Arc::clone(&entity.key), Arc::downgrade(entity));
+    }
+
+    pub(super) fn get(&self, key: &str) -> Option<Arc<Entity>> {
+        self.0.lock().get(key)?.upgrade()
+    }
+
+    pub(super) fn forget_if_ended(&self, key: &str) {
+        let mut entities = self.0.lock();
+        if entities.get(key).is_some_and(|entity| entity.strong_count() == 0) {
+            entities.remove(key);
+        }
+    }
+
+    pub(super) fn stop_all(&self, failure: &Failure) {
+        let entities = Vec::from_iter(self.0.lock().values().filter_map(Weak::upgrade));
+        entities.into_iter().for_each(|entity| entity.stop(failure.clone()));
     }
 }
 

@@ -35,7 +35,7 @@ pub struct Place<'a> {
 }
 
 /// The entities of one service. Its methods run concurrently, and must time out by themselves. All times are
-/// Unix milliseconds.
+/// Unix milliseconds. The empty key belongs to the service itself, and is stored like any other.
 #[async_trait]
 pub trait Table: Send + Sync + 'static {
     /// Identifies the data. Instances with different ids refuse to share the service, and the lower id wins.
@@ -82,7 +82,7 @@ pub trait Table: Send + Sync + 'static {
     /// Deletes up to `limit` replies that expired before `now`, and returns their number.
     async fn expire(&self, now: u64, limit: usize) -> Result<usize, StoreError>;
 
-    /// Sends all rows of one snapshot.
+    /// Sends all rows of one snapshot, which is fixed before the first row is sent.
     async fn export(&self, rows: &Sender<Row>) -> Result<(), StoreError>;
 
     /// Replaces all rows atomically, and invalidates all tokens. Changes nothing if the stream fails.

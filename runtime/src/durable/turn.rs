@@ -1,17 +1,20 @@
 //! A turn: one `&mut self` call or job, whose changes commit together or not at all.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, thread};
 
 use bytes::Bytes;
 
 use super::{
-    definition::{self, State},
+    definition::{self, Mistake, State},
     entity::{Effects, Entity, Inner},
     held::HeldReply,
     record::{Delivery, Record, Reminder},
     store::StoredReply,
 };
-use crate::call::{Failure, Reason, inherited};
+use crate::{
+    call::{Failure, Reason, inherited},
+    events,
+};
 
 /// Maximum reminders of one entity. A call that exceeds it fails, and changes nothing.
 const REMINDERS_MAX: usize = 256;
@@ -39,6 +42,16 @@ impl<'a> Turn<'a> {
         }
     }
 
+    /// Records why the turn's reminder, if any, has failed.
+    pub(super) fn record_error(&self, why: &str) {
+        let Inner { record, effects, .. } = &mut *self.entity.inner.lock();
+        let name = effects.as_ref().and_then(|effects| effects.reminder.as_ref());
+        if let Some(reminder) = name.and_then(|name| record.reminders.get_mut(name)) {
+            reminder.error = Some(events::why(why));
+            self.entity.service.suspects.add(&self.entity.key);
+        }
+    }
+
     /// Adds the turn's changes to the entity's next commit, which releases `reply`.
     ///
     /// # Errors
@@ -47,26 +60,37 @@ impl<'a> Turn<'a> {
         self,
         state: &S,
         reply: Option<HeldReply>,
-        stored: Option<StoredReply>,
+        stored: Vec<StoredReply>,
     ) -> Result<(), String> {
-        self.finish_encoded(definition::encode(state), reply, stored)
+        let encoded = definition::encode(state).and_then(|bytes| {
+            if self.stores(&bytes) {
+                definition::read_back::<S>(&bytes)?;
+            }
+            Ok(bytes)
+        });
+        self.finish_encoded(encoded, reply, stored)
+    }
+
+    fn stores(&self, state: &Bytes) -> bool {
+        let inner = self.entity.inner.lock();
+        inner.effects.as_ref().is_some_and(|effects| stores_state(&inner, effects, state))
     }
 
     fn finish_encoded(
         mut self,
-        state: Result<Bytes, String>,
+        state: Result<Bytes, Mistake>,
         reply: Option<HeldReply>,
-        stored: Option<StoredReply>,
+        stored: Vec<StoredReply>,
     ) -> Result<(), String> {
         let entity = self.entity;
         let mut inner = entity.inner.lock();
         let effects = inner.effects.take().unwrap_or_default();
         let state = match state.and_then(|state| check(&inner.record, &effects).map(|()| state)) {
             Ok(state) => state,
-            Err(why) => {
+            Err(mistake) => {
                 inner.effects = Some(effects);
                 drop(inner);
-                return Err(self.reject(&why, reply));
+                return Err(self.reject(mistake, reply));
             }
         };
         if effects.deletes {
@@ -76,8 +100,8 @@ impl<'a> Turn<'a> {
         self.is_finished = true;
         apply(&mut inner, effects, (entity.service.version, state), turn);
         entity.set_timer(&mut inner);
-        let has_output = reply.is_some() || stored.is_some();
-        if let Some(stored) = stored {
+        let has_output = reply.is_some() || !stored.is_empty();
+        for stored in stored {
             inner.unstored.insert(stored.id.clone(), stored.bytes.clone());
             inner.next.replies.push(stored);
         }
@@ -91,13 +115,14 @@ impl<'a> Turn<'a> {
     }
 
     #[cold]
-    fn reject(self, why: &str, reply: Option<HeldReply>) -> String {
+    fn reject(self, Mistake { reason, why }: Mistake, reply: Option<HeldReply>) -> String {
         let why = format!("the handler ran, but nothing was stored: {why}");
         let (service, key) = (&*self.entity.service.name, &*self.entity.key);
         self.entity.service.status.warn(|| tracing::warn!(target: "qmesh::durable", service, key, "{why}"));
-        inherited::failed(Reason::TooLarge);
+        self.record_error(&why);
+        inherited::failed(reason);
         if let Some(reply) = reply {
-            reply.release(Err(Failure::unknown(Reason::TooLarge, &*why)));
+            reply.release(Err(Failure::unknown(reason, &*why)));
         }
         why
     }
@@ -107,6 +132,9 @@ impl Drop for Turn<'_> {
     fn drop(&mut self) {
         if self.is_finished {
             return;
+        }
+        if thread::panicking() {
+            self.record_error("the job panicked");
         }
         self.entity.discard();
         self.entity
@@ -121,23 +149,31 @@ impl Drop for Turn<'_> {
     }
 }
 
-fn check(record: &Record, effects: &Effects) -> Result<(), String> {
+fn check(record: &Record, effects: &Effects) -> Result<(), Mistake> {
     effects.mistake.clone().map_or(Ok(()), Err)?;
     if !effects.reminders.is_empty() {
         let kept = record.reminders.keys().filter(|name| !effects.reminders.contains_key(*name));
         let count = kept.count() + effects.reminders.values().flatten().count();
         if count > REMINDERS_MAX {
-            return Err(format!("the entity has {count} reminders, and the limit is {REMINDERS_MAX}"));
+            return Err(Mistake::too_large(format!(
+                "the entity has {count} reminders, and the limit is {REMINDERS_MAX}"
+            )));
         }
     }
     let added: usize = effects.deliveries.iter().map(|delivery| delivery.call.bytes()).sum();
     if added > 0 && added + record.outbox_bytes() > OUTBOX_BYTES_MAX {
-        return Err(format!("the outbox exceeds its limit of {OUTBOX_BYTES_MAX} bytes"));
+        return Err(Mistake::too_large(format!("the outbox exceeds its limit of {OUTBOX_BYTES_MAX} bytes")));
     }
     Ok(())
 }
 
+fn stores_state(Inner { record, baseline, .. }: &Inner, effects: &Effects, state: &Bytes) -> bool {
+    // An entity with rows has a record, so that it is listed and can be deleted.
+    !effects.deletes && (baseline != state || (record.state.is_none() && !effects.rows.is_empty()))
+}
+
 fn apply(inner: &mut Inner, effects: Effects, (version, state): (u32, Bytes), turn: u64) {
+    let stores_state = stores_state(inner, &effects, &state);
     let Effects { reminders, deliveries, rows, deletes, .. } = effects;
     let Inner { record, baseline, next, .. } = inner;
     next.is_changed |= deletes || !deliveries.is_empty() || !rows.is_empty();
@@ -153,8 +189,7 @@ fn apply(inner: &mut Inner, effects: Effects, (version, state): (u32, Bytes), tu
         (next.rows, next.clears_rows) = (BTreeMap::new(), true);
         return;
     }
-    // An entity with rows has a record, so that it is listed and can be deleted.
-    if *baseline != state || (record.state.is_none() && !rows.is_empty()) {
+    if stores_state {
         (record.version, record.state, next.is_changed) = (version, Some(state.clone()), true);
         *baseline = state;
     }

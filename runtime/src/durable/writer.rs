@@ -11,7 +11,10 @@ use std::{
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
-use super::store::{Action, Applied, Operation, StoreError, Table};
+use super::{
+    barrier::Barrier,
+    store::{Action, Applied, Operation, StoreError, Table},
+};
 use crate::service::StoreStatus;
 
 /// Maximum operations in one commit.
@@ -34,6 +37,7 @@ pub(super) struct Queue {
     /// `None` while no writer runs.
     waiting: Mutex<Option<VecDeque<Arc<dyn Source>>>>,
     added: Notify,
+    pub(super) barrier: Barrier,
 }
 
 /// A source with a fixed operation.
@@ -105,6 +109,7 @@ impl Writer<'_> {
             while self.0.is_empty() {
                 self.0.added.notified().await;
             }
+            let _pass = self.0.barrier.pass().await;
             let (operations, completions) = self.0.take();
             if operations.is_empty() {
                 continue;

@@ -41,4 +41,9 @@ pub(crate) struct StoreReport {
     pub(crate) unreadable: BTreeMap<String, String>,
     /// Some entities whose outbox is not being delivered, with the reasons.
     pub(crate) stuck: BTreeMap<String, String>,
+    /// Some entities with a reminder whose job fails, with the reasons.
+    pub(crate) failing: BTreeMap<String, String>,
+    /// Some entities with a reminder whose job has not finished long after its time.
+    pub(crate) overdue: BTreeMap<String, String>,
+    pub(crate) is_paused: bool,
 }

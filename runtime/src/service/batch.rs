@@ -128,7 +128,14 @@ impl Batch {
         let core = &self.scope.core;
         let handler = envelope.method().map(|method| {
             let (service, at) = (core.service_address(), core.address());
-            Handler { contract: &core.contract.name, method, service, at, number: 0 }
+            Handler {
+                contract: &core.contract.name,
+                method,
+                service,
+                at,
+                entity_id: core.entity_id(),
+                number: 0,
+            }
         });
         inherited.renew(handler, envelope.conditions.deadline, envelope.conditions.head.allowance);
         if self.may_be_observed() || !envelope.conditions.head.trace.is_undecided() {

@@ -28,7 +28,9 @@ use crate::{
     events::{self, MeshEvent},
     service::{
         AnyContract, ChangeSignal, Described, Host, Mailbox, OneWays, Replies, StateChanges,
+        actor::ServiceMessage,
         authorize::{Decision, Policies},
+        dependencies::Dependencies,
         keys::Keys,
     },
     task::{self, Tasks},
@@ -87,6 +89,7 @@ pub(crate) struct ServiceCore {
     pub(crate) callback: Option<CallbackId>,
     pub(crate) host: Arc<dyn Host>,
     pub(crate) policies: Policies,
+    pub(super) dependencies: Dependencies,
     /// The description of a service without a Rust contract.
     pub(super) described: Option<Arc<Described>>,
     /// The fields of the contract's types. Collected for the first call in JSON.
@@ -130,6 +133,8 @@ pub(super) struct EntityActivation {
     address: usize,
     /// The address of the entity's service, from [`ServiceCore::service_address`].
     service: usize,
+    /// See [`ServiceCore::entity_id`].
+    id: u64,
     is_discarded: AtomicBool,
     /// Whether the entity has read its epoch.
     pub(super) uses_epoch: AtomicBool,
@@ -366,6 +371,16 @@ impl Context {
         self.scope.core.host.name()
     }
 
+    /// The value of this type that the server got from [`Server::dependency`](crate::Server::dependency).
+    ///
+    /// # Panics
+    /// The server has no such value.
+    #[must_use]
+    #[track_caller]
+    pub fn dependency<T: Any>(&self) -> &T {
+        self.core().dependencies.get(&self.core().name)
+    }
+
     pub(crate) fn core(&self) -> &Arc<ServiceCore> {
         &self.scope.core
     }
@@ -516,9 +531,10 @@ impl ServiceCore {
     pub(super) fn of_entity(&self, key: &Arc<str>, epoch: u64) -> Self {
         let (address, [is_discarded, uses_epoch]) = (self.address_of(key), [false; 2].map(AtomicBool::new));
         let (key, service) = (Arc::clone(key), self.service_address());
-        let attachment = OnceLock::new();
+        let (id, attachment) =
+            (xxh3_64_with_seed(key.as_bytes(), xxh3_64(self.name.as_bytes())), OnceLock::new());
         let activation =
-            EntityActivation { key, epoch, address, service, is_discarded, uses_epoch, attachment };
+            EntityActivation { key, epoch, address, service, id, is_discarded, uses_epoch, attachment };
         Self {
             name: Arc::clone(&self.name),
             contract: self.contract,
@@ -526,6 +542,7 @@ impl ServiceCore {
             callback: None,
             host: Arc::clone(&self.host),
             policies: Policies::default(),
+            dependencies: self.dependencies.clone(),
             described: self.described.clone(),
             field_names: Arc::clone(&self.field_names),
             refusal_log: RateLimit::new(1, Duration::from_secs(1)),
@@ -550,6 +567,12 @@ impl ServiceCore {
         self.activation.as_ref().map(|activation| &activation.key)
     }
 
+    /// A hash of the service's name and the entity's key, or 0 if this is no entity. Stored replies contain it.
+    #[inline]
+    pub(crate) fn entity_id(&self) -> u64 {
+        self.activation.as_ref().map_or(0, |activation| activation.id)
+    }
+
     /// The slot for what a durable entity has loaded, if this is an entity.
     pub(crate) fn attachment(&self) -> Option<&OnceLock<Box<dyn Any + Send + Sync>>> {
         self.activation.as_ref().map(|activation| &activation.attachment)
@@ -570,6 +593,13 @@ impl ServiceCore {
         if let Some(activation) = &self.activation {
             activation.is_discarded.store(true, Release);
         }
+    }
+
+    /// Like [`discard`](Self::discard), but an idle entity does not wait for its next call.
+    pub(crate) fn discard_now(&self) {
+        self.discard();
+        let actor = self.actor.lock().clone();
+        let _is_active = actor.is_some_and(|actor| actor.cast(ServiceMessage::Work));
     }
 
     /// Whether this is an entity whose state is marked to be discarded.

@@ -123,7 +123,7 @@ struct ManagerSignals {
 
 impl EntityDefinition {
     /// Whether the entity has a `started` or `stopping` hook, and so is assumed to keep its state in a store.
-    /// Without a store, a reload would only lose the state in memory.
+    /// Any other entity may have its only copy in memory, so it reloads only if it was certainly active elsewhere.
     const fn has_store(&self) -> bool {
         self.lifecycle.started.is_some() || self.lifecycle.stopping.is_some()
     }

@@ -13,12 +13,12 @@ use crate::service::Context;
 /// [`Server::started`](crate::Server::started).
 ///
 /// A closure must annotate the types of both parameters, and cannot capture anything: `async |pad: &mut Pad,
-/// cx: &Context| { … }`. Have the factory put anything that the job needs into the state.
+/// cx: &Context| { … }`. Pass what the job needs to [`Server::dependency`](crate::Server::dependency).
 #[diagnostic::on_unimplemented(
     message = "this is not a job for a service with the state `{S}`",
     label = "not a job",
     note = "write `async fn job(&mut self, cx: &Context)` in `impl {S}`, or `async |state: &mut {S}, cx: &Context| {{ … }}`",
-    note = "an async closure that captures a value is not a job: have the factory put the value into the state",
+    note = "an async closure that captures a value is not a job: pass the value to `Server::dependency`",
     note = "a job returns `()` or `Result<(), E>` with `E: Display`"
 )]
 pub trait Job<'a, S: 'a>: Send + Sync {

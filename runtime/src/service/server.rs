@@ -172,6 +172,15 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
         self
     }
 
+    /// Shares a value, such as an HTTP client, with all handlers and jobs. They get it by its type from
+    /// [`Context::dependency`](crate::Context::dependency). It is no part of the state, so it survives restarts and
+    /// the loads of a [durable](Self::durable) entity. A second value of the same type replaces the first.
+    #[must_use]
+    pub fn dependency<T: Send + Sync + 'static>(mut self, value: T) -> Self {
+        self.settings.dependencies.set(value);
+        self
+    }
+
     /// Sets the maximum number of queued and running calls (default 1024, at least 1). Further calls wait up
     /// to 100 ms for a slot and are then rejected as *not executed*; one-way sends wait without a limit. If
     /// the service has [entities](Self::per_key), this is the maximum number of queued calls per entity.

@@ -1,6 +1,6 @@
 //! What a durable service knows about its store, for reports and metrics.
 
-use std::{collections::BTreeMap, fmt::Display, sync::Arc, time::Duration};
+use std::{fmt::Display, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -18,7 +18,7 @@ use crate::{
 
 /// How long a failure of the store stays in the report.
 const FAILURE_SHOWN: Duration = Duration::from_secs(10);
-/// Maximum unreadable entities in a report, and maximum stuck outboxes.
+/// Maximum unreadable entities in a report.
 const REPORTED_KEYS_MAX: usize = 8;
 
 #[derive(Debug)]
@@ -100,17 +100,11 @@ impl StoreStatus {
     }
 
     pub(crate) fn set_unreadable(&self, key: &str, why: Option<&String>) {
-        self.update(|report| set(&mut report.unreadable, key, why));
-    }
-
-    pub(crate) fn set_stuck(&self, key: &str, why: Option<&String>) {
-        self.update(|report| set(&mut report.stuck, key, why));
-    }
-}
-
-fn set(problems: &mut BTreeMap<String, String>, key: &str, why: Option<&String>) {
-    problems.remove(key);
-    if let Some(why) = why.filter(|_| problems.len() < REPORTED_KEYS_MAX) {
-        problems.insert(key.to_owned(), events::why(why.as_str()));
+        self.update(|StoreReport { unreadable, .. }| {
+            unreadable.remove(key);
+            if let Some(why) = why.filter(|_| unreadable.len() < REPORTED_KEYS_MAX) {
+                unreadable.insert(key.to_owned(), events::why(why.as_str()));
+            }
+        });
     }
 }

@@ -170,7 +170,8 @@ impl Head {
         let mut labels = Labels::new(metadata, key);
         // The caller is an entity. Record it as the `Waiter` of this call, for deadlock detection.
         if let Some(entity) = head.entity {
-            labels.set_waiter(Waiter { entity, work: EntityWork::of(head.entity_work), stopping_hook: None });
+            let work = EntityWork::of(head.entity_work);
+            labels.set_waiter(Waiter { entity, entity_id: 0, work, stopping_hook: None });
         }
         if head.takes_notes {
             labels.set_response_metadata(ResponseMetadataBuffer::for_peer(head.is_metered));

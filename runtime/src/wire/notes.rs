@@ -22,17 +22,20 @@ const NOTES_BYTES_MAX: usize = 16 * 1024;
 
 /// Prepends the response metadata to the body.
 pub(crate) fn put(notes: ResponseMetadata, body: &[u8]) -> Vec<u8> {
+    let mut bytes = to_wire(notes).encode_length_delimited_to_vec();
+    bytes.extend_from_slice(body);
+    bytes
+}
+
+pub(crate) fn to_wire(notes: ResponseMetadata) -> WireNotes {
     let entries =
         |list: Vec<(String, String)>| list.into_iter().map(|(key, value)| WireEntry { key, value }).collect();
-    let wire = WireNotes {
+    WireNotes {
         text: notes.text,
         code: notes.code.map_or(0, Code::number),
         headers: entries(notes.metadata.headers),
         trailers: entries(notes.metadata.trailers),
-    };
-    let mut bytes = wire.encode_length_delimited_to_vec();
-    bytes.extend_from_slice(body);
-    bytes
+    }
 }
 
 /// Takes the response metadata off the front of `body`.

@@ -8,7 +8,7 @@ use qmesh_store::encoding::append;
 use crate::mailbox::{
     Change, MailboxError, Message, Receipt,
     access::Rights,
-    entry::{Body, Entry, MessageState, append_sealed, checksum, encode_each},
+    entry::{Body, Entry, MessageState, append_sealed, checksum, encode_each, entity_of},
     instance::{Instance, unix_ms},
     instance_state::{Commit, InstanceState},
     limits::millis,
@@ -143,6 +143,7 @@ impl Submission<'_> {
                 sum: checksum(body),
                 damaged: false,
                 alone: false,
+                entity: entity_of(&sender, message),
             }
         };
         let entries = Vec::from_iter(messages.iter().zip(&self.bodies).map(entry));

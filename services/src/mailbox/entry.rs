@@ -1,6 +1,6 @@
 //! The encoding of stored rows: MessagePack with field names, specified in `docs/protocol/formats.md`.
 
-use std::sync::Arc;
+use std::{num::NonZeroU64, sync::Arc};
 
 use bytes::Bytes;
 pub(super) use qmesh_store::{
@@ -13,6 +13,9 @@ use crate::mailbox::{Dead, Envelope, Message, PAYLOAD_BYTES_MAX, Row, StoreError
 
 /// The content type of a dead letter whose payload is the raw bytes of a damaged message.
 const DAMAGED_TYPE: &str = "application/vnd.qmesh.damaged";
+
+/// The header with the id of the entity that sent a message.
+pub(super) const ENTITY_HEADER: &str = "qmesh-entity";
 
 /// The state of a message. An instance keeps the entries of all its messages in memory. Times are Unix
 /// milliseconds.
@@ -52,6 +55,9 @@ pub(super) struct Entry {
     /// attempt was never settled, since the message may have crashed its receiver.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) alone: bool,
+    /// The entity whose outbox sent the message. The id then belongs to it, and not to the sender.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) entity: Option<NonZeroU64>,
 }
 
 /// The queue that a message is in.
@@ -72,6 +78,12 @@ pub(super) enum MessageState {
 pub(super) struct Body<M> {
     pub(super) unix_ms: u64,
     pub(super) message: M,
+}
+
+/// The entity that a message names. Only a node can speak for one.
+pub(super) fn entity_of(sender: &str, message: &Message) -> Option<NonZeroU64> {
+    let id = message.headers.get(ENTITY_HEADER).filter(|_| sender.starts_with("node/"))?;
+    NonZeroU64::new(u64::from_str_radix(id, 16).ok()?)
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -139,8 +151,10 @@ mod tests {
             sum: checksum(&body),
             damaged: false,
             alone: true,
+            entity: NonZeroU64::new(7),
         };
-        let with_all_fields = Entry { damaged: true, ..entry.clone() };
+        // A damaged entry has no key.
+        let with_all_fields = Entry { damaged: true, key: None, ..entry.clone() };
         assert_eq!(
             decode::<Entry>(&seal(&with_all_fields)),
             Ok(with_all_fields),

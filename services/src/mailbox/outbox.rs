@@ -10,8 +10,8 @@ pub trait Outbox {
     /// Sends a message once the [durable](qmesh::Server::durable) entity's change has committed, and never
     /// otherwise. An entity's messages keep their order, and wait while a mailbox is full or unavailable.
     ///
-    /// The sender is the node that runs the entity. After a failover a message may be sent again, with the same
-    /// id but another sender.
+    /// The sender is the node that runs the entity. The header `qmesh-entity` identifies the entity, so that
+    /// the mailbox recognizes a repeated id after a failover too.
     ///
     /// # Errors
     /// [`MailboxError::Invalid`]. The message is not sent.
@@ -31,9 +31,18 @@ impl Outbox for Context {
         }
         let Message { recipient, id, payload, key, delay_ms, ttl_ms, content_type, headers, .. } = message;
         let (client, payload) = (self.client::<MessagesClient>(), Content::of(&payload));
-        let call =
-            client.send(recipient, payload, Some(id), key, delay_ms, ttl_ms, content_type, Some(headers));
-        call.after_commit_until_ok(self);
+        let call = client.send(
+            recipient,
+            payload,
+            Some(id.clone()),
+            key,
+            delay_ms,
+            ttl_ms,
+            content_type,
+            Some(headers),
+        );
+        // A call with an idempotency key names its entity.
+        call.idempotency_key(id).after_commit_until_ok(self);
         Ok(())
     }
 }

@@ -4,3 +4,4 @@
 pub mod account;
 pub mod broken;
 pub mod services;
+pub mod teller;

@@ -1,4 +1,6 @@
-//! Findings about durable services: conflicting or failing stores, unreadable state, and stuck outboxes.
+//! Findings about durable services: conflicting or failing stores, unreadable state, and stuck work.
+
+use std::collections::BTreeMap;
 
 use super::{Finding, MeshReports, duration_ms, list, warning};
 use crate::report::StoreReport;
@@ -9,7 +11,10 @@ const STALLED_MS: u64 = 3000;
 pub(super) fn find(mesh_reports: &MeshReports) -> Vec<Finding> {
     let stores =
         mesh_reports.by_node.iter().flat_map(|(node, about)| about.stores.iter().map(move |it| (node, it)));
-    stores.flat_map(|(node, (service, store))| of_store(node, service, store)).map(Finding::error).collect()
+    let findings = stores.flat_map(|(node, (service, store))| {
+        of_store(node, service, store).into_iter().map(Finding::error).chain(of_work(service, store))
+    });
+    findings.collect()
 }
 
 fn of_store(node: &str, service: &str, store: &StoreReport) -> Vec<Finding> {
@@ -34,15 +39,29 @@ fn of_store(node: &str, service: &str, store: &StoreReport) -> Vec<Finding> {
         let advice = format!("run a program that can read it; `qmesh state show {service} KEY` shows it");
         found.push(warning("state_unreadable", service, what, advice));
     }
-    if let Some((_, why)) = store.stuck.first_key_value() {
-        let keys = list(store.stuck.keys().map(String::as_str));
-        let what = format!("the outbox of {service} for {keys} is not being delivered: {why}");
-        found.push(warning(
-            "outbox_stuck",
-            service,
-            what,
-            "repair the receiver; the calls are stored and retried",
-        ));
+    if store.is_paused {
+        let what = format!("{service} is paused on {node}, so it runs no calls, reminders or outboxes");
+        let advice =
+            format!("repeat an interrupted `qmesh restore`; otherwise run `qmesh state resume {service}`");
+        found.push(warning("state_paused", service, what, advice));
     }
     found
+}
+
+fn of_work(service: &str, store: &StoreReport) -> impl Iterator<Item = Finding> {
+    let find = |kind, subject, problem, entities: &BTreeMap<String, String>| {
+        let (first, why) = entities.first_key_value()?;
+        let keys = list(entities.keys().map(String::as_str));
+        let what = format!("{subject} of {service} for {keys} {problem}; for {first}, {why}");
+        let advice = format!(
+            "repair the cause; `qmesh state stuck {service}` lists the work that you can retry or drop"
+        );
+        Some(warning(kind, service, what, advice))
+    };
+    let found = [
+        find("outbox_stuck", "the outbox", "is not being delivered", &store.stuck).map(Finding::error),
+        find("reminder_failing", "a reminder", "fails", &store.failing).map(Finding::error),
+        find("reminder_overdue", "a reminder", "is overdue", &store.overdue),
+    ];
+    found.into_iter().flatten()
 }

@@ -193,10 +193,8 @@ impl Activation {
         state: &mut Option<ServiceState>,
         message: ServiceMessage,
     ) -> Result<bool, ActorProcessingErr> {
-        if self.definition.has_store() {
-            // Wait while the entity's state may be stale.
-            self.signals.gate.pass(&*self.core.host).await;
-        }
+        // Wait while the entity's state may be stale.
+        self.signals.gate.pass(&*self.core.host).await;
         if self.core.is_discarded() {
             return Ok(true);
         }
@@ -255,7 +253,7 @@ impl Activation {
     /// Creates the [`Waiter`] that marks a job's calls as coming from this entity, for deadlock detection.
     fn waiter(&self, stopping_hook: Option<Arc<StoppingHook>>) -> Waiter {
         let work = if stopping_hook.is_some() { EntityWork::StoppingHook } else { EntityWork::Exclusive };
-        Waiter { entity: self.core.address() as u64, work, stopping_hook }
+        Waiter { entity: self.core.address() as u64, entity_id: self.core.entity_id(), work, stopping_hook }
     }
 
     /// Runs the `stopping` hook, unless calls are using the state. Returns whether the activation has

@@ -15,7 +15,10 @@ use crate::{
     codec::Codec,
     contract::{CallbackId, wrong_name},
     layer::Layers,
-    service::{AnyContract, Described, Endpoint, authorize::Policy, host::Host, warm_up::WarmUpHook},
+    service::{
+        AnyContract, Described, Endpoint, authorize::Policy, dependencies::Dependencies, host::Host,
+        warm_up::WarmUpHook,
+    },
     supervisor::RestartPolicy,
 };
 
@@ -41,6 +44,7 @@ pub(crate) struct Settings {
     pub(super) late_version: Option<Arc<OnceLock<String>>>,
     pub(super) weight: u32,
     pub(super) policies: Vec<Policy>,
+    pub(super) dependencies: Dependencies,
     pub(super) warm_up: Option<WarmUpHook>,
     pub(super) layers: Option<Layers>,
     /// Whether the service runs on one of the node's shards (threads with a single-threaded runtime).
@@ -135,6 +139,7 @@ impl Settings {
             late_version: None,
             weight: 1,
             policies: Vec::new(),
+            dependencies: Dependencies::default(),
             warm_up: None,
             layers: None,
             on_shard: false,

@@ -95,6 +95,7 @@ impl Definition {
             is_sequential: self.settings.is_sequential,
             has_pinned_caller: false.into(),
             policies: Policies::new([host.policies(), &self.settings.policies].concat()),
+            dependencies: self.settings.dependencies.clone(),
             described: self.settings.described.clone(),
             field_names: Arc::default(),
             host,

@@ -8,7 +8,7 @@ use crate::{
     Content,
     mailbox::{
         Dead, Envelope, MailboxError, Message, Row, Seq, Settings, Signature, StoreError,
-        entry::{Body, Entry, MessageState, checksum, encode, envelope, seal, unseal},
+        entry::{Body, Entry, MessageState, checksum, encode, entity_of, envelope, seal, unseal},
         mailbox_state::SETTINGS,
         names::{Name, Side},
     },
@@ -231,6 +231,7 @@ impl MessageRecord {
             sum: checksum(&body),
             damaged: false,
             alone: false,
+            entity: entity_of(&self.sender, message),
         };
         let row = Row { seq: self.seq, entry: seal(&entry), body };
         Restored::Message(entry, row)

@@ -37,6 +37,7 @@ impl MailboxState {
             sum: 0,
             damaged: false,
             alone: false,
+            entity: None,
         };
         self.add_damaged(seq, entry, why, ctx);
     }

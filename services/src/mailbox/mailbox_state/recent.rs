@@ -36,7 +36,7 @@ struct AlreadyHashed(u64);
 impl RecentIds {
     pub(super) fn id_of(&self, entry: &Entry, limits: &Limits) -> Id {
         let mut hasher = self.key.build_hasher();
-        (&entry.sender, &entry.id).hash(&mut hasher);
+        (entry.entity.ok_or(&entry.sender), &entry.id).hash(&mut hasher);
         let hash = IdHash([0, 1].map(|half| {
             hasher.write_u8(half);
             hasher.finish()

@@ -13,6 +13,7 @@ use crate::{
     mailbox::{
         Delivery, Ending, MailboxError, Mailboxes, Message, Receive,
         access::Gateways,
+        entry::ENTITY_HEADER,
         messages::{Fetched, Messages, MessagesContract, MessagesError, MessagesServer, Sent, lease_text},
         trace,
     },
@@ -76,7 +77,12 @@ impl Messages for Handler {
         let invalid = || MailboxError::Invalid("the payload is not base64 with padding".to_owned());
         let message = Message::to(mailbox, payload.into_bytes().ok_or_else(invalid)?);
         let (message, headers) = (id.into_iter().fold(message, Message::id), headers.unwrap_or_default());
-        let message = Message { ttl_ms, delay_ms, key, content_type, headers, ..message };
+        let mut message = Message { ttl_ms, delay_ms, key, content_type, headers, ..message };
+        if let Some(entity) = cx.metadata().get("idempotency-scope").and_then(|it| it.strip_prefix("entity/"))
+        {
+            message.headers.remove(ENTITY_HEADER);
+            message.add_headers_if_they_fit(vec![(ENTITY_HEADER, entity.to_owned())]);
+        }
         let receipt = Box::pin(client.send(message)).await?;
         Ok(Sent { id: receipt.id, is_repeat: receipt.is_repeat })
     }

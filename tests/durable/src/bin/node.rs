@@ -1,4 +1,4 @@
-//! Serves lists, accounts and counters from the store in its settings. `DEFECT` breaks the store of the lists.
+//! Serves lists, accounts, tellers and counters from the store in its settings. `DEFECT` breaks the store of the lists.
 
 use std::{env, process::ExitCode};
 
@@ -7,6 +7,7 @@ use qmesh_durable_tests::{
     account,
     broken::{Broken, Defect},
     services::{Count, CounterServer, ListServer, Values},
+    teller,
 };
 use qmesh_store::Configured;
 
@@ -17,6 +18,7 @@ fn main() -> ExitCode {
         let counters = CounterServer::per_key(|_| Count::default()).durable(Configured);
         node.serve(ListServer::per_key(|_| Values::default()).durable(Broken(Configured, defect)))
             .serve(account::server(Configured))
+            .serve(teller::server(Configured))
             .serve(counters.reminder("later", async |_: &mut Count, cx: &Context| cx.delete_entity()))
     })
 }

@@ -6,6 +6,8 @@
 
 mod evolution;
 mod histories;
+mod loading;
+mod once;
 mod processes;
 mod reminders;
 mod simulation;

@@ -8,7 +8,10 @@ use qmesh::{
     testing::{MemoryStore, Mesh},
 };
 use qmesh_store::Cron;
-use tokio::time::{Instant, sleep};
+use tokio::{
+    task::JoinSet,
+    time::{Instant, sleep},
+};
 
 #[qmesh::service(name = "test.Alarm")]
 trait Alarm {
@@ -54,7 +57,8 @@ async fn reminders_are_replaced_cancelled_and_fire_after_a_move_without_a_call()
             alarm(key).set(name, seconds).await.unwrap();
         }
     }
-    assert!(alarm(0).set("rnig", Some(1)).await.unwrap_err().detail().contains("rnig"));
+    let failure = alarm(0).set("rnig", Some(1)).await.unwrap_err();
+    assert!(failure.reason() == qmesh::Reason::BadReply && failure.detail().contains("rnig"), "{failure}");
     mesh.crash(0);
     mesh.crash(1);
     mesh.restart(1).await;
@@ -124,4 +128,64 @@ async fn a_reminder_whose_turn_is_rejected_does_not_postpone_another() {
     assert_eq!((bad, ring), (Ok(0), Ok(0)));
     sleep(10 * MINUTE).await;
     assert_eq!(alarm.set("bad", None).await, Ok(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_jobs_delay_no_reminder_of_another_entity() {
+    let rung = Arc::new(Mutex::new(None));
+    let log = Arc::clone(&rung);
+    let mesh = Mesh::builder().nodes(1).furnish(move |_, node| {
+        let log = Arc::clone(&log);
+        let server = AlarmServer::per_key(|_| Clock::default())
+            .durable(MemoryStore::new())
+            .reminder("slow", async |_: &mut Clock, _: &Context| sleep(60 * MINUTE).await)
+            .reminder("ring", move |_: &mut Clock, _: &Context| {
+                *log.lock() = Some(Instant::now());
+                ready(())
+            });
+        node.serve(server)
+    });
+    let mesh = mesh.build().await;
+    let alarms = mesh.client::<AlarmClient>(0);
+    for wave in 0..28 {
+        let set = |key| alarms.by_key(&format!("{wave}/{key}")).set("slow", Some(3));
+        let results = JoinSet::from_iter((0..200).map(set)).join_all().await;
+        assert_eq!(results, vec![Ok(0); 200]);
+    }
+    let start = Instant::now();
+    alarms.by_key("ada").set("ring", Some(6)).await.unwrap();
+    sleep(MINUTE / 6).await;
+    assert_eq!(rung.lock().map(|at| (at - start).as_secs()), Some(6));
+}
+
+#[tokio::test(start_paused = true)]
+async fn doctor_reports_failing_and_hanging_jobs_until_they_end() {
+    let store = MemoryStore::new();
+    let mesh = Mesh::builder().nodes(1).furnish(move |_, node| {
+        let server = AlarmServer::per_key(|_| Clock::default())
+            .durable(store.clone())
+            .reminder("charge", async |_: &mut Clock, _: &Context| Err("the card was declined"))
+            .reminder("slow", async |_: &mut Clock, _: &Context| sleep(3 * MINUTE).await);
+        node.serve(server)
+    });
+    let mesh = mesh.build().await;
+    let alarm = || mesh.client::<AlarmClient>(0).by_key("ada");
+    let found_after = async |time, kind| {
+        sleep(time).await;
+        let findings = mesh.node(0).diagnose().await.findings;
+        String::from_iter(findings.into_iter().filter(|it| it.kind == kind).map(|it| it.what))
+    };
+    alarm().set("charge", Some(1)).await.unwrap();
+    let found = found_after(MINUTE / 2, "reminder_failing").await;
+    assert!(found.contains("ada") && found.contains("declined"), "{found}");
+    // The next attempt is minutes away, so only the store knows of the failure.
+    sleep(8 * MINUTE + MINUTE / 2).await;
+    mesh.crash(0);
+    mesh.restart(0).await;
+    assert!(found_after(MINUTE / 2, "reminder_failing").await.contains("declined"));
+    alarm().set("charge", None).await.unwrap();
+    alarm().set("slow", Some(1)).await.unwrap();
+    assert_eq!(found_after(MINUTE / 2, "reminder_failing").await, "");
+    assert!(found_after(MINUTE, "reminder_overdue").await.contains("slow"));
+    assert_eq!(found_after(2 * MINUTE, "reminder_overdue").await, "");
 }

@@ -14,6 +14,7 @@ use qmesh_durable_tests::{
     account,
     broken::{Broken, Defect},
     services::{ListServer, Values},
+    teller,
 };
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use tokio::time::sleep;
@@ -35,7 +36,7 @@ async fn start(seed: u64, defect: Option<Defect>) -> (Arc<Mesh>, MemoryStore) {
             return node;
         }
         let lists = ListServer::per_key(|_| Values::default()).durable(Broken(shared.clone(), defect));
-        node.serve(lists).serve(account::server(shared.clone()))
+        node.serve(lists).serve(account::server(shared.clone())).serve(teller::server(shared.clone()))
     });
     (Arc::new(mesh.build().await), store)
 }
@@ -104,6 +105,10 @@ fn each_transfer_takes_effect_once() {
         let (mesh, store) = start(seed, None).await;
         let making = transfers::make(vec![mesh.node(SERVERS)], seed, 500, Duration::from_secs(3));
         let (expected, ()) = tokio::join!(making, inject_faults(&mesh, &store, seed));
+        // Some reminders were set by a clock that had jumped ahead.
+        for number in 0..SERVERS {
+            mesh.inject(Fault::ClockJump(number, 4 * 3_600_000)).await;
+        }
         transfers::check(&mesh.node(SERVERS), &expected).await;
         Arc::into_inner(mesh).unwrap().shutdown().await;
     });

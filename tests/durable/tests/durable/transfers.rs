@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use qmesh::prelude::*;
-use qmesh_durable_tests::account::{AccountClient, Ledger};
+use qmesh_durable_tests::{
+    account::{AccountClient, Ledger},
+    teller::TellerClient,
+};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use tokio::{
     task::JoinSet,
@@ -18,7 +21,8 @@ fn account(node: &Node, number: usize) -> AccountClient {
     node.client::<AccountClient>().by_key(&number.to_string())
 }
 
-/// Makes `count` transfers from 64 concurrent callers on these nodes, and returns the expected ledgers.
+/// Makes `count` transfers from 64 concurrent callers on these nodes, and returns the expected ledgers. Every
+/// third transfer is made by an entity.
 pub(crate) async fn make(nodes: Vec<Node>, seed: u64, count: usize, pause: Duration) -> Vec<Ledger> {
     for number in 0..ACCOUNTS {
         account(&nodes[0], number)
@@ -37,11 +41,17 @@ pub(crate) async fn make(nodes: Vec<Node>, seed: u64, count: usize, pause: Durat
         expected[to].cents += cents;
         expected[from].bookings += 1;
         expected[to].bookings += 1;
-        let from = account(&nodes[id % nodes.len()], from);
+        let node = &nodes[id % nodes.len()];
+        let (sender, teller) =
+            (account(node, from), node.client::<TellerClient>().by_key(&(id % 256).to_string()));
         running.spawn(async move {
             let deadline = Instant::now() + TIMEOUT;
-            while let Err(error) = from.transfer(to.to_string(), cents).idempotency_key(id.to_string()).await
-            {
+            while let Err(error) = if id % 3 == 0 {
+                let order = teller.order(from.to_string(), to.to_string(), cents);
+                order.idempotency_key(id.to_string()).await.map_err(CallError::Failed)
+            } else {
+                sender.transfer(to.to_string(), cents).idempotency_key(id.to_string()).await.map(drop)
+            } {
                 assert!(matches!(error, CallError::Failed(_)) && Instant::now() < deadline, "{error}");
                 sleep(Duration::from_millis(100)).await;
             }

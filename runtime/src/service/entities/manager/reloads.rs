@@ -63,9 +63,6 @@ impl Reloads {
 impl EntityManager {
     /// Checks whether this instance may have been declared dead, and opens or closes the gate.
     pub(super) fn review(&mut self) {
-        if !self.parts.definition.has_store() {
-            return;
-        }
         let (core, now) = (Arc::clone(&self.parts.core), Instant::now());
         let (host, gossip) = (&*core.host, core.host.gossip());
         // The shortest pause after which this node may have been declared dead. The last heartbeat may have
@@ -180,7 +177,7 @@ impl EntityManager {
 
     /// Marks the activations that started before the given epoch as stale.
     fn mark_all_stale(&mut self, staleness: Staleness, before: u64) {
-        if staleness != Staleness::None && before > 0 {
+        if staleness != Staleness::None && before > 0 && self.parts.definition.has_store() {
             for entity in self.entities.values_mut() {
                 entity.mark_stale(staleness, before);
             }

@@ -1,0 +1,122 @@
+//! The calls and messages of an entity take effect once, on whichever node it runs.
+
+use std::time::Duration;
+
+use qmesh::{
+    prelude::*,
+    testing::{MemoryStore, Mesh},
+};
+use qmesh_durable_tests::services::{Count, CounterClient, CounterServer};
+use qmesh_services::mailbox::{MailboxService, Mailboxes, Message, Outbox as _};
+use qmesh_store::Embedded;
+use tokio::time::sleep;
+
+#[qmesh::service(name = "test.Order")]
+trait Order {
+    /// Returns the entity's node, and the count.
+    async fn reserve(&mut self, cx: &Context) -> (String, u64);
+    async fn reserve_shared(&self, cx: &Context) -> u64;
+    async fn reserve_later(&mut self, cx: &Context);
+    /// Returns the entity's node.
+    async fn mail(&mut self, cx: &Context) -> String;
+}
+
+#[derive(Default, Serialize, Deserialize, Describe)]
+struct Stateless;
+
+fn stock(cx: &Context) -> CounterClient {
+    cx.client::<CounterClient>().by_key("stock")
+}
+
+impl Order for Stateless {
+    async fn reserve(&mut self, cx: &Context) -> (String, u64) {
+        (cx.node().to_owned(), self.reserve_shared(cx).await)
+    }
+
+    async fn reserve_shared(&self, cx: &Context) -> u64 {
+        sleep(Duration::from_millis(1)).await;
+        stock(cx).add().idempotency_key("k").await.unwrap()
+    }
+
+    async fn reserve_later(&mut self, cx: &Context) {
+        stock(cx).add().idempotency_key("k").after_commit(cx);
+    }
+
+    async fn mail(&mut self, cx: &Context) -> String {
+        cx.send(Message::to("node-2", "shipped").id("1")).unwrap();
+        cx.node().to_owned()
+    }
+}
+
+const SETTLING: Duration = Duration::from_secs(20);
+
+/// Nodes 0 and 1 serve the orders. Node 2 calls, and has a mailbox. All serve the stock.
+async fn start(is_durable: bool) -> (Mesh, OrderClient) {
+    let (store, directory) = (MemoryStore::new(), tempfile::tempdir().unwrap());
+    let mesh = Mesh::builder().nodes(3).furnish(move |site, node| {
+        let orders = OrderServer::per_key(|_| Stateless);
+        let node = node.serve(CounterServer::per_key(|_| Count::default()).durable(store.clone()));
+        match site.number() {
+            2 => node.serve(MailboxService::new(Embedded::file(directory.path().join("mail"))).server()),
+            _ if is_durable => node.serve(orders.durable(store.clone())),
+            _ => node.serve(orders),
+        }
+    });
+    let mesh = mesh.build().await;
+    sleep(SETTLING).await;
+    let order = mesh.client::<OrderClient>(2).by_key("7");
+    (mesh, order)
+}
+
+async fn crash(mesh: &Mesh, node: &str) {
+    mesh.crash(usize::from(node == "node-1"));
+    sleep(SETTLING).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idempotency_key_moves_with_the_calling_entity() {
+    for is_durable in [true, false] {
+        let (mesh, order) = start(is_durable).await;
+        let (owner, first) = order.reserve().await.unwrap();
+        crash(&mesh, &owner).await;
+        assert_eq!((first, order.reserve().await.unwrap().1, order.reserve_shared().await), (1, 1, Ok(1)));
+        assert_eq!(order.by_key("8").reserve_shared().await, Ok(2), "each entity has its own keys");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_outbox_and_awaited_calls_share_idempotency_keys() {
+    let (mesh, order) = start(true).await;
+    for _ in 0..3 {
+        order.reserve_later().await.unwrap();
+    }
+    sleep(SETTLING).await;
+    assert_eq!(order.reserve_shared().await, Ok(1));
+    assert_eq!(order.by_key("8").reserve_shared().await, Ok(2));
+    order.by_key("8").reserve_later().await.unwrap();
+    sleep(SETTLING).await;
+    assert_eq!(mesh.client::<CounterClient>(2).by_key("stock").add().await, Ok(3));
+    assert_eq!(mesh.node(2).diagnose().await.findings, []);
+}
+
+/// Commit a7e3c939 stored an entity's keys under the name of its node.
+#[tokio::test(start_paused = true)]
+async fn a_key_that_was_stored_for_the_node_still_holds() {
+    let (mesh, order) = start(true).await;
+    crash(&mesh, "node-1").await;
+    assert_eq!(mesh.client::<CounterClient>(0).by_key("stock").add().idempotency_key("k").await, Ok(1));
+    assert_eq!(order.reserve_shared().await, Ok(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_mailbox_recognizes_the_message_of_an_entity_that_has_moved() {
+    let (mesh, order) = start(true).await;
+    let owner = order.mail().await.unwrap();
+    sleep(SETTLING).await;
+    crash(&mesh, &owner).await;
+    for (key, messages) in [("7", 1), ("8", 2)] {
+        order.by_key(key).mail().await.unwrap();
+        sleep(SETTLING).await;
+        assert_eq!(Mailboxes::new(&mesh.node(2)).peek("node-2", 10).await.unwrap().len(), messages);
+    }
+}
