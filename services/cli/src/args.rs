@@ -65,8 +65,12 @@ pub(crate) enum Command {
     Forward(commands::forward::Args),
     /// Publish a gRPC server's services, or a qtalk program, in the mesh.
     Import(commands::import::Args),
-    /// Inspect, delete, export and import the entities of a durable service.
+    /// Inspect and change the entities, reminders and outboxes of a durable service.
     State(commands::state::Args),
+    /// Write one consistent backup of the durable services, the mailboxes and the policy.
+    Backup(commands::backup::export::Args),
+    /// Restore a backup. Calls, reminders and outboxes wait until it is complete.
+    Restore(commands::backup::restore::Args),
     /// Send, receive and manage durable messages, or run a mailbox node.
     Mailbox(mailbox::Args),
     /// Publish and subscribe to topics, or run a topic node.
@@ -211,6 +215,8 @@ impl Command {
             | Self::Doctor(_)
             | Self::Health(_)
             | Self::State(_)
+            | Self::Backup(_)
+            | Self::Restore(_)
             | Self::Trace(_)
             | Self::Why(_)
             | Self::Policy(_)

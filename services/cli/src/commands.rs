@@ -1,5 +1,6 @@
 //! The commands, one per file.
 
+pub(crate) mod backup;
 pub(crate) mod ca;
 pub(crate) mod call;
 pub(crate) mod canary;

@@ -26,7 +26,7 @@ use self::{
 use crate::{health, parse::names};
 
 /// Flags that select the node to connect to.
-#[derive(Debug, Args)]
+#[derive(Clone, Debug, Args)]
 pub(crate) struct Target {
     /// The node to connect to, by name or HOST:PORT (default: any node on this host, or else in the local
     /// network)

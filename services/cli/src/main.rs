@@ -102,6 +102,8 @@ async fn dispatch(args: Args, process: Process) -> anyhow::Result<ExitCode> {
         Command::Map(map) => Box::pin(commands::map::run(map, process, output)).await,
         Command::Load(load) => Box::pin(commands::load::run(load, process, output)).await,
         Command::Call(call) => interruptible(commands::call::run(call, telemetry, output)).await,
+        Command::Backup(args) => interruptible(commands::backup::export::run(args, output)).await,
+        Command::Restore(args) => interruptible(commands::backup::restore::run(args, output)).await,
         Command::State(args) => interruptible(commands::state::run(args, output)).await,
         Command::Health(args) => interruptible(commands::health::run(args, output)).await,
         Command::Nodes(args) => interruptible(commands::nodes::run(args, output)).await,

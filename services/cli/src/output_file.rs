@@ -1,10 +1,10 @@
-//! An output file that is private, and appears only once it is complete.
+//! An output file or directory that is private, and appears only once it is complete.
 
 use std::path::Path;
 
 use qmesh_services::store::Embedded;
 use qmesh_terminal::{exit::Problem, text};
-use tempfile::NamedTempFile;
+use tempfile::{NamedTempFile, TempDir};
 
 /// Creates a private temporary file next to `file`. It is removed on drop.
 pub(crate) fn create_temporary(file: &Path, force: bool) -> Result<NamedTempFile, Problem> {
@@ -33,8 +33,35 @@ pub(crate) fn create_temporary(file: &Path, force: bool) -> Result<NamedTempFile
 pub(crate) fn persist(temporary: NamedTempFile, file: &Path, force: bool) -> std::io::Result<()> {
     temporary.as_file().sync_all()?;
     if force { temporary.persist(file) } else { temporary.persist_noclobber(file) }?;
-    // Sync the directory too. Only Unix can open a directory as a file.
-    if cfg!(unix) { std::fs::File::open(parent_directory(file))?.sync_all() } else { Ok(()) }
+    sync_directory(parent_directory(file))
+}
+
+/// Creates a private temporary directory next to `directory`, which must not exist. It is removed on drop.
+pub(crate) fn create_temporary_directory(directory: &Path) -> Result<TempDir, Problem> {
+    let (name, mut builder) = (text::path(directory), tempfile::Builder::new());
+    if directory.symlink_metadata().is_ok() || directory == Path::new("-") {
+        return Err(Problem::usage(format!("{name} is not a new directory")).hint("choose another name"));
+    }
+    #[cfg(unix)]
+    builder.permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700));
+    let created = builder.prefix(".qmesh-export-").tempdir_in(parent_directory(directory));
+    created.map_err(|why| Problem::usage(format!("{name} cannot be written: {why}")))
+}
+
+/// Syncs the temporary directory and its files, and renames it to `directory`.
+pub(crate) fn persist_directory(mut temporary: TempDir, directory: &Path) -> std::io::Result<()> {
+    for file in temporary.path().read_dir()? {
+        std::fs::File::options().write(true).open(file?.path())?.sync_all()?;
+    }
+    sync_directory(temporary.path())?;
+    std::fs::rename(temporary.path(), directory)?;
+    temporary.disable_cleanup(true);
+    sync_directory(parent_directory(directory))
+}
+
+fn sync_directory(directory: &Path) -> std::io::Result<()> {
+    // Only Unix can open a directory as a file.
+    if cfg!(unix) { std::fs::File::open(directory)?.sync_all() } else { Ok(()) }
 }
 
 fn parent_directory(file: &Path) -> &Path {

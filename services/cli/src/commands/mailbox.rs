@@ -1,10 +1,10 @@
 //! `qmesh mailbox`: sends, receives and manages messages, and runs a mailbox node.
 
-mod backup;
+pub(super) mod backup;
 mod connection;
 mod exec;
 mod export;
-mod import;
+pub(super) mod import;
 mod list;
 mod read;
 mod send;

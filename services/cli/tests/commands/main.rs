@@ -5,6 +5,7 @@
 
 mod addresses;
 mod authorize;
+mod backups;
 mod calls;
 mod certificates;
 mod contracts;
@@ -37,6 +38,7 @@ mod shut_out;
 mod state;
 mod store_owners;
 mod streams;
+mod stuck;
 mod telemetry;
 #[cfg(target_os = "linux")]
 mod terminal;

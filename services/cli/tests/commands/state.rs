@@ -47,7 +47,7 @@ fn tills() -> Server<TillContract, Takings> {
     server.reminder("close", async |_: &mut Takings, cx: &Context| cx.delete_entity())
 }
 
-fn node(host: &Host, name: &str) -> qmesh::NodeBuilder {
+pub(crate) fn node(host: &Host, name: &str) -> qmesh::NodeBuilder {
     let data_dir = host.path().join(".qmesh");
     Node::builder(name).identity(Identity::dev(&data_dir).unwrap()).data_dir(&data_dir)
 }

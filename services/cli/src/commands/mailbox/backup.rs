@@ -34,7 +34,7 @@ const TIMEOUTS: StreamTimes = StreamTimes { answer: Duration::from_secs(60), idl
 
 /// Flags for connecting to the instances.
 #[derive(Debug, clap::Args)]
-pub(super) struct InstanceArgs {
+pub(crate) struct InstanceArgs {
     /// How long to wait for an unavailable node or a stalled handover (default: 30s).
     #[arg(long, value_name = "DURATION", value_parser = durations::parse_seconds)]
     wait: Option<Duration>,
@@ -44,7 +44,7 @@ pub(super) struct InstanceArgs {
 
 /// One connection per instance of the mailbox service, since an instance trusts only callers connected
 /// directly to its node.
-pub(super) struct Connections {
+pub(crate) struct Connections {
     target: Target,
     caller: NamedIdentity,
     /// The open connections, by node name. A connection is dropped when a call on it fails.
@@ -54,11 +54,15 @@ pub(super) struct Connections {
 }
 
 /// A progress bar on a terminal. Dropping it removes the bar.
-pub(super) struct ProgressBarGuard(ProgressBar);
+pub(crate) struct ProgressBarGuard(ProgressBar);
 
 impl InstanceArgs {
+    pub(crate) fn of(target: &Target) -> Self {
+        Self { wait: None, target: MailboxTarget { client: None, target: target.clone() } }
+    }
+
     /// Connects to the mesh. `total` is the number of messages, if it is known.
-    pub(super) async fn open(
+    pub(crate) async fn open(
         self,
         total: Option<u64>,
         output: OutputFormat,
@@ -152,7 +156,7 @@ fn service_error(error: DynamicError) -> MailboxError {
 
 /// Builds the error for the user. `resulting_state` describes the state that the failed command leaves
 /// behind.
-pub(super) fn explain(error: &BackupError, resulting_state: &str) -> Problem {
+pub(crate) fn explain(error: &BackupError, resulting_state: &str) -> Problem {
     let (exit, hint) = match error {
         // A node that holds mailboxes is unavailable.
         BackupError::Away(_) => {
@@ -178,12 +182,12 @@ pub(super) fn explain(error: &BackupError, resulting_state: &str) -> Problem {
 }
 
 /// Formats a count with its noun.
-pub(super) fn count(count: u64, singular: &str) -> String {
+pub(crate) fn count(count: u64, singular: &str) -> String {
     text::count(usize::try_from(count).unwrap_or(usize::MAX), singular)
 }
 
 /// Summarizes the contents of a backup.
-pub(super) fn summarize(contents: &Contents) -> String {
+pub(crate) fn summarize(contents: &Contents) -> String {
     let Contents { mailboxes, settings, messages, dead_letters, .. } = *contents;
     let (messages, dead_letters) = (count(messages, "message"), count(dead_letters, "dead letter"));
     let noun = if mailboxes == 1 { "mailbox" } else { "mailboxes" };
@@ -191,7 +195,7 @@ pub(super) fn summarize(contents: &Contents) -> String {
 }
 
 /// Describes the messages missing from a backup.
-pub(super) fn describe_damage(damaged: u64) -> String {
+pub(crate) fn describe_damage(damaged: u64) -> String {
     format!("the backup lacks {} because of damage in the store", count(damaged, "message"))
 }
 

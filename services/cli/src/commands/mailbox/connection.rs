@@ -32,9 +32,9 @@ pub(super) const MOVE_RETRY_DELAY: Duration = Duration::from_millis(50);
 pub(crate) struct MailboxTarget {
     /// Act as client/NAME, using a certificate from the CA in the data directory (default: cli).
     #[arg(long = "as", value_name = "NAME", conflicts_with = "cert")]
-    client: Option<String>,
+    pub(super) client: Option<String>,
     #[command(flatten)]
-    target: Target,
+    pub(super) target: Target,
 }
 
 /// A connection to a node that serves mailboxes.

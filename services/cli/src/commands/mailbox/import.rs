@@ -65,7 +65,7 @@ pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<()> 
     print(&imported.map_err(|error| explain(&error, resulting_state))?, output)
 }
 
-async fn check(input: impl AsyncRead + Unpin) -> Result<Contents, Problem> {
+pub(crate) async fn check(input: impl AsyncRead + Unpin) -> Result<Contents, Problem> {
     verify(input).await.map_err(|error| explain(&error, "nothing was imported"))
 }
 
@@ -81,7 +81,7 @@ fn print_contents(contents: &Contents, output: OutputFormat) -> anyhow::Result<(
 }
 
 fn print(imported: &Imported, output: OutputFormat) -> anyhow::Result<()> {
-    let Imported { stored, present, handled, settings, other_settings, damaged, .. } = *imported;
+    let Imported { stored, present, handled, settings, .. } = *imported;
     match output {
         OutputFormat::Json => output::json(imported)?,
         OutputFormat::Table => output::line(format!(
@@ -89,6 +89,13 @@ fn print(imported: &Imported, output: OutputFormat) -> anyhow::Result<()> {
             count(stored, "message")
         ))?,
     }
+    print_remarks(imported, output);
+    Ok(())
+}
+
+/// Prints what an import has left out.
+pub(crate) fn print_remarks(imported: &Imported, output: OutputFormat) {
+    let Imported { handled, other_settings, damaged, .. } = *imported;
     let remarks = [
         (handled > 0).then(|| {
             "handled messages were acknowledged or purged, and stay deleted; --again brings back those whose \
@@ -103,5 +110,4 @@ fn print(imported: &Imported, output: OutputFormat) -> anyhow::Result<()> {
     for remark in remarks.into_iter().flatten() {
         output::notice(&remark, output);
     }
-    Ok(())
 }

@@ -3,7 +3,7 @@
 use std::{path::Path, time::Duration};
 
 use anyhow::Context as _;
-use qmesh::{Failure, Outcome, Reason, Sender, StreamAnswer, StreamTimes, stream};
+use qmesh::{Failure, Outcome, Reason, Receiver, Sender, StreamAnswer, StreamTimes, stream};
 use qmesh_terminal::{
     exit::Problem,
     output::{self, OutputFormat},
@@ -36,20 +36,11 @@ pub(super) async fn export(
     output: OutputFormat,
 ) -> anyhow::Result<()> {
     let temporary = (file != Path::new("-")).then(|| create_temporary(file, force)).transpose()?;
-    let mut writer = BufWriter::new(match &temporary {
+    let writer = match &temporary {
         Some(temporary) => Box::new(File::from_std(temporary.as_file().try_clone()?)),
         None => Box::new(tokio::io::stdout()) as Box<dyn AsyncWrite + Unpin>,
-    });
-    let mut lines =
-        open_stream(&mut node.client, &node.admin, "export", &json!({})).await?.map_err(problem)?;
-    let mut last = Value::Null;
-    while let Some(line) =
-        lines.recv().await.map_err(|it| Problem::from(it).hint("the backup is incomplete"))?
-    {
-        writer.write_all(format!("{line}\n").as_bytes()).await.context("the backup cannot be written")?;
-        last = line;
-    }
-    writer.flush().await.context("the backup cannot be written")?;
+    };
+    let last = write_lines(start_export(node).await?, writer, ()).await?;
     let entities = &last["end"]["entities"];
     let summary = format!("exported entities: {entities}");
     let Some(temporary) = temporary else {
@@ -60,21 +51,54 @@ pub(super) async fn export(
     report(&json!({ "entities": entities }), &summary, output)
 }
 
+pub(crate) async fn start_export(node: &mut Connection) -> anyhow::Result<Receiver<Value>> {
+    Ok(open_stream(&mut node.client, &node.admin, "export", &json!({})).await?.map_err(problem)?)
+}
+
+/// Writes an export, and returns its last line. `until_fixed` is dropped at the first line after the header, which
+/// shows that the snapshot is fixed.
+pub(crate) async fn write_lines(
+    mut lines: Receiver<Value>,
+    writer: impl AsyncWrite + Unpin,
+    until_fixed: impl Sized,
+) -> anyhow::Result<Value> {
+    let (mut writer, mut last, mut until_fixed) = (BufWriter::new(writer), Value::Null, Some(until_fixed));
+    while let Some(line) =
+        lines.recv().await.map_err(|it| Problem::from(it).hint("the backup is incomplete"))?
+    {
+        until_fixed.take_if(|_| !last.is_null());
+        writer.write_all(format!("{line}\n").as_bytes()).await.context("the backup cannot be written")?;
+        last = line;
+    }
+    writer.flush().await.context("the backup cannot be written")?;
+    Ok(last)
+}
+
 pub(super) async fn import(
     node: &mut Connection,
     file: &Path,
     replace: bool,
     output: OutputFormat,
 ) -> anyhow::Result<()> {
+    let entities = upload(node, "import", json!({ "replace": replace }), file).await?;
+    report(&json!({ "entities": entities }), &format!("imported entities: {entities}"), output)
+}
+
+/// Calls a method with the lines of a backup.
+pub(crate) async fn upload(
+    node: &mut Connection,
+    name: &str,
+    arguments: Value,
+    file: &Path,
+) -> anyhow::Result<Value> {
     let input: Box<dyn AsyncRead + Unpin> = if file == Path::new("-") {
         Box::new(tokio::io::stdin())
     } else {
         let unreadable = |why| Problem::usage(format!("{} cannot be read: {why}", text::path(file)));
         Box::new(File::open(file).await.map_err(unreadable)?)
     };
-    let (method, (lines, upload)) = (describe(&mut node.client, &node.admin, "import").await?, stream(16));
-    let (arguments, times) =
-        (json!({ "replace": replace }), StreamTimes { answer: IMPORT_TIMEOUT, idle: None });
+    let (method, (lines, upload)) = (describe(&mut node.client, &node.admin, name).await?, stream(16));
+    let times = StreamTimes { answer: IMPORT_TIMEOUT, idle: None };
     let sending = async {
         let sent = send(input, &lines).await;
         match &sent {
@@ -89,10 +113,8 @@ pub(super) async fn import(
         node.client.call_with_streams(&method, &arguments, Some(upload), times).await.map_err(problem)
     };
     match tokio::try_join!(sending, calling)? {
-        ((), StreamAnswer::Value(entities)) => {
-            report(&json!({ "entities": entities }), &format!("imported entities: {entities}"), output)
-        }
-        ((), StreamAnswer::Items(_)) => anyhow::bail!("{}/import returns a stream", node.admin),
+        ((), StreamAnswer::Value(value)) => Ok(value),
+        ((), StreamAnswer::Items(_)) => anyhow::bail!("{}/{name} returns a stream", node.admin),
     }
 }
 

@@ -1,0 +1,139 @@
+//! `qmesh restore`. It verifies every file, pauses the services, imports them, and only then resumes them.
+
+use std::{
+    path::{Path, PathBuf},
+    process::ExitCode,
+};
+
+use anyhow::Context as _;
+use qmesh::durable::Listed;
+use qmesh_terminal::{
+    exit::{Exit, Problem},
+    output::{self, OutputFormat},
+    text,
+};
+use serde_json::{Value, json};
+use tokio::fs::File;
+
+use super::{FORMAT, MAILBOXES_FILE, MANIFEST_FILE, Manifest, POLICY_FILE, state_file, with_hint};
+use crate::{
+    commands::{
+        mailbox::{
+            backup::{InstanceArgs, explain},
+            import::{check, print_remarks},
+        },
+        state::{
+            ADMIN_PREFIX,
+            backup::upload,
+            instances::{Instances, MeshTarget},
+            report,
+        },
+    },
+    parse::{encoding, paths},
+};
+
+/// Arguments of `qmesh restore`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:
+  qmesh restore monday
+
+Start the nodes first. After an interruption the services stay paused; repeat the command with --replace.")]
+pub(crate) struct Args {
+    /// A directory from `qmesh backup`.
+    #[arg(value_parser = paths::parser())]
+    directory: PathBuf,
+    /// Delete all entities that these services store now. Messages in mailboxes stay.
+    #[arg(long)]
+    replace: bool,
+    #[command(flatten)]
+    mesh: MeshTarget,
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// The backup is damaged, or an instance is unavailable.
+pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
+    let (directory, manifest) = (&args.directory, read_manifest(&args.directory)?);
+    let unchanged = |error| with_hint(error, "nothing was restored");
+    let mut instances = Box::pin(verify(&args, &manifest)).await.map_err(unchanged)?;
+    let mut mailboxes = None;
+    if manifest.messages.is_some() {
+        let opening = InstanceArgs::of(&args.mesh.target).open(manifest.messages, output);
+        mailboxes = Some(Box::pin(opening).await.map_err(unchanged)?);
+    }
+    let importing = async {
+        instances.set_paused(true).await?;
+        for service in manifest.services.keys() {
+            let (arguments, file) = (json!({ "replace": args.replace }), state_file(directory, service));
+            upload(instances.any(service), "import", arguments, &file).await.context(service.clone())?;
+        }
+        if let Some((mut backups, _bar)) = mailboxes {
+            // The entities have forgotten the messages that they handled after the backup.
+            let imported =
+                Box::pin(backups.import_again(File::open(directory.join(MAILBOXES_FILE)).await?)).await;
+            print_remarks(
+                &imported.map_err(|error| explain(&error, "the mailboxes may be partly restored"))?,
+                output,
+            );
+        }
+        Ok(())
+    };
+    let paused = "the restore is incomplete, so its services stay paused; repeat it with --replace";
+    Box::pin(importing).await.map_err(|error| with_hint(error, paused))?;
+    let restored = "everything is restored; finish with `qmesh state resume --all`";
+    instances.set_paused(false).await.map_err(|error| with_hint(error, restored))?;
+    instances.close().await;
+    report(&json!(manifest), &manifest.summary("restored"), output)?;
+    if manifest.has_policy {
+        let policy = text::path(&directory.join(POLICY_FILE));
+        output::notice(
+            &format!("the policy needs the CA's signature: `qmesh policy apply {policy}`"),
+            output,
+        );
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn read_manifest(directory: &Path) -> Result<Manifest, Problem> {
+    let file = directory.join(MANIFEST_FILE);
+    let invalid = |why: &dyn std::fmt::Display| {
+        Problem::usage(format!("{} cannot be read: {why}", text::path(&file))).hint(
+            "name a directory from `qmesh backup`; `qmesh state import` and `mailbox import` take one file",
+        )
+    };
+    let text = encoding::read_file(&file).map_err(|why| invalid(&why))?;
+    let manifest: Value = serde_json::from_str(&text).map_err(|why| invalid(&why))?;
+    if let Some(format) = manifest["format"].as_u64().filter(|format| *format != u64::from(FORMAT)) {
+        return Err(Problem::usage(format!(
+            "the backup has format {format}, which needs a later version of qmesh"
+        )));
+    }
+    serde_json::from_value(manifest).map_err(|why| invalid(&why))
+}
+
+/// Checks that the files are whole and belong together, and that the mesh can take them.
+async fn verify(args: &Args, manifest: &Manifest) -> anyhow::Result<Instances> {
+    let foreign = |file: &Path| Problem::usage(format!("{} is from another backup", text::path(file)));
+    if let Some(messages) = manifest.messages {
+        let file = args.directory.join(MAILBOXES_FILE);
+        let input = File::open(&file).await.with_context(|| text::path(&file))?;
+        let contents = check(input).await.with_context(|| text::path(&file))?;
+        anyhow::ensure!(contents.all_messages() == messages, foreign(&file));
+    }
+    let names = Vec::from_iter(manifest.services.keys().cloned());
+    let mut instances = Instances::connect(&args.mesh.target, Some(&names)).await?;
+    let is_covered =
+        |admin: &str| admin.strip_prefix(ADMIN_PREFIX).is_some_and(|it| manifest.services.contains_key(it));
+    instances.require_all_nodes(&args.mesh, is_covered).await?;
+    for (service, trailer) in &manifest.services {
+        let (node, file) = (instances.any(service), state_file(&args.directory, service));
+        if !args.replace && !node.call::<Vec<Listed>>("list", json!({ "after": null })).await?.is_empty() {
+            let problem = Problem::new(Exit::ServiceError, format!("the store of {service} has entities"));
+            return Err(problem.hint("`--replace` deletes all of them").into());
+        }
+        let last = upload(node, "check", json!({}), &file).await.with_context(|| text::path(&file))?;
+        anyhow::ensure!(last["end"] == *trailer, foreign(&file));
+    }
+    Ok(instances)
+}

@@ -1,0 +1,165 @@
+//! Connections to every instance of some durable services, and the commands that pause and resume them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::Context as _;
+use futures_util::future::join_all;
+use qmesh::{ControlClient, ServiceInfo};
+use qmesh_terminal::{
+    exit::{Exit, Problem},
+    output::OutputFormat,
+};
+use serde_json::{Value, json};
+
+use super::{ADMIN_PREFIX, Connection, explain_missing, report};
+use crate::{
+    connect::{self, Target, identity::client_identity},
+    stock_calls::{TIMEOUTS, serving_nodes},
+};
+
+/// The flags of a command that needs every instance.
+#[derive(Debug, clap::Args)]
+pub(crate) struct MeshTarget {
+    /// Continue without this node, which has stopped responding. Make sure that it no longer runs.
+    #[arg(long, value_name = "NODE")]
+    without: Vec<String>,
+    #[command(flatten)]
+    pub(crate) target: Target,
+}
+
+/// Arguments of `qmesh state pause` and `resume`.
+#[derive(Debug, clap::Args)]
+pub(super) struct PauseArgs {
+    /// The durable services.
+    #[arg(value_name = "SERVICE", required_unless_present = "all")]
+    services: Vec<String>,
+    /// All durable services, including maps and documents.
+    #[arg(long, conflicts_with = "services")]
+    all: bool,
+    #[command(flatten)]
+    target: Target,
+}
+
+pub(crate) struct Instances {
+    /// The node whose directory lists the instances.
+    pub(crate) entry: ControlClient,
+    /// The nodes of each service. Each has at least one.
+    pub(crate) services: BTreeMap<String, Vec<String>>,
+    /// By node.
+    connections: BTreeMap<String, Connection>,
+}
+
+pub(super) async fn pause(args: PauseArgs, is_paused: bool, output: OutputFormat) -> anyhow::Result<()> {
+    let mut instances = Instances::connect(&args.target, (!args.all).then_some(&args.services)).await?;
+    let names = Vec::from_iter(instances.services.keys().cloned());
+    anyhow::ensure!(!names.is_empty(), Problem::new(Exit::NotSent, "no node serves a durable service"));
+    instances.set_paused(is_paused).await?;
+    instances.close().await;
+    let done = if is_paused { "paused" } else { "resumed" };
+    report(&json!({ done: names }), &format!("{done} {}", names.join(", ")), output)
+}
+
+impl Instances {
+    /// Connects to the instances of these services, or of all durable services.
+    pub(crate) async fn connect(target: &Target, wanted: Option<&[String]>) -> anyhow::Result<Self> {
+        let caller = client_identity(&target.identity)?;
+        let entry = Box::pin(target.connect_as(&caller)).await?;
+        let mut this = Self { entry, services: BTreeMap::new(), connections: BTreeMap::new() };
+        let served = this.entry.services().await?;
+        let all = served.iter().filter_map(|it| Some(it.name.strip_prefix(ADMIN_PREFIX)?.to_owned()));
+        for service in wanted.map_or_else(|| all.collect(), <[_]>::to_vec) {
+            let admin = format!("{ADMIN_PREFIX}{service}");
+            let nodes = match serving_nodes(&mut this.entry, &admin, ".durable(store)").await {
+                Ok(nodes) => nodes,
+                Err(error) => return Err(explain_missing(&mut this.entry, &service, error).await?),
+            };
+            for node in nodes {
+                if !this.connections.contains_key(&node) {
+                    let client = Box::pin(connect::to_node_known_by(&mut this.entry, &caller, &node)).await?;
+                    this.connections.insert(node.clone(), Connection { client, admin: admin.clone() });
+                }
+                let methods = this.at(&service, &node).client.methods(&admin, TIMEOUTS.answer).await?;
+                let methods =
+                    BTreeSet::from_iter(methods.map_err(Problem::from)?.into_iter().map(|it| it.name));
+                // The name of an ordinary service may have the same prefix.
+                if wanted.is_some() || ["show", "export"].iter().all(|it| methods.contains(*it)) {
+                    let too_old =
+                        Problem::new(Exit::NotSent, format!("{node} runs an older version of qmesh"));
+                    anyhow::ensure!(methods.contains("hold"), too_old.hint("upgrade that node first"));
+                    let nodes = this.services.entry(service.clone()).or_default();
+                    nodes.extend((!nodes.contains(&node)).then_some(node));
+                }
+            }
+        }
+        Ok(this)
+    }
+
+    /// Fails if a node with one of the covered services has stopped responding. It may still write to a shared
+    /// store, or have the only copy of its data.
+    pub(crate) async fn require_all_nodes(
+        &mut self,
+        mesh: &MeshTarget,
+        is_covered: impl Fn(&str) -> bool,
+    ) -> anyhow::Result<()> {
+        for node in self.entry.about().await?.gone {
+            if let Some(service) = node.services.iter().find(|service| is_covered(service))
+                && !mesh.without.contains(&node.name)
+            {
+                let (name, service) = (&node.name, service.trim_start_matches(ADMIN_PREFIX));
+                let hint =
+                    format!("start it, or make sure that it no longer runs and add `--without {name}`");
+                let what = format!("{name} served {service}, and has stopped responding");
+                return Err(Problem::new(Exit::NotSent, what).hint(hint).into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the directory still lists the same instances.
+    pub(crate) async fn are_unchanged(&mut self) -> anyhow::Result<bool> {
+        Ok(self.entry.services().await?.iter().all(|ServiceInfo { name, nodes, .. }| {
+            let known = name.strip_prefix(ADMIN_PREFIX).and_then(|service| self.services.get(service));
+            known.is_none_or(|known| nodes.iter().all(|node| known.contains(node)))
+        }))
+    }
+
+    pub(super) fn at(&mut self, service: &str, node: &str) -> &mut Connection {
+        self.connections.get_mut(node).expect("each instance has a connection").of(service)
+    }
+
+    /// The connection to one instance of a service.
+    pub(crate) fn any(&mut self, service: &str) -> &mut Connection {
+        let node = self.services[service][0].clone();
+        self.at(service, &node)
+    }
+
+    pub(crate) async fn set_paused(&mut self, is_paused: bool) -> anyhow::Result<()> {
+        for (service, nodes) in self.services.clone() {
+            for node in nodes {
+                let paused = self.at(&service, &node).call::<()>("pause", json!({ "is_paused": is_paused }));
+                paused.await.with_context(|| format!("{service} on {node}"))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Holds back or releases the commits of all instances. Two equal results prove that none has committed
+    /// between them.
+    pub(crate) async fn hold(&mut self, is_held: bool) -> anyhow::Result<Vec<Vec<Value>>> {
+        let services = &self.services;
+        let nodes = self.connections.iter_mut().map(async |(node, connection)| {
+            let mut commits = Vec::new();
+            for (service, _) in services.iter().filter(|(_, nodes)| nodes.contains(node)) {
+                let held = connection.of(service).call("hold", json!({ "is_held": is_held })).await;
+                commits.push(held.with_context(|| format!("{service} on {node}"))?);
+            }
+            Ok(commits)
+        });
+        join_all(nodes).await.into_iter().collect()
+    }
+
+    pub(crate) async fn close(self) {
+        let clients = self.connections.into_values().map(|it| it.client).chain([self.entry]);
+        join_all(clients.map(ControlClient::close)).await;
+    }
+}

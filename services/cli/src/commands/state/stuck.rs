@@ -1,0 +1,114 @@
+//! `qmesh state stuck`, `retry` and `drop`: the reminders and outbox calls that fail or hang.
+
+use qmesh::Json;
+use qmesh_terminal::{
+    exit::{Exit, Problem},
+    output::{self, OutputFormat, Shade, Table, TableCell},
+    text,
+};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::{Connection, Service, escaped, instances::Instances, report};
+
+/// Arguments of `qmesh state retry` and `drop`.
+#[derive(Debug, clap::Args)]
+pub(super) struct WorkArgs {
+    #[command(flatten)]
+    service: Service,
+    /// The entity's key.
+    #[arg(id = "entity", value_name = "KEY")]
+    key: String,
+    /// The reminder's name or the call's id, from `qmesh state stuck` or `show`.
+    id: String,
+}
+
+/// A reminder, or a call in an outbox.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Work {
+    key: String,
+    id: String,
+    call: Option<String>,
+    arguments: Option<Json>,
+    is_waiting: bool,
+    age_ms: u64,
+    attempts: u32,
+    error: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Page {
+    work: Vec<Work>,
+    next: Value,
+}
+
+pub(super) async fn list(node: &mut Connection, limit: usize, output: OutputFormat) -> anyhow::Result<()> {
+    // A reminder that fails again moves to a later page.
+    let (mut found, mut after) = (std::collections::BTreeMap::new(), Value::Null);
+    loop {
+        let Page { work, next } = node.call("stuck", json!({ "after": after })).await?;
+        found.extend(work.into_iter().map(|work| ((work.key.clone(), work.id.clone()), work)));
+        after = next;
+        if after.is_null() || found.len() > limit {
+            break;
+        }
+    }
+    if found.len() > limit {
+        output::notice("more work is stuck; use --limit", output);
+    }
+    let found = Vec::from_iter(found.into_values().take(limit));
+    Ok(match output {
+        OutputFormat::Json => output::json(&found),
+        OutputFormat::Table if found.is_empty() => output::line("no reminder or outbox call is stuck"),
+        OutputFormat::Table => print(&found),
+    }?)
+}
+
+pub(super) fn print(work: &[Work]) -> std::io::Result<()> {
+    let mut table = Table::new(["KEY", "ID", "WHAT", "AGE", "ATTEMPTS", "LAST ERROR"]);
+    for Work { key, id, call, arguments, is_waiting, age_ms, attempts, error } in work {
+        let what = match (call, arguments) {
+            (Some(call), Some(arguments)) => format!("{call} {}", arguments.as_str()),
+            (Some(call), None) => call.clone(),
+            (None, _) => "reminder".to_owned(),
+        };
+        let error = match error {
+            Some(error) => error,
+            None if *is_waiting => "none; it waits for an earlier call",
+            None if *age_ms > 0 => "none; it has not finished",
+            None => "",
+        };
+        let plain = [id, &what, &text::duration_ms(*age_ms), &attempts.to_string(), error].map(escaped);
+        let plain = plain.map(|text| TableCell::new(text, Shade::Plain));
+        table.row([TableCell::new(escaped(key), Shade::Name)].into_iter().chain(plain));
+    }
+    table.print()
+}
+
+/// Calls `method` at each instance until one has the entity. `done` is its past participle.
+pub(super) async fn change(
+    args: WorkArgs,
+    method: &str,
+    done: &str,
+    output: OutputFormat,
+) -> anyhow::Result<()> {
+    let WorkArgs { service: Service { name, target }, key, id } = args;
+    let mut instances = Instances::connect(&target, Some(std::slice::from_ref(&name))).await?;
+    // A job that hangs keeps its entity at the previous owner, so the activation comes first.
+    for only_if_active in [true, false] {
+        for node in instances.services[&name].clone() {
+            let arguments = json!({ "key": key, "id": id, "only_if_active": only_if_active });
+            if instances.at(&name, &node).call(method, arguments).await? {
+                instances.close().await;
+                return report(
+                    &json!({ "key": key, done: id }),
+                    &format!("{done} {id:?} of {key:?}"),
+                    output,
+                );
+            }
+        }
+    }
+    Err(Problem::new(Exit::NotExecuted, format!("{key:?} is moving to another instance"))
+        .hint("try again")
+        .into())
+}
