@@ -10,7 +10,7 @@ printf '127.0.0.1 localhost db.example\n' >hosts
 mount --bind hosts /etc/hosts
 chmod 711 .
 install -d -o postgres database
-as_postgres initdb --no-sync --auth-local=trust --auth-host=scram-sha-256 database >/dev/null
+as_postgres initdb --no-sync --data-checksums --auth-local=trust --auth-host=scram-sha-256 database >/dev/null
 
 certify() { openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes "$@"; }
 certify -subj /CN=ca -keyout ca.key -out ca.pem

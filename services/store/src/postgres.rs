@@ -1,20 +1,25 @@
-//! Mailboxes in a PostgreSQL database that all instances share.
+//! Mailboxes and durable entities in a PostgreSQL database that all instances share.
 //!
 //! The modules, from connection string to rows:
 //!
 //! - [`parameters`] reads libpq's connection strings and variables, and [`settings`] checks them
-//! - [`connection`] finds a writable server, with [`tls`] and [`passfile`]
+//! - [`dialer`] finds a writable server, with [`tls`] and [`passfile`]
+//! - [`connection`] commits, and prepares statements unless there is a [`pooler`]
+//! - [`link`] runs and retries all transactions
 //! - [`tables`] creates or checks the tables, and reads the identity of the store
-//! - [`session`] commits transactions, even if connections break
+//! - [`session`] commits each transaction of mailboxes once
 //! - [`rows`] has the statements of these transactions
-//! - [`state`] keeps durable entities, on connections and in tables of its own
+//! - [`state`] keeps durable entities, in tables of its own
 
 mod connection;
+mod dialer;
 mod failure;
 #[cfg(any(test, feature = "__fuzzing"))]
 pub(crate) mod fuzzing;
+mod link;
 mod parameters;
 mod passfile;
+mod pooler;
 mod rows;
 mod session;
 mod settings;
@@ -26,7 +31,7 @@ use std::{ffi::OsString, fmt, path::Path, sync::Arc};
 
 use async_trait::async_trait;
 
-use self::{parameters::Parameters, session::Session, settings::Settings};
+use self::{link::Link, parameters::Parameters, session::Session, settings::Settings};
 use crate::mailbox::{Applied, Batch, Row, Seq, Store, StoreError};
 
 /// A store in a PostgreSQL database. All instances use the same database, and any instance can take over the
@@ -34,7 +39,7 @@ use crate::mailbox::{Applied, Batch, Row, Seq, Store, StoreError};
 ///
 /// It reconnects automatically to the first host that accepts writes.
 pub struct Postgres {
-    settings: Arc<Settings>,
+    link: Arc<Link>,
     /// The identity found on the first open. Later opens must find the same identity.
     id: Option<u64>,
     session: Option<Session>,
@@ -75,7 +80,7 @@ impl Postgres {
         let variables = variables.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
         let settings = Parameters::read(url, &variables).and_then(|parameters| Settings::new(&parameters));
         let settings = settings.map_err(|why| StoreError::new(format!("PostgreSQL: {why}")))?;
-        Ok(Self { settings: Arc::new(settings), id: None, session: None })
+        Ok(Self { link: Arc::new(Link::new(Arc::new(settings))), id: None, session: None })
     }
 
     fn session(&mut self) -> Result<&mut Session, StoreError> {
@@ -90,14 +95,14 @@ impl Store for Postgres {
     }
 
     async fn open(&mut self, _folder: Option<&Path>) -> Result<(), StoreError> {
-        let session = Box::pin(Session::open(Arc::clone(&self.settings), self.id)).await?;
+        let session = Box::pin(Session::open(Arc::clone(&self.link), self.id)).await?;
         if self.id.is_none() {
-            self.settings.warn_if_unverified();
+            self.link.warn_if_unsafe();
         }
         self.id = Some(session.id);
         // Check that the previous session's commits survived. The instance reloads its mailboxes anyway, so
         // this log line is the only sign of commits lost in an outage.
-        if let Some(earlier) = self.session.replace(session)
+        if let Some(mut earlier) = self.session.replace(session)
             && let Err(why) = Box::pin(earlier.check_commits()).await
         {
             tracing::error!(%why, "the database differs from what this node last wrote");
@@ -110,12 +115,21 @@ impl Store for Postgres {
     }
 
     async fn swap_owner(&mut self, expected: &str, new: &str) -> Result<Option<String>, StoreError> {
-        let swap = |client: Arc<_>, _| async move { tables::swap_owner(&client, expected, new).await };
-        Ok(Some(tables::owner_in(&self.session()?.commit(true, swap).await?)?))
+        let session = self.session()?;
+        if new != expected {
+            session
+                .commit(
+                    true,
+                    |_| async { Ok(()) },
+                    |connection, ()| tables::swap_owner(connection, expected, new),
+                )
+                .await?;
+        }
+        session.commit(true, tables::owner, |_, _| async { Ok(()) }).await.map(Some)
     }
 
     async fn mailboxes(&mut self) -> Result<Vec<String>, StoreError> {
-        self.session()?.commit(true, |client, _| async move { rows::names(&client).await }).await
+        self.session()?.commit(true, rows::names, |connection, _| rows::forget_empty(connection)).await
     }
 
     async fn load(&mut self, mailbox: &str) -> Result<Vec<Row>, StoreError> {
@@ -131,28 +145,37 @@ impl Store for Postgres {
     }
 
     async fn load_page(&mut self, mailbox: &str, after: Option<Seq>) -> Result<Vec<Row>, StoreError> {
-        self.session()?
-            .commit(true, |client, holder| async move { rows::page(&client, holder, mailbox, after).await })
-            .await
+        let session = self.session()?;
+        let holder = session.holder;
+        if after.is_none() {
+            session
+                .commit(true, |_| async { Ok(()) }, |connection, ()| rows::take(connection, holder, mailbox))
+                .await?;
+        }
+        Ok(rows::page(session, mailbox, after).await?)
     }
 
     async fn apply(&mut self, batch: Batch) -> Result<Applied, StoreError> {
-        let (session, batch) = (self.session()?, &batch);
+        let session = self.session()?;
         if batch.changes.is_empty() && batch.reads.is_empty() {
             return Ok(Applied::default());
         }
         // Sync read-only batches too: losing a commit in a crash restarts the service, which is too costly
         // for a read.
         let is_synced = batch.is_synced || batch.changes.is_empty();
+        let batch = &rows::Merged::new(&batch, session.holder);
         session
-            .commit(is_synced, |client, holder| async move { rows::apply(&client, holder, batch).await })
+            .commit(
+                is_synced,
+                |connection| batch.read(connection),
+                |connection, applied| batch.write(connection, applied.lost.clone()),
+            )
             .await
     }
 
     async fn close(&mut self) -> Result<(), StoreError> {
-        if let Some(session) = self.session.take() {
-            session.close().await;
-        }
+        self.session = None;
+        self.link.close().await;
         Ok(())
     }
 }

@@ -151,7 +151,7 @@ async fn stores_work_through_pgbouncer_and_leak_no_postgres_session_state() {
     let pooler = Pooler::start(&server, 3);
     let state = "SELECT string_agg(name || setting, ' ' ORDER BY name), (SELECT count(*) FROM pg_prepared_statements),
         (SELECT count(*) FROM pg_locks WHERE locktype = 'advisory') FROM pg_settings";
-    let (before, url) = (pooler.query(state), &pooler.url());
+    let (before, url) = (server.query_at(&pooler.url(), state), &pooler.url());
     let stores = (0..8).map(|number| async move {
         let (mut store, mailbox) = (try_open(url).await.unwrap(), format!("box-{number}"));
         for at in 0..10 {
@@ -165,7 +165,7 @@ async fn stores_work_through_pgbouncer_and_leak_no_postgres_session_state() {
     let connections = "SELECT count(*) - 1 FROM pg_stat_activity WHERE backend_type = 'client backend'";
     assert_ne!(server.query(connections), "1", "the stores must have used several connections");
     for _ in 0..3 {
-        assert!(pooler.query(state) == before, "session state leaked to another client");
+        assert!(server.query_at(&pooler.url(), state) == before, "session state leaked to another client");
     }
     server.restart();
     assert_eq!(stores[0].mailboxes().await.unwrap().len(), 8);

@@ -114,6 +114,12 @@ impl Server {
         self.query_at(&self.url(), query)
     }
 
+    /// Runs a query at another URL, such as a pooler's.
+    #[must_use]
+    pub fn query_at(&self, url: &str, query: &str) -> String {
+        self.run("psql", &["-XAtq", "--set=ON_ERROR_STOP=1", "--command", query, url])
+    }
+
     /// Adds lines to `postgresql.conf`. They take effect at the next start.
     ///
     /// # Panics
@@ -142,6 +148,13 @@ impl Server {
         self.run("pg_ctl", &["stop", "--wait", "--mode=immediate"]);
     }
 
+    /// Restarts the server without data checksums.
+    pub fn restart_without_checksums(&self) {
+        self.run("pg_ctl", &["stop", "--wait"]);
+        self.run("pg_checksums", &["--disable", "--no-sync"]);
+        self.restart();
+    }
+
     /// Promotes a standby to primary.
     pub fn promote(&self) {
         self.run("pg_ctl", &["promote", "--wait"]);
@@ -162,7 +175,7 @@ impl Server {
     }
 
     fn initialize(&self) {
-        self.run("initdb", &["--auth=trust", "--username=qmesh", "--no-sync"]);
+        self.run("initdb", &["--auth=trust", "--username=qmesh", "--data-checksums", "--no-sync"]);
         // No test simulates power loss. With fsync, each start after a crash syncs a thousand files.
         self.configure("listen_addresses = ''\nfsync = off");
     }
@@ -188,10 +201,6 @@ impl Server {
                 "x509 -req -in request -CA root.crt -CAkey root.key -CAcreateserial {extensions} -out {name}.crt"
             ));
         }
-    }
-
-    fn query_at(&self, url: &str, query: &str) -> String {
-        self.run("psql", &["-XAtq", "--set=ON_ERROR_STOP=1", "--command", query, url])
     }
 
     fn run(&self, program: &str, arguments: &[&str]) -> String {

@@ -257,10 +257,7 @@ const STORE: Crate = Crate {
     cycles: &[
         ("embedded/commit", "the tables create a writer, which rewrites their blocks"),
         ("embedded/direct", "the file uses direct writes, which are aligned to its page size"),
-        (
-            "postgres/settings",
-            "the settings hold the TLS setup and the session's timeout, and configure both",
-        ),
+        ("postgres/settings", "the settings hold the TLS setup, whose key is read like their password file"),
     ],
 };
 

@@ -108,3 +108,22 @@ async fn doctor_reports_that_postgres_is_unavailable() {
     database.crash();
     wait_for_finding(&host, "mailbox").await;
 }
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL; .ci/run runs it"]
+async fn a_node_warns_once_if_postgres_has_no_data_checksums() {
+    let (host, database) = (Host::new(), qmesh_test_support::postgres::Server::start());
+    for warnings in [0, 1] {
+        let node = host.spawn(&["mailbox", "serve", "--name", "post", "--postgres", &database.url()]);
+        host.eventually(&["services"], |services| services.to_string().contains("mailbox.Mailbox")).await;
+        host.json(&["mailbox", "send", "bob", "hello"]).await;
+        if warnings == 0 {
+            database.restart_without_checksums()
+        } else {
+            database.restart()
+        }
+        host.json(&["mailbox", "send", "bob", "hello"]).await;
+        node.signal("TERM");
+        assert_eq!(node.exited().await.stderr.matches("pg_checksums --enable").count(), warnings);
+    }
+}

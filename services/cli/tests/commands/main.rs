@@ -36,6 +36,7 @@ mod released;
 mod revocations;
 mod shut_out;
 mod state;
+mod store_faults;
 mod store_owners;
 mod streams;
 mod stuck;

@@ -1,88 +1,130 @@
-//! Connects to the first server that accepts writes.
+//! An open connection, and the ways to commit its transaction.
+//!
+//! A paused node must not keep locks that others need. So a transaction takes them in its last statement, which
+//! has a small result and is sent together with `COMMIT`. The server can then finish without the node.
 
-use std::{net::IpAddr, sync::Arc, time::Duration};
+use std::{
+    collections::HashMap,
+    future::poll_fn,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
+    time::Duration,
+};
 
-use rand::seq::SliceRandom as _;
+use parking_lot::Mutex;
 use tokio::{
-    net::lookup_host,
-    task::{JoinSet, spawn_blocking},
+    io::{AsyncRead, AsyncWrite},
+    task::JoinSet,
     time::timeout,
 };
-use tokio_postgres::{Client, Config, NoTls, config::SslMode};
+use tokio_postgres::{
+    AsyncMessage, Client, Row, Socket, Statement,
+    types::{ToSql, Type},
+};
 
 use super::{
     failure::{Failure, describe},
-    passfile,
-    settings::{Host, Settings},
-    tls::{self, Mode},
+    pooler,
 };
 
 /// Timeout for closing a connection gracefully. After it, the connection is dropped.
 const CLOSE_MAX: Duration = Duration::from_secs(1);
+/// An expression for a statement that takes locks. It frees them if the node pauses just before `COMMIT`.
+pub(super) const EXPECT_COMMIT: &str = "set_config('idle_in_transaction_session_timeout', '1s', true)";
+
+pub(super) type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
 
 /// A connection, which closes when dropped.
 pub(super) struct Connection {
-    pub(super) client: Arc<Client>,
+    pub(super) client: Client,
+    /// The position of its host in the settings.
+    pub(super) host: usize,
+    is_in_transaction: AtomicBool,
+    /// Whether a commit has stopped waiting for its standbys. The server then reports success, with a warning.
+    is_unreplicated: Arc<AtomicBool>,
+    /// The prepared statements by their text. `None` if statements are not prepared.
+    prepared: Option<Mutex<HashMap<String, Statement>>>,
     driver: JoinSet<()>,
-}
-
-/// The attempts to connect to one host.
-struct Dialer<'a> {
-    settings: &'a Arc<Settings>,
-    host: &'a Host,
-    /// The error of each failed attempt.
-    reasons: Vec<String>,
-}
-
-/// Reads files on a blocking thread. Each connection rereads them, so operators can replace them without a
-/// restart.
-async fn read_files<T: Send + 'static>(
-    settings: &Arc<Settings>,
-    files: impl FnOnce(&Settings) -> Result<T, String> + Send + 'static,
-) -> Result<T, String> {
-    let settings = Arc::clone(settings);
-    spawn_blocking(move || files(&settings)).await.map_err(|why| why.to_string())?
-}
-
-/// The TLS modes to try for a TCP address, in order. Plaintext is used only for the local host.
-fn ssl_modes(mode: Mode, is_local: bool) -> &'static [SslMode] {
-    match mode {
-        Mode::Disable if is_local => &[SslMode::Disable],
-        Mode::Allow if is_local => &[SslMode::Disable, SslMode::Prefer],
-        Mode::Prefer if is_local => &[SslMode::Prefer, SslMode::Disable],
-        _ => &[SslMode::Require],
-    }
 }
 
 // === impl Connection ===
 
 impl Connection {
-    /// Tries each host once. The error includes the reason for every host.
-    pub(super) async fn open(settings: &Arc<Settings>) -> Result<Self, Failure> {
-        let (mut hosts, mut failures) = (Vec::from_iter(&settings.hosts), Vec::new());
-        if settings.shuffles_hosts {
-            hosts.shuffle(&mut rand::rng());
-        }
-        for host in hosts {
-            let mut dialer = Dialer { settings, host, reasons: Vec::new() };
-            match Box::pin(dialer.dial()).await {
-                Ok(Some(connection)) => {
-                    if !failures.is_empty() {
-                        tracing::info!(
-                            host = host.name,
-                            others = failures.join("; "),
-                            "connected to PostgreSQL"
-                        );
+    pub(super) fn new(
+        client: Client,
+        mut stream: tokio_postgres::Connection<Socket, impl AsyncRead + AsyncWrite + Unpin + Send + 'static>,
+        host: usize,
+    ) -> Self {
+        let (mut driver, is_unreplicated) = (JoinSet::new(), Arc::<AtomicBool>::default());
+        let flag = Arc::clone(&is_unreplicated);
+        driver.spawn(async move {
+            while let Some(message) = poll_fn(|cx| stream.poll_message(cx)).await {
+                match message {
+                    // This warning has no code of its own, and its text may be translated.
+                    Ok(AsyncMessage::Notice(notice)) if notice.file() == Some("syncrep.c") => {
+                        flag.store(true, SeqCst)
                     }
-                    return Ok(connection);
+                    Ok(AsyncMessage::Notice(notice)) => tracing::info!("PostgreSQL: {}", notice.message()),
+                    Ok(_) => {}
+                    // Log only at debug level, because the next statement reports the failure too.
+                    Err(error) => {
+                        tracing::debug!(why = describe(&error), "the connection to PostgreSQL has ended");
+                        break;
+                    }
                 }
-                Ok(None) => {}
-                Err(why) => dialer.reasons.push(why),
             }
-            dialer.reasons.dedup();
-            failures.push(format!("{} port {}: {}", host.name, host.port, dialer.reasons.join(", then ")));
+        });
+        Self { client, host, is_in_transaction: false.into(), is_unreplicated, prepared: None, driver }
+    }
+
+    /// Turns on prepared statements, if each transaction will run in the process `backend`.
+    pub(super) async fn prepare_unless_pooled(&mut self, backend: i32) {
+        self.prepared = pooler::is_absent(&self.client, backend).await.then(Mutex::default);
+    }
+
+    pub(super) async fn begin(&self, statements: &str) -> Result<(), Failure> {
+        self.is_in_transaction.store(true, SeqCst);
+        Ok(self.client.batch_execute(statements).await?)
+    }
+
+    /// Runs the last statement of the transaction and commits, in one round trip.
+    pub(super) async fn commit_with(
+        &self,
+        text: &str,
+        parameters: &[Parameter<'_>],
+    ) -> Result<Vec<Row>, Failure> {
+        let rows = async { Ok(self.client.query_typed(text, parameters).await?) };
+        Ok(tokio::try_join!(biased; rows, self.commit())?.0)
+    }
+
+    /// Like [`commit_with`](Self::commit_with), for one of a few statements whose plan needs no statistics.
+    pub(super) async fn commit_with_prepared(
+        &self,
+        text: &str,
+        parameters: &[Parameter<'_>],
+    ) -> Result<Vec<Row>, Failure> {
+        let Some(prepared) = &self.prepared else { return self.commit_with(text, parameters).await };
+        let (values, types): (Vec<_>, Vec<_>) = parameters.iter().cloned().unzip();
+        if !prepared.lock().contains_key(text) {
+            let statement = self.client.prepare_typed(text, &types).await?;
+            prepared.lock().insert(text.to_owned(), statement);
         }
-        Err(Failure::Transient(failures.join("; ")))
+        let statement = prepared.lock()[text].clone();
+        let rows = async { Ok(self.client.query(&statement, &values).await?) };
+        Ok(tokio::try_join!(biased; rows, self.commit())?.0)
+    }
+
+    /// Commits the transaction, if it is still open.
+    pub(super) async fn commit(&self) -> Result<(), Failure> {
+        if self.is_in_transaction.swap(false, SeqCst) {
+            self.client.batch_execute("COMMIT").await?;
+        }
+        if self.is_unreplicated.load(SeqCst) {
+            return Err(Failure::Busy("the wait for a synchronous standby was cancelled".to_owned()));
+        }
+        Ok(())
     }
 
     pub(super) async fn close(mut self) {
@@ -90,90 +132,5 @@ impl Connection {
         if timeout(CLOSE_MAX, self.driver.join_next()).await.is_err() {
             tracing::debug!("the PostgreSQL connection was not closed gracefully");
         }
-    }
-
-    fn new(
-        client: Client,
-        connection_future: impl Future<Output = Result<(), tokio_postgres::Error>> + Send + 'static,
-    ) -> Self {
-        let mut driver = JoinSet::new();
-        driver.spawn(async move {
-            // Log only at debug level, because the next statement reports the failure too.
-            if let Err(error) = connection_future.await {
-                tracing::debug!(why = describe(&error), "the connection to PostgreSQL has ended");
-            }
-        });
-        Self { client: Arc::new(client), driver }
-    }
-}
-
-// === impl Dialer ===
-
-impl Dialer<'_> {
-    /// Tries each address of the host in each TLS mode. Returns `None` if all attempts failed, and an error
-    /// if name resolution or reading a file failed.
-    async fn dial(&mut self) -> Result<Option<Connection>, String> {
-        let (mut config, host) = (self.settings.config.clone(), self.host.clone());
-        config.host(&host.name).port(host.port);
-        if config.get_password().is_none()
-            && let Some(password) =
-                read_files(self.settings, move |settings| Ok(passfile::password(settings, &host))).await?
-        {
-            config.password(password);
-        }
-        if self.host.is_socket() {
-            return self.attempt(config.ssl_mode(SslMode::Disable)).await;
-        }
-        for address in self.addresses().await? {
-            let mut config = config.clone();
-            config.hostaddr(address);
-            for mode_to_try in
-                ssl_modes(self.settings.tls.mode, self.host.is_local() && address.is_loopback())
-            {
-                if let Some(connection) = self.attempt(config.ssl_mode(*mode_to_try)).await? {
-                    return Ok(Some(connection));
-                }
-            }
-        }
-        Ok(None)
-    }
-
-    async fn addresses(&self) -> Result<Vec<IpAddr>, String> {
-        if let Some(address) = self.host.address {
-            return Ok(vec![address]);
-        }
-        let found =
-            timeout(self.settings.connect_timeout, lookup_host((&*self.host.name, self.host.port))).await;
-        let found = found.map_err(|_late| "the name was not resolved within connect_timeout")?;
-        let mut found = Vec::from_iter(found.map_err(|why| why.to_string())?.map(|address| address.ip()));
-        if self.settings.shuffles_hosts {
-            found.shuffle(&mut rand::rng());
-        }
-        Ok(found)
-    }
-
-    async fn attempt(&mut self, config: &Config) -> Result<Option<Connection>, String> {
-        let tls = match config.get_ssl_mode() {
-            SslMode::Disable => None,
-            _ => Some(read_files(self.settings, |settings| settings.tls.connector()).await?),
-        };
-        let connecting = Box::pin(async {
-            match tls {
-                Some(tls) => config
-                    .connect(tls)
-                    .await
-                    .map(|(client, connection_future)| Connection::new(client, connection_future)),
-                None => config
-                    .connect(NoTls)
-                    .await
-                    .map(|(client, connection_future)| Connection::new(client, connection_future)),
-            }
-        });
-        self.reasons.push(match timeout(self.settings.connect_timeout, connecting).await {
-            Ok(Ok(connection)) => return Ok(Some(connection)),
-            Ok(Err(error)) => tls::with_advice(describe(&error), self.host.is_local()),
-            Err(_late) => "no answer within connect_timeout".to_owned(),
-        });
-        Ok(None)
     }
 }

@@ -6,12 +6,29 @@ use tokio_postgres::error::{DbError, Severity, SqlState};
 
 use crate::mailbox::StoreError;
 
+/// The errors of a [busy](Failure::Busy) server.
+const BUSY: [SqlState; 8] = [
+    SqlState::T_R_DEADLOCK_DETECTED,
+    SqlState::T_R_SERIALIZATION_FAILURE,
+    SqlState::LOCK_NOT_AVAILABLE,
+    SqlState::QUERY_CANCELED,
+    SqlState::OUT_OF_MEMORY,
+    SqlState::IDLE_IN_TRANSACTION_SESSION_TIMEOUT,
+    // The error of an earlier statement in the pipeline was not read first.
+    SqlState::IN_FAILED_SQL_TRANSACTION,
+    // The way in which a batch of mailboxes rolls back after a takeover.
+    SqlState::DIVISION_BY_ZERO,
+];
+
 /// A failure with a human-readable reason.
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub(super) enum Failure {
-    /// The connection is unusable, or the server rolled the transaction back for a transient reason.
+    /// The connection is unusable, or the server accepts no writes.
     #[error("{0}")]
     Transient(String),
+    /// The server runs, but has not finished the transaction: it waited too long, or lost a conflict.
+    #[error("{0}")]
+    Busy(String),
     /// A retry would fail in the same way.
     #[error("{0}")]
     Permanent(String),
@@ -27,15 +44,10 @@ pub(super) fn describe(error: &tokio_postgres::Error) -> String {
 }
 
 fn is_transient(error: &DbError) -> bool {
-    let repeatable = [
-        SqlState::READ_ONLY_SQL_TRANSACTION,
-        SqlState::T_R_DEADLOCK_DETECTED,
-        SqlState::T_R_SERIALIZATION_FAILURE,
-    ];
     // Class 08 is connection errors. PgBouncer uses it for all of its own errors.
     matches!(error.parsed_severity(), Some(Severity::Fatal | Severity::Panic))
         || error.code().code().starts_with("08")
-        || repeatable.contains(error.code())
+        || *error.code() == SqlState::READ_ONLY_SQL_TRANSACTION
 }
 
 // === impl Failure ===
@@ -43,6 +55,9 @@ fn is_transient(error: &DbError) -> bool {
 impl From<tokio_postgres::Error> for Failure {
     fn from(error: tokio_postgres::Error) -> Self {
         let why = describe(&error);
+        if error.code().is_some_and(|code| BUSY.contains(code)) {
+            return Self::Busy(why);
+        }
         if error.is_closed() || error.as_db_error().is_some_and(is_transient) {
             return Self::Transient(why);
         }

@@ -12,7 +12,7 @@ use std::{
 use percent_encoding::percent_decode_str;
 
 /// The parameters that are supported, each with its variable if it has one.
-const SUPPORTED: [(&str, &str); 32] = [
+const SUPPORTED: [(&str, &str); 33] = [
     ("application_name", "PGAPPNAME"),
     ("channel_binding", "PGCHANNELBINDING"),
     ("connect_timeout", "PGCONNECT_TIMEOUT"),
@@ -32,6 +32,8 @@ const SUPPORTED: [(&str, &str); 32] = [
     ("passfile", "PGPASSFILE"),
     ("password", "PGPASSWORD"),
     ("port", "PGPORT"),
+    // Not a parameter of libpq.
+    ("prepared_statements", ""),
     ("ssl_min_protocol_version", "PGSSLMINPROTOCOLVERSION"),
     ("sslcert", "PGSSLCERT"),
     ("sslkey", "PGSSLKEY"),

@@ -9,7 +9,6 @@ use tokio_postgres::{
 
 use super::{
     parameters::Parameters,
-    session::TRANSACTION_TIMEOUT,
     tls::{Mode, Tls},
 };
 
@@ -19,6 +18,8 @@ pub(super) const DEFAULT_HOST: &str =
 const DEFAULT_PORT: u16 = 5432;
 /// The default of `connect_timeout`.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Maximum `connect_timeout`.
+const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 /// The default of `tcp_user_timeout`. The default keepalive settings detect a dead connection in about the
 /// same time.
 const TCP_USER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -35,6 +36,8 @@ pub(super) struct Settings {
     pub(super) shuffles_hosts: bool,
     /// The timeout for each attempt, including the check that the server accepts writes.
     pub(super) connect_timeout: Duration,
+    /// Whether statements are prepared on connections without a pooler.
+    pub(super) prepares: bool,
     /// The settings common to all hosts.
     pub(super) config: Config,
     pub(super) tls: Tls,
@@ -155,14 +158,6 @@ fn configure_keepalive(config: &mut Config, parameters: &Parameters) -> Result<(
 // === impl Settings ===
 
 impl Settings {
-    pub(super) fn warn_if_unverified(&self) {
-        if self.trusts_any_server() {
-            tracing::warn!(
-                "PostgreSQL is on another host, and need not present a valid certificate; set sslmode=verify-full"
-            );
-        }
-    }
-
     pub(super) fn new(parameters: &Parameters) -> Result<Self, String> {
         let (hosts, config, tls) = (hosts(parameters)?, config(parameters)?, Tls::new(parameters)?);
         if tls.mode == Mode::Disable && !hosts.iter().all(Host::is_local) {
@@ -183,7 +178,9 @@ impl Settings {
                 .choice("load_balance_hosts", &[("disable", false), ("random", true)])?
                 == Some(true),
             connect_timeout: connect_timeout
-                .map_or(TRANSACTION_TIMEOUT, |time| time.min(TRANSACTION_TIMEOUT)),
+                .map_or(CONNECT_TIMEOUT_MAX, |time| time.min(CONNECT_TIMEOUT_MAX)),
+            prepares: parameters.choice("prepared_statements", &[("auto", true), ("disable", false)])?
+                != Some(false),
             user: config.get_user().map(str::to_owned).or_else(|| parameters.login.clone()),
             passfile: passfile.or_else(|| parameters.home.as_ref().map(|home| home.join(".pgpass"))),
             config,

@@ -1,8 +1,13 @@
 //! The tables, their format, and the identity of the store.
 
+use std::sync::Arc;
+
 use tokio_postgres::{Client, Row, types::Type};
 
-use super::failure::Failure;
+use super::{
+    connection::{Connection, EXPECT_COMMIT},
+    failure::Failure,
+};
 use crate::format::check_format;
 
 /// The format version that this build writes. Later versions of qmesh must still be able to read it.
@@ -84,19 +89,21 @@ pub(super) fn check_id(found: Option<i64>, known: Option<u64>) -> Result<u64, Fa
     })
 }
 
-/// Replaces the owner within a transaction if it is `expected`, and returns a row for [`owner_in`].
+/// Replaces the owner if it is `expected`, and commits.
 pub(super) async fn swap_owner(
-    client: &Client,
+    connection: Arc<Connection>,
     expected: &str,
     new: &str,
-) -> Result<Row, tokio_postgres::Error> {
-    if new != expected {
-        client.batch_execute(LOCK).await?;
-        client
-            .query_typed(SWAP_OWNER, &[(&OWNER_ROW, Type::TEXT), (&expected, Type::TEXT), (&new, Type::TEXT)])
-            .await?;
-    }
-    client.query_typed_one(OWNER, &[(&OWNER_ROW, Type::TEXT)]).await
+) -> Result<(), Failure> {
+    connection.client.batch_execute(&format!("{LOCK}, {EXPECT_COMMIT}")).await?;
+    connection
+        .commit_with(SWAP_OWNER, &[(&OWNER_ROW, Type::TEXT), (&expected, Type::TEXT), (&new, Type::TEXT)])
+        .await
+        .map(drop)
+}
+
+pub(super) async fn owner(connection: Arc<Connection>) -> Result<String, Failure> {
+    owner_in(&connection.client.query_typed_one(OWNER, &[(&OWNER_ROW, Type::TEXT)]).await?)
 }
 
 /// Reads a row with the owner of a store, and whether the role may write to it. So a node without calls notices

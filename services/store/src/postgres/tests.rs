@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{tls::Mode, *};
 
 fn settings(text: &str, variables: &[(&str, &str)]) -> Arc<Settings> {
-    Postgres::with_variables(text, variables.iter().copied()).unwrap().settings
+    Postgres::with_variables(text, variables.iter().copied()).unwrap().link.settings.clone()
 }
 
 fn hosts(text: &str, variables: &[(&str, &str)]) -> String {

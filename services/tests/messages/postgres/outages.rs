@@ -1,24 +1,17 @@
 //! Connections to PostgreSQL that break, and servers that restart or are replaced.
 
-use std::{cell::Cell, collections::BTreeSet, path::PathBuf, sync::Arc, time::Duration};
+use std::{path::PathBuf, sync::Arc};
 
-use futures_util::future::join_all;
-use qmesh_services::{
-    mailbox::{MailboxError, MailboxService, Message},
-    store::{Postgres, Store as _},
-};
+use qmesh_services::store::Store as _;
 use qmesh_test_support::postgres::Server;
 use qmesh_test_support::wait::eventually;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{UnixListener, UnixStream},
-    task::spawn_blocking,
-    time::{sleep, timeout},
 };
 
 use super::{assert_fails, open, try_open, try_write, write, written};
-// `Scene` is the test fixture: an in-memory mesh on which a test starts nodes.
-use crate::scene::{Scene, secs};
+use crate::scene::secs;
 
 /// A proxy between a store and its server. It handles one connection at a time.
 struct Relay {
@@ -60,7 +53,9 @@ impl Relay {
             server.write_all(&std::mem::take(&mut up)).await.unwrap();
             client.write_all(&std::mem::take(&mut down)).await.unwrap();
         }
-        server.read_u8().await.unwrap();
+        while !down.windows(7).any(|tag| tag == b"COMMIT\0") {
+            assert_ne!(server.read_buf(&mut down).await.unwrap(), 0);
+        }
     }
 }
 
@@ -110,8 +105,8 @@ async fn the_outcome_of_an_unanswered_postgres_commit_is_resolved() {
     ];
     for (at, (cuts, is_taken, is_written)) in (0..).zip(cases) {
         let relaying = async {
-            // Opening and loading are a transaction each.
-            relay.relay_then_cut(2, cuts[0]).await;
+            // Opening is one transaction, and loading is two.
+            relay.relay_then_cut(3, cuts[0]).await;
             for cut in &cuts[1..] {
                 relay.relay_then_cut(0, *cut).await;
             }
@@ -175,59 +170,18 @@ async fn a_restore_of_postgres_from_before_the_first_commit_of_a_node_is_noticed
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/run runs it"]
-async fn no_send_fails_and_no_receipt_is_lost_when_postgres_restarts_and_its_standby_is_promoted() {
-    let primary = Arc::new(Server::start());
-    let standby = Arc::new(primary.standby());
-    primary.configure("synchronous_standby_names = '*'");
-    primary.restart();
-    let scene = Scene::new();
-    let service = MailboxService::new(Postgres::at(&url_of_both(&primary, &standby)).unwrap());
-    let post = scene.builder("post").serve(service.server()).start().await.unwrap();
-    let (bob, id) = (scene.user("bob").await, open(&primary.url()).await.id());
-    let (sent, is_done) = (&Cell::new(0), &Cell::new(false));
-    let senders = (0..4).map(|_| async {
-        let mut ids = Vec::new();
-        while !is_done.get() {
-            ids.push(bob.mail.send(Message::to("bob", "hello")).await.unwrap().id);
-            sent.set(sent.get() + 1);
-        }
-        ids
-    });
-    let wait_for_sends = async || {
-        let before = sent.get();
-        eventually(secs(60), "sends succeed", async || sent.get() > before + 40).await;
+async fn a_takeover_during_a_postgres_transaction_fences_its_changes() {
+    let server = Server::start();
+    server.configure("max_prepared_transactions = 1");
+    server.restart();
+    let mut store = open(&server.url()).await;
+    server
+        .sql("BEGIN; UPDATE qmesh_mailboxes SET holder = 1 WHERE name = 'a'; PREPARE TRANSACTION 'takeover'");
+    let take_over = async {
+        let waiting = "SELECT count(*) FROM pg_locks WHERE NOT granted";
+        eventually(secs(60), "the write waits", async || server.query(waiting) == "1").await;
+        server.sql("COMMIT PREPARED 'takeover'");
     };
-    let apply_fault = async |server: &Arc<Server>, change: fn(&Server)| {
-        let server = Arc::clone(server);
-        spawn_blocking(move || change(&server)).await.unwrap();
-    };
-    let changes = async {
-        wait_for_sends().await;
-        apply_fault(&primary, Server::restart).await;
-        wait_for_sends().await;
-        apply_fault(&primary, Server::crash).await;
-        apply_fault(&standby, Server::promote).await;
-        wait_for_sends().await;
-        is_done.set(true);
-    };
-    let (receipts, ()) = tokio::join!(join_all(senders), changes);
-    assert!(post.tree().iter().all(|actor| actor.last_failure.is_none()), "{:?}", post.tree());
-
-    // Another node reads the contents of the database.
-    post.shutdown().await;
-    let service = MailboxService::new(Postgres::at(&standby.url()).unwrap());
-    let _north = scene.builder("north").serve(service.server()).start().await.unwrap();
-    let peeking = async {
-        loop {
-            match bob.mail.peek("bob", u32::MAX).await {
-                Err(MailboxError::Away(_)) => sleep(Duration::from_millis(20)).await,
-                peeked => break peeked.unwrap(),
-            }
-        }
-    };
-    let stored = timeout(secs(60), peeking).await.unwrap();
-    let stored = Vec::from_iter(stored.into_iter().map(|envelope| envelope.message.id));
-    assert_eq!(stored.len(), sent.get());
-    assert_eq!(BTreeSet::from_iter(stored), receipts.into_iter().flatten().collect());
-    assert_eq!(open(&standby.url()).await.id(), id);
+    let applied = tokio::join!(try_write(&mut store, 1), take_over).0.unwrap();
+    assert_eq!((applied.lost, applied.rows, written(&server)), (vec!["a".into()], vec![None], String::new()));
 }

@@ -1,126 +1,163 @@
 //! Exports and imports a service's rows, each on a connection of its own.
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use futures_util::TryStreamExt as _;
 use qmesh::{
     Receiver, Sender,
     durable::{Row, StoredReply},
 };
-use tokio::time::timeout;
-use tokio_postgres::{Client, types::Type};
+use tokio::{sync::Mutex, time::timeout};
+use tokio_postgres::types::Type;
 
-use super::{
-    Parameter, bigint, bytes,
-    commit::{Replies, Rows},
-    number, text,
+use super::columns::{bigint, bytes, number, text};
+use crate::postgres::{
+    connection::Connection,
+    failure::Failure,
+    link::{Link, Options},
 };
-use crate::postgres::{connection::Connection, failure::Failure, settings::Settings};
 
 /// Timeout for one step of an export or import. Deleting a large store is one step.
 const BACKUP_STEP_TIMEOUT: Duration = Duration::from_mins(5);
 /// The rows of an import are inserted in batches of this many bytes.
-const IMPORT_BATCH_BYTES: usize = 1 << 20;
+const IMPORT_BATCH_BYTES: usize = 256 << 10;
+/// An import sends a batch at least this often, even an empty one, to show that its node runs.
+const IMPORT_HEARTBEAT: Duration = Duration::from_millis(500);
 
+/// An export locks no rows, so it may wait for its reader.
+const EXPORTING: &str = "
+    SET LOCAL statement_timeout = 0; SET LOCAL tcp_user_timeout = 0;
+    SET LOCAL idle_in_transaction_session_timeout = '1h'";
 /// A single statement reads a single snapshot.
 const EXPORT: &str = "
     SELECT key, NULL, due, record FROM qmesh_entities WHERE store = $1 AND record IS NOT NULL
     UNION ALL SELECT key, id, expires, reply FROM qmesh_replies WHERE store = $1
     UNION ALL SELECT key, id, NULL, content FROM qmesh_entity_rows WHERE store = $1";
-/// The timeout frees the rows if the node stalls.
-const BEGIN: &str = "
-    BEGIN ISOLATION LEVEL READ COMMITTED;
-    SET LOCAL idle_in_transaction_session_timeout = '60s';
-    SELECT set_config('synchronous_commit', 'on', true) WHERE current_setting('synchronous_commit') <> 'remote_apply'";
-const CLEAR: [&str; 4] = [
-    "SELECT pg_advisory_xact_lock($1)",
-    "DELETE FROM qmesh_entities WHERE store = $1",
-    "DELETE FROM qmesh_replies WHERE store = $1",
-    "DELETE FROM qmesh_entity_rows WHERE store = $1",
-];
-const INSERT: &str = "
-    WITH entities AS (
-        INSERT INTO qmesh_entities SELECT $1, key, 0, now(), record, due FROM unnest($2, $3, $4) AS new (key, record, due)
-    ), entity_rows AS (
-        INSERT INTO qmesh_entity_rows SELECT $1, new.* FROM unnest($9, $10, $11) AS new
-    )
-    INSERT INTO qmesh_replies SELECT $1, new.* FROM unnest($5, $6, $7, $8) AS new ON CONFLICT DO NOTHING";
+/// An import excludes all commits, so the server ends it if its node stalls. That timeout does not run while
+/// the server waits for the parameters of a statement, so an import uses literals.
+const IMPORTING: &str =
+    "SET LOCAL statement_timeout = '5min'; SET LOCAL idle_in_transaction_session_timeout = '4s'";
+const TABLES: [&str; 3] = ["qmesh_entities", "qmesh_replies", "qmesh_entity_rows"];
 
-async fn step<T>(work: impl Future<Output = Result<T, tokio_postgres::Error>>) -> Result<T, Failure> {
-    Ok(timeout(BACKUP_STEP_TIMEOUT, work).await.map_err(|late| Failure::Transient(late.to_string()))??)
+/// The `VALUES` lists of an import's next batch, in the order of [`TABLES`].
+#[derive(Default)]
+struct Batch([String; 3]);
+
+pub(super) async fn export(link: Link, store: i64, to: &Sender<Row>) -> Result<(), Failure> {
+    let has_begun = &AtomicBool::new(false);
+    stream(link, EXPORTING, has_begun, |connection| async move {
+        let mut rows = pin!(step(connection.client.query_typed_raw(EXPORT, [(store, Type::INT8)])).await?);
+        while let Some(row) = step(rows.try_next()).await? {
+            let (key, time, content) =
+                (text(&row, 0)?, number(&row, 2)?, bytes(&row, 3)?.unwrap_or_default());
+            let row = match (bytes(&row, 1)?, time) {
+                (None, _) => Row::Entity(key, content, time),
+                (Some(_), Some(expires)) => {
+                    Row::Reply(key, StoredReply { id: text(&row, 1)?, expires, bytes: content })
+                }
+                (Some(_), None) => Row::OfEntity(key, text(&row, 1)?, content),
+            };
+            has_begun.store(true, Relaxed);
+            to.send(row).await.map_err(|why| stopped(&why))?;
+        }
+        Ok(())
+    })
+    .await
+}
+
+pub(super) async fn import(link: Link, store: i64, from: Receiver<Row>) -> Result<(), Failure> {
+    let (has_begun, from) = (&AtomicBool::new(false), &Mutex::new(from));
+    let deletions = TABLES.map(|table| format!("DELETE FROM {table} WHERE store = {store};")).concat();
+    let clear = &format!("SELECT pg_advisory_xact_lock({store}); {deletions} SET LOCAL lock_timeout = 0");
+    stream(link, IMPORTING, has_begun, |connection| async move {
+        step(connection.client.batch_execute(clear)).await?;
+        has_begun.store(true, Relaxed);
+        let (mut from, mut is_complete) = (from.lock().await, false);
+        while !is_complete {
+            let mut batch = Batch::default();
+            is_complete =
+                timeout(IMPORT_HEARTBEAT, batch.fill(store, &mut from)).await.unwrap_or(Ok(false))?;
+            step(connection.client.batch_execute(&batch.statements())).await?;
+        }
+        Ok(())
+    })
+    .await
+}
+
+/// Runs a transaction that can be retried only until its stream `has_begun`.
+async fn stream<F: Future<Output = Result<(), Failure>>>(
+    link: Link,
+    settings: &'static str,
+    has_begun: &AtomicBool,
+    work: impl Fn(Arc<Connection>) -> F,
+) -> Result<(), Failure> {
+    let work = &work;
+    link.run(Options { is_timed: false, settings, ..Options::WRITE }, |connection| async move {
+        let committed = async {
+            work(Arc::clone(&connection)).await?;
+            step(connection.commit()).await
+        };
+        committed
+            .await
+            .map_err(|why| if has_begun.load(Relaxed) { Failure::Permanent(why.to_string()) } else { why })
+    })
+    .await?;
+    link.close().await;
+    Ok(())
+}
+
+async fn step<T, E: Into<Failure>>(work: impl Future<Output = Result<T, E>>) -> Result<T, Failure> {
+    timeout(BACKUP_STEP_TIMEOUT, work)
+        .await
+        .map_err(|late| Failure::Busy(late.to_string()))?
+        .map_err(Into::into)
 }
 
 fn stopped(why: &qmesh::Failure) -> Failure {
     Failure::Permanent(why.detail().to_owned())
 }
 
-pub(super) async fn export(settings: &Arc<Settings>, store: i64, to: &Sender<Row>) -> Result<(), Failure> {
-    let connection = Connection::open(settings).await?;
-    let mut rows = pin!(step(connection.client.query_typed_raw(EXPORT, [(store, Type::INT8)])).await?);
-    while let Some(row) = step(rows.try_next()).await? {
-        let (key, time, content) = (text(&row, 0)?, number(&row, 2)?, bytes(&row, 3)?.unwrap_or_default());
-        let row = match (bytes(&row, 1)?, time) {
-            (None, _) => Row::Entity(key, content, time),
-            (Some(_), Some(expires)) => {
-                Row::Reply(key, StoredReply { id: text(&row, 1)?, expires, bytes: content })
-            }
-            (Some(_), None) => Row::OfEntity(key, text(&row, 1)?, content),
+fn literal(bytes: impl AsRef<[u8]>) -> String {
+    format!(r"E'\\x{}'", data_encoding::HEXLOWER.encode(bytes.as_ref()))
+}
+
+// === impl Batch ===
+
+impl Batch {
+    /// Adds rows until the batch is full. Returns whether the stream has ended. Cancel safe.
+    async fn fill(&mut self, store: i64, from: &mut Receiver<Row>) -> Result<bool, Failure> {
+        while self.0.iter().map(String::len).sum::<usize>() < IMPORT_BATCH_BYTES {
+            let [entities, replies, rows] = &mut self.0;
+            let (list, key, rest) = match from.recv().await.map_err(|why| stopped(&why))? {
+                None => return Ok(true),
+                Some(Row::Entity(key, record, due)) => {
+                    let due = due.map_or_else(|| "NULL".to_owned(), |due| bigint(due).to_string());
+                    (entities, key, format!("0, now(), {}, {due}", literal(record)))
+                }
+                Some(Row::Reply(key, StoredReply { id, expires, bytes })) => {
+                    (replies, key, format!("{}, {}, {}", literal(id), bigint(expires), literal(bytes)))
+                }
+                Some(Row::OfEntity(key, id, content)) => {
+                    (rows, key, format!("{}, {}", literal(id), literal(content)))
+                }
+            };
+            list.push_str(&format!("({store}, {}, {rest}),", literal(key)));
+        }
+        Ok(false)
+    }
+
+    fn statements(&self) -> String {
+        let insert = |(table, list): (&str, &String)| {
+            let conflicts = if table == "qmesh_replies" { "ON CONFLICT DO NOTHING" } else { "" };
+            Some(format!("INSERT INTO {table} VALUES {} {conflicts};", list.strip_suffix(',')?))
         };
-        to.send(row).await.map_err(|why| stopped(&why))?;
+        TABLES.into_iter().zip(&self.0).filter_map(insert).collect()
     }
-    Ok(())
-}
-
-/// An error closes the connection, which rolls the transaction back.
-pub(super) async fn import(
-    settings: &Arc<Settings>,
-    store: i64,
-    mut from: Receiver<Row>,
-) -> Result<(), Failure> {
-    let connection = Connection::open(settings).await?;
-    let client = &*connection.client;
-    step(client.batch_execute(BEGIN)).await?;
-    for statement in CLEAR {
-        step(client.query_typed(statement, &[(&store, Type::INT8)])).await?;
-    }
-    let (mut batch, mut size) = (Vec::new(), 0);
-    while let Some(row) = from.recv().await.map_err(|why| stopped(&why))? {
-        let (Row::Entity(key, bytes, _)
-        | Row::Reply(key, StoredReply { bytes, .. })
-        | Row::OfEntity(key, _, bytes)) = &row;
-        size += size_of::<Row>() + key.len() + bytes.len();
-        batch.push(row);
-        if size >= IMPORT_BATCH_BYTES {
-            insert(client, store, &std::mem::take(&mut batch)).await?;
-            size = 0;
-        }
-    }
-    insert(client, store, &batch).await?;
-    step(client.batch_execute("COMMIT")).await?;
-    connection.close().await;
-    Ok(())
-}
-
-async fn insert(client: &Client, store: i64, rows: &[Row]) -> Result<(), Failure> {
-    let (mut keys, mut records, mut dues, mut replies) = (vec![], vec![], vec![], Replies::default());
-    let mut of_entities = Rows::default();
-    for row in rows {
-        match row {
-            Row::Entity(key, record, due) => {
-                keys.push(key.as_bytes());
-                records.push(&record[..]);
-                dues.push(due.map(bigint));
-            }
-            Row::Reply(key, reply) => replies.push(key, reply),
-            Row::OfEntity(key, id, content) => of_entities.push(key, id, Some(content)),
-        }
-    }
-    let entities: [Parameter<'_>; 4] = [
-        (&store, Type::INT8),
-        (&keys, Type::BYTEA_ARRAY),
-        (&records, Type::BYTEA_ARRAY),
-        (&dues, Type::INT8_ARRAY),
-    ];
-    let parameters = [&entities[..], &replies.parameters(), &of_entities.parameters()].concat();
-    step(client.query_typed(INSERT, &parameters)).await.map(drop)
 }

@@ -1,17 +1,19 @@
 //! The statements of the table, on a real server.
 
-use std::time::Duration;
-
+use futures_util::future::join_all;
 use qmesh::durable::{Action, StoredReply, Write};
-use qmesh_test_support::{postgres::Server, wait::eventually};
+use qmesh_test_support::{
+    postgres::{Pooler, Server},
+    wait::eventually,
+};
 
 use super::*;
-use crate::postgres::connection::Connection;
+use crate::postgres::dialer;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
-async fn open(url: &str) -> PostgresTable {
-    PostgresTable::open(Postgres::at(url).unwrap().settings, "test.Table").await.unwrap()
+pub(in crate::postgres) async fn open(url: &str) -> PostgresTable {
+    PostgresTable::open(Arc::clone(&Postgres::at(url).unwrap().link.settings), "test.Table").await.unwrap()
 }
 
 fn on(key: &str, action: Action) -> Operation {
@@ -61,13 +63,16 @@ async fn each_operation_is_fenced_alone_and_among_others() {
 async fn a_commit_reads_only_its_rows_before_the_table_has_statistics() {
     let server = Server::start();
     let table = open(&server.url()).await;
+    let action = |number| if number < 32 { write(1, "x") } else { Action::Release(1) };
+    let operations = Vec::from_iter((0..64).map(|number| on(&number.to_string(), action(number))));
+    // The statement is planned while the table is known to be empty.
+    server.sql("ALTER TABLE qmesh_entities SET (autovacuum_enabled = off); ANALYZE");
+    table.commit(operations.clone()).await.unwrap();
     server.sql(&format!(
-        "ALTER TABLE qmesh_entities SET (autovacuum_enabled = off);
-         INSERT INTO qmesh_entities SELECT {}, n::text::bytea, 1, now() FROM generate_series(0, 9999) AS n",
+        "INSERT INTO qmesh_entities SELECT {}, n::text::bytea, 1, now() FROM generate_series(0, 9999) AS n",
         table.store
     ));
-    let action = |number| if number < 32 { write(1, "x") } else { Action::Release(1) };
-    let results = table.commit((0..64).map(|number| on(&number.to_string(), action(number))).collect()).await;
+    let results = table.commit(operations).await;
     assert_eq!(results.unwrap(), vec![Applied::Done; 64]);
     // A backend reports its statistics when it exits.
     drop(table);
@@ -82,17 +87,20 @@ async fn a_commit_reads_only_its_rows_before_the_table_has_statistics() {
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/run runs it"]
-async fn only_old_claims_without_a_record_expire() {
+async fn only_old_claims_of_others_without_a_record_expire() {
     let server = Server::start();
     let table = open(&server.url()).await;
     let token = claim(&table, &["claimed", "deleted", "stored"]).await;
     table.commit(vec![on("deleted", write(token, "x")), on("stored", write(token, "x"))]).await.unwrap();
     table.commit(vec![on("deleted", Action::Write(token, Write::default()))]).await.unwrap();
+    let live = open(&server.url()).await;
+    claim(&live, &["live"]).await;
     server.sql("UPDATE qmesh_entities SET claimed = claimed - interval '25 hours'");
     claim(&table, &["recent"]).await;
     assert_eq!(table.due((0, ""), u64::MAX, 10).await.unwrap(), []);
+    live.expire(0, 10).await.unwrap();
     table.expire(0, 10).await.unwrap();
-    assert_eq!(keys(&server), "recent stored");
+    assert_eq!(keys(&server), "live recent stored");
 }
 
 #[tokio::test]
@@ -101,8 +109,10 @@ async fn a_claim_during_an_import_gets_the_imported_record() {
     let server = Server::start();
     let (table, (sender, rows)) = (open(&server.url()).await, qmesh::stream(1));
     let locks = async |granted| {
-        let query =
-            format!("SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND granted = {granted}");
+        let query = format!(
+            "SELECT count(*) FROM pg_locks WHERE objid = {} AND granted = {granted}",
+            table.store & 0xffff_ffff
+        );
         eventually(PATIENCE, "the lock is requested", async || server.query(&query) == "1").await;
     };
     let claim = async {
@@ -138,7 +148,8 @@ async fn reads_follow_the_commits_to_a_promoted_standby() {
     primary.sql("SELECT pg_reload_conf()");
     let commit = async || table.commit(vec![on("a", write(token, "x"))]).await;
     eventually(PATIENCE, "the primary is read-only", async || {
-        table.commit(vec![on("other", Action::Claim)]).await.is_err()
+        claim(&table, &["other"]).await;
+        keys(&standby) == "a other"
     })
     .await;
     assert_eq!(commit().await.unwrap(), [Applied::Done]);
@@ -152,7 +163,7 @@ async fn commit_behind(
     operations: Vec<Operation>,
     meanwhile: &str,
 ) -> Vec<Applied> {
-    let other = Box::pin(Connection::open(&table.settings)).await.unwrap();
+    let other = Box::pin(dialer::connect(&table.link.settings, 0)).await.unwrap();
     let begin =
         "BEGIN; SET LOCAL deadlock_timeout = '1min'; SELECT FROM qmesh_entities WHERE key = 'b' FOR UPDATE";
     other.client.batch_execute(begin).await.unwrap();
@@ -188,4 +199,101 @@ async fn a_commit_that_loses_a_deadlock_runs_again() {
     let lock_a = "SELECT FROM qmesh_entities WHERE key = 'a' FOR UPDATE";
     let results = commit_behind(&server, &table, operations, lock_a).await;
     assert!(matches!(results[..], [Applied::Claimed(..), Applied::Done]), "{results:?}");
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL; .ci/run runs it"]
+async fn an_update_that_keeps_the_token_fences_no_write() {
+    let server = Server::start();
+    let table = open(&server.url()).await;
+    let operations = vec![on("b", write(claim(&table, &["b"]).await, "x"))];
+    let renewal = "UPDATE qmesh_entities SET claimed = now()";
+    assert_eq!(commit_behind(&server, &table, operations, renewal).await, [Applied::Done]);
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL; .ci/run runs it"]
+async fn a_late_attempt_is_fenced_and_so_is_an_entity_whose_write_was_lost() {
+    let server = Server::start();
+    let table = open(&server.url()).await;
+    let token = claim(&table, &["a"]).await;
+    let commit = async |record| table.commit(vec![on("a", write(token, record))]).await.unwrap();
+    let (first, first_token) = ([on("a", write(token, "1"))], table.committer.tokens().end);
+    let (statement, store) = (&statement::Statement::new(&first), table.store);
+    let attempt =
+        |connection: Arc<_>| async move { statement.commit(&connection, store, 0, first_token).await };
+    assert_eq!(commit("1").await, [Applied::Done]);
+    assert_eq!(table.link.run(Options::WRITE, attempt).await.unwrap(), [Applied::Done]);
+    let restore = server.dump();
+    assert_eq!(commit("2").await, [Applied::Done]);
+    assert_eq!(table.link.run(Options::WRITE, attempt).await.unwrap(), [Applied::Fenced]);
+    server.sql(restore);
+    assert_eq!(commit("3").await, [Applied::Fenced]);
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL; .ci/run runs it"]
+async fn large_commits_are_split_and_prepared_only_without_a_pooler() {
+    let server = Server::start_with_tls("hostssl all all 127.0.0.1/32 trust");
+    let (pooler, direct) = (Pooler::start(&server, 1), server.url());
+    let tls = format!("postgres://qmesh@127.0.0.1:{}/postgres?sslmode=require", server.port());
+    let disabled = format!("{direct} prepared_statements=disable");
+    for (url, prepared) in [(direct, 2), (tls, 2), (disabled, 0), (pooler.url(), 0)] {
+        let table = open(&url).await;
+        table.list("", 1).await.unwrap();
+        // Some of these records are too large for the result of their claims.
+        let content = |key: usize| Bytes::from(vec![7; key * 10]);
+        let claims = Vec::from_iter((0..100).map(|key| on(&key.to_string(), Action::Claim)));
+        let writes =
+            table.commit(claims.clone()).await.unwrap().into_iter().enumerate().map(|(key, claim)| {
+                let Applied::Claimed(token, _) = claim else { panic!("{claim:?}") };
+                let replies = vec![StoredReply { id: "r".to_owned(), expires: 1, bytes: content(key) }];
+                on(
+                    &key.to_string(),
+                    Action::Write(token, Write { record: Some(content(key)), replies, ..Write::default() }),
+                )
+            });
+        assert_eq!(table.commit(writes.collect()).await.unwrap(), vec![Applied::Done; 100]);
+        assert_eq!(server.query("SELECT count(DISTINCT xmin::text) FROM qmesh_entities"), "2");
+        for (key, claim) in table.commit(claims).await.unwrap().into_iter().enumerate() {
+            assert!(matches!(claim, Applied::Claimed(_, Some(record)) if record == content(key)), "{key}");
+        }
+        let replies =
+            join_all((0..600).map(async |key| table.reply(&key.to_string(), "r").await.unwrap())).await;
+        assert!(replies.into_iter().eq((0..600).map(|key| (key < 100).then(|| content(key)))));
+        let statements = table.link.query(LOOKUP, "SELECT FROM pg_prepared_statements", &[]).await;
+        assert_eq!(statements.unwrap().len(), prepared, "{url}");
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL; .ci/run runs it"]
+async fn slow_backups_outlast_the_timeouts_of_the_server_and_an_export_blocks_no_commit() {
+    let server = Server::start();
+    let pooler = Pooler::start(&server, 4);
+    for timeout in ["statement", "idle_in_transaction_session", "idle_session"] {
+        server.sql(&format!("ALTER DATABASE postgres SET {timeout}_timeout = '500ms'"));
+    }
+    let (table, (sender, rows)) = (open(&pooler.url()).await, qmesh::stream(1));
+    let all = Vec::from_iter(
+        (0..100).map(|key| Row::Entity(format!("'\\{key}"), vec![key; 50_000].into(), Some(1))),
+    );
+    let send = async {
+        tokio::time::sleep(Duration::from_secs(5)).await;
+        Receiver::of(all.clone()).forward(sender).await.unwrap();
+    };
+    tokio::join!(table.import(rows), send).0.unwrap();
+
+    let (sender, mut rows) = qmesh::stream(1);
+    let receive = async {
+        let first = rows.recv().await.unwrap().unwrap();
+        let last = r"'\99";
+        let written = table.commit(vec![on(last, write(claim(&table, &[last]).await, "x"))]).await;
+        assert_eq!(written.unwrap(), [Applied::Done]);
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        [vec![first], rows.collect().await.unwrap()].concat()
+    };
+    let export = async { table.export(&sender).await.map(|()| sender.finish()).unwrap() };
+    let exported = tokio::join!(receive, export).0;
+    assert!(exported.len() == all.len() && all.iter().all(|row| exported.contains(row)));
 }

@@ -1,0 +1,140 @@
+//! Connects to the first server that accepts writes.
+
+use std::{net::IpAddr, sync::Arc};
+
+use rand::seq::SliceRandom as _;
+use tokio::{net::lookup_host, task::spawn_blocking, time::timeout};
+use tokio_postgres::{Config, NoTls, config::SslMode};
+
+use super::{
+    connection::Connection,
+    failure::{Failure, describe},
+    passfile,
+    settings::{Host, Settings},
+    tls::{self, Mode},
+};
+
+/// The attempts to connect to one host.
+struct Dialer<'a> {
+    settings: &'a Arc<Settings>,
+    host: &'a Host,
+    position: usize,
+    /// The error of each failed attempt.
+    reasons: Vec<String>,
+}
+
+/// Tries each host once, starting at the position `first`. The error includes the reason for every host.
+pub(super) async fn connect(settings: &Arc<Settings>, first: usize) -> Result<Connection, Failure> {
+    let (mut hosts, mut failures) = (Vec::from_iter(settings.hosts.iter().enumerate()), Vec::new());
+    hosts.rotate_left(first);
+    if settings.shuffles_hosts {
+        hosts.shuffle(&mut rand::rng());
+    }
+    for (position, host) in hosts {
+        let mut dialer = Dialer { settings, host, position, reasons: Vec::new() };
+        match Box::pin(dialer.dial()).await {
+            Ok(Some(connection)) => {
+                if !failures.is_empty() {
+                    tracing::info!(host = host.name, others = failures.join("; "), "connected to PostgreSQL");
+                }
+                return Ok(connection);
+            }
+            Ok(None) => {}
+            Err(why) => dialer.reasons.push(why),
+        }
+        dialer.reasons.dedup();
+        failures.push(format!("{} port {}: {}", host.name, host.port, dialer.reasons.join(", then ")));
+    }
+    Err(Failure::Transient(failures.join("; ")))
+}
+
+/// Reads files on a blocking thread. Each connection rereads them, so operators can replace them without a
+/// restart.
+async fn read_files<T: Send + 'static>(
+    settings: &Arc<Settings>,
+    files: impl FnOnce(&Settings) -> Result<T, String> + Send + 'static,
+) -> Result<T, String> {
+    let settings = Arc::clone(settings);
+    spawn_blocking(move || files(&settings)).await.map_err(|why| why.to_string())?
+}
+
+/// The TLS modes to try for a TCP address, in order. Plaintext is used only for the local host.
+fn ssl_modes(mode: Mode, is_local: bool) -> &'static [SslMode] {
+    match mode {
+        Mode::Disable if is_local => &[SslMode::Disable],
+        Mode::Allow if is_local => &[SslMode::Disable, SslMode::Prefer],
+        Mode::Prefer if is_local => &[SslMode::Prefer, SslMode::Disable],
+        _ => &[SslMode::Require],
+    }
+}
+
+// === impl Dialer ===
+
+impl Dialer<'_> {
+    /// Tries each address of the host in each TLS mode. Returns `None` if all attempts failed, and an error
+    /// if name resolution or reading a file failed.
+    async fn dial(&mut self) -> Result<Option<Connection>, String> {
+        let (mut config, host) = (self.settings.config.clone(), self.host.clone());
+        config.host(&host.name).port(host.port);
+        if config.get_password().is_none()
+            && let Some(password) =
+                read_files(self.settings, move |settings| Ok(passfile::password(settings, &host))).await?
+        {
+            config.password(password);
+        }
+        if self.host.is_socket() {
+            return self.attempt(config.ssl_mode(SslMode::Disable)).await;
+        }
+        for address in self.addresses().await? {
+            let mut config = config.clone();
+            config.hostaddr(address);
+            for mode_to_try in
+                ssl_modes(self.settings.tls.mode, self.host.is_local() && address.is_loopback())
+            {
+                if let Some(connection) = self.attempt(config.ssl_mode(*mode_to_try)).await? {
+                    return Ok(Some(connection));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    async fn addresses(&self) -> Result<Vec<IpAddr>, String> {
+        if let Some(address) = self.host.address {
+            return Ok(vec![address]);
+        }
+        let found =
+            timeout(self.settings.connect_timeout, lookup_host((&*self.host.name, self.host.port))).await;
+        let found = found.map_err(|_late| "the name was not resolved within connect_timeout")?;
+        let mut found = Vec::from_iter(found.map_err(|why| why.to_string())?.map(|address| address.ip()));
+        if self.settings.shuffles_hosts {
+            found.shuffle(&mut rand::rng());
+        }
+        Ok(found)
+    }
+
+    async fn attempt(&mut self, config: &Config) -> Result<Option<Connection>, String> {
+        let tls = match config.get_ssl_mode() {
+            SslMode::Disable => None,
+            _ => Some(read_files(self.settings, |settings| settings.tls.connector()).await?),
+        };
+        let connecting = Box::pin(async {
+            match tls {
+                Some(tls) => config
+                    .connect(tls)
+                    .await
+                    .map(|(client, stream)| Connection::new(client, stream, self.position)),
+                None => config
+                    .connect(NoTls)
+                    .await
+                    .map(|(client, stream)| Connection::new(client, stream, self.position)),
+            }
+        });
+        self.reasons.push(match timeout(self.settings.connect_timeout, connecting).await {
+            Ok(Ok(connection)) => return Ok(Some(connection)),
+            Ok(Err(error)) => tls::with_advice(describe(&error), self.host.is_local()),
+            Err(_late) => "no answer within connect_timeout".to_owned(),
+        });
+        Ok(None)
+    }
+}
