@@ -12,7 +12,7 @@ use std::{
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use qmesh::{Context, Describe, DynamicClient, NodeRef, Role, Server, diagnostics::Warning};
+use qmesh::{Context, Describe, DynamicClient, NodeRef, Reason, Role, Server, diagnostics::Warning};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use tokio::{
@@ -136,7 +136,13 @@ pub(crate) async fn ask(
         let claims = read_claims(node, origin.claims.as_deref().unwrap_or("{}"))?;
         let request = AccessRequest { caller: caller.to_owned(), claims, kind, name: name.to_string() };
         let right = node.client::<RightsClient>().decide(request).await;
-        right.inspect_err(|why| Failures::report(node, why.to_string())).ok().flatten().ok_or_else(undecided)
+        // A client chooses its deadline, so its expiry says nothing about the authorizer.
+        if let Err(failure) = &right
+            && failure.reason() != Reason::DeadlineExceeded
+        {
+            Failures::report(node, failure.to_string());
+        }
+        right.ok().flatten().ok_or_else(undecided)
     });
     Ok(Some(*timeout(DECISION_WAIT_MAX, Box::pin(deciding)).await.map_err(|_late| undecided())??))
 }
@@ -167,6 +173,7 @@ impl Rights for Decider {
         let right = timeout(DECISION_TIMEOUT, self.ask_application(&node, request)).await;
         let right = right.unwrap_or_else(|_late| Err(format!("no answer within {DECISION_TIMEOUT:?}")));
         let report = |why| match &self.authorizer {
+            _ if cx.remaining() == Some(Duration::ZERO) => {}
             Authorizer::Code(_) => Failures::report(&node, why),
             Authorizer::Service(name) => Failures::report(&node, format!("{name}: {why}")),
         };

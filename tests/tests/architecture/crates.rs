@@ -204,7 +204,7 @@ const RUNTIME: Crate = Crate {
 
 const INGRESS: Crate = Crate {
     name: "qmesh-ingress",
-    layers: &["callers", "shares", "replicas", "budget", "descriptors", "accept", "lib"],
+    layers: &["replicas", "callers", "shares", "budget", "descriptors", "accept", "lib"],
     exceptions: &[],
     cycles: &[],
 };

@@ -24,7 +24,6 @@ pub(crate) fn advice(service: &str, method: &str) -> Option<&'static str> {
 pub(crate) fn state_holder(service: &str) -> &str {
     match service {
         "replica.Maps" => "replica.MapOwner",
-        "replica.Documents" => "replica.DocumentOwner",
         _ => service,
     }
 }

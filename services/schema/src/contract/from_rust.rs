@@ -42,7 +42,7 @@ fn is_shared_write(description: &Description, method: &MethodDescription) -> boo
     let is_built_in = ["mailbox.Messages", "topics.Topics", "replica.Maps", "replica.Documents"]
         .contains(&service)
         || (service.starts_with("state.") && ["show", "export", "import"].into_iter().all(has_method));
-    is_built_in && !method.exclusive && !method.download && (!method.idempotent || method.name == "delete")
+    is_built_in && !method.exclusive && !method.download && !method.idempotent
 }
 
 /// All types that a method takes and returns.

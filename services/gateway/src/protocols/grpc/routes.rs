@@ -148,9 +148,7 @@ impl Route {
                 Method { upload: true, download: true, .. } => MethodDescriptor::bidi_streaming(),
                 Method { upload: true, .. } => MethodDescriptor::client_streaming(),
                 Method { download: true, .. } => MethodDescriptor::server_streaming(),
-                method => {
-                    MethodDescriptor::unary(method.reads_only && method.idempotent && !method.is_shared_write)
-                }
+                method => MethodDescriptor::unary(method.reads_only && method.idempotent),
             },
             Self::HealthCheck => MethodDescriptor::unary(false).with_limits(health::limits()),
             Self::HealthWatch => MethodDescriptor::server_streaming().with_limits(health::limits()),
