@@ -44,6 +44,10 @@ impl Cluster {
         database.restart();
         let (database, directories) = (Arc::new(database), [(); 2].map(|()| tempfile::tempdir().unwrap()));
         let (servers, mut callers, is_partitioned) = (Vec::new(), Vec::new(), Arc::default());
+        // The sides have one CA, since a store refuses a second mesh.
+        Identity::dev(directories[0].path()).unwrap();
+        let [first, second] = directories.each_ref().map(|it| it.path().join("authority"));
+        std::os::unix::fs::symlink(first, second).unwrap();
         for directory in &directories {
             let node = Node::builder("caller").identity(Identity::dev(directory.path()).unwrap());
             callers.push(node.start().await.unwrap());
