@@ -10,8 +10,10 @@
 mod admin;
 mod backup;
 mod barrier;
+mod catalog;
 mod context;
 mod definition;
+mod deletion;
 mod entity;
 mod gated;
 mod guard;
@@ -32,12 +34,14 @@ mod turn;
 mod waker;
 mod work;
 mod writer;
+mod written;
 
 #[doc(hidden)]
 pub use self::guard::{Owned, StoreGuard, StoreId, StoreRecord};
 #[cfg(any(test, feature = "__fuzzing"))]
 pub(crate) use self::{backup::fuzz as fuzz_backup, record::fuzz as fuzz_record};
 pub use self::{
+    catalog::Catalog,
     definition::{Schedule, State},
     store::{Action, Applied, Listed, Operation, Place, Row, Store, StoreError, StoredReply, Table, Write},
 };

@@ -12,11 +12,12 @@ use serde::{Deserialize, Serialize};
 use self::streams::BUFFERED_ROWS;
 use super::{
     backup::Line,
+    deletion,
     pause::{self, MARKER_KEY},
     record::Record,
     rows,
     service::{Service, unavailable},
-    store::{Listed, Table, Write},
+    store::{Listed, Table},
     stuck::{self, Cursor, Page, SHOWN_WORK_MAX},
     work::{self, Remedy, Work},
 };
@@ -180,7 +181,7 @@ impl StateAdmin for Admin {
     async fn delete(&self, cx: &Context, key: String) -> Result<(), Status> {
         let (service, table) = self.open(cx)?;
         stored(&*table, &key).await?;
-        service.edit(&key, |_| Ok(Write { clears_rows: true, ..Write::default() })).await?;
+        deletion::delete(service, &*table, &key).await?;
         service.status.set_unreadable(&key, None);
         let (service, key, caller) = (&*service.name, &*key, cx.caller().name());
         tracing::info!(target: "qmesh::durable", service, key, caller, "an entity was deleted");
@@ -208,6 +209,7 @@ impl StateAdmin for Admin {
         let entities = streams::import(&*table, service, lines).await?;
         service.edits.fetch_add(1, Relaxed);
         service.active.stop_all(&Failure::unknown(Reason::Unavailable, "an operator has imported a backup"));
+        service.written.add_all();
         service.status.update(|report| report.unreadable.clear());
         let (service, caller) = (&*service.name, cx.caller().name());
         tracing::info!(target: "qmesh::durable", service, entities, caller, "a backup was imported");

@@ -23,6 +23,8 @@ use crate::{
 const STATE_BYTES_MAX: usize = 1 << 20;
 /// The first character of a schedule's reminder. Other reminders cannot have it.
 pub(super) const SCHEDULE_MARK: char = '@';
+/// The reminder with which an operator requests the program's deletion job.
+pub(super) const DELETION: &str = "qmesh-deletion";
 
 /// The state of a durable entity. Derive `Serialize`, `Deserialize` and `Describe`.
 #[diagnostic::on_unimplemented(

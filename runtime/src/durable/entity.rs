@@ -238,7 +238,13 @@ impl Source for Entity {
             InFlight { entity: self, turn, reply_ids, held, result: Err(failure.unwrap_or_else(stopped)) };
         let action = action.map_err(|why| commit.result = commit.entity.outcome(Err(StoreError::new(why))));
         let action = action.ok().filter(|_| may_write)?;
-        Some((action, Box::new(move |applied| commit.finish(applied))))
+        let finish = move |applied| {
+            if is_changed {
+                commit.entity.service.written.add(&commit.entity.key);
+            }
+            commit.finish(applied);
+        };
+        Some((action, Box::new(finish)))
     }
 }
 

@@ -7,7 +7,7 @@ use tokio::time::sleep_until;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    definition::{self, Definition, SCHEDULE_MARK, State, job_name},
+    definition::{self, DELETION, Definition, SCHEDULE_MARK, State, job_name},
     entity::{Entity, Inner, Loaded},
     outbox, pause,
     record::{Record, Reminder},
@@ -49,8 +49,23 @@ pub(super) fn wrap<S: State>(service: &Arc<Service>, lifecycle: &mut Lifecycle<S
     }
 }
 
-fn definition_of<S: State>(service: &Service) -> &Definition<S> {
+pub(super) fn definition_of<S: State>(service: &Service) -> &Definition<S> {
     service.definition.downcast_ref().expect("a service has the definition for its own state")
+}
+
+pub(super) fn is_readable<S: State>(service: &Service, record: &Record) -> bool {
+    record.state.as_ref().is_some_and(|it| definition_of::<S>(service).decode(record.version, it).is_ok())
+}
+
+/// Runs the program's deletion job if an operator has requested it, whatever this node's clock shows.
+async fn finish_deletion<S: State>(state: &mut S, cx: &Context) -> Result<(), String> {
+    let Some(Ok(entity)) = Entity::of(cx) else { return Ok(()) };
+    if entity.inner.lock().record.reminders.get_mut(DELETION).map(|it| it.due = 1).is_none() {
+        return Ok(());
+    }
+    Box::pin(run_reminders(entity, state, cx)).await;
+    let is_usable = !cx.core().is_discarded() && !entity.inner.lock().record.reminders.contains_key(DELETION);
+    is_usable.then_some(()).ok_or_else(|| "the entity is being deleted".to_owned())
 }
 
 async fn run_as_turn<S: State>(job: &NamedJob<S>, state: &mut S, cx: &Context) -> Result<(), String> {
@@ -195,6 +210,7 @@ impl<'a, S: State> Job<'a, S> for Load<S> {
             let loaded = this.load(state, cx).await?;
             let slot = cx.core().attachment().ok_or("a durable service needs entities")?;
             slot.get_or_init(|| Box::new(loaded));
+            finish_deletion(state, cx).await?;
             match &this.1 {
                 Some(started) => run_as_turn(started, state, cx).await,
                 None => Ok(()),

@@ -6,7 +6,8 @@ use serde::de::DeserializeOwned;
 
 use super::{
     admin,
-    definition::{Definition, SCHEDULE_MARK, Schedule, State},
+    catalog::Catalog,
+    definition::{DELETION, Definition, SCHEDULE_MARK, Schedule, State},
     gated::Gated,
     guard::{StoreGuard, StoreId},
     jobs, scanner,
@@ -138,13 +139,30 @@ impl<C: Serve<S>, S: State> Server<C, S> {
         self
     }
 
+    /// Makes `qmesh state delete` run a job instead of removing the state and rows, so that the job can leave a
+    /// tombstone. The entity is activated again, and runs it before [`started`](Self::started) and any call, until it
+    /// succeeds. An entity whose state is unreadable is removed without it.
+    #[must_use]
+    pub fn deleted_by(self, job: impl for<'a> Job<'a, S> + 'static) -> Self {
+        self.reminder(DELETION, job)
+    }
+
+    /// Returns a reader of the stored entities, which works while this server runs.
+    pub fn catalog(&mut self) -> Catalog<S> {
+        Catalog::new(Arc::clone(&self.durable_part().service))
+    }
+
     fn definition(&mut self) -> &mut Definition<S> {
+        &mut self.durable_part().definition
+    }
+
+    fn durable_part(&mut self) -> &mut Durable<S> {
         let new = || Durable {
             definition: Definition::default(),
             service: Arc::default(),
             store_id: Arc::default(),
         };
-        &mut self.extension::<Durable<S>>(new, start).definition
+        self.extension::<Durable<S>>(new, start)
     }
 }
 
@@ -176,6 +194,8 @@ fn start<C: Serve<S>, S: State>(server: Server<C, S>, host: Arc<dyn Host>) -> Sp
         waker: OnceLock::new(),
         waking: Arc::default(),
         edits: 0.into(),
+        written: Default::default(),
+        is_readable: jobs::is_readable::<S>,
         deliveries: Default::default(),
         fenced: Default::default(),
         unreadable: Default::default(),

@@ -17,10 +17,12 @@ use tokio::time::Instant;
 use super::{
     entity::Entity,
     pause::{self, Pause},
+    record::Record,
     store::{Action, Applied, StoreError, Table, Write},
     stuck::Suspects,
     waker::Waker,
     writer::Queue,
+    written::Written,
 };
 use crate::{
     call::{Failure, Outcome, Reason},
@@ -40,6 +42,8 @@ pub(super) struct Service {
     pub(super) version: u32,
     /// The `Definition` for the service's type of state.
     pub(super) definition: Arc<dyn Any + Send + Sync>,
+    /// Whether a record has a state that this program can load.
+    pub(super) is_readable: fn(&Self, &Record) -> bool,
     /// The names that have a reminder job.
     pub(super) reminders: Vec<String>,
     pub(super) status: Arc<StoreStatus>,
@@ -51,6 +55,7 @@ pub(super) struct Service {
     pub(super) waking: Arc<Mutex<BTreeSet<Arc<str>>>>,
     /// How often `qmesh state` has fenced entities through this instance.
     pub(super) edits: AtomicU64,
+    pub(super) written: Written,
     pub(super) deliveries: DeferredCalls,
     /// The keys that this instance has lost to another. It waits before it claims them again, so that two
     /// instances which both consider themselves the owner make progress in turns.

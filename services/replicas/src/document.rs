@@ -17,7 +17,7 @@ use yrs::{
 use crate::{
     error::Error,
     limits::PIECE_BYTES,
-    owner::document::checked::new_doc,
+    owner::document::{checked::new_doc, content},
     relay::{Difference, Incoming, Relay, Updates},
 };
 
@@ -25,6 +25,8 @@ use crate::{
 const REMOTE: &str = "qmesh";
 /// The delay before a document syncs again after a failure.
 const SYNC_BACKOFF: Duration = Duration::from_millis(500);
+/// The delay after an edit was too large, because each attempt uploads it again.
+const FULL_BACKOFF: Duration = Duration::from_secs(5);
 /// The time between attempts to lock a document on which the program has a transaction.
 const LOCK_INTERVAL: Duration = Duration::from_millis(1);
 
@@ -163,8 +165,9 @@ impl Exchange {
         loop {
             if let Err(error) = self.exchange(self.relay.updates()).await {
                 tracing::debug!(target: "qmesh::replicas", document = ?self.relay.replica, %error, "a sync has failed");
+                let backoff = if matches!(error, Error::Limit(_)) { FULL_BACKOFF } else { SYNC_BACKOFF };
                 self.progress.send_modify(|progress| progress.error = Some(error));
-                sleep(SYNC_BACKOFF).await;
+                sleep(backoff).await;
             }
         }
     }
@@ -213,8 +216,9 @@ impl Exchange {
     }
 
     async fn apply(&self, update: &[u8]) -> Result<(), Error> {
+        let update = content::for_yrs(update)?;
         let mut transaction = lock(|| self.doc.try_transact_mut_with(REMOTE)).await;
-        transaction.apply_update(Update::decode_v1(update).map_err(unreadable)?).map_err(unreadable)
+        transaction.apply_update(Update::decode_v1(&update).map_err(unreadable)?).map_err(unreadable)
     }
 }
 

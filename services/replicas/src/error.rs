@@ -38,6 +38,17 @@ impl Error {
         matches!(self, Self::Unavailable(_) | Self::Unknown(_))
     }
 
+    /// Whether a client was refused because it holds a document that has been deleted.
+    #[must_use]
+    pub fn is_deleted(&self) -> bool {
+        *self == Self::deleted()
+    }
+
+    /// It has no variant of its own, because earlier gateways must understand it. So its text must not change.
+    pub(crate) fn deleted() -> Self {
+        Self::Denied("the document was deleted; discard this copy of it".to_owned())
+    }
+
     pub(crate) fn stopped() -> Self {
         Self::Unavailable("this node has stopped".to_owned())
     }

@@ -1,8 +1,10 @@
-//! The services through which external clients and the command line use maps and presence.
+//! The services through which external clients and the command line use replicated data.
 //!
-//! They run on the nodes of the owners, and on each gateway, so that a gateway's watchers share its replica.
-//! The owner checks the caller's rights.
+//! They run on the nodes of the owners. Those of maps and presence also run on each gateway, so that its watchers
+//! share its replica. The owner checks the caller's rights.
 
+pub(crate) mod changes;
+pub(crate) mod documents;
 mod maps;
 mod presence;
 mod status;
@@ -12,15 +14,17 @@ use qmesh::{NodeRef, raw::ServeError};
 #[doc(hidden)]
 pub use qmesh_ingress::replicas::check_exact;
 
-pub(crate) use self::{maps::server as maps_server, presence::server as presence_server};
 pub use self::{
+    changes::{ChangedName, ChangedNames, Changes, ChangesClient, ChangesContract, ChangesServer},
+    documents::{Documents, DocumentsClient, DocumentsContract, DocumentsServer},
     maps::{Counter, MapEntry, Maps, MapsClient, MapsContract, MapsServer, Page},
     presence::{Presence, PresenceClient, PresenceContract, PresenceServer, Renewal},
     watching::{Notice, NoticeKind},
 };
+pub(crate) use self::{maps::server as maps_server, presence::server as presence_server};
 pub use crate::census::NodeReport;
 
-/// Starts both services on a running node, as soon as the mesh has owners. A mesh without replicas never sees
+/// Starts maps and presence on a running node, as soon as the mesh has owners. A mesh without replicas never sees
 /// them.
 pub async fn serve_when_needed(node: NodeRef) {
     let mut changes = node.directory().watch();

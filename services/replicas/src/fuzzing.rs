@@ -2,27 +2,39 @@
 
 use crate::{
     lib0::Decoder,
-    owner::document::checked::{CheckedDoc, Rejection},
+    owner::document::{
+        checked::{CheckedDoc, Rejection},
+        content,
+        tombstone::Tombstone,
+    },
 };
 
-/// Applies updates to one document, each preceded by its length.
+/// Applies updates to one document, each preceded by its length. Also decodes the input as a tombstone.
 ///
 /// # Panics
 /// If yrs fails on an update that passed the checks, or if the document cannot be loaded from its log or snapshot.
 pub fn replicas_update(bytes: &[u8]) {
+    if let Ok(tombstone) = Tombstone::decode(bytes) {
+        assert_eq!(Tombstone::decode(&tombstone.encode()), Ok(tombstone));
+    }
+    let none = Tombstone::default();
     let (mut input, mut doc, mut log) = (Decoder(bytes), CheckedDoc::new(), Vec::new());
     while let Ok(update) = input.bytes() {
-        drop(doc.difference(update));
-        match doc.apply(update, 1 << 20, 1 << 20) {
+        drop(doc.difference(update, &none));
+        match doc.apply(update, &none, 1 << 20, None) {
             Ok(applied) => log.extend(applied.change),
             Err(Rejection::Clean(_)) => {}
             Err(Rejection::Damaging(why)) => panic!("{why}"),
         }
     }
-    let (snapshot, state_vector) = (doc.snapshot(), |doc: &CheckedDoc| {
-        let [encoded, _] = doc.difference(&[0]).expect("an empty state vector is valid");
+    let (snapshot, state_vector) = (doc.snapshot().expect("its values are sealed"), |doc: &CheckedDoc| {
+        let [encoded, _] = doc.difference(&[0], &none).expect("an empty state vector is valid");
         <yrs::StateVector as yrs::updates::decoder::Decode>::decode_v1(&encoded).expect("yrs has encoded it")
     });
+    doc.json().expect("each document has a JSON form");
+    let converted = content::for_yrs(&snapshot).expect("a snapshot is valid");
+    <yrs::Update as yrs::updates::decoder::Decode>::decode_v1(&converted)
+        .expect("yrs reads a converted update");
     for loaded in [CheckedDoc::load(log.iter().map(|change| &change[..])), CheckedDoc::load([&snapshot[..]])]
     {
         assert_eq!(loaded.as_ref().map(state_vector), Ok(state_vector(&doc)));

@@ -19,8 +19,10 @@ pub(crate) const VALUE_BYTES_MAX: usize = 256 << 10;
 pub(crate) const MEMBER_BYTES_MAX: usize = 16 << 10;
 /// Maximum members of a presence.
 pub(crate) const MEMBERS_MAX: usize = 10_000;
-/// Maximum size of a document's update.
-pub(crate) const UPDATE_BYTES_MAX: usize = 3 << 20;
+/// Maximum size of a document's update. It exceeds that of a document, because undo managers keep deleted content.
+pub const UPDATE_BYTES_MAX: usize = 32 << 20;
+/// Maximum size of an update in one message between nodes, or in one row. A larger one travels in pieces.
+pub(crate) const WHOLE_UPDATE_BYTES_MAX: usize = 3 << 20;
 /// The size of the pieces in which snapshots are sent and stored.
 pub(crate) const PIECE_BYTES: usize = 512 << 10;
 

@@ -99,6 +99,13 @@ impl Owner {
         self.count_readers();
     }
 
+    /// Counts a change that no item can carry. The subscriptions end, so that their readers start over.
+    #[cfg(feature = "documents")]
+    fn publish_gap(&mut self) {
+        self.feed = Feed::new();
+        self.publish(Item::Piece(Vec::new()));
+    }
+
     fn count_readers(&mut self) {
         let readers = self.feed.readers();
         self.tracked.update(|row| row.readers = readers);

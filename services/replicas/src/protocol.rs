@@ -8,7 +8,7 @@ use bytes::Bytes;
 use qmesh::{Context, Receiver};
 use serde::{Deserialize, Serialize};
 
-use crate::{access::Right, error::Error, feed::Weighed};
+use crate::{access::Right, error::Error, feed::Weighed, limits::PIECE_BYTES};
 
 /// The memory of a record or change, apart from its content.
 const RECORD_OVERHEAD_BYTES: usize = 128;
@@ -16,6 +16,8 @@ const RECORD_OVERHEAD_BYTES: usize = 128;
 pub(crate) const PRESENCE_PREFIX: &str = "presence/";
 /// The prefix of a document's name in the key of the owner of its awareness.
 pub(crate) const AWARENESS_PREFIX: &str = "awareness/";
+/// The metadata entry with the revision at which a client opened a document. A later deletion shuts it out.
+pub(crate) const OPENED_AT: &str = "replica-opened-at";
 
 /// The owner of a map.
 #[qmesh::service(name = "replica.MapOwner")]
@@ -63,6 +65,29 @@ pub(crate) trait DocumentOwner {
     /// Applies updates, and returns for each whether the owner had all that it depends on.
     #[idempotent]
     async fn update(&mut self, cx: &Context, updates: Vec<Blob>) -> Result<Vec<bool>, Error>;
+    /// Like `update`, for one update in pieces.
+    async fn upload(&mut self, cx: &Context, pieces: Receiver<Blob>) -> Result<bool, Error>;
+    /// Streams the document in pieces, or nothing if it does not exist.
+    async fn read(&mut self, cx: &Context, form: Form) -> Result<Receiver<Blob>, Error>;
+    /// Removes a part of the document, and returns whether that existed.
+    async fn remove(&mut self, cx: &Context, part: Removal) -> Result<bool, Error>;
+}
+
+/// The forms in which a document can be read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub enum Form {
+    /// A JSON object with the content of each root type.
+    Json,
+    /// An update in Yjs's encoding 1.
+    Update,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) enum Removal {
+    /// The content, which leaves a tombstone.
+    Content,
+    Tombstone,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -155,6 +180,12 @@ pub(crate) struct Announcement {
     pub(crate) sequence: u64,
     /// The new members as JSON, by id. `None` removes one.
     pub(crate) members: Vec<(Arc<str>, Option<Arc<str>>)>,
+}
+
+impl Blob {
+    pub(crate) fn pieces(bytes: &Bytes) -> Vec<Self> {
+        bytes.chunks(PIECE_BYTES).map(|piece| Self(bytes.slice_ref(piece))).collect()
+    }
 }
 
 impl Record {

@@ -1,20 +1,19 @@
 //! Connects a Yjs document that lives elsewhere to its owner, without decoding it. The gateway uses this for
 //! `y-websocket` clients.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use qmesh::{Caller, NodeRef};
+use qmesh::{Caller, NodeRef, Receiver};
 use qmesh_ingress::Named;
 
-pub use crate::lib0::{Decoder, put_bytes, put_number};
 use crate::{
     access::{Origin, Right},
     census::Kind,
     error::Error,
-    limits::{self, PIECE_BYTES},
+    limits::{self, PIECE_BYTES, WHOLE_UPDATE_BYTES_MAX},
     presence::{Member, Membership, Presence},
-    protocol::{Blob, DocumentOwnerClient, Item},
+    protocol::{Blob, Checked, DocumentOwnerClient, Item, OPENED_AT},
     replica::{
         Changes, OPERATION_TIMEOUT, Replica,
         remote::{Remote, with_origin},
@@ -22,11 +21,28 @@ use crate::{
     },
     watch::Watch,
 };
+pub use crate::{
+    lib0::{Decoder, put_bytes, put_number},
+    limits::UPDATE_BYTES_MAX,
+    protocol::Form,
+};
 
 /// The service that rules must allow for a Yjs client.
 pub const SERVICE: &str = "replica.Documents";
 /// The method that rules must allow for a Yjs client.
 pub const METHOD: &str = "connect";
+/// The method that rules must allow for [`read`].
+pub const READ_METHOD: &str = "read";
+/// Timeout for storing updates that are larger than a piece.
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Adds what the owner must know about a relay's client to a call.
+macro_rules! for_client {
+    ($relay:expr, $call:expr) => {
+        with_origin!($call, $relay.replica.remote, &$relay.origin)
+            .metadata(OPENED_AT, $relay.opened_at.to_string())
+    };
+}
 
 /// The calls of one client to the owner of a document. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -34,6 +50,8 @@ pub struct Relay {
     pub(crate) replica: Arc<Replica>,
     owner: DocumentOwnerClient,
     origin: Option<Origin>,
+    /// The revision at which the client opened the document.
+    opened_at: u64,
 }
 
 /// The stored updates of a document.
@@ -68,9 +86,39 @@ pub struct Awareness {
     caller: String,
 }
 
+/// Reads a document for an external client, if it exists. `admit` gets its size while it arrives.
+///
+/// # Errors
+/// The name is not valid, the client may not read, the owner is unavailable, or `admit` has failed.
+pub async fn read(
+    node: &NodeRef,
+    name: &str,
+    client: &Named,
+    form: Form,
+    admit: impl FnMut(usize) -> Result<(), Error>,
+) -> Result<Option<Bytes>, Error> {
+    let remote = Remote::new(node.clone(), Kind::Document, name)?;
+    let origin = Origin::new(SERVICE, READ_METHOD, [&client.caller], client.claims());
+    let call = with_origin!(remote.client::<DocumentOwnerClient>().read(form), remote, Some(&origin));
+    let content = join(call.idle_timeout(OPERATION_TIMEOUT).await?, admit).await?;
+    Ok(Some(content).filter(|it| !it.is_empty()))
+}
+
+async fn join(
+    mut pieces: Receiver<Blob>,
+    mut admit: impl FnMut(usize) -> Result<(), Error>,
+) -> Result<Bytes, Error> {
+    let mut whole = Vec::new();
+    while let Some(Blob(piece)) = pieces.recv().await? {
+        admit(whole.len() + piece.len())?;
+        whole.extend_from_slice(&piece);
+    }
+    Ok(whole.into())
+}
+
 impl Relay {
-    pub(crate) fn new(replica: Arc<Replica>, origin: Option<Origin>) -> Self {
-        Self { owner: replica.remote.client(), replica, origin }
+    pub(crate) fn new(replica: Arc<Replica>, origin: Option<Origin>, opened_at: u64) -> Self {
+        Self { owner: replica.remote.client(), replica, origin, opened_at }
     }
 
     /// Opens a document and its awareness for an external client, and returns the client's right.
@@ -99,11 +147,11 @@ impl Relay {
 
     async fn open_as(node: &NodeRef, name: &str, origin: Origin) -> Result<(Self, Awareness, Right), Error> {
         let remote = Remote::new(node.clone(), Kind::Document, name)?;
-        let right = remote.check(Some(&origin), OPERATION_TIMEOUT).await?.right;
+        let Checked { position, right } = remote.check(Some(&origin), OPERATION_TIMEOUT).await?;
         let presence =
             Presence::new(Replica::open(Remote { kind: Kind::Awareness, ..remote.clone() }).await?);
         let awareness = Awareness { presence, caller: origin.caller().to_owned() };
-        Ok((Self::new(Replica::open(remote).await?, Some(origin)), awareness, right))
+        Ok((Self::new(Replica::open(remote).await?, Some(origin), position.revision), awareness, right))
     }
 
     /// Returns the client's current right.
@@ -112,6 +160,20 @@ impl Relay {
     /// The client may no longer read, or the owner is unavailable.
     pub async fn right(&self) -> Result<Right, Error> {
         Ok(self.replica.remote.check(self.origin.as_ref(), OPERATION_TIMEOUT).await?.right)
+    }
+
+    /// Resolves when this node's probes have not reached the owner or its store for about `grace`.
+    pub async fn outage(&self, grace: Duration) -> Error {
+        // Waiting for the replica instead would wake each client at each update.
+        let mut samples = 0;
+        loop {
+            tokio::time::sleep(grace / 2).await;
+            match self.replica.outage() {
+                Some(error) if samples == 2 => return error,
+                Some(_) => samples += 1,
+                None => samples = 0,
+            }
+        }
     }
 
     /// Starts to receive updates.
@@ -127,18 +189,14 @@ impl Relay {
     pub async fn sync(
         &self,
         state_vector: Bytes,
-        mut admit: impl FnMut(usize) -> Result<(), Error>,
+        admit: impl FnMut(usize) -> Result<(), Error>,
     ) -> Result<Difference, Error> {
         let _permit = self.replica.syncs.acquire().await;
-        let call = with_origin!(self.owner.sync(Blob(state_vector)), self.replica.remote, &self.origin);
+        let call = for_client!(self, self.owner.sync(Blob(state_vector)));
         let mut items = call.idle_timeout(OPERATION_TIMEOUT).await?;
         let empty = || Error::Unavailable("the owner sent no state vector".to_owned());
-        let (Blob(state_vector), mut update) = (items.recv().await?.ok_or_else(empty)?, Vec::new());
-        while let Some(Blob(piece)) = items.recv().await? {
-            admit(update.len() + piece.len())?;
-            update.extend_from_slice(&piece);
-        }
-        Ok(Difference { state_vector, update: update.into() })
+        let Blob(state_vector) = items.recv().await?.ok_or_else(empty)?;
+        Ok(Difference { state_vector, update: join(items, admit).await? })
     }
 
     /// Stores updates in order. Returns for each whether the owner had all that it depends on. If not, the owner
@@ -149,13 +207,21 @@ impl Relay {
     pub async fn send(&self, updates: Vec<Bytes>) -> Result<Vec<bool>, Error> {
         let (mut results, mut updates) = (Vec::new(), updates.into_iter().peekable());
         while updates.peek().is_some() {
-            let (mut batch, mut bytes) = (Vec::new(), 0);
-            while let Some(update) = updates.next_if(|_| bytes < PIECE_BYTES) {
+            if let Some(update) = updates.next_if(|it| it.len() > WHOLE_UPDATE_BYTES_MAX) {
                 limits::check_update(&update)?;
+                let call = for_client!(self, self.owner.upload(Receiver::of(Blob::pieces(&update))));
+                results.push(call.timeout(UPLOAD_TIMEOUT).await?);
+                continue;
+            }
+            let (mut batch, mut bytes) = (Vec::new(), 0);
+            while let Some(update) =
+                updates.next_if(|it| bytes < PIECE_BYTES && it.len() <= WHOLE_UPDATE_BYTES_MAX)
+            {
                 bytes += update.len() + size_of::<Blob>();
                 batch.push(Blob(update));
             }
-            results.extend(with_origin!(self.owner.update(batch), self.replica.remote, &self.origin).await?);
+            let call = for_client!(self, self.owner.update(batch));
+            results.extend(if bytes > PIECE_BYTES { call.timeout(UPLOAD_TIMEOUT) } else { call }.await?);
         }
         Ok(results)
     }

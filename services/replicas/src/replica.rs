@@ -136,6 +136,11 @@ impl Replica {
         self.shared.read().problem.is_some()
     }
 
+    /// Why the owner is unreachable, if it is.
+    pub(crate) fn outage(&self) -> Option<Error> {
+        self.shared.read().problem.clone().filter(|problem| *problem != follower::lagging())
+    }
+
     pub(crate) fn changes(self: &Arc<Self>) -> Changes {
         let (snapshot, reader) = self.shared.subscribe().unzip();
         Changes { replica: Arc::clone(self), snapshot, reader }

@@ -45,6 +45,8 @@ impl Replicas {
     #[cfg(feature = "documents")]
     pub async fn document(&self, name: &str) -> Result<crate::document::Document, Error> {
         let replica = Replica::open(Remote::new(self.0.clone(), Kind::Document, name)?).await?;
-        crate::document::Document::open(crate::relay::Relay::new(replica, None)).await
+        let opened_at =
+            replica.remote.check(None, crate::replica::OPERATION_TIMEOUT).await?.position.revision;
+        crate::document::Document::open(crate::relay::Relay::new(replica, None, opened_at)).await
     }
 }

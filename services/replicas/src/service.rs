@@ -8,7 +8,8 @@ use qmesh::{NodeBuilder, durable::Store};
 use crate::{
     access::{Access, Right},
     authorizer::{self, AccessRequest, Authorizer},
-    front,
+    census::Kind,
+    front::{self, changes::Sources},
     owner::{self, Settings},
 };
 
@@ -88,10 +89,18 @@ impl<S: Store + Clone> ReplicaService<S> {
         let Self { store, mut settings, authorizer } = self;
         settings.access.needs_grant = authorizer.is_some();
         let node = authorizer.map(authorizer::server).into_iter().fold(node, NodeBuilder::serve);
+        let mut sources = Sources::default();
         #[cfg(feature = "documents")]
-        let node = node.serve(owner::document::server(store.clone(), settings.clone()));
-        node.serve(owner::presence::server(settings.clone()))
-            .serve(owner::map::server(store, settings))
+        let node = {
+            let mut documents = owner::document::server(store.clone(), settings.clone());
+            sources.add(Kind::Document, documents.catalog(), |it| it.revision, |it| it.exists());
+            node.serve(documents)
+        };
+        let mut maps = owner::map::server(store, settings.clone());
+        sources.add(Kind::Map, maps.catalog(), |it| it.revision, |_| true);
+        let node = node.serve(owner::presence::server(settings.clone())).serve(maps);
+        front::changes::serve(node, sources, settings.access)
+            .serve(front::documents::server())
             .serve(front::maps_server())
             .serve(front::presence_server())
     }

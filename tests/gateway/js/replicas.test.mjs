@@ -194,15 +194,16 @@ describe("replicas", { concurrency: 2, timeout: 600_000 }, () => {
       await until(() => isDeepStrictEqual(seen(), [[2, 3], "far"]));
       assert.equal(room.members()[0].caller, "client/ada");
       const history = new Set();
-      room.addEventListener("change", () => history.add(JSON.stringify(seen())));
-      watcher.awareness.on("change", () => history.add(JSON.stringify(seen())));
+      room.addEventListener("change", () => history.add(JSON.stringify(seen()[0])));
       await owner.program.stop("SIGKILL");
       await until(() => flags.stale);
       assert.equal(flags.get("on"), true);
       await owner.restart();
       await until(() => !flags.stale && !room.stale);
       await sleep(9000);
-      assert.deepEqual([...history], ['[[2,3],"far"]']);
+      assert.deepEqual([...history], ["[2,3]"]);
+      // A slow restart takes Yjs clients offline.
+      await until(() => seen()[1] === "far");
       // The holder stops responding, and its connection stays open.
       proxy.loses = "up";
       await until(() => isDeepStrictEqual(seen(), [[3], undefined]));

@@ -26,7 +26,7 @@ use crate::{
         graphql::{self, GraphQl},
         grpc::Grpc,
         json::Json,
-        yjs,
+        yjs::{self, Yjs},
     },
 };
 
@@ -46,6 +46,7 @@ pub(crate) struct Router {
     json: Json,
     graphql: GraphQl,
     browser: Browser,
+    yjs: Yjs,
 }
 
 impl Router {
@@ -58,6 +59,7 @@ impl Router {
             json: Json::new(shared),
             graphql: GraphQl::new(shared),
             browser: Browser::new(shared),
+            yjs: Yjs::new(shared),
         }
     }
 
@@ -149,7 +151,12 @@ impl Router {
             return Box::pin(ready(self.browser.serve(auth, request)));
         }
         if request.uri().path().starts_with(yjs::PATH) {
-            return Box::pin(ready(yjs::serve(&self.shared, auth, request)));
+            return Box::pin(
+                self.yjs.serve(auth, request).map(|it| it.unwrap_or_else(|status| status.problem())),
+            );
+        }
+        if request.uri().path().starts_with(yjs::read::PATH) {
+            return Box::pin(yjs::read::serve(&self.shared, auth, request.into_parts().0));
         }
         if Grpc::is_grpc_request(&request) {
             return self.grpc.serve(auth, request);
@@ -161,7 +168,9 @@ impl Router {
     fn check(&self, peer: &Peer, request: &Request<Incoming>) -> Result<Option<HeaderValue>, Status> {
         let origin = self.origins.check(request, peer.is_plaintext)?;
         let mut parameters = form_urlencoded::parse(request.uri().query().unwrap_or_default().as_bytes());
-        if parameters.any(|(name, _)| TOKEN_PARAMETERS.iter().any(|token| name.eq_ignore_ascii_case(token))) {
+        if parameters.any(|(name, _)| TOKEN_PARAMETERS.iter().any(|token| name.eq_ignore_ascii_case(token)))
+            && !yjs::is_handshake(request)
+        {
             let text = "a token must not be in a URL, where logs keep it: send the header `Authorization: Bearer TOKEN`";
             return Err(Status::refusal(Code::InvalidArgument, text));
         }

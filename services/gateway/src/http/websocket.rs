@@ -120,7 +120,7 @@ pub(crate) async fn close(socket: &mut WebSocket, frame: Option<Message>) -> io:
 
 /// The number of WebSockets that may be open. They get at most half of the memory budget, so that idle ones
 /// leave room for large messages.
-fn websockets_max(shared: &Shared) -> usize {
+pub(crate) fn websockets_max(shared: &Shared) -> usize {
     shared.limits.websockets.min(shared.memory.budget.limit() / 2 / (CONNECTION_BYTES + WEBSOCKET_BYTES))
 }
 

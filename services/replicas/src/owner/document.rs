@@ -1,25 +1,37 @@
 //! The owner of a document: a durable entity whose rows are a snapshot in pieces, and the log of later updates.
 
 pub(crate) mod checked;
+pub(crate) mod content;
+mod json;
 mod structure;
+pub(crate) mod tombstone;
 mod update;
 
-use std::{ops::Range, sync::Arc};
+use std::{ops::Range, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use qmesh::{Context, Describe, Receiver, Server, durable::Store};
+use qmesh::{Context, Describe, Reason, Receiver, Server, durable::Store};
 use serde::{Deserialize, Serialize};
-use tokio::task::{spawn_blocking, yield_now};
+use tokio::{
+    task::{spawn_blocking, yield_now},
+    time::timeout,
+};
 
-use self::checked::{Applied, CheckedDoc, Rejection};
+use self::{
+    checked::{Applied, CheckedDoc, Rejection},
+    tombstone::Tombstone,
+};
 use super::{LOADED, Load, Loading, OWNER_IDLE_TIMEOUT, Owner, Settings};
 use crate::{
     access::Right,
     census::Kind,
     error::Error,
-    limits::{self, PIECE_BYTES},
-    protocol::{Blob, Checked, DocumentOwner, DocumentOwnerContract, DocumentOwnerServer, Item},
+    limits::{self, PIECE_BYTES, WHOLE_UPDATE_BYTES_MAX},
+    protocol::{
+        Blob, Checked, DocumentOwner, DocumentOwnerContract, DocumentOwnerServer, Form, Item, OPENED_AT,
+        Removal,
+    },
 };
 
 /// Maximum estimated memory of a document: about 8 MiB of plain text, or 400,000 separate edits. Beyond it,
@@ -31,6 +43,9 @@ const LOG_WEIGHT_MIN: usize = 1 << 20;
 const INLINE_BYTES_MAX: usize = 1 << 10;
 /// Each block of an update may scan the whole document, so that limit shrinks for a document beyond this weight.
 const INLINE_WEIGHT: usize = 8 << 20;
+/// Timeout for each piece of an upload, during which the document's other calls wait.
+const UPLOAD_STALL_MAX: Duration = Duration::from_secs(5);
+const TOMBSTONE_ID: &str = "tombstone";
 
 #[derive(Default, Serialize, Deserialize, Describe)]
 pub(crate) struct DocumentState {
@@ -38,7 +53,7 @@ pub(crate) struct DocumentState {
     pieces: usize,
     /// The revision that the snapshot includes. Each later one has a row.
     compacted: u64,
-    revision: u64,
+    pub(crate) revision: u64,
     /// The estimated memory, which is reserved before the rows are loaded.
     bytes: usize,
     #[serde(skip)]
@@ -49,6 +64,7 @@ struct Open {
     owner: Owner,
     /// Shared only with blocking threads. `None` after yrs has failed.
     doc: Arc<Mutex<Option<CheckedDoc>>>,
+    tombstone: Arc<Tombstone>,
     weight: usize,
     /// The weight after the last compaction, or attempt at one.
     compacted_weight: usize,
@@ -56,7 +72,7 @@ struct Open {
 
 pub(crate) fn server(store: impl Store, settings: Settings) -> Server<DocumentOwnerContract, DocumentState> {
     let server = DocumentOwnerServer::per_key(|_| DocumentState::default()).idle_timeout(OWNER_IDLE_TIMEOUT);
-    server.durable(store).started(Loading(settings))
+    server.durable(store).started(Loading(settings)).deleted_by(DocumentState::delete)
 }
 
 fn piece_id(number: usize) -> String {
@@ -86,6 +102,8 @@ impl Load for DocumentState {
         let row = |id: String| rows.get(&id).cloned().ok_or_else(|| unreadable(&format!("{id} is missing")));
         let snapshot = (0..self.pieces).map(|it| row(piece_id(it))).collect::<Result<Vec<_>, _>>()?.concat();
         let log = self.logged().map(|it| row(update_id(it))).collect::<Result<Vec<_>, _>>()?;
+        let tombstone = rows.get(TOMBSTONE_ID).map(|row| Tombstone::decode(row)).transpose();
+        let tombstone = Arc::new(tombstone.map_err(|why| unreadable(&why.to_string()))?.unwrap_or_default());
         let compacted_weight = update::parse(&snapshot, usize::MAX).map_or(0, |parsed| parsed.weight);
         let doc = blocking(move || {
             let snapshot = (!snapshot.is_empty()).then_some(&snapshot[..]);
@@ -93,8 +111,13 @@ impl Load for DocumentState {
         });
         let doc = doc.await?.map_err(|why| unreadable(&why))?;
         owner.tracked.resize(self.logged().count(), doc.weight);
-        self.open =
-            Some(Open { owner, weight: doc.weight, doc: Arc::new(Some(doc).into()), compacted_weight });
+        self.open = Some(Open {
+            owner,
+            tombstone,
+            weight: doc.weight,
+            doc: Arc::new(Some(doc).into()),
+            compacted_weight,
+        });
         Ok(())
     }
 }
@@ -105,66 +128,115 @@ impl DocumentState {
         self.compacted + 1..self.revision + 1
     }
 
-    async fn apply(&mut self, cx: &Context, update: Bytes) -> Result<bool, Error> {
-        limits::check_update(&update)?;
-        let mut applied = self.open.as_mut().expect(LOADED).apply(cx, update.clone()).await;
+    /// Whether it was edited since its last deletion, or at all.
+    pub(crate) const fn exists(&self) -> bool {
+        self.pieces > 0 || self.revision > self.compacted
+    }
+
+    /// Replaces the rows with a tombstone. Unreadable ones do not prevent it, because a deletion is their remedy.
+    async fn delete(&mut self, cx: &Context) -> Result<(), Error> {
+        let mut rows = match cx.rows().await {
+            Err(why) if why.reason() == Reason::Incompatible => {
+                tracing::warn!(target: "qmesh::replicas", name = cx.key(), %why, "a deleted document leaves no tombstone");
+                cx.delete_entity();
+                return Ok(());
+            }
+            rows => rows?,
+        };
+        let (ids, pieces, revision) = (Vec::from_iter(rows.keys().cloned()), self.pieces, self.revision + 1);
+        let tombstone = blocking(move || {
+            let mut tombstone =
+                rows.remove(TOMBSTONE_ID).and_then(|row| Tombstone::decode(&row).ok()).unwrap_or_default();
+            let snapshot = Vec::from_iter((0..pieces).filter_map(|it| rows.remove(&piece_id(it)))).concat();
+            let updates = rows.values().map(|row| &row[..]).chain([&snapshot[..]]);
+            let updates = updates.filter_map(|it| update::parse(it, usize::MAX).ok());
+            tombstone.add(revision, updates.flat_map(|update| update.blocks.into_keys()));
+            tombstone.encode()
+        });
+        let tombstone = tombstone.await?;
+        ids.iter().for_each(|id| cx.delete_row(id));
+        cx.put_row(TOMBSTONE_ID, &tombstone);
+        (self.pieces, self.compacted, self.revision, self.bytes) = (0, revision, revision, 0);
+        Ok(())
+    }
+
+    /// Checks the caller's right, and that no deletion has shut it out.
+    fn admit(&self, cx: &Context, needed: Right) -> Result<&Open, Error> {
         let open = self.open.as_ref().expect(LOADED);
-        // The log may have deletions, which make room.
-        if matches!(applied, Err(Error::Limit(_))) && open.weight > open.compacted_weight {
-            self.compact(cx).await?;
-            applied = self.open.as_mut().expect(LOADED).apply(cx, update).await;
-        }
-        let (Applied { change, is_complete }, open) = (applied?, self.open.as_mut().expect(LOADED));
+        open.owner.require(cx, needed)?;
+        let opened_at = cx.metadata().get(OPENED_AT).and_then(|it| it.parse::<u64>().ok());
+        opened_at.is_none_or(|it| it >= open.tombstone.revision).then_some(open).ok_or_else(Error::deleted)
+    }
+
+    async fn apply(&mut self, cx: &Context, update: Bytes) -> Result<bool, Error> {
+        let open = self.open.as_mut().expect(LOADED);
+        let Applied { change, is_complete } = open.apply(cx, update).await?;
         let Some(bytes) = change else { return Ok(is_complete) };
+        if bytes.len() > WHOLE_UPDATE_BYTES_MAX {
+            // Only a snapshot can store it.
+            self.compact(cx, self.revision + 1).await.inspect_err(|_| cx.discard_entity())?;
+            self.open.as_mut().expect(LOADED).owner.publish_gap();
+            return Ok(is_complete);
+        }
         (self.revision, self.bytes) = (self.revision + 1, open.weight);
         cx.put_row(&update_id(self.revision), &bytes);
         open.owner.publish(Item::Update { bytes, revision: self.revision });
         open.owner.tracked.resize(usize::try_from(self.revision - self.compacted).unwrap_or(0), open.weight);
-        if open.weight - open.compacted_weight > open.compacted_weight.max(LOG_WEIGHT_MIN) {
-            self.compact(cx).await?;
+        let is_full = (open.compacted_weight..open.weight).contains(&DOCUMENT_WEIGHT_MAX);
+        if (is_full
+            || open.weight.saturating_sub(open.compacted_weight) > open.compacted_weight.max(LOG_WEIGHT_MIN))
+            && let Err(why) = self.compact(cx, self.revision).await
+        {
+            tracing::warn!(target: "qmesh::replicas", name = cx.key(), %why, "a document's log cannot be compacted");
         }
         Ok(is_complete)
     }
 
-    /// Replaces the log with a snapshot, after checking that the snapshot loads.
-    async fn compact(&mut self, cx: &Context) -> Result<(), Error> {
+    /// Replaces the log with a snapshot that has `revision`, after checking that the snapshot loads.
+    async fn compact(&mut self, cx: &Context, revision: u64) -> Result<(), Error> {
         let (logged, open) = (self.logged(), self.open.as_mut().expect(LOADED));
         let shared = Arc::clone(&open.doc);
+        open.compacted_weight = open.weight;
         let compacted = blocking(move || {
             let mut doc = shared.lock();
-            let snapshot = doc.as_ref().ok_or("yrs has failed")?.snapshot();
-            let weight = doc.insert(CheckedDoc::load([&snapshot[..]])?).weight;
-            Ok::<_, String>((snapshot, weight))
+            let snapshot = doc.as_ref().ok_or_else(reloading)?.snapshot()?;
+            let weight = doc.insert(CheckedDoc::load([&snapshot[..]]).map_err(Error::Invalid)?).weight;
+            Ok::<_, Error>((snapshot, weight))
         });
-        match compacted.await.unwrap_or_else(|error| Err(error.to_string())) {
-            Ok((snapshot, weight)) => {
-                (0..self.pieces).for_each(|number| cx.delete_row(&piece_id(number)));
-                logged.for_each(|revision| cx.delete_row(&update_id(revision)));
-                let pieces = snapshot.chunks(PIECE_BYTES);
-                (self.pieces, self.compacted) = (pieces.len(), self.revision);
-                (self.bytes, open.weight) = (weight, weight);
-                pieces.enumerate().for_each(|(number, piece)| cx.put_row(&piece_id(number), piece));
-                open.owner.tracked.resize(0, weight);
-            }
-            Err(why) => {
-                tracing::warn!(target: "qmesh::replicas", name = cx.key(), why, "a document's log cannot be compacted");
-            }
-        }
-        open.compacted_weight = open.weight;
-        open.doc.lock().as_ref().map(drop).ok_or_else(reloading)
+        let (snapshot, weight) = compacted.await??;
+        (0..self.pieces).for_each(|number| cx.delete_row(&piece_id(number)));
+        logged.for_each(|revision| cx.delete_row(&update_id(revision)));
+        let pieces = snapshot.chunks(PIECE_BYTES);
+        (self.pieces, self.compacted, self.revision) = (pieces.len(), revision, revision);
+        (self.bytes, open.weight, open.compacted_weight) = (weight, weight, weight);
+        pieces.enumerate().for_each(|(number, piece)| cx.put_row(&piece_id(number), piece));
+        open.owner.tracked.resize(0, weight);
+        Ok(())
     }
 }
 
 impl Open {
-    async fn apply(&mut self, cx: &Context, update: Bytes) -> Result<Applied, Error> {
+    async fn read<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&CheckedDoc) -> Result<T, Error> + Send + 'static,
+    ) -> Result<T, Error> {
         let shared = Arc::clone(&self.doc);
-        let is_small = update.len() * self.weight.div_ceil(INLINE_WEIGHT).max(1) <= INLINE_BYTES_MAX;
+        let read = move || read(shared.lock().as_ref().ok_or_else(reloading)?);
+        if self.weight <= LOG_WEIGHT_MIN { read() } else { blocking(read).await? }
+    }
+
+    async fn apply(&mut self, cx: &Context, update: Bytes) -> Result<Applied, Error> {
+        let (shared, tombstone) = (Arc::clone(&self.doc), Arc::clone(&self.tombstone));
+        // An update of a nearly full document is tried on a copy.
+        let is_small = update.len() * self.weight.div_ceil(INLINE_WEIGHT).max(1) <= INLINE_BYTES_MAX
+            && self.weight + LOG_WEIGHT_MIN < DOCUMENT_WEIGHT_MAX;
         let no_memory = self.owner.check_memory(0).err();
-        let room = if no_memory.is_some() { 0 } else { DOCUMENT_WEIGHT_MAX.saturating_sub(self.weight) };
         let apply = move || {
             let mut slot = shared.lock();
             let Some(mut doc) = slot.take() else { return Err(Rejection::Clean(reloading())) };
-            let applied = doc.apply(&update, DOCUMENT_WEIGHT_MAX, room).map(|applied| (applied, doc.weight));
+            let applied = doc
+                .apply(&update, &tombstone, DOCUMENT_WEIGHT_MAX, no_memory)
+                .map(|applied| (applied, doc.weight));
             *slot = (!matches!(applied, Err(Rejection::Damaging(_)))).then_some(doc);
             applied
         };
@@ -174,7 +246,6 @@ impl Open {
                 self.weight = weight;
                 Ok(applied)
             }
-            Err(Rejection::Clean(error @ Error::Limit(_))) => Err(no_memory.unwrap_or(error)),
             Err(Rejection::Clean(error)) => Err(error),
             Err(Rejection::Damaging(why)) => {
                 tracing::warn!(target: "qmesh::replicas", name = cx.key(), why, "reloading a document after an update");
@@ -195,18 +266,14 @@ impl DocumentOwner for DocumentState {
     }
 
     async fn sync(&mut self, cx: &Context, state_vector: Blob) -> Result<Receiver<Blob>, Error> {
-        let open = self.open.as_ref().expect(LOADED);
-        open.owner.require(cx, Right::Read)?;
-        let shared = Arc::clone(&open.doc);
-        let difference = move || shared.lock().as_ref().ok_or_else(reloading)?.difference(&state_vector.0);
-        let [own, update] =
-            if open.weight <= LOG_WEIGHT_MIN { difference() } else { blocking(difference).await? }?;
-        let pieces = update.chunks(PIECE_BYTES).map(|piece| update.slice_ref(piece));
-        Ok(Receiver::of(Vec::from_iter([own].into_iter().chain(pieces).map(Blob))))
+        let open = self.admit(cx, Right::Read)?;
+        let tombstone = Arc::clone(&open.tombstone);
+        let [own, update] = open.read(move |doc| doc.difference(&state_vector.0, &tombstone)).await?;
+        Ok(Receiver::of(Vec::from_iter([Blob(own)].into_iter().chain(Blob::pieces(&update)))))
     }
 
     async fn update(&mut self, cx: &Context, updates: Vec<Blob>) -> Result<Vec<bool>, Error> {
-        self.open.as_ref().expect(LOADED).owner.require(cx, Right::Write)?;
+        self.admit(cx, Right::Write)?;
         let mut results = Vec::new();
         for Blob(update) in updates {
             if !results.is_empty() {
@@ -215,5 +282,39 @@ impl DocumentOwner for DocumentState {
             results.push(self.apply(cx, update).await?);
         }
         Ok(results)
+    }
+
+    async fn upload(&mut self, cx: &Context, mut pieces: Receiver<Blob>) -> Result<bool, Error> {
+        self.admit(cx, Right::Write)?;
+        let (mut update, stalled) =
+            (Vec::new(), |_late| Error::Unavailable("the upload has stalled".to_owned()));
+        while let Some(Blob(piece)) = timeout(UPLOAD_STALL_MAX, pieces.recv()).await.map_err(stalled)?? {
+            update.extend_from_slice(&piece);
+            limits::check_update(&update)?;
+        }
+        self.apply(cx, update.into()).await
+    }
+
+    async fn read(&mut self, cx: &Context, form: Form) -> Result<Receiver<Blob>, Error> {
+        let open = self.admit(cx, Right::Read)?;
+        let content = match form {
+            _ if !self.exists() => Bytes::new(),
+            Form::Json => open.read(CheckedDoc::json).await?,
+            Form::Update => open.read(CheckedDoc::snapshot).await?,
+        };
+        Ok(Receiver::of(Blob::pieces(&content)))
+    }
+
+    async fn remove(&mut self, cx: &Context, part: Removal) -> Result<bool, Error> {
+        let (has_tombstone, exists) = (self.admit(cx, Right::Write)?.tombstone.revision > 0, self.exists());
+        match part {
+            Removal::Content => self.delete(cx).await?,
+            Removal::Tombstone if !has_tombstone => return Ok(false),
+            Removal::Tombstone if exists => cx.delete_row(TOMBSTONE_ID),
+            Removal::Tombstone => cx.delete_entity(),
+        }
+        // This also ends the subscriptions, so that each client syncs again.
+        cx.discard_entity();
+        Ok(exists || matches!(part, Removal::Tombstone))
     }
 }

@@ -35,7 +35,7 @@ const EXPIRE: &str = "expire";
 
 #[derive(Default, Serialize, Deserialize, Describe)]
 pub(crate) struct MapState {
-    revision: u64,
+    pub(crate) revision: u64,
     /// The estimated memory, which is reserved before the rows are loaded.
     bytes: usize,
     #[serde(skip)]

@@ -34,6 +34,11 @@ fn lost(why: &str) -> Error {
     Error::Unavailable(why.to_owned())
 }
 
+/// The only problem of a replica that can reach its owner.
+pub(super) fn lagging() -> Error {
+    lost("changes take longer than two seconds to arrive")
+}
+
 pub(super) async fn run(remote: &Remote, shared: &Shared, members: &Members) -> Infallible {
     let mut backoff = RESUBSCRIBE_BACKOFF;
     loop {
@@ -118,7 +123,7 @@ async fn probe(remote: &Remote, shared: &Shared) -> Result<Infallible, Error> {
         }
         (before, expected) = (own.revision, owner.revision);
         shared.change(|state| {
-            state.set_problem(is_behind.then(|| lost("changes take longer than two seconds to arrive")));
+            state.set_problem(is_behind.then(lagging));
             state.remove_departed();
         });
     }

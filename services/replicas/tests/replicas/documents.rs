@@ -7,6 +7,7 @@ use qmesh::{
 };
 use qmesh_replicas::{
     Document, Error, ReplicaService, Right,
+    front::DocumentsClient,
     relay::Relay,
     yrs::{
         Doc, GetString as _, ReadTxn as _, StateVector, Text as _, Transact as _, encoding::write::Write as _,
@@ -173,5 +174,69 @@ fn a_full_document_takes_deletions_and_then_edits_again() {
         );
         insert(&document, 0, &large);
         document.saved().await.unwrap();
+    });
+}
+
+#[test]
+fn one_update_replaces_most_of_a_full_document() {
+    simulate(async {
+        let mesh = small_mesh().await;
+        let (writer, reader) =
+            (at(&mesh, 1).document("d").await.unwrap(), at(&mesh, 2).document("d").await.unwrap());
+        let shared = writer.doc().get_or_insert_text("text");
+        for (letter, before) in [("a", 0), ("b", 5 << 20)] {
+            {
+                let mut transaction = writer.doc().transact_mut();
+                shared.remove_range(&mut transaction, 0, before);
+                shared.push(&mut transaction, &letter.repeat(5 << 20));
+            }
+            writer.saved().await.unwrap();
+            within(10, "it arrives", || text(&reader).starts_with(letter)).await;
+        }
+    });
+}
+
+#[test]
+fn a_rust_client_reads_what_yrs_alone_rejects() {
+    simulate(async {
+        let mesh = small_mesh().await;
+        let (node, caller) = (NodeRef::from(&mesh.node(1)), Caller::outside("ada").unwrap());
+        let (relay, ..) = Relay::open(&node, "d", &caller).await.unwrap();
+        // A mark, a character, and an XML hook.
+        let mut update = b"\x01\x03\x01\x00\x06\x01\x04text\x01k".to_vec();
+        update.write_string(r#"["\ud83d","\\ud83d\ud83d\ude00\ude00",10000000000000000000]"#);
+        update.extend(b"\x84\x01\x00\x01x\x07\x01\x03xml\x05\x01h\x00");
+        assert_eq!(relay.send(vec![update.clone().into()]).await, Ok(vec![true]));
+        assert_eq!(relay.sync(vec![0].into(), |_| Ok(())).await.unwrap().update, update);
+        assert_eq!(text(&at(&mesh, 2).document("d").await.unwrap()), "x");
+    });
+}
+
+#[test]
+fn a_relay_notices_that_the_store_is_down() {
+    simulate(async {
+        let store = MemoryStore::new();
+        let mesh = mesh(1, 1, 1, ReplicaService::new(store.clone())).await;
+        let (node, caller) = (NodeRef::from(&mesh.node(1)), Caller::outside("ada").unwrap());
+        let (relay, ..) = Relay::open(&node, "d", &caller).await.unwrap();
+        timeout(secs(60), relay.outage(secs(2))).await.unwrap_err();
+        store.set_available(false);
+        assert!(timeout(secs(8), relay.outage(secs(2))).await.unwrap().is_transient());
+        assert!(Relay::open(&node, "d", &caller).await.unwrap_err().is_transient());
+    });
+}
+
+#[test]
+fn an_open_document_does_not_undo_a_deletion() {
+    simulate(async {
+        let mesh = small_mesh().await;
+        let (old, documents) =
+            (at(&mesh, 1).document("d").await.unwrap(), mesh.node(2).client::<DocumentsClient>());
+        insert(&old, 0, "secret");
+        old.saved().await.unwrap();
+        assert!(documents.delete("d").await.unwrap() && !documents.delete("d").await.unwrap());
+        assert_eq!(text(&at(&mesh, 1).document("d").await.unwrap()), "");
+        insert(&old, 0, "more");
+        assert!(old.saved().await.unwrap_err().is_deleted() && old.is_stale());
     });
 }

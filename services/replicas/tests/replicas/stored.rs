@@ -3,9 +3,10 @@
 use std::{env, fs, path::Path};
 
 use futures_util::future::try_join_all;
-use qmesh::{ControlClient, StreamAnswer, StreamTimes, prelude::*};
+use qmesh::{Caller, ControlClient, StreamAnswer, StreamTimes, prelude::*};
 use qmesh_replicas::{
     ReplicaService, Replicas,
+    relay::Relay,
     yrs::{Text as _, Transact as _},
 };
 use qmesh_store::Configured;
@@ -135,4 +136,16 @@ async fn rows_of_format_1_open() {
     within(30, "the expiry", || map.revision() == 3).await;
     assert_eq!((map.entries().len(), map.get("plain")), (1, Ok(Some(json!({ "on": true })))));
     assert_eq!(text(&replicas.document("plan").await.unwrap()), format!("!{}", "x".repeat(3000)));
+}
+
+#[tokio::test]
+async fn a_tombstone_of_format_1_opens() {
+    let directory = tempfile::tempdir().unwrap();
+    let (node, _) = start(directory.path(), "").await;
+    let lines = Vec::from_iter(include_str!("tombstone-1.jsonl").lines().map(|it| it.parse().unwrap()));
+    administer(&node, directory.path(), [SERVICES[1], "import"], json!({ "replace": false }), &lines).await;
+    let (relay, ..) = Relay::open(&(&node).into(), "plan", &Caller::outside("ada").unwrap()).await.unwrap();
+    // Client 7 wrote the deleted content.
+    assert!(relay.sync(vec![1, 7, 1].into(), |_| Ok(())).await.unwrap_err().is_deleted());
+    relay.sync(vec![1, 8, 1].into(), |_| Ok(())).await.unwrap();
 }

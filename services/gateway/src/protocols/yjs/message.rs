@@ -1,5 +1,7 @@
 //! The messages of `y-websocket`. Pure.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use qmesh_replicas::{
     Error,
@@ -86,6 +88,18 @@ impl<'a> State<'a> {
     }
 }
 
+/// Whether a client's state vector has insertions that the owner's lacks.
+pub(super) fn is_ahead(client: &[u8], owner: &[u8]) -> Result<bool, Error> {
+    fn clocks(vector: &[u8]) -> Result<impl Iterator<Item = Result<(u64, u64), Error>>, Error> {
+        let mut input = Decoder(vector);
+        Ok((0..input.count()?).map(move |_| Ok((input.number()?, input.number()?))))
+    }
+    let stored: BTreeMap<_, _> = clocks(owner)?.collect::<Result<_, _>>()?;
+    clocks(client)?.try_fold(false, |is_ahead, it| {
+        it.map(|(id, clock)| is_ahead || clock > *stored.get(&id).unwrap_or(&0))
+    })
+}
+
 /// Decodes arbitrary bytes as a message.
 ///
 /// # Panics
@@ -94,6 +108,9 @@ impl<'a> State<'a> {
 pub fn gateway_yjs(bytes: &[u8]) {
     let Ok(Some(message)) = Message::decode(bytes) else { return };
     assert_eq!(Message::decode(&message.encode()).ok().flatten().as_ref(), Some(&message));
+    if let Message::Step1(vector) = message {
+        drop(is_ahead(vector, &[1, 7, 1]));
+    }
     if let Message::Awareness(payload) = message {
         drop(State::decode_each(payload, |state| assert!(Message::decode(&state.encode()).is_ok())));
     }

@@ -1,15 +1,13 @@
 //! One `y-websocket` connection: it passes updates between the client and the document's owner.
 //!
-//! The client never learns what is stored. After any doubt, such as a failed call or a new owner, the session
-//! syncs again, and the client then sends all that the owner lacks. The connection stays open meanwhile.
+//! The first step 2 makes the client report `sync`, so it waits until the client's earlier edits are stored. Later edits
+//! get no receipt. After any doubt, such as a failed call or a new owner, the session syncs again, and the client then
+//! sends all that the owner lacks. If that fails for some seconds, the connection is closed.
 
 use std::{convert::Infallible, future::pending, io, time::Duration};
 
 use bytes::Bytes;
-use futures_util::{
-    FutureExt as _, SinkExt as _, StreamExt as _,
-    future::{BoxFuture, OptionFuture},
-};
+use futures_util::{FutureExt as _, SinkExt as _, StreamExt as _, future::BoxFuture};
 use qmesh_ingress::{
     Named,
     budget::{Account, Reservation},
@@ -18,11 +16,11 @@ use qmesh_replicas::{
     Error, Member, Right, Watch,
     relay::{AwarenessState, Difference, Incoming, Relay, Updates},
 };
-use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use super::{
     awareness::Tracker,
-    message::{Message, State},
+    message::{Message, State, is_ahead},
 };
 use crate::{
     dispatch::shared::Shared,
@@ -41,28 +39,61 @@ const UNSENT_BYTES_MAX: usize = 256 << 10;
 const WRITE_BYTES: usize = 64 << 10;
 /// The delay before a sync that follows a failed call or an incomplete update.
 const RESYNC_DELAY: Duration = Duration::from_millis(250);
+/// A Yjs connection is closed when its owner or store has been failing for this long. A planned move takes less.
+const OUTAGE_GRACE: Duration = Duration::from_secs(2);
+/// How long the gateway tries to store the last edits of a Yjs client that is gone.
+const FLUSH_TIME_MAX: Duration = Duration::from_secs(60);
+const READ_ONLY: &str = "this caller may only read the document, so its edits are not stored";
 
-struct Session {
+pub(super) struct Session {
     relay: Relay,
+    updates: Updates,
+    states: Watch<Member<AwarenessState>>,
     right: Right,
     account: Account,
     awareness: Tracker,
+    call: Call,
     /// A state vector that the client has reached. `None` before its first message.
     known: Option<Bytes>,
     /// The delay before the next sync, if one is needed.
     sync: Option<Duration>,
-    /// The client's updates, each with whether it answers a sync.
-    unsent: Vec<(Bytes, bool)>,
+    first_sync: FirstSync,
+    /// The number of steps 1 that the client has not answered.
+    unanswered: usize,
+    /// The client's updates that are not confirmed, each with whether it answers a sync.
+    unstored: Vec<(Bytes, bool)>,
+    /// The bytes of those that no call carries.
     unsent_bytes: usize,
+    /// Since when calls fail.
+    failing_since: Option<Instant>,
+    /// Whether an edit of a reader was dropped.
+    has_dropped: bool,
     output: Vec<Frame>,
+}
+
+/// The progress of the first step 2.
+enum FirstSync {
+    Due,
+    /// It waits for the client's edits. A client with an empty state vector has none for its answer.
+    Held {
+        message: Bytes,
+        state_vector: Bytes,
+        needs_answer: bool,
+    },
+    /// The client has edits, but may not write. It gets the content without a step 2.
+    Withheld,
+    Sent,
 }
 
 /// The result of a call to the owner.
 enum Called {
     Synced(Difference, Reservation),
-    /// Whether an update lacked something that the client may have.
     Sent {
+        count: usize,
+        /// Whether an update lacked something that the client may have.
         is_incomplete: bool,
+        /// Whether all that the first step 2 waits for is stored now.
+        releases: bool,
     },
     Checked(Right),
 }
@@ -76,83 +107,6 @@ struct Call {
 
 fn lost(why: impl ToString) -> Error {
     Error::Unavailable(why.to_string())
-}
-
-pub(super) async fn run(
-    shared: &Shared,
-    named: &Named,
-    name: &str,
-    socket: &mut WebSocket,
-) -> Result<Infallible, Error> {
-    let (relay, awareness, right) = Box::pin(Relay::open_for(&shared.node, name, named)).await?;
-    let (updates, states) = (relay.updates(), awareness.watch());
-    let (account, awareness) = (shared.memory.account(&named.caller), Tracker::new(awareness));
-    let (known, sync, unsent, unsent_bytes, output) = Default::default();
-    let mut session = Session { relay, right, account, awareness, known, sync, unsent, unsent_bytes, output };
-    let mut call = Call::default();
-    let Err(error) = exchange(&mut session, &mut call, socket, updates, states).await;
-    // Store the edits of a client that has closed right after them.
-    if error.is_transient() {
-        session.awareness.leave();
-        let sent = call.future.take().filter(|_| !call.is_sync);
-        let unsent = session.unsent.into_iter().map(|(update, _)| update).collect();
-        OptionFuture::from(sent).await.transpose()?;
-        session.relay.send(unsent).await?;
-    }
-    Err(error)
-}
-
-async fn exchange(
-    session: &mut Session,
-    call: &mut Call,
-    socket: &mut WebSocket,
-    mut updates: Updates,
-    mut states: Watch<Member<AwarenessState>>,
-) -> Result<Infallible, Error> {
-    // The first item asks for a sync, as the client's first message does.
-    updates.next().await;
-    let mut pings = interval(YJS_PING_INTERVAL);
-    pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut ping_count, mut silent_pings, mut bytes_read) = (0_u64, 0, 0);
-    loop {
-        let is_synced = session.known.is_some() && session.sync.is_none() && !call.is_sync;
-        let is_reading = session.unsent_bytes < UNSENT_BYTES_MAX;
-        tokio::select! {
-            called = call.finished() => session.finish(called)?,
-            frame = socket.next(), if is_reading => {
-                session.receive(frame)?;
-                while session.unsent_bytes < UNSENT_BYTES_MAX && session.output.is_empty()
-                    && let Some(frame) = socket.next().now_or_never()
-                {
-                    session.receive(frame)?;
-                }
-            }
-            incoming = updates.next(), if is_synced => {
-                let mut bytes = session.forward(incoming)?;
-                while bytes < WRITE_BYTES && let Some(incoming) = updates.next().now_or_never() {
-                    bytes += session.forward(incoming)?;
-                }
-            }
-            Some(event) = states.next(), if is_synced => {
-                session.awareness.show(event, &mut |it| session.output.push(Frame::Binary(session.account.hold(it))));
-            }
-            _ = pings.tick() => {
-                let is_silent = is_reading && std::mem::replace(&mut bytes_read, socket.bytes_read()) == bytes_read;
-                (ping_count, silent_pings) = (ping_count + 1, if is_silent { silent_pings + 1 } else { 0 });
-                if silent_pings >= SILENT_PINGS_MAX {
-                    return Err(lost("the client does not respond"));
-                }
-                // Scripts do not see pings, and the client reconnects after 30 s without a message.
-                session.output.extend([Frame::Ping(Bytes::new()), Frame::Binary(Message::Awareness(&[0]).encode())]);
-                if ping_count % 2 == 0 && call.future.is_none() {
-                    let relay = session.relay.clone();
-                    call.future = Some(Box::pin(async move { relay.right().await.map(Called::Checked) }));
-                }
-            }
-        }
-        session.start(call);
-        call.during(write(socket, std::mem::take(&mut session.output))).await?;
-    }
 }
 
 async fn write(socket: &mut WebSocket, frames: Vec<Frame>) -> Result<(), Error> {
@@ -195,32 +149,142 @@ impl Call {
 }
 
 impl Session {
+    pub(super) async fn open(shared: &Shared, named: &Named, name: &str) -> Result<Self, Error> {
+        let (relay, awareness, right) = Box::pin(Relay::open_for(&shared.node, name, named)).await?;
+        Ok(Self {
+            updates: relay.updates(),
+            states: awareness.watch(),
+            relay,
+            right,
+            account: shared.memory.account(&named.caller),
+            awareness: Tracker::new(awareness),
+            call: Call::default(),
+            known: None,
+            sync: None,
+            first_sync: FirstSync::Due,
+            unanswered: 0,
+            unstored: Vec::new(),
+            unsent_bytes: 0,
+            failing_since: None,
+            has_dropped: false,
+            output: Vec::new(),
+        })
+    }
+
+    /// Serves the connection. `log` gets the first refusal that leaves it open.
+    pub(super) async fn run(
+        &mut self,
+        socket: &mut WebSocket,
+        log: impl FnOnce(&str),
+    ) -> Result<Infallible, Error> {
+        // The first item asks for a sync, as the client's first message does.
+        self.updates.next().await;
+        let (relay, mut pings, mut log) = (self.relay.clone(), interval(YJS_PING_INTERVAL), Some(log));
+        let mut outage = std::pin::pin!(relay.outage(OUTAGE_GRACE));
+        pings.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let (mut ping_count, mut silent_pings, mut bytes_read) = (0_u64, 0, 0);
+        loop {
+            let is_synced =
+                self.known.is_some() && self.sync.is_none() && !self.call.is_sync && !self.is_held();
+            let is_reading = self.unsent_bytes < UNSENT_BYTES_MAX;
+            tokio::select! {
+                error = &mut outage => return Err(error),
+                called = self.call.finished() => self.finish(called)?,
+                frame = socket.next(), if is_reading => {
+                    self.receive(frame)?;
+                    while self.unsent_bytes < UNSENT_BYTES_MAX && self.output.is_empty()
+                        && let Some(frame) = socket.next().now_or_never()
+                    {
+                        self.receive(frame)?;
+                    }
+                }
+                incoming = self.updates.next(), if is_synced => {
+                    let mut bytes = self.forward(incoming)?;
+                    while bytes < WRITE_BYTES && let Some(incoming) = self.updates.next().now_or_never() {
+                        bytes += self.forward(incoming)?;
+                    }
+                }
+                Some(event) = self.states.next(), if is_synced => {
+                    self.awareness.show(event, &mut |it| self.output.push(Frame::Binary(self.account.hold(it))));
+                }
+                _ = pings.tick() => {
+                    let is_silent = is_reading && std::mem::replace(&mut bytes_read, socket.bytes_read()) == bytes_read;
+                    (ping_count, silent_pings) = (ping_count + 1, if is_silent { silent_pings + 1 } else { 0 });
+                    if silent_pings >= SILENT_PINGS_MAX {
+                        return Err(lost("the client does not respond"));
+                    }
+                    // Scripts do not see pings, and the client reconnects after 30 s without a message.
+                    self.output.extend([Frame::Ping(Bytes::new()), Frame::Binary(Message::Awareness(&[0]).encode())]);
+                    if ping_count % 2 == 0 && self.call.future.is_none() && !self.is_held() {
+                        let relay = self.relay.clone();
+                        self.call.future = Some(Box::pin(async move { relay.right().await.map(Called::Checked) }));
+                    }
+                }
+            }
+            if let Some(log) = log.take_if(|_| self.has_dropped) {
+                log(READ_ONLY);
+            }
+            self.start();
+            self.call.during(write(socket, std::mem::take(&mut self.output))).await?;
+        }
+    }
+
+    /// Stores the edits of a client whose connection has ended right after them.
+    pub(super) async fn flush(mut self) -> Result<(), Error> {
+        self.awareness.leave();
+        self.first_sync = FirstSync::Due;
+        self.call.future.take_if(|_| self.call.is_sync);
+        let until = Instant::now() + FLUSH_TIME_MAX;
+        while !self.unstored.is_empty() {
+            if self.call.future.is_none() {
+                self.send(false);
+            }
+            match self.call.finished().await {
+                Ok(Called::Sent { count, .. }) => drop(self.unstored.drain(..count)),
+                Ok(_) => {}
+                Err(error) if error.is_transient() && Instant::now() < until => sleep(OUTAGE_GRACE).await,
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) const fn has_synced(&self) -> bool {
+        matches!(self.first_sync, FirstSync::Sent)
+    }
+
+    const fn is_held(&self) -> bool {
+        matches!(self.first_sync, FirstSync::Held { .. })
+    }
+
     fn receive(&mut self, frame: Option<io::Result<Frame>>) -> Result<(), Error> {
         let bytes = match frame {
             Some(Ok(Frame::Binary(bytes))) => bytes,
             Some(Ok(Frame::Ping(_) | Frame::Pong(_))) => return Ok(()),
             Some(Ok(Frame::Text(_))) => return Err(Error::Invalid("Yjs messages are binary".to_owned())),
             Some(Err(error)) if error.kind() == io::ErrorKind::FileTooLarge => {
-                return Err(Error::Limit(
-                    "the message is too large; undo the edit, or split it into updates of up to 3 MiB"
-                        .to_owned(),
-                ));
+                let advice = "undo the edit, and connect with a copy of the Y.Doc";
+                return Err(Error::Limit(format!("the message is too large; {advice}")));
             }
             Some(Err(error)) => return Err(lost(error)),
             Some(Ok(Frame::Close { .. })) | None => return Err(lost("the client has closed the connection")),
         };
         // The copies are charged, and do not keep the socket's buffer alive.
         let copy = |payload| self.account.hold(Bytes::copy_from_slice(payload));
-        match Message::decode(&bytes)? {
+        let message = Message::decode(&bytes)?;
+        if matches!(message, Some(Message::Step2(_))) {
+            self.unanswered = self.unanswered.saturating_sub(1);
+        }
+        match message {
             Some(Message::Step1(vector)) => {
                 (self.known, self.sync) = (Some(copy(vector)), Some(Duration::ZERO))
             }
             Some(Message::Step2(_) | Message::Update(_)) if self.right < Right::Write => {
-                self.deny("this caller may only read the document, so its edits are not stored");
+                self.drop_edit();
             }
             Some(message @ (Message::Step2(update) | Message::Update(update))) => {
                 self.unsent_bytes += update.len() + size_of::<(Bytes, bool)>();
-                self.unsent.push((copy(update), matches!(message, Message::Step2(_))));
+                self.unstored.push((copy(update), matches!(message, Message::Step2(_))));
             }
             Some(Message::Awareness(payload)) => {
                 let mut refusal = None;
@@ -234,6 +298,11 @@ impl Session {
             Some(Message::Denied(_)) | None => {}
         }
         Ok(())
+    }
+
+    fn drop_edit(&mut self) {
+        self.has_dropped = true;
+        self.deny(READ_ONLY);
     }
 
     fn deny(&mut self, why: &str) {
@@ -255,27 +324,23 @@ impl Session {
     }
 
     /// Starts the next call, if none is in flight.
-    fn start(&mut self, call: &mut Call) {
-        if call.future.is_some() {
+    fn start(&mut self) {
+        if self.call.future.is_some() {
             return;
         }
-        if !self.unsent.is_empty() && self.sync.is_none() {
-            let (relay, (updates, answers)): (_, (Vec<_>, Vec<_>)) =
-                (self.relay.clone(), self.unsent.drain(..).unzip());
-            self.unsent_bytes = 0;
-            call.future = Some(Box::pin(async move {
-                // If the answer to a sync is incomplete, the client lacks the rest too.
-                let mut results = relay.send(updates).await?.into_iter().zip(answers);
-                Ok(Called::Sent {
-                    is_incomplete: results.any(|(is_complete, is_answer)| !is_complete && !is_answer),
-                })
-            }));
+        if let FirstSync::Held { needs_answer, .. } = self.first_sync {
+            let releases = !needs_answer || self.unanswered == 0;
+            if releases || !self.unstored.is_empty() {
+                self.send(releases);
+            }
+        } else if !self.unstored.is_empty() && self.sync.is_none() {
+            self.send(false);
         } else if let Some(known) = self.known.clone()
             && let Some(delay) = self.sync.take()
         {
             let (relay, mut memory) = (self.relay.clone(), self.account.clone().into_reservation());
-            call.is_sync = true;
-            call.future = Some(Box::pin(async move {
+            self.call.is_sync = true;
+            self.call.future = Some(Box::pin(async move {
                 sleep(delay).await;
                 let difference = relay.sync(known, |bytes| memory.resize(2 * bytes).map_err(lost)).await?;
                 Ok(Called::Synced(difference, memory))
@@ -283,22 +348,81 @@ impl Session {
         }
     }
 
+    fn send(&mut self, releases: bool) {
+        let (relay, (updates, answers)): (_, (Vec<_>, Vec<_>)) =
+            (self.relay.clone(), self.unstored.iter().cloned().unzip());
+        self.unsent_bytes = 0;
+        self.call.future = Some(Box::pin(async move {
+            let results = relay.send(updates).await?;
+            // If the answer to a sync is incomplete, the client lacks the rest too.
+            let is_incomplete =
+                results.iter().zip(&answers).any(|(is_complete, is_answer)| !is_complete && !is_answer);
+            Ok(Called::Sent { count: answers.len(), is_incomplete, releases })
+        }));
+    }
+
     fn finish(&mut self, called: Result<Called, Error>) -> Result<(), Error> {
         match called {
-            Ok(Called::Synced(Difference { state_vector, update }, memory)) => {
-                self.output.push(Frame::Binary(memory.attach(Message::Step2(&update).encode())));
-                if self.right == Right::Write {
-                    self.output.push(Frame::Binary(Message::Step1(&state_vector).encode()));
+            Ok(Called::Synced(difference, memory)) => self.answer(difference, memory)?,
+            Ok(Called::Sent { count, is_incomplete, releases }) => {
+                self.unstored.drain(..count);
+                self.failing_since = None;
+                if releases
+                    && let FirstSync::Held { message, state_vector, .. } =
+                        std::mem::replace(&mut self.first_sync, FirstSync::Sent)
+                {
+                    self.deliver(message, state_vector);
                 }
-                // A state vector that the client has sent meanwhile stays.
-                self.known = self.known.take().filter(|_| self.sync.is_some()).or(Some(state_vector));
+                self.sync = self.sync.or_else(|| is_incomplete.then_some(RESYNC_DELAY));
             }
-            Ok(Called::Sent { is_incomplete: false }) => {}
             Ok(Called::Checked(right)) if std::mem::replace(&mut self.right, right) >= right => {}
-            Ok(Called::Sent { .. } | Called::Checked(_)) => self.sync = Some(RESYNC_DELAY),
-            Err(error) if error.is_transient() => self.sync = Some(RESYNC_DELAY),
-            Err(error) => return Err(error),
+            Ok(Called::Checked(_)) => self.sync = Some(RESYNC_DELAY),
+            Err(error) => {
+                let is_brief = self.failing_since.get_or_insert_with(Instant::now).elapsed() < OUTAGE_GRACE;
+                if !error.is_transient() || !is_brief || self.known.is_none() {
+                    return Err(error);
+                }
+                if self.is_held() {
+                    self.first_sync = FirstSync::Due;
+                }
+                self.sync = Some(RESYNC_DELAY);
+            }
         }
         Ok(())
+    }
+
+    /// Asks for the client's edits, and sends or holds the result of a sync.
+    fn answer(
+        &mut self,
+        Difference { state_vector, update }: Difference,
+        memory: Reservation,
+    ) -> Result<(), Error> {
+        let known = self.known.clone().unwrap_or_default();
+        self.failing_since.take_if(|_| self.unstored.is_empty());
+        if self.right == Right::Write {
+            self.output.push(Frame::Binary(Message::Step1(&state_vector).encode()));
+            self.unanswered += 1;
+            if !self.has_synced() {
+                let needs_answer = known[..] != [0] || self.has_dropped;
+                let message = memory.attach(Message::Step2(&update).encode());
+                self.first_sync = FirstSync::Held { message, state_vector, needs_answer };
+                return Ok(());
+            }
+        } else if matches!(self.first_sync, FirstSync::Due) {
+            self.first_sync = FirstSync::Sent;
+            if is_ahead(&known, &state_vector)? {
+                self.first_sync = FirstSync::Withheld;
+                self.drop_edit();
+            }
+        }
+        let message = if self.has_synced() { Message::Step2(&update) } else { Message::Update(&update) };
+        self.deliver(memory.attach(message.encode()), state_vector);
+        Ok(())
+    }
+
+    fn deliver(&mut self, message: Bytes, state_vector: Bytes) {
+        self.output.push(Frame::Binary(message));
+        // A state vector that the client has sent meanwhile stays.
+        self.known = self.known.take().filter(|_| self.sync.is_some()).or(Some(state_vector));
     }
 }

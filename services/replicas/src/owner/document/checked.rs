@@ -8,13 +8,16 @@ use yrs::{
     updates::{decoder::Decode as _, encoder::Encode as _},
 };
 
-use super::{structure::Structure, update};
-use crate::{error::Error, limits::UPDATE_BYTES_MAX};
-
-/// Maximum size of an update after yrs has encoded it, which must fit into one row and one stream item.
-const CHANGE_BYTES_MAX: usize = UPDATE_BYTES_MAX + (512 << 10);
+use super::{
+    content, json,
+    structure::Structure,
+    tombstone::Tombstone,
+    update::{self, Update},
+};
+use crate::error::Error;
 
 pub(crate) struct CheckedDoc {
+    /// Its values are [sealed](content).
     doc: Doc,
     structure: Structure,
     /// The estimated memory. Deletions do not reduce it.
@@ -22,7 +25,7 @@ pub(crate) struct CheckedDoc {
 }
 
 pub(crate) struct Applied {
-    /// The effect as yrs encodes it, if there was one.
+    /// The effect as an update, if there was one.
     pub(crate) change: Option<Bytes>,
     /// Whether the document had all that the update depends on.
     pub(crate) is_complete: bool,
@@ -33,6 +36,12 @@ pub(crate) enum Rejection {
     Clean(Error),
     /// yrs failed, possibly halfway. The document must not be used again.
     Damaging(String),
+}
+
+impl From<Error> for Rejection {
+    fn from(error: Error) -> Self {
+        Self::Clean(error)
+    }
 }
 
 /// Creates a document that counts positions as Yjs does, and makes no changes of its own.
@@ -50,7 +59,7 @@ impl CheckedDoc {
     pub(crate) fn load<'a>(updates: impl IntoIterator<Item = &'a [u8]>) -> Result<Self, String> {
         let mut loaded = Self::new();
         for update in updates {
-            match loaded.apply(update, usize::MAX, usize::MAX) {
+            match loaded.merge(&update::parse(update, usize::MAX).map_err(|why| why.to_string())?, true) {
                 Ok(applied) if applied.is_complete => {}
                 Ok(_) => return Err("an update depends on one that is missing".to_owned()),
                 Err(Rejection::Clean(error)) => return Err(error.to_string()),
@@ -60,27 +69,51 @@ impl CheckedDoc {
         Ok(loaded)
     }
 
-    /// Applies an update of at most `weight_max`. If it exceeds `room`, it may only delete.
+    /// Applies an update. If the document would then outweigh `weight_max`, the update may only delete. With
+    /// `no_memory`, it may only delete in any case.
     pub(crate) fn apply(
         &mut self,
         bytes: &[u8],
+        tombstone: &Tombstone,
         weight_max: usize,
-        room: usize,
+        no_memory: Option<Error>,
     ) -> Result<Applied, Rejection> {
-        let parsed = update::parse(bytes, weight_max).map_err(Rejection::Clean)?;
-        let full = (parsed.weight > room)
-            .then(|| Error::Limit("the document is full; delete content, or split it".to_owned()));
-        let is_stored = weight_max == usize::MAX;
-        let admitted = self.structure.admit(&parsed, full, is_stored).map_err(Rejection::Clean)?;
-        let change = self.integrate(&admitted.update).map_err(Rejection::Damaging)?;
+        let reduced;
+        let mut parsed = update::parse(bytes, weight_max)?;
+        tombstone.check(parsed.blocks.keys().chain(parsed.deletions.keys()).copied())?;
+        if !parsed.deletions.is_empty() {
+            reduced = content::without_deleted(&parsed)?;
+            parsed = update::parse(&reduced, weight_max)?;
+        }
+        let growth = self.structure.growth(&parsed);
+        if growth > 0 {
+            no_memory.map_or(Ok(()), Err)?;
+            if self.weight + growth > weight_max
+                && (growth > weight_max || self.weight_with(&parsed)? > weight_max)
+            {
+                let advice = "undo the edit or delete content, and connect again";
+                return Err(Error::Limit(format!("the document would be too large; {advice}")).into());
+            }
+        }
+        self.merge(&parsed, false)
+    }
+
+    /// The weight of a copy after an update and a compaction, which frees deleted content.
+    fn weight_with(&self, update: &Update<'_>) -> Result<usize, Rejection> {
+        let mut copy = Self::load([&self.snapshot()?[..]]).map_err(Rejection::Damaging)?;
+        copy.merge(update, false)?;
+        Ok(update::parse(&copy.snapshot()?, usize::MAX)?.weight)
+    }
+
+    fn merge(&mut self, update: &Update<'_>, is_stored: bool) -> Result<Applied, Rejection> {
+        let admitted = self.structure.admit(update, is_stored)?;
+        let damaging = |error: Error| Rejection::Damaging(error.to_string());
+        let sealed = content::seal(&admitted.update).map_err(damaging)?;
+        let change = self.integrate(&sealed).map_err(Rejection::Damaging)?;
+        let change = change.map(|it| content::unseal(&it).map(Bytes::from)).transpose().map_err(damaging)?;
         if let Some(change) = &change {
             // What cannot be parsed could not be loaded again.
-            let parsed =
-                update::parse(change, usize::MAX).map_err(|why| Rejection::Damaging(why.to_string()))?;
-            if !is_stored && change.len() > CHANGE_BYTES_MAX {
-                return Err(Rejection::Damaging("it is too large as yrs encodes it".to_owned()));
-            }
-            self.weight += parsed.weight;
+            self.weight += update::parse(change, usize::MAX).map_err(damaging)?.weight;
         }
         Ok(Applied { change, is_complete: admitted.is_complete })
     }
@@ -101,13 +134,19 @@ impl CheckedDoc {
         committed.and(applied).unwrap_or_else(|_panic| Err("yrs panicked".to_owned()))
     }
 
-    pub(crate) fn snapshot(&self) -> Bytes {
-        self.doc.transact().encode_diff_v1(&StateVector::default()).into()
+    pub(crate) fn snapshot(&self) -> Result<Bytes, Error> {
+        content::unseal(&self.doc.transact().encode_diff_v1(&StateVector::default())).map(Bytes::from)
+    }
+
+    pub(crate) fn json(&self) -> Result<Bytes, Error> {
+        json::encode(&self.doc.transact()).map(Bytes::from)
     }
 
     /// Returns the document's state vector, and an update with all that another state vector lacks.
-    pub(crate) fn difference(&self, state_vector: &[u8]) -> Result<[Bytes; 2], Error> {
+    pub(crate) fn difference(&self, state_vector: &[u8], tombstone: &Tombstone) -> Result<[Bytes; 2], Error> {
         let (theirs, transaction) = (update::parse_state_vector(state_vector)?, self.doc.transact());
-        Ok([transaction.state_vector().encode_v1().into(), transaction.encode_diff_v1(&theirs).into()])
+        tombstone.check(theirs.iter().map(|(client, _)| client.get()))?;
+        let update = content::unseal(&transaction.encode_diff_v1(&theirs))?;
+        Ok([transaction.state_vector().encode_v1().into(), update.into()])
     }
 }

@@ -13,7 +13,7 @@ use std::{
     ops::Range,
 };
 
-use super::update::{Block, Content, Id, Parent, Update};
+use super::update::{Block, Content, Id, Parent, Update, merged};
 use crate::{
     error::Error,
     lib0::{malformed, put_number},
@@ -76,18 +76,13 @@ struct Splits {
 type Selection = BTreeMap<u64, Range<usize>>;
 
 impl Structure {
-    /// Records the applicable part of an update, and returns it. An error changes nothing. With `full`, an update
-    /// that inserts anything fails with that error. The merges of a stored update have been checked before.
-    pub(super) fn admit(
-        &mut self,
-        update: &Update<'_>,
-        full: Option<Error>,
-        is_stored: bool,
-    ) -> Result<Admitted, Error> {
+    /// Records the applicable part of an update, and returns it. An error changes nothing. The merges of a stored
+    /// update have been checked before.
+    pub(super) fn admit(&mut self, update: &Update<'_>, is_stored: bool) -> Result<Admitted, Error> {
         let before = Vec::from_iter(update.blocks.keys().map(|client| (*client, self.clock(*client))));
         let lists = self.lists.len();
         let mut splits = Splits::default();
-        let added = self.add_all(update, full, &mut splits);
+        let added = self.add_all(update, &mut splits);
         match added
             .and_then(|it| if is_stored { Ok(it) } else { self.check_merges(update, &splits).map(|()| it) })
         {
@@ -101,6 +96,14 @@ impl Structure {
                 Err(error)
             }
         }
+    }
+
+    /// The weight of the blocks that the document lacks.
+    pub(super) fn growth(&self, update: &Update<'_>) -> usize {
+        let blocks = update.blocks.iter().flat_map(|(client, blocks)| {
+            &blocks[blocks.partition_point(|it| it.clocks.end <= self.clock(*client))..]
+        });
+        blocks.map(|block| block.weight).sum()
     }
 
     /// The first clock that the document lacks.
@@ -125,12 +128,7 @@ impl Structure {
     }
 
     /// Adds blocks in the order of their dependencies.
-    fn add_all(
-        &mut self,
-        update: &Update<'_>,
-        full: Option<Error>,
-        splits: &mut Splits,
-    ) -> Result<Selection, Error> {
+    fn add_all(&mut self, update: &Update<'_>, splits: &mut Splits) -> Result<Selection, Error> {
         let known =
             |client, blocks: &[Block<'_>]| blocks.partition_point(|it| it.clocks.end <= self.clock(client));
         let starts = update.blocks.iter().map(|(client, blocks)| (*client, known(*client, blocks)));
@@ -148,7 +146,6 @@ impl Structure {
                     waiting.entry(missing.client).or_default().push((Reverse(missing.clock), client));
                     break;
                 }
-                full.clone().map_or(Ok(()), Err)?;
                 self.add(client, block, splits)?;
                 selected.end += 1;
             }
@@ -285,16 +282,4 @@ impl Block<'_> {
         let parent = if let Some((Parent::Type(id), _)) = self.place { Some(id) } else { None };
         self.origins.into_iter().chain([parent]).flatten()
     }
-}
-
-/// Sorts ranges, and joins those that touch.
-fn merged(ranges: impl Iterator<Item = Range<u32>>) -> Vec<Range<u32>> {
-    let mut ranges = Vec::from_iter(ranges.filter(|range| !range.is_empty()));
-    ranges.sort_unstable_by_key(|range| range.start);
-    ranges.dedup_by(|next, last| {
-        let touches = next.start <= last.end;
-        last.end = if touches { last.end.max(next.end) } else { last.end };
-        touches
-    });
-    ranges
 }

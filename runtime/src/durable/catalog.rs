@@ -1,0 +1,64 @@
+//! Read access to the stored entities of a service, for an index of them.
+
+use std::{
+    collections::BTreeSet,
+    fmt,
+    marker::PhantomData,
+    sync::{Arc, OnceLock},
+};
+
+use super::{definition::State, jobs::definition_of, record::Record, service::Service};
+use crate::call::{Failure, Reason};
+
+/// Reads the stored entities of a service without activating them. See [`Server::catalog`](crate::Server::catalog).
+pub struct Catalog<S>(Arc<OnceLock<Arc<Service>>>, PhantomData<fn() -> S>);
+
+impl<S: State> Catalog<S> {
+    pub(super) const fn new(service: Arc<OnceLock<Arc<Service>>>) -> Self {
+        Self(service, PhantomData)
+    }
+
+    /// Returns up to `limit` keys that follow `after`, in byte order.
+    ///
+    /// # Errors
+    /// The store is unavailable.
+    pub async fn keys(&self, after: &str, limit: usize) -> Result<Vec<String>, Failure> {
+        let service = self.service()?;
+        let listed = service.table()?.list(after, limit).await.map_err(|why| service.read_failed(&why))?;
+        Ok(listed.into_iter().map(|it| it.key).collect())
+    }
+
+    /// Returns the stored state of an entity, if it has one.
+    ///
+    /// # Errors
+    /// The store is unavailable, or, with [`Reason::Incompatible`], the state is unreadable.
+    pub async fn state(&self, key: &str) -> Result<Option<S>, Failure> {
+        let service = self.service()?;
+        let stored = service.table()?.read(key).await.map_err(|why| service.read_failed(&why))?;
+        let decode = |bytes| {
+            let Record { version, state, .. } = Record::of(key, Some(bytes))?;
+            state.map(|state| definition_of::<S>(service).decode(version, &state)).transpose()
+        };
+        stored
+            .as_deref()
+            .map_or(Ok(None), decode)
+            .map_err(|why| Failure::not_executed(Reason::Incompatible, why))
+    }
+
+    /// Returns the keys that this instance has written or deleted since the previous call, so none at the first.
+    /// `None` means that any key may have changed: they are too many, or a backup was imported.
+    #[must_use]
+    pub fn take_written(&self) -> Option<BTreeSet<Arc<str>>> {
+        self.0.get().map_or_else(|| Some(BTreeSet::new()), |service| service.written.take())
+    }
+
+    fn service(&self) -> Result<&Arc<Service>, Failure> {
+        self.0.get().ok_or_else(|| Failure::not_executed(Reason::Unavailable, "the service has not started"))
+    }
+}
+
+impl<S> fmt::Debug for Catalog<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Catalog").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,48 @@
+//! `replica.Documents`: the deletion of documents. Gateways serve `connect` and `read` under the same name.
+
+use qmesh::Context;
+
+use crate::{
+    access::Origin,
+    census::Kind,
+    error::Error,
+    protocol::{DocumentOwnerClient, Removal},
+    relay::SERVICE,
+    replica::remote::{Remote, with_origin},
+};
+
+/// Yjs documents. `name` selects the document. Both methods need the right to write it.
+#[qmesh::service(name = "replica.Documents")]
+pub trait Documents {
+    /// Deletes a document, closes its connections, and refuses all copies of it from now on. Returns whether it
+    /// existed.
+    async fn delete(&self, cx: &Context, name: String) -> Result<bool, Error>;
+
+    /// Forgets the deletions of a document, so that any copy can restore it. Returns whether there were any.
+    async fn forget(&self, cx: &Context, name: String) -> Result<bool, Error>;
+}
+
+pub(crate) struct Front;
+
+pub(crate) fn server() -> qmesh::Server<DocumentsContract, Front> {
+    DocumentsServer::new(|| Front).version(env!("CARGO_PKG_VERSION"))
+}
+
+async fn remove(cx: &Context, method: &str, name: &str, part: Removal) -> Result<bool, Error> {
+    let (remote, origin) =
+        (Remote::new(cx.node_ref(), Kind::Document, name)?, Origin::of(cx, SERVICE, method));
+    let owner = remote.client::<DocumentOwnerClient>();
+    let existed = with_origin!(owner.remove(part), remote, Some(&origin)).await?;
+    tracing::info!(target: "qmesh::replicas", name, caller = origin.caller(), ?part, existed, "removed from a document");
+    Ok(existed)
+}
+
+impl Documents for Front {
+    async fn delete(&self, cx: &Context, name: String) -> Result<bool, Error> {
+        remove(cx, "delete", &name, Removal::Content).await
+    }
+
+    async fn forget(&self, cx: &Context, name: String) -> Result<bool, Error> {
+        remove(cx, "forget", &name, Removal::Tombstone).await
+    }
+}
