@@ -62,3 +62,17 @@ async fn a_program_with_an_ephemeral_ca_opens_its_store_again() {
         node.shutdown().await;
     }
 }
+
+#[tokio::test]
+async fn an_owner_of_format_1_is_read() {
+    let (host, sample) = (Host::new(), include_bytes!("state-with-owner-1.db.zst"));
+    fs::write(host.path().join("state-replica.MapOwner.db"), zstd::decode_all(&sample[..]).unwrap()).unwrap();
+    let refusing = host.start(&["map", "serve", "--name", "maps", "--state-store", "."]).await;
+    host.eventually_with_code(&["doctor"], |it| it.to_string().contains("root CA w2ubhyb567xjw3xe")).await;
+    refusing.signal("TERM");
+    assert_eq!(refusing.exited().await, 0);
+    let mistyped = host.run(&["map", "serve", "--accept-store", "06b35ddd"]).await;
+    assert!(mistyped.code == 2 && mistyped.stderr.contains("16 digits"), "{mistyped:?}");
+    let _node = serve(&host, &["--state-store", ".", "--accept-store", "06b35dddbde25511"]).await;
+    assert_eq!(host.run(&["map", "get", "flagz", "v"]).await.stdout, "100\n");
+}
