@@ -3,6 +3,7 @@
 //! A fault is a function of a [`Scene`], and a row in the table below. Each cell is a test.
 
 mod database;
+mod losses;
 mod nodes;
 mod scene;
 mod users;
@@ -33,6 +34,11 @@ macro_rules! faults {
 }
 
 faults! {
+    losses::a_missing_store_is_refused_until_it_is_accepted_for_a_backup: file, postgres;
+    losses::another_mesh_is_refused_until_it_accepts_the_stores: file, postgres;
+    losses::a_store_that_is_replaced_under_its_node_confirms_nothing: file, postgres;
+    losses::a_damaged_file_confirms_nothing_and_does_not_open_again: file;
+    losses::a_node_is_not_ready_while_it_may_not_write: postgres;
     nodes::a_pause_and_a_kill_lose_nothing: file, postgres, pgbouncer;
     database::strict_defaults_locks_and_cancels_fail_no_call_of_a_restricted_role: postgres, pgbouncer;
     database::a_restart_and_a_promotion_fail_no_call: postgres, pgbouncer;

@@ -24,6 +24,8 @@ pub(super) struct Scene {
     url: Option<String>,
     pooler: Option<Pooler>,
     database: Option<Server>,
+    /// The setting `accept_store` of the nodes that start later.
+    pub(super) accepted: String,
     pub(super) host: Host,
 }
 
@@ -33,11 +35,15 @@ impl Scene {
         let database = (store != Store::File).then(Server::start);
         let pooler = database.as_ref().filter(|_| store == Store::Pooled).map(|it| Pooler::start(it, 20));
         let url = pooler.as_ref().map(Pooler::url).or_else(|| database.as_ref().map(Server::url));
-        Self { nodes: Vec::new(), url, pooler, database, host: Host::new() }
+        Self { nodes: Vec::new(), url, pooler, database, accepted: String::new(), host: Host::new() }
     }
 
     pub(super) fn database(&self) -> &Server {
         self.database.as_ref().unwrap()
+    }
+
+    pub(super) const fn has_database(&self) -> bool {
+        self.database.is_some()
     }
 
     pub(super) const fn is_pooled(&self) -> bool {
@@ -54,7 +60,6 @@ impl Scene {
 
     /// Starts the nodes without waiting for them, and returns another node to call them from.
     pub(super) async fn start(&mut self) -> Node {
-        let identity = Identity::dev(self.host.path().join(".qmesh")).unwrap();
         let mut counters = Command::new(env::current_exe().unwrap());
         counters.args(["--ignored", "--exact", "store_faults::users::serve_counters"]).stdout(Stdio::null());
         counters.current_dir(self.host.path()).env("COUNTERS_STORE", self.url.as_deref().unwrap_or_default());
@@ -64,8 +69,22 @@ impl Scene {
             post.args(["--postgres", url]);
             replicas.args(["--state-store", url]);
         }
-        self.nodes
-            .extend([counters, post, replicas].map(|mut it| Subprocess::start(it.stdin(Stdio::null()))));
+        self.nodes.extend([counters, post, replicas].map(|mut it| {
+            Subprocess::start(it.env("QMESH_ACCEPT_STORE", &self.accepted).stdin(Stdio::null()))
+        }));
+        self.caller().await
+    }
+
+    /// Returns the error with which `post` exits.
+    pub(super) async fn mailbox_refusal(&self) -> String {
+        let url = Vec::from_iter(self.url.as_deref().map(|url| ("QMESH_POSTGRES", url)));
+        let run = self.host.run_with(&["mailbox", "serve", "--name", "post"], &url).await;
+        assert_eq!(run.code, 1, "{run:?}");
+        run.stderr
+    }
+
+    pub(super) async fn caller(&self) -> Node {
+        let identity = Identity::dev(self.host.path().join(".qmesh")).unwrap();
         Node::builder("caller").identity(identity).config(Config::lan()).start().await.unwrap()
     }
 

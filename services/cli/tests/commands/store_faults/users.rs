@@ -23,7 +23,10 @@ use qmesh_test_support::{
     process::STEP_TIMEOUT,
     wait::{eventually, within},
 };
-use tokio::{task::JoinSet, time::sleep};
+use tokio::{
+    task::JoinSet,
+    time::{sleep, timeout},
+};
 
 /// The name of the entity, the mailbox, the map and the document.
 const NAME: &str = "caller";
@@ -65,9 +68,36 @@ impl Counter for Sums {
 async fn serve_counters() {
     let node = Node::builder("counters").identity(Identity::dev(".qmesh").unwrap()).data_dir(".qmesh");
     let node = node.config(Config::lan()).state_store(env::var("COUNTERS_STORE").unwrap());
+    let accepted = env::var("QMESH_ACCEPT_STORE").unwrap();
+    let ids = accepted.split_terminator(',').map(|id| u64::from_str_radix(id, 16).unwrap());
+    let node = ids.fold(node, qmesh::NodeBuilder::accept_store);
     let _node =
         node.serve(CounterServer::per_key(|_| Sums::default()).durable(Configured)).start().await.unwrap();
     pending::<()>().await;
+}
+
+/// Checks that a write of each user fails or keeps waiting, and stops the node.
+pub(super) async fn assert_no_write_is_confirmed(node: Node) {
+    let (mail, replicas) = (Mailboxes::new(&node), Replicas::new(&node));
+    let write = async |user| {
+        match user {
+            "entity" => node.client::<CounterClient>().by_key(NAME).add(1).await.map(drop)?,
+            "mailbox" => mail.send(Message::to(NAME, "hello")).await.map(drop)?,
+            "map" => replicas.map::<u32>(NAME).await?.set("refused", &0).await.map(drop)?,
+            _ => {
+                let document = replicas.document(NAME).await?;
+                document.doc().get_or_insert_text("text").push(&mut document.doc().transact_mut(), "x");
+                document.saved().await?;
+            }
+        }
+        anyhow::Ok(())
+    };
+    let check = async |user| {
+        let result = timeout(Duration::from_secs(1), Box::pin(write(user))).await;
+        assert!(!matches!(result, Ok(Ok(()))), "the {user} has confirmed a write");
+    };
+    tokio::join!(check("entity"), check("mailbox"), check("map"), check("document"));
+    node.shutdown().await;
 }
 
 impl Confirmed {

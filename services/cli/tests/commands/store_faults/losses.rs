@@ -1,0 +1,167 @@
+//! Stores that are missing, replaced, damaged, read-only or another mesh's.
+
+use std::{fs, path::PathBuf};
+
+use qmesh_test_support::{process::STEP_TIMEOUT, wait::eventually};
+
+use super::{
+    Scene,
+    users::{Confirmed, assert_no_write_is_confirmed},
+};
+
+const NODES: [&str; 3] = ["counters", "replicas", "post"];
+/// The nodes that keep running if they cannot open a store. `qmesh mailbox serve` exits.
+const DURABLE_NODES: [&str; 2] = ["counters", "replicas"];
+const DURABLE_SERVICES: [&str; 3] = ["tests.Counter", "replica.MapOwner", "replica.DocumentOwner"];
+
+pub(super) async fn a_missing_store_is_refused_until_it_is_accepted_for_a_backup(mut scene: Scene) {
+    let confirmed = scene.start_with_users().await.stop().await;
+    backups(&scene, "export").await;
+    scene.kill().await;
+    files(&scene, ".db").iter().for_each(|file| fs::remove_file(file).unwrap());
+    if scene.has_database() {
+        scene
+            .database()
+            .sql("SET client_min_messages = error; DROP SCHEMA public CASCADE; CREATE SCHEMA public");
+    }
+    // At the second start, the new stores are replacements.
+    for _ in 0..2 {
+        scene.kill().await;
+        let caller = scene.start().await;
+        not_ready(&scene, &NODES, "is missing or was replaced").await;
+        assert_no_write_is_confirmed(caller).await;
+    }
+    scene.accepted = refused_ids(&scene).await;
+    assert_eq!(scene.host.run(&["mailbox", "forget", "post"]).await.code, 0);
+    scene.kill().await;
+    let caller = scene.start().await;
+    ready(&scene).await;
+    backups(&scene, "import").await;
+    assert_eq!(Box::pin(Confirmed::read(&caller)).await, confirmed);
+}
+
+pub(super) async fn another_mesh_is_refused_until_it_accepts_the_stores(mut scene: Scene) {
+    let confirmed = scene.start_with_users().await.stop().await;
+    scene.kill().await;
+    // The new mesh has the same name, and knows nothing of the stores.
+    fs::remove_dir_all(scene.host.path().join(".qmesh/authority")).unwrap();
+    [".pem", ".json"]
+        .iter()
+        .flat_map(|end| files(&scene, end))
+        .for_each(|file| fs::remove_file(file).unwrap());
+    let refusal = scene.mailbox_refusal().await;
+    assert!(refusal.contains("belongs to another mesh"), "{refusal}");
+    let caller = scene.start().await;
+    not_ready(&scene, &DURABLE_NODES, "belongs to another mesh").await;
+    assert_no_write_is_confirmed(caller).await;
+    for accepted in [format!("{},{}", refused_ids(&scene).await, ids_in(&refusal)), String::new()] {
+        scene.kill().await;
+        scene.accepted = accepted;
+        let caller = scene.start().await;
+        assert_eq!(Box::pin(Confirmed::read(&caller)).await, confirmed);
+        caller.shutdown().await;
+    }
+}
+
+pub(super) async fn a_store_that_is_replaced_under_its_node_confirms_nothing(mut scene: Scene) {
+    let confirmed = scene.start_with_users().await.stop().await;
+    let caller = scene.caller().await;
+    assert_eq!(Box::pin(Confirmed::read(&caller)).await, confirmed);
+    for file in files(&scene, ".db") {
+        let (path, copy) = (file.to_str().unwrap(), file.with_extension("copy"));
+        for export in [&["mailbox", "export"][..], &["state", "export", "tests.Counter"]] {
+            let run = scene.host.run(&[export, &[path, "--force"]].concat()).await;
+            assert!(run.code == 2 && run.stderr.contains("the file of a store"), "{run:?}");
+        }
+        fs::copy(&file, &copy).unwrap();
+    }
+    files(&scene, ".copy").iter().for_each(|copy| fs::rename(copy, copy.with_extension("db")).unwrap());
+    if scene.has_database() {
+        scene.database().sql("TRUNCATE qmesh_stores, qmesh_entities, qmesh_mailboxes");
+    }
+    assert_no_write_is_confirmed(caller).await;
+    if scene.has_database() {
+        not_ready(&scene, &NODES, "not the database that the node started with").await;
+        assert_ne!(scene.host.run(&["state", "export", "tests.Counter", "-"]).await.code, 0);
+    } else {
+        not_ready(&scene, &NODES, "deleted or replaced").await;
+        backups(&scene, "export").await;
+    }
+}
+
+pub(super) async fn a_damaged_file_confirms_nothing_and_does_not_open_again(mut scene: Scene) {
+    let confirmed = scene.start_with_users().await.stop().await;
+    let caller = scene.caller().await;
+    assert_eq!(Box::pin(Confirmed::read(&caller)).await, confirmed);
+    for file in files(&scene, ".db") {
+        fs::File::options().write(true).open(file).unwrap().set_len(1 << 20).unwrap();
+    }
+    assert_no_write_is_confirmed(caller).await;
+    not_ready(&scene, &NODES, "truncated").await;
+    scene.kill().await;
+    assert!(scene.mailbox_refusal().await.contains("qmesh mailbox verify"));
+    let caller = scene.start().await;
+    not_ready(&scene, &DURABLE_NODES, "qmesh state verify").await;
+    assert_no_write_is_confirmed(caller).await;
+}
+
+pub(super) async fn a_node_is_not_ready_while_it_may_not_write(mut scene: Scene) {
+    scene.database().sql("CREATE ROLE keeper LOGIN; GRANT CREATE ON SCHEMA public TO keeper");
+    scene.connect_to(&format!("{} user=keeper", scene.database().url()));
+    let confirmed = scene.start_with_users().await.stop().await;
+    scene.database().sql("REVOKE INSERT ON qmesh_rows, qmesh_entities FROM keeper");
+    not_ready(&scene, &NODES, "permission denied").await;
+    scene.database().sql("GRANT INSERT ON qmesh_rows, qmesh_entities TO keeper");
+    ready(&scene).await;
+    assert_eq!(Box::pin(Confirmed::read(&scene.caller().await)).await, confirmed);
+}
+
+/// The files of all nodes whose names have this end.
+fn files(scene: &Scene, end: &str) -> Vec<PathBuf> {
+    let list = |directory: PathBuf| directory.read_dir().unwrap().map(|entry| entry.unwrap().path());
+    let all = list(scene.host.path().join(".qmesh/nodes")).filter(|it| it.is_dir()).flat_map(list);
+    all.filter(|file| file.to_str().unwrap().ends_with(end)).collect()
+}
+
+async fn backups(scene: &Scene, verb: &str) {
+    scene.host.json(&["mailbox", verb, "mail", "--node", "post"]).await;
+    for (service, node) in DURABLE_SERVICES.into_iter().zip(["counters", "replicas", "replicas"]) {
+        scene.host.json(&["state", verb, service, service, "--node", node]).await;
+    }
+}
+
+async fn not_ready(scene: &Scene, nodes: &[&str], reason: &str) {
+    for node in nodes {
+        wait_for_health(scene, node, 1, reason).await;
+    }
+}
+
+async fn ready(scene: &Scene) {
+    for node in NODES {
+        wait_for_health(scene, node, 0, "").await;
+    }
+}
+
+async fn wait_for_health(scene: &Scene, node: &str, code: i32, reason: &str) {
+    eventually(STEP_TIMEOUT, &format!("the health of {node} is {code} {reason}"), async || {
+        let run = scene.host.run(&["health", "--node", node, "-o", "json"]).await;
+        eprintln!("{run:?}");
+        run.code == code && run.stderr.contains(reason)
+    })
+    .await;
+}
+
+/// The ids that `doctor` advises to accept, once it reports all durable services.
+async fn refused_ids(scene: &Scene) -> String {
+    let advice = |status: &serde_json::Value| {
+        let refusals =
+            status["findings"].as_array().unwrap().iter().filter(|it| it["kind"] == "store_refused");
+        Vec::from_iter(refusals.map(|it| ids_in(it["advice"].as_str().unwrap())))
+    };
+    let has_all = |status: &_| advice(status).len() == DURABLE_SERVICES.len();
+    advice(&scene.host.eventually_with_code(&["doctor", "--node", "replicas"], has_all).await.1).join(",")
+}
+
+fn ids_in(advice: &str) -> String {
+    advice.split_once("--accept-store ").unwrap().1.split_once('`').unwrap().0.to_owned()
+}
