@@ -9,6 +9,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
+    time::SystemTime,
 };
 
 use parking_lot::Mutex;
@@ -106,7 +107,7 @@ impl Disk {
         Ok(self.write(0, &head)?)
     }
 
-    /// Fails if another process has truncated the file or copied another over it. All later writes then fail too.
+    /// Fails if another process has truncated the file or copied another over it.
     pub(super) fn check_head(&self) -> io::Result<()> {
         let head = self.head.lock();
         if self.bytes.len()? > JOURNAL.end {
@@ -116,8 +117,17 @@ impl Disk {
                 return Ok(());
             }
         }
+        Err(self.overwritten())
+    }
+
+    /// Stops all further writes, because another process has changed the file.
+    pub(super) fn overwritten(&self) -> io::Error {
         self.has_failed.store(true, Relaxed);
-        Err(io::Error::other("it was overwritten or truncated while it was open"))
+        io::Error::other("it was overwritten or truncated while it was open")
+    }
+
+    pub(super) fn modified(&self) -> io::Result<Option<SystemTime>> {
+        self.file.as_ref().map(|named| named.file.metadata()?.modified()).transpose()
     }
 
     /// Whether the file was deleted, moved or replaced, so that the next start would not find it.

@@ -8,7 +8,7 @@
 //! it is the last. Each sector records the table commit that it follows, so the next commit implicitly
 //! empties the journal.
 
-use std::io;
+use std::{io, time::SystemTime};
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
@@ -45,6 +45,8 @@ pub(super) struct Journal {
     sectors: Vec<u8>,
     /// Whether a record, or the head of the file, is not synced yet.
     is_dirty: bool,
+    /// The modification time of the file when the last record was known to be there.
+    modified: Option<SystemTime>,
 }
 
 /// The journal as it is on the disk.
@@ -75,7 +77,16 @@ struct Trailer {
 impl Journal {
     /// An empty journal.
     pub(super) const fn new(disk: Disk, epoch: Epoch) -> Self {
-        Self { disk, epoch, length: 0, synced: 0, tail: Vec::new(), sectors: Vec::new(), is_dirty: false }
+        Self {
+            disk,
+            epoch,
+            length: 0,
+            synced: 0,
+            tail: Vec::new(),
+            sectors: Vec::new(),
+            is_dirty: false,
+            modified: None,
+        }
     }
 
     /// Blanks all sectors. For a new file, this also preallocates the journal.
@@ -113,7 +124,24 @@ impl Journal {
         self.disk.flush(0, usize::MAX)?;
         self.tail.drain(..self.tail.len() - end % PAGE_DATA_BYTES);
         (self.length, self.is_dirty) = (end, true);
+        self.modified = self.disk.modified()?;
         Ok(true)
+    }
+
+    /// Fails if the file was overwritten, even with a copy that lacks only the last record. Reading that record
+    /// waits for the disk, so it is skipped while the modification time stays the same.
+    pub(super) fn check_file(&mut self) -> io::Result<()> {
+        self.disk.check_head()?;
+        let modified = self.disk.modified()?;
+        if let Some(last) = self.length.checked_sub(1).filter(|_| modified != self.modified) {
+            let start = JOURNAL.start + (last / DATA_BYTES * SECTOR_BYTES) as u64;
+            let found = Trailer::of(&self.disk.bytes(start..start + SECTOR_BYTES as u64)?);
+            if found.is_none_or(|found| (found.commit, found.end) != (self.epoch.commit, self.length)) {
+                return Err(self.disk.overwritten());
+            }
+            self.modified = modified;
+        }
+        Ok(())
     }
 
     pub(super) fn sync(&mut self) -> io::Result<()> {

@@ -92,7 +92,7 @@ impl Rows {
         &mut self,
         Batch { changes, reads, is_synced }: Batch,
     ) -> Result<Applied, redb::Error> {
-        self.disk.check_head()?;
+        self.journal.check_file()?;
         let was_idle = std::mem::replace(&mut self.is_idle, changes.is_empty() && reads.is_empty());
         let is_in_journal = changes.is_empty() || self.journal.append(&changes)?;
         self.memtable.record(&changes, is_in_journal);
@@ -130,7 +130,7 @@ impl Rows {
     }
 
     pub(super) fn close(mut self) -> Result<(), redb::Error> {
-        self.disk.check_head()?;
+        self.journal.check_file()?;
         self.tables()?;
         self.tables.close()?;
         Head { state: State::Closed, ..self.head }.write(&self.disk)?;

@@ -90,7 +90,7 @@ impl OpenFile {
     }
 
     fn checkpoint(&self, journal: &mut Journal, tables: &mut Tables) -> Result<(), redb::Error> {
-        self.disk.check_head()?;
+        journal.check_file()?;
         let checkpoint = tables.checkpoint()?;
         self.disk.write_head(Head { checkpoint, ..self.head }.to_bytes())?;
         journal.restart(checkpoint);
@@ -106,7 +106,8 @@ impl OpenFile {
         &self,
         work: impl FnOnce(&Self) -> Result<T, redb::Error>,
     ) -> Result<Option<T>, redb::Error> {
-        self.disk.check_head()?;
+        // A running commit or import checks the file itself.
+        self.writer.try_lock().map_or(Ok(()), |mut writer| writer.journal.check_file())?;
         // The first check keeps refused writes out of the export that saves the data.
         if self.disk.is_detached()? {
             return Ok(None);
@@ -157,6 +158,7 @@ impl OpenFile {
         if writes.is_empty() {
             return Ok(results);
         }
+        journal.check_file()?;
         let change = |(key, write): &(Arc<str>, Write)| {
             (
                 RowKey { mailbox: Arc::clone(key), seq: Seq::default() },

@@ -1,13 +1,21 @@
 //! The state file on a disk that corrupts data.
 
+use std::{fs, time::UNIX_EPOCH};
+
 use bytes::Bytes;
 use qmesh::durable::{Action, Applied, Row, StoredReply, Write};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use super::apply;
 use crate::{
-    embedded::{file::Disk, is_damage, state::open_file::OpenFile},
-    testing::{Corruption, Disk as FakeDisk, PAGE, TABLES, bytes_of, disk_with, used_pages},
+    embedded::{
+        Embedded,
+        file::{self, Disk},
+        is_damage,
+        state::open_file::OpenFile,
+    },
+    mailbox::{Batch, Store as _},
+    testing::{Corruption, Disk as FakeDisk, PAGE, TABLES, bytes_of, disk_with, key, set, used_pages},
 };
 
 /// Everything that a file answers.
@@ -162,4 +170,26 @@ fn a_page_that_changes_under_an_open_file_fails_its_read() {
         page[12] ^= u8::from(page[..64].windows(20).any(|it| it == start));
     }
     assert!(file.tables().record("1").err().unwrap().to_string().contains("has changed on the disk"));
+}
+
+#[tokio::test]
+async fn no_write_is_confirmed_after_an_older_copy_has_overwritten_the_open_file() {
+    let directory = tempfile::tempdir().unwrap();
+    let paths = ["state", "mail"].map(|name| directory.path().join(name));
+    let state = file::create(&paths[0], |disk| OpenFile::create(disk, "s")).unwrap().unwrap();
+    let mut mail = Embedded::file(&paths[1]);
+    mail.open(None).await.unwrap();
+    let Some(Applied::Claimed(token, _)) = apply(&state, 1, Action::Claim) else { panic!("no claim") };
+    let mut confirmations = async || {
+        let batch = Batch { changes: vec![(key("a", 1), set("entry", None))], ..Batch::default() };
+        [apply(&state, 1, Action::Write(token, Write::default())).is_some(), mail.apply(batch).await.is_ok()]
+    };
+    assert_eq!(confirmations().await, [true; 2]);
+    let copies = paths.each_ref().map(|path| fs::read(path).unwrap());
+    let touch = |path| fs::File::options().write(true).open(path).unwrap().set_modified(UNIX_EPOCH).unwrap();
+    paths.iter().for_each(touch);
+    assert_eq!(confirmations().await, [true; 2]);
+    paths.iter().zip(copies).for_each(|(path, copy)| fs::write(path, copy).unwrap());
+    paths.iter().for_each(touch);
+    assert_eq!(confirmations().await, [false; 2]);
 }
