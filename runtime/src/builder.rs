@@ -243,6 +243,14 @@ impl NodeBuilder {
         self
     }
 
+    /// Pauses each durable service whose store is empty at the start, until `qmesh restore` or `qmesh state resume`
+    /// (default `false`). No caller or job then sees the empty store, and nothing is confirmed that the restore
+    /// would replace.
+    pub const fn await_restore(mut self, awaits: bool) -> Self {
+        self.state_store.awaits_restore = awaits;
+        self
+    }
+
     /// Sets a placement label, such as a rack or a region.
     pub fn zone(mut self, zone: impl Into<String>) -> Self {
         self.zone = Some(zone.into());

@@ -190,9 +190,9 @@ impl StateAdmin for Admin {
 
     async fn export(&self, cx: &Context) -> Result<Receiver<Line>, Status> {
         let ((service, table), (lines, receiver)) = (self.open(cx)?, stream(BUFFERED_ROWS));
-        let name = Arc::clone(&service.name);
+        let service = Arc::clone(service);
         cx.spawn(async move {
-            match streams::export(&*table, &name, &lines).await {
+            match streams::export(&*table, &service, &lines).await {
                 Ok(()) => lines.finish(),
                 Err(why) => lines.fail(Failure::unknown(Reason::Unavailable, why.to_string())),
             }

@@ -1,5 +1,7 @@
 //! The lines of a backup: a header, the rows in pieces, and a trailer that proves its completeness. Pure.
 
+use std::num::NonZeroU64;
+
 use bytes::Bytes;
 use data_encoding::BASE64;
 use serde::{Deserialize, Serialize};
@@ -18,18 +20,43 @@ const ROW_BYTES_MAX: usize = 64 << 20;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Line {
-    Backup { format: u32, service: String },
-    Piece { data: String },
-    Entity { key: String, due: Option<u64>, data: String },
-    Reply { key: String, id: String, expires: u64, data: String },
-    Row { key: String, id: String, data: String },
-    End { entities: u64, checksum: String },
+    Backup {
+        format: u32,
+        service: String,
+    },
+    Piece {
+        data: String,
+    },
+    Entity {
+        key: String,
+        due: Option<u64>,
+        data: String,
+    },
+    Reply {
+        key: String,
+        id: String,
+        expires: u64,
+        data: String,
+    },
+    Row {
+        key: String,
+        id: String,
+        data: String,
+    },
+    End {
+        entities: u64,
+        checksum: String,
+        /// The number of rows that were already damaged in the store.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        damaged: Option<NonZeroU64>,
+    },
 }
 
 /// Writes or reads one backup.
 #[derive(Default)]
 pub(super) struct Backup {
     pub(super) entities: u64,
+    pub(super) damaged: u64,
     checksum: Xxh3Default,
     /// The pieces of the current row. `None` before the header and after the trailer.
     pieces: Option<Vec<u8>>,
@@ -42,7 +69,11 @@ impl Backup {
     }
 
     pub(super) fn trailer(&self) -> Line {
-        Line::End { entities: self.entities, checksum: format!("{:016x}", self.checksum.digest()) }
+        Line::End {
+            entities: self.entities,
+            checksum: format!("{:016x}", self.checksum.digest()),
+            damaged: NonZeroU64::new(self.damaged),
+        }
     }
 
     pub(super) fn write(&mut self, row: Row) -> Vec<Line> {
@@ -78,7 +109,8 @@ impl Backup {
                 Row::Reply(key, StoredReply { id, expires, bytes: self.finish(&data)? })
             }
             Line::Row { key, id, data } => Row::OfEntity(key, id, self.finish(&data)?),
-            Line::End { .. } => {
+            Line::End { damaged, .. } => {
+                self.damaged = damaged.map_or(0, NonZeroU64::get);
                 self.is_complete = self.append("")?.is_empty() && line == self.trailer();
                 let damaged = || "the backup does not match its checksum".to_owned();
                 return self.is_complete.then_some(None).ok_or_else(damaged);

@@ -1,19 +1,22 @@
 //! Holds back an instance's commits for a moment, so that the snapshots of several services show the same instant.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
-use tokio::{
-    sync::watch,
-    time::{Instant, timeout_at},
-};
+use parking_lot::Mutex;
+use tokio::time::{Instant, timeout_at};
+
+use crate::task::Changes;
 
 /// Commits continue this long after the last request to hold them, so a stalled backup blocks no caller.
 const HOLD_LEASE: Duration = Duration::from_secs(3);
 
 #[derive(Default)]
-pub(super) struct Barrier(watch::Sender<Commits>);
+pub(super) struct Barrier {
+    commits: Mutex<Commits>,
+    changes: Arc<Changes>,
+}
 
-#[derive(Clone, Copy, Default)]
+#[derive(Default)]
 struct Commits {
     started: u64,
     finished: u64,
@@ -26,44 +29,64 @@ pub(super) struct Pass<'a>(&'a Barrier);
 impl Barrier {
     /// Waits until a commit may start. Cancel safe.
     pub(super) async fn pass(&self) -> Pass<'_> {
-        loop {
-            let mut held_until = None;
-            self.0.send_if_modified(|commits| {
-                commits.held_until.take_if(|until| *until <= Instant::now());
-                held_until = commits.held_until;
-                commits.started += u64::from(held_until.is_none());
-                false
-            });
-            let Some(until) = held_until else { return Pass(self) };
-            let _has_expired = timeout_at(until, self.wait_for(|commits| commits.held_until.is_none())).await;
+        while let Err(until) = self.start_commit() {
+            let released = self.changes.until(|| self.commits.lock().held_until.is_none());
+            let _has_expired = timeout_at(until, released).await;
         }
+        Pass(self)
+    }
+
+    /// Counts a commit, or returns the end of the hold.
+    fn start_commit(&self) -> Result<(), Instant> {
+        let mut commits = self.commits.lock();
+        commits.held_until.filter(|until| *until > Instant::now()).map_or(Ok(()), Err)?;
+        commits.started += 1;
+        Ok(())
     }
 
     /// Starts, renews or ends a hold. Returns the number of commits so far, once they have finished. Two equal
     /// numbers prove that the instance has stored nothing between them.
     pub(super) async fn hold(&self, is_held: bool) -> u64 {
-        let mut started = 0;
-        self.0.send_modify(|commits| {
-            (started, commits.held_until) = (commits.started, is_held.then(|| Instant::now() + HOLD_LEASE));
-        });
-        self.wait_for(|commits| commits.finished >= started).await;
+        let started = {
+            let mut commits = self.commits.lock();
+            commits.held_until = is_held.then(|| Instant::now() + HOLD_LEASE);
+            commits.started
+        };
+        self.changes.bump();
+        self.settled().await;
         started
     }
 
     /// Waits for the commit in flight.
     pub(super) async fn settled(&self) {
-        let started = self.0.borrow().started;
-        self.wait_for(|commits| commits.finished >= started).await;
-    }
-
-    async fn wait_for(&self, is_met: impl FnMut(&Commits) -> bool) {
-        // The sender outlives this borrow, so the wait cannot fail.
-        drop(self.0.subscribe().wait_for(is_met).await);
+        let started = self.commits.lock().started;
+        self.changes.until(|| self.commits.lock().finished >= started).await;
     }
 }
 
 impl Drop for Pass<'_> {
     fn drop(&mut self) {
-        self.0.0.send_modify(|commits| commits.finished += 1);
+        self.0.commits.lock().finished += 1;
+        self.0.changes.bump();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::timeout;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_hold_waits_for_the_commit_in_flight_and_its_expiry_shows() {
+        let (barrier, moment) = (Barrier::default(), HOLD_LEASE / 2);
+        let pass = barrier.pass().await;
+        assert!(timeout(moment, barrier.hold(true)).await.is_err());
+        drop(pass);
+        assert_eq!(barrier.hold(true).await, 1);
+        assert!(timeout(moment, barrier.pass()).await.is_err());
+        assert_eq!(barrier.hold(true).await, 1);
+        drop(barrier.pass().await);
+        assert_eq!(barrier.hold(false).await, 2);
     }
 }

@@ -11,7 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tokio_util::sync::DropGuard;
 
 use super::{
@@ -19,6 +19,7 @@ use super::{
     held::HeldReply,
     outbox,
     record::{Delivery, Record},
+    row_ids::RowIds,
     service::Service,
     store::{Action, Applied, StoreError, StoredReply, Write},
     writer::{Completion, Source},
@@ -45,7 +46,7 @@ pub(super) struct Entity {
     pub(super) service: Arc<Service>,
     pub(super) key: Arc<str>,
     /// The fencing token.
-    pub(super) token: u64,
+    token: u64,
     /// [`Service::edits`] when the token was last known to be current.
     edits: AtomicU64,
     pub(super) gate: Arc<OutputGate>,
@@ -70,6 +71,10 @@ pub(super) struct Inner {
     pub(super) timer: Option<(u64, Owned)>,
     /// The running deliveries by id. Dropping a guard cancels its delivery.
     pub(super) deliveries: BTreeMap<String, DropGuard>,
+    /// When their failed attempts were last stored.
+    pub(super) attempts_stored_at: Option<Instant>,
+    /// The ids of all rows, once the activation has read them.
+    pub(super) row_ids: Option<RowIds>,
     /// The name of the reminder whose job is running. Dropping the guard cancels the job.
     pub(super) job: Option<(String, DropGuard)>,
 }
@@ -151,13 +156,16 @@ impl Entity {
     pub(super) async fn check_after_edit(&self) -> Result<(), Failure> {
         let edits = self.service.edits.load(Relaxed);
         if self.edits.load(Relaxed) != edits {
-            let checked = self.outcome(self.service.queue.run(&self.key, Action::Check(self.token)).await);
-            checked
-                .inspect_err(|_| self.discard())
-                .map_err(|failure| failure.with_outcome(Outcome::NotExecuted))?;
+            self.check_token().await?;
             self.edits.store(edits, Relaxed);
         }
         Ok(())
+    }
+
+    /// Checks the token after the queued commit, if any.
+    pub(super) async fn check_token(&self) -> Result<(), Failure> {
+        let checked = self.outcome(self.service.queue.run(&self.key, Action::Check(self.token)).await);
+        checked.inspect_err(|_| self.discard()).map_err(|failure| failure.with_outcome(Outcome::NotExecuted))
     }
 
     /// Whether no commit is queued or in flight.

@@ -27,6 +27,8 @@ const DELIVERY_BACKOFF_MIN: Duration = Duration::from_millis(50);
 const DELIVERY_BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// The attempts of a delivery are stored once it has failed for this long.
 const ATTEMPTS_STORED_AFTER: Duration = Duration::from_secs(1);
+/// An entity rewrites its record for that at most this often.
+const ATTEMPTS_STORED_EVERY: Duration = Duration::from_secs(5);
 
 pub(super) fn check_room(entity: &Entity) -> Result<(), Failure> {
     let record = &entity.inner.lock().record;
@@ -59,9 +61,15 @@ async fn deliver(entity: Arc<Entity>, Delivery { id, call, retries_errors, .. }:
     let (service, key, since) = (&entity.service, &*entity.key, Instant::now());
     let mut backoff = DELIVERY_BACKOFF_MIN;
     loop {
-        let why = match service.deliveries.call(&service.node, &call, (DELIVERY_ID, &id)).await {
+        let (result, is_final) = match service.deliveries.call(&service.node, &call, (DELIVERY_ID, &id)).await
+        {
+            // A retry would take effect once the receiver has forgotten the key.
+            Err(failure) if failure.is_key_reused() => (Ok(Err(failure.detail().to_owned())), true),
+            result => (result, !retries_errors),
+        };
+        let why = match result {
             Ok(Ok(())) => break,
-            Ok(Err(error)) if !retries_errors => {
+            Ok(Err(error)) if is_final => {
                 let (receiver, method) = (&call.service, &call.method);
                 service.status.warn(|| {
                     tracing::warn!(
@@ -86,12 +94,13 @@ async fn deliver(entity: Arc<Entity>, Delivery { id, call, retries_errors, .. }:
     entity.commit(inner, None);
 }
 
-fn record_failure(entity: &Arc<Entity>, id: &str, why: &str, is_stored: bool) {
+fn record_failure(entity: &Arc<Entity>, id: &str, why: &str, has_lasted: bool) {
     let mut inner = entity.inner.lock();
     let Some(delivery) = inner.record.outbox.iter_mut().find(|delivery| delivery.id == id) else { return };
     delivery.failures = Some(delivery.failures.unwrap_or(0).saturating_add(1));
     delivery.error = Some(events::why(why));
-    if is_stored {
+    if has_lasted && inner.attempts_stored_at.is_none_or(|at| at.elapsed() >= ATTEMPTS_STORED_EVERY) {
+        inner.attempts_stored_at = Some(Instant::now());
         entity.service.suspects.add(&entity.key);
         // The commit also ends the delivery if the activation has been fenced.
         inner.next.is_changed = true;

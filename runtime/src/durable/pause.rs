@@ -2,14 +2,20 @@
 //!
 //! The store has a marker under the empty key, so a pause outlasts restarts and reaches every instance.
 
-use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering::SeqCst},
+};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::{sync::watch, time::Instant};
+use tokio::time::Instant;
 
-use super::store::{Row, StoreError, Table, Write};
-use crate::call::{Failure, Reason};
+use super::store::{Action, Applied, Operation, Row, StoreError, Table, Write};
+use crate::{
+    call::{Failure, Reason},
+    task::Changes,
+};
 
 /// The key of the marker. No entity has it, and no list shows it.
 pub(super) const MARKER_KEY: &str = "";
@@ -21,13 +27,14 @@ pub(super) struct Pause {
     /// The number of reads that have started.
     reads: AtomicU64,
     /// The number of the latest read that has finished, and whether it found the marker.
-    found: watch::Sender<(u64, bool)>,
+    found: Mutex<(u64, bool)>,
+    ends: Arc<Changes>,
     last_seen: Mutex<Option<Instant>>,
 }
 
 impl Pause {
     pub(super) fn is_on(&self) -> bool {
-        self.found.borrow().1
+        self.found.lock().1
     }
 
     /// When a read last found the marker.
@@ -37,16 +44,18 @@ impl Pause {
 
     /// Resolves when the service is not paused. Cancel safe.
     pub(super) async fn ended(&self) {
-        // The sender outlives this borrow, so the wait cannot fail.
-        drop(self.found.subscribe().wait_for(|(_, is_on)| !is_on).await);
+        self.ends.until(|| !self.is_on()).await;
     }
 
     pub(super) async fn read(&self, table: &dyn Table) -> Result<(), StoreError> {
         let read = (self.reads.fetch_add(1, SeqCst) + 1, table.read(MARKER_KEY).await?.is_some());
-        if read.1 {
+        let mut found = self.found.lock();
+        *found = read.max(*found);
+        if found.1 {
             *self.last_seen.lock() = Some(Instant::now());
+        } else {
+            self.ends.bump();
         }
-        self.found.send_if_modified(|found| std::mem::replace(found, read.max(*found)).1 != found.1);
         Ok(())
     }
 
@@ -59,6 +68,16 @@ impl Pause {
 /// The write that sets or removes the marker.
 pub(super) fn write(is_on: bool) -> Write {
     Write { record: is_on.then_some(MARKER), ..Write::default() }
+}
+
+/// Sets the marker before the instance has a writer.
+pub(super) async fn set_at_start(table: &dyn Table) -> Result<(), StoreError> {
+    let commit = async |action| table.commit(vec![Operation { key: MARKER_KEY.into(), action }]).await;
+    if let [Applied::Claimed(token, None)] = commit(Action::Claim).await?[..] {
+        commit(Action::Write(token, write(true))).await?;
+    }
+    // Another instance that starts at the same time may have fenced the write.
+    table.read(MARKER_KEY).await?.map(drop).ok_or_else(|| StoreError::new("the service is not paused yet"))
 }
 
 pub(super) fn is_marker(row: &Row) -> bool {

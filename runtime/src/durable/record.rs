@@ -6,6 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::row_ids::RowDigest;
 use crate::{
     client::DeferredCall,
     codec::{Codec, EncodeError},
@@ -33,6 +34,9 @@ pub(super) struct Record {
     /// The hash of the entity's key. Records of commit a7e3c939 have none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     key_hash: Option<u64>,
+    /// Absent if the activation that last changed a row had not read them all.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) rows: Option<RowDigest>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::{definition::Mistake, entity::Entity};
+use super::{definition::Mistake, entity::Entity, row_ids::RowIds};
 use crate::{
     call::{Failure, Reason},
     service::Context,
@@ -62,21 +62,35 @@ impl Context {
         let not_durable = || Failure::not_executed(Reason::Incompatible, "only a durable entity has rows");
         let entity = Entity::of(self).ok_or_else(not_durable)?.as_ref().map_err(Failure::clone)?;
         entity.gate.changed(|| entity.is_settled()).await;
-        let (table, mut rows) = (entity.service.table()?, BTreeMap::<String, Bytes>::new());
-        loop {
-            let after = rows.last_key_value().map_or("", |(id, _)| id);
-            let page = table
-                .rows(&entity.key, after, LOADED_PAGE_ROWS)
-                .await
-                .map_err(|why| entity.service.read_failed(&why))?;
-            let is_last = page.len() < LOADED_PAGE_ROWS;
-            for (id, stored) in page {
-                let content = verify(entity, &id, &stored)?;
-                rows.insert(id, content);
-            }
-            if is_last {
-                return Ok(rows);
-            }
+        let Entity { service, key, .. } = &**entity;
+        let rows = read(entity).await?;
+        let ids = RowIds::of(service.table()?.id(), rows.keys());
+        if ids.contradict(entity.inner.lock().record.rows) {
+            // The rows also differ after a failed commit, or if another activation has written them.
+            entity.gate.store_failure().map_or(Ok(()), Err)?;
+            entity.check_token().await?;
+            let why = "some of its rows are missing or foreign; import a backup".to_owned();
+            service.status.set_unreadable(key, Some(&why));
+            return Err(Failure::not_executed(Reason::Incompatible, why));
+        }
+        entity.inner.lock().row_ids = Some(ids);
+        Ok(rows)
+    }
+}
+
+async fn read(entity: &Entity) -> Result<BTreeMap<String, Bytes>, Failure> {
+    let Entity { service, key, .. } = entity;
+    let (table, mut rows) = (service.table()?, BTreeMap::<String, Bytes>::new());
+    loop {
+        let after = rows.last_key_value().map_or("", |(id, _)| id);
+        let page = table.rows(key, after, LOADED_PAGE_ROWS).await.map_err(|why| service.read_failed(&why))?;
+        let is_last = page.len() < LOADED_PAGE_ROWS;
+        for (id, stored) in page {
+            let content = verify(entity, &id, &stored)?;
+            rows.insert(id, content);
+        }
+        if is_last {
+            return Ok(rows);
         }
     }
 }
@@ -85,7 +99,7 @@ fn checksum(id: &str, content: &[u8]) -> [u8; 8] {
     xxh3_64_with_seed(content, xxh3_64(id.as_bytes())).to_le_bytes()
 }
 
-fn content<'a>(id: &str, stored: &'a [u8]) -> Option<&'a [u8]> {
+pub(super) fn content<'a>(id: &str, stored: &'a [u8]) -> Option<&'a [u8]> {
     let (sum, content) = stored.split_first_chunk()?;
     (*sum == checksum(id, content)).then_some(content)
 }

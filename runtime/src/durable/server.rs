@@ -10,7 +10,7 @@ use super::{
     definition::{DELETION, Definition, SCHEDULE_MARK, Schedule, State},
     gated::Gated,
     guard::{StoreGuard, StoreId},
-    jobs, scanner,
+    jobs, pause, scanner, scrub,
     service::Service,
     store::{Place, Store},
     stuck,
@@ -261,6 +261,9 @@ async fn run(
         table.list("", 1).await.map_err(|why| format!("its store cannot be read: {why}"))?.is_empty();
     let (service_name, store) = (&**name, table.location());
     tracing::info!(target: "qmesh::durable", service = service_name, store, is_empty, "the store is open");
+    if node.state_store().awaits_restore && is_empty && id.get().is_none() {
+        pause::set_at_start(&*table).await.map_err(unusable)?;
+    }
     let id = id.get_or_init(|| format!("{:016x}", table.id()));
     KeyHost::wait_for_discovery(Arc::clone(node)).await;
     check_conflict(service, |other| other != id)?;
@@ -284,6 +287,7 @@ async fn run(
         never = scanner::wake_due_entities(service, &*table) => match never {},
         never = scanner::expire_replies(service, &*table) => match never {},
         never = stuck::report(service, &*table) => match never {},
+        never = scrub::run(service, &*table) => match never {},
         result = conflict => result,
         refusal = guard.watch_owner(StoreId(table.id()), &table) => Err(unusable(refusal)),
     }

@@ -34,13 +34,10 @@ impl Reply {
                 failure_code::encode(&failure)
             }
             Ok(reply) => {
-                let fields = prost::Message::encode_to_vec(&notes::to_wire(self.metadata));
+                let (length, fields) =
+                    notes::encode_after(CHECKSUM_TAG.len() + size_of::<u64>(), self.metadata);
                 head.push(reply.status | status::NOTED);
-                prost::encode_length_delimiter(
-                    CHECKSUM_TAG.len() + size_of::<u64>() + fields.len(),
-                    &mut head,
-                )
-                .expect("a vector grows");
+                head.extend(length);
                 [&fields[..], &reply.body].concat()
             }
         };

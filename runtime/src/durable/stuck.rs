@@ -16,7 +16,7 @@ use super::{
     jobs::{self, REMINDER_BACKOFF_MAX},
     record::Record,
     service::{Service, unavailable},
-    store::{Action, StoreError, Table, Write},
+    store::{StoreError, Table, Write},
     work::{self, Remedy, STUCK_MS, Work},
 };
 use crate::{
@@ -151,9 +151,9 @@ pub(super) async fn remedy(service: &Service, key: &str, id: &str, remedy: Remed
             inner.next.is_changed = true;
         }
         jobs::start_work(&entity);
-        // Operations keep their order, so this one ends after the commit.
-        service.queue.run(&entity.key, Action::Check(entity.token)).await.map_err(unavailable)?;
-        entity.gate.store_failure().map_or(Ok(()), |failure| Err(unavailable(failure.detail())))?;
+        let stored =
+            entity.check_token().await.and_then(|()| entity.gate.store_failure().map_or(Ok(()), Err));
+        stored.map_err(|failure| unavailable(failure.detail()))?;
         if id.starts_with(SCHEDULE_MARK) {
             // The next activation computes the schedule's next time.
             entity.discard();

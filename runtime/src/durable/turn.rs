@@ -175,7 +175,7 @@ fn stores_state(Inner { record, baseline, .. }: &Inner, effects: &Effects, state
 fn apply(inner: &mut Inner, effects: Effects, (version, state): (u32, Bytes), turn: u64) {
     let stores_state = stores_state(inner, &effects, &state);
     let Effects { reminders, deliveries, rows, deletes, .. } = effects;
-    let Inner { record, baseline, next, .. } = inner;
+    let Inner { record, baseline, next, row_ids, .. } = inner;
     next.is_changed |= deletes || !deliveries.is_empty() || !rows.is_empty();
     for (name, due) in reminders {
         next.is_changed |= match due {
@@ -185,13 +185,19 @@ fn apply(inner: &mut Inner, effects: Effects, (version, state): (u32, Bytes), tu
     }
     record.outbox.extend(deliveries.into_iter().map(|delivery| Delivery { turn, ..delivery }));
     if deletes {
-        (record.state, record.reminders) = Default::default();
+        (record.state, record.reminders, record.rows) = Default::default();
         (next.rows, next.clears_rows) = (BTreeMap::new(), true);
         return;
     }
     if stores_state {
         (record.version, record.state, next.is_changed) = (version, Some(state.clone()), true);
         *baseline = state;
+    }
+    if !rows.is_empty() {
+        record.rows = row_ids.as_mut().map(|ids| {
+            rows.iter().for_each(|(id, content)| ids.set(id, content.is_some()));
+            ids.digest
+        });
     }
     next.held_bytes += rows.values().flatten().map(Bytes::len).sum::<usize>();
     next.rows.extend(rows);

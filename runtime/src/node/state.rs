@@ -55,6 +55,8 @@ pub(crate) struct StateStore {
     pub(crate) variables: Vec<(OsString, OsString)>,
     /// The ids of the stores that the operator has accepted.
     pub(crate) accepted: Vec<u64>,
+    /// Whether a service with an empty store starts paused.
+    pub(crate) awaits_restore: bool,
     /// Whether the mesh's CA ends with the process, so that it cannot keep a store.
     pub(crate) has_ephemeral_mesh: bool,
 }

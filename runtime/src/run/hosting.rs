@@ -93,6 +93,11 @@ pub struct Hosting {
     /// Use a store that the node has refused, because it is new or another mesh's. The refusal has its id.
     #[arg(long, value_name = "ID", value_parser = addresses::parse_store_ids)]
     accept_store: Vec<List<u64>>,
+    /// Pause durable services whose store is empty, until `qmesh restore`. Use it for one start.
+    #[arg(long, action = ArgAction::Set, value_parser = switches::parse)]
+    #[arg(num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true")]
+    #[arg(hide_default_value = true, hide_possible_values = true, value_name = "BOOL")]
+    await_restore: bool,
     /// Serve metrics for Prometheus at http://ADDRESS/metrics. A port alone is only reachable from
     /// this host.
     #[arg(long, value_name = "ADDRESS", value_parser = addresses::parse_metrics)]
@@ -230,6 +235,7 @@ impl Plan<'_> {
             node = node.state_store(location.trim());
             node.state_store.variables = std::env::vars_os().collect();
         }
+        node = node.await_restore(hosting.await_restore);
         for id in hosting.accept_store.iter().flatten() {
             node = node.accept_store(*id);
         }

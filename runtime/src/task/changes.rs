@@ -40,6 +40,14 @@ impl Changes {
         self.count.load(SeqCst)
     }
 
+    /// Waits for a condition, which is checked now and after each change. Cancel safe.
+    pub(crate) async fn until(self: &Arc<Self>, is_met: impl Fn() -> bool) {
+        let mut changes = self.follow();
+        while !is_met() {
+            changes.changed().await;
+        }
+    }
+
     /// Subscribes to future changes.
     pub(crate) fn follow(self: &Arc<Self>) -> ChangeSubscription {
         ChangeSubscription { changes: Arc::clone(self), seen: self.count.load(SeqCst) }

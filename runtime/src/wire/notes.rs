@@ -27,7 +27,14 @@ pub(crate) fn put(notes: ResponseMetadata, body: &[u8]) -> Vec<u8> {
     bytes
 }
 
-pub(crate) fn to_wire(notes: ResponseMetadata) -> WireNotes {
+/// Returns the length and the fields of the metadata, between which the caller puts `extra` bytes of its own fields.
+pub(crate) fn encode_after(extra: usize, notes: ResponseMetadata) -> (Vec<u8>, Vec<u8>) {
+    let (mut length, fields) = (Vec::new(), to_wire(notes).encode_to_vec());
+    prost::encode_length_delimiter(extra + fields.len(), &mut length).expect("a vector grows");
+    (length, fields)
+}
+
+fn to_wire(notes: ResponseMetadata) -> WireNotes {
     let entries =
         |list: Vec<(String, String)>| list.into_iter().map(|(key, value)| WireEntry { key, value }).collect();
     WireNotes {

@@ -12,7 +12,7 @@ use tokio::{
 use crate::mailbox::{
     Ending, Envelope, Lease, Leased, MailboxError, Part, Receive, Row, Seq, Settlement, StoreError,
     access::Rights,
-    entry::envelope,
+    entry::{envelope, without_entity},
     instance::Instance,
     instance_state::Commit,
     mailbox_state::{MailboxState, ReceiveParams, SETTINGS, StepContext},
@@ -183,7 +183,7 @@ impl ReceiverGuard {
 impl Instance {
     /// Decodes a row's message, unless it is deleted or damaged. A damaged message becomes a dead letter.
     pub(super) fn read(&self, mailbox: &str, row: &Row) -> Option<Envelope> {
-        envelope(mailbox, row).unwrap_or_else(|why| {
+        envelope(mailbox, row).map(|found| found.map(without_entity)).unwrap_or_else(|why| {
             self.with(|state| {
                 if state.mailboxes.contains_key(mailbox) {
                     state.step(mailbox, self.now(), |queues, ctx| queues.quarantine(row.seq, &why, ctx));

@@ -82,8 +82,19 @@ pub(super) struct Body<M> {
 
 /// The entity that a message names. Only a node can speak for one.
 pub(super) fn entity_of(sender: &str, message: &Message) -> Option<NonZeroU64> {
-    let id = message.headers.get(ENTITY_HEADER).filter(|_| sender.starts_with("node/"))?;
+    let id = message
+        .headers
+        .get(ENTITY_HEADER)
+        .filter(|_| sender.starts_with("node/") && message.signature.is_none())?;
     NonZeroU64::new(u64::from_str_radix(id, 16).ok()?)
+}
+
+/// Hides that header from receivers. A copy that one of them sends is its own message, and no repeat.
+pub(super) fn without_entity(mut envelope: Envelope) -> Envelope {
+    if entity_of(&envelope.sender, &envelope.message).is_some() {
+        envelope.message.headers.remove(ENTITY_HEADER);
+    }
+    envelope
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {

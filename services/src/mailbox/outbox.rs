@@ -10,8 +10,8 @@ pub trait Outbox {
     /// Sends a message once the [durable](qmesh::Server::durable) entity's change has committed, and never
     /// otherwise. An entity's messages keep their order, and wait while a mailbox is full or unavailable.
     ///
-    /// The sender is the node that runs the entity. The header `qmesh-entity` identifies the entity, so that
-    /// the mailbox recognizes a repeated id after a failover too.
+    /// The sender is the node that runs the entity. The id belongs to the entity, so the mailbox recognizes a
+    /// repeat after a failover too. That needs 30 free bytes within the limit on headers.
     ///
     /// # Errors
     /// [`MailboxError::Invalid`]. The message is not sent.

@@ -20,10 +20,6 @@ use crate::{
     overview::{REPORT_MAX, reports},
 };
 
-/// The location recorded for every shared store. The real address may change in a failover, and may contain a
-/// password.
-const DATABASE: &str = "the database";
-
 impl Instance {
     /// Checks the identity of the open store. If the store is not shared, loads all mailboxes.
     pub(super) async fn recover(&self) -> Result<(), StoreError> {
@@ -71,7 +67,7 @@ impl Instance {
         let earlier = self.guard.earlier(current).await?;
         // Earlier versions kept no record, so look for their store file instead.
         let has_file = || self.node.folder().is_some_and(|folder| folder.join("mailboxes.db").exists());
-        if earlier.is_none() && current.location == DATABASE && has_file() {
+        if earlier.is_none() && current.location == StoreRecord::DATABASE && has_file() {
             self.guard.warn_of_move("");
         }
         Ok(earlier.filter(|earlier| earlier.location == current.location).map(|earlier| earlier.id))
@@ -202,6 +198,6 @@ impl Owned for Instance {
 
 /// Returns the record of an open store, or `None` if the store has no identity.
 fn record_of(store: &dyn Store) -> Option<StoreRecord> {
-    let location = if store.is_shared() { DATABASE.to_owned() } else { store.location() };
+    let location = if store.is_shared() { StoreRecord::DATABASE.to_owned() } else { store.location() };
     Some(StoreRecord::new(StoreId(store.id()?), location))
 }

@@ -175,6 +175,24 @@ describe("documents", { concurrency: true, timeout: 600_000 }, () => {
     });
   }
 
+  test("a gateway without tokens ignores the token of a proxy", async (t) => {
+    await new Node("proxied", "store", "map", "serve").ready();
+    const { port } = await gateway("proxied", "front");
+    await visit(t, `ws://127.0.0.1:${port}/qmesh/yjs`, "d", { params: { auth: "for the proxy" } });
+  });
+
+  test("an open editor does not undo the return to a saved version", async (t) => {
+    const { http, url } = await start("version");
+    const editor = open(t, url, "d", { doc: written(SCRIPTS.text) });
+    editor.text.insert(0, "later ");
+    await until(() => editor.synced);
+    for (const method of ["Delete", "Forget"]) assert.equal(await (await http(`replica.Documents/${method}`, { name: "d" })).json(), true);
+    await visit(t, url, "d", { doc: written(SCRIPTS.text) });
+    await until(() => editor.codes.includes(4410));
+    assert.deepEqual(await (await http("qmesh/documents/d")).json(), { text: "offline work" });
+    for (const hadTombstone of [true, false]) assert.equal(await (await http("replica.Documents/Forget", { name: "d" })).json(), hadTombstone);
+  });
+
   test("through a gateway", async (t) => {
     const { owner, front, http, url } = await start("plain");
     const read = async (/** @type {string} */ name) => /** @type {any} */ (await (await http(`qmesh/documents/${name}`)).json());

@@ -12,7 +12,7 @@ use crate::{
     contract::{Code, Status},
     durable::{
         backup::{Backup, Line},
-        pause,
+        pause, scrub,
         service::{Service, unavailable},
         store::{Row, StoreError, Table},
     },
@@ -23,18 +23,27 @@ const BACKUP_STALL_MAX: Duration = Duration::from_secs(30);
 /// The rows between a store and a backup's stream.
 pub(super) const BUFFERED_ROWS: usize = 16;
 
-pub(super) async fn export(table: &dyn Table, service: &str, lines: &Sender<Line>) -> Result<(), StoreError> {
+pub(super) async fn export(
+    table: &dyn Table,
+    service: &Service,
+    lines: &Sender<Line>,
+) -> Result<(), StoreError> {
     let send = async |line| {
         let sent = timeout(BACKUP_STALL_MAX, lines.send(line)).await;
         sent.map_err(|_late| StoreError::new("the client has stalled"))?.map_err(StoreError::new)
     };
     let ((rows, mut receiver), mut backup) = (stream(BUFFERED_ROWS), Backup::default());
-    send(Backup::header(service)).await?;
+    send(Backup::header(&service.name)).await?;
     let reading = async { table.export(&rows).await.map(|()| rows.finish()) };
     let writing = async {
         while let Some(row) = receiver.recv().await.map_err(StoreError::new)? {
             if pause::is_marker(&row) {
                 continue;
+            }
+            if let Err(why) = scrub::check(&row) {
+                let (Row::Entity(key, ..) | Row::Reply(key, _) | Row::OfEntity(key, ..)) = &row;
+                scrub::report(service, key, &why);
+                backup.damaged += 1;
             }
             for line in backup.write(row) {
                 send(line).await?;

@@ -26,14 +26,21 @@ pub struct StoreRecord {
 // === impl StoreRecord ===
 
 impl StoreRecord {
+    /// The location of every database. Its real address may change in a failover, or by mistake.
+    pub const DATABASE: &str = "the database";
+
     /// Creates a record in the latest format.
     #[must_use]
     pub const fn new(id: StoreId, location: String) -> Self {
         Self { format: FORMAT, id, location }
     }
 
-    /// Like [`new`](Self::new), but the location of a file in `folder` stays the same when that folder moves.
+    /// Like [`new`](Self::new), but the location of a file in `folder` stays the same when that folder moves,
+    /// and all URLs are one location.
     pub(super) fn in_folder(id: StoreId, location: &str, folder: Option<&Path>) -> Self {
+        if location.contains("://") {
+            return Self::new(id, Self::DATABASE.to_owned());
+        }
         let inside = folder.and_then(|folder| Path::new(location).strip_prefix(folder).ok()?.to_str());
         Self::new(id, inside.unwrap_or(location).to_owned())
     }

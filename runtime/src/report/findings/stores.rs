@@ -41,8 +41,7 @@ fn of_store(node: &str, service: &str, store: &StoreReport) -> Vec<Finding> {
     }
     if store.is_paused {
         let what = format!("{service} is paused on {node}, so it runs no calls, reminders or outboxes");
-        let advice =
-            format!("repeat an interrupted `qmesh restore`; otherwise run `qmesh state resume {service}`");
+        let advice = format!("finish `qmesh restore`, or run `qmesh state resume {service}` if none is due");
         found.push(warning("state_paused", service, what, advice));
     }
     found

@@ -37,6 +37,7 @@ pub const SETTINGS: &[Setting] = &[
     Setting::fixed("memory_budget_mib"),
     Setting::fixed("state_store"),
     Setting::fixed("accept_store"),
+    Setting::fixed("await_restore"),
     Setting::fixed("metrics"),
     #[cfg(feature = "websocket")]
     Setting::fixed("web_proxy"),

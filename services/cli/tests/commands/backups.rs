@@ -27,8 +27,12 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Starts two nodes. They share a database, or have one service each in a file.
 async fn start(host: &Host, store: &str) -> [Node; 2] {
-    let first = node(host, "first").state_store(store).serve(account::server(Configured));
-    let second = node(host, "second").state_store(store).serve(teller::server(Configured));
+    start_with(host, |name| node(host, name), store).await
+}
+
+async fn start_with(host: &Host, node: impl Fn(&str) -> qmesh::NodeBuilder, store: &str) -> [Node; 2] {
+    let first = node("first").state_store(store).serve(account::server(Configured));
+    let second = node("second").state_store(store).serve(teller::server(Configured));
     let (first, second) = match store {
         "" => (first, second),
         _ => (first.serve(teller::server(Configured)), second.serve(account::server(Configured))),
@@ -157,8 +161,8 @@ async fn a_due_reminder_waits_for_the_last_import_even_across_a_restart() {
     old.json(&["backup", new.path().join("all").to_str().unwrap()]).await;
     stop(nodes).await;
 
-    let nodes = start(&new, "").await;
-    new.json(&["state", "pause", "bank.Teller"]).await;
+    let nodes = start_with(&new, |name| node(&new, name).await_restore(true), "").await;
+    assert!(account(&nodes[0], 0).deposit(1).retries(0).await.unwrap_err().detail().contains("paused"));
     new.json(&["state", "import", "bank.Teller", "all/state-bank.Teller.jsonl"]).await;
     let imported = new.json(&["state", "list", "bank.Teller"]).await;
     stop(nodes).await;
@@ -201,7 +205,9 @@ async fn a_backup_has_maps_mailboxes_and_the_policy_and_is_verified_before_a_res
         refused(&["restore", "monday", "--replace"], reason).await;
     }
     fs::write(&file, whole).unwrap();
+    host.json(&["mailbox", "purge", "billing", "--as", "billing"]).await;
     host.json(&["restore", "monday", "--replace"]).await;
+    assert_eq!(host.json(&["backup", "thursday"]).await["messages"], 1, "a handled message returns");
     assert_eq!(host.json(&["map", "get", "flags", "beta"]).await["value"], 1);
 
     mail.signal("KILL");
@@ -218,4 +224,31 @@ async fn a_backup_directory_of_format_1_is_restored() {
     host.json(&["restore", sample]).await;
     assert_eq!(host.json(&["map", "get", "flags", "beta"]).await["value"], 1);
     assert_eq!(host.json(&["backup", "again"]).await["messages"], 1);
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL; .ci/run runs it"]
+async fn damage_in_postgres_is_reported_without_a_call_and_fails_a_backup() {
+    let (host, database) = (Host::new(), Server::start());
+    let serve = ["map", "serve", "--state-store", &database.url()];
+    let maps = host.start(&serve).await;
+    for (map, key) in [("renamed", "a"), ("postponed", "a"), ("cut", "a"), ("cut", "b"), ("whole", "a")] {
+        host.eventually(&["map", "set", map, key, "1"], |_| true).await;
+    }
+    maps.signal("TERM");
+    maps.exited().await;
+    database.sql(
+        "UPDATE qmesh_entities SET key = 'renamee' WHERE key = 'renamed';
+         UPDATE qmesh_entities SET due = 1e14 WHERE key = 'postponed';
+         DELETE FROM qmesh_entity_rows WHERE key = 'cut' AND id = 'b'",
+    );
+    let _maps = host.start(&serve).await;
+    let names_both =
+        |found: &serde_json::Value| ["renamee", "postponed"].iter().all(|it| found.to_string().contains(it));
+    host.eventually_with_code(&["doctor"], names_both).await;
+    assert_eq!(host.json(&["map", "get", "whole", "a"]).await["value"], 1);
+    let cut = host.run(&["map", "set", "cut", "c", "1"]).await;
+    assert!(cut.code != 0 && cut.stderr.contains("rows are missing"), "{cut:?}");
+    let saved = host.run(&["backup", "monday"]).await;
+    assert!(saved.code == 1 && saved.stderr.contains("damaged rows: 2"), "{saved:?}");
 }

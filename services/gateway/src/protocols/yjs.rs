@@ -85,7 +85,8 @@ impl Yjs {
         auth: RequestAuth,
         request: Request<Incoming>,
     ) -> Result<Response<Body>, Status> {
-        let (name, token) = (read::decode_name(&request.uri().path()[PATH.len()..])?, token(&request)?);
+        let name = read::decode_name(&request.uri().path()[PATH.len()..])?;
+        let token = token(&request, self.shared.callers.asks_for_proof())?;
         let client = self.hasher.hash_one((&name, &token, &auth.authorization));
         let mut connection =
             Connection { name, caller: String::new(), client, delay: self.refusals.delay(client) };
@@ -160,15 +161,18 @@ impl Yjs {
     }
 }
 
-/// The token of the subprotocols, or, unless a header has credentials, of the query.
-fn token(request: &Request<Incoming>) -> Result<Option<String>, Status> {
+/// The token of the subprotocols, or, unless a header has credentials, of the query. If the gateway asks for no
+/// proof, the query is meant for a proxy.
+fn token(request: &Request<Incoming>, asks_for_proof: bool) -> Result<Option<String>, Status> {
     let offered = websocket::protocols(request).find_map(|it| it.strip_prefix(BEARER)).map(str::to_owned);
     if offered.is_some() && !websocket::offers(request, SUBPROTOCOL) {
         let text = format!("offer both subprotocols: {SUBPROTOCOL} and {BEARER}TOKEN");
         return Err(Status::refusal(Code::InvalidArgument, text));
     }
-    let query =
-        request.uri().query().filter(|_| !request.headers().contains_key(http::header::AUTHORIZATION));
+    let query = request
+        .uri()
+        .query()
+        .filter(|_| asks_for_proof && !request.headers().contains_key(http::header::AUTHORIZATION));
     let mut parameters = form_urlencoded::parse(query.unwrap_or_default().as_bytes());
     Ok(offered.or_else(|| {
         parameters.find(|(name, _)| TOKEN_PARAMETERS.contains(&&**name)).map(|(_, it)| it.into())

@@ -18,7 +18,8 @@ pub trait Documents {
     /// existed.
     async fn delete(&self, cx: &Context, name: String) -> Result<bool, Error>;
 
-    /// Forgets the deletions of a document, so that any copy can restore it. Returns whether there were any.
+    /// Lets new connections restore a deleted document from any copy. A second call removes its tombstone. Returns
+    /// whether it had one.
     async fn forget(&self, cx: &Context, name: String) -> Result<bool, Error>;
 }
 

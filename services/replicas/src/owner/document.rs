@@ -306,10 +306,14 @@ impl DocumentOwner for DocumentState {
     }
 
     async fn remove(&mut self, cx: &Context, part: Removal) -> Result<bool, Error> {
-        let (has_tombstone, exists) = (self.admit(cx, Right::Write)?.tombstone.revision > 0, self.exists());
+        let (tombstone, exists) = (Arc::clone(&self.admit(cx, Right::Write)?.tombstone), self.exists());
         match part {
             Removal::Content => self.delete(cx).await?,
-            Removal::Tombstone if !has_tombstone => return Ok(false),
+            Removal::Tombstone if tombstone.revision == 0 => return Ok(false),
+            // Connections from before the deletion may not have noticed it yet, and would restore the content.
+            Removal::Tombstone if tombstone.has_clients() => {
+                cx.put_row(TOMBSTONE_ID, &tombstone.without_clients().encode());
+            }
             Removal::Tombstone if exists => cx.delete_row(TOMBSTONE_ID),
             Removal::Tombstone => cx.delete_entity(),
         }

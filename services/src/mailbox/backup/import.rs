@@ -8,7 +8,7 @@ use tokio::io::AsyncRead;
 use crate::mailbox::backup::{
     BackupError, Backups, Progress,
     format::Reader,
-    protocol::{PAGE_BYTES_MAX, PAGE_RECORDS_MAX, Written, split},
+    protocol::{PAGE_BYTES_MAX, PAGE_RECORDS_MAX, ROLLBACK, Written, split},
     record::Record,
     survey::{RetryDeadline, Survey, call},
     transport::Transport,
@@ -59,7 +59,7 @@ impl<T: Transport> Backups<T> {
     /// If the future is dropped, only some of the records are stored. Repeat the import.
     pub async fn import(&mut self, input: impl AsyncRead + Unpin) -> Result<Imported, BackupError> {
         let reader = Reader::open(input).await?;
-        self.import_as(reader.id, reader).await
+        self.import_as("", reader.id, reader).await
     }
 
     /// Like [`import`](Self::import), but also restores messages that were deleted after an earlier import.
@@ -67,17 +67,30 @@ impl<T: Transport> Backups<T> {
     /// # Errors
     /// Same as [`import`](Self::import).
     pub async fn import_again(&mut self, input: impl AsyncRead + Unpin) -> Result<Imported, BackupError> {
-        self.import_as(rand::random(), Reader::open(input).await?).await
+        self.import_as("", rand::random(), Reader::open(input).await?).await
+    }
+
+    /// Like [`import_again`](Self::import_again), but also restores acknowledged messages within their
+    /// deduplication window. Use it if the receivers' state returns to the time of the backup too.
+    ///
+    /// # Errors
+    /// Same as [`import`](Self::import).
+    pub async fn import_for_rollback(
+        &mut self,
+        input: impl AsyncRead + Unpin,
+    ) -> Result<Imported, BackupError> {
+        self.import_as(ROLLBACK, rand::random(), Reader::open(input).await?).await
     }
 
     async fn import_as(
         &mut self,
+        kind: &str,
         run: u64,
         mut reader: Reader<impl AsyncRead + Unpin>,
     ) -> Result<Imported, BackupError> {
         let survey = self.survey(&mut RetryDeadline::default()).await?;
         let (retry_deadline, counts) = (RetryDeadline::default(), Imported::default());
-        let mut run = ImportRun { name: format!("{run:016x}"), survey, retry_deadline, counts };
+        let mut run = ImportRun { name: format!("{kind}{run:016x}"), survey, retry_deadline, counts };
         loop {
             let mut page = Vec::new();
             let has_more = read_page(&mut page, &mut reader).await;

@@ -13,6 +13,8 @@ use crate::mailbox::{
     backup::{Imported, record::Record},
 };
 
+/// An import whose name starts like this restores acknowledged messages even if their ids are remembered.
+pub(super) const ROLLBACK: &str = "rollback-";
 /// Maximum mailboxes that a call reads, and maximum records that it reads or writes.
 pub(super) const PAGE_RECORDS_MAX: usize = 1024;
 /// A page ends with the record that reaches this size.

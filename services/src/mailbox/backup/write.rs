@@ -16,7 +16,7 @@ use crate::mailbox::{
     MailboxError, Member, Row, Seq, Settings,
     backup::{
         Imported,
-        protocol::{PAGE_RECORDS_MAX, PAGE_TIME, Written},
+        protocol::{PAGE_RECORDS_MAX, PAGE_TIME, ROLLBACK, Written},
         record::{Record, Restored},
     },
     entry::{Entry, seal},
@@ -45,6 +45,7 @@ pub(super) struct Checkpoints {
 struct MailboxImport<'a> {
     mailbox: &'a str,
     checkpoint: Option<Seq>,
+    is_rollback: bool,
     now: u64,
     written: Written,
 }
@@ -67,8 +68,13 @@ impl Instance {
             let mailbox = records[0].position().0;
             let checkpoint = checkpoints.lock().last_stored(run, mailbox);
             let stored = self.with_mailbox(mailbox, |state| {
-                let mut importer =
-                    MailboxImport { mailbox, checkpoint, now: self.now(), written: Written::default() };
+                let mut importer = MailboxImport {
+                    mailbox,
+                    checkpoint,
+                    is_rollback: run.starts_with(ROLLBACK),
+                    now: self.now(),
+                    written: Written::default(),
+                };
                 let stored =
                     restored.by_ref().take(records.len()).try_for_each(|one| importer.store(state, one));
                 Ok((Written { error: stored.err(), ..importer.written }, state.confirm(mailbox, true)))
@@ -125,7 +131,10 @@ impl MailboxImport<'_> {
         let Self { mailbox, checkpoint, now, .. } = *self;
         let queues = state.mailboxes.get(mailbox);
         let present = queues.and_then(|queues| queues.entry(row.seq));
-        if present.is_some_and(|present| present.damaged) {
+        let is_revived = self.is_rollback
+            && checkpoint < Some(row.seq)
+            && queues.is_some_and(|it| it.has_tombstone(row.seq));
+        if is_revived || present.is_some_and(|present| present.damaged) {
             state.check_disk(entry.bytes)?;
             state.step(mailbox, now, |queues, ctx| queues.delete_rows(&[row.seq], ctx));
             state.import(mailbox, vec![row], now)?;

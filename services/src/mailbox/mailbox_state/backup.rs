@@ -39,6 +39,11 @@ impl MailboxState {
         self.recent.has_row(seq) || self.recent.has_id(self.recent.id_of(entry, limits), now)
     }
 
+    /// Whether this message is deleted, and its row is only kept for deduplication.
+    pub(in crate::mailbox) fn has_tombstone(&self, seq: Seq) -> bool {
+        self.recent.has_row(seq) && self.side_of(seq).is_none()
+    }
+
     /// Checks the limits for a message or a dead letter.
     pub(in crate::mailbox) fn check_capacity_for(
         &self,

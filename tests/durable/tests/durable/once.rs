@@ -17,6 +17,7 @@ trait Order {
     async fn reserve(&mut self, cx: &Context) -> (String, u64);
     async fn reserve_shared(&self, cx: &Context) -> u64;
     async fn reserve_later(&mut self, cx: &Context);
+    async fn reuse_key(&mut self, cx: &Context);
     /// Returns the entity's node.
     async fn mail(&mut self, cx: &Context) -> String;
 }
@@ -40,6 +41,10 @@ impl Order for Stateless {
 
     async fn reserve_later(&mut self, cx: &Context) {
         stock(cx).add().idempotency_key("k").after_commit(cx);
+    }
+
+    async fn reuse_key(&mut self, cx: &Context) {
+        stock(cx).add_and_remind().idempotency_key("k").after_commit(cx);
     }
 
     async fn mail(&mut self, cx: &Context) -> String {
@@ -93,6 +98,8 @@ async fn the_outbox_and_awaited_calls_share_idempotency_keys() {
     sleep(SETTLING).await;
     assert_eq!(order.reserve_shared().await, Ok(1));
     assert_eq!(order.by_key("8").reserve_shared().await, Ok(2));
+    // The receiver rejects this call, and the outbox does not repeat it.
+    order.reuse_key().await.unwrap();
     order.by_key("8").reserve_later().await.unwrap();
     sleep(SETTLING).await;
     assert_eq!(mesh.client::<CounterClient>(2).by_key("stock").add().await, Ok(3));
@@ -117,6 +124,10 @@ async fn a_mailbox_recognizes_the_message_of_an_entity_that_has_moved() {
     for (key, messages) in [("7", 1), ("8", 2)] {
         order.by_key(key).mail().await.unwrap();
         sleep(SETTLING).await;
-        assert_eq!(Mailboxes::new(&mesh.node(2)).peek("node-2", 10).await.unwrap().len(), messages);
+        let stored = Mailboxes::new(&mesh.node(2)).peek("node-2", 10).await.unwrap();
+        assert!(
+            stored.len() == messages && !stored[0].message.headers.contains_key("qmesh-entity"),
+            "{stored:?}"
+        );
     }
 }

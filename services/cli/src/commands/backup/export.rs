@@ -30,7 +30,7 @@ use crate::{
         mailbox::backup::{InstanceArgs, describe_damage, explain},
         state::{
             ADMIN_PREFIX,
-            backup::{start_export, write_lines},
+            backup::{check_for_damage, start_export, write_lines},
             instances::{Instances, MeshTarget},
             report,
         },
@@ -75,6 +75,7 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
         .with_context(|| format!("{} cannot be written", text::path(&args.directory)))?;
     report(&json!(manifest), &manifest.summary("saved"), output)?;
     anyhow::ensure!(damaged == 0, Problem::new(Exit::Failed, describe_damage(damaged)));
+    manifest.services.values().try_for_each(check_for_damage)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -150,8 +151,7 @@ async fn snapshot(
         };
         let after = instances.hold(false).await?;
         result.map_err(|_late| {
-            let hint =
-                "raise --hold-max, or name the durable services and use `qmesh mailbox export` for the rest";
+            let hint = "raise --hold-max, or wait until the mailboxes have a smaller backlog";
             Problem::new(Exit::Failed, "the backup has delayed durable calls for too long").hint(hint)
         })??;
         let changed = Problem::new(Exit::Failed, "an instance has started or committed during the backup");

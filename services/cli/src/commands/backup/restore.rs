@@ -37,7 +37,8 @@ use crate::{
 #[command(after_help = "Example:
   qmesh restore monday
 
-Start the nodes first. After an interruption the services stay paused; repeat the command with --replace.")]
+Start the nodes with --await-restore first.
+After an interruption the services stay paused; repeat the command with --replace.")]
 pub(crate) struct Args {
     /// A directory from `qmesh backup`.
     #[arg(value_parser = paths::parser())]
@@ -71,7 +72,8 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
         if let Some((mut backups, _bar)) = mailboxes {
             // The entities have forgotten the messages that they handled after the backup.
             let imported =
-                Box::pin(backups.import_again(File::open(directory.join(MAILBOXES_FILE)).await?)).await;
+                Box::pin(backups.import_for_rollback(File::open(directory.join(MAILBOXES_FILE)).await?))
+                    .await;
             print_remarks(
                 &imported.map_err(|error| explain(&error, "the mailboxes may be partly restored"))?,
                 output,

@@ -5,7 +5,7 @@ use std::{path::Path, time::Duration};
 use anyhow::Context as _;
 use qmesh::{Failure, Outcome, Reason, Receiver, Sender, StreamAnswer, StreamTimes, stream};
 use qmesh_terminal::{
-    exit::Problem,
+    exit::{Exit, Problem},
     output::{self, OutputFormat},
     text,
 };
@@ -45,10 +45,19 @@ pub(super) async fn export(
     let summary = format!("exported entities: {entities}");
     let Some(temporary) = temporary else {
         output::notice(&summary, output);
-        return Ok(());
+        return check_for_damage(&last["end"]);
     };
     persist(temporary, file, force).with_context(|| format!("{} cannot be written", text::path(file)))?;
-    report(&json!({ "entities": entities }), &summary, output)
+    report(&json!({ "entities": entities }), &summary, output)?;
+    check_for_damage(&last["end"])
+}
+
+/// Fails if the trailer of an export counts damaged rows.
+pub(crate) fn check_for_damage(trailer: &Value) -> anyhow::Result<()> {
+    let Some(damaged) = trailer["damaged"].as_u64() else { return Ok(()) };
+    let problem =
+        Problem::new(Exit::Failed, format!("the backup is written, but has damaged rows: {damaged}"));
+    Err(problem.hint("keep your older backups; `qmesh doctor` names the entities").into())
 }
 
 pub(crate) async fn start_export(node: &mut Connection) -> anyhow::Result<Receiver<Value>> {

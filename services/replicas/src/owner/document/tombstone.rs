@@ -42,6 +42,14 @@ impl Tombstone {
         }
     }
 
+    pub(super) fn has_clients(&self) -> bool {
+        !self.clients.is_empty()
+    }
+
+    pub(super) const fn without_clients(&self) -> Self {
+        Self { revision: self.revision, clients: BTreeMap::new() }
+    }
+
     /// Refuses a copy that has content of these clients, if that was deleted.
     pub(super) fn check(&self, mut clients: impl Iterator<Item = u64>) -> Result<(), Error> {
         clients.all(|client| !self.clients.contains_key(&client)).then_some(()).ok_or_else(Error::deleted)
