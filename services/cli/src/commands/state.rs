@@ -1,34 +1,26 @@
 //! `qmesh state`: inspects and changes the stored entities of a durable service.
 
 pub(super) mod backup;
+pub(super) mod connection;
 pub(super) mod instances;
+pub(super) mod print;
 mod stuck;
 
 use std::{collections::BTreeMap, path::PathBuf, process::ExitCode};
 
 use clap::Subcommand;
-use qmesh::{__cli::local_time, CallError, Code, ControlClient, Json, ServiceError, Status, durable::Listed};
-use qmesh_terminal::{
-    exit::{Exit, Problem},
-    output::{self, OutputFormat, Shade, Table, TableCell},
-};
-use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use serde_json::{Value, json};
+use qmesh::{__cli::local_time, Json, durable::Listed};
+use qmesh_terminal::output::{self, OutputFormat, Shade, Table, TableCell};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use self::{
+    connection::{Connection, Service},
     instances::PauseArgs,
+    print::{escaped, report},
     stuck::{Work, WorkArgs},
 };
-use crate::{
-    commands::{services, verify},
-    connect::{Target, identity::client_identity},
-    parse::paths,
-    pretty,
-    stock_calls::{TIMEOUTS, connect_to_server},
-};
-
-/// The start of the name of the service that administers a durable service's store.
-pub(super) const ADMIN_PREFIX: &str = "state.";
+use crate::{commands::verify, parse::paths, pretty};
 
 /// Arguments of `qmesh state`.
 #[derive(Debug, clap::Args)]
@@ -121,22 +113,6 @@ enum NodeAction {
     },
 }
 
-#[derive(Debug, clap::Args)]
-struct Service {
-    /// The durable service, for example shop.Customer.
-    #[arg(value_name = "SERVICE")]
-    name: String,
-    #[command(flatten)]
-    target: Target,
-}
-
-/// A connection to a node with the service's store.
-pub(crate) struct Connection {
-    client: ControlClient,
-    /// The name of the service that administers the store.
-    admin: String,
-}
-
 #[derive(Serialize, Deserialize)]
 struct Entity {
     key: String,
@@ -189,77 +165,6 @@ async fn at_one_node(action: NodeAction, output: OutputFormat) -> anyhow::Result
     };
     node.client.close().await;
     result
-}
-
-impl Connection {
-    async fn open(Service { name, target }: &Service) -> anyhow::Result<Self> {
-        let (caller, admin) = (client_identity(&target.identity)?, format!("{ADMIN_PREFIX}{name}"));
-        let error = match Box::pin(connect_to_server(target, &caller, &admin, ".durable(store)")).await {
-            Ok(client) => return Ok(Self { client, admin }),
-            Err(error) => error,
-        };
-        let Ok(mut client) = target.connect_as(&caller).await else { return Err(error) };
-        let explained = explain_missing(&mut client, name, error).await;
-        client.close().await;
-        Err(explained?)
-    }
-
-    /// Directs the following calls to another service of the node.
-    fn of(&mut self, service: &str) -> &mut Self {
-        self.admin = format!("{ADMIN_PREFIX}{service}");
-        self
-    }
-
-    pub(super) async fn call<T: DeserializeOwned>(
-        &mut self,
-        method: &str,
-        arguments: Value,
-    ) -> anyhow::Result<T> {
-        let arguments = arguments.to_string().parse()?;
-        let response = self.client.call_text(&self.admin, method, arguments, TIMEOUTS.answer).await?;
-        Ok(serde_json::from_str(response.map_err(problem)?.as_str())?)
-    }
-}
-
-/// Replaces `error` with a better one if the service is unknown or not durable.
-async fn explain_missing(
-    client: &mut ControlClient,
-    name: &str,
-    error: anyhow::Error,
-) -> anyhow::Result<anyhow::Error> {
-    let admin = format!("{ADMIN_PREFIX}{name}");
-    let is_durable = services::find(client, &admin).await?.is_ok_and(|found| found == admin);
-    Ok(match services::find(client, name).await? {
-        _ if is_durable => error,
-        Ok(found) if found == name => {
-            Problem::usage(format!("{name} is not durable")).hint("serve it with `.durable(store)`").into()
-        }
-        Ok(found) => Problem::usage(format!("no node serves {name}; did you mean {found}?")).into(),
-        Err(unknown) => unknown.typo_error(name, Exit::NotSent).into(),
-    })
-}
-
-fn problem(error: CallError<ServiceError<impl ToString>>) -> Problem {
-    let text = match error {
-        CallError::Failed(failure) => return failure.into(),
-        CallError::Service(ServiceError(status)) => status.to_string(),
-    };
-    match serde_json::from_str(&text) {
-        Ok(Status { code: Code::Unavailable, message }) => {
-            Problem::new(Exit::Unknown, message).hint("`qmesh doctor` says what is wrong with the store")
-        }
-        Ok(Status { message, .. }) => Problem::new(Exit::ServiceError, message),
-        Err(_later_version) => Problem::new(Exit::ServiceError, text),
-    }
-}
-
-/// Keeps stored text on one line, and free of escape sequences.
-fn escaped(text: &str) -> String {
-    if text.contains(char::is_control) { format!("{text:?}") } else { text.to_owned() }
-}
-
-pub(super) fn report(facts: &Value, text: &str, output: OutputFormat) -> anyhow::Result<()> {
-    Ok(if output == OutputFormat::Json { output::json(facts) } else { output::line(text) }?)
 }
 
 async fn list(

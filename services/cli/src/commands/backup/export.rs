@@ -29,10 +29,10 @@ use crate::{
     commands::{
         mailbox::backup::{InstanceArgs, describe_damage, explain},
         state::{
-            ADMIN_PREFIX,
             backup::{check_for_damage, start_export, write_lines},
+            connection::ADMIN_PREFIX,
             instances::{Instances, MeshTarget},
-            report,
+            print::report,
         },
     },
     output_file::{create_temporary_directory, persist_directory},

@@ -23,10 +23,10 @@ use crate::{
             import::{check, print_remarks},
         },
         state::{
-            ADMIN_PREFIX,
             backup::upload,
+            connection::ADMIN_PREFIX,
             instances::{Instances, MeshTarget},
-            report,
+            print::report,
         },
     },
     parse::{encoding, paths},

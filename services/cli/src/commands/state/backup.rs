@@ -18,7 +18,10 @@ use tokio::{
     },
 };
 
-use super::{Connection, problem, report};
+use super::{
+    connection::{Connection, problem},
+    print::report,
+};
 use crate::{
     output_file::{create_temporary, persist},
     stock_calls::{describe, open_stream},

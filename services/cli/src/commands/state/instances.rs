@@ -11,7 +11,10 @@ use qmesh_terminal::{
 };
 use serde_json::{Value, json};
 
-use super::{ADMIN_PREFIX, Connection, explain_missing, report};
+use super::{
+    connection::{ADMIN_PREFIX, Connection, explain_missing},
+    print::report,
+};
 use crate::{
     connect::{self, Target, identity::client_identity},
     stock_calls::{TIMEOUTS, serving_nodes},

@@ -9,7 +9,11 @@ use qmesh_terminal::{
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::{Connection, Service, escaped, instances::Instances, report};
+use super::{
+    connection::{Connection, Service},
+    instances::Instances,
+    print::{escaped, report},
+};
 
 /// Arguments of `qmesh state retry` and `drop`.
 #[derive(Debug, clap::Args)]
