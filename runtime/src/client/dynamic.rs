@@ -97,9 +97,13 @@ pub(crate) async fn call_json(
     call: JsonCall<'_>,
     parent: Trace,
 ) -> Result<Json, DynamicError<Json>> {
+    let is_control_client = guest.as_ref().is_some_and(|guest| guest.identity().is_some());
     let full_route = route_to_method(node, guest, call.service, None, Codec::Json, call.method);
     let route = match call.key {
         Some(key) => Arc::new(full_route.subset(Selection::Key(CallKey::new(key)))),
+        None if is_control_client && node.has_companion(call.service) => {
+            Arc::new(full_route.subset(Selection::named(&node.id().to_string())))
+        }
         None => full_route,
     };
     let mut options =

@@ -71,10 +71,11 @@ const fn targets_reference(request: &Open) -> bool {
     request.incarnation.is_some() || !request.callback.is_empty()
 }
 
-/// Whether this node has the only instance of the service.
+/// Whether this node has the only instance of the service that a control client may mean.
 fn is_only_local(node: &NodeInner, service: &str) -> bool {
-    node.service(service).is_some()
-        && node.snapshot().endpoints(service).iter().all(|record| record.id == node.id())
+    node.has_companion(service)
+        || (node.service(service).is_some()
+            && node.snapshot().endpoints(service).iter().all(|record| record.id == node.id()))
 }
 
 async fn serve_locally(

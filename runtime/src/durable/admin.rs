@@ -17,7 +17,7 @@ use super::{
     record::Record,
     rows,
     service::{Service, unavailable},
-    store::{Listed, Table},
+    store::{Listed, Table, Write},
     stuck::{self, Cursor, Page, SHOWN_WORK_MAX},
     work::{self, Remedy, Work},
 };
@@ -57,7 +57,7 @@ trait StateAdmin {
     /// Holds back this instance's commits for a few seconds, or releases them. Returns their number so far.
     async fn hold(&self, cx: &Context, is_held: bool) -> Result<u64, Status>;
     /// Pauses or resumes the service. This instance follows at once, and the others within a second.
-    async fn pause(&self, cx: &Context, is_paused: bool) -> Result<(), Status>;
+    async fn pause(&self, cx: &Context, is_paused: bool, is_restore: bool) -> Result<(), Status>;
     /// Lists a page of the reminders and outbox calls that fail or hang.
     #[idempotent]
     async fn stuck(&self, cx: &Context, after: Option<Cursor>) -> Result<Page, Status>;
@@ -190,6 +190,10 @@ impl StateAdmin for Admin {
 
     async fn export(&self, cx: &Context) -> Result<Receiver<Line>, Status> {
         let ((service, table), (lines, receiver)) = (self.open(cx)?, stream(BUFFERED_ROWS));
+        if service.pause.awaits_restore() {
+            let why = "awaits a restore, so its data is incomplete; finish `qmesh restore`, or run `qmesh state resume`";
+            return Err(Status::new(Code::FailedPrecondition, format!("{} {why}", service.name)));
+        }
         let service = Arc::clone(service);
         cx.spawn(async move {
             match streams::export(&*table, &service, &lines).await {
@@ -224,9 +228,10 @@ impl StateAdmin for Admin {
         Ok(self.open(cx)?.0.queue.barrier.hold(is_held).await)
     }
 
-    async fn pause(&self, cx: &Context, is_paused: bool) -> Result<(), Status> {
+    async fn pause(&self, cx: &Context, is_paused: bool, is_restore: bool) -> Result<(), Status> {
         let (service, table) = self.open(cx)?;
-        service.edit(MARKER_KEY, |_| Ok(pause::write(is_paused))).await?;
+        let write = |marker| Ok(if is_paused { pause::set(marker, is_restore) } else { Write::default() });
+        service.edit(MARKER_KEY, write).await?;
         service.follow_pause(&*table).await.map_err(unavailable)?;
         service.queue.barrier.settled().await;
         let (service, caller) = (&*service.name, cx.caller().name());

@@ -94,6 +94,13 @@ impl NodeInner {
         offered.or_else(|| self.services.given_up.get(name).map(|endpoint| Arc::clone(&endpoint)))
     }
 
+    /// Whether this node runs the service as a companion. Those administer their own instance, so a control client
+    /// gets that of its node, even if the node is drained or busy.
+    pub(crate) fn has_companion(&self, name: &str) -> bool {
+        let is_companion = self.services.offers.get(name).is_some_and(|offer| offer.main.is_some());
+        is_companion && self.service(name).is_some()
+    }
+
     pub(crate) fn is_warming(&self, name: &str) -> bool {
         self.services.offers.contains_key(name) && self.service(name).is_none()
     }
@@ -106,7 +113,9 @@ impl NodeInner {
             let is_drained = |name| policy.is_drained(self.name(), name);
             let is_drained = is_drained(&record.name) || offer.main.as_deref().is_some_and(is_drained);
             let weight = if is_drained { 0 } else { service_weight.unwrap_or(record.weight) };
-            ServiceRecord { version: service_version.clone().unwrap_or(record.version), weight, ..record }
+            // A late version is the id of a store, which other instances compare with theirs.
+            let version = service_version.clone().filter(|_| offer.late_version.is_none());
+            ServiceRecord { version: version.unwrap_or(record.version), weight, ..record }
         };
         let mut records: Vec<_> = self.services.offers.iter().map(|offer| record(&offer)).collect();
         records.retain(|record| self.service(&record.name).is_some());

@@ -142,6 +142,17 @@ pub struct About {
 }
 
 impl About {
+    /// The node's durable services, and any other service whose store is unusable, whether or not they accept calls.
+    pub fn services_with_stores(&self) -> impl Iterator<Item = &str> {
+        let others = self.unusable_stores.keys().filter(|service| !self.stores.contains_key(*service));
+        self.stores.keys().chain(others).map(String::as_str)
+    }
+
+    /// The durable services that an operator has paused.
+    pub fn paused_services(&self) -> impl Iterator<Item = &str> {
+        self.stores.iter().filter(|(_, store)| store.is_paused).map(|(service, _)| &**service)
+    }
+
     /// Describes each store that keeps the node from being ready, because it is refused or keeps failing.
     #[must_use]
     pub fn store_problems(&self) -> Vec<String> {

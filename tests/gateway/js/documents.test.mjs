@@ -181,6 +181,20 @@ describe("documents", { concurrency: true, timeout: 600_000 }, () => {
     await visit(t, `ws://127.0.0.1:${port}/qmesh/yjs`, "d", { params: { auth: "for the proxy" } });
   });
 
+  test("a viewer that is ahead of a restored document is not synced", async (t) => {
+    const { url } = await start("restored");
+    await visit(t, url, "open-plan", { doc: written(SCRIPTS.text) });
+    await qmesh("restored", "backup", "before");
+    const viewer = open(t, url, "open-plan", { params: { auth: BOB } });
+    await until(() => viewer.synced);
+    await visit(t, url, "open-plan", { doc: written(SCRIPTS.text, 2) });
+    await until(() => viewer.text.length === 24);
+    await qmesh("restored", "restore", "before", "--replace");
+    await visit(t, url, "open-plan", { doc: written(SCRIPTS.text, 3) });
+    await until(() => viewer.text.length === 36);
+    assert.equal(viewer.synced, false);
+  });
+
   test("an open editor does not undo the return to a saved version", async (t) => {
     const { http, url } = await start("version");
     const editor = open(t, url, "d", { doc: written(SCRIPTS.text) });

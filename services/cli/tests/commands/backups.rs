@@ -164,6 +164,8 @@ async fn a_due_reminder_waits_for_the_last_import_even_across_a_restart() {
     let nodes = start_with(&new, |name| node(&new, name).await_restore(true), "").await;
     assert!(account(&nodes[0], 0).deposit(1).retries(0).await.unwrap_err().detail().contains("paused"));
     new.json(&["state", "import", "bank.Teller", "all/state-bank.Teller.jsonl"]).await;
+    new.json(&["state", "pause", "--all"]).await;
+    assert!(new.run(&["backup", "half"]).await.stderr.contains("awaits a restore"));
     let imported = new.json(&["state", "list", "bank.Teller"]).await;
     stop(nodes).await;
     let nodes = start(&new, "").await;
@@ -251,4 +253,36 @@ async fn damage_in_postgres_is_reported_without_a_call_and_fails_a_backup() {
     assert!(cut.code != 0 && cut.stderr.contains("rows are missing"), "{cut:?}");
     let saved = host.run(&["backup", "monday"]).await;
     assert!(saved.code == 1 && saved.stderr.contains("damaged rows: 2"), "{saved:?}");
+}
+
+#[tokio::test]
+async fn a_backup_fails_without_a_service_whose_store_is_lost() {
+    let host = Host::new();
+    stop(start(&host, "").await).await;
+    fs::remove_file(host.path().join(".qmesh/nodes/first/state-bank.Account.db")).unwrap();
+    let first = node(&host, "first").serve(account::server(Configured)).serve(teller::server(Configured));
+    let first = first.start().await.unwrap();
+    teller(&first, 0).accepted().await.unwrap();
+    let run = host.run(&["backup", "monday"]).await;
+    assert!(run.code != 0 && run.stderr.contains("bank.Account"), "{run:?}");
+    host.json(&["backup", "monday", "bank.Teller"]).await;
+    first.shutdown().await;
+}
+
+#[tokio::test]
+async fn a_drained_instance_with_a_version_takes_part_in_a_backup_and_a_restore() {
+    let (host, store, mut nodes) = (Host::new(), qmesh::testing::MemoryStore::new(), Vec::new());
+    for name in ["first", "second"] {
+        let node = node(&host, name).service_version("2.0").serve(account::server(store.clone()));
+        nodes.push(node.start().await.unwrap());
+        host.eventually(&["services", "--node", "first"], |services| services.to_string().contains(name))
+            .await;
+    }
+    account(&nodes[0], 0).deposit(5).await.unwrap();
+    host.json(&["drain", "first"]).await;
+    host.json(&["backup", "monday"]).await;
+    account(&nodes[0], 0).deposit(5).await.unwrap();
+    host.json(&["restore", "monday", "--replace"]).await;
+    assert_eq!(account(&nodes[0], 0).deposit(1).await, Ok(6));
+    join_all(nodes.iter().map(Node::shutdown)).await;
 }

@@ -175,7 +175,9 @@ fn token(request: &Request<Incoming>, asks_for_proof: bool) -> Result<Option<Str
         .filter(|_| asks_for_proof && !request.headers().contains_key(http::header::AUTHORIZATION));
     let mut parameters = form_urlencoded::parse(query.unwrap_or_default().as_bytes());
     Ok(offered.or_else(|| {
-        parameters.find(|(name, _)| TOKEN_PARAMETERS.contains(&&**name)).map(|(_, it)| it.into())
+        parameters
+            .find(|(name, _)| TOKEN_PARAMETERS.contains(&&*name.to_ascii_lowercase()))
+            .map(|(_, it)| it.into())
     }))
 }
 

@@ -32,6 +32,8 @@ const SERVICE: &str = "replica.Changes";
 const CHANGES_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum time that an indexer waits for a change.
 const CHANGES_WAIT_MAX: Duration = Duration::from_secs(30);
+/// Maximum names in a page of changes.
+const PAGE_NAMES_MAX: usize = 500;
 /// Concurrent decisions on the rights to a page of changed names.
 const CONCURRENT_DECISIONS: usize = 32;
 
@@ -84,8 +86,10 @@ impl Changes for Front {
         let wait = Duration::from_millis(wait_ms.unwrap_or(0)).min(CHANGES_WAIT_MAX);
         let until = Instant::now() + cx.remaining().map_or(wait, |remaining| wait.min(remaining / 2));
         let (mut cursor, prefix) = (cursor.unwrap_or_default(), prefix.unwrap_or_default());
+        // Two rounds of the slowest decisions fit into the default timeout of a call.
+        let limit = if self.access.needs_grant { 2 * CONCURRENT_DECISIONS } else { PAGE_NAMES_MAX };
         loop {
-            let mut page = tracker.page(cursor, prefix.clone()).await?;
+            let mut page = tracker.page(cursor, prefix.clone(), limit).await?;
             page.changes = Box::pin(self.readable(cx, kind, page.changes)).await?;
             if !page.changes.is_empty() || page.reset || Instant::now() >= until {
                 return Ok(page);

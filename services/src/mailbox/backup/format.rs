@@ -203,6 +203,9 @@ impl<R: AsyncRead + Unpin> Reader<R> {
             return Err(self.damaged("the trailer's counts do not match the records"));
         }
         self.read_line().await?;
+        while self.line == b"\n" {
+            self.read_line().await?;
+        }
         if self.line.is_empty() { Ok(()) } else { Err(self.damaged("it follows the trailer")) }
     }
 
@@ -211,6 +214,13 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         self.lines += 1;
         let bytes = (&mut self.input).take(LINE_BYTES_MAX).read_until(b'\n', &mut self.line).await?;
         self.bytes = self.bytes.wrapping_add(bytes);
+        // Editors and transfers add a byte order mark and carriage returns.
+        if self.lines == 1 && self.line.starts_with("\u{feff}".as_bytes()) {
+            self.line.drain(..3);
+        }
+        if self.line.ends_with(b"\r\n") {
+            self.line.remove(self.line.len() - 2);
+        }
         Ok(())
     }
 

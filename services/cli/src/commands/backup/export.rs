@@ -90,10 +90,12 @@ async fn write(args: &Args, directory: &Path, output: OutputFormat) -> anyhow::R
         None => is_whole && service == mailbox::SERVICE,
     };
     instances.require_all_nodes(&args.mesh, is_covered).await?;
-    // The companion is listed even while the mailboxes' store is failing.
-    let is_mailbox = |name: &str| [mailbox::SERVICE, mailbox::backup::SERVICE].contains(&name);
     let has_mailboxes = is_named(mailbox::SERVICE)
-        || (is_whole && instances.entry.services().await?.iter().any(|it| is_mailbox(&it.name)));
+        || (is_whole && instances.entry.services().await?.iter().any(|it| it.name == mailbox::SERVICE));
+    if is_whole {
+        // The export of the mailboxes checks their instances itself.
+        instances.require_all_stores(|service| !has_mailboxes || service != mailbox::SERVICE).await?;
+    }
     let nothing = Problem::new(Exit::NotSent, "no node serves mailboxes or a durable service");
     anyhow::ensure!(has_mailboxes || !instances.services.is_empty(), nothing);
     let policy = if is_whole { instances.entry.policy_status().await?.source } else { String::new() };

@@ -1,12 +1,13 @@
 //! `qmesh restore`. It verifies every file, pauses the services, imports them, and only then resumes them.
 
 use std::{
+    collections::BTreeSet,
     path::{Path, PathBuf},
     process::ExitCode,
 };
 
 use anyhow::Context as _;
-use qmesh::durable::Listed;
+use qmesh::{About, durable::Listed};
 use qmesh_terminal::{
     exit::{Exit, Problem},
     output::{self, OutputFormat},
@@ -37,7 +38,7 @@ use crate::{
 #[command(after_help = "Example:
   qmesh restore monday
 
-Start the nodes with --await-restore first.
+Start the nodes with --await-restore first. \
 After an interruption the services stay paused; repeat the command with --replace.")]
 pub(crate) struct Args {
     /// A directory from `qmesh backup`.
@@ -64,7 +65,7 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
         mailboxes = Some(Box::pin(opening).await.map_err(unchanged)?);
     }
     let importing = async {
-        instances.set_paused(true).await?;
+        instances.set_paused(true, true).await?;
         for service in manifest.services.keys() {
             let (arguments, file) = (json!({ "replace": args.replace }), state_file(directory, service));
             upload(instances.any(service), "import", arguments, &file).await.context(service.clone())?;
@@ -84,9 +85,17 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
     let paused = "the restore is incomplete, so its services stay paused; repeat it with --replace";
     Box::pin(importing).await.map_err(|error| with_hint(error, paused))?;
     let restored = "everything is restored; finish with `qmesh state resume --all`";
-    instances.set_paused(false).await.map_err(|error| with_hint(error, restored))?;
-    instances.close().await;
+    instances.set_paused(false, true).await.map_err(|error| with_hint(error, restored))?;
     report(&json!(manifest), &manifest.summary("restored"), output)?;
+    let abouts =
+        instances.entry.abouts().await.context("the restore is complete, but a later query failed")?;
+    instances.close().await;
+    for service in BTreeSet::from_iter(abouts.values().flatten().flat_map(About::paused_services)) {
+        output::notice(
+            &format!("{service} is not in the backup, and stays paused until `qmesh state resume`"),
+            output,
+        );
+    }
     if manifest.has_policy {
         let policy = text::path(&directory.join(POLICY_FILE));
         output::notice(

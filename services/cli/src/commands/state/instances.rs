@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::Context as _;
 use futures_util::future::join_all;
-use qmesh::{ControlClient, ServiceInfo};
+use qmesh::{About, ControlClient, ServiceInfo};
+use qmesh_services::mailbox;
 use qmesh_terminal::{
     exit::{Exit, Problem},
     output::OutputFormat,
@@ -56,7 +57,10 @@ pub(super) async fn pause(args: PauseArgs, is_paused: bool, output: OutputFormat
     let mut instances = Instances::connect(&args.target, (!args.all).then_some(&args.services)).await?;
     let names = Vec::from_iter(instances.services.keys().cloned());
     anyhow::ensure!(!names.is_empty(), Problem::new(Exit::NotSent, "no node serves a durable service"));
-    instances.set_paused(is_paused).await?;
+    if args.all {
+        instances.require_all_stores(|service| service != mailbox::SERVICE).await?;
+    }
+    instances.set_paused(is_paused, false).await.context("only some of the services may have followed")?;
     instances.close().await;
     let done = if is_paused { "paused" } else { "resumed" };
     report(&json!({ done: names }), &format!("{done} {}", names.join(", ")), output)
@@ -118,6 +122,25 @@ impl Instances {
         Ok(())
     }
 
+    /// Fails if one of the covered services is missing from the directory, because its store has not opened.
+    pub(crate) async fn require_all_stores(
+        &mut self,
+        is_covered: impl Fn(&str) -> bool,
+    ) -> anyhow::Result<()> {
+        for (node, about) in self.entry.abouts().await? {
+            // The directory still has the services of a node that does not answer.
+            let mut services = about.iter().flat_map(About::services_with_stores);
+            if let Some(service) = services.find(|it| is_covered(it) && !self.services.contains_key(*it)) {
+                let problem =
+                    Problem::new(Exit::NotSent, format!("the store of {service} on {node} is not usable"));
+                return Err(problem
+                    .hint("`qmesh doctor` says why; to go on without it, name the other services")
+                    .into());
+            }
+        }
+        Ok(())
+    }
+
     /// Whether the directory still lists the same instances.
     pub(crate) async fn are_unchanged(&mut self) -> anyhow::Result<bool> {
         Ok(self.entry.services().await?.iter().all(|ServiceInfo { name, nodes, .. }| {
@@ -136,10 +159,11 @@ impl Instances {
         self.at(service, &node)
     }
 
-    pub(crate) async fn set_paused(&mut self, is_paused: bool) -> anyhow::Result<()> {
+    pub(crate) async fn set_paused(&mut self, is_paused: bool, is_restore: bool) -> anyhow::Result<()> {
         for (service, nodes) in self.services.clone() {
             for node in nodes {
-                let paused = self.at(&service, &node).call::<()>("pause", json!({ "is_paused": is_paused }));
+                let arguments = json!({ "is_paused": is_paused, "is_restore": is_restore });
+                let paused = self.at(&service, &node).call::<()>("pause", arguments);
                 paused.await.with_context(|| format!("{service} on {node}"))?;
             }
         }

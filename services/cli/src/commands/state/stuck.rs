@@ -69,7 +69,7 @@ pub(super) async fn list(node: &mut Connection, limit: usize, output: OutputForm
 }
 
 pub(super) fn print(work: &[Work]) -> std::io::Result<()> {
-    let mut table = Table::new(["KEY", "ID", "WHAT", "AGE", "ATTEMPTS", "LAST ERROR"]);
+    let mut table = Table::new(["KEY", "ID", "WHAT", "AGE", "ATTEMPTS", "LAST ERROR"]).droppable(&["WHAT"]);
     for Work { key, id, call, arguments, is_waiting, age_ms, attempts, error } in work {
         let what = match (call, arguments) {
             (Some(call), Some(arguments)) => format!("{call} {}", arguments.as_str()),

@@ -316,6 +316,8 @@ impl Session {
                 self.output.push(Frame::Binary(self.account.hold(Message::Update(&update).encode())));
                 Ok(update.len() + size_of::<Frame>())
             }
+            // After a restore, a reader may have content that the owner lacks. Only a new connection shows that.
+            Incoming::Resync if self.right < Right::Write => Err(lost("the document was reloaded")),
             Incoming::Resync => {
                 self.sync = Some(Duration::ZERO);
                 Ok(WRITE_BYTES)

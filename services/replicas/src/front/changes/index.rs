@@ -11,9 +11,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
 
-/// Maximum names in a page of changes.
-const PAGE_NAMES_MAX: usize = 500;
-
 /// A page of changed names.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, Describe)]
 #[non_exhaustive]
@@ -82,7 +79,7 @@ impl Index {
         }
     }
 
-    pub(super) fn page(&self, cursor: &str, prefix: &str) -> Result<ChangedNames, Error> {
+    pub(super) fn page(&self, cursor: &str, prefix: &str, limit: usize) -> Result<ChangedNames, Error> {
         let numbers = cursor
             .split_once('-')
             .and_then(|(id, number)| id.parse::<u64>().ok().zip(number.parse::<u64>().ok()));
@@ -95,7 +92,7 @@ impl Index {
             numbers.filter(|(id, number)| *id == self.id && *number <= self.last).map(|(_, number)| number);
         let mut following =
             self.changes.range(after.unwrap_or(0) + 1..).filter(|(_, (name, _))| name.starts_with(prefix));
-        let changes = following.by_ref().take(PAGE_NAMES_MAX).map(|(_, (name, version))| ChangedName {
+        let changes = following.by_ref().take(limit).map(|(_, (name, version))| ChangedName {
             name: name.to_string(),
             revision: version.revision,
             deleted: !version.exists,

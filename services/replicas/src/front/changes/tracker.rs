@@ -46,6 +46,7 @@ pub(super) struct Tracker {
 struct Query {
     cursor: String,
     prefix: String,
+    limit: usize,
     reply: oneshot::Sender<Result<ChangedNames, Error>>,
 }
 
@@ -89,9 +90,14 @@ impl Tracker {
         sources.by_kind.iter().map(start).collect()
     }
 
-    pub(super) async fn page(&self, cursor: String, prefix: String) -> Result<ChangedNames, Error> {
+    pub(super) async fn page(
+        &self,
+        cursor: String,
+        prefix: String,
+        limit: usize,
+    ) -> Result<ChangedNames, Error> {
         let (reply, page) = oneshot::channel();
-        self.queries.send(Query { cursor, prefix, reply }).await.map_err(|_ended| Error::stopped())?;
+        self.queries.send(Query { cursor, prefix, limit, reply }).await.map_err(|_ended| Error::stopped())?;
         page.await.map_err(|_ended| Error::stopped())?
     }
 }
@@ -103,9 +109,9 @@ impl Task {
         let mut queries = Vec::new();
         while rx.recv_many(&mut queries, QUERIES_MAX).await > 0 {
             let stepped = self.step().await;
-            for Query { cursor, prefix, reply } in queries.drain(..) {
+            for Query { cursor, prefix, limit, reply } in queries.drain(..) {
                 let page = stepped.clone().and_then(|is_current| {
-                    let page = self.index.page(&cursor, &prefix)?;
+                    let page = self.index.page(&cursor, &prefix, limit)?;
                     Ok(ChangedNames { has_more: page.has_more || !is_current, ..page })
                 });
                 // The indexer may be gone.

@@ -37,6 +37,13 @@ fn rejection(records: &[Value]) -> String {
 }
 
 #[test]
+fn a_backup_that_was_saved_on_windows_is_read() {
+    let text = String::from_utf8(valid_backup()).unwrap();
+    let saved = format!("\u{feff}{text}\n").replace('\n', "\r\n");
+    assert_eq!(read(saved.as_bytes()).unwrap(), read(text.as_bytes()).unwrap());
+}
+
+#[test]
 fn every_flipped_bit_and_every_truncation_is_rejected() {
     let backup = valid_backup();
     assert_eq!(read(&backup).unwrap(), Contents { mailboxes: 2, messages: 3, ..Contents::default() });
