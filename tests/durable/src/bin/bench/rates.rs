@@ -61,9 +61,11 @@ impl Transaction {
 pub(crate) async fn compare(workerd: &str, postgres: &str) -> Result<()> {
     println!("| Callers | Keys | HTTP | workerd | native | mailbox | on PostgreSQL | transaction per call |");
     println!("|---|---|---|---|---|---|---|---|");
+    // All rows share the database, which belongs to one mesh.
+    let authority = tempfile::tempdir()?;
+    let identity = Identity::dev(authority.path())?;
     for (callers, keys) in [(1, 1), (1, 10_000), (64, 1), (64, 10_000)] {
         let directory = tempfile::tempdir()?;
-        let identity = Identity::dev(directory.path())?;
         let node = |name| Node::builder(name).identity(identity.clone()).data_dir(directory.path());
         let counters = || CounterServer::per_key(|_| Count::default()).durable(Configured);
         let mailboxes = MailboxService::new(Embedded::in_data_dir()).server();
