@@ -29,8 +29,6 @@ x-qmesh: &qmesh
     context: .
     dockerfile: examples/deploy/Dockerfile
   networks: [mesh]
-  # A node persists only its known peers, which it can rediscover through its seeds.
-  tmpfs: ["/data:uid=10001,gid=10001,mode=0700,size=16m"]
   # A stopping node drains for at most 25 s, and flushes its traces.
   stop_grace_period: 35s
   # The binary queries its own node over the normal port, with a client certificate. It is not a member.
@@ -43,6 +41,8 @@ x-qmesh: &qmesh
 
 x-environment: &environment
   RUST_LOG: info
+  # Once a policy restricts access, set this to true, so that nodes without one refuse all calls.
+  QMESH_REQUIRE_POLICY: ${QMESH_REQUIRE_POLICY:-false}
   # Prometheus scrapes metrics; traces are pushed.
   OTEL_EXPORTER_OTLP_TRACES_ENDPOINT: http://collector:4317
   # This demo samples every trace. In production, use parentbased_traceidratio and 0.01.
@@ -83,7 +83,7 @@ services:
       <<: *environment
       QMESH_CERT: /secrets/lobby.pem
       OTEL_SERVICE_NAME: lobby
-    volumes: ["lobby:/secrets:ro"]
+    volumes: ["lobby:/secrets:ro", "lobby-data:/data"]
     command:
       - serve
       - echo.Echo
@@ -98,7 +98,7 @@ services:
       <<: *environment
       QMESH_CERT: /secrets/hall.pem
       OTEL_SERVICE_NAME: hall
-    volumes: ["hall:/secrets:ro"]
+    volumes: ["hall:/secrets:ro", "hall-data:/data"]
     command:
       - serve
       - echo.Echo
@@ -115,7 +115,7 @@ services:
       <<: *environment
       QMESH_CERT: /secrets/attic.pem
       OTEL_SERVICE_NAME: attic
-    volumes: ["attic:/secrets:ro"]
+    volumes: ["attic:/secrets:ro", "attic-data:/data"]
     command:
       - serve
       - clock.Clock
@@ -132,7 +132,7 @@ services:
       <<: *environment
       QMESH_CERT: /secrets/load.pem
       OTEL_SERVICE_NAME: load
-    volumes: ["load:/secrets:ro"]
+    volumes: ["load:/secrets:ro", "load-data:/data"]
     command:
       - load
       - echo.Echo
@@ -218,5 +218,10 @@ volumes:
   attic: {}
   load: {}
   client: {}
+  # The revocations, the policy and the stores of each node. They have to outlast a reboot of the host.
+  lobby-data: {}
+  hall-data: {}
+  attic-data: {}
+  load-data: {}
   prometheus: {}
   grafana: {}

@@ -20,6 +20,9 @@ FROM ${BASE}
 COPY --from=binary --chmod=0755 /qmesh /usr/local/bin/qmesh
 # A numeric id, so that Kubernetes can verify that the user is not root.
 USER 10001:10001
+# WORKDIR creates the directory for this user, who then also owns a new volume that is mounted there.
+WORKDIR /data
+WORKDIR /
 ENV QMESH_DATA_DIR=/data
 # SIGTERM starts a drain. qmesh is PID 1, and has no children.
 STOPSIGNAL SIGTERM

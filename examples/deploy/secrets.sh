@@ -17,7 +17,8 @@ issue() {
     name=$1 folder=$2
     shift 2
     if [ -e "$folder/$name.key.pem" ]; then
-        qmesh ca issue "$name" --renew --out "$folder" --dir "$authority"
+        # A revoked key is not renewed. That must not keep the other containers from starting.
+        qmesh ca issue "$name" --renew --out "$folder" --dir "$authority" || echo "$name keeps its old certificate" >&2
     else
         qmesh ca issue "$name" "$@" --out "$folder" --dir "$authority"
     fi

@@ -30,6 +30,7 @@ use crate::{
         addresses::{self, InitialAddresses},
         data_dir::{DataDir, DataDirError},
         known_policy::PolicyState,
+        lockout::Lockout,
         peers::{
             self,
             gossip::{self, GossipCarrier},
@@ -80,6 +81,7 @@ pub struct NodeBuilder {
     policies: Vec<Policy>,
     /// The policies that are [`Rules`], kept separately so that they can be validated and replaced.
     rules: RuleSets,
+    requires_policy: bool,
     servers: Vec<Box<dyn AnyServer>>,
     random: Arc<Random>,
     clock: WallClock,
@@ -164,6 +166,7 @@ impl NodeBuilder {
             config: Config::default(),
             policies: Vec::new(),
             rules: RuleSets::new(),
+            requires_policy: false,
             servers: Vec::new(),
             random: Arc::default(),
             clock: WallClock::default(),
@@ -301,6 +304,14 @@ impl NodeBuilder {
         self
     }
 
+    /// Makes the node fail closed while no [policy](crate::policy) file is in force, for example after all nodes
+    /// have lost their data directories. It is then not ready, and refuses every call as *not executed*. Its own
+    /// calls wait until their deadline. It still joins the mesh, and takes a policy from a peer or an operator.
+    pub const fn require_policy(mut self) -> Self {
+        self.requires_policy = true;
+        self
+    }
+
     /// Changes individual settings: `.configure(|config| config.call_timeout = …)`. All other values from a
     /// preset or from the program's settings are kept.
     pub fn configure(mut self, change: impl FnOnce(&mut Config)) -> Self {
@@ -371,7 +382,8 @@ impl NodeBuilder {
         let recorder = Recorder::new(&self.name, &self.config, &self.random);
         let (rules, policy) =
             (Arc::new(NodeRules::new(std::mem::take(&mut self.rules))), PolicyState::default());
-        self.policies.extend([rules.policy(), policy.access()]);
+        let lockout = Lockout::new(&policy, self.requires_policy);
+        self.policies.extend([lockout.access(), rules.policy(), policy.access()]);
         let inner = Arc::new(NodeInner::new(Parts {
             peer_store: self.peer_store(&credentials, data_dir.as_ref()),
             is_renewed_externally: identity.is_managed_externally(),
@@ -386,6 +398,7 @@ impl NodeBuilder {
             state_store: std::mem::take(&mut self.state_store),
             issuer,
             revocations_dir: identity.authority_dir().or(root),
+            certificate_file: identity.files().map(|[certificate, ..]| certificate.to_owned()),
             supervisor: supervisor.map_err(|error| StartError::Part(error.to_string()))?,
             tree,
             events: event_log,
@@ -394,6 +407,7 @@ impl NodeBuilder {
             policies: std::mem::take(&mut self.policies),
             rules,
             policy,
+            lockout,
             service_version: self.service_version.take(),
             service_weight: self.service_weight,
             random: Arc::clone(&self.random),
@@ -407,10 +421,7 @@ impl NodeBuilder {
         // If a later step fails, dropping this handle stops the node.
         let node = Node::new(Arc::clone(&inner));
         self.start_services_and_loops(&inner, listeners, events, seeds).await?;
-        start(&inner, "renewal", ActorKind::Renewal, move |node| {
-            Box::pin(renewal::run(node, identity.clone()))
-        })
-        .await?;
+        start_renewal(&inner, identity).await?;
         // Fetch the list of dead nodes from the first peers, in the background.
         crate::control::dead_nodes::fetch(&inner);
         publish_addresses(&inner, initial_addresses).await?;
@@ -535,8 +546,16 @@ fn prepare(node: &Arc<NodeInner>, gossip_carrier: &GossipCarrier) {
     gossip_carrier.connect(node);
     // Stop the node if its tokio runtime shuts down.
     runtime_guard::watch(node);
-    node.read_stored_lists();
+    node.restore_lists();
     node.read_stored_policy();
+    if let Some(lockout) = node.lockout() {
+        tracing::warn!(target: "qmesh::runtime", "unless a peer has what it lacks, {}", lockout.detail());
+    }
+}
+
+async fn start_renewal(node: &Arc<NodeInner>, identity: Identity) -> Result<(), StartError> {
+    start(node, "renewal", ActorKind::Renewal, move |node| Box::pin(renewal::run(node, identity.clone())))
+        .await
 }
 
 /// Spreads the traffic policy, and runs its canaries.

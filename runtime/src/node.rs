@@ -25,6 +25,7 @@ pub(crate) mod interfaces;
 pub(crate) mod issuers;
 mod keys;
 pub(crate) mod known_policy;
+pub(crate) mod lockout;
 #[cfg(feature = "opentelemetry")]
 mod metrics;
 pub(crate) mod peers;

@@ -242,6 +242,21 @@ def they_are_renewed(docker: Docker) -> None:
     wait("all are well", docker.all_healthy)
 
 
+def they_remember(docker: Docker, folder: str) -> None:
+    """A policy and a revocation outlast all containers."""
+    with open(f"{folder}/policy.toml", "w") as file:
+        file.write("# Lasts.\n")
+    operator = ["run", "--rm", "--user=0", "--network=qmesh-test_mesh", "--volume=qmesh-test_authority:/ca"]
+    operator += [f"--volume={folder}/policy.toml:/policy.toml", "qmesh:dev"]
+    for command in (["policy", "apply", "/policy.toml"], ["ca", "revoke", "client", "--client"]):
+        docker(*operator, *command, "--dir=/ca", "--node=quic://lobby:4433")
+    docker.compose("down")
+    docker.compose("up", "--detach", "--no-build", "lobby")
+    wait("lobby again", lambda: docker.about("lobby", ".State.Health.Status") == "healthy")
+    check("Lasts" in docker.probe_says("lobby", "policy", "status")["source"], "the policy is lost")
+    docker.client_says("nodes", code=3)
+
+
 def main() -> None:
     if sys.argv[1] != INSIDE:
         enter()
@@ -263,6 +278,7 @@ def main() -> None:
             they_are_renewed(docker)
             figures["drain"] = one_drains(docker)
             figures["cut"] = one_is_cut_off(docker)
+            they_remember(docker, folder)
         except BaseException:
             # A failure here must not mask an earlier failure.
             subprocess.run(["docker-compose", "logs", "--no-color", "--tail=20"], cwd=ROOT, check=False)

@@ -24,7 +24,7 @@ from failures import check
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 DEPLOY = os.path.join(ROOT, "examples/deploy")
 KUBERNETES = "1.37"
-MANIFESTS = ["examples/deploy/kubernetes/qmesh.yaml", "examples/deploy/kubernetes/mailboxes.yaml"]
+MANIFESTS = sorted(glob.glob(f"{DEPLOY}/kubernetes/*.yaml"))
 DROP_IN = "examples/deploy/systemd/mailboxes.conf"
 
 
@@ -121,6 +121,25 @@ def systemd(qmesh: str) -> None:
         run("systemd-analyze", "security", "--offline=true", "--threshold=20", path)
 
 
+def state_lasts() -> None:
+    """Every node has its data directory on a volume of its own, which outlasts its container and a reboot."""
+    (data,) = re.findall(r"^ENV QMESH_DATA_DIR=(.*)$", read("examples/deploy/Dockerfile"), re.MULTILINE)
+    for path in ["docker-compose.yml", *MANIFESTS, DROP_IN]:
+        check(not re.search("data.dir\\b|state.store", read(path), re.IGNORECASE), f"{path} keeps state elsewhere")
+    file = yaml.safe_load(read("docker-compose.yml"))
+    for name, service in file["services"].items():
+        if any(argument.startswith("--listen") for argument in service.get("command", [])):
+            is_mounted = f"{name}-data:{data}" in service["volumes"] and "tmpfs" not in service
+            check(is_mounted and file["volumes"][f"{name}-data"] == {}, f"{name} loses {data} when it stops")
+    for manifest in MANIFESTS:
+        for spec in (document["spec"] for document in yaml.safe_load_all(read(manifest)) if "template" in document["spec"]):
+            claimed = [{"name": claim["metadata"]["name"], "mountPath": data} for claim in spec.get("volumeClaimTemplates", [])]
+            for container in spec["template"]["spec"]["containers"]:
+                check(any(mount in claimed for mount in container["volumeMounts"]), f"{manifest} loses {data} with a pod")
+    unit = set(read("examples/deploy/systemd/qmesh.service").splitlines())
+    check({"Environment=QMESH_DATA_DIR=%S/qmesh", "StateDirectory=qmesh"} <= unit, "the unit loses its data directory")
+
+
 def commands(qmesh: str) -> None:
     """qmesh accepts every qmesh command line in these files."""
     lines = [container["args"] for container in stateful_containers()]
@@ -149,6 +168,7 @@ def probes(container: dict[str, Any]) -> list[dict[str, Any]]:
 
 def main() -> None:
     qmesh = os.path.abspath(sys.argv[1])
+    state_lasts()
     compose()
     dockerfile()
     collector()

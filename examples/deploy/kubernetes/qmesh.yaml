@@ -69,6 +69,7 @@ spec:
             - serve
             - echo.Echo
             - clock.Clock
+            # Once a policy restricts access, add --require-policy, so that nodes without one refuse all calls.
             - --cert=/secrets/$(POD).pem
             # In an IPv6 cluster: --listen=quic://[::]:4433 and --advertise=quic://[$(ADDRESS)]:4433.
             - --listen=quic://0.0.0.0:4433
@@ -130,9 +131,12 @@ spec:
               - { key: qmesh-2.pem, path: qmesh-2/qmesh-2.pem }
               - { key: qmesh-2.key.pem, path: qmesh-2/qmesh-2.key.pem }
               - { key: authority.pem, path: qmesh-2/authority.pem }
-        # A node persists only its known peers, which it can rediscover through DNS.
-        - name: data
-          emptyDir: { medium: Memory, sizeLimit: 16Mi }
+  # The revocations, the policy and the stores of each node. They have to outlast a restart of all pods.
+  volumeClaimTemplates:
+    - metadata: { name: data }
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources: { requests: { storage: 1Gi } }
 ---
 # Evict one pod at a time when cluster nodes are drained.
 apiVersion: policy/v1

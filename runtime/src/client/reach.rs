@@ -120,6 +120,14 @@ impl CallAttempts {
                 return Err(self.node.stopped_failure().after(self.last_failure.as_ref()));
             }
             let mut changes = self.node.follow_changes();
+            if let Some(lockout) = self.node.lockout() {
+                // The node's own calls wait, because a peer usually sends the policy right after the start.
+                if self.route.spec.guest.is_some() || self.terms.fails_fast() {
+                    return Err(lockout.after(self.last_failure.as_ref()));
+                }
+                self.wait_to_retry(&mut changes).await?;
+                continue;
+            }
             let (all_failed, is_offered) = {
                 let table = self.route.table(&self.node);
                 let call = (purpose == Purpose::Call)
@@ -183,6 +191,9 @@ impl CallAttempts {
         let (service, selection) = (&self.route.spec.service, &self.route.selection);
         if let Some(last) = &self.last_failure {
             return last.clone();
+        }
+        if let Some(lockout) = self.node.lockout() {
+            return lockout;
         }
         let is_offered = !self.route.table(&self.node).is_empty();
         if let Some(node) = selection.node_name().filter(|_| is_offered) {

@@ -233,6 +233,8 @@ impl Route {
         if before.version == version {
             return;
         }
+        // Without its policy, the node does not know which instances may get calls.
+        let is_locked_out = node.lockout().is_some();
         let (snapshot, in_force) = (node.snapshot(), node.policy());
         let mut known = before.remotes.clone();
         let policy = if let Some(full_route) = &self.full_route {
@@ -245,6 +247,7 @@ impl Route {
         let (service, selection) = (&self.spec.service, &self.selection);
         let owner = self.key(&snapshot).map(|key| node.key_owners(&snapshot, service).of(key));
         let admits = |name: &str, id| match (owner, self.spec.target) {
+            _ if is_locked_out => false,
             (None, _) => selection.admits(name, id),
             (Some(owner), None) => owner == Some(id),
             // If the key has no owner, still call the referenced node, so that it reports why the call fails.

@@ -98,6 +98,7 @@ impl NodeInner {
             stores: self.stores(),
             unusable_stores: self.unusable_stores(),
             policy: Some(policy::of_node(self)),
+            lockout: self.lockout_warning(),
         }
     }
 

@@ -32,6 +32,13 @@ pub(crate) async fn change<S: Source<Error: ToString>>(
 ) -> Result<Option<u64>, ChangeError> {
     let mut ask =
         async |query| source.ask_node(query).await.map_err(|error| ChangeError::Refused(error.to_string()));
+    // A mesh that has lost its policy has lost its revocations too, and a new file ends its lockout.
+    if matches!(change, Change::Apply(_))
+        && let Some(list) = authority.revocations()?
+        && let Answer::Failed(failure) = ask(Query::Revoke { list: list.text().to_owned() }).await?
+    {
+        return Err(ChangeError::Refused(failure.detail().to_owned()));
+    }
     for _ in 0..CHANGE_ATTEMPTS_MAX {
         let Answer::Policy(Transfer { number, digest, policy, is_orphaned, verdicts }) =
             ask(Query::Policy { known: 0 }).await?

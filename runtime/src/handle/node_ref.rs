@@ -70,6 +70,13 @@ impl NodeRef {
         self.0.policy().is_node_drained(self.name())
     }
 
+    /// Whether the node refuses all calls, because it lacks a [required](crate::NodeBuilder::require_policy)
+    /// policy, or cannot read its stored policy or revocations.
+    #[must_use]
+    pub fn is_locked_out(&self) -> bool {
+        self.0.lockout().is_some()
+    }
+
     /// Records that a call found no instance of this service, so that `qmesh doctor` reports it. Clients do
     /// this automatically. This method is for proxies that fail a request without making a call.
     pub fn note_unserved(&self, service: &str) {

@@ -88,6 +88,7 @@ impl NodeInner {
             self.lists_announced.bump();
             self.reverify_policy();
         }
+        self.read_issued_lists();
         Ok(())
     }
 

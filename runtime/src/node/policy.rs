@@ -249,7 +249,8 @@ impl NodeInner {
     /// See [`Spreading::lack`].
     fn lacks_policy_from(&self, link: &Link) -> Option<u32> {
         let theirs = *link.announced_policy.lock();
-        if theirs.stamp.number == 0 {
+        // The peer's revocations come first, because its policy may end a lockout.
+        if theirs.stamp.number == 0 || self.lacks_list_from(link) {
             return None;
         }
         let own = self.parts.policy.known.lock().stamp;

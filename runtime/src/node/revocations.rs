@@ -1,9 +1,11 @@
 //! Applies certificate revocation lists, and [spreads](super::spread) them by their sequence numbers.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, path::Path, sync::Arc};
 
 use futures_util::future::BoxFuture;
-use qmesh_transport::{Authority, NodeId, RevocationError, RevocationList, Revocations, RevokedOwner};
+use qmesh_transport::{
+    Authority, IdentityError, NodeId, RevocationError, RevocationList, Revocations, RevokedOwner,
+};
 
 use crate::{
     call::Failure,
@@ -42,21 +44,54 @@ impl NodeInner {
         self.credentials().revocations()
     }
 
-    /// Reads the stored lists when the node starts, or trusts a new CA.
-    pub(crate) fn read_stored_lists(&self) {
-        let Some(dir) = &self.parts.revocations_dir else { return };
-        for stored in self.current_credentials().stored_revocations(dir) {
-            match stored {
-                Ok(list) => drop(self.revocations().replace(&list)),
-                // Only warn, because the list can be fetched from a peer.
-                Err(error) => {
-                    let why = events::why(error);
-                    tracing::warn!(target: "qmesh::runtime", why, "a list of revoked certificates was not read");
-                }
-            }
-        }
+    /// Reads the lists when the node starts. An unreadable one locks the node out, until a peer or an operator
+    /// supplies a list of that CA.
+    pub(crate) fn restore_lists(&self) {
+        let lost_lists = &self.parts.lockout.lost_lists;
+        lost_lists.store(Arc::new(self.read_stored_lists()));
+        // The copies beside the certificate only matter if there is no other.
+        let (mut lost, known) = (self.read_issued_lists(), self.revocations().lists());
+        lost.retain(|file| !known.iter().any(|list| is_replaced_by(file, list)));
+        lost_lists.rcu(|stored| [&stored[..], &lost].concat());
+    }
+
+    /// Reads the stored lists. Returns the names of the unreadable files.
+    pub(super) fn read_stored_lists(&self) -> Vec<String> {
+        let Some(dir) = &self.parts.revocations_dir else { return Vec::new() };
+        let unreadable = self.read_lists(dir, |list| drop(self.revocations().replace(list)));
         self.check_own_certificate();
         self.lists_replaced.bump();
+        unreadable
+    }
+
+    /// Adopts the lists beside the certificate file. Returns the names of the unreadable files.
+    pub(super) fn read_issued_lists(&self) -> Vec<String> {
+        let Some(certificate) = &self.parts.certificate_file else { return Vec::new() };
+        self.read_lists(&certificate.with_file_name("."), |list| {
+            // A lost list may have been newer, so this one must not take the place of its file.
+            if !self.has_lost(|file| is_replaced_by(file, list)) {
+                self.enforce_list(list);
+            } else if self.revocations().replace(list).is_some() {
+                self.lists_replaced.bump();
+            }
+        })
+    }
+
+    fn read_lists(&self, dir: &Path, adopt: impl Fn(&RevocationList)) -> Vec<String> {
+        let stored = self.current_credentials().stored_revocations(dir).into_iter();
+        let unreadable = stored.filter_map(|list| list.inspect(&adopt).err()).filter_map(|error| {
+            let why = events::why(&error);
+            tracing::warn!(target: "qmesh::runtime", why, "a list of revoked certificates was not read");
+            let (IdentityError::Revocations { path, .. } | IdentityError::File { path, .. }) = error else {
+                return None;
+            };
+            Some(path.file_name()?.to_string_lossy().into_owned())
+        });
+        unreadable.collect()
+    }
+
+    fn has_lost(&self, is_meant: impl Fn(&str) -> bool) -> bool {
+        self.parts.lockout.lost_lists.load().iter().any(|file| is_meant(file))
     }
 
     /// Adopts a list if it is newer than the current one: closes the sessions of revoked peers, removes their
@@ -66,22 +101,40 @@ impl NodeInner {
     /// Fails if the list is not signed by any CA that this node trusts.
     pub(crate) fn adopt_list(&self, text: &str) -> Result<(), RevocationError> {
         let list = self.current_credentials().read_revocations(text)?;
-        let Some(newly_revoked) = self.revocations().replace(&list) else { return Ok(()) };
+        self.enforce_list(&list);
+        if self.has_lost(|file| is_replaced_by(file, &list)) {
+            // The list may have been in force already, but its file is still damaged.
+            self.revocations().lists().iter().for_each(|known| drop(self.store_list(known)));
+            let is_still_lost = |file: &&String| !is_replaced_by(file, &list);
+            let lost_lists = &self.parts.lockout.lost_lists;
+            lost_lists.rcu(|lost| lost.iter().filter(is_still_lost).cloned().collect::<Vec<_>>());
+            self.reauthorize();
+            self.services_changed();
+            self.announce_lists_to_all();
+        }
+        Ok(())
+    }
+
+    fn enforce_list(&self, list: &RevocationList) {
+        let Some(newly_revoked) = self.revocations().replace(list) else { return };
         // Have `GopherMap`, the gossip component, remove the revoked nodes' records from the directory first,
         // so that nothing redials these nodes.
         self.gopher_map().recheck();
         if !newly_revoked.is_empty() {
             self.events().emit(MeshEvent::Revoked { owners: owners(&newly_revoked) });
         }
-        if let Some(merged) = self.store_list(&list) {
+        if let Some(merged) = self.store_list(list) {
             drop(self.revocations().replace(&merged));
         }
         self.check_own_certificate();
         self.lists_replaced.bump();
-        for link in self.links() {
-            self.announce_revocation_lists(&link);
-        }
-        Ok(())
+        self.announce_lists_to_all();
+    }
+
+    /// Also wakes the fetch of the policy, which waits for the lists.
+    fn announce_lists_to_all(&self) {
+        self.links().iter().for_each(|link| self.announce_revocation_lists(link));
+        self.parts.policy.announced.bump();
     }
 
     /// Stores a list. If this host has the key of the list's CA, first merges the list with the revocations
@@ -112,7 +165,9 @@ impl NodeInner {
 
     /// Announces the sequence numbers of this node's lists to a peer.
     pub(crate) fn announce_revocation_lists(&self, link: &Link) {
-        let lists = self.revocations().lists();
+        let mut lists = self.revocations().lists();
+        // What is left of a lost list must not end the lockout of a peer.
+        lists.retain(|list| !self.has_lost(|file| is_replaced_by(file, list)));
         let newest: BTreeMap<_, _> = lists.iter().map(|list| (list.authority(), list.number())).collect();
         let number = |list: RevocationList| ListNumber {
             authority: list.authority().as_bytes().to_vec(),
@@ -143,10 +198,11 @@ impl NodeInner {
     }
 
     /// Whether the peer has announced a list that this node should have.
-    fn lacks_list_from(&self, link: &Link) -> bool {
+    pub(super) fn lacks_list_from(&self, link: &Link) -> bool {
         let announced = link.announced_lists.lock();
         announced.lists.iter().any(|announced| {
-            self.revocations().lack(announced.authority, announced.number, announced.is_older)
+            (self.revocations().lack(announced.authority, announced.number, announced.is_older)
+                || self.has_lost(|file| is_file_of(file, announced.authority, announced.replaces)))
                 && is_relevant(announced, &self.current_credentials().authority_ids())
         })
     }
@@ -166,6 +222,7 @@ impl NodeInner {
             announced.failures = announced.failures.saturating_add(1);
             if has_responded {
                 announced.lists.clear();
+                self.parts.policy.announced.bump();
             }
         }
     }
@@ -176,6 +233,16 @@ impl NodeInner {
             self.events().emit_limited(&self.events().rejected_records, event);
         }
     }
+}
+
+/// Whether `list` can take the place of the file with this name.
+fn is_replaced_by(file: &str, list: &RevocationList) -> bool {
+    is_file_of(file, list.authority(), list.replaces())
+}
+
+/// Whether the file with this name has a list of a CA, or of the one that it `replaces`.
+fn is_file_of(file: &str, authority: NodeId, replaces: Option<NodeId>) -> bool {
+    replaces.into_iter().chain([authority]).any(|id| file.contains(&id.to_string()))
 }
 
 /// Whether the list comes from one of the trusted `authorities`, or from a CA that claims to replace one.

@@ -1,8 +1,9 @@
 //! Re-evaluates authorization policies, whose decisions may change while the node runs.
 
 use crate::{
-    call::Method,
+    call::{Failure, Method},
     node::NodeInner,
+    report::Warning,
     service::authorize::{NodeRules, RuleSource, Rules, ServedMethods},
 };
 
@@ -12,6 +13,16 @@ impl NodeInner {
         for endpoint in self.endpoints_with_callbacks() {
             endpoint.reauthorize();
         }
+    }
+
+    /// The failure of every call, while the node is [locked out](super::lockout).
+    pub(crate) fn lockout(&self) -> Option<Failure> {
+        Some(self.parts.lockout.lack()?.failure(self.name()))
+    }
+
+    /// Like [`lockout`](Self::lockout), for the node's report.
+    pub(crate) fn lockout_warning(&self) -> Option<Warning> {
+        Some(self.parts.lockout.lack()?.warning(self.name()))
     }
 
     /// The rules that apply to all services.

@@ -348,6 +348,10 @@ impl Host for NodeInner {
         Self::policy(self)
     }
 
+    fn lockout(&self) -> Option<Failure> {
+        Self::lockout(self)
+    }
+
     fn events(&self) -> &Arc<EventLog> {
         Self::events(self)
     }

@@ -25,6 +25,7 @@ use crate::{
         epochs::Epochs,
         issuers::known::KnownIssuers,
         known_policy::PolicyState,
+        lockout::Lockout,
         peers::{
             PeerEvent, Peers, admissions::Admissions, control_channel::ControlHandler, ends::LossReports,
             handshakes::Handshakes, hello::LocalHello, nat::SeenMessages, peer_store::PeerStore,
@@ -82,6 +83,8 @@ pub(crate) struct Parts {
     pub(crate) issuer: Option<Issuer>,
     /// Where the lists of revoked certificates are stored, if anywhere.
     pub(crate) revocations_dir: Option<PathBuf>,
+    /// The certificate file, beside which `qmesh ca issue` puts such lists.
+    pub(crate) certificate_file: Option<PathBuf>,
     pub(crate) supervisor: SupervisorRef,
     /// The supervision tree: all actors of the node, by path.
     pub(crate) tree: Arc<Tree>,
@@ -94,6 +97,7 @@ pub(crate) struct Parts {
     pub(crate) rules: Arc<NodeRules>,
     /// The mesh's traffic policy, whose access rules are one of the policies.
     pub(crate) policy: PolicyState,
+    pub(crate) lockout: Arc<Lockout>,
     /// What the directory shows of all services, instead of their own version and weight.
     pub(crate) service_version: Option<String>,
     pub(crate) service_weight: Option<u32>,

@@ -139,9 +139,19 @@ pub struct About {
     /// The node's traffic policy. `None` if its version does not support policies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) policy: Option<NodePolicy>,
+    /// Why the node refuses all calls, if it lacks its policy or revocations.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lockout: Option<Warning>,
 }
 
 impl About {
+    /// The number of the node's newest policy, or 0 if it has none. `None` if its version does not support
+    /// policies.
+    #[must_use]
+    pub fn policy_number(&self) -> Option<u64> {
+        self.policy.as_ref().map(|policy| policy.number)
+    }
+
     /// The node's durable services, and any other service whose store is unusable, whether or not they accept calls.
     pub fn services_with_stores(&self) -> impl Iterator<Item = &str> {
         let others = self.unusable_stores.keys().filter(|service| !self.stores.contains_key(*service));

@@ -19,7 +19,11 @@ use std::{collections::BTreeMap, time::Duration};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::mailboxes::MailboxReport;
-use crate::{events::Severity, report::About, time::duration::HumanDuration};
+use crate::{
+    events::Severity,
+    report::{About, Warning},
+    time::duration::HumanDuration,
+};
 
 /// The result of diagnosing a mesh, as `qmesh doctor` reports it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -175,6 +179,12 @@ const fn duration_ms(ms: u64) -> HumanDuration {
 // === impl Finding ===
 
 impl Finding {
+    /// Creates a finding, for a tool that adds its own checks to a [`Diagnosis`].
+    #[must_use]
+    pub fn new(severity: Severity, kind: &'static str, Warning { about, what, advice }: Warning) -> Self {
+        Self { severity, ..warning(kind, about, what, advice) }
+    }
+
     fn error(mut self) -> Self {
         self.severity = Severity::Error;
         self

@@ -98,6 +98,11 @@ pub struct Hosting {
     #[arg(num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true")]
     #[arg(hide_default_value = true, hide_possible_values = true, value_name = "BOOL")]
     await_restore: bool,
+    /// Refuse all calls until the node has a policy: from its data directory, a peer or `qmesh policy apply`.
+    #[arg(long, action = ArgAction::Set, value_parser = switches::parse)]
+    #[arg(num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true")]
+    #[arg(hide_default_value = true, hide_possible_values = true, value_name = "BOOL")]
+    require_policy: bool,
     /// Serve metrics for Prometheus at http://ADDRESS/metrics. A port alone is only reachable from
     /// this host.
     #[arg(long, value_name = "ADDRESS", value_parser = addresses::parse_metrics)]
@@ -236,6 +241,9 @@ impl Plan<'_> {
             node.state_store.variables = std::env::vars_os().collect();
         }
         node = node.await_restore(hosting.await_restore);
+        if hosting.require_policy {
+            node = node.require_policy();
+        }
         for id in hosting.accept_store.iter().flatten() {
             node = node.accept_store(*id);
         }

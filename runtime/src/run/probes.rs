@@ -30,6 +30,7 @@ impl Probes {
                 && !node.policy().is_node_drained(node.name())
                 && health::reasons_not_ready("ready", &node.tree().list()).is_empty()
                 && !node.is_shut_out()
+                && node.lockout().is_none()
                 && node.unusable_stores().is_empty()
         };
         match path {

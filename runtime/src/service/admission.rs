@@ -72,6 +72,9 @@ impl CallScope {
     /// event.
     #[cold]
     pub(crate) fn refuse(&self, method: &str) -> Failure {
+        if let Some(lockout) = self.core.host.lockout() {
+            return lockout;
+        }
         self.core.host.counters().refused_call();
         let core = &*self.core;
         core.host.events().emit_limited(&core.refusal_log, || MeshEvent::CallRefused {

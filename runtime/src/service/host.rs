@@ -3,7 +3,7 @@
 use std::{any::Any, fmt, sync::Arc};
 
 use crate::{
-    call::Caller,
+    call::{Caller, Failure},
     events::EventLog,
     policy::in_force::InForce,
     service::{Drain, KeyHost, ServiceCore, authorize::Policy},
@@ -21,6 +21,8 @@ pub(crate) trait Host: KeyHost + fmt::Debug + 'static {
     fn policies(&self) -> &[Policy];
     /// The mesh's traffic policy.
     fn policy(&self) -> Arc<InForce>;
+    /// The failure of every call, while the node lacks its policy or revocations.
+    fn lockout(&self) -> Option<Failure>;
     fn events(&self) -> &Arc<EventLog>;
     fn counters(&self) -> &Counters;
     fn telemetry(&self) -> &Telemetry;

@@ -25,6 +25,7 @@ mod hosted_node;
 mod hosting;
 mod listeners;
 mod logs;
+mod operator_dir;
 mod output_file;
 mod parse;
 mod payload;

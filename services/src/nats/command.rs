@@ -49,6 +49,9 @@ pub(super) enum Violation {
     Stale,
     #[error("maximum connections exceeded")]
     TooManyConnections,
+    /// Not an authorization error, after which clients would stop reconnecting.
+    #[error("{}", qmesh_ingress::Lapsed::LockedOut)]
+    LockedOut,
     /// Not reported to the client, which would otherwise close permanently instead of reconnecting.
     #[error("Slow Consumer")]
     SlowConsumer,

@@ -275,6 +275,7 @@ impl Client {
         let Some(authenticated) = self.authenticated.clone().or_else(by_certificate) else { return Ok(()) };
         authenticated.validity().check(&self.shared.node, &authenticated.caller).map_err(|why| match why {
             Lapsed::TokenExpired | Lapsed::CertificateExpired => Violation::Expired,
+            Lapsed::LockedOut => Violation::LockedOut,
             _ => Violation::Unauthorized,
         })
     }

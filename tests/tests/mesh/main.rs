@@ -45,6 +45,7 @@ mod keys;
 mod known_peers;
 mod layers;
 mod lifecycle;
+mod lockout;
 mod logs;
 mod membership;
 mod metadata;

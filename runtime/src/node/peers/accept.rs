@@ -215,6 +215,7 @@ fn endpoint(node: &NodeInner, request: &Open) -> Result<Arc<Endpoint>, Failure> 
     if node.is_draining() {
         return Err(target.map_or_else(|| draining_failure(node), |_| stale(&EndReason::Left)));
     }
+    node.lockout().map_or(Ok(()), Err)?;
     if let Some(target) = target {
         return target.find_here(node, service);
     }

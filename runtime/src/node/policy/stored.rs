@@ -1,6 +1,6 @@
 //! Stores the policy in the node's directory, so that it is in force before the node serves its first call.
 
-use std::{fs, io};
+use std::{fs, io, sync::atomic::Ordering::SeqCst};
 
 use qmesh_transport::SignedPolicy;
 use serde::{Deserialize, Serialize};
@@ -13,6 +13,7 @@ use crate::{
 
 const FILE: &str = "policy.json";
 const FORMAT: u32 = 1;
+const LOST: &str = "its stored policy is lost, so apply it again";
 
 #[derive(Serialize, Deserialize)]
 struct Stored {
@@ -25,6 +26,13 @@ struct Stored {
 impl NodeInner {
     pub(super) fn store_policy(&self, known: &Known) -> Result<(), String> {
         let Some(data_dir) = &self.parts.data_dir else { return Ok(()) };
+        let lockout = &self.parts.lockout;
+        if lockout.has_policy() {
+            lockout.has_lost_policy.store(false, SeqCst);
+        } else if lockout.has_lost_policy.load(SeqCst) {
+            // If a drain replaced the damaged file, the next start would not know of the loss.
+            return Err(LOST.to_owned());
+        }
         let policies = known.obeyed.iter().chain(&known.newest).map(SignedPolicy::text);
         let mut policies: Vec<_> = policies.map(str::to_owned).collect();
         policies.dedup();
@@ -36,8 +44,8 @@ impl NodeInner {
         })
     }
 
-    /// Reads the stored policy when the node starts. A damaged file only causes a warning, because the policy
-    /// can be fetched from a peer.
+    /// Reads the stored policy when the node starts. A damaged file locks the node out, until a peer or an
+    /// operator supplies a policy.
     pub(crate) fn read_stored_policy(&self) {
         let Some(path) = self.folder().map(|folder| folder.join(FILE)) else { return };
         let read = match fs::read(&path) {
@@ -46,8 +54,9 @@ impl NodeInner {
         };
         if let Err(why) = read {
             let path = path.display();
-            tracing::warn!(target: "qmesh::runtime", why, "{path} was not read: no policy is in force until a peer sends one");
-            let lost = events::why(format_args!("its stored policy is lost, so apply it again: {why}"));
+            tracing::warn!(target: "qmesh::runtime", why, "{path} was not read");
+            self.parts.lockout.has_lost_policy.store(true, SeqCst);
+            let lost = events::why(format_args!("{LOST}: {why}"));
             self.parts.policy.known.lock().unstored = Some(lost);
         }
     }

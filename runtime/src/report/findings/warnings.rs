@@ -1,11 +1,14 @@
-//! Findings that the services and libraries on a node report themselves.
+//! Findings that a node, its services and its libraries report themselves.
 
 use super::{Finding, MeshReports, warning};
-use crate::report::Warning;
+use crate::{events::Severity, report::Warning};
 
 pub(super) fn find(mesh_reports: &MeshReports) -> Vec<Finding> {
     let mut found = Vec::new();
     for (node, about) in &mesh_reports.by_node {
+        found.extend(
+            about.lockout.clone().map(|lockout| Finding::new(Severity::Error, "locked_out", lockout)),
+        );
         for Warning { about, what, advice } in &about.warnings {
             found.push(warning("reported", about, format!("on {node}, {what}"), advice));
         }

@@ -38,6 +38,7 @@ pub const SETTINGS: &[Setting] = &[
     Setting::fixed("state_store"),
     Setting::fixed("accept_store"),
     Setting::fixed("await_restore"),
+    Setting::fixed("require_policy"),
     Setting::fixed("metrics"),
     #[cfg(feature = "websocket")]
     Setting::fixed("web_proxy"),

@@ -183,7 +183,13 @@ fn issue(
             .into());
     }
     let issued = authority.issue_with(options)?;
-    let id = issued.credentials()?.id().to_string();
+    let credentials = issued.credentials()?;
+    let id = credentials.id().to_string();
+    // The list comes first, because a running node reads it when its certificate changes.
+    match authority.revocations() {
+        Ok(list) => list.map_or(Ok(()), |list| credentials.store_revocations(&list, out))?,
+        Err(error) => output::notice(&format!("warning: the revocations are not included: {error}"), output),
+    }
     let [certificate, key, authority_file] = issued.write(out)?;
     if output == OutputFormat::Json {
         let files = json!({"certificate": certificate, "key": key, "authority": authority_file});
@@ -226,7 +232,7 @@ fn print_next_step(options: &IssueOptions, renewed: bool, certificate: &Path) ->
     };
     let qmesh = text::program();
     output::line(format!(
-        "\nCopy the three files to the other host, and run there:\n\n  {}",
+        "\nCopy the directory to the other host, and run there:\n\n  {}",
         bold(&format!("{qmesh} {command}"))
     ))?;
     Ok(())

@@ -1,8 +1,8 @@
 //! `qmesh doctor`: diagnoses problems in the mesh, and suggests fixes.
 
-use std::{collections::BTreeMap, process::ExitCode};
+use std::{collections::BTreeMap, path::PathBuf, process::ExitCode};
 
-use qmesh::{ControlClient, Diagnosis, Severity};
+use qmesh::{Authority, ControlClient, Credentials, Diagnosis, Finding, Severity};
 use qmesh_terminal::{
     exit::{Exit, Problem},
     output::{self, OutputFormat, Shade, coloured, faint, has_colours},
@@ -10,7 +10,15 @@ use qmesh_terminal::{
 };
 use serde_json::json;
 
-use crate::{connect::Target, session_path::SessionPath};
+use crate::{
+    connect::{
+        Target,
+        authority::{self, AuthorityArgs},
+        identity,
+    },
+    operator_dir::{self, OperatorDir},
+    session_path::SessionPath,
+};
 
 /// Arguments of `qmesh doctor`.
 #[derive(Debug, clap::Args)]
@@ -22,6 +30,10 @@ pub(crate) struct Args {
     /// Remove a permanently dead node from the mesh, instead of running the checks.
     #[arg(long, value_name = "NODE", conflicts_with = "paths")]
     forget: Option<String>,
+    /// The CA directory, whose revocations and last policy the mesh should have (default: `authority` in the
+    /// data directory). Without --cert, it also issues the certificate of this command.
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
     #[command(flatten)]
     target: Target,
 }
@@ -34,11 +46,27 @@ const INDENT: usize = 9;
 /// # Errors
 /// No node responds.
 pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
-    let mut client = args.target.connect().await?;
+    let flags = &args.target.identity;
+    let ca = AuthorityArgs { dir: args.dir, data_dir: flags.data_dir.clone() };
+    let caller = match ca.dir.is_some().then(|| ca.open()).transpose()? {
+        Some(named) if flags.cert.is_none() => authority::client_of(&named),
+        _ => identity::client_identity(flags)?,
+    };
+    let mut client = args.target.connect_as(&caller).await?;
     if let Some(name) = &args.forget {
         return forget(client, name, output).await;
     }
-    let diagnosis = client.diagnose().await?;
+    let credentials = caller.identity.client_credentials(&caller.name)?;
+    let is_own_ca =
+        flags.cert.is_none() || Authority::open(&ca.dir()).is_ok_and(|it| credentials.trusts(&it));
+    if ca.dir.is_some() && !is_own_ca {
+        return Err(Problem::usage("--dir and --cert belong to different meshes: leave one out").into());
+    }
+    let dirs = [is_own_ca.then(|| ca.dir()), flags.cert.as_ref().map(|file| file.with_file_name("."))];
+    let dirs: Vec<_> = dirs.iter().flatten().map(|dir| OperatorDir::new(dir, credentials.mesh())).collect();
+    let mut diagnosis = client.diagnose().await?;
+    let forgotten = forgotten(&mut client, &diagnosis, &credentials, &dirs).await?;
+    diagnosis.findings.splice(..0, forgotten);
     if let Some(error) = &diagnosis.mailboxes_unchecked {
         tracing::warn!(target: "qmesh::cli", %error, "the mailboxes are not checked");
     }
@@ -62,6 +90,29 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
         }
     }
     Ok(if found.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(Exit::Failed as u8) })
+}
+
+/// Compares the mesh with what the operator's directories know, and keeps a copy of a newer policy there.
+async fn forgotten(
+    client: &mut ControlClient,
+    diagnosis: &Diagnosis,
+    credentials: &Credentials,
+    dirs: &[OperatorDir],
+) -> anyhow::Result<Vec<Finding>> {
+    let known: Vec<_> = dirs.iter().flat_map(|dir| dir.revocations(credentials)).collect();
+    // Ask again, so that a change during the diagnosis does not look like a loss.
+    let (own, mut found) = (client.about().await?, Vec::new());
+    let newest = diagnosis.nodes.values().chain([&own]).filter_map(qmesh::About::policy_number).max();
+    found.extend(dirs.iter().find_map(|dir| dir.forgotten_policy(newest.unwrap_or(0))));
+    let lists = if own.revocations.is_some() { client.revocations().await? } else { Vec::new() };
+    // The node may also have the lists of CAs that this command does not trust.
+    let enforced: Vec<_> = lists.iter().filter_map(|list| credentials.read_revocations(list).ok()).collect();
+    found.extend(operator_dir::forgotten_revocations(&own.node, &known, &enforced));
+    if found.is_empty() && own.policy_number() > Some(0) {
+        let status = client.policy_status().await?;
+        dirs.iter().for_each(|dir| dir.record(&own.node, &status, false));
+    }
+    Ok(found)
 }
 
 async fn forget(mut client: ControlClient, name: &str, output: OutputFormat) -> anyhow::Result<ExitCode> {

@@ -58,6 +58,7 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
             health::reasons_not_ready(state, &tree)
                 .into_iter()
                 .chain(shut_out)
+                .chain(about.lockout.iter().map(|it| format!("{}: {}", it.what, it.advice)))
                 .chain(about.store_problems())
                 .collect(),
         )

@@ -40,9 +40,13 @@ impl MeshArgs {
     /// Connects to a node, with a new certificate from `authority`.
     pub(crate) async fn connect(&self, authority: &Authority) -> anyhow::Result<ControlClient> {
         let target = Target::by_data_dir(self.node.clone(), self.authority.data_dir.clone());
-        let caller = NamedIdentity { identity: Identity::issued_by(authority), name: CLIENT_NAME.to_owned() };
-        Box::pin(target.connect_as(&caller)).await
+        Box::pin(target.connect_as(&client_of(authority))).await
     }
+}
+
+/// The identity of a command that holds the CA.
+pub(crate) fn client_of(authority: &Authority) -> NamedIdentity {
+    NamedIdentity { identity: Identity::issued_by(authority), name: CLIENT_NAME.to_owned() }
 }
 
 // === impl AuthorityArgs ===

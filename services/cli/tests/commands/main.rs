@@ -23,6 +23,7 @@ mod input;
 mod joining;
 mod keys;
 mod load;
+mod lost_state;
 mod mailbox_backups;
 mod mailbox_stores;
 mod mailboxes;

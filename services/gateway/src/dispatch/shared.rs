@@ -3,7 +3,7 @@
 use std::io;
 
 use qmesh::{Caller, Code, Decision, NodeRef, Role};
-use qmesh_ingress::{Callers, Following, Named, Unnamed, Validity};
+use qmesh_ingress::{Callers, Following, Lapsed, Named, Unnamed, Validity};
 use qmesh_schema::Method;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -47,7 +47,7 @@ impl Shared {
 
     /// Whether load balancers should send requests here.
     pub(crate) fn is_ready(&self) -> bool {
-        !self.drain_started.is_cancelled() && !self.node.is_drained()
+        !self.drain_started.is_cancelled() && !self.node.is_drained() && !self.node.is_locked_out()
     }
 
     /// Authenticates a caller. Uses the first of these that is present: the peer's certificate, the `token`
@@ -154,9 +154,10 @@ impl Shared {
     /// # Errors
     /// The caller's credentials have expired, or are revoked or withdrawn.
     pub(crate) fn check_proof(&self, caller: &Caller, validity: &Validity) -> Result<(), Status> {
-        validity
-            .check(&self.node, caller)
-            .map_err(|why| Status::refusal(Code::Unauthenticated, why.to_string()))
+        validity.check(&self.node, caller).map_err(|why| {
+            let code = if why == Lapsed::LockedOut { Code::Unavailable } else { Code::Unauthenticated };
+            Status::refusal(code, why.to_string())
+        })
     }
 
     /// Resolves when the caller's credentials lapse. Cancel safe.

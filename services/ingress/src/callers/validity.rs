@@ -47,6 +47,11 @@ pub enum Lapsed {
     /// The token has left the token file, or the key that signed it has left the key set.
     #[error("the token or its key is withdrawn")]
     Withdrawn,
+    /// The node cannot tell, because it is [locked out](NodeRef::is_locked_out). The caller may try again.
+    #[error(
+        "this node lacks its policy or revocations: its operator has to restore them, see `qmesh doctor`"
+    )]
+    LockedOut,
 }
 
 impl Validity {
@@ -73,6 +78,7 @@ impl Validity {
 pub fn check_proof(node: &NodeRef, caller: &Caller, until: Option<SystemTime>) -> Result<(), Lapsed> {
     let has_expired = until.is_some_and(|until| until <= node.now());
     match caller.identity() {
+        _ if node.is_locked_out() => Err(Lapsed::LockedOut),
         None if has_expired => Err(Lapsed::TokenExpired),
         Some(_) if has_expired => Err(Lapsed::CertificateExpired),
         Some(peer) => node.credentials().check_peer(peer, node.now()).map_err(|refused| match refused {

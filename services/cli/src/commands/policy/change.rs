@@ -14,7 +14,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::status::print_nodes;
-use crate::connect::authority::MeshArgs;
+use crate::{connect::authority::MeshArgs, operator_dir::OperatorDir};
 
 /// How long to wait until all nodes obey a changed policy. The nodes that do not are then named.
 const SPREAD_TIMEOUT: Duration = Duration::from_secs(5);
@@ -24,6 +24,7 @@ pub(crate) const STATUS_INTERVAL: Duration = Duration::from_millis(100);
 /// The root CA, and a node that takes its changes.
 pub(crate) struct Editor {
     authority: Authority,
+    dir: OperatorDir,
     pub(crate) node: ControlClient,
 }
 
@@ -32,7 +33,8 @@ impl Editor {
     /// The CA cannot be opened, or no node responds.
     pub(crate) async fn connect(mesh: &MeshArgs) -> anyhow::Result<Self> {
         let authority = mesh.authority.open()?;
-        Ok(Self { node: mesh.connect(&authority).await?, authority })
+        let dir = OperatorDir::new(&mesh.authority.dir(), authority.mesh());
+        Ok(Self { node: mesh.connect(&authority).await?, authority, dir })
     }
 
     /// Makes the change, and waits for it to spread. Also returns whether anything has changed.
@@ -51,6 +53,7 @@ impl Editor {
                     let what = "a concurrent change has replaced this one: run the command again";
                     return Err(Problem::new(Exit::Failed, what).hint(check).into());
                 }
+                self.dir.record(self.node.node(), &status, matches!(change, Change::Apply(_)));
                 return Ok((number.is_some(), status));
             }
             sleep(STATUS_INTERVAL).await;
