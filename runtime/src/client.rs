@@ -50,6 +50,7 @@ mod selection;
 mod setters;
 mod steering;
 mod stream_call;
+mod stream_end;
 mod table;
 mod turns;
 
@@ -76,6 +77,7 @@ pub(crate) use reply_timeout::ReplyTimeout;
 pub(crate) use route::{Route, RouteSpec};
 pub(crate) use routes::Routes;
 pub use stream_call::StreamCall;
+pub(crate) use stream_end::StreamEnd;
 
 use qmesh_discovery::NodeRecord;
 use qmesh_transport::{Authority, Identity, MemoryNetwork};

@@ -15,10 +15,7 @@ use std::{
 };
 
 use futures_util::{Sink, Stream, StreamExt, TryStreamExt, stream::BoxStream};
-use tokio::sync::{
-    Notify,
-    mpsc::{self, error::TrySendError as Queue},
-};
+use tokio::sync::mpsc::{self, error::TrySendError as Queue};
 use tokio_util::sync::PollSender;
 
 use crate::call::{Cancel, Failure, LogSpan, Reason, inherited};
@@ -70,12 +67,15 @@ pub struct Receiver<T> {
     source: Source<T>,
     /// The final result once the stream has ended. All later receives return it.
     end_result: Option<Result<(), Failure>>,
-    /// Notified when the stream has ended, or the receiver is dropped.
     on_end: OnEnd,
 }
 
-#[derive(Debug, Default)]
-struct OnEnd(Option<Arc<Notify>>);
+/// Runs when a receiver reaches the end of its stream, or is dropped. It gets the failure of an aborted stream.
+pub(crate) type EndHook = Box<dyn FnOnce(Option<&Failure>) + Send>;
+
+/// Hooks that run at the latest when this is dropped.
+#[derive(Default)]
+pub(crate) struct OnEnd(pub(crate) Vec<EndHook>);
 
 /// The error returned by [`Sender::try_send`]. Contains the unsent item.
 #[derive(Debug, thiserror::Error)]
@@ -229,7 +229,7 @@ impl<T: Send + 'static> Receiver<T> {
             },
         };
         self.end_result = Some(end_result.clone());
-        self.on_end.notify();
+        self.on_end.run(end_result.as_ref().err());
         Poll::Ready(end_result.map(|()| None))
     }
 
@@ -294,13 +294,14 @@ impl<T: Send + 'static> Receiver<T> {
         }
     }
 
-    /// Registers a `Notify` that is signalled when the stream ends or the receiver is dropped.
-    pub(crate) fn tell_end(&mut self, notify: Arc<Notify>) {
-        self.on_end.0 = Some(notify);
+    pub(crate) fn on_end(&mut self, hook: EndHook) {
+        self.on_end.0.push(hook);
     }
 
     /// Drops the receiver and gives the senders a reason.
-    pub(crate) fn give_up(self, why: Failure) {
+    pub(crate) fn give_up(mut self, why: Failure) {
+        // Any other reason is about the reader, and not about the stream.
+        self.on_end.run(Some(&why).filter(|why| why.reason() == Reason::Idle));
         if let Source::Queue(_, end) = &self.source {
             drop(end.drop_reason.set(why));
         }
@@ -386,16 +387,14 @@ impl<T: Send + 'static> Stream for Receiver<T> {
 }
 
 impl OnEnd {
-    fn notify(&mut self) {
-        if let Some(notify) = self.0.take() {
-            notify.notify_one();
-        }
+    pub(crate) fn run(&mut self, failure: Option<&Failure>) {
+        self.0.drain(..).for_each(|hook| hook(failure));
     }
 }
 
 impl Drop for OnEnd {
     fn drop(&mut self) {
-        self.notify();
+        self.run(None);
     }
 }
 

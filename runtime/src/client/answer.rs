@@ -5,7 +5,7 @@ use crate::{
     call::{Failure, Reason},
     client::balance::AnswerKind,
     codec::{BadArguments, Codec},
-    contract::Status,
+    contract::{Code, Status},
     service::{CallResult, Contract, Form, Forms, RawReply, Returns},
     wire::{frame::status, notes},
 };
@@ -36,7 +36,9 @@ pub(crate) fn untyped(codec: Codec, reply: &RawReply) -> AnswerKind {
     if status::is_value(reply.status) {
         AnswerKind::Value
     } else if reply.status & status::NOTED == 0 {
-        AnswerKind::Error(codec.decode::<Status>(&reply.body).ok().map(|status| status.code))
+        // Most Protobuf messages of other types decode as a status with the code `Unknown`.
+        let code = codec.decode::<Status>(&reply.body).ok().map(|status| status.code);
+        AnswerKind::Error(code.filter(|code| codec != Codec::Protobuf || *code != Code::Unknown))
     } else {
         AnswerKind::Error(notes::take(&mut reply.body.clone()).ok().and_then(|notes| notes.code))
     }

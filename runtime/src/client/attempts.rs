@@ -294,10 +294,12 @@ impl CallAttempts {
 
     /// Finishes the attempt of a call that this node only relays for a control client. The first of `frames`
     /// is the reply.
-    pub(crate) fn end_relayed(mut self, frames: Chunk) {
+    /// Returns whether the reply is a value.
+    pub(crate) fn end_relayed(mut self, frames: Chunk) -> bool {
         let answer = read_reply(frames).and_then(|first| first.attempt.result);
         let kind = answer.as_ref().map(|reply| answer::untyped(self.route.spec.codec, reply));
         self.terms.record_attempt_end(None, kind);
+        kind == Ok(AnswerKind::Value)
     }
 
     /// Performs a one-way send. Returns once the service's flow control window has capacity for it. `head`

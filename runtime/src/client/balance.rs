@@ -28,7 +28,7 @@ pub(crate) use self::{
     latency::{MethodSlot, STALL_MIN},
     pool::{Member, MemberEndpoint, PickRequest, Pool, RankedMember},
     split::{Placement, Split},
-    ticket::{AnswerKind, Basis, CountedCall, Ticket},
+    ticket::{AnswerKind, Basis, CountedCall, StreamTicket, Ticket},
     tier::Tier,
 };
 use crate::{node::NodeInner, policy::model, report::Ejection};

@@ -278,6 +278,10 @@ impl CallTerms {
         self.attempt.ticket.as_ref()
     }
 
+    pub(super) const fn ticket_mut(&mut self) -> Option<&mut Ticket> {
+        self.attempt.ticket.as_mut()
+    }
+
     /// Does not measure the latency of the next attempt. The duration of a call with streams depends on its
     /// caller.
     pub(crate) fn skip_latency(&mut self) {

@@ -35,9 +35,8 @@ impl ReplyTimeout {
         idle: Option<IdleClock>,
     ) -> Self {
         let upload_end = Arc::new(Notify::new());
-        // `tell_end` registers the `Notify` for the end of the upload. It returns `false` if there is no
-        // upload.
-        let upload_end = upload.tell_end(&upload_end).then_some(upload_end);
+        let notify = Arc::clone(&upload_end);
+        let upload_end = upload.on_end(Box::new(move |_| notify.notify_one())).then_some(upload_end);
         Self { upload_end, deadline, timeout, handler_deadline: None, idle }
     }
 

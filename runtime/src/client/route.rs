@@ -304,7 +304,7 @@ impl Route {
     }
 
     /// The key that selects the endpoint. A singleton has its own, unless the client selects a node.
-    fn key(&self, snapshot: &Snapshot) -> Option<&str> {
+    pub(super) fn key(&self, snapshot: &Snapshot) -> Option<&str> {
         let name = &*self.spec.service;
         let mut offers = snapshot.endpoints(name).iter().flat_map(|record| &record.services);
         let is_singleton = self.selection.node_name().is_none()

@@ -84,6 +84,8 @@ pub(super) struct Observation {
     round_trip: Duration,
     /// Unset for a call with streams, whose duration depends on its caller.
     is_timed: bool,
+    /// Whether a successful reply is a stream, which is counted by how it ends.
+    has_stream: bool,
     awaited: Option<Begun>,
     /// What is counted when this is dropped.
     end: Option<End>,
@@ -231,6 +233,7 @@ impl Steering {
             started_at: Instant::now(),
             round_trip: round_trip.unwrap_or_default(),
             is_timed: true,
+            has_stream: false,
             awaited: canary.as_ref().map(|(rollout, _)| rollout.counter.begin(side, round_trip.is_none())),
             end: Some(End::Error),
         });
@@ -290,9 +293,16 @@ impl Observation {
         self.release();
     }
 
+    /// Leaves it to the caller to count a successful reply, with the returned function.
+    pub(super) fn expect_stream(&mut self) -> Option<Box<dyn Fn(End) + Send>> {
+        self.has_stream = true;
+        let (rollout, side) = (Arc::clone(&self.policy.canary.as_ref()?.0), self.side);
+        Some(Box::new(move |end| rollout.counter.count(side, end, None)))
+    }
+
     pub(super) fn end(mut self, end: Result<AnswerKind, &Failure>) {
         self.end = match end {
-            Ok(AnswerKind::Value) => Some(End::Success),
+            Ok(AnswerKind::Value) => (!self.has_stream).then_some(End::Success),
             Ok(error) if error.server_fault().is_none() => Some(End::Error),
             // A rate limit says nothing about the version.
             Err(failure) if failure.retry_after().is_some() => None,

@@ -19,7 +19,7 @@ use crate::{
     __private::{Answers, StreamForms, StreamResult, Upload},
     call::{idle::Idle, output_gate},
     client::{
-        CallOptions, Choice, Client, ReplyTimeout,
+        CallOptions, Choice, Client, ReplyTimeout, StreamEnd,
         answer::{self, unreadable, unreadable_error},
         attempts::{CallAttempts, DedicatedChannel, ReachedEndpoint, StreamEndpoint},
         invocation::Invocation,
@@ -152,7 +152,7 @@ where
 async fn call_any_endpoint<C, A, U, R>(
     client: &Client<C>,
     mut attempts: CallAttempts,
-    request: StreamRequest<C, A, U, R>,
+    mut request: StreamRequest<C, A, U, R>,
     reply_timeout: ReplyTimeout,
 ) -> StreamResult<R>
 where
@@ -174,7 +174,11 @@ where
             }
         },
     };
-    let answer = match endpoint {
+    let end = C::METHODS[attempts.terms.method].download.then(|| StreamEnd::expect(&mut attempts, &endpoint));
+    if let Some(end) = &end {
+        request.upload.on_end(end.upload());
+    }
+    let mut answer = match endpoint {
         StreamEndpoint::Local(local) if local.takes_bytes() => {
             Box::pin(call_raw(local, &mut attempts, request, reply_timeout)).await
         }
@@ -183,6 +187,9 @@ where
         }
         StreamEndpoint::Remote(channel) => call_remote(channel, &mut attempts, request, reply_timeout).await,
     };
+    if let (Ok(Ok(items)), Some(end)) = (&mut answer, end) {
+        R::on_end(items, end.open());
+    }
     answer.inspect_err(|failure| attempts.terms.record_attempt_end(None, Err(failure)))
 }
 

@@ -90,10 +90,11 @@ const CODES: [(Code, &str); 16] = [
 ];
 
 impl Code {
-    /// Whether the code indicates a fault of the server rather than of the request.
+    /// Whether the code indicates a fault of the server rather than of the request. gRPC servers report an uncaught
+    /// exception as `Unknown`.
     #[cfg(feature = "node")]
     pub(crate) const fn is_server_fault(self) -> bool {
-        matches!(self, Self::Internal | Self::Unavailable | Self::DataLoss)
+        matches!(self, Self::Unknown | Self::Internal | Self::Unavailable | Self::DataLoss)
     }
 
     /// Returns the failure reason to show in events and findings for a call with this code.

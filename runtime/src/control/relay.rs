@@ -12,8 +12,11 @@ use qmesh_transport::{Channel, ChannelWriter, ResetCode, WriteError};
 use tokio::time::timeout;
 
 use crate::{
-    call::Caller,
-    client::{self, CallAttempts, DedicatedChannel, StreamEndpoint, open::OpenChannel},
+    call::{
+        Caller,
+        stream::{EndHook, OnEnd},
+    },
+    client::{self, CallAttempts, DedicatedChannel, StreamEnd, StreamEndpoint, open::OpenChannel},
     control::query,
     node::{
         NodeInner,
@@ -21,9 +24,10 @@ use crate::{
     },
     service::ServedStream,
     wire::{
+        channel_end,
         frame::{Chunk, FrameError, Frames, kind},
         framed,
-        items::{StreamReader, Throttle},
+        items::{self, StreamReader, Throttle},
         link::Link,
         messages::Open,
         request_bytes_max,
@@ -127,6 +131,8 @@ async fn route(
         // The control client cancelled the call.
         _ = writer.stopped() => return,
     };
+    let has_items = |endpoint: &&StreamEndpoint| matches!(endpoint, StreamEndpoint::Remote(it) if it.open.opened.methods.iter().any(|it| it.download));
+    let end = opened.as_ref().ok().filter(has_items).map(|it| StreamEnd::expect(&mut attempts, it));
     // `streams` keeps the session with the other node open until both channels have closed.
     let DedicatedChannel {
         open: OpenChannel { opened, frames: mut remote_frames, writer: mut remote_writer, .. },
@@ -146,9 +152,11 @@ async fn route(
         let forwarding = async {
             // Each direction has a throttle, which applies the flow control and pacing of its stream.
             let (up, down) = (Throttle::new(&remote_frames, None), Throttle::new(&frames, None));
+            let upload = end.as_ref().map(StreamEnd::upload);
+            let on_reply = |reply| if attempts.end_relayed(reply) { end.map(StreamEnd::open) } else { None };
             tokio::join!(
-                forward(&mut frames, &mut remote_writer, up, None),
-                forward(&mut remote_frames, &mut writer, down, Some(attempts))
+                forward(&mut frames, &mut remote_writer, up, |_call| upload),
+                forward(&mut remote_frames, &mut writer, down, on_reply)
             );
         };
         let is_drain_expired = tokio::select! {
@@ -164,16 +172,15 @@ async fn route(
     drop(streams);
 }
 
-/// Forwards frames until either side closes, then closes the other side in the same way. `unanswered` is
-/// given for the direction from the endpoint to the control client. The first frame is then the call's reply,
-/// which completes the call's current attempt.
+/// Forwards frames until either side closes, then closes the other side in the same way. `on_first` gets the
+/// call or its reply, and returns the hook for the stream that follows.
 async fn forward(
     from: &mut Frames,
     to: &mut ChannelWriter,
     throttle: Throttle<'_>,
-    unanswered: Option<CallAttempts>,
+    on_first: impl FnOnce(Chunk) -> Option<EndHook>,
 ) {
-    if let Err(stopped) = forward_frames(from, to, throttle, unanswered).await {
+    if let Err(stopped) = forward_frames(from, to, throttle, on_first).await {
         from.stop(match stopped {
             WriteError::Stopped(code) => code,
             _ => ResetCode::DROPPED,
@@ -185,11 +192,12 @@ async fn forward_frames(
     from: &mut Frames,
     to: &mut ChannelWriter,
     throttle: Throttle<'_>,
-    unanswered: Option<CallAttempts>,
+    on_first: impl FnOnce(Chunk) -> Option<EndHook>,
 ) -> Result<(), WriteError> {
     let mut next = unless_stopped(from.next(), to).await?;
-    if let (Some(attempts), Ok(Some(chunk))) = (unanswered, &next) {
-        attempts.end_relayed(Chunk::of(chunk.bytes.clone()));
+    let mut on_end = OnEnd::default();
+    if let Ok(Some(chunk)) = &next {
+        on_end.0.extend(on_first(Chunk::of(chunk.bytes.clone())));
     }
     let (mut is_upload, empty_chunk) = (false, Chunk::default());
     // The first frame is the call or its reply, not part of the stream.
@@ -204,6 +212,9 @@ async fn forward_frames(
     while let Ok(Some(chunk)) = next {
         let mut bytes = chunk.bytes.slice_ref(chunk.rest());
         drop(chunk);
+        if let Some(failure) = items::failure_in(Chunk::of(bytes.clone())) {
+            on_end.run(Some(&failure));
+        }
         if is_upload {
             throttle.write(to, &mut bytes).await?;
         } else {
@@ -212,6 +223,7 @@ async fn forward_frames(
         next = unless_stopped(reader.next(), to).await?;
     }
     if let Err(error) = next {
+        on_end.run(Some(&channel_end::from_read_error(&error)));
         to.reset(error.reset_code());
         return Ok(());
     }

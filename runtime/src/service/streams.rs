@@ -1,11 +1,13 @@
 //! The parameter and return types of streaming methods, and the encoding of their values and items.
 
-use std::{fmt, marker::PhantomData, sync::Arc};
-
-use tokio::sync::Notify;
+use std::{fmt, marker::PhantomData};
 
 use crate::{
-    call::{CallError, Failure, Reason, idle::Idle, stream::Receiver},
+    call::{
+        CallError, Failure, Reason,
+        idle::Idle,
+        stream::{EndHook, Receiver},
+    },
     codec::{BadArguments, Codec, EncodeError},
     service::{CallResult, Fallible, Form, Never, Plain, Returns, StreamForm, Withdrawal},
     wire::items::{Incoming, Outgoing},
@@ -44,6 +46,9 @@ pub trait Answers: Sized + 'static {
 
     /// Applies the call's idle timeout to the value, if the value is a stream.
     fn watched(value: Self::Value, idle: &Idle) -> Self::Value;
+
+    /// Registers a hook for the end of the value, if that is a stream.
+    fn on_end(_value: &mut Self::Value, _hook: EndHook) {}
 
     /// If the value is a local stream, aborts it when the policies revoke the call's permission.
     fn cut_by(value: Self::Value, withdrawal: &Withdrawal) -> Self::Value;
@@ -85,8 +90,8 @@ pub trait Upload: Send + 'static {
     /// The functions that encode and decode the items.
     type Form: Copy + Send + Unpin + 'static;
 
-    /// Registers `on_end` to be notified when the stream has ended. Returns `false` if there is no stream.
-    fn tell_end(&mut self, on_end: &Arc<Notify>) -> bool;
+    /// Registers a hook for the end of the stream. Returns `false` if there is no stream.
+    fn on_end(&mut self, hook: EndHook) -> bool;
 
     /// Applies the call's idle timeout to the stream.
     #[must_use]
@@ -115,7 +120,7 @@ pub struct EncodedValue {
 impl Upload for () {
     type Form = ();
 
-    fn tell_end(&mut self, _: &Arc<Notify>) -> bool {
+    fn on_end(&mut self, _: EndHook) -> bool {
         false
     }
 
@@ -131,8 +136,8 @@ impl Upload for () {
 impl<T: Send + 'static> Upload for Receiver<T> {
     type Form = StreamForm<T>;
 
-    fn tell_end(&mut self, on_end: &Arc<Notify>) -> bool {
-        Self::tell_end(self, Arc::clone(on_end));
+    fn on_end(&mut self, hook: EndHook) -> bool {
+        Self::on_end(self, hook);
         true
     }
 
@@ -216,6 +221,10 @@ impl<T: Send + 'static> Answers for Streaming<T> {
         idle.download(value)
     }
 
+    fn on_end(value: &mut Receiver<T>, hook: EndHook) {
+        value.on_end(hook);
+    }
+
     fn cut_by(value: Receiver<T>, withdrawal: &Withdrawal) -> Receiver<T> {
         withdrawal.abort_stream_if_revoked(value)
     }
@@ -260,6 +269,10 @@ where
 
     fn watched(value: Receiver<T>, idle: &Idle) -> Receiver<T> {
         idle.download(value)
+    }
+
+    fn on_end(value: &mut Receiver<T>, hook: EndHook) {
+        value.on_end(hook);
     }
 
     fn cut_by(value: Receiver<T>, withdrawal: &Withdrawal) -> Receiver<T> {

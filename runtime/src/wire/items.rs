@@ -20,7 +20,7 @@ pub(crate) use self::{
     encoding::{ItemFrames, Outgoing, outgoing},
     metering::{ReadReporter, RemoteUpload},
     reading::StreamReader,
-    receiving::{expect_end, receive},
+    receiving::{expect_end, failure_in, receive},
     sending::{Throttle, send},
 };
 pub(super) use self::{

@@ -1,5 +1,6 @@
 //! Load balancing with default settings: outlier ejection, locality, latency and weights.
 
+mod failures;
 mod fixture;
 
 use qmesh::{

@@ -1,10 +1,10 @@
 //! Outlier detection among the instances of one service. Pure.
 //!
 //! ```text
-//!          5 failures in a row,           its probes fail while
-//!          or 10 of 20                    the others answer
+//!          5 failures in a row, 10 of     its probes fail while
+//!          20, or more than the others    the others answer
 //! healthy ----------------------> suspect ----------------------> ejected
-//!    ^------------- 3 probes in a row succeed ------------------------'
+//!    ^----------- enough probes in a row succeed ---------------------'
 //! ```
 //!
 //! Failures alone do not prove that an instance is at fault: the requests may be bad, or a shared database
@@ -21,10 +21,18 @@ use crate::policy::model::Ejection;
 
 /// An instance becomes a suspect after several failures in a row, or if half of the attempts in a window of this size fail.
 const WINDOW: u32 = 20;
+/// An instance also becomes a suspect after this many separate failures in 128 attempts, if its rate stands out.
+const SEPARATE_FAILURES_MIN: u32 = 5;
+/// A failure rate stands out if it exceeds that of the healthy instances by this factor.
+const RATE_FACTOR_MIN: f64 = 1.5;
+/// The failure rate of the other instances is forgotten when they have had no call for this long.
+const COMPARISON_TTL: Duration = Duration::from_secs(10);
 /// Minimum attempts completed at other instances between two probes.
 const ATTEMPTS_PER_PROBE: u32 = 8;
-/// This many successful probes in a row restore an instance.
+/// Minimum successful probes in a row that restore an instance.
 const PROBES_TO_PASS: u32 = 3;
+/// An instance whose failure rate stands out needs a run of successful probes that has this probability at that rate.
+const PASS_BY_CHANCE: f64 = 0.001;
 /// The log-likelihood ratio at which an instance is ejected. About one in a million experiments reaches it by
 /// chance.
 const EVIDENCE_MIN: f64 = 14.0;
@@ -40,21 +48,34 @@ pub(super) struct Outliers<K> {
 
 #[derive(Debug)]
 struct History {
-    /// One bit per recent attempt, set for a failure. The lowest bit is the newest.
-    failures: u32,
+    own: Recent,
+    /// The failure rate of `own` at its last failure.
+    rate: f64,
+    /// The attempts at other, healthy instances.
+    others: Recent,
+    last_other: Instant,
     last_failure: Instant,
     reason: String,
     /// Set while the instance is a suspect or ejected.
     probation: Option<Probation>,
 }
 
+/// The results of up to 128 attempts.
+#[derive(Clone, Copy, Debug, Default)]
+struct Recent {
+    /// One bit per attempt, set for a failure. The lowest bit is the newest.
+    failures: u128,
+    attempts: u32,
+}
+
 /// The state of an instance that is a suspect or ejected.
 #[derive(Debug)]
 struct Probation {
     since: Instant,
-    /// The results of the probes that can be compared with the control group. A probe counts if a healthy
-    /// instance replied in the preceding round, or if the previous probe succeeded.
+    /// The results of the probes that can be compared with the control group.
     probes: Tally,
+    /// Whether the current run of probes can: a healthy instance has replied since the last failed probe.
+    has_control: bool,
     /// The control group: attempts at healthy instances over the same period.
     control: Tally,
     /// The current *round*: the attempts at other instances since the last probe started.
@@ -149,7 +170,7 @@ impl<K: Copy + Ord> Outliers<K> {
 
     /// Whether the latest attempt at an instance that is not on probation has failed.
     pub(super) fn has_just_failed(&self, instance: K) -> bool {
-        self.histories.get(&instance).is_some_and(|history| history.failures & 1 == 1)
+        self.histories.get(&instance).is_some_and(|history| history.own.failures & 1 == 1)
     }
 
     pub(super) fn ejected(&self, instance: K) -> Option<Ejected<'_>> {
@@ -158,14 +179,19 @@ impl<K: Copy + Ord> Outliers<K> {
     }
 
     pub(super) fn is_probe_due(&self, instance: K, now: Instant) -> bool {
-        let Some(Probation { round, probes_passed, backoff, in_flight: None, .. }) = self.probation(instance)
+        let Some(history) = self.histories.get(&instance) else { return false };
+        let Some(Probation { round, probes_passed, backoff, in_flight: None, .. }) = &history.probation
         else {
             return false;
         };
         // Ignore the backoff if the other instances are failing too, because a probe then does no harm.
         let is_backoff_over = backoff.is_none_or(|backoff| backoff.until <= now)
             || round.failures_in_a_row >= self.settings.failures_in_a_row;
-        *probes_passed > 0 || (is_backoff_over && round.attempts >= ATTEMPTS_PER_PROBE)
+        // Successful probes follow each other, so a long run of them needs an equally long round to compare with.
+        *probes_passed > 0
+            || (is_backoff_over
+                && round.attempts >= ATTEMPTS_PER_PROBE
+                && history.is_long_run(round.attempts))
     }
 
     /// Records the start of an attempt. Returns whether it is a probe.
@@ -188,45 +214,56 @@ impl<K: Copy + Ord> Outliers<K> {
         now: Instant,
     ) -> Option<Transition> {
         let (has_failed, is_healthy) = (observation.failure.is_some(), self.probation(instance).is_none());
-        let others = self.histories.iter_mut().filter(|(other, _)| **other != instance);
-        for probation in others.filter_map(|(_, other)| other.probation.as_mut()) {
-            probation.observe_other(has_failed, is_healthy);
+        for (_, other) in self.histories.iter_mut().filter(|(other, _)| **other != instance) {
+            other.observe_other(has_failed, is_healthy, now);
         }
         if let Some(reason) = observation.failure.filter(|_| self.settings.enabled) {
-            let new = || History { failures: 0, last_failure: now, reason: String::new(), probation: None };
-            let history = self.histories.entry(instance).or_insert_with(new);
+            let history = self.histories.entry(instance).or_insert_with(|| History::new(now));
             (history.last_failure, history.reason) = (now, reason);
         }
         if is_healthy {
             self.observe_healthy(instance, has_failed, now);
             return None;
         }
-        let History { reason, probation, .. } =
-            self.histories.get_mut(&instance).filter(|_| observation.is_probe)?;
-        let probation = probation.as_mut()?;
+        let history = self.histories.get_mut(&instance)?;
+        history.observe_own(has_failed, now);
+        let probation = history.probation.as_mut()?;
+        if !observation.is_probe {
+            // A stream can break long after it has passed as a probe.
+            probation.probes_passed *= u32::from(!has_failed);
+            return None;
+        }
         let was_ejected = probation.backoff.is_some();
         probation.observe_probe(has_failed, observation.jitter, &self.settings, now);
-        if probation.probes_passed >= PROBES_TO_PASS {
-            self.histories.remove(&instance);
+        let (passed, is_ejected) = (probation.probes_passed, probation.backoff.is_some());
+        if passed >= PROBES_TO_PASS && history.is_long_run(passed) {
+            (history.own, history.probation) = Default::default();
+            // Remember that the others fail too. Otherwise a local instance would soon be a suspect again.
+            if history.others.failures == 0 {
+                self.histories.remove(&instance);
+            }
             return was_ejected.then_some(Transition::Restored);
         }
-        (probation.backoff.is_some() && !was_ejected).then(|| Transition::Ejected { reason: reason.clone() })
+        (is_ejected && !was_ejected).then(|| Transition::Ejected { reason: history.reason.clone() })
     }
 
     fn observe_healthy(&mut self, instance: K, has_failed: bool, now: Instant) {
         let Some(history) = self.histories.get_mut(&instance) else { return };
-        let failures = (history.failures << 1 | u32::from(has_failed)) & ((1 << WINDOW) - 1);
-        history.failures = failures;
-        if failures == 0 {
+        history.observe_own(has_failed, now);
+        let Recent { failures, attempts } = history.own;
+        let separate_failures = (failures & !(failures << 1)).count_ones();
+        if failures == 0 && attempts == u128::BITS {
             self.histories.remove(&instance);
         } else if failures.trailing_ones() >= self.settings.failures_in_a_row
-            || failures.count_ones() >= WINDOW / 2
+            || (failures & ((1 << WINDOW) - 1)).count_ones() >= WINDOW / 2
         {
             history.probation = Some(Probation::new(now));
-            // The control group has changed, so the experiments start over.
+            // The control group has changed much, so the experiments start over.
             for probation in self.histories.values_mut().filter_map(|other| other.probation.as_mut()) {
                 (probation.probes, probation.control) = Default::default();
             }
+        } else if has_failed && separate_failures >= SEPARATE_FAILURES_MIN && history.stands_out() {
+            history.probation = Some(Probation::new(now));
         }
     }
 
@@ -239,10 +276,58 @@ impl<K: Copy + Ord> Outliers<K> {
     }
 }
 
+impl History {
+    fn new(now: Instant) -> Self {
+        let (own, others, reason) = Default::default();
+        Self { own, rate: 0.0, others, last_other: now, last_failure: now, reason, probation: None }
+    }
+
+    fn observe_own(&mut self, has_failed: bool, now: Instant) {
+        self.own.add(has_failed);
+        if has_failed {
+            self.rate = self.own.rate();
+        }
+        if self.probation.is_none() && now.saturating_duration_since(self.last_other) >= COMPARISON_TTL {
+            self.others = Recent::default();
+        }
+    }
+
+    fn observe_other(&mut self, has_failed: bool, is_healthy: bool, now: Instant) {
+        if is_healthy {
+            self.others.add(has_failed);
+            self.last_other = now;
+        }
+        if let Some(probation) = &mut self.probation {
+            probation.observe_other(has_failed, is_healthy);
+        }
+    }
+
+    /// Whether the instance fails more often than the others are known to.
+    fn stands_out(&self) -> bool {
+        self.rate > self.others.rate() * RATE_FACTOR_MIN
+    }
+
+    /// Whether so many successes in a row would show that the instance is no worse than the others.
+    fn is_long_run(&self, attempts: u32) -> bool {
+        !self.stands_out() || (1.0 - self.rate).powf(attempts.into()) <= PASS_BY_CHANCE
+    }
+}
+
+impl Recent {
+    fn add(&mut self, has_failed: bool) {
+        self.failures = self.failures << 1 | u128::from(has_failed);
+        self.attempts = u128::BITS.min(self.attempts + 1);
+    }
+
+    fn rate(self) -> f64 {
+        f64::from(self.failures.count_ones()) / f64::from(self.attempts.max(1))
+    }
+}
+
 impl Probation {
     fn new(since: Instant) -> Self {
         let (probes, control, round) = Default::default();
-        Self { since, probes, control, round, probes_passed: 0, in_flight: None, backoff: None }
+        Self { since, probes, control, round, has_control: false, probes_passed: 0, in_flight: None, backoff: None }
     }
 
     fn observe_other(&mut self, has_failed: bool, is_healthy: bool) {
@@ -256,12 +341,13 @@ impl Probation {
     }
 
     fn observe_probe(&mut self, has_failed: bool, jitter: f64, settings: &Ejection, now: Instant) {
-        let has_control = self.in_flight.take().is_some_and(|round| round.has_healthy_reply);
-        if has_control || self.probes_passed > 0 {
+        self.has_control &= self.probes_passed > 0;
+        self.has_control |= self.in_flight.take().is_some_and(|round| round.has_healthy_reply);
+        if self.has_control {
             self.probes.add(has_failed);
         }
         self.probes_passed = if has_failed { 0 } else { self.probes_passed + 1 };
-        if has_failed && (self.backoff.is_some() || (has_control && self.evidence() >= EVIDENCE_MIN)) {
+        if has_failed && (self.backoff.is_some() || (self.has_control && self.evidence() >= EVIDENCE_MIN)) {
             let length =
                 self.backoff.map_or(settings.backoff_min, |last| (last.length * 2).min(settings.backoff_max));
             self.backoff = Some(Backoff { length, until: now + length.mul_f64(jitter) });
@@ -293,44 +379,4 @@ impl Tally {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::random::Random;
-
-    /// Simulates one call per millisecond to instances with these failure rates. Returns the ejected
-    /// instances.
-    fn simulate_ejections(rates: &[f64], calls: u64) -> Vec<usize> {
-        let (mut outliers, random, start) = (Outliers::new(), Random::seeded(7), Instant::now());
-        let mut ejected = Vec::new();
-        for now in (0..calls).map(|call| start + Duration::from_millis(call)) {
-            let first = random.below(rates.len());
-            let rank = |one: &usize| (!outliers.is_probe_due(*one, now), outliers.health(*one) as u8);
-            let picked = (first..rates.len()).chain(0..first).min_by_key(rank).unwrap();
-            let failure = (random.share(0.0..1.0) < rates[picked]).then(String::new);
-            let observation = Observation { failure, is_probe: outliers.begin(picked), jitter: 1.0 };
-            if let Some(Transition::Ejected { .. }) = outliers.observe(picked, observation, now) {
-                ejected.push(picked);
-            }
-        }
-        ejected.sort_unstable();
-        ejected.dedup();
-        ejected
-    }
-
-    #[test]
-    fn no_shared_failure_rate_ejects_an_instance() {
-        for (rate, instances) in
-            [0.1, 0.3, 0.5, 0.7, 0.9, 1.0].into_iter().zip([2, 3, 10].into_iter().cycle())
-        {
-            assert_eq!(simulate_ejections(&vec![rate; instances], 50_000), [0; 0], "{rate}");
-        }
-    }
-
-    #[test]
-    fn outliers_are_ejected_even_if_flaky_numerous_or_among_imperfect_instances() {
-        assert_eq!(simulate_ejections(&[1.0, 0.0, 0.0], 80), [0]);
-        assert_eq!(simulate_ejections(&[0.5, 0.0, 0.0], 1000), [0]);
-        assert_eq!(simulate_ejections(&[1.0, 1.0, 0.0], 200), [0, 1]);
-        assert_eq!(simulate_ejections(&[1.0, 0.1, 0.1], 200), [0]);
-    }
-}
+mod tests;

@@ -36,7 +36,16 @@ pub(crate) struct Ticket {
     is_quick: bool,
     /// Whether this attempt's latency is measured.
     is_sampled: bool,
+    /// Whether a [`StreamTicket`] counts the attempt if its reply is a value.
+    has_stream: bool,
     has_ended: bool,
+}
+
+/// Counts the result of an attempt whose reply is a stream.
+#[derive(Debug)]
+pub(crate) struct StreamTicket {
+    instance: Arc<Instance>,
+    is_probe: bool,
 }
 
 /// A call whose result the balancer records.
@@ -100,6 +109,7 @@ impl Ticket {
             is_probe,
             is_quick,
             is_sampled,
+            has_stream: false,
             has_ended: false,
         }
     }
@@ -107,6 +117,12 @@ impl Ticket {
     /// Skips the latency sample. Used for calls with streams, whose duration depends on the caller.
     pub(crate) const fn skip_sample(&mut self) {
         self.is_sampled = false;
+    }
+
+    /// Leaves it to the result to count a successful reply.
+    pub(crate) fn expect_stream(&mut self) -> StreamTicket {
+        self.has_stream = true;
+        StreamTicket { instance: Arc::clone(&self.instance), is_probe: self.is_probe }
     }
 
     pub(crate) const fn basis(&self) -> Option<Basis> {
@@ -179,6 +195,7 @@ impl Ticket {
 
     #[cold]
     fn end_with_error(&mut self, error: AnswerKind) {
+        self.has_stream = false;
         self.release(|method| method.record_error(Instant::now()));
         match error.server_fault() {
             Some(code) => self.count_failure(Some(code.as_reason())),
@@ -212,7 +229,7 @@ impl Ticket {
 
     #[inline]
     fn count_success(&self) {
-        if self.instance.service.has_failures() {
+        if self.instance.service.has_failures() && !self.has_stream {
             self.instance.observe(None, self.is_probe);
         }
     }
@@ -223,6 +240,16 @@ impl Ticket {
             self.instance.observe(reason, self.is_probe);
         } else if self.is_probe {
             self.instance.service.with_outliers(|all, _| all.cancel_probe(self.instance.id));
+        }
+    }
+}
+
+impl StreamTicket {
+    /// Counts a success, or a failure with its reason. Only the first result is that of a probe.
+    pub(crate) fn count(&mut self, failure: Option<String>) {
+        let is_probe = std::mem::take(&mut self.is_probe);
+        if failure.is_some() || self.instance.service.has_failures() {
+            self.instance.observe(failure, is_probe);
         }
     }
 }

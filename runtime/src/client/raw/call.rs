@@ -11,7 +11,7 @@ use super::{
 use crate::{
     call::{Failure, Reason, idle::Idle, output_gate, stream::Receiver},
     client::{
-        CallOptions, Choice, DedicatedChannel, EncodedArguments, Route, answer,
+        CallOptions, Choice, DedicatedChannel, EncodedArguments, Route, StreamEnd, answer,
         attempts::{CallAttempts, StreamEndpoint},
         encoded::unsupported_codec,
     },
@@ -94,7 +94,7 @@ async fn call_any_endpoint<T: Send + 'static>(
         Some(idle) => upload.map(|items| idle.upload(items)),
         None => upload,
     };
-    let streams = NamedStreams {
+    let mut streams = NamedStreams {
         codec: route.spec.codec,
         form,
         upload,
@@ -106,11 +106,19 @@ async fn call_any_endpoint<T: Send + 'static>(
     };
     let mut attempts = CallAttempts::new(Arc::clone(node), Arc::clone(route), terms);
     route.budget.deposit();
-    let answer = match attempts.reach_for_streams().await? {
+    let endpoint = attempts.reach_for_streams().await?;
+    let end = wants_items.then(|| StreamEnd::expect(&mut attempts, &endpoint));
+    if let (Some(upload), Some(end)) = (&mut streams.upload, &end) {
+        upload.on_end(end.upload());
+    }
+    let answer = match endpoint {
         StreamEndpoint::Local(endpoint) => call_local(&mut attempts, endpoint, streams, &arguments).await,
         StreamEndpoint::Remote(channel) => call_remote(&mut attempts, channel, streams, &arguments).await,
     };
-    let answer = answer.inspect_err(|failure| attempts.terms.record_attempt_end(None, Err(failure)))?;
+    let mut answer = answer.inspect_err(|failure| attempts.terms.record_attempt_end(None, Err(failure)))?;
+    if let (Some(items), Some(end)) = (&mut answer.items, end) {
+        items.on_end(end.open());
+    }
     let items = match (answer.items, idle) {
         (Some(items), Some(idle)) => {
             idle.clock().record_activity();

@@ -67,7 +67,8 @@ impl FailedCalls {
         }
     }
 
-    fn add(&self, service: &str, node: Option<&str>, reason: String) {
+    /// Records a failure that is known to be the instance's.
+    pub(crate) fn add(&self, service: &str, node: Option<&str>, reason: String) {
         // `events::why` truncates a string to the maximum length for an event.
         let key = (events::why(service), node.map(events::why));
         let (mut all, last) = (self.0.lock(), Instant::now());

@@ -98,6 +98,16 @@ pub(in crate::wire) async fn take_items(chunk: &mut Chunk, items: &mut Incoming)
     {
         return Some(gone.into());
     }
+    take_end(chunk)
+}
+
+/// Returns the failure with which these frames abort their stream, if they do.
+pub(crate) fn failure_in(mut chunk: Chunk) -> Option<Failure> {
+    chunk.take_run(kind::ITEM);
+    if let IncomingEnd::Ended(result) = take_end(&mut chunk)? { result.err() } else { None }
+}
+
+fn take_end(chunk: &mut Chunk) -> Option<IncomingEnd> {
     let RawFrame { kind, payload } = chunk.next()?;
     Some(match kind {
         kind::END => IncomingEnd::Ended(Ok(())),

@@ -11,7 +11,7 @@ use std::{
 
 use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 use parking_lot::Mutex;
-use qmesh::{Code, Config, Decision, Receiver, Status, testing::Mesh};
+use qmesh::{Code, Config, Context, Decision, Receiver, Status, testing::Mesh};
 use qmesh_tests::{millis, secs};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use serde_json::json;
@@ -28,6 +28,8 @@ pub(crate) trait Barn {
     async fn write(&self) -> Result<usize, Status>;
     async fn alone(&mut self) -> Result<usize, Status>;
     async fn stream(&self) -> Result<Receiver<usize>, Status>;
+    /// Replies at once, and sends a result for each item. With `Cancelled`, it drops its sender.
+    async fn feed(&self, cx: &Context, requests: Receiver<u8>) -> Receiver<usize>;
 }
 
 /// The method of the test service, `Barn`, to call.
@@ -39,6 +41,8 @@ pub(super) enum Method {
     Stream,
     /// Calls `write` through a new client without a contract, as the CLI does.
     ByName,
+    Feed,
+    FeedByName,
 }
 
 /// How an instance behaves.
@@ -53,6 +57,7 @@ pub(super) enum Condition {
     Fails(Code),
     /// Fails 40 % of the calls.
     Flaky,
+    FailsEveryThird,
     Hangs,
     /// Its authorization policy denies every call.
     Refuses,
@@ -64,6 +69,7 @@ struct Instance {
     number: usize,
     conditions: Arc<Mutex<[Condition; 3]>>,
     handler_runs: Arc<AtomicUsize>,
+    own_runs: Arc<AtomicUsize>,
 }
 
 pub(super) struct Cluster {
@@ -92,9 +98,10 @@ impl Cluster {
             let number = site.number();
             let node = if zones[number].is_empty() { node } else { node.zone(zones[number]) };
             let Some(weight) = weights.get(number) else { return node };
-            let instance = Instance { number, ..all.clone() };
+            let instance = Instance { number, own_runs: Arc::default(), ..all.clone() };
             let guard = instance.clone();
-            node.serve(BarnServer::new(move || instance.clone()).weight(*weight).authorize(move |_, _, _| {
+            let server = BarnServer::new(move || instance.clone()).version(number.min(1).to_string());
+            node.serve(server.weight(*weight).authorize(move |_, _, _| {
                 if guard.condition() == Condition::Refuses { Decision::Deny } else { Decision::Allow }
             }))
         });
@@ -156,6 +163,15 @@ impl Cluster {
             Method::Write => client.write().timeout(secs(1)).await.ok(),
             Method::Exclusive => client.alone().timeout(secs(1)).await.ok(),
             Method::Stream => client.stream().timeout(secs(1)).await.ok()?.recv().await.unwrap(),
+            Method::Feed => {
+                client.feed(Receiver::of([0])).idle_timeout(secs(1)).await.ok()?.collect().await.ok()?.pop()
+            }
+            Method::FeedByName => {
+                let client = self.mesh.node(caller_node).dynamic("tests.Barn");
+                let call = client.call("feed", &json!({})).upload(Receiver::of([json!(0)]));
+                let items = call.idle_timeout(secs(1)).items().await.ok()?;
+                Some(items.collect().await.ok()?[0].to_string().parse().unwrap())
+            }
             Method::ByName => {
                 let client = self.mesh.node(caller_node).dynamic("tests.Barn");
                 let response = client.call("write", &json!({})).timeout(secs(1)).await.ok()?;
@@ -187,6 +203,9 @@ impl Barn for Instance {
             Condition::Flaky if StdRng::seed_from_u64(run_number).random_bool(0.4) => {
                 (millis(1), Some(Code::Internal))
             }
+            Condition::FailsEveryThird if self.own_runs.fetch_add(1, Relaxed).is_multiple_of(3) => {
+                (millis(20), Some(Code::Internal))
+            }
             Condition::Hangs => (secs(3600), None),
             _ => (millis(20), None),
         };
@@ -204,5 +223,24 @@ impl Barn for Instance {
 
     async fn stream(&self) -> Result<Receiver<usize>, Status> {
         Ok(Receiver::of([self.read().await?]))
+    }
+
+    async fn feed(&self, cx: &Context, mut requests: Receiver<u8>) -> Receiver<usize> {
+        let (instance, (sender, items)) = (self.clone(), qmesh::stream(1));
+        cx.spawn(async move {
+            loop {
+                match requests.recv().await {
+                    Ok(Some(_)) => {}
+                    Ok(None) => return sender.finish(),
+                    Err(failure) => return sender.fail(failure),
+                }
+                match instance.read().await {
+                    Ok(number) => drop(sender.send(number).await),
+                    Err(status) if status.code == Code::Cancelled => return,
+                    Err(status) => return sender.fail(status.into()),
+                }
+            }
+        });
+        items
     }
 }
