@@ -12,6 +12,7 @@ pub(crate) mod meter;
 mod method;
 pub(crate) mod notes;
 pub(crate) mod output_gate;
+pub(crate) mod overrun;
 pub(crate) mod pattern;
 pub(crate) mod raw;
 pub(crate) mod stream;

@@ -361,6 +361,20 @@ mesh_events! {
         why: String,
     } => "{service}: the job {job} failed: {why}";
 
+    /// A `&mut self` handler or a job has blocked a local service or one of its entities for ten seconds.
+    WARN "handler_hung" HandlerHung {
+        /// The service.
+        service: String,
+        /// The name of the method or job.
+        method: String,
+        /// The key of the entity. Empty in a service without entities.
+        key: String,
+        /// How long it has blocked other calls, in milliseconds.
+        for_ms: u64,
+    } => "{service}: `{method}` has blocked {} for {}",
+        if key.is_empty() { "the service".to_owned() } else { format!("the entity `{key}`") },
+        HumanDuration(Duration::from_millis(*for_ms));
+
     /// An entity of a local service failed and lost its state. Its next call starts a new activation.
     WARN "entity_failed" EntityFailed {
         /// The service.
@@ -678,6 +692,7 @@ impl MeshEvent {
         match self {
             Self::ServiceWarming { service }
             | Self::ServiceReady { service }
+            | Self::HandlerHung { service, .. }
             | Self::EntityFailed { service, .. }
             | Self::EntitiesSuperseded { service, .. }
             | Self::ServiceRestarted { service, .. }

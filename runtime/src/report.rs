@@ -20,7 +20,7 @@ mod traffic;
 mod waterfall;
 
 pub use about::{About, RefusedInfo, UnreachableInfo, UnsavedEntities, Warning};
-pub(crate) use about::{Departure, RestartLoop};
+pub(crate) use about::{Departure, HungHandler, RestartLoop};
 pub use actors::ActorRow;
 pub use certificates::{CertificateReport, IssuedInfo, IssuerReport};
 pub use deadlocks::{Deadlock, deadlocks};

@@ -9,6 +9,7 @@ mod admission;
 mod argument_order;
 pub(crate) mod authorize;
 mod batch;
+mod blocking;
 mod call_table;
 mod context;
 mod contract;

@@ -89,6 +89,7 @@ impl NodeInner {
             revoked: self.revocations().revoke(&credentials.peer_identity()),
             unserved: unserved.keys().cloned().collect(),
             unserved_callers: unserved,
+            hung: self.endpoints().iter().filter_map(|endpoint| endpoint.core.blocking.hung()).collect(),
             unsaved: self.unsaved(),
             failed_reloads: self.failed_reloads(),
             warnings: self.diagnostics().warnings.current(),

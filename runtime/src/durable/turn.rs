@@ -12,7 +12,7 @@ use super::{
     store::StoredReply,
 };
 use crate::{
-    call::{Failure, Reason, inherited},
+    call::{Failure, Reason, inherited, overrun},
     events,
 };
 
@@ -135,6 +135,8 @@ impl Drop for Turn<'_> {
         }
         if thread::panicking() {
             self.record_error("the job panicked");
+        } else if let Some(why) = overrun::reason() {
+            self.record_error(&why);
         }
         self.entity.discard();
         self.entity

@@ -115,6 +115,9 @@ pub struct About {
     /// The entities that could not be saved, by service.
     #[serde(default)]
     pub unsaved: BTreeMap<String, UnsavedEntities>,
+    /// For each service with hanging handlers, the oldest one.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) hung: Vec<HungHandler>,
     /// The errors of the certificates, tokens and keys that the node cannot reload, by subject.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) failed_reloads: BTreeMap<String, String>,
@@ -187,6 +190,19 @@ pub(crate) struct Departure {
     pub(crate) incarnation: u64,
     /// The node's addresses, retained while it may be restarting.
     pub(crate) addresses: Vec<String>,
+}
+
+/// A `&mut self` handler or a job that has blocked its service or entity for a long time.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct HungHandler {
+    pub(crate) service: String,
+    pub(crate) method: String,
+    pub(crate) key: Option<String>,
+    pub(crate) for_ms: u64,
+    /// `false` while it waits for `&self` handlers.
+    pub(crate) has_started: bool,
+    /// The number of other entities with a hanging handler.
+    pub(crate) others: u64,
 }
 
 /// An actor that is failing repeatedly.

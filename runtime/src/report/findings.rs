@@ -114,6 +114,7 @@ pub(crate) fn find(mesh_reports: &MeshReports) -> Vec<Finding> {
         members::versions,
         unusable_stores::find,
         services::restart_loops,
+        services::hung,
         services::instances,
         services::unsaved,
         services::schemas,

@@ -14,6 +14,7 @@ mod parallel;
 mod runner;
 mod shared_turn;
 mod taken_batch;
+mod time_limit;
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
@@ -244,7 +245,7 @@ impl ServiceState {
     /// The hook failed or panicked.
     async fn start(&mut self, actor: Mailbox) -> Result<(), ActorProcessingErr> {
         if let Some(NamedJob { name, job }) = self.lifecycle.started.clone() {
-            let started = self.runner.run_job(name, &*job).await?;
+            let started = self.runner.run_limited_job(name, &*job).await?;
             started.map_err(|why| format!("its job `{name}` at the start failed: {why}"))?;
         }
         self.accept_calls(actor);
@@ -279,7 +280,7 @@ impl ServiceState {
         else {
             return Ok(());
         };
-        if let Err(why) = self.runner.run_job(name, &*job).await? {
+        if let Err(why) = self.runner.run_limited_job(name, &*job).await? {
             self.runner.core.report_failed_job(name, why);
         }
         self.schedule(index, period, actor);

@@ -30,6 +30,7 @@ use crate::{
         AnyContract, ChangeSignal, Described, Host, Mailbox, OneWays, Replies, StateChanges,
         actor::ServiceMessage,
         authorize::{Decision, Policies},
+        blocking::{BlockingCall, BlockingCalls},
         dependencies::Dependencies,
         keys::Keys,
     },
@@ -103,8 +104,8 @@ pub(crate) struct ServiceCore {
     pub(super) is_sequential: bool,
     /// Whether a pinned client on this node has used the service.
     pub(super) has_pinned_caller: AtomicBool,
-    /// The `&mut self` call that is blocking all other calls.
-    pub(crate) blocking_call: Mutex<Option<BlockingCall>>,
+    /// The `&mut self` calls that are blocking all other calls. Entities share this with their service.
+    pub(crate) blocking: Arc<BlockingCalls>,
     /// The tasks of `&self` handlers that did not finish at their first poll.
     pub(crate) calls: Tasks,
     /// Tasks spawned by handlers. They are dropped when the service stops or restarts.
@@ -140,15 +141,6 @@ pub(super) struct EntityActivation {
     pub(super) uses_epoch: AtomicBool,
     /// What a durable entity has loaded.
     attachment: OnceLock<Box<dyn Any + Send + Sync>>,
-}
-
-/// A `&mut self` call that is blocking all other calls of its service.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct BlockingCall {
-    pub(crate) method: &'static str,
-    pub(crate) since: Instant,
-    /// `false` while the call is still waiting for `&self` handlers to finish.
-    pub(crate) runs: bool,
 }
 
 impl Context {
@@ -550,7 +542,7 @@ impl ServiceCore {
             ready: AtomicBool::new(true),
             is_sequential: self.is_sequential,
             has_pinned_caller: AtomicBool::new(false),
-            blocking_call: Mutex::default(),
+            blocking: Arc::clone(&self.blocking),
             calls: self.calls.below(),
             tasks: self.tasks.below(),
             actor: Mutex::default(),
@@ -611,18 +603,19 @@ impl ServiceCore {
     /// Marks a `&mut self` call as blocking all other calls, until the guard is dropped. `runs` is `false` if
     /// the call is still waiting for `&self` handlers to finish.
     pub(crate) fn block(&self, method: &'static str, runs: bool) -> BlockingGuard<'_> {
-        *self.blocking_call.lock() = Some(BlockingCall { method, since: Instant::now(), runs });
+        let call = BlockingCall { method, since: Instant::now(), runs };
+        self.blocking.insert(self.address(), self.entity().cloned(), call);
         BlockingGuard(self)
     }
 }
 
-/// Clears [`ServiceCore::blocking_call`] when it is dropped.
+/// Removes a call from [`ServiceCore::blocking`] when it is dropped.
 #[derive(Debug)]
 pub(crate) struct BlockingGuard<'a>(&'a ServiceCore);
 
 impl Drop for BlockingGuard<'_> {
     fn drop(&mut self) {
-        *self.0.blocking_call.lock() = None;
+        self.0.blocking.remove(self.0.address());
     }
 }
 

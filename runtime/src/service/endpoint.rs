@@ -27,7 +27,8 @@ use crate::{
         Activations, CallScope, Conditions, Contract, Envelope, LayeredSend, LocalStreams, RawReply,
         Responder, Revision, Settled, StoreStatus, StreamsByName, Withdrawal,
         actor::ServiceMessage,
-        context::{BlockingCall, ServiceCore},
+        blocking::BlockingCall,
+        context::ServiceCore,
         inbox::Inbox,
         incoming_calls::{self, ServedChannel},
         layered::{self, LayeredCall, one_way_timed_out},
@@ -390,7 +391,7 @@ impl Endpoint {
 
     /// The `&mut self` call that is blocking all other calls, if any.
     pub(crate) fn blocking_call(&self) -> Option<BlockingCall> {
-        *self.core.blocking_call.lock()
+        self.core.blocking.get(self.core.address())
     }
 
     /// The number of slots, which limits the queued and running calls.

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
 use crate::{
-    call::{Failure, Labels, Reason, inherited, notes::ResponseMetadataBuffer},
+    call::{Failure, Labels, Reason, inherited, notes::ResponseMetadataBuffer, overrun},
     codec::{Codec, EncodeError},
     layer::LayeredAnswer,
     service::{Form, Replies},
@@ -215,7 +215,10 @@ pub(super) fn retries_spent_by(has_begun: bool) -> u32 {
 pub(super) fn unanswered(has_begun: bool) -> Failure {
     match (has_begun, thread::panicking()) {
         (true, true) => Failure::unknown(Reason::Panicked, "the handler panicked"),
-        (true, false) => Failure::unknown(Reason::Cancelled, "the handler was dropped before it responded"),
+        (true, false) => match overrun::reason() {
+            Some(why) => Failure::unknown(Reason::Panicked, why),
+            None => Failure::unknown(Reason::Cancelled, "the handler was dropped before it responded"),
+        },
         (false, _) => {
             Failure::not_executed(Reason::Unavailable, "the service stopped before the call started")
         }

@@ -219,6 +219,20 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
         self
     }
 
+    /// Limits how long a `&mut self` handler, a job or a reminder may block the service or its entity (default:
+    /// no limit). At the limit it is dropped, with the effect of a panic: its call fails as
+    /// [`Panicked`](crate::Reason::Panicked), the state is created or loaded again, and a durable entity commits
+    /// none of its changes. Queued calls run on the new state.
+    ///
+    /// The limit also applies to the wait for running `&self` handlers, but not to the
+    /// [`stopping`](Self::stopping) hook. It cannot interrupt code that blocks its thread. With a limit of zero,
+    /// the node does not start.
+    #[must_use]
+    pub const fn exclusive_timeout(mut self, limit: Duration) -> Self {
+        self.settings.exclusive_timeout = Some(limit);
+        self
+    }
+
     /// Sets the version shown in the directory (default empty). The mesh's [policy](crate::policy) can split
     /// calls between versions.
     #[must_use]

@@ -36,6 +36,7 @@ mod entity_faults;
 mod events;
 mod fencing;
 mod gossip_costs;
+mod hangs;
 mod hostile;
 mod idle_sessions;
 mod import;

@@ -327,7 +327,16 @@ impl Recent {
 impl Probation {
     fn new(since: Instant) -> Self {
         let (probes, control, round) = Default::default();
-        Self { since, probes, control, round, has_control: false, probes_passed: 0, in_flight: None, backoff: None }
+        Self {
+            since,
+            probes,
+            control,
+            round,
+            has_control: false,
+            probes_passed: 0,
+            in_flight: None,
+            backoff: None,
+        }
     }
 
     fn observe_other(&mut self, has_failed: bool, is_healthy: bool) {

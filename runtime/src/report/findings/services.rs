@@ -1,9 +1,9 @@
-//! Findings about services: restart loops, full queues, unsaved entities, schemas and missing endpoints.
+//! Findings about services: restart loops, hangs, full queues, unsaved entities, schemas and missing endpoints.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Finding, MeshReports, duration_ms, list, warning};
-use crate::report::{About, RestartLoop, ServiceLoad, UnsavedEntities, names};
+use crate::report::{About, HungHandler, RestartLoop, ServiceLoad, UnsavedEntities, names};
 
 /// Percentage of its capacity at which a queue is reported as nearly full.
 const QUEUE_FULL: u64 = 80;
@@ -18,6 +18,24 @@ pub(super) fn restart_loops(mesh_reports: &MeshReports) -> Vec<Finding> {
             let advice = "fix the cause, since each restart loses state in memory: `qmesh events --warnings` shows the \
                           failures, and `qmesh trace` the calls that led to them";
             found.push(warning("restart_loop", format!("{actor} on {node}"), what, advice).error());
+        }
+    }
+    found
+}
+
+pub(super) fn hung(mesh_reports: &MeshReports) -> Vec<Finding> {
+    let mut found = Vec::new();
+    for (node, about) in &mesh_reports.by_node {
+        for HungHandler { service, method, key, for_ms, has_started, others } in &about.hung {
+            let entity = key.as_ref().map(|key| format!("the entity `{key}` of ")).unwrap_or_default();
+            let cause = if *has_started { "" } else { ", waiting for a `&self` handler" };
+            let more =
+                if *others == 0 { String::new() } else { format!("; other blocked entities: {others}") };
+            let (instance, time) = (format!("{service} on {node}"), duration_ms(*for_ms));
+            let what = format!("`{method}` has blocked {entity}{instance} for {time}{cause}{more}");
+            let advice = "`qmesh top` shows the calls that it waits for; if it never returns, restart the node, and \
+                          set `Server::exclusive_timeout` so that the service recovers by itself";
+            found.push(warning("hung", instance, what, advice).error());
         }
     }
     found

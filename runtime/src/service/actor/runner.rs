@@ -16,7 +16,7 @@ use std::{
     task::Poll,
 };
 
-use futures_util::future::BoxFuture;
+use futures_util::{FutureExt as _, future::BoxFuture};
 use parking_lot::Mutex;
 use ractor::ActorProcessingErr;
 use tokio::{sync::Notify, time::Instant};
@@ -33,6 +33,7 @@ use crate::{
             parallel::{Parallel, Placement},
             shared_turn::{self, Turn},
             taken_batch::TakenBatch,
+            time_limit,
         },
         lifecycle::Job,
         revision::StateLoss,
@@ -180,16 +181,35 @@ impl CallRunner {
         taken: &mut TakenBatch,
         next: &'static str,
     ) -> Result<(), ActorProcessingErr> {
-        while self.must_wait_for_handlers() {
+        if self.must_wait_for_handlers() {
             taken.hand_back();
-            let _blocking = taken.batch.scope.core.block(next, false);
-            self.run_state.handler_ended.notified().await;
+            let waiting = Box::pin(self.wait_for_handlers(next).map(Ok));
+            time_limit::apply(&taken.batch.scope.core, waiting).await?;
         }
         if self.run_state.has_panicked.load(Ordering::Acquire) {
             return Err(panicked());
         }
         let service = exclusive_state(&mut self.service);
-        service.exclusive_turn(taken).await
+        time_limit::apply(&self.core, service.exclusive_turn(taken)).await
+    }
+
+    /// Waits until the call or job `next` can have the state for itself.
+    async fn wait_for_handlers(&mut self, next: &'static str) {
+        let core = Arc::clone(&self.core);
+        let _blocking = core.block(next, false);
+        while self.must_wait_for_handlers() {
+            self.run_state.handler_ended.notified().await;
+        }
+    }
+
+    /// Like [`run_job`](Self::run_job), but exceeding the service's time limit counts as a panic.
+    pub(super) async fn run_limited_job(
+        &mut self,
+        name: &'static str,
+        job: &dyn for<'a> Job<'a, AnyState>,
+    ) -> Result<Result<(), String>, ActorProcessingErr> {
+        let core = Arc::clone(&self.core);
+        time_limit::apply(&core, Box::pin(self.run_job(name, job))).await
     }
 
     /// Runs a lifecycle job on the state, after all `&self` handlers have finished.
@@ -202,10 +222,7 @@ impl CallRunner {
         name: &'static str,
         job: &dyn for<'a> Job<'a, AnyState>,
     ) -> Result<Result<(), String>, ActorProcessingErr> {
-        while self.must_wait_for_handlers() {
-            let _blocking = self.core.block(name, false);
-            self.run_state.handler_ended.notified().await;
-        }
+        self.wait_for_handlers(name).await;
         if self.run_state.has_panicked.load(Ordering::Acquire) {
             return Err(panicked());
         }

@@ -39,6 +39,7 @@ pub(crate) struct Settings {
     /// The maximum number of queued and running calls.
     pub(super) queue: usize,
     pub(super) restart: Option<RestartPolicy>,
+    pub(super) exclusive_timeout: Option<Duration>,
     pub(super) version: String,
     /// Replaces `version` once it is set.
     pub(super) late_version: Option<Arc<OnceLock<String>>>,
@@ -91,6 +92,9 @@ pub(crate) enum ServiceStartError {
     /// A periodic job has a period of zero.
     #[error("its job `{0}` would run continuously: give `every` a period above zero")]
     NoPeriod(&'static str),
+    /// The exclusive timeout is zero.
+    #[error("every handler that waits would restart it: give `exclusive_timeout` a time above zero")]
+    NoTime,
     /// A setting for durability is invalid.
     #[error("{0}")]
     Durability(String),
@@ -135,6 +139,7 @@ impl Settings {
             placement,
             queue: QUEUE,
             restart: None,
+            exclusive_timeout: None,
             version: String::new(),
             late_version: None,
             weight: 1,
@@ -174,6 +179,9 @@ impl dyn AnyServer {
                 return Err(ServiceStartError::Durability(why.to_owned()));
             }
             extension.check().map_err(ServiceStartError::Durability)?;
+        }
+        if settings.exclusive_timeout == Some(Duration::ZERO) {
+            return Err(ServiceStartError::NoTime);
         }
         self.job_without_period().map_or(Ok(()), |job| Err(ServiceStartError::NoPeriod(job)))
     }

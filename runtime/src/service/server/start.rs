@@ -15,6 +15,7 @@ use crate::{
         Endpoint, StoreStatus,
         actor::{AnyState, ServiceActor, ServiceArguments},
         authorize::Policies,
+        blocking::BlockingCalls,
         context::ServiceCore,
         entities::{self, Activations, EntityDefinition, EntitySettings, ManagerParts},
         host::Host,
@@ -87,6 +88,8 @@ impl Definition {
         let sink = host.telemetry().clone();
         let metrics = sink.call_metrics(&name, self.settings.methods(), false);
         let (service, node) = (Arc::clone(&name), host.name().to_owned());
+        let blocking =
+            BlockingCalls::new(Arc::clone(&name), self.settings.exclusive_timeout, Arc::clone(host.events()));
         let core = Arc::new(ServiceCore {
             name,
             contract: self.settings.contract,
@@ -102,7 +105,7 @@ impl Definition {
             refusal_log: RateLimit::new(1, REPORT_EVERY),
             telemetry: ServiceTelemetry { service, node, sink, metrics },
             ready: AtomicBool::new(is_ready),
-            blocking_call: Mutex::default(),
+            blocking: Arc::new(blocking),
             calls: Tasks::default(),
             tasks: Tasks::default(),
             actor: Mutex::default(),
