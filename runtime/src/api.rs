@@ -127,7 +127,9 @@ pub mod outside {
     pub use qmesh_transport::outside::{WebSocket, WebSocketMessage};
 
     pub use crate::{
-        handle::drain_hold::DrainHold, report::names::similar_name, task::io_task,
+        handle::{drain_hold::DrainHold, drain_watch::DrainWatch},
+        report::names::similar_name,
+        task::io_task,
         time::rate_limit::RateLimit,
     };
 }

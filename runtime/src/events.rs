@@ -82,7 +82,7 @@ macro_rules! mesh_events {
     ($(
         $(#[$about:meta])+
         $level:ident $name:literal
-        $variant:ident { $($(#[$about_field:meta])+ $field:ident: $type:ty,)* } => $sentence:literal $(, $arg:expr)?;
+        $variant:ident { $($(#[$about_field:meta])+ $field:ident: $type:ty,)* } => $sentence:literal $(, $arg:expr)*;
     )+) => {
         /// An event in a mesh, as observed by one node. `Display` formats it as a human-readable sentence.
         ///
@@ -137,7 +137,7 @@ macro_rules! mesh_events {
             #[expect(unused_variables, reason = "not every field is in the sentence")]
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
                 match self {
-                    $(Self::$variant { $($field),* } => write!(f, $sentence $(, $arg)?),)+
+                    $(Self::$variant { $($field),* } => write!(f, $sentence $(, $arg)*),)+
                     Self::Unknown => f.write_str("an event that this version of qmesh does not know"),
                 }
             }

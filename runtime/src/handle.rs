@@ -3,6 +3,7 @@
 pub(crate) mod callback;
 mod diagnosis;
 pub(crate) mod drain_hold;
+pub(crate) mod drain_watch;
 pub(crate) mod node_ref;
 mod policy;
 mod remote;

@@ -22,6 +22,7 @@ mod entities;
 mod entity_waits;
 mod erased;
 mod form;
+mod hand_over;
 mod host;
 mod inbox;
 pub(crate) mod incoming_calls;

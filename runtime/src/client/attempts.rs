@@ -14,6 +14,7 @@ use crate::{
     client::{
         Choice, EncodedArguments, PeerEndpoint, Route,
         answer::{self, Classify},
+        balance::AnswerKind,
         open::OpenChannel,
         options::CallTerms,
         outgoing_calls::{AttemptResult, ChannelCaller, SendMode, TrySend},

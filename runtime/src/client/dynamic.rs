@@ -101,7 +101,7 @@ pub(crate) async fn call_json(
     let full_route = route_to_method(node, guest, call.service, None, Codec::Json, call.method);
     let route = match call.key {
         Some(key) => Arc::new(full_route.subset(Selection::Key(CallKey::new(key)))),
-        None if is_control_client && node.has_companion(call.service) => {
+        None if is_control_client && node.keeps_control_clients(call.service) => {
             Arc::new(full_route.subset(Selection::named(&node.id().to_string())))
         }
         None => full_route,

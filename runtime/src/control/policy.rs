@@ -46,12 +46,14 @@ pub(super) fn node_status(node: &NodeInner) -> NodeStatus {
         node: node.name().to_owned(),
         service: endpoint.name().to_owned(),
         calls: endpoint.depth(),
-        streams: node.drain().streams_of(endpoint.name()),
+        streams: if endpoint.hand_over.is_some() { 0 } else { node.drain().streams_of(endpoint.name()) },
+        hand_over: endpoint.hand_over.as_ref().and_then(|it| it.remaining()).map(crate::events::why),
         entities: endpoint.entities().map_or(0, |activations| activations.entities()),
     };
     let endpoints = node.endpoints();
     let drained = endpoints.iter().filter(|endpoint| in_force.is_drained(node.name(), endpoint.name()));
-    let busy = drained.map(load).filter(|load| load.calls + load.streams + load.entities > 0).collect();
+    let is_busy = |it: &DrainedLoad| it.calls + it.streams + it.entities > 0 || it.hand_over.is_some();
+    let busy = drained.map(load).filter(is_busy).collect();
     let judged = canaries::statuses(node, &in_force).filter(|it| it.judge.as_deref() == Some(node.name()));
     NodeStatus { policy: node.known_policy(), busy, judged: judged.collect() }
 }

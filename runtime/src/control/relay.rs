@@ -16,7 +16,7 @@ use crate::{
         Caller,
         stream::{EndHook, OnEnd},
     },
-    client::{self, CallAttempts, DedicatedChannel, StreamEnd, StreamEndpoint, open::OpenChannel},
+    client::{self, DedicatedChannel, StreamEnd, StreamEndpoint, open::OpenChannel},
     control::query,
     node::{
         NodeInner,
@@ -77,7 +77,7 @@ const fn targets_reference(request: &Open) -> bool {
 
 /// Whether this node has the only instance of the service that a control client may mean.
 fn is_only_local(node: &NodeInner, service: &str) -> bool {
-    node.has_companion(service)
+    node.keeps_control_clients(service)
         || (node.service(service).is_some()
             && node.snapshot().endpoints(service).iter().all(|record| record.id == node.id()))
 }

@@ -94,11 +94,13 @@ impl NodeInner {
         offered.or_else(|| self.services.given_up.get(name).map(|endpoint| Arc::clone(&endpoint)))
     }
 
-    /// Whether this node runs the service as a companion. Those administer their own instance, so a control client
-    /// gets that of its node, even if the node is drained or busy.
-    pub(crate) fn has_companion(&self, name: &str) -> bool {
+    /// Whether a control client gets this node's instance of the service, even if that is drained or busy. A
+    /// companion administers its own instance, and a service that hands its work over knows where that is.
+    pub(crate) fn keeps_control_clients(&self, name: &str) -> bool {
         let is_companion = self.services.offers.get(name).is_some_and(|offer| offer.main.is_some());
-        is_companion && self.service(name).is_some()
+        self.service(name).is_some_and(|endpoint| {
+            is_companion || (endpoint.hand_over.is_some() && self.policy().is_drained(self.name(), name))
+        })
     }
 
     pub(crate) fn is_warming(&self, name: &str) -> bool {

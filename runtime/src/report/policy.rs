@@ -62,6 +62,9 @@ pub struct DrainedLoad {
     pub streams: usize,
     /// Active entities.
     pub entities: usize,
+    /// What the service has yet to [hand over](crate::Server::hands_over).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hand_over: Option<String>,
 }
 
 /// The state of a canary.

@@ -29,6 +29,7 @@ use crate::{
         actor::ServiceMessage,
         blocking::BlockingCall,
         context::ServiceCore,
+        hand_over::HandOver,
         inbox::Inbox,
         incoming_calls::{self, ServedChannel},
         layered::{self, LayeredCall, one_way_timed_out},
@@ -57,6 +58,7 @@ pub(crate) struct Endpoint {
     is_singleton: bool,
     store: Option<Arc<StoreStatus>>,
     codecs: Vec<Codec>,
+    pub(crate) hand_over: Option<HandOver>,
 }
 
 impl Endpoint {
@@ -93,6 +95,7 @@ impl Endpoint {
             entities: None,
             is_singleton: false,
             store: None,
+            hand_over: None,
             codecs,
         }
     }

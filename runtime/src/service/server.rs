@@ -19,6 +19,7 @@ use crate::{
         AnyContract, Described, Serve,
         actor::AnyState,
         authorize::{Decision, Rules},
+        hand_over::HandOver,
         host::Host,
         lifecycle::{Factory, Job, Lifecycle, NamedJob},
         warm_up::{WarmUp, WarmUpHook},
@@ -230,6 +231,17 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
     #[must_use]
     pub const fn exclusive_timeout(mut self, limit: Duration) -> Self {
         self.settings.exclusive_timeout = Some(limit);
+        self
+    }
+
+    /// Declares that the service moves its own work when it is [drained](crate::NodeRef::watch_drains).
+    /// `qmesh drain` then waits until `remaining` returns `None`, instead of waiting for the service's streams.
+    /// Until then, `remaining` describes what is left for the operator. It must be quick.
+    ///
+    /// CLI clients of the drained node keep reaching this instance, so that it can serve or redirect them.
+    #[must_use]
+    pub fn hands_over(mut self, remaining: impl Fn() -> Option<String> + Send + Sync + 'static) -> Self {
+        self.settings.hand_over = Some(HandOver(Box::new(remaining)));
         self
     }
 

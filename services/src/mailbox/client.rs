@@ -368,7 +368,9 @@ impl Mailboxes {
                 return Ok(cached.client.clone());
             }
             // Guess the highest-ranked instance, which is the owner if all members are alive.
-            if let Some(record) = live.iter().max_by_key(|record| rank(mailbox, &record.name)) {
+            let drains = self.node.watch_drains(SERVICE);
+            let preference = |node: &str| (!drains.is_drained(node), rank(mailbox, node));
+            if let Some(record) = live.iter().max_by_key(|record| preference(&record.name)) {
                 return Ok(self.cache_owner(mailbox, &record.name));
             }
             if let Some(cached) = cached {

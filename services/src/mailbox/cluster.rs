@@ -7,7 +7,7 @@ use qmesh::{NodeState, ServiceClient as _};
 use tokio::time::{sleep, timeout};
 
 use crate::mailbox::{
-    MailboxError, Meeting, Standing, StoreError,
+    MailboxError, Meeting, SERVICE, Standing, StoreError,
     instance::Instance,
     instance_state::{InstancePhase, InstanceState, MEMBERS},
     members::Location,
@@ -25,11 +25,16 @@ pub(super) const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
 const MOVES_MAX: usize = 16;
 
 impl Instance {
-    /// Keeps the state's view of the directory up to date. Never returns.
+    /// Keeps the state's view of the directory and the drains up to date. Never returns.
     pub(super) async fn watch_directory(&self) {
-        let mut changes = self.node.directory().watch();
+        let (mut directory, mut drains) = (self.node.directory().watch(), self.node.watch_drains(SERVICE));
         loop {
-            for change in changes.next().await {
+            let changes = tokio::select! {
+                biased;
+                changes = directory.next() => changes,
+                () = drains.changed() => Vec::new(),
+            };
+            for change in changes {
                 if let qmesh::Change::Updated { before, after } = change
                     && before.incarnation != after.incarnation
                 {
@@ -50,7 +55,10 @@ impl Instance {
         let live =
             others().filter(|record| record.state == NodeState::Ready).map(|record| record.name.clone());
         let present = others().map(|record| record.name.clone()).collect();
+        let drains = self.node.watch_drains(SERVICE);
+        let all = others().map(|record| &*record.name).chain([self.node.name()]);
         self.with(|state| {
+            state.members.drained = all.filter(|name| drains.is_drained(name)).map(str::to_owned).collect();
             state.members.update_peers(live.collect(), present);
             state.wake_receivers();
         });
@@ -142,23 +150,28 @@ impl Instance {
                     self.report_lost_store();
                 }
                 was_lost = is_lost;
-                let has_joined = self.with(|state| {
+                let has_changed = self.with(|state| {
+                    if state.has_lost_store() {
+                        return false;
+                    }
+                    if state.members.is_drained_out() {
+                        return state.continue_leaving();
+                    }
                     // The membership status of this instance.
                     let standing = state.members.own_standing();
-                    // An instance that was stopped while leaving rejoins at once, because it still has
-                    // messages.
+                    // An instance that was stopped or undrained while leaving rejoins at once, because it
+                    // still has messages.
                     let should_join = standing == Some(Standing::Leaving)
                         || (standing != Some(Standing::Serving) && state.members.may_join());
-                    let should_join = should_join && !state.has_lost_store();
                     if should_join {
                         state.set_standing(Standing::Serving);
                     }
                     should_join
                 });
-                if has_joined {
+                if has_changed {
                     self.exchange_membership().await;
                 }
-                if has_joined || self.with(|state| state.phase == InstancePhase::Starting) {
+                if has_changed || self.with(|state| state.phase == InstancePhase::Starting) {
                     self.enter_phase(InstancePhase::Serving);
                 }
                 let _changed_or_due = timeout(POLL_INTERVAL, changed).await;

@@ -1,4 +1,4 @@
-//! Hands over all of an instance's mailboxes when its node drains.
+//! Hands over all of an instance's mailboxes when its node stops or the policy drains it.
 
 use std::time::Duration;
 
@@ -19,6 +19,36 @@ fn has_left(state: &InstanceState) -> bool {
     // `own_standing` is the membership status of this instance.
     state.members.own_standing().is_none_or(|own| own == Standing::Left)
         && state.held_mailboxes().next().is_none()
+}
+
+impl InstanceState {
+    /// Takes the next step out of the members, if it is due. Returns whether it was.
+    pub(super) fn continue_leaving(&mut self) -> bool {
+        let next = match self.members.own_standing() {
+            Some(Standing::Serving) => Standing::Leaving,
+            Some(Standing::Leaving) if self.held_mailboxes().next().is_none() => Standing::Left,
+            _ => return false,
+        };
+        self.set_standing(next);
+        true
+    }
+
+    /// Describes what a drain of this instance still waits for.
+    pub(super) fn left_to_hand_over(&self) -> Option<String> {
+        let (members, count) = (&self.members, self.held_mailboxes().count());
+        let (is_done, can_leave) = if self.is_shared {
+            let can_leave = members.live_owner("", false).is_some_and(|it| !members.drained.contains(it));
+            (can_leave && count == 0 && members.drained.contains(&self.name), can_leave)
+        } else {
+            (has_left(self) && members.is_known_to_all(), members.is_drained_out())
+        };
+        let obstacle = match members.unavailable().next() {
+            Some(member) => format!("; {member} is unavailable: start it, or see `qmesh mailbox forget`"),
+            None if can_leave => String::new(),
+            None => "; no other instance accepts them: start or undrain one".to_owned(),
+        };
+        (!is_done).then(|| format!("mailboxes to hand over: {count}{obstacle}"))
+    }
 }
 
 impl Instance {
@@ -61,11 +91,7 @@ impl Instance {
         if !self.with(|state| state.members.has_successor()) {
             return;
         }
-        self.with(|state| {
-            if state.members.own_standing() == Some(Standing::Serving) {
-                state.set_standing(Standing::Leaving);
-            }
-        });
+        self.with(InstanceState::continue_leaving);
         let mut progress_at = Instant::now();
         while progress_at.elapsed() < EXCHANGE_TIMEOUT {
             self.exchange_membership().await;
@@ -73,11 +99,7 @@ impl Instance {
                 progress_at = Instant::now();
             }
             let is_done = self.with(|state| {
-                if state.members.own_standing() == Some(Standing::Leaving)
-                    && state.held_mailboxes().next().is_none()
-                {
-                    state.set_standing(Standing::Left);
-                }
+                state.continue_leaving();
                 !state.members.has_successor() || (has_left(state) && state.members.is_known_to_all())
             });
             if is_done {

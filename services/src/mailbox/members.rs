@@ -77,6 +77,8 @@ pub(super) struct Members {
     live: BTreeSet<String>,
     /// The other instances in the directory, including draining ones.
     present: BTreeSet<String>,
+    /// The instances that the policy has drained, which may include this one.
+    pub(super) drained: BTreeSet<String>,
     peers: BTreeMap<String, Peer>,
 }
 
@@ -230,10 +232,14 @@ impl Members {
         self.serving().filter(|node| self.is_live(node)).max_by_key(|node| rank(mailbox, node))
     }
 
-    /// The owner of a mailbox when the store is shared: the highest-ranked live instance.
+    /// The owner of a mailbox when the store is shared: the highest-ranked live instance. Drained ones come last.
     pub(super) fn live_owner(&self, mailbox: &str, is_stopping: bool) -> Option<&str> {
         let own = (!is_stopping).then_some(&self.own_name);
-        self.live.iter().chain(own).map(String::as_str).max_by_key(|node| rank(mailbox, node))
+        self.live
+            .iter()
+            .chain(own)
+            .map(String::as_str)
+            .max_by_key(|node| (!self.drained.contains(*node), rank(mailbox, node)))
     }
 
     /// The members that have not left.
@@ -454,6 +460,20 @@ impl Members {
     /// from members that can serve them to an instance that cannot.
     pub(super) fn may_join(&self) -> bool {
         self.is_known_to_all() && self.unavailable().next().is_none()
+    }
+
+    /// Whether this instance is drained, and has to leave or stay out. The last serving member stays, because
+    /// mailboxes need an owner.
+    pub(super) fn is_drained_out(&self) -> bool {
+        let mut others = self.serving().filter(|name| *name != self.own_name);
+        self.drained.contains(&self.own_name)
+            && if self.own_standing() == Some(Standing::Serving) {
+                // As at shutdown, leaving would invalidate the report of a member that is unavailable.
+                self.unavailable().next().is_none()
+                    && others.any(|name| self.is_live(name) && !self.drained.contains(name))
+            } else {
+                others.next().is_some()
+            }
     }
 
     /// Whether another member can take over this instance's mailboxes.

@@ -49,6 +49,9 @@ pub struct NodeReport {
     /// Whether all instances share its store. `None` if the node did not report this.
     #[serde(default)]
     pub is_shared: Option<bool>,
+    /// Whether the instance hands mailboxes over and takes them when one is drained. Earlier versions do not.
+    #[serde(default)]
+    pub follows_drains: bool,
     /// The instances that share the mailboxes. Empty if the store is shared.
     pub members: BTreeMap<String, Member>,
     /// The members that hold mailboxes and are unavailable.
@@ -128,6 +131,7 @@ impl Instance {
             has_lost_store: state.has_lost_store(),
             store_wait_ms: millis(self.store_wait()),
             is_shared: Some(state.is_shared),
+            follows_drains: true,
             members: state.members.stored.members.clone(),
             away: state.members.unavailable().cloned().collect(),
         })

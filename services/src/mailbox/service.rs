@@ -20,7 +20,9 @@ use crate::{
         NodeReport, PAYLOAD_BYTES_MAX, Part, Receipt, Receive, Settings, Settlement, Standing, Store,
         StoreError,
         access::{Gateways, Instances, Owners, Rights, check_may_send, check_operator},
-        backup, deliver,
+        backup,
+        cluster::POLL_DELAY,
+        deliver,
         instance::{Instance, SharedStore},
         instance_state::{InstanceState, MEMBERS},
         lease::{Ending, PREFETCH_MAX},
@@ -56,7 +58,8 @@ const SUBSCRIBE_EVERY: Duration = Duration::from_millis(500);
 /// A mailbox instance. Pass its [`server`](Self::server) to a node.
 ///
 /// Several nodes may serve it. If each has its own store, the mailboxes are partitioned among them, and a
-/// node that shuts down hands its mailboxes over. With a shared store, any instance can take over.
+/// node that shuts down or is drained hands its mailboxes over. With a shared store, any instance can take
+/// over.
 #[must_use]
 pub struct MailboxService {
     store: SharedStore,
@@ -181,6 +184,11 @@ impl MailboxService {
             &persistent.service.owners,
             persistent.service.topics.is_some(),
         );
+        let (current, is_shared) = (Arc::clone(&persistent.current_instance), persistent.service.is_shared);
+        let remaining = move || match current.lock().upgrade() {
+            Some(instance) => instance.with(|state| state.left_to_hand_over()),
+            None => (!is_shared).then(|| "its store is not open".to_owned()),
+        };
         let new_handler = move || {
             persistent
                 .service
@@ -191,6 +199,7 @@ impl MailboxService {
             .sequential()
             .version(env!("CARGO_PKG_VERSION"))
             .queue(QUEUE)
+            .hands_over(remaining)
             .restart(restart);
         server
             .started(Handler::open)
@@ -256,10 +265,13 @@ impl Handler {
             let instance = Arc::clone(&instance);
             cx.spawn(async move {
                 loop {
+                    let changed = instance.changed.notified();
                     if let Err(error) = subscriptions.update(&instance, None, ready(Ok(()))).await {
                         tracing::debug!(target: "qmesh::mailbox", %error, "a mailbox failed to subscribe");
                     }
-                    sleep(SUBSCRIBE_EVERY).await;
+                    // A mailbox that arrives misses publications until it has subscribed here.
+                    let _changed_or_due = timeout(SUBSCRIBE_EVERY, changed).await;
+                    sleep(POLL_DELAY).await;
                 }
             });
         }

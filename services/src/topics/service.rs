@@ -24,7 +24,7 @@ use crate::{
     overview::{REPORT_MAX, reports},
     rate::RATE_PERIOD,
     topics::{
-        Event, Header, Interest, Item, NodeReport, Publication, Published, Subscribe, Subscription,
+        Event, Header, Interest, Item, NodeReport, Publication, Published, SERVICE, Subscribe, Subscription,
         TopicError, TopicExchange, TopicExchangeClient, TopicExchangeContract, TopicExchangeServer, Topics,
         WhenSlow,
         hub::{CONFIRMATION_MAX, Hub, Phase, peers},
@@ -91,6 +91,8 @@ impl Topics {
         TopicExchangeServer::new(new_handler)
             .sequential()
             .version(env!("CARGO_PKG_VERSION"))
+            // A drain ends the streams of subscribers at once. Those between nodes stay, for the node's own program.
+            .hands_over(|| None)
             .started(Exchange::start)
     }
 }
@@ -204,16 +206,26 @@ impl TopicExchange for Exchange {
                  {OUTSIDE_CAPACITY_MAX}; to miss nothing, let a mailbox subscribe"
             )));
         }
-        let subscription = self.topics.subscribe_for(request, owner(cx), None).await?;
+        let mut drained = Box::pin(cx.node_ref().watch_drains(SERVICE).next_drain().fuse());
+        let mut subscription = self.topics.subscribe_for(request, owner(cx), None).await?;
         let first = Event::Subscribed { unconfirmed: subscription.unconfirmed().to_vec() };
-        let events = subscription.map(|item| match item {
+        let items = stream::poll_fn(move |cx| {
+            if drained.poll_unpin(cx).is_ready() {
+                // The subscriber still gets what is queued for it.
+                subscription.hub.unsubscribe(&subscription.subscriber);
+            }
+            subscription.poll_next_unpin(cx)
+        });
+        let events = items.map(|item| match item {
             Ok(item) => Ok(event(item, usize::MAX)),
             Err(TopicError::TooSlow) => {
                 Err(Failure::new(Outcome::Unknown, Reason::Overloaded, TopicError::TooSlow.to_string()))
             }
-            Err(_stopped) => {
-                Err(Failure::new(Outcome::Unknown, Reason::Unavailable, "the node is shutting down"))
-            }
+            Err(_stopped) => Err(Failure::new(
+                Outcome::Unknown,
+                Reason::Unavailable,
+                "the node is shutting down or drained",
+            )),
         });
         Ok(Receiver::from_stream(stream::iter([Ok(first)]).chain(events)))
     }

@@ -8,6 +8,7 @@ mod backups;
 mod dead_letters;
 mod deliveries;
 mod disk_faults;
+mod drains;
 mod hand_over;
 mod instances;
 mod nats;

@@ -12,6 +12,7 @@ use tempfile::TempDir;
 /// The environment of one test: an in-memory network, a CA for its nodes, and a temporary directory.
 pub(crate) struct Scene {
     pub(crate) network: MemoryNetwork,
+    pub(crate) authority: Authority,
     pub(crate) identity: Identity,
     directory: TempDir,
 }
@@ -24,8 +25,9 @@ pub(crate) struct User {
 
 impl Scene {
     pub(crate) fn new() -> Self {
-        let identity = Identity::issued_by(&Authority::ephemeral("test").unwrap());
-        Self { network: MemoryNetwork::new(3), identity, directory: tempfile::tempdir().unwrap() }
+        let authority = Authority::ephemeral("test").unwrap();
+        let identity = Identity::issued_by(&authority);
+        Self { network: MemoryNetwork::new(3), authority, identity, directory: tempfile::tempdir().unwrap() }
     }
 
     pub(crate) fn builder(&self, name: &str) -> NodeBuilder {

@@ -15,15 +15,15 @@ use tokio::time::sleep;
 pub(crate) trait Mill {
     /// Counts, and then waits twice for half of this time.
     async fn grind(&mut self, seconds: u64) -> u32;
-    #[one_way]
+    #[oneway]
     async fn jam(&mut self);
-    #[one_way]
+    #[oneway]
     async fn stare(&self);
     async fn jam_job(&mut self);
     async fn jam_reminder(&mut self, cx: &Context);
 }
 
-#[derive(Default, Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize, qmesh::Describe)]
 struct Stones {
     count: u32,
     #[serde(skip)]

@@ -16,8 +16,8 @@ use crate::{
     contract::{CallbackId, wrong_name},
     layer::Layers,
     service::{
-        AnyContract, Described, Endpoint, authorize::Policy, dependencies::Dependencies, host::Host,
-        warm_up::WarmUpHook,
+        AnyContract, Described, Endpoint, authorize::Policy, dependencies::Dependencies, hand_over::HandOver,
+        host::Host, warm_up::WarmUpHook,
     },
     supervisor::RestartPolicy,
 };
@@ -40,6 +40,7 @@ pub(crate) struct Settings {
     pub(super) queue: usize,
     pub(super) restart: Option<RestartPolicy>,
     pub(super) exclusive_timeout: Option<Duration>,
+    pub(super) hand_over: Option<HandOver>,
     pub(super) version: String,
     /// Replaces `version` once it is set.
     pub(super) late_version: Option<Arc<OnceLock<String>>>,
@@ -140,6 +141,7 @@ impl Settings {
             queue: QUEUE,
             restart: None,
             exclusive_timeout: None,
+            hand_over: None,
             version: String::new(),
             late_version: None,
             weight: 1,

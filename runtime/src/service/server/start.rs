@@ -121,7 +121,8 @@ impl Definition {
             watch.name_service(core.address(), Arc::clone(&core.name));
         }
         let (layers, codecs) = (self.settings.layers.take(), self.settings.codecs.clone());
-        let endpoint = Endpoint::new(Arc::clone(&inbox), Arc::clone(&core), layers, caller, codecs);
+        let mut endpoint = Endpoint::new(Arc::clone(&inbox), Arc::clone(&core), layers, caller, codecs);
+        endpoint.hand_over = self.settings.hand_over.take();
         ServiceResources { inbox, core, endpoint, executor }
     }
 

@@ -20,19 +20,22 @@ use crate::{
     parse::{durations, names},
 };
 
+/// Timeout for the reports of the mailbox instances.
+const OVERVIEW_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Arguments of `qmesh drain`.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Callers stop choosing the instances, and their keys move to other instances. Calls and streams \
+    after_help = "Callers stop choosing the instances, and their keys and mailboxes move to other instances. Calls and streams \
 in progress go on. A drain lasts until `qmesh undrain`, also if the node restarts."
 )]
 pub(crate) struct Args {
     #[command(flatten)]
     instances: Instances,
-    /// Drain also the last instance of a service, a node with mailboxes, or a node that is not running.
+    /// Drain also the last instance of a service, or a node that is not running.
     #[arg(long)]
     force: bool,
-    /// How long to wait for calls, streams and entities to leave. Exits with code 9 if some remain.
+    /// How long to wait for calls, streams, entities and mailboxes to leave. Exits with code 9 if some remain.
     #[arg(long, default_value = "60s", value_parser = durations::parse_seconds, value_name = "DURATION")]
     timeout: Duration,
 }
@@ -122,10 +125,7 @@ async fn check(node: &mut ControlClient, drained: &mut Drained) -> anyhow::Resul
         drained.service = Some(names::resolve("service", typed, &served)?);
     }
     if services.iter().any(|it| it.name == mailbox::SERVICE && drained.covers(&drained.node, &it.name)) {
-        let what = format!("{} has mailboxes, which a drain does not move", drained.node);
-        return Err(Problem::new(Exit::Failed, what)
-            .hint("stop the node instead, which hands them over")
-            .into());
+        check_mailboxes(node, &drained.node).await?;
     }
     let mut affected = Vec::new();
     for (service, nodes) in in_use {
@@ -138,6 +138,21 @@ async fn check(node: &mut ControlClient, drained: &mut Drained) -> anyhow::Resul
     Ok(affected)
 }
 
+/// Checks that the instances whose cooperation a handover needs are new enough.
+async fn check_mailboxes(node: &mut ControlClient, drained: &str) -> anyhow::Result<()> {
+    let overview = node.call(mailbox::SERVICE, "overview", serde_json::json!({}), OVERVIEW_TIMEOUT).await?;
+    let overview = overview.map_err(|why| {
+        Problem::new(Exit::Failed, format!("cannot check that the mailboxes of {drained} can move: {why}"))
+            .hint("add --force if all nodes with mailboxes run this version of qmesh")
+    })?;
+    let reports: Vec<mailbox::NodeReport> = serde_json::from_value(overview)?;
+    let mut needed = reports.iter().filter(|it| it.node == drained || it.is_shared == Some(true));
+    let Some(old) = needed.find(|it| it.silent.is_none() && !it.follows_drains) else { return Ok(()) };
+    let what = format!("the version of qmesh on {} does not move mailboxes in a drain", old.node);
+    let hint = format!("upgrade it, or stop {drained} instead, which hands them over");
+    Err(Problem::new(Exit::Failed, what).hint(hint).into())
+}
+
 fn last_instance(drained: &Drained, service: &str) -> Problem {
     let what = format!("{} has the last instance of {service} that is in use", drained.node);
     Problem::new(Exit::Failed, what).hint("start another instance, or add --force")
@@ -145,9 +160,11 @@ fn last_instance(drained: &Drained, service: &str) -> Problem {
 
 /// Describes the work that the instances still have.
 fn remaining(status: &PolicyStatus, drained: &Drained) -> Vec<String> {
-    let describe = |DrainedLoad { service, calls, streams, entities, .. }: &DrainedLoad| {
-        format!("{service}: calls {calls}, streams {streams}, active entities {entities}")
-    };
+    let describe =
+        |DrainedLoad { service, calls, streams, entities, hand_over, .. }: &DrainedLoad| match hand_over {
+            Some(what) => format!("{service}: {what}"),
+            None => format!("{service}: calls {calls}, streams {streams}, active entities {entities}"),
+        };
     status.busy.iter().filter(|load| drained.covers(&load.node, &load.service)).map(describe).collect()
 }
 

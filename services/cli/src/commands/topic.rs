@@ -4,7 +4,7 @@ use std::{process::ExitCode, time::Duration};
 
 use clap::{Subcommand, ValueEnum};
 use qmesh::{
-    __cli::args::NodeArgs, CallError, ControlClient, DynamicError, Failure, NodeBuilder, ServiceError,
+    __cli::args::NodeArgs, CallError, ControlClient, DynamicError, Failure, NodeBuilder, Reason, ServiceError,
 };
 use qmesh_services::{
     Content,
@@ -18,7 +18,7 @@ use qmesh_terminal::{
 use serde_json::json;
 
 use crate::{
-    connect::Target,
+    connect::{Target, identity::client_identity, to_node_known_by},
     hosted_node::{HostedNode, NodeSpec},
     listeners::{self, ListenerArgs},
     payload::{PayloadArgs, one_line},
@@ -103,6 +103,12 @@ enum Policy {
     Wait,
     /// Exit.
     End,
+}
+
+/// The nodes between which a subscription moves.
+struct Move {
+    drained: String,
+    next: String,
 }
 
 /// Runs the command.
@@ -195,10 +201,22 @@ async fn subscribe(args: SubscribeArgs, output: OutputFormat) -> anyhow::Result<
     let mut client = connect(&args.target).await?;
     let mut events = open_stream(&mut client, SERVICE, "subscribe", &request).await?.map_err(problem)?;
     let (mut printer, mut remaining) = (Printer::default(), args.count.unwrap_or(u64::MAX));
-    while remaining > 0
-        && let Some(value) = events.recv().await.map_err(subscription_error)?
-    {
-        let event = serde_json::from_value(value)?;
+    while remaining > 0 {
+        let event = match events.recv().await {
+            Ok(Some(value)) => serde_json::from_value(value)?,
+            Ok(None) => break,
+            Err(failure) => {
+                let Move { drained, next } =
+                    after_drain(&mut client, &failure).await.ok_or_else(|| subscription_error(failure))?;
+                if drained == client.node() {
+                    let caller = client_identity(&args.target.identity)?;
+                    let next = Box::pin(to_node_known_by(&mut client, &caller, &next)).await?;
+                    std::mem::replace(&mut client, next).close().await;
+                }
+                events = open_stream(&mut client, SERVICE, "subscribe", &request).await?.map_err(problem)?;
+                Event::Interrupted(drained)
+            }
+        };
         remaining -= u64::from(matches!(event, Event::Message { .. }));
         let is_output_open = match (output, &event) {
             (OutputFormat::Json, _) => printer.json(&event).await?,
@@ -219,6 +237,18 @@ async fn subscribe(args: SubscribeArgs, output: OutputFormat) -> anyhow::Result<
     Ok(ExitCode::SUCCESS)
 }
 
+/// Returns where to subscribe again, if a drain has ended the subscription.
+async fn after_drain(client: &mut ControlClient, failure: &Failure) -> Option<Move> {
+    if failure.reason() != Reason::Unavailable {
+        return None;
+    }
+    // If the node does not answer, it has stopped, which `failure` says.
+    let mut status = client.policy_status().await.ok()?;
+    let drained = status.drained.into_iter().filter(|it| it.covers(&it.node, SERVICE)).map(|it| it.node);
+    let drained = drained.max_by_key(|node| node == client.node())?;
+    Some(Move { drained, next: status.in_use.remove(SERVICE)?.pop()? })
+}
+
 fn subscription_error(failure: Failure) -> Problem {
     Problem::new(Exit::Failed, format!("the subscription has ended: {}", failure.detail()))
         .hint("subscribe again; to avoid gaps, subscribe a mailbox: `qmesh mailbox set NAME --topic FILTER`")
@@ -230,7 +260,7 @@ fn describe_event(event: &Event, filter: &str) -> String {
             format!("subscribed to {filter}; not confirmed by {}", unconfirmed.join(", "))
         }
         Event::Missed(count) => format!("missed {count}"),
-        Event::Interrupted(node) => format!("{node} was unreachable: its messages may be missing"),
+        Event::Interrupted(node) => format!("{node} was unreachable or drained: messages may be missing"),
         Event::Subscribed { .. } | Event::Message { .. } => format!("subscribed to {filter}"),
     }
 }

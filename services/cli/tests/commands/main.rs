@@ -13,6 +13,7 @@ mod damage;
 mod demo;
 mod diagnostics;
 #[cfg(target_os = "linux")]
+mod drains;
 mod durability;
 mod endings;
 mod errors;

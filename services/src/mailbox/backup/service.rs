@@ -102,6 +102,9 @@ impl Instance {
             let snapshot = self.node.directory().snapshot();
             let names = snapshot.endpoints(mailbox::SERVICE).iter().map(|record| record.name.clone());
             let mut owners: Vec<_> = names.filter(|name| state.members.is_live(name)).collect();
+            if owners.iter().any(|name| !state.members.drained.contains(name)) {
+                owners.retain(|name| !state.members.drained.contains(name));
+            }
             owners.sort_unstable();
             let shared_store =
                 Some(state.store.as_ref().map(|store| store.id.to_string()).unwrap_or_default());

@@ -11,7 +11,7 @@ use qmesh::{
 use crate::{
     Content,
     mailbox::{
-        Delivery, Ending, MailboxError, Mailboxes, Message, Receive,
+        Delivery, Ending, MailboxError, Mailboxes, Message, Receive, SERVICE,
         access::Gateways,
         entry::ENTITY_HEADER,
         messages::{Fetched, Messages, MessagesContract, MessagesError, MessagesServer, Sent, lease_text},
@@ -110,6 +110,7 @@ impl Messages for Handler {
             biased;
             batch = Box::pin(client.lease(request, wait)) => batch?,
             () = cx.draining() => Vec::new(),
+            () = cx.node_ref().watch_drains(SERVICE).next_drain() => Vec::new(),
         };
         Ok(build_reply(cx, &mailbox, batch))
     }

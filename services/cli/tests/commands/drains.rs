@@ -1,0 +1,93 @@
+//! `qmesh drain` on nodes with mailboxes, topics and maps.
+
+use serde_json::Value;
+
+use crate::host::Host;
+
+/// Sends a message to each of six mailboxes through `north`. Returns how many that node stores.
+async fn send(host: &Host) -> usize {
+    let mut on_north = 0;
+    for mailbox in (0..6).map(|number| format!("cli/{number}")) {
+        let receipt = host.json(&["mailbox", "send", &mailbox, "hello", "--node", "north"]).await;
+        on_north += usize::from(receipt["node"] == "north");
+    }
+    on_north
+}
+
+/// Whether there are two instances, and both have mailboxes.
+fn are_spread(reports: &Value) -> bool {
+    (0..2).all(|index| reports[index]["mailboxes"][0]["messages"].as_u64() > Some(0))
+}
+
+async fn mailboxes_and_subscribers_move(store: &[&str]) {
+    let host = Host::new();
+    let serve = async |name| host.start(&[&["mailbox", "serve", "--name", name], store].concat()).await;
+    let (north, _south) = (serve("north").await, serve("south").await);
+    send(&host).await;
+    host.eventually(&["mailbox", "list"], are_spread).await;
+    let mut subscriber =
+        host.spawn(&["topic", "sub", "news", "--count", "1", "--node", "north", "-o", "json"]);
+    subscriber.wait_for_stdout("subscribed").await;
+
+    host.json(&["drain", "north"]).await;
+    assert_eq!(send(&host).await, 0);
+    host.json(&["backup", "monday", "--node", "north"]).await;
+    assert_eq!(host.json(&["mailbox", "import", "--check", "monday/mailboxes.jsonl"]).await["messages"], 12);
+    subscriber.wait_for_stdout("interrupted").await;
+    subscriber.wait_for_stdout("subscribed").await;
+    north.signal("TERM");
+    assert_eq!(north.exited().await, 0);
+    host.json(&["topic", "pub", "news", "moved"]).await;
+    subscriber.wait_for_stdout("moved").await;
+
+    let _north = serve("north").await;
+    host.eventually(&["mailbox", "list"], |reports| reports[1].is_object()).await;
+    assert_eq!(send(&host).await, 0);
+    host.json(&["undrain", "north"]).await;
+    host.eventually(&["mailbox", "list"], are_spread).await;
+    assert_eq!(host.json(&["mailbox", "export", "all.jsonl"]).await["messages"], 18);
+}
+
+#[tokio::test]
+async fn a_drain_moves_mailboxes_between_files() {
+    mailboxes_and_subscribers_move(&[]).await;
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL; .ci/run runs it"]
+async fn a_drain_moves_mailboxes_in_postgres() {
+    let database = qmesh_test_support::postgres::Server::start();
+    mailboxes_and_subscribers_move(&["--postgres", &database.url()]).await;
+}
+
+#[tokio::test]
+async fn the_last_instance_keeps_serving_its_mailboxes_and_the_drain_says_so() {
+    let host = Host::new();
+    let _north = host.start(&["mailbox", "serve", "--name", "north"]).await;
+    host.json(&["mailbox", "send", "bob", "hello"]).await;
+    let run = host.run(&["drain", "north", "--force", "--timeout", "1s"]).await;
+    assert!(run.code == 9 && run.stderr.contains("hand over: 1; no other instance"), "{run:?}");
+    host.json(&["mailbox", "send", "bob", "again"]).await;
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL; .ci/run runs it"]
+async fn replicas_of_maps_in_postgres_do_not_block_a_drain() {
+    let (host, database) = (Host::new(), qmesh_test_support::postgres::Server::start());
+    let serve =
+        async |name| host.start(&["map", "serve", "--name", name, "--postgres", &database.url()]).await;
+    let _nodes = (serve("north").await, serve("south").await);
+    // One of the two owns the map, and the other follows it.
+    for (drained, other) in [("north", "south"), ("south", "north")] {
+        let mut watch = host.spawn(&["map", "watch", "flags", "--node", other]);
+        watch.wait_for_stdout("current").await;
+        let is_everywhere = |nodes: &Value| nodes[1].is_string();
+        host.eventually(&["policy", "status"], |it| is_everywhere(&it["in_use"]["replica.MapOwner"])).await;
+        host.json(&["drain", drained]).await;
+        host.json(&["map", "set", "flags", drained, "1", "--node", other]).await;
+        watch.wait_for_stdout(drained).await;
+        watch.signal("INT");
+        watch.exited().await;
+        host.json(&["undrain", drained]).await;
+    }
+}
