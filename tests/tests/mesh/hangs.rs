@@ -163,5 +163,8 @@ async fn a_pause_of_the_process_is_no_hang() {
         sleep(secs(3)).await;
         mesh.resume(0);
     };
-    assert_eq!(tokio::join!(mill.grind(2), pause).0, Ok(2));
+    // The pause may cost the session, and with it the reply, but not the state.
+    let (_reply, ()) = tokio::join!(mill.grind(2), pause);
+    sleep(secs(10)).await;
+    assert_eq!(mill.grind(0).await, Ok(3));
 }

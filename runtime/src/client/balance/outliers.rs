@@ -22,7 +22,7 @@ use crate::policy::model::Ejection;
 /// An instance becomes a suspect after several failures in a row, or if half of the attempts in a window of this size fail.
 const WINDOW: u32 = 20;
 /// An instance also becomes a suspect after this many separate failures in 128 attempts, if its rate stands out.
-const SEPARATE_FAILURES_MIN: u32 = 5;
+const SEPARATE_FAILURES_MIN: u32 = 6;
 /// A failure rate stands out if it exceeds that of the healthy instances by this factor.
 const RATE_FACTOR_MIN: f64 = 1.5;
 /// The failure rate of the other instances is forgotten when they have had no call for this long.

@@ -75,7 +75,7 @@ async fn the_last_instance_keeps_serving_its_mailboxes_and_the_drain_says_so() {
 async fn replicas_of_maps_in_postgres_do_not_block_a_drain() {
     let (host, database) = (Host::new(), qmesh_test_support::postgres::Server::start());
     let serve =
-        async |name| host.start(&["map", "serve", "--name", name, "--postgres", &database.url()]).await;
+        async |name| host.start(&["map", "serve", "--name", name, "--state-store", &database.url()]).await;
     let _nodes = (serve("north").await, serve("south").await);
     // One of the two owns the map, and the other follows it.
     for (drained, other) in [("north", "south"), ("south", "north")] {

@@ -48,6 +48,8 @@ async fn a_good_canary_waits_for_traffic_and_then_gets_all_calls() {
 
     assert_eq!(finish(&fleet, CALLER).await.state, CanaryState::Promoted);
     assert_eq!(events(&fleet.mesh.node(CALLER), "canary_advanced").len(), 2);
+    // A cluster of failures would send some calls to the old version, for comparison.
+    fleet.set([NEW], HEALTHY);
     assert!(fleet.load(0, 8, 200).await.share(NEW) > 0.9);
 }
 
