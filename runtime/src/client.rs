@@ -7,7 +7,7 @@
 //! | Sending to another node | `outgoing_calls.rs`; with streams, `outgoing_stream_call.rs` |
 //! | Waiting for an endpoint, and failing over | `attempts.rs`, `reach.rs` |
 //! | Retry policy and hedging | `retry.rs`, `retry_budget.rs`, `hedge.rs` |
-//! | The mesh's traffic policy | `steering.rs`, `balance/split.rs` |
+//! | The mesh's traffic policy | `steering.rs`, `prepare.rs`, `balance/split.rs` |
 //! | Dialling a session | `node/peers/connection.rs`, `node/peers/dial.rs` |
 
 mod answer;
@@ -36,6 +36,7 @@ pub(crate) mod outgoing_calls;
 pub(crate) mod outgoing_stream_call;
 mod pending_calls;
 mod pinning;
+mod prepare;
 mod raw;
 mod reach;
 mod reference;
@@ -70,12 +71,13 @@ pub use local_call::Make;
 pub use monitor::Monitor;
 pub use one_way::OneWay;
 pub(crate) use options::CallOptions;
-pub(crate) use raw::{NamedStreamCall, NamedStreams, attempts_by_name, terms_by_name};
+pub(crate) use raw::{NamedStreamCall, NamedStreams, attempts_by_name};
 pub use raw::{RawClient, RawRequest};
 pub(crate) use remote::PeerEndpoint;
 pub(crate) use reply_timeout::ReplyTimeout;
 pub(crate) use route::{Route, RouteSpec};
 pub(crate) use routes::Routes;
+pub(crate) use steering::defaults_of;
 pub use stream_call::StreamCall;
 pub(crate) use stream_end::StreamEnd;
 
@@ -474,20 +476,16 @@ impl<C: Contract> Client<C> {
         }
     }
 
-    /// Like [`local_endpoint`](Self::local_endpoint), for a one-way send. A send stays local unless the
-    /// balancer ranks another instance in a better tier (priority class) than the local instance.
+    /// Whether the local endpoint has another version of the contract, and there are remote endpoints.
     #[inline]
-    fn local_for_send(table: &EndpointTable) -> Result<Option<Arc<Endpoint>>, Failure> {
-        if table.local.is_none() || table.avoids_local() { Ok(None) } else { Self::local_endpoint(table) }
+    fn skips_local(table: &EndpointTable) -> bool {
+        table.local.as_ref().is_some_and(|local| !local.serves::<C>() && !local.takes_bytes())
+            && table.remotes().next().is_some()
     }
 
     /// Creates the retry state for a call that has to wait for an endpoint or be retried.
     fn new_attempts(&self, terms: CallTerms) -> CallAttempts {
-        let skips_local = {
-            let table = self.route().table(self.node());
-            table.local.as_ref().is_some_and(|local| !local.takes_bytes())
-                && matches!(Self::local_endpoint(&table), Ok(None))
-        };
+        let skips_local = Self::skips_local(&self.route().table(self.node()));
         let attempts = CallAttempts::new(Arc::clone(self.node()), Arc::clone(self.route()), terms);
         if skips_local { attempts.remote_only() } else { attempts }
     }

@@ -95,7 +95,8 @@ impl Node {
         T::from_client(Client::named(Arc::clone(self.inner()), name))
     }
 
-    /// Returns the instances of the named service, ranked by health and distance, each with its own client.
+    /// Returns the instances of the named service, ranked by the traffic policy, health and distance, each with
+    /// its own client. Each call draws a version by its share, so ask again for each request.
     /// This is for proxies that apply their own criterion, such as open connections, or that need to know
     /// which instance they call.
     #[must_use]
@@ -148,8 +149,15 @@ impl Node {
         arguments: &Json,
         timeout: Duration,
     ) -> Result<Json, DynamicError<Json>> {
-        let call =
-            JsonCall { service, method, arguments, timeout, key: None, idempotency_key: None, version: None };
+        let call = JsonCall {
+            service,
+            method,
+            arguments,
+            timeout: Some(timeout),
+            key: None,
+            idempotency_key: None,
+            version: None,
+        };
         client::call_json(self.inner(), None, call, Trace::Undecided).await
     }
 

@@ -5,7 +5,7 @@
 
 mod acknowledgement;
 mod actor;
-mod admission;
+pub(crate) mod admission;
 mod argument_order;
 pub(crate) mod authorize;
 mod batch;

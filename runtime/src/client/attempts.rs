@@ -23,7 +23,6 @@ use crate::{
     },
     codec::Codec,
     node::{NodeInner, peers::peer::SessionHold},
-    policy::model::FaultOutcome,
     service::{
         Conditions, Endpoint, RawReply, Settled,
         negotiate::{self, NumberedMethod},
@@ -180,11 +179,6 @@ impl CallAttempts {
         }
     }
 
-    /// Drops the reply if the policy injects an unknown outcome. Only the caller's own code then retries.
-    fn unless_dropped(&self, reply: RawReply) -> Result<RawReply, Failure> {
-        self.terms.steering().and_then(|it| it.injected(FaultOutcome::Unknown)).map_or(Ok(reply), Err)
-    }
-
     /// Runs one attempt. Returns `None` if the call should be retried.
     async fn attempt(
         &mut self,
@@ -315,8 +309,7 @@ impl CallAttempts {
                 ReachedEndpoint::Local(local) => return self.call_local(&local, arguments).await.map(drop),
                 ReachedEndpoint::Remote { remote, channel } => (remote, channel),
             };
-            self.terms.set_destination(remote.name());
-            match self.send_on(&channel, head, arguments.in_codec(channel.codec())?).await {
+            match self.send_on(&remote, &channel, head, arguments.in_codec(channel.codec())?).await {
                 Err(failure) if failure.reason() != Reason::Overloaded => {
                     self.retry_after(&remote, failure)?
                 }
@@ -328,10 +321,13 @@ impl CallAttempts {
     /// Performs a one-way send on this channel, once the channel has capacity.
     pub(crate) async fn send_on(
         &self,
+        remote: &PeerEndpoint,
         channel: &ChannelCaller,
         head: &Head,
         arguments: &[u8],
     ) -> Result<(), Failure> {
+        self.terms.set_destination(remote.name());
+        self.count_send(remote)?;
         loop {
             match channel.try_send(self.terms.method, head, arguments, SendMode::Awaited) {
                 TrySend::Sent => return Ok(()),
@@ -353,16 +349,22 @@ impl CallAttempts {
         let method = self.terms.method;
         loop {
             let endpoint = self.reach(Purpose::Call).await?;
-            if let ReachedEndpoint::Remote { channel, .. } = &endpoint {
-                if channel.has_streams(method) {
+            let is_one_way = match &endpoint {
+                ReachedEndpoint::Remote { channel, .. } if channel.has_streams(method) => {
                     return Err(streams_required(&self.route.spec.methods[method].name));
                 }
-                if channel.is_one_way(method) {
-                    self.terms.expect_no_reply();
-                    let head = self.terms.one_way_head();
-                    self.send(&head, arguments).await?;
-                    return RawReply::of(self.route.spec.codec, &());
+                ReachedEndpoint::Remote { channel, .. } => channel.is_one_way(method),
+                ReachedEndpoint::Local(local) => self.local_method(local).is_ok_and(|it| it.method.one_way),
+            };
+            if is_one_way {
+                if let ReachedEndpoint::Remote { channel, .. } = &endpoint {
+                    channel.request_updates();
                 }
+                // Pick again, since a send neither probes an instance nor goes to a running canary.
+                self.terms.expect_no_reply();
+                let head = self.terms.one_way_head();
+                self.send(&head, arguments).await?;
+                return RawReply::of(self.route.spec.codec, &());
             }
             if let Some(reply) = self.attempt(endpoint, arguments, &answer::untyped).await? {
                 return self.unless_dropped(reply);

@@ -27,7 +27,7 @@ pub(crate) use self::{
     instance::Instance,
     latency::{MethodSlot, STALL_MIN},
     pool::{Member, MemberEndpoint, PickRequest, Pool, RankedMember},
-    split::{Placement, Split},
+    split::{Group, Placement, Split},
     ticket::{AnswerKind, Basis, CountedCall, StreamTicket, Ticket},
     tier::Tier,
 };

@@ -129,7 +129,8 @@ where
             return State::failed(node.stopped_failure());
         }
         let (table, Invocation { method, options, .. }) = (client.route().table(node), &self.invocation);
-        let mut terms = match options.call_terms(*method, node.config(), table.policy_of(*method), now) {
+        let mut terms = match options.call_terms(*method, node, client.route(), table.policy_of(*method), now)
+        {
             Ok(terms) => terms,
             Err(failure) => return State::failed(failure),
         };
@@ -167,7 +168,8 @@ where
         // the key may move to another node.
         } else if let Some(local) = local.filter(|_| terms.key().is_none()) {
             let call = LocalCall::<C, A, R> { local, arguments, make: self.make };
-            return State::Boxed(call.start(client, self.forms, terms, now));
+            let has_retries = options.retries.or_else(|| terms.steering()?.retries()) > Some(0);
+            return State::Boxed(call.start(client, self.forms, terms, has_retries, now));
         }
         self.enter_retry_loop(client.new_attempts(terms).starting_at(table.endpoint(&picked)), &arguments)
     }
@@ -230,15 +232,17 @@ where
         caller: &Waker,
     ) -> State<A, R> {
         let (make, forms) = (self.make, self.forms);
-        if let Some(endpoint) = pinning.try_endpoint()
+        if !terms.steering().is_some_and(|steering| steering.needs_retry_loop())
+            && let Some(endpoint) = pinning.try_endpoint()
             && let Some(ReachedEndpoint::Remote { remote, channel }) = &*endpoint
         {
             return self.send_to(OpenEndpoint { remote, channel }, arguments, terms, now, caller);
         }
         let (pinning, mut attempts) = (Arc::clone(pinning), self.invocation.client.new_attempts(terms));
         State::Boxed(Box::pin(async move {
+            let dropped = attempts.dropped_reply();
             // The client's next call waits until `turn` is dropped.
-            match pinning.wait_for_turn(&mut attempts).await? {
+            let answer = match pinning.wait_for_turn(&mut attempts).await? {
                 PinnedTurn { turn, endpoint: ReachedEndpoint::Local(local) } if !local.takes_bytes() => {
                     let local = typed::<C>(local)?;
                     local.inbox.admit(attempts.deadline(), Instant::now()).await?;
@@ -253,7 +257,8 @@ where
                     let raw = turn.call_encoded(attempts, encoded, &classify).await?;
                     decode::<R>(forms, codec, &raw)
                 }
-            }
+            };
+            dropped.map_or(answer, Err)
         }))
     }
 }

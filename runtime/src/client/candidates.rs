@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use crate::{
     client::{
         Route,
-        balance::{CountedCall, MethodSlot, PickRequest, Tier},
+        balance::{CountedCall, Group, MethodSlot, PickRequest, Placement, Tier},
         selection::Selection,
     },
     node::NodeInner,
@@ -22,8 +22,11 @@ pub struct Candidate<T> {
     pub node: Arc<NodeRecord>,
     /// The balancer's rank; lower is better. A failing instance that is due for a probe (a test call) comes
     /// first, then healthy near instances, then far ones, and finally ejected or unreachable ones. Only the
-    /// order of the values is meaningful.
+    /// order of the values is meaningful. The version that was drawn ranks before all others.
     pub rank: u32,
+    /// The instance's weight under the traffic policy. With 0, it should only get calls that no other instance
+    /// can serve: it may be drained, or a canary that was not drawn.
+    pub weight: u32,
     /// A client for only this instance. Its failures count towards outlier ejection.
     pub client: T,
 }
@@ -34,20 +37,27 @@ pub(super) fn list<T>(node: &NodeInner, route: &Route, client: impl Fn(Selection
     let call = Some(CountedCall { slot: MethodSlot::default(), now: Instant::now() });
     let request = PickRequest { call, ..PickRequest::default() };
     let ranked_members = table.pool.as_ref().map(|pool| pool.ranked_members(&request)).unwrap_or_default();
+    let (drawn, in_force) = (table.pool.as_ref().and_then(|pool| pool.draw_group(&request)), node.policy());
     let candidate = |record: &Arc<NodeRecord>| {
-        let node = Arc::clone(record);
-        match ranked_members.iter().find(|one| one.member.instance.node() == record.id) {
-            Some(one) => Candidate {
-                rank: one.tier as u32 * 2 + u32::from(one.is_far),
-                client: client(Selection::Chosen(Arc::clone(&one.member.instance))),
-                node,
-            },
-            None => Candidate {
-                rank: Tier::ZeroWeight as u32 * 2,
-                client: client(Selection::Node(Arc::clone(record))),
-                node,
-            },
-        }
+        let is_routed = if record.id == node.id() {
+            table.local.is_some()
+        } else {
+            table.remotes().any(|it| it.node() == record.id)
+        };
+        let place = Placement::by_policy(&in_force, record, &route.spec.service).filter(|_| is_routed);
+        // Other stable versions are the fallback, but a canary gets no more than its share.
+        let (precedence, weight) = match place {
+            Some(place) if drawn.is_none_or(|group| group == place.group) => (0, place.weight),
+            Some(place) if place.group != Group::Canary => (1, place.weight),
+            _ => (2, 0),
+        };
+        let (tier, is_far, selection) =
+            match ranked_members.iter().find(|one| one.member.instance.node() == record.id) {
+                Some(one) => (one.tier, one.is_far, Selection::Chosen(Arc::clone(&one.member.instance))),
+                None => (Tier::ZeroWeight, false, Selection::Node(Arc::clone(record))),
+            };
+        let rank = (precedence * (Tier::Lost as u32 + 1) + tier as u32) * 2 + u32::from(is_far);
+        Candidate { node: Arc::clone(record), rank, weight, client: client(selection) }
     };
     snapshot.endpoints(&route.spec.service).iter().map(candidate).collect()
 }

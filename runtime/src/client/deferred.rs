@@ -1,6 +1,6 @@
 //! Calls that are stored, and made later by any node.
 
-use std::{collections::BTreeMap, fmt, sync::Arc};
+use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -17,6 +17,7 @@ use crate::{
     node::NodeInner,
     service::{Contract, RawReply},
     telemetry::TraceParent,
+    time::duration::millis,
     wire::{frame::status, messages::OpenMethod, notes},
 };
 
@@ -35,6 +36,12 @@ pub(crate) struct DeferredCall {
     arguments: Bytes,
     metadata: BTreeMap<String, String>,
     traceparent: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    timeout_ms: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    retries: Option<u32>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    fails_fast: bool,
 }
 
 /// Makes deferred calls, and keeps their channels open.
@@ -61,16 +68,21 @@ impl DeferredCall {
                 format!("it has {} bytes; the limit is {}", arguments.len(), limits.message_bytes_max);
             return Err(Failure::not_sent(Reason::TooLarge, detail));
         }
-        let (method, metadata) = (&C::METHODS[*method], options.labels.metadata());
+        // No `..`, so that a new option has to be considered here.
+        let CallOptions { timeout, retries, fails_fast, ref labels, trace: _, watched: _ } = *options;
+        let (method, metadata) = (&C::METHODS[*method], labels.metadata());
         Ok(Self {
             service: Arc::clone(client.service_name()),
             method: method.name.to_owned(),
             signature: method.to_string(),
-            key: options.labels.key().map(|key| Arc::clone(key.text())),
+            key: labels.key().map(|key| Arc::clone(key.text())),
             is_protobuf,
             arguments: arguments.into(),
             metadata: metadata.map(|it| it.as_ref().clone().into_entries()).unwrap_or_default(),
             traceparent: options.trace().w3c_headers().0,
+            timeout_ms: timeout.map(|timeout| millis(timeout).max(1)),
+            retries,
+            fails_fast,
         })
     }
 
@@ -108,7 +120,13 @@ impl DeferredCalls {
             None => route,
         };
         let trace = TraceParent::from(call.traceparent.as_ref()).into_trace();
-        let mut options = CallOptions { trace, ..CallOptions::of(&route.selection) };
+        let mut options = CallOptions {
+            trace,
+            timeout: call.timeout_ms.map(Duration::from_millis),
+            retries: call.retries,
+            fails_fast: call.fails_fast,
+            ..CallOptions::of(&route.selection)
+        };
         options.labels.request_response_metadata();
         for (key, value) in call.metadata.iter().map(|(key, value)| (&**key, &**value)).chain([added]) {
             options.set_metadata(key, value);
@@ -126,5 +144,23 @@ impl fmt::Display for DeferredCall {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.service, self.method)?;
         self.key.as_ref().map_or(Ok(()), |key| write!(f, " for {key:?}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stored_call_opens_with_and_without_its_options() {
+        let fields = b"\xa7service\xa3a.A\xa6method\xa1m\xa9signature\xa3m()\xa3key\xc0\xabis_protobuf\xc2\
+            \xa9arguments\xc4\x01\x90\xa8metadata\x80\xabtraceparent\xc0";
+        let options = b"\xaatimeout_ms\x64\xa7retries\x02\xaafails_fast\xc3";
+        let open = |parts: &[&[u8]]| {
+            let call: DeferredCall = Codec::MessagePack.decode(&parts.concat()).unwrap();
+            (call.timeout_ms, call.retries, call.fails_fast)
+        };
+        assert_eq!(open(&[b"\x88", fields]), (None, None, false));
+        assert_eq!(open(&[b"\x8b", fields, options]), (Some(100), Some(2), true));
     }
 }

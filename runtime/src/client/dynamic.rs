@@ -16,14 +16,16 @@ use crate::{
         CallOptions, Route,
         answer::unreadable,
         attempts::StreamEndpoint,
-        raw::{self, ReplyWithStream, attempts_by_name, route_to_method, terms_by_name},
+        raw::{self, ReplyWithStream, attempts_by_name, route_to_method},
         selection::Selection,
+        steering::defaults_of,
     },
     codec::{Codec, Json},
     node::NodeInner,
     policy::VERSION_KEY,
     report::MethodInfo,
     telemetry::{MethodName, Trace},
+    time::duration::millis,
     wire::{frame::status, messages::OpenedMethod, methods, notes},
 };
 
@@ -54,16 +56,14 @@ pub(crate) async fn methods(
     let endpoint = match node.service(service) {
         Some(local) => StreamEndpoint::Local(local),
         // Wait for an endpoint. It may be local, because the service may start on this node during the wait.
-        None => {
-            let terms = terms_by_name(node, timeout)?;
-            attempts_by_name(node, None, service, Vec::new(), None, terms).reach_for_streams().await?
-        }
+        None => attempts_by_name(node, None, service, Vec::new(), None, timeout)?.reach_for_streams().await?,
     };
     let described: Vec<_> = match endpoint {
         StreamEndpoint::Local(local) => local.methods().iter().map(methods::describe).collect(),
         StreamEndpoint::Remote(channel) => channel.open.opened.methods,
     };
     let info = |method: OpenedMethod| MethodInfo {
+        timeout_ms: defaults_of(&node.policy(), service, &method.name).timeout.map(|it| millis(it.value)),
         service: service.to_owned(),
         name: method.name,
         signature: method.signature,
@@ -81,7 +81,7 @@ pub(crate) struct JsonCall<'a> {
     pub(crate) service: &'a str,
     pub(crate) method: &'a str,
     pub(crate) arguments: &'a Json,
-    pub(crate) timeout: Duration,
+    pub(crate) timeout: Option<Duration>,
     /// The routing key.
     pub(crate) key: Option<&'a str>,
     pub(crate) idempotency_key: Option<&'a str>,
@@ -107,12 +107,12 @@ pub(crate) async fn call_json(
         None => full_route,
     };
     let mut options =
-        CallOptions { timeout: Some(call.timeout), trace: parent, ..CallOptions::of(&route.selection) };
+        CallOptions { timeout: call.timeout, trace: parent, ..CallOptions::of(&route.selection) };
     if let Some(key) = call.idempotency_key {
         options.set_metadata(IDEMPOTENCY_KEY, key);
     }
     if let Some(version) = call.version {
-        // A call to a service that the policy does not name is never checked for the entry.
+        // Unlike a header, this option is meant for one service, so it is refused even with a single version.
         if !node.policy().policy.services.contains_key(call.service) {
             return Err(super::steering::not_a_tester(None).into());
         }

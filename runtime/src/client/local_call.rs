@@ -1,7 +1,8 @@
 //! A typed call to the local endpoint. The arguments are moved, not encoded.
 //!
 //! Moved arguments cannot be resent, so a call that may fail over to another instance keeps an encoded copy.
-//! The copy is skipped if the method is so quick that encoding would add noticeable overhead.
+//! The copy is skipped if the method is so quick that encoding would add noticeable overhead, unless the caller
+//! or the policy has set retries.
 
 use std::{future, pin::pin, sync::Arc};
 
@@ -48,23 +49,26 @@ where
         client: &Client<C>,
         forms: Forms<R>,
         terms: CallTerms,
+        has_retries: bool,
         now: Instant,
     ) -> BoxFuture<'static, CallResult<R>> {
-        if !Self::needs_copy(&terms) && self.local.inbox.admit_now(1) {
+        if !Self::needs_copy(&terms, has_retries) && self.local.inbox.admit_now(1) {
             return match self.attempt_once(client.node(), terms, now) {
                 Ok(answer) => Box::pin(answer),
                 Err(failure) => Box::pin(future::ready(Err(failure))),
             };
         }
-        Box::pin(self.call_with_failover(client.new_attempts(terms).remote_only(), forms, now))
+        Box::pin(self.call_with_failover(client.new_attempts(terms).remote_only(), forms, has_retries, now))
     }
 
     /// Whether to keep an encoded copy of the arguments, so that the call can fail over. The ticket is the
     /// balancer's record of the attempt.
     #[inline]
-    fn needs_copy(terms: &CallTerms) -> bool {
+    fn needs_copy(terms: &CallTerms, has_retries: bool) -> bool {
         terms.ticket().is_some_and(|ticket| {
-            ticket.is_probe() || (C::METHODS[terms.method].idempotent && !ticket.is_quick_and_healthy())
+            has_retries
+                || ticket.is_probe()
+                || (C::METHODS[terms.method].idempotent && !ticket.is_quick_and_healthy())
         })
     }
 
@@ -72,6 +76,7 @@ where
         self,
         mut attempts: CallAttempts,
         forms: Forms<R>,
+        has_retries: bool,
         now: Instant,
     ) -> CallResult<R> {
         let (node, codec) = (Arc::clone(&attempts.node), attempts.route.spec.codec);
@@ -85,7 +90,7 @@ where
             }
             EncodedArguments::new(codec, &self.arguments)?
         } else {
-            let needs_copy = has_others && Self::needs_copy(&attempts.terms);
+            let needs_copy = has_others && Self::needs_copy(&attempts.terms, has_retries);
             // Without a copy, make a single attempt. This also covers arguments that cannot be encoded, which
             // can still be moved.
             let Some(Ok(mut copy)) = needs_copy.then(|| EncodedArguments::new(codec, &self.arguments)) else {

@@ -22,7 +22,9 @@ use crate::{
         local_call::typed,
         outgoing_calls::{ChannelCaller, SendMode, TrySend},
         pinning::{PinnedTurn, Pinning, in_turn},
+        reach::reach_now,
         setters::setters,
+        table::PickedEndpoint,
     },
     codec::Role,
     service::{Conditions, Contract, Endpoint, Envelope, LayeredSend, negotiate, one_way_timed_out},
@@ -92,9 +94,9 @@ where
     /// a connection.
     ///
     /// # Errors
-    /// The send was *not sent*. The reason is [`Reason::Overloaded`] if there is no slot, or
+    /// The send did not run. The reason is [`Reason::Overloaded`] if there is no slot or a rate limit is reached, or
     /// [`Reason::Unreachable`] if no endpoint is connected yet; await a first send to connect. Any other
-    /// reason is permanent.
+    /// reason is permanent, unless the policy injects it.
     pub fn try_send(mut self) -> Result<(), Failure> {
         self.record();
         let sent = self.try_send_now();
@@ -129,12 +131,12 @@ where
                 || Err(Failure::not_sent(Reason::Overloaded, "a layer of the client is not ready"));
             return sending.now_or_never().unwrap_or_else(|| result.get().cloned().unwrap_or_else(not_ready));
         }
-        match self.send_now(&arguments, SendMode::Tried) {
-            Ok(SendNow::Sent) => Ok(()),
-            Ok(SendNow::Full) => Err(queue_full()),
-            Ok(SendNow::Failed(failure)) if failure.reason() != Reason::ConnectionLost => Err(failure),
-            Ok(SendNow::NotReady | SendNow::Failed(_)) => self.send_local_now(arguments),
-            Err(failure) => Err(failure),
+        let mut picked = None;
+        match self.send_now(&arguments, SendMode::Tried, &mut picked)? {
+            SendNow::Sent => Ok(()),
+            SendNow::Full => Err(queue_full()),
+            SendNow::Failed(failure) if failure.reason() != Reason::ConnectionLost => Err(failure),
+            SendNow::NotReady | SendNow::Failed(_) => self.send_to_ready(arguments, picked),
         }
     }
 
@@ -164,9 +166,15 @@ where
         })
     }
 
-    /// Sends to the endpoint on this node, without waiting.
-    fn send_local_now(&self, arguments: A) -> Result<(), Failure> {
-        let Invocation { client, options, .. } = &self.invocation;
+    /// The rest of a `try_send` that is local, is steered by the policy, or has picked a closed channel.
+    fn send_to_ready(&self, arguments: A, picked: Option<PickedEndpoint>) -> Result<(), Failure> {
+        let Invocation { client, method, options, .. } = &self.invocation;
+        let (node, mut steered) = (client.node(), None);
+        if self.is_steered() {
+            steered
+                .insert(client.new_attempts(options.terms_on(node, client.route(), *method)?))
+                .prepare_now()?;
+        }
         let not_ready = || {
             // If the client was created from a reference, `referred` returns the reference's target.
             let end =
@@ -176,18 +184,33 @@ where
         let head = options.one_way_head(client.node().config())?;
         // Held until the send is queued, so that the sends of a pinned client keep their order.
         let pinned = client.pinning().map(|pinning| pinning.try_endpoint());
-        let table = client.route().table(client.node());
-        let local = match (pinned.as_ref().map(Option::as_deref), &table.local) {
-            (None, Some(local)) | (Some(Some(Some(ReachedEndpoint::Local(local)))), _)
-                if local.takes_bytes() =>
-            {
-                return self.send_encoded_now(local, &arguments, head);
+        let endpoint = match (&pinned, picked) {
+            (Some(pinned), _) => pinned.as_deref().cloned().flatten(),
+            (None, Some(PickedEndpoint::Local(local))) => Some(ReachedEndpoint::Local(local)),
+            (None, picked) => {
+                let route = steered.as_ref().map_or_else(|| client.route(), |attempts| &attempts.route);
+                reach_now(node, route, *method, picked, Client::<C>::skips_local(&route.table(node)))
             }
-            (None, _) => Client::<C>::local_for_send(&table)?,
-            (Some(Some(Some(ReachedEndpoint::Local(local)))), _) => Some(typed::<C>(Arc::clone(local))?),
-            (Some(_), _) => None,
         };
-        let local = local.ok_or_else(not_ready)?;
+        let endpoint = endpoint.ok_or_else(not_ready)?;
+        if let Some(attempts) = &steered {
+            attempts.check_version(endpoint.remote())?;
+            endpoint.remote().map_or(Ok(()), |remote| attempts.count_send(remote))?;
+        }
+        let local = match endpoint {
+            ReachedEndpoint::Local(local) if local.takes_bytes() => {
+                return self.send_encoded_now(&local, &arguments, head);
+            }
+            ReachedEndpoint::Local(local) => typed::<C>(local)?,
+            ReachedEndpoint::Remote { remote, channel } => {
+                return match self.send_on(&remote, &channel, &arguments, SendMode::Tried)? {
+                    SendNow::Sent => Ok(()),
+                    SendNow::Full => Err(queue_full()),
+                    SendNow::Failed(failure) if failure.reason() != Reason::ConnectionLost => Err(failure),
+                    SendNow::NotReady | SendNow::Failed(_) => Err(not_ready()),
+                };
+            }
+        };
         options.set_destination(client.node().name());
         if !local.inbox.try_admit(1) {
             let is_revoked = local.core.callback.is_some() && local.inbox.is_closed();
@@ -223,13 +246,13 @@ where
     /// key and trace) has the default value. Returns whether it succeeded; if not,
     /// [`send_now`](Self::send_now) handles the send.
     #[inline]
-    fn send_fast_path(&self, arguments: &A) -> bool {
+    fn send_fast_path(&self, arguments: &A, picked: &mut Option<PickedEndpoint>) -> bool {
         let Invocation { client, method, options, .. } = &self.invocation;
         let node = client.node();
         if client.has_layers() || !options.is_default_send(node.config()) || node.has_ended() {
             return false;
         }
-        let sent = self.with_open_channel(|_, channel| {
+        let sent = self.with_open_channel(picked, |_, channel| {
             let send = |encoded: &[u8]| channel.send_fast_path(*method, encoded);
             channel.codec().encode_in_scratch(arguments, Role::Arguments, send).is_ok_and(|is_sent| is_sent)
         });
@@ -237,22 +260,45 @@ where
     }
 
     /// Sends on an open channel to another node, if the channel has capacity.
-    fn send_now(&self, arguments: &A, mode: SendMode) -> Result<SendNow, Failure> {
+    fn send_now(
+        &self,
+        arguments: &A,
+        mode: SendMode,
+        picked: &mut Option<PickedEndpoint>,
+    ) -> Result<SendNow, Failure> {
         let node = self.invocation.client.node();
         if node.has_ended() {
             return Err(node.stopped_failure());
         }
-        let sent = self.with_open_channel(|remote, channel| {
-            self.invocation.options.set_destination(remote.name());
-            self.send_on(channel, arguments, mode)
-        });
+        let sent =
+            self.with_open_channel(picked, |remote, channel| self.send_on(remote, channel, arguments, mode));
+        if let Some(Ok(SendNow::Failed(_))) = sent {
+            *picked = None;
+        }
         sent.unwrap_or(Ok(SendNow::NotReady))
+    }
+
+    /// Whether the policy has to see the send before an endpoint is picked.
+    #[inline]
+    fn is_steered(&self) -> bool {
+        let Invocation { client, options, .. } = &self.invocation;
+        options.chooses_version() || client.route().steers_sends(client.node())
     }
 
     /// Picks the endpoint, and passes it to `send` if it is remote and its channel is open. A pinned client's
     /// other calls wait until `send` returns.
+    ///
+    /// `picked` keeps the choice for the slower paths. If they picked again, instances with an open or idle
+    /// channel would get more than their share.
     #[inline]
-    fn with_open_channel<T>(&self, send: impl FnOnce(&PeerEndpoint, &ChannelCaller) -> T) -> Option<T> {
+    fn with_open_channel<T>(
+        &self,
+        picked: &mut Option<PickedEndpoint>,
+        send: impl FnOnce(&PeerEndpoint, &ChannelCaller) -> T,
+    ) -> Option<T> {
+        if picked.is_some() || self.is_steered() {
+            return None;
+        }
         let client = &self.invocation.client;
         let (pinned, table);
         let (remote, channel) = if let Some(pinning) = client.pinning() {
@@ -261,16 +307,24 @@ where
             (remote, channel)
         } else {
             table = client.route().table(client.node());
-            if !matches!(Client::<C>::local_for_send(&table), Ok(None)) {
-                return None;
+            let choice = table.pick_for_send(Client::<C>::skips_local(&table))?;
+            let open = choice.remote.and_then(|target| Some((&target.remote, target.channel()?)));
+            if open.is_none() || !table.is_uniform() {
+                *picked = table.endpoint(&choice);
             }
-            let target = table.pick_remote()?;
-            (&target.remote, target.channel()?)
+            open?
         };
         Some(send(remote, channel))
     }
 
-    fn send_on(&self, channel: &ChannelCaller, arguments: &A, mode: SendMode) -> Result<SendNow, Failure> {
+    fn send_on(
+        &self,
+        remote: &PeerEndpoint,
+        channel: &ChannelCaller,
+        arguments: &A,
+        mode: SendMode,
+    ) -> Result<SendNow, Failure> {
+        self.invocation.options.set_destination(remote.name());
         let head = self.invocation.options.one_way_head(self.invocation.client.node().config())?;
         let send = |encoded: &[u8]| channel.try_send(self.invocation.method, &head, encoded, mode);
         Ok(match channel.codec().encode_in_scratch(arguments, Role::Arguments, send)? {
@@ -294,16 +348,24 @@ where
     }
 
     /// Starts a send that could not complete immediately. Returns a future for any remaining work.
-    fn start(&mut self, arguments: A) -> Result<Option<BoxFuture<'static, Result<(), Failure>>>, Failure> {
+    fn start(
+        &mut self,
+        arguments: A,
+        picked: Option<PickedEndpoint>,
+    ) -> Result<Option<BoxFuture<'static, Result<(), Failure>>>, Failure> {
         let now = Instant::now();
         self.invocation.started_at = Some(now);
         let client = &self.invocation.client;
         let node = client.node();
-        let terms = self.invocation.options.call_terms(self.invocation.method, node.config(), None, now)?;
+        let (table, method) = (client.route().table(node), self.invocation.method);
+        let terms =
+            self.invocation.options.call_terms(method, node, client.route(), table.policy_of(method), now)?;
+        let is_direct = !terms.steering().is_some_and(|steering| steering.needs_retry_loop());
         let head = self.invocation.options.one_way_head(node.config())?;
         let deadline = terms.deadline();
         // Without layers, a send is queued before the lock on the pinned endpoint is released.
-        if let Some(pinned) = client.pinning().and_then(|pinning| pinning.try_endpoint())
+        if is_direct
+            && let Some(pinned) = client.pinning().and_then(|pinning| pinning.try_endpoint())
             && let Some(ReachedEndpoint::Local(local)) = &*pinned
             && local.serves::<C>()
             && !local.has_layers()
@@ -312,13 +374,21 @@ where
             self.invocation.options.set_destination(node.name());
             return self.queue_local(local, arguments, head, now).map(|_no_layers| None);
         }
-        let mut attempts = client.new_attempts(terms);
         if let Some(pinning) = client.pinning() {
-            return Ok(Some(self.start_pinned(Arc::clone(pinning), arguments, attempts, head)));
+            return Ok(Some(self.start_pinned(
+                Arc::clone(pinning),
+                arguments,
+                client.new_attempts(terms),
+                head,
+            )));
         }
-        if let Some(local) = Client::<C>::local_for_send(&client.route().table(node))? {
-            return self.start_local(local, arguments, deadline, head);
-        }
+        let pick = || table.endpoint(&table.pick_for_send(Client::<C>::skips_local(&table))?);
+        let mut attempts = match is_direct.then(|| picked.or_else(pick)).flatten() {
+            Some(PickedEndpoint::Local(local)) if !local.takes_bytes() => {
+                return self.start_local(typed::<C>(local)?, arguments, deadline, head);
+            }
+            picked => client.new_attempts(terms).starting_at(picked),
+        };
         let mut encoded = EncodedArguments::new(client.route().spec.codec, &arguments)?;
         Ok(Some(Box::pin(async move { attempts.send(&head, &mut encoded).await })))
     }
@@ -349,8 +419,7 @@ where
                 }
                 ReachedEndpoint::Remote { remote, channel } => {
                     let encoded = channel.codec().encode_arguments(&arguments)?;
-                    attempts.terms.set_destination(remote.name());
-                    let sent = attempts.send_on(&channel, &head, &encoded).await;
+                    let sent = attempts.send_on(&remote, &channel, &head, &encoded).await;
                     sent.map_err(|failure| failure.at(remote.name()))
                 }
             }
@@ -415,13 +484,14 @@ where
             return Poll::Ready(this.end(Err(failure)));
         }
         this.record();
+        let mut picked = None;
         if let SendState::New(arguments) = &this.state
-            && this.send_fast_path(arguments)
+            && this.send_fast_path(arguments, &mut picked)
         {
             this.state = SendState::Done;
             return Poll::Ready(this.end(Ok(())));
         }
-        this.poll_slow_path(cx)
+        this.poll_slow_path(picked, cx)
     }
 }
 
@@ -431,7 +501,11 @@ where
 {
     /// Slow path, for a send that has a non-default `Head`, goes through layers, is local, or has to wait.
     #[inline(never)]
-    fn poll_slow_path(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Failure>> {
+    fn poll_slow_path(
+        &mut self,
+        mut picked: Option<PickedEndpoint>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<(), Failure>> {
         if self.invocation.client.has_layers()
             && let SendState::New(_) = self.state
             && let SendState::New(arguments) = std::mem::replace(&mut self.state, SendState::Done)
@@ -439,7 +513,7 @@ where
             self.state = SendState::Boxed(self.through_layers(arguments, |below| below));
         }
         if let SendState::New(arguments) = &self.state {
-            match self.send_now(arguments, SendMode::Awaited) {
+            match self.send_now(arguments, SendMode::Awaited, &mut picked) {
                 Ok(SendNow::Full | SendNow::NotReady | SendNow::Failed(_)) => {}
                 sent => {
                     self.state = SendState::Done;
@@ -450,7 +524,7 @@ where
         if let SendState::New(_) = self.state
             && let SendState::New(arguments) = std::mem::replace(&mut self.state, SendState::Done)
         {
-            match self.start(arguments) {
+            match self.start(arguments, picked) {
                 Ok(None) => return Poll::Ready(self.end(Ok(()))),
                 Ok(Some(sending)) => self.state = SendState::Boxed(sending),
                 Err(failure) => return Poll::Ready(self.end(Err(failure))),

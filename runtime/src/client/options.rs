@@ -15,12 +15,12 @@ use crate::{
         balance::{AnswerKind, CountedCall, Ticket},
         outgoing_calls::{AttemptResult, ChannelCaller, InFlight, Outbound},
         selection::Selection,
-        steering::{MethodPolicy, Steering},
+        steering::{self, MethodPolicy, Steering},
         table::Picked,
     },
     config::Config,
     node::NodeInner,
-    policy::model::Defaults,
+    policy::{VERSION_KEY, model::Defaults},
     service::RawReply,
     telemetry::{Attempt, Status, Trace, TracedAttempt, WatchedCall, names},
     wire::{frame::status, head::Head},
@@ -113,14 +113,18 @@ impl CallOptions {
     pub(crate) fn call_terms(
         &self,
         method: usize,
-        config: &Config,
+        node: &NodeInner,
+        route: &Route,
         policy: Option<&Arc<MethodPolicy>>,
         now: Instant,
     ) -> Result<CallTerms, Failure> {
+        let config = node.config();
         self.labels.check(config.limits.metadata_bytes_max)?;
         let (mut timeout, mut retries, mut steering) = (self.timeout, self.retries, None);
         if let Some(policy) = policy {
             (timeout, retries, steering) = self.steered(policy)?;
+        } else if self.chooses_version() {
+            steering::check_single_version(&node.snapshot(), &route.spec.service)?;
         }
         let mut limits = Terms::begin(config, timeout, retries, now)?;
         limits.fails_fast = self.fails_fast;
@@ -137,7 +141,12 @@ impl CallOptions {
         route: &Route,
         method: usize,
     ) -> Result<CallTerms, Failure> {
-        self.call_terms(method, node.config(), route.table(node).policy_of(method), Instant::now())
+        self.call_terms(method, node, route, route.table(node).policy_of(method), Instant::now())
+    }
+
+    #[inline]
+    pub(super) fn chooses_version(&self) -> bool {
+        self.labels.metadata().is_some_and(|metadata| metadata.get(VERSION_KEY).is_some())
     }
 
     /// Returns the timeout and retries with the policy's defaults, and the policy's other decisions.
@@ -293,12 +302,10 @@ impl CallTerms {
         }
     }
 
-    /// Drops the records of the next attempt, which turns out to be a one-way send.
+    /// Drops the records of the next attempt, whose reply, if any, will not pass through here.
     pub(crate) fn expect_no_reply(&mut self) {
         self.attempt.ticket = None;
-        if let Some(first) =
-            self.extras.as_mut().and_then(|extras| extras.steering.take()).and_then(|steering| steering.first)
-        {
+        if let Some(first) = self.steering_mut().and_then(|steering| steering.first.take()) {
             first.discard();
         }
     }

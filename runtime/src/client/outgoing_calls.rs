@@ -214,6 +214,18 @@ impl ChannelCaller {
         });
     }
 
+    /// Sends a frame without effect on a channel that may stay unused. The service reports changed permissions
+    /// only after the first frame.
+    pub(crate) fn request_updates(&self) {
+        if self.outbox.written() == 0 {
+            self.outbox.with(|queued, pending| {
+                if pending.is_empty() {
+                    cancel(queued, pending.next_id());
+                }
+            });
+        }
+    }
+
     /// The codec of arguments and replies.
     #[inline]
     pub(crate) const fn codec(&self) -> Codec {

@@ -104,6 +104,7 @@ impl Pinning {
         {
             return Err(end);
         }
+        attempts.prepare().await?;
         let endpoint = match self.with_endpoint(|known| known.clone()).await {
             None => attempts.reach_endpoint().await?,
             Some(ReachedEndpoint::Local(local)) if local.is_closed() => {
@@ -120,6 +121,7 @@ impl Pinning {
             ReachedEndpoint::Remote { channel, .. } => channel.report_pinning(),
         }
         self.with_endpoint(|known| *known = Some(endpoint.clone())).await;
+        attempts.check_version(endpoint.remote())?;
         Ok(PinnedTurn { turn, endpoint })
     }
 }
@@ -215,6 +217,13 @@ impl Drop for QueuedCall {
 }
 
 impl ReachedEndpoint {
+    pub(super) fn remote(&self) -> Option<&PeerEndpoint> {
+        match self {
+            Self::Local(_) => None,
+            Self::Remote { remote, .. } => Some(remote),
+        }
+    }
+
     #[inline]
     fn is_open(&self) -> bool {
         match self {

@@ -10,7 +10,7 @@ mod streams;
 pub use self::client::{RawClient, RawRequest};
 pub(crate) use self::{
     call::{StreamingCall, call, call_with_streams},
-    method_routes::{MethodRoutes, attempts_by_name, route_to_method, route_to_signature, terms_by_name},
+    method_routes::{MethodRoutes, attempts_by_name, route_to_method, route_to_signature},
     record::names,
     streams::{NamedStreamCall, NamedStreams, ReplyWithStream, run_local},
 };

@@ -3,17 +3,15 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, timeout};
 
 use crate::{
     call::{Failure, Reason},
     client::{
-        PeerEndpoint,
+        PeerEndpoint, Route,
         attempts::{CallAttempts, DedicatedChannel, Purpose, ReachedEndpoint, StreamEndpoint},
         balance::{CountedCall, PickRequest, STALL_MIN, Tier},
         open,
-        selection::Selection,
-        steering::Preparation,
         table::PickedEndpoint,
     },
     node::NodeInner,
@@ -61,6 +59,18 @@ impl CallAttempts {
                 Err(failure) => self.retry_after(&remote, failure)?,
             }
         }
+    }
+
+    /// Like [`reach_for_streams`](Self::reach_for_streams), for the channel of a control client. Its frames are
+    /// passed on unchanged, so an injected unknown outcome fails the call before it runs.
+    pub(crate) async fn reach_for_relay(&mut self) -> Result<StreamEndpoint, Failure> {
+        self.prepare().await?;
+        self.unless_dropped(())?;
+        let endpoint = self.reach_for_streams().await?;
+        if let StreamEndpoint::Local(_) = endpoint {
+            self.terms.expect_no_reply();
+        }
+        Ok(endpoint)
     }
 
     /// Waits for a channel to open. Abandons the wait if it takes long and a healthy instance is available.
@@ -111,10 +121,7 @@ impl CallAttempts {
         if let Some(picked) = self.picked.take() {
             return Ok(picked);
         }
-        let steering = self.terms.steering_mut().filter(|_| purpose == Purpose::Call);
-        if let Some(preparation) = steering.and_then(|steering| steering.prepare()) {
-            Box::pin(self.prepare(preparation)).await?;
-        }
+        self.prepare().await?;
         loop {
             if self.node.has_ended() {
                 return Err(self.node.stopped_failure().after(self.last_failure.as_ref()));
@@ -135,6 +142,7 @@ impl CallAttempts {
                 if let Some(picked) = table.pick(&self.pick_request(call))
                     && let Some(endpoint) = table.endpoint(&picked)
                 {
+                    self.check_version(picked.remote.map(|it| &*it.remote))?;
                     if let Some(call) = call {
                         self.terms.count(&picked, call);
                     }
@@ -167,23 +175,6 @@ impl CallAttempts {
             }
             self.wait_to_retry(&mut changes).await?;
         }
-    }
-
-    /// Injects the policy's fault, and restricts the call to the version that a tester has chosen.
-    async fn prepare(&mut self, Preparation { delay, failure, version }: Preparation) -> Result<(), Failure> {
-        if !delay.is_zero() && timeout_at(self.deadline(), sleep(delay)).await.is_err() {
-            let detail = "the deadline passed during a delay that the policy injects";
-            return Err(Failure::not_sent(Reason::DeadlineExceeded, detail));
-        }
-        failure.map_or(Ok(()), Err)?;
-        let is_balanced = !self.route.selection.is_explicit() && self.route.spec.target.is_none();
-        let Some(version) = version.filter(|_| is_balanced) else { return Ok(()) };
-        self.route = Arc::new(self.route.subset(Selection::Version(Arc::clone(&version))));
-        if self.route.table(&self.node).is_empty() {
-            let detail = format!("no instance of {} has the version {version:?}", self.route.spec.service);
-            return Err(Failure::not_sent(Reason::NoEndpoint, detail));
-        }
-        Ok(())
     }
 
     /// The failure for a call that reached no endpoint, because it timed out or fails fast.
@@ -228,6 +219,35 @@ impl CallAttempts {
         let hint = if is_alone { discovery_hint(&self.node) } else { String::new() };
         let detail = format!("no node serves {service}; known services: {known}{hint}");
         Failure::not_sent(Reason::NoEndpoint, detail)
+    }
+}
+
+/// Returns an endpoint for a send that cannot wait. If the channel to the picked one is closed, another endpoint
+/// stands in while it opens.
+pub(super) fn reach_now(
+    node: &Arc<NodeInner>,
+    route: &Arc<Route>,
+    method: usize,
+    mut picked: Option<PickedEndpoint>,
+    skips_local: bool,
+) -> Option<ReachedEndpoint> {
+    let (table, mut excluded) = (route.table(node), Vec::new());
+    loop {
+        let request = PickRequest { excluded: &excluded, skips_local, call: None };
+        let remote = match picked.take().or_else(|| table.endpoint(&table.pick(&request)?))? {
+            PickedEndpoint::Local(local) => return Some(ReachedEndpoint::Local(local)),
+            PickedEndpoint::Remote(remote) => remote,
+        };
+        if let Some(channel) = remote.channel() {
+            return Some(ReachedEndpoint::Remote { remote, channel });
+        }
+        remote.open_in_background(node, route);
+        if excluded.is_empty()
+            && let Some(policy) = table.policy_of(method)
+        {
+            excluded.extend_from_slice(policy.canary_nodes());
+        }
+        excluded.push(remote.node());
     }
 }
 

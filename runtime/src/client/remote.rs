@@ -1,6 +1,13 @@
 //! An endpoint on another node.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use arc_swap::ArcSwapOption;
 use qmesh_discovery::NodeRecord;
@@ -18,9 +25,10 @@ use crate::{
         open::{self, OpenChannel},
         outgoing_calls::{self, ChannelCaller},
     },
+    config::deadline_after,
     node::{NodeInner, Peer, Target, peers::peer::SessionHold},
     supervisor::Work,
-    task::Executor,
+    task::{self, Executor},
     wire::link::{CallingEnd, Link},
 };
 
@@ -38,6 +46,7 @@ pub(crate) struct PeerEndpoint {
     channel: ArcSwapOption<ChannelCaller>,
     /// Held while a call opens the channel, so that other calls wait for the same channel.
     opening: Mutex<()>,
+    is_opening_in_background: AtomicBool,
 }
 
 /// The network path (such as QUIC or a Unix socket) of the session with an endpoint's node.
@@ -55,6 +64,7 @@ impl PeerEndpoint {
             load: Arc::default(),
             channel: ArcSwapOption::empty(),
             opening: Mutex::default(),
+            is_opening_in_background: AtomicBool::new(false),
         }
     }
 
@@ -141,6 +151,26 @@ impl PeerEndpoint {
     #[inline]
     pub(crate) fn is_quick(&self, method: usize) -> bool {
         self.load.is_quick(method)
+    }
+
+    /// Opens the channel for later sends, with at most one task at a time. Does nothing outside a runtime.
+    pub(super) fn open_in_background(self: &Arc<Self>, node: &Arc<NodeInner>, route: &Arc<Route>) {
+        if tokio::runtime::Handle::try_current().is_err() || self.is_opening_in_background.swap(true, Relaxed)
+        {
+            return;
+        }
+        let (this, own, route) = (Arc::clone(self), Arc::clone(node), Arc::clone(route));
+        task::spawn_in(node.tasks(), async move {
+            let deadline = deadline_after(Instant::now(), own.config().call_timeout);
+            match this.open_channel(&own, &route, deadline).await {
+                Ok(channel) => channel.request_updates(),
+                Err(failure) => {
+                    tracing::debug!(target: "qmesh::client", peer = this.name(), %failure, "a channel was not opened");
+                    tokio::time::sleep(SESSION_TIMEOUT).await;
+                }
+            }
+            this.is_opening_in_background.store(false, Relaxed);
+        });
     }
 
     /// The channel, if it is open.

@@ -34,7 +34,7 @@ use crate::{
     },
     codec::Codec,
     node::{NodeInner, Target, offers},
-    policy::in_force::InForce,
+    policy::in_force::{Callers, InForce},
     service::Endpoint,
     telemetry::CallMetrics,
     wire::{
@@ -72,6 +72,8 @@ pub(crate) struct Route {
     rebuilding: Mutex<()>,
     /// The number of channels opened. A change invalidates the table.
     channels_opened: Arc<AtomicU64>,
+    /// Caches [`steers_sends`](Self::steers_sends) in its lowest bit, below the node's version.
+    send_steering: AtomicU64,
     /// The call metrics, created at the first call.
     metrics: Arc<OnceLock<Option<Arc<CallMetrics>>>>,
     pub(crate) budget: Arc<RetryBudget>,
@@ -99,6 +101,7 @@ impl Route {
             table: ArcSwap::default(),
             rebuilding: Mutex::default(),
             channels_opened: Arc::default(),
+            send_steering: AtomicU64::new(u64::MAX),
             metrics: Arc::default(),
             budget: Arc::new(RetryBudget::new(retries_per_second, retry_share)),
             turns: Arc::default(),
@@ -118,6 +121,7 @@ impl Route {
             table: ArcSwap::default(),
             rebuilding: Mutex::default(),
             channels_opened: Arc::clone(&full_route.channels_opened),
+            send_steering: AtomicU64::new(full_route.send_steering.load(Acquire)),
             metrics: Arc::clone(&full_route.metrics),
             budget: Arc::clone(&full_route.budget),
             turns: Arc::clone(&full_route.turns),
@@ -218,6 +222,33 @@ impl Route {
     #[inline]
     fn version(&self, node: &NodeInner) -> TableVersion {
         TableVersion { node: node.version(), channels_opened: self.channels_opened.load(Acquire) }
+    }
+
+    /// Whether a fault or a rate limit names any of the methods, so that one-way sends cannot take a shortcut.
+    #[inline]
+    pub(super) fn steers_sends(&self, node: &NodeInner) -> bool {
+        let version = node.version() << 1;
+        match self.send_steering.load(Acquire) ^ version {
+            0 => false,
+            1 => true,
+            _ => self.find_send_steering(node, version),
+        }
+    }
+
+    #[cold]
+    fn find_send_steering(&self, node: &NodeInner, version: u64) -> bool {
+        let steers = if let Some(full_route) = &self.full_route {
+            full_route.steers_sends(node)
+        } else {
+            let (table, in_force, own) = (self.table(node), node.policy(), node.as_caller());
+            let callers = Callers { node: &own, guest: self.spec.guest.as_ref() };
+            self.spec.methods.iter().enumerate().any(|(index, method)| {
+                table.policy_of(index).is_some_and(|policy| policy.has_faults())
+                    || in_force.limit_line(callers, &self.spec.service, &method.name).is_some()
+            })
+        };
+        self.send_steering.store(version | u64::from(steers), Release);
+        steers
     }
 
     /// Records that a channel to one of the endpoints was opened.

@@ -72,7 +72,6 @@ pub(crate) struct Steering {
 pub(super) struct Preparation {
     pub(super) delay: Duration,
     pub(super) failure: Option<Failure>,
-    pub(super) version: Option<Arc<str>>,
 }
 
 /// Measures a first attempt for the hedger and the canary's judge. If dropped, the attempt was abandoned.
@@ -101,17 +100,13 @@ impl MethodPolicy {
             faults.filter(|(it, _)| callers.each().any(|who| it.scope.matches(who, service, method)));
         let faults: Vec<_> = faults.map(|(fault, end)| (fault.clone(), end)).collect();
         let (rules, no_rules) = (in_force.policy.services.get(service), ServicePolicy::default());
-        let ServicePolicy { defaults, methods, hedge, testers, .. } = rules.unwrap_or(&no_rules);
-        let own = methods.get(method).unwrap_or(defaults);
+        let ServicePolicy { hedge, testers, .. } = rules.unwrap_or(&no_rules);
         let caller = guest.unwrap_or(&facts.node);
         let canary = facts.running_canary();
         // A hedge would cancel the slow attempts that a canary's judge has to see.
         let hedger = hedge.as_ref().zip(in_force.hedger(service, method)).filter(|_| canary.is_none());
         let policy = Self {
-            defaults: Defaults {
-                timeout: own.timeout.or(defaults.timeout),
-                retries: own.retries.or(defaults.retries),
-            },
+            defaults: defaults_of(in_force, service, method),
             hedger: hedger.map(|(hedge, hedger)| Setting { line: hedge.line, value: Arc::clone(hedger) }),
             is_tester: testers.as_ref().map(|it| Setting {
                 line: it.line,
@@ -124,6 +119,24 @@ impl MethodPolicy {
         };
         (rules.is_some() || !policy.faults.is_empty() || !policy.routing.is_empty()).then_some(policy)
     }
+
+    pub(super) const fn has_faults(&self) -> bool {
+        !self.faults.is_empty()
+    }
+
+    /// The nodes of the running canary's instances.
+    pub(super) fn canary_nodes(&self) -> &[NodeId] {
+        self.canary.as_ref().map_or(&[], |(_, nodes)| nodes)
+    }
+}
+
+/// The timeout and retries that the policy sets for a method.
+pub(crate) fn defaults_of(in_force: &InForce, service: &str, method: &str) -> Defaults {
+    let Some(ServicePolicy { defaults, methods, .. }) = in_force.policy.services.get(service) else {
+        return Defaults::default();
+    };
+    let own = methods.get(method).unwrap_or(defaults);
+    Defaults { timeout: own.timeout.or(defaults.timeout), retries: own.retries.or(defaults.retries) }
 }
 
 impl RouteFacts<'_> {
@@ -193,6 +206,14 @@ impl Steering {
         self.defaults.timeout.map(|timeout| timeout.value)
     }
 
+    pub(super) fn retries(&self) -> Option<u32> {
+        self.defaults.retries.map(|retries| retries.value)
+    }
+
+    pub(super) const fn version(&self) -> Option<&Arc<str>> {
+        self.version.as_ref()
+    }
+
     fn fault(&self) -> Option<&Fault> {
         self.fault.map(|index| &self.policy.faults[index].0)
     }
@@ -203,7 +224,6 @@ impl Steering {
         is_first.then(|| Preparation {
             delay: self.fault().map_or(Duration::ZERO, |fault| fault.delay),
             failure: self.injected(FaultOutcome::NotExecuted),
-            version: self.version.clone(),
         })
     }
 
@@ -276,6 +296,16 @@ impl Steering {
         let routing = self.policy.routing.iter().filter(move |_| is_balanced);
         rules.into_iter().flatten().chain(routing.cloned())
     }
+}
+
+/// Refuses to choose among the versions of a service that the policy does not name. With one version there is
+/// nothing to choose, so a tester may send the header to all services.
+#[cold]
+pub(super) fn check_single_version(snapshot: &Snapshot, service: &str) -> Result<(), Failure> {
+    let mut versions =
+        snapshot.endpoints(service).iter().filter_map(|record| Some(&record.service(service)?.version));
+    let first = versions.next();
+    if versions.all(|version| Some(version) == first) { Ok(()) } else { Err(not_a_tester(None)) }
 }
 
 /// Refuses a call that may not choose a version. `line` locates `testers` in the policy file.

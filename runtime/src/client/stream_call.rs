@@ -136,7 +136,9 @@ where
             let reply_timeout =
                 ReplyTimeout::new(&mut request.upload, attempts.deadline(), timeout, idle_clock);
             let reply_timeout = reply_timeout.within(attempts.terms.handler_deadline());
+            let dropped = attempts.dropped_reply();
             let answer = call_any_endpoint(&client, attempts, request, reply_timeout).await?;
+            dropped.map_or(Ok(()), Err)?;
             Ok(answer.map(|value| match idle {
                 Some(idle) => {
                     idle.clock().record_activity();

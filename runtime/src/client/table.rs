@@ -128,6 +128,21 @@ impl EndpointTable {
         }
     }
 
+    /// Picks the endpoint of a one-way send.
+    #[inline]
+    pub(super) fn pick_for_send(&self, skips_local: bool) -> Option<Picked<'_>> {
+        if self.local.is_some() && !skips_local && self.is_uniform() {
+            return Some(Picked { remote: None, instance: None, basis: None });
+        }
+        self.pick(&PickRequest { skips_local, ..PickRequest::default() })
+    }
+
+    /// Whether any endpoint is as good as another.
+    #[inline]
+    pub(super) fn is_uniform(&self) -> bool {
+        self.pool.as_ref().is_none_or(Pool::is_uniform)
+    }
+
     /// Picks a remote endpoint for an operation without a reply.
     #[inline]
     pub(crate) fn pick_remote(&self) -> Option<&RemoteEndpoint> {
@@ -158,12 +173,6 @@ impl EndpointTable {
             Some(target) => Some(PickedEndpoint::Remote(Arc::clone(&target.remote))),
             None => self.local.clone().map(PickedEndpoint::Local),
         }
-    }
-
-    /// Whether one-way sends avoid the endpoint on this node.
-    #[inline]
-    pub(crate) fn avoids_local(&self) -> bool {
-        self.pool.as_ref().is_some_and(Pool::avoids_local)
     }
 
     /// The endpoints on other nodes.

@@ -68,7 +68,7 @@ pub(super) async fn answer(node: &Arc<NodeInner>, query: Query) -> JsonAnswer {
         service: &service,
         method: &method,
         arguments: &arguments,
-        timeout,
+        timeout: Some(timeout),
         key,
         idempotency_key: None,
         version: None,

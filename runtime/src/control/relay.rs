@@ -75,10 +75,12 @@ const fn targets_reference(request: &Open) -> bool {
     request.incarnation.is_some() || !request.callback.is_empty()
 }
 
-/// Whether this node has the only instance of the service that a control client may mean.
+/// Whether this node has the only instance of the service that a control client may mean, and no policy steers
+/// its calls.
 fn is_only_local(node: &NodeInner, service: &str) -> bool {
     node.keeps_control_clients(service)
-        || (node.service(service).is_some()
+        || (node.policy().number == 0
+            && node.service(service).is_some()
             && node.snapshot().endpoints(service).iter().all(|record| record.id == node.id()))
 }
 
@@ -119,15 +121,16 @@ async fn route(
     // A drain of this node waits for this guard, and aborts the call when the drain times out.
     let drained = node.drain().track(Some(stream));
     // `patience_ms` is how long the control client allows this node to wait for an endpoint.
-    let terms = match client::terms_by_name(node, query::timeout(request.patience_ms)) {
-        Ok(terms) => terms,
-        Err(failure) => return accept::refuse(node, &mut writer, &failure).await,
-    };
-    let (methods, key) = (request.methods.clone(), request.key.as_deref());
-    let mut attempts = client::attempts_by_name(node, Some(guest), &request.service, methods, key, terms);
+    let (methods, key, patience) =
+        (request.methods.clone(), request.key.as_deref(), query::timeout(request.patience_ms));
+    let mut attempts =
+        match client::attempts_by_name(node, Some(guest), &request.service, methods, key, patience) {
+            Ok(attempts) => attempts,
+            Err(failure) => return accept::refuse(node, &mut writer, &failure).await,
+        };
     let opened = tokio::select! {
         biased;
-        opened = attempts.reach_for_streams() => opened,
+        opened = attempts.reach_for_relay() => opened,
         // The control client cancelled the call.
         _ = writer.stopped() => return,
     };

@@ -134,7 +134,7 @@ pub(crate) async fn answer_to(node: &Arc<NodeInner>, control_client: &Caller, qu
             }
         }
         Query::Call { service, method, arguments, timeout_ms, head, .. } => {
-            let timeout = query::timeout(timeout_ms);
+            let timeout = Some(query::timeout(timeout_ms));
             // The head carries the call's trace and keys. A head that cannot be decoded is ignored, like an
             // unknown message.
             let mut head = CallHead::decode(&head[..]).unwrap_or_default();

@@ -103,7 +103,8 @@ impl<C: Contract, A: Serialize + DeserializeOwned, R: Returns> Call<C, A, R> {
     ///
     /// A durable receiver applies it exactly once, and any other at least once. Calls from one entity to the
     /// same service and key arrive in order. The response is dropped, and the receiver's own error is logged.
-    /// The call keeps its key, idempotency key and metadata, but not its timeout or its client's layers.
+    /// The call keeps its key and options, but not its client's layers or codec. Its timeout, retries and
+    /// `fail_fast` apply to each delivery.
     ///
     /// # Panics
     /// Outside a `&mut self` method or job of a durable entity.

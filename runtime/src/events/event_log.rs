@@ -46,6 +46,8 @@ pub(crate) struct EventLog {
     pub(crate) rejected_records: RateLimit,
     pub(crate) certificates: RateLimit,
     pub(crate) sessions: RateLimit,
+    /// For calls that are refused, audited or limited before they reach a service.
+    pub(crate) refused_calls: RateLimit,
 }
 
 #[derive(Debug)]
@@ -77,6 +79,7 @@ impl EventLog {
             buffer: Mutex::new(EventRing { ring: VecDeque::new(), newest: base, has_ended: false }),
             changes: Arc::default(),
             refused_peers: flood_limit(),
+            refused_calls: flood_limit(),
             broken_channels: flood_limit(),
             rejected_records: flood_limit(),
             certificates: flood_limit(),

@@ -24,9 +24,11 @@ use crate::{
         NodeInner,
         diagnostics::{budget_alarm::BudgetAlarm, reloads::ReloadCheck},
     },
+    policy::in_force::Callers,
     report::Warning,
     service::{
         Context, KeyHost, WarmUp,
+        admission::Admission,
         authorize::{Decision, Policies},
     },
     telemetry::{MessageOperation, MessageSpan, Trace},
@@ -192,6 +194,34 @@ impl NodeRef {
         if is_admitted { Decision::Allow } else { Decision::Deny }
     }
 
+    /// Applies the traffic policy's audit rules and rate limits to a call that [`decide`](Self::decide) allows.
+    /// This is for a listener that does the method's work itself. A call that it forwards is counted by the
+    /// service.
+    ///
+    /// # Errors
+    /// The rate limit is reached: *not executed*.
+    pub fn count_call(&self, caller: &Caller, service: &str, method: &str) -> Result<(), Failure> {
+        Admission::at_node(&*self.0, Callers { node: caller, guest: None }, service, method).count()
+    }
+
+    /// Counts a call that a listener has denied, and emits the event `call_refused`.
+    pub fn report_refusal(&self, caller: &Caller, service: &str, method: &str) {
+        Admission::at_node(&*self.0, Callers { node: caller, guest: None }, service, method).report_refusal();
+    }
+
+    /// Returns the timeout that the traffic policy sets for a method.
+    #[must_use]
+    pub fn policy_timeout(&self, service: &str, method: &str) -> Option<Duration> {
+        client::defaults_of(&self.0.policy(), service, method).timeout.map(|it| it.value)
+    }
+
+    /// Returns the retries that the traffic policy sets for a method, for a proxy that tries
+    /// [candidates](Node::candidates) itself.
+    #[must_use]
+    pub fn policy_retries(&self, service: &str, method: &str) -> Option<u32> {
+        client::defaults_of(&self.0.policy(), service, method).retries.map(|it| it.value)
+    }
+
     /// Returns the node's limits.
     #[must_use]
     pub fn limits(&self) -> &Limits {
@@ -253,7 +283,7 @@ impl NodeRef {
             service,
             method,
             arguments,
-            timeout: self.0.config().call_timeout,
+            timeout: None,
             key: None,
             idempotency_key: None,
             version: None,

@@ -148,7 +148,11 @@ impl InForce {
         self.any_denial(callers, service, method).is_some() || self.limit(callers, service, method).is_some()
     }
 
-    /// Counts a call against its rate limit, if it has one.
+    pub(crate) fn limit_line(&self, callers: Callers<'_>, service: &str, method: &str) -> Option<usize> {
+        self.limit(callers, service, method).map(|(limit, ..)| limit.scope.line)
+    }
+
+    /// Counts a call against its rate limit, if it has one. `instance` names the called node, if it is another.
     ///
     /// # Errors
     /// The limit is reached: *not executed*.
@@ -157,9 +161,10 @@ impl InForce {
         callers: Callers<'_>,
         service: &str,
         method: &str,
+        instance: Option<&str>,
     ) -> Result<(), Failure> {
         let Some((limit, limiter, caller)) = self.limit(callers, service, method) else { return Ok(()) };
-        limiter.take(limit, service, caller).map_err(|wait| {
+        limiter.take(limit, service, caller, instance).map_err(|wait| {
             let (line, human_wait) = (limit.scope.line, HumanDuration(wait));
             let detail =
                 format!("{caller} exceeds the rate limit in line {line} of the policy; wait {human_wait}");

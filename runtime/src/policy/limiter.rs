@@ -25,12 +25,19 @@ struct Buckets {
 }
 
 impl Limiter {
-    /// Takes a token for a call.
+    /// Takes a token for a call. Each `instance` on another node has buckets of its own.
     ///
     /// # Errors
     /// Returns the time until the next token.
-    pub(super) fn take(&self, limit: &Limit, service: &str, caller: &Caller) -> Result<(), Duration> {
-        let (mut name, mut services, now) = (caller.to_string(), self.0.lock(), Instant::now());
+    pub(super) fn take(
+        &self,
+        limit: &Limit,
+        service: &str,
+        caller: &Caller,
+        instance: Option<&str>,
+    ) -> Result<(), Duration> {
+        let mut name = instance.map_or_else(|| caller.to_string(), |node| format!("{caller} at {node}"));
+        let (mut services, now) = (self.0.lock(), Instant::now());
         let new = || Buckets { by_caller: BTreeMap::new(), swept_at: now };
         let Buckets { by_caller, swept_at } = services.entry(service.to_owned()).or_insert_with(new);
         if by_caller.len() >= BUCKETS_MAX && !by_caller.contains_key(&name) {
@@ -57,7 +64,8 @@ mod tests {
         let (scope, every) =
             (Scope { line: 1, callers: Vec::new(), calls: Vec::new() }, Duration::from_secs(2));
         let (limit, limiter) = (Limit { scope, every, burst: 1 }, Limiter::default());
-        let take = |number| limiter.take(&limit, "a.A", &Caller::outside(&format!("c{number}")).unwrap());
+        let take =
+            |number| limiter.take(&limit, "a.A", &Caller::outside(&format!("c{number}")).unwrap(), None);
         assert_eq!((0..2 * BUCKETS_MAX).filter(|number| take(*number).is_ok()).count(), BUCKETS_MAX + 1);
         assert_eq!(take(0), Err(every));
         tokio::time::advance(every).await;

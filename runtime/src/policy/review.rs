@@ -144,6 +144,30 @@ impl Review<'_> {
         }
         if let Some(description) = descriptions.get(name) {
             self.methods(policy, description);
+            self.streams(policy, description);
+        }
+    }
+
+    /// Warns of defaults that do less for a streaming method than their author probably expects.
+    fn streams(&mut self, policy: &ServicePolicy, description: &Description) {
+        for method in description.methods.iter().filter(|it| it.download || it.upload.is_some()) {
+            let (name, own) = (&method.name, policy.methods.get(&method.name));
+            if method.download
+                && method.upload.iter().chain([&method.answer]).filter(|it| it.rust == "Bytes").count() == 2
+            {
+                let all = own.into_iter().chain([&policy.defaults]);
+                for line in
+                    all.flat_map(|it| [it.timeout.map(|it| it.line), it.retries.map(|it| it.line)]).flatten()
+                {
+                    let what = "this applies to connecting, and not to the requests inside";
+                    self.warn(line, format!("`{name}` carries bytes: {what}"));
+                }
+            } else if let Some(retries) = own.and_then(|own| own.retries) {
+                self.warn(
+                    retries.line,
+                    format!("`{name}` has streams, so it is not retried once it is sent"),
+                );
+            }
         }
     }
 

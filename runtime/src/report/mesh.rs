@@ -79,4 +79,7 @@ pub struct MethodInfo {
     pub upload: bool,
     /// Whether the service sends a stream.
     pub download: bool,
+    /// The timeout that the traffic policy sets, in milliseconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timeout_ms: Option<u64>,
 }

@@ -1,14 +1,27 @@
 //! Applies a caller's [`Access`] to each call: refuses it, audits it, or counts it against a rate limit.
 
+use qmesh_transport::Role;
+
 use crate::{
     call::{Caller, Failure, Method, Reason},
-    events::MeshEvent,
-    policy::in_force::Callers,
+    events::{self, MeshEvent},
+    policy::in_force::{Callers, InForce},
     service::{
-        CallScope, ServiceCore, authorize,
+        CallScope, Host, ServiceCore, authorize,
         rights::{Access, AgreedMethod},
     },
+    time::rate_limit::RateLimit,
 };
+
+/// A call at the place that applies the policy to it: a service, a listener, or the sender of a one-way send.
+pub(crate) struct Admission<'a> {
+    host: &'a dyn Host,
+    /// Limits the events.
+    log: &'a RateLimit,
+    callers: Callers<'a>,
+    service: &'a str,
+    method: &'a str,
+}
 
 impl ServiceCore {
     /// Evaluates all policies for the method with this index.
@@ -44,24 +57,18 @@ impl CallScope {
         let Some(&Method { name, one_way, .. }) = method.filter(|_| access == Access::CHECKED) else {
             return Err(self.refuse(method.map_or("", |method| method.name)));
         };
-        let ServiceCore { host, name: service, refusal_log, .. } = &*self.core;
-        let (policy, mut callers) = (host.policy(), self.callers().each());
-        if let Some((caller, denial)) = callers.find_map(|it| Some((it, policy.denial(it, service, name)?))) {
-            host.events().emit_limited(refusal_log, || {
-                let (service, method, caller) = (service.to_string(), name.to_owned(), caller.to_string());
-                MeshEvent::CallAudited { service, method, caller, why: denial.rule() }
-            });
-        }
-        // The sender of a one-way send would never learn that it was dropped.
-        if one_way {
+        if one_way && self.replies.is_some() && self.caller.role() == Role::Node {
+            // The sender's node applies the rate limit, because it would never learn of a send dropped here.
+            let call = self.admission(&self.core.name, name);
+            call.audit(&call.host.policy());
             return Ok(());
         }
-        policy.take_token(self.callers(), service, name).inspect_err(|failure| {
-            host.events().emit_limited(refusal_log, || {
-                let why = failure.detail().to_owned();
-                MeshEvent::CallLimited { service: service.to_string(), method: name.to_owned(), why }
-            });
-        })
+        self.admission(&self.core.name, name).count()
+    }
+
+    pub(super) fn admission<'a>(&'a self, service: &'a str, method: &'a str) -> Admission<'a> {
+        let ServiceCore { host, refusal_log: log, .. } = &*self.core;
+        Admission { host: &**host, log, callers: self.callers(), service, method }
     }
 
     const fn callers(&self) -> Callers<'_> {
@@ -75,14 +82,8 @@ impl CallScope {
         if let Some(lockout) = self.core.host.lockout() {
             return lockout;
         }
-        self.core.host.counters().refused_call();
         let core = &*self.core;
-        core.host.events().emit_limited(&core.refusal_log, || MeshEvent::CallRefused {
-            service: core.name.to_string(),
-            method: method.to_owned(),
-            caller: self.caller.to_string(),
-            guest: self.guest.as_ref().map(ToString::to_string),
-        });
+        self.admission(&core.name, method).report_refusal();
         let refusal = authorize::refusal(&self.caller, self.guest.as_ref(), &core.name, method);
         let mut failure = Failure::not_executed(Reason::Refused, refusal);
         let denial = core.host.policy().any_denial(self.callers(), &core.name, method);
@@ -90,5 +91,63 @@ impl CallScope {
             failure.add(&denial.rule());
         }
         failure
+    }
+}
+
+impl<'a> Admission<'a> {
+    /// A call that does not reach a service of this node.
+    pub(crate) fn at_node(
+        host: &'a dyn Host,
+        callers: Callers<'a>,
+        service: &'a str,
+        method: &'a str,
+    ) -> Self {
+        Self { host, log: &host.events().refused_calls, callers, service, method }
+    }
+
+    /// Audits a call that is allowed, and counts it against its rate limit.
+    pub(crate) fn count(&self) -> Result<(), Failure> {
+        let policy = self.host.policy();
+        self.audit(&policy);
+        self.take_token(&policy, None)
+    }
+
+    pub(super) fn audit(&self, policy: &InForce) {
+        let Self { host, log, callers, service, method } = *self;
+        if let Some((caller, denial)) =
+            callers.each().find_map(|it| Some((it, policy.denial(it, service, method)?)))
+        {
+            host.events().emit_limited(log, || {
+                let (service, method, caller) = (service.to_owned(), method.to_owned(), caller.to_string());
+                MeshEvent::CallAudited { service, method, caller, why: denial.rule() }
+            });
+        }
+    }
+
+    /// The line of the call's rate limit, if it has one.
+    pub(super) fn limit_line(&self, policy: &InForce) -> Option<usize> {
+        policy.limit_line(self.callers, self.service, self.method)
+    }
+
+    /// `instance` names the node of the instance, unless it is this node.
+    pub(crate) fn take_token(&self, policy: &InForce, instance: Option<&str>) -> Result<(), Failure> {
+        let Self { host, log, callers, service, method } = *self;
+        policy.take_token(callers, service, method, instance).inspect_err(|failure| {
+            host.events().emit_limited(log, || {
+                let why = failure.detail().to_owned();
+                MeshEvent::CallLimited { service: service.to_owned(), method: method.to_owned(), why }
+            });
+        })
+    }
+
+    pub(crate) fn report_refusal(&self) {
+        self.host.counters().refused_call();
+        self.host.events().emit_limited(self.log, || MeshEvent::CallRefused {
+            // An external client may have made these names up.
+            service: events::why(self.service),
+            method: events::why(self.method),
+            caller: self.callers.node.to_string(),
+            guest: self.callers.guest.map(ToString::to_string),
+        });
     }
 }

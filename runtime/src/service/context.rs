@@ -177,6 +177,25 @@ impl Context {
         }
     }
 
+    /// Applies the traffic policy's audit rules and rate limits as if the caller had called `method`. A handler
+    /// that does the work of several such calls numbers them with `index`, from 0. The first takes no token from
+    /// a limit that has already counted the handler's own call.
+    ///
+    /// # Errors
+    /// The rate limit is reached: *not executed*.
+    pub fn count_call(&self, service: &str, method: &str, index: usize) -> Result<(), Failure> {
+        let (call, policy) = (self.scope.admission(service, method), self.scope.core.host.policy());
+        call.audit(&policy);
+        let own = inherited::handler().filter(|_| index == 0 && service == &*self.scope.core.name);
+        let counted = own.and_then(|own| self.scope.admission(service, own.method.name).limit_line(&policy));
+        if counted == call.limit_line(&policy) { Ok(()) } else { call.take_token(&policy, None) }
+    }
+
+    /// Counts a call that [`decide_for`](Self::decide_for) has denied, and emits the event `call_refused`.
+    pub fn report_refusal(&self, service: &str, method: &str) {
+        self.scope.admission(service, method).report_refusal();
+    }
+
     /// Returns whether the current code runs in a handler, so that its calls inherit a deadline, retries and
     /// a trace. A client library should check this before it moves calls to another task, because that task
     /// inherits nothing.

@@ -1,7 +1,7 @@
 //! The HTTP server.
 //!
 //! # Modules, in reading order
-//! - `body`, `items`, `problem`, `timeout`, `websocket`: bodies, uploads, error responses, timeouts and
+//! - `body`, `items`, `problem`, `websocket`: bodies, uploads, error responses and
 //!   upgrades, which the protocols use
 //! - `certificate`, `origins`, `files`: the TLS certificate, CORS and host checks, and static files
 //! - `router`, `connection`: select the protocol for each request, and drive one connection
@@ -14,5 +14,4 @@ pub(crate) mod items;
 pub(crate) mod origins;
 mod problem;
 pub(crate) mod router;
-pub(crate) mod timeout;
 pub(crate) mod websocket;

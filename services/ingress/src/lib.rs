@@ -18,6 +18,7 @@
 //! - `shares`: fair shares of a limited resource
 //! - [`budget`]: the memory that a node may hold for external clients
 //! - `descriptors`: [`Descriptors`] checks the limit on open files
+//! - `headers`: the options of a call, from a client's headers
 //! - `replicas`: claims and exact values for the services of replicated data
 //! - [`accept`]: the accept loop, with a connection limit, backoff and drain
 
@@ -28,6 +29,8 @@ mod descriptors;
 #[cfg(any(test, feature = "__fuzzing"))]
 #[doc(hidden)]
 pub mod fuzzing;
+#[doc(hidden)]
+pub mod headers;
 #[doc(hidden)]
 pub mod replicas;
 mod shares;

@@ -147,9 +147,11 @@ impl Gateways {
         }
         let caller = client.map_or(node, ToString::to_string);
         if cx.decide_for(SERVICE, method) != Decision::Allow {
+            cx.report_refusal(SERVICE, method);
             let through = client.map(|_| format!(" through {}", cx.caller())).unwrap_or_default();
             return Err(MailboxError::Refused(format!("{caller} may not call {SERVICE}/{method}{through}")));
         }
+        cx.count_call(SERVICE, method, 0)?;
         Ok(Acting { caller, may_receive: false })
     }
 }
@@ -172,11 +174,12 @@ pub(super) fn check_operator(cx: &Context, owners: &[Owners]) -> Result<(), Mail
     Err(MailboxError::Refused("only client/cli and the owners of all mailboxes may do this".to_owned()))
 }
 
-/// Checks that the caller of a variant of `send` may also call `send` itself.
+/// Checks that the caller of a variant of `send` may also call `send` itself, and counts its first message.
 pub(super) fn check_may_send(cx: &Context) -> Result<(), MailboxError> {
     if cx.decide("send") == Decision::Allow {
-        return Ok(());
+        return Ok(cx.count_call(SERVICE, "send", 0)?);
     }
+    cx.report_refusal(SERVICE, "send");
     Err(MailboxError::Refused(format!("{} may not call {SERVICE}/send", cx.caller())))
 }
 

@@ -144,6 +144,7 @@ impl From<MailboxError> for MessagesError {
             MailboxError::Invalid(_) => ErrorKind::Invalid,
             MailboxError::Refused(_) => ErrorKind::Refused,
             MailboxError::Failed(failure) if failure.reason() == Reason::Refused => ErrorKind::Refused,
+            MailboxError::Failed(failure) if failure.retry_after().is_some() => ErrorKind::Full,
             MailboxError::LeaseLost => ErrorKind::LeaseLost,
             MailboxError::Full(_) => ErrorKind::Full,
             _ => ErrorKind::Unavailable,

@@ -349,7 +349,14 @@ impl Mailbox for Handler {
         messages.iter().try_for_each(Message::check)?;
         let rights = self.rights(cx, recipient, None)?;
         check_may_send(cx)?;
-        self.instance().accept_many(recipient, &messages, &rights).await
+        let limited = (1..messages.len())
+            .find_map(|index| Some((index, cx.count_call(super::SERVICE, "send", index).err()?)));
+        let admitted = limited.as_ref().map_or(messages.len(), |(index, _)| *index);
+        let mut results = self.instance().accept_many(recipient, &messages[..admitted], &rights).await?;
+        if let Some((_, failure)) = limited {
+            results.resize(messages.len(), Err(failure.into()));
+        }
+        Ok(results)
     }
 
     async fn send_large(

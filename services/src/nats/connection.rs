@@ -267,6 +267,17 @@ impl Client {
         self.authenticated.as_ref().map(decide) == Some(Decision::Allow)
     }
 
+    /// Treats a command as a call of this method of the topics.
+    fn admit(&self, method: &str, is_allowed: bool) -> Result<&Named, String> {
+        let (node, client) = (&self.shared.node, self.authenticated.as_ref().ok_or(NOT_ALLOWED)?);
+        if !is_allowed {
+            node.report_refusal(&client.caller, topics::SERVICE, method);
+            return Err(NOT_ALLOWED.to_owned());
+        }
+        node.count_call(&client.caller, topics::SERVICE, method).map_err(|why| why.detail().to_owned())?;
+        Ok(client)
+    }
+
     /// Checks that the client's credentials have not expired, or been revoked or withdrawn.
     fn check_proof(&self) -> Result<(), Violation> {
         // A certificate authenticates the client from the handshake on, even if it never sends a command.
@@ -375,9 +386,7 @@ impl Client {
             }
             return Ok(());
         }
-        if !self.may_publish {
-            return Err(NOT_ALLOWED.to_owned());
-        }
+        self.admit("publish", self.may_publish)?;
         let topics = &self.shared.topics;
         let published = topics
             .publish_parts(parts, self.origin)
@@ -402,8 +411,7 @@ impl Client {
 
     async fn subscribe(&mut self, filter: &str, group: Option<&str>, sid: &str) -> Result<(), String> {
         self.drop_exhausted();
-        let authenticated =
-            self.authenticated.as_ref().filter(|_| self.is_allowed("subscribe")).ok_or(NOT_ALLOWED)?;
+        let authenticated = self.admit("subscribe", self.is_allowed("subscribe"))?;
         if sid.len() > SID_BYTES_MAX {
             return Err(format!("the id of a subscription may have at most {SID_BYTES_MAX} bytes"));
         }

@@ -1,17 +1,16 @@
 //! Maps a NATS request for the subject `SERVICE.METHOD` to a call of that method, with JSON.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use heck::ToSnakeCase as _;
 use qmesh::{
     CallError, Codec, Failure, Json, NodeRef, Outcome, Reason, ServiceError,
     raw::{Meter, RawBody, RawError, RawRequest},
-    trace::{self, TraceParent},
 };
 use qmesh_ingress::{
     Named,
     budget::{Account, ReplyMeter, Reservation, json_tree_bytes},
-    replicas,
+    headers, replicas,
 };
 
 use super::Shared;
@@ -26,6 +25,10 @@ const MAILBOX_ERROR: &str = "the service answered with an error; mailbox.Mailbox
 
 /// Memory reserved for each request, apart from its arguments.
 const REQUEST_OVERHEAD_BYTES: usize = 8 << 10;
+/// Maximum timeout of a request. A longer one is shortened.
+const REQUEST_TIMEOUT_MAX: Duration = Duration::from_mins(10);
+/// Maximum header lines of a request. One with more is rejected.
+const REQUEST_HEADERS_MAX: usize = 1024;
 
 /// A call made on behalf of a client.
 pub(super) struct Request {
@@ -34,7 +37,8 @@ pub(super) struct Request {
     /// The arguments, with the memory for them and for their encoded copies.
     arguments: Result<(Json, Reservation), Failure>,
     reply_to: String,
-    parent: TraceParent,
+    /// What the headers set, or their mistake.
+    options: Result<RawRequest, String>,
 }
 
 /// The reply to a request.
@@ -52,10 +56,7 @@ impl Request {
         let text = if parts.payload.trim_ascii().is_empty() { b"{}" } else { parts.payload };
         let exact = if replicas::is_service(service) { replicas::check_exact(text) } else { Ok(()) };
         let exact = exact.map_err(|why| Failure::new(Outcome::NotSent, Reason::BadArguments, why));
-        let arguments = exact.and_then(|()| parse(text, account));
-        let header = |wanted| {
-            parts.fields().filter(move |(name, _)| name.eq_ignore_ascii_case(wanted)).map(|(_, value)| value)
-        };
+        let arguments = exact.and_then(|()| parse(text, parts.headers.len(), account));
         // The node calls `say` for `Say`. The rules must see that name, or a capital would evade a denial.
         let is_capitalized = method.starts_with(|first: char| first.is_ascii_uppercase());
         Some(Self {
@@ -63,7 +64,7 @@ impl Request {
             method: if is_capitalized { method.to_snake_case() } else { method.to_owned() },
             arguments,
             reply_to: parts.reply_to.to_owned(),
-            parent: TraceParent::from(header("traceparent").next()).tracestate(header("tracestate")),
+            options: options(parts, node),
         })
     }
 
@@ -79,18 +80,22 @@ impl Request {
     pub(super) async fn call(self, shared: Arc<Shared>, client: Named) -> Reply {
         let (node, claims, caller) = (&shared.node, client.claims(), client.caller);
         let allowed = self.arguments.and_then(|arguments| {
-            let checked = shared.check_rules(&caller, &self.service, &self.method);
-            checked.map(|()| arguments).map_err(|why| Failure::new(Outcome::NotSent, Reason::Refused, why))
+            shared.check_rules(&caller, &self.service, &self.method).map_err(|why| {
+                node.report_refusal(&caller, &self.service, &self.method);
+                Failure::new(Outcome::NotSent, Reason::Refused, why)
+            })?;
+            let options =
+                self.options.map_err(|why| Failure::new(Outcome::NotSent, Reason::BadArguments, why))?;
+            Ok((arguments, options))
         });
         let result = match allowed {
-            Ok((arguments, reservation)) => {
+            Ok(((arguments, reservation), options)) => {
                 let arguments = arguments.as_str().as_bytes().to_vec().into();
-                let mut request =
-                    RawRequest { method: self.method.into(), arguments, ..RawRequest::default() };
+                let mut request = RawRequest { method: self.method.into(), arguments, ..options };
                 replicas::add_claims(node, &self.service, claims.as_deref(), &mut request.metadata);
                 let meter: Arc<dyn Meter> = Arc::new(ReplyMeter::new(reservation));
                 let client = node.raw(&self.service, Codec::Json, &caller);
-                match trace::within(self.parent, client.call_metered(request, Some(meter))).await {
+                match client.call_metered(request, Some(meter)).await {
                     Ok(answer) => match answer.body {
                         RawBody::Value(value) => read_reply(&value),
                         RawBody::Items(_) => unreachable!("the request asks for no stream"),
@@ -107,6 +112,23 @@ impl Request {
     }
 }
 
+/// Reads the same headers as the gateway.
+fn options(parts: Parts<'_>, node: &NodeRef) -> Result<RawRequest, String> {
+    if parts.fields().count() > REQUEST_HEADERS_MAX {
+        return Err(format!("a request may have at most {REQUEST_HEADERS_MAX} headers"));
+    }
+    let (mut request, mut fields) = (RawRequest::default(), BTreeMap::<_, Vec<_>>::new());
+    for (name, value) in parts.fields() {
+        fields.entry(name.to_ascii_lowercase()).or_default().push(value);
+    }
+    for (name, values) in fields {
+        headers::apply(&mut request, &name, || Some(values.join(",")))?;
+    }
+    headers::trim(node, &mut request.metadata)?;
+    request.timeout = request.timeout.map(|timeout| timeout.min(REQUEST_TIMEOUT_MAX));
+    Ok(request)
+}
+
 fn read_reply(json: &[u8]) -> Result<Json, CallError<ServiceError<Json>>> {
     serde_json::from_slice(json).map_err(|error| {
         let text = format!("the service ran, but its answer is not JSON: {error}");
@@ -114,9 +136,9 @@ fn read_reply(json: &[u8]) -> Result<Json, CallError<ServiceError<Json>>> {
     })
 }
 
-fn parse(text: &[u8], account: &Account) -> Result<(Json, Reservation), Failure> {
+fn parse(text: &[u8], header_bytes: usize, account: &Account) -> Result<(Json, Reservation), Failure> {
     let reservation = account
-        .reserve(REQUEST_OVERHEAD_BYTES + json_tree_bytes(text) + 2 * text.len())
+        .reserve(REQUEST_OVERHEAD_BYTES + header_bytes + json_tree_bytes(text) + 2 * text.len())
         .map_err(|why| Failure::new(Outcome::NotExecuted, why.reason(), why.to_string()))?;
     let not_json = |error| {
         Failure::new(Outcome::NotSent, Reason::BadArguments, format!("the arguments are not JSON: {error}"))
@@ -168,6 +190,7 @@ impl Reply {
 fn code(failure: &Failure) -> u16 {
     match failure.reason() {
         _ if failure.outcome() == Outcome::Unknown => 500,
+        _ if failure.retry_after().is_some() => 429,
         Reason::BadArguments | Reason::TooLarge => 400,
         Reason::Refused => 403,
         Reason::UnknownMethod => 404,

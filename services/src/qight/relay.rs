@@ -127,8 +127,10 @@ impl Relay {
     fn mailboxes(&self, client: &Client, method: &str, may_receive: bool) -> Result<Mailboxes, String> {
         let caller = self.caller(client)?;
         if self.node.decide(&caller, SERVICE, method) == Decision::Deny {
+            self.node.report_refusal(&caller, SERVICE, method);
             return Err(format!("{caller} may not call {SERVICE}/{method}"));
         }
+        self.node.count_call(&caller, SERVICE, method).map_err(|why| why.detail().to_owned())?;
         Ok(self.mailboxes.acting(Acting { caller: caller.to_string(), may_receive }))
     }
 

@@ -11,7 +11,7 @@ use std::{
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use parking_lot::Mutex;
-use qmesh::{CallError, Node, NodeId, NodeRecord, stream};
+use qmesh::{CallError, Node, NodeId, NodeRecord, NodeRef, stream};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::tunnel::{
@@ -80,24 +80,31 @@ impl Exposers {
         preferred: Option<NodeId>,
         origin: Origin,
     ) -> Result<Connected, ConnectFailure> {
-        let deadline = Instant::now() + EXPOSER_WAIT_MAX;
+        let node = NodeRef::from(&self.node);
+        let deadline = node.policy_timeout(tunnel, "connect").map(|time| Instant::now() + time);
+        let wait_end = deadline.unwrap_or_else(|| Instant::now() + EXPOSER_WAIT_MAX);
+        let retries = node.policy_retries(tunnel, "connect").map_or(usize::MAX, |retries| retries as usize);
         let mut directory = self.node.directory().watch();
         let (mut tried, mut last_error, mut attempts) = (Vec::new(), None, FuturesUnordered::new());
         loop {
-            if let Some(exposer) = self.pick(tunnel, preferred, &tried) {
+            let may_try = tried.len() <= retries && deadline.is_none_or(|deadline| Instant::now() < deadline);
+            if may_try && let Some(exposer) = self.pick(tunnel, preferred, &tried) {
                 tried.push(exposer.node.id);
-                attempts.push(self.connect_via(exposer, tunnel, origin));
+                let end = deadline.unwrap_or_else(|| Instant::now() + ATTEMPT_MAX);
+                attempts.push(self.connect_via(exposer, tunnel, origin, end));
             } else if tried.is_empty() {
-                qmesh::NodeRef::from(&self.node).note_unserved(tunnel);
+                node.note_unserved(tunnel);
             }
             // The preferred exposer may be the only one that can serve the connection, so give it the full
             // timeout.
             let hedge_delay = if preferred.is_some() { ATTEMPT_MAX } else { HEDGE_DELAY };
             match timeout(hedge_delay, attempts.next()).await {
                 Ok(Some(Ok(connected))) => return Ok(connected),
+                // Another exposer would multiply the rate limit.
+                Ok(Some(Err(why))) if why.is_rate_limit() && attempts.is_empty() => return Err(why),
                 Ok(Some(Err(why))) => last_error = Some(why),
                 Err(_hedge_due) => {}
-                Ok(None) if last_error.is_none() && timeout_at(deadline, directory.next()).await.is_ok() => {}
+                Ok(None) if last_error.is_none() && timeout_at(wait_end, directory.next()).await.is_ok() => {}
                 Ok(None) => {
                     return Err(last_error.unwrap_or_else(|| ConnectFailure::NoExposer(tunnel.to_owned())));
                 }
@@ -105,21 +112,21 @@ impl Exposers {
         }
     }
 
-    /// Whether the node `exposer` currently exposes the tunnel.
+    /// Whether the node `exposer` currently exposes the tunnel, and takes new connections.
     pub(super) fn is_exposed_by(&self, tunnel: &str, exposer: NodeId) -> bool {
-        self.node.directory().snapshot().endpoints(tunnel).iter().any(|record| record.id == exposer)
+        self.node.candidates(tunnel).iter().any(|one: &Exposer| one.node.id == exposer && one.weight > 0)
     }
 
     fn pick(&self, tunnel: &str, preferred: Option<NodeId>, tried: &[NodeId]) -> Option<Exposer> {
         let mut untried = self.node.candidates(tunnel);
         untried.retain(|exposer| !tried.contains(&exposer.node.id));
         let open = self.open.lock();
-        let candidate = |Exposer { node, rank, .. }: &Exposer| Candidate {
+        let candidate = |Exposer { node, rank, weight, .. }: &Exposer| Candidate {
             is_preferred: preferred == Some(node.id),
             rank: *rank,
             is_local: node.id == self.node.id(),
             connections: open.get(&node.id).copied().unwrap_or_default(),
-            weight: node.service(tunnel).map_or(0, |one| one.weight),
+            weight: *weight,
         };
         let candidates: Vec<_> = untried.iter().map(candidate).collect();
         Some(untried.swap_remove(pick(&candidates, self.turn.fetch_add(1, Relaxed))?))
@@ -130,10 +137,11 @@ impl Exposers {
         Exposer { node: exposer, client, .. }: Exposer,
         tunnel: &str,
         origin: Origin,
+        deadline: Instant,
     ) -> Result<Connected, ConnectFailure> {
         let (to, sent) = stream(CHUNKS);
         let guard = ConnectionGuard::take(&self.open, exposer.id);
-        let reply = timeout(ATTEMPT_MAX, client.connect(origin, sent).fail_fast()).await;
+        let reply = timeout_at(deadline, client.connect(origin, sent).fail_fast()).await;
         let (tunnel, name) = (tunnel.to_owned(), exposer.name.clone());
         match reply {
             Ok(Ok(from)) => Ok(Connected { exposer, streams: Streams { to, from }, guard }),
@@ -188,6 +196,14 @@ fn interleave(turn: usize, total: usize) -> usize {
     // A stride near the golden ratio spreads the points most evenly.
     let stride = (total * 618 / 1000..total).find(is_coprime).unwrap_or(1);
     ((turn % total) as u128 * stride as u128 % total as u128) as usize
+}
+
+// === impl ConnectFailure ===
+
+impl ConnectFailure {
+    fn is_rate_limit(&self) -> bool {
+        matches!(self, Self::Failed { why: CallError::Failed(failure), .. } if failure.retry_after().is_some())
+    }
 }
 
 // === impl ConnectionGuard ===

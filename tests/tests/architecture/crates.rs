@@ -204,7 +204,7 @@ const RUNTIME: Crate = Crate {
 
 const INGRESS: Crate = Crate {
     name: "qmesh-ingress",
-    layers: &["replicas", "callers", "shares", "budget", "descriptors", "accept", "lib"],
+    layers: &["headers", "replicas", "callers", "shares", "budget", "descriptors", "accept", "lib"],
     exceptions: &[],
     cycles: &[],
 };

@@ -163,21 +163,11 @@ impl Pool {
         (method.is_quick() && !method.has_stalled(call.now)).then_some(Pick { index, basis: Basis::Local })
     }
 
-    /// Whether another instance has a better tier than the one on this node.
-    #[inline]
-    pub(crate) fn avoids_local(&self) -> bool {
-        let Some(local) = self.local.filter(|_| !self.is_uniform()) else { return false };
-        let mut ranking = self.ranking.lock();
-        self.rank(&mut ranking, &PickRequest::default());
-        let is_canary = |group| group == Group::Canary;
-        if let Some(split) = &self.split {
-            let chosen = self.choose_group(split, &ranking.ranks, &PickRequest::default());
-            let is_last_resort = |group| group == Group::Unlisted && group != chosen;
-            self.exclude_groups(&mut ranking.ranks, |group| {
-                is_canary(group) != is_canary(chosen) || is_last_resort(group)
-            });
-        }
-        ranking.ranks.iter().any(|other| other.tier < ranking.ranks[local].tier)
+    /// Draws the version of a call, if the policy divides the calls.
+    pub(crate) fn draw_group(&self, request: &PickRequest<'_>) -> Option<Group> {
+        let (split, mut ranking) = (self.split.as_ref()?, self.ranking.lock());
+        self.rank(&mut ranking, request);
+        Some(self.choose_group(split, &ranking.ranks, request))
     }
 
     pub(crate) fn pick(&self, request: &PickRequest<'_>) -> Option<Pick> {

@@ -133,6 +133,7 @@ impl DynamicCall {
         retries,
         metadata,
         idempotency_key,
+        traceparent,
         idle_timeout,
     }
 

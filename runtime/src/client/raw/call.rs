@@ -126,7 +126,7 @@ async fn call_any_endpoint<T: Send + 'static>(
         }
         (items, _) => items,
     };
-    Ok(ReplyWithStream { reply: answer.reply, items })
+    attempts.unless_dropped(ReplyWithStream { reply: answer.reply, items })
 }
 
 async fn call_local<T: Send + 'static>(

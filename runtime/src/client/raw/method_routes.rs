@@ -5,13 +5,10 @@ use std::{borrow::Cow, sync::Arc, time::Duration};
 
 use dashmap::DashMap;
 use heck::ToSnakeCase as _;
-use tokio::time::Instant;
 
 use crate::{
     call::{Caller, Failure, key::CallKey},
-    client::{
-        CallOptions, Route, RouteSpec, attempts::CallAttempts, options::CallTerms, selection::Selection,
-    },
+    client::{CallOptions, Route, RouteSpec, attempts::CallAttempts, selection::Selection},
     codec::Codec,
     node::{NodeInner, Target},
     wire::messages::OpenMethod,
@@ -38,15 +35,6 @@ impl MethodRoutes {
     }
 }
 
-/// Returns the terms (deadline and retry budget) for a call of a route's first method.
-///
-/// # Errors
-/// *Not sent*, if the call may not start.
-pub(crate) fn terms_by_name(node: &NodeInner, timeout: Duration) -> Result<CallTerms, Failure> {
-    let options = CallOptions { timeout: Some(timeout), ..CallOptions::NONE };
-    options.call_terms(0, node.config(), None, Instant::now())
-}
-
 /// Creates the retry state for a JSON call on behalf of this node or a control client (`guest`).
 pub(crate) fn attempts_by_name(
     node: &Arc<NodeInner>,
@@ -54,13 +42,14 @@ pub(crate) fn attempts_by_name(
     service: &str,
     methods: Vec<OpenMethod>,
     key: Option<&str>,
-    terms: CallTerms,
-) -> CallAttempts {
+    timeout: Duration,
+) -> Result<CallAttempts, Failure> {
     let mut route = route(node, guest, service, None, Codec::Json, methods);
     if let Some(key) = key {
         route = Arc::new(route.subset(Selection::Key(CallKey::new(key))));
     }
-    CallAttempts::new(Arc::clone(node), route, terms)
+    let terms = CallOptions { timeout: Some(timeout), ..CallOptions::NONE }.terms_on(node, &route, 0)?;
+    Ok(CallAttempts::new(Arc::clone(node), route, terms))
 }
 
 /// Creates a route for calls of one method. `guest` is the external caller on whose behalf this node calls,

@@ -30,6 +30,7 @@ export interface MethodInfo {
   idempotent: boolean;
   upload: boolean;
   download: boolean;
+  timeout_ms?: number;
 }
 
 /** An actor in tree order: `name` is its path relative to its parent, `doing` its human-readable state. */

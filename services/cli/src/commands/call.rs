@@ -57,10 +57,11 @@ pub(crate) struct Args {
     /// standard input (default: standard input, if the method needs arguments).
     #[arg(value_name = "JSON")]
     arguments: Option<String>,
-    /// Response timeout, for example 500ms or 1m30s; a bare number is seconds. Does not limit streams.
-    #[arg(long, default_value = "10s", value_parser = durations::parse_nonzero_seconds, value_name = "DURATION")]
+    /// Response timeout, for example 500ms or 1m30s; a bare number is seconds (default: the traffic policy's, or
+    /// else 10s). Does not limit streams.
+    #[arg(long, value_parser = durations::parse_nonzero_seconds, value_name = "DURATION")]
     #[arg(allow_hyphen_values = true)]
-    timeout: Duration,
+    timeout: Option<Duration>,
     /// Idle timeout for streams, for example 500ms (default: none). Exits with code 7 (outcome unknown) when
     /// it expires.
     #[arg(long, value_parser = durations::parse_nonzero_seconds, value_name = "DURATION", allow_hyphen_values = true)]
@@ -88,6 +89,9 @@ pub(crate) struct Args {
     #[arg(long, value_name = "FILE")]
     server_token: Option<PathBuf>,
 }
+
+/// The timeout of a call for which neither `--timeout` nor the policy sets one.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The target of a call.
 #[derive(Clone, Debug)]
@@ -129,19 +133,21 @@ async fn call_service(
     client.set_version(args.service_version.clone());
     wanted.service = find_service(&mut client, &wanted.service, args, output).await?;
     let started = Instant::now();
-    let known = client.methods(&wanted.service, args.timeout).await?;
+    let known = client.methods(&wanted.service, args.timeout()).await?;
     let known = known.map_err(|failure| match failure.reason() {
         // Mention the wait only if the call did wait: an invalid service name also fails with `NoEndpoint`,
         // but immediately.
-        Reason::NoEndpoint if started.elapsed() > args.timeout / 2 => {
-            no_endpoint_error(failure, args.timeout)
+        Reason::NoEndpoint if started.elapsed() > args.timeout() / 2 => {
+            no_endpoint_error(failure, args.timeout())
         }
         _ => failure.into(),
     })?;
     // An unknown method is left for the service to reject.
     let method = find_method(&mut wanted, known);
-    let time_limit = args.timeout.saturating_sub(started.elapsed());
-    let arguments = given_arguments.resolve(method.as_ref(), args.timeout).await?;
+    let by_policy = method.as_ref().and_then(|method| method.timeout_ms).filter(|_| args.timeout.is_none());
+    let time_limit =
+        by_policy.map_or_else(|| args.timeout().saturating_sub(started.elapsed()), Duration::from_millis);
+    let arguments = given_arguments.resolve(method.as_ref(), args.timeout()).await?;
     let argument_hint = method.as_ref().and_then(|method| input::explain(&arguments, method));
     let result = match method {
         Some(method) if method.upload || method.download => {
@@ -239,14 +245,14 @@ async fn find_service(
         Err(missing) => missing,
     };
     if similar.is_some() {
-        sleep(TYPO_GRACE_PERIOD.min(args.timeout)).await;
+        sleep(TYPO_GRACE_PERIOD.min(args.timeout())).await;
         return Ok(services::find(client, typed)
             .await?
             .map_err(|missing| missing.typo_error(typed, Exit::Usage))?);
     }
     // Print the notice only in table mode. With JSON output, the final error is the only report.
     if output == OutputFormat::Table {
-        let time_limit = HumanDuration(args.timeout);
+        let time_limit = HumanDuration(args.timeout());
         let is_only_node = client.nodes().await?.len() == 1;
         let remark =
             if is_only_node { format!("; {} has found no other node", client.node()) } else { String::new() };
@@ -281,6 +287,14 @@ fn problem(service: &str, name: &str, error: CallError<ServiceError<Json>>) -> P
             let what = format!("{service}/{name} answered with its own error: {error}");
             Problem::new(Exit::ServiceError, what).service_error(error)
         }
+    }
+}
+
+// === impl Args ===
+
+impl Args {
+    fn timeout(&self) -> Duration {
+        self.timeout.unwrap_or(DEFAULT_TIMEOUT)
     }
 }
 

@@ -30,6 +30,7 @@ mod mailbox_stores;
 mod mailboxes;
 mod maps;
 mod names;
+mod options;
 mod policy;
 mod probes;
 mod qtalk_listeners;

@@ -12,7 +12,7 @@ use qmesh::{
     Caller, Code, Failure, Outcome, Reason, Receiver,
     raw::{RawAnswer, RawBody, RawRequest},
 };
-use qmesh_ingress::{Validity, budget::ReplyMeter, replicas};
+use qmesh_ingress::{Validity, budget::ReplyMeter, headers, replicas};
 use qmesh_schema::Method;
 
 pub(crate) use self::conversion::{AnswerFormat, Encoding, limited};
@@ -21,22 +21,15 @@ use self::{
     streams::Streams,
 };
 use crate::dispatch::{
-    catalog::Service,
-    counters::Counters,
-    metadata::{is_metadata, text_of},
-    shared::Shared,
-    status::Status,
+    catalog::Service, counters::Counters, metadata::text_of, shared::Shared, status::Status,
 };
-
-/// The one header that is never left out of the metadata, because its caller relies on safe retries.
-const IDEMPOTENCY_KEY: &str = "idempotency-key";
 
 /// A caller's request, in its protocol's encoding.
 #[derive(Default)]
 pub(crate) struct ExternalCall {
     pub(crate) arguments: Bytes,
     pub(crate) upload: Option<Receiver<Bytes>>,
-    /// The response timeout. `None` uses the node's call timeout.
+    /// The response timeout. `None` uses the policy's or the node's.
     pub(crate) timeout: Option<Duration>,
     pub(crate) metadata: Vec<(String, String)>,
     /// Whether the metadata comes from HTTP headers. Proxies add their own, so an entry that a call cannot
@@ -59,29 +52,18 @@ struct CallCounter<'a> {
 }
 
 impl ExternalCall {
-    /// Creates a call with the metadata, trace context and key from `headers`.
+    /// Creates a call with the options that these headers set.
     ///
     /// # Errors
-    /// The key or the idempotency key is not UTF-8. Other headers that are not UTF-8 are left out.
-    pub(crate) fn from_headers(headers: &HeaderMap) -> Result<Self, Status> {
-        let mut call = Self { has_headers: true, ..Self::default() };
-        for name in headers.keys() {
-            match name.as_str() {
-                "traceparent" => call.traceparent = text_of(headers, name).ok(),
-                "tracestate" => call.tracestate = text_of(headers, name).ok(),
-                "qmesh-key" => call.key = Some(text_of(headers, name)?),
-                IDEMPOTENCY_KEY => {
-                    // The IETF draft quotes the key, and most clients do not.
-                    let key = text_of(headers, name)?.trim_matches('"').to_owned();
-                    call.metadata.push((IDEMPOTENCY_KEY.to_owned(), key));
-                }
-                key if is_metadata(key) => {
-                    call.metadata.extend(text_of(headers, name).ok().map(|value| (key.to_owned(), value)));
-                }
-                _ => {}
-            }
+    /// The value of an option is invalid.
+    pub(crate) fn from_headers(all: &HeaderMap) -> Result<Self, Status> {
+        let mut request = RawRequest::default();
+        for name in all.keys() {
+            headers::apply(&mut request, name.as_str(), || text_of(all, name))
+                .map_err(|why| Status::refusal(Code::InvalidArgument, why))?;
         }
-        Ok(call)
+        let RawRequest { timeout, metadata, traceparent, tracestate, key, .. } = request;
+        Ok(Self { timeout, metadata, has_headers: true, traceparent, tracestate, key, ..Self::default() })
     }
 }
 
@@ -143,14 +125,8 @@ fn request(
         return Err(Status::refusal(Code::ResourceExhausted, text));
     }
     if call.has_headers {
-        for header in shared.node.trim_metadata(&mut call.metadata) {
-            if header == IDEMPOTENCY_KEY {
-                let text =
-                    "the header Idempotency-Key does not fit into the call's metadata; use a shorter key";
-                return Err(Status::refusal(Code::InvalidArgument, text));
-            }
-            tracing::debug!(target: "qmesh::gateway", header, "a header does not fit into the metadata");
-        }
+        headers::trim(&shared.node, &mut call.metadata)
+            .map_err(|why| Status::refusal(Code::InvalidArgument, why))?;
     }
     replicas::add_claims(&shared.node, contract.name(), call.claims.as_deref(), &mut call.metadata);
     Ok(RawRequest {

@@ -105,7 +105,9 @@ impl RequestedMethod<'_> {
 
     /// Builds and counts the rejection. It does not reveal whether the method exists.
     fn refusal(&self) -> Status {
-        let refusal = forbidden(self.caller, self.service, &self.method.to_snake_case());
+        let method = self.method.to_snake_case();
+        self.shared.node.report_refusal(self.caller, self.service, &method);
+        let refusal = forbidden(self.caller, self.service, &method);
         self.shared.counters.count_call(Some(refusal.code));
         Status { text: refusal.text + &self.suggestion(), ..refusal }
     }

@@ -146,6 +146,7 @@ impl Shared {
         if self.allows_named(caller, service, method) {
             return Ok(());
         }
+        self.node.report_refusal(caller, service, method);
         Err(forbidden(caller, service, method))
     }
 

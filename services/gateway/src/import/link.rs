@@ -18,6 +18,7 @@ use http::{HeaderMap, HeaderValue, header::AUTHORIZATION};
 use prost::Message;
 use qmesh::{Code, Failure, NodeRef, Outcome, Readiness, Reason, Receiver, outside::WebConnector};
 use qmesh_ingress::budget::Budget;
+use qmesh_ingress::headers::SERVER_AUTHORIZATION;
 use tokio::{
     fs::File,
     io::AsyncReadExt as _,
@@ -32,7 +33,6 @@ use super::{
     exchange::{ACCEPT_ENCODING, Attempt, ENCODING, GZIP, Reply, Request},
     pool::{Pool, ReserveError},
 };
-use crate::dispatch::metadata::SERVER_AUTHORIZATION;
 
 /// Timeout for a health check. After it, the endpoint is withdrawn.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -31,7 +31,7 @@ use crate::{
     http::{
         body::{self, Body},
         origins::OPENAPI_PATH,
-        timeout, websocket,
+        websocket,
     },
 };
 
@@ -119,7 +119,7 @@ impl Json {
             return Ok(status.problem_as(StatusCode::UNSUPPORTED_MEDIA_TYPE));
         }
         let mut call = ExternalCall::from_headers(&head.headers)?;
-        (call.timeout, call.validity) = (timeout::from_headers(&head.headers)?, authenticated.validity());
+        call.validity = authenticated.validity();
         call.claims = authenticated.claims();
         let body = body.take().expect("the body is taken only here");
         if is_lines {

@@ -94,11 +94,14 @@ impl Yjs {
             let named = self.shared.authenticate(&auth, token.as_deref()).await?;
             connection.caller = named.caller.to_string();
             self.shared.check_rules(&named.caller, SERVICE, METHOD)?;
+            self.shared.node.count_call(&named.caller, SERVICE, METHOD)?;
             let session = Session::open(&self.shared, &named, &connection.name).await;
             Ok::<_, Status>((named, session.map_err(read::status)?))
         };
         let opened = match Box::pin(opening).await {
-            Err(status) if status.code == Code::Unavailable => return Err(status),
+            Err(status) if status.code == Code::Unavailable || status.retry_after.is_some() => {
+                return Err(status);
+            }
             opened => opened,
         };
         // The default limit is below the size of a document, and clients cannot split their backlog.

@@ -49,7 +49,10 @@ impl Sessions {
                 socket.read_more(&mut buffer, &mut received).await?;
                 continue;
             }
-            let wanted = self.exposer_of(&first_message);
+            // Only a cancel request follows its session to an exposer that is drained.
+            let is_cancel = matches!(first_message, FirstMessage::CancelRequest(_));
+            let wanted =
+                self.exposer_of(&first_message).filter(|id| is_cancel || exposers.is_exposed_by(tunnel, *id));
             let reusable =
                 negotiated.take().filter(|negotiated| wanted.is_none_or(|id| id == negotiated.exposer.id));
             let mut server = match reusable {

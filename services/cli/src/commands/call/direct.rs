@@ -46,7 +46,7 @@ pub(super) async fn run(target: &Target, args: &Args, output: OutputFormat) -> a
     }
     let dialer = peer::dialer(&target.address, args.server_ca.as_deref(), args.server_token.as_deref())?;
     let arguments = input::qtalk_arguments(args.arguments.as_deref()).await?;
-    let deadline = Instant::now() + args.timeout;
+    let deadline = Instant::now() + args.timeout();
     let session = timeout_at(deadline, dialer.dial(&target.address))
         .await
         .unwrap_or_else(|timed_out| Err(timed_out.into()));
@@ -67,7 +67,7 @@ async fn call(
     args: &Args,
     output: OutputFormat,
 ) -> anyhow::Result<()> {
-    let (codec, selector, waited) = (peer.codec(), &target.selector, HumanDuration(args.timeout));
+    let (codec, selector, waited) = (peer.codec(), &target.selector, HumanDuration(args.timeout()));
     let timed_out = |_| {
         unknown_outcome(format!("{selector} has not answered within {waited}"))
             .add_hint(format!("check that the peer speaks {codec}: see --codec"))

@@ -10,6 +10,7 @@ use futures_util::{
 };
 use qmesh::{Code, Failure, Outcome, Reason, Receiver, Sender, raw::RawBody};
 use qmesh_ingress::Named;
+use qmesh_ingress::headers::is_metadata;
 use qmesh_schema::Method;
 
 use super::{
@@ -20,7 +21,6 @@ use super::{
 use crate::dispatch::{
     call::{self, ExternalCall},
     catalog::Service,
-    metadata::is_metadata,
     requested::RequestedMethod,
     shared::Shared,
     status::Status,

@@ -1,12 +1,12 @@
 //! A validated operation, and the calls that execute it.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use async_graphql::{Value, Variables, parser::types::OperationType};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use qmesh::{Code, Receiver, raw::RawBody};
+use qmesh::{Caller, Code, Receiver, raw::RawBody};
 use qmesh_ingress::{
     Named,
     budget::{Account, Reservation, Shortage},
@@ -129,7 +129,10 @@ impl Operation {
         let cached = cache.lock().prepared(&document);
         let prepared = match cached {
             Some(prepared) => prepared,
-            None => Box::pin(prepare(cache, document, &view, &context.shared)).await?,
+            None => {
+                Box::pin(prepare(cache, document, &view, &context.shared, &context.authenticated.caller))
+                    .await?
+            }
         };
         let schema = &view.schema;
         let values = prepared.variables.bind(variables.unwrap_or_default(), schema)?;
@@ -284,12 +287,31 @@ async fn prepare(
     document: Document,
     view: &View,
     shared: &Shared,
+    caller: &Caller,
 ) -> Result<Arc<Prepared>, Refusal> {
     let costed = cost::parse(&document.text, &shared.limits)?;
     let (selections, name) = (costed.selections + costed.values, document.operation_name.as_deref());
-    let prepared = Arc::new(Prepared::new(costed, name, &view.schema, &view.checker).await?);
+    let prepared = Prepared::new(costed, name, &view.schema, &view.checker).await;
+    let prepared = Arc::new(prepared.inspect_err(|_| report_denied(shared, caller, &document.text))?);
     cache.lock().insert_prepared(document, Arc::clone(&prepared), selections);
     Ok(prepared)
+}
+
+/// Reports the denied methods that an invalid document names. They are not in the caller's schema, so validation
+/// takes them for unknown fields.
+fn report_denied(shared: &Shared, caller: &Caller, document: &str) {
+    let fold = |name: &str| name.replace(|it: char| !it.is_ascii_alphanumeric(), "").to_ascii_lowercase();
+    let words = document.split(|it: char| !it.is_ascii_alphanumeric() && it != '_');
+    let fields: BTreeSet<_> = words.filter(|word| word.contains('_')).map(fold).collect();
+    for service in shared.catalog.snapshot().iter() {
+        let name = service.contract.name();
+        for method in service.contract.methods() {
+            if fields.contains(&(fold(name) + &fold(&method.name))) && !shared.allows(caller, service, method)
+            {
+                shared.node.report_refusal(caller, name, &method.name);
+            }
+        }
+    }
 }
 
 async fn introspect(view: &View, prepared: &Prepared, values: &Values) -> Result<Value, Refusal> {

@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use futures_util::stream::{AbortHandle, AbortRegistration};
 use qmesh_ingress::budget::Account;
+use qmesh_ingress::headers;
 use serde::Deserialize;
 use serde_json::{Map, Value, json, value::RawValue};
 
@@ -11,7 +12,6 @@ use super::{
     error::{Error, Refusal},
     parameters::{Parameters, ParametersError},
 };
-use crate::http::timeout;
 
 /// The name of the subprotocol.
 pub(super) const PROTOCOL: &str = "graphql-transport-ws";
@@ -198,9 +198,9 @@ fn admission(payload: &str) -> Result<Step, Close> {
         (None, Some(header)) => Some(header.as_str().and_then(bearer).ok_or(Close::Forbidden)?),
         (None, None) => None,
     };
-    let timeout = header(timeout::HEADER).map(|value| {
+    let timeout = header(headers::TIMEOUT).map(|value| {
         let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-        timeout::parse(&text).ok_or(Close::BadMessage(timeout::USAGE))
+        headers::parse_timeout(&text).ok_or(Close::BadMessage(headers::TIMEOUT_USAGE))
     });
     Ok(Step::Admit { token, timeout: timeout.transpose()? })
 }

@@ -26,7 +26,6 @@ use crate::{
     dispatch::{access::RequestAuth, call::ExternalCall},
     http::{
         body::Body,
-        timeout,
         websocket::{self, Message, WebSocket},
     },
 };
@@ -65,10 +64,10 @@ type Operations = SelectAll<BoxStream<'static, (Arc<str>, Event)>>;
 
 pub(super) fn open(engine: &Arc<Engine>, auth: RequestAuth, request: Request<Incoming>) -> Response<Body> {
     let headers = request.headers();
-    let call_headers = match (ExternalCall::from_headers(headers), timeout::from_headers(headers)) {
+    let call_headers = match ExternalCall::from_headers(headers) {
         // Drop the trace context: a socket's operations are not part of the trace that opened it.
-        (Ok(call), Ok(timeout)) => ExternalCall { timeout, traceparent: None, tracestate: None, ..call },
-        (Err(status), _) | (_, Err(status)) => return status.problem(),
+        Ok(call) => ExternalCall { traceparent: None, tracestate: None, ..call },
+        Err(status) => return status.problem(),
     };
     let (speaks_protocol, socket_engine) = (websocket::offers(&request, PROTOCOL), Arc::clone(engine));
     let run = move |socket| async move {

@@ -17,10 +17,7 @@ use super::{
 };
 use crate::{
     dispatch::{access::RequestAuth, call::ExternalCall, status::Status},
-    http::{
-        body::{self, Body},
-        timeout,
-    },
+    http::body::{self, Body},
 };
 
 /// The media type of a response.
@@ -99,8 +96,7 @@ async fn handle_request(
         ParametersError::Invalid(error) => Rejection::Request(StatusCode::BAD_REQUEST, error),
         ParametersError::Rejected(status) => Rejection::Gateway(status),
     })?;
-    let timeout = timeout::from_headers(&head.headers)?;
-    let call_headers = ExternalCall { timeout, ..ExternalCall::from_headers(&head.headers)? };
+    let call_headers = ExternalCall::from_headers(&head.headers)?;
     let context = RequestContext::new(shared, authenticated, call_headers);
     let operation = Operation::new(&engine.cache, &context, parameters).await.map_err(Rejection::Document)?;
     match operation.kind {

@@ -241,10 +241,11 @@ impl Call {
                 Box::pin(items::upload(&self.shared, messages, first, &mut call)).await?;
             }
         }
-        call.timeout = self
+        let remaining = self
             .context
             .time_remaining()
             .map(|remaining| remaining - (remaining / 16).min(DEADLINE_MARGIN_MAX));
+        call.timeout = call.timeout.into_iter().chain(remaining).min();
         (call.validity, call.claims) = (self.authenticated.validity(), self.authenticated.claims());
 
         let (caller, service, method) =

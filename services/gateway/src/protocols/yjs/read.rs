@@ -35,6 +35,7 @@ pub(crate) async fn serve(shared: &Shared, auth: RequestAuth, request: Parts) ->
 async fn read(shared: &Shared, auth: &RequestAuth, request: &Parts) -> Result<Response<Body>, Status> {
     let named = shared.authenticate(auth, None).await?;
     shared.check_rules(&named.caller, SERVICE, READ_METHOD)?;
+    shared.node.count_call(&named.caller, SERVICE, READ_METHOD)?;
     let name = decode_name(&request.uri.path()[PATH.len()..])?;
     let (form, media_type) = match request.uri.query().unwrap_or_default() {
         "" | "format=json" => (Form::Json, "application/json"),

@@ -1,0 +1,243 @@
+//! The ways to make a call, and the drivers of those in Rust.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::future::LocalBoxFuture;
+use qmesh::{Caller, Codec, NodeRef, Reason, Request, prelude::*, raw::RawRequest};
+use qmesh_services::mailbox::{MailboxClient, Message};
+use serde_json::json;
+use tokio::time::sleep;
+use tower::util::MapRequestLayer;
+
+use super::{
+    external,
+    scene::{OutboxClient, SERVICE, Scene, Setting, Stop, TRACEPARENT, TargetClient},
+};
+
+/// A row of the page.
+pub(super) struct Way {
+    pub(super) name: &'static str,
+    /// Makes one call with one option.
+    pub(super) drive: fn(&Scene, Setting) -> LocalBoxFuture<'_, Result<(), Stop>>,
+    /// The method that it calls.
+    pub(super) method: &'static str,
+    /// Whether the caller is a client instead of a node.
+    pub(super) is_external: bool,
+    /// Whether the calling node runs an instance.
+    pub(super) is_local: bool,
+    /// The call whose access rules apply, if the way does that call's work without making it.
+    pub(super) stands_for: Option<&'static str>,
+    /// The names that it covers, as `inventory.rs` finds them in the source.
+    pub(super) covers: &'static str,
+}
+
+const PLAIN: Way = Way {
+    name: "",
+    drive: |_, _| unreachable!(),
+    method: "run",
+    is_external: false,
+    is_local: false,
+    stands_for: None,
+    covers: "",
+};
+
+macro_rules! ways {
+    ($($name:literal: $drive:path { $($field:ident: $value:expr),* })*) => {
+        &[$(Way { name: $name, drive: |scene, setting| Box::pin($drive(scene, setting)), $($field: $value,)* ..PLAIN }),*]
+    };
+}
+
+/// The slowest come first.
+pub(super) static WAYS: &[Way] = ways! {
+    "Outbox": outbox { covers: "after_commit after_commit_until_ok" }
+    "qmesh call": external::command { is_external: true }
+    "qmesh call, stream": external::command { is_external: true, method: "follow" }
+    "Typed": typed { covers: "Call" }
+    "Typed, local": typed { is_local: true }
+    "Pinned": pinned { covers: "pinned" }
+    "By key": by_key {}
+    "At a node": at_node {}
+    "Stream": typed { method: "follow", covers: "StreamCall" }
+    "One-way": typed { method: "note", covers: "OneWay" }
+    "One-way, local": typed { method: "note", is_local: true }
+    "One-way, pinned": pinned { method: "note" }
+    "try_send": try_send { method: "note", covers: "try_send" }
+    "Dynamic": dynamic { covers: "DynamicCall items upload" }
+    "Raw": raw { is_external: true }
+    "HTTP": external::http { is_external: true, covers: "json" }
+    "HTTP, stream": external::http { is_external: true, method: "follow" }
+    "HTTP, one-way": external::http { is_external: true, method: "note" }
+    "gRPC": external::grpc { is_external: true, covers: "grpc" }
+    "gRPC-Web": external::grpc_web { is_external: true }
+    "Connect": external::connect { is_external: true }
+    "GraphQL": external::graphql { is_external: true, covers: "graphql" }
+    "Browser": external::browser { is_external: true, covers: "browser" }
+    "qtalk": external::qtalk { is_external: true, covers: "qtalk" }
+    "GopherPipe": external::gopherpipe { is_external: true, covers: "gopherpipe" }
+    "NATS request": external::nats_request { is_external: true, covers: "nats" }
+    "Tunnel": external::tunnel { method: "connect", covers: "tunnel" }
+    "NATS publish": external::nats_publish { is_external: true, stands_for: Some("topics.Topics/publish") }
+    "NATS subscribe": external::nats_subscribe { is_external: true, stands_for: Some("topics.Topics/subscribe") }
+    "Qight": external::qight { is_external: true, stands_for: Some("mailbox.Mailbox/send"), covers: "qight" }
+    "mailbox.Messages": external::messages { is_external: true, stands_for: Some("mailbox.Mailbox/send") }
+    "Batch of messages": batch { stands_for: Some("mailbox.Mailbox/send") }
+    "Yjs": external::yjs { is_external: true, stands_for: Some("replica.Documents/connect"), covers: "yjs" }
+    "Document over HTTP": external::document { is_external: true, stands_for: Some("replica.Documents/read") }
+};
+
+impl Way {
+    pub(super) fn named(name: &str) -> &'static Self {
+        WAYS.iter().find(|way| way.name == name).unwrap()
+    }
+}
+
+/// Sets an option of any call builder. The extra arms are the setters that only some builders have.
+macro_rules! with {
+    ($call:expr, $setting:expr $(, $variant:ident => $setter:ident)*) => {
+        match ($call, $setting.clone(), $setting.entry()) {
+            $((call, Setting::$variant(value), _) => call.$setter(value),)*
+            (call, _, Some((key, value))) => call.metadata(key, value),
+            (call, Setting::Timeout(time), _) => call.timeout(time),
+            (call, Setting::FailFast, _) => call.fail_fast(),
+            (call, Setting::Traceparent, _) => call.traceparent(TRACEPARENT),
+            (call, Setting::None | Setting::Key(_) | Setting::At(_) | Setting::Layer | Setting::Codec, _) => call,
+            _ => return Err(Stop::NoMeans),
+        }
+    };
+}
+
+/// Applies an option that belongs to the client.
+fn configured(client: TargetClient, setting: &Setting) -> TargetClient {
+    match setting {
+        Setting::Key(key) => client.by_key(key),
+        Setting::At(node) => client.at(node),
+        Setting::Codec => client.with_codec(Codec::Protobuf),
+        Setting::Layer => client.layer(MapRequestLayer::new(|mut request: Request| {
+            request.set_metadata("tenant", "blue");
+            request
+        })),
+        _ => client,
+    }
+}
+
+fn client(scene: &Scene, setting: &Setting) -> TargetClient {
+    scene.caller().client_named(setting.service())
+}
+
+async fn call_with(scene: &Scene, client: TargetClient, setting: &Setting) -> Result<(), Stop> {
+    let client = configured(client, setting);
+    match scene.way.method {
+        "note" => with!(client.note(), setting).await?,
+        "follow" => _ = with!(client.follow(), setting, Idle => idle_timeout).await?.recv().await?,
+        _ => _ = with!(client.run(), setting, Retries => retries, IdempotencyKey => idempotency_key).await?,
+    }
+    Ok(())
+}
+
+async fn typed(scene: &Scene, setting: Setting) -> Result<(), Stop> {
+    call_with(scene, client(scene, &setting), &setting).await
+}
+
+async fn pinned(scene: &Scene, setting: Setting) -> Result<(), Stop> {
+    let client =
+        if setting.service() == SERVICE { scene.pinned.clone() } else { client(scene, &setting).pinned() };
+    call_with(scene, client, &setting).await
+}
+
+async fn by_key(scene: &Scene, setting: Setting) -> Result<(), Stop> {
+    call_with(scene, client(scene, &setting).by_key(&scene.turn.get().to_string()), &setting).await
+}
+
+async fn at_node(scene: &Scene, setting: Setting) -> Result<(), Stop> {
+    call_with(scene, client(scene, &setting).at("a"), &setting).await
+}
+
+async fn try_send(scene: &Scene, setting: Setting) -> Result<(), Stop> {
+    let client = configured(client(scene, &setting), &setting);
+    if setting == Setting::Codec {
+        // No channel will open, and only an awaited send learns why.
+        client.note().await?;
+    }
+    loop {
+        match with!(client.note(), setting).try_send() {
+            Err(failure) if failure.reason() == Reason::Unreachable && setting != Setting::FailFast => {
+                sleep(Duration::from_millis(5)).await
+            }
+            sent => return Ok(sent?),
+        }
+    }
+}
+
+async fn dynamic(scene: &Scene, setting: Setting) -> Result<(), Stop> {
+    let client = match (scene.caller().dynamic(setting.service()), &setting) {
+        (client, Setting::Key(key)) => client.by_key(key),
+        (client, Setting::At(node)) => client.at(node),
+        (_, Setting::Layer | Setting::Codec) => return Err(Stop::NoMeans),
+        (client, Setting::Idle(time)) => {
+            return Ok(client
+                .call("follow", &json!({}))
+                .idle_timeout(*time)
+                .items()
+                .await?
+                .recv()
+                .await
+                .map(drop)?);
+        }
+        (client, _) => client,
+    };
+    with!(client.call("run", &json!({})), setting, Retries => retries, IdempotencyKey => idempotency_key)
+        .await?;
+    Ok(())
+}
+
+async fn raw(scene: &Scene, setting: Setting) -> Result<(), Stop> {
+    let (mut request, mut codec) =
+        (RawRequest { method: "run".into(), arguments: "{}".into(), ..RawRequest::default() }, Codec::Json);
+    match (&setting, setting.entry()) {
+        (_, Some((key, value))) => request.metadata.push((key.to_owned(), value.to_owned())),
+        (Setting::None, _) => {}
+        (Setting::Timeout(time), _) => request.timeout = Some(*time),
+        (Setting::Traceparent, _) => request.traceparent = Some(TRACEPARENT.to_owned()),
+        (Setting::Key(key), _) => request.key = Some(key.clone()),
+        (Setting::Codec, _) => codec = Codec::Protobuf,
+        _ => return Err(Stop::NoMeans),
+    }
+    NodeRef::from(scene.caller())
+        .raw(setting.service(), codec, &Caller::outside("ada").unwrap())
+        .call(request)
+        .await?;
+    Ok(())
+}
+
+pub(super) fn defer(cx: &Context, setting: &Setting) -> Result<(), Stop> {
+    let client = configured(cx.client_named(setting.service()), setting);
+    with!(client.run(), setting, Retries => retries, IdempotencyKey => idempotency_key).after_commit(cx);
+    Ok(())
+}
+
+/// Succeeds when the outbox is empty. A call that is stuck is dropped, and its error returned.
+async fn outbox(scene: &Scene, setting: Setting) -> Result<(), Stop> {
+    let key = match setting {
+        Setting::Idle(_) => return Err(Stop::NoMeans),
+        // An idempotency key belongs to its entity.
+        Setting::IdempotencyKey(_) => "ada".to_owned(),
+        _ => NodeRef::from(scene.caller()).random().to_string(),
+    };
+    scene.caller().client::<OutboxClient>().by_key(&key).defer(setting).await?;
+    let (admin, entity) = (scene.caller().dynamic("state.t.Outbox"), json!({ "key": key }));
+    loop {
+        let shown = admin.call("show", &entity).await?;
+        let Some(call) = shown["work"].get(0) else { return Ok(()) };
+        if let Some(error) = call["error"].as_str() {
+            admin.call("delete", &entity).await?;
+            return Err(Stop::Failed(error.to_owned()));
+        }
+        sleep(Duration::from_millis(40)).await;
+    }
+}
+
+async fn batch(scene: &Scene, _: Setting) -> Result<(), Stop> {
+    let messages = Arc::new(vec![Message::to("ada", "hello")]);
+    scene.caller().client::<MailboxClient>().send_many(messages).await?.remove(0)?;
+    Ok(())
+}
