@@ -9,7 +9,7 @@
 # Published ports, on loopback only:
 #
 #   3000   Grafana      http://127.0.0.1:3000    dashboards for the mesh, one service, and messages and gateways
-#   9090   Prometheus   http://127.0.0.1:9090
+#   9090   Prometheus   http://127.0.0.1:9090    metrics and alerts
 #   16686  Jaeger       http://127.0.0.1:16686   each call as one trace over all nodes
 #
 # On the internal network `mesh`, each node listens on 4433/udp (QUIC, mutual TLS) and 9464 (metrics), and the
@@ -181,6 +181,7 @@ services:
       - --storage.tsdb.retention.time=1d
     volumes:
       - ./examples/deploy/prometheus.yml:/etc/prometheus.yml:ro
+      - ./examples/deploy/alerts.yml:/etc/alerts.yml:ro
       - prometheus:/prometheus
 
   grafana:

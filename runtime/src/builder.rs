@@ -542,7 +542,7 @@ impl NodeBuilder {
 /// Connects a new node to its surroundings, and loads what it has to enforce from its first call on.
 fn prepare(node: &Arc<NodeInner>, gossip_carrier: &GossipCarrier) {
     #[cfg(feature = "opentelemetry")]
-    crate::node::observe(node);
+    crate::node::metrics::observe(node, crate::control::metrics::OBSERVED);
     gossip_carrier.connect(node);
     // Stop the node if its tokio runtime shuts down.
     runtime_guard::watch(node);

@@ -9,6 +9,8 @@ pub(crate) mod dead_nodes;
 pub(crate) mod describe;
 pub(crate) mod diagnosis;
 mod life;
+#[cfg(feature = "opentelemetry")]
+pub(crate) mod metrics;
 mod monitor;
 pub(crate) mod policy;
 pub(crate) mod policy_change;

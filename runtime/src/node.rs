@@ -27,7 +27,7 @@ mod keys;
 pub(crate) mod known_policy;
 pub(crate) mod lockout;
 #[cfg(feature = "opentelemetry")]
-mod metrics;
+pub(crate) mod metrics;
 pub(crate) mod peers;
 pub(crate) mod policy;
 pub(crate) mod renewal;
@@ -45,8 +45,6 @@ mod watched;
 pub use callbacks::CallbackError;
 pub(crate) use callbacks::CallbackGuard;
 pub use data_dir::DataDirError;
-#[cfg(feature = "opentelemetry")]
-pub(crate) use metrics::observe;
 pub(crate) use peers::peer::Peer;
 pub(crate) use state::{ClientRoutes, NodeInner, Parts, StateStore};
 pub(crate) use target::{Target, TargetLiveness, stale};

@@ -6,6 +6,7 @@
 //!
 //! Without the `opentelemetry` feature, there is no tracer or meter, and `stand_in` provides the trace types.
 
+mod by_name;
 mod client;
 mod commit;
 pub(crate) mod counters;
@@ -40,6 +41,7 @@ use std::sync::Arc;
 #[cfg(feature = "opentelemetry")]
 use opentelemetry::{metrics::MeterProvider, trace::TracerProvider};
 
+use by_name::ByNameMetrics;
 pub(crate) use client::{
     Attempt, CallShape, CallTrace, MeasuredMethod, RecordedCall, TracedAttempt, begin, begin_on_behalf,
 };
@@ -75,9 +77,8 @@ pub struct Telemetry {
     /// The program's meter, before it is bound to a node.
     instruments: Option<Instruments>,
     meter: Option<Arc<Meter>>,
-    /// The metrics of calls whose method is given as a string at run time. All these calls share the method
-    /// label `_OTHER`.
-    by_name_metrics: Option<Arc<CallMetrics>>,
+    /// The metrics of calls whose method is given as a string at run time.
+    by_name_metrics: Option<Arc<ByNameMetrics>>,
     /// Measures the node's calls while a control client is watching them, as `qmesh top` and `qmesh tap` do.
     watch: Option<Arc<Watch>>,
 }
@@ -123,7 +124,7 @@ impl Telemetry {
         let recorder = recorder.map(Arc::new);
         let tracer = Tracer::of_node(self.tracer.as_deref(), node.clone(), recorder).map(Arc::new);
         let meter = self.instruments.map(|instruments| Arc::new(Meter::new(instruments, node)));
-        let by_name_metrics = meter.as_ref().map(|meter| meter.call_metrics("", [names::OTHER], true));
+        let by_name_metrics = meter.as_ref().map(ByNameMetrics::new);
         let watch = Some(Arc::new(Watch::new(name)));
         Self { tracer, instruments: None, meter, by_name_metrics, watch }
     }
@@ -133,15 +134,16 @@ impl Telemetry {
         Self { tracer: None, ..self.clone() }
     }
 
-    /// Returns the metrics for the client side or the server side of a service, if calls are measured.
+    /// Returns the metrics for the client side or the server side of a service, if calls are measured. Only the
+    /// server side has a version.
     pub(crate) fn call_metrics(
         &self,
         service: &str,
         methods: &[Method],
-        is_client: bool,
+        served_version: Option<&str>,
     ) -> Option<Arc<CallMetrics>> {
         let meter = self.meter.as_ref()?;
-        Some(meter.call_metrics(service, methods.iter().map(|method| method.name), is_client))
+        Some(meter.call_metrics(service, methods.iter().map(|method| method.name), served_version))
     }
 
     #[cfg(feature = "opentelemetry")]
@@ -207,7 +209,7 @@ impl Telemetry {
         self.tracer.as_ref()
     }
 
-    pub(crate) const fn by_name_metrics(&self) -> Option<&Arc<CallMetrics>> {
+    pub(crate) const fn by_name_metrics(&self) -> Option<&Arc<ByNameMetrics>> {
         self.by_name_metrics.as_ref()
     }
 }

@@ -1,39 +1,47 @@
 #!/usr/bin/env python3
-"""Runs every dashboard query against a Prometheus that scrapes a running mesh.
+"""Runs every shipped query against a Prometheus that scrapes a mesh with faults, using the shipped settings.
 
     dashboards.py QMESH
 
-QMESH is the binary. Requires `prometheus` and `promtool`. A load calls two services. One node denies its calls, and a CLI client makes
-calls that fail, so that the failure panels have data too, starting with a service's very first error. Every metric in
-docs/reference/metrics.md must appear in a panel.
+QMESH is the binary. Requires `prometheus` and `promtool`. The queries come from the dashboards, the alert rules and the manual.
+monitored.py has the mesh, and expected_series.py what each query must return. Every metric in docs/reference/metrics.md must
+appear in a panel.
 """
 
+import glob
 import json
+import math
 import os
 import re
-import subprocess
+import shutil
 import sys
 import tempfile
 import time
 from collections.abc import Iterator
+from contextlib import ExitStack
+from fnmatch import fnmatchcase
 from typing import Any
+
+import yaml
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."))
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "telemetry"))
 import prometheus
+from expected_series import EXPECTED, WINDOW, Series
 from failures import check
+from monitored import NODES, Mesh
 from ports import free_port
 
 ROOT = os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "..")
-FOLDER = os.path.join(ROOT, "examples/deploy/grafana/dashboards")
-SERVICES = ["clock.Clock", "echo.Echo"]
-RULES = '[[allow]]\ncallers = ["client/*", "node/first", "node/second"]\ncalls = ["*"]\n'
-# Four nodes with services, two loads, one node with mailboxes, topics and a gateway, one with entities, and one with maps.
-NODES = 9
-# The rate interval that Grafana would use, in seconds.
-WINDOW = 10
-# The CLI's exit codes when no service responded: no node, not sent, not executed, unknown.
-UNANSWERED = [3, 5, 6, 7]
+DEPLOY = os.path.join(ROOT, "examples/deploy")
+FOLDER = os.path.join(DEPLOY, "grafana/dashboards")
+# How long the queries may take to return what is expected, in seconds.
+PATIENCE = 120
+
+
+def read(path: str) -> str:
+    with open(path) as file:
+        return file.read()
 
 
 def boards() -> Iterator[tuple[str, dict[str, Any]]]:
@@ -62,19 +70,32 @@ def look(name: str, board: dict[str, Any]) -> None:
             check(sources == {"prometheus"}, f"{name}: {panel['title']} asks {sources}")
 
 
-def queries(board: dict[str, Any]) -> Iterator[tuple[str, str]]:
-    """Yields all queries of a dashboard with their locations, as Grafana would send them."""
-    for variable in board["templating"]["list"]:
-        ((metric, label),) = re.findall(r"^label_values\((\w+), (\w+)\)$", variable["query"]["query"])
-        yield f"${variable['name']}", f"group by ({label}) ({metric})"
-    for panel in board["panels"]:
-        for target in panel.get("targets", []):
-            text = target["expr"].replace("$__rate_interval_ms", f"{WINDOW}000")
-            text = text.replace("$__rate_interval", f"{WINDOW}s").replace("$node", ".*")
-            for service in SERVICES if "$service" in text else [None]:
-                filled = text.replace("$service", service) if service else text
-                check("$" not in filled, f"{panel['title']}: a variable is not known: {filled}")
-                yield panel["title"], filled
+def queries() -> Iterator[tuple[str, str]]:
+    """Yields the place and the text of every shipped query. Those of dashboards are as Grafana would send them."""
+    for name, board in boards():
+        for variable in board["templating"]["list"]:
+            ((metric, label),) = re.findall(r"^label_values\((\w+), (\w+)\)$", variable["query"]["query"])
+            yield f"{name}: ${variable['name']}", f"group by ({label}) ({metric})"
+        for panel in board["panels"]:
+            for target in panel.get("targets", []):
+                text = target["expr"].replace("$__rate_interval_ms", f"{WINDOW}000").replace("$__rate_interval", f"{WINDOW}s")
+                yield f"{name}: {panel['title']}", text.replace("$node", ".*").replace("$service", "echo.Echo")
+    for group in yaml.safe_load(read(f"{DEPLOY}/alerts.yml"))["groups"]:
+        yield from ((f"alerts.yml: {rule['alert']}", rule["expr"]) for rule in group["rules"])
+    for path in [f"{ROOT}/README.md", f"{DEPLOY}/README.md", *glob.glob(f"{ROOT}/docs/**/*.md", recursive=True)]:
+        for block, inline in re.findall(r"```promql\n([^`]*)```|`([^`\n]*\b(?:qmesh|rpc)_\w+(?:[{\[]| [=!]=| [<>])[^`\n]*)`", read(path)):
+            yield f"manual: {os.path.basename(path)}", block or inline
+
+
+def cases() -> list[tuple[str, str, Series]]:
+    """Pairs each query with its expectation."""
+    expected = {f"{file}: {title}": list(series) for file, titles in EXPECTED.items() for title, series in titles.items()}
+    paired = []
+    for place, text in queries():
+        check(expected.get(place), f"expected_series.py has no expectation for {place}: {text}")
+        paired.append((place, text, expected[place].pop(0)))
+    check(not any(expected.values()), f"there is no query for {[place for place, left in expected.items() if left]}")
+    return paired
 
 
 def documented() -> list[str]:
@@ -85,103 +106,60 @@ def documented() -> list[str]:
     return [name.replace(".", "_") for name in names]
 
 
-def answered(base: str) -> tuple[int, list[str]]:
-    """Runs every query. Returns the number of queries, and those that returned no data."""
-    asked = 0
-    silent: list[str] = []
-    for name, board in boards():
-        for title, text in queries(board):
-            asked += 1
-            if not prometheus.query(base, text):
-                silent.append(f"{name}: {title}: {text}")
-    return asked, silent
-
-
-# A service error and an unknown method, each with the CLI's expected exit code.
-ERROR, NONSENSE = ("echo.Echo/Fail", 4), ("clock.Clock/Nonsense", 2)
-
-
-def fail(qmesh: str, data: str, asked: list[tuple[str, int]]) -> list[str]:
-    """Makes calls that should fail, to populate the panels. Returns those that did not fail as expected."""
-    missed = []
-    for method, code in asked:
-        command = [qmesh, "call", method, '{"reason":"asked"}', "--node", "first", "--data-dir", data]
-        ended = subprocess.run(command, capture_output=True, text=True, timeout=60)
-        if ended.returncode != code:
-            missed.append(f"{method}: exit code {ended.returncode}: {ended.stderr}")
-            check(ended.returncode in UNANSWERED, missed[-1])
-    return missed
-
-
-def first_error(qmesh: str, data: str, base: str) -> None:
-    """The very first error of a service shows as a peak in the error panel."""
-    known = f"count(qmesh_calls_started_total offset {WINDOW}s)"
-    prometheus.wait(f"mesh of {WINDOW} s ago", lambda: prometheus.number(base, known), lambda nodes: nodes == NODES)
-    (panel,) = [text for _, board in boards() for title, text in queries(board) if title == "Service errors, by method"]
-    check(not prometheus.query(base, panel), "there are errors before the first")
-    while fail(qmesh, data, [ERROR]):
-        time.sleep(0.1)
-    prometheus.wait("first error in its panel", lambda: prometheus.number(base, panel), lambda rate: rate == 1 / WINDOW)
-
-
-def start(qmesh: str, data: str, ports: list[int]) -> Iterator[subprocess.Popen[bytes]]:
-    rules = os.path.join(data, "rules.toml")
-    with open(rules, "w") as file:
-        file.write(RULES)
-    # A rejected call is retried elsewhere, so a caller sees failures only if all instances reject it.
-    wider = os.path.join(data, "wider.toml")
-    with open(wider, "w") as file:
-        file.write(RULES.replace('"client/*"', '"client/*", "node/load"'))
-    yield prometheus.serve(qmesh, data, "echo.Echo", "first", ports[0], "--authorize", wider)
-    yield prometheus.serve(qmesh, data, "clock.Clock", "second", ports[1], "--authorize", wider)
-    for number, service in enumerate(SERVICES):
-        name = f"guarded-{number}"
-        yield prometheus.serve(qmesh, data, service, name, ports[2 + number], "--authorize", rules)
-    patient = ["--preset", "lan"]
-    for name, port in (("load", ports[4]), ("stranger", ports[5])):
-        command = [qmesh, "load", *SERVICES, "--name", name, "--rate", "50", "--data-dir", data, "--metrics", str(port)]
-        yield subprocess.Popen([*command, *patient], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-    gateway = ["--gateway", str(free_port()), "--gateway-allow", "echo.Echo/*"]
-    command = [qmesh, "mailbox", "serve", "--name", "post", "--data-dir", data, "--metrics", str(ports[6]), *gateway]
-    yield subprocess.Popen([*command, *patient], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-    command = [os.path.join(os.path.dirname(qmesh), "durable-node"), "--name", "bank", "--data-dir", data, "--metrics", str(ports[7])]
-    yield subprocess.Popen([*command, *patient], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-    command = [qmesh, "map", "serve", "--name", "maps", "--data-dir", data, "--metrics", str(ports[8])]
-    yield subprocess.Popen([*command, *patient], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-    yield prometheus.scrape(data, [f"127.0.0.1:{port}" for port in ports[:NODES]], ports[NODES])
+def differences(base: str, text: str, expected: Series) -> list[str]:
+    """Compares a query's result with its expectation."""
+    found, unseen = [], set(expected)
+    for sample in prometheus.query(base, text):
+        labels = sorted(sample["metric"].items())
+        name = " ".join(value for label, value in labels if not re.match("__name__|instance|job|otel_", label))
+        pattern, value = next((it for it in expected if fnmatchcase(name, it)), None), float(sample["value"][1])
+        unseen -= {pattern}
+        # A quantile without calls is not a number, and Grafana does not draw it.
+        if pattern is None and math.isnan(value):
+            continue
+        if pattern is None or not expected[pattern][0] <= value <= expected[pattern][1]:
+            found.append(f"{name!r} is {value:g}")
+    return found + [f"{pattern!r} is missing" for pattern in unseen]
 
 
 def main() -> None:
-    qmesh = os.path.abspath(sys.argv[1])
-    shown = ""
     for name, board in boards():
         look(name, board)
-        shown += " ".join(text for _, text in queries(board))
+    pending = cases()
+    total, shown = len(pending), " ".join(text for place, text, _ in pending if ".json" in place)
     unseen = [metric for metric in documented() if not re.search(rf"\b{metric}(_total|_seconds|_microseconds|_bytes|_ratio|_bucket|_count)*\b", shown)]
     check(not unseen, f"no panel shows {unseen}")
-    with tempfile.TemporaryDirectory() as data:
-        ports = [free_port() for _ in range(NODES + 1)]
-        processes: list[subprocess.Popen[bytes]] = []
-        try:
-            processes.extend(start(qmesh, data, ports))
-            base = f"http://127.0.0.1:{ports[NODES]}"
-            prometheus.wait("scrape", lambda: len(prometheus.query(base, "up == 1")) == NODES)
-            first_error(qmesh, data, base)
-            flag = [qmesh, "map", "set", "flags", "checkout", "true", "--node", "maps", "--data-dir", data]
-            subprocess.run(flag, stdout=subprocess.DEVNULL, check=True, timeout=60)
-            end = time.monotonic() + 60
-            while True:
-                missed = fail(qmesh, data, [ERROR, NONSENSE])
-                time.sleep(1)
-                asked, silent = answered(base)
-                if not silent and not missed:
-                    break
-                check(time.monotonic() < end, "no answer to\n" + "\n".join(silent + missed))
-        finally:
-            for process in reversed(processes):
-                process.terminate()
-                process.wait(30)
-    print(f"dashboards: {asked} queries are answered, from the first error on")
+    settings = yaml.safe_load(read(f"{DEPLOY}/prometheus.yml"))
+    check(settings["global"]["scrape_interval"] == f"{WINDOW // 4}s", "Grafana's rate interval is four scrapes")
+    with tempfile.TemporaryDirectory() as data, ExitStack() as stack:
+        mesh, port = Mesh(os.path.abspath(sys.argv[1]), data, stack), free_port()
+        base = f"http://127.0.0.1:{port}"
+        shutil.copy(f"{DEPLOY}/alerts.yml", data)
+        # The last target is down.
+        mesh.keep(prometheus.scrape(data, [f"127.0.0.1:{at}" for at in [*mesh.ports.values(), free_port()]], port, settings))
+        whole = rf'qmesh_directory_nodes{{.*"ready".*}} {len(NODES) - 1}\n'
+        prometheus.wait("mesh", lambda: re.search(whole, prometheus.get(f"http://127.0.0.1:{mesh.ports['gateway']}/metrics")))
+        mesh.run("policy apply policy.toml --node gateway")
+        mesh.run("drain drained --node gateway")
+        mesh.send_messages("first")
+        mesh.start_traffic()
+        known = f'count(rpc_server_call_duration_seconds_count{{rpc_method="echo.Echo/say"}} offset {WINDOW}s)'
+        prometheus.wait(f"call of {WINDOW} s ago", lambda: prometheus.number(base, known))
+        # `rate` misses the very first failure of its kind, which the panels must show too.
+        mesh.post("test.List/append", {"value": 1})
+        mesh.send_messages("second")
+        end = time.monotonic() + PATIENCE
+        while wrong := [(case, found) for case in pending if (found := differences(base, *case[1:]))]:
+            check(time.monotonic() < end, "".join(f"\n{place}: {text[:80]}: {', '.join(found)}" for (place, text, _), found in wrong))
+            pending = [case for case, _ in wrong]
+            time.sleep(1)
+        prometheus.wait("alert", lambda: prometheus.query(base, 'ALERTS{alertname="QmeshCanaryAborted",alertstate="firing"}'))
+        # A misspelled metric also gives the empty result that is expected of some alerts.
+        names = {name for _, text in queries() for name in re.findall(r"\b(?:qmesh|rpc)_\w+", text)}
+        exported = [json.loads(prometheus.get(f"{base}/api/v1/{path}"))["data"] for path in ("labels", "label/__name__/values")]
+        check(not names.difference(*exported), f"no node exports {names.difference(*exported)}")
+        prometheus.lint(mesh.ports["gateway"])
+    print(f"dashboards: {total} queries return the expected series")
 
 
 if __name__ == "__main__":

@@ -81,6 +81,18 @@ def grafana() -> None:
     yaml.safe_load(read("examples/deploy/grafana/folders.yaml"))
 
 
+def alerts() -> None:
+    """Prometheus loads the rules, also in its container, and each has a test in which it fires and one in which it does not."""
+    run("promtool", "check", "config", "examples/deploy/prometheus.yml")
+    run("promtool", "test", "rules", "tests/deploy/alerts.yml")
+    (file,) = yaml.safe_load(read(DEPLOY, "prometheus.yml"))["rule_files"]
+    check(f"./examples/deploy/{file}:/etc/{file}:ro" in read("docker-compose.yml"), f"the container lacks {file}")
+    tests = yaml.safe_load(read("tests/deploy/alerts.yml"))["tests"]
+    tested = {(case["alertname"], "exp_alerts" in case) for test in tests for case in test["alert_rule_test"]}
+    for name in re.findall(r"- alert: (\w+)", read(DEPLOY, file)):
+        check({(name, True), (name, False)} <= tested, f"{name} lacks a test")
+
+
 def kubernetes(manifest: str) -> None:
     """Validates each object against its schema, then checks that the references between objects resolve."""
     documents = {}
@@ -173,7 +185,7 @@ def main() -> None:
     dockerfile()
     collector()
     grafana()
-    run("promtool", "check", "config", "examples/deploy/prometheus.yml")
+    alerts()
     for manifest in MANIFESTS:
         kubernetes(manifest)
     systemd(qmesh)

@@ -120,10 +120,12 @@ def settle(qmesh: str, data: str) -> None:
 def one_trace(spans: list[Exported], began: int, ended: int) -> None:
     """Checks the trace of a call that `asked` makes on behalf of a CLI client."""
     check(len({span.trace_id for _, _, span in spans}) == 1, f"{len(spans)} spans are of several traces")
+    programs = {about["service.name"] for about, _, _ in spans}
+    check(programs == {"qmesh", "clock.Clock", "echo.Echo"}, f"the programs are {programs}")
     children: dict[bytes, list[Span]] = {}
     instances: dict[str | None, set[str]] = {}
     for about, scope, span in spans:
-        check(about["service.name"] == "qmesh" and about["service.version"], f"{about}")
+        check(about["service.version"], f"{about}")
         instances.setdefault(attributes(span).get("qmesh.node"), set()).add(about["service.instance.id"])
         check(scope.scope.name == "qmesh" and scope.schema_url == SCHEMA, f"{scope.scope} {scope.schema_url}")
         check(began <= span.start_time_unix_nano <= span.end_time_unix_nano <= ended, f"times of {span}")
@@ -149,7 +151,7 @@ def one_trace(spans: list[Exported], began: int, ended: int) -> None:
             check(candidate.string_value.split()[::2] == ["far", "connected"], f"candidates {candidate}")
             check(decision["qmesh.path"] == "unix" and "qmesh.round_trip_us" in decision, f"the path: {decision}")
             check(decision["qmesh.retries.left"] == 8, f"repeats: {decision}")
-        wanted = {"rpc.system.name": "qmesh", "rpc.method": name, "rpc.response.status_code": "ok", **more}
+        wanted = {"rpc.system.name": "qmesh", "rpc.method": name, "rpc.response.status_code": "ok", "rpc.status_code": "ok", **more}
         if node:
             wanted["qmesh.node"] = node
         check((span.kind, span.name) == (kind, name), f"span {depth} is {span}")

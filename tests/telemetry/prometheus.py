@@ -81,16 +81,13 @@ def serve(qmesh: str, data: str, service: str, name: str, at: int, *more: str) -
     return process
 
 
-def scrape(data: str, targets: list[str], at: int) -> subprocess.Popen[bytes]:
+def scrape(data: str, targets: list[str], at: int, settings: dict[str, Any] | None = None) -> subprocess.Popen[bytes]:
+    """Starts Prometheus. `targets` replace those of the only job in `settings`."""
+    settings = settings or {"global": {"scrape_interval": f"{SCRAPE}s"}, "scrape_configs": [{"job_name": "qmesh"}]}
+    (job,) = settings["scrape_configs"]
     config = os.path.join(data, "prometheus.yml")
     with open(config, "w") as file:
-        json.dump(
-            {
-                "global": {"scrape_interval": f"{SCRAPE}s"},
-                "scrape_configs": [{"job_name": "qmesh", "static_configs": [{"targets": targets}]}],
-            },
-            file,
-        )
+        json.dump({**settings, "scrape_configs": [{**job, "static_configs": [{"targets": targets}]}]}, file)
     checked = subprocess.run(["promtool", "check", "config", config], capture_output=True, text=True)
     check(checked.returncode == 0, checked.stderr)
     return subprocess.Popen(
@@ -163,7 +160,7 @@ def main() -> None:
             rate = rate_is_right(base, count, calls, end)
             nodes = 'sum(qmesh_directory_nodes{qmesh_node="asked"})'
             wait("directory of 2", lambda: number(base, nodes), lambda found: found == 2)
-            programs = 'count(count by (service_instance_id) (target_info{service_name="qmesh",service_version!=""}))'
+            programs = 'count(count by (service_instance_id) (target_info{service_name=~"clock.Clock|echo.Echo",service_version!=""}))'
             check(number(base, programs) == 2, f"programs: {query(base, 'target_info')}")
         finally:
             for process in reversed(processes):

@@ -84,7 +84,6 @@ spec:
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
             - name: ADDRESS
               valueFrom: { fieldRef: { fieldPath: status.podIP } }
-            - { name: OTEL_SERVICE_NAME, value: qmesh }
           ports:
             - { name: mesh, containerPort: 4433, protocol: UDP }
             - { name: metrics, containerPort: 9464, protocol: TCP }

@@ -154,7 +154,7 @@ impl Route {
         methods: &'static [Method],
     ) -> Option<&Arc<CallMetrics>> {
         let label = || if self.spec.target.is_some() { contract } else { &self.spec.service };
-        self.metrics.get_or_init(|| node.telemetry().call_metrics(label(), methods, true)).as_ref()
+        self.metrics.get_or_init(|| node.telemetry().call_metrics(label(), methods, None)).as_ref()
     }
 
     /// Describes a call of this method to the balancer.

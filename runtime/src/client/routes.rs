@@ -1,15 +1,20 @@
 //! The routes of a node's clients. A route holds a service's endpoints and the channels to them. All clients
 //! of one service with one contract and codec share one route.
 
-use std::{any::Any, sync::Arc, time::Duration};
+use std::{
+    any::Any,
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use dashmap::DashMap;
+use parking_lot::Mutex;
 use qmesh_discovery::Snapshot;
 use qmesh_transport::NodeId;
 
 use crate::{
     call::Method,
-    client::{Route, RouteSpec, balance::Instances},
+    client::{Route, RouteSpec, balance::Instances, retry_budget::RetryBudget},
     codec::Codec,
     node::{ClientRoutes, NodeInner, Target},
     report::Ejection,
@@ -30,6 +35,8 @@ pub(crate) struct Routes {
     /// A separate table, so that many references cannot evict the routes of services.
     by_reference: Table,
     instances: Instances,
+    /// The retry budgets of all routes, including those of calls by name, which no table has.
+    budgets: Mutex<Vec<Weak<RetryBudget>>>,
 }
 
 type Table = DashMap<RouteKey, Arc<Route>>;
@@ -70,10 +77,24 @@ pub(crate) fn route_of(
         guest: None,
         target,
     };
-    let route = Arc::new(Route::new(spec, node.config().retries_per_second, node.config().retry_share));
+    let route = create(node, spec);
     let cached = cache(table, unused_max, key, &route);
     // A second contract with the same name gets its own unshared route.
     if is_same(&cached) { cached } else { route }
+}
+
+/// Creates a route, whose retry budget counts in the node's metrics.
+pub(super) fn create(node: &NodeInner, spec: RouteSpec) -> Arc<Route> {
+    let route = Arc::new(Route::new(spec, node.config().retries_per_second, node.config().retry_share));
+    let mut budgets = routes_of(node).budgets.lock();
+    if budgets.len() == budgets.capacity() {
+        budgets.retain(|budget| budget.strong_count() > 0);
+        // Leave room, so that the cost of this sweep is amortized.
+        let live = budgets.len();
+        budgets.reserve(live);
+    }
+    budgets.push(Arc::downgrade(&route.budget));
+    route
 }
 
 /// Returns the instance statistics shared by all routes of a node.
@@ -97,7 +118,7 @@ fn cache(table: &Table, unused_max: usize, key: RouteKey, route: &Arc<Route>) ->
 
 impl ClientRoutes for Routes {
     fn retries_left(&self) -> Option<u64> {
-        self.by_name.iter().chain(&self.by_reference).map(|route| route.budget.remaining()).min()
+        self.budgets.lock().iter().filter_map(Weak::upgrade).map(|budget| budget.remaining()).min()
     }
 
     fn were_used_for_peer(&self, peer: NodeId, time: Duration) -> bool {

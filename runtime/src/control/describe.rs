@@ -13,6 +13,7 @@ use crate::{
     },
     description::Description,
     node::{NodeInner, offers},
+    telemetry::MethodName,
 };
 
 /// Maximum endpoints to query in turn for a description before `describe` fails.
@@ -28,6 +29,16 @@ pub(crate) async fn describe(
     service: &str,
     wait_max: Duration,
 ) -> Result<Description, Failure> {
+    let description = fetch(node, service, wait_max).await?;
+    if let Some(metrics) = node.telemetry().by_name_metrics() {
+        for method in &description.methods {
+            metrics.add(MethodName { service, method: &method.name });
+        }
+    }
+    Ok(description)
+}
+
+async fn fetch(node: &Arc<NodeInner>, service: &str, wait_max: Duration) -> Result<Description, Failure> {
     let add_service_name = |failure: Failure| failure.of(service, "");
     if node.service(service).is_none() && !node.snapshot().nodes().any(|record| offers(record, service)) {
         // `methods` is called only to wait for an endpoint as a call would, and to fail with the same

@@ -25,12 +25,12 @@ use crate::{
 };
 
 /// A metric, with the function that reads its values from a node.
-struct Observed {
+pub(crate) struct Observed {
     metric: Metric,
     read: fn(&NodeInner) -> Vec<Reading>,
 }
 
-const fn observed(
+pub(crate) const fn observed(
     name: &'static str,
     unit: &'static str,
     kind: MetricKind,
@@ -128,7 +128,7 @@ const OBSERVED: &[Observed] = &[
         "Sessions rejected because the relay was at capacity.",
         |node| unlabelled(node.relay_usage.refused.load(Relaxed)),
     ),
-    observed("qmesh.channels", "{channel}", Gauge, "Channels that this node opened.", |node| {
+    observed("qmesh.channels", "{channel}", Gauge, "Open channels, in both directions.", |node| {
         unlabelled(node.tree().list().iter().filter(|actor| actor.kind == "channel").count() as u64)
     }),
     observed(
@@ -156,7 +156,10 @@ const OBSERVED: &[Observed] = &[
         |node| per_service(node, |endpoint| millis(endpoint.oldest_wait(Instant::now()))),
     ),
     observed("qmesh.service.ready", "1", Gauge, "Whether a service is ready to accept calls.", |node| {
-        per_service(node, |endpoint| u64::from(endpoint.is_ready()))
+        // Unlike the endpoints, the actors include the services that have failed permanently.
+        let is_ready = |name: &str| node.service(name).is_some() && node.lockout().is_none();
+        let reading = |name: String| Reading::labelled(is_ready(&name).into(), names::SERVICE, name);
+        node.service_actors().map(|(name, _)| reading(name)).collect()
     }),
     observed("qmesh.service.restarts", "{restart}", Counter, "How often a service was restarted.", |node| {
         let restarts =
@@ -242,7 +245,7 @@ const OBSERVED: &[Observed] = &[
     ),
 ];
 
-fn unlabelled(count: u64) -> Vec<Reading> {
+pub(crate) fn unlabelled(count: u64) -> Vec<Reading> {
     vec![Reading::alone(count)]
 }
 
@@ -259,7 +262,7 @@ fn directions(received: u64, sent: u64) -> Vec<Reading> {
     vec![of(received, "receive"), of(sent, "transmit")]
 }
 
-fn per_service(node: &NodeInner, read: impl Fn(&Endpoint) -> u64) -> Vec<Reading> {
+pub(crate) fn per_service(node: &NodeInner, read: impl Fn(&Endpoint) -> u64) -> Vec<Reading> {
     let reading =
         |endpoint: Arc<Endpoint>| Reading::labelled(read(&endpoint), names::SERVICE, endpoint.name());
     node.endpoints().into_iter().map(reading).collect()
@@ -273,11 +276,11 @@ fn per_store(node: &NodeInner, read: fn(&StoreReport) -> u64) -> Vec<Reading> {
 }
 
 /// Registers the node's metrics with the application's OpenTelemetry meter. They report values for as long as
-/// the node runs.
-pub(crate) fn observe(node: &Arc<NodeInner>) {
+/// the node runs. `more` has those of higher layers.
+pub(crate) fn observe(node: &Arc<NodeInner>, more: &'static [Observed]) {
     let Some(meter) = node.telemetry().meter() else { return };
     meter.observe_totals();
-    for Observed { metric, read } in OBSERVED {
+    for Observed { metric, read } in OBSERVED.iter().chain(more) {
         let node = Arc::downgrade(node);
         meter.observe(metric, move || {
             let node = node.upgrade().filter(|node| !node.has_ended());

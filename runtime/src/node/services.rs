@@ -346,6 +346,10 @@ impl Host for NodeInner {
         Self::policies(self)
     }
 
+    fn service_version(&self) -> Option<&str> {
+        self.parts.service_version.as_deref()
+    }
+
     fn policy(&self) -> Arc<InForce> {
         Self::policy(self)
     }

@@ -19,6 +19,8 @@ pub(crate) trait Host: KeyHost + fmt::Debug + 'static {
     fn as_caller(&self) -> Caller;
     /// The policies that apply to every service of the node.
     fn policies(&self) -> &[Policy];
+    /// The version that replaces those of all services, if any.
+    fn service_version(&self) -> Option<&str>;
     /// The mesh's traffic policy.
     fn policy(&self) -> Arc<InForce>;
     /// The failure of every call, while the node lacks its policy or revocations.

@@ -249,6 +249,13 @@ impl RecordedCall {
         self
     }
 
+    /// Records the duration in other metrics than those that the call has started with.
+    pub(crate) fn measure_in(&mut self, other: Arc<CallMetrics>) {
+        if let Some((_, metrics, _)) = &mut self.measured {
+            *metrics = other;
+        }
+    }
+
     /// Whether the call has a span.
     pub(crate) const fn has_span(&self) -> bool {
         self.span.is_some()

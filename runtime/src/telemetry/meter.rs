@@ -47,12 +47,13 @@ pub(crate) struct CallMetrics {
     meter: Arc<Meter>,
     service: String,
     methods: Vec<MethodMetrics>,
-    is_client: bool,
+    /// The version of the instance, or `None` on the client side.
+    served_version: Option<String>,
 }
 
 /// The metrics of one method.
 struct MethodMetrics {
-    name: &'static str,
+    name: Box<str>,
     durations: [OnceLock<BoundHistogram<f64>>; STATUSES],
 }
 
@@ -87,15 +88,24 @@ impl Meter {
     }
 
     /// Creates the metrics for the client side or the server side of a service with these methods.
-    pub(crate) fn call_metrics(
+    pub(crate) fn call_metrics<'a>(
         self: &Arc<Self>,
         service: &str,
-        methods: impl IntoIterator<Item = &'static str>,
-        is_client: bool,
+        methods: impl IntoIterator<Item = &'a str>,
+        served_version: Option<&str>,
     ) -> Arc<CallMetrics> {
-        let measured = |name| MethodMetrics { name, durations: [const { OnceLock::new() }; STATUSES] };
+        let measured = |name: &str| MethodMetrics {
+            name: name.into(),
+            durations: [const { OnceLock::new() }; STATUSES],
+        };
         let methods = methods.into_iter().map(measured).collect();
-        Arc::new(CallMetrics { meter: Arc::clone(self), service: service.to_owned(), methods, is_client })
+        let served_version = served_version.map(str::to_owned);
+        Arc::new(CallMetrics {
+            meter: Arc::clone(self),
+            service: service.to_owned(),
+            methods,
+            served_version,
+        })
     }
 }
 
@@ -107,7 +117,7 @@ impl CallMetrics {
     /// Records how long a call took. `method` is the index of the call's method.
     pub(crate) fn record_duration(&self, method: usize, status: Status, time: Duration) {
         let Some(measured) = self.methods.get(method) else { return };
-        let bound = measured.durations[status.index()].get_or_init(|| self.bind(measured.name, status));
+        let bound = measured.durations[status.index()].get_or_init(|| self.bind(&measured.name, status));
         bound.record(time.as_secs_f64());
     }
 
@@ -118,13 +128,14 @@ impl CallMetrics {
         let mut attributes = vec![
             KeyValue::new(names::RPC_SYSTEM, names::SYSTEM),
             KeyValue::new(names::RPC_METHOD, method),
-            KeyValue::new(names::RPC_STATUS, status.code()),
             KeyValue::new(names::NODE, self.meter.node.clone()),
         ];
+        attributes.extend(names::RPC_STATUS.map(|key| KeyValue::new(key, status.code())));
+        attributes.extend(self.served_version.clone().map(|version| KeyValue::new(names::VERSION, version)));
         if status != Status::Ok {
             attributes.push(KeyValue::new(names::ERROR_TYPE, status.code()));
         }
-        let histogram = if self.is_client { &self.meter.client } else { &self.meter.server };
+        let histogram = if self.served_version.is_none() { &self.meter.client } else { &self.meter.server };
         histogram.bind(&attributes)
     }
 }

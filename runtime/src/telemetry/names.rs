@@ -1,8 +1,5 @@
 //! All names of spans, attributes and metrics: OpenTelemetry's conventions for RPC and messaging, and
 //! `qmesh.*` for everything that these do not cover.
-//!
-//! The conventions for RPC are a release candidate. Version 1.44 calls the status `rpc.response.status_code`.
-//! If that name changes, only one line here needs updating.
 
 use crate::call::{Failure, Outcome, Reason};
 
@@ -13,7 +10,8 @@ pub(crate) const SCOPE: &str = "qmesh";
 
 pub(crate) const RPC_SYSTEM: &str = "rpc.system.name";
 pub(crate) const RPC_METHOD: &str = "rpc.method";
-pub(crate) const RPC_STATUS: &str = "rpc.response.status_code";
+/// The status has two names: that of version 1.44, and the one that replaces it in later versions.
+pub(crate) const RPC_STATUS: [&str; 2] = ["rpc.response.status_code", "rpc.status_code"];
 pub(crate) const ERROR_TYPE: &str = "error.type";
 
 pub(crate) const MESSAGING_SYSTEM: &str = "messaging.system";
@@ -74,11 +72,12 @@ pub(crate) const GIVEN_UP: usize = 5;
 /// The transport of a session.
 pub(crate) const PATH: &str = "qmesh.path";
 pub(crate) const SERVICE: &str = "qmesh.service";
+/// The version of a service's instance.
+pub(crate) const VERSION: &str = "qmesh.version";
 pub(crate) const STATE: &str = "qmesh.state";
 pub(crate) const DIRECTION: &str = "network.io.direction";
 
-/// The method label for a control client's call by name. Using the real name would make the cardinality
-/// unbounded.
+/// The method label for a call by a name that is not known to exist.
 pub(crate) const OTHER: &str = "_OTHER";
 
 /// The value of [`RPC_SYSTEM`].

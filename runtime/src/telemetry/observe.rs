@@ -30,25 +30,34 @@ pub enum MetricKind {
     Gauge,
     /// A value that is read in milliseconds and exported in seconds.
     Seconds,
+    /// A fraction that is read in millionths.
+    Ratio,
 }
 
 /// One value of a metric.
 #[derive(Debug)]
 pub struct Reading {
     value: u64,
-    label: Option<KeyValue>,
+    labels: Vec<KeyValue>,
 }
 
 impl Reading {
     /// Creates a reading without labels.
     #[must_use]
     pub const fn alone(value: u64) -> Self {
-        Self { value, label: None }
+        Self { value, labels: Vec::new() }
     }
 
     /// Creates a reading with one label. The label's values must come from a small, fixed set.
     pub fn labelled(value: u64, key: &'static str, label: impl Into<String>) -> Self {
-        Self { value, label: Some(KeyValue::new(key, label.into())) }
+        Self::alone(value).and(key, label)
+    }
+
+    /// Adds a label. Its values must come from a small, fixed set.
+    #[must_use]
+    pub fn and(mut self, key: &'static str, label: impl Into<String>) -> Self {
+        self.labels.push(KeyValue::new(key, label.into()));
+        self
     }
 }
 
@@ -57,8 +66,8 @@ impl Meter {
     pub(crate) fn observe(&self, metric: &Metric, read: impl Fn() -> Vec<Reading> + Send + Sync + 'static) {
         let node = KeyValue::new(names::NODE, self.node.clone());
         let count = move |instrument: &dyn AsyncInstrument<u64>| {
-            for Reading { value, label } in read() {
-                let labels: Vec<_> = label.into_iter().chain([node.clone()]).collect();
+            for Reading { value, mut labels } in read() {
+                labels.push(node.clone());
                 instrument.observe(value, &labels);
             }
         };
@@ -73,11 +82,12 @@ impl Meter {
                 let gauge = self.meter.u64_observable_gauge(name).with_unit(unit);
                 let _registered = gauge.with_description(description).with_callback(count).build();
             }
-            MetricKind::Seconds => {
-                let seconds =
-                    move |instrument: &dyn AsyncInstrument<f64>| count(&MillisToSeconds(instrument));
+            MetricKind::Seconds | MetricKind::Ratio => {
+                let divisor = if kind == MetricKind::Seconds { 1e3 } else { 1e6 };
+                let scaled =
+                    move |instrument: &dyn AsyncInstrument<f64>| count(&Divided(instrument, divisor));
                 let gauge = self.meter.f64_observable_gauge(name).with_unit(unit);
-                let _registered = gauge.with_description(description).with_callback(seconds).build();
+                let _registered = gauge.with_description(description).with_callback(scaled).build();
             }
         }
     }
@@ -105,11 +115,11 @@ impl Meter {
     }
 }
 
-/// Converts milliseconds to seconds.
-struct MillisToSeconds<'a>(&'a dyn AsyncInstrument<f64>);
+/// Divides each value by a constant.
+struct Divided<'a>(&'a dyn AsyncInstrument<f64>, f64);
 
-impl AsyncInstrument<u64> for MillisToSeconds<'_> {
-    fn observe(&self, millis: u64, labels: &[KeyValue]) {
-        self.0.observe(millis as f64 / 1000.0, labels);
+impl AsyncInstrument<u64> for Divided<'_> {
+    fn observe(&self, value: u64, labels: &[KeyValue]) {
+        self.0.observe(value as f64 / self.1, labels);
     }
 }

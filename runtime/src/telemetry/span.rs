@@ -108,7 +108,9 @@ impl Span {
     pub(crate) fn end(&mut self, status: Status, at: Moment) {
         if self.is_exported {
             let span = self.as_parent.context.span();
-            span.set_attribute(KeyValue::new(names::RPC_STATUS, status.code()));
+            for key in names::RPC_STATUS {
+                span.set_attribute(KeyValue::new(key, status.code()));
+            }
             // As in the metrics, every status but `Ok` is an error, including the service's own error.
             if status != Status::Ok {
                 span.set_attribute(KeyValue::new(names::ERROR_TYPE, status.code()));
@@ -125,7 +127,9 @@ impl Span {
         let outcome = names::outcome_code(failure.outcome());
         if self.is_exported {
             let span = self.as_parent.context.span();
-            span.set_attribute(KeyValue::new(names::RPC_STATUS, status.code()));
+            for key in names::RPC_STATUS {
+                span.set_attribute(KeyValue::new(key, status.code()));
+            }
             span.set_attribute(KeyValue::new(names::ERROR_TYPE, status.code()));
             span.set_attribute(KeyValue::new(names::OUTCOME, outcome));
             span.set_status(SpanStatus::error(failure.detail().to_owned()));

@@ -189,6 +189,25 @@ impl Command {
         }
     }
 
+    /// The default `service.name` of the command's telemetry: what it serves, or else its role.
+    pub(crate) fn program_name(&self) -> String {
+        match self {
+            Self::Serve(serve) => serve.program_name(),
+            Self::Import(import) => import.program_name(),
+            Self::Expose(expose) => expose.tunnel.clone(),
+            Self::Dev(_) => "qmesh-dev".into(),
+            Self::Gateway(_) => "qmesh-gateway".into(),
+            Self::Forward(_) => "qmesh-forward".into(),
+            Self::Load(_) => "qmesh-load".into(),
+            Self::Mailbox(_) => "qmesh-mailbox".into(),
+            Self::Topic(_) => "qmesh-topic".into(),
+            Self::Map(_) => "qmesh-map".into(),
+            Self::Demo(_) => "qmesh-demo".into(),
+            Self::DemoWorker(_) => "qmesh-demo-worker".into(),
+            _ => "qmesh".into(),
+        }
+    }
+
     /// Returns `None` if the command exports no telemetry. Otherwise returns `Some` with the command's
     /// optional metrics address.
     pub(crate) const fn exports_telemetry(&self) -> Option<Option<HttpAddress>> {

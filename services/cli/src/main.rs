@@ -71,7 +71,7 @@ fn run(mut args: Args, settings: Option<Settings>, log: Log) -> anyhow::Result<E
     // The telemetry exporters, if the command uses any.
     let exporting = match args.command.exports_telemetry() {
         Some(metrics) => runtime.block_on(Exporting::begin(
-            "qmesh",
+            &args.command.program_name(),
             Some(env!("CARGO_PKG_VERSION")),
             metrics,
             probes.clone(),

@@ -397,6 +397,7 @@ const CLI: Crate = Crate {
         "signals",
         "health",
         "connect",
+        "operator_dir",
         "stock_calls",
         "peer",
         "rules",

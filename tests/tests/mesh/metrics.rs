@@ -151,10 +151,13 @@ impl Exported {
 async fn measured_nodes(mesh: &TestMesh) -> (Meter, Meter, [Node; 2]) {
     expect_panics();
     let (serving, calling) = (Meter::new(), Meter::new());
-    let server = MeasuredServer::new(|| Service).authorize(|_, _, method| match method {
-        "secret" => qmesh::Decision::Deny,
-        _ => qmesh::Decision::Allow,
-    });
+    let server =
+        MeasuredServer::new(|| Service).restart(qmesh::RestartPolicy::default()).authorize(|_, _, method| {
+            match method {
+                "secret" => qmesh::Decision::Deny,
+                _ => qmesh::Decision::Allow,
+            }
+        });
     let node = mesh.node("node-0").serve(server).telemetry(Telemetry::none().metrics(&serving.0));
     let caller = mesh.node("caller").telemetry(Telemetry::none().metrics(&calling.0));
     let nodes = [node.start().await.unwrap(), caller.start().await.unwrap()];
@@ -188,13 +191,13 @@ async fn calls_are_measured_on_both_sides_and_the_counts_match() {
     let (server_durations, client_durations) =
         (&service["rpc.server.call.duration"], &caller["rpc.client.call.duration"]);
     for (method, calls) in
-        [("ask", 3.0), ("fail", 1.0), ("panic", 1.0), ("tell", 1.0), ("sum", 1.0), ("wait", 2.0)]
+        [("ask", 4.0), ("fail", 1.0), ("panic", 1.0), ("tell", 1.0), ("sum", 1.0), ("wait", 2.0)]
     {
         let method = format!("tests.Measured/{method}");
         assert_eq!(client_durations.sum_with_label("rpc.method", &method), calls, "{method} at its caller");
     }
     assert_eq!(server_durations.sum_with_label("rpc.method", "tests.Measured/ask"), 4.0);
-    assert_eq!(client_durations.sum_with_label("rpc.method", "_OTHER"), 1.0);
+    assert_eq!(client_durations.sum_with_label("rpc.method", "_OTHER"), 0.0);
     assert_eq!(server_durations.sum_with_label("rpc.method", "_OTHER"), 0.0);
     let statuses = |durations: &Exported| {
         let codes = ["ok", "service_error", "panicked", "refused", "deadline_exceeded", "cancelled"];
@@ -228,6 +231,39 @@ async fn calls_are_measured_on_both_sides_and_the_counts_match() {
         "the call counters outlive the node"
     );
     assert!(!last.contains_key("qmesh.sessions"), "a stopped node exports no sessions");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_by_name_carries_its_method_only_if_that_exists() {
+    let (_serving, calling, nodes) = measured_nodes(&TestMesh::new()).await;
+    // A gateway fetches the description too. The method `secret` never answers.
+    nodes[1].describe("tests.Measured").await.unwrap();
+    for method in (0..20).map(|number| format!("guess_{number}")).chain(["Secret".to_owned()]) {
+        for service in ["tests.Measured", "tests.Absent"] {
+            nodes[1].call_json(service, &method, &serde_json::json!({}), millis(100)).await.unwrap_err();
+        }
+    }
+    let durations = &calling.read()["rpc.client.call.duration"];
+    let calls = ["tests.Measured/secret", "_OTHER"].map(|it| durations.sum_with_label("rpc.method", it));
+    assert_eq!(calls, [1.0, 41.0]);
+
+    // The node has no typed client, but its calls have a retry budget too.
+    let client = nodes[1].dynamic("tests.Measured");
+    client.call("ask", &serde_json::json!({})).await.unwrap();
+    assert!(calling.read()["qmesh.calls.retries.left"].sum() > 0.0);
+    TestMesh::shut_down(nodes).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_service_that_has_failed_permanently_is_reported_as_not_ready() {
+    let (serving, _calling, nodes) = measured_nodes(&TestMesh::new()).await;
+    for _ in 0..=qmesh::RestartPolicy::default().intensity {
+        nodes[0].client::<MeasuredClient>().panic().await.unwrap_err();
+    }
+    sleep(secs(1)).await;
+    let ready = &serving.read()["qmesh.service.ready"];
+    assert_eq!((ready.points.len(), ready.sum()), (1, 0.0));
+    TestMesh::shut_down(nodes).await;
 }
 
 /// Parses the table of `docs/reference/metrics.md`. Maps the name of each metric to its kind, its unit, its

@@ -8,7 +8,7 @@ use heck::ToSnakeCase as _;
 
 use crate::{
     call::{Caller, Failure, key::CallKey},
-    client::{CallOptions, Route, RouteSpec, attempts::CallAttempts, selection::Selection},
+    client::{CallOptions, Route, RouteSpec, attempts::CallAttempts, routes, selection::Selection},
     codec::Codec,
     node::{NodeInner, Target},
     wire::messages::OpenMethod,
@@ -94,8 +94,7 @@ fn route(
         guest,
         target,
     };
-    let config = node.config();
-    Arc::new(Route::new(spec, config.retries_per_second, config.retry_share))
+    routes::create(node, spec)
 }
 
 /// Converts a method name to Rust's spelling, since other systems write `Say` for `say`. A name that starts

@@ -19,6 +19,8 @@ pub(super) struct CallRecord<'a> {
     node: &'a NodeInner,
     route: &'a Route,
     recorded: Option<RecordedCall>,
+    /// Whether the method has its own label in the metrics.
+    is_labelled: bool,
     started_at: Instant,
 }
 
@@ -62,7 +64,9 @@ impl<'a> CallRecord<'a> {
         options: CallOptions,
     ) -> StartedRecord<'a> {
         let (telemetry, guest, name) = (node.telemetry(), &route.spec.guest, names(route));
-        let metrics = telemetry.by_name_metrics().map(|metrics| MeasuredMethod { metrics, number: 0 });
+        let known = telemetry.by_name_metrics().and_then(|all| all.get(name));
+        let metrics = known.as_ref().or_else(|| Some(&telemetry.by_name_metrics()?.other));
+        let metrics = metrics.map(|metrics| MeasuredMethod { metrics, number: 0 });
         let CallTrace { trace, recorded } =
             telemetry::begin_on_behalf(telemetry, options.trace.clone(), name, metrics);
         let watched = telemetry.watched().and_then(|watch| {
@@ -75,7 +79,8 @@ impl<'a> CallRecord<'a> {
         });
         let recorded = RecordedCall::watched(recorded, watched.clone());
         let options = CallOptions { trace, watched, ..options };
-        StartedRecord { record: Self { node, route, recorded, started_at: Instant::now() }, options }
+        let record = Self { node, route, recorded, is_labelled: known.is_some(), started_at: Instant::now() };
+        StartedRecord { record, options }
     }
 
     /// Finishes the record and returns the call's result. If the result is a failure, adds the method's name
@@ -103,7 +108,13 @@ impl<'a> CallRecord<'a> {
                 failure,
             });
         }
-        if let Some(recorded) = self.recorded {
+        if let Some(mut recorded) = self.recorded {
+            if answer.is_ok()
+                && !self.is_labelled
+                && let Some(own) = self.node.telemetry().by_name_metrics().and_then(|all| all.add(name))
+            {
+                recorded.measure_in(own);
+            }
             let as_result = |kind| if kind == AnswerKind::Value { Ok(()) } else { Err(()) };
             recorded.end(&kind.map(as_result).map_err(Failure::clone));
         }

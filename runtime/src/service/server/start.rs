@@ -86,7 +86,8 @@ impl Definition {
         let executor = shard.unwrap_or_default();
         let is_ready = !has_entities && self.settings.warm_up.is_none() && self.lifecycle.started.is_none();
         let sink = host.telemetry().clone();
-        let metrics = sink.call_metrics(&name, self.settings.methods(), false);
+        let version = host.service_version().unwrap_or(&self.settings.version);
+        let metrics = sink.call_metrics(&name, self.settings.methods(), Some(version));
         let (service, node) = (Arc::clone(&name), host.name().to_owned());
         let blocking =
             BlockingCalls::new(Arc::clone(&name), self.settings.exclusive_timeout, Arc::clone(host.events()));

@@ -20,11 +20,11 @@ impl Meter {
         match instruments {}
     }
 
-    pub(crate) fn call_metrics(
+    pub(crate) fn call_metrics<'a>(
         &self,
         _service: &str,
-        _methods: impl IntoIterator<Item = &'static str>,
-        _is_client: bool,
+        _methods: impl IntoIterator<Item = &'a str>,
+        _served_version: Option<&str>,
     ) -> Arc<CallMetrics> {
         match *self {}
     }

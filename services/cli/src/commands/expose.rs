@@ -25,7 +25,7 @@ pub(crate) struct Args {
     server: Address,
     /// The server's name in the mesh, for example db. Several nodes may expose servers under the same name.
     #[arg(long = "as", value_name = "NAME")]
-    tunnel: String,
+    pub(crate) tunnel: String,
     /// Send a PROXY protocol header that identifies the caller on each connection. The server must expect it.
     #[arg(long, value_name = "VERSION", value_enum, ignore_case = true)]
     proxy_protocol: Option<ProxyProtocol>,

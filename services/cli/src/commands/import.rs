@@ -81,6 +81,19 @@ pub(crate) async fn run(mut args: Args, process: Process, output: OutputFormat) 
     Box::pin(qtalk::run(program, args, process, output)).await
 }
 
+// === impl Args ===
+
+impl Args {
+    /// Names the imported services, or else their server.
+    pub(crate) fn program_name(&self) -> String {
+        match (&self.service, &self.source) {
+            (Some(name), _) => name.clone(),
+            (None, Some(Source::Grpc(target))) => self.grpc.program_name(target),
+            (None, _) => "qmesh-import".to_owned(),
+        }
+    }
+}
+
 // === impl Source ===
 
 impl FromStr for Source {

@@ -1,6 +1,6 @@
 //! `qmesh serve`: runs a node that serves built-in services.
 
-use std::process::ExitCode;
+use std::{collections::BTreeSet, process::ExitCode};
 
 use qmesh::__cli::{args::NodeArgs, rules::read};
 use qmesh_gateway::__cli::GatewayArgs;
@@ -31,6 +31,14 @@ pub(crate) struct Args {
     pub(crate) node: NodeArgs,
     #[command(flatten)]
     gateway: GatewayArgs,
+}
+
+impl Args {
+    /// Names the services, regardless of their order.
+    pub(crate) fn program_name(&self) -> String {
+        let names: BTreeSet<_> = self.services.iter().map(|stock| stock.name()).collect();
+        Vec::from_iter(names).join("+")
+    }
 }
 
 /// Runs the node until a signal arrives.

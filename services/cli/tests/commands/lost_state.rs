@@ -71,7 +71,10 @@ async fn a_node_without_its_required_policy_refuses_every_entry() {
         }
     }
     let response = post().await;
-    assert!([" 503 ", "not_sent", "lacks its policy"].iter().all(|it| response.contains(it)), "{response}");
+    assert!(
+        [" 503 ", "not_executed", "lacks its policy"].iter().all(|it| response.contains(it)),
+        "{response}"
+    );
     assert!(publish(&port).await.contains("-ERR 'this node lacks its policy"));
     assert!(node.get("/readyz").await.contains(" 503 ") && node.get("/livez").await.contains(" 200 "));
     assert!(exchange(&node, "GET /qmesh/health", "", "").await.contains("NOT_SERVING"));

@@ -44,6 +44,22 @@ async fn unsupported_otel_variables_do_not_break_a_node_or_a_call() {
 }
 
 #[tokio::test]
+async fn each_program_has_its_own_service_name() {
+    let (host, silent) = (Host::new(), std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+    let port = silent.local_addr().unwrap().port();
+    for (command, name) in [
+        ("serve echo.Echo clock.Clock".to_owned(), "clock.Clock+echo.Echo"),
+        ("topic serve".to_owned(), "qmesh-topic"),
+        (format!("expose {port} --as db"), "db"),
+        (format!("import grpc://127.0.0.1:{port}/orders.v1.Orders"), "orders.v1.Orders"),
+    ] {
+        let node = host.start(&command.split(' ').chain(["--metrics", "0"]).collect::<Vec<_>>()).await;
+        let info = target_info(&node).await;
+        assert!(info.contains(&format!("service_name=\"{name}\"")), "{info}");
+    }
+}
+
+#[tokio::test]
 async fn nodes_have_distinct_instance_ids_and_honour_resource_attributes() {
     let host = Host::new();
     let serve = ["serve", "echo.Echo", "--metrics", "0"];
@@ -56,7 +72,7 @@ async fn nodes_have_distinct_instance_ids_and_honour_resource_attributes() {
     for fragment in ["service_name=\"shop\"", "deployment_environment=\"test\"", version] {
         assert!(one.contains(fragment), "{fragment}: {one}");
     }
-    assert!(other.contains("service_name=\"qmesh\"") && other.contains(version), "{other}");
+    assert!(other.contains("service_name=\"echo.Echo\"") && other.contains(version), "{other}");
     let instance =
         |target_info: &str| target_info.split("service_instance_id=\"").nth(1).unwrap()[..36].to_owned();
     assert_ne!(instance(&one), instance(&other));

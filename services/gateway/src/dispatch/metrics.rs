@@ -86,7 +86,7 @@ fn ended_calls(counters: &Counters) -> Vec<Reading> {
     let counts = (0..).zip(&counters.ended_calls).map(|(number, count)| (number, count.load(Relaxed)));
     let reading = |(number, count)| {
         let code = Code::from_number(number).map_or("OK", |code| code.name());
-        Reading::labelled(count, "rpc.response.status_code", code)
+        Reading::labelled(count, "rpc.response.status_code", code).and("rpc.status_code", code)
     };
     counts.filter(|(number, count)| *number == 0 || *count > 0).map(reading).collect()
 }

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use qmesh::{Caller, Code, Decision, NodeRef, Role};
+use qmesh::{Caller, Code, Decision, NodeRef, Outcome, Role};
 use qmesh_ingress::{Callers, Following, Lapsed, Named, Unnamed, Validity};
 use qmesh_schema::Method;
 use tokio::time::sleep;
@@ -155,9 +155,12 @@ impl Shared {
     /// # Errors
     /// The caller's credentials have expired, or are revoked or withdrawn.
     pub(crate) fn check_proof(&self, caller: &Caller, validity: &Validity) -> Result<(), Status> {
-        validity.check(&self.node, caller).map_err(|why| {
-            let code = if why == Lapsed::LockedOut { Code::Unavailable } else { Code::Unauthenticated };
-            Status::refusal(code, why.to_string())
+        validity.check(&self.node, caller).map_err(|why| match why {
+            Lapsed::LockedOut => Status {
+                outcome: Some(Outcome::NotExecuted),
+                ..Status::refusal(Code::Unavailable, why.to_string())
+            },
+            _ => Status::refusal(Code::Unauthenticated, why.to_string()),
         })
     }
 

@@ -168,6 +168,11 @@ fn node_name(target: &Target) -> String {
 // === impl GrpcArgs ===
 
 impl GrpcArgs {
+    pub(super) fn program_name(&self, target: &Target) -> String {
+        let named = [target.service().to_owned(), self.services.join("+")];
+        named.into_iter().find(|name| !name.is_empty()).unwrap_or_else(|| node_name(target))
+    }
+
     /// The first of these flags that is given.
     pub(super) fn first_given(&self) -> Option<&'static str> {
         let counts = [

@@ -1,0 +1,107 @@
+"""The mesh that dashboards.py watches, with its faults and its traffic."""
+
+import json
+import os
+import subprocess
+import threading
+import time
+import urllib.error
+import urllib.request
+from contextlib import ExitStack
+
+from failures import check
+from ports import free_port
+
+# Each round makes one call of each kind through the gateway. `load` calls the clock at the same rate.
+ROUNDS_PER_SECOND = 5
+TOKEN = "5f1c0e7a9b3d4e2f8a6c"
+FILES = {
+    "tokens": f"app {TOKEN}",
+    "nobody.toml": 'allow = [{ callers = ["client/nobody"], calls = ["*"] }]',
+    "counters.toml": 'allow = [{ callers = ["*"], calls = ["test.Counter/*"] }]',
+    "policy.toml": """
+        service."echo.Echo".canary = { version = "2", steps = [50], hold = "1h" }
+        service."test.Idle".canary = { version = "2", steps = [12.5], hold = "1h" }
+        fault = [
+            { callers = "client/app", calls = "echo.Echo/who_am_i", percent = 100, outcome = "not_executed", for = "1h" },
+            { callers = "client/app", calls = "echo.Echo/say", percent = 100, delay = "50ms", for = "1h" },
+            { callers = "client/other", calls = "*", percent = 100, delay = "1s", for = "1s" },
+        ]
+    """,
+}
+# The command of each node.
+NODES = {
+    "stable": "qmesh serve echo.Echo clock.Clock --service-version 1",
+    "drained": "qmesh serve echo.Echo --service-version 1",
+    # It refuses every call, and is aborted.
+    "canary": "qmesh serve echo.Echo --service-version 2 --authorize nobody.toml",
+    # A canary without calls, which stays at its first step.
+    "idle-1": "qmesh expose {gateway} --as test.Idle --service-version 1 --check-every 1s",
+    "idle-2": "qmesh expose {gateway} --as test.Idle --service-version 2 --check-every 1s",
+    "load": f"qmesh load clock.Clock --rate {ROUNDS_PER_SECOND}",
+    "gateway": "qmesh mailbox serve --gateway {gateway} --tokens tokens --gateway-allow client/app=*",
+    "bank": "durable-node --authorize counters.toml",
+    "maps": "qmesh map serve",
+    # It finds no peer, and therefore no policy.
+    "lost": "qmesh expose {gateway} --as test.Lost --require-policy --data-dir lost --check-every 1s",
+}
+
+
+class Mesh:
+    """Its processes and its traffic end with `stack`."""
+
+    def __init__(self, qmesh: str, folder: str, stack: ExitStack) -> None:
+        self.qmesh, self.folder, self.stack, self.gateway = qmesh, folder, stack, free_port()
+        self.ports = {name: free_port() for name in NODES}
+        for name, text in FILES.items():
+            with open(os.path.join(folder, name), "w") as file:
+                file.write(text)
+        for name, command in NODES.items():
+            program, *arguments = command.format(gateway=self.gateway).split()
+            arguments += ["--name", name, "--metrics", str(self.ports[name]), "--preset", "lan"]
+            path = os.path.join(os.path.dirname(qmesh), program)
+            self.keep(subprocess.Popen([path, *arguments], cwd=folder, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL))
+
+    def keep(self, process: subprocess.Popen[bytes]) -> None:
+        self.stack.callback(process.wait, 30)
+        self.stack.callback(process.kill)
+
+    def run(self, command: str) -> None:
+        ended = subprocess.run([self.qmesh, *command.split()], cwd=self.folder, capture_output=True, text=True, timeout=60)
+        check(ended.returncode == 0, f"qmesh {command}: {ended.stdout}{ended.stderr}")
+
+    def post(self, method: str, arguments: object, token: str = TOKEN) -> int:
+        """Calls through the gateway, and returns the HTTP status."""
+        headers = {"content-type": "application/json", "authorization": f"Bearer {token}"}
+        headers |= {"qmesh-key": "one"} if method.startswith("test.") else {}
+        request = urllib.request.Request(f"http://127.0.0.1:{self.gateway}/{method}", json.dumps(arguments).encode(), headers)
+        try:
+            with urllib.request.urlopen(request, timeout=30) as response:
+                response.read()
+                return int(response.status)
+        except urllib.error.HTTPError as error:
+            error.read()
+            return error.code
+
+    def send_messages(self, name: str) -> None:
+        self.run(f"map set flags {name} true --node maps")
+        self.run(f"mailbox send inbox {name} --node gateway")
+        self.run(f"topic pub news {name} --node gateway")
+
+    def start_traffic(self) -> None:
+        # The gateway keeps the last valid tokens.
+        os.remove(os.path.join(self.folder, "tokens"))
+        stop = threading.Event()
+
+        def rounds() -> None:
+            while not stop.wait(-time.monotonic() % (1 / ROUNDS_PER_SECOND)):
+                self.post("echo.Echo/say", {"text": "hi"})
+                self.post("echo.Echo/say", {"text": "hi"}, token="wrong")
+                self.post("echo.Echo/fail", {"reason": "asked"})
+                for method in ("echo.Echo/who_am_i", "test.Counter/add", "test.List/read"):
+                    self.post(method, {})
+
+        thread = threading.Thread(target=rounds)
+        thread.start()
+        self.stack.callback(thread.join)
+        self.stack.callback(stop.set)
