@@ -15,7 +15,7 @@ use crate::telemetry::{
 /// Maximum methods that a node labels in the metrics of calls by name. Further ones count as `_OTHER`.
 const LABELLED_METHODS_MAX: usize = 4096;
 /// Maximum length of a service's and a method's name in such a label. Longer ones count as `_OTHER`.
-const LABEL_BYTES_MAX: usize = 256;
+const METHOD_LABEL_BYTES_MAX: usize = 256;
 
 /// The metrics of a node's calls by name. Each [`CallMetrics`] has a single method.
 #[derive(Debug)]
@@ -46,7 +46,7 @@ impl ByNameMetrics {
     /// Gives a label to a method that is known to exist, within the limits.
     pub(crate) fn add(&self, MethodName { service, method }: MethodName<'_>) -> Option<Arc<CallMetrics>> {
         let Known { by_service, count } = &mut *self.known.write();
-        if *count == LABELLED_METHODS_MAX || service.len() + method.len() > LABEL_BYTES_MAX {
+        if *count == LABELLED_METHODS_MAX || service.len() + method.len() > METHOD_LABEL_BYTES_MAX {
             return None;
         }
         let entry = by_service.entry(service.to_owned()).or_default().entry(method.to_owned());
