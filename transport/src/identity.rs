@@ -14,6 +14,7 @@ mod fields;
 mod files;
 #[cfg(any(test, feature = "__fuzzing"))]
 pub(crate) mod fuzzing;
+mod grant;
 mod host;
 mod invitation;
 mod issued;
@@ -56,6 +57,7 @@ pub use self::{
     authority::Authority,
     credentials::Credentials,
     error::IdentityError,
+    grant::{Grant, Right},
     invitation::{Invitation, InvitationError},
     issued::{IssueOptions, Issued},
     issuer::{AdmitError, Certified, Issuer},
@@ -68,7 +70,7 @@ pub use self::{
     },
     name::{NAME_CHARS_MAX, Role},
     peer::PeerIdentity,
-    policy::{PolicySignatureError, SignedPolicy},
+    policy::{Operator, PolicySignatureError, SignedPolicy},
     records::{IssueRecord, IssueRecords},
     refused::CertificateRefused,
     revocation::{REVOCATIONS_BYTES_MAX, RevocationError, RevocationList, Revocations, RevokedOwner},

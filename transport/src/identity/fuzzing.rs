@@ -87,6 +87,14 @@ pub fn transport_revocations(bytes: &[u8]) {
     assert!(credentials().read_revocations(text).is_err(), "an unsigned list was accepted");
     // A policy has the same envelope.
     assert!(credentials().read_policy(text).is_err(), "an unsigned policy was accepted");
+    // So has a grant, which an operator's change follows.
+    let grant = authority().sign_as_root("qmesh grant 1", 0, &format!("{text}\n")).expect("a root signs");
+    for change in [text, "qmesh change 1\nnumber 1\n[]\nsignature AAAA\n"] {
+        assert!(
+            credentials().read_change(&format!("{grant}{change}")).is_err(),
+            "an unsigned change was accepted"
+        );
+    }
     let list = authority().revoke("lobby", Role::Node).expect("the list is not full");
     let (head, _) = list.text().split_once("number ").expect("a list has a number");
     let lines = format!("{head}{text}\n");

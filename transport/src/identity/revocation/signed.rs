@@ -1,4 +1,4 @@
-//! The text format of what a root CA signs: revocation lists and policies.
+//! The text format of what a root CA signs: revocation lists, policies and grants.
 //!
 //! ```text
 //! TITLE
