@@ -21,3 +21,4 @@ pub(crate) mod relay;
 mod revision;
 pub(crate) mod server;
 pub(crate) mod traffic;
+mod versions;

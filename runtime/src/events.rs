@@ -497,6 +497,16 @@ mesh_events! {
         number: u64,
     } => "policy {number} is in force";
 
+    /// The node has learned of a change of the traffic policy. It repeats the latest ones when it starts.
+    INFO "policy_changed" PolicyChanged {
+        /// The time of the change, as Unix time in milliseconds.
+        number: u64,
+        /// Who has signed it.
+        by: String,
+        /// What they did.
+        what: String,
+    } => "{by} {what} (change {number})";
+
     /// The node cannot read a new traffic policy. It passes the policy on, and keeps obeying its last one.
     WARN "policy_unreadable" PolicyUnreadable {
         /// The policy's number.

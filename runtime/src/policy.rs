@@ -1,25 +1,34 @@
 //! The traffic policy of a mesh: access rules, rate limits, timeouts, version splits, canaries and drains.
 //!
-//! The mesh's root CA signs each [`Change`]. Nodes verify it, store it, and pass it on to their peers. Use
-//! [`Node::change_policy`](crate::Node::change_policy), a
-//! [`ControlClient`](crate::diagnostics::ControlClient::change_policy) or `qmesh policy apply`.
+//! The mesh's root CA, or an [`Operator`] with a [`Grant`] from it, signs each [`Change`].
+//! Nodes verify it, store it, and pass it on to their peers. Use
+//! [`Node::submit_change`](crate::Node::submit_change), a
+//! [`ControlClient`](crate::diagnostics::ControlClient::submit_change) or `qmesh policy apply`.
 //! `docs/operate/policy.md` in the repository describes the file.
 
 pub(crate) mod canary;
+pub(crate) mod change;
 pub(crate) mod document;
+pub(crate) mod edit;
+pub(crate) mod entry;
 pub(crate) mod hedger;
 pub(crate) mod in_force;
 mod limiter;
 pub(crate) mod model;
 pub(crate) mod review;
+pub(crate) mod signed;
+pub(crate) mod versions;
+
+pub use qmesh_transport::{Grant, Operator, Right};
 
 pub use self::{
-    document::{Change, ChangeError},
+    change::{Change, ChangeError, ChangeRequest, RolloutAction, Signer},
     model::Policy,
     review::Remark,
 };
 pub use crate::report::policy::{
-    CanaryFigures, CanarySample, CanaryState, CanaryStatus, Drained, DrainedLoad, PolicyStatus,
+    CanaryFigures, CanarySample, CanaryState, CanaryStatus, ChangeRecord, ConflictingFile, Drained,
+    DrainedLoad, ExcludedVersion, PolicyStatus,
 };
 
 /// The [metadata](crate::Metadata) key with which a tester chooses the version of a service.

@@ -45,9 +45,10 @@ pub(super) fn list<T>(node: &NodeInner, route: &Route, client: impl Fn(Selection
             table.remotes().any(|it| it.node() == record.id)
         };
         let place = Placement::by_policy(&in_force, record, &route.spec.service).filter(|_| is_routed);
+        let takes_calls = || Placement::takes_calls(&in_force, record, &route.spec.service);
         // Other stable versions are the fallback, but a canary gets no more than its share.
         let (precedence, weight) = match place {
-            Some(place) if drawn.is_none_or(|group| group == place.group) => (0, place.weight),
+            Some(place) if drawn.map_or_else(takes_calls, |group| group == place.group) => (0, place.weight),
             Some(place) if place.group != Group::Canary => (1, place.weight),
             _ => (2, 0),
         };

@@ -95,7 +95,7 @@ impl CallAttempts {
 
     pub(super) fn pick_request(&self, call: Option<CountedCall>) -> PickRequest<'_> {
         let skips_local = self.is_remote_only || self.failed_nodes.contains(&self.node.id());
-        PickRequest { excluded: &self.failed_nodes, skips_local, call }
+        PickRequest { excluded: &self.failed_nodes, skips_local, is_retry: self.last_failure.is_some(), call }
     }
 
     /// Opens a dedicated channel to this endpoint.
@@ -209,7 +209,7 @@ impl CallAttempts {
         }
         if self.node.policy().number > 0 && !self.node.snapshot().endpoints(service).is_empty() {
             let detail = format!(
-                "every instance of {service} is drained, has weight 0 or is an aborted canary: see `qmesh policy status`"
+                "every instance of {service} is drained, has weight 0, or is a canary that is aborted or not promoted: see `qmesh policy status`"
             );
             return Failure::not_sent(Reason::NoEndpoint, detail);
         }
@@ -233,7 +233,7 @@ pub(super) fn reach_now(
 ) -> Option<ReachedEndpoint> {
     let (table, mut excluded) = (route.table(node), Vec::new());
     loop {
-        let request = PickRequest { excluded: &excluded, skips_local, call: None };
+        let request = PickRequest { excluded: &excluded, skips_local, ..PickRequest::default() };
         let remote = match picked.take().or_else(|| table.endpoint(&table.pick(&request)?))? {
             PickedEndpoint::Local(local) => return Some(ReachedEndpoint::Local(local)),
             PickedEndpoint::Remote(remote) => remote,

@@ -284,7 +284,14 @@ impl Route {
             // If the key has no owner, still call the referenced node, so that it reports why the call fails.
             (Some(owner), Some(target)) => target.callback.is_none() && owner.is_none_or(|owner| owner == id),
         };
-        let place = |record: &NodeRecord| self.place(&in_force, record, owner.is_some());
+        // A canary does not stand in for the stable version.
+        let is_out = in_force.versions.get(&**service).is_some_and(|it| it.running().is_some())
+            && !selection.is_explicit()
+            && !snapshot
+                .endpoints(service)
+                .iter()
+                .any(|record| Placement::takes_calls(&in_force, record, service));
+        let place = |record: &NodeRecord| self.place(&in_force, record, owner.is_some()).filter(|_| !is_out);
         let remotes = self.remotes(node, &snapshot, &known, &admits, &place);
         for target in &remotes {
             target.remote.request_session(node);
@@ -328,6 +335,7 @@ impl Route {
         let service = &*self.spec.service;
         match &self.selection {
             Selection::Any if !has_key => Placement::by_policy(in_force, record, service),
+            Selection::Any | Selection::Key(_) => Placement::of_owner(in_force, record, service),
             Selection::Version(version) => Placement::announced(record, service)
                 .filter(|_| has_key || record.has_version(service, version)),
             _ => Placement::announced(record, service),

@@ -152,10 +152,16 @@ impl RouteFacts<'_> {
     }
 
     fn routing(&self, ServicePolicy { canary, split, weights, .. }: &ServicePolicy) -> Vec<String> {
-        let canary = canary.as_ref().zip(self.in_force.rollouts.get(self.service)).map(|(it, rollout)| {
-            let (progress, version) = (rollout.progress(), &it.value.version);
-            let (state, share) = (progress.state(), progress.share(&it.value));
-            format!("line {}: the canary {version} is {state}, and gets {share} of the calls", it.line)
+        let canary = self.in_force.versions.get(self.service).and_then(|it| it.current()).and_then(|it| {
+            let origin = match canary.as_ref().filter(|_| it.plan.is_in_file) {
+                Some(setting) => format!("line {}", setting.line),
+                None => {
+                    self.in_force.routed_canary(self.service).map(|_| format!("a command by {}", it.by))?
+                }
+            };
+            let (version, state, share) =
+                (it.version(), it.progress().state(), it.progress().share(&it.plan.canary));
+            Some(format!("{origin}: the canary {version} is {state}, and gets {share} of the calls"))
         });
         let split =
             split.as_ref().map(|it| format!("line {}: the calls are split between versions", it.line));

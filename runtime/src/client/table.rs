@@ -91,7 +91,7 @@ impl EndpointTable {
     /// has had no reply yet, are [picked](Self::pick) individually.
     #[inline]
     pub(crate) fn pick_for(&self, method: usize, call: CountedCall, skips_local: bool) -> Option<Picked<'_>> {
-        let request = PickRequest { excluded: &[], skips_local, call: Some(call) };
+        let request = PickRequest { skips_local, call: Some(call), ..PickRequest::default() };
         let Some(pool) = &self.pool else { return self.pick_sole_endpoint(&request) };
         if let Some(own) = pool.pick_local(call).filter(|_| !skips_local) {
             return Some(self.member(pool, own.index, own.basis));

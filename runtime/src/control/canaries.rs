@@ -13,6 +13,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::{
+    client::balance::Placement,
     control::query::Answer,
     events::MeshEvent,
     node::NodeInner,
@@ -23,6 +24,8 @@ use crate::{
             trial::{CANARY_TICK, Decision, Trial},
         },
         in_force::InForce,
+        model::Share,
+        versions::RolloutState,
     },
     report::policy::{CanaryFigures, CanaryState, CanaryStatus},
 };
@@ -35,7 +38,9 @@ const JUDGE_BACKOFF: Duration = Duration::from_secs(60);
 const IDLE_TICKS_MAX: u32 = 30;
 
 /// A rollout that has not ended.
+#[derive(Clone, Copy)]
 struct Running<'a> {
+    in_force: &'a InForce,
     service: &'a str,
     rollout: &'a Rollout,
     step: usize,
@@ -69,6 +74,7 @@ async fn every_tick<F: Future>(node: &NodeInner, mut work: impl FnMut(Arc<InForc
         ticks.reset();
         while running(&node.policy()).next().is_some() {
             ticks.tick().await;
+            node.check_canary_deadlines();
             work(node.policy()).await;
         }
         changes.changed().await;
@@ -77,7 +83,7 @@ async fn every_tick<F: Future>(node: &NodeInner, mut work: impl FnMut(Arc<InForc
 
 fn running(in_force: &InForce) -> impl Iterator<Item = Running<'_>> {
     in_force.rollouts.iter().filter_map(|(service, rollout)| match rollout.progress() {
-        Progress::Step(step) => Some(Running { service, rollout, step }),
+        Progress::Step(step) => Some(Running { in_force, service, rollout, step }),
         Progress::Promoted | Progress::Aborted => None,
     })
 }
@@ -92,7 +98,7 @@ fn judges(node: &NodeInner, service: &str, rollout: &Rollout) -> Vec<Arc<NodeRec
 }
 
 async fn report(node: &Arc<NodeInner>, running: Running<'_>, skipped: &Mutex<BTreeMap<NodeId, Instant>>) {
-    let Running { service, rollout, step } = running;
+    let Running { service, rollout, step, .. } = running;
     let Some(counts) = rollout.counter.take() else { return };
     let report = StepReport { service: service.to_owned(), rollout: rollout.canary.rollout, step, counts };
     // If all judges are skipped, retry the one whose backoff ends first.
@@ -132,7 +138,7 @@ fn receive(node: &NodeInner, StepReport { service, rollout: id, step, counts }: 
 
 /// `waiting_in` has, by service, the rollout and step for which this node last reported that it waits.
 fn judge(node: &NodeInner, running: &Running<'_>, waiting_in: &mut BTreeMap<String, (u64, usize)>) {
-    let Running { service, rollout, step } = *running;
+    let Running { service, rollout, step, .. } = *running;
     let is_first_choice = judges(node, service, rollout).first().is_some_and(|first| first.id == node.id());
     let (decision, [stable, canary]) = {
         let mut trial = rollout.trial.lock();
@@ -146,28 +152,64 @@ fn judge(node: &NodeInner, running: &Running<'_>, waiting_in: &mut BTreeMap<Stri
         (trial.tick(&rollout.canary, node.clock().now_ms()), trial.figures())
     };
     let (service, id) = (service.to_owned(), rollout.canary.rollout);
-    match decision {
-        Decision::Hold => {}
-        Decision::Wait(why) => {
-            if waiting_in.insert(service.clone(), (id, step)) != Some((id, step)) {
-                let (version, why) = (rollout.canary.version.clone(), why.to_owned());
-                let (canary, stable) = (canary.to_string(), stable.to_string());
-                node.events().emit(MeshEvent::CanaryWaiting { service, version, why, canary, stable });
-            }
-        }
+    let why = match decision {
+        Decision::Hold => return,
+        Decision::Wait(why) => why.to_owned(),
         Decision::Next(progress, why) => {
-            let (judge, why) = (node.name().to_owned(), why.to_owned());
-            node.submit_verdict(Verdict { service, rollout: id, progress, judge, why, stable, canary });
+            let Some(obstacle) = running.obstacle(node).filter(|_| progress != Progress::Aborted) else {
+                let (judge, why) = (node.name().to_owned(), why.to_owned());
+                return node.submit_verdict(Verdict {
+                    service,
+                    rollout: id,
+                    progress,
+                    judge,
+                    why,
+                    stable,
+                    canary,
+                });
+            };
+            obstacle
         }
+    };
+    if waiting_in.insert(service.clone(), (id, step)) != Some((id, step)) {
+        let (version, canary, stable) =
+            (rollout.canary.version.clone(), canary.to_string(), stable.to_string());
+        node.events().emit(MeshEvent::CanaryWaiting { service, version, why, canary, stable });
+    }
+}
+
+impl Running<'_> {
+    fn state(&self) -> Option<&RolloutState> {
+        self.in_force.versions.get(self.service)?.current()
+    }
+
+    /// Says what keeps the canary from its next step, whatever the evidence.
+    fn obstacle(&self, node: &NodeInner) -> Option<String> {
+        let (Self { in_force, service, rollout: Rollout { canary, .. }, step }, state) =
+            (*self, self.state()?);
+        if state.is_paused() {
+            return Some(format!("{} has paused it: `qmesh canary resume {service}` goes on", state.by));
+        }
+        let snapshot = node.snapshot();
+        let placed = snapshot
+            .endpoints(service)
+            .iter()
+            .filter(|it| Placement::by_policy(in_force, it, service).is_some_and(|it| it.weight > 0));
+        let offers = placed
+            .filter_map(|it| it.service(service))
+            .filter(|it| !in_force.is_standby(service, &it.version));
+        let (own, stable): (Vec<_>, Vec<_>) = offers.partition(|it| it.version == canary.version);
+        let next = canary.steps.get(step.saturating_add(1)).copied().unwrap_or(Share::ALL);
+        canary.shortage(next, own.len(), stable.len())
     }
 }
 
 /// The canaries as this node knows them. Only a judge has the figures of a running step.
 pub(super) fn statuses(node: &NodeInner, in_force: &InForce) -> impl Iterator<Item = CanaryStatus> {
-    in_force.rollouts.iter().map(|(service, rollout)| status(node, service, rollout))
+    in_force.rollouts.iter().map(|(service, rollout)| status(node, in_force, service, rollout))
 }
 
-fn status(node: &NodeInner, service: &str, rollout: &Rollout) -> CanaryStatus {
+fn status(node: &NodeInner, in_force: &InForce, service: &str, rollout: &Rollout) -> CanaryStatus {
     let (progress, verdict) = (rollout.progress(), rollout.verdict.lock().clone());
     let all = judges(node, service, rollout);
     let instances = all.iter().filter(|record| record.has_version(service, &rollout.canary.version));
@@ -177,6 +219,8 @@ fn status(node: &NodeInner, service: &str, rollout: &Rollout) -> CanaryStatus {
         service: service.to_owned(),
         version: rollout.canary.version.clone(),
         state: progress.state(),
+        is_paused: false,
+        deadline_unix_ms: None,
         percent: progress.share(&rollout.canary).percent(),
         steps: rollout.canary.steps.iter().map(|share| share.percent()).collect(),
         judge: None,
@@ -187,7 +231,13 @@ fn status(node: &NodeInner, service: &str, rollout: &Rollout) -> CanaryStatus {
     };
     let Progress::Step(step) = progress else {
         let Some(Verdict { judge, why, stable, canary, .. }) = verdict else { return status };
-        return CanaryStatus { judge: Some(judge), why, stable, canary, ..status };
+        return CanaryStatus {
+            judge: Some(judge).filter(|it| !it.is_empty()),
+            why,
+            stable,
+            canary,
+            ..status
+        };
     };
     if let Some(trial) = trial.as_mut() {
         trial.follow(step);
@@ -195,10 +245,21 @@ fn status(node: &NodeInner, service: &str, rollout: &Rollout) -> CanaryStatus {
         let state = if is_waiting { CanaryState::Waiting } else { CanaryState::Running };
         status = CanaryStatus { state, judge: Some(node.name().to_owned()), why, stable, canary, ..status };
     }
-    match status.instances.len() {
-        0 => status.why = format!("no ready instance has the version {}", status.version),
-        count if count == all.len() => status.why = "there is no stable instance to compare with".to_owned(),
-        _ => {}
+    let running = Running { in_force, service, rollout, step };
+    status.is_paused = running.state().is_some_and(RolloutState::is_paused);
+    status.deadline_unix_ms = running.state().and_then(RolloutState::ends_ms);
+    if let Some(why) =
+        running.obstacle(node).filter(|_| status.is_paused || status.state == CanaryState::Waiting)
+    {
+        (status.state, status.why) = (CanaryState::Waiting, why);
+    }
+    if status.instances.is_empty() {
+        status.why = format!("no ready instance has the version {}", status.version);
+    } else if !all.iter().any(|record| Placement::is_in_use(in_force, record, service)) {
+        status.percent = if in_force.is_capped(service, &status.version) { 0.0 } else { 100.0 };
+        status.why = format!(
+            "there is no stable instance to compare with: start one, or run `qmesh canary promote {service}`"
+        );
     }
     status
 }

@@ -7,19 +7,48 @@ use tokio::time::Instant;
 use crate::{
     call::{Failure, Reason},
     client::balance::Placement,
-    control::{canaries, query::Answer},
-    node::{NodeInner, known_policy::Rejection},
-    policy::in_force::InForce,
-    report::policy::{CanaryState, CanaryStatus, DrainedLoad, NodePolicy, NodeStatus, PolicyStatus},
+    control::{canaries, query::Answer, versions},
+    node::{
+        NodeInner,
+        known_policy::{Rejection, Transfer},
+    },
+    policy::{
+        edit::{Instance, MeshView},
+        entry::Entry,
+        in_force::InForce,
+    },
+    report::policy::{
+        CanaryState, CanaryStatus, ChangeRecord, ConflictingFile, DrainedLoad, NodePolicy, NodeStatus,
+        PolicyStatus,
+    },
     service::Endpoint,
     time::duration::millis,
 };
 
 pub(crate) const TOO_OLD: &str = "its version of qmesh does not support policies: upgrade it";
+pub(crate) const NO_OPERATORS: &str = "its version of qmesh cannot verify the changes of operators";
+/// Maximum changes that `qmesh policy status` lists.
+const LISTED_CHANGES_MAX: usize = 16;
+
+/// Handles a client's `Query::Policy`.
+pub(super) fn for_author(node: &NodeInner, known: u64, texts: Option<u64>) -> Answer {
+    let snapshot = node.snapshot();
+    let instances = snapshot.service_names().flat_map(|service| {
+        snapshot.endpoints(service).iter().filter_map(move |record| {
+            let version = record.service(service)?.version.clone();
+            Some(Instance { node: record.name.clone(), service: service.to_owned(), version })
+        })
+    });
+    let dead = node.dead_nodes();
+    let knows_all = node.unresponsive_peers().iter().all(|name| dead.iter().any(|it| it.node.name == *name));
+    let missing = knows_all.then(|| dead.into_iter().flat_map(|it| it.node.services).collect());
+    let mesh = MeshView { instances: instances.collect(), missing };
+    Answer::Policy(Transfer { mesh, ..node.policy_transfer(known, texts) })
+}
 
 /// Handles `Query::SetPolicy`.
-pub(super) fn set(node: &NodeInner, policy: &str, replaces: u64) -> Answer {
-    match node.submit_policy(policy, replaces) {
+pub(super) fn set(node: &NodeInner, policy: &str, replaces: u64, texts: Option<u64>) -> Answer {
+    match node.submit_policy(policy, replaces, texts) {
         Ok(()) => Answer::Accepted(true),
         Err(Rejection::Conflict) => Answer::Accepted(false),
         Err(rejection) => Answer::Failed(Failure::not_executed(Reason::Refused, rejection.to_string())),
@@ -28,15 +57,43 @@ pub(super) fn set(node: &NodeInner, policy: &str, replaces: u64) -> Answer {
 
 /// Which policy this node has, and what `doctor` should know about it.
 pub(super) fn of_node(node: &NodeInner) -> NodePolicy {
-    let in_force = node.policy();
-    let needs_attention = |it: &CanaryStatus| matches!(it.state, CanaryState::Waiting | CanaryState::Aborted);
+    let (in_force, snapshot) = (node.policy(), node.snapshot());
+    let needs_attention = |it: &CanaryStatus| match it.state {
+        CanaryState::Aborted => in_force.policy.sets_share(&it.service, &it.version),
+        state => state == CanaryState::Waiting,
+    };
+    let excluded = versions::excluded(&snapshot, &in_force).filter(|it| !it.instances.is_empty());
+    let excluded = excluded.map(|it| (it.service.clone(), (CanaryState::Aborted, it.to_string())));
     let canaries = canaries::statuses(node, &in_force).filter(needs_attention).map(|it| {
         let CanaryStatus { service, version, state, why, .. } = it;
         let what = format!("the canary {version} of {service} is {state}: {why}");
         (service, (state, what))
     });
     let faults = in_force.faults().map(|(fault, _)| fault.scope.line).collect();
-    NodePolicy { faults, canaries: canaries.collect(), ..node.known_policy() }
+    NodePolicy {
+        faults,
+        canaries: excluded.chain(canaries).collect(),
+        conflicts: conflicts(&in_force).map(|it| (it.number, it.by)).collect(),
+        unused: versions::unused(node, &in_force),
+        unmatched_splits: versions::unmatched_splits(&snapshot, &in_force),
+        ..known_policy(node, &in_force)
+    }
+}
+
+fn known_policy(node: &NodeInner, in_force: &InForce) -> NodePolicy {
+    let beyond_older_nodes = match node.policy_of_older_nodes() {
+        None => Some(format!("{NO_OPERATORS}: upgrade it, or run `qmesh policy renew` with the root key")),
+        Some(older) => versions::difference(&node.snapshot(), in_force, &older)
+            .map(|what| format!("its version of qmesh does not follow {what}: upgrade it")),
+    };
+    NodePolicy { beyond_older_nodes, ..node.known_policy() }
+}
+
+fn conflicts(in_force: &InForce) -> impl Iterator<Item = ConflictingFile> {
+    in_force.conflicts.iter().filter_map(|(number, policy)| {
+        let (entry, _) = in_force.entries.files().skip(1).find(|(entry, _)| entry.number == *number)?;
+        Some(ConflictingFile { number: *number, by: entry.by.clone(), source: policy.source.clone() })
+    })
 }
 
 /// Handles `Query::PolicyOfNode`.
@@ -55,20 +112,21 @@ pub(super) fn node_status(node: &NodeInner) -> NodeStatus {
     let is_busy = |it: &DrainedLoad| it.calls + it.streams + it.entities > 0 || it.hand_over.is_some();
     let busy = drained.map(load).filter(is_busy).collect();
     let judged = canaries::statuses(node, &in_force).filter(|it| it.judge.as_deref() == Some(node.name()));
-    NodeStatus { policy: node.known_policy(), busy, judged: judged.collect() }
+    NodeStatus { policy: known_policy(node, &in_force), busy, judged: judged.collect() }
 }
 
 /// Combines all nodes' answers to `Query::PolicyOfNode`.
 pub(crate) fn status(node: &NodeInner, answers: BTreeMap<String, Answer>) -> PolicyStatus {
     let (in_force, now) = (node.policy(), Instant::now());
-    let stamp = |answer: &Answer| match answer {
-        Answer::PolicyOfNode(status) => Some((status.policy.number, status.policy.digest)),
+    let policies = answers.values().filter_map(|answer| match answer {
+        Answer::PolicyOfNode(status) => Some(&status.policy),
         _ => None,
-    };
-    let newest = answers.values().filter_map(stamp).max().unwrap_or_default();
+    });
+    let newest = &NodePolicy::newest(policies);
+    let record = |it: &Entry| ChangeRecord { number: it.number, by: it.by.clone(), what: it.to_string() };
     let faults = in_force.faults().map(|(fault, end)| (fault.scope.line.to_string(), millis(end - now)));
     let mut status = PolicyStatus {
-        number: newest.0,
+        number: newest.latest(),
         source: in_force.policy.source.clone(),
         unix_ms: in_force.unix_ms,
         undo_steps: in_force.undo_steps,
@@ -77,9 +135,18 @@ pub(crate) fn status(node: &NodeInner, answers: BTreeMap<String, Answer>) -> Pol
         canaries: canaries::statuses(node, &in_force).collect(),
         absent: node.dead_nodes().into_iter().map(|dead| dead.node.name).collect(),
         in_use: in_use(node, &in_force),
+        applied: in_force.entries.files().next().map(|(entry, _)| record(entry)),
+        changes: in_force.entries.iter().take(LISTED_CHANGES_MAX).map(|it| record(it)).collect(),
+        conflicts: conflicts(&in_force).collect(),
+        excluded: versions::excluded(&node.snapshot(), &in_force).collect(),
         ..PolicyStatus::default()
     };
+    // A node that has started during a partition has seen no deaths.
+    status
+        .absent
+        .extend(node.missing_peers().into_iter().flatten().filter(|name| !answers.contains_key(name)));
     status.absent.sort();
+    status.absent.dedup();
     for (name, answer) in answers {
         match answer {
             Answer::PolicyOfNode(own) => add_node(&mut status, name, *own, newest),
@@ -102,14 +169,16 @@ fn in_use(node: &NodeInner, in_force: &InForce) -> BTreeMap<String, Vec<String>>
     in_use
 }
 
-fn add_node(status: &mut PolicyStatus, name: String, own: NodeStatus, newest: (u64, u64)) {
+fn add_node(status: &mut PolicyStatus, name: String, own: NodeStatus, newest: &NodePolicy) {
+    let is_current = (own.policy.latest(), own.policy.digest) == (newest.latest(), newest.digest)
+        && !own.policy.is_too_old(newest);
     match own.policy.problem(newest) {
         None => status.in_force.push(name),
-        Some(why) if own.policy.unreadable.is_some() => drop(status.too_old.insert(name, why)),
+        Some(why) if own.policy.is_too_old(newest) => drop(status.too_old.insert(name, why)),
         Some(why) => drop(status.lagging.insert(name, why)),
     }
     status.busy.extend(own.busy);
-    for judged in own.judged.into_iter().filter(|_| (own.policy.number, own.policy.digest) == newest) {
+    for judged in own.judged.into_iter().filter(|_| is_current) {
         // Of several judges, show the one that has come furthest, or has seen the most.
         let rank = |it: &CanaryStatus| {
             let ended = Some(it.state).filter(|state| *state > CanaryState::Waiting);

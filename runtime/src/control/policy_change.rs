@@ -1,85 +1,64 @@
 //! Reviews a traffic policy, and signs and submits its changes.
 
-use qmesh_transport::{Authority, PolicySignatureError};
+use qmesh_transport::{PolicySignatureError, Right};
 
 use crate::{
     control::{
         diagnosis::Source,
-        policy::TOO_OLD,
+        policy::{NO_OPERATORS, TOO_OLD},
         query::{Answer, Query},
         questions::QUERY_TIMEOUT,
     },
     node::known_policy::{ORPHANED, Rejection, Transfer},
     policy::{
-        Change, ChangeError, Policy, Remark,
-        canary::Progress,
-        document::{Document, Revision},
+        Change, ChangeError, ChangeRequest, Policy, Remark, Signer,
+        edit::{Edit, Instance, MeshView},
+        entry::Value,
         review::Inventory,
+        signed::{Text, Texts, check_right},
     },
-    report::policy::{CanaryState, Drained, PolicyStatus},
+    report::policy::{CanaryState, PolicyStatus},
     time::duration::millis,
 };
 
+/// Maximum size of what the root CA signs, as JSON. A larger change is refused.
+const CHECKPOINT_BYTES_MAX: usize = 760 * 1024;
 /// Maximum attempts to change the policy while others change it too.
 const CHANGE_ATTEMPTS_MAX: usize = 8;
 
 /// Signs a change and submits it to a node. Returns the new policy's number, or `None` if nothing has changed.
 pub(crate) async fn change<S: Source<Error: ToString>>(
     source: &mut S,
-    authority: &Authority,
-    change: &Change,
+    request: ChangeRequest<'_>,
     now_ms: u64,
 ) -> Result<Option<u64>, ChangeError> {
+    check_rights(request)?;
     let mut ask =
         async |query| source.ask_node(query).await.map_err(|error| ChangeError::Refused(error.to_string()));
     // A mesh that has lost its policy has lost its revocations too, and a new file ends its lockout.
-    if matches!(change, Change::Apply(_))
+    if let (Change::Apply(_), Signer::Root(authority)) = (request.change, request.signer)
         && let Some(list) = authority.revocations()?
         && let Answer::Failed(failure) = ask(Query::Revoke { list: list.text().to_owned() }).await?
     {
         return Err(ChangeError::Refused(failure.detail().to_owned()));
     }
     for _ in 0..CHANGE_ATTEMPTS_MAX {
-        let Answer::Policy(Transfer { number, digest, policy, is_orphaned, verdicts }) =
-            ask(Query::Policy { known: 0 }).await?
-        else {
+        let Answer::Policy(known) = ask(Query::Policy { known: 0, texts: Some(0) }).await? else {
             return Err(ChangeError::Refused(format!("the node cannot take a policy: {TOO_OLD}")));
         };
-        let is_apply = matches!(change, Change::Apply(_));
-        if is_orphaned && !is_apply {
+        if known.is_orphaned && !matches!(request.change, Change::Apply(_)) {
             return Err(ChangeError::Refused(ORPHANED.to_owned()));
         }
-        let current = policy.map(|text| authority.read_policy(&text)).transpose();
-        let current = current.map_err(|error: PolicySignatureError| {
-            ChangeError::Refused(format!("this authority cannot change the mesh's policy: {error}"))
-        })?;
-        let mut document: Document = current
-            .as_ref()
-            .map(|signed| serde_json::from_str(signed.content()))
-            .transpose()?
-            .unwrap_or_default();
-        // A new file is numbered by time, so that it wins even if this node has missed a policy. Any other
-        // change then loses, so that a drain cannot bring an older file back.
-        let number = number.saturating_add(1).max(if is_apply { now_ms } else { 0 });
-        let has_old_signer = current.is_some_and(|signed| signed.authority() != authority.root_id());
-        if !document.change(change, number, now_ms)? && !has_old_signer {
-            return Ok(None);
-        }
-        let has_aborted = verdicts.iter().any(|verdict| verdict.progress == Progress::Aborted);
-        if has_aborted
-            && matches!(change, Change::Apply(_) | Change::Undo)
+        let mut older_status = None;
+        if known.texts.is_none()
             && let Answer::PolicyStatus(status) = ask(Query::PolicyStatus).await?
         {
-            for instance in released(&status, &document) {
-                if is_apply {
-                    return Err(ChangeError::ReleasesAbortedCanary(instance));
-                }
-                // Nothing may prevent an undo.
-                document.drained.insert(instance);
-            }
+            older_status = Some(*status);
         }
-        let policy = authority.sign_policy(number, &document.encode()?)?.text().to_owned();
-        match ask(Query::SetPolicy { policy, replaces: digest }).await? {
+        let Some((number, policy)) = sign(request, &known, older_status.as_ref(), now_ms)? else {
+            return Ok(None);
+        };
+        match ask(Query::SetPolicy { policy, replaces: known.digest, texts: known.texts }).await? {
             Answer::Accepted(true) => return Ok(Some(number)),
             Answer::Accepted(false) => {}
             Answer::Failed(failure) => return Err(ChangeError::Refused(failure.detail().to_owned())),
@@ -89,15 +68,127 @@ pub(crate) async fn change<S: Source<Error: ToString>>(
     Err(ChangeError::Refused(Rejection::Conflict.to_string()))
 }
 
-/// The instances of aborted canaries that a new document no longer keeps out of use.
-fn released(status: &PolicyStatus, document: &Document) -> Vec<Drained> {
-    let Ok(Revision { policy, .. }) = document.current() else { return Vec::new() };
-    let aborted = status.canaries.iter().filter(|it| it.state == CanaryState::Aborted);
-    let removed = aborted.filter(|it| !policy.sets_share(&it.service, &it.version));
-    let instances = removed.flat_map(|it| it.instances.iter().map(move |node| (node, &it.service)));
-    let in_use =
-        instances.filter(|(node, service)| !document.drained.iter().any(|it| it.covers(node, service)));
-    in_use.map(|(node, service)| Drained::service(node, service)).collect()
+/// Refuses early what the nodes would refuse, even if it would change nothing.
+fn check_rights(ChangeRequest { signer, change, .. }: ChangeRequest<'_>) -> Result<(), ChangeError> {
+    let Signer::Operator(operator) = signer else { return Ok(()) };
+    let check = |right| check_right(operator.grant(), right);
+    match change {
+        Change::Apply(_) | Change::Undo => check(Right::Policy),
+        Change::Drain(_) | Change::Undrain(_) => check(Right::Drain),
+        Change::Start(policy) => policy.services.keys().cloned().map(Right::Rollout).try_for_each(check),
+        Change::Rollout { service, .. } => check(Right::Rollout(service.clone())),
+        Change::Renew => Err(ChangeError::Refused("only the root CA can sign the policy again".to_owned())),
+    }
+}
+
+/// Returns the number and the text of a change. `older_status` is set if the node has version a7e3c939.
+fn sign(
+    request: ChangeRequest<'_>,
+    known: &Transfer,
+    older_status: Option<&PolicyStatus>,
+    now_ms: u64,
+) -> Result<Option<(u64, String)>, ChangeError> {
+    let texts = verify(request.signer, known)?;
+    let verdicts = known.verdicts.iter().map(|it| ((it.service.clone(), it.rollout), it.clone())).collect();
+    let mesh = older_status.map_or_else(|| known.mesh.clone(), view_of_older_node);
+    let force = request.force || older_status.is_some();
+    // That version does not tell the number of its file.
+    let replaces =
+        if older_status.is_some() && request.replaces == [known.number] { &[] } else { request.replaces };
+    let mut edit = Edit::new(ChangeRequest { force, replaces, ..request }, &texts, &verdicts, &mesh, now_ms);
+    edit.run()?;
+    if let Some(status) = older_status {
+        drain_excluded(&mut edit, request, status)?;
+    }
+    let made = edit.made();
+    match request.signer {
+        Signer::Operator(_) if made.is_empty() => Ok(None),
+        Signer::Operator(operator) => {
+            Ok(Some((edit.number, operator.sign_change(edit.number, &serde_json::to_string(&made)?))))
+        }
+        Signer::Root(authority) => {
+            let (number, content) = texts.checkpoint(&edit.entries, edit.excluded_instances())?;
+            let is_current = |it: &Text| it.signed.authority() == authority.root_id();
+            let is_renewed = !known.has_orphans
+                && texts.others().next().is_none()
+                && texts.root().is_none_or(|it| content.lines().next() == Some(it.signed.content()));
+            if made.is_empty()
+                && texts.iter().all(|it| is_current(it))
+                && (is_renewed || !matches!(request.change, Change::Renew))
+            {
+                return Ok(None);
+            }
+            if content.len() > CHECKPOINT_BYTES_MAX {
+                return Err(ChangeError::TooLarge);
+            }
+            Ok(Some((number, authority.sign_policy(number, &content)?.text().to_owned())))
+        }
+    }
+}
+
+/// Verifies what a node has, since the root CA will sign all of it.
+fn verify(signer: Signer<'_>, known: &Transfer) -> Result<Texts, ChangeError> {
+    let (mut texts, mut lists) = (Vec::new(), Vec::new());
+    if let Signer::Root(authority) = signer
+        && !known.others.is_empty()
+    {
+        lists.extend(authority.revocations()?);
+    }
+    for text in known.policy.iter().chain(&known.others) {
+        let signed = match signer {
+            Signer::Root(authority) => authority.read_change(text),
+            Signer::Operator(operator) => operator.credentials().read_change(text),
+        };
+        let signed = signed.map_err(|error: PolicySignatureError| {
+            ChangeError::Refused(format!("this authority cannot change the mesh's policy: {error}"))
+        })?;
+        if !signed.follows_revocation(&lists) {
+            texts.push(Text::read(signed)?);
+        }
+    }
+    let texts = Texts::of(texts);
+    texts.check_readable()?;
+    Ok(texts)
+}
+
+/// Version a7e3c939 tells only the instances of canaries.
+fn view_of_older_node(status: &PolicyStatus) -> MeshView {
+    let instances = status.canaries.iter().flat_map(|it| {
+        it.instances.iter().map(|node| Instance {
+            node: node.clone(),
+            service: it.service.clone(),
+            version: it.version.clone(),
+        })
+    });
+    MeshView { instances: instances.collect(), missing: None }
+}
+
+/// Version a7e3c939 can keep a version out of use only by its line in the file, or by drains.
+fn drain_excluded(
+    edit: &mut Edit<'_>,
+    request: ChangeRequest<'_>,
+    status: &PolicyStatus,
+) -> Result<(), ChangeError> {
+    if matches!(request.signer, Signer::Operator(_)) {
+        return Err(ChangeError::Refused(format!(
+            "the node cannot take this change, so name another one: {NO_OPERATORS}"
+        )));
+    }
+    let after = edit.after();
+    for instance in edit.excluded_instances() {
+        let canary = status.canaries.iter().find(|it| instance.covers(&instance.node, &it.service));
+        let Some(canary) = canary.filter(|it| !after.is_drained(&instance.node, &it.service)) else {
+            continue;
+        };
+        match (canary.state, request.change) {
+            (CanaryState::Aborted, _) if after.policy.sets_share(&canary.service, &canary.version) => {}
+            (CanaryState::Aborted, Change::Apply(_)) => {
+                return Err(ChangeError::ReleasesAbortedCanary(instance));
+            }
+            _ => edit.add(Value::Drain(instance)),
+        }
+    }
+    Ok(())
 }
 
 /// Finds the names in a policy that match nothing in the mesh, and the rules that cannot work.

@@ -95,12 +95,16 @@ pub(crate) enum Query {
     /// Returns the node's verdicts on canaries, and its signed traffic policy unless that has the digest `known`.
     Policy {
         known: u64,
+        /// Identifies the sender's set of texts, and replaces `known`. The author of a change sends 0.
+        texts: Option<u64>,
     },
     /// Submits a signed policy, which the node verifies and distributes if its current one has the digest
     /// `replaces`.
     SetPolicy {
         policy: String,
         replaces: u64,
+        /// The set of texts that the node must have too.
+        texts: Option<u64>,
     },
     /// Returns the node's part of the policy's status.
     PolicyOfNode,

@@ -26,6 +26,7 @@ use crate::{
         frame::{self, FrameError, Frames, RawFrame, kind},
         framed,
         link::{Link, MONITORS_MAX, QUESTIONS_MAX},
+        messages::PolicyStamp,
     },
 };
 
@@ -81,7 +82,7 @@ pub(crate) async fn answer(node: &Arc<NodeInner>, query: Query) -> Answer {
             let lists = node.revocations().lists();
             Answer::Revocations(lists.iter().map(|list| list.text().to_owned()).collect())
         }
-        Query::Policy { known } => Answer::Policy(node.policy_transfer(known)),
+        Query::Policy { known, texts } => Answer::Policy(node.policy_transfer(known, texts)),
         Query::PolicyOfNode => Answer::PolicyOfNode(Box::new(policy::node_status(node))),
         Query::CanaryCounts(_) => Answer::Unknown("only nodes report to a canary's judge".to_owned()),
         Query::Certificates => certificates::report(node).await,
@@ -239,9 +240,14 @@ async fn ask(
     ask_on(&link, &query, deadline).await
 }
 
-/// Fetches a peer's policy, unless it has the digest `known`, and its verdicts.
-pub(super) async fn fetch_policy(link: &Link, known: u64) -> Result<Transfer, Failure> {
-    let answer = ask_on(link, &Query::Policy { known }, Instant::now() + QUERY_TIMEOUT).await?;
+/// Fetches a peer's policy, unless this node has it, and its verdicts.
+pub(super) async fn fetch_policy(link: &Link, own: PolicyStamp) -> Result<Transfer, Failure> {
+    let answer = ask_on(
+        link,
+        &Query::Policy { known: own.digest, texts: Some(own.texts) },
+        Instant::now() + QUERY_TIMEOUT,
+    )
+    .await?;
     match Answer::from_json(&answer) {
         Ok(Answer::Policy(transfer)) => Ok(transfer),
         _ => Err(Failure::unknown(Reason::Protocol, "the peer sent an unexpected response")),

@@ -30,6 +30,7 @@ use crate::{
     telemetry::Trace,
     wire::{
         link::Link,
+        messages::PolicyStamp,
         messages::{CallHead, Request, Response},
     },
 };
@@ -86,8 +87,12 @@ impl ControlHandler for ControlServer {
         Box::pin(questions::fetch_lists(link))
     }
 
-    fn fetch_policy<'a>(&'a self, link: &'a Link, known: u64) -> BoxFuture<'a, Result<Transfer, Failure>> {
-        Box::pin(questions::fetch_policy(link, known))
+    fn fetch_policy<'a>(
+        &'a self,
+        link: &'a Link,
+        own: PolicyStamp,
+    ) -> BoxFuture<'a, Result<Transfer, Failure>> {
+        Box::pin(questions::fetch_policy(link, own))
     }
 
     fn send_counts<'a>(
@@ -155,7 +160,8 @@ pub(crate) async fn answer_to(node: &Arc<NodeInner>, control_client: &Caller, qu
             Ok(()) => questions::answer(node, Query::Revocations).await,
             Err(error) => Answer::Failed(Failure::not_executed(Reason::BadArguments, error.to_string())),
         },
-        Query::SetPolicy { policy, replaces } => policy::set(node, &policy, replaces),
+        Query::Policy { known, texts } => policy::for_author(node, known, texts),
+        Query::SetPolicy { policy, replaces, texts } => policy::set(node, &policy, replaces, texts),
         Query::PolicyStatus => Answer::PolicyStatus(Box::new(policy::status(
             node,
             questions::everywhere(node, &Query::PolicyOfNode).await,

@@ -1,28 +1,29 @@
 //! A node's copy of the traffic policy: verifies it, obeys it, stores it, and passes it on.
 //!
-//! The policy with the highest number holds, and of two with the same number the one with the higher digest.
-//! The verdicts on canaries travel with it. A node that cannot read the newest policy passes it on, and keeps
-//! obeying the last one that it could read.
+//! Nodes merge their signed texts (`policy/signed.rs`), and the verdicts on canaries travel with them. A node that
+//! cannot read the result passes it on, and keeps obeying the last policy that it could read.
 
+mod effects;
 mod stored;
 
-use std::sync::Arc;
+use std::{convert::Infallible, sync::Arc};
 
 use futures_util::future::BoxFuture;
-use qmesh_transport::SignedPolicy;
-use xxhash_rust::xxh3::xxh3_64;
+use qmesh_transport::PolicySignatureError;
 
 use crate::{
     events::{self, MeshEvent},
     node::{
         NodeInner,
-        known_policy::{Known, ORPHANED, Rejection, Transfer, digest},
+        known_policy::{Known, ORPHANED, Rejection, Transfer},
         spread::{self, Spreading},
     },
     policy::{
-        canary::{Progress, Verdict},
-        document::Document,
+        canary::Verdict,
+        edit::MeshView,
+        entry::Entries,
         in_force::InForce,
+        signed::{Text, Texts},
     },
     report::policy::NodePolicy,
     task::Changes,
@@ -33,19 +34,22 @@ use crate::{
     },
 };
 
-/// Fetches newer policies and verdicts as peers announce them.
-pub(crate) async fn run(node: &NodeInner) -> std::convert::Infallible {
+/// Fetches newer policies and verdicts as peers announce them, and follows the directory.
+pub(crate) async fn run(node: &NodeInner) -> Infallible {
     let announcements = node.parts.policy.announced.follow();
-    spread::run(node, Spreading { announcements, lack: NodeInner::lacks_policy_from, fetch }).await
+    tokio::select! {
+        biased;
+        never = spread::run(node, Spreading { announcements, lack: NodeInner::lacks_policy_from, fetch }) => never,
+        never = effects::announce_weights(node) => never,
+    }
 }
 
 fn fetch<'a>(node: &'a NodeInner, link: &'a Link) -> BoxFuture<'a, ()> {
     Box::pin(async move {
         let Some(failures) = node.lacks_policy_from(link) else { return };
-        let (announced, own) = (link.announced_policy.lock().stamp, node.parts.policy.known.lock().stamp);
+        let (announced, own) = (link.announced_policy.lock().stamp, node.parts.policy.known.lock().announced);
         let peer = link.session().peer().name();
-        let adopted =
-            node.control().fetch_policy(link, own.digest).await.map(|it| node.adopt_transfer(peer, it));
+        let adopted = node.control().fetch_policy(link, own).await.map(|it| node.adopt_transfer(peer, it));
         if let Err(why) = &adopted {
             tracing::debug!(target: "qmesh::runtime", peer, %why, "no policy was received");
         }
@@ -67,37 +71,59 @@ impl NodeInner {
         &self.parts.policy.changed
     }
 
-    /// What this node has, for a recipient that has the policy with the digest `known`.
-    pub(crate) fn policy_transfer(&self, known: u64) -> Transfer {
+    /// What this node has, for a recipient that has the root CA's text with the digest `known`, and the set `texts`.
+    pub(crate) fn policy_transfer(&self, known: u64, texts: Option<u64>) -> Transfer {
         let own = self.parts.policy.known.lock();
-        let PolicyStamp { number, digest, .. } = own.stamp;
-        let policy = own.newest.as_ref().filter(|_| digest != known).map(|it| it.text().to_owned());
+        let PolicyStamp { number, digest, texts: id, .. } = own.announced;
+        let lacks_some = texts.map_or(digest != known, |texts| texts != id);
+        let text = |text: &Text| lacks_some.then(|| text.signed.text().to_owned());
         Transfer {
             number,
             digest,
-            policy,
+            policy: own.texts.root().and_then(text),
+            others: own.texts.others().filter_map(|it| text(it)).collect(),
+            texts: Some(id),
+            mesh: MeshView::default(),
             verdicts: own.verdicts.values().cloned().collect(),
-            is_orphaned: own.is_orphaned(),
+            has_orphans: !own.orphans.is_empty(),
+            is_orphaned: own.texts.root().is_none() && own.orphans.root().is_some(),
         }
     }
 
-    /// Which policy this node has. The faults and canaries are left empty.
+    /// Which policy this node has. What it means for services is left empty.
     pub(crate) fn known_policy(&self) -> NodePolicy {
-        let Known { stamp: PolicyStamp { number, digest, .. }, unreadable, unstored, .. } =
+        let Known { announced: PolicyStamp { number, digest, .. }, texts, unreadable, unstored, .. } =
             &*self.parts.policy.known.lock();
-        let (unreadable, unstored) = (unreadable.clone(), unstored.clone());
-        NodePolicy { number: *number, digest: *digest, unreadable, unstored, ..NodePolicy::default() }
+        let (unreadable, unstored, texts) =
+            (unreadable.clone(), unstored.clone(), Some((texts.number(), texts.id())));
+        NodePolicy { number: *number, digest: *digest, texts, unreadable, unstored, ..NodePolicy::default() }
     }
 
-    /// Adopts an operator's policy, provided that the current one has the digest `replaces`.
-    pub(crate) fn submit_policy(&self, text: &str, replaces: u64) -> Result<(), Rejection> {
-        let signed = self.current_credentials().read_policy(text)?;
+    /// The policy as version a7e3c939 obeys it. `None` if it has a change that only an operator has signed.
+    pub(crate) fn policy_of_older_nodes(&self) -> Option<InForce> {
+        let Known { texts, verdicts, .. } = &*self.parts.policy.known.lock();
+        let entries = texts.root().and_then(|it| it.document_entries().ok()).unwrap_or_default();
+        let policy = InForce::new(0, &entries, verdicts, self.clock().now_ms()).unwrap_or_default();
+        texts.iter().all(|it| it.signed.grant().is_none()).then_some(policy)
+    }
+
+    /// Adopts a client's change, provided that it was made from this node's policy.
+    pub(crate) fn submit_policy(
+        &self,
+        text: &str,
+        replaces: u64,
+        texts: Option<u64>,
+    ) -> Result<(), Rejection> {
+        let text = self.verify_text(text)?;
+        if text.signed.grant().is_some_and(|grant| grant.revoked_at(&self.revocations().lists()).is_some()) {
+            return Err(PolicySignatureError::Revoked.into());
+        }
         self.update_policy(|known| {
-            known.check_newer(&signed)?;
-            if known.stamp.digest != replaces {
+            if known.announced.digest != replaces || texts.is_some_and(|id| id != known.announced.texts) {
                 return Err(Rejection::Conflict);
             }
-            self.install(known, signed);
+            known.check_submitted(&text, self.clock().now_ms())?;
+            known.add([text]);
             Ok(())
         })
     }
@@ -107,53 +133,79 @@ impl NodeInner {
         self.update_policy(|known| known.merge([verdict]));
     }
 
-    /// Adopts what a peer has. Returns `false` if its policy does not verify.
-    fn adopt_transfer(&self, peer: &str, Transfer { policy, verdicts, .. }: Transfer) -> bool {
-        let signed = policy.map(|text| self.current_credentials().read_policy(&text)).transpose();
-        if let Err(error) = &signed {
-            let event = || MeshEvent::RecordRejected { from: peer.to_owned(), reason: error.to_string() };
-            self.events().emit_limited(&self.events().rejected_records, event);
+    fn verify_text(&self, text: &str) -> Result<Arc<Text>, Rejection> {
+        let signed = self.current_credentials().read_change(text)?;
+        if signed.follows_revocation(&self.revocations().lists()) {
+            return Err(PolicySignatureError::Revoked.into());
         }
-        let Ok(signed) = signed else { return false };
-        self.update_policy(|known| {
-            if let Some(signed) = signed.filter(|signed| known.check_newer(signed).is_ok()) {
-                self.install(known, signed);
-            }
-            known.merge(verdicts);
-        });
-        true
+        Ok(Text::read(signed)?)
     }
 
-    /// Lets any valid policy replace one whose signer is no longer trusted. That one stays in force until then.
-    pub(super) fn reverify_policy(&self) {
-        let credentials = self.current_credentials();
+    /// Adopts what a peer has. Returns `false` if one of its texts does not verify.
+    fn adopt_transfer(&self, peer: &str, Transfer { policy, others, verdicts, .. }: Transfer) -> bool {
+        let own = self.parts.policy.known.lock().texts.clone();
+        let new = policy.iter().chain(&others).filter(|text| own.iter().all(|it| it.signed.text() != *text));
+        let texts: Vec<_> = new.map(|text| self.verify_text(text)).collect();
+        let error = texts.iter().find_map(|it| it.as_ref().err());
+        if let Some(error) = error {
+            let event = || MeshEvent::RecordRejected { from: peer.to_owned(), reason: events::why(error) };
+            self.events().emit_limited(&self.events().rejected_records, event);
+        }
         self.update_policy(|known| {
-            if known.newest.take_if(|newest| credentials.read_policy(newest.text()).is_err()).is_some() {
-                known.stamp = PolicyStamp::default();
-            }
+            known.add(texts.iter().flatten().cloned());
+            known.merge(verdicts);
         });
+        error.is_none()
+    }
+
+    /// Sets aside the texts whose signer is no longer trusted, after a change of the roots or revocations.
+    pub(super) fn reverify_policy(&self) {
+        let has_new_orphans = self.update_policy(|known| {
+            let (trusted, orphans): (Vec<_>, Vec<_>) =
+                known.texts.iter().cloned().partition(|it| self.verify_text(it.signed.text()).is_ok());
+            (known.texts, known.orphans) = (Texts::of(trusted), known.orphans.with(orphans.iter().cloned()));
+            !orphans.is_empty()
+        });
+        if has_new_orphans {
+            // The peers may still have what these texts replaced.
+            self.links().iter().for_each(|link| link.announced_policy.lock().stamp.texts = u64::MAX);
+            self.parts.policy.announced.bump();
+        }
+    }
+
+    /// Aborts the canaries whose deadline has passed.
+    pub(crate) fn check_canary_deadlines(&self) {
+        if self.policy().has_overdue_canary(self.clock().now_ms()) {
+            self.update_policy(|_| ());
+        }
     }
 
     /// Runs a change. If it has an effect, applies the result, announces it and stores it.
     fn update_policy<T>(&self, change: impl FnOnce(&mut Known) -> T) -> T {
         let mut known = self.parts.policy.known.lock();
-        let (stamp, before) = (known.stamp, self.policy());
+        let (stamp, before) = (known.announced, self.policy());
         let result = change(&mut known);
-        let verdicts = serde_json::json!(known.verdicts.values().collect::<Vec<_>>()).to_string();
-        known.stamp.verdicts = if known.verdicts.is_empty() { 0 } else { xxh3_64(verdicts.as_bytes()) };
-        if known.stamp == stamp {
+        let entries = known.entries();
+        let mut rollouts = entries.rollouts();
+        rollouts.extend(before.rollouts.iter().map(|(service, it)| (service.clone(), it.canary.rollout)));
+        known.verdicts.retain(|rollout, _| rollouts.contains(rollout));
+        known.announced = known.stamp();
+        if known.announced == stamp && !before.has_overdue_canary(self.clock().now_ms()) {
             return result;
         }
+        let has_new_texts = known.announced.texts != stamp.texts;
+        self.install(&mut known, &entries, has_new_texts);
         let in_force = self.policy();
-        self.follow_verdicts(&known, &before, &in_force);
         self.services_changed();
         self.parts.policy.changed.bump();
-        self.links().iter().for_each(|link| announce(link, known.stamp));
-        known.unstored =
-            if known.is_orphaned() { Some(ORPHANED.to_owned()) } else { self.store_policy(&known).err() };
+        self.links().iter().for_each(|link| announce(link, known.announced));
+        known.unstored = self
+            .store_policy(&known)
+            .err()
+            .or_else(|| (!known.orphans.is_empty()).then(|| ORPHANED.to_owned()));
         drop(known);
         // The program's own policies run here, so the lock has to be free.
-        if !Arc::ptr_eq(&before, &in_force) {
+        if has_new_texts {
             self.reauthorize();
             if before.drained != in_force.drained {
                 self.announce_drains(&before, &in_force);
@@ -162,58 +214,29 @@ impl NodeInner {
         result
     }
 
-    fn install(&self, known: &mut Known, signed: SignedPolicy) {
-        let number = signed.number();
-        (known.stamp.number, known.stamp.digest) = (number, digest(&signed));
-        let read = serde_json::from_str::<Document>(signed.content()).and_then(|document| {
-            Ok((
-                InForce::new(number, &document, self.clock().now_ms())?.continuing(&self.policy()),
-                document.rollouts(),
-            ))
-        });
+    fn install(&self, known: &mut Known, entries: &Entries, has_new_texts: bool) {
+        let (before, now_ms) = (self.policy(), self.clock().now_ms());
+        let number = known.texts.number().max(known.orphans.number());
+        let read = known
+            .texts
+            .check_readable()
+            .and_then(|()| InForce::new(number, entries, &known.verdicts, now_ms));
         known.unreadable = read.as_ref().err().map(events::why);
-        self.events().emit(match known.unreadable.clone() {
-            None => MeshEvent::PolicyApplied { number },
-            Some(why) => MeshEvent::PolicyUnreadable { number, why },
-        });
-        if let Ok((in_force, rollouts)) = read {
-            known.verdicts.retain(|rollout, _| rollouts.contains(rollout));
-            // Set the verdicts first, so that no call sees an aborted canary at its first step.
-            for (service, rollout) in &in_force.rollouts {
-                *rollout.verdict.lock() =
-                    known.verdicts.get(&(service.clone(), rollout.canary.rollout)).cloned();
-            }
-            (known.obeyed, known.rollouts) = (Some(signed.clone()), rollouts);
-            self.parts.policy.in_force.store(Arc::new(in_force));
+        if has_new_texts {
+            self.events().emit(match known.unreadable.clone() {
+                None => MeshEvent::PolicyApplied { number },
+                Some(why) => MeshEvent::PolicyUnreadable { number, why },
+            });
         }
-        known.newest = Some(signed);
-    }
-
-    /// Passes the verdicts to the rollouts in force, and reports those that have moved on.
-    fn follow_verdicts(&self, known: &Known, before: &InForce, in_force: &InForce) {
-        for (service, rollout) in &in_force.rollouts {
-            let Some(verdict) = known.verdicts.get(&(service.clone(), rollout.canary.rollout)) else {
-                continue;
-            };
-            let was_running = before.rollouts.get(service).is_some_and(|earlier| {
-                earlier.canary.rollout == verdict.rollout && earlier.progress() < verdict.progress
-            });
-            *rollout.verdict.lock() = Some(verdict.clone());
-            if !was_running {
-                continue;
-            }
-            let (service, version) = (service.clone(), rollout.canary.version.clone());
-            let (stable, canary) = (verdict.stable.to_string(), verdict.canary.to_string());
-            self.events().emit(match verdict.progress {
-                Progress::Step(_) => {
-                    let share = verdict.progress.share(&rollout.canary).to_string();
-                    MeshEvent::CanaryAdvanced { service, version, share, canary, stable }
-                }
-                Progress::Promoted => MeshEvent::CanaryPromoted { service, version, canary, stable },
-                Progress::Aborted => {
-                    MeshEvent::CanaryAborted { service, version, why: verdict.why.clone(), canary, stable }
-                }
-            });
+        if read.is_ok() {
+            known.obeyed = known.texts.iter().chain(known.orphans.iter()).cloned().collect();
+        }
+        // New verdicts also apply to the last readable policy.
+        if let Ok(in_force) =
+            read.or_else(|_| InForce::new(before.number, &before.entries, &known.verdicts, now_ms))
+        {
+            self.report_changes(&before, &in_force);
+            self.parts.policy.in_force.store(Arc::new(in_force.continuing(&before)));
         }
     }
 
@@ -234,8 +257,8 @@ impl NodeInner {
     /// Tells a new peer what this node has.
     pub(crate) fn announce_policy(&self, link: &Link) {
         let known = self.parts.policy.known.lock();
-        if known.stamp.number > 0 {
-            announce(link, known.stamp);
+        if !known.texts.is_empty() {
+            announce(link, known.announced);
         }
     }
 
@@ -250,13 +273,14 @@ impl NodeInner {
     fn lacks_policy_from(&self, link: &Link) -> Option<u32> {
         let theirs = *link.announced_policy.lock();
         // The peer's revocations come first, because its policy may end a lockout.
-        if theirs.stamp.number == 0 || self.lacks_list_from(link) {
+        if theirs.stamp == PolicyStamp::default() || self.lacks_list_from(link) {
             return None;
         }
-        let own = self.parts.policy.known.lock().stamp;
+        let own = self.parts.policy.known.lock().announced;
         let order = (theirs.stamp.number, theirs.stamp.digest).cmp(&(own.number, own.digest));
         let has_other_verdicts = ![0, own.verdicts].contains(&theirs.stamp.verdicts);
-        (order.is_gt() || (order.is_eq() && has_other_verdicts)).then_some(theirs.failures)
+        let has_other_texts = ![0, own.texts].contains(&theirs.stamp.texts);
+        (order.is_gt() || has_other_texts || (order.is_eq() && has_other_verdicts)).then_some(theirs.failures)
     }
 }
 

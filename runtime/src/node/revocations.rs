@@ -121,6 +121,7 @@ impl NodeInner {
         // so that nothing redials these nodes.
         self.gopher_map().recheck();
         if !newly_revoked.is_empty() {
+            self.reverify_policy();
             self.events().emit(MeshEvent::Revoked { owners: owners(&newly_revoked) });
         }
         if let Some(merged) = self.store_list(list) {

@@ -114,10 +114,12 @@ impl NodeInner {
             let record = offer.record();
             let is_drained = |name| policy.is_drained(self.name(), name);
             let is_drained = is_drained(&record.name) || offer.main.as_deref().is_some_and(is_drained);
-            let weight = if is_drained { 0 } else { service_weight.unwrap_or(record.weight) };
             // A late version is the id of a store, which other instances compare with theirs.
             let version = service_version.clone().filter(|_| offer.late_version.is_none());
-            ServiceRecord { version: version.unwrap_or(record.version), weight, ..record }
+            let version = version.unwrap_or(record.version);
+            let yields = is_drained || self.version_yields_keys(&policy, &record.name, &version);
+            let weight = if yields { 0 } else { service_weight.unwrap_or(record.weight) };
+            ServiceRecord { version, weight, ..record }
         };
         let mut records: Vec<_> = self.services.offers.iter().map(|offer| record(&offer)).collect();
         records.retain(|record| self.service(&record.name).is_some());

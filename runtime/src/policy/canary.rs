@@ -10,6 +10,8 @@ pub(crate) mod counts;
 mod progress;
 pub(crate) mod trial;
 
+use std::collections::BTreeMap;
+
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -23,12 +25,16 @@ pub(crate) struct Verdict {
     pub(crate) service: String,
     pub(crate) rollout: u64,
     pub(crate) progress: Progress,
+    /// Empty for a command or a deadline.
     pub(crate) judge: String,
     /// The reason, without the figures.
     pub(crate) why: String,
     pub(crate) stable: CanaryFigures,
     pub(crate) canary: CanaryFigures,
 }
+
+/// The verdicts that hold, by service and rollout.
+pub(crate) type Verdicts = BTreeMap<(String, u64), Verdict>;
 
 /// A canary of the policy in force.
 #[derive(Debug)]
@@ -43,9 +49,9 @@ pub(crate) struct Rollout {
 }
 
 impl Rollout {
-    pub(crate) fn new(canary: &Canary) -> Self {
-        let (verdict, counter, trial) = Default::default();
-        Self { canary: canary.clone(), verdict, counter, trial }
+    pub(crate) fn new(canary: &Canary, verdict: Option<Verdict>) -> Self {
+        let (counter, trial) = Default::default();
+        Self { canary: canary.clone(), verdict: Mutex::new(verdict), counter, trial }
     }
 
     pub(crate) fn progress(&self) -> Progress {

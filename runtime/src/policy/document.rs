@@ -1,69 +1,28 @@
-//! What the CA signs: the current policy, the earlier ones that `undo` restores, and the drained instances.
-//! Pure.
+//! A policy file with its history, and the document in which the root CA signs it. Pure.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
-use qmesh_transport::IdentityError;
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
-use crate::{policy::model::Policy, report::policy::Drained};
+use crate::{
+    policy::model::{Fault, Policy, Scope},
+    report::policy::Drained,
+};
 
 /// Maximum number of earlier policies that `qmesh policy undo` can restore.
 const HISTORY_MAX: usize = 8;
-/// Maximum size of a policy with its history, as JSON. The oldest policies are dropped to stay below it.
-const DOCUMENT_BYTES_MAX: usize = 700 * 1024;
+/// Maximum size of a policy with its history, as JSON. The oldest policies are dropped to stay below it, except
+/// for the previous one.
+const HISTORY_BYTES_MAX: usize = 256 * 1024;
+/// Number of its predecessors that a policy file lists. It replaces all files that are older than these.
+const ANCESTORS_MAX: usize = 128;
 
-/// A change of the mesh's policy.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub enum Change {
-    /// Replaces the policy. A canary whose service and version stay the same keeps its progress. Injected
-    /// faults restart, unless the file is unchanged.
-    Apply(Policy),
-    /// Restores the policy before the last [`Apply`](Self::Apply). Its faults keep their original expiry. If that
-    /// removes an aborted canary, its instances are drained.
-    Undo,
-    /// Stops balanced calls to the instances, and moves their keys to other instances.
-    Drain(Drained),
-    /// Ends a drain. Without a service, ends all drains of the node.
-    Undrain(Drained),
-    /// Signs the policy again, after the root CA has been replaced.
-    Renew,
-}
-
-/// The reason why a policy was not changed.
-#[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
-pub enum ChangeError {
-    /// There is no earlier policy.
-    #[error("there is no earlier policy to restore")]
-    NothingToUndo,
-    /// One service cannot be undrained while its whole node is drained.
-    #[error("all of {0} is drained: undrain the node, and drain single services again")]
-    NodeIsDrained(String),
-    /// The new policy would give the instances of an aborted canary a full share of the calls.
-    #[error("{0} has the version of an aborted canary, and would get calls again: stop or drain it first")]
-    ReleasesAbortedCanary(Drained),
-    /// The policy and the list of drains exceed the size limit.
-    #[error("the policy is too large: shorten it, or undrain nodes that no longer exist")]
-    TooLarge,
-    /// The current policy was made by a newer version of qmesh.
-    #[error("the current policy cannot be read, so use a newer version of qmesh: {0}")]
-    Unreadable(#[from] serde_json::Error),
-    /// The CA cannot sign.
-    #[error(transparent)]
-    Authority(#[from] IdentityError),
-    /// The node did not accept the change, or did not respond.
-    #[error("{0}")]
-    Refused(String),
-}
-
+/// The first line of what the root CA signs. Version a7e3c939 reads and writes nothing else.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Document {
-    /// Each is a [`Revision`], newest first. They stay encoded, so that an unreadable one can be undone.
-    revisions: Vec<Box<RawValue>>,
+    pub(crate) revisions: Vec<Box<RawValue>>,
     pub(crate) drained: BTreeSet<Drained>,
 }
 
@@ -75,7 +34,30 @@ pub(crate) struct Revision {
     pub(crate) policy: Policy,
 }
 
-impl Document {
+/// The number of the change that made a file, and a hash that tells simultaneous changes apart.
+pub(crate) type FileId = (u64, u64);
+
+/// A policy file, and the earlier ones that `undo` restores.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct File {
+    pub(crate) id: FileId,
+    /// Each is a [`Revision`], newest first. They stay encoded, so that an unreadable one can be undone.
+    pub(crate) revisions: Vec<Box<RawValue>>,
+    /// For each revision, the durations of its faults as written. The revision has the time that was left.
+    written: Vec<Vec<Duration>>,
+    /// The files that this one replaces.
+    ancestors: BTreeSet<FileId>,
+    /// It also replaces all files with a number below this one.
+    pub(crate) floor: u64,
+}
+
+impl File {
+    /// The file of a bare [`Document`]. It has no known ancestors, so the last writer wins.
+    pub(crate) fn of_document(id: FileId, revisions: Vec<Box<RawValue>>) -> Self {
+        Self { id, revisions, floor: id.0, ..Self::default() }
+    }
+
     pub(crate) fn current(&self) -> serde_json::Result<Revision> {
         self.revisions.first().map_or_else(|| Ok(Revision::default()), |it| serde_json::from_str(it.get()))
     }
@@ -86,67 +68,65 @@ impl Document {
     }
 
     /// The rollouts of all policies that are or may again be in force, with their services.
-    pub(crate) fn rollouts(&self) -> BTreeSet<(String, u64)> {
+    pub(crate) fn rollouts(&self) -> impl Iterator<Item = (String, u64)> {
         let revisions =
             self.revisions.iter().filter_map(|it| serde_json::from_str::<Revision>(it.get()).ok());
-        let of = |Revision { policy, .. }| -> Vec<_> {
+        revisions.flat_map(|Revision { policy, .. }| -> Vec<_> {
             policy.canaries().map(|(service, canary)| (service.clone(), canary.rollout)).collect()
-        };
-        revisions.flat_map(of).collect()
-    }
-
-    /// Makes a change that will be signed under `number`. Returns whether anything has changed.
-    pub(crate) fn change(&mut self, change: &Change, number: u64, unix_ms: u64) -> Result<bool, ChangeError> {
-        Ok(match change {
-            Change::Apply(policy) => self.apply(policy.clone(), number, unix_ms)?,
-            Change::Undo if self.undo_steps() == 0 => return Err(ChangeError::NothingToUndo),
-            Change::Undo => {
-                self.revisions.remove(0);
-                true
-            }
-            Change::Drain(drained) => self.drained.insert(drained.clone()),
-            Change::Undrain(Drained { node, service: None }) => {
-                self.drained.extract_if(.., |drained| drained.node == *node).count() > 0
-            }
-            Change::Undrain(Drained { node, .. }) if self.drained.contains(&Drained::node(node)) => {
-                return Err(ChangeError::NodeIsDrained(node.clone()));
-            }
-            Change::Undrain(drained) => self.drained.remove(drained),
-            Change::Renew => false,
         })
     }
 
-    fn apply(&mut self, mut policy: Policy, number: u64, unix_ms: u64) -> serde_json::Result<bool> {
-        // An unreadable policy can be replaced. Its canaries start over.
-        let before = self.current().ok().map(|revision| revision.policy);
-        for (name, service) in &mut policy.services {
-            let Some(canary) = service.canary.as_mut().map(|setting| &mut setting.value) else { continue };
-            let mut earlier = before.iter().flat_map(Policy::canaries);
-            let same = earlier.find(|(other, earlier)| *other == name && earlier.version == canary.version);
-            canary.rollout = same.map_or(number, |(_, earlier)| earlier.rollout);
+    /// Whether this file was made in knowledge of `other`. If neither of two files was, they conflict.
+    pub(crate) fn replaces(&self, other: &Self) -> bool {
+        // Each drain renumbers the file of a bare document, so its id says nothing.
+        let follows_document = other.floor == other.id.0 && !self.ancestors.is_empty();
+        other.id < self.id
+            && (other.id.0 < self.floor || self.ancestors.contains(&other.id) || follows_document)
+    }
+
+    /// Records that this file replaces `parent`.
+    pub(crate) fn descend_from(&mut self, parent: &Self) {
+        self.ancestors.extend(parent.ancestors.iter().chain([&parent.id]));
+        self.floor = self.floor.max(parent.floor);
+        while self.ancestors.len() > ANCESTORS_MAX
+            && let Some((number, _)) = self.ancestors.pop_first()
+        {
+            self.floor = self.floor.max(number.saturating_add(1));
         }
-        if before.as_ref() == Some(&policy) {
-            return Ok(false);
+    }
+
+    /// Restores the previous policy.
+    pub(crate) fn pop(&mut self) {
+        self.revisions.remove(0);
+        self.written.drain(..self.written.len().min(1));
+    }
+
+    /// Makes `policy` the current one. Its unchanged faults keep their expiry.
+    pub(crate) fn push(&mut self, mut policy: Policy, unix_ms: u64) -> serde_json::Result<()> {
+        let written = policy.faults.iter().map(|fault| fault.lasts).collect();
+        // An unreadable policy can be replaced.
+        let before = self.current().unwrap_or_default();
+        let age = Duration::from_millis(unix_ms.saturating_sub(before.unix_ms));
+        for fault in &mut policy.faults {
+            let same = before.policy.faults.iter().enumerate().find(|(index, earlier)| {
+                let lasts = self.written.first().and_then(|all| all.get(*index)).unwrap_or(&earlier.lasts);
+                let scope = Scope { line: fault.scope.line, ..earlier.scope.clone() };
+                Fault { scope, lasts: *lasts, ..**earlier } == *fault
+            });
+            fault.lasts = same.map_or(fault.lasts, |(_, earlier)| earlier.lasts.saturating_sub(age));
         }
         if self.revisions.is_empty() {
             self.revisions.push(to_raw_value(&Revision::default())?);
         }
         self.revisions.insert(0, to_raw_value(&Revision { unix_ms, policy })?);
         self.revisions.truncate(HISTORY_MAX + 1);
-        Ok(true)
-    }
-
-    /// Encodes the document as one line. The previous policy is always kept.
-    pub(crate) fn encode(mut self) -> Result<String, ChangeError> {
-        loop {
-            let json = serde_json::to_string(&self)?;
-            if json.len() <= DOCUMENT_BYTES_MAX {
-                return Ok(json);
-            }
-            if self.undo_steps() <= 1 {
-                return Err(ChangeError::TooLarge);
-            }
+        while self.undo_steps() > 1
+            && self.revisions.iter().map(|it| it.get().len()).sum::<usize>() > HISTORY_BYTES_MAX
+        {
             self.revisions.pop();
         }
+        self.written.insert(0, written);
+        self.written.truncate(self.revisions.len());
+        Ok(())
     }
 }

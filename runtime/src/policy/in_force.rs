@@ -12,11 +12,13 @@ use crate::{
     call::{Caller, Failure, Reason},
     config::deadline_after,
     policy::{
-        canary::Rollout,
-        document::{Document, Revision},
+        canary::{Progress, Rollout, Verdicts},
+        document::{File, Revision},
+        entry::Entries,
         hedger::Hedger,
         limiter::Limiter,
         model::{Fault, Limit, Policy, Scope},
+        versions::{Exclusion, Versions},
     },
     report::policy::Drained,
     time::duration::HumanDuration,
@@ -31,7 +33,12 @@ pub(crate) struct InForce {
     pub(crate) undo_steps: usize,
     pub(crate) policy: Policy,
     pub(crate) drained: BTreeSet<Drained>,
+    pub(crate) entries: Entries,
+    /// The files that were applied without knowledge of `policy`, with their numbers. Their restrictions apply too.
+    pub(crate) conflicts: Vec<(u64, Policy)>,
     /// By service.
+    pub(crate) versions: BTreeMap<String, Versions>,
+    /// The current canaries, by service.
     pub(crate) rollouts: BTreeMap<String, Arc<Rollout>>,
     /// By service and method.
     hedgers: BTreeMap<String, BTreeMap<String, Arc<Hedger>>>,
@@ -53,28 +60,48 @@ pub(crate) struct Callers<'a> {
 pub(crate) struct Denial {
     /// The line of a `[[deny]]`. `None` if no `[[allow]]` matches.
     line: Option<usize>,
+    /// The number of the conflicting file that has the rule.
+    conflict: Option<u64>,
     /// Whether the call is only reported.
     pub(crate) is_audited: bool,
 }
 
 impl InForce {
     /// `now_ms` is the node's wall clock.
-    pub(crate) fn new(number: u64, document: &Document, now_ms: u64) -> serde_json::Result<Self> {
-        let Revision { unix_ms, policy } = document.current()?;
+    pub(crate) fn new(
+        number: u64,
+        entries: &Entries,
+        verdicts: &Verdicts,
+        now_ms: u64,
+    ) -> serde_json::Result<Self> {
+        let mut files = entries.files();
+        let first = files.next().map(|(_, file)| file);
+        let Revision { unix_ms, mut policy } = first.map(File::current).transpose()?.unwrap_or_default();
+        let conflicts = files.map(|(entry, file)| Ok((entry.number, file.current()?.policy)));
+        let mut conflicts: Vec<_> = conflicts.collect::<serde_json::Result<_>>()?;
+        conflicts.retain(|(_, other)| other.source != policy.source);
+        conflicts.iter().for_each(|(_, other)| policy.tighten(other));
+        let files: Vec<_> = [&policy].into_iter().chain(conflicts.iter().map(|(_, other)| other)).collect();
+        let versions = Versions::of_all(entries, &files, verdicts, now_ms);
         // A clock that is behind counts from now, so a fault never outlasts its duration.
         let (age, now) = (Duration::from_millis(now_ms.saturating_sub(unix_ms)), Instant::now());
         let hedgers = policy.services.iter().filter_map(|(name, service)| {
             let methods = service.hedge.as_ref()?.value.iter();
             Some((name.clone(), methods.map(|method| (method.clone(), Arc::new(Hedger::new()))).collect()))
         });
-        let rollouts =
-            policy.canaries().map(|(service, canary)| (service.clone(), Arc::new(Rollout::new(canary))));
+        let rollouts = versions.iter().filter_map(|(service, versions)| {
+            let current = versions.current()?;
+            Some((service.clone(), Arc::new(Rollout::new(&current.plan.canary, current.verdict.clone()))))
+        });
         Ok(Self {
             number,
             unix_ms,
-            undo_steps: document.undo_steps(),
-            drained: document.drained.clone(),
+            undo_steps: first.map_or(0, File::undo_steps),
+            drained: entries.drained(),
+            entries: entries.clone(),
+            conflicts,
             rollouts: rollouts.collect(),
+            versions,
             hedgers: hedgers.collect(),
             limiters: policy.limits.iter().map(|_| Arc::default()).collect(),
             fault_ends: policy
@@ -86,12 +113,17 @@ impl InForce {
         })
     }
 
-    /// Takes over the state of unchanged rules: the evidence on canaries, the tokens and the latencies.
+    /// Takes over the state of unchanged rules: the evidence on canaries, the tokens, the latencies and the
+    /// ends of faults.
     pub(crate) fn continuing(mut self, before: &Self) -> Self {
         for (service, rollout) in &mut self.rollouts {
             if let Some(earlier) = before.rollouts.get(service).filter(|it| it.canary == rollout.canary) {
+                *earlier.verdict.lock() = rollout.verdict.lock().take();
                 *rollout = Arc::clone(earlier);
             }
+        }
+        if (self.unix_ms, &self.policy.faults) == (before.unix_ms, &before.policy.faults) {
+            self.fault_ends.clone_from(&before.fault_ends);
         }
         for (limit, limiter) in self.policy.limits.iter().zip(&mut self.limiters) {
             let moved =
@@ -116,6 +148,52 @@ impl InForce {
         self.drained.contains(&Drained::node(node))
     }
 
+    pub(crate) fn exclusion(&self, service: &str, version: &str) -> Option<&Exclusion> {
+        self.versions.get(service)?.excluded.get(version)
+    }
+
+    /// Whether the version gets no calls, even if no other version runs.
+    pub(crate) fn has_no_share(&self, service: &str, version: &str) -> bool {
+        self.exclusion(service, version).is_some()
+            || self.policy.split(service).and_then(|it| it.get(version)) == Some(&0)
+    }
+
+    /// Whether the version is a canary in one of its steps.
+    pub(crate) fn is_on_trial(&self, service: &str, version: &str) -> bool {
+        self.versions.get(service).and_then(Versions::running).is_some_and(|it| it.version() == version)
+    }
+
+    /// Whether the version is a canary that may not take over the calls of a stable version that is missing.
+    pub(crate) fn is_capped(&self, service: &str, version: &str) -> bool {
+        self.versions
+            .get(service)
+            .and_then(Versions::running)
+            .is_some_and(|it| it.version() == version && it.plan.is_capped)
+    }
+
+    /// Whether the deadline of a running canary has passed.
+    pub(crate) fn has_overdue_canary(&self, now_ms: u64) -> bool {
+        self.versions.values().filter_map(|it| it.running()?.ends_ms()).any(|end| end <= now_ms)
+    }
+
+    /// The canary that has a share of its own. One that a command has started is an ordinary version once it is
+    /// promoted, since there is no line whose removal would make it one.
+    pub(crate) fn routed_canary(&self, service: &str) -> Option<&Arc<Rollout>> {
+        let current = self.versions.get(service)?.current()?;
+        let end = if current.plan.is_in_file { Progress::Aborted } else { Progress::Promoted };
+        self.rollouts.get(service).filter(|_| current.progress() < end)
+    }
+
+    /// Whether the version gets only calls that no other version can take.
+    pub(crate) fn is_standby(&self, service: &str, version: &str) -> bool {
+        match (self.routed_canary(service), self.policy.split(service)) {
+            (Some(rollout), _) if rollout.canary.version == version => false,
+            (Some(rollout), _) if rollout.progress() == Progress::Promoted => true,
+            (_, Some(split)) => !split.contains_key(version),
+            _ => self.versions.get(service).is_some_and(|it| it.replaced.contains(version)),
+        }
+    }
+
     pub(crate) fn hedger(&self, service: &str, method: &str) -> Option<&Arc<Hedger>> {
         self.hedgers.get(service)?.get(method)
     }
@@ -128,13 +206,20 @@ impl InForce {
 
     /// Returns the rule that denies a call to one caller. An enforced rule takes precedence.
     pub(crate) fn denial(&self, caller: &Caller, service: &str, method: &str) -> Option<Denial> {
-        let Policy { audit, allow, deny, .. } = &self.policy;
-        let denied = deny.iter().filter(|rule| rule.scope.matches(caller, service, method));
-        let denied =
-            denied.map(|rule| Denial { line: Some(rule.scope.line), is_audited: *audit || rule.audit });
-        let is_allowed = allow.is_empty() || allow.iter().any(|rule| rule.matches(caller, service, method));
-        let unlisted = (!is_allowed).then_some(Denial { line: None, is_audited: *audit });
-        denied.chain(unlisted).min_by_key(|denial| denial.is_audited)
+        let conflicts = self.conflicts.iter().map(|(number, other)| (Some(*number), other));
+        let denials = [(None, &self.policy)].into_iter().chain(conflicts).flat_map(|(conflict, policy)| {
+            let Policy { audit, allow, deny, .. } = policy;
+            let denied = deny.iter().filter(|rule| rule.scope.matches(caller, service, method));
+            let denied = denied.map(move |rule| Denial {
+                line: Some(rule.scope.line),
+                conflict,
+                is_audited: *audit || rule.audit,
+            });
+            let is_allowed =
+                allow.is_empty() || allow.iter().any(|rule| rule.matches(caller, service, method));
+            denied.chain((!is_allowed).then_some(Denial { line: None, conflict, is_audited: *audit }))
+        });
+        denials.min_by_key(|denial| denial.is_audited)
     }
 
     /// Like [`denial`](Self::denial), for both callers.
@@ -198,9 +283,12 @@ impl<'a> Callers<'a> {
 impl Denial {
     /// Names the rule.
     pub(crate) fn rule(self) -> String {
+        let policy = self
+            .conflict
+            .map_or_else(|| "the policy".to_owned(), |it| format!("the conflicting policy {it}"));
         match self.line {
-            Some(line) => format!("line {line} of the policy denies it"),
-            None => "no [[allow]] of the policy matches".to_owned(),
+            Some(line) => format!("line {line} of {policy} denies it"),
+            None => format!("no [[allow]] of {policy} matches"),
         }
     }
 }

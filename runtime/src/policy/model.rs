@@ -22,6 +22,9 @@ const PROBE_BACKOFF_MIN: Duration = Duration::from_secs(1);
 /// The default maximum backoff between probes of an ejected instance.
 const PROBE_BACKOFF_MAX: Duration = Duration::from_secs(30);
 
+/// By default, a canary needs 50 % of the instances that the stable version has for the same share of the calls.
+const CAPACITY: Share = Share(500_000);
+
 /// A traffic policy. The default is empty, and changes nothing. With the feature `run`, `Policy::parse` reads
 /// one from TOML.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -125,7 +128,13 @@ pub(crate) struct Canary {
     /// A step passes when the canary is shown to fail fewer than this share of the calls that would succeed
     /// with the stable version.
     pub(crate) tolerance: Share,
-    /// Identifies the rollout: the number of the first policy, in an unbroken series, with this canary.
+    /// The canary is aborted unless it is promoted within this time.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) deadline: Option<Duration>,
+    /// Replaces [`CAPACITY`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) capacity: Option<Share>,
+    /// Identifies the rollout: the number of the change that started it.
     pub(crate) rollout: u64,
 }
 
@@ -154,15 +163,67 @@ impl Policy {
 
     /// Whether a canary or a split sets the share of this version.
     pub(crate) fn sets_share(&self, service: &str, version: &str) -> bool {
-        self.services.get(service).is_some_and(|ServicePolicy { canary, split, .. }| {
-            canary.iter().any(|it| it.value.version == version)
-                || split.iter().any(|it| it.value.contains_key(version))
-        })
+        self.canary(service).is_some_and(|it| it.version == version)
+            || self.split(service).is_some_and(|it| it.contains_key(version))
+    }
+
+    /// Adds the limits and splits of a conflicting file. Of two limits for the same calls, the stricter one holds. A
+    /// version that one of two splits leaves out stays out, unless they have no version in common.
+    pub(crate) fn tighten(&mut self, other: &Self) {
+        for limit in &other.limits {
+            match self
+                .limits
+                .iter_mut()
+                .find(|it| Scope { line: it.scope.line, ..limit.scope.clone() } == it.scope)
+            {
+                Some(own) => {
+                    (own.every, own.burst) = (own.every.max(limit.every), own.burst.min(limit.burst))
+                }
+                None => self.limits.push(limit.clone()),
+            }
+        }
+        for (service, theirs) in
+            other.services.iter().filter_map(|(name, it)| Some((name, it.split.as_ref()?)))
+        {
+            let own = &mut self
+                .services
+                .entry(service.clone())
+                .or_default()
+                .split
+                .get_or_insert_with(|| theirs.clone())
+                .value;
+            let is_shared = |version: &String| theirs.value.get(version).is_some_and(|share| *share > 0);
+            if own.iter().any(|(version, share)| *share > 0 && is_shared(version)) {
+                own.iter_mut().filter(|(version, _)| !is_shared(version)).for_each(|(_, share)| *share = 0);
+            }
+        }
+    }
+
+    pub(crate) fn canary(&self, service: &str) -> Option<&Canary> {
+        Some(&self.services.get(service)?.canary.as_ref()?.value)
+    }
+
+    pub(crate) fn split(&self, service: &str) -> Option<&BTreeMap<String, u32>> {
+        Some(&self.services.get(service)?.split.as_ref()?.value)
     }
 
     /// The canaries, with the names of their services.
     pub(crate) fn canaries(&self) -> impl Iterator<Item = (&String, &Canary)> {
         self.services.iter().filter_map(|(name, service)| Some((name, &service.canary.as_ref()?.value)))
+    }
+}
+
+impl Canary {
+    /// Says why the canary's `instances` are too few for this share of the calls, if they are.
+    pub(crate) fn shortage(&self, share: Share, instances: usize, stable: usize) -> Option<String> {
+        let part = u128::from(share.0) * u128::from(self.capacity.unwrap_or(CAPACITY).0);
+        let needed = (stable as u128 * part).div_ceil(u128::from(Share::ALL.0).pow(2)).max(1);
+        (needed > instances as u128).then(|| {
+            format!(
+                "the canary has too few instances for {share} of the calls: it has {instances} and needs {needed}, beside \
+                 {stable} of the stable version; start more, or lower `capacity`"
+            )
+        })
     }
 }
 

@@ -1,6 +1,6 @@
 //! Compares a policy with the running mesh, to find names that match nothing. Pure.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use qmesh_transport::Role;
 use serde::Serialize;
@@ -132,6 +132,16 @@ impl Review<'_> {
             for node in value.keys().filter(|node| !nodes.contains(node)) {
                 self.unknown(*line, &format!("node with {name}"), node, nodes.iter().map(String::as_str));
             }
+        }
+        if let Some(Setting { line, value }) = &policy.canary
+            && value
+                .deadline
+                .is_some_and(|deadline| deadline <= value.steps.iter().map(|_| value.hold).sum::<Duration>())
+        {
+            self.warn(
+                *line,
+                "the steps last longer than `deadline`, so only a command can promote the canary".to_owned(),
+            );
         }
         let canary = policy.canary.iter().map(|it| (it.line, &it.value.version));
         let split = policy.split.iter().flat_map(|it| it.value.keys().map(|version| (it.line, version)));

@@ -152,7 +152,7 @@ impl About {
     /// policies.
     #[must_use]
     pub fn policy_number(&self) -> Option<u64> {
-        self.policy.as_ref().map(|policy| policy.number)
+        self.policy.as_ref().map(NodePolicy::latest)
     }
 
     /// The node's durable services, and any other service whose store is unusable, whether or not they accept calls.

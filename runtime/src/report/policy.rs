@@ -36,6 +36,55 @@ pub struct PolicyStatus {
     pub lagging: BTreeMap<String, String>,
     /// The dead nodes. They get the policy when they return.
     pub absent: Vec<String>,
+    /// The change that has put the file in force.
+    pub applied: Option<ChangeRecord>,
+    /// The latest changes that still hold, newest first. The event `policy_changed` records all changes.
+    #[serde(default)]
+    pub changes: Vec<ChangeRecord>,
+    /// The files that were applied concurrently with the one in force. Their access rules, limits and splits apply too.
+    #[serde(default)]
+    pub conflicts: Vec<ConflictingFile>,
+    /// The versions that get no calls.
+    #[serde(default)]
+    pub excluded: Vec<ExcludedVersion>,
+}
+
+/// Who has changed what.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ChangeRecord {
+    /// The time of the change, as Unix time in milliseconds.
+    pub number: u64,
+    /// The signer: `the root CA`, or an operator such as `client/ci`.
+    pub by: String,
+    /// What the signer did.
+    pub what: String,
+}
+
+/// A file whose author had not seen the file in force, nor the other way round.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ConflictingFile {
+    /// The number by which a change [replaces](crate::policy::ChangeRequest::replaces) it.
+    pub number: u64,
+    /// Its signer.
+    pub by: String,
+    /// Its text.
+    pub source: String,
+}
+
+/// A version that was aborted, or whose canary was removed before its promotion.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct ExcludedVersion {
+    /// The service.
+    pub service: String,
+    /// The version.
+    pub version: String,
+    /// Why it gets no calls.
+    pub why: String,
+    /// The nodes that still serve it.
+    pub instances: Vec<String>,
 }
 
 /// A node, or one service on it, that is taken out of use.
@@ -74,7 +123,7 @@ pub struct DrainedLoad {
 pub enum CanaryState {
     /// The canary is in one of its steps.
     Running,
-    /// The step's time is over, but its evidence is insufficient.
+    /// The step's time is over, but evidence or instances are missing; or the rollout is paused.
     Waiting,
     /// The canary has passed all steps, and gets all calls.
     Promoted,
@@ -94,6 +143,11 @@ pub struct CanaryStatus {
     pub instances: Vec<String>,
     /// Whether the rollout has ended, and how.
     pub state: CanaryState,
+    /// Whether an operator holds the canary at its step.
+    #[serde(default)]
+    pub is_paused: bool,
+    /// When the canary is aborted unless it is promoted, as Unix time in milliseconds.
+    pub deadline_unix_ms: Option<u64>,
     /// The canary's share of the calls now.
     pub percent: f64,
     /// Its share in each step.
@@ -141,16 +195,29 @@ pub struct CanaryFigures {
 /// Which policy a node has.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NodePolicy {
-    /// The newest policy that the node has. Of two with the same number, the one with the higher digest holds.
+    /// The root CA's newest text. Of two with the same number, the one with the higher digest holds.
     pub(crate) number: u64,
     pub(crate) digest: u64,
+    /// The number and the id of the node's set of texts. `None` from version a7e3c939.
+    pub(crate) texts: Option<(u64, u64)>,
+    /// Why version a7e3c939 does not obey this policy, even if it has the root CA's newest text.
+    pub(crate) beyond_older_nodes: Option<String>,
+    /// The authors of the conflicting files, by number.
+    #[serde(default)]
+    pub(crate) conflicts: Vec<(u64, String)>,
+    /// The services without an instance in use, with the reason.
+    #[serde(default)]
+    pub(crate) unused: BTreeMap<String, String>,
+    /// The services whose split names no version that runs.
+    #[serde(default)]
+    pub(crate) unmatched_splits: Vec<String>,
     /// Why the node obeys an older policy instead.
     pub(crate) unreadable: Option<String>,
     /// Why the node will not have the policy after a restart, or has lost it in one.
     pub(crate) unstored: Option<String>,
     /// The lines of the faults that the node injects.
     pub(crate) faults: Vec<usize>,
-    /// The canaries that are aborted, or waiting at this judge: their state and a description, by service.
+    /// The canaries that are aborted, withdrawn or waiting: their state and a description, by service.
     pub(crate) canaries: BTreeMap<String, (CanaryState, String)>,
 }
 
@@ -161,6 +228,21 @@ pub(crate) struct NodeStatus {
     pub(crate) busy: Vec<DrainedLoad>,
     /// The canaries for which this node has evidence.
     pub(crate) judged: Vec<CanaryStatus>,
+}
+
+impl PolicyStatus {
+    /// Whether fewer than half of the nodes, with the dead ones, could be reached. The others may be on the other side
+    /// of a partition.
+    #[must_use]
+    pub fn is_minority(&self) -> bool {
+        self.in_force.len() + self.too_old.len() < self.lagging.len() + self.absent.len()
+    }
+}
+
+impl fmt::Display for ExcludedVersion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the version {} of {} gets no calls, since {}", self.version, self.service, self.why)
+    }
 }
 
 impl Drained {
@@ -184,12 +266,35 @@ impl Drained {
 }
 
 impl NodePolicy {
+    /// The policy's number.
+    pub(crate) fn latest(&self) -> u64 {
+        self.texts.map_or(self.number, |(number, _)| number)
+    }
+
+    /// The newest of the nodes' policies.
+    pub(crate) fn newest<'a>(all: impl Iterator<Item = &'a Self>) -> Self {
+        all.max_by_key(|it| (it.latest(), it.digest, it.texts)).cloned().unwrap_or_default()
+    }
+
+    /// Whether the node's version of qmesh keeps it from obeying the `newest` policy.
+    pub(crate) const fn is_too_old(&self, newest: &Self) -> bool {
+        self.unreadable.is_some() || (self.texts.is_none() && newest.beyond_older_nodes.is_some())
+    }
+
     /// Says why the node does not follow the `newest` policy of the mesh, if it does not.
-    pub(crate) fn problem(&self, (number, digest): (u64, u64)) -> Option<String> {
+    pub(crate) fn problem(&self, newest: &Self) -> Option<String> {
+        let has_other_texts = self.texts.zip(newest.texts).is_some_and(|(own, theirs)| own != theirs);
         match self {
-            Self { number: 0, .. } if number > 0 => Some("it has no policy".to_owned()),
-            _ if self.number < number => Some(format!("it has the older policy {}", self.number)),
-            _ if self.digest != digest => Some("it has another policy with the same number".to_owned()),
+            Self { texts: None, .. } if newest.beyond_older_nodes.is_some() => {
+                newest.beyond_older_nodes.clone()
+            }
+            _ if self.latest() == 0 && newest.latest() > 0 => Some("it has no policy".to_owned()),
+            _ if self.latest() < newest.latest() => {
+                Some(format!("it has the older policy {}", self.latest()))
+            }
+            _ if self.digest != newest.digest || has_other_texts => {
+                Some("it has another policy with the same number".to_owned())
+            }
             Self { unreadable: Some(why), .. } => {
                 Some(format!("it cannot read this policy, and keeps the last one that it could: {why}"))
             }

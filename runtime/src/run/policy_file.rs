@@ -183,7 +183,7 @@ fn split(field: Field<'_>) -> Result<BTreeMap<String, u32>> {
 }
 
 fn canary(field: Field<'_>) -> Result<Canary> {
-    let table = field.table(&["version", "steps", "hold", "tolerance"])?;
+    let table = field.table(&["version", "steps", "hold", "tolerance", "deadline", "capacity"])?;
     let steps = |field: Field<'_>| {
         let steps = field.list(share)?;
         let is_rising = steps.iter().chain([&Share::ALL]).is_sorted_by(|one, next| one < next);
@@ -195,11 +195,14 @@ fn canary(field: Field<'_>) -> Result<Canary> {
         version if version.is_empty() => Err(field.expected("the version of the canary's instances")),
         version => Ok(version),
     };
+    let capacity = |field: Field<'_>| if field.percent() == Some(0.0) { Ok(Share(0)) } else { share(field) };
     Ok(Canary {
         version: table.required("version", "\"2.0\"", version)?,
         steps: table.optional("steps", steps)?.unwrap_or_else(|| STEPS.to_vec()),
         hold: table.optional("hold", time)?.unwrap_or(HOLD),
         tolerance: table.optional("tolerance", share)?.unwrap_or(TOLERANCE),
+        deadline: table.optional("deadline", time)?,
+        capacity: table.optional("capacity", capacity)?,
         rollout: 0,
     })
 }

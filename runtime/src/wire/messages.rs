@@ -184,6 +184,9 @@ pub(crate) struct PolicyStamp {
     /// A hash of the verdicts on canaries; 0 if there is none.
     #[prost(fixed64, tag = "3")]
     pub(crate) verdicts: u64,
+    /// Identifies the set of signed texts. The first two fields are those of the root CA's newest.
+    #[prost(fixed64, tag = "4")]
+    pub(crate) texts: u64,
 }
 
 /// How many bytes of a stream the sender has consumed, counted from the end of the call or its reply.

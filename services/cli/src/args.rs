@@ -103,7 +103,7 @@ pub(crate) enum Command {
     Why(commands::why::Args),
     /// Check, apply and undo the mesh's traffic policy: access rules, rate limits, timeouts and canaries.
     Policy(commands::policy::Args),
-    /// Follow the rollout of a new version.
+    /// Start, follow, abort or promote the rollout of a new version.
     Canary(commands::canary::Args),
     /// Take a node, or one service on it, out of use without ending its process.
     Drain(commands::drain::Args),

@@ -5,6 +5,7 @@ mod address_files;
 pub(crate) mod authority;
 pub(crate) mod identity;
 mod local_network;
+pub(crate) mod operator;
 mod race;
 mod vacancy;
 

@@ -45,7 +45,9 @@ impl OperatorDir {
 
     fn write(&self, status: &PolicyStatus, is_applied: bool) -> io::Result<()> {
         let mut earlier = self.policies()?;
-        if !is_applied && status.number <= earlier.last_key_value().map_or(0, |(number, _)| *number) {
+        let is_newer =
+            |(number, file): (&u64, &PathBuf)| *number < status.number && !lacks(status, *number, file);
+        if !is_applied && (status.number == 0 || !earlier.last_key_value().is_none_or(is_newer)) {
             return Ok(());
         }
         let mut file = NamedTempFile::new_in(&self.path)?;
@@ -67,13 +69,26 @@ impl OperatorDir {
         fs::read_dir(&self.path)?.filter_map(|entry| entry.map(numbered).transpose()).collect()
     }
 
-    /// Reports a mesh whose `newest` policy is older than the copy here.
-    pub(crate) fn forgotten_policy(&self, newest: u64) -> Option<Finding> {
+    /// Reports a mesh whose `newest` policy is older than the copy here, or whose `status` lacks its file.
+    pub(crate) fn forgotten_policy(&self, newest: u64, status: Option<&PolicyStatus>) -> Option<Finding> {
         let policies = self.policies().inspect_err(|error| {
             tracing::warn!(target: "qmesh::cli", %error, "the policy is not compared with {}", self.path.display());
         });
-        let (number, file) = policies.ok()?.pop_last().filter(|(number, _)| *number > newest)?;
-        let has = if newest == 0 { "none".to_owned() } else { format!("the older policy {newest}") };
+        let (number, file) = policies
+            .ok()?
+            .pop_last()
+            .filter(|(number, file)| *number > newest || status.is_some_and(|it| lacks(it, *number, file)))?;
+        let has = if newest == 0 || (newest >= number && status.is_some_and(|it| it.applied.is_none())) {
+            "none".to_owned()
+        } else {
+            format!(
+                "the older policy {}",
+                status
+                    .and_then(|it| it.applied.as_ref())
+                    .filter(|_| newest >= number)
+                    .map_or(newest, |it| it.number)
+            )
+        };
         let what = format!("the mesh has forgotten policy {number}, and has {has}");
         let advice = match (file.metadata().is_ok_and(|it| it.len() == 0), text::path(&file)) {
             (true, file) => format!("it had no rules: repeat its drains, and delete {file}"),
@@ -95,6 +110,14 @@ impl OperatorDir {
             .filter_map(|it| it.map_err(warn).ok())
             .collect()
     }
+}
+
+/// Whether the mesh has another file than the copy with this number, although none was applied since. The policy's
+/// number cannot tell, because an operator's drain or rollout raises it too.
+fn lacks(status: &PolicyStatus, number: u64, copy: &Path) -> bool {
+    let is_unchanged =
+        !status.changes.is_empty() && status.applied.as_ref().is_none_or(|it| it.number <= number);
+    is_unchanged && fs::read_to_string(copy).is_ok_and(|source| source != status.source)
 }
 
 /// Reports the `known` revocations that `node` does not enforce. The numbers of the lists cannot tell, because

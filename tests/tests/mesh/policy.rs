@@ -3,5 +3,7 @@
 mod canaries;
 mod drains;
 mod fleet;
+mod operators;
+mod rollouts;
 mod rules;
 mod spreading;

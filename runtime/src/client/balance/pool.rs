@@ -90,6 +90,8 @@ struct Rank {
 pub(crate) struct PickRequest<'a> {
     pub(crate) excluded: &'a [NodeId],
     pub(crate) skips_local: bool,
+    /// Whether an attempt has failed, also one before a backoff, which empties `excluded`.
+    pub(crate) is_retry: bool,
     /// The call to record. `None` if no reply will be recorded, as for one-way sends, pinning and references.
     pub(crate) call: Option<CountedCall>,
 }
@@ -124,6 +126,7 @@ impl Pool {
     /// Returns `None` for fewer than two members.
     pub(crate) fn new(members: Vec<Member>, split: Option<Split>) -> Option<Self> {
         let [first, _, ..] = members.as_slice() else { return None };
+        let split = split.filter(|_| members.iter().any(|one| one.group != first.group));
         let rank = |one: &Member| Rank {
             tier: Tier::Lost,
             is_in_other_zone: one.is_in_other_zone,
@@ -212,7 +215,8 @@ impl Pool {
             let members = (0..ranks.len()).filter(|index| self.members[*index].group == group);
             members.map(tier).min().unwrap_or(Tier::Lost)
         };
-        split.choose(best_tier, request.call.is_some() && request.excluded.is_empty(), &self.service.random)
+        let is_first = !request.is_retry && request.excluded.is_empty();
+        split.choose(best_tier, is_first && request.call.is_some(), &self.service.random)
     }
 
     #[cold]

@@ -13,7 +13,7 @@ use crate::{
             counts::{End, Side},
         },
         in_force::InForce,
-        model::{ServicePolicy, Share},
+        model::Share,
     },
     random::Random,
 };
@@ -22,6 +22,8 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct Split {
     canary: Option<(Arc<Rollout>, Progress)>,
+    /// Whether the canary may not stand in for a stable version that is missing.
+    is_capped: bool,
     /// The relative share of each stable group. The first group has the versions that `split` does not list.
     shares: Vec<u32>,
 }
@@ -34,6 +36,8 @@ pub(crate) enum Group {
     /// The version at this position in `split`.
     Listed(usize),
     Canary,
+    /// A version that an earlier promotion has replaced.
+    Replaced,
 }
 
 /// Where the policy puts an instance.
@@ -53,6 +57,15 @@ impl Placement {
         Some(Self { weight: offered.weight, group: Group::Unlisted })
     }
 
+    /// For the owner of a key. An excluded version still owns keys until its weight has spread, and a node falls back
+    /// to its own instance if all have weight 0.
+    pub(crate) fn of_owner(in_force: &InForce, record: &NodeRecord, service: &str) -> Option<Self> {
+        let version = &record.service(service)?.version;
+        let has_share = || !in_force.has_no_share(service, version) && !in_force.is_capped(service, version);
+        Self::announced(record, service)
+            .filter(|it| in_force.exclusion(service, version).is_none() && (it.weight > 0 || has_share()))
+    }
+
     /// Whether the instance gets balanced calls, and is not a canary that has yet to pass.
     pub(crate) fn is_in_use(in_force: &InForce, record: &NodeRecord, service: &str) -> bool {
         let is_promoted =
@@ -61,25 +74,36 @@ impl Placement {
             .is_some_and(|it| it.weight > 0 && (it.group != Group::Canary || is_promoted()))
     }
 
+    /// Whether the instance would get balanced calls if it were the only one.
+    pub(crate) fn takes_calls(in_force: &InForce, record: &NodeRecord, service: &str) -> bool {
+        Self::by_policy(in_force, record, service).is_some_and(|it| it.weight > 0)
+            && record.service(service).is_some_and(|it| !in_force.is_capped(service, &it.version))
+    }
+
     /// Returns `None` if the policy keeps all balanced calls from the instance.
     pub(crate) fn by_policy(in_force: &InForce, record: &NodeRecord, service: &str) -> Option<Self> {
         let offered = record.service(service)?;
-        if in_force.is_drained(&record.name, service) {
+        let version = &offered.version;
+        if in_force.is_drained(&record.name, service) || in_force.has_no_share(service, version) {
             return None;
         }
-        let Some(ServicePolicy { weights, split, .. }) = in_force.policy.services.get(service) else {
-            return Self::announced(record, service);
+        let listed =
+            in_force.policy.split(service).and_then(|split| split.keys().position(|it| it == version));
+        let group = match listed {
+            _ if in_force.routed_canary(service).is_some_and(|it| it.canary.version == *version) => {
+                Group::Canary
+            }
+            Some(position) => Group::Listed(position),
+            None if in_force.versions.get(service).is_some_and(|it| it.replaced.contains(version)) => {
+                Group::Replaced
+            }
+            None => Group::Unlisted,
         };
-        let canary = in_force.rollouts.get(service).filter(|it| it.canary.version == offered.version);
-        let mut listed = split.iter().flat_map(|split| &split.value).enumerate();
-        let group = match (canary, listed.find(|(_, (version, _))| **version == offered.version)) {
-            (Some(rollout), _) => (rollout.progress() != Progress::Aborted).then_some(Group::Canary)?,
-            (None, Some((position, (_, share)))) => (*share > 0).then_some(Group::Listed(position))?,
-            (None, None) => Group::Unlisted,
-        };
-        // A version that the policy names gets its share even if it was started with weight 0.
-        let announced = offered.weight.max(u32::from(group != Group::Unlisted));
-        match weights.as_ref().and_then(|weights| weights.value.get(&record.name)) {
+        // A version that the policy names gets its share even with weight 0, which it announces to give up its keys.
+        let announced =
+            offered.weight.max(u32::from(group != Group::Unlisted || in_force.is_standby(service, version)));
+        let weights = in_force.policy.services.get(service).and_then(|it| it.weights.as_ref());
+        match weights.and_then(|weights| weights.value.get(&record.name)) {
             Some(0) => None,
             weight => Some(Self { weight: weight.copied().unwrap_or(announced), group }),
         }
@@ -89,12 +113,17 @@ impl Placement {
 impl Split {
     /// Returns `None` if the policy does not divide the service's calls.
     pub(crate) fn of(in_force: &InForce, service: &str) -> Option<Self> {
-        let split = in_force.policy.services.get(service)?.split.as_ref();
-        let canary = in_force.rollouts.get(service).map(|rollout| (Arc::clone(rollout), rollout.progress()));
-        let canary = canary.filter(|(_, progress)| *progress != Progress::Aborted);
+        let split = in_force.policy.split(service);
+        let canary = in_force.routed_canary(service).map(|rollout| (Arc::clone(rollout), rollout.progress()));
+        let is_capped =
+            canary.as_ref().is_some_and(|(it, _)| in_force.is_capped(service, &it.canary.version));
         let shares =
-            split.map_or_else(|| vec![1], |split| [0].iter().chain(split.value.values()).copied().collect());
-        (split.is_some() || canary.is_some()).then_some(Self { canary, shares })
+            split.map_or_else(|| vec![1], |split| [0].iter().chain(split.values()).copied().collect());
+        (split.is_some() || in_force.versions.contains_key(service)).then_some(Self {
+            canary,
+            is_capped,
+            shares,
+        })
     }
 
     /// Chooses the group of an attempt. `best_tier` returns the best tier among a group's instances.
@@ -113,6 +142,10 @@ impl Split {
         let share = progress.share(&rollout.canary);
         let is_drawn = share == Share::ALL || (is_judged && share.draw(random));
         let (canary_tier, stable_tier) = (tier(Group::Canary), tier(stable));
+        // A call that waits for a stable instance draws again and again, and would end up at the canary.
+        if self.is_capped && stable_tier >= Tier::NoSession {
+            return stable;
+        }
         if canary_tier <= stable_tier && (is_drawn || stable_tier >= Tier::ZeroWeight) {
             return Group::Canary;
         }
@@ -123,11 +156,11 @@ impl Split {
         stable
     }
 
-    /// Draws by share among the healthiest groups. Unlisted versions are the last resort.
+    /// Draws by share among the healthiest groups. Versions without a share are the last resort.
     fn choose_stable(&self, tier: &impl Fn(Group) -> Tier, random: &Random) -> Group {
         let groups = std::iter::once(Group::Unlisted).chain((0..).map(Group::Listed));
         let (mut best, mut total) = (None, 0);
-        for (group, share) in groups.zip(&self.shares) {
+        for (group, share) in groups.zip(&self.shares).chain([(Group::Replaced, &0)]) {
             let tier = tier(group);
             let rank = (tier >= Tier::Tried, *share == 0, tier);
             if best.is_none_or(|(best, _)| rank < best) {

@@ -406,9 +406,13 @@ export interface PolicyStatus {
   too_old: Record<string, string>;
   lagging: Record<string, string>;
   absent: string[];
+  applied: { by: string } | null;
+  conflicts: { number: number; by: string }[];
+  excluded: { service: string; version: string; instances: string[] }[];
 }
 
 export interface CanaryStatus {
+  is_paused: boolean;
   service: string;
   version: string;
   state: string;

@@ -47,13 +47,16 @@ export function policyPage() {
  * @param {PolicyStatus} status
  * @returns {[string, string | null][]}
  */
-function summary({ number, unix_ms, in_force, absent, drained, faults }) {
+function summary({ number, unix_ms, in_force, absent, drained, faults, applied, conflicts, excluded }) {
   return [
     ["Number", String(number)],
     ["Applied", unix_ms ? `${day(unix_ms / 1000)} ${clock(unix_ms)}` : null],
+    ["Author", applied?.by ?? null],
+    ["Conflicts with", conflicts.map((it) => `policy ${it.number} by ${it.by}`).join(", ")],
     ["In force on", few(in_force, 12)],
     ["Dead nodes", few(absent, 12)],
     ["Drained", drained.map(({ node, service }) => (service ? `${service} on ${node}` : node)).join(", ")],
+    ["Excluded versions", few(excluded.filter((it) => it.instances.length > 0).map((it) => `${it.service} ${it.version}`), 12)],
     ["Injecting faults", Object.keys(faults).map((line) => `line ${line}`).join(", ")],
   ];
 }
@@ -65,9 +68,9 @@ function canaryPanel({ service, version }) {
   const latency = new Comparison("Latency, p99", version, (it) => (it.p99_us === null ? null : it.p99_us / 1000), " ms");
   const body = h("div", { class: "panel-body stack" }, facts.element, h("div", { class: "columns" }, failures.element, latency.element));
   const element = panel(`Canary ${version} of ${service}`, null, body);
-  updates.set(element, ({ state, why, percent, steps, judge, canary, stable, samples }) => {
+  updates.set(element, ({ state, is_paused, why, percent, steps, judge, canary, stable, samples }) => {
     facts.show([
-      ["State", `${state}: ${why}`], ["Share", `${percent}% (steps: ${steps.map((step) => `${step}%`).join(", ")})`],
+      ["State", `${is_paused ? "paused" : state}: ${why}`], ["Share", `${percent}% (steps: ${steps.map((step) => `${step}%`).join(", ")})`],
       ["Canary", describe(canary)], ["Stable", describe(stable)], ["Judge", judge],
     ]);
     for (const chart of [failures, latency]) chart.show(samples);

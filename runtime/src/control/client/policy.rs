@@ -9,7 +9,7 @@ use crate::{
         policy_change,
         query::{Answer, Query},
     },
-    policy::{Change, ChangeError, Policy, PolicyStatus, Remark},
+    policy::{Change, ChangeError, ChangeRequest, Policy, PolicyStatus, Remark},
     time::WallClock,
 };
 
@@ -23,7 +23,15 @@ impl ControlClient {
         authority: &Authority,
         change: &Change,
     ) -> Result<Option<u64>, ChangeError> {
-        policy_change::change(self, authority, change, WallClock::default().now_ms()).await
+        self.submit_change(ChangeRequest { force: true, ..ChangeRequest::new(authority, change) }).await
+    }
+
+    /// Like [`Node::submit_change`](crate::Node::submit_change), through the connected node.
+    ///
+    /// # Errors
+    /// [`ChangeError`]. If the node did not respond, it may have made the change.
+    pub async fn submit_change(&mut self, request: ChangeRequest<'_>) -> Result<Option<u64>, ChangeError> {
+        policy_change::change(self, request, WallClock::default().now_ms()).await
     }
 
     /// Like [`Node::policy_status`](crate::Node::policy_status).

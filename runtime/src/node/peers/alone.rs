@@ -27,8 +27,13 @@ impl NodeInner {
         Some(Isolation { time, missing: self.missing_peers()? })
     }
 
+    /// The peers that this node has known, also before a restart, and that disappeared without leaving.
+    pub(crate) fn unresponsive_peers(&self) -> Vec<String> {
+        self.parts.peer_store.known().unresponsive_names()
+    }
+
     /// Returns the unresponsive peers, if the node is currently isolated.
-    fn missing_peers(&self) -> Option<Vec<String>> {
+    pub(crate) fn missing_peers(&self) -> Option<Vec<String>> {
         let known = self.parts.peer_store.known();
         let mut missing = (!known.has_peer_in_directory()).then(|| known.unresponsive_names())?;
         missing.truncate(NAMED_MAX);

@@ -19,7 +19,7 @@ use crate::{
         control::send,
         frame::{FrameError, Frames, RawFrame, kind},
         link::{Link, QUESTIONS_MAX},
-        messages::{Control, Request, Response, control::Kind},
+        messages::{Control, PolicyStamp, Request, Response, control::Kind},
         priority,
     },
 };
@@ -69,8 +69,12 @@ pub(crate) trait ControlHandler: fmt::Debug + Send + Sync {
     /// Fetches a peer's revocation lists.
     fn fetch_lists<'a>(&'a self, link: &'a Link) -> BoxFuture<'a, Result<Vec<String>, Failure>>;
 
-    /// Fetches a peer's verdicts, and its traffic policy unless that has the digest `known`.
-    fn fetch_policy<'a>(&'a self, link: &'a Link, known: u64) -> BoxFuture<'a, Result<Transfer, Failure>>;
+    /// Fetches a peer's verdicts, and its traffic policy unless this node has it.
+    fn fetch_policy<'a>(
+        &'a self,
+        link: &'a Link,
+        own: PolicyStamp,
+    ) -> BoxFuture<'a, Result<Transfer, Failure>>;
 
     /// Sends a caller's counts of a canary to a judge. Returns whether the judge has accepted them.
     fn send_counts<'a>(

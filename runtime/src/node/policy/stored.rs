@@ -2,13 +2,12 @@
 
 use std::{fs, io, sync::atomic::Ordering::SeqCst};
 
-use qmesh_transport::SignedPolicy;
 use serde::{Deserialize, Serialize};
 
 use crate::{
     events,
     node::{NodeInner, known_policy::Known},
-    policy::canary::Verdict,
+    policy::{canary::Verdict, signed::Text},
 };
 
 const FILE: &str = "policy.json";
@@ -18,8 +17,11 @@ const LOST: &str = "its stored policy is lost, so apply it again";
 #[derive(Serialize, Deserialize)]
 struct Stored {
     format: u32,
-    /// The signed policy in force, and then the newest one if that is another.
+    /// The root CA's text in force, and then the newest one if that is another.
     policies: Vec<String>,
+    /// The other texts in force. Version a7e3c939 ignores them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    others: Vec<String>,
     verdicts: Vec<Verdict>,
 }
 
@@ -33,11 +35,17 @@ impl NodeInner {
             // If a drain replaced the damaged file, the next start would not know of the loss.
             return Err(LOST.to_owned());
         }
-        let policies = known.obeyed.iter().chain(&known.newest).map(SignedPolicy::text);
-        let mut policies: Vec<_> = policies.map(str::to_owned).collect();
+        let text = |text: &Text| text.signed.text().to_owned();
+        let mut obeyed = known.obeyed.iter().map(|it| &**it).peekable();
+        let root = obeyed.next_if(|it| it.signed.grant().is_none());
+        let mut policies: Vec<_> = root.into_iter().chain(known.texts.root()).map(text).collect();
         policies.dedup();
-        let stored =
-            Stored { format: FORMAT, policies, verdicts: known.verdicts.values().cloned().collect() };
+        let stored = Stored {
+            format: FORMAT,
+            policies,
+            others: obeyed.map(text).collect(),
+            verdicts: known.verdicts.values().cloned().collect(),
+        };
         data_dir.write_durably(FILE, &serde_json::json!(stored).to_string()).map_err(|error| {
             tracing::error!(target: "qmesh::runtime", %error, "the policy was not stored");
             events::why(format_args!("it cannot store the policy: {error}"))
@@ -62,17 +70,27 @@ impl NodeInner {
     }
 
     fn adopt_stored(&self, json: &[u8]) -> Result<(), String> {
-        let Stored { format, policies, verdicts } = serde_json::from_slice(json).map_err(events::why)?;
+        let Stored { format, policies, others, verdicts } =
+            serde_json::from_slice(json).map_err(events::why)?;
         if format != FORMAT {
             return Err(format!("its format {format} needs a newer version of qmesh"));
         }
         let credentials = self.current_credentials();
-        let policies: Result<Vec<_>, _> = policies.iter().map(|text| credentials.read_policy(text)).collect();
-        let policies = policies.map_err(events::why)?;
+        let read = |text: &String| {
+            Text::read(credentials.read_change(text).map_err(events::why)?).map_err(events::why)
+        };
+        let read_all = |texts: Vec<String>| texts.iter().map(read).collect::<Result<Vec<_>, _>>();
+        let (mut roots, others) = (read_all(policies)?, read_all(others)?);
+        let unreadable = roots.pop_if(|it| !it.is_readable());
+        let lists = self.revocations().lists();
+        let (orphans, texts): (Vec<_>, Vec<_>) =
+            roots.into_iter().chain(others).partition(|it| it.signed.follows_revocation(&lists));
         self.update_policy(|known| {
-            policies.into_iter().for_each(|signed| self.install(known, signed));
+            known.add(texts);
+            known.orphans = known.orphans.with(orphans);
             known.merge(verdicts);
         });
+        self.update_policy(|known| known.add(unreadable));
         Ok(())
     }
 }

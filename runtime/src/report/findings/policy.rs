@@ -1,4 +1,5 @@
-//! Findings about the traffic policy: nodes that disagree, injected faults, and canaries that need attention.
+//! Findings about the traffic policy: nodes that disagree, conflicts, injected faults, canaries that need
+//! attention, and services without an instance in use.
 
 use std::collections::BTreeMap;
 
@@ -7,16 +8,19 @@ use crate::report::policy::{CanaryState, NodePolicy};
 
 pub(super) fn find(mesh_reports: &MeshReports) -> Vec<Finding> {
     let policies = || mesh_reports.by_node.values().filter_map(|about| about.policy.as_ref());
-    if policies().all(|policy| *policy == NodePolicy::default()) {
+    if policies().all(|policy| policy.latest() == 0 && policy.unstored.is_none()) {
         return Vec::new();
     }
-    let newest = policies().map(|policy| (policy.number, policy.digest)).max().unwrap_or_default();
+    let newest = &NodePolicy::newest(policies());
     let mut found = Vec::new();
     for (node, about) in &mesh_reports.by_node {
         let (why, advice) = match &about.policy {
             None => (Some("its version does not support policies".to_owned()), "update qmesh on that node"),
             Some(policy) if policy.unreadable.is_some() => {
                 (policy.problem(newest), "update qmesh on that node, or run `qmesh policy undo`")
+            }
+            Some(policy) if policy.is_too_old(newest) => {
+                (policy.problem(newest), "update qmesh on that node")
             }
             Some(policy) => (policy.problem(newest), "check its sessions and its data directory"),
         };
@@ -36,9 +40,34 @@ pub(super) fn find(mesh_reports: &MeshReports) -> Vec<Finding> {
     let canaries: BTreeMap<_, _> = policies().flat_map(|policy| &policy.canaries).collect();
     found.extend(canaries.into_iter().map(|(service, (state, what))| match state {
         CanaryState::Aborted => {
-            warning("canary", service, what, "stop its instances, and remove the canary from the policy")
+            warning("canary", service, what, "stop its instances, and remove the canary from the policy; or try it again with `qmesh canary readmit`")
         }
         _ => warning("canary", service, what, "`qmesh canary status` shows the figures"),
     }));
+    found.extend(of_mesh(newest, policies().filter(|policy| policy.texts == newest.texts)));
     found
+}
+
+fn of_mesh<'a>(
+    newest: &NodePolicy,
+    policies: impl Iterator<Item = &'a NodePolicy>,
+) -> impl Iterator<Item = Finding> {
+    let conflicts = newest.conflicts.iter().map(|(number, by)| {
+        let what = format!("policy {number} by {by} was applied concurrently with the one in force, so the restrictions of both apply");
+        let advice = "`qmesh policy status` shows both files, and the command that replaces them";
+        warning("policy_conflict", number.to_string(), what, advice)
+    });
+    let splits = newest.unmatched_splits.iter().map(|service| {
+        let what =
+            format!("the split of {service} names no version that runs, so other versions get its calls");
+        warning("split", service, what, "correct the split: `qmesh services` shows the versions")
+    });
+    let unused: BTreeMap<_, _> = policies.flat_map(|policy| &policy.unused).collect();
+    let unused = unused.into_iter().map(|(service, why)| {
+        let advice =
+            "start an instance, or see `qmesh policy status` for what to undrain, promote or readmit";
+        warning("no_instance_in_use", service, format!("{service} has no instance in use: {why}"), advice)
+            .error()
+    });
+    conflicts.chain(splits).chain(unused)
 }

@@ -1,25 +1,18 @@
-//! `qmesh canary status`: shows the rollouts of the policy, or waits for their end.
+//! `qmesh canary`: starts, follows and controls rollouts.
 
-use std::{process::ExitCode, time::Duration};
+mod control;
+pub(super) mod status;
+
+use std::process::ExitCode;
 
 use clap::Subcommand;
-use qmesh::{
-    HumanDuration,
-    policy::{CanaryState, CanaryStatus},
-};
-use qmesh_terminal::{
-    exit::{Exit, Problem},
-    output::{self, OutputFormat, Shade, bold, notice, shaded},
-};
-use tokio::time::{Instant, sleep};
+use qmesh::policy::RolloutAction;
+use qmesh_terminal::output::OutputFormat;
 
-use crate::{
-    connect::Target,
-    parse::{durations, names},
+use self::{
+    control::{ControlArgs, ForceArgs, StartArgs},
+    status::StatusArgs,
 };
-
-/// Interval between the queries of `qmesh canary status --wait`.
-const CANARY_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Arguments of `qmesh canary`.
 #[derive(Debug, clap::Args)]
@@ -31,115 +24,37 @@ pub(crate) struct Args {
 #[derive(Debug, Subcommand)]
 enum Action {
     /// Show each canary's share, and its figures beside those of the stable version.
-    #[command(after_help = "A canary is a line in the policy: see `qmesh policy --help`.")]
+    #[command(
+        after_help = "A canary is a line in the policy (see `qmesh policy --help`), or comes from `qmesh canary start`."
+    )]
     Status(StatusArgs),
+    /// Start a canary without changing the policy file. Do this before you start its instances.
+    Start(StartArgs),
+    /// Keep all calls from a version, until it is readmitted. After a promotion, this is a rollback.
+    Abort(ForceArgs),
+    /// Give the canary all calls now.
+    Promote(ForceArgs),
+    /// Hold the canary at its step. It may still be aborted, by its judge or its deadline.
+    Pause(ControlArgs),
+    /// Let a paused canary go on.
+    Resume(ControlArgs),
+    /// Let an aborted version get calls again. A former canary starts over at its first step.
+    Readmit(ControlArgs),
 }
 
-#[derive(Debug, clap::Args)]
-struct StatusArgs {
-    /// Only the canary of this service.
-    #[arg(value_name = "SERVICE")]
-    service: Option<String>,
-    /// Wait for the end. Exits with code 0 once all canaries are promoted, and with 8 once one is aborted.
-    #[arg(long)]
-    wait: bool,
-    /// Stop waiting after this time, with exit code 9. The rollout goes on (default: no limit).
-    #[arg(long, requires = "wait", value_parser = durations::parse_seconds, value_name = "DURATION")]
-    timeout: Option<Duration>,
-    #[command(flatten)]
-    target: Target,
-}
-
-/// Shows the canaries.
+/// Runs a `canary` subcommand.
 ///
 /// # Errors
-/// No node responds, or the awaited canaries were not all promoted.
+/// The change is refused, no node responds, or the awaited canaries were not all promoted.
 pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
-    let Action::Status(args) = args.action;
-    let canaries = follow(&args, output).await?;
-    if output == OutputFormat::Json {
-        output::json(&canaries)?;
-    } else if canaries.is_empty() {
-        output::line("the policy has no canary")?;
-    } else {
-        canaries.iter().try_for_each(print)?;
-    }
-    let unpromoted = canaries.iter().filter(|it| args.wait && it.state != CanaryState::Promoted);
-    let Some(CanaryStatus { service, version, state, .. }) = unpromoted.max_by_key(|it| it.state) else {
-        return Ok(ExitCode::SUCCESS);
+    let (action, args, force) = match args.action {
+        Action::Status(args) => return status::run(&args, output).await,
+        Action::Start(args) => return control::start(&args, output).await,
+        Action::Abort(args) => (RolloutAction::Abort, args.control, args.force),
+        Action::Promote(args) => (RolloutAction::Promote, args.control, args.force),
+        Action::Pause(args) => (RolloutAction::Pause, args, false),
+        Action::Resume(args) => (RolloutAction::Resume, args, false),
+        Action::Readmit(args) => (RolloutAction::Readmit, args, false),
     };
-    let what = format!("the canary {version} of {service}");
-    let problem = if *state == CanaryState::Aborted {
-        Problem::new(Exit::Aborted, format!("{what} was aborted, and gets no calls"))
-            .hint("stop its instances, and apply a policy with the next version")
-    } else {
-        let waited = HumanDuration(args.timeout.unwrap_or_default());
-        Problem::new(Exit::InProgress, format!("{what} is still {state} after {waited}"))
-    };
-    Err(problem.into())
-}
-
-/// Returns the selected canaries: at once, or with `--wait` when there is nothing left to wait for.
-async fn follow(args: &StatusArgs, output: OutputFormat) -> anyhow::Result<Vec<CanaryStatus>> {
-    let (mut node, started) = (args.target.connect().await?, Instant::now());
-    let mut previous: Vec<CanaryStatus> = Vec::new();
-    loop {
-        let mut canaries = match node.policy_status().await {
-            Ok(status) => status.canaries,
-            Err(lost) if !previous.is_empty() => {
-                sleep(CANARY_POLL_INTERVAL).await;
-                node = args.target.reconnect(lost, output).await?;
-                continue;
-            }
-            Err(error) => return Err(error.into()),
-        };
-        let is_same = |one: &CanaryStatus, other: &CanaryStatus| {
-            (&one.service, &one.version) == (&other.service, &other.version)
-        };
-        if let Some(gone) = previous.iter().find(|it| !canaries.iter().any(|now| is_same(it, now))) {
-            let what = format!("the canary {} of {} was removed from the policy", gone.version, gone.service);
-            return Err(Problem::new(Exit::Failed, what).into());
-        }
-        if args.wait && canaries.is_empty() {
-            return Err(Problem::new(Exit::Failed, "the policy has no canary to wait for").into());
-        }
-        if let Some(typed) = &args.service {
-            let services = canaries.iter().map(|canary| canary.service.clone()).collect();
-            let service = names::resolve("canary service", typed, &services)?;
-            canaries.retain(|canary| canary.service == service);
-        }
-        let has_ended = canaries.iter().any(|it| it.state == CanaryState::Aborted)
-            || canaries.iter().all(|it| it.state == CanaryState::Promoted);
-        if !args.wait || has_ended || args.timeout.is_some_and(|timeout| started.elapsed() >= timeout) {
-            node.close().await;
-            return Ok(canaries);
-        }
-        for canary in canaries.iter().filter(|now| !previous.iter().any(|it| headline(it) == headline(now))) {
-            notice(&format!("{}: {}", headline(canary), canary.why), output);
-        }
-        previous = canaries;
-        sleep(CANARY_POLL_INTERVAL).await;
-    }
-}
-
-fn headline(CanaryStatus { service, version, state, percent, .. }: &CanaryStatus) -> String {
-    format!("{service} {version} is {state} at {percent}%")
-}
-
-/// Prints a canary, with the figures of both versions.
-///
-/// # Errors
-/// Standard output cannot be written to.
-pub(super) fn print(status: &CanaryStatus) -> anyhow::Result<()> {
-    let CanaryStatus { service, version, state, percent, steps, judge, why, stable, canary, .. } = status;
-    let shade = match state {
-        CanaryState::Aborted => Shade::Bad,
-        CanaryState::Waiting => Shade::Warning,
-        _ => Shade::Good,
-    };
-    let (service, state) = (bold(service), shaded(&state.to_string(), shade));
-    let steps: Vec<_> = steps.iter().map(|step| format!("{step}%")).collect();
-    output::prose(format!("{service} {version} is {state}, with {percent}% of the calls: {why}"))?;
-    output::line(format!("  canary  {canary}\n  stable  {stable}\n  steps   {}", steps.join(", ")))?;
-    Ok(judge.iter().try_for_each(|judge| output::line(format!("  judge   {judge}")))?)
+    control::run(action, args, force, output).await
 }

@@ -103,13 +103,14 @@ async fn forgotten(
     // Ask again, so that a change during the diagnosis does not look like a loss.
     let (own, mut found) = (client.about().await?, Vec::new());
     let newest = diagnosis.nodes.values().chain([&own]).filter_map(qmesh::About::policy_number).max();
-    found.extend(dirs.iter().find_map(|dir| dir.forgotten_policy(newest.unwrap_or(0))));
+    let is_current = own.policy_number() == newest && newest > Some(0);
+    let status = if is_current { Some(client.policy_status().await?) } else { None };
+    found.extend(dirs.iter().find_map(|dir| dir.forgotten_policy(newest.unwrap_or(0), status.as_ref())));
     let lists = if own.revocations.is_some() { client.revocations().await? } else { Vec::new() };
     // The node may also have the lists of CAs that this command does not trust.
     let enforced: Vec<_> = lists.iter().filter_map(|list| credentials.read_revocations(list).ok()).collect();
     found.extend(operator_dir::forgotten_revocations(&own.node, &known, &enforced));
-    if found.is_empty() && own.policy_number() > Some(0) {
-        let status = client.policy_status().await?;
+    if let Some(status) = status.filter(|_| found.is_empty()) {
         dirs.iter().for_each(|dir| dir.record(&own.node, &status, false));
     }
     Ok(found)

@@ -14,9 +14,9 @@ use qmesh_terminal::{
 };
 use tokio::time::{Instant, sleep};
 
-use super::policy::change::{Editor, STATUS_INTERVAL, report};
+use super::policy::change::{Editor, STATUS_INTERVAL, exit_code, report};
 use crate::{
-    connect::authority::MeshArgs,
+    connect::operator::OperatorArgs,
     parse::{durations, names},
 };
 
@@ -50,7 +50,7 @@ pub(crate) struct Instances {
     #[arg(value_name = "SERVICE")]
     service: Option<String>,
     #[command(flatten)]
-    mesh: MeshArgs,
+    mesh: OperatorArgs,
 }
 
 /// Drains the instances, and waits until they are idle.
@@ -93,7 +93,7 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
         let undrain = format!("{} undrain {}{service}", text::program(), drained.node);
         output::line(format!("{drained} is drained and idle; to put it back: {undrain}"))?;
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(exit_code(!status.is_minority()))
 }
 
 /// Ends a drain.

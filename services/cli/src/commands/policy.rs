@@ -1,6 +1,7 @@
 //! `qmesh policy`: checks, compares, applies and undoes the mesh's traffic policy.
 
 pub(super) mod change;
+mod replace;
 mod status;
 
 use std::{
@@ -14,17 +15,13 @@ use qmesh::{
     policy::{Change, Policy, Remark},
 };
 use qmesh_terminal::{
-    exit::{Exit, Problem},
+    exit::Problem,
     output::{self, OutputFormat, Shade, notice, shaded},
     text,
 };
 use serde_json::json;
-use similar::TextDiff;
 
-use crate::{
-    connect::{Target, authority::MeshArgs},
-    parse::encoding,
-};
+use crate::{connect::operator::OperatorArgs, parse::encoding};
 
 /// Arguments of `qmesh policy`.
 #[derive(Debug, clap::Args)]
@@ -56,26 +53,28 @@ enum Action {
         #[arg(long)]
         offline: bool,
         #[command(flatten)]
-        target: Target,
+        target: OperatorArgs,
     },
     /// Show how a file differs from the policy in force. Exits with code 1 if it does.
     Diff {
         /// The policy file.
         file: PathBuf,
         #[command(flatten)]
-        target: Target,
+        target: OperatorArgs,
     },
-    /// Sign a policy with the root CA, and put it in force. Exits with code 1 unless all running nodes obey it.
+    /// Put a policy in force, and show what it changes. Exits with code 1 unless all running nodes obey it.
     Apply {
         /// The policy file.
         file: PathBuf,
         #[command(flatten)]
-        mesh: MeshArgs,
+        args: replace::ReplaceArgs,
     },
-    /// Show the policy in force, the nodes that obey it, the drains and the canaries.
-    Status(Target),
+    /// Show the policy in force, the nodes that obey it, the drains, the canaries and who changed them.
+    Status(OperatorArgs),
     /// Restore the policy before the last `apply`.
-    Undo(MeshArgs),
+    Undo(replace::ReplaceArgs),
+    /// Sign the changes of operators with the root CA, for nodes that are too old to verify them.
+    Renew(OperatorArgs),
 }
 
 /// Runs a `policy` subcommand.
@@ -87,17 +86,20 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
         Action::Check { file, offline, target } => check(&file, (!offline).then_some(&target), output).await,
         Action::Diff { file, target } => diff(&file, &target, output).await,
         Action::Status(target) => status::run(&target, output).await,
-        Action::Apply { file, mesh } => {
+        Action::Apply { file, args } => {
             let policy = read(&file)?;
-            let mut editor = change::Editor::connect(&mesh).await?;
+            let mut editor = change::Editor::connect(&args.mesh).await?;
             let warnings = review(&mut editor.node, &file, &policy).await?;
             warnings
                 .iter()
                 .for_each(|warning| notice(&format!("warning: {}", locate(&file, warning)), output));
-            editor.change_and_report(Change::Apply(policy), output).await
+            replace::run(editor, Change::Apply(policy), args, output).await
         }
-        Action::Undo(mesh) => {
-            change::Editor::connect(&mesh).await?.change_and_report(Change::Undo, output).await
+        Action::Undo(args) => {
+            replace::run(change::Editor::connect(&args.mesh).await?, Change::Undo, args, output).await
+        }
+        Action::Renew(mesh) => {
+            change::Editor::connect(&mesh).await?.change_and_report(Change::Renew, output).await
         }
     }
 }
@@ -128,7 +130,7 @@ fn locate(file: &Path, Remark { line, what, .. }: &Remark) -> String {
     format!("{}, line {line}: {what}", text::path(file))
 }
 
-async fn check(file: &Path, target: Option<&Target>, output: OutputFormat) -> anyhow::Result<ExitCode> {
+async fn check(file: &Path, target: Option<&OperatorArgs>, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let (policy, mut warnings) = (read(file)?, Vec::new());
     if let Some(target) = target {
         let mut node = target.connect().await.map_err(|error| match error.downcast::<Problem>() {
@@ -149,28 +151,18 @@ async fn check(file: &Path, target: Option<&Target>, output: OutputFormat) -> an
     Ok(ExitCode::SUCCESS)
 }
 
-async fn diff(file: &Path, target: &Target, output: OutputFormat) -> anyhow::Result<ExitCode> {
+async fn diff(file: &Path, target: &OperatorArgs, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let policy = read(file)?;
     let mut node = target.connect().await?;
     let in_force = node.policy_status().await?;
     node.close().await;
-    let [old, new] = [&*in_force.source, policy.source()].map(|source| source.lines().collect::<Vec<_>>());
-    let diff = TextDiff::configure().newline_terminated(false).diff_slices(&old, &new);
-    let diff =
-        diff.unified_diff().missing_newline_hint(false).header("in force", &text::path(file)).to_string();
+    let diff = replace::diff(&in_force, policy.source(), &text::path(file));
     if output == OutputFormat::Json {
-        output::json(&json!({"number": in_force.number, "diff": diff}))?;
+        output::json(&json!({"number": in_force.number, "applied": in_force.applied, "diff": diff}))?;
     } else if diff.is_empty() {
         output::line(format!("{} is the policy in force", text::path(file)))?;
     } else {
-        for line in diff.lines() {
-            let shade = match line.as_bytes().first() {
-                Some(b'+') => Shade::Good,
-                Some(b'-') => Shade::Bad,
-                _ => Shade::Plain,
-            };
-            output::line(shaded(line, shade))?;
-        }
+        replace::print_diff(&diff)?;
     }
-    Ok(if diff.is_empty() { ExitCode::SUCCESS } else { ExitCode::from(Exit::Failed as u8) })
+    Ok(change::exit_code(diff.is_empty()))
 }

@@ -161,3 +161,57 @@ async fn waiting_for_a_canary_ends_with_an_exit_code() {
     expect(&host.run(&wait).await, 8, &["echo.Echo 3 is aborted, with 0% of the calls: it fails more often"]);
     expect(&host.run(&["drain", "old"]).await, 1, &["old has the last instance"]);
 }
+
+#[tokio::test]
+async fn a_pipeline_rolls_out_with_its_grant_until_it_is_revoked() {
+    let host = Host::new();
+    let _nodes = two_versions(&host).await;
+    let run = async |line: &str| host.run(&line.split(' ').collect::<Vec<_>>()).await;
+    expect(&run("ca grant ci").await, 2, &["--drain"]);
+    expect(&run("ca grant ci --rollout echo.* --for 1h").await, 0, &["rollout echo.*"]);
+    expect(&run("ca issue plain --client").await, 0, &[]);
+    expect(&run("drain old --cert plain/plain.pem").await, 1, &["qmesh ca grant plain"]);
+    for (line, code, text) in [
+        ("drain old", 1, "lacks the right `drain`"),
+        ("policy undo", 1, "lacks the right `policy`"),
+        ("canary start echo.Ecko 2", 2, "echo.Echo"),
+        ("canary start echo.Echo 2 --steps 50,5", 2, "rising percentages"),
+        ("canary start echo.Echo 2 --steps 10,50 --deadline 1h", 0, "2 is running, with 10%"),
+        ("canary pause", 0, "2 is paused, with 10%"),
+        ("canary resume echo.Echo", 0, "2 is running"),
+        ("canary abort", 0, "client/ci has aborted it; it still runs on new"),
+        ("canary status --wait", 8, "was aborted"),
+        ("canary promote", 1, "qmesh canary readmit echo.Echo 2"),
+        ("canary readmit echo.Echo 2", 0, "2 is running, with 10%"),
+        ("canary promote", 0, "2 is promoted, with 100%"),
+    ] {
+        expect(&run(&format!("{line} --cert ci/ci.pem")).await, code, &[text]);
+    }
+    expect(&run("ca revoke ci --client").await, 0, &[]);
+    assert_ne!(run("canary abort echo.Echo --cert ci/ci.pem").await.code, 0);
+    host.json(&["ca", "rotate"]).await;
+    host.json(&["ca", "rotate", "--finish", "--force"]).await;
+    expect(
+        &run("policy status --dir .qmesh/authority").await,
+        0,
+        &["2 of 2", "client/ci promoted the canary 2"],
+    );
+}
+
+#[tokio::test]
+async fn apply_shows_its_diff_and_does_not_replace_the_unseen_file_of_another_author() {
+    let host = Host::new();
+    let _node = host.start(&["serve", "echo.Echo"]).await;
+    expect(&with_file(&host, "apply", "# Ours.").await, 0, &["+# Ours."]);
+    host.json(&["ca", "grant", "team", "--policy"]).await;
+    let apply = async |file: &str, flags: &[&str]| {
+        fs::write(host.path().join("theirs.toml"), file).unwrap();
+        host.run(&[&["policy", "apply", "theirs.toml", "--cert", "team/team.pem"], flags].concat()).await
+    };
+    let seen = &host.json(&["policy", "status"]).await["number"].to_string();
+    expect(&apply("# Theirs.", &[]).await, 1, &["-# Ours.", "the root CA has applied", seen]);
+    expect(&apply("# Theirs.", &["--replaces", seen]).await, 0, &["by the root CA", "-# Ours. +# Theirs."]);
+    expect(&apply("# Stale.", &["--replaces", seen]).await, 1, &["does not expect"]);
+    expect(&host.run(&["policy", "undo"]).await, 1, &["client/team has applied"]);
+    expect(&with_file(&host, "apply", "# Theirs.\n# Ours.").await, 0, &["by client/team", "+# Ours."]);
+}

@@ -9,8 +9,8 @@ use std::{
 use futures_util::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 use parking_lot::Mutex;
 use qmesh::{
-    Code, Config, Node, Receiver, Status,
-    policy::{Change, Policy},
+    Code, Config, Node, Receiver, ServiceClient as _, Status,
+    policy::{Change, ChangeError, ChangeRequest, Policy, RolloutAction, Signer},
     testing::Mesh,
 };
 use qmesh_tests::millis;
@@ -108,6 +108,30 @@ impl Fleet {
         sleep(millis(100)).await;
     }
 
+    /// Like [`change`](Self::change), through any node and with all checks.
+    pub(super) async fn submit(
+        &self,
+        node: usize,
+        signer: impl Into<Signer<'_>>,
+        change: Change,
+    ) -> Result<Option<u64>, ChangeError> {
+        let result = self.mesh.node(node).submit_change(ChangeRequest::new(signer.into(), &change)).await;
+        sleep(millis(100)).await;
+        result
+    }
+
+    /// How many of 100 balanced calls, and of 20 keys, version 2 answers once the weights have spread.
+    pub(super) async fn calls_of_new(&self) -> [usize; 2] {
+        sleep(millis(3000)).await;
+        let mut keys = 0;
+        for key in 0..20 {
+            keys += usize::from(
+                self.client(CALLER).by_key(&key.to_string()).read().await.is_ok_and(|it| it == NEW),
+            );
+        }
+        [self.load(CALLER, 50, 100).await.answers[NEW], keys]
+    }
+
     /// Makes `calls` calls of `read`, `callers` at a time.
     pub(super) async fn load(&self, from: usize, callers: usize, calls: usize) -> Tally {
         let (remaining, tally, client) =
@@ -129,6 +153,15 @@ impl Fleet {
 
 pub(super) fn apply(file: &str) -> Change {
     Change::Apply(Policy::parse(file).unwrap())
+}
+
+/// A file with a canary of version 2 and these further keys.
+pub(super) fn canary(keys: &str) -> String {
+    format!("{SERVICE}\ncanary = {{ version = \"2\", steps = [10, 50], {keys} }}\n")
+}
+
+pub(super) fn control(action: RolloutAction) -> Change {
+    Change::Rollout { service: "tests.Shelf".to_owned(), version: Some("2".to_owned()), action }
 }
 
 /// The descriptions of the node's events of one kind.

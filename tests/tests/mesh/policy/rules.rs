@@ -101,8 +101,12 @@ async fn injected_faults_hit_their_share_and_expire() {
     fleet.apply(&fault("delay = \"300ms\"")).await;
     assert!(fleet.load(CALLER, 8, 200).await.latencies.p99() > millis(300));
     sleep(secs(60)).await;
-    // The fault stays expired when the same file is applied again, and on a restarted node.
-    fleet.apply(&fault("delay = \"300ms\"")).await;
+    // The fault stays expired through edits and undos, and on a restarted node.
+    for comment in ["", "# One.\n", "# Two.\n", "# Three.\n"] {
+        fleet.apply(&format!("{comment}{}", fault("delay = \"300ms\""))).await;
+        assert!(fleet.mesh.node(0).policy_status().await.faults.is_empty(), "{comment}");
+    }
+    fleet.change(qmesh::policy::Change::Undo).await;
     fleet.mesh.crash(CALLER);
     fleet.mesh.restart(CALLER).await;
     sleep(secs(10)).await;

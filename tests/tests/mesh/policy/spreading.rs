@@ -4,7 +4,7 @@ use std::path::Path;
 
 use qmesh::{
     Authority, Identity, Node,
-    policy::{Change, ChangeError},
+    policy::{Change, ChangeError, ChangeRequest, PolicyStatus},
     testing::Fault,
 };
 use qmesh_test_support::golden::REVOKING_AUTHORITY;
@@ -18,14 +18,14 @@ use tokio::time::sleep;
 
 use super::fleet::{CALLER, Fleet, apply, events};
 
-const DENY_ALL: &str = "[[deny]]\ncallers = \"*\"\ncalls = \"*\"\n";
+pub(super) const DENY_ALL: &str = "[[deny]]\ncallers = \"*\"\ncalls = \"*\"\n";
 
-async fn is_served(node: &Node) -> bool {
+pub(super) async fn is_served(node: &Node) -> bool {
     node.client::<WorkClient>().whoami().await.is_ok()
 }
 
 /// Sends a query to `node-0`, as any client of the mesh can.
-async fn ask(mesh: &TestMesh, query: Value) -> Value {
+pub(super) async fn ask(mesh: &TestMesh, query: Value) -> Value {
     let client = Stranger::cli_client_in_memory(&mesh.network, &mesh.identity, "node-0").unwrap();
     let (_session, mut control) = client.introduce("tests").await.unwrap();
     stranger::query(&mut control, &query).await.unwrap()
@@ -119,25 +119,43 @@ async fn a_damaged_file_is_reported_until_a_policy_is_applied() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn both_sides_of_a_partition_end_with_the_later_file() {
+async fn both_sides_of_a_partition_end_with_the_later_file_and_the_restrictions_of_both() {
     let fleet = Fleet::start().await;
     fleet.mesh.inject(Fault::Isolate(0)).await;
     fleet.apply(DENY_ALL).await;
     sleep(secs(20)).await;
     fleet.mesh.node(0).change_policy(fleet.mesh.authority(), &apply("# Later.")).await.unwrap();
+    assert!(
+        fleet.mesh.node(0).policy_status().await.is_minority()
+            && !fleet.mesh.node(1).policy_status().await.is_minority()
+    );
     fleet.mesh.inject(Fault::Rejoin(0)).await;
     sleep(secs(30)).await;
     let status = fleet.mesh.node(CALLER).policy_status().await;
     assert_eq!((status.source.trim(), status.in_force.len()), ("# Later.", 4));
+    assert!(fleet.mesh.node(0).diagnose().await.findings.iter().any(|it| it.kind == "policy_conflict"));
+
+    // Only a change that names the other file ends its rules, and only if it names the one in force too.
+    fleet.apply("# Unaware.").await;
+    let refusal = fleet.client(0).read().await.unwrap_err().to_string();
+    assert!(refusal.contains("line 1 of the conflicting policy"), "{refusal}");
+    let (node, merged) = (fleet.mesh.node(0), apply("# Merged."));
+    let [stale, seen] =
+        [status.number, node.policy_status().await.number].map(|it| [it, status.conflicts[0].number]);
+    let mut request = ChangeRequest::new(fleet.mesh.authority(), &merged);
+    request.replaces = &stale;
+    assert!(matches!(node.submit_change(request).await, Err(ChangeError::Unseen { .. })));
+    request.replaces = &seen;
+    node.submit_change(request).await.unwrap();
+    assert!(fleet.client(0).read().await.is_ok() && node.policy_status().await.conflicts.is_empty());
 }
 
-/// The sample is in format 1 of `policy.json`. Its policy denies `whoami` to `node/guest`.
-#[tokio::test(start_paused = true)]
-async fn a_stored_policy_of_format_1_is_in_force() {
+/// Starts two nodes from a stored policy that denies `whoami` to `node/guest`, and returns its status.
+async fn open_sample(sample: &str) -> PolicyStatus {
     let (mesh, dir) = (TestMesh::new(), tempfile::tempdir().unwrap());
     let folder = dir.path().join("nodes/node-0");
     std::fs::create_dir_all(&folder).unwrap();
-    std::fs::write(folder.join("policy.json"), include_str!("format-1.json")).unwrap();
+    std::fs::write(folder.join("policy.json"), sample).unwrap();
     for file in ["authority.pem", "authority.key.pem"] {
         std::fs::copy(Path::new(REVOKING_AUTHORITY).join(file), dir.path().join(file)).unwrap();
     }
@@ -148,6 +166,20 @@ async fn a_stored_policy_of_format_1_is_in_force() {
     sleep(millis(500)).await;
     assert!(is_served(&host).await && !is_served(&guest).await);
     let status = guest.policy_status().await;
-    assert_eq!((status.undo_steps, status.drained.len(), status.canaries[0].percent), (2, 1, 100.0));
     TestMesh::shut_down([host, guest]).await;
+    status
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stored_policy_of_format_1_is_in_force() {
+    let status = open_sample(include_str!("format-1.json")).await;
+    assert_eq!((status.undo_steps, status.drained.len(), status.canaries[0].percent), (2, 1, 100.0));
+}
+
+/// The sample has a checkpoint, and changes under a grant that has expired since.
+#[tokio::test(start_paused = true)]
+async fn stored_changes_of_an_operator_in_format_1_are_in_force() {
+    let status = open_sample(include_str!("changes-1.json")).await;
+    assert_eq!((&*status.applied.unwrap().by, status.drained.len()), ("client/admin", 1));
+    assert!(status.excluded[0].version == "2" && status.canaries[0].is_paused);
 }

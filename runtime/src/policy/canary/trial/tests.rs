@@ -66,7 +66,15 @@ impl Traffic {
 
 fn canary() -> Canary {
     let (steps, hold) = ([50_000, 250_000, 500_000].map(Share).to_vec(), Duration::from_secs(20));
-    Canary { version: "2".to_owned(), steps, hold, tolerance: Share(20_000), rollout: 1 }
+    Canary {
+        version: "2".to_owned(),
+        steps,
+        hold,
+        tolerance: Share(20_000),
+        deadline: None,
+        capacity: None,
+        rollout: 1,
+    }
 }
 
 /// Returns how a rollout ends, and the index of its last step.

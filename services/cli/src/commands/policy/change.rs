@@ -3,8 +3,8 @@
 use std::{process::ExitCode, time::Duration};
 
 use qmesh::{
-    Authority, ControlClient,
-    policy::{Change, PolicyStatus},
+    ControlClient,
+    policy::{Change, ChangeError, ChangeRequest, PolicyStatus, Right},
 };
 use qmesh_terminal::{
     exit::{Exit, Problem},
@@ -14,27 +14,34 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::status::print_nodes;
-use crate::{connect::authority::MeshArgs, operator_dir::OperatorDir};
+use crate::{
+    connect::operator::{OperatorArgs, SigningKey},
+    operator_dir::OperatorDir,
+};
 
 /// How long to wait until all nodes obey a changed policy. The nodes that do not are then named.
 const SPREAD_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between queries while a command waits for a policy to spread, or for a drain.
 pub(crate) const STATUS_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The root CA, and a node that takes its changes.
+const SEE_STATUS: &str = "`qmesh policy status` shows what is in force";
+
+/// A signing key, and a node that takes its changes.
 pub(crate) struct Editor {
-    authority: Authority,
+    pub(super) key: SigningKey,
     dir: OperatorDir,
     pub(crate) node: ControlClient,
+    /// See [`ChangeRequest`].
+    pub(super) replaces: Vec<u64>,
+    pub(crate) force: bool,
 }
 
 impl Editor {
     /// # Errors
-    /// The CA cannot be opened, or no node responds.
-    pub(crate) async fn connect(mesh: &MeshArgs) -> anyhow::Result<Self> {
-        let authority = mesh.authority.open()?;
-        let dir = OperatorDir::new(&mesh.authority.dir(), authority.mesh());
-        Ok(Self { node: mesh.connect(&authority).await?, authority, dir })
+    /// The key cannot be opened, or no node responds.
+    pub(crate) async fn connect(mesh: &OperatorArgs) -> anyhow::Result<Self> {
+        let (node, key, dir) = mesh.connect_to_change().await?;
+        Ok(Self { key, dir, node, replaces: Vec::new(), force: false })
     }
 
     /// Makes the change, and waits for it to spread. Also returns whether anything has changed.
@@ -42,19 +49,25 @@ impl Editor {
     /// # Errors
     /// The change is refused, or the node stops responding.
     pub(crate) async fn change(&mut self, change: Change) -> anyhow::Result<(bool, PolicyStatus)> {
-        let check = "`qmesh policy status` shows what is in force";
-        let number = self.node.change_policy(&self.authority, &change).await;
-        let number = number.map_err(|error| Problem::new(Exit::Failed, error.to_string()).hint(check))?;
+        // A file ends the lockout of a mesh that has lost its state, so the revocations go first.
+        if let (Change::Apply(_), SigningKey::Operator(operator)) = (&change, &self.key) {
+            for list in self.dir.revocations(operator.credentials()) {
+                self.node.revoke(&list).await?;
+            }
+        }
+        let mut request = ChangeRequest::new(self.key.signer(), &change);
+        (request.replaces, request.force) = (&self.replaces, self.force);
+        let has_changed = self.node.submit_change(request).await.map_err(|error| refusal(&error))?.is_some();
         let deadline = Instant::now() + SPREAD_TIMEOUT;
         loop {
             let status = self.node.policy_status().await?;
             if status.lagging.is_empty() || Instant::now() >= deadline {
-                if number.is_some_and(|number| !shows(&status, &change, number)) {
-                    let what = "a concurrent change has replaced this one: run the command again";
-                    return Err(Problem::new(Exit::Failed, what).hint(check).into());
+                if has_changed && !shows(&status, &change) {
+                    let what = "a concurrent change has replaced this one";
+                    return Err(Problem::new(Exit::Failed, what).hint(SEE_STATUS).into());
                 }
                 self.dir.record(self.node.node(), &status, matches!(change, Change::Apply(_)));
-                return Ok((number.is_some(), status));
+                return Ok((has_changed, status));
             }
             sleep(STATUS_INTERVAL).await;
         }
@@ -72,19 +85,47 @@ impl Editor {
         let (has_changed, status) = self.change(change).await?;
         self.node.close().await;
         report(has_changed, &status, output)?;
-        let is_everywhere = status.lagging.is_empty() && status.too_old.is_empty();
-        Ok(if is_everywhere { ExitCode::SUCCESS } else { ExitCode::from(Exit::Failed as u8) })
+        Ok(exit_code(is_everywhere(&status)))
     }
 }
 
-/// Whether the change with this number is in force. Concurrent changes may have the same number.
-fn shows(status: &PolicyStatus, change: &Change, number: u64) -> bool {
+pub(crate) fn is_everywhere(status: &PolicyStatus) -> bool {
+    status.lagging.is_empty() && status.too_old.is_empty() && !status.is_minority()
+}
+
+pub(crate) fn exit_code(is_success: bool) -> ExitCode {
+    if is_success { ExitCode::SUCCESS } else { ExitCode::from(Exit::Failed as u8) }
+}
+
+fn refusal(error: &ChangeError) -> Problem {
+    let problem = Problem::new(Exit::Failed, error.to_string());
+    match error {
+        ChangeError::Unsafe(_) => problem.hint("nothing was changed; if you mean it, add --force"),
+        ChangeError::NotGranted(Right::Policy) => {
+            problem.hint("the right to roll out suffices for `qmesh canary start`")
+        }
+        ChangeError::NotGranted(_) => problem,
+        ChangeError::Unseen { .. } => {
+            problem.hint("nothing was changed; `qmesh policy diff FILE` compares yours with it")
+        }
+        _ => problem.hint(SEE_STATUS),
+    }
+}
+
+/// Whether no concurrent change has overridden this one.
+fn shows(status: &PolicyStatus, change: &Change) -> bool {
     match change {
         Change::Apply(policy) => status.source == policy.source(),
         Change::Drain(drained) => status.drained.contains(drained),
         Change::Undrain(drained) => !status.drained.contains(drained),
-        _ => status.number == number,
+        _ => true,
     }
+}
+
+pub(super) fn to_json(has_changed: bool, status: &PolicyStatus) -> serde_json::Value {
+    let mut report = json!(status);
+    (report["changed"], report["minority"]) = (has_changed.into(), status.is_minority().into());
+    report
 }
 
 /// Prints the result of a change.
@@ -93,9 +134,7 @@ fn shows(status: &PolicyStatus, change: &Change, number: u64) -> bool {
 /// Standard output cannot be written to.
 pub(crate) fn report(has_changed: bool, status: &PolicyStatus, output: OutputFormat) -> anyhow::Result<()> {
     if output == OutputFormat::Json {
-        let mut report = json!(status);
-        report["changed"] = has_changed.into();
-        return Ok(output::json(&report)?);
+        return Ok(output::json(&to_json(has_changed, status))?);
     }
     if !has_changed {
         output::line("nothing has changed")?;

@@ -4,13 +4,13 @@ use std::process::ExitCode;
 
 use qmesh::{__cli::local_time, policy::PolicyStatus};
 use qmesh_terminal::{
-    output::{self, OutputFormat, bold, faint},
+    output::{self, OutputFormat, Shade, bold, faint, shaded},
     text,
 };
 
-use crate::{commands::canary, connect::Target};
+use crate::{commands::canary, connect::operator::OperatorArgs};
 
-pub(super) async fn run(target: &Target, output: OutputFormat) -> anyhow::Result<ExitCode> {
+pub(super) async fn run(target: &OperatorArgs, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let mut node = target.connect().await?;
     let status = node.policy_status().await?;
     node.close().await;
@@ -22,19 +22,45 @@ pub(super) async fn run(target: &Target, output: OutputFormat) -> anyhow::Result
     if status.unix_ms > 0 {
         let (applied, undo) =
             (local_time::date_and_time(status.unix_ms), text::count(status.undo_steps, "step"));
-        output::line(format!("applied {applied}; {undo} can be undone\n"))?;
+        let by = status
+            .applied
+            .as_ref()
+            .map(|it| format!(", and put in force as policy {} by {}", it.number, it.by))
+            .unwrap_or_default();
+        output::prose(format!("applied {applied}{by}; {undo} can be undone"))?;
+        output::line("")?;
     }
-    for (index, line) in status.source.lines().enumerate() {
-        output::line(format!("{} {line}", faint(&format!("{:>4}", index + 1))))?;
+    print_source(&status.source)?;
+    for conflict in &status.conflicts {
+        output::line(format!("\nthe conflicting policy {}:", conflict.number))?;
+        print_source(&conflict.source)?;
+    }
+    if !status.changes.is_empty() {
+        output::line("\nlatest changes:")?;
+    }
+    for change in &status.changes {
+        output::line(format!(
+            "  {}  {} {}",
+            faint(&local_time::date_and_time(change.number)),
+            change.by,
+            change.what
+        ))?;
     }
     for canary in &status.canaries {
         output::line("")?;
-        canary::print(canary)?;
+        canary::status::print(canary)?;
     }
     Ok(ExitCode::SUCCESS)
 }
 
-/// Prints which nodes obey the newest policy, the active faults, and what is drained.
+fn print_source(source: &str) -> anyhow::Result<()> {
+    for (index, line) in source.lines().enumerate() {
+        output::line(format!("{} {line}", faint(&format!("{:>4}", index + 1))))?;
+    }
+    Ok(())
+}
+
+/// Prints which nodes obey the newest policy, its conflicts, the active faults, and what is out of use.
 pub(super) fn print_nodes(status: &PolicyStatus) -> anyhow::Result<()> {
     let PolicyStatus { number, in_force, too_old, lagging, absent, .. } = status;
     if *number == 0 {
@@ -49,6 +75,25 @@ pub(super) fn print_nodes(status: &PolicyStatus) -> anyhow::Result<()> {
     }
     if !absent.is_empty() {
         output::prose(format!("  dead, and will get it on returning: {}", absent.join(", ")))?;
+    }
+    let (warning, known) =
+        (shaded("warning:", Shade::Warning), count + too_old.len() + lagging.len() + absent.len());
+    if 2 * (count + too_old.len()) <= known {
+        let part = if status.is_minority() { "a minority" } else { "half" };
+        output::prose(format!(
+            "{warning} it has reached only {part} of the {known} known nodes: in a partition, the others go on with their own policy"
+        ))?;
+    }
+    let file = status.applied.as_ref().map_or(status.number, |it| it.number);
+    for conflict in &status.conflicts {
+        output::prose(format!(
+            "{warning} policy {0} by {1} was applied concurrently, and its restrictions apply too. Merge the files, and \
+             run `qmesh policy apply FILE --replaces {file} --replaces {0}`",
+            conflict.number, conflict.by
+        ))?;
+    }
+    for excluded in status.excluded.iter().filter(|it| !it.instances.is_empty()) {
+        output::prose(format!("{excluded}; it still runs on {}", excluded.instances.join(", ")))?;
     }
     for (line, left) in &status.faults {
         output::line(format!("line {line} injects faults for another {}", text::duration_ms(*left)))?;

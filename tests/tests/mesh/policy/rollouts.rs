@@ -1,0 +1,197 @@
+//! A version's share rises only by a passed step or a command that says so.
+
+use qmesh::{
+    policy::{CanaryState, CanaryStatus, Change, ChangeError, Drained, Policy, RolloutAction::*},
+    testing::Fault,
+};
+use qmesh_tests::secs;
+use tokio::time::sleep;
+
+use super::fleet::{CALLER, Fleet, NEW, SERVICE, apply, canary, control, events};
+
+const SLOW: &str = "hold = \"1h\"";
+
+async fn start(keys: &str) -> Fleet {
+    let fleet = Fleet::start().await;
+    fleet.apply(&canary(keys)).await;
+    fleet
+}
+
+async fn status(fleet: &Fleet) -> CanaryStatus {
+    fleet.mesh.node(CALLER).policy_status().await.canaries.remove(0)
+}
+
+async fn has_finding(fleet: &Fleet, kind: &str) -> bool {
+    fleet.mesh.node(CALLER).diagnose().await.findings.iter().any(|it| it.kind == kind)
+}
+
+async fn refusal(fleet: &Fleet, change: Change) -> ChangeError {
+    fleet.submit(CALLER, fleet.mesh.authority(), change).await.unwrap_err()
+}
+
+#[tokio::test(start_paused = true)]
+async fn backing_out_of_a_canary_leaves_it_without_calls() {
+    let fleet = Fleet::start().await;
+    for change in [Change::Undo, apply(&canary(SLOW).replace("\"2\"", "\"3\"")), apply("# Another team.")] {
+        fleet.apply(&canary(SLOW)).await;
+        assert!(matches!(fleet.calls_of_new().await, [1..25, 0]));
+        fleet.change(change).await;
+        assert_eq!(fleet.calls_of_new().await, [0, 0]);
+        assert!(has_finding(&fleet, "canary").await);
+    }
+    for version in 10..30 {
+        fleet.apply(&canary(SLOW).replace("\"2\"", &format!("\"{version}\""))).await;
+    }
+    assert_eq!(fleet.calls_of_new().await, [0, 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_abort_outlasts_files_restarts_and_a_promotion_beyond_a_partition() {
+    let fleet = start(SLOW).await;
+    fleet.mesh.inject(Fault::Isolate(0)).await;
+    fleet.submit(0, fleet.mesh.authority(), control(Abort)).await.unwrap();
+    fleet.change(control(Promote)).await;
+    fleet.apply("# Later.").await;
+    fleet.mesh.restart(NEW).await;
+    fleet.mesh.mend().await;
+    assert_eq!(fleet.calls_of_new().await, [0, 0]);
+    for change in [apply(&canary(SLOW)), apply(&format!("{SERVICE}\nsplit = {{ 2 = 1 }}")), control(Promote)]
+    {
+        assert!(refusal(&fleet, change).await.to_string().contains("qmesh canary readmit tests.Shelf 2"));
+    }
+    fleet.change(Change::Undo).await;
+    assert_eq!(fleet.calls_of_new().await, [0, 0]);
+
+    fleet.change(control(Readmit)).await;
+    assert!(matches!(fleet.calls_of_new().await, [1..25, 0]));
+    fleet.change(Change::Undo).await;
+    assert_eq!(fleet.calls_of_new().await, [0, 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_promotion_outlasts_its_line_and_is_rolled_back_by_undo_or_abort() {
+    let fleet = start(SLOW).await;
+    fleet.change(control(Promote)).await;
+    fleet.apply("# Another team.").await;
+    assert_eq!(fleet.calls_of_new().await, [100, 20]);
+    fleet.change(Change::Undo).await;
+    assert_eq!(fleet.calls_of_new().await, [100, 20]);
+    fleet.change(Change::Undo).await;
+    assert_eq!(fleet.calls_of_new().await, [0, 0]);
+
+    fleet.change(control(Readmit)).await;
+    fleet.change(control(Promote)).await;
+    assert_eq!(fleet.calls_of_new().await, [100, 20]);
+    fleet.mesh.stop(0).await;
+    fleet.mesh.stop(1).await;
+    sleep(secs(3)).await;
+    assert!(matches!(refusal(&fleet, control(Abort)).await, ChangeError::Unsafe(_)));
+    fleet.mesh.mend().await;
+    fleet.change(control(Abort)).await;
+    let tally = fleet.load(CALLER, 8, 100).await;
+    assert_eq!((tally.answers[NEW], tally.failed), (0, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_canary_does_not_stand_in_for_the_stable_version_unless_there_was_none() {
+    let fleet = start(SLOW).await;
+    fleet.change(Change::Drain(Drained::node("node-0"))).await;
+    fleet.mesh.crash(1);
+    assert!(fleet.load(CALLER, 100, 100).await.answers[NEW] < 25);
+    sleep(secs(20)).await;
+    assert_eq!(fleet.load(NEW, 10, 10).await.failed, 10);
+    assert!(status(&fleet).await.percent < 1.0 && has_finding(&fleet, "no_instance_in_use").await);
+    fleet.change(control(Promote)).await;
+    assert_eq!(fleet.calls_of_new().await, [100, 20]);
+
+    let fleet = Fleet::start().await;
+    fleet.mesh.stop(0).await;
+    fleet.mesh.stop(1).await;
+    sleep(secs(3)).await;
+    for file in [&*canary(SLOW), &canary(SLOW).replace("\"2\"", "\"3\""), "# Without the line."] {
+        fleet.apply(file).await;
+        assert_eq!(fleet.calls_of_new().await, [100, 20], "{file}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_step_waits_for_a_resume_and_for_capacity() {
+    let fleet = start("hold = \"1s\", tolerance = 20, capacity = 100").await;
+    fleet.change(control(Pause)).await;
+    fleet.load(CALLER, 8, 3000).await;
+    let paused = status(&fleet).await;
+    assert!(
+        paused.is_paused && paused.percent < 11.0 && paused.why.contains("root CA has paused"),
+        "{paused:?}"
+    );
+    fleet.change(control(Resume)).await;
+    fleet.load(CALLER, 8, 3000).await;
+    let short = status(&fleet).await;
+    assert!(short.state == CanaryState::Waiting && short.why.contains("has 1 and needs 2"), "{short:?}");
+    assert!(matches!(refusal(&fleet, control(Promote)).await, ChangeError::Unsafe(_)));
+    fleet.change(Change::Drain(Drained::node("node-0"))).await;
+    fleet.load(CALLER, 8, 1200).await;
+    assert_eq!(status(&fleet).await.state, CanaryState::Promoted);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deadline_aborts_for_good_but_not_at_a_node_that_missed_the_promotion() {
+    let fleet = start("deadline = \"20s\"").await;
+    sleep(secs(22)).await;
+    assert!(events(&fleet.mesh.node(0), "canary_aborted")[0].contains("deadline of 20s"));
+    fleet.apply(&canary(SLOW)).await;
+    assert_eq!(fleet.calls_of_new().await, [0, 0]);
+
+    let fleet = Fleet::start().await;
+    fleet.change(Change::Start(Policy::parse(&canary("deadline = \"20s\"")).unwrap())).await;
+    fleet.mesh.inject(Fault::Isolate(0)).await;
+    fleet.change(control(Promote)).await;
+    sleep(secs(30)).await;
+    fleet.submit(0, fleet.mesh.authority(), apply(&canary(SLOW).replace("\"2\"", "\"3\""))).await.unwrap();
+    fleet.mesh.mend().await;
+    assert_eq!(fleet.calls_of_new().await, [100, 20]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rollback_by_split_covers_keys_and_is_neither_mistyped_nor_dropped_silently() {
+    let fleet = Fleet::start().await;
+    let split = |version| apply(&format!("{SERVICE}\nsplit = {{ {version} = 1 }}"));
+    fleet.change(split("1")).await;
+    assert_eq!(fleet.calls_of_new().await, [0, 0]);
+    for change in [split("v1"), Change::Undo, apply("# Another team.")] {
+        assert!(matches!(refusal(&fleet, change).await, ChangeError::Unsafe(_)));
+    }
+    fleet.change(split("v1")).await;
+    assert!(has_finding(&fleet, "split").await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn later_rollouts_leave_the_version_in_production_alone() {
+    let other = |version: u32| canary(SLOW).replace("\"2\"", &format!("\"{version}\""));
+    let abort = Change::Rollout { service: "tests.Shelf".to_owned(), version: None, action: Abort };
+    let fleet = start(SLOW).await;
+    fleet.change(control(Promote)).await;
+    for change in [apply(&other(3)), Change::Undo, abort, apply(&other(4)), apply(&canary(SLOW))] {
+        fleet.change(change).await;
+    }
+    assert_eq!(fleet.calls_of_new().await, [100, 20]);
+    for version in 10..20 {
+        fleet.change(Change::Start(Policy::parse(&other(version)).unwrap())).await;
+    }
+    assert_eq!(fleet.calls_of_new().await, [100, 20]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_withdrawn_canary_returns_neither_after_a_split_nor_after_many_readmissions_of_another() {
+    let fleet = Fleet::start().await;
+    let start = |file: String| Change::Start(Policy::parse(&file).unwrap());
+    for change in [start(canary(SLOW)), apply(&format!("{SERVICE}\nsplit = {{ 1 = 1 }}")), Change::Undo] {
+        fleet.change(change).await;
+    }
+    assert_eq!(fleet.calls_of_new().await, [0, 0]);
+    fleet.change(start(canary(SLOW).replace("\"2\"", "\"3\""))).await;
+    for action in [Abort, Readmit].repeat(10) {
+        fleet.change(Change::Rollout { service: "tests.Shelf".to_owned(), version: None, action }).await;
+    }
+    assert_eq!(fleet.calls_of_new().await, [0, 0]);
+}
