@@ -6,11 +6,13 @@
 //! would miss.
 //!
 //! In virtual time, the first mesh is followed by a second with gray faults (`gray.rs`). For every third
-//! seed, a third mesh tests mailbox handover (`mailboxes.rs`).
+//! seed, a third mesh tests mailbox handover (`mailboxes.rs`). [`run_operator`] runs a mesh whose
+//! policy changes at random.
 
 mod callers;
 mod gray;
 mod mailboxes;
+mod operator;
 mod pinned;
 mod scenario;
 mod service;
@@ -34,7 +36,7 @@ use tokio::time::timeout;
 use self::{scenario::Scenario, service::WorkClient};
 
 /// The result of one seed.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub struct Run {
     /// The seed.
     pub seed: u64,
@@ -64,19 +66,7 @@ impl Run {
     /// A run that ended in a panic.
     #[must_use]
     pub fn panicked(seed: u64, why: String) -> Self {
-        Self {
-            seed,
-            faults: 0,
-            calls: 0,
-            one_way: 0,
-            gray_calls: 0,
-            mailbox_checks: 0,
-            unaccounted: 0,
-            agreed_after: 0.0,
-            virtual_seconds: 0.0,
-            fingerprint: 0,
-            violations: vec![why],
-        }
+        Self { seed, violations: vec![why], ..Self::default() }
     }
 }
 
@@ -98,6 +88,20 @@ pub fn run(seed: u64, chitchat: bool) -> (Run, Log) {
         result.unwrap_or_else(|_| panic!("the run hung for an hour of virtual time"))
     });
     (Run { fingerprint: log.fingerprint(), ..run }, log)
+}
+
+/// Runs the operator's mesh of one seed, and returns its log too. Its actions count as faults.
+///
+/// # Panics
+/// See [`run`].
+#[must_use]
+pub fn run_operator(seed: u64, chitchat: bool) -> (Run, Log) {
+    let builder = if chitchat { Mesh::builder().chitchat() } else { Mesh::builder() };
+    let (result, log) =
+        simulate(async { timeout(HANG_TIMEOUT, Box::pin(operator::run(seed, builder))).await });
+    let operator::OperatorResult { actions, virtual_seconds, violations } =
+        result.unwrap_or_else(|_| panic!("the run hung for an hour of virtual time"));
+    (Run { seed, faults: actions, virtual_seconds, violations, ..Run::default() }, log)
 }
 
 /// Runs one seed in real time, over this host's sockets. `path` is `tcp`, `unix` or `quic`. Link faults are

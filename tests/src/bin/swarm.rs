@@ -14,6 +14,7 @@ use std::{
 
 use anyhow::{Context as _, bail};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use qmesh::testing::Log;
 use qmesh_tests::{
     EXPECTED_PANIC,
     swarm::{self, Run},
@@ -24,13 +25,14 @@ use tokio::time::Instant;
 const USAGE: &str = "\
 Runs many seeds of whole meshes under load and faults, in virtual time, with one thread per core.
 
-    swarm [--seeds N] [--first-seed N] [--chitchat] [-o json]
+    swarm [--seeds N] [--first-seed N] [--operator] [--chitchat] [-o json]
     swarm --over tcp|unix|quic [--seeds N] [--first-seed N] [-o json]
-    swarm --replay N [--chitchat]
+    swarm --replay N [--operator] [--chitchat]
 
   --seeds N       the number of seeds (default: 200)
   --first-seed N  the first seed; the others are the numbers after it (default: random, and printed)
   --replay N      run only this seed, and print its events
+  --operator      run meshes whose operator changes the policy at random, instead of meshes under load
   --chitchat      use chitchat for gossip; such a run cannot be replayed exactly
   --over PATH     connect the nodes by sockets of this host, in real time; one seed at a time
   -o json         print a last line of JSON";
@@ -42,6 +44,7 @@ struct Options {
     first_seed: u64,
     replay: Option<u64>,
     chitchat: bool,
+    operator: bool,
     /// The transport between the nodes (`tcp`, `unix` or `quic`), or `None` for the in-memory network.
     over: Option<&'static str>,
     json: bool,
@@ -84,7 +87,7 @@ fn main() -> anyhow::Result<ExitCode> {
         }
     }));
     match options.replay {
-        Some(seed) => replay(seed, options.chitchat),
+        Some(seed) => replay(seed, options),
         None => run_all(options),
     }
 }
@@ -93,8 +96,15 @@ impl Options {
     /// `None` if the user asks for help.
     fn read(mut arguments: impl Iterator<Item = String>) -> anyhow::Result<Option<Self>> {
         let first_seed = u64::from(rand::random::<u32>());
-        let mut options =
-            Self { seeds: 200, first_seed, replay: None, chitchat: false, over: None, json: false };
+        let mut options = Self {
+            seeds: 200,
+            first_seed,
+            replay: None,
+            chitchat: false,
+            operator: false,
+            over: None,
+            json: false,
+        };
         while let Some(argument) = arguments.next() {
             let mut number = || -> anyhow::Result<u64> {
                 let value = arguments.next().with_context(|| format!("{argument} needs a number"))?;
@@ -105,6 +115,7 @@ impl Options {
                 "--first-seed" => options.first_seed = number()?,
                 "--replay" => options.replay = Some(number()?),
                 "--chitchat" => options.chitchat = true,
+                "--operator" => options.operator = true,
                 "--over" => {
                     let path = arguments.next();
                     let known =
@@ -116,7 +127,14 @@ impl Options {
                 _ => bail!("unknown argument `{argument}`\n\n{USAGE}"),
             }
         }
+        if options.operator && options.over.is_some() {
+            bail!("--operator needs partitions, which --over cannot make");
+        }
         Ok(Some(options))
+    }
+
+    fn simulate(self, seed: u64) -> (Run, Log) {
+        if self.operator { swarm::run_operator(seed, self.chitchat) } else { swarm::run(seed, self.chitchat) }
     }
 }
 
@@ -124,14 +142,14 @@ impl Options {
 fn run(seed: u64, options: Options) -> Run {
     let result = panic::catch_unwind(|| match options.over {
         Some(path) => swarm::run_over(seed, path),
-        None => swarm::run(seed, options.chitchat).0,
+        None => options.simulate(seed).0,
     });
     result.unwrap_or_else(|_| Run::panicked(seed, LAST_PANIC.take()))
 }
 
-fn replay(seed: u64, chitchat: bool) -> anyhow::Result<ExitCode> {
+fn replay(seed: u64, options: Options) -> anyhow::Result<ExitCode> {
     let mut out = std::io::stdout().lock();
-    let Ok((run, log)) = panic::catch_unwind(|| swarm::run(seed, chitchat)) else {
+    let Ok((run, log)) = panic::catch_unwind(|| options.simulate(seed)) else {
         writeln!(out, "{}", LAST_PANIC.take())?;
         return Ok(ExitCode::FAILURE);
     };
@@ -158,7 +176,7 @@ fn run_all(options: Options) -> anyhow::Result<ExitCode> {
             scope.spawn(|| {
                 while let Some(number) = Some(next.fetch_add(1, Relaxed)).filter(|at| *at < options.seeds) {
                     let run = run(first.wrapping_add(number), options);
-                    totals.lock().expect("no thread panics while it holds the lock").add(&run, &bar);
+                    totals.lock().expect("no thread panics while it holds the lock").add(&run, options, &bar);
                     bar.inc(1);
                 }
             });
@@ -182,7 +200,7 @@ fn bar(seeds: u64) -> ProgressBar {
 }
 
 impl Totals {
-    fn add(&mut self, run: &Run, bar: &ProgressBar) {
+    fn add(&mut self, run: &Run, options: Options, bar: &ProgressBar) {
         self.faults += run.faults;
         self.calls += run.calls;
         self.one_way += run.one_way;
@@ -197,9 +215,10 @@ impl Totals {
         self.failed += 1;
         bar.set_message(format!("{} failed", self.failed));
         let violations = run.violations.join("\n  ");
+        let mode = if options.operator { " --operator" } else { "" };
         bar.suspend(|| {
             eprintln!("seed {} failed:\n  {violations}", run.seed);
-            eprintln!("  to replay it: cargo run --release --bin swarm -- --replay {}", run.seed);
+            eprintln!("  to replay it: cargo run --release --bin swarm -- --replay {}{mode}", run.seed);
         });
     }
 
@@ -208,16 +227,18 @@ impl Totals {
         let seeds_per_minute = *seeds as f64 * 60.0 / took;
         let mut out = std::io::stdout().lock();
         writeln!(out, "{seeds} seeds from {first_seed} on: {failed} failed, {faults} faults")?;
-        writeln!(
-            out,
-            "{calls} calls and {one_way} one-way sends, {unaccounted} of them without a recorded end"
-        )?;
-        writeln!(out, "{} calls had to succeed under gray faults", self.gray_calls)?;
-        writeln!(
-            out,
-            "directories agreed within {:.2} s after all faults were repaired",
-            self.agreed_after_max
-        )?;
+        if *calls > 0 {
+            writeln!(
+                out,
+                "{calls} calls and {one_way} one-way sends, {unaccounted} of them without a recorded end"
+            )?;
+            writeln!(out, "{} calls had to succeed under gray faults", self.gray_calls)?;
+            writeln!(
+                out,
+                "directories agreed within {:.2} s after all faults were repaired",
+                self.agreed_after_max
+            )?;
+        }
         let virtual_seconds = self.virtual_seconds;
         writeln!(
             out,
