@@ -118,7 +118,9 @@ impl Credentials {
         let mut inner = Inner::clone(&check_owner(newer.clone(), self.role(), self.name())?.inner);
         if newer.id() != self.id() {
             let first_key = self.inner.first_key.as_ref().unwrap_or(&self.inner.certified);
-            let chain = [newer.issued_chain(), &[succession::certify(first_key, &inner.certified)?]].concat();
+            let chain =
+                [newer.issued_chain(), &[succession::certify(first_key, &inner.certified, self.name())?]]
+                    .concat();
             inner.peer = inner.trust.verify(&chain, unix(inner.validity.not_after))?;
             inner.certified = Arc::new(CertifiedKey::new(chain, Arc::clone(&inner.certified.key)));
             inner.first_key = Some(Arc::clone(first_key));

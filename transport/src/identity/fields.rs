@@ -31,6 +31,8 @@ const ARC_BYTES_MAX: usize = 9;
 const KEY_IDENTIFIER: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.14");
 const KEY_USAGE: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.15");
 const BASIC_CONSTRAINTS: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.19");
+const NAME_CONSTRAINTS: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.30");
+const EXTENDED_KEY_USAGE: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.37");
 
 /// The bit positions of `keyCertSign` and `cRLSign` in the key usage extension.
 const AUTHORITY_USAGE_BITS: [usize; 2] = [5, 6];
@@ -147,6 +149,11 @@ impl<'a> CertificateFields<'a> {
     /// The maximum number of intermediate CAs below this CA, or `None` if there is no limit.
     pub(super) fn path_length(&self) -> Option<u8> {
         u8::from_der(elements(self.extension(&BASIC_CONSTRAINTS)?, Tag::Sequence)?.get(1)?).ok()
+    }
+
+    /// Whether the issuer has limited this CA to certain names or purposes.
+    pub(super) fn is_constrained(&self) -> bool {
+        [NAME_CONSTRAINTS, EXTENDED_KEY_USAGE].iter().any(|oid| self.extension(oid).is_some())
     }
 
     /// Whether the key usage allows signing certificates or revocation lists.

@@ -11,7 +11,7 @@ use super::{
     authority::{CERTIFICATE_FILE, KEY_FILE, mark_as_authority, root_template},
     fields::CertificateFields,
     files, pem,
-    replacement::{REPLACES, find_root, predecessor_of},
+    replacement::{CROSS_PATH_LENGTH, REPLACES, find_root, predecessor_of},
     revocation,
     trust::authority_id,
 };
@@ -183,7 +183,7 @@ impl Authority {
         let key = KeyPair::generate_for(&rcgen::PKCS_ED25519)?;
         let root = template()?.self_signed(&key)?;
         let mut params = template()?;
-        mark_as_authority(&mut params, 1);
+        mark_as_authority(&mut params, CROSS_PATH_LENGTH);
         params.use_authority_key_identifier_extension = true;
         let cross = params.signed_by(&key, self.issuer())?;
         Ok([key.serialize_pem(), root.pem(), cross.pem()].concat())

@@ -11,13 +11,13 @@
 //! replaces ID retired ROOT CROSS    members stop trusting the root ID
 //! ```
 
-use std::fmt;
+use std::{fmt, time::SystemTime};
 
 use data_encoding::BASE64_NOPAD;
 use rustls_pki_types::CertificateDer;
 
 use super::{
-    fields::CertificateFields,
+    fields::{CertificateFields, Validity},
     pem,
     trust::{authority_id, is_signed_authority, mesh_of},
 };
@@ -25,6 +25,8 @@ use crate::NodeId;
 
 const ORGANIZATIONAL_UNIT: [u64; 4] = [2, 5, 4, 11];
 pub(super) const REPLACES: &str = "replaces ";
+/// The path length of a cross certificate, which allows for the new root's intermediate CAs.
+pub(super) const CROSS_PATH_LENGTH: u8 = 1;
 
 /// The statement that one root CA replaces another.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -68,10 +70,18 @@ impl Replacement {
         (is_pair && id != predecessor).then_some(Self { predecessor, is_retired, root, cross })
     }
 
-    /// Whether `predecessor` has made this root its successor in `mesh`. An intermediate CA cannot pass for a
-    /// successor, because its certificate names no predecessor.
+    /// Whether `predecessor` has made this root its successor in `mesh`, for as long as the root claims.
     pub(super) fn is_endorsed_by(&self, predecessor: &CertificateDer<'_>, mesh: &str) -> bool {
-        is_signed_authority(&self.cross, predecessor) && mesh_of(&self.root).as_deref() == Some(mesh)
+        let [root, cross] = [&self.root, &self.cross].map(|it| Validity::of(it).ok());
+        is_signed_authority(&self.cross, predecessor)
+            && is_cross_certificate(&self.cross)
+            && [&self.root, &self.cross].iter().all(|it| mesh_of(it).as_deref() == Some(mesh))
+            && root.zip(cross).is_some_and(|(root, cross)| root.not_after <= cross.not_after)
+    }
+
+    /// Whether the cross certificate is valid at `now`.
+    pub(super) fn is_current(&self, now: SystemTime) -> bool {
+        Validity::of(&self.cross).is_ok_and(|cross| (cross.not_before..=cross.not_after).contains(&now))
     }
 
     /// Returns the roots to trust instead of `roots`, or `None` if they stay the same.
@@ -100,6 +110,17 @@ impl fmt::Display for Replacement {
 /// The key id of the root that a root or cross certificate names as its predecessor.
 pub(super) fn predecessor_of(certificate: &CertificateDer<'_>) -> Option<NodeId> {
     CertificateFields::of(certificate)?.attribute(&ORGANIZATIONAL_UNIT)?.strip_prefix(REPLACES)?.parse().ok()
+}
+
+/// Whether a certificate has the exact form of a cross certificate. A subordinate of an external CA may choose
+/// its subject, but must not shed the limits that its issuer has set by becoming a root.
+pub(super) fn is_cross_certificate(certificate: &CertificateDer<'_>) -> bool {
+    predecessor_of(certificate).is_some()
+        && CertificateFields::of(certificate).is_some_and(|fields| {
+            fields.path_length() == Some(CROSS_PATH_LENGTH)
+                && fields.signs_certificates()
+                && !fields.is_constrained()
+        })
 }
 
 pub(super) fn find_root<'a>(

@@ -2,12 +2,16 @@
 //!
 //! An id is the hash of a key, and tools such as cert-manager generate a key for every certificate. A node
 //! therefore appends a *succession certificate* to its new chain. That certificate is self-signed by the key
-//! with which the node started, and its subject has two attributes:
+//! with which the node started, and its subject has three attributes:
 //!
 //! ```text
 //! commonName    qmesh successor 6mrhyw…    the id of the new key
 //! description   mKq0…                      the new key's signature over the first key's id; base64
+//! pseudonym     2kq7vd…                    the hash of the node's name; earlier versions omit it
 //! ```
+//!
+//! It expires with the new key's certificate. A thief of that key thus cannot use the id under another name, or
+//! with a later certificate.
 //!
 //! Both keys sign, so a member can neither claim another node's id nor assign an id to another node. The CA
 //! still decides on membership and name, because the chain of the new key is verified as usual.
@@ -22,13 +26,14 @@ use rustls_pki_types::CertificateDer;
 
 use super::{
     CertificateRefused, IdentityError, PeerIdentity, Role,
-    fields::{CertifiableKey, CertificateFields},
+    fields::{CertifiableKey, CertificateFields, Validity},
     peer::{SCHEMES, is_signed_by, public_key},
 };
 use crate::NodeId;
 
 const COMMON_NAME: [u64; 4] = [2, 5, 4, 3];
 const DESCRIPTION: [u64; 4] = [2, 5, 4, 13];
+const PSEUDONYM: [u64; 4] = [2, 5, 4, 65];
 const PREFIX: &str = "qmesh successor ";
 /// The prefix of the message with which the new key accepts an id.
 const CONSENT_CONTEXT: &[u8] = b"qmesh key succession v1\0";
@@ -57,16 +62,20 @@ struct Signer<'a> {
     private: &'a dyn rustls::sign::SigningKey,
 }
 
-/// Creates the certificate with which `next` inherits the id of `first`.
+/// Creates the certificate with which `next` inherits the id of `first`, as the node `name`.
 pub(super) fn certify(
     first: &CertifiedKey,
     next: &CertifiedKey,
+    name: &str,
 ) -> Result<CertificateDer<'static>, IdentityError> {
+    let not_after = Validity::of(next.end_entity_cert()?)?.not_after;
     let (first, next) = (Signer::new(first)?, Signer::new(next)?);
     let consent = BASE64_NOPAD.encode(&next.sign(&consent_message(first.id()))?);
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, format!("{PREFIX}{}", next.id()));
     params.distinguished_name.push(DnType::CustomDnType(DESCRIPTION.to_vec()), consent);
+    params.distinguished_name.push(DnType::CustomDnType(PSEUDONYM.to_vec()), pseudonym(name));
+    params.not_after = not_after.into();
     Ok(params.self_signed(&first)?.der().clone())
 }
 
@@ -87,12 +96,19 @@ pub(super) fn inherited_id(
             fields.attribute(&DESCRIPTION).and_then(|text| BASE64_NOPAD.decode(text.as_bytes()).ok());
         let is_valid = peer.role() == Role::Node
             && successor == peer.key_id().to_string()
+            && fields.attribute(&PSEUDONYM).is_none_or(|named| named == pseudonym(peer.name()))
+            && Validity::of(peer.certificate())?.not_after <= Validity::of(certificate)?.not_after
             && is_signed_by(certificate, fields.signed, fields.signature)
             && consent
                 .is_some_and(|consent| is_signed_by(peer.certificate(), &consent_message(id), &consent));
         return if is_valid { Ok(Some(id)) } else { Err(CertificateRefused::Succession) };
     }
     Ok(None)
+}
+
+/// Hashes a name as a key is hashed to an id, because a gossip record has no space for a long name.
+fn pseudonym(name: &str) -> String {
+    NodeId::of_public_key(name.as_bytes()).to_string()
 }
 
 fn consent_message(id: NodeId) -> Vec<u8> {

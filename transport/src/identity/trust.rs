@@ -10,7 +10,7 @@ use super::{
     lineage::IssuingHost,
     name,
     peer::{VerifiedChain, is_signed_by},
-    replacement::predecessor_of,
+    replacement::is_cross_certificate,
     succession,
 };
 use crate::NodeId;
@@ -104,11 +104,10 @@ impl Trust {
             .and_then(|intermediate| IssuingHost::named_by(&intermediate.der()))
             .map(|host| host.name);
         let has_unnamed_issuer = used_intermediates.any(|certificate| {
-            IssuingHost::named_by(&certificate.der()).is_none()
-                && predecessor_of(&certificate.der()).is_none()
+            IssuingHost::named_by(&certificate.der()).is_none() && !is_cross_certificate(&certificate.der())
         });
         let has_cross_certificate =
-            path.intermediate_certificates().any(|certificate| predecessor_of(&certificate.der()).is_some());
+            path.intermediate_certificates().any(|certificate| is_cross_certificate(&certificate.der()));
         let issuers_not_after = path
             .intermediate_certificates()
             .filter_map(|intermediate| Some(Validity::of(&intermediate.der()).ok()?.not_after))

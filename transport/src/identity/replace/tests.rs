@@ -176,3 +176,40 @@ fn a_stored_directory_from_the_middle_of_a_replacement_opens() {
     assert_eq!(owners, [("cellar", Some(authority.signer())), ("ops", Some(authority.signer()))]);
     assert!(records.since.is_some_and(|since| since < records.certificates[0].expires_at));
 }
+
+#[test]
+fn a_limited_or_expired_subordinate_cannot_pass_for_a_successor() {
+    let (now, (dir, old)) = (SystemTime::now(), root());
+    let is_accepted = |issued_at, limit: fn(&mut rcgen::CertificateParams)| {
+        let mut params = root_template("home", issued_at).unwrap();
+        params
+            .distinguished_name
+            .push(DnType::OrganizationalUnitName, format!("{REPLACES}{}", old.root_id()));
+        let key = KeyPair::generate_for(&rcgen::PKCS_ED25519).unwrap();
+        let root = params.self_signed(&key).unwrap().pem();
+        mark_as_authority(&mut params, CROSS_PATH_LENGTH);
+        limit(&mut params);
+        let cross = params.signed_by(&key, old.issuer()).unwrap().pem();
+        let key_file = [key.serialize_pem(), root.clone(), cross].concat();
+        let list =
+            Authority::of_root_key(dir.path(), root, &key_file).unwrap().sign_after(None, true).unwrap();
+        old.read_revocations(list.text()).is_ok()
+    };
+    assert!(is_accepted(now, |_| {}));
+    let accepted = [
+        is_accepted(now - 2 * crate::AUTHORITY_LIFETIME, |_| {}),
+        is_accepted(now + crate::AUTHORITY_LIFETIME, |_| {}),
+        is_accepted(now, |cross| cross.not_after -= crate::AUTHORITY_LIFETIME / 2),
+        is_accepted(now, |cross| mark_as_authority(cross, 0)),
+        is_accepted(now, |cross| cross.subject_alt_names.clear()),
+        is_accepted(now, |cross| {
+            cross.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ServerAuth]
+        }),
+        is_accepted(now, |cross| {
+            let permitted_subtrees = vec![rcgen::GeneralSubtree::DnsName("team.example".to_owned())];
+            cross.name_constraints =
+                Some(rcgen::NameConstraints { permitted_subtrees, excluded_subtrees: Vec::new() });
+        }),
+    ];
+    assert_eq!(accepted, [false; 7]);
+}

@@ -109,7 +109,9 @@ fn signing_root<'a>(
     {
         // Check this even if the text's own CA is trusted, so that no root retires another unasked.
         let is_successor = authority_id(&replacement.root) == Some(authority)
-            && replacement.is_endorsed_by(predecessor, mesh);
+            && replacement.is_endorsed_by(predecessor, mesh)
+            // The revocations of a root that is already trusted must not lapse.
+            && (find_root(trusted, authority).is_some() || replacement.is_current(std::time::SystemTime::now()));
         return is_successor.then_some(&replacement.root).ok_or(RevocationError::Signature);
     }
     find_root(trusted, authority).ok_or(RevocationError::UnknownAuthority)
