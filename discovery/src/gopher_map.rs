@@ -240,6 +240,16 @@ impl GopherMap {
         self.node.membership.signed_record(id).is_some_and(|text| crate::record::predates_succession(&text))
     }
 
+    /// Whether the newest record of another node shows that it neither signs its hole punching messages, nor
+    /// forwards the signatures of others.
+    #[must_use]
+    pub fn predates_signed_rendezvous(&self, id: NodeId) -> bool {
+        self.node
+            .membership
+            .signed_record(id)
+            .is_some_and(|text| crate::record::predates_signed_rendezvous(&text))
+    }
+
     /// Removes nodes from the directory if their certificates have been revoked since verification. Call it
     /// when the [`Revocations`](qmesh_transport::Revocations) of this node's credentials have changed. Later
     /// records with such a certificate are ignored.

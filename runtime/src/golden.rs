@@ -123,7 +123,7 @@ fn control_messages() -> Vec<Vector> {
 
 fn rendezvous() -> Rendezvous {
     let (from, to, addresses) = ((0..16).collect(), (16..32).collect(), vec!["quic://1.2.3.4:5".to_owned()]);
-    Rendezvous { from, to, step: Step::Ask.into(), addresses, number: 7, hops: 2 }
+    Rendezvous { from, to, step: Step::Ask.into(), addresses, number: 7, hops: 2, signature: Vec::new() }
 }
 
 fn json(value: &impl Serialize) -> Vec<u8> {

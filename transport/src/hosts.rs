@@ -5,15 +5,36 @@ use std::{collections::VecDeque, io, net::SocketAddr, time::Duration};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{sleep, timeout};
 
-use crate::{Address, DialError};
+use crate::{Address, DialError, announced};
 
 /// Maximum number of addresses to try for one host name.
 const ADDRESSES_MAX: usize = 8;
 /// Delay before the next address is tried in parallel (RFC 8305 recommends 100 ms to 2 s).
 const HEAD_START: Duration = Duration::from_millis(250);
 
-/// Resolves the host of `address`, unless it is already an IP address.
+/// Returns the sockets of `address` that the current dial may use.
 pub(crate) async fn resolve(address: &Address, limit: Duration) -> Result<Vec<SocketAddr>, DialError> {
+    announced::filter(address, look_up(address, limit).await?)
+}
+
+/// Returns the sockets of a configured proxy, after checking `address` as far as this host can resolve it.
+#[cfg(feature = "websocket")]
+pub(crate) async fn resolve_proxy(
+    proxy: &Address,
+    address: &Address,
+    limit: Duration,
+) -> Result<Vec<SocketAddr>, DialError> {
+    if announced::is_active() {
+        // A host behind a proxy may have no name server. The proxy may choose any of the addresses.
+        let mut sockets = look_up(address, limit / 4).await.unwrap_or_default();
+        sockets.extend(address.is_loopback().then_some(SocketAddr::from(([127, 0, 0, 1], 0))));
+        sockets.into_iter().try_for_each(|socket| announced::filter(address, vec![socket]).map(drop))?;
+    }
+    look_up(proxy, limit).await
+}
+
+/// Resolves the host of `address`, unless it is already an IP address.
+async fn look_up(address: &Address, limit: Duration) -> Result<Vec<SocketAddr>, DialError> {
     if let Some(socket) = address.socket() {
         return Ok(vec![socket]);
     }

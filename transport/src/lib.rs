@@ -83,6 +83,7 @@ mod listener;
 mod process_exit;
 
 mod address;
+mod announced;
 mod bind;
 mod node_id;
 
@@ -113,6 +114,9 @@ pub mod fuzzing;
 #[cfg(test)]
 mod golden;
 
+/// Exported for the runtime.
+#[doc(hidden)]
+pub use self::announced::dial_announced;
 /// Exported for the runtime.
 #[doc(hidden)]
 pub use self::scheduler::{is_scheduled, schedule, yield_to_ready};

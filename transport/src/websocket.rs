@@ -43,7 +43,7 @@ pub use self::{
     proxy::{HttpProxy, ParseProxyError},
 };
 use crate::{
-    Address, ConfigError,
+    Address, ConfigError, announced,
     sniff::{ByteStream, WEBSOCKET_PROTOCOL},
     stream::Ends,
 };
@@ -182,6 +182,10 @@ fn outer_tls_error(error: &io::Error) -> io::Error {
 fn upgrade_error(error: tungstenite::Error) -> io::Error {
     match error {
         tungstenite::Error::Io(error) => error,
+        // Every member can read this error in an event, including the one that chose the URL.
+        _ if announced::is_active() => {
+            io::Error::other("its web server did not upgrade; `qmesh health --node URL` shows the response")
+        }
         tungstenite::Error::Http(response) => {
             // A plain-text body explains the refusal, whereas HTML would only clutter the message.
             let media_type = response.headers().get("content-type");

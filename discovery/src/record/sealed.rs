@@ -162,6 +162,11 @@ pub(crate) fn predates_succession(text: &str) -> bool {
     fields_of(text).is_some_and(|record| !record.accepts_succession)
 }
 
+/// Whether a verified record comes from a version that does not sign rendezvous messages.
+pub(crate) fn predates_signed_rendezvous(text: &str) -> bool {
+    fields_of(text).is_some_and(|record| !record.signs_rendezvous)
+}
+
 /// Whether a verified record comes from a version that answers probes and roll calls.
 #[cfg(feature = "chitchat")]
 pub(crate) fn answers_roll_calls(text: &str) -> bool {
@@ -213,6 +218,8 @@ pub(super) fn node_record(peer: &PeerIdentity, record: wire::Record) -> Result<N
     let sockets = record.sockets.into_iter().take(SOCKETS_MAX).filter(is_local);
     // Skip addresses with unknown schemes, which a newer node may announce.
     let others = record.addresses.iter().filter_map(|text| text.parse().ok());
+    // A Unix socket without its id could be any socket of this host.
+    let others = others.filter(|address| !matches!(address, Address::Unix(_)));
     Ok(NodeRecord {
         mesh: peer.mesh().to_owned(),
         id: peer.id(),
@@ -256,6 +263,7 @@ fn wire_record(order: Order, announcement: &Announcement) -> wire::Record {
         sockets,
         accepts_succession: true,
         answers_roll_calls: true,
+        signs_rendezvous: true,
     }
 }
 

@@ -54,9 +54,9 @@ fn a_record_matches_the_golden_vectors() {
     let sealed = Sealed::seal(&credentials, ORDER, &announcement()).unwrap();
     let envelope = BASE64_NOPAD.decode(sealed.text.as_bytes()).unwrap();
     let written = wire::Envelope::decode(&envelope[..]).unwrap().record;
-    // The first vectors predate the last two fields, which have their own vectors.
+    // The first vectors predate the last three fields, which have their own vectors.
     let mut older = wire::Record::decode(&written[..]).unwrap();
-    (older.accepts_succession, older.answers_roll_calls) = (false, false);
+    (older.accepts_succession, older.answers_roll_calls, older.signs_rendezvous) = (false, false, false);
     let older = sealed::envelope(&credentials, &older);
     let envelope = older.encode_to_vec();
     let wire::Envelope { record, signature, .. } = older;
@@ -80,7 +80,8 @@ fn a_record_matches_the_golden_vectors() {
             ("record_envelope", envelope),
             ("record_states", states.to_vec()),
             ("record_accepts_succession", last_fields[..2].to_vec()),
-            ("record_answers_roll_calls", last_fields[2..].to_vec()),
+            ("record_answers_roll_calls", last_fields[2..4].to_vec()),
+            ("record_signs_rendezvous", last_fields[4..].to_vec()),
         ],
     );
 }
@@ -265,4 +266,12 @@ proptest! {
         let sealed = Sealed::seal(&credentials, order, &announcement).unwrap();
         prop_assert_eq!(open(&sealed.text, &credentials, now), Ok(Arc::unwrap_or_clone(sealed.record)));
     }
+}
+
+#[test]
+fn a_unix_socket_without_its_id_is_skipped() {
+    let addresses = vec!["unix:///run/other.sock".to_owned(), "memory://a".to_owned()];
+    let record = wire::Record { addresses, state: wire::State::Ready.into(), ..wire::Record::default() };
+    let record = sealed::node_record(&golden_node().0.peer_identity(), record).unwrap();
+    assert_eq!(record.addresses, [Address::memory("a")]);
 }

@@ -37,6 +37,9 @@ pub(super) struct Record {
     /// Whether the node answers probes and roll calls, if it gossips with chitchat.
     #[prost(bool, tag = "10")]
     pub(super) answers_roll_calls: bool,
+    /// Whether the node signs its rendezvous messages, and forwards the signatures of others.
+    #[prost(bool, tag = "11")]
+    pub(super) signs_rendezvous: bool,
 }
 
 /// A Unix socket on which the node listens.

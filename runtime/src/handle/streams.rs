@@ -46,7 +46,7 @@ impl Node {
         let Some(record) = snapshot.nodes().find(|record| record.name == node) else {
             return Err(Failure::not_sent(Reason::NoEndpoint, format!("the mesh has no node `{node}`")));
         };
-        let connected = self.inner().sockets().visit(&record.addresses, protocol, record.id).await;
+        let connected = self.inner().visit(record, protocol).await;
         connected.map_err(|problem| {
             let why = problem.map_or_else(
                 || format!("`{node}` listens on no byte stream, such as tcp or unix"),

@@ -17,6 +17,7 @@ pub(crate) mod hello;
 mod idle;
 pub(crate) mod known;
 pub(crate) mod listener;
+pub(crate) mod locality;
 pub(crate) mod nat;
 mod observed;
 pub(crate) mod path_upgrade;

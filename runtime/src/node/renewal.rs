@@ -133,10 +133,14 @@ impl NodeInner {
         let (mut refusing, sockets) = (self.unresponsive_seeds().refusing(), self.sockets().bound);
         refusing.extend(self.parts.peer_store.known().refusing());
         let (own, mut refused) = (self.current_credentials(), None);
-        for address in refusing.iter().filter_map(|seed| seed.parse().ok()) {
+        for address in refusing.iter().filter_map(|seed| seed.parse::<qmesh_transport::Address>().ok()) {
             for socket in &sockets {
+                let asking = Box::pin(socket.ask_for_renewal(&address));
+                let is_seed = self.unresponsive_seeds().has_refused(&address.to_string());
+                let response =
+                    if is_seed { asking.await } else { self.guarded(None, &address, asking).await };
                 // Skip a seed that cannot be dialled. The seed loop has already reported the error.
-                let Ok(response) = socket.ask_for_renewal(&address).await else { continue };
+                let Ok(response) = response else { continue };
                 let checked = response.and_then(|certificate| {
                     let checked = own.check_issued(&certificate, &own.renewal_request(), self.date());
                     checked.map(|()| certificate).map_err(|error| error.to_string())

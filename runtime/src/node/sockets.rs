@@ -8,10 +8,10 @@ use futures_util::future::join_all;
 use qmesh_transport::StdioEndpoint;
 use qmesh_transport::{
     Address, BindError, Credentials, DialError, Dialer, IdentityError, Listener, MemoryEndpoint, NodeId,
-    Protocols, QuicEndpoint, Session, StreamEndpoint, VisitorStream,
+    Protocols, QuicEndpoint, Session, StreamEndpoint,
 };
 
-use crate::{config::Config, wire::path_kind::PathKind};
+use crate::config::Config;
 
 /// The sockets of a node.
 #[derive(Clone, Debug, Default)]
@@ -99,29 +99,12 @@ impl Sockets {
         }
     }
 
-    /// Opens a raw byte stream (`VisitorStream`) to a custom `protocol` at a node, using the cheapest address
-    /// that works. The error is `None` if the node has no byte-stream address.
-    pub(crate) async fn visit(
-        &self,
-        addresses: &[Address],
-        protocol: &str,
-        expected: NodeId,
-    ) -> Result<VisitorStream, Option<DialError>> {
-        let streams = self.bound.iter().find_map(|socket| match socket {
+    /// A socket that can dial byte streams.
+    pub(crate) fn streams(&self) -> Option<&StreamEndpoint> {
+        self.bound.iter().find_map(|socket| match socket {
             Socket::Stream(endpoint) => Some(endpoint),
             _ => None,
-        });
-        let streams = streams.ok_or(None)?;
-        let (mut addresses, mut problem) = (Vec::from_iter(addresses), None);
-        addresses.sort_by_key(|address| PathKind::of(address));
-        for address in addresses {
-            match streams.visit(address, protocol, Some(expected)).await {
-                Ok(visitor) => return Ok(visitor.stream),
-                Err(DialError::Scheme(_)) => {}
-                Err(error) => problem = Some(error),
-            }
-        }
-        Err(problem)
+        })
     }
 
     /// Sets the console URL shown to browsers that connect to these sockets.

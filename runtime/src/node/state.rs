@@ -28,8 +28,8 @@ use crate::{
         lockout::Lockout,
         peers::{
             PeerEvent, Peers, admissions::Admissions, control_channel::ControlHandler, ends::LossReports,
-            handshakes::Handshakes, hello::LocalHello, nat::SeenMessages, peer_store::PeerStore,
-            relay::usage::RelayUsage, seeds::UnresponsiveSeeds,
+            handshakes::Handshakes, hello::LocalHello, locality::Localities, nat::SeenMessages,
+            peer_store::PeerStore, relay::usage::RelayUsage, seeds::UnresponsiveSeeds,
         },
         services::Services,
         shutdown::ShutdownProgress,
@@ -157,6 +157,7 @@ pub(crate) struct NodeInner {
     pub(super) entity_waits: Arc<EntityWaits>,
     /// The rendezvous messages for NAT hole punching that this node has received.
     pub(super) rendezvous: SeenMessages,
+    pub(super) localities: Localities,
     pub(super) relay_usage: Arc<RelayUsage>,
     unresponsive_seeds: UnresponsiveSeeds,
     /// When the node became isolated.
@@ -210,6 +211,7 @@ impl NodeInner {
             epochs,
             entity_waits: Arc::default(),
             rendezvous: SeenMessages::default(),
+            localities: Localities::default(),
             relay_usage: Arc::default(),
             unresponsive_seeds: UnresponsiveSeeds::default(),
             isolated_since: Mutex::default(),

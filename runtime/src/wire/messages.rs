@@ -130,6 +130,17 @@ pub(crate) struct Rendezvous {
     /// The remaining number of hops.
     #[prost(uint32, tag = "6")]
     pub(crate) hops: u32,
+    /// The signature of `from`. Earlier versions neither send nor forward it.
+    #[prost(bytes = "vec", tag = "7")]
+    pub(crate) signature: Vec<u8>,
+}
+
+impl Rendezvous {
+    /// The bytes that `from` signs.
+    pub(crate) fn signed_bytes(&self) -> Vec<u8> {
+        let fields = Self { hops: 0, signature: Vec::new(), ..self.clone() }.encode_to_vec();
+        [b"qmesh rendezvous v1\0", &fields[..]].concat()
+    }
 }
 
 /// The steps of hole punching. `node/peers/punch.rs` shows their sequence.

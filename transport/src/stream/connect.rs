@@ -6,13 +6,13 @@ use tokio::time::{Duration, timeout};
 #[cfg(unix)]
 use super::unix;
 use super::{StreamConfig, sessions::Ends, tcp};
-#[cfg(feature = "websocket")]
-use crate::websocket::Web;
 use crate::{
     Address, DialError,
     hosts::{race_attempts, resolve},
     sniff::ByteStream,
 };
+#[cfg(feature = "websocket")]
+use crate::{hosts::resolve_proxy, websocket::Web};
 
 /// A stream to a peer that is not authenticated yet.
 pub(super) struct Connected {
@@ -82,5 +82,10 @@ where
         let local = ends.over_websocket(matches!(address, Address::Wss { .. })).local;
         handshake(Connected { stream, ends: Ends { local, remote: address.clone(), process: None } }).await
     };
-    race_attempts(address, resolve(&hop, limit).await?, attempt).await
+    let sockets = if hop == *address {
+        resolve(address, limit).await
+    } else {
+        resolve_proxy(&hop, address, limit).await
+    };
+    race_attempts(address, sockets?, attempt).await
 }

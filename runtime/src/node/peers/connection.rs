@@ -253,6 +253,7 @@ async fn hold_session(
     adopted: &mut mpsc::Receiver<Box<GreetedSession>>,
 ) -> ConnectionEnd {
     let GreetedSession { link, name, mut frames, mut writer } = session;
+    node.localities.record_session(peer.id(), &link.session().remote_address());
     let idle_close = idle::wait_for_agreement(node, peer, &link);
     let emit = |event: MeshEvent| node.events().emit_limited(&node.events().sessions, || event);
     let path = link.path_name().to_owned();

@@ -6,9 +6,10 @@ use std::{
 };
 
 use futures_util::FutureExt;
+use qmesh_discovery::NodeRecord;
 #[cfg(all(unix, feature = "stdio"))]
 use qmesh_transport::StdioEndpoint;
-use qmesh_transport::{Address, CloseCode, DialError, NodeId, Session, SessionClosed};
+use qmesh_transport::{Address, CloseCode, DialError, NodeId, Session, SessionClosed, VisitorStream};
 
 use crate::{
     node::{
@@ -60,14 +61,14 @@ impl DialProblem {
 }
 
 impl NodeInner {
-    /// Dials the addresses of one node, and exchanges hellos with it.
+    /// Dials the addresses of one node, and exchanges hellos with it. Without `expected`, they are a seed's.
     pub(crate) async fn dial(
         &self,
         addresses: Vec<Address>,
         expected: Option<NodeId>,
     ) -> Dialled<GreetedSession, DialProblem> {
         self.handshakes.wait_while_busy().await;
-        let dial = |address| self.dial_address(address, expected).boxed();
+        let dial = |address| self.dial_address(address, expected, expected).boxed();
         attempts::dial_first(addresses, dial, |address, session| self.introduce(address, session).boxed())
             .await
     }
@@ -77,10 +78,11 @@ impl NodeInner {
     pub(super) async fn dial_unless_connected(
         &self,
         addresses: Vec<Address>,
+        announcer: NodeId,
         expected: Option<NodeId>,
     ) -> Dialled<GreetedSession, DialProblem> {
         self.handshakes.wait_while_busy().await;
-        let dial = |address| self.dial_address(address, expected).boxed();
+        let dial = |address| self.dial_address(address, Some(announcer), expected).boxed();
         let greet = |address, session: Arc<dyn Session>| {
             let current = self.known_peer(session.peer().id()).and_then(|peer| peer.current());
             if current.is_some_and(|link| link.rank().path <= PathKind::of_session(&*session)) {
@@ -94,8 +96,30 @@ impl NodeInner {
     /// Whether the node `id` responds at one of the addresses. The session is closed before any hello is
     /// sent.
     pub(crate) async fn answers_at(&self, addresses: Vec<Address>, id: NodeId) -> bool {
-        let dial = |address| self.dial_address(address, Some(id)).boxed();
+        let dial = |address| self.dial_address(address, Some(id), Some(id)).boxed();
         attempts::dial_first(addresses, dial, |_, _| async { Ok(()) }.boxed()).await.session.is_some()
+    }
+
+    /// Opens a raw byte stream to a custom `protocol` at a node, using the cheapest address that works. The error
+    /// is `None` if the node has no byte-stream address.
+    pub(crate) async fn visit(
+        &self,
+        peer: &NodeRecord,
+        protocol: &str,
+    ) -> Result<VisitorStream, Option<DialError>> {
+        let sockets = self.sockets();
+        let streams = sockets.streams().ok_or(None)?;
+        let (mut addresses, mut problem) = (Vec::from_iter(&peer.addresses), None);
+        addresses.sort_by_key(|address| PathKind::of(address));
+        for address in addresses {
+            let visit = streams.visit(address, protocol, Some(peer.id)).boxed();
+            match self.guarded(Some(peer.id), address, visit).await {
+                Ok(visitor) => return Ok(visitor.stream),
+                Err(DialError::Scheme(_)) => {}
+                Err(error) => problem = Some(error),
+            }
+        }
+        Err(problem)
     }
 
     /// Spawns a command that runs a node, and exchanges hellos with that node.
@@ -114,6 +138,7 @@ impl NodeInner {
     async fn dial_address(
         &self,
         address: Address,
+        announcer: Option<NodeId>,
         expected: Option<NodeId>,
     ) -> Result<Arc<dyn Session>, DialProblem> {
         match (&address, expected) {
@@ -122,6 +147,9 @@ impl NodeInner {
             // address.
             (_, Some(_)) if address.socket().is_some() && self.addresses().contains(&address) => {
                 Err(DialProblem::Other(format!("{address}: this node has the same address")))
+            }
+            _ if announcer.is_some() => {
+                Ok(self.guarded(announcer, &address, self.sockets().dial(&address, expected).boxed()).await?)
             }
             _ => Ok(self.sockets().dial(&address, expected).await?),
         }

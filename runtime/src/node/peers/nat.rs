@@ -29,9 +29,17 @@ pub(crate) struct PeerNat {
     /// This node's source address as the peer sees it in the current session.
     pub(crate) observed: Mutex<Option<Address>>,
     pub(crate) backoff: Mutex<PunchBackoff>,
+    /// Set by this node's `Ask`.
+    pub(crate) ready: Awaited,
+    /// Set by this node's `Ready`.
+    pub(crate) dial_notice: Awaited,
     /// Locked while a hole-punching dial to the peer is in progress.
     pub(crate) dialling: Arc<tokio::sync::Mutex<()>>,
 }
+
+/// A rendezvous step that is obeyed only as the response to a step of this node.
+#[derive(Debug, Default)]
+pub(crate) struct Awaited(Mutex<Option<Instant>>);
 
 /// The hole punching backoff. It counts the attempts of both nodes since their last direct session.
 #[derive(Debug, Default)]
@@ -51,6 +59,17 @@ pub(crate) struct SeenMessages {
 impl PeerNat {
     pub(crate) fn reset_backoff(&self) {
         *self.backoff.lock() = PunchBackoff::default();
+    }
+}
+
+impl Awaited {
+    pub(crate) fn start(&self, now: Instant) {
+        *self.0.lock() = Some(now + BACKOFF_MAX);
+    }
+
+    /// Ends the wait. Returns whether the step was awaited.
+    pub(crate) fn finish(&self, now: Instant) -> bool {
+        self.0.lock().take().is_some_and(|until| now <= until)
     }
 }
 

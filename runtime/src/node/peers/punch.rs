@@ -43,6 +43,8 @@ const HEAD_START: Duration = Duration::from_millis(500);
 const HOPS_MAX: u32 = 8;
 /// Maximum addresses of a peer tried in one attempt.
 const CANDIDATES_MAX: usize = 12;
+/// Maximum size of the signature of a rendezvous message. A message with a larger one is dropped.
+const SIGNATURE_BYTES_MAX: usize = 1024;
 
 type DialResult = Dialled<GreetedSession, DialProblem>;
 
@@ -85,11 +87,17 @@ fn start_attempt(node: &NodeInner, peer: &Peer) -> bool {
     }
     backoff.record_attempt(now);
     drop(backoff);
+    peer.nat.ready.start(now);
     send(node, peer.id(), Step::Ask, &node.observed_addresses());
     true
 }
 
 fn send(node: &NodeInner, to: NodeId, step: Step, observed: &[Address]) {
+    // Send through all members except the peer itself, which may have lost its side of a direct session.
+    flood(node, &signed(node, to, step, observed), to);
+}
+
+fn signed(node: &NodeInner, to: NodeId, step: Step, observed: &[Address]) -> Rendezvous {
     let message = Rendezvous {
         from: node.id().as_bytes().to_vec(),
         to: to.as_bytes().to_vec(),
@@ -97,9 +105,9 @@ fn send(node: &NodeInner, to: NodeId, step: Step, observed: &[Address]) {
         addresses: observed.iter().map(Address::to_string).collect(),
         number: node.random().next(),
         hops: if node.snapshot().nodes().len() <= FULL_MESH_MAX { 2 } else { HOPS_MAX },
+        signature: Vec::new(),
     };
-    // Send through all members except the peer itself, which may have lost its side of a direct session.
-    flood(node, &message, to);
+    Rendezvous { signature: node.current_credentials().sign(&message.signed_bytes()), ..message }
 }
 
 /// Sends a message to all connected peers other than `except`.
@@ -122,13 +130,19 @@ impl NodeInner {
     pub(super) fn handle_rendezvous(self: &Arc<Self>, via: NodeId, mut message: Rendezvous) {
         let id = |bytes: &[u8]| bytes.try_into().ok().map(NodeId::from_bytes);
         let (Some(from), Some(to)) = (id(&message.from), id(&message.to)) else { return };
-        if from == self.id() || !self.rendezvous.admit(message.number, Instant::now()) {
+        if from == self.id()
+            || message.signature.len() > SIGNATURE_BYTES_MAX
+            || !self.rendezvous.admit(message.number, Instant::now())
+        {
             return;
         }
         let observed = message.addresses.iter().take(OBSERVED_MAX).filter_map(|text| text.parse().ok());
         let observed: Vec<_> = observed.filter(is_punchable).collect();
         if to == self.id() {
-            return self.handle_step(from, message.step(), observed);
+            if self.is_authentic(from, &message) {
+                return self.handle_step(from, message.step(), observed);
+            }
+            return tracing::debug!(target: "qmesh::runtime", %from, %via, "a rendezvous has no valid signature");
         }
         message.addresses = observed.iter().map(Address::to_string).collect();
         message.hops = message.hops.min(HOPS_MAX).saturating_sub(1);
@@ -137,6 +151,18 @@ impl NodeInner {
             None if message.hops > 0 => flood(self, &message, via),
             None => {}
         }
+    }
+
+    /// Whether `from` has signed the message. While the mesh has a node of an earlier version, that node may have
+    /// sent or forwarded it without a signature.
+    fn is_authentic(&self, from: NodeId, message: &Rendezvous) -> bool {
+        let gossip = self.gopher_map();
+        if message.signature.is_empty() {
+            return self.snapshot().nodes().any(|record| gossip.predates_signed_rendezvous(record.id));
+        }
+        gossip
+            .identity_of(from)
+            .is_some_and(|it| it.verify_signature(&message.signed_bytes(), &message.signature))
     }
 
     fn handle_step(self: &Arc<Self>, from: NodeId, step: Step, mut addresses: Vec<Address>) {
@@ -156,14 +182,17 @@ impl NodeInner {
                 let sockets = self.sockets();
                 let ports = addresses.iter().filter(|address| is_punchable(address));
                 ports.filter_map(Address::socket).for_each(|port| sockets.punch(port));
+                peer.nat.dial_notice.start(Instant::now());
                 send(self, from, Step::Ready, &own);
             }
-            Step::Ready => {
+            Step::Ready if peer.nat.ready.finish(Instant::now()) => {
                 self.dial_through_hole(peer, addresses, Duration::ZERO);
                 send(self, from, Step::Dialling, &own);
             }
-            Step::Dialling => self.dial_through_hole(peer, addresses, HEAD_START),
-            Step::Unspecified => {}
+            Step::Dialling if peer.nat.dial_notice.finish(Instant::now()) => {
+                self.dial_through_hole(peer, addresses, HEAD_START);
+            }
+            Step::Ready | Step::Dialling | Step::Unspecified => {}
         }
     }
 
@@ -178,7 +207,8 @@ impl NodeInner {
             if node.direct_link(peer.id()).is_some() {
                 return;
             }
-            let Dialled { session, failed } = node.dial_unless_connected(addresses, Some(peer.id())).await;
+            let Dialled { session, failed } =
+                node.dial_unless_connected(addresses, peer.id(), Some(peer.id())).await;
             match session {
                 Some(greeted) => node.adopt_session(greeted).await,
                 None => {
@@ -189,5 +219,46 @@ impl NodeInner {
                 }
             }
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Authority, Identity, MemoryNetwork, Node};
+
+    #[tokio::test(start_paused = true)]
+    async fn only_signed_steps_in_their_order_are_obeyed() {
+        let (network, authority) = (MemoryNetwork::new(1), Authority::ephemeral("home").unwrap());
+        let start = async |name| {
+            let identity = Identity::issued_by(&authority);
+            Node::builder(name)
+                .identity(identity)
+                .memory(&network)
+                .seed(Address::memory("a"))
+                .start()
+                .await
+                .unwrap()
+        };
+        let nodes = [start("a").await, start("b").await, start("c").await];
+        let [node, sender, other] = nodes.each_ref().map(Node::inner);
+        while node.snapshot().nodes().len() < 3 {
+            sleep(PUNCH_DELAY).await;
+        }
+        let peer = node.peer(sender.id());
+        let message = |step| signed(sender, node.id(), step, &[]);
+        let dials_after = |messages: &[Rendezvous]| {
+            messages.iter().for_each(|message| node.handle_rendezvous(other.id(), message.clone()));
+            peer.nat.dialling.try_lock().is_err()
+        };
+        assert!(!dials_after(&[message(Step::Ready), message(Step::Dialling)]), "nobody has asked");
+        for invalid in [
+            Rendezvous { signature: Vec::new(), ..message(Step::Ask) },
+            Rendezvous { addresses: vec!["memory://c".to_owned()], ..message(Step::Ask) },
+            Rendezvous { from: sender.id().as_bytes().to_vec(), ..signed(other, node.id(), Step::Ask, &[]) },
+        ] {
+            assert!(!dials_after(&[invalid, message(Step::Dialling)]));
+        }
+        assert!(dials_after(&[Rendezvous { hops: 1, ..message(Step::Ask) }, message(Step::Dialling)]));
     }
 }
