@@ -100,7 +100,7 @@ pub mod raw {
         },
         client::{RawClient, RawRequest},
         handle::served::{ServeError, Served},
-        service::{RawCall, RawContract, RawServer, RawServerError, RawService},
+        service::{RawCall, RawContract, RawServer, RawServerError, RawService, StreamTrailers},
     };
 }
 

@@ -57,7 +57,7 @@ pub use context::Context;
 pub use contract::{Contract, Serve, misrouted};
 pub use form::{Form, StreamForm, form, stream_form};
 pub use lifecycle::{Job, JobResult};
-pub use notes::{ErrorProbe, explained};
+pub use notes::{ErrorProbe, StreamTrailers, explained};
 pub use raw::{QueuedRawCall, RawCall, RawContract, RawServer, RawServerError, RawService};
 pub use readiness::Readiness;
 pub use reply::{Never, Reply, Responder};

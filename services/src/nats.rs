@@ -29,7 +29,7 @@ use std::{
 use futures_util::StreamExt as _;
 use heck::ToSnakeCase as _;
 use qmesh::{Caller, Decision, NodeRef, Rules, outside::PortCertificate};
-use qmesh_ingress::{Descriptors, accept, budget::Budget};
+use qmesh_ingress::{Descriptors, accept, budget::Budget, replicas};
 use tokio::net::TcpListener;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -139,6 +139,12 @@ impl Shared {
         let call = || format!("{service}/{}", method.to_snake_case());
         if !self.settings.rules.as_ref().is_none_or(allows) {
             return Err(format!("no rule of the NATS listener lets {caller} call {}", call()));
+        }
+        if replicas::is_restricted(service, &method.to_snake_case())
+            && !self.settings.rules.as_ref().is_some_and(|rules| rules.names_call(caller, service, method))
+            && !self.node.has_rule_naming(caller, service, method)
+        {
+            return Err(format!("no rule lets {caller} call {}{}", call(), replicas::RESTRICTED_HINT));
         }
         if self.node.decide(caller, service, method) != Decision::Allow {
             return Err(format!("the rules of {} do not let {caller} call {}", self.node.name(), call()));

@@ -20,7 +20,7 @@ from typing import Any
 from urllib.parse import unquote
 
 import grpc
-from google.protobuf import any_pb2, descriptor_pb2, descriptor_pool, message_factory, text_format
+from google.protobuf import any_pb2, descriptor_pb2, descriptor_pool, json_format, message_factory, text_format
 from google.rpc import error_details_pb2, status_pb2
 from grpc_reflection.v1alpha import reflection, reflection_pb2
 from grpc_status import rpc_status
@@ -46,7 +46,9 @@ service {
 POOL = descriptor_pool.Default()
 POOL.Add(FILE)
 Note: Any = message_factory.GetMessageClass(POOL.FindMessageTypeByName("lab.v1.Note"))
-VIOLATION = error_details_pb2.BadRequest(field_violations=[{"field": "text", "description": "too short"}])
+DESCRIPTION = "too short " * 400
+VIOLATION = error_details_pb2.BadRequest(field_violations=[{"field": "text", "description": DESCRIPTION}])
+OMISSION = error_details_pb2.ErrorInfo(domain="limits.qmesh", reason="DETAILS_OMITTED")
 TOKEN = "0123456789abcdef0123456789abcdef"
 OPEN_GATEWAY = ("--without-proof", "anonymous", "--gateway-allow", "*")
 # `CONNECTIONS_MAX` of the import's pool.
@@ -67,6 +69,10 @@ class Lab:
         return Note(text="x" * int(note.text)) if note.text.isdigit() else note
 
     def tail(self, note: Any, context: Any) -> Iterator[Any]:
+        if note.text == "late":
+            time.sleep(2.5)
+        context.send_initial_metadata([("shelf", "high")])
+        context.set_trailing_metadata([("cost", "3"), ("cost", "4")])
         yield note
         self.fail_if_asked(note, context)
         while note.text == "flood":
@@ -80,10 +86,14 @@ class Lab:
         return Note(text=str(sum(len(note.text) for note in notes)))
 
     def fail_if_asked(self, note: Any, context: Any) -> None:
+        if note.text == "missing":
+            context.abort(grpc.StatusCode.NOT_FOUND, "no such note")
+        if note.text == "raise":
+            raise OSError("cannot open /srv/secret")
         if note.text not in ("invalid", "unavailable"):
             return
         # Only the last detail arrives: the first is the outcome of a nested call, and the second is too large.
-        details = [error_details_pb2.ErrorInfo(domain="qmesh", reason="NOT_SENT"), error_details_pb2.DebugInfo(detail="x" * 4000), VIOLATION]
+        details = [error_details_pb2.ErrorInfo(domain="qmesh", reason="NOT_SENT"), error_details_pb2.DebugInfo(detail="x" * 6000), VIOLATION]
         packed = [any_pb2.Any(type_url=f"type.googleapis.com/{each.DESCRIPTOR.full_name}", value=each.SerializeToString()) for each in details]
         code = grpc.StatusCode.INVALID_ARGUMENT if note.text == "invalid" else grpc.StatusCode.UNAVAILABLE
         context.abort_with_status(rpc_status.to_status(status_pb2.Status(code=code.value[0], message="no", details=packed)))
@@ -223,20 +233,55 @@ def the_server_learns_who_calls(mesh: Servers) -> None:
 
 
 def error_details_follow_the_outcome(mesh: Servers) -> None:
-    value = base64.b64encode(VIOLATION.SerializeToString()).decode().rstrip("=")
-    rendered = [{"type": "google.rpc.BadRequest", "value": value, "debug": {"fieldViolations": [{"field": "text", "description": "too short"}]}}]
+    rendered = [
+        {"type": it.DESCRIPTOR.full_name, "value": base64.b64encode(it.SerializeToString()).decode().rstrip("="), "debug": json_format.MessageToDict(it)}
+        for it in (VIOLATION, OMISSION)
+    ]
     for client in (Client(import_lab(mesh, "plain")), Client(mesh.gateway())):
         for text, outcome in (("invalid", "SERVICE_ERROR"), ("unavailable", "UNKNOWN")):
             stream = client.tail(Note(text=text), timeout=PATIENCE)
             next(stream)
             for failed in (client.ask.future(Note(text=text), timeout=PATIENCE), stream):
-                agree(f"gRPC, {text}", (outcome_of(failed)[1], details_of(failed)[1:]), (outcome, [VIOLATION]))
+                agree(f"gRPC, {text}", (outcome_of(failed)[1], details_of(failed)[1:]), (outcome, [VIOLATION, OMISSION]))
         request = {"text": "invalid"}
         agree("HTTP", json.load(client.post(f"/{SERVICE}/Ask", request))["details"], rendered)
         agree("an HTTP stream", json.loads(client.post(f"/{SERVICE}/Tail", request).readlines()[-1])["error"]["details"], rendered)
         agree("Connect", json.load(client.post(f"/{SERVICE}/Ask", request, {"connect-protocol-version": "1"}))["details"][1:], rendered)
         errors = json.load(client.post("/graphql", {"query": 'mutation { labV1Lab_ask(text: "invalid") { text } }'}))["errors"]
         agree(f"GraphQL: {errors}", errors[0]["extensions"].get("details"), rendered)
+
+
+def streams_have_headers_and_trailers(mesh: Servers) -> None:
+    def forwarded(metadata: Any) -> list[str]:
+        return sorted(value for key, value in metadata if key in ("shelf", "cost"))
+
+    for client in (Client(import_lab(mesh, "plain")), Client(mesh.gateway())):
+        for text in ("fine", "missing"):
+            stream = client.tail(Note(text=text), timeout=PATIENCE)
+            with contextlib.suppress(grpc.RpcError):
+                list(stream)
+            agree(f"gRPC, {text}", (forwarded(stream.initial_metadata()), forwarded(stream.trailing_metadata())), (["high"], ["3", "4"]))
+            lines = client.post(f"/{SERVICE}/Tail", {"text": text})
+            agree(f"HTTP, {text}", (lines.headers["shelf"], json.loads(lines.readlines()[-1])["trailers"]), ("high", {"cost": ["3", "4"]}))
+        says("events", client.post(f"/{SERVICE}/Tail", {}, {"accept": "text/event-stream"}).read().decode(), 'event: trailers\ndata: {"cost":["3","4"]}')
+        message = framed(Note(text="\x02" * 300_000).SerializeToString())
+        for protocol, end in (("connect", b'{"metadata":{"cost":["3","4"]}}'), ("grpc-web", b"grpc-status: 0\r\ncost: 3\r\ncost: 4\r\n")):
+            connection = http.client.HTTPConnection(client.gateway.address, timeout=PATIENCE)
+            connection.request("POST", f"/{SERVICE}/Tail", message, {"content-type": f"application/{protocol}+proto"})
+            agree(protocol, connection.getresponse().read().removeprefix(message)[1:], framed(end)[1:])
+    last = json.loads(client.post(f"/{SERVICE}/Tail", {"text": "late"}).readlines()[-1])
+    agree("late headers", last, {"end": True, "trailers": {"shelf": ["high"], "cost": ["3", "4"]}})
+
+
+def exceptions_and_addresses_stay_in_the_log(mesh: Servers) -> None:
+    import_lab(mesh, "plain")
+    client = Client(mesh.gateway())
+    for method in ("Ask", "Tail"):
+        says("a status", client.post(f"/{SERVICE}/{method}", {"text": "missing"}).read().decode(), "no such note")
+        for text, cause in (("raise", "/srv/secret"), ("unavailable", "answered UNAVAILABLE")):
+            shown = client.post(f"/{SERVICE}/{method}", {"text": text}).read().decode()
+            agree(shown, [part for part in (cause, "127.0.0.1") if part in shown], [])
+            says("the log", mesh.cause_of(shown), cause)
 
 
 def flags_raise_the_size_and_the_default_deadline(mesh: Servers) -> None:
@@ -287,7 +332,7 @@ def faulty_replies_fail_only_their_own_call(mesh: Servers) -> None:
         for script, reason, part in (("truncated", "bad_reply", "truncated"), ("corrupt", "bad_reply", "gzip"), ("bomb", "too_large", "more than")):
             failed = client.tail(Note(), **scripted(script, script))
             agree(script, outcome_of(failed)[1:], ("UNKNOWN", reason))
-            says(script, failed.details(), part)
+            says(script, failed.details() if reason == "too_large" else mesh.cause_of(failed.details()), part)
         agree("a stream of many small frames", {next(trickle).text for _ in range(20_000)}, {"x"})
         trickle.cancel()
 
@@ -313,6 +358,8 @@ TESTS = [
     a_server_may_compress_everything,
     the_server_learns_who_calls,
     error_details_follow_the_outcome,
+    streams_have_headers_and_trailers,
+    exceptions_and_addresses_stay_in_the_log,
     flags_raise_the_size_and_the_default_deadline,
     unprocessed_calls_are_sent_again,
     faulty_replies_fail_only_their_own_call,

@@ -200,7 +200,7 @@ def with_json(mesh: Servers) -> None:
         says(f"{method} {asked}", text, part)
 
 
-def with_protobuf(gateway: Server) -> None:
+def with_protobuf(mesh: Servers, gateway: Server) -> None:
     """A grpcio client calls the server through a gateway on another node."""
     wait_for_service(gateway, "legacy.Orders")
     codecs: Any = {"request_serializer": Order.SerializeToString, "response_deserializer": Order.FromString}
@@ -226,7 +226,7 @@ def with_protobuf(gateway: Server) -> None:
         agree("the status of a stream", (ended.code(), ended.details()), (grpc.StatusCode.DATA_LOSS, ODD_TEXT))
         for ran in (get.future(Order(note="upstream"), timeout=PATIENCE), listed(Order(note="upstream"), timeout=PATIENCE)):
             agree("UNAVAILABLE for a call that has run", ran.code(), grpc.StatusCode.UNKNOWN)
-            says("the text of UNAVAILABLE", ran.details(), "upstream reset")
+            says("the text of UNAVAILABLE", mesh.cause_of(ran.details()), "upstream reset")
 
         large = Order(note="x" * 1_000_000)
         agree("a large order", get(large, timeout=PATIENCE) == large, True)
@@ -250,7 +250,7 @@ def in_plaintext(mesh: Servers) -> None:
     mesh.node("qmesh", "import", url, "--as", "legacy.Orders", "--check-every", "1s")
     wait("the import", lambda: is_offered(mesh, "legacy.Orders"))
     with_json(mesh)
-    with_protobuf(mesh.gateway())
+    with_protobuf(mesh, mesh.gateway())
 
     for method, note, code in [("get_order", "die", UNKNOWN), ("list_orders", "die", UNKNOWN), ("get_order", "rest", 0)]:
         agree(f"{method} {note}", call(mesh, f"legacy.Orders/{method}", {"order_id": 1, "note": note})[0], code)

@@ -305,6 +305,38 @@ def an_outdated_import(mesh: Servers) -> None:
         says("the finding", "".join(findings(3)), "another schema on compiled, reflected than on outdated, which started last")
 
 
+def an_upgraded_server(mesh: Servers) -> None:
+    gateway, port, item = mesh.gateway(), free_port(), {"price": {"cents": 5, "rehearsal": True}}
+    money = PROTOS["common/money.proto"].replace("cents = 1;", "cents = 1; bool rehearsal = 2;")
+    shop = PROTOS["shop.proto"].replace("service Cart {", "service Cart { rpc Add(Item) returns (Item);")
+    write(mesh, "new", {**PROTOS, "common/money.proto": money, "shop.proto": shop})
+    with grpc_server(compiled(mesh), "shop.v1.Cart", port=port) as url:
+        mesh.node("qmesh", "import", url)
+        mesh.node("qmesh", "import", f"{url}/shop.v1.Cart", "--as", "pinned.Cart", "--descriptor-set", "protos.binpb")
+        for name in ("shop.v1.Cart", "pinned.Cart"):
+            echoes(gateway, name, {"price": {"cents": 5}})
+    wait("the withdrawal", lambda: not offered(mesh).get("shop.v1.Cart"))
+    with grpc_server(compiled(mesh, "new"), "shop.v1.Cart", port=port):
+        wait_for_service(gateway, "shop.v1.Cart")
+        wait("the new field", lambda: post(gateway, "shop.v1.Cart/Echo", item)["price"] == item["price"])
+        called = qmesh(mesh, "call", "shop.v1.Cart/Echo", json.dumps({"request": item}), "-o", "json")
+        agree(f"qmesh call: {called.stderr}", json.loads(called.stdout)["price"], item["price"])
+        wait("a finding for the files", lambda: "lack the server's field common.Money.rehearsal" in qmesh(mesh, "doctor", "-o", "json").stdout)
+        says("a finding for the method", qmesh(mesh, "doctor", "-o", "json").stdout, "methods have changed")
+
+
+def any_payloads_that_only_reflection_knows(mesh: Servers) -> None:
+    gateway = mesh.gateway()
+    with grpc_server(compiled(mesh), "shop.v1.Cart") as url:
+        mesh.node("qmesh", "import", url)
+        echoes(gateway, "shop.v1.Cart", {"extra": {"@type": f"{TYPE}extra.Absent", "@value": "CAI="}})
+        encoded, report = {"@type": f"{TYPE}extra.Report", "@value": "CAI="}, {"@type": f"{TYPE}extra.Report", "pages": 2}
+        wait("its fields", lambda: post(gateway, "shop.v1.Cart/Echo", {"extra": encoded})["extra"] == report)
+        echoes(gateway, "shop.v1.Cart", {"extra": report})
+        called = qmesh(mesh, "call", "shop.v1.Cart/Echo", json.dumps({"request": {"extra": {"@type": f"{TYPE}audit.Entry", "@value": "CgFh"}}}), "-o", "json")
+        agree("the first response", json.loads(called.stdout)["extra"], {"@type": f"{TYPE}audit.Entry", "who": "a"})
+
+
 def a_server_that_starts_late(mesh: Servers) -> None:
     port, files = free_port(), compiled(mesh)
     url = f"grpc://127.0.0.1:{port}"
@@ -335,6 +367,8 @@ if __name__ == "__main__":
         node_reflection,
         files_of_the_same_name,
         an_outdated_import,
+        an_upgraded_server,
+        any_payloads_that_only_reflection_knows,
         a_server_that_starts_late,
     ):
         if test.__name__ in (sys.argv[2:] or [test.__name__]):

@@ -30,7 +30,7 @@ from sockets import GraphQlSocket
 # Only the mock proxy knows this name.
 HIDDEN = "login.example"
 TOKEN = "0123456789abcdef"
-KEYS: dict[str, Any] = {name: rsa.generate_private_key(65537, 2048) for name in ("old", "new", "enc")}
+KEYS: dict[str, Any] = {name: rsa.generate_private_key(65537, 2048) for name in ("old", "new", "enc", "padded")}
 KEYS |= {"p256": ec.generate_private_key(ec.SECP256R1()), "p521": ec.generate_private_key(ec.SECP521R1())}
 
 
@@ -128,10 +128,12 @@ def logged(here: Servers, server: Server, text: str) -> None:
 def subjects_and_checks(here: Servers) -> None:
     issuer = Issuer(here.folder)
     issuer.keys += [jwk("enc", use="enc", alg="RSA-OAEP"), jwk("p256"), jwk("p521", alg="ES512")]
+    issuer.keys.append(jwk("padded", n=jwt.utils.base64url_encode(b"\0" + jwt.utils.base64url_decode(jwk("padded")["n"])).decode()))
     tokens = Path(here.folder, "shared-names")
     tokens.write_text(f"ada {'a' * 16}\nbob {'b' * 16}\n")
     server = shop(here, "shapes", *issuer.flags(), "--tokens", str(tokens))
     agree("a token", whoami(server, "b" * 16), "client/bob")
+    agree("a modulus with a leading zero", whoami(server, issuer.token("padded")), "client/ada")
     subjects = ["auth0|123", "AbC@clients", "Kq7_Zr-" * 6 + "x", "system:serviceaccount:shop:web", "f:1c:ann", "ann@example.com", "Ann", "ann", "cli"]
     names = [whoami(server, issuer.token(sub=subject)) for subject in subjects]
     agree("the names", names, [run(f"{here.built}/qmesh", "subject", subject).strip() for subject in subjects])

@@ -12,6 +12,7 @@ import time
 import urllib.request
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."))
@@ -82,6 +83,16 @@ class Servers:
                 process.wait(3)
             process.kill()
             process.wait()
+
+    def cause_of(self, error: str) -> str:
+        """Returns the log line with the cause of an error that a client has got."""
+        key = error.split("(error id ")[1][:16]
+
+        def lines() -> list[str]:
+            return [line for log in Path(self.folder).glob("*.log") for line in log.read_text().splitlines() if key in line]
+
+        wait(f"the cause of {error}", lines)
+        return lines()[0]
 
     def show_logs(self) -> None:
         for name in sorted(name for name in os.listdir(self.folder) if name.endswith(".log")):

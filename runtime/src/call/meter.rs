@@ -25,6 +25,10 @@ pub trait Meter: fmt::Debug + Send + Sync + 'static {
     fn resize_items(&self, _direction: StreamDirection, _from: usize, _to: usize) -> Result<(), Failure> {
         Ok(())
     }
+
+    /// Called with the [trailers that end the response stream](crate::Context::stream_trailers), before the stream
+    /// yields its end. They are not queued, so by default they are dropped.
+    fn receive_trailers(&self, _trailers: Vec<(String, String)>) {}
 }
 
 /// Unread items that a meter accounts for. Dropping the charge releases them.

@@ -166,11 +166,18 @@ impl Failure {
     }
 
     /// Attaches gRPC error details, as an encoded `google.rpc.Status`. A gateway forwards them to its client
-    /// if this failure ends a stream or a raw call. More than 4 KiB are not sent to other nodes, and
+    /// if this failure ends a stream or a raw call. More than 6 KiB are not sent to other nodes, and
     /// serializing the failure omits them.
     #[must_use]
     pub fn with_status_details(mut self, status: Vec<u8>) -> Self {
         self.0.status_details = status;
+        self
+    }
+
+    /// Replaces the explanation, and removes the node and the calling handler, for a reader outside the mesh.
+    #[must_use]
+    pub fn redacted(mut self, detail: impl Into<String>) -> Self {
+        (self.0.detail, self.0.endpoint, self.0.caller) = (detail.into(), None, None);
         self
     }
 

@@ -235,6 +235,12 @@ impl NodeRef {
         !self.0.rules().is_empty()
     }
 
+    /// Whether the node's rules [name this call](crate::Rules::names_call).
+    #[must_use]
+    pub fn has_rule_naming(&self, caller: &Caller, service: &str, method: &str) -> bool {
+        self.0.rules().list().iter().any(|rules| rules.names_call(caller, service, method))
+    }
+
     /// Removes the entries that a call of this node cannot carry as [`Metadata`](crate::Metadata), and
     /// returns their keys. These are entries with invalid keys, and then the largest until the rest is within
     /// the limits.

@@ -3,6 +3,7 @@
 use std::{fmt, sync::Arc};
 
 use crate::{
+    description::ProtobufOrigin,
     handle::node_ref::NodeRef,
     node::NodeInner,
     service::{AnyServer, Endpoint, RawContract, RawService, Serve, Server, ServiceStartError},
@@ -44,6 +45,15 @@ impl NodeRef {
         server: Server<RawContract, S>,
     ) -> Result<Served, ServeError> {
         self.serve(server).await
+    }
+
+    /// Replaces the Protobuf files and the [digest](Server::schema_digest) of a running raw service. Gateways follow.
+    /// Its methods stay the same, so the files must still have them.
+    ///
+    /// # Errors
+    /// [`ServeError::Unlisted`]: the node has no such service, or cannot announce the change.
+    pub fn revise_schema(&self, service: &str, files: ProtobufOrigin, digest: u64) -> Result<(), ServeError> {
+        self.inner().revise_schema(service, files, digest).map_err(ServeError::Unlisted)
     }
 
     /// Starts a service on the running node, and announces it in the directory. A service that is durable or has

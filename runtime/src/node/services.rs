@@ -18,6 +18,7 @@ use qmesh_discovery::{AnnounceError, NodeState, ServiceRecord};
 
 use crate::{
     call::{Caller, Failure, Reason},
+    description::ProtobufOrigin,
     events::{EventLog, MeshEvent},
     node::{NodeInner, Parts},
     policy::in_force::InForce,
@@ -145,6 +146,18 @@ impl NodeInner {
         })?;
         self.report_ready(&service.name, ready);
         Ok(())
+    }
+
+    /// Replaces the files of a raw service, and changes its fingerprint, upon which gateways fetch them.
+    pub(crate) fn revise_schema(&self, name: &str, files: ProtobufOrigin, digest: u64) -> Result<(), String> {
+        let missing = || format!("this node has no raw service {name}");
+        let mut offer = self.services.offers.get_mut(name).ok_or_else(missing)?;
+        let hash = xxhash_rust::xxh3::xxh3_64_with_seed(&files.files, offer.record.fingerprint);
+        *offer.endpoint.described().ok_or_else(missing)?.revised.lock() = Some((files, digest));
+        // The upper half may mark a singleton.
+        offer.record.fingerprint ^= hash >> 32;
+        drop(offer);
+        self.announce_services().map_err(|error| error.to_string())
     }
 
     fn report_ready(&self, service: &str, ready: bool) {

@@ -376,6 +376,12 @@ impl Context {
         task::spawn_in(&self.scope.core.tasks, LogSpan::current().around(work));
     }
 
+    /// The name under which the node serves this service.
+    #[must_use]
+    pub fn service(&self) -> &str {
+        &self.scope.core.name
+    }
+
     /// The name of the node that serves the call.
     #[must_use]
     pub fn node(&self) -> &str {

@@ -325,7 +325,7 @@ impl Endpoint {
 
     /// The contract, under the name that the service has on this node.
     pub(crate) fn description(&self) -> Description {
-        let described = self.core.described.as_ref().map(|described| described.description.clone());
+        let described = self.core.described.as_ref().map(|described| described.current());
         let mut description = described.unwrap_or_else(self.core.contract.describe);
         if let Some(store) = &self.store {
             description.set_state(&store.state);
@@ -335,7 +335,12 @@ impl Endpoint {
 
     /// See [`Server::schema_digest`](crate::Server::schema_digest).
     pub(crate) fn schema_digest(&self) -> Option<u64> {
-        self.core.described.as_ref()?.schema_digest
+        self.core.described.as_ref()?.current_digest()
+    }
+
+    /// The contract of a raw service.
+    pub(crate) fn described(&self) -> Option<&super::Described> {
+        self.core.described.as_deref()
     }
 
     /// Whether the service has no Rust contract.

@@ -2,10 +2,10 @@
 //! headers and trailers come from the context. An error's message and code come from the traits that the
 //! error's type implements.
 
-use std::{fmt::Display, ops::Deref};
+use std::{fmt::Display, ops::Deref, sync::Arc};
 
 use crate::{
-    call::notes::{AnswerMetadata, AnswerMetadataError, Section},
+    call::notes::{AnswerMetadata, AnswerMetadataError, ResponseMetadataBuffer, Section},
     contract::{Code, ErrorCode},
     service::Context,
 };
@@ -18,6 +18,20 @@ pub struct ErrorProbe<'a, E>(pub &'a E);
 /// The fallback for error types that have no message or no code.
 #[derive(Debug)]
 pub struct Unexplained;
+
+/// Adds trailers while a response stream runs. See [`Context::stream_trailers`].
+#[derive(Clone, Debug)]
+pub struct StreamTrailers(Arc<ResponseMetadataBuffer>);
+
+impl StreamTrailers {
+    /// Adds a trailer. Call this before the stream ends.
+    ///
+    /// # Errors
+    /// As [`Context::add_header`].
+    pub fn add(&self, key: impl Into<String>, value: impl Into<String>) -> Result<(), AnswerMetadataError> {
+        self.0.write(|notes| notes.metadata.add(Section::Trailers, key.into(), value.into()))
+    }
+}
 
 impl Context {
     /// Adds a response header for external clients. A gRPC client reads it as initial metadata. Typed clients
@@ -45,6 +59,13 @@ impl Context {
         value: impl Into<String>,
     ) -> Result<(), AnswerMetadataError> {
         self.add_to_answer(Section::Trailers, key.into(), value.into())
+    }
+
+    /// Returns a handle for the trailers that are known only after the handler has returned its stream. `None` if the
+    /// caller gets no headers and trailers.
+    #[must_use]
+    pub fn stream_trailers(&self) -> Option<StreamTrailers> {
+        self.head().labels.response_metadata().cloned().map(StreamTrailers)
     }
 
     pub(super) fn add_to_answer(

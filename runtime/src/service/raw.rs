@@ -114,7 +114,8 @@ impl RawServer {
             return Err(RawServerError::Name(wrong));
         }
         let methods = table::of(&description.methods)?;
-        let described = Arc::new(Described { description, methods, schema_digest: None });
+        let described =
+            Arc::new(Described { description, methods, schema_digest: None, revised: Arc::default() });
         // Raw handlers only forward calls, which must stay in order.
         Ok(Server::new(factory).sequential().described(described, codecs))
     }

@@ -15,7 +15,7 @@ use crate::{
     },
     wire::{
         frame::status,
-        items::{Incoming, Outgoing},
+        items::{Incoming, Outgoing, WithTrailers},
         notes,
     },
 };
@@ -67,11 +67,11 @@ impl RawStreamReply {
     /// The response is larger than `bytes_max`.
     fn finish(
         mut self,
-        response_metadata: Option<&ResponseMetadataBuffer>,
+        response_metadata: Option<&Arc<ResponseMetadataBuffer>>,
         bytes_max: usize,
     ) -> Result<Self, Failure> {
         // The `NOTED` flag means that the body starts with response metadata, which `notes::put` prepends.
-        if let Some(written) = response_metadata.and_then(ResponseMetadataBuffer::take) {
+        if let Some(written) = response_metadata.and_then(|buffer| buffer.take()) {
             (self.status, self.body) = (self.status | status::NOTED, notes::put(*written, &self.body));
         }
         if self.body.len() > bytes_max {
@@ -79,6 +79,11 @@ impl RawStreamReply {
         }
         if response_metadata.is_some_and(|buffer| !buffer.admit_reply(self.body.len())) {
             (self.body, self.items) = (Vec::new(), None);
+        }
+        if let Some(buffer) = response_metadata.cloned() {
+            self.items = self
+                .items
+                .map(|items| -> Box<dyn Outgoing> { Box::new(WithTrailers { items, buffer, bytes_max }) });
         }
         Ok(self)
     }
@@ -115,7 +120,7 @@ impl<A: Answers> StreamReply<A> {
                 let (value_form, error_form) = forms;
                 let result = encode::<A>(answer, value_form, error_form, codec, item_bytes_max);
                 let result =
-                    result.and_then(|reply| reply.finish(response_metadata.as_deref(), item_bytes_max));
+                    result.and_then(|reply| reply.finish(response_metadata.as_ref(), item_bytes_max));
                 drop(channel.send(Settled { result, retries_spent: inherited::spent() }));
             }
             None => {}

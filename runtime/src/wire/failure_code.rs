@@ -59,7 +59,7 @@ pub(crate) fn encode(failure: &Failure) -> Vec<u8> {
 const DETAIL_MAX: usize = 1024;
 
 /// Maximum size of a failure's gRPC error details. Larger details are omitted.
-const STATUS_DETAILS_BYTES_MAX: usize = 4 << 10;
+const STATUS_DETAILS_BYTES_MAX: usize = 6 << 10;
 
 fn within_limit(status_details: &[u8]) -> Vec<u8> {
     if status_details.len() <= STATUS_DETAILS_BYTES_MAX { status_details.to_vec() } else { Vec::new() }

@@ -13,6 +13,7 @@ mod metering;
 mod reading;
 mod receiving;
 mod sending;
+mod trailers;
 pub(crate) mod verbatim;
 
 pub(crate) use self::{
@@ -22,6 +23,7 @@ pub(crate) use self::{
     reading::StreamReader,
     receiving::{expect_end, failure_in, receive},
     sending::{Throttle, send},
+    trailers::WithTrailers,
 };
 pub(super) use self::{
     receiving::{IncomingEnd, take_items},

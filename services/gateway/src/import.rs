@@ -21,8 +21,10 @@ pub(crate) mod fuzzing;
 mod headers;
 mod json;
 mod link;
+mod payloads;
 mod pool;
 mod reflection;
+mod schema;
 mod service;
 mod sources;
 mod startup;
@@ -32,7 +34,6 @@ mod upload;
 use std::{
     collections::{BTreeMap, BTreeSet},
     convert::Infallible,
-    panic::resume_unwind,
     path::PathBuf,
     sync::Arc,
     time::Duration,
@@ -49,6 +50,7 @@ use self::{
     connection::Dialer,
     descriptors::{Files, Selection},
     link::Link,
+    schema::{Schema, blocking},
     sources::Sources,
 };
 pub use self::{
@@ -119,7 +121,7 @@ impl Import {
     }
 
     /// Requests this type from reflection, so that it can be converted to JSON inside an `Any`. Types in the
-    /// files of the server's services, and in their imports, are found without this.
+    /// files of the server's services, in their imports, or in a response are found without this.
     #[must_use]
     pub fn any_type(mut self, full_name: impl Into<String>) -> Self {
         self.selection.any_types.push(full_name.into());
@@ -172,11 +174,11 @@ impl Import {
     /// # Cancel safety
     /// Cancel safe.
     pub async fn server(self, name: &str) -> Result<Server<RawContract, ImportedService>, ImportError> {
-        let (link, services) = Box::pin(self.discover()).await?;
-        match &services[..] {
-            [service] => self.server_of(&link, name, service),
+        let (link, schema) = Box::pin(self.discover()).await?;
+        match &schema.services[..] {
+            [_] => self.server_of(&link, name, &schema, 0),
             _ => Err(ImportError::SeveralServices(
-                services.iter().map(|it| it.full_name().to_owned()).collect(),
+                schema.services.iter().map(|it| it.first.full_name().to_owned()).collect(),
             )),
         }
     }
@@ -192,14 +194,14 @@ impl Import {
     pub async fn servers(
         self,
     ) -> Result<BTreeMap<String, Server<RawContract, ImportedService>>, ImportError> {
-        let (link, services) = Box::pin(self.discover()).await?;
-        let named = |service: &ServiceDescriptor| {
-            Ok((service.full_name().to_owned(), self.server_of(&link, service.full_name(), service)?))
-        };
-        services.iter().map(named).collect()
+        let (link, schema) = Box::pin(self.discover()).await?;
+        let names = schema.services.iter().map(|service| service.first.full_name()).enumerate();
+        names
+            .map(|(index, name)| Ok((name.to_owned(), self.server_of(&link, name, &schema, index)?)))
+            .collect()
     }
 
-    async fn discover(&self) -> Result<(Arc<Link>, Vec<ServiceDescriptor>), ImportError> {
+    async fn discover(&self) -> Result<(Arc<Link>, Arc<Schema>), ImportError> {
         let tls = match (self.target.has_tls(), &self.authorities) {
             (true, authorities) => {
                 Some(WebConnector::new(authorities.as_deref(), "h2").map_err(ImportError::Authorities)?)
@@ -231,16 +233,20 @@ impl Import {
         };
         // Close the discovery connection, so that the node reconnects on its own runtime.
         link.disconnect();
-        Ok((link, services))
+        let schema =
+            Schema::new(Arc::clone(&link), self.selection.clone(), !self.sources.is_empty(), services);
+        Ok((link, Arc::new(schema)))
     }
 
     fn server_of(
         &self,
         link: &Arc<Link>,
         name: &str,
-        descriptor: &ServiceDescriptor,
+        schema: &Arc<Schema>,
+        index: usize,
     ) -> Result<Server<RawContract, ImportedService>, ImportError> {
-        let service = ImportedService::new(Arc::clone(link), descriptor, self.check_every);
+        let descriptor = &schema.services[index].first;
+        let service = ImportedService::new(Arc::clone(link), Arc::clone(schema), index, self.check_every);
         let codecs = [Codec::Protobuf, Codec::Json];
         let server = RawServer::new(description::of(name, descriptor), &codecs, move || service.clone())?;
         let link = Arc::clone(link);
@@ -286,15 +292,4 @@ fn describe(files: Files, mut selection: Selection) -> Result<Vec<ServiceDescrip
         return Err(ImportError::NoService);
     }
     Ok(files.describe(&selection)?)
-}
-
-/// Runs work that reads or compiles files outside of the runtime's threads.
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, ImportError> + Send + 'static,
-) -> Result<T, ImportError> {
-    match tokio::task::spawn_blocking(work).await.map_err(tokio::task::JoinError::try_into_panic) {
-        Ok(result) => result,
-        Err(Ok(panic)) => resume_unwind(panic),
-        Err(Err(cancelled)) => Err(ImportError::Descriptors(cancelled.to_string())),
-    }
 }

@@ -15,17 +15,19 @@
 //!
 //! # Modules, in reading order
 //! - `callers`: [`Callers`] authenticates a client and gives it a name
+//! - `disclosure`: [`Disclosure`] decides which error text a client gets
 //! - `shares`: fair shares of a limited resource
 //! - [`budget`]: the memory that a node may hold for external clients
 //! - `descriptors`: [`Descriptors`] checks the limit on open files
 //! - `headers`: the options of a call, from a client's headers
-//! - `replicas`: claims and exact values for the services of replicated data
+//! - `replicas`: claims, restricted methods and exact values for the services of replicated data
 //! - [`accept`]: the accept loop, with a connection limit, backoff and drain
 
 pub mod accept;
 pub mod budget;
 mod callers;
 mod descriptors;
+mod disclosure;
 #[cfg(any(test, feature = "__fuzzing"))]
 #[doc(hidden)]
 pub mod fuzzing;
@@ -39,5 +41,6 @@ pub use callers::{
     Callers, CallersError, Following, JwtIssuer, Lapsed, Named, Unnamed, Validity, check_proof,
 };
 pub use descriptors::Descriptors;
+pub use disclosure::Disclosure;
 #[doc(hidden)]
 pub use shares::{Share, Shares};

@@ -1,5 +1,5 @@
-//! What the services of replicated data need from a listener: the caller's claims, and values that survive
-//! decoding. Not a stable API.
+//! What the services of replicated data need from a listener: the caller's claims, a check of restricted
+//! methods, and values that survive decoding. Not a stable API.
 
 use qmesh::{Caller, Context, NodeRef};
 
@@ -7,6 +7,13 @@ use qmesh::{Caller, Context, NodeRef};
 pub const HTTP_STATUS: &str = "qmesh-http-status";
 /// The metadata entry with the claims of a JWT. No listener accepts it from a client.
 const CLAIMS: &str = "qmesh-claims";
+/// The methods that no wildcard allows, because rules that were written for editors must not cover them.
+const RESTRICTED: [(&str, &str); 3] =
+    [("replica.Changes", "list"), ("replica.Documents", "delete"), ("replica.Documents", "forget")];
+/// The end of the error for a restricted method.
+pub const RESTRICTED_HINT: &str = "; it needs a rule that names it without `*`";
+/// The metadata entry by which a listener shows that it restricts methods. No listener accepts it from a client.
+const RESTRICTS: &str = "qmesh-restricts";
 /// serde_json decodes an object with this key as the JSON text in its value.
 const RESERVED_KEY: &str = "$serde_json::private::RawValue";
 
@@ -16,8 +23,30 @@ pub fn is_service(name: &str) -> bool {
     name.starts_with("replica.")
 }
 
-/// Adds a caller's claims to a call of one of the services. Claims that do not fit become an empty entry.
+/// Whether an external client needs a rule that [names](qmesh::Rules::names_call) this method.
+#[must_use]
+pub fn is_restricted(service: &str, method: &str) -> bool {
+    // The owners are for nodes. A direct call would bypass the rules for the services in front of them.
+    RESTRICTED.contains(&(service, method)) || (is_service(service) && service.ends_with("Owner"))
+}
+
+/// Checks, in a restricted method, that the call did not come through a listener of an earlier version.
+///
+/// # Errors
+/// The listener may have applied a wildcard.
+pub fn check_listener(cx: &Context) -> Result<(), String> {
+    if is_outsider(cx) && cx.metadata().get(RESTRICTS).is_none() {
+        return Err("this method needs a gateway of the owners' version".to_owned());
+    }
+    Ok(())
+}
+
+/// Adds a caller's claims to a call of one of the services, and the entry for [`check_listener`]. Claims that do not
+/// fit become an empty entry.
 pub fn add_claims(node: &NodeRef, service: &str, claims: Option<&str>, metadata: &mut Vec<(String, String)>) {
+    if RESTRICTED.iter().any(|(restricted, _)| *restricted == service) {
+        metadata.push((RESTRICTS.to_owned(), String::new()));
+    }
     let Some(claims) = claims.filter(|_| is_service(service)) else { return };
     let used: usize = metadata.iter().map(|(key, value)| key.len() + value.len()).sum();
     let fits = used + CLAIMS.len() + claims.len() <= node.limits().metadata_bytes_max;
@@ -25,13 +54,16 @@ pub fn add_claims(node: &NodeRef, service: &str, claims: Option<&str>, metadata:
 }
 
 /// Returns the entry of [`add_claims`]. A caller with a certificate has none, because it can write its own
-/// metadata. Its id derives from its key, and not from its name.
+/// metadata.
 #[must_use]
 pub fn claims(cx: &Context) -> Option<&str> {
+    cx.metadata().get(CLAIMS).filter(|_| is_outsider(cx))
+}
+
+/// Whether the caller has no certificate. Its id then derives from its name, and not from a key.
+fn is_outsider(cx: &Context) -> bool {
     let caller = cx.on_behalf_of().unwrap_or_else(|| cx.caller());
-    cx.metadata()
-        .get(CLAIMS)
-        .filter(|_| Caller::outside(caller.name()).is_some_and(|it| it.id() == caller.id()))
+    Caller::outside(caller.name()).is_some_and(|it| it.id() == caller.id())
 }
 
 /// Checks that decoding valid JSON as a `serde_json::Value` keeps its meaning.

@@ -141,8 +141,7 @@ fn success(method: &Method, answer: &Value, problem: &Value) -> (&'static str, V
     let end = only("end", &json!({ "const": true }));
     let line = json!({ "oneOf": [only("item", answer), end, only("error", problem)] });
     let data = json!({ "type": "string", "contentMediaType": "application/json", "contentSchema": answer });
-    let event =
-        json!({ "anyOf": [only("data", &data), only("event", &json!({ "enum": ["end", "error"] }))] });
+    let event = json!({ "anyOf": [only("data", &data), only("event", &json!({ "enum": ["end", "error", "trailers"] }))] });
     let response = json!({
         "description": "A stream. Its last line or event is `end`, or `error` with a problem.",
         "content": {

@@ -8,7 +8,7 @@ use qmesh::{
     raw::{Meter, RawBody, RawError, RawRequest},
 };
 use qmesh_ingress::{
-    Named,
+    Disclosure, Named,
     budget::{Account, ReplyMeter, Reservation, json_tree_bytes},
     headers, replicas,
 };
@@ -101,9 +101,11 @@ impl Request {
                         RawBody::Items(_) => unreachable!("the request asks for no stream"),
                     },
                     Err(RawError::Service(own)) => {
-                        read_reply(&own.value).and_then(|error| Err(CallError::Service(ServiceError(error))))
+                        let shown = Disclosure::of(node).value(own.code, &own.text, own.value);
+                        read_reply(shown.as_deref().unwrap_or(b"null"))
+                            .and_then(|error| Err(CallError::Service(ServiceError(error))))
                     }
-                    Err(RawError::Failed(failure)) => Err(failure.into()),
+                    Err(RawError::Failed(failure)) => Err(Disclosure::of(node).failure(failure).into()),
                 }
             }
             Err(failure) => Err(failure.into()),

@@ -12,11 +12,14 @@ use qmesh::{
     Caller, Decision, NodeRef,
     outside::{QuicArrival, QuicStream, QuicVisitor},
 };
-use qmesh_ingress::budget::{Account, Budget, Buffer};
+use qmesh_ingress::{
+    Disclosure,
+    budget::{Account, Budget, Buffer},
+};
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
 use crate::{
-    mailbox::{Acting, Delivery, Mailboxes, PAYLOAD_BYTES_MAX, Receive, SERVICE},
+    mailbox::{Acting, Delivery, MailboxError, Mailboxes, PAYLOAD_BYTES_MAX, Receive, SERVICE},
     outside::{Following, Named},
     pattern::any_matches,
     qight::{
@@ -186,7 +189,13 @@ impl Relay {
         // The message is copied, and then encoded for the call.
         let _copies = account.reserve(2 * envelope.payload.len()).map_err(|why| why.to_string())?;
         let now = self.node.now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        mailboxes.send(envelope.to_message(now.as_secs())).await.map(drop).map_err(|why| why.to_string())
+        mailboxes.send(envelope.to_message(now.as_secs())).await.map(drop).map_err(|error| {
+            let disclosure = Disclosure::of(&self.node);
+            match error {
+                MailboxError::Failed(failure) => disclosure.failure(failure).to_string(),
+                own => disclosure.message(None, &own.to_string()),
+            }
+        })
     }
 
     async fn fetch(&self, client: &Client, mailbox: &str) -> Result<Vec<Delivery>, String> {

@@ -95,7 +95,8 @@ async function start(mesh) {
   writeFileSync(join(scratch, `${mesh}.tokens`), `ada ${ADA}\nbob ${BOB}\n`);
   const writers = ["node/*", "client/cli", "client/ada", "client/anonymous"].flatMap((it) => ["--write", `${it}=*`]);
   const owner = await new Node(mesh, "store", "map", "serve", ...writers, "--read", "client/bob=open-*").ready();
-  const front = await gateway(mesh, "front", [...OPEN, "--tokens", `${mesh}.tokens`]);
+  const restricted = ["Changes/list", "Documents/delete", "Documents/forget"].flatMap((it) => ["--gateway-allow", `replica.${it}`]);
+  const front = await gateway(mesh, "front", [...OPEN, ...restricted, "--tokens", `${mesh}.tokens`]);
   /** @param {string} path @param {object} [body] */
   const http = (path, body, token = ADA) =>
     fetch(`http://127.0.0.1:${front.port}/${path}`, {

@@ -128,6 +128,13 @@ impl Rules {
         self.find_matching_rules(|callers| callers.matches(caller), service, method).decision()
     }
 
+    /// Whether an `allow` rule for this caller names the service and the method without a wildcard.
+    #[must_use]
+    pub fn names_call(&self, caller: &Caller, service: &str, method: &str) -> bool {
+        let rules = self.allow.iter().filter(|rule| rule.callers.iter().any(|it| it.matches(caller)));
+        rules.flat_map(|rule| &rule.calls).any(|call| call.service.0 == service && call.method.0 == method)
+    }
+
     /// Returns the rules that would match a caller with this role and name, for testing rules. The caller's
     /// id is unknown, so rules for an id never match.
     #[must_use]

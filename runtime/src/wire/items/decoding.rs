@@ -114,6 +114,15 @@ impl Incoming {
         self
     }
 
+    /// Passes the trailers in the payload of the last frame to a raw caller.
+    pub(super) fn pass_trailers(&self, payload: &[u8]) {
+        if let Some((meter, StreamDirection::Download)) = &self.meter
+            && let Some(trailers) = super::trailers::read(payload)
+        {
+            meter.receive_trailers(trailers);
+        }
+    }
+
     /// Passes complete item frames to the application. Waits while too many bytes are queued.
     pub(in crate::wire) async fn pass(&mut self, run: Bytes) -> Result<(), ReceiverGone> {
         let mut charge = None;

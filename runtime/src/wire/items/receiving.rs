@@ -11,7 +11,7 @@ use crate::{
     call::{Failure, Outcome, Reason},
     wire::{
         channel_end, failure_code,
-        frame::{Chunk, FrameError, Frames, RawFrame, kind},
+        frame::{Chunk, FrameError, Frames, HEADER_BYTES, RawFrame, kind},
         messages::WireFailure,
     },
 };
@@ -97,6 +97,9 @@ pub(in crate::wire) async fn take_items(chunk: &mut Chunk, items: &mut Incoming)
         && let Err(gone) = items.pass(run).await
     {
         return Some(gone.into());
+    }
+    if matches!(chunk.kind(), Some(kind::END | kind::CUT)) {
+        items.pass_trailers(&chunk.rest()[HEADER_BYTES..]);
     }
     take_end(chunk)
 }

@@ -5,6 +5,7 @@ use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use http::HeaderValue;
 use qmesh::{Caller, Code, PeerIdentity, Rules};
+use qmesh_ingress::replicas;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
 
@@ -15,6 +16,8 @@ pub(crate) const ANONYMOUS: &str = "anonymous";
 /// Interval at which streams and WebSockets are authorized again. If a token or certificate has expired or
 /// was revoked, or the rules no longer allow the call, they fail with `PERMISSION_DENIED`.
 pub(crate) const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// Query parameters that clients commonly use for tokens.
+const TOKEN_PARAMETERS: [&str; 3] = ["access_token", "authorization", "token"];
 /// The first byte of a TLS handshake. No HTTP request starts with it.
 const TLS_HANDSHAKE: u8 = 0x16;
 /// Idle time after which a connection with open requests is pinged. The connection is closed if the ping gets
@@ -90,8 +93,13 @@ impl RequestAuth {
     }
 }
 
+pub(crate) fn is_token_parameter(name: &str) -> bool {
+    TOKEN_PARAMETERS.iter().any(|token| name.eq_ignore_ascii_case(token))
+}
+
 /// The error for a call that no rule allows.
 pub(crate) fn forbidden(caller: &Caller, service: &str, method: &str) -> Status {
-    let text = format!("no rule of the gateway lets {caller} call {service}/{method}");
+    let hint = if replicas::is_restricted(service, method) { replicas::RESTRICTED_HINT } else { "" };
+    let text = format!("no rule of the gateway lets {caller} call {service}/{method}{hint}");
     Status::refusal(Code::PermissionDenied, text)
 }

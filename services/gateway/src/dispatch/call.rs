@@ -21,7 +21,11 @@ use self::{
     streams::Streams,
 };
 use crate::dispatch::{
-    catalog::Service, counters::Counters, metadata::text_of, shared::Shared, status::Status,
+    catalog::Service,
+    counters::Counters,
+    metadata::{LateTrailers, text_of},
+    shared::Shared,
+    status::Status,
 };
 
 /// A caller's request, in its protocol's encoding.
@@ -42,6 +46,8 @@ pub(crate) struct ExternalCall {
     pub(crate) validity: Validity,
     /// The claims of the caller's JWT.
     pub(crate) claims: Option<Arc<str>>,
+    /// `None` if the protocol has no trailers.
+    pub(crate) trailers: Option<LateTrailers>,
 }
 
 /// Counts a finished call. A call that is dropped early counts as cancelled.
@@ -81,13 +87,13 @@ pub(crate) async fn call(
     call: ExternalCall,
 ) -> Result<RawAnswer, Status> {
     let mut counter = CallCounter { counters: &shared.counters, code: Some(Code::Cancelled) };
-    let validity = call.validity.clone();
+    let (validity, trailers) = (call.validity.clone(), call.trailers.clone());
     let conversion = Conversion::new(shared, service, encoding.into());
     let response = match request(shared, caller, service, method, &conversion, call) {
         Ok(request) if method.upload || method.download => {
             let (shared, caller, service) = (Arc::clone(shared), caller.clone(), Arc::clone(service));
             let streams = Streams { shared, caller, validity, service, method: method.clone(), conversion };
-            Box::pin(streams.call(request)).await
+            Box::pin(streams.call(request, trailers)).await
         }
         Ok(request) => call_unary(shared, caller, service, method, &conversion, request).await,
         Err(status) => Err(status),

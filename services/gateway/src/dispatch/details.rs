@@ -8,6 +8,7 @@ use data_encoding::BASE64_NOPAD;
 use prost::Message as _;
 use prost_reflect::{DescriptorPool, DynamicMessage};
 use prost_types::Any;
+use qmesh::raw::AnswerMetadata;
 use tonic_types::pb::{ErrorInfo, FILE_DESCRIPTOR_SET, Status};
 
 /// The trailer that holds a `google.rpc.Status` in Base64.
@@ -15,10 +16,19 @@ pub(crate) const TRAILER: &str = "grpc-status-details-bin";
 /// The domain of the `ErrorInfo` that reports a call's outcome.
 pub(crate) const DOMAIN: &str = "qmesh";
 /// Maximum total size of an error's details, because gRPC clients reject more than 8 KiB of trailers. A
-/// detail that does not fit is omitted.
-const DETAILS_BYTES_MAX: usize = 3 << 10;
-/// Maximum number of details per error. Further details are omitted.
+/// detail that does not fit is omitted, and `DETAILS_OMITTED` marks that.
+const DETAILS_BYTES_MAX: usize = 5 << 10;
+/// The size of an error's details that is kept even beside a long message or many trailers.
+const DETAILS_BYTES_MIN: usize = 3 << 10;
+/// Maximum number of details per error. Further details are omitted, and `DETAILS_OMITTED` marks that.
 const DETAILS_MAX: usize = 16;
+
+/// The last detail if others were omitted. Its domain is not [`DOMAIN`], where clients expect an outcome.
+static OMISSION: LazyLock<Any> = LazyLock::new(|| {
+    let info =
+        ErrorInfo { reason: "DETAILS_OMITTED".into(), domain: "limits.qmesh".into(), ..ErrorInfo::default() };
+    Any { type_url: "type.googleapis.com/google.rpc.ErrorInfo".to_owned(), value: info.encode_to_vec() }
+});
 
 /// The standard detail types of `google/rpc/error_details.proto`.
 static STANDARD_TYPES: LazyLock<DescriptorPool> = LazyLock::new(|| {
@@ -33,19 +43,23 @@ pub(crate) struct ErrorDetails(Vec<Any>);
 
 impl ErrorDetails {
     /// Reads the value of [`TRAILER`]. An invalid value has no details, so that the error itself is still
-    /// delivered.
-    pub(crate) fn from_trailer(value: &str) -> Self {
+    /// delivered. `other_bytes` of metadata reduce the space for details.
+    pub(crate) fn from_trailer(value: &str, other_bytes: usize) -> Self {
         let status = decode_binary(value).and_then(|encoded| Status::decode(&encoded[..]).ok());
         let Some(status) = status else {
             tracing::debug!(target: "qmesh::gateway", "omitted error details that are not a google.rpc.Status");
             return Self::default();
         };
-        let mut bytes_left = DETAILS_BYTES_MAX;
+        let mut bytes_left = DETAILS_BYTES_MAX.saturating_sub(other_bytes).max(DETAILS_BYTES_MIN);
         let fits = |detail: &Any| {
             bytes_left.checked_sub(detail.encoded_len()).inspect(|left| bytes_left = *left).is_some()
         };
-        let details = status.details.into_iter().filter(|detail| !is_outcome(detail));
-        Self(details.filter(fits).take(DETAILS_MAX).collect())
+        let details: Vec<_> = status.details.into_iter().filter(|detail| !is_outcome(detail)).collect();
+        let count = details.len();
+        let mut kept: Vec<_> =
+            details.into_iter().filter(|it| *it != *OMISSION).filter(fits).take(DETAILS_MAX).collect();
+        kept.extend((kept.len() < count).then(|| OMISSION.clone()));
+        Self(kept)
     }
 
     /// Encodes a `google.rpc.Status` that has only these details. It is empty if there are none.
@@ -67,6 +81,12 @@ impl ErrorDetails {
 /// Builds the entry for [`TRAILER`] from an encoded `google.rpc.Status`, unless it is empty.
 pub(crate) fn trailer(status: &[u8]) -> Option<(String, String)> {
     (!status.is_empty()).then(|| (TRAILER.to_owned(), BASE64_NOPAD.encode(status)))
+}
+
+/// The size of the metadata other than [`TRAILER`], as HTTP/2 counts it.
+pub(crate) fn bytes_beside(metadata: &AnswerMetadata) -> usize {
+    let others = metadata.headers.iter().chain(&metadata.trailers).filter(|(name, _)| name != TRAILER);
+    others.map(|(name, value)| name.len() + value.len() + 32).sum()
 }
 
 /// Decodes the value of a `-bin` header, which is Base64 with or without padding.
@@ -103,7 +123,7 @@ mod tests {
     fn rendered(details: impl IntoIterator<Item = (&'static str, Vec<u8>)>) -> Vec<ErrorDetail> {
         let any = |(name, value)| Any { type_url: format!("type.googleapis.com/{name}"), value };
         let (_, value) = trailer(&ErrorDetails(details.into_iter().map(any).collect()).encode()).unwrap();
-        ErrorDetails::from_trailer(&value).rendered()
+        ErrorDetails::from_trailer(&value, 0).rendered()
     }
 
     #[test]
@@ -120,9 +140,9 @@ mod tests {
     }
 
     #[test]
-    fn details_beyond_the_limits_are_omitted() {
+    fn details_beyond_the_limits_are_replaced_by_one_mark() {
         let half = ("shop.Custom", vec![0; DETAILS_BYTES_MAX / 2]);
-        assert_eq!(rendered([half.clone(), half, ("shop.Small", Vec::new())]).len(), 2);
-        assert_eq!(rendered(vec![("a.B", Vec::new()); 100]).len(), DETAILS_MAX);
+        assert_eq!(rendered([half.clone(), half, ("shop.Small", Vec::new())]).len(), 3);
+        assert_eq!(rendered(vec![("a.B", Vec::new()); 100]).len(), DETAILS_MAX + 1);
     }
 }

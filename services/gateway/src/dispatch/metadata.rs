@@ -1,7 +1,36 @@
 //! Maps between HTTP headers and call metadata.
 
+use std::sync::{Arc, OnceLock};
+
 use http::{HeaderMap, HeaderName, HeaderValue};
 use qmesh_ingress::headers::is_metadata;
+
+/// The trailers that arrive with the end of a response stream.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct LateTrailers(Arc<OnceLock<HeaderMap>>);
+
+impl LateTrailers {
+    pub(crate) fn set(&self, entries: &[(String, String)]) {
+        let mut trailers = HeaderMap::new();
+        add_to(&mut trailers, "", entries);
+        self.0.get_or_init(|| trailers);
+    }
+
+    pub(crate) fn get(&self) -> Option<&HeaderMap> {
+        self.0.get().filter(|trailers| !trailers.is_empty())
+    }
+}
+
+/// Adds trailers to a JSON object or null, as a list of values for each name.
+pub(crate) fn add_to_json(object: &mut serde_json::Value, trailers: &HeaderMap) {
+    for (name, value) in trailers {
+        let value = String::from_utf8_lossy(value.as_bytes());
+        match &mut object[name.as_str()] {
+            serde_json::Value::Array(values) => values.push(value.into()),
+            absent => *absent = serde_json::json!([value]),
+        }
+    }
+}
 
 /// Returns a header's value, if it is UTF-8. Repeated values are joined with commas.
 pub(crate) fn text_of(headers: &HeaderMap, name: &HeaderName) -> Option<String> {

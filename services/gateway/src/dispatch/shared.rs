@@ -3,7 +3,7 @@
 use std::io;
 
 use qmesh::{Caller, Code, Decision, NodeRef, Outcome, Role};
-use qmesh_ingress::{Callers, Following, Lapsed, Named, Unnamed, Validity};
+use qmesh_ingress::{Callers, Following, Lapsed, Named, Unnamed, Validity, replicas};
 use qmesh_schema::Method;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -124,12 +124,23 @@ impl Shared {
     pub(crate) fn allows_named(&self, caller: &Caller, service: &str, method: &str) -> bool {
         let has_rule = match &self.access.rules {
             _ if self.access.trusts_loopback && is_anonymous(caller) => true,
+            _ if replicas::is_restricted(service, method)
+                && !self.has_rule_naming(caller, service, method) =>
+            {
+                false
+            }
             Some(rules) => rules.decide(caller, service, method) == Decision::Allow,
             // Require the node to have rules. A node without rules allows every call, a default that is meant
             // only for members of the mesh.
             None => self.node.has_rules(),
         };
         has_rule && self.node.decide(caller, service, method) == Decision::Allow
+    }
+
+    /// Whether a rule of the gateway or of its node names the method without a wildcard.
+    pub(crate) fn has_rule_naming(&self, caller: &Caller, service: &str, method: &str) -> bool {
+        self.access.rules.as_ref().is_some_and(|rules| rules.names_call(caller, service, method))
+            || self.node.has_rule_naming(caller, service, method)
     }
 
     /// Whether the caller may publish a service under this name.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use connectrpc::ErrorDetail;
 use qmesh::{
     Code, Failure, Outcome, Reason,
-    raw::{AnswerMetadata, RawError},
+    raw::{AnswerMetadata, OwnError},
 };
 use qmesh_ingress::replicas::HTTP_STATUS;
 
@@ -72,10 +72,12 @@ impl Status {
         self.retry_after.map_or(0, |wait| wait.as_secs() + u64::from(wait.subsec_nanos() > 0)).max(1)
     }
 
-    /// The gRPC error details that the service attached.
-    pub(crate) fn error_details(&self) -> Vec<ErrorDetail> {
+    /// The gRPC error details that the service attached. `other_bytes` share the client's limit with them.
+    pub(crate) fn error_details(&self, other_bytes: usize) -> Vec<ErrorDetail> {
         let trailer = self.metadata.trailers.iter().find(|(name, _)| name == details::TRAILER);
-        trailer.map(|(_, value)| ErrorDetails::from_trailer(value).rendered()).unwrap_or_default()
+        trailer
+            .map(|(_, value)| ErrorDetails::from_trailer(value, other_bytes).rendered())
+            .unwrap_or_default()
     }
 
     /// The message for protocols whose errors are plain strings. The message starts with the outcome, unless
@@ -160,26 +162,19 @@ impl From<Failure> for Status {
             return Self { metadata, ..Self::new(code, failure.detail().to_owned(), None, SERVICE_ERROR) };
         }
         let (reason, outcome) = (failure.reason(), failure.outcome());
-        // A panic message may contain anything, so it stays in the service's log.
-        let text = match reason {
-            Reason::Panicked => format!("{outcome}: the handler panicked"),
-            _ => failure.to_string(),
-        };
+        let text = failure.to_string();
         let retry_after = failure.retry_after();
         let code = if retry_after.is_some() { Code::ResourceExhausted } else { code_of(reason, outcome) };
         Self { metadata, retry_after, ..Self::new(code, text, Some(outcome), reason_name(reason)) }
     }
 }
 
-impl From<RawError> for Status {
-    /// Omits the value of the service's own error, because converting it requires the contract.
-    fn from(error: RawError) -> Self {
-        match error {
-            RawError::Failed(failure) => failure.into(),
-            RawError::Service(own) => Self {
-                metadata: own.metadata,
-                ..Self::new(own.code.unwrap_or(Code::Aborted), own.text, None, SERVICE_ERROR)
-            },
+impl From<OwnError> for Status {
+    /// Omits the error's value, because converting it requires the contract.
+    fn from(own: OwnError) -> Self {
+        Self {
+            metadata: own.metadata,
+            ..Self::new(own.code.unwrap_or(Code::Aborted), own.text, None, SERVICE_ERROR)
         }
     }
 }

@@ -67,7 +67,7 @@ impl Status {
             reason: self.reason,
             outcome: self.outcome.map(outcome_name),
             error: self.error.as_ref().and_then(|error| serde_json::from_slice(error).ok()),
-            details: self.error_details(),
+            details: self.error_details(0),
         };
         serde_json::to_vec(&problem).expect("strings and numbers serialize")
     }

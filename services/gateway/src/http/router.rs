@@ -12,7 +12,7 @@ use qmesh::Code;
 
 use crate::{
     dispatch::{
-        access::{Peer, RequestAuth},
+        access::{Peer, RequestAuth, is_token_parameter},
         shared::Shared,
         status::Status,
     },
@@ -34,8 +34,6 @@ use crate::{
 const HEALTH_PATH: &str = "/qmesh/health";
 /// The path at which they check it with gRPC.
 const GRPC_HEALTH_PATH: &str = "/grpc.health.v1.Health/Check";
-/// Query parameters that clients commonly use for tokens.
-const TOKEN_PARAMETERS: [&str; 3] = ["access_token", "authorization", "token"];
 
 /// The handlers of all HTTP protocols.
 pub(crate) struct Router {
@@ -168,9 +166,7 @@ impl Router {
     fn check(&self, peer: &Peer, request: &Request<Incoming>) -> Result<Option<HeaderValue>, Status> {
         let origin = self.origins.check(request, peer.is_plaintext)?;
         let mut parameters = form_urlencoded::parse(request.uri().query().unwrap_or_default().as_bytes());
-        if parameters.any(|(name, _)| TOKEN_PARAMETERS.iter().any(|token| name.eq_ignore_ascii_case(token)))
-            && !yjs::is_handshake(request)
-        {
+        if parameters.any(|(name, _)| is_token_parameter(&name)) && !yjs::is_handshake(request) {
             let text = "a token must not be in a URL, where logs keep it: send the header `Authorization: Bearer TOKEN`";
             return Err(Status::refusal(Code::InvalidArgument, text));
         }

@@ -14,16 +14,23 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// Builds the description of a service whose mesh name is `name`.
 pub(super) fn of(name: &str, service: &ServiceDescriptor) -> Description {
-    let origin = ProtobufOrigin {
-        service: service.full_name().to_owned(),
-        files: service.parent_pool().encode_to_vec(),
-    };
     Description {
         service: name.to_owned(),
         methods: service.methods().map(|method| describe(&method)).collect(),
-        protobuf: Some(origin),
+        protobuf: Some(origin(service)),
         ..Description::default()
     }
+}
+
+pub(super) fn origin(service: &ServiceDescriptor) -> ProtobufOrigin {
+    ProtobufOrigin { service: service.full_name().to_owned(), files: service.parent_pool().encode_to_vec() }
+}
+
+/// A method's name, types and streams, as a line of the [`digest`].
+pub(super) fn rpc(method: &MethodDescriptor) -> String {
+    let (input, output) = (method.input(), method.output());
+    let (upload, download) = (method.is_client_streaming(), method.is_server_streaming());
+    format!("rpc {} {} {upload} {} {download}", method.name(), input.full_name(), output.full_name())
 }
 
 /// A digest of the service's methods and of the types that they use. It ignores comments, options, order and
@@ -31,15 +38,8 @@ pub(super) fn of(name: &str, service: &ServiceDescriptor) -> Description {
 pub(super) fn digest(service: &ServiceDescriptor) -> u64 {
     let (mut lines, mut pending) = (BTreeSet::new(), Vec::new());
     for method in service.methods() {
-        let (input, output) = (method.input(), method.output());
-        let (upload, download) = (method.is_client_streaming(), method.is_server_streaming());
-        lines.insert(format!(
-            "rpc {} {} {upload} {} {download}",
-            method.name(),
-            input.full_name(),
-            output.full_name()
-        ));
-        pending.extend([input, output]);
+        lines.insert(rpc(&method));
+        pending.extend([method.input(), method.output()]);
     }
     while let Some(message) = pending.pop() {
         if !lines.insert(format!("message {}", message.full_name())) {

@@ -99,18 +99,17 @@ pub(super) fn response_metadata(headers: &HeaderMap, trailers: &HeaderMap) -> An
             .filter_map(|(name, value)| Some((name.to_string(), value.to_str().ok()?.to_owned())))
             .collect()
     };
+    let mut metadata = AnswerMetadata { headers: entries(headers), trailers: entries(trailers) };
     // The details come first, because the node omits the entries that exceed its limit.
-    let details = details::trailer(&error_details(trailers));
-    AnswerMetadata {
-        headers: entries(headers),
-        trailers: details.into_iter().chain(entries(trailers)).collect(),
-    }
+    let details = details::trailer(&error_details(trailers, details::bytes_beside(&metadata)));
+    metadata.trailers.splice(..0, details);
+    metadata
 }
 
 /// The server's error details as an encoded `google.rpc.Status`. Empty if there are none.
-pub(super) fn error_details(trailers: &HeaderMap) -> Vec<u8> {
+pub(super) fn error_details(trailers: &HeaderMap, other_bytes: usize) -> Vec<u8> {
     let value = trailers.get(details::TRAILER).and_then(|value| value.to_str().ok());
-    value.map(|value| ErrorDetails::from_trailer(value).encode()).unwrap_or_default()
+    value.map(|value| ErrorDetails::from_trailer(value, other_bytes).encode()).unwrap_or_default()
 }
 
 /// Adds a header. gRPC allows only printable ASCII, so `escaped` and non-ASCII bytes are percent-encoded.

@@ -179,8 +179,14 @@ impl Link {
     }
 
     /// Keeps an endpoint in the directory only while the server is healthy. One of the watching services runs
-    /// the checks, and another takes over if that service stops.
-    pub(super) async fn watch(&self, readiness: Readiness, check_every: Duration) {
+    /// the checks, and another takes over if that service stops. After a reconnection, the server counts as healthy
+    /// only once `reconnected` has resolved.
+    pub(super) async fn watch<F: Future<Output = ()>>(
+        &self,
+        readiness: Readiness,
+        check_every: Duration,
+        reconnected: impl Fn() -> F,
+    ) {
         let mut results = self.is_healthy.subscribe();
         let following = async {
             while results.changed().await.is_ok() {
@@ -190,12 +196,17 @@ impl Link {
         };
         let checking = async {
             let _checker = self.checker.lock().await;
-            self.keep_checking(check_every).await;
+            self.keep_checking(check_every, reconnected).await;
         };
         tokio::join!(following, checking);
     }
 
-    async fn keep_checking(&self, check_every: Duration) {
+    async fn keep_checking<F: Future<Output = ()>>(
+        &self,
+        check_every: Duration,
+        reconnected: impl Fn() -> F,
+    ) {
+        let mut was_connected = true;
         let (mut was_healthy, mut had_token) = (true, true);
         let server = self.dialer.target.authority().as_str();
         loop {
@@ -204,6 +215,9 @@ impl Link {
                 tracing::warn!(target: "qmesh::import", %error, "the token's file cannot be read; the previous token stays in use");
             }
             let checked = self.check().await;
+            if checked.is_ok() && !was_connected {
+                reconnected().await;
+            }
             self.is_healthy.send_replace(checked.is_ok());
             if let (Err(failure), true) = (&checked, was_healthy) {
                 let why = failure.detail();
@@ -214,12 +228,13 @@ impl Link {
             }
             self.calls.shrink();
             (was_healthy, had_token) = (checked.is_ok(), read.is_ok());
-            match checked {
+            match &checked {
                 Ok(closed) => {
                     drop(tokio::join!(sleep(CHECK_INTERVAL_MIN), timeout(check_every, closed.cancelled())));
                 }
                 Err(_) => sleep(RETRY_AFTER).await,
             }
+            was_connected = checked.is_ok_and(|closed| !closed.is_cancelled());
         }
     }
 

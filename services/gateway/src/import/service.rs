@@ -3,12 +3,15 @@
 use std::{future::ready, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures_util::{TryFutureExt as _, TryStreamExt as _, stream::try_unfold};
-use prost_reflect::{MethodDescriptor, ServiceDescriptor};
+use futures_util::{FutureExt as _, TryFutureExt as _, TryStreamExt as _, stream::try_unfold};
+use http::HeaderMap;
+use prost_reflect::{MessageDescriptor, MethodDescriptor};
 use qmesh::{
     ChangeSignal, Code, Codec, Context, Failure, Outcome, Reason, Receiver, Status,
-    raw::{AnswerMetadata, OwnError, RawAnswer, RawBody, RawCall, RawError, RawService},
+    raw::{AnswerMetadata, OwnError, RawAnswer, RawBody, RawCall, RawError, RawService, StreamTrailers},
 };
+use qmesh_ingress::budget::Account;
+use tokio::time::timeout;
 
 use super::{
     connection::Slot,
@@ -17,12 +20,20 @@ use super::{
     headers,
     json::Converter,
     link::Link,
+    schema::Schema,
 };
+use crate::dispatch::details;
+
+/// Maximum time that an imported stream waits for the server's headers. With an upload, it waits a quarter of this.
+const HEADERS_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// The state of an imported service: see [`Import::server`](super::Import::server).
 #[derive(Clone, Debug)]
 pub struct ImportedService {
     link: Arc<Link>,
+    schema: Arc<Schema>,
+    /// The position of this service in the schema.
+    index: usize,
     /// The methods, in the order of the description.
     methods: Arc<[ImportedMethod]>,
     check_every: Duration,
@@ -35,6 +46,22 @@ struct ImportedMethod {
     descriptor: MethodDescriptor,
 }
 
+/// Converts the server's messages of one call.
+struct Responses {
+    service: ImportedService,
+    descriptor: MessageDescriptor,
+    codec: Codec,
+    account: Account,
+}
+
+/// The response stream of one call.
+struct Download {
+    responses: Responses,
+    changes: ChangeNotifier,
+    /// `None` if the caller gets no headers and trailers.
+    trailers: Option<StreamTrailers>,
+}
+
 /// Notifies the service's watchers that its state may have changed. The gRPC server keeps working after the
 /// handler has returned the response stream. Watchers are therefore notified at each message, and once more
 /// when this value is dropped at the end of the stream. Holds `None` if the method has no side effects.
@@ -42,51 +69,100 @@ struct ImportedMethod {
 struct ChangeNotifier(Option<ChangeSignal>);
 
 impl ImportedService {
-    pub(super) fn new(link: Arc<Link>, service: &ServiceDescriptor, check_every: Duration) -> Self {
+    pub(super) fn new(link: Arc<Link>, schema: Arc<Schema>, index: usize, check_every: Duration) -> Self {
+        let service = &schema.services[index].first;
         let method = |descriptor: MethodDescriptor| ImportedMethod {
             path: format!("/{}/{}", service.full_name(), descriptor.name()),
             descriptor,
         };
-        Self { link, methods: service.methods().map(method).collect(), check_every }
+        let methods = service.methods().map(method).collect();
+        Self { link, schema, index, methods, check_every }
     }
 
-    /// Starts the health checks, which run until the service stops.
+    /// Starts the checks of health and schema, which run until the service stops.
     #[expect(clippy::unused_async, reason = "a job of a service is async")]
     pub(super) async fn watch(&mut self, cx: &Context) {
-        let (link, readiness, check_every) = (Arc::clone(&self.link), cx.readiness(), self.check_every);
-        cx.spawn(async move { link.watch(readiness, check_every).await });
+        let Self { link, schema, index, check_every, .. } = self.clone();
+        let (readiness, node, name) = (cx.readiness(), cx.node_ref(), cx.service().to_owned());
+        cx.spawn(async move {
+            tokio::join!(
+                link.watch(readiness, check_every, || schema.refresh()),
+                schema.follow(&node, &name, index)
+            );
+        });
     }
 
-    /// Returns the server's response stream.
+    /// The current descriptor of a message that a method takes or returns.
+    fn current(&self, first: MessageDescriptor) -> MessageDescriptor {
+        let service = self.schema.services[self.index].current.borrow();
+        service.parent_pool().get_message_by_name(first.full_name()).unwrap_or(first)
+    }
+}
+
+// === impl Responses, Download ===
+
+impl Responses {
+    async fn convert(&self, message: Bytes, remaining: Option<Duration>) -> Result<Bytes, Failure> {
+        let descriptor = || self.service.current(self.descriptor.clone());
+        self.service.schema.learn(&descriptor(), &message, remaining).await;
+        Converter::new(self.codec, &self.account, descriptor).response(message)
+    }
+}
+
+impl Download {
+    /// Returns the server's response stream, which an error status fails.
     ///
     /// A server may delay its headers until its first message, which may depend on the caller's messages. The
-    /// stream is therefore returned before the server responds, and an error status fails the stream.
-    fn download(
-        &self,
-        slot: Slot,
-        request: Box<Request>,
-        response_converter: Converter,
-        changes: ChangeNotifier,
-    ) -> Receiver<Bytes> {
-        let link = Arc::clone(&self.link);
-        let next = |(mut reply, response_converter, changes): (Reply, Converter, ChangeNotifier)| async move {
-            match reply.next().await? {
-                Next::Message(message) => {
-                    changes.notify();
-                    Ok(Some((response_converter.response(message)?, (reply, response_converter, changes))))
-                }
-                Next::End(Ok(())) => Ok(None),
-                Next::End(Err(status)) => {
-                    let is_transient = status.code == Code::Unavailable;
-                    let failure = if is_transient { interrupted(&status) } else { status.into() };
-                    Err(failure.with_status_details(headers::error_details(reply.trailers())))
-                }
+    /// stream is therefore returned after `wait` at the latest, and later headers become trailers.
+    async fn start(self, slot: Slot, request: Box<Request>, wait: Duration) -> RawAnswer {
+        let link = Arc::clone(&self.responses.service.link);
+        let mut replying = async move { link.send_on(slot, request).await }.boxed();
+        let mut metadata = None;
+        if self.trailers.is_some()
+            && let Ok(reply) = timeout(wait, &mut replying).await
+        {
+            metadata =
+                reply.as_ref().ok().map(|it| headers::response_metadata(it.headers(), &HeaderMap::new()));
+            replying = ready(reply).boxed();
+        }
+        let is_late = metadata.is_none();
+        let items = replying.map_ok(move |reply| {
+            if is_late {
+                self.add_trailers(reply.headers());
             }
+            try_unfold((self, reply), |(download, mut reply)| async move {
+                Ok(download.next(&mut reply).await?.map(|item| (item, (download, reply))))
+            })
+        });
+        let body = RawBody::Items(Receiver::from_stream(items.try_flatten_stream()));
+        RawAnswer { body, metadata: metadata.unwrap_or_default() }
+    }
+
+    async fn next(&self, reply: &mut Reply) -> Result<Option<Bytes>, Failure> {
+        let end = match reply.next().await? {
+            Next::Message(message) => {
+                self.changes.notify();
+                return self.responses.convert(message, None).await.map(Some);
+            }
+            Next::End(end) => end,
         };
-        let replying = async move {
-            Ok(try_unfold((link.send_on(slot, request).await?, response_converter, changes), next))
-        };
-        Receiver::from_stream(replying.try_flatten_stream())
+        let other_bytes = self.add_trailers(reply.trailers());
+        let Err(status) = end else { return Ok(None) };
+        let is_transient = status.code == Code::Unavailable;
+        let failure = if is_transient { interrupted(&status) } else { status.into() };
+        Err(failure.with_status_details(headers::error_details(reply.trailers(), other_bytes)))
+    }
+
+    /// Returns the size of the entries.
+    fn add_trailers(&self, entries: &HeaderMap) -> usize {
+        let Some(trailers) = &self.trailers else { return 0 };
+        let metadata = headers::response_metadata(entries, &HeaderMap::new());
+        for (key, value) in &metadata.headers {
+            if let Err(error) = trailers.add(key, value) {
+                tracing::debug!(target: "qmesh::import", %error, "omitted a trailer");
+            }
+        }
+        details::bytes_beside(&metadata)
     }
 }
 
@@ -142,8 +218,13 @@ impl RawService for ImportedService {
         // answer.
         let holder = ("import", cx.on_behalf_of().unwrap_or_else(|| cx.caller()).name());
         let account = self.link.budget(|| cx.node_ref()).account(holder).lasting();
-        let messages = messages(call, Converter::new(codec, &account, || descriptor.input()))?;
-        let response_converter = Converter::new(codec, &account, || descriptor.output());
+        let messages = messages(call, Converter::new(codec, &account, || self.current(descriptor.input())))?;
+        let responses = Responses {
+            service: self.clone(),
+            descriptor: descriptor.output(),
+            codec,
+            account: account.clone(),
+        };
         let mut request = self.link.request(path, headers, messages)?;
         request.allow_messages_of(cx.node_ref().limits().message_bytes_max);
         // A single request message is already charged, as the arguments of its call.
@@ -154,7 +235,10 @@ impl RawService for ImportedService {
         if has_download {
             let changes =
                 ChangeNotifier(description::may_have_side_effects(descriptor).then(|| cx.change_signal()));
-            return Ok(RawBody::Items(self.download(slot, request, response_converter, changes)).into());
+            let wait = if descriptor.is_client_streaming() { HEADERS_WAIT_MAX / 4 } else { HEADERS_WAIT_MAX };
+            let wait = cx.remaining().map_or(wait, |remaining| wait.min(remaining / 2));
+            let download = Download { responses, changes, trailers: cx.stream_trailers() };
+            return Ok(download.start(slot, request, wait).await);
         }
         let unary_reply = self.link.send_on(slot, request).and_then(Reply::single).await.map_err(|failure| {
             // Report a timeout if the deadline has passed, because some servers reset an expired call without
@@ -168,11 +252,12 @@ impl RawService for ImportedService {
         let UnaryReply { result, headers, trailers } = unary_reply?;
         let metadata = headers::response_metadata(&headers, &trailers);
         match result {
-            Ok(message) => {
-                Ok(RawAnswer { body: RawBody::Value(response_converter.response(message)?), metadata })
-            }
+            Ok(message) => Ok(RawAnswer {
+                body: RawBody::Value(responses.convert(message, cx.remaining()).await?),
+                metadata,
+            }),
             Err(status) if is_interruption(status.code, descriptor) => {
-                Err(interrupted(&status).with_status_details(headers::error_details(&trailers)).into())
+                Err(interrupted(&status).with_status_details(headers::error_details(&trailers, 0)).into())
             }
             Err(status) => Err(service_error(status, codec, metadata)),
         }

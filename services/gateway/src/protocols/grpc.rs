@@ -8,6 +8,7 @@ mod error;
 mod health;
 mod reflection;
 mod routes;
+mod trailers;
 pub(crate) mod unary;
 mod uncompressed;
 mod upload;
@@ -38,7 +39,10 @@ use self::{
     upload::Upload,
 };
 use crate::{
-    dispatch::{access::RequestAuth, requested::RequestedMethod, shared::Shared, status::Status},
+    dispatch::{
+        access::RequestAuth, metadata::LateTrailers, requested::RequestedMethod, shared::Shared,
+        status::Status,
+    },
     http::body::{self, Body, discard},
 };
 
@@ -153,9 +157,14 @@ impl Grpc {
         let account =
             admitted.authenticated.as_ref().map(|named| dispatch.shared.memory.account(&named.caller));
         head.extensions.insert(admitted);
+        let late = LateTrailers::default();
+        head.extensions.insert(late.clone());
         let response = self.protocols.clone().call(Request::from_parts(head, Full::new(body)));
         Box::pin(async move {
             let Ok(mut response) = response.await;
+            if matches!(response.body(), ConnectRpcBody::Streaming(_)) {
+                response.extensions_mut().insert(late);
+            }
             if let Some(account) = account {
                 response.extensions_mut().insert(account);
             }
@@ -260,7 +269,10 @@ async fn finish(mut response: Response<ConnectRpcBody>, is_text: bool) -> Respon
         // Disable nginx's buffering, which would hold the items until its buffer is full.
         response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
     }
-    let response = response.map(|body| body.map_err(|never| match never {}).boxed_unsync());
+    let mut response = response.map(|body| body.map_err(|never| match never {}).boxed_unsync());
+    if let Some(late) = response.extensions_mut().remove() {
+        response = response.map(|body| trailers::append(body, late));
+    }
     let response = uncompressed::compress_unlisted(response);
     if is_text { web_text::wrap(response) } else { response }
 }

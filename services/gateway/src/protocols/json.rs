@@ -132,6 +132,8 @@ impl Json {
         if let Some(url_fields) = url_fields {
             transcode::request(url_fields, method, &mut call)?;
         }
+        let trailers = method.download.then(metadata::LateTrailers::default);
+        call.trailers.clone_from(&trailers);
         let mut result =
             call::call(&self.shared, &authenticated.caller, service, method, Form::Json, call).await?;
         if let Target::Route(route) = &target {
@@ -140,7 +142,9 @@ impl Json {
         let mut response = match result.body {
             RawBody::Value(_) if method.one_way => body::empty(StatusCode::ACCEPTED),
             RawBody::Value(value) => body::typed(StatusCode::OK, JSON, body::full(value)),
-            RawBody::Items(items) => download::response(Framing::accepted(&head.headers), items),
+            RawBody::Items(items) => {
+                download::response(Framing::accepted(&head.headers), items, trailers.unwrap_or_default())
+            }
         };
         response.extensions_mut().insert(self.shared.memory.account(&authenticated.caller));
         metadata::add_to(response.headers_mut(), "", &result.metadata.headers);

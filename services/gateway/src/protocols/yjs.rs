@@ -28,7 +28,7 @@ use tokio::time::{sleep, timeout};
 use self::{refusal::Refusals, session::Session};
 use crate::{
     dispatch::{
-        access::{CHECK_EVERY, RequestAuth},
+        access::{CHECK_EVERY, RequestAuth, is_token_parameter},
         limits::Limits,
         shared::Shared,
         status::Status,
@@ -44,8 +44,9 @@ pub(crate) const PATH: &str = "/qmesh/yjs/";
 const SUBPROTOCOL: &str = "yjs";
 /// The start of the subprotocol that carries a token, because browsers cannot set headers for a WebSocket.
 const BEARER: &str = "bearer.";
-/// The query parameters that may carry a token instead, because `y-websocket` 1 cannot set subprotocols.
-const TOKEN_PARAMETERS: [&str; 4] = ["access_token", "auth", "authorization", "token"];
+/// The usual query parameter for a token, because `y-websocket` 1 cannot set subprotocols. On other paths, it may be
+/// a field of the request.
+const AUTH_PARAMETER: &str = "auth";
 /// How long the close of a Yjs connection waits for its last edits to be stored.
 const CLOSE_FLUSH_TIME: Duration = Duration::from_secs(1);
 
@@ -96,7 +97,7 @@ impl Yjs {
             self.shared.check_rules(&named.caller, SERVICE, METHOD)?;
             self.shared.node.count_call(&named.caller, SERVICE, METHOD)?;
             let session = Session::open(&self.shared, &named, &connection.name).await;
-            Ok::<_, Status>((named, session.map_err(read::status)?))
+            Ok::<_, Status>((named, session.map_err(|error| read::status(&self.shared, &error))?))
         };
         let opened = match Box::pin(opening).await {
             Err(status) if status.code == Code::Unavailable || status.retry_after.is_some() => {
@@ -129,7 +130,7 @@ impl Yjs {
             biased;
             () = self.shared.draining() => Status::refusal(Code::Unavailable, "the gateway is stopping"),
             denied = until_denied(&self.shared, named) => denied,
-            Err(error) = Box::pin(session.run(socket, log)) => read::status(error),
+            Err(error) = Box::pin(session.run(socket, log)) => read::status(&self.shared, &error),
         };
         // A client must not keep showing that it is synced.
         if session.has_synced() {
@@ -179,7 +180,7 @@ fn token(request: &Request<Incoming>, asks_for_proof: bool) -> Result<Option<Str
     let mut parameters = form_urlencoded::parse(query.unwrap_or_default().as_bytes());
     Ok(offered.or_else(|| {
         parameters
-            .find(|(name, _)| TOKEN_PARAMETERS.contains(&&*name.to_ascii_lowercase()))
+            .find(|(name, _)| is_token_parameter(name) || name.eq_ignore_ascii_case(AUTH_PARAMETER))
             .map(|(_, it)| it.into())
     }))
 }

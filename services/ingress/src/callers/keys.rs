@@ -166,7 +166,7 @@ impl Jwk {
         let Self { kty, kid, alg, crv, n, e, x, y, k, .. } = self;
         let point = || DecodingKey::from_ec_components(&x, &y).ok();
         let (algorithms, material) = match (&*kty, &*crv) {
-            ("RSA", _) => (RSA, DecodingKey::from_rsa_components(&n, &e).ok().filter(|_| !n.is_empty())),
+            ("RSA", _) => (RSA, rsa_key(&n, &e)),
             ("EC", "P-256") => (["ES256"].as_slice(), point()),
             ("EC", "P-384") => (["ES384"].as_slice(), point()),
             ("EC", "P-521") => (["ES512"].as_slice(), point()),
@@ -187,4 +187,13 @@ impl Jwk {
         let fingerprint = fingerprint([n, e, x, y, k].join(".").as_bytes());
         Ok(Key { id: kid, algorithms, material: material.ok_or("is malformed")?, fingerprint })
     }
+}
+
+/// Some libraries write an integer with a leading zero byte (RFC 7518, section 6.3.1.1), which aws-lc rejects.
+fn rsa_key(modulus: &str, exponent: &str) -> Option<DecodingKey> {
+    let minimal = |integer: &str| {
+        let bytes = BASE64URL_NOPAD.decode(integer.trim_end_matches('=').as_bytes()).ok()?;
+        Some(BASE64URL_NOPAD.encode(&bytes[bytes.iter().position(|byte| *byte != 0)?..]))
+    };
+    DecodingKey::from_rsa_components(&minimal(modulus)?, &minimal(exponent)?).ok()
 }

@@ -86,7 +86,7 @@ fn update_id(revision: u64) -> String {
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
     spawn_blocking(work)
         .await
-        .map_err(|why| Error::Unknown(format!("the document's thread has failed: {why}")))
+        .map_err(|why| Error::Unknown(format!("outcome unknown: the document's thread has failed: {why}")))
 }
 
 fn reloading() -> Error {

@@ -78,10 +78,7 @@ async fn follow(remote: &Remote, shared: &Shared, members: &Members) -> Result<I
 }
 
 async fn next(items: &mut Receiver<Item>) -> Result<Item, Error> {
-    let item = items
-        .recv()
-        .await
-        .map_err(|failure| lost(&format!("the subscription has ended: {}", failure.detail())));
+    let item = items.recv().await.map_err(|failure| lost(&format!("the subscription has ended: {failure}")));
     item?.ok_or_else(|| lost("the owner is moving or stopping"))
 }
 

@@ -151,7 +151,10 @@ async fn allow(scene: &Scene) -> Found {
     // What the drivers need besides the call itself.
     let needed =
         ["t.Outbox/*", "state.*/*", "mailbox.Messages/*", "mailbox.Mailbox/send_many", "topics.Topics/*"];
-    let needed: Vec<_> = needed.into_iter().filter(|calls| *calls != format!("{service}/*")).collect();
+    let mut needed: Vec<_> = needed.into_iter().filter(|calls| *calls != format!("{service}/*")).collect();
+    if scene.way.stands_for == Some("replica.Documents/read") {
+        needed.push("replica.Documents/connect");
+    }
     let rest = if scene.way.is_external { "node/*" } else { "client/*" };
     let others = format!(
         "[[allow]]\ncallers = \"*\"\ncalls = {needed:?}\n[[allow]]\ncallers = \"{rest}\"\ncalls = \"*\"\n"

@@ -23,6 +23,8 @@ use qmesh_ingress::budget::{Account, Exhausted, ReplyMeter, Reservation, STALL_G
 use tokio::{sync::mpsc, time::sleep};
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::dispatch::metadata::LateTrailers;
+
 /// An item above this size aborts its stream at once if the stream's backlog does not fit into the memory
 /// budget. After a smaller item, the reader has a grace period to catch up.
 const SMALL_ITEM_BYTES_MAX: usize = 64 << 10;
@@ -50,6 +52,7 @@ pub(super) struct StreamMeter {
     unread_bytes: Mutex<usize>,
     /// `None` if the call has no upload.
     pub(super) on_abort: Option<OnAbort>,
+    trailers: Option<LateTrailers>,
 }
 
 /// Reports an aborted upload to its call.
@@ -171,14 +174,20 @@ impl Stream for Backlog {
 // === impl StreamMeter ===
 
 impl StreamMeter {
-    pub(super) fn new(reply: Arc<ReplyMeter>, account: Account) -> Self {
-        Self { reply, account, unread_bytes: Mutex::new(0), on_abort: None }
+    pub(super) fn new(reply: Arc<ReplyMeter>, account: Account, trailers: Option<LateTrailers>) -> Self {
+        Self { reply, account, unread_bytes: Mutex::new(0), on_abort: None, trailers }
     }
 }
 
 impl Meter for StreamMeter {
     fn charge_reply(&self, bytes: usize) -> Result<(), Failure> {
         self.reply.charge_reply(bytes)
+    }
+
+    fn receive_trailers(&self, entries: Vec<(String, String)>) {
+        if let Some(trailers) = &self.trailers {
+            trailers.set(&entries);
+        }
     }
 
     fn resize_items(&self, direction: StreamDirection, from: usize, to: usize) -> Result<(), Failure> {

@@ -19,9 +19,10 @@ use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use qmesh::{
     Caller, Code, Codec, Failure, Outcome, Reason, Receiver,
-    raw::{Meter, RawAnswer, RawBody, RawError, RawRequest},
+    raw::{Meter, OwnError, RawAnswer, RawBody, RawError, RawRequest},
 };
 use qmesh_ingress::{
+    Disclosure,
     budget::{Reservation, Shortage, convert_within},
     replicas,
 };
@@ -63,6 +64,7 @@ pub(super) struct Conversion {
 }
 
 /// The method that a call goes to, and its caller.
+#[derive(Clone, Copy)]
 pub(super) struct Target<'a> {
     pub(super) shared: &'a Shared,
     pub(super) caller: &'a Caller,
@@ -75,7 +77,23 @@ type UnreadUpload = Arc<Mutex<Option<Receiver<Bytes>>>>;
 
 // === impl Target ===
 
-impl Target<'_> {
+impl<'a> Target<'a> {
+    /// The Protobuf contract that has replaced the one with which the call started.
+    fn newer_service(&self) -> Option<Arc<Service>> {
+        let is_protobuf = |service: &Service| service.contract.codec() == Codec::Protobuf;
+        let services = is_protobuf(self.service).then(|| self.shared.catalog.snapshot())?;
+        let current = services.get(self.service.contract.name())?;
+        (!std::ptr::eq(&raw const **current, self.service) && is_protobuf(current))
+            .then(|| Arc::clone(current))
+    }
+
+    /// The same method in another version of the contract, unless the methods differ.
+    fn within(self, service: &'a Service) -> Option<Self> {
+        let method = service.contract.method(&self.method.name)?;
+        (service.contract.description().methods == self.service.contract.description().methods)
+            .then_some(Self { service, method, ..self })
+    }
+
     /// Rejects converted input that a map or presence would not keep as it is.
     fn check_exact(&self, input: &[u8]) -> Result<(), String> {
         // Only these methods take arbitrary values, which always travel as JSON.
@@ -184,19 +202,15 @@ impl Conversion {
         memory: &mut CallMemory<'_>,
     ) -> Result<RawAnswer, Status> {
         let mut response = response.map_err(|error| {
-            // An error from a newer contract may fail to convert. Its message and code are still reported.
-            let value = match &error {
-                // `own` is the service's own error, as opposed to a failure of the call.
-                RawError::Service(own) => {
-                    let attempt = limited(|bytes_max| {
-                        let converter = self.converter(target).with_bytes_max(bytes_max);
-                        converter.to_client(Part::Error, self.encoding.error, own.value.clone())
-                    });
-                    memory.convert(own.value.len(), attempt).ok().and_then(Result::ok)
+            let disclosure = Disclosure::of(&target.shared.node);
+            match error {
+                RawError::Service(mut own) => {
+                    let error = self.error_value(target, &own, &disclosure, memory);
+                    own.text = disclosure.message(own.code, &own.text);
+                    Status { error, ..own.into() }
                 }
-                RawError::Failed(_) => None,
-            };
-            Status { error: value, ..error.into() }
+                RawError::Failed(failure) => disclosure.failure(failure).into(),
+            }
         })?;
         if let RawBody::Value(value) = &mut response.body {
             let converted =
@@ -206,7 +220,35 @@ impl Conversion {
         Ok(response)
     }
 
+    /// Converts the value of a service's own error. That of a newer contract may fail to convert.
+    fn error_value(
+        &self,
+        target: &Target<'_>,
+        own: &OwnError,
+        disclosure: &Disclosure,
+        memory: &mut CallMemory<'_>,
+    ) -> Option<Bytes> {
+        let mut convert = |format, value: &Bytes| {
+            let attempt = limited(|bytes_max| {
+                self.converter(target).with_bytes_max(bytes_max).to_client(Part::Error, format, value.clone())
+            });
+            memory.convert(value.len(), attempt).ok()?.ok()
+        };
+        let json = convert(Format::Json, &own.value)?;
+        let shown = disclosure.value(own.code, &own.text, json.clone())?;
+        match self.encoding.error {
+            Format::Json => Some(shown),
+            format if shown == json => convert(format, &own.value),
+            format => {
+                convert(format, &self.converter(target).to_mesh(Part::Error, Format::Json, shown).ok()?)
+            }
+        }
+    }
+
     fn answer(&self, target: &Target<'_>, value: &Bytes, bytes_max: usize) -> Result<Bytes, ConvertError> {
+        // An import may have learned the type of an `Any` during this call.
+        let newer = target.newer_service();
+        let target = &newer.as_deref().and_then(|newer| target.within(newer)).unwrap_or(*target);
         let converter = self.converter(target).with_bytes_max(bytes_max);
         match self.encoding.answer {
             AnswerFormat::Plain(format) => converter.to_client(Part::Answer, format, value.clone()),

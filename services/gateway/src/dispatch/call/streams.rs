@@ -14,7 +14,7 @@ use qmesh::{
     Caller, Code, Failure, HumanDuration, Outcome, Reason, Receiver,
     raw::{RawAnswer, RawBody, RawRequest},
 };
-use qmesh_ingress::{Validity, budget};
+use qmesh_ingress::{Disclosure, Validity, budget};
 use qmesh_schema::Method;
 use tokio::{
     sync::mpsc,
@@ -27,8 +27,8 @@ use super::{
     conversion::{Conversion, Target},
 };
 use crate::dispatch::{
-    access::CHECK_EVERY, catalog::Service, counters::Reservation, limits::Limits, shared::Shared,
-    status::Status,
+    access::CHECK_EVERY, catalog::Service, counters::Reservation, limits::Limits, metadata::LateTrailers,
+    shared::Shared, status::Status,
 };
 
 /// Memory reserved for each streaming call while it is open: its tasks and its channel.
@@ -63,7 +63,11 @@ struct Running {
 }
 
 impl Streams {
-    pub(super) async fn call(self, mut request: RawRequest) -> Result<RawAnswer, Status> {
+    pub(super) async fn call(
+        self,
+        mut request: RawRequest,
+        trailers: Option<LateTrailers>,
+    ) -> Result<RawAnswer, Status> {
         let reservation = self.shared.counters.streams.reserve(1, self.shared.limits.streams);
         let reservation =
             reservation.ok_or_else(|| Status::overloaded("the gateway has too many streams in flight"))?;
@@ -77,7 +81,7 @@ impl Streams {
         }
         let (call, upload_failure) = (Arc::new(self), UploadFailure::default());
         let mut abort_reason = Arc::clone(&call).abort_reason().boxed();
-        let mut meter = StreamMeter::new(Arc::clone(&memory.answer), account.clone());
+        let mut meter = StreamMeter::new(Arc::clone(&memory.answer), account.clone(), trailers);
         if let Some(items) = request.upload.take() {
             let items = Arc::clone(&call).upload(items, Arc::clone(&upload_failure));
             let on_abort = abort_with_upload(&upload_failure, &mut abort_reason);
@@ -212,7 +216,8 @@ impl Stream for Download {
         let Some(running) = state else { return Poll::Ready(None) };
         let next = match running.abort_reason.poll_unpin(cx) {
             Poll::Ready(failure) => Err(failure),
-            Poll::Pending => ready!(running.items.poll_recv(cx)),
+            Poll::Pending => ready!(running.items.poll_recv(cx))
+                .map_err(|failure| Disclosure::of(&call.shared.node).failure(failure)),
         };
         let convert = |item| call.conversion.download_item(&call.target(), &item);
         let failure = match next.and_then(|item| item.map(convert).transpose()) {

@@ -13,6 +13,7 @@ use std::{
 
 use futures_util::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use qmesh::{Failure, NodeId, NodeRef, NodeState, description::Description};
+use qmesh_ingress::Disclosure;
 use qmesh_schema::Contract;
 use tokio::time::{Instant, sleep_until};
 
@@ -159,7 +160,8 @@ impl<'a> Follower<'a> {
     fn on_response(&mut self, QueryResponse { name, description }: QueryResponse) {
         let Some(entry) = self.entries.get_mut(&name) else { return };
         entry.has_query_in_flight = false;
-        let result = description.map_err(|failure| failure.to_string()).and_then(|mut description| {
+        let shown = |failure| Disclosure::of(self.node).failure(failure).to_string();
+        let result = description.map_err(shown).and_then(|mut description| {
             // Overwrite the name, so that a node cannot describe one service as another.
             description.service.clone_from(&name);
             if entry.service.as_ref().is_none_or(|known| *known.contract.description() != description) {

@@ -91,7 +91,7 @@ impl From<&Status> for Error {
         let mut error = Self::new(status.code, status.outcome, status.text.clone());
         error.extensions.reason = Some(status.reason);
         error.extensions.error = status.error.as_ref().and_then(|json| serde_json::from_slice(json).ok());
-        error.extensions.details = status.error_details();
+        error.extensions.details = status.error_details(0);
         error
     }
 }

@@ -103,6 +103,7 @@ impl RequestContext {
             arguments: arguments.json.clone(),
             upload: arguments.upload.clone().map(Receiver::of),
             timeout: self.timeout,
+            trailers: None,
             metadata: self.metadata.clone(),
             has_headers: true,
             traceparent: self.traceparent.clone(),

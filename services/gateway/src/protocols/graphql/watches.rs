@@ -8,6 +8,7 @@ use std::{
 
 use parking_lot::Mutex;
 use qmesh::{Code, Failure, NodeRef};
+use qmesh_ingress::Disclosure;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -70,7 +71,7 @@ async fn count(node: NodeRef, service: String, state: watch::Sender<State>) {
         Ok(())
     };
     if let Err(failure) = counting.await {
-        state.send_replace(State::Failed(failure));
+        state.send_replace(State::Failed(Disclosure::of(&node).failure(failure)));
     }
 }
 

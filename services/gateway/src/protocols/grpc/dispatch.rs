@@ -231,6 +231,7 @@ impl Call {
     /// Makes the call. Returns the result, and a response without a body that holds the headers and trailers.
     async fn invoke(&self, input: Input) -> Result<(RawBody, Response<()>), Status> {
         let mut call = ExternalCall::from_headers(self.context.headers())?;
+        call.trailers = self.context.extensions().get().cloned();
         let is_gzip = self.context.header(ENCODING).is_some_and(|encoding| encoding == GZIP);
         call.metadata.extend(is_gzip.then(|| (ENCODING.to_owned(), GZIP.to_owned())));
         match input {

@@ -122,7 +122,9 @@ impl ErrorInfo {
 
 impl From<Status> for ConnectError {
     fn from(status: Status) -> Self {
-        let service_details = status.error_details();
+        // The message appears percent-encoded, in the details, and in the error's JSON.
+        let other_bytes = 6 * status.text.len() + details::bytes_beside(&status.metadata);
+        let service_details = status.error_details(other_bytes);
         let retry_after = status.has_retry_after().then(|| status.retry_after_seconds());
         let mut info = ErrorInfo::new(status.outcome, status.reason);
         if let Some(error) = status.error.filter(|error| error.len() <= ERROR_BYTES_MAX) {

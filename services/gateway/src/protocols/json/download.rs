@@ -13,7 +13,10 @@ use tokio::time::timeout;
 
 use super::{JSON_LINES, NDJSON};
 use crate::{
-    dispatch::status::Status,
+    dispatch::{
+        metadata::{self, LateTrailers},
+        status::Status,
+    },
     http::body::{self, Body},
 };
 
@@ -31,19 +34,19 @@ pub(super) enum Framing {
     Lines(&'static str),
 }
 
-pub(super) fn response(framing: Framing, items: Receiver<Bytes>) -> Response<Body> {
-    let frames = unfold(Some(items), move |items| async move {
-        let (mut items, mut out) = (items?, Vec::new());
+pub(super) fn response(framing: Framing, items: Receiver<Bytes>, trailers: LateTrailers) -> Response<Body> {
+    let frames = unfold(Some((items, trailers)), move |state| async move {
+        let ((mut items, trailers), mut out) = (state?, Vec::new());
         let mut next = timeout(KEEP_ALIVE_EVERY, items.recv()).await.ok();
         if next.is_none() {
             out.extend_from_slice(framing.keep_alive());
         }
         let mut continues = true;
         while let Some(received) = next {
-            continues = framing.write(received, &mut out);
+            continues = framing.write(received, &trailers, &mut out);
             next = if continues && out.len() < BATCH_BYTES { items.recv().now_or_never() } else { None };
         }
-        Some((Ok(Frame::data(Bytes::from(out))), continues.then_some(items)))
+        Some((Ok(Frame::data(Bytes::from(out))), continues.then_some((items, trailers))))
     });
     let media_type = match framing {
         Framing::Events => EVENT_STREAM,
@@ -80,7 +83,12 @@ impl Framing {
     }
 
     /// Writes an item or the end. Returns whether the stream continues.
-    fn write(self, received: Result<Option<Bytes>, Failure>, out: &mut Vec<u8>) -> bool {
+    fn write(
+        self,
+        received: Result<Option<Bytes>, Failure>,
+        trailers: &LateTrailers,
+        out: &mut Vec<u8>,
+    ) -> bool {
         let (name, json) = match received {
             Ok(Some(item)) => ("item", item),
             Ok(None) => ("end", Bytes::from_static(b"true")),
@@ -94,9 +102,20 @@ impl Framing {
             Self::Events => (&["event: ", name, "\ndata: "], "\n\n"),
             Self::Lines(_) => (&["{\"", name, "\":"], "}\n"),
         };
+        let trailers = trailers.get().filter(|_| name != "item").map(|trailers| {
+            let mut object = serde_json::Value::Null;
+            metadata::add_to_json(&mut object, trailers);
+            object
+        });
+        if let (Self::Events, Some(trailers)) = (self, &trailers) {
+            out.extend(format!("event: trailers\ndata: {trailers}\n\n").bytes());
+        }
         out.extend(before.iter().flat_map(|part| part.bytes()));
         // Replace line breaks with spaces. This is safe, because JSON has raw line breaks only as whitespace.
         out.extend(json.iter().map(|&byte| if matches!(byte, b'\n' | b'\r') { b' ' } else { byte }));
+        if let (Self::Lines(_), Some(trailers)) = (self, &trailers) {
+            out.extend(format!(",\"trailers\":{trailers}").bytes());
+        }
         out.extend_from_slice(after.as_bytes());
         name == "item"
     }

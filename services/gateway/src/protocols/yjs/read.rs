@@ -7,9 +7,10 @@ use http::{
 };
 use percent_encoding::percent_decode_str;
 use qmesh::{Code, ErrorCode as _};
+use qmesh_ingress::Disclosure;
 use qmesh_replicas::{
     Error,
-    relay::{self, Form, READ_METHOD, SERVICE},
+    relay::{self, Form, METHOD, READ_METHOD, SERVICE},
 };
 
 use crate::{
@@ -35,6 +36,10 @@ pub(crate) async fn serve(shared: &Shared, auth: RequestAuth, request: Parts) ->
 async fn read(shared: &Shared, auth: &RequestAuth, request: &Parts) -> Result<Response<Body>, Status> {
     let named = shared.authenticate(auth, None).await?;
     shared.check_rules(&named.caller, SERVICE, READ_METHOD)?;
+    // A wildcard does not give the content to a caller whom a rule keeps from connecting.
+    if !shared.has_rule_naming(&named.caller, SERVICE, READ_METHOD) {
+        shared.check_rules(&named.caller, SERVICE, METHOD)?;
+    }
     shared.node.count_call(&named.caller, SERVICE, READ_METHOD)?;
     let name = decode_name(&request.uri.path()[PATH.len()..])?;
     let (form, media_type) = match request.uri.query().unwrap_or_default() {
@@ -44,7 +49,9 @@ async fn read(shared: &Shared, auth: &RequestAuth, request: &Parts) -> Result<Re
     };
     let mut memory = shared.memory.account(&named.caller).into_reservation();
     let admit = |bytes| memory.resize(bytes).map_err(|why| Error::Unavailable(why.to_string()));
-    let content = Box::pin(relay::read(&shared.node, &name, &named, form, admit)).await.map_err(status)?;
+    let content = Box::pin(relay::read(&shared.node, &name, &named, form, admit))
+        .await
+        .map_err(|error| status(shared, &error))?;
     let content =
         content.ok_or_else(|| Status::refusal(Code::NotFound, format!("no document {name:?} exists")))?;
     Ok(body::typed(StatusCode::OK, media_type, body::full(memory.attach(content))))
@@ -55,11 +62,11 @@ pub(super) fn decode_name(encoded: &str) -> Result<String, Status> {
     name.map_err(|_invalid| Status::refusal(Code::InvalidArgument, "the document's name is not UTF-8"))
 }
 
-pub(super) fn status(error: Error) -> Status {
-    let code = match &error {
+pub(super) fn status(shared: &Shared, error: &Error) -> Status {
+    let code = match error {
         error if error.is_deleted() => Code::NotFound,
         error if error.is_transient() => Code::Unavailable,
         error => error.code(),
     };
-    Status::refusal(code, error.to_string())
+    Status::refusal(code, Disclosure::of(&shared.node).message(Some(code), &error.to_string()))
 }

@@ -174,7 +174,7 @@ async fn a_service_error_is_verbatim_and_a_failure_starts_with_its_outcome() {
     let propagated = call(&peer, "tests.Kinds.Refuse", json!(["not sent: no endpoint"])).await;
     assert_eq!(propagated.unwrap_err(), "the service has run, and failed: not sent: no endpoint");
     let panicked = call(&peer, "tests.Probe.Panic", Value::Null).await.unwrap_err();
-    assert_eq!(panicked, "outcome unknown: the handler panicked");
+    assert!(panicked.starts_with("outcome unknown: tests.Probe/panic: the handler panicked"), "{panicked}");
     harness.mesh.back.shutdown().await;
     let gone = call(&peer, "shop.Cart.Total", Value::Null).await.unwrap_err();
     assert!(gone.starts_with("not sent: ") && gone.matches("not sent").count() == 1, "{gone}");

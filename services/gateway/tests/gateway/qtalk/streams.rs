@@ -70,7 +70,7 @@ async fn streams_of_bytes_are_raw_unless_the_address_asks_for_frames() {
     assert_eq!(bytes, b"ab");
     let (items, failure) = rest(&mut proceed(&framed, "tests.Kinds.Torn", Value::Null).await.reader).await;
     assert_eq!(items, ["YWI="]);
-    assert!(failure.unwrap().ends_with("the disk is gone"));
+    assert!(failure.unwrap().contains("(error id "));
 }
 
 #[tokio::test]
