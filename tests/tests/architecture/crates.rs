@@ -36,6 +36,7 @@ const TRANSPORT: Crate = Crate {
         "session",
         "channel",
         "dialer",
+        "announced",
         "hosts",
         "listener",
         "handshake",
@@ -204,7 +205,17 @@ const RUNTIME: Crate = Crate {
 
 const INGRESS: Crate = Crate {
     name: "qmesh-ingress",
-    layers: &["headers", "replicas", "callers", "shares", "budget", "descriptors", "accept", "lib"],
+    layers: &[
+        "disclosure",
+        "headers",
+        "replicas",
+        "callers",
+        "shares",
+        "budget",
+        "descriptors",
+        "accept",
+        "lib",
+    ],
     exceptions: &[],
     cycles: &[],
 };

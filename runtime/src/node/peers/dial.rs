@@ -5,11 +5,13 @@ use std::{
     sync::{Arc, atomic::Ordering::Relaxed},
 };
 
-use futures_util::FutureExt;
+use futures_util::{FutureExt, future::BoxFuture};
 use qmesh_discovery::NodeRecord;
 #[cfg(all(unix, feature = "stdio"))]
 use qmesh_transport::StdioEndpoint;
-use qmesh_transport::{Address, CloseCode, DialError, NodeId, Session, SessionClosed, VisitorStream};
+use qmesh_transport::{
+    Address, CloseCode, DialError, NodeId, Session, SessionClosed, VisitorStream, dial_announced,
+};
 
 use crate::{
     node::{
@@ -153,6 +155,17 @@ impl NodeInner {
             }
             _ => Ok(self.sockets().dial(&address, expected).await?),
         }
+    }
+
+    /// Restricts a dial of an address that `peer` has announced.
+    pub(crate) fn guarded<'a, T: 'a>(
+        &self,
+        peer: Option<NodeId>,
+        address: &Address,
+        dial: BoxFuture<'a, T>,
+    ) -> BoxFuture<'a, T> {
+        let filter = self.localities.filter(&self.snapshot(), peer, address.clone(), self.addresses());
+        Box::pin(dial_announced(Box::new(filter), dial))
     }
 
     /// Exchanges hellos on a session that this node has dialled.

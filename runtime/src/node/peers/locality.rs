@@ -7,11 +7,11 @@ use std::{
     sync::atomic::{AtomicBool, Ordering::Relaxed},
 };
 
-use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use qmesh_transport::{Address, NodeId, dial_announced};
+use qmesh_discovery::Snapshot;
+use qmesh_transport::{Address, NodeId};
 
-use crate::node::{NodeInner, interfaces::Interfaces};
+use crate::node::interfaces::Interfaces;
 
 /// Maximum peers that are remembered as being on other hosts. The one with the oldest session is evicted.
 const DISTANT_PEERS_MAX: usize = 4096;
@@ -49,39 +49,38 @@ struct Guard {
     own: Vec<Address>,
 }
 
-impl NodeInner {
-    /// Restricts a dial of an address that `peer` has announced.
-    pub(crate) fn guarded<'a, T: 'a>(
+impl Localities {
+    /// Returns the test of the IP addresses that an announcement of `peer` may lead to. `own` are the addresses
+    /// that this node announces.
+    pub(super) fn filter(
         &self,
+        snapshot: &Snapshot,
         peer: Option<NodeId>,
-        address: &Address,
-        dial: BoxFuture<'a, T>,
-    ) -> BoxFuture<'a, T> {
-        let peer = peer.map_or(Locality::Unknown, |peer| self.locality_of(peer));
-        let guard = Guard { peer, address: address.clone(), own: self.addresses() };
-        Box::pin(dial_announced(Box::new(move |ip| guard.allows(ip, is_of_this_host)), dial))
+        address: Address,
+        own: Vec<Address>,
+    ) -> impl Fn(IpAddr) -> bool + use<> {
+        let peer = peer.map_or(Locality::Unknown, |peer| self.of(snapshot, peer));
+        let guard = Guard { peer, address, own };
+        move |ip| guard.allows(ip, is_of_this_host)
     }
 
-    fn locality_of(&self, peer: NodeId) -> Locality {
-        let snapshot = self.snapshot();
+    fn of(&self, snapshot: &Snapshot, peer: NodeId) -> Locality {
         let announced = snapshot.node(peer).map(|record| &record.addresses);
         let is_all_loopback = || {
-            !self.localities.has_left_loopback.load(Relaxed)
+            !self.has_left_loopback.load(Relaxed)
                 && !snapshot.nodes().flat_map(|record| &record.addresses).any(leaves_loopback)
         };
         if announced
             .is_some_and(|all| all.iter().any(|it| matches!(it, Address::Unix(_))) || is_all_loopback())
         {
             Locality::Here
-        } else if self.localities.distant.lock().contains(&peer) {
+        } else if self.distant.lock().contains(&peer) {
             Locality::Elsewhere
         } else {
             Locality::Unknown
         }
     }
-}
 
-impl Localities {
     /// Records the remote address of a new session.
     pub(super) fn record_session(&self, peer: NodeId, remote: &Address) {
         self.has_left_loopback.fetch_or(leaves_loopback(remote), Relaxed);
