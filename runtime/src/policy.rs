@@ -34,6 +34,11 @@ pub use crate::report::policy::{
 /// The [metadata](crate::Metadata) key with which a tester chooses the version of a service.
 pub const VERSION_KEY: &str = "qmesh-version";
 
+/// The [metadata](crate::Metadata) key that marks a forwarded call which its listener has
+/// [counted](crate::NodeRef::count_call), so that it takes no second token from a rate limit. It has an effect only in
+/// the own calls of a node that runs the called service.
+pub const COUNTED_KEY: &str = "qmesh-counted";
+
 /// A mistake in a policy file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}: {what}")]

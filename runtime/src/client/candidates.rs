@@ -27,6 +27,8 @@ pub struct Candidate<T> {
     /// The instance's weight under the traffic policy. With 0, it should only get calls that no other instance
     /// can serve: it may be drained, or a canary that was not drawn.
     pub weight: u32,
+    /// Whether the policy lets the instance take new calls, whichever version was drawn.
+    pub is_eligible: bool,
     /// A client for only this instance. Its failures count towards outlier ejection.
     pub client: T,
 }
@@ -58,7 +60,8 @@ pub(super) fn list<T>(node: &NodeInner, route: &Route, client: impl Fn(Selection
                 None => (Tier::ZeroWeight, false, Selection::Node(Arc::clone(record))),
             };
         let rank = (precedence * (Tier::Lost as u32 + 1) + tier as u32) * 2 + u32::from(is_far);
-        Candidate { node: Arc::clone(record), rank, weight, client: client(selection) }
+        let is_eligible = place.is_some_and(|place| place.weight > 0);
+        Candidate { node: Arc::clone(record), rank, weight, is_eligible, client: client(selection) }
     };
     snapshot.endpoints(&route.spec.service).iter().map(candidate).collect()
 }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use crate::{
     call::{Failure, Reason, key::CallKey},
     client::{
-        CallOptions,
+        CallOptions, defaults_of,
         invocation::Invocation,
         raw::{self, MethodRoutes, route_to_signature},
         selection::Selection,
@@ -86,6 +86,14 @@ impl DeferredCall {
         })
     }
 
+    /// The call's own timeout. It doubles with each failure, up to the default, so that a slow receiver can finish.
+    fn timeout(&self, node: &NodeInner, failures: u32) -> Option<Duration> {
+        let own = Duration::from_millis(self.timeout_ms?);
+        let by_policy = defaults_of(&node.policy(), &self.service, &self.method).timeout;
+        let default = by_policy.map_or_else(|| node.config().call_timeout, |it| it.value);
+        Some(own.saturating_mul(2_u32.saturating_pow(failures)).min(default).max(own))
+    }
+
     /// The arguments, if JSON can represent them.
     pub(crate) fn arguments(&self) -> Option<Json> {
         Json::transcode(Codec::Exact, &self.arguments).ok().filter(|_| !self.is_protobuf)
@@ -109,6 +117,7 @@ impl DeferredCalls {
         node: &Arc<NodeInner>,
         call: &DeferredCall,
         added: (&str, &str),
+        failures: u32,
     ) -> Result<Result<(), String>, Failure> {
         let DeferredCall { service, method, signature, .. } = call;
         let route = self.0.get_or(&format!("{service}/{signature}"), || {
@@ -122,7 +131,7 @@ impl DeferredCalls {
         let trace = TraceParent::from(call.traceparent.as_ref()).into_trace();
         let mut options = CallOptions {
             trace,
-            timeout: call.timeout_ms.map(Duration::from_millis),
+            timeout: call.timeout(node, failures),
             retries: call.retries,
             fails_fast: call.fails_fast,
             ..CallOptions::of(&route.selection)

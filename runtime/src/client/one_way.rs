@@ -203,7 +203,13 @@ where
             }
             ReachedEndpoint::Local(local) => typed::<C>(local)?,
             ReachedEndpoint::Remote { remote, channel } => {
-                return match self.send_on(&remote, &channel, &arguments, SendMode::Tried)? {
+                let sent = self.send_on(&remote, &channel, &arguments, SendMode::Tried);
+                if let Some(attempts) = &steered
+                    && !matches!(sent, Ok(SendNow::Sent))
+                {
+                    attempts.refund_send(&remote);
+                }
+                return match sent? {
                     SendNow::Sent => Ok(()),
                     SendNow::Full => Err(queue_full()),
                     SendNow::Failed(failure) if failure.reason() != Reason::ConnectionLost => Err(failure),

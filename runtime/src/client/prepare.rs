@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use tokio::time::{sleep, timeout_at};
+use tokio::time::{sleep_until, timeout_at};
 
 use crate::{
     call::{Failure, Reason},
@@ -19,11 +19,14 @@ use crate::{
 impl CallAttempts {
     /// Injects the fault, and restricts a balanced call to its version. Does nothing the second time.
     pub(super) async fn prepare(&mut self) -> Result<(), Failure> {
-        let Some(Preparation { delay, failure }) = self.terms.steering_mut().and_then(Steering::prepare)
+        let Some(Preparation { delayed_until, failure }) =
+            self.terms.steering_mut().and_then(Steering::prepare)
         else {
             return Ok(());
         };
-        if !delay.is_zero() && Box::pin(timeout_at(self.deadline(), sleep(delay))).await.is_err() {
+        if let Some(end) = delayed_until
+            && Box::pin(timeout_at(self.deadline(), sleep_until(end))).await.is_err()
+        {
             let detail = "the deadline passed during a delay that the policy injects";
             return Err(Failure::not_sent(Reason::DeadlineExceeded, detail));
         }
@@ -32,11 +35,12 @@ impl CallAttempts {
 
     /// Like [`prepare`](Self::prepare), for a send that cannot wait.
     pub(super) fn prepare_now(&mut self) -> Result<(), Failure> {
-        let Some(Preparation { delay, failure }) = self.terms.steering_mut().and_then(Steering::prepare)
+        let Some(Preparation { delayed_until, failure }) =
+            self.terms.steering_mut().and_then(Steering::prepare)
         else {
             return Ok(());
         };
-        if !delay.is_zero() {
+        if delayed_until.is_some() {
             return Err(Failure::not_sent(
                 Reason::Overloaded,
                 "the policy injects a delay, and `try_send` does not wait",
@@ -82,6 +86,18 @@ impl CallAttempts {
         let callers = Callers { node: &node, guest: spec.guest.as_ref() };
         Admission::at_node(&*self.node, callers, &spec.service, &spec.methods[self.terms.method].name)
             .take_token(&self.node.policy(), Some(remote.name()))
+    }
+
+    /// Undoes [`count_send`](Self::count_send) for a message that was not sent.
+    pub(super) fn refund_send(&self, remote: &PeerEndpoint) {
+        let (spec, node) = (&self.route.spec, self.node.as_caller());
+        let callers = Callers { node: &node, guest: spec.guest.as_ref() };
+        self.node.policy().refund_token(
+            callers,
+            &spec.service,
+            &spec.methods[self.terms.method].name,
+            remote.name(),
+        );
     }
 
     /// The failure that replaces the reply if the policy injects an unknown outcome. Only the caller's own code

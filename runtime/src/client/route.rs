@@ -68,6 +68,9 @@ pub(crate) struct Route {
     /// For each method, the index of its latency statistics in the balancer.
     slots: Arc<[MethodSlot]>,
     table: ArcSwap<EndpointTable>,
+    /// The endpoints that testers have chosen by version, which `table` may lack. Their subset lasts for one call, so
+    /// the full route keeps their channels.
+    tested: Mutex<Vec<RemoteEndpoint>>,
     /// Locked while the table is rebuilt.
     rebuilding: Mutex<()>,
     /// The number of channels opened. A change invalidates the table.
@@ -99,6 +102,7 @@ impl Route {
             slots: spec.methods.iter().map(|method| MethodSlot::of(&method.name)).collect(),
             spec: Arc::new(spec),
             table: ArcSwap::default(),
+            tested: Mutex::default(),
             rebuilding: Mutex::default(),
             channels_opened: Arc::default(),
             send_steering: AtomicU64::new(u64::MAX),
@@ -119,6 +123,7 @@ impl Route {
             spec: Arc::clone(&full_route.spec),
             slots: Arc::clone(&full_route.slots),
             table: ArcSwap::default(),
+            tested: Mutex::default(),
             rebuilding: Mutex::default(),
             channels_opened: Arc::clone(&full_route.channels_opened),
             send_steering: AtomicU64::new(full_route.send_steering.load(Acquire)),
@@ -271,8 +276,13 @@ impl Route {
         let policy = if let Some(full_route) = &self.full_route {
             let full_table = full_route.table(node);
             known.extend_from_slice(&full_table.remotes);
+            if let Selection::Version(_) = self.selection {
+                known.extend_from_slice(&full_route.tested.lock());
+            }
             full_table.policy.clone()
         } else {
+            let offered = snapshot.endpoints(&self.spec.service);
+            self.tested.lock().retain(|it| offered.iter().any(|record| record.id == it.remote.node()));
             self.policy(node, &in_force, &snapshot)
         };
         let (service, selection) = (&self.spec.service, &self.selection);
@@ -293,6 +303,11 @@ impl Route {
                 .any(|record| Placement::takes_calls(&in_force, record, service));
         let place = |record: &NodeRecord| self.place(&in_force, record, owner.is_some()).filter(|_| !is_out);
         let remotes = self.remotes(node, &snapshot, &known, &admits, &place);
+        if let (Selection::Version(_), Some(full_route)) = (selection, &self.full_route) {
+            let mut tested = full_route.tested.lock();
+            tested.retain(|old| remotes.iter().all(|new| new.remote.node() != old.remote.node()));
+            tested.extend_from_slice(&remotes);
+        }
         for target in &remotes {
             target.remote.request_session(node);
         }

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use crate::{
     call::{Caller, Failure, Labels, Reason},
     client::balance::AnswerKind,
+    config::deadline_after,
     policy::{
         VERSION_KEY,
         canary::{
@@ -33,6 +34,8 @@ pub(crate) struct MethodPolicy {
     hedger: Option<Setting<Arc<Hedger>>>,
     /// Whether the caller may choose a version. `None` if the service has no testers.
     is_tester: Option<Setting<bool>>,
+    /// Whether there is no version to choose: see [`check_single_version`].
+    ignores_version: bool,
     /// The running canary, and the nodes of its instances.
     canary: Option<(Arc<Rollout>, Vec<NodeId>)>,
     /// The rules that decide where a balanced call goes.
@@ -58,6 +61,8 @@ pub(crate) struct Steering {
     defaults: Defaults,
     /// The index of the fault that the call was drawn for.
     fault: Option<usize>,
+    /// The end of its delay. That counts from the call's start, so the delays of queued calls overlap.
+    delayed_until: Option<Instant>,
     version: Option<Arc<str>>,
     /// Whether the fault's delay and the version have been applied.
     is_prepared: bool,
@@ -70,7 +75,7 @@ pub(crate) struct Steering {
 
 /// What has to happen before a call's first attempt.
 pub(super) struct Preparation {
-    pub(super) delay: Duration,
+    pub(super) delayed_until: Option<Instant>,
     pub(super) failure: Option<Failure>,
 }
 
@@ -112,6 +117,7 @@ impl MethodPolicy {
                 line: it.line,
                 value: it.value.iter().any(|tester| tester.matches(caller)),
             }),
+            ignores_version: rules.is_none() && check_single_version(facts.snapshot, service).is_ok(),
             canary,
             routing: facts.routing(rules.unwrap_or(&no_rules)),
             random: Arc::clone(facts.random),
@@ -185,16 +191,19 @@ impl Steering {
     ) -> Result<Self, Failure> {
         let wanted = labels.metadata().and_then(|metadata| metadata.get(VERSION_KEY));
         let version = match (wanted, policy.is_tester) {
+            _ if policy.ignores_version => None,
             (None, _) | (_, Some(Setting { value: true, .. })) => wanted.map(Arc::from),
             (Some(_), testers) => return Err(not_a_tester(testers.map(|testers| testers.line))),
         };
         let is_drawn =
             |(fault, end): &(Fault, Instant)| Instant::now() < *end && fault.share.draw(&policy.random);
         let (fault, policy) = (policy.faults.iter().position(is_drawn), Arc::clone(policy));
+        let delay = fault.map(|index| policy.faults[index].0.delay).filter(|delay| !delay.is_zero());
         Ok(Self {
             policy,
             defaults,
             fault,
+            delayed_until: delay.map(|delay| deadline_after(Instant::now(), delay)),
             version,
             is_prepared: false,
             attempts: 0,
@@ -228,7 +237,7 @@ impl Steering {
     pub(super) fn prepare(&mut self) -> Option<Preparation> {
         let is_first = !std::mem::replace(&mut self.is_prepared, true);
         is_first.then(|| Preparation {
-            delay: self.fault().map_or(Duration::ZERO, |fault| fault.delay),
+            delayed_until: self.delayed_until,
             failure: self.injected(FaultOutcome::NotExecuted),
         })
     }

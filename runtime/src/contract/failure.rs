@@ -127,8 +127,8 @@ struct FailureInner {
     /// An encoded `google.rpc.Status` with error details, or empty. Only the wire protocol carries it.
     #[serde(skip)]
     status_details: Vec<u8>,
-    /// The time until a rate limit admits the next call. Only the wire protocol carries it.
-    #[serde(skip)]
+    /// The time until a rate limit admits the next call. Older nodes do not send it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     retry_after: Option<Duration>,
 }
 
@@ -296,7 +296,7 @@ impl Failure {
     }
 
     /// Returns how long to wait, if a rate limit of the mesh's policy has refused the call. The runtime does
-    /// not retry such a call. Serializing the failure omits this time.
+    /// not retry such a call.
     #[must_use]
     pub fn retry_after(&self) -> Option<Duration> {
         self.0.retry_after

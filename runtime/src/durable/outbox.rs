@@ -57,12 +57,12 @@ pub(super) fn start_deliveries(entity: &Arc<Entity>, inner: &mut Inner) {
     }
 }
 
-async fn deliver(entity: Arc<Entity>, Delivery { id, call, retries_errors, .. }: Delivery) {
+async fn deliver(entity: Arc<Entity>, Delivery { id, call, retries_errors, failures, .. }: Delivery) {
     let (service, key, since) = (&entity.service, &*entity.key, Instant::now());
-    let mut backoff = DELIVERY_BACKOFF_MIN;
+    let (mut backoff, mut failures) = (DELIVERY_BACKOFF_MIN, failures.unwrap_or(0));
     loop {
-        let (result, is_final) = match service.deliveries.call(&service.node, &call, (DELIVERY_ID, &id)).await
-        {
+        let result = service.deliveries.call(&service.node, &call, (DELIVERY_ID, &id), failures).await;
+        let (result, is_final) = match result {
             // A retry would take effect once the receiver has forgotten the key.
             Err(failure) if failure.is_key_reused() => (Ok(Err(failure.detail().to_owned())), true),
             result => (result, !retries_errors),
@@ -84,6 +84,7 @@ async fn deliver(entity: Arc<Entity>, Delivery { id, call, retries_errors, .. }:
         };
         record_failure(&entity, &id, &why, since.elapsed() >= ATTEMPTS_STORED_AFTER);
         sleep(backoff.mul_f64(service.node.random().share(0.5..1.0))).await;
+        failures = failures.saturating_add(1);
         backoff = (backoff * 2).min(DELIVERY_BACKOFF_MAX);
     }
     let mut inner = entity.inner.lock();

@@ -369,6 +369,10 @@ impl Host for NodeInner {
         Self::policy(self)
     }
 
+    fn is_instance(&self, caller: &Caller, service: &str) -> bool {
+        self.snapshot().node(caller.id()).is_some_and(|record| record.service(service).is_some())
+    }
+
     fn lockout(&self) -> Option<Failure> {
         Self::lockout(self)
     }

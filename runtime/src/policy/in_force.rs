@@ -257,6 +257,13 @@ impl InForce {
         })
     }
 
+    /// Undoes [`take_token`](Self::take_token) for a call to another node.
+    pub(crate) fn refund_token(&self, callers: Callers<'_>, service: &str, method: &str, instance: &str) {
+        if let Some((_, limiter, caller)) = self.limit(callers, service, method) {
+            limiter.refund(service, caller, Some(instance));
+        }
+    }
+
     /// The first limit that matches the external client, or else the first that matches the node. A gateway's
     /// clients therefore do not use up each other's tokens.
     fn limit<'a>(

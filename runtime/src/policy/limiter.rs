@@ -36,7 +36,7 @@ impl Limiter {
         caller: &Caller,
         instance: Option<&str>,
     ) -> Result<(), Duration> {
-        let mut name = instance.map_or_else(|| caller.to_string(), |node| format!("{caller} at {node}"));
+        let mut name = bucket_name(caller, instance);
         let (mut services, now) = (self.0.lock(), Instant::now());
         let new = || Buckets { by_caller: BTreeMap::new(), swept_at: now };
         let Buckets { by_caller, swept_at } = services.entry(service.to_owned()).or_insert_with(new);
@@ -52,6 +52,19 @@ impl Limiter {
         let bucket = by_caller.entry(name).or_insert_with(|| RateLimit::new(limit.burst, limit.every));
         bucket.pass(now).map(drop).ok_or_else(|| bucket.wait(now))
     }
+
+    /// Returns a token that has just been taken.
+    pub(super) fn refund(&self, service: &str, caller: &Caller, instance: Option<&str>) {
+        if let Some(Buckets { by_caller, .. }) = self.0.lock().get(service)
+            && let Some(bucket) = by_caller.get(&bucket_name(caller, instance)).or_else(|| by_caller.get(""))
+        {
+            bucket.refund();
+        }
+    }
+}
+
+fn bucket_name(caller: &Caller, instance: Option<&str>) -> String {
+    instance.map_or_else(|| caller.to_string(), |node| format!("{caller} at {node}"))
 }
 
 #[cfg(test)]

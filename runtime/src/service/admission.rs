@@ -3,9 +3,12 @@
 use qmesh_transport::Role;
 
 use crate::{
-    call::{Caller, Failure, Method, Reason},
+    call::{Caller, Failure, Labels, Method, Reason},
     events::{self, MeshEvent},
-    policy::in_force::{Callers, InForce},
+    policy::{
+        COUNTED_KEY,
+        in_force::{Callers, InForce},
+    },
     service::{
         CallScope, Host, ServiceCore, authorize,
         rights::{Access, AgreedMethod},
@@ -47,23 +50,40 @@ impl CallScope {
     /// # Errors
     /// A policy denies the call, or it exceeds a rate limit: *not executed*.
     #[inline]
-    pub(super) fn admit(&self, AgreedMethod { number, access }: AgreedMethod) -> Result<(), Failure> {
-        if access == Access::ALLOWED { Ok(()) } else { self.check(self.core.methods.get(number), access) }
+    pub(super) fn admit(
+        &self,
+        AgreedMethod { number, access }: AgreedMethod,
+        labels: &Labels,
+    ) -> Result<(), Failure> {
+        if access == Access::ALLOWED {
+            Ok(())
+        } else {
+            self.check(self.core.methods.get(number), access, labels)
+        }
     }
 
     #[cold]
     #[inline(never)]
-    fn check(&self, method: Option<&Method>, access: Access) -> Result<(), Failure> {
+    fn check(&self, method: Option<&Method>, access: Access, labels: &Labels) -> Result<(), Failure> {
         let Some(&Method { name, one_way, .. }) = method.filter(|_| access == Access::CHECKED) else {
             return Err(self.refuse(method.map_or("", |method| method.name)));
         };
-        if one_way && self.replies.is_some() && self.caller.role() == Role::Node {
-            // The sender's node applies the rate limit, because it would never learn of a send dropped here.
+        // The sender's node applies the rate limit, because it would never learn of a send dropped here.
+        let is_remote_send = one_way && self.replies.is_some() && self.caller.role() == Role::Node;
+        if is_remote_send || self.was_counted(labels) {
             let call = self.admission(&self.core.name, name);
             call.audit(&call.host.policy());
             return Ok(());
         }
         self.admission(&self.core.name, name).count()
+    }
+
+    /// See [`COUNTED_KEY`].
+    pub(super) fn was_counted(&self, labels: &Labels) -> bool {
+        labels.metadata().is_some_and(|metadata| metadata.get(COUNTED_KEY).is_some())
+            && self.guest.is_none()
+            && self.caller.role() == Role::Node
+            && self.core.host.is_instance(&self.caller, &self.core.name)
     }
 
     pub(super) fn admission<'a>(&'a self, service: &'a str, method: &'a str) -> Admission<'a> {

@@ -4,7 +4,10 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Weak},
+    sync::{
+        Arc, OnceLock, Weak,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -24,6 +27,8 @@ const HANG_CHECK_EVERY: Duration = Duration::from_secs(1);
 const HUNG_AT_CHECK: u32 = 11;
 /// Maximum burst of events about one service's hanging handlers. After it, one event per second is emitted.
 const HANG_EVENTS: u32 = 16;
+/// The number of locks for a service's blocking calls. It is prime, so that aligned addresses spread evenly.
+const BLOCKING_SHARDS: usize = 31;
 
 /// The blocking calls of one service and its entities.
 #[derive(Debug)]
@@ -33,18 +38,20 @@ pub(crate) struct BlockingCalls {
     pub(super) timeout: Option<Duration>,
     events: Arc<EventLog>,
     event_limit: RateLimit,
-    state: Mutex<State>,
-}
-
-#[derive(Debug, Default)]
-struct State {
-    /// By the address of the service or entity.
-    calls: BTreeMap<usize, Tracked>,
+    /// Allocated for the first call.
+    shards: OnceLock<Box<[Shard; BLOCKING_SHARDS]>>,
     /// Runs until a check finds no call.
-    watchdog: Option<Owned>,
+    watchdog: Mutex<Option<Owned>>,
+    /// Whether the watchdog is sure to check again. It changes only while `watchdog` is locked.
+    is_watched: AtomicBool,
 }
 
-#[derive(Debug)]
+/// Calls by the address of their service or entity. Each shard has its own cache line.
+#[derive(Debug, Default)]
+#[repr(align(64))]
+struct Shard(Mutex<BTreeMap<usize, Tracked>>);
+
+#[derive(Clone, Debug)]
 struct Tracked {
     call: BlockingCall,
     key: Option<Arc<str>>,
@@ -63,50 +70,70 @@ pub(crate) struct BlockingCall {
 impl BlockingCalls {
     pub(super) fn new(service: Arc<str>, timeout: Option<Duration>, events: Arc<EventLog>) -> Self {
         let event_limit = RateLimit::new(HANG_EVENTS, HANG_CHECK_EVERY);
-        Self { service, timeout, events, event_limit, state: Mutex::default() }
+        let (shards, watchdog, is_watched) = Default::default();
+        Self { service, timeout, events, event_limit, shards, watchdog, is_watched }
     }
 
     pub(super) fn insert(self: &Arc<Self>, address: usize, key: Option<Arc<str>>, call: BlockingCall) {
-        let mut state = self.state.lock();
-        state.calls.insert(address, Tracked { call, key, checks: 0 });
-        state.watchdog.get_or_insert_with(|| task::spawn(watch(Arc::downgrade(self))));
+        self.shards.get_or_init(Box::default)[address % BLOCKING_SHARDS]
+            .0
+            .lock()
+            .insert(address, Tracked { call, key, checks: 0 });
+        if !self.is_watched.load(Relaxed) {
+            let mut watchdog = self.watchdog.lock();
+            watchdog.get_or_insert_with(|| task::spawn(watch(Arc::downgrade(self))));
+            self.is_watched.store(true, Relaxed);
+        }
     }
 
     pub(super) fn remove(&self, address: usize) {
-        self.state.lock().calls.remove(&address);
+        if let Some(shard) = self.shards().get(address % BLOCKING_SHARDS) {
+            shard.0.lock().remove(&address);
+        }
     }
 
     pub(super) fn get(&self, address: usize) -> Option<BlockingCall> {
-        self.state.lock().calls.get(&address).map(|tracked| tracked.call)
+        self.shards().get(address % BLOCKING_SHARDS)?.0.lock().get(&address).map(|tracked| tracked.call)
+    }
+
+    fn shards(&self) -> &[Shard] {
+        self.shards.get().map_or(&[], |shards| shards.as_slice())
     }
 
     /// The handler that has hung for the longest time, if any.
     pub(crate) fn hung(&self) -> Option<HungHandler> {
-        let state = self.state.lock();
-        let hung = state.calls.values().filter(|tracked| tracked.checks >= HUNG_AT_CHECK);
-        let Tracked { call, key, .. } = hung.clone().min_by_key(|tracked| tracked.call.since)?;
+        let mut hung = Vec::new();
+        for shard in self.shards() {
+            hung.extend(shard.0.lock().values().filter(|tracked| tracked.checks >= HUNG_AT_CHECK).cloned());
+        }
+        let Tracked { call, key, .. } = hung.iter().min_by_key(|tracked| tracked.call.since)?;
         Some(HungHandler {
             service: self.service.to_string(),
             method: call.method.to_owned(),
             key: key.as_ref().map(events::why),
             for_ms: millis(call.since.elapsed()),
             has_started: call.runs,
-            others: hung.count() as u64 - 1,
+            others: hung.len() as u64 - 1,
         })
     }
 
     /// Reports the handlers that have begun to hang. Returns whether there is a call to check again.
     fn check(&self) -> bool {
-        let (mut state, mut hung) = (self.state.lock(), Vec::new());
-        if state.calls.is_empty() {
-            state.watchdog = None;
+        let (mut watchdog, mut hung) = (self.watchdog.lock(), Vec::new());
+        // A call that the scan misses locks its shard afterwards, and so sees this.
+        self.is_watched.store(false, Relaxed);
+        if self.shards().iter().all(|shard| shard.0.lock().is_empty()) {
+            *watchdog = None;
             return false;
         }
-        for Tracked { call, key, checks } in state.calls.values_mut() {
-            *checks = checks.saturating_add(1);
-            hung.extend((*checks == HUNG_AT_CHECK).then(|| (key.clone(), *call)));
+        self.is_watched.store(true, Relaxed);
+        drop(watchdog);
+        for shard in self.shards() {
+            for Tracked { call, key, checks } in shard.0.lock().values_mut() {
+                *checks = checks.saturating_add(1);
+                hung.extend((*checks == HUNG_AT_CHECK).then(|| (key.clone(), *call)));
+            }
         }
-        drop(state);
         for (key, call) in hung {
             self.events.emit_limited(&self.event_limit, || MeshEvent::HandlerHung {
                 service: self.service.to_string(),

@@ -186,6 +186,9 @@ impl Context {
     pub fn count_call(&self, service: &str, method: &str, index: usize) -> Result<(), Failure> {
         let (call, policy) = (self.scope.admission(service, method), self.scope.core.host.policy());
         call.audit(&policy);
+        if self.scope.was_counted(&self.conditions.head.labels) {
+            return Ok(());
+        }
         let own = inherited::handler().filter(|_| index == 0 && service == &*self.scope.core.name);
         let counted = own.and_then(|own| self.scope.admission(service, own.method.name).limit_line(&policy));
         if counted == call.limit_line(&policy) { Ok(()) } else { call.take_token(&policy, None) }

@@ -17,7 +17,7 @@ use tokio::{
 
 use crate::{
     call::{
-        Caller, CancelOnDrop, Failure, Method, Reason, inherited,
+        Caller, CancelOnDrop, Failure, Labels, Method, Reason, inherited,
         key::{CallKey, SINGLETON_KEY},
     },
     codec::{BadArguments, Codec},
@@ -145,8 +145,9 @@ impl Endpoint {
         now: Instant,
     ) -> Result<impl Future<Output = Settled<T>> + Send + use<T>, Failure> {
         let method = envelope.method_number();
-        let key = envelope.conditions.head.labels.key();
-        let allowed = self.check_own_policy(method).and_then(|()| self.check_deadlock(method, key));
+        let labels = &envelope.conditions.head.labels;
+        let allowed =
+            self.check_own_policy(method, labels).and_then(|()| self.check_deadlock(method, labels.key()));
         allowed.inspect_err(|_refused| self.inbox.release(1))?;
         Ok(self.run(&self.own_scope, envelope, answer, now))
     }
@@ -188,7 +189,8 @@ impl Endpoint {
         envelope: Envelope,
         now: Instant,
     ) -> Result<Option<LayeredSend>, Failure> {
-        self.check_own_policy(envelope.method_number()).inspect_err(|_refused| self.inbox.release(1))?;
+        self.check_own_policy(envelope.method_number(), &envelope.conditions.head.labels)
+            .inspect_err(|_refused| self.inbox.release(1))?;
         Ok(self.send(&self.own_scope, envelope, now))
     }
 
@@ -214,9 +216,9 @@ impl Endpoint {
 
     /// Fails if a policy forbids this node to call the method, or a rate limit is reached.
     #[inline]
-    fn check_own_policy(&self, method: usize) -> Result<(), Failure> {
+    fn check_own_policy(&self, method: usize, labels: &Labels) -> Result<(), Failure> {
         let denied = AgreedMethod { number: method, access: Access::DENIED };
-        self.own_scope.admit(self.own_rights.method(method).unwrap_or(denied))
+        self.own_scope.admit(self.own_rights.method(method).unwrap_or(denied), labels)
     }
 
     /// Fails if the call comes from a handler of this same service and would deadlock, because the calling
@@ -277,18 +279,19 @@ impl Endpoint {
         &self,
         guest: Option<&Caller>,
         method: usize,
-        key: Option<&CallKey>,
+        labels: &Labels,
     ) -> Result<Arc<CallScope>, Failure> {
         let Some(guest) = guest else {
-            self.check_own_policy(method)?;
+            self.check_own_policy(method, labels)?;
             if !is_one_way(&self.core, method) {
-                self.check_deadlock(method, key)?;
+                self.check_deadlock(method, labels.key())?;
             }
             return Ok(Arc::clone(&self.own_scope));
         };
         let core = Arc::clone(&self.core);
         let scope = CallScope { caller: guest.clone(), guest: None, core, replies: None };
-        scope.admit(AgreedMethod { number: method, access: self.core.access(guest, None, method) })?;
+        scope
+            .admit(AgreedMethod { number: method, access: self.core.access(guest, None, method) }, labels)?;
         Ok(Arc::new(scope))
     }
 }
@@ -531,7 +534,7 @@ impl Endpoint {
     ) -> BoxFuture<'a, Result<Settled<RawReply>, Failure>> {
         Box::pin(async move {
             negotiate::codec_named(codec.name(), &self)?;
-            let scope = self.scope_without_channel(guest, method, conditions.head.labels.key())?;
+            let scope = self.scope_without_channel(guest, method, &conditions.head.labels)?;
             let since = Instant::now();
             let deadline = conditions.deadline.unwrap_or(since);
             let unreadable = |error: BadArguments| self.core.unreadable(method, &error);

@@ -23,6 +23,8 @@ pub(crate) trait Host: KeyHost + fmt::Debug + 'static {
     fn service_version(&self) -> Option<&str>;
     /// The mesh's traffic policy.
     fn policy(&self) -> Arc<InForce>;
+    /// Whether the caller is a node that runs the service.
+    fn is_instance(&self, caller: &Caller, service: &str) -> bool;
     /// The failure of every call, while the node lacks its policy or revocations.
     fn lockout(&self) -> Option<Failure>;
     fn events(&self) -> &Arc<EventLog>;

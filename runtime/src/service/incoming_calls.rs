@@ -303,7 +303,7 @@ impl CallReceiver {
                     return Err(FrameError::Malformed(kind));
                 }
                 let conditions = Conditions { deadline: Some(deadline), cancel, head };
-                if let Err(failure) = self.scope.admit(method) {
+                if let Err(failure) = self.scope.admit(method, &conditions.head.labels) {
                     self.refuse_call(call, method.number, &conditions.head.trace, &failure);
                     return Ok(());
                 }
@@ -319,7 +319,7 @@ impl CallReceiver {
             kind::ONE_WAY => {
                 self.spend_credit()?;
                 let AgreedCall { method, head } = self.agreed.take_call(&mut payload, kind)?;
-                if let Err(failure) = self.scope.admit(method) {
+                if let Err(failure) = self.scope.admit(method, &head.labels) {
                     // No response is sent. The sender learned that the policies deny the method when it
                     // opened the channel.
                     self.refuse_one_way(method.number, &head.trace, &failure);

@@ -75,7 +75,7 @@ async fn serve(
     let scope = Arc::new(CallScope { caller, guest, core: Arc::clone(&endpoint.core), replies: None });
     // Aborts the call if the policies revoke its permission.
     let withdrawal = Withdrawal::new(&scope, &agreed.rights, method.number, name);
-    let decoded = scope.admit(method).and_then(|()| {
+    let decoded = scope.admit(method, &conditions.head.labels).and_then(|()| {
         let arguments = agreed.arguments(number, &arguments);
         let call = arguments.and_then(|bytes| core.decode_stream(number, codec, &bytes, &mut ports));
         call.map_err(|error| core.unreadable(number, &error))

@@ -46,7 +46,7 @@ pub(super) async fn call(
     StreamsByName { guest, method, codec, arguments, item_bytes_max }: StreamsByName<'_>,
     conditions: Conditions,
 ) -> Result<LocalStreams, Failure> {
-    let scope = endpoint.scope_without_channel(guest, method, conditions.head.labels.key())?;
+    let scope = endpoint.scope_without_channel(guest, method, &conditions.head.labels)?;
     let (to, answer) = oneshot::channel();
     let mut ports = Ports::new(codec, item_bytes_max, to).with_response_metadata(&conditions.head.labels);
     let decoded = endpoint.core.decode_stream(method, codec, arguments, &mut ports);

@@ -52,6 +52,11 @@ impl RateLimit {
         Some(self.suppressed.swap(0, AcqRel))
     }
 
+    /// Undoes one [`pass`](Self::pass).
+    pub(crate) fn refund(&self) {
+        let _before = self.due.fetch_update(AcqRel, Relaxed, |due| due.checked_sub(self.every));
+    }
+
     /// The time until the next event may pass.
     pub(crate) fn wait(&self, now: Instant) -> Duration {
         self.backlog(now).saturating_sub(Duration::from_nanos(self.burst_nanos))

@@ -8,7 +8,8 @@ use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use qmesh::{
-    CallError, Failure, NodeRef, Outcome, Reason, Receiver, ServiceClient as _,
+    Call, CallError, Failure, NodeRef, Outcome, Reason, Receiver, ServiceClient as _, StreamCall,
+    policy::COUNTED_KEY,
     trace::{MessageOperation, OperationType},
 };
 use tokio::time::{Instant, sleep, timeout_at};
@@ -77,6 +78,11 @@ impl Mailboxes {
         Self { acting: Some(acting), ..self.clone() }
     }
 
+    /// Marks a call for an external client, which its listener has already counted against the rate limits.
+    fn mark_counted<T>(&self, call: T, metadata: impl FnOnce(T, &'static str, &'static str) -> T) -> T {
+        if self.acting.is_some() { metadata(call, COUNTED_KEY, "true") } else { call }
+    }
+
     /// Sends a message, retrying for up to ten seconds while the outcome is unknown.
     ///
     /// Concurrent sends to one mailbox from this client and its clones are batched, except inside a handler.
@@ -130,10 +136,14 @@ impl Mailboxes {
         let send = async |client: MailboxClient| {
             let (mut message, acting) = (message.clone(), self.acting.clone());
             if pieces(message.payload.clone()).nth(1).is_none() {
-                return client.send(message, acting).fail_fast().await;
+                return self.mark_counted(client.send(message, acting), Call::metadata).fail_fast().await;
             }
             let payload = Receiver::of(pieces(std::mem::take(&mut message.payload)));
-            Box::pin(client.send_large(message, acting, payload).fail_fast()).await
+            Box::pin(
+                self.mark_counted(client.send_large(message, acting, payload), StreamCall::metadata)
+                    .fail_fast(),
+            )
+            .await
         };
         self.at_owner(&message.recipient, RetryPolicy::Always, &send).await
     }
@@ -218,7 +228,9 @@ impl Mailboxes {
         mailbox: &str,
         settlements: &[Settlement],
     ) -> Result<Vec<bool>, MailboxError> {
-        let settle = |client: MailboxClient| client.settle(mailbox, settlements.to_vec()).fail_fast();
+        let settle = |client: MailboxClient| {
+            self.mark_counted(client.settle(mailbox, settlements.to_vec()), Call::metadata).fail_fast()
+        };
         self.at_owner(mailbox, RetryPolicy::IfNotExecuted, settle).await
     }
 

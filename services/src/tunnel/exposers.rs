@@ -114,7 +114,7 @@ impl Exposers {
 
     /// Whether the node `exposer` currently exposes the tunnel, and takes new connections.
     pub(super) fn is_exposed_by(&self, tunnel: &str, exposer: NodeId) -> bool {
-        self.node.candidates(tunnel).iter().any(|one: &Exposer| one.node.id == exposer && one.weight > 0)
+        self.node.candidates(tunnel).iter().any(|one: &Exposer| one.node.id == exposer && one.is_eligible)
     }
 
     fn pick(&self, tunnel: &str, preferred: Option<NodeId>, tried: &[NodeId]) -> Option<Exposer> {

@@ -194,7 +194,10 @@ impl Leases {
             let (leases, receiver, assembler) = (self.clone(), rand::random(), Assembler::default());
             let mut stream = LeaseStream { leases, receiver, parts: None, assembler, is_complete: false };
             let parts = match wait_ms {
-                Some(wait_ms) => client.fetch(request.clone(), receiver, wait_ms).fail_fast().await,
+                Some(wait_ms) => {
+                    let fetch = client.fetch(request.clone(), receiver, wait_ms).fail_fast();
+                    self.0.0.mailboxes.mark_counted(fetch, qmesh::StreamCall::metadata).await
+                }
                 None => client.receive(request.clone(), receiver).fail_fast().await,
             };
             stream.is_complete = parts

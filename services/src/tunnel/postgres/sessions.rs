@@ -51,8 +51,8 @@ impl Sessions {
             }
             // Only a cancel request follows its session to an exposer that is drained.
             let is_cancel = matches!(first_message, FirstMessage::CancelRequest(_));
-            let wanted =
-                self.exposer_of(&first_message).filter(|id| is_cancel || exposers.is_exposed_by(tunnel, *id));
+            let known = self.exposer_of(&first_message);
+            let wanted = known.filter(|id| is_cancel || exposers.is_exposed_by(tunnel, *id));
             let reusable =
                 negotiated.take().filter(|negotiated| wanted.is_none_or(|id| id == negotiated.exposer.id));
             let mut server = match reusable {
@@ -83,7 +83,7 @@ impl Sessions {
                         .map_err(connection_lost)?
                         .ok_or_else(|| connection_lost(closed_without_reply()))?;
                     let can_encrypt = matches!(reply[..], [byte] if is_encrypting(byte));
-                    if can_encrypt && !is_stand_in && !self.pin_encrypted_to(server.exposer.id, wanted) {
+                    if can_encrypt && !is_stand_in && !self.pin_encrypted_to(server.exposer.id, known) {
                         continue;
                     }
                     socket.write_all(&reply).await?;
@@ -98,12 +98,12 @@ impl Sessions {
         }
     }
 
-    /// Pins the encrypted sessions to `exposer`. `wanted` is the exposer that was pinned when the connection
+    /// Pins the encrypted sessions to `exposer`. `before` is the exposer that was pinned when the connection
     /// attempt began. Returns `false` if a different exposer has been pinned in the meantime.
-    fn pin_encrypted_to(&self, exposer: NodeId, wanted: Option<NodeId>) -> bool {
+    fn pin_encrypted_to(&self, exposer: NodeId, before: Option<NodeId>) -> bool {
         let mut pinned = self.encrypted_exposer.lock();
-        if pinned.is_none() || *pinned == wanted {
-            // Pin `exposer`. If it differs from `wanted`, then `wanted` has left the directory and can safely
+        if pinned.is_none() || *pinned == before {
+            // Pin `exposer`. If it differs from `before`, then that one is gone or drained, and can safely
             // be replaced.
             *pinned = Some(exposer);
         }

@@ -20,8 +20,8 @@ const STARTED: &[u8] = b"R\0\0\0\x08\0\0\0\0K\0\0\0\x0c\0\0\0\x07keyNZ\0\0\0\x05
 
 struct Servers {
     all: [TcpListener; 2],
-    _hosts: [Node; 2],
-    _app: Node,
+    hosts: [Node; 2],
+    app: Node,
     port: Forwarder,
 }
 
@@ -34,7 +34,7 @@ async fn servers(scene: &Scene) -> Servers {
     let app = scene.node("app").start().await.unwrap();
     wait_for_exposers(&app, 2).await;
     let port = Forwarding::to("db").protocol(Protocol::Postgres).listen(&app, &any_port()).await.unwrap();
-    Servers { all: [one, other], _hosts: hosts, _app: app, port }
+    Servers { all: [one, other], hosts, app, port }
 }
 
 impl Servers {
@@ -127,4 +127,20 @@ async fn a_server_without_encryption_gets_the_rest_in_plaintext() {
         sessions.push((number, client, server));
     }
     assert_ne!(sessions[0].0, sessions[1].0, "sessions are spread over both servers");
+}
+
+#[tokio::test]
+async fn encrypted_sessions_move_when_their_exposer_stops() {
+    let scene = Scene::new();
+    let servers = servers(&scene).await;
+    let encrypt = async || {
+        let (mut client, number, mut server) = servers.connect(TLS_REQUEST).await;
+        server.write_all(b"S").await.unwrap();
+        expect(&mut client, b"S").await;
+        number
+    };
+    let first = encrypt().await;
+    in_time(servers.hosts[first].clone().shutdown()).await;
+    wait_for_exposers(&servers.app, 1).await;
+    assert_ne!(encrypt().await, first);
 }

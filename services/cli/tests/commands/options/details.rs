@@ -1,13 +1,18 @@
 //! What a cell of the table cannot say: exact shares, counts, codes and warnings.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
-use qmesh::{Caller, Json, NodeRef, Reason, ServiceClient as _};
-use qmesh_services::mailbox::{MailboxClient, Message};
+use futures_util::future::try_join_all;
+use qmesh::{
+    Caller, Json, NodeRef, Reason, ServiceClient as _,
+    policy::{COUNTED_KEY, VERSION_KEY},
+};
+use qmesh_services::mailbox::{MailboxClient, MailboxError, Message};
+use serde_json::json;
 
 use super::{
     probes::rule,
-    scene::{SERVICE, Scene, Setting, Stop, TargetClient},
+    scene::{DURABLE, OutboxClient, SERVICE, Scene, Setting, Stop, TargetClient},
     ways::Way,
 };
 
@@ -86,4 +91,67 @@ async fn a_call_for_a_client_has_the_timeout_of_the_policy() {
     let (caller, arguments) = (Caller::outside("ada").unwrap(), serde_json::from_str::<Json>("{}").unwrap());
     NodeRef::from(scene.caller()).call_for(&caller, SERVICE, "run", &arguments).await.unwrap();
     assert!(scene.script.lock().seen[0].remaining.unwrap().as_secs() > 50);
+}
+
+const ONE_SEND: &str = "[[limit]]\ncalls = \"mailbox.Mailbox/send\"\nper_instance = \"1/h\"";
+
+#[tokio::test]
+async fn a_forwarded_message_takes_one_token_of_its_sender() {
+    let scene = start("mailbox.Messages").await;
+    scene.apply(ONE_SEND).await;
+    let message = json!({ "mailbox": "ada", "payload": { "text": "hello" } });
+    for node in &scene.nodes[..2] {
+        let client = node.dynamic("mailbox.Messages");
+        client.call("send", &message).await.unwrap();
+        client.call("send", &message).await.unwrap_err();
+    }
+    scene.drive(Setting::None).await.unwrap();
+    scene.drive(Setting::None).await.unwrap_err();
+    // Only an instance can mark a call as counted.
+    let send = scene.nodes[1].client::<MailboxClient>().send(Message::to("ada", "hello"), None);
+    let limited = send.metadata(COUNTED_KEY, "true").await.unwrap_err();
+    assert!(limited.to_string().contains("rate limit"), "{limited}");
+}
+
+#[tokio::test]
+async fn a_limited_batch_from_another_node_says_how_long_to_wait() {
+    let scene = start("Batch of messages").await;
+    scene.apply(ONE_SEND).await;
+    let messages = (0..2).map(|_| Message::to("ada", "hello")).collect();
+    let results = scene.nodes[1].client::<MailboxClient>().send_many(Arc::new(messages)).await.unwrap();
+    assert!(
+        matches!(&results[1], Err(MailboxError::Failed(it)) if it.retry_after().is_some()),
+        "{results:?}"
+    );
+}
+
+#[tokio::test]
+async fn the_injected_delays_of_pinned_calls_overlap() {
+    let scene = start("Pinned").await;
+    scene.set(&rule(&scene, "fault", "percent = 100\nfor = \"1h\"\ndelay = \"500ms\"")).await;
+    // In sequence, the delays would take 15 s.
+    try_join_all((0..30).map(|_| scene.pinned.run().timeout(Duration::from_secs(10)))).await.unwrap();
+}
+
+#[tokio::test]
+async fn the_timeout_of_a_delivery_grows_until_it_suffices() {
+    let scene = start("Outbox").await;
+    scene.set(&rule(&scene, "fault", "percent = 100\nfor = \"1h\"\ndelay = \"300ms\"")).await;
+    let outbox = scene.caller().client::<OutboxClient>().by_key("ada");
+    outbox.defer(Setting::Timeout(Duration::from_millis(100))).await.unwrap();
+    scene.until(|script| !script.seen.is_empty()).await.unwrap();
+}
+
+#[tokio::test]
+async fn try_send_reaches_a_testers_version_that_has_no_share() {
+    let scene = start("try_send").await;
+    scene.set("split = { 1 = 1, 2 = 0 }\ntesters = \"node/*\"").await;
+    assert_eq!(scene.call(Setting::Version("2".into())).await.unwrap().node, "c");
+}
+
+#[tokio::test]
+async fn a_fault_does_not_make_a_single_version_refuse_the_header() {
+    let scene = start("Typed").await;
+    scene.apply("[[fault]]\ncalls = \"t.*/*\"\npercent = 100\nfor = \"1h\"\ndelay = \"1ms\"").await;
+    scene.caller().client_named::<TargetClient>(DURABLE).run().metadata(VERSION_KEY, "2").await.unwrap();
 }
