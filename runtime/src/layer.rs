@@ -139,6 +139,7 @@ fn to_failure(error: BoxError) -> Failure {
         return Failure::unknown(Reason::DeadlineExceeded, "no answer within the time limit of a layer");
     }
     let reason = if error.is::<Overloaded>() { Reason::Overloaded } else { Reason::Refused };
+    // Listeners withhold the error from external clients by this phrase.
     Failure::unknown(reason, format!("a layer failed: {error}"))
 }
 

@@ -120,6 +120,10 @@ spec:
           secret:
             secretName: qmesh-certificates
             defaultMode: 0440
+            # After the first revocation, `ca issue` also writes revoked-ID.txt, where ID is that of your CA. A key
+            # that the Secret lacks fails the mount, so add it only then, for each pod:
+            #   - { key: revoked-ID.txt, path: qmesh-0/revoked-ID.txt }
+            # Without it, a pod with an empty volume knows no revocations until it reaches a peer that has them.
             items:
               - { key: qmesh-0.pem, path: qmesh-0/qmesh-0.pem }
               - { key: qmesh-0.key.pem, path: qmesh-0/qmesh-0.key.pem }

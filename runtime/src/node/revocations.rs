@@ -1,6 +1,6 @@
 //! Applies certificate revocation lists, and [spreads](super::spread) them by their sequence numbers.
 
-use std::{collections::BTreeMap, path::Path, sync::Arc};
+use std::{collections::BTreeMap, io, path::Path, sync::Arc};
 
 use futures_util::future::BoxFuture;
 use qmesh_transport::{
@@ -61,31 +61,28 @@ impl NodeInner {
         let unreadable = self.read_lists(dir, |list| drop(self.revocations().replace(list)));
         self.check_own_certificate();
         self.lists_replaced.bump();
-        unreadable
+        unreadable.iter().filter_map(file_name).collect()
     }
 
-    /// Adopts the lists beside the certificate file. Returns the names of the unreadable files.
+    /// Adopts the lists beside the certificate file. Returns the names of the damaged files.
     pub(super) fn read_issued_lists(&self) -> Vec<String> {
         let Some(certificate) = &self.parts.certificate_file else { return Vec::new() };
-        self.read_lists(&certificate.with_file_name("."), |list| {
+        let unreadable = self.read_lists(&certificate.with_file_name("."), |list| {
             // A lost list may have been newer, so this one must not take the place of its file.
             if !self.has_lost(|file| is_replaced_by(file, list)) {
                 self.enforce_list(list);
             } else if self.revocations().replace(list).is_some() {
                 self.lists_replaced.bump();
             }
-        })
+        });
+        unreadable.iter().filter_map(damaged_copy).collect()
     }
 
-    fn read_lists(&self, dir: &Path, adopt: impl Fn(&RevocationList)) -> Vec<String> {
+    fn read_lists(&self, dir: &Path, adopt: impl Fn(&RevocationList)) -> Vec<IdentityError> {
         let stored = self.current_credentials().stored_revocations(dir).into_iter();
-        let unreadable = stored.filter_map(|list| list.inspect(&adopt).err()).filter_map(|error| {
-            let why = events::why(&error);
+        let unreadable = stored.filter_map(|list| list.inspect(&adopt).err()).inspect(|error| {
+            let why = events::why(error);
             tracing::warn!(target: "qmesh::runtime", why, "a list of revoked certificates was not read");
-            let (IdentityError::Revocations { path, .. } | IdentityError::File { path, .. }) = error else {
-                return None;
-            };
-            Some(path.file_name()?.to_string_lossy().into_owned())
         });
         unreadable.collect()
     }
@@ -236,6 +233,22 @@ impl NodeInner {
     }
 }
 
+fn file_name(error: &IdentityError) -> Option<String> {
+    let (IdentityError::Revocations { path, .. } | IdentityError::File { path, .. }) = error else {
+        return None;
+    };
+    Some(path.file_name()?.to_string_lossy().into_owned())
+}
+
+/// The name of a damaged list beside the certificate. One that this user may not read counts as absent, because
+/// provisioning may grant access only to the PEM files.
+fn damaged_copy(error: &IdentityError) -> Option<String> {
+    match error {
+        IdentityError::File { source, .. } if source.kind() == io::ErrorKind::PermissionDenied => None,
+        _ => file_name(error),
+    }
+}
+
 /// Whether `list` can take the place of the file with this name.
 fn is_replaced_by(file: &str, list: &RevocationList) -> bool {
     is_file_of(file, list.authority(), list.replaces())
@@ -256,4 +269,16 @@ fn owners(revoked: &[RevokedOwner]) -> Vec<String> {
     let named = revoked.iter().take(OWNERS_MAX).map(|owner| format!("{}/{}", owner.role, owner.name));
     let more = revoked.len().saturating_sub(OWNERS_MAX);
     named.chain((more > 0).then(|| format!("{more} more"))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_that_may_not_be_read_is_not_damaged() {
+        let names = [io::ErrorKind::PermissionDenied, io::ErrorKind::InvalidData]
+            .map(|kind| damaged_copy(&IdentityError::File { path: "a/b.txt".into(), source: kind.into() }));
+        assert_eq!(names, [None, Some("b.txt".to_owned())]);
+    }
 }

@@ -39,6 +39,12 @@ const QUOTATIONS: [&str; 10] = [
     "Exception iterating responses: ",
     "Unexpected <class ",
 ];
+/// Precedes the error of a layer, which has the same reason as a denial.
+const LAYER_FAILED: &str = "a layer failed: ";
+/// The start of a signature mismatch, which has the same reason as unreadable state.
+const METHOD_DIFFERS: &str = "the method differs: ";
+/// A message that states an outcome, but has no cause.
+const MAILBOX_MOVING: &str = "not executed: the mailbox is moving to another node, or its node is starting";
 
 /// Replaces the causes of errors, which may contain paths, addresses or panic messages, with a summary and an
 /// id. The node's log has the cause under that id. Codes, reasons and outcomes never change.
@@ -83,6 +89,7 @@ impl Disclosure {
             OUTCOME_PHRASES.into_iter().find(|outcome| text.starts_with(outcome)).unwrap_or_default();
         let summary = match code {
             _ if text.contains("the store failed") => "the store failed",
+            _ if quotes_node_limit(text) => "the service is full",
             Some(Code::Unavailable) => "the service is unavailable",
             _ => "the service could not complete the call",
         };
@@ -152,11 +159,12 @@ fn summary(failure: &Failure) -> Option<&'static str> {
         Reason::BadArguments
         | Reason::TooLarge
         | Reason::UnknownMethod
-        | Reason::Incompatible
         | Reason::UnknownCodec
         | Reason::Idle => return None,
-        // A rule has denied the call. Otherwise this may be any error of a layer.
-        Reason::Refused if !has_started => return None,
+        Reason::Incompatible if failure.detail().starts_with(METHOD_DIFFERS) => return None,
+        Reason::Incompatible => "the service could not complete the call",
+        // A rule has denied the call.
+        Reason::Refused if !has_started && !failure.detail().contains(LAYER_FAILED) => return None,
         // The client reads too slowly, or exceeds its rate limit.
         Reason::Overloaded if has_started || failure.retry_after().is_some() => return None,
         Reason::Refused => "the call was refused",
@@ -174,6 +182,8 @@ fn summary(failure: &Failure) -> Option<&'static str> {
 fn quotes_cause(code: Option<Code>, text: &str) -> bool {
     let has_any = |phrases: &[&str]| phrases.iter().any(|phrase| text.contains(phrase));
     match code {
+        _ if text == MAILBOX_MOVING => false,
+        _ if text.contains(LAYER_FAILED) || quotes_node_limit(text) => true,
         // The service has found a fault in the request.
         Some(Code::InvalidArgument | Code::PermissionDenied | Code::ResourceExhausted) => false,
         Some(Code::Unknown | Code::Internal | Code::Unavailable | Code::DataLoss)
@@ -183,6 +193,13 @@ fn quotes_cause(code: Option<Code>, text: &str) -> bool {
         }
         _ => has_any(&QUOTATIONS),
     }
+}
+
+/// Whether a mailbox's error is about the capacity of its node, and not about the client's mailbox or upload.
+fn quotes_node_limit(text: &str) -> bool {
+    text.split_once("not executed: full: ").is_some_and(|(_, why)| {
+        !(why.starts_with("the payload ") || (why.starts_with("the mailbox ") && why.contains(" has ")))
+    })
 }
 
 #[cfg(test)]
@@ -218,19 +235,45 @@ mod tests {
     }
 
     #[test]
+    fn causes_that_resemble_corrections_are_withheld() {
+        let (disclosure, of_layer) = (Disclosure::new(), format!("a layer failed: {CAUSE}"));
+        for (reason, detail) in [(Reason::Refused, of_layer.as_str()), (Reason::Incompatible, CAUSE)] {
+            let shown = disclosure.failure(Failure::new(Outcome::NotExecuted, reason, detail.to_owned()));
+            assert!(shown.reason() == reason && !shown.detail().contains("secret"), "{shown}");
+        }
+        for (code, text) in [
+            (Some(Code::PermissionDenied), of_layer.as_str()),
+            (Some(Code::ResourceExhausted), "not executed: full: the disk of secret has only 12 MiB free"),
+            (None, "not executed: full: secret has 9 mailboxes"),
+        ] {
+            let value = disclosure.value(code, text, json!({ "message": text }).to_string().into()).unwrap();
+            let shown = format!("{value:?} {}", disclosure.message(code, text));
+            assert!(!shown.contains("secret"), "{shown}");
+        }
+    }
+
+    #[test]
     fn declared_errors_and_corrections_pass() {
         let disclosure = Disclosure::new();
         for (code, text) in [
             (None, "the mail was not sent: no such address"),
             (Some(Code::Internal), "the oven is cold"),
+            (Some(Code::Unavailable), MAILBOX_MOVING),
+            (Some(Code::ResourceExhausted), "not executed: full: the mailbox a has 9 messages of 90 bytes"),
             (Some(Code::InvalidArgument), "a.B/c: not executed: the key is too long"),
         ] {
             assert_eq!(disclosure.message(code, text), text);
         }
         let value = Bytes::from(r#"{"outcome":"lost","stake":340282366920938463463374607431768211455}"#);
         assert_eq!(disclosure.value(None, "lost", value.clone()), Some(value));
-        let failure = Failure::new(Outcome::NotExecuted, Reason::BadArguments, "`id` is missing");
-        assert_eq!(disclosure.failure(failure.clone()), failure);
+        for (reason, detail) in [
+            (Reason::BadArguments, "`id` is missing"),
+            (Reason::Refused, "only operators may call this"),
+            (Reason::Incompatible, "the method differs: the caller expects `a()`, the service has `a(u8)`"),
+        ] {
+            let failure = Failure::new(Outcome::NotExecuted, reason, detail);
+            assert_eq!(disclosure.failure(failure.clone()), failure);
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -54,8 +54,24 @@ pub(super) fn read_bytes(path: &Path) -> Result<Vec<u8>, IdentityError> {
 /// Writes a file atomically with mode 0600. Readers see either the old or the new contents. The file is
 /// durable on return, so a series of writes keeps its order across a power failure.
 pub(super) fn write(path: &Path, text: &str) -> Result<(), IdentityError> {
+    write_then(path, text, |_| ())
+}
+
+/// Like [`write`], but with mode 0644, for a file without secrets.
+pub(super) fn write_public(path: &Path, text: &str) -> Result<(), IdentityError> {
+    write_then(path, text, |_file| {
+        // Some file systems have no modes.
+        #[cfg(unix)]
+        if let Err(error) = _file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o644)) {
+            tracing::warn!(target: "qmesh::transport", %error, "other users may be unable to read {}", path.display());
+        }
+    })
+}
+
+fn write_then(path: &Path, text: &str, before_rename: impl FnOnce(File)) -> Result<(), IdentityError> {
     let temp_path = path.with_extension(format!("{}.draft", std::process::id()));
-    let written = write_new(&temp_path, text).and_then(|()| rename_durably(&temp_path, path));
+    let written =
+        write_new(&temp_path, text).map(before_rename).and_then(|()| rename_durably(&temp_path, path));
     written.map_err(|source| {
         // Remove the temporary file, which may contain a secret. If that also fails, report the original
         // error.
@@ -81,7 +97,7 @@ pub(super) fn remove(path: &Path) -> Result<(), IdentityError> {
 pub(super) fn is_replaceable(path: &Path) -> bool {
     let is_file = fs::symlink_metadata(path).is_ok_and(|found| found.is_file());
     let temp_path = path.with_extension(format!("{}.try", rand::random::<u64>()));
-    let may_write = || write_new(&temp_path, "").and_then(|()| fs::remove_file(&temp_path)).is_ok();
+    let may_write = || write_new(&temp_path, "").map(drop).and_then(|()| fs::remove_file(&temp_path)).is_ok();
     is_file && may_write()
 }
 
@@ -119,7 +135,7 @@ fn rename_durably(from: &Path, to: &Path) -> io::Result<()> {
     }
 }
 
-fn write_new(path: &Path, text: &str) -> io::Result<()> {
+fn write_new(path: &Path, text: &str) -> io::Result<File> {
     // Remove any leftover file: an earlier process with the same pid may have exited during a write.
     if let Err(error) = fs::remove_file(path)
         && error.kind() != io::ErrorKind::NotFound
@@ -128,7 +144,8 @@ fn write_new(path: &Path, text: &str) -> io::Result<()> {
     }
     let mut file = create_new(path)?;
     file.write_all(text.as_bytes())?;
-    file.sync_all()
+    file.sync_all()?;
+    Ok(file)
 }
 
 /// Logs a warning if changing the owner failed. A container may forbid `chown` even for root, but the file is

@@ -38,7 +38,7 @@ impl Authority {
             StoredRevocations::Directory(dir) => {
                 let _lock = files::lock(dir)?;
                 let list = self.revoke_after(self.revocations()?, name, role)?;
-                files::write(&revocation::path(dir, self.trusted().id), list.text())?;
+                files::write_public(&revocation::path(dir, self.trusted().id), list.text())?;
                 Ok(list)
             }
             StoredRevocations::Memory(known) => {
@@ -155,7 +155,7 @@ impl Authority {
                     known => self.merge_lists(known.as_ref(), list)?,
                 };
                 if known.as_ref() != Some(&merged) {
-                    files::write(&path, merged.text())?;
+                    files::write_public(&path, merged.text())?;
                 }
                 Ok(merged)
             }

@@ -13,8 +13,8 @@ use qmesh_transport::{Address, NodeId};
 
 use crate::node::interfaces::Interfaces;
 
-/// Maximum peers that are remembered as being on other hosts. The one with the oldest session is evicted.
-const DISTANT_PEERS_MAX: usize = 4096;
+/// Maximum peers whose locality is remembered. The one with the oldest session is evicted.
+const LOCATED_PEERS_MAX: usize = 4096;
 /// The metadata services of clouds that are not link-local.
 const METADATA_SERVICES: [IpAddr; 3] = [
     IpAddr::V4(Ipv4Addr::new(100, 100, 100, 200)),
@@ -25,7 +25,7 @@ const METADATA_SERVICES: [IpAddr; 3] = [
 /// What sessions have shown about the hosts of peers.
 #[derive(Debug, Default)]
 pub(crate) struct Localities {
-    distant: Mutex<VecDeque<NodeId>>,
+    peers: Mutex<VecDeque<(NodeId, Locality)>>,
     /// Whether any session has used another address than a loopback one.
     has_left_loopback: AtomicBool,
 }
@@ -33,7 +33,8 @@ pub(crate) struct Localities {
 /// The host of a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Locality {
-    /// Its record has a Unix socket of this host, or the whole mesh is on loopback.
+    /// It has had a session over a Unix socket, or the whole mesh is on loopback. A socket in its record proves
+    /// nothing, because it may be copied from another record.
     Here,
     /// Its last direct session came from another host.
     Elsewhere,
@@ -47,6 +48,8 @@ struct Guard {
     address: Address,
     /// The addresses that this node announces.
     own: Vec<Address>,
+    /// Whether all records and sessions so far have only loopback addresses.
+    is_mesh_on_loopback: bool,
 }
 
 impl Localities {
@@ -59,46 +62,42 @@ impl Localities {
         address: Address,
         own: Vec<Address>,
     ) -> impl Fn(IpAddr) -> bool + use<> {
-        let peer = peer.map_or(Locality::Unknown, |peer| self.of(snapshot, peer));
-        let guard = Guard { peer, address, own };
+        let is_mesh_on_loopback = !self.has_left_loopback.load(Relaxed)
+            && !snapshot.nodes().flat_map(|record| &record.addresses).any(leaves_loopback);
+        let peer = match peer {
+            Some(peer) if is_mesh_on_loopback && snapshot.node(peer).is_some() => Locality::Here,
+            Some(peer) => self.of(peer),
+            None => Locality::Unknown,
+        };
+        let guard = Guard { peer, address, own, is_mesh_on_loopback };
         move |ip| guard.allows(ip, is_of_this_host)
     }
 
-    fn of(&self, snapshot: &Snapshot, peer: NodeId) -> Locality {
-        let announced = snapshot.node(peer).map(|record| &record.addresses);
-        let is_all_loopback = || {
-            !self.has_left_loopback.load(Relaxed)
-                && !snapshot.nodes().flat_map(|record| &record.addresses).any(leaves_loopback)
-        };
-        if announced
-            .is_some_and(|all| all.iter().any(|it| matches!(it, Address::Unix(_))) || is_all_loopback())
-        {
-            Locality::Here
-        } else if self.distant.lock().contains(&peer) {
-            Locality::Elsewhere
-        } else {
-            Locality::Unknown
-        }
+    fn of(&self, peer: NodeId) -> Locality {
+        self.peers.lock().iter().find(|(id, _)| *id == peer).map_or(Locality::Unknown, |(_, it)| *it)
     }
 
     /// Records the remote address of a new session.
     pub(super) fn record_session(&self, peer: NodeId, remote: &Address) {
         self.has_left_loopback.fetch_or(leaves_loopback(remote), Relaxed);
-        let Some(ip) = remote.socket().map(|socket| socket.ip().to_canonical()) else { return };
-        let is_distant = !ip.is_loopback() && !is_of_this_host(ip);
-        let mut distant = self.distant.lock();
-        distant.retain(|known| *known != peer);
-        if is_distant {
-            distant.truncate(DISTANT_PEERS_MAX - 1);
-            distant.push_front(peer);
-        }
+        let locality = match remote.socket().map(|socket| socket.ip().to_canonical()) {
+            None if matches!(remote, Address::Unix(_)) => Locality::Here,
+            Some(ip) if !ip.is_loopback() && !is_of_this_host(ip) => Locality::Elsewhere,
+            // The peer may have moved to this host.
+            Some(_) if self.of(peer) == Locality::Elsewhere => Locality::Unknown,
+            _ => return,
+        };
+        let mut peers = self.peers.lock();
+        peers.retain(|(id, _)| *id != peer);
+        peers.truncate(LOCATED_PEERS_MAX - 1);
+        peers.push_front((peer, locality));
     }
 }
 
 impl Guard {
     /// QUIC and TCP send only a TLS handshake, whereas a WebSocket requests a path of the peer's choice.
     fn allows(&self, ip: IpAddr, is_of_this_host: fn(IpAddr) -> bool) -> bool {
-        let is_web = |address: &Address| matches!(address, Address::Ws { .. } | Address::Wss { .. });
+        let is_web = |address: &Address| web_parts(address).is_some();
         let mut own = self.own.iter();
         if ip.is_unspecified() || ip.is_multicast() || ip == Ipv4Addr::BROADCAST {
             return false;
@@ -107,17 +106,34 @@ impl Guard {
             let is_on_link = own.filter_map(Address::listening_socket).any(|it| is_link_local(it.ip()));
             return !is_web(&self.address) && (is_on_link || self.peer == Locality::Here);
         }
-        match self.peer {
-            Locality::Unknown if ip.is_loopback() && is_web(&self.address) => {
-                own.any(|own| is_web(own) && own.is_loopback())
-            }
-            Locality::Elsewhere if ip.is_loopback() => false,
-            // The two nodes may share a reverse proxy on this host.
-            Locality::Elsewhere if matches!(self.address, Address::Ws { .. }) && is_of_this_host(ip) => {
-                own.any(|own| own.host_and_port() == self.address.host_and_port())
-            }
+        match (self.peer, &self.address) {
+            (Locality::Here, _) => true,
+            (Locality::Elsewhere, _) if ip.is_loopback() => false,
+            (_, address) if ip.is_loopback() && is_web(address) => own.any(|own| self.is_beside(own, ip)),
+            (_, Address::Ws { .. }) if is_of_this_host(ip) => own.any(|own| self.is_beside(own, ip)),
             _ => true,
         }
+    }
+
+    /// Whether one of this node's own addresses justifies a WebSocket request to `ip`, which is of this host.
+    fn is_beside(&self, own: &Address, ip: IpAddr) -> bool {
+        let (Some((host, port, path)), Some((own_host, own_port, own_path))) =
+            (web_parts(&self.address), web_parts(own))
+        else {
+            return false;
+        };
+        // Containers on the host's network share no Unix socket, and a restarted node has no records yet.
+        let may_be_here = self.peer == Locality::Unknown && (!ip.is_loopback() || self.is_mesh_on_loopback);
+        // With the same port, the two nodes share a reverse proxy. At any other, the peer must not choose the path.
+        host == own_host && (port == own_port || (may_be_here && path == own_path))
+    }
+}
+
+/// The host, port and path of a WebSocket address.
+fn web_parts(address: &Address) -> Option<(&str, u16, &str)> {
+    match address {
+        Address::Ws { host, port, path } | Address::Wss { host, port, path } => Some((host, *port, path)),
+        _ => None,
     }
 }
 
@@ -140,6 +156,34 @@ fn is_of_this_host(ip: IpAddr) -> bool {
 mod tests {
     use super::*;
 
+    fn allows(peer: Locality, own: &str, announced: &str, is_mesh_on_loopback: bool) -> bool {
+        let (address, own) = (announced.parse().unwrap(), vec![own.parse().unwrap()]);
+        let guard = Guard { peer, address, own, is_mesh_on_loopback };
+        guard.allows(guard.address.socket().unwrap().ip(), |ip| ip == Ipv4Addr::new(192, 0, 2, 1))
+    }
+
+    #[test]
+    fn only_a_session_over_a_unix_socket_shows_that_a_peer_is_here() {
+        let (localities, peer) = (Localities::default(), NodeId::from_bytes([1; 16]));
+        for (remote, expected) in [
+            ("tcp://127.0.0.1:1", Locality::Unknown),
+            ("unix:///run/a.sock", Locality::Here),
+            ("tcp://127.0.0.1:1", Locality::Here),
+            ("tcp://203.0.113.77:1", Locality::Elsewhere),
+            ("tcp://127.0.0.1:1", Locality::Unknown),
+        ] {
+            localities.record_session(peer, &remote.parse().unwrap());
+            assert_eq!(localities.of(peer), expected, "{remote}");
+        }
+    }
+
+    #[test]
+    fn a_restarted_node_on_loopback_requests_only_its_own_path() {
+        let allowed = ["ws://127.0.0.1:2/a", "ws://127.0.0.1:2/b"]
+            .map(|stored| allows(Locality::Unknown, "ws://127.0.0.1:1/a", stored, true));
+        assert_eq!(allowed, [true, false]);
+    }
+
     #[test]
     fn local_addresses_are_only_for_local_peers() {
         const ROUTED: &str = "quic://192.0.2.1:1";
@@ -148,8 +192,11 @@ mod tests {
             (ROUTED, "quic://127.0.0.1:2", [true, true, false]),
             (ROUTED, "tcp://[::1]:2", [true, true, false]),
             (ROUTED, "wss://127.0.0.9/a", [true, false, false]),
-            ("ws://127.0.0.1:1/", "ws://127.0.0.1/a", [true, true, false]),
-            (ROUTED, "ws://192.0.2.1/a", [true, true, false]),
+            ("ws://127.0.0.1:1/", "ws://127.0.0.1:2/", [true, false, false]),
+            ("ws://127.0.0.1:1/", "ws://127.0.0.1:1/a", [true, true, false]),
+            (ROUTED, "ws://192.0.2.1/a", [true, false, false]),
+            ("ws://192.0.2.1:1/b", "ws://192.0.2.1:2/a", [true, false, false]),
+            ("ws://192.0.2.1:1/a", "ws://192.0.2.1:2/a", [true, true, false]),
             ("ws://192.0.2.1/b", "ws://192.0.2.1/a", [true, true, true]),
             (ROUTED, "tcp://0.0.0.0:2", [false; 3]),
             (ROUTED, "quic://224.0.0.1:2", [false; 3]),
@@ -158,11 +205,8 @@ mod tests {
             ("quic://169.254.0.1:1", "quic://169.254.0.2:1", [true; 3]),
             ("quic://169.254.0.1:1", "ws://169.254.0.2/a", [false; 3]),
         ] {
-            let allowed = [Locality::Here, Locality::Unknown, Locality::Elsewhere].map(|peer| {
-                let guard =
-                    Guard { peer, address: announced.parse().unwrap(), own: vec![own.parse().unwrap()] };
-                guard.allows(guard.address.socket().unwrap().ip(), |ip| ip == Ipv4Addr::new(192, 0, 2, 1))
-            });
+            let allowed = [Locality::Here, Locality::Unknown, Locality::Elsewhere]
+                .map(|peer| allows(peer, own, announced, false));
             assert_eq!(allowed, here_unknown_elsewhere, "{announced} at {own}");
         }
     }

@@ -88,9 +88,9 @@ impl RevocationList {
         let older = |list: &Self| dir.join(format!("revoked-{}-{}.txt", list.authority(), list.number()));
         let Some((newest, others)) = lists.all().split_last() else { return Ok(()) };
         for list in others {
-            files::write(&older(list), list.text())?;
+            files::write_public(&older(list), list.text())?;
         }
-        files::write(&path(dir, newest.authority()), newest.text())?;
+        files::write_public(&path(dir, newest.authority()), newest.text())?;
         for superseded in previous_lists.iter().filter(|list| !others.contains(list)) {
             // Ignore errors: the previous latest list has no file under this name, and other leftovers are
             // removed when the next list is stored.

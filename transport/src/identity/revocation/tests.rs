@@ -137,6 +137,8 @@ fn a_list_is_stored_in_the_ca_directory_and_a_corrupt_one_does_not_prevent_issui
     assert!(!list.revokes(&renewed.peer_identity()), "new certificates are still valid");
     verifier.store_revocations(&list, &home).unwrap();
     assert_eq!(authority.revocations().unwrap(), Some(list), "a good list replaces a damaged one");
+    #[cfg(unix)]
+    assert_eq!(std::os::unix::fs::MetadataExt::mode(&path.metadata().unwrap()) & 0o777, 0o644);
 }
 
 #[test]
