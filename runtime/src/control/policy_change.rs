@@ -1,6 +1,6 @@
 //! Reviews a traffic policy, and signs and submits its changes.
 
-use qmesh_transport::{PolicySignatureError, Right};
+use qmesh_transport::{PolicySignatureError, RevocationList, Right};
 
 use crate::{
     control::{
@@ -35,13 +35,6 @@ pub(crate) async fn change<S: Source<Error: ToString>>(
     check_rights(request)?;
     let mut ask =
         async |query| source.ask_node(query).await.map_err(|error| ChangeError::Refused(error.to_string()));
-    // A mesh that has lost its policy has lost its revocations too, and a new file ends its lockout.
-    if let (Change::Apply(_), Signer::Root(authority)) = (request.change, request.signer)
-        && let Some(list) = authority.revocations()?
-        && let Answer::Failed(failure) = ask(Query::Revoke { list: list.text().to_owned() }).await?
-    {
-        return Err(ChangeError::Refused(failure.detail().to_owned()));
-    }
     for _ in 0..CHANGE_ATTEMPTS_MAX {
         let Answer::Policy(known) = ask(Query::Policy { known: 0, texts: Some(0) }).await? else {
             return Err(ChangeError::Refused(format!("the node cannot take a policy: {TOO_OLD}")));
@@ -49,13 +42,33 @@ pub(crate) async fn change<S: Source<Error: ToString>>(
         if known.is_orphaned && !matches!(request.change, Change::Apply(_)) {
             return Err(ChangeError::Refused(ORPHANED.to_owned()));
         }
+        let list = match request.signer {
+            Signer::Root(authority) => authority.revocations(),
+            Signer::Operator(_) => Ok(None),
+        };
+        let is_apply = matches!(request.change, Change::Apply(_));
+        let list = match list {
+            // A damaged list does not keep an urgent change from a mesh that has its state.
+            Err(error) if !is_apply || known.policy.is_some() || !known.others.is_empty() => {
+                tracing::warn!(target: "qmesh::runtime", %error, "the CA's revocations cannot be read");
+                None
+            }
+            list => list?,
+        };
+        // A mesh that has lost its policy has lost its revocations too, and a new file ends its lockout.
+        if let Some(list) = list.as_ref().filter(|_| is_apply)
+            && let Answer::Failed(failure) = ask(Query::Revoke { list: list.text().to_owned() }).await?
+        {
+            return Err(ChangeError::Refused(failure.detail().to_owned()));
+        }
+        let texts = verify(request.signer, &known, list.as_slice())?;
         let mut older_status = None;
         if known.texts.is_none()
             && let Answer::PolicyStatus(status) = ask(Query::PolicyStatus).await?
         {
             older_status = Some(*status);
         }
-        let Some((number, policy)) = sign(request, &known, older_status.as_ref(), now_ms)? else {
+        let Some((number, policy)) = sign(request, &known, &texts, older_status.as_ref(), now_ms)? else {
             return Ok(None);
         };
         match ask(Query::SetPolicy { policy, replaces: known.digest, texts: known.texts }).await? {
@@ -85,17 +98,17 @@ fn check_rights(ChangeRequest { signer, change, .. }: ChangeRequest<'_>) -> Resu
 fn sign(
     request: ChangeRequest<'_>,
     known: &Transfer,
+    texts: &Texts,
     older_status: Option<&PolicyStatus>,
     now_ms: u64,
 ) -> Result<Option<(u64, String)>, ChangeError> {
-    let texts = verify(request.signer, known)?;
     let verdicts = known.verdicts.iter().map(|it| ((it.service.clone(), it.rollout), it.clone())).collect();
     let mesh = older_status.map_or_else(|| known.mesh.clone(), view_of_older_node);
     let force = request.force || older_status.is_some();
     // That version does not tell the number of its file.
     let replaces =
         if older_status.is_some() && request.replaces == [known.number] { &[] } else { request.replaces };
-    let mut edit = Edit::new(ChangeRequest { force, replaces, ..request }, &texts, &verdicts, &mesh, now_ms);
+    let mut edit = Edit::new(ChangeRequest { force, replaces, ..request }, texts, &verdicts, &mesh, now_ms);
     edit.run()?;
     if let Some(status) = older_status {
         drain_excluded(&mut edit, request, status)?;
@@ -127,13 +140,8 @@ fn sign(
 }
 
 /// Verifies what a node has, since the root CA will sign all of it.
-fn verify(signer: Signer<'_>, known: &Transfer) -> Result<Texts, ChangeError> {
-    let (mut texts, mut lists) = (Vec::new(), Vec::new());
-    if let Signer::Root(authority) = signer
-        && !known.others.is_empty()
-    {
-        lists.extend(authority.revocations()?);
-    }
+fn verify(signer: Signer<'_>, known: &Transfer, lists: &[RevocationList]) -> Result<Texts, ChangeError> {
+    let mut texts = Vec::new();
     for text in known.policy.iter().chain(&known.others) {
         let signed = match signer {
             Signer::Root(authority) => authority.read_change(text),
@@ -142,7 +150,7 @@ fn verify(signer: Signer<'_>, known: &Transfer) -> Result<Texts, ChangeError> {
         let signed = signed.map_err(|error: PolicySignatureError| {
             ChangeError::Refused(format!("this authority cannot change the mesh's policy: {error}"))
         })?;
-        if !signed.follows_revocation(&lists) {
+        if !signed.follows_revocation(lists) {
             texts.push(Text::read(signed)?);
         }
     }

@@ -2,12 +2,20 @@
 
 use std::{fs, io, sync::atomic::Ordering::SeqCst};
 
+use qmesh_transport::PolicySignatureError;
 use serde::{Deserialize, Serialize};
 
 use crate::{
     events,
-    node::{NodeInner, known_policy::Known},
-    policy::{canary::Verdict, signed::Text},
+    node::{
+        NodeInner,
+        known_policy::{Known, ORPHANED},
+    },
+    policy::{
+        canary::Verdict,
+        document::{Document, File},
+        signed::Text,
+    },
 };
 
 const FILE: &str = "policy.json";
@@ -76,6 +84,13 @@ impl NodeInner {
             return Err(format!("its format {format} needs a newer version of qmesh"));
         }
         let credentials = self.current_credentials();
+        if let ([only], []) = (&policies[..], &others[..])
+            && credentials.read_policy(only) == Err(PolicySignatureError::UnknownAuthority)
+            && !restricts_access(only)
+        {
+            self.parts.policy.known.lock().unstored = Some(ORPHANED.to_owned());
+            return Ok(());
+        }
         let read = |text: &String| {
             Text::read(credentials.read_change(text).map_err(events::why)?).map_err(events::why)
         };
@@ -93,4 +108,11 @@ impl NodeInner {
         self.update_policy(|known| known.add(unreadable));
         Ok(())
     }
+}
+
+/// Whether the text of a former root may have access rules. Losing any other is no reason for a lockout.
+fn restricts_access(text: &str) -> bool {
+    let document = text.lines().find_map(|line| serde_json::from_str::<Document>(line).ok());
+    let revision = document.and_then(|it| File::of_document((0, 0), it.revisions).current().ok());
+    revision.is_none_or(|it| !it.policy.allow.is_empty() || !it.policy.deny.is_empty())
 }

@@ -183,3 +183,19 @@ async fn stored_changes_of_an_operator_in_format_1_are_in_force() {
     assert_eq!((&*status.applied.unwrap().by, status.drained.len()), ("client/admin", 1));
     assert!(status.excluded[0].version == "2" && status.canaries[0].is_paused);
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_stored_policy_of_a_former_root_locks_a_node_out_only_if_it_has_access_rules() {
+    for file in ["# No rules.", DENY_ALL] {
+        let (former, mesh, dir) = (TestMesh::new(), TestMesh::new(), tempfile::tempdir().unwrap());
+        let host = former.node("node-0").data_dir(dir.path()).start().await.unwrap();
+        host.change_policy(&former.authority, &apply(file)).await.unwrap();
+        TestMesh::shut_down([host]).await;
+        let host =
+            TestMesh::start_once_free(|| mesh.node("node-0").data_dir(dir.path()).serve(work::server()))
+                .await;
+        assert_eq!(is_served(&host).await, file != DENY_ALL);
+        assert!(host.policy_status().await.lagging["node-0"].contains("apply it again"));
+        host.shutdown().await;
+    }
+}
