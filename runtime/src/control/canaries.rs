@@ -231,6 +231,8 @@ fn status(node: &NodeInner, in_force: &InForce, service: &str, rollout: &Rollout
     };
     let Progress::Step(step) = progress else {
         let Some(Verdict { judge, why, stable, canary, .. }) = verdict else { return status };
+        let is_missing = progress == Progress::Promoted && status.instances.is_empty();
+        let why = if is_missing { format!("{why}, but none of its instances is ready") } else { why };
         return CanaryStatus {
             judge: Some(judge).filter(|it| !it.is_empty()),
             why,
@@ -255,6 +257,16 @@ fn status(node: &NodeInner, in_force: &InForce, service: &str, rollout: &Rollout
     }
     if status.instances.is_empty() {
         status.why = format!("no ready instance has the version {}", status.version);
+        // The version may be mistyped.
+        let known = running.state().map(|it| &it.plan.replaces).filter(|it| !it.is_empty());
+        let mut in_use = all
+            .iter()
+            .filter(|it| Placement::is_in_use(in_force, it, service))
+            .filter_map(|it| it.service(service));
+        if let Some(other) = in_use.find(|it| known.is_some_and(|known| !known.contains(&it.version))) {
+            status.state = CanaryState::Waiting;
+            status.why = format!("{}, but the new version {} gets a full share", status.why, other.version);
+        }
     } else if !all.iter().any(|record| Placement::is_in_use(in_force, record, service)) {
         status.percent = if in_force.is_capped(service, &status.version) { 0.0 } else { 100.0 };
         status.why = format!(

@@ -42,7 +42,7 @@ pub(super) fn for_author(node: &NodeInner, known: u64, texts: Option<u64>) -> An
     let dead = node.dead_nodes();
     let knows_all = node.unresponsive_peers().iter().all(|name| dead.iter().any(|it| it.node.name == *name));
     let missing = knows_all.then(|| dead.into_iter().flat_map(|it| it.node.services).collect());
-    let mesh = MeshView { instances: instances.collect(), missing };
+    let mesh = MeshView { instances: instances.collect(), missing, requires_policy: node.requires_policy() };
     Answer::Policy(Transfer { mesh, ..node.policy_transfer(known, texts) })
 }
 

@@ -11,7 +11,7 @@ use crate::{
     },
     node::known_policy::{ORPHANED, Rejection, Transfer},
     policy::{
-        Change, ChangeError, ChangeRequest, Policy, Remark, Signer,
+        Change, ChangeError, ChangeRequest, Policy, Remark, RolloutAction, Signer,
         edit::{Edit, Instance, MeshView},
         entry::Value,
         review::Inventory,
@@ -168,7 +168,7 @@ fn view_of_older_node(status: &PolicyStatus) -> MeshView {
             version: it.version.clone(),
         })
     });
-    MeshView { instances: instances.collect(), missing: None }
+    MeshView { instances: instances.collect(), ..MeshView::default() }
 }
 
 /// Version a7e3c939 can keep a version out of use only by its line in the file, or by drains.
@@ -181,6 +181,13 @@ fn drain_excluded(
         return Err(ChangeError::Refused(format!(
             "the node cannot take this change, so name another one: {NO_OPERATORS}"
         )));
+    }
+    if matches!(request.change, Change::Start(_))
+        || matches!(request.change, Change::Rollout { action, .. } if *action != RolloutAction::Abort)
+    {
+        return Err(ChangeError::Refused(
+            "the node's version of qmesh cannot follow this command: name another node".to_owned(),
+        ));
     }
     let after = edit.after();
     for instance in edit.excluded_instances() {

@@ -85,9 +85,10 @@ pub(super) fn difference(snapshot: &Snapshot, in_force: &InForce, older: &InForc
         return Some("concurrent changes".to_owned());
     }
     let differs = |service: &&String| {
-        snapshot.endpoints(service).iter().any(|record| {
-            let state =
-                |policy: &InForce| {
+        let is_commanded = in_force.versions[*service].running().is_some_and(|it| !it.plan.is_in_file);
+        is_commanded
+            || snapshot.endpoints(service).iter().any(|record| {
+                let state = |policy: &InForce| {
                     Placement::by_policy(policy, record, service)?;
                     let rollout = policy
                         .routed_canary(service)
@@ -96,8 +97,8 @@ pub(super) fn difference(snapshot: &Snapshot, in_force: &InForce, older: &InForc
                         (it.progress(), policy.versions[*service].running().map(|it| it.plan.control))
                     }))
                 };
-            state(in_force) != state(older)
-        })
+                state(in_force) != state(older)
+            })
     };
     in_force.versions.keys().find(differs).map(|service| format!("the rollouts of {service}"))
 }

@@ -22,7 +22,7 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct Lockout {
     in_force: Arc<ArcSwap<InForce>>,
-    requires_policy: bool,
+    pub(super) requires_policy: bool,
     /// Whether the stored policy was unreadable at the start, and has not been replaced.
     pub(super) has_lost_policy: AtomicBool,
     /// The same for revocation lists: the names of their files, which contain the id of their CA.

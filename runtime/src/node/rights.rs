@@ -20,6 +20,10 @@ impl NodeInner {
         Some(self.parts.lockout.lack()?.failure(self.name()))
     }
 
+    pub(crate) fn requires_policy(&self) -> bool {
+        self.parts.lockout.requires_policy
+    }
+
     /// Like [`lockout`](Self::lockout), for the node's report.
     pub(crate) fn lockout_warning(&self) -> Option<Warning> {
         Some(self.parts.lockout.lack()?.warning(self.name()))

@@ -155,6 +155,12 @@ impl About {
         self.policy.as_ref().map(NodePolicy::latest)
     }
 
+    /// Whether the node's version knows the changes of operators, and the commands for rollouts.
+    #[must_use]
+    pub fn verifies_grants(&self) -> bool {
+        self.policy.as_ref().is_some_and(|policy| policy.texts.is_some())
+    }
+
     /// The node's durable services, and any other service whose store is unusable, whether or not they accept calls.
     pub fn services_with_stores(&self) -> impl Iterator<Item = &str> {
         let others = self.unusable_stores.keys().filter(|service| !self.stores.contains_key(*service));

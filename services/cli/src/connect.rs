@@ -9,16 +9,17 @@ pub(crate) mod operator;
 mod race;
 mod vacancy;
 
-use std::{net::IpAddr, path::Path, time::Duration};
+use std::{future::ready, net::IpAddr, path::Path, time::Duration};
 
 use clap::Args;
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use qmesh::{Address, ControlClient, ControlError, NodeInfo};
 use qmesh_terminal::{
     exit::{Exit, Problem},
     output::{OutputFormat, notice},
     text,
 };
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use self::{
     identity::{DataDir, IdentityArgs, NamedIdentity},
@@ -46,6 +47,8 @@ const LOCAL_HEAD_START: Duration = Duration::from_millis(300);
 /// Timeout for searching the local network, where the first response takes about a second.
 const MDNS_SEARCH_TIMEOUT: Duration = Duration::from_millis(2500);
 
+/// Maximum nodes that a command tries in place of one that is too old to know the whole policy.
+const NEWER_NODE_TRIES_MAX: usize = 32;
 /// Minimum length of a node id prefix.
 const ID_CHARS_MIN: usize = 4;
 
@@ -80,6 +83,22 @@ impl Target {
                 found => found,
             },
         }
+    }
+
+    /// Like [`connect_as`](Self::connect_as), but prefers a node that knows the whole policy. An older one also leaves
+    /// out what the others report of it.
+    pub(crate) async fn connect_for_policy(&self, caller: &NamedIdentity) -> anyhow::Result<ControlClient> {
+        let mut first = Box::pin(self.connect_as(caller)).await?;
+        if self.node.is_some() || first.about().await?.verifies_grants() {
+            return Ok(first);
+        }
+        let nodes = first.nodes().await?;
+        let attempts = nodes.iter().take(NEWER_NODE_TRIES_MAX).map(async |node| {
+            let mut client = connect_to_known(caller, node, &node.name).await.ok()?;
+            client.about().await.ok()?.verifies_grants().then_some(client)
+        });
+        let mut newer = attempts.collect::<FuturesUnordered<_>>().filter_map(ready);
+        Ok(timeout(NEARBY_NODE_TIMEOUT, newer.next()).await.ok().flatten().unwrap_or(first))
     }
 
     /// Connects directly to a node that the connected node does not know. Returns `None` if `--node` was

@@ -92,7 +92,9 @@ impl OperatorDir {
         let what = format!("the mesh has forgotten policy {number}, and has {has}");
         let advice = match (file.metadata().is_ok_and(|it| it.len() == 0), text::path(&file)) {
             (true, file) => format!("it had no rules: repeat its drains, and delete {file}"),
-            (false, file) => format!("run `qmesh policy apply {file}`, and repeat any drains and aborts"),
+            (false, file) => {
+                format!("run `qmesh policy apply {file}`, and repeat any drains, aborts and promotions")
+            }
         };
         Some(Finding::new(
             Severity::Error,

@@ -62,6 +62,12 @@ impl Edit<'_> {
             return Err(ChangeError::NothingToUndo);
         }
         file.pop();
+        if self.mesh.requires_policy && file.current().is_ok_and(|it| it.unix_ms == 0) {
+            self.refuse_unless_forced(
+                "this is the first file, and nodes that require a policy would refuse all calls without it"
+                    .to_owned(),
+            )?;
+        }
         self.replace_file(file)?;
         // Undoing a promoted canary is a rollback, as long as there is a version to roll back to.
         let (before, after) = (Arc::clone(&self.before), self.after());

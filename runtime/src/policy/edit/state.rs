@@ -23,6 +23,8 @@ pub(crate) struct MeshView {
     pub(crate) instances: Vec<Instance>,
     /// The services of the nodes that it misses. `None` if it does not know them.
     pub(crate) missing: Option<BTreeSet<String>>,
+    /// Whether it refuses all calls while no file is in force.
+    pub(crate) requires_policy: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

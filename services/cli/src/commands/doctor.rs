@@ -52,7 +52,7 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
         Some(named) if flags.cert.is_none() => authority::client_of(&named),
         _ => identity::client_identity(flags)?,
     };
-    let mut client = args.target.connect_as(&caller).await?;
+    let mut client = args.target.connect_for_policy(&caller).await?;
     if let Some(name) = &args.forget {
         return forget(client, name, output).await;
     }

@@ -43,7 +43,7 @@ impl OperatorArgs {
     pub(crate) async fn connect(&self) -> anyhow::Result<ControlClient> {
         let caller =
             if self.dir.is_some() { self.root()?.1 } else { client_identity(&self.target.identity)? };
-        Box::pin(self.target.connect_as(&caller)).await
+        self.target.connect_for_policy(&caller).await
     }
 
     /// Like [`Target::reconnect`].
@@ -65,7 +65,7 @@ impl OperatorArgs {
             Some(operator) => operator,
             None => self.root()?,
         };
-        let node = Box::pin(self.target.connect_as(&caller)).await?;
+        let node = self.target.connect_for_policy(&caller).await?;
         Ok((node, key, OperatorDir::new(&dir, caller.identity.mesh())))
     }
 

@@ -1,8 +1,10 @@
 //! A version's share rises only by a passed step or a command that says so.
 
 use qmesh::{
-    policy::{CanaryState, CanaryStatus, Change, ChangeError, Drained, Policy, RolloutAction::*},
-    testing::Fault,
+    policy::{
+        CanaryState, CanaryStatus, Change, ChangeError, ChangeRequest, Drained, Policy, RolloutAction::*,
+    },
+    testing::{Fault, Mesh},
 };
 use qmesh_tests::secs;
 use tokio::time::sleep;
@@ -194,4 +196,26 @@ async fn a_withdrawn_canary_returns_neither_after_a_split_nor_after_many_readmis
         fleet.change(Change::Rollout { service: "tests.Shelf".to_owned(), version: None, action }).await;
     }
     assert_eq!(fleet.calls_of_new().await, [0, 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_version_that_appears_in_place_of_a_mistyped_canary_is_reported() {
+    let fleet = Fleet::start().await;
+    fleet.mesh.stop(NEW).await;
+    sleep(secs(3)).await;
+    fleet.apply(&canary(SLOW).replace("\"2\"", "\"v2\"")).await;
+    assert!(!has_finding(&fleet, "canary").await);
+    fleet.mesh.mend().await;
+    assert!(
+        has_finding(&fleet, "canary").await
+            && status(&fleet).await.why.contains("version 2 gets a full share")
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_undo_does_not_lock_the_mesh_out_unless_it_is_forced() {
+    let mesh = Mesh::builder().nodes(1).furnish(|_, node| node.require_policy()).build().await;
+    mesh.node(0).change_policy(mesh.authority(), &apply("# First.")).await.unwrap();
+    let undone = mesh.node(0).submit_change(ChangeRequest::new(mesh.authority(), &Change::Undo)).await;
+    assert!(matches!(undone, Err(ChangeError::Unsafe(_))), "{undone:?}");
 }

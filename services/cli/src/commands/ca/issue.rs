@@ -39,7 +39,7 @@ pub(super) fn renewal_options(
     if revoked.is_some_and(|list| list.revokes(&current.peer_identity())) {
         let what = format!("the certificate in {} was revoked, and its key with it", certificate.display());
         return Err(Problem::new(Exit::Failed, what)
-            .hint("issue one with a new key, in a new directory: `qmesh ca issue NAME --out DIR`")
+            .hint("issue one with a new key, in a new directory: `qmesh ca issue NAME --out DIR`, or `ca grant` likewise")
             .into());
     }
     let mut options = IssueOptions::renewal_of(&current.peer_identity())?;

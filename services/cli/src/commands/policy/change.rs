@@ -63,7 +63,7 @@ impl Editor {
             let status = self.node.policy_status().await?;
             if status.lagging.is_empty() || Instant::now() >= deadline {
                 if has_changed && !shows(&status, &change) {
-                    let what = "a concurrent change has replaced this one";
+                    let what = "a concurrent change has replaced this one, or conflicts with it";
                     return Err(Problem::new(Exit::Failed, what).hint(SEE_STATUS).into());
                 }
                 self.dir.record(self.node.node(), &status, matches!(change, Change::Apply(_)));
