@@ -183,7 +183,9 @@ fn quotes_cause(code: Option<Code>, text: &str) -> bool {
     let has_any = |phrases: &[&str]| phrases.iter().any(|phrase| text.contains(phrase));
     match code {
         _ if text == MAILBOX_MOVING => false,
-        _ if text.contains(LAYER_FAILED) || quotes_node_limit(text) => true,
+        _ if has_any(&[LAYER_FAILED, "the stored document is unreadable: "]) || quotes_node_limit(text) => {
+            true
+        }
         // The service has found a fault in the request.
         Some(Code::InvalidArgument | Code::PermissionDenied | Code::ResourceExhausted) => false,
         Some(Code::Unknown | Code::Internal | Code::Unavailable | Code::DataLoss)

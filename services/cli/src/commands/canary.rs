@@ -1,7 +1,7 @@
 //! `qmesh canary`: starts, follows and controls rollouts.
 
 mod control;
-pub(super) mod status;
+mod status;
 
 use std::process::ExitCode;
 

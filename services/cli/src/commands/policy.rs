@@ -2,7 +2,7 @@
 
 pub(super) mod change;
 mod replace;
-mod status;
+pub(super) mod status;
 
 use std::{
     path::{Path, PathBuf},

@@ -9,9 +9,11 @@ use qmesh_terminal::{
 };
 use serde_json::json;
 
-use super::status::print;
 use crate::{
-    commands::policy::change::{Editor, exit_code, is_everywhere, report},
+    commands::policy::{
+        change::{Editor, exit_code, is_everywhere, report},
+        status::print_canary,
+    },
     connect::operator::OperatorArgs,
     parse::names,
 };
@@ -155,6 +157,6 @@ async fn change(
         .canaries
         .iter()
         .filter(|it| output == OutputFormat::Table && it.service == service)
-        .try_for_each(print)?;
+        .try_for_each(print_canary)?;
     Ok(exit_code(is_everywhere(&status)))
 }

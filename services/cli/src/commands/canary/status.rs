@@ -3,17 +3,17 @@
 use std::{process::ExitCode, time::Duration};
 
 use qmesh::{
-    __cli::local_time,
     HumanDuration,
     policy::{CanaryState, CanaryStatus, ExcludedVersion},
 };
 use qmesh_terminal::{
     exit::{Exit, Problem},
-    output::{self, OutputFormat, Shade, bold, notice, shaded},
+    output::{self, OutputFormat, notice},
 };
 use tokio::time::{Instant, sleep};
 
 use crate::{
+    commands::policy::status::{print_canary, state_name},
     connect::operator::OperatorArgs,
     parse::{durations, names},
 };
@@ -47,7 +47,7 @@ pub(super) async fn run(args: &StatusArgs, output: OutputFormat) -> anyhow::Resu
     } else if canaries.is_empty() {
         output::line("the policy has no canary")?;
     } else {
-        canaries.iter().try_for_each(print)?;
+        canaries.iter().try_for_each(print_canary)?;
     }
     let is_shown = |it: &ExcludedVersion| {
         canaries.iter().any(|canary| (&canary.service, &canary.version) == (&it.service, &it.version))
@@ -121,29 +121,4 @@ async fn follow(
 
 fn headline(status: &CanaryStatus) -> String {
     format!("{} {} is {} at {}%", status.service, status.version, state_name(status), status.percent)
-}
-
-fn state_name(status: &CanaryStatus) -> String {
-    if status.is_paused { "paused".to_owned() } else { status.state.to_string() }
-}
-
-/// Prints a canary, with the figures of both versions.
-///
-/// # Errors
-/// Standard output cannot be written to.
-pub(crate) fn print(status: &CanaryStatus) -> anyhow::Result<()> {
-    let CanaryStatus { service, version, state, percent, steps, judge, why, stable, canary, .. } = status;
-    let shade = match state {
-        CanaryState::Aborted => Shade::Bad,
-        CanaryState::Waiting => Shade::Warning,
-        _ => Shade::Good,
-    };
-    let (service, state) = (bold(service), shaded(&state_name(status), shade));
-    let steps: Vec<_> = steps.iter().map(|step| format!("{step}%")).collect();
-    output::prose(format!("{service} {version} is {state}, with {percent}% of the calls: {why}"))?;
-    output::line(format!("  canary  {canary}\n  stable  {stable}\n  steps   {}", steps.join(", ")))?;
-    if let Some(unix_ms) = status.deadline_unix_ms {
-        output::line(format!("  until   {}", local_time::date_and_time(unix_ms)))?;
-    }
-    Ok(judge.iter().try_for_each(|judge| output::line(format!("  judge   {judge}")))?)
 }

@@ -2,13 +2,16 @@
 
 use std::process::ExitCode;
 
-use qmesh::{__cli::local_time, policy::PolicyStatus};
+use qmesh::{
+    __cli::local_time,
+    policy::{CanaryState, CanaryStatus, PolicyStatus},
+};
 use qmesh_terminal::{
     output::{self, OutputFormat, Shade, bold, faint, shaded},
     text,
 };
 
-use crate::{commands::canary, connect::operator::OperatorArgs};
+use crate::connect::operator::OperatorArgs;
 
 pub(super) async fn run(target: &OperatorArgs, output: OutputFormat) -> anyhow::Result<ExitCode> {
     let mut node = target.connect().await?;
@@ -48,7 +51,7 @@ pub(super) async fn run(target: &OperatorArgs, output: OutputFormat) -> anyhow::
     }
     for canary in &status.canaries {
         output::line("")?;
-        canary::status::print(canary)?;
+        print_canary(canary)?;
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -103,4 +106,29 @@ pub(super) fn print_nodes(status: &PolicyStatus) -> anyhow::Result<()> {
         output::prose(format!("drained: {}", drained.join(", ")))?;
     }
     Ok(())
+}
+
+pub(crate) fn state_name(status: &CanaryStatus) -> String {
+    if status.is_paused { "paused".to_owned() } else { status.state.to_string() }
+}
+
+/// Prints a canary, with the figures of both versions.
+///
+/// # Errors
+/// Standard output cannot be written to.
+pub(crate) fn print_canary(status: &CanaryStatus) -> anyhow::Result<()> {
+    let CanaryStatus { service, version, state, percent, steps, judge, why, stable, canary, .. } = status;
+    let shade = match state {
+        CanaryState::Aborted => Shade::Bad,
+        CanaryState::Waiting => Shade::Warning,
+        _ => Shade::Good,
+    };
+    let (service, state) = (bold(service), shaded(&state_name(status), shade));
+    let steps: Vec<_> = steps.iter().map(|step| format!("{step}%")).collect();
+    output::prose(format!("{service} {version} is {state}, with {percent}% of the calls: {why}"))?;
+    output::line(format!("  canary  {canary}\n  stable  {stable}\n  steps   {}", steps.join(", ")))?;
+    if let Some(unix_ms) = status.deadline_unix_ms {
+        output::line(format!("  until   {}", local_time::date_and_time(unix_ms)))?;
+    }
+    Ok(judge.iter().try_for_each(|judge| output::line(format!("  judge   {judge}")))?)
 }
