@@ -22,7 +22,7 @@ from email.message import Message
 from functools import partial
 from typing import Any, Literal, TypeVar
 
-from playwright.sync_api import Browser, Route, sync_playwright
+from playwright.sync_api import Browser, Route, expect, sync_playwright
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."))
 from failures import check
@@ -703,15 +703,18 @@ def names_who_is_missing(browser: Browser, url: str) -> None:
 def findings_are_text(browser: Browser, url: str) -> None:
     """Active findings appear at the top of every page, and may quote user input."""
     finding = {"severity": "error", "kind": "failing_calls", "about": "a.B", "what": "calls failed: <b>why</b>", "advice": "look"}
+    invented = [finding, {**finding, "severity": "warning"}]
     tab = Tab(browser, url)
-    tab.page.route("**/api/findings", lambda route: route.fulfill(json=[finding, {**finding, "severity": "warning"}]))
+    tab.page.route("**/api/findings", lambda route: route.fulfill(json=invented) if invented else route.continue_())
     for page in ("mesh", "events"):
         tab.open(page)
         tab.says("2 findings")
         tab.says("calls failed: <b>why</b>")
     tab.is_legible("findings")
-    tab.page.unroute("**/api/findings")
-    wait("the findings to go", tab.page.locator("#findings").is_hidden, 60)
+    invented.clear()
+    # On a failure, `expect` prints the findings.
+    expect(tab.page.locator("#findings")).to_have_text("0 findings", timeout=60_000)
+    check(tab.page.locator("#findings").is_hidden(), "an empty list of findings is shown")
     tab.close()
 
 

@@ -11,7 +11,7 @@ use anyhow::{Result, ensure};
 use futures_util::future::join_all;
 use qmesh::{
     Authority,
-    policy::{CanaryState, Change, Policy},
+    policy::{CanaryState, CanaryStatus, Change, Policy},
     prelude::*,
 };
 use tokio::time::{sleep, timeout};
@@ -19,7 +19,7 @@ use tokio::time::{sleep, timeout};
 use crate::prices::{PricesClient, SERVICE};
 
 /// Makes `version` the canary, and follows its rollout to the end. Its process starts meanwhile.
-async fn roll_out(node: &Node, authority: &Authority, version: &str) -> Result<CanaryState> {
+async fn roll_out(node: &Node, authority: &Authority, version: &str) -> Result<CanaryStatus> {
     // `qmesh policy apply FILE` does the same. The default of `hold` is two minutes.
     let file = format!(
         "[service.\"{SERVICE}\"]\ncanary = {{ version = \"{version}\", hold = \"3s\", tolerance = 2 }}"
@@ -34,7 +34,7 @@ async fn roll_out(node: &Node, authority: &Authority, version: &str) -> Result<C
         }
         if matches!(canary.state, CanaryState::Promoted | CanaryState::Aborted) {
             println!("  {}\n  canary: {}\n  stable: {}", canary.why, canary.canary, canary.stable);
-            return Ok(canary.state);
+            return Ok(canary);
         }
         sleep(Duration::from_millis(200)).await;
     }
@@ -68,7 +68,7 @@ async fn main() -> Result<()> {
                 prices::start(&node, version, directory.path()),
                 roll_out(&node, &authority, version)
             )?;
-            ensure!(end == expected, "{version} was {end}");
+            ensure!(end.state == expected, "{version} was {}: {}", end.state, end.why);
             instance.stop().await?;
         }
         Ok(())
