@@ -146,11 +146,14 @@ impl Split {
         if self.is_capped && stable_tier >= Tier::NoSession {
             return stable;
         }
-        if canary_tier <= stable_tier && (is_drawn || stable_tier >= Tier::ZeroWeight) {
+        // Avoiding a mere suspect would keep from the judge the calls that it needs for an abort.
+        let is_on_trial = matches!(progress, Progress::Step(_));
+        let is_usable = canary_tier <= stable_tier || (is_on_trial && canary_tier == Tier::Suspect);
+        if is_usable && (is_drawn || stable_tier >= Tier::ZeroWeight) {
             return Group::Canary;
         }
         // Ejection would otherwise hide a failing canary from its judge.
-        if is_drawn && canary_tier == Tier::Ejected && matches!(progress, Progress::Step(_)) {
+        if is_drawn && canary_tier == Tier::Ejected && is_on_trial {
             rollout.counter.count(Side::Canary, End::Failure, None);
         }
         stable

@@ -138,14 +138,22 @@ async fn check(node: &mut ControlClient, drained: &mut Drained) -> anyhow::Resul
     Ok(affected)
 }
 
-/// Checks that the instances whose cooperation a handover needs are new enough.
+/// Checks that the instances whose cooperation a handover needs respond, and are new enough.
 async fn check_mailboxes(node: &mut ControlClient, drained: &str) -> anyhow::Result<()> {
     let overview = node.call(mailbox::SERVICE, "overview", serde_json::json!({}), OVERVIEW_TIMEOUT).await?;
-    let overview = overview.map_err(|why| {
+    let unchecked = |why: &str| {
         Problem::new(Exit::Failed, format!("cannot check that the mailboxes of {drained} can move: {why}"))
-            .hint("add --force if all nodes with mailboxes run this version of qmesh")
-    })?;
+            .hint("the rules must let this client call mailbox.Mailbox/overview, and those nodes call mailbox.Mailbox/*")
+            .add_hint("--force skips all checks")
+    };
+    let overview = overview.map_err(|why| unchecked(&why.to_string()))?;
     let reports: Vec<mailbox::NodeReport> = serde_json::from_value(overview)?;
+    let has_successor = reports.iter().any(|it| it.node != drained && it.silent.is_none());
+    if let Some(why) =
+        reports.iter().filter(|it| it.node == drained || !has_successor).find_map(|it| it.silent.as_ref())
+    {
+        return Err(unchecked(why).into());
+    }
     let mut needed = reports.iter().filter(|it| it.node == drained || it.is_shared == Some(true));
     let Some(old) = needed.find(|it| it.silent.is_none() && !it.follows_drains) else { return Ok(()) };
     let what = format!("the version of qmesh on {} does not move mailboxes in a drain", old.node);

@@ -61,6 +61,19 @@ async fn a_drain_moves_mailboxes_in_postgres() {
 }
 
 #[tokio::test]
+async fn a_drain_is_refused_if_the_policy_would_block_the_handover() {
+    let host = Host::new();
+    let serve = async |name| host.start(&["mailbox", "serve", "--name", name]).await;
+    let _nodes = (serve("north").await, serve("south").await);
+    host.eventually(&["mailbox", "list", "--node", "north"], |reports| reports[1].is_object()).await;
+    std::fs::write(host.path().join("policy.toml"), "[[allow]]\ncallers = \"client/*\"\ncalls = \"*\"")
+        .unwrap();
+    host.json(&["policy", "apply", "policy.toml", "--node", "north"]).await;
+    let run = host.run(&["drain", "north", "--node", "north"]).await;
+    assert!(run.code == 1 && run.stderr.contains("mailbox.Mailbox/*"), "{run:?}");
+}
+
+#[tokio::test]
 async fn the_last_instance_keeps_serving_its_mailboxes_and_the_drain_says_so() {
     let host = Host::new();
     let _north = host.start(&["mailbox", "serve", "--name", "north"]).await;

@@ -117,3 +117,13 @@ async fn a_drain_keeps_the_evidence_and_no_change_releases_an_aborted_canary() {
     let tally = fleet.load(CALLER, 8, 200).await;
     assert_eq!((tally.answers[NEW], tally.failed, node.policy_status().await.canaries), (0, 0, vec![]));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_canary_that_fails_now_and_then_keeps_its_share_until_it_is_judged() {
+    let fleet = Fleet::start().await;
+    fleet.set([NEW], Behavior { failures: 0.05, ..HEALTHY });
+    fleet.apply(&format!("{SERVICE}\ncanary = {{ version = \"2\", steps = [50] }}")).await;
+    fleet.load(CALLER, 2, 1200).await;
+    let status = status(&fleet).await;
+    assert_eq!(status.state, CanaryState::Aborted, "{} against {}", status.canary, status.stable);
+}

@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, process::ExitCode};
 
 use qmesh::policy::{CanaryState, Change, Policy, RolloutAction};
 use qmesh_terminal::{
-    exit::Problem,
+    exit::{Exit, Problem},
     output::{OutputFormat, notice},
 };
 use serde_json::json;
@@ -150,6 +150,8 @@ async fn change(
     service: &str,
     output: OutputFormat,
 ) -> anyhow::Result<ExitCode> {
+    let is_unforced_abort =
+        !editor.force && matches!(change, Change::Rollout { action: RolloutAction::Abort, .. });
     let (has_changed, status) = editor.change(change).await?;
     editor.node.close().await;
     report(has_changed, &status, output)?;
@@ -158,5 +160,10 @@ async fn change(
         .iter()
         .filter(|it| output == OutputFormat::Table && it.service == service)
         .try_for_each(print_canary)?;
+    // The other version's last instance may have died since the check.
+    if is_unforced_abort && !status.in_use.contains_key(service) {
+        let what = format!("the abort is in force, but {service} has no instance in use");
+        return Err(Problem::new(Exit::Failed, what).hint("start an instance of another version").into());
+    }
     Ok(exit_code(is_everywhere(&status)))
 }
