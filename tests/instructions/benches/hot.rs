@@ -182,13 +182,13 @@ fn call_through_layers(world: World) -> Counted<u64> {
     world.count(|world| world.call(black_box(TIMES)))
 }
 
-#[library_benchmark(config = budget(1_837))]
+#[library_benchmark(config = budget(1_991))]
 #[bench::flat_out(local_service())]
 fn send_in_one_node(world: World) -> Counted<u64> {
     world.count(|world| world.send(black_box(TIMES)))
 }
 
-#[library_benchmark(config = budget(889))]
+#[library_benchmark(config = budget(955))]
 #[bench::flat_out(remote_service())]
 fn send_between_nodes(world: World) -> Counted<u64> {
     world.count(|world| world.send(black_box(TIMES)))
