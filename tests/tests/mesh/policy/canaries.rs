@@ -123,7 +123,9 @@ async fn a_canary_that_fails_now_and_then_keeps_its_share_until_it_is_judged() {
     let fleet = Fleet::start().await;
     fleet.set([NEW], Behavior { failures: 0.05, ..HEALTHY });
     fleet.apply(&format!("{SERVICE}\ncanary = {{ version = \"2\", steps = [50] }}")).await;
-    fleet.load(CALLER, 2, 1200).await;
+    let tally = fleet.load(CALLER, 2, 1000).await;
+    assert!(tally.share(NEW) > 0.4, "{tally:?}");
+    fleet.load(CALLER, 2, 1000).await;
     let status = status(&fleet).await;
     assert_eq!(status.state, CanaryState::Aborted, "{} against {}", status.canary, status.stable);
 }
