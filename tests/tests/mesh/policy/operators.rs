@@ -152,7 +152,10 @@ async fn a_released_command_changes_drains_and_keeps_the_file_of_an_operator() {
         node.change_policy(&mesh.authority, &change).await.unwrap();
     }
     let admin = operator(&mesh.authority, "admin", Right::Policy);
-    node.submit_change(ChangeRequest::new(&admin, &apply(DENY_ALL))).await.unwrap();
+    // If all this takes under 3 ms, the first of these has the number that the released command uses next.
+    for file in ["# Second.", DENY_ALL] {
+        node.submit_change(ChangeRequest::new(&admin, &apply(file))).await.unwrap();
+    }
     let known = ask(&mesh, json!({"policy": {"known": 0}})).await["policy"].take();
     let newest = mesh.authority.read_policy(known["policy"].as_str().unwrap()).unwrap();
     let content = newest.content().replace("\"node\":\"a\"", "\"node\":\"b\"");
