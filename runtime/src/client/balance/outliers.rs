@@ -23,7 +23,7 @@ use crate::policy::model::Ejection;
 const WINDOW: u32 = 20;
 /// An instance also becomes a suspect after this many separate failures in 128 attempts, if its rate stands out.
 const SEPARATE_FAILURES_MIN: u32 = 6;
-/// A failure rate stands out if it exceeds that of the healthy instances by this factor.
+/// An instance is an outlier if it fails more than this many times as often as the healthy instances.
 const RATE_FACTOR_MIN: f64 = 1.5;
 /// The failure rate of the other instances is forgotten when they have had no call for this long.
 const COMPARISON_TTL: Duration = Duration::from_secs(10);
@@ -307,7 +307,7 @@ impl History {
         self.rate > self.others.rate() * RATE_FACTOR_MIN
     }
 
-    /// Whether so many successes in a row would show that the instance is no worse than the others.
+    /// Whether this number of consecutive successes would show that the instance is no worse than the others.
     fn is_long_run(&self, attempts: u32) -> bool {
         !self.stands_out() || (1.0 - self.rate).powf(attempts.into()) <= PASS_BY_CHANCE
     }

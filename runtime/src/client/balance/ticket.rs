@@ -245,7 +245,7 @@ impl Ticket {
 }
 
 impl StreamTicket {
-    /// Counts a success, or a failure with its reason. Only the first result is that of a probe.
+    /// Counts a success, or a failure with its reason. Only the first result counts as a probe.
     pub(crate) fn count(&mut self, failure: Option<String>) {
         let is_probe = std::mem::take(&mut self.is_probe);
         if failure.is_some() || self.instance.service.has_failures() {

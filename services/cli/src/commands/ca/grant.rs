@@ -25,7 +25,7 @@ use crate::{
     },
 };
 
-/// Maximum duration of a grant, which is that of a certificate. A longer one is refused.
+/// Maximum duration of a grant. It equals the lifetime of a certificate, and a longer grant is refused.
 const GRANT_LIFETIME_MAX: Duration = Duration::from_hours(24 * 90);
 
 /// Arguments of `qmesh ca grant`.
