@@ -102,9 +102,11 @@ impl NodeInner {
     /// The policy as version a7e3c939 obeys it. `None` if it has a change that only an operator has signed.
     pub(crate) fn policy_of_older_nodes(&self) -> Option<InForce> {
         let Known { texts, verdicts, .. } = &*self.parts.policy.known.lock();
+        if texts.iter().any(|it| it.signed.grant().is_some()) {
+            return None;
+        }
         let entries = texts.root().and_then(|it| it.document_entries().ok()).unwrap_or_default();
-        let policy = InForce::new(0, &entries, verdicts, self.clock().now_ms()).unwrap_or_default();
-        texts.iter().all(|it| it.signed.grant().is_none()).then_some(policy)
+        Some(InForce::new(0, &entries, verdicts, self.clock().now_ms()).unwrap_or_default())
     }
 
     /// Adopts a client's change, provided that it was made from this node's policy.
@@ -249,9 +251,7 @@ impl NodeInner {
                 _ => {}
             }
         }
-        if let Err(error) = self.announce_services() {
-            tracing::warn!(target: "qmesh::runtime", %error, "cannot update the weights in the directory");
-        }
+        self.update_weights();
     }
 
     /// Tells a new peer what this node has.

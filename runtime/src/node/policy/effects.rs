@@ -16,16 +16,19 @@ pub(super) async fn announce_weights(node: &NodeInner) -> Infallible {
     let mut changes = node.follow_changes();
     loop {
         changes.changed().await;
-        if node.policy().number > 0
-            && !node.is_draining()
-            && let Err(error) = node.announce_services()
-        {
-            tracing::warn!(target: "qmesh::runtime", %error, "cannot update the weights in the directory");
+        if node.policy().number > 0 && !node.is_draining() {
+            node.update_weights();
         }
     }
 }
 
 impl NodeInner {
+    pub(super) fn update_weights(&self) {
+        if let Err(error) = self.announce_services() {
+            tracing::warn!(target: "qmesh::runtime", %error, "cannot update the weights in the directory");
+        }
+    }
+
     /// Whether this node's instance should own no keys because of its version. All nodes have to agree on the
     /// owner of a key, so the instance announces weight 0, and callers do not decide this.
     pub(in crate::node) fn version_yields_keys(

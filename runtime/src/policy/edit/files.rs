@@ -133,6 +133,9 @@ impl Edit<'_> {
     fn check_splits(&self, after: &InForce) -> Result<(), ChangeError> {
         for service in self.before.policy.services.keys().chain(after.policy.services.keys()) {
             let (old, new) = (self.before.policy.split(service), after.policy.split(service));
+            if old == new {
+                continue;
+            }
             let mut usable: Vec<_> = self
                 .usable(after, service)
                 .filter(|it| new.is_some() || !after.is_standby(service, it))
@@ -143,8 +146,7 @@ impl Edit<'_> {
                 |it: &&str| self.before.has_no_share(service, it) || self.before.is_standby(service, it);
             let returns = usable.iter().any(had_no_calls)
                 && !self.usable(&self.before, service).all(|it| had_no_calls(&it));
-            if old == new
-                || (usable.len() < 2 && !returns)
+            if (usable.len() < 2 && !returns)
                 || new.is_some_and(|new| usable.iter().any(|it| new.contains_key(*it)))
             {
                 continue;
