@@ -1,5 +1,7 @@
 //! Parses the command line into [`Args`], tolerating artifacts of shells, scripts and copy and paste.
 
+mod trim;
+
 use std::{env, ffi::OsString, io, iter, process::ExitCode};
 
 use clap::{
@@ -17,11 +19,7 @@ use qmesh::__cli::{
     settings::{Refused, Settings},
 };
 
-use crate::{
-    args::Args,
-    help,
-    parse::{paths, stock},
-};
+use crate::{args::Args, help, parse::stock};
 
 /// A successfully parsed command line.
 pub(crate) struct Parsed {
@@ -35,9 +33,9 @@ pub(crate) struct Parsed {
 /// # Errors
 /// Returns the exit code if the command must not run, after printing the help or an error.
 pub(crate) fn parse() -> Result<Parsed, ExitCode> {
-    let words = normalize(env::args_os().collect());
     // `lenient` ignores empty environment variables, and accepts negative numbers as values.
     let command = help::grouped(lenient(Args::command()));
+    let words = normalize(&command, env::args_os().collect());
     let parsed = Settings::read(command.clone(), words.clone()).and_then(|read| {
         let args = Args::from_arg_matches(&read.matches)?;
         Ok(Parsed { args, settings: read.settings })
@@ -54,16 +52,10 @@ pub(crate) fn parse() -> Result<Parsed, ExitCode> {
     })
 }
 
-/// Strips pasted whitespace and commas from each word, and lowercases the subcommand. Also keeps a service
-/// name after `--console` from being parsed as its address.
-fn normalize(words: Vec<OsString>) -> Vec<OsString> {
-    // The arguments of `inspect` are stored keys, and a trimmed key would name something else.
-    let is_output = |word: &&str| word.starts_with('-') || OutputFormat::from_str(word, true).is_ok();
-    let command = words.iter().skip(1).filter_map(|word| word.to_str()).find(|word| !is_output(word));
-    if command.is_some_and(|prefix| "inspect".starts_with(prefix)) {
-        return words;
-    }
-    let mut cleaned: Vec<_> = words.into_iter().map(paths::trimmed).collect();
+/// Trims the words, and lowercases the subcommand. Also keeps a service name after `--console` from being parsed
+/// as its address.
+fn normalize(command: &Command, words: Vec<OsString>) -> Vec<OsString> {
+    let mut cleaned = trim::words(command, words);
     let is_command =
         |word: &OsString| word.to_str().is_some_and(|word| word.chars().all(char::is_alphabetic));
     if let Some(command) = cleaned.get_mut(1).filter(|word| is_command(word)) {
@@ -75,7 +67,8 @@ fn normalize(words: Vec<OsString>) -> Vec<OsString> {
     let lacks_value = |(word, next): (&OsString, Option<&OsString>)| {
         word == "--console" && next.and_then(|next| next.to_str()).is_some_and(are_services)
     };
-    let lacking: Vec<_> = cleaned.iter().zip(next).map(lacks_value).collect();
+    let lacking: Vec<_> =
+        cleaned.iter().take_while(|word| *word != "--").zip(next).map(lacks_value).collect();
     for (word, lacks_value) in cleaned.iter_mut().zip(lacking) {
         if lacks_value {
             word.push("=0");
@@ -153,7 +146,7 @@ mod tests {
     #[test]
     fn pasted_whitespace_around_an_argument_is_trimmed() {
         let normalized = |words: &[&str]| {
-            let cleaned = normalize(words.iter().map(OsString::from).collect());
+            let cleaned = normalize(&Args::command(), words.iter().map(OsString::from).collect());
             cleaned.into_iter().map(|word| word.into_string().unwrap()).collect::<Vec<_>>()
         };
         assert_eq!(
@@ -168,6 +161,31 @@ mod tests {
         assert_eq!(normalized(&["serve", "--console", "8090"]), ["serve", "--console", "8090"]);
         assert_eq!(normalized(&["qmesh", "Nodes", "Alpha"]), ["qmesh", "nodes", "Alpha"]);
         assert_eq!(normalized(&["serve", "--console"]), ["serve", "--console"]);
+    }
+
+    #[test]
+    fn keys_payloads_and_commands_stay_as_typed() {
+        // `_` is a space that stays, and `~` is one that is trimmed.
+        for line in [
+            "State~ del~ a.B~ ada_ ~--node~ n~",
+            "-o json~ state show --node=n~ -o json a.B _ada,",
+            "state list a.B --after ada_ --limit 5~",
+            "state drop a.B~ -5 ring_",
+            "call --by-key~ ada_ a.B/c~ {}~ ~--idempotency-key=_k_",
+            "map add m~ key_ -3~",
+            "map list m~ --prefix a_",
+            "mailbox send --sign bob~ _--_ --id 1_ --header a=b_ --as ada~",
+            "topic pub t~ _--help",
+            "inspect a.B~ entity ada_ --instance n~ --search _ --row a_ --set a=b_ --after a=b_",
+            "import --as a.B~ -- cut -d , _ --console echo.Echo",
+            "why 1234~",
+        ] {
+            let words = |line: &str| -> Vec<OsString> {
+                format!("qmesh {line}").split(' ').map(|word| word.replace(['_', '~'], " ").into()).collect()
+            };
+            let expected = words(&line.replace('~', "").replace("State", "state"));
+            assert_eq!(normalize(&lenient(Args::command()), words(line)), expected);
+        }
     }
 
     #[test]

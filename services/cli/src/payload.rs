@@ -58,7 +58,9 @@ async fn read_all(from: impl AsyncRead + Unpin) -> anyhow::Result<Bytes> {
 fn parse_header(typed: &str) -> Result<Header, String> {
     let (name, value) =
         typed.split_once(['=', ':']).filter(|(name, _)| !name.trim().is_empty()).ok_or("write NAME=VALUE")?;
-    Ok(Header { name: name.trim().to_owned(), value: value.trim().to_owned() })
+    // In HTTP's form, `NAME: VALUE`, the space is not part of the value.
+    let value = if typed[name.len()..].starts_with(':') { value.trim_start() } else { value };
+    Ok(Header { name: name.trim().to_owned(), value: value.to_owned() })
 }
 
 /// Formats a payload on one line.
@@ -79,6 +81,7 @@ mod tests {
         for typed in ["url=a=b:c", " url : a=b:c"] {
             assert_eq!(parse_header(typed), Ok(Header { name: "url".to_owned(), value: "a=b:c".to_owned() }));
         }
+        assert_eq!(parse_header("a= b ").unwrap().value, " b ");
         qmesh_test_support::seeded::run(&"[ a=:ü]{0,8}", |typed| {
             assert!(parse_header(&typed).is_err() || typed.contains(['=', ':']));
         });

@@ -81,7 +81,7 @@ pub(crate) struct MailboxArgs {
 #[derive(Debug, clap::Args)]
 pub(crate) struct Retry {
     /// Only the dead letter with this id.
-    #[arg(long)]
+    #[arg(long, value_name = "MESSAGE_ID")]
     id: Option<String>,
     #[command(flatten)]
     named: MailboxArgs,

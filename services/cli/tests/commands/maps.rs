@@ -26,6 +26,8 @@ async fn maps_work_without_configuration_and_survive_a_restart() {
     assert_eq!(host.json(&["map", "delete", "flags", "banner"]).await, json!({ "revision": 3 }));
     assert_eq!([next_kind().await, next_kind().await], ["put", "delete"]);
     assert_eq!(host.run(&["map", "get", "flags", "banner"]).await.code, 4);
+    assert_eq!(host.run(&["map", "get", "flags ", "visits"]).await.code, 0, "a name is trimmed");
+    assert_eq!(host.run(&["map", "get", "flags", "visits "]).await.code, 4, "a key is not");
     let metrics = dev.metrics().await;
     let mut counts = metrics.lines().filter(|line| line.starts_with("qmesh_replicas_changes"));
     assert!(counts.any(|line| line.contains("\"map\"") && line.ends_with(" 3")), "{metrics}");

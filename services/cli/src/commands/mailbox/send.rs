@@ -24,7 +24,7 @@ pub(crate) struct Args {
     #[command(flatten)]
     payload: PayloadArgs,
     /// The message id (default: random). Sends with the same id are deduplicated for ten minutes.
-    #[arg(long)]
+    #[arg(long, value_name = "MESSAGE_ID")]
     id: Option<String>,
     /// Time to live, after which the message becomes a dead letter (default: 14 days).
     #[arg(long, value_name = "DURATION", value_parser = durations::parse_nonzero_seconds)]
