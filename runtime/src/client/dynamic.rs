@@ -24,7 +24,7 @@ use crate::{
     },
     codec::{Codec, Json},
     node::NodeInner,
-    policy::VERSION_KEY,
+    policy::{COUNTED_KEY, VERSION_KEY},
     report::MethodInfo,
     telemetry::{MethodName, Trace},
     time::duration::millis,
@@ -91,12 +91,24 @@ pub(crate) struct JsonCall<'a> {
     pub(crate) version: Option<&'a str>,
     /// The name or id of the node that must serve the call.
     pub(crate) instance: Option<&'a str>,
+    /// See [`COUNTED_KEY`].
+    pub(crate) is_counted: bool,
 }
 
 impl<'a> JsonCall<'a> {
     pub(crate) const fn new(service: &'a str, method: &'a str, arguments: &'a Json) -> Self {
         let (timeout, key, idempotency_key, version, instance) = (None, None, None, None, None);
-        Self { service, method, arguments, timeout, key, idempotency_key, version, instance }
+        Self {
+            service,
+            method,
+            arguments,
+            timeout,
+            key,
+            idempotency_key,
+            version,
+            instance,
+            is_counted: false,
+        }
     }
 }
 
@@ -122,6 +134,9 @@ pub(crate) async fn call_json(
         CallOptions { timeout: call.timeout, trace: parent, ..CallOptions::of(&route.selection) };
     if let Some(key) = call.idempotency_key {
         options.set_metadata(Metadata::IDEMPOTENCY_KEY, key);
+    }
+    if call.is_counted {
+        options.set_metadata(COUNTED_KEY, "1");
     }
     if let Some(version) = call.version {
         steering::check_named(&node.policy(), call.service)?;

@@ -10,7 +10,6 @@ use std::{
 };
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
-use qmesh_transport::Role;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -94,7 +93,7 @@ trait StateAdmin {
         id: String,
         only_if_active: bool,
     ) -> Result<bool, Status>;
-    /// Calls `retry` or `discard` at the instance that has the entity.
+    /// Calls `retry` or `discard` at the instance that has the entity. The caller is admitted and counted only here.
     #[internal]
     async fn end_stuck(&self, cx: &Context, key: String, id: String, discards: bool) -> Result<(), Status>;
     /// Shows what `list`, `show` and `stuck` return, to a caller that may call them.
@@ -298,7 +297,8 @@ impl StateAdmin for Admin {
         let (service, method) = (self.open_for_operator(cx)?.0, if discards { "discard" } else { "retry" });
         let (name, snapshot) = (&name(&service.name), service.node.snapshot());
         cx.admit(name, method)?;
-        let guest = Some(cx.original_caller()).filter(|caller| caller.role() == Role::Client);
+        let caller = cx.original_caller().name();
+        tracing::info!(target: "qmesh::durable", service = &*service.name, key, id, discards, caller, "ending stuck work");
         let mut problem = unavailable("the entity is moving to another instance; try again");
         // A job that hangs keeps its entity at the previous owner, so the activation comes first.
         for only_if_active in [true, false] {
@@ -308,7 +308,8 @@ impl StateAdmin for Admin {
                 let (instance, call) = (record.id.to_string(), JsonCall::new(name, method, &arguments));
                 calls.push(async move {
                     let call = JsonCall { instance: Some(&instance), timeout: Some(REMEDY_TIMEOUT), ..call };
-                    call_json(&service.node, guest.cloned(), call, Trace::Undecided).await
+                    call_json(&service.node, None, JsonCall { is_counted: true, ..call }, Trace::Undecided)
+                        .await
                 });
             }
             let mut replies = FuturesUnordered::from_iter(calls);
@@ -317,6 +318,9 @@ impl StateAdmin for Admin {
                     Ok(is_done) if is_done.as_str() == "true" => return Ok(()),
                     Ok(_elsewhere) => {}
                     Err(CallError::Service(error)) => problem = error.0.read().unwrap_or_else(unavailable),
+                    Err(CallError::Failed(failure)) if failure.reason() == Reason::Refused => {
+                        problem = Status::new(Code::PermissionDenied, failure.to_string());
+                    }
                     Err(CallError::Failed(failure)) => problem = unavailable(failure),
                 }
             }

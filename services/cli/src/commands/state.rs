@@ -142,8 +142,8 @@ struct Entity {
 pub(crate) async fn run(Args { action }: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
     match action {
         Action::AtOneNode(action) => Box::pin(at_one_node(action, output)).await,
-        Action::Retry(work) => Box::pin(stuck::change(work, "retry", "retried", output)).await,
-        Action::Drop(work) => Box::pin(stuck::change(work, "discard", "dropped", output)).await,
+        Action::Retry(work) => Box::pin(stuck::end(work, false, output)).await,
+        Action::Drop(work) => Box::pin(stuck::end(work, true, output)).await,
         Action::Pause(services) => Box::pin(instances::pause(services, true, output)).await,
         Action::Resume(services) => Box::pin(instances::pause(services, false, output)).await,
         Action::Verify(args) => verify::run(args, "state", output).await,

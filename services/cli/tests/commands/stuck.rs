@@ -145,3 +145,37 @@ async fn an_operator_sees_stuck_work_and_retries_or_drops_it() {
         node.shutdown().await;
     }
 }
+
+#[tokio::test]
+async fn a_drop_takes_one_token_of_a_rate_limit_wherever_the_entity_is() {
+    let (host, store, mut nodes) = (Host::new(), MemoryStore::new(), Vec::new());
+    for name in ["first", "second"] {
+        let server =
+            DiaryServer::per_key(|_| Notes::default()).durable(store.clone()).reminder("work", Notes::work);
+        nodes.push(node(&host, name).serve(server).start().await.unwrap());
+    }
+    host.eventually(&["inspect", "--node", "first"], |listed| listed[0]["nodes"][1] == "second").await;
+    // The spaces belong to the keys.
+    let keys = ["ada ", "bob ", "cy ", "dan "];
+    for key in keys {
+        nodes[0].client::<DiaryClient>().by_key(key).plan("work/later", 3600).await.unwrap();
+    }
+    let limit =
+        "[[limit]]\ncallers = '*'\ncalls = 'state.tests.Diary/discard'\nper_instance = '1/h'\nburst = 5";
+    std::fs::write(host.path().join("policy.toml"), limit).unwrap();
+    host.json(&["policy", "apply", "policy.toml", "--node", "first"]).await;
+    let discard =
+        async |key, id| host.run(&["state", "drop", "tests.Diary", key, id, "--node", "first"]).await;
+    // This asks each instance twice.
+    let unknown = discard(keys[0], "wrok").await;
+    assert!(unknown.stderr.contains("no reminder"), "{unknown:?}");
+    for key in keys {
+        let run = discard(key, "work/later").await;
+        assert_eq!(run.code, 0, "{run:?}");
+    }
+    let limited = discard(keys[0], "wrok").await;
+    assert!(limited.stderr.contains("rate limit"), "{limited:?}");
+    for node in &nodes {
+        node.shutdown().await;
+    }
+}

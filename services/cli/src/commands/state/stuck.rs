@@ -2,7 +2,6 @@
 
 use qmesh::Json;
 use qmesh_terminal::{
-    exit::{Exit, Problem},
     output::{self, OutputFormat, Shade, Table, TableCell},
     text::{self, escaped},
 };
@@ -11,7 +10,6 @@ use serde_json::{Value, json};
 
 use super::{
     connection::{Connection, Service},
-    instances::Instances,
     print::report,
 };
 
@@ -24,6 +22,7 @@ pub(super) struct WorkArgs {
     #[arg(id = "entity", value_name = "KEY")]
     key: String,
     /// The reminder's name or the call's id, from `qmesh state stuck` or `show`.
+    #[arg(value_name = "WORK_ID")]
     id: String,
 }
 
@@ -89,30 +88,12 @@ pub(super) fn print(work: &[Work]) -> std::io::Result<()> {
     table.print()
 }
 
-/// Calls `method` at each instance until one has the entity. `done` is its past participle.
-pub(super) async fn change(
-    args: WorkArgs,
-    method: &str,
-    done: &str,
-    output: OutputFormat,
-) -> anyhow::Result<()> {
-    let WorkArgs { service: Service { name, target }, key, id } = args;
-    let mut instances = Instances::connect(&target, Some(std::slice::from_ref(&name))).await?;
-    // A job that hangs keeps its entity at the previous owner, so the activation comes first.
-    for only_if_active in [true, false] {
-        for node in instances.services[&name].clone() {
-            let arguments = json!({ "key": key, "id": id, "only_if_active": only_if_active });
-            if instances.at(&name, &node).call(method, arguments).await? {
-                instances.close().await;
-                return report(
-                    &json!({ "key": key, done: id }),
-                    &format!("{done} {id:?} of {key:?}"),
-                    output,
-                );
-            }
-        }
-    }
-    Err(Problem::new(Exit::NotExecuted, format!("{key:?} is moving to another instance"))
-        .hint("try again")
-        .into())
+/// Retries the work, or drops it.
+pub(super) async fn end(args: WorkArgs, discards: bool, output: OutputFormat) -> anyhow::Result<()> {
+    let WorkArgs { service, key, id } = args;
+    let mut node = Connection::open(&service).await?;
+    node.call::<()>("end_stuck", json!({ "key": key, "id": id, "discards": discards })).await?;
+    node.client.close().await;
+    let done = if discards { "dropped" } else { "retried" };
+    report(&json!({ "key": key, done: id }), &format!("{done} {id:?} of {key:?}"), output)
 }
