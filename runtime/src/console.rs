@@ -118,15 +118,8 @@ impl Console {
     /// # Panics
     /// If called outside the node's tokio runtime.
     pub fn serve(self, node: &Node) -> Result<OpenConsole, ConsoleError> {
+        self.check()?;
         let Self { address, token } = self;
-        if let Some(Token(token)) = &token
-            && (token.len() < TOKEN_BYTES_MIN || !token.bytes().all(|byte| byte.is_ascii_graphic()))
-        {
-            return Err(ConsoleError::WeakToken(token.len()));
-        }
-        if token.is_none() && !address.ip().is_loopback() {
-            return Err(ConsoleError::NoToken(address));
-        }
         let bind_error = |source| ConsoleError::Bind { address, source };
         let listener = TcpListener::bind(address).map_err(bind_error)?;
         listener.set_nonblocking(true).map_err(bind_error)?;
@@ -147,6 +140,16 @@ impl Console {
         };
         drop(executor.start(server.run(listener, shutdown.clone())));
         Ok(OpenConsole { address, _stop_on_drop: shutdown.drop_guard(), _thread: thread })
+    }
+
+    pub(crate) fn check(&self) -> Result<(), ConsoleError> {
+        let is_strong =
+            |token: &str| token.len() >= TOKEN_BYTES_MIN && token.bytes().all(|it| it.is_ascii_graphic());
+        match &self.token {
+            Some(Token(token)) if !is_strong(token) => Err(ConsoleError::WeakToken(token.len())),
+            None if !self.address.ip().is_loopback() => Err(ConsoleError::NoToken(self.address)),
+            _ => Ok(()),
+        }
     }
 }
 

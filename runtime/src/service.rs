@@ -59,7 +59,7 @@ pub(crate) use incoming::argument_order::{ArgumentOrder, ArgumentOrders};
 pub(crate) use incoming::layered::{LayeredSend, one_way_timed_out};
 pub(crate) use incoming::streams_by_name::{LocalStreams, StreamsByName};
 pub(crate) use keys::{Answered, Instance, Instances, KeyHost, Member};
-pub(crate) use lifecycle::drain::{Drain, DrainCallGuard, DrainWorkGuard, ServedStream, counted};
+pub(crate) use lifecycle::drain::{Drain, DrainCallGuard, DrainWorkGuard, ServedStream};
 pub(crate) use lifecycle::{Lifecycle, NamedJob};
 pub(crate) use replies::acknowledgement::OneWays;
 pub(crate) use replies::channel::Replies;

@@ -226,13 +226,12 @@ fn status(node: &NodeInner, in_force: &InForce, service: &str, rollout: &Rollout
         let Some(Verdict { judge, why, stable, canary, .. }) = verdict else { return status };
         let is_missing = progress == Progress::Promoted && status.instances.is_empty();
         let why = if is_missing { format!("{why}, but none of its instances is ready") } else { why };
-        return CanaryStatus {
-            judge: Some(judge).filter(|it| !it.is_empty()),
-            why,
-            stable,
-            canary,
-            ..status
+        let (judge, [stable, canary]) = match &*trial {
+            // The verdict of a command or a deadline has no figures, but the judge still has them.
+            Some(trial) if judge.is_empty() => (Some(node.name().to_owned()), trial.figures()),
+            _ => (Some(judge).filter(|it| !it.is_empty()), [stable, canary]),
         };
+        return CanaryStatus { judge, why, stable, canary, ..status };
     };
     if let Some(trial) = trial.as_mut() {
         trial.follow(step);

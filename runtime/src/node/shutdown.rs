@@ -17,7 +17,8 @@ use crate::{
     call::{Cancel, Failure, Reason},
     events::{self, MeshEvent},
     node::NodeInner,
-    service::{Endpoint, counted},
+    report::findings::count,
+    service::Endpoint,
     time::duration::millis,
     wire::{control, messages::control::Kind as ControlKind},
 };
@@ -196,7 +197,7 @@ impl NodeInner {
         let calls = endpoints.iter().map(|endpoint| (endpoint.depth(), endpoint.name()));
         let calls = calls.filter(|(depth, _)| *depth > 0);
         let mut what = self.drain().streams();
-        what.extend(calls.map(|(depth, service)| format!("{} of {service}", counted(depth, "call"))));
+        what.extend(calls.map(|(depth, service)| format!("{} of {service}", count(depth as u64, "call"))));
         if self.drain().waits_for_work() {
             what.push("the program's own work".to_owned());
         }

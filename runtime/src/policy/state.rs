@@ -319,7 +319,8 @@ fn report_changes(log: &EventLog, before: &InForce, in_force: &InForce) {
             continue;
         }
         let (service, version) = (service.clone(), rollout.canary.version.clone());
-        let (stable, canary) = (verdict.stable.to_string(), verdict.canary.to_string());
+        let [stable, canary] = [verdict.stable, verdict.canary]
+            .map(|it| if verdict.judge.is_empty() { "not compared".to_owned() } else { it.to_string() });
         log.emit(match verdict.progress {
             Progress::Step(_) => {
                 let share = verdict.progress.share(&rollout.canary).to_string();

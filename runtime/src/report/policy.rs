@@ -152,7 +152,7 @@ pub struct CanaryStatus {
     pub percent: f64,
     /// Its share in each step.
     pub steps: Vec<f64>,
-    /// The node that compares the versions, or that has ended the rollout.
+    /// The node that compares the versions, or did until the end. Without one, the figures are unknown.
     pub judge: Option<String>,
     /// What the rollout is waiting for, or why it has ended.
     pub why: String,

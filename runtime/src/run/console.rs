@@ -54,11 +54,11 @@ fn parse_address(text: &str) -> Result<ConsoleAddress, String> {
 }
 
 impl ConsoleArgs {
-    /// Serves the console, if `--console` is set.
+    /// Returns the console to [`open`], if `--console` is set. Call it before the node joins the mesh.
     ///
     /// # Errors
-    /// Fails if the address is in use, or requires a token.
-    pub fn open(&self, node: &Node) -> Result<Option<OpenConsole>, ProgramError> {
+    /// Fails if the token is missing, unreadable or weak.
+    pub fn checked(&self) -> Result<Option<Console>, ProgramError> {
         let address = match self.console {
             Some(ConsoleAddress::At(HttpAddress(address))) => address,
             None if self.console_token_file.is_some() => {
@@ -73,7 +73,7 @@ impl ConsoleArgs {
             })?;
             console = console.token(token.trim());
         }
-        console.serve(node).map(Some).map_err(to_program_error)
+        console.check().map(|()| Some(console)).map_err(to_program_error)
     }
 
     /// Enables the console on a free local port, unless the arguments already configure it.
@@ -82,6 +82,14 @@ impl ConsoleArgs {
         self.console.get_or_insert(ConsoleAddress::At(ANY_PORT));
         self
     }
+}
+
+/// Serves the console, if there is one.
+///
+/// # Errors
+/// Fails if the address is in use.
+pub fn open(console: Option<Console>, node: &Node) -> Result<Option<OpenConsole>, ProgramError> {
+    console.map(|console| console.serve(node)).transpose().map_err(to_program_error)
 }
 
 fn to_program_error(error: ConsoleError) -> ProgramError {

@@ -22,6 +22,7 @@ use crate::{
     run::{
         Probes,
         args::NodeArgs,
+        console,
         hosting::Plan,
         identity::NodeIdentity,
         logs::{LogFormat, Logs},
@@ -113,6 +114,7 @@ impl Program {
             return Err(already_started());
         }
         let StartParams { args, telemetry, probes, .. } = &self.0.start;
+        let console = args.console.checked()?;
         let rules = args.authorize.as_deref().map(rules::read).transpose()?;
         let NodeIdentity { identity, name: certificate_name } = args.identity.of_node()?;
         let mut hosting = args.hosting.clone();
@@ -135,7 +137,7 @@ impl Program {
             probes,
         };
         let node = plan.start(serve).await?;
-        let console = args.console.open(&node)?;
+        let console = console::open(console, &node)?;
         let (mesh, url) = (identity.mesh().to_owned(), console.as_ref().map(OpenConsole::url));
         let started = RunningNode { node: node.clone(), identity, _console: Mutex::new(console) };
         self.0.started.set(started).map_err(|_another| already_started())?;

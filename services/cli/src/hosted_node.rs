@@ -4,7 +4,7 @@ use std::{future::pending, process::ExitCode};
 
 use clap::builder::NonEmptyStringValueParser;
 use qmesh::{
-    __cli::{args::NodeArgs, reload::Reloader, rules::read},
+    __cli::{args::NodeArgs, console, reload::Reloader, rules::read},
     DataDirError, Node, NodeBuilder, OpenConsole, StartError,
 };
 use qmesh_gateway::{__cli::GatewayArgs, Ports};
@@ -80,6 +80,7 @@ impl HostedNode {
         let Process { settings, log, telemetry, probes } = process;
         let settings = settings.expect("a command with these arguments has settings");
         settings.warn();
+        let console = args.console.checked()?;
         let rules = args.authorize.as_deref().map(read).transpose()?;
         if args.mdns {
             args.hosting.listen_in_the_network();
@@ -101,7 +102,7 @@ impl HostedNode {
             probes: &probes,
         };
         let node = plan.start(serve).await.map_err(|error| problem(error, &plan))?;
-        let console = args.console.open(&node)?;
+        let console = console::open(console, &node)?;
         // `false`: the gateway does not trust callers just because they are on the loopback interface.
         let gateway = spec.gateway.open(&node, false).await?;
         let summary = StartupSummary::new(&plan, spec.services, &node, console.as_ref(), gateway.as_ref());

@@ -105,7 +105,8 @@ pub(super) fn unreachable(mesh_reports: &MeshReports) -> Vec<Finding> {
 /// Finds sessions that exist on only one side.
 pub(super) fn one_way(mesh_reports: &MeshReports) -> Vec<Finding> {
     let mut found = Vec::new();
-    for (node, about) in &mesh_reports.by_node {
+    // Nodes that share a name are listed with their ids. A session has only the name, so it cannot be matched.
+    for (node, about) in mesh_reports.by_node.iter().filter(|(node, about)| **node == about.node) {
         for session in &about.sessions {
             let Some(peer) = mesh_reports.by_node.get(&session.peer) else { continue };
             if peer.sessions.iter().all(|peer_session| peer_session.peer != *node) {

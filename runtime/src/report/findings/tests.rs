@@ -107,6 +107,16 @@ fn no_response_at_all_suggests_a_missing_node_or_a_firewall() {
 }
 
 #[test]
+fn nodes_with_one_name_have_no_one_way_sessions() {
+    let mesh = mesh_reports(|all| {
+        let hall = all.remove("hall").unwrap();
+        all.extend([("hall (1)", hall.clone()), ("hall (2)", hall)]);
+        all.get_mut("hall (2)").unwrap()["id"] = json!("2");
+    });
+    check(&mesh, &[("namesakes", false, "hall")]);
+}
+
+#[test]
 fn a_session_on_a_worse_path_reports_the_reason() {
     let mesh = mesh_reports(|all| {
         let session = &mut all.get_mut("attic").unwrap()["sessions"][1];

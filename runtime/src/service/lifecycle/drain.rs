@@ -15,7 +15,10 @@ use parking_lot::Mutex;
 use slab::Slab;
 use tokio::time::{Duration, Instant};
 
-use crate::call::{Caller, Cancel, Failure, Reason};
+use crate::{
+    call::{Caller, Cancel, Failure, Reason},
+    report::findings::count,
+};
 
 /// How long the drain waits for an outgoing stream that transfers no item. After this time, the program that
 /// opened the stream is assumed to be busy with something else, and may itself be waiting for the drain.
@@ -104,7 +107,7 @@ impl Drain {
         for (_, ServedStream { service, method, caller }) in &*self.streams.lock() {
             *counts.entry(format!("{service}/{method} called by {}", caller.name())).or_insert(0_usize) += 1;
         }
-        counts.into_iter().map(|(which, count)| format!("{} of {which}", counted(count, "stream"))).collect()
+        counts.into_iter().map(|(which, open)| format!("{} of {which}", count(open, "stream"))).collect()
     }
 
     /// The number of open streams of a service.
@@ -156,11 +159,6 @@ impl Drain {
     pub(crate) fn abort_streams(&self) {
         self.streams_aborted.cancel();
     }
-}
-
-/// Formats a count with a noun: `1 stream`, `2 streams`.
-pub(crate) fn counted(count: usize, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 impl DrainCallGuard {

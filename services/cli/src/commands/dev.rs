@@ -10,7 +10,11 @@ use std::{
 };
 
 use anyhow::Context as _;
-use qmesh::{__cli::console::ConsoleArgs, Node, OpenConsole, StartError};
+use qmesh::{
+    __cli::console::{self, ConsoleArgs},
+    Node, OpenConsole, StartError,
+    diagnostics::Console,
+};
 use qmesh_gateway::{__cli::GatewayArgs, Ports};
 use qmesh_replicas::ReplicaService;
 use qmesh_services::{Stock, store::Configured};
@@ -97,10 +101,10 @@ pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> a
         telemetry: &process.telemetry,
         probes: &process.probes,
     };
-    let console = (!args.no_console).then(|| args.console.by_default());
+    let console = if args.no_console { None } else { args.console.by_default().checked()? };
     let replicas = if args.no_replicas { None } else { claim_replicas(&args.data_dir.path)? };
     let DevNode { node, console: _console, gateway } =
-        start(plan, console.as_ref(), &args.gateway, &args.data_dir, replicas.is_some(), output).await?;
+        start(plan, console, &args.gateway, &args.data_dir, replicas.is_some(), output).await?;
     hosting::finish_announcement(&process.log.buffer, output)?;
     tokio::select! {
         () = signals::work_until_signal(&node, &mut signals, || {}, pending()) => {}
@@ -124,7 +128,7 @@ fn claim_replicas(data_dir: &Path) -> anyhow::Result<Option<File>> {
 
 async fn start(
     mut plan: Plan<'_>,
-    console: Option<&ConsoleArgs>,
+    console: Option<Console>,
     gateway: &GatewayArgs,
     data_dir: &DataDir,
     has_replicas: bool,
@@ -146,7 +150,7 @@ async fn start(
         started = plan.start(serve).await;
     }
     let node = started.map_err(Problem::from)?;
-    let console = console.map(|console| console.open(&node)).transpose()?.flatten();
+    let console = console::open(console, &node)?;
     // `true`: the gateway trusts callers on the loopback interface.
     let gateway = gateway.open(&node, true).await?;
     // Scripts probe the node as soon as it is announced.

@@ -83,7 +83,7 @@ fn find_only_file(data_dir: &Path, kind: &str) -> Result<PathBuf, Problem> {
 }
 
 fn format_rows(count: u64, kind: &str) -> String {
-    text::count(usize::try_from(count).unwrap_or(usize::MAX), &format!("{kind} row"))
+    text::count(count, &format!("{kind} row"))
 }
 
 fn describe(DamagedRow { mailbox, at, .. }: &DamagedRow) -> String {

@@ -141,3 +141,17 @@ async fn invalid_web_settings_are_named_by_their_flags() {
     let run = host.run(&["serve", "echo.Echo", "--web-authority", "notes.txt"]).await;
     assert_error(&run, 2, &["--web-authority must be certificates as PEM"]);
 }
+
+#[tokio::test]
+async fn a_node_whose_console_is_refused_does_not_start() {
+    let host = Host::new();
+    std::fs::write(host.path().join("weak"), "short").unwrap();
+    for command in [["serve", "echo.Echo"], ["dev", "--no-mdns"]] {
+        for (file, code, why) in [("weak", 2, "too short"), ("missing", 1, "cannot read the token")] {
+            let run =
+                host.run(&[&command[..], &["--console", "0", "--console-token-file", file]].concat()).await;
+            assert_error(&run, code, &[why]);
+            assert!(!host.path().join(".qmesh/nodes").exists(), "{command:?}");
+        }
+    }
+}

@@ -219,3 +219,18 @@ async fn an_undo_does_not_lock_the_mesh_out_unless_it_is_forced() {
     let undone = mesh.node(0).submit_change(ChangeRequest::new(mesh.authority(), &Change::Undo)).await;
     assert!(matches!(undone, Err(ChangeError::Unsafe(_))), "{undone:?}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_figures_of_a_canary_outlast_a_command_that_ends_it() {
+    for (action, event) in [(Abort, "canary_aborted"), (Promote, "canary_promoted")] {
+        let fleet = start(SLOW).await;
+        fleet.load(CALLER, 8, 400).await;
+        sleep(secs(3)).await;
+        let before = status(&fleet).await;
+        fleet.change(control(action)).await;
+        let after = status(&fleet).await;
+        assert!(after.state > before.state && after.canary.calls > 0, "{after:?}");
+        assert_eq!((after.canary, after.stable), (before.canary, before.stable));
+        assert!(events(&fleet.mesh.node(CALLER), event)[0].contains("not compared"));
+    }
+}

@@ -181,22 +181,18 @@ pub(crate) fn explain(error: &BackupError, resulting_state: &str) -> Problem {
     hint.into_iter().fold(problem, Problem::hint).add_hint(resulting_state)
 }
 
-/// Formats a count with its noun.
-pub(crate) fn count(count: u64, singular: &str) -> String {
-    text::count(usize::try_from(count).unwrap_or(usize::MAX), singular)
-}
-
 /// Summarizes the contents of a backup.
 pub(crate) fn summarize(contents: &Contents) -> String {
     let Contents { mailboxes, settings, messages, dead_letters, .. } = *contents;
-    let (messages, dead_letters) = (count(messages, "message"), count(dead_letters, "dead letter"));
+    let (messages, dead_letters) =
+        (text::count(messages, "message"), text::count(dead_letters, "dead letter"));
     let noun = if mailboxes == 1 { "mailbox" } else { "mailboxes" };
     format!("{messages} and {dead_letters} of {mailboxes} {noun}, {settings} with settings")
 }
 
 /// Describes the messages missing from a backup.
 pub(crate) fn describe_damage(damaged: u64) -> String {
-    format!("the backup lacks {} because of damage in the store", count(damaged, "message"))
+    format!("the backup lacks {} because of damage in the store", text::count(damaged, "message"))
 }
 
 // === impl Connections, ProgressBarGuard ===

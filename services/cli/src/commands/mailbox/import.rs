@@ -13,7 +13,7 @@ use tokio::{
     io::{AsyncRead, AsyncSeekExt as _},
 };
 
-use super::backup::{InstanceArgs, count, describe_damage, explain, summarize};
+use super::backup::{InstanceArgs, describe_damage, explain, summarize};
 use crate::parse::paths;
 
 /// Arguments of `qmesh mailbox import`.
@@ -86,7 +86,7 @@ fn print(imported: &Imported, output: OutputFormat) -> anyhow::Result<()> {
         OutputFormat::Json => output::json(imported)?,
         OutputFormat::Table => output::line(format!(
             "{} stored, {present} already there, {handled} already handled; mailboxes whose settings match the backup: {settings}",
-            count(stored, "message")
+            text::count(stored, "message")
         ))?,
     }
     print_remarks(imported, output);

@@ -126,7 +126,11 @@ pub(crate) fn print_canary(status: &CanaryStatus) -> anyhow::Result<()> {
     let (service, state) = (bold(service), shaded(&state_name(status), shade));
     let steps: Vec<_> = steps.iter().map(|step| format!("{step}%")).collect();
     output::prose(format!("{service} {version} is {state}, with {percent}% of the calls: {why}"))?;
-    output::line(format!("  canary  {canary}\n  stable  {stable}\n  steps   {}", steps.join(", ")))?;
+    // The figures of a rollout that a command has ended are lost when its judge stops.
+    if judge.is_some() || status.state <= CanaryState::Waiting {
+        output::line(format!("  canary  {canary}\n  stable  {stable}"))?;
+    }
+    output::line(format!("  steps   {}", steps.join(", ")))?;
     if let Some(unix_ms) = status.deadline_unix_ms {
         output::line(format!("  until   {}", local_time::date_and_time(unix_ms)))?;
     }
