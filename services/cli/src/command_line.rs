@@ -5,7 +5,7 @@ mod trim;
 use std::{env, ffi::OsString, io, iter, process::ExitCode};
 
 use clap::{
-    Command, CommandFactory as _, FromArgMatches as _, ValueEnum as _,
+    Command, CommandFactory as _, FromArgMatches as _,
     builder::StyledStr,
     error::{ContextKind, ContextValue, Error},
 };

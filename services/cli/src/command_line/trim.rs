@@ -50,7 +50,8 @@ impl<'a> Cursor<'a> {
     fn trim(&mut self, word: &OsString) -> OsString {
         let trimmed = paths::trimmed(word.clone());
         let (typed, text) = (word.to_string_lossy(), trimmed.to_string_lossy());
-        let expected = self.flag.take().or_else(|| self.command.get_positionals().nth(self.position));
+        let positional = self.command.get_positionals().nth(self.position).filter(|arg| !arg.is_last_set());
+        let expected = self.flag.take().or(positional);
         let expects_data = expected.is_some_and(is_data);
         let looks_like_flag = text.len() > 1 && text.starts_with('-') && text.parse::<f64>().is_err();
         // Trimming must not turn data into a flag.
