@@ -27,7 +27,7 @@ mod routing;
 mod setters;
 mod stream_call;
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 pub use call::Call;
 pub(crate) use context::node_of;
@@ -517,8 +517,4 @@ impl<C: Contract> Clone for Client<C> {
     }
 }
 
-impl<C: Contract> fmt::Debug for Client<C> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Client").field(self.service_name()).finish()
-    }
-}
+impl_debug!(Client<C: Contract>, it => it.service_name());

@@ -16,7 +16,7 @@ mod texts;
 mod traces;
 
 use std::{
-    fmt, io,
+    io,
     net::{SocketAddr, TcpListener},
     sync::Arc,
 };
@@ -171,19 +171,8 @@ fn url_of(address: SocketAddr) -> String {
     format!("http://{address}/")
 }
 
-// === impl OpenConsole, Token ===
-
-impl fmt::Debug for OpenConsole {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("OpenConsole").field(&self.address).finish()
-    }
-}
-
-impl fmt::Debug for Token {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Token")
-    }
-}
+impl_debug!(OpenConsole, it => it.address);
+impl_debug!(Token);
 
 #[cfg(test)]
 mod tests {

@@ -26,15 +26,9 @@ use crate::{
     codec::Codec,
     config::{Config, Limits},
     contract::{Code, Status},
-    control::{
-        query::{Answer, LifeQuery, Query, RevisionQuery, RunState},
-        questions,
-    },
+    control::query::{Answer, LifeQuery, Query, RevisionQuery, RunState},
     description::Description,
-    node::peers::{
-        gossip,
-        hello::{self, LocalHello},
-    },
+    node::peers::hello::{self, LocalHello},
     service::{Never, OneWays, RawReply, Replies, Reply, Responder, form},
     telemetry::Trace,
     wire::{
@@ -109,15 +103,15 @@ fn control_messages() -> Vec<Vector> {
         ("request", control(Kind::Request(Request { id: 1, query: query.clone() }))),
         ("revocations_told", control(Kind::Revocations(Revocations { lists: vec![list] }))),
         ("response", control(Kind::Response(Response { id: 1, answer: answer.clone() }))),
-        ("gossip", gossip::framed(&message).into()),
-        ("question", questions::framed(kind::QUESTION, &query).into()),
-        ("answer", questions::framed(kind::ANSWER, &answer).into()),
-        ("question_life", questions::framed(kind::QUESTION, &json(&liveness_query())).into()),
-        ("answer_life", questions::framed(kind::ANSWER, &json(&liveness_response())).into()),
-        ("question_describe", questions::framed(kind::QUESTION, &json(&describe_query())).into()),
-        ("answer_describe", questions::framed(kind::ANSWER, &json(&describe_response())).into()),
-        ("question_revision", questions::framed(kind::QUESTION, &json(&revision_query())).into()),
-        ("answer_revision", questions::framed(kind::ANSWER, &json(&Answer::Revision(3))).into()),
+        ("gossip", framed::raw(kind::GOSSIP, &message).into()),
+        ("question", framed::raw(kind::QUESTION, &query).into()),
+        ("answer", framed::raw(kind::ANSWER, &answer).into()),
+        ("question_life", framed::raw(kind::QUESTION, &json(&liveness_query())).into()),
+        ("answer_life", framed::raw(kind::ANSWER, &json(&liveness_response())).into()),
+        ("question_describe", framed::raw(kind::QUESTION, &json(&describe_query())).into()),
+        ("answer_describe", framed::raw(kind::ANSWER, &json(&describe_response())).into()),
+        ("question_revision", framed::raw(kind::QUESTION, &json(&revision_query())).into()),
+        ("answer_revision", framed::raw(kind::ANSWER, &json(&Answer::Revision(3))).into()),
     ]
 }
 

@@ -11,7 +11,7 @@ pub(crate) mod reporter;
 pub(crate) mod served;
 mod streams;
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use qmesh_discovery::Directory;
 use qmesh_transport::{Address, NodeId, RevocationError, RevocationList};
@@ -381,11 +381,7 @@ impl Node {
 
 // === impl Node ===
 
-impl fmt::Debug for Node {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Node").field("name", &self.name()).field("id", &self.id()).finish_non_exhaustive()
-    }
-}
+impl_debug!(Node, it => { name: it.name(), id: it.id() });
 
 impl Drop for ShutdownOnDrop {
     fn drop(&mut self) {

@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream};
 use qmesh_discovery::{NodeRecord, Snapshot};
 use qmesh_transport::{Channel, ChannelWriter, NodeId};
@@ -24,7 +24,8 @@ use crate::{
     supervisor::Work,
     time::duration::HumanDuration,
     wire::{
-        frame::{self, FrameError, Frames, RawFrame, kind},
+        channel_end::connection_lost,
+        frame::{FrameError, Frames, RawFrame, kind},
         framed,
         link::{Link, MONITORS_MAX, QUESTIONS_MAX},
         messages::PolicyStamp,
@@ -236,12 +237,8 @@ async fn ask(
 
 /// Fetches a peer's policy, unless this node has it, and its verdicts.
 pub(super) async fn fetch_policy(link: &Link, own: PolicyStamp) -> Result<Transfer, Failure> {
-    let answer = ask_on(
-        link,
-        &Query::Policy { known: own.digest, texts: Some(own.texts) },
-        Instant::now() + QUERY_TIMEOUT,
-    )
-    .await?;
+    let query = Query::Policy { known: own.digest, texts: Some(own.texts) };
+    let answer = ask_on(link, &query, Instant::now() + QUERY_TIMEOUT).await?;
     match Answer::from_json(&answer) {
         Ok(Answer::Policy(transfer)) => Ok(transfer),
         _ => Err(Failure::unknown(Reason::Protocol, "the peer sent an unexpected response")),
@@ -262,16 +259,15 @@ pub(crate) async fn fetch_lists(link: &Link) -> Result<Vec<String>, Failure> {
 /// # Errors
 /// See [`ask`].
 pub(crate) async fn ask_on(link: &Link, query: &Query, deadline: Instant) -> Result<Bytes, Failure> {
-    let lost = |why: &dyn std::fmt::Display| Failure::unknown(Reason::ConnectionLost, why.to_string());
     let querying = async {
-        let Channel { reader, mut writer, .. } = link.session().open().await.map_err(|error| lost(&error))?;
-        let encoded_query = serde_json::to_vec(query).map_err(|error| lost(&error))?;
-        writer.write_all(framed(kind::QUESTION, &encoded_query)).await.map_err(|error| lost(&error))?;
-        match Frames::new(reader, ANSWER_BYTES_MAX).first().await.map_err(|error| lost(&error))? {
+        let Channel { reader, mut writer, .. } = link.session().open().await.map_err(connection_lost)?;
+        let encoded_query = serde_json::to_vec(query).map_err(connection_lost)?;
+        writer.write_all(framed::raw(kind::QUESTION, &encoded_query)).await.map_err(connection_lost)?;
+        match Frames::new(reader, ANSWER_BYTES_MAX).first().await.map_err(connection_lost)? {
             Some(RawFrame { kind: kind::ANSWER, payload: answer }) => Ok(answer),
             Some(RawFrame { kind: kind::REFUSED, payload: refused }) => Err(framed::decode_refusal(refused)),
-            Some(RawFrame { kind, .. }) => Err(lost(&FrameError::Unexpected(kind))),
-            None => Err(lost(&"the peer closed the channel")),
+            Some(RawFrame { kind, .. }) => Err(connection_lost(FrameError::Unexpected(kind))),
+            None => Err(connection_lost("the peer closed the channel")),
         }
     };
     let timed_out = |_| Failure::unknown(Reason::DeadlineExceeded, "the node did not answer in time");
@@ -318,7 +314,7 @@ pub(crate) async fn answer_peer(
             // The peer has stopped monitoring the service.
             _ = writer.stopped(), if is_monitor => return Ok(()),
         };
-        let answer = framed(kind::ANSWER, &encode(&answer, ANSWER_BYTES_MAX));
+        let answer = framed::raw(kind::ANSWER, &encode(&answer, ANSWER_BYTES_MAX));
         // Ignore write errors and timeouts: the peer may be gone, or may not read the response.
         if let Ok(Ok(())) = timeout(QUERY_TIMEOUT, writer.write_all(answer)).await {
             drop(writer.finish());
@@ -326,10 +322,4 @@ pub(crate) async fn answer_peer(
         drop(permit);
         Ok(())
     }))
-}
-
-pub(crate) fn framed(kind: u8, json: &[u8]) -> Bytes {
-    let mut bytes = BytesMut::with_capacity(frame::HEADER_BYTES + json.len());
-    frame::put(&mut bytes, kind, |buffer| buffer.put_slice(json));
-    bytes.freeze()
 }

@@ -2,7 +2,6 @@
 
 use std::{
     collections::BTreeSet,
-    fmt,
     marker::PhantomData,
     sync::{Arc, OnceLock},
 };
@@ -57,8 +56,4 @@ impl<S: State> Catalog<S> {
     }
 }
 
-impl<S> fmt::Debug for Catalog<S> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Catalog").finish_non_exhaustive()
-    }
-}
+impl_debug!(Catalog<S>);

@@ -1,6 +1,6 @@
 //! The handle of a callback, a service that is reachable only through its reference.
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 use crate::{
     client::RawClient,
@@ -110,11 +110,7 @@ impl<C> Callback<C> {
 
 // === impl Callback, RawContract ===
 
-impl<C> fmt::Debug for Callback<C> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Callback").field(&self.remote).finish()
-    }
-}
+impl_debug!(Callback<C>, it => it.remote);
 
 impl HasClient for RawContract {
     type Client = RawClient;

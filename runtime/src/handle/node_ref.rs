@@ -1,7 +1,6 @@
 //! A reference to a node, for services and tasks that run on that node.
 
 use std::{
-    fmt,
     path::Path,
     sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
@@ -331,8 +330,4 @@ impl From<&Self> for NodeRef {
     }
 }
 
-impl fmt::Debug for NodeRef {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("NodeRef").field(&self.name()).finish()
-    }
-}
+impl_debug!(NodeRef, it => it.name());

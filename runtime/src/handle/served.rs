@@ -1,6 +1,6 @@
 //! Starts and stops services on a running node.
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 use crate::{
     description::ProtobufOrigin,
@@ -111,10 +111,4 @@ impl Served {
     }
 }
 
-// === impl Served ===
-
-impl fmt::Debug for Served {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Served").field(&self.endpoints[0].name()).finish()
-    }
-}
+impl_debug!(Served, it => it.endpoints[0].name());

@@ -3,7 +3,6 @@
 use std::{
     any::Any,
     ffi::OsString,
-    fmt,
     path::{Path, PathBuf},
     sync::{Arc, atomic::AtomicU64},
     time::Duration,
@@ -426,8 +425,4 @@ impl NodeInner {
     }
 }
 
-impl fmt::Debug for NodeInner {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("NodeInner").field(&self.name()).finish()
-    }
-}
+impl_debug!(NodeInner, it => it.name());

@@ -95,7 +95,7 @@ type Kind = &'static str;
 
 /// Maximum distinct kinds that a process decodes, and their length. Others become `other`.
 const KINDS_MAX: (usize, usize) = (1024, 64);
-/// Maximum callers or peers listed in a finding. The rest are counted.
+/// Maximum names listed in a finding or an error. The rest are counted.
 const NAMED_MAX: usize = 8;
 
 /// Returns all findings, errors first.
@@ -178,7 +178,7 @@ fn intern<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Kind, D::Error> 
 }
 
 /// Joins names with commas. A long list is truncated, and ends with a count.
-fn list<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
+pub(crate) fn list<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
     let mut names = names.into_iter();
     let first = names.by_ref().take(NAMED_MAX).collect::<Vec<_>>().join(", ");
     match names.count() {

@@ -1,6 +1,6 @@
 //! The builder of a test mesh: the number of nodes, the seed, and the services of each node.
 
-use std::{fmt, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use qmesh_transport::{Address, Authority, Identity, Link, MemoryNetwork};
@@ -164,13 +164,4 @@ impl MeshBuilder {
     }
 }
 
-// === impl MeshBuilder ===
-
-impl fmt::Debug for MeshBuilder {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("MeshBuilder")
-            .field("nodes", &self.nodes)
-            .field("seed", &self.seed)
-            .finish_non_exhaustive()
-    }
-}
+impl_debug!(MeshBuilder, it => { nodes: it.nodes, seed: it.seed });

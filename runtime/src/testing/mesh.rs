@@ -1,7 +1,6 @@
 //! A mesh in one process: numbered nodes on an in-memory network.
 
 use std::{
-    fmt,
     sync::{
         Arc, Weak,
         atomic::{AtomicI64, Ordering::Relaxed},
@@ -316,8 +315,4 @@ impl Drop for Mesh {
     }
 }
 
-impl fmt::Debug for Mesh {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Mesh").field("seed", &self.seed).field("nodes", &self.len()).finish_non_exhaustive()
-    }
-}
+impl_debug!(Mesh, it => { seed: it.seed, nodes: it.len() });

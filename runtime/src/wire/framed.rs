@@ -1,4 +1,4 @@
-//! Protobuf messages in frames, for opening and refusing channels.
+//! Whole messages in frames, for opening and refusing channels.
 
 use bytes::{Buf, Bytes, BytesMut};
 use prost::{DecodeError, Message};
@@ -31,6 +31,13 @@ pub(crate) fn decode<M: Message + Default>(kind: u8, payload: impl Buf) -> Resul
 pub(crate) fn encode(kind: u8, message: &impl Message) -> Bytes {
     let mut bytes = BytesMut::with_capacity(frame::HEADER_BYTES + message.encoded_len());
     frame::put(&mut bytes, kind, |buffer| message.encode_raw(buffer));
+    bytes.freeze()
+}
+
+/// Frames a payload that is already encoded.
+pub(crate) fn raw(kind: u8, payload: &[u8]) -> Bytes {
+    let mut bytes = BytesMut::with_capacity(frame::HEADER_BYTES + payload.len());
+    frame::put(&mut bytes, kind, |buffer| buffer.extend_from_slice(payload));
     bytes.freeze()
 }
 

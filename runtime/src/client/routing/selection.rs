@@ -5,10 +5,7 @@ use std::sync::Arc;
 use qmesh_discovery::{NodeRecord, Snapshot};
 use qmesh_transport::NodeId;
 
-use crate::{call::key::CallKey, client::balance::Instance};
-
-/// Maximum nodes that an error lists as offering a service. The rest are counted.
-const NAMES_MAX: usize = 8;
+use crate::{call::key::CallKey, client::balance::Instance, report::findings::list};
 
 /// The endpoints that calls may go to. A [`Route`](crate::client::Route) contains only these.
 #[derive(Clone, Debug, Default)]
@@ -94,11 +91,5 @@ impl Selection {
 fn names(records: &[Arc<NodeRecord>]) -> String {
     let mut names: Vec<_> = records.iter().map(|record| record.name.as_str()).collect();
     names.sort_unstable();
-    let omitted = names.len().saturating_sub(NAMES_MAX);
-    names.truncate(NAMES_MAX);
-    match (names.is_empty(), omitted) {
-        (true, _) => "no node".to_owned(),
-        (_, 0) => names.join(", "),
-        _ => format!("{} and {omitted} more", names.join(", ")),
-    }
+    if names.is_empty() { "no node".to_owned() } else { list(names) }
 }

@@ -2,7 +2,6 @@
 
 use std::{
     collections::BTreeMap,
-    fmt,
     sync::{Arc, Weak},
 };
 
@@ -43,10 +42,4 @@ impl Reloads {
     }
 }
 
-// === impl ReloadCheck ===
-
-impl fmt::Debug for ReloadCheck {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("ReloadCheck").field(&self.0.what).finish()
-    }
-}
+impl_debug!(ReloadCheck, it => it.0.what);

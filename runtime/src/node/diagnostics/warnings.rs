@@ -1,6 +1,6 @@
 //! Problems that the services and libraries on a node report themselves.
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 
@@ -26,8 +26,4 @@ impl Warnings {
     }
 }
 
-impl fmt::Debug for Warnings {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Warnings")
-    }
-}
+impl_debug!(Warnings);

@@ -8,11 +8,12 @@ use qmesh_transport::{Backoff, Channel, ChannelWriter, NodeId};
 use tokio::time::{Instant, sleep};
 
 use crate::{
-    call::{Failure, Reason},
+    call::Failure,
     node::NodeInner,
     service::Answered,
     supervisor::Work,
     wire::{
+        channel_end::connection_lost,
         frame::{FrameError, Frames, RawFrame, kind},
         framed,
         key_messages::{KeyAnswer, KeyQuestion, KeyQuestionBody, Takeovers},
@@ -103,10 +104,6 @@ async fn exchange(link: &Link, question: Bytes, expected: u8, bytes_max: usize) 
         Some(RawFrame { kind, .. }) => Err(connection_lost(FrameError::Unexpected(kind))),
         None => Err(connection_lost("the peer closed the channel")),
     }
-}
-
-fn connection_lost(why: impl std::fmt::Display) -> Failure {
-    Failure::unknown(Reason::ConnectionLost, why.to_string())
 }
 
 /// Responds to a peer's *claim*, a request to take over a key, once this node has released the key.

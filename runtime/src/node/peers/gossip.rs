@@ -8,7 +8,7 @@ use std::{
     task::{Context, Poll},
 };
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use qmesh_discovery::{Carrier, GossipStopped, Rejection};
 use qmesh_transport::{Channel, NodeId, ResetCode};
 
@@ -16,7 +16,8 @@ use crate::{
     events::{self, MeshEvent},
     node::{NodeInner, peers::arrivals},
     wire::{
-        frame::{self, FrameError, Frames, RawFrame, kind},
+        frame::{FrameError, Frames, RawFrame, kind},
+        framed,
         link::Link,
         priority,
     },
@@ -102,17 +103,10 @@ pub(crate) async fn write(link: &Link) -> String {
     writer.set_priority(priority::GOSSIP);
     loop {
         let message = link.gossip.take().await;
-        if let Err(error) = writer.write_all(framed(&message)).await {
+        if let Err(error) = writer.write_all(framed::raw(kind::GOSSIP, &message)).await {
             return error.to_string();
         }
     }
-}
-
-/// Encodes a message as a frame.
-pub(crate) fn framed(message: &[u8]) -> Bytes {
-    let mut framed = BytesMut::with_capacity(frame::HEADER_BYTES + message.len());
-    frame::put(&mut framed, kind::GOSSIP, |buffer| buffer.put_slice(message));
-    framed.freeze()
 }
 
 /// Reads gossip from a peer until the channel ends.
