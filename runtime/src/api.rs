@@ -99,7 +99,7 @@ pub mod raw {
             notes::AnswerMetadata,
             raw::{OwnError, RawAnswer, RawBody, RawError},
         },
-        client::{RawClient, RawRequest},
+        client::{RawClient, RawMethod, RawRequest},
         handle::served::{ServeError, Served},
         service::{RawCall, RawContract, RawServer, RawServerError, RawService, StreamTrailers},
     };

@@ -14,6 +14,7 @@
 //! ```
 
 pub(crate) mod addresses;
+pub(crate) mod attachments;
 mod callbacks;
 mod credentials;
 pub(crate) mod data_dir;

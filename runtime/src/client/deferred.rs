@@ -127,7 +127,7 @@ impl DeferredCalls {
         let DeferredCall { service, method, signature, .. } = call;
         let route = self.0.get_or(&format!("{service}/{signature}"), || {
             let method = OpenMethod { name: method.clone(), signature: signature.clone() };
-            route_to_signature(node, service, codec(call.is_protobuf), method)
+            route_to_signature(node, None, service, codec(call.is_protobuf), method)
         });
         let route = match &call.key {
             Some(key) => Arc::new(route.subset(Selection::Key(CallKey::new(key)))),

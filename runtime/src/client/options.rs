@@ -233,6 +233,11 @@ impl CallTerms {
         self.limits.deadline
     }
 
+    /// Moves the deadline, but not beyond that of the enclosing call.
+    pub(crate) fn set_deadline(&mut self, deadline: Instant) {
+        self.limits.deadline = self.limits.inherited.map_or(deadline, |latest| latest.min(deadline));
+    }
+
     /// The timeout that the call has if its caller has set none.
     pub(crate) fn default_timeout(&self, config: &Config) -> Duration {
         self.steering().and_then(|steering| steering.timeout()).unwrap_or(config.call_timeout)

@@ -18,7 +18,7 @@ use crate::{
     __private::{Answers, StreamForms, StreamResult, Upload},
     call::{idle::Idle, output_gate},
     client::{
-        CallOptions, Choice, Client, ReplyTimeout, StreamEnd,
+        CallOptions, Choice, Client, ReplyTimeout,
         invocation::Invocation,
         outgoing::{
             answer::{self, unreadable, unreadable_error},
@@ -169,7 +169,7 @@ where
             }
         },
     };
-    let end = C::METHODS[attempts.terms.method].download.then(|| StreamEnd::expect(&mut attempts, &endpoint));
+    let end = C::METHODS[attempts.terms.method].download.then(|| attempts.expect_stream(&endpoint));
     if let Some(end) = &end {
         request.upload.on_end(end.upload());
     }

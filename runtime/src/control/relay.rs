@@ -135,7 +135,7 @@ async fn route(
         _ = writer.stopped() => return,
     };
     let has_items = |endpoint: &&StreamEndpoint| matches!(endpoint, StreamEndpoint::Remote(it) if it.open.opened.methods.iter().any(|it| it.download));
-    let end = opened.as_ref().ok().filter(has_items).map(|it| StreamEnd::expect(&mut attempts, it));
+    let end = opened.as_ref().ok().filter(has_items).map(|it| attempts.expect_stream(it));
     // `streams` keeps the session with the other node open until both channels have closed.
     let DedicatedChannel {
         open: OpenChannel { opened, frames: mut remote_frames, writer: mut remote_writer, .. },

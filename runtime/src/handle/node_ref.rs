@@ -13,7 +13,7 @@ use qmesh_transport::{Credentials, NodeId};
 use crate::telemetry::observe::{Metric, Reading};
 use crate::{
     call::{Caller, Failure, stream::Receiver, trim_metadata},
-    client::{self, Client, DynamicClient, DynamicError, JsonCall, RawClient, ServiceClient},
+    client::{self, Client, DynamicClient, DynamicError, JsonCall, RawClient, RawMethod, ServiceClient},
     codec::{Codec, Json},
     config::Limits,
     control::{changes, describe},
@@ -29,6 +29,7 @@ use crate::{
         },
     },
     telemetry::{MessageOperation, MessageSpan, Trace},
+    wire::messages::OpenMethod,
 };
 
 /// A weak handle to a node. Unlike a [`Node`], it does not keep the node running, so a service can store it:
@@ -258,6 +259,22 @@ impl NodeRef {
     #[must_use]
     pub fn raw(&self, service: &str, codec: Codec, caller: &Caller) -> RawClient {
         RawClient::new(Arc::clone(&self.0), service, codec, caller.clone())
+    }
+
+    /// Creates a client for the method with this signature, such as `get(request: Page) -> Text`. Its calls are
+    /// made on behalf of `caller`, or else by this node.
+    #[must_use]
+    pub fn raw_method(
+        &self,
+        service: &str,
+        signature: &str,
+        codec: Codec,
+        caller: Option<&Caller>,
+    ) -> RawMethod {
+        let name = signature.split('(').next().unwrap_or_default().to_owned();
+        let method = OpenMethod { name, signature: signature.to_owned() };
+        let route = client::route_to_signature(&self.0, caller.cloned(), service, codec, method);
+        RawMethod { node: Arc::clone(&self.0), route }
     }
 
     /// Fetches the description of a service, from this node if it serves it, or else from the most recently

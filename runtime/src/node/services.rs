@@ -90,7 +90,7 @@ impl NodeInner {
     }
 
     /// Returns the endpoint of a service that may hold keys, whether or not it accepts calls.
-    pub(super) fn endpoint_with_keys(&self, name: &str) -> Option<Arc<Endpoint>> {
+    pub(crate) fn endpoint_with_keys(&self, name: &str) -> Option<Arc<Endpoint>> {
         let offered = self.services.offers.get(name).map(|offer| Arc::clone(&offer.endpoint));
         offered.or_else(|| self.services.given_up.get(name).map(|endpoint| Arc::clone(&endpoint)))
     }

@@ -18,6 +18,7 @@ use crate::{
     config::Config,
     events::EventLog,
     node::{
+        attachments::Attachments,
         callbacks::Callbacks,
         data_dir::{DataDir, DataDirError},
         diagnostics::Diagnostics,
@@ -133,6 +134,7 @@ pub(crate) struct NodeInner {
     pub(super) peers: Peers,
     pub(super) services: Services,
     pub(super) callbacks: Callbacks,
+    pub(super) attachments: Attachments,
     /// Wakes the calls that wait for a session, a service or the directory.
     pub(super) changes: Arc<Changes>,
     counters: Counters,
@@ -199,6 +201,7 @@ impl NodeInner {
             peers: Peers::default(),
             services: Services::default(),
             callbacks: Callbacks::default(),
+            attachments: Attachments::default(),
             changes: Arc::default(),
             counters: Counters::default(),
             drain,

@@ -51,7 +51,7 @@ use crate::{
 /// spawned task inherits nothing.
 #[derive(Debug)]
 pub struct Context {
-    scope: Arc<CallScope>,
+    pub(crate) scope: Arc<CallScope>,
     conditions: Conditions,
 }
 

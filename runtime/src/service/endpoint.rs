@@ -164,7 +164,7 @@ impl Endpoint {
     }
 
     /// Like [`own_withdrawal`](Self::own_withdrawal), but for the callers in `scope`.
-    pub(super) fn guest_withdrawal(&self, scope: &Arc<CallScope>, method: usize) -> Withdrawal {
+    pub(crate) fn guest_withdrawal(&self, scope: &Arc<CallScope>, method: usize) -> Withdrawal {
         let callers = ChannelCallers { caller: scope.caller.clone(), guest: scope.guest.clone() };
         let rights = Arc::new(self.rights(callers, vec![Some(method)]));
         Withdrawal::new(scope, &rights, method, self.core.method_name(method))

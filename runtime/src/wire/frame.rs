@@ -24,6 +24,7 @@
 //! | `CUT` | both | Protobuf: the stream ends early, and why |
 //! | `REPLY` | service | call id (varint), status (u8), queue age (u8, log2 of microseconds), retries spent (varint, if the status has bit 0x80), response metadata (if it has bit 0x40), body |
 //! | `ACKNOWLEDGE` | service | one-way sends handled, refused, unknown so far (three varints) |
+//! | `FETCH` | the receiver of an attachment | its token |
 //! | `QUESTION` | a node | JSON: a query about the other node; the channel carries nothing else |
 //! | `ANSWER` | the other node | JSON |
 //! | `CLAIM` | the new owner of a key | Protobuf: asks an instance of a service to release the key; the channel carries nothing else |
@@ -75,6 +76,7 @@ pub(crate) mod kind {
     pub(crate) const PINNED: u8 = 0x27;
     pub(crate) const REPLY: u8 = 0x28;
     pub(crate) const ACKNOWLEDGE: u8 = 0x29;
+    pub(crate) const FETCH: u8 = 0x2a;
     pub(crate) const QUESTION: u8 = 0x30;
     pub(crate) const ANSWER: u8 = 0x31;
     pub(crate) const CLAIM: u8 = 0x38;

@@ -23,6 +23,8 @@
 //! thus use 3/4 of a ceiling, and each further client 3/4 of the rest.
 
 mod account;
+#[doc(hidden)]
+pub mod backlog;
 mod buffer;
 mod convert;
 mod json;

@@ -16,11 +16,13 @@
 //! # Modules, in reading order
 //! - `callers`: [`Callers`] authenticates a client and gives it a name
 //! - `disclosure`: [`Disclosure`] decides which error text a client gets
+//! - `failures`: the names of outcomes and reasons
 //! - `shares`: fair shares of a limited resource
 //! - [`budget`]: the memory that a node may hold for external clients
 //! - `descriptors`: [`Descriptors`] checks the limit on open files
 //! - `headers`: the options of a call, from a client's headers
 //! - `replicas`: claims, restricted methods and exact values for the services of replicated data
+//! - `linger`: closes a connection so that a client that is still sending gets the last response
 //! - [`accept`]: the accept loop, with a connection limit, backoff and drain
 
 pub mod accept;
@@ -28,11 +30,14 @@ pub mod budget;
 mod callers;
 mod descriptors;
 mod disclosure;
+#[doc(hidden)]
+pub mod failures;
 #[cfg(any(test, feature = "__fuzzing"))]
 #[doc(hidden)]
 pub mod fuzzing;
 #[doc(hidden)]
 pub mod headers;
+mod linger;
 #[doc(hidden)]
 pub mod replicas;
 mod shares;
@@ -42,5 +47,7 @@ pub use callers::{
 };
 pub use descriptors::Descriptors;
 pub use disclosure::Disclosure;
+#[doc(hidden)]
+pub use linger::Linger;
 #[doc(hidden)]
 pub use shares::{Share, Shares};

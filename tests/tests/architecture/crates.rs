@@ -12,9 +12,9 @@ pub(crate) struct Crate {
     pub(crate) cycles: &'static [(&'static str, &'static str)],
 }
 
-pub(crate) static CRATES: [Crate; 15] = [
-    TRANSPORT, QTALK, DISCOVERY, MACROS, BUILD, RUNTIME, INGRESS, REPLICAS, STORE, SERVICES, SCHEMA, GATEWAY,
-    TERMINAL, DEMO, CLI,
+pub(crate) static CRATES: [Crate; 16] = [
+    TRANSPORT, QTALK, DISCOVERY, MACROS, BUILD, RUNTIME, INGRESS, HTTP, REPLICAS, STORE, SERVICES, SCHEMA,
+    GATEWAY, TERMINAL, DEMO, CLI,
 ];
 
 /// The reason for most small cycles.
@@ -225,13 +225,45 @@ const INGRESS: Crate = Crate {
     name: "qmesh-ingress",
     layers: &[
         "disclosure",
+        "failures",
         "headers",
         "replicas",
         "callers",
         "shares",
         "budget",
         "descriptors",
+        "linger",
         "accept",
+        "lib",
+    ],
+    exceptions: &[],
+    cycles: &[],
+};
+
+const HTTP: Crate = Crate {
+    name: "qmesh-http",
+    layers: &[
+        // Shared parts.
+        "contract",
+        "headers",
+        "body",
+        "wire",
+        "metrics",
+        "problem",
+        "upgrade",
+        // The serving side.
+        "service",
+        "router",
+        "url",
+        "upstream",
+        "health",
+        "exposure",
+        // The calling side.
+        "client",
+        "http1",
+        "connection",
+        "sites",
+        "proxy",
         "lib",
     ],
     exceptions: &[],

@@ -98,9 +98,13 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("qmesh-terminal", &["qmesh"]),
     ("qmesh-demo", &["qmesh", "qmesh-terminal"]),
     ("qmesh-replicas", &["qmesh", "qmesh-ingress"]),
+    ("qmesh-http", &["qmesh", "qmesh-ingress"]),
     ("qmesh-build", &[]),
     ("qmesh-schema", &["qmesh"]),
-    ("qmesh-gateway", &["qmesh", "qmesh-qtalk", "qmesh-ingress", "qmesh-replicas", "qmesh-schema"]),
+    (
+        "qmesh-gateway",
+        &["qmesh", "qmesh-qtalk", "qmesh-ingress", "qmesh-http", "qmesh-replicas", "qmesh-schema"],
+    ),
     (
         "qmesh-cli",
         &[
@@ -110,6 +114,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "qmesh-services",
             "qmesh-schema",
             "qmesh-gateway",
+            "qmesh-http",
             "qmesh-demo",
             "qmesh-terminal",
         ],

@@ -38,6 +38,8 @@ pub(crate) struct Ticket {
     is_sampled: bool,
     /// Whether a [`StreamTicket`] counts the attempt if its reply is a value.
     has_stream: bool,
+    /// Whether the reply may be waiting for the caller, so that an abandoned attempt shows no stall.
+    pub(crate) awaits_caller: bool,
     has_ended: bool,
 }
 
@@ -110,6 +112,7 @@ impl Ticket {
             is_quick,
             is_sampled,
             has_stream: false,
+            awaits_caller: false,
             has_ended: false,
         }
     }
@@ -213,7 +216,7 @@ impl Ticket {
     fn abandon(&mut self) {
         let method = self.release(|method| *method);
         let silence = self.started_at.max(method.progress).elapsed();
-        let has_stalled = silence >= stall_time(self.usual_us(&method));
+        let has_stalled = !self.awaits_caller && silence >= stall_time(self.usual_us(&method));
         self.count_failure(has_stalled.then(|| format!("no answer for {}", HumanDuration(silence))));
     }
 

@@ -6,6 +6,7 @@ use crate::{
     client::balance::AnswerKind,
     codec::{BadArguments, Codec},
     contract::{Code, Status},
+    node::attachments::TOKEN_KEY,
     service::{CallResult, Contract, Form, Forms, RawReply, Returns},
     wire::{frame::status, notes},
 };
@@ -41,6 +42,13 @@ pub(crate) fn untyped(codec: Codec, reply: &RawReply) -> Option<Code> {
     } else {
         notes::take(&mut reply.body.clone()).ok()?.code
     }
+}
+
+/// The token of the stream that is attached to a reply.
+pub(crate) fn attachment(reply: &RawReply) -> Option<String> {
+    let mut body = (reply.status & status::NOTED != 0).then(|| reply.body.clone())?;
+    let headers = notes::take(&mut body).ok()?.metadata.headers;
+    headers.into_iter().find_map(|(key, token)| (key == TOKEN_KEY).then_some(token))
 }
 
 pub(crate) fn decode<R: Returns>((value, error): Forms<R>, codec: Codec, raw: &RawReply) -> CallResult<R> {

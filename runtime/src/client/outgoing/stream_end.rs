@@ -11,8 +11,9 @@ use tokio::time::sleep;
 use crate::{
     call::{Failure, Reason, stream::EndHook},
     client::{
+        Route,
         balance::{StreamTicket, Ticket},
-        retry::attempts::{CallAttempts, StreamEndpoint},
+        options::CallTerms,
         routing::selection::Selection,
     },
     events,
@@ -43,16 +44,17 @@ struct Record {
 }
 
 impl StreamEnd {
-    /// Takes over the counting of a successful reply to the attempt that has reached `endpoint`.
-    pub(crate) fn expect(attempts: &mut CallAttempts, endpoint: &StreamEndpoint) -> Self {
-        let CallAttempts { node, route, terms, .. } = attempts;
+    /// Takes over the counting of a successful reply to the attempt that has reached the node `instance`.
+    pub(crate) fn expect(
+        node: &Arc<NodeInner>,
+        route: &Route,
+        terms: &mut CallTerms,
+        instance: &str,
+    ) -> Self {
         Self(Arc::new(Mutex::new(Record {
             node: Arc::downgrade(node),
             service: Arc::clone(&route.spec.service),
-            instance: match endpoint {
-                StreamEndpoint::Local(_) => node.name().to_owned(),
-                StreamEndpoint::Remote(channel) => channel.remote.name().to_owned(),
-            },
+            instance: instance.to_owned(),
             is_balanced: matches!(route.selection, Selection::Any)
                 && route.spec.target.is_none()
                 && route.key(&node.snapshot()).is_none(),
@@ -122,6 +124,8 @@ impl Record {
         }
     }
 }
+
+impl_debug!(StreamEnd, it => { instance: it.0.lock().instance });
 
 /// Whether the instance has broken the stream, rather than a slow reader, a rule or a bad request.
 fn blames_instance(failure: &Failure) -> bool {

@@ -11,7 +11,7 @@ use super::{
 use crate::{
     call::{Failure, Reason, idle::Idle, output_gate, stream::Receiver},
     client::{
-        CallOptions, EncodedArguments, Route, StreamEnd,
+        CallOptions, EncodedArguments, Route,
         outgoing::{answer, encoded::unsupported_codec, reply_timeout::ReplyTimeout},
         retry::attempts::{CallAttempts, StreamEndpoint},
     },
@@ -93,7 +93,7 @@ async fn call_any_endpoint<T: Send + 'static>(
     let mut attempts = CallAttempts::new(Arc::clone(node), Arc::clone(route), terms);
     route.budget.deposit();
     let endpoint = attempts.reach_for_streams().await?;
-    let end = wants_items.then(|| StreamEnd::expect(&mut attempts, &endpoint));
+    let end = wants_items.then(|| attempts.expect_stream(&endpoint));
     if let (Some(upload), Some(end)) = (&mut upload, &end) {
         upload.on_end(end.upload());
     }

@@ -86,6 +86,20 @@ pub struct RawRequest {
     pub key: Option<String>,
 }
 
+impl RawRequest {
+    pub(super) fn take_options(&mut self, route: &Route, meter: Option<Arc<dyn Meter>>) -> CallOptions {
+        let mut options = CallOptions { timeout: self.timeout, ..CallOptions::of(&route.selection) };
+        options.labels.request_metered_response(meter);
+        for (key, value) in std::mem::take(&mut self.metadata) {
+            options.set_metadata(key, value);
+        }
+        if let Some(header) = &self.traceparent {
+            options.trace = TraceParent::from(header).tracestate(&self.tracestate).into_trace();
+        }
+        options
+    }
+}
+
 impl RawClient {
     pub(crate) fn new(node: Arc<NodeInner>, service: &str, codec: Codec, caller: Caller) -> Self {
         let (service, routes) = (service.into(), MethodRoutes::default());
@@ -127,20 +141,12 @@ impl RawClient {
     /// As for [`call`](Self::call).
     pub async fn call_metered(
         &self,
-        request: RawRequest,
+        mut request: RawRequest,
         meter: Option<Arc<dyn Meter>>,
     ) -> Result<RawAnswer, RawError> {
         let route = self.route(&request.method, request.key.as_deref());
-        let RawRequest { arguments, upload, download, timeout, metadata, traceparent, tracestate, .. } =
-            request;
-        let mut options = CallOptions { timeout, ..CallOptions::of(&route.selection) };
-        options.labels.request_metered_response(meter);
-        for (key, value) in metadata {
-            options.set_metadata(key, value);
-        }
-        if let Some(header) = &traceparent {
-            options.trace = TraceParent::from(header).tracestate(&tracestate).into_trace();
-        }
+        let options = request.take_options(&route, meter);
+        let RawRequest { arguments, upload, download, .. } = request;
         let node = &self.0.node;
         // Both futures are large. Unless they are boxed, each layer of a listener copies them.
         let answered = if upload.is_some() || download {
@@ -166,7 +172,7 @@ impl RawClient {
 }
 
 /// Splits the response metadata from a reply.
-fn read(
+pub(super) fn read(
     ReplyWithStream { reply, items }: ReplyWithStream<Bytes>,
     route: &Route,
 ) -> Result<RawAnswer, RawError> {

@@ -70,14 +70,15 @@ pub(crate) fn route_to_method(
     route(node, guest, service, target, codec, vec![method])
 }
 
-/// Creates a route for this node's own calls of a method whose signature it knows.
+/// Creates a route for calls of a method whose signature is known.
 pub(crate) fn route_to_signature(
     node: &NodeInner,
+    guest: Option<Caller>,
     service: &str,
     codec: Codec,
     method: OpenMethod,
 ) -> Arc<Route> {
-    route(node, None, service, None, codec, vec![method])
+    route(node, guest, service, None, codec, vec![method])
 }
 
 fn route(

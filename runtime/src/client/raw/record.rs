@@ -57,6 +57,16 @@ impl<'a> CallRecord<'a> {
         arguments: &[u8],
         options: &mut CallOptions,
     ) -> Self {
+        Self::showing(node, route, &|| render_arguments(route.spec.codec, arguments), options)
+    }
+
+    /// Like [`begin`](Self::begin), with what a tap shows as the arguments.
+    pub(super) fn showing(
+        node: &'a NodeInner,
+        route: &'a Route,
+        shown: &dyn Fn() -> Result<Value, String>,
+        options: &mut CallOptions,
+    ) -> Self {
         let (telemetry, guest, name) = (node.telemetry(), &route.spec.guest, names(route));
         let known = telemetry.by_name_metrics().and_then(|all| all.get(name));
         let metrics = known.as_ref().or_else(|| Some(&telemetry.by_name_metrics()?.other));
@@ -65,7 +75,7 @@ impl<'a> CallRecord<'a> {
             telemetry::begin_on_behalf(telemetry, options.trace.clone(), name, metrics);
         let watched = telemetry.watched().and_then(|watch| {
             let called = CalledMethod { service: name.service, method: name.method, guest: guest.as_ref() };
-            watch.call(called, &|| trace.clone(), &|| render_arguments(route.spec.codec, arguments))
+            watch.call(called, &|| trace.clone(), shown)
         });
         let recorded = recorded.map(|recorded| match guest {
             Some(guest) => recorded.requested_by(guest),

@@ -3,7 +3,14 @@
 //! A call enters this loop when no endpoint has an open channel, or when its first attempt has failed.
 //! `retry.rs` decides whether to retry a failed attempt.
 
-use std::{pin::pin, sync::Arc, task::Waker};
+use std::{
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    task::Waker,
+};
 
 use futures_util::{FutureExt as _, future::BoxFuture};
 use qmesh_transport::NodeId;
@@ -12,7 +19,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::{
     call::{Failure, Reason},
     client::{
-        Choice, EncodedArguments, PeerEndpoint, Route,
+        Choice, EncodedArguments, PeerEndpoint, Route, StreamEnd,
         balance::AnswerKind,
         options::CallTerms,
         outgoing::{
@@ -57,6 +64,9 @@ pub(crate) struct CallAttempts {
     pub(crate) was_repeated: bool,
     /// The endpoint of the first attempt, if it was picked already.
     pub(crate) picked: Option<PickedEndpoint>,
+    /// Whether the caller fetches a stream that is attached to the reply, and counts it with `stream_end`.
+    pub(crate) takes_attachment: bool,
+    pub(crate) stream_end: Option<StreamEnd>,
 }
 
 /// A first attempt that was sent to another node.
@@ -165,6 +175,8 @@ impl CallAttempts {
             excluded_nodes: Vec::new(),
             was_repeated: false,
             picked: None,
+            takes_attachment: false,
+            stream_end: None,
         }
     }
 
@@ -175,6 +187,13 @@ impl CallAttempts {
 
     pub(crate) const fn deadline(&self) -> Instant {
         self.terms.deadline()
+    }
+
+    /// Counts the attempt that has reached `endpoint` by how its stream ends.
+    pub(crate) fn expect_stream(&mut self, endpoint: &StreamEndpoint) -> StreamEnd {
+        let remote = endpoint.remote();
+        let instance = remote.as_ref().map_or_else(|| self.node.name(), |remote| remote.name());
+        StreamEnd::expect(&self.node, &self.route, &mut self.terms, instance)
     }
 
     /// Sets the endpoint of the first attempt.
@@ -197,7 +216,7 @@ impl CallAttempts {
     }
 
     /// Runs one attempt. Returns `None` if the call should be retried.
-    async fn attempt(
+    pub(crate) async fn attempt(
         &mut self,
         endpoint: ReachedEndpoint,
         arguments: &mut EncodedArguments,
@@ -251,9 +270,13 @@ impl CallAttempts {
         classify: Classify<'_>,
     ) -> Result<Option<RawReply>, Failure> {
         let (mut answer, codec) = (None, arguments.answer_codec());
-        let kind = |reply: &_| answer::kind(reply, |error| classify(codec, error));
+        let (takes_attachment, has_stream) = (self.takes_attachment, AtomicBool::new(false));
+        let kind = |reply: &_| {
+            has_stream.store(takes_attachment && answer::attachment(reply).is_some(), Relaxed);
+            answer::kind(reply, |error| classify(codec, error))
+        };
         let attempt = attempt.map(|ended| ended.store_reply(&mut answer, kind));
-        let reply_source = self.follow(at, pin!(attempt), arguments, classify).await?;
+        let reply_source = self.follow(at, pin!(attempt), &has_stream, arguments, classify).await?;
         Ok(match reply_source {
             ReplySource::Answered => answer,
             ReplySource::Replaced(reply) => Some(reply),

@@ -5,7 +5,11 @@
 //!
 //! A method that the mesh's policy lists under `hedge` is hedged much earlier: see `policy/hedger.rs`.
 
-use std::{future::pending, pin::Pin};
+use std::{
+    future::pending,
+    pin::Pin,
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+};
 
 use futures_util::future::BoxFuture;
 use qmesh_transport::NodeId;
@@ -14,7 +18,7 @@ use tokio::time::{Instant, sleep_until};
 use crate::{
     call::{Failure, Outcome, Reason},
     client::{
-        EncodedArguments,
+        EncodedArguments, StreamEnd,
         balance::{AnswerKind, Tier},
         outgoing::{answer::Classify, calls::AttemptResult},
         retry::attempts::{CallAttempts, Destination, ReplySource},
@@ -29,7 +33,8 @@ pub(crate) type RunningAttempt<'a> = Pin<&'a mut (dyn Future<Output = AttemptRes
 const STALLED: &str = "the instance stalled, and another instance replied first";
 
 impl CallAttempts {
-    /// Waits for the attempt in flight, and records its result.
+    /// Waits for the attempt in flight, and records its result. The attempt sets `has_stream` if a stream is
+    /// attached to its reply.
     ///
     /// # Errors
     /// Returns the failure of a call that is not retried.
@@ -37,6 +42,7 @@ impl CallAttempts {
         &mut self,
         at: Destination<'_>,
         mut attempt: RunningAttempt<'_>,
+        has_stream: &AtomicBool,
         arguments: &mut EncodedArguments,
         classify: Classify<'_>,
     ) -> Result<ReplySource, Failure> {
@@ -48,6 +54,9 @@ impl CallAttempts {
                 return self.hedge(at, attempt, has_stalled, arguments, classify).await;
             }
         };
+        if has_stream.load(Relaxed) && matches!(result, Ok(AnswerKind::Value)) {
+            self.stream_end = Some(StreamEnd::expect(&self.node, &self.route, &mut self.terms, at.name));
+        }
         self.terms.record_attempt_end(retries_spent, result.as_ref().copied());
         let kind = match result {
             Ok(kind) => kind,
@@ -141,7 +150,15 @@ impl CallAttempts {
         };
         record.end(result.as_ref().copied());
         observation.into_iter().for_each(|it| it.end(result.as_ref().copied()));
-        let Err(failure) = result else { return Ok(ReplySource::Answered) };
+        let Err(failure) = result else {
+            // The call was merely long, so the other instance has not stalled either.
+            drop(second);
+            self.terms.record_attempt_end(
+                None,
+                Err(&Failure::unknown(Reason::Cancelled, "the first attempt replied")),
+            );
+            return Ok(ReplySource::Answered);
+        };
         let other = if second_failure.is_none() { second.await.ok() } else { None };
         // The outcome is unknown, because one of the two attempts may have run.
         other.map(ReplySource::Replaced).ok_or_else(|| failure.with_outcome(Outcome::Unknown).at(at.name))

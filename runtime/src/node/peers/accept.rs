@@ -70,6 +70,11 @@ async fn receive(node: &Arc<NodeInner>, peer: &Peer, link: &Arc<Link>, channel: 
             }
             Err(error) => error.to_string(),
         },
+        Ok(Ok(Some(RawFrame { kind: kind::FETCH, payload: token }))) => {
+            frames.credit = Some(link.credit.channel(id));
+            let work = node.send_attachment(link, &token, frames, writer);
+            return report_broken(node, peer, peer.start_channel(link.executor(), work).await);
+        }
         Ok(Ok(Some(RawFrame { kind: kind::GOSSIP, payload }))) => {
             // `GopherMap` is the component that gossips the directory.
             node.gopher_map().received(peer.id(), payload);

@@ -1,7 +1,7 @@
 //! An external call: checks the rules, converts the values, calls the service, and updates the counters.
 
-mod backlog;
 mod conversion;
+mod meter;
 mod streams;
 
 use std::{sync::Arc, time::Duration};

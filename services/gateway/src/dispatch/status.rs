@@ -8,14 +8,15 @@ use qmesh::{
     Code, Failure, Outcome, Reason,
     raw::{AnswerMetadata, OwnError},
 };
-use qmesh_ingress::replicas::HTTP_STATUS;
+pub(crate) use qmesh_ingress::failures::outcome_name;
+use qmesh_ingress::{failures::reason_name, replicas::HTTP_STATUS};
 
 use crate::dispatch::details::{self, ErrorDetails};
 
 /// The `reason` label for an error that the service itself returned.
 const SERVICE_ERROR: &str = "service_error";
 /// The `reason` label for a call that hit a limit, and may be retried after a delay.
-pub(crate) const OVERLOADED: &str = "overloaded";
+pub(crate) const OVERLOADED: &str = reason_name(Reason::Overloaded);
 
 /// The error status of a call.
 #[derive(Clone, Debug)]
@@ -112,41 +113,6 @@ const fn code_of(reason: Reason, outcome: Outcome) -> Code {
         (Reason::BadReply, _) => Code::Internal,
         (_, Outcome::NotSent | Outcome::NotExecuted) => Code::Unavailable,
         (_, Outcome::Unknown) => Code::Unknown,
-    }
-}
-
-pub(crate) const fn outcome_name(outcome: Outcome) -> &'static str {
-    match outcome {
-        Outcome::NotSent => "not_sent",
-        Outcome::NotExecuted => "not_executed",
-        Outcome::Unknown => "unknown",
-    }
-}
-
-const fn reason_name(reason: Reason) -> &'static str {
-    match reason {
-        Reason::NoEndpoint => "no_endpoint",
-        Reason::DeadlineExceeded => "deadline_exceeded",
-        Reason::Idle => "idle",
-        Reason::Cancelled => "cancelled",
-        Reason::Overloaded => OVERLOADED,
-        Reason::Unreachable => "unreachable",
-        Reason::ConnectionLost => "connection_lost",
-        Reason::Panicked => "panicked",
-        Reason::Unavailable => "unavailable",
-        Reason::UnknownService => "unknown_service",
-        Reason::UnknownMethod => "unknown_method",
-        Reason::Incompatible => "incompatible",
-        Reason::UnknownCodec => "unknown_codec",
-        Reason::BadArguments => "bad_arguments",
-        Reason::BadReply => "bad_reply",
-        Reason::TooLarge => "too_large",
-        Reason::Refused => "refused",
-        Reason::Protocol => "protocol",
-        Reason::TooManyHops => "too_many_hops",
-        Reason::Moving => "moving",
-        Reason::Stale => "stale",
-        _ => "other",
     }
 }
 

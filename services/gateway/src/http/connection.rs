@@ -1,6 +1,5 @@
 //! Serves one connection: TLS or plaintext, then HTTP/1.1 or HTTP/2.
 
-mod linger;
 mod memory;
 mod requests;
 mod stall;
@@ -28,7 +27,10 @@ use qmesh::outside::{
     accept_https,
     wrong_port::{Expected, Guard},
 };
-use qmesh_ingress::budget::{Account, Reservation};
+use qmesh_ingress::{
+    Linger,
+    budget::{Account, Reservation},
+};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
@@ -36,7 +38,6 @@ use tokio::{
 };
 
 use self::{
-    linger::Linger,
     memory::Charged,
     requests::{Requests, Spawner},
     stall::StallLimit,
@@ -137,7 +138,8 @@ async fn serve_http(
     let builder = builder(requests.spawner(), &shared.limits);
     let stream = Guard::new(stream, Expected::Http, "HTTP, gRPC and GraphQL");
     let stream = StallLimit::new(stream, shared.limits.idle_time);
-    let stream = TokioIo::new(Linger::new(stream, Arc::clone(shared), reservation));
+    let stream =
+        TokioIo::new(Linger::new(stream, shared.limits.body_time, shared.drain_started.clone(), reservation));
     let mut connection = pin!(builder.serve_connection_with_upgrades(stream, service));
     let (mut draining, mut idle_check) = (pin!(shared.draining()), pin!(sleep_until(next_idle_check())));
     let (mut is_closing, mut last_used_at) = (false, None);

@@ -14,7 +14,13 @@ use qmesh::{
     Caller, Code, Failure, HumanDuration, Outcome, Reason, Receiver,
     raw::{RawAnswer, RawBody, RawRequest},
 };
-use qmesh_ingress::{Disclosure, Validity, budget};
+use qmesh_ingress::{
+    Disclosure, Validity,
+    budget::{
+        self,
+        backlog::{Backlog, OnAbort},
+    },
+};
 use qmesh_schema::Method;
 use tokio::{
     sync::mpsc,
@@ -23,8 +29,8 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    backlog::{Backlog, OnAbort, StreamMeter},
     conversion::{Conversion, Target},
+    meter::StreamMeter,
 };
 use crate::dispatch::{
     access::CHECK_EVERY, catalog::Service, counters::Reservation, limits::Limits, metadata::LateTrailers,
@@ -86,7 +92,7 @@ impl Streams {
             let items = Arc::clone(&call).upload(items, Arc::clone(&upload_failure));
             let on_abort = abort_with_upload(&upload_failure, &mut abort_reason);
             meter.on_abort = Some(on_abort.clone());
-            let backlog = Backlog::upload(items, &shared.node, account.clone(), on_abort);
+            let backlog = Backlog::upload(items, &shared.node, account.clone(), Some(on_abort));
             request.upload = Some(Receiver::from_stream(backlog));
         }
         let target = call.target();

@@ -4,31 +4,32 @@
 //! reads then sees a broken pipe instead of, for example, status 413.
 
 use std::{
+    fmt,
     io::{self, IoSlice},
     pin::Pin,
-    sync::Arc,
     task::{Context, Poll, ready},
     time::Duration,
 };
 
 use futures_util::{FutureExt as _, future::BoxFuture};
-use qmesh_ingress::budget::Reservation;
 use tokio::{
     io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf},
     time::timeout,
 };
+use tokio_util::sync::CancellationToken;
 
-use crate::dispatch::shared::Shared;
+use crate::budget::Reservation;
 
-/// Silence after which a closing connection stops discarding its input. It stops after `body_time` in any case.
+/// Silence after which a closing connection stops discarding its input.
 const LINGER_IDLE_MAX: Duration = Duration::from_secs(2);
 /// The size of the buffer for discarded input.
 const DISCARD_BUFFER_BYTES: usize = 8 << 10;
 
 /// A stream whose shutdown also discards the remaining input.
-pub(super) struct Linger<S> {
+pub struct Linger<S> {
     state: State<S>,
-    shared: Arc<Shared>,
+    time_max: Duration,
+    draining: CancellationToken,
     /// The connection's memory. It is kept with the stream, which outlives an upgrade to WebSocket.
     _reservation: Reservation,
 }
@@ -40,8 +41,14 @@ enum State<S> {
 }
 
 impl<S: Unpin> Linger<S> {
-    pub(super) const fn new(stream: S, shared: Arc<Shared>, reservation: Reservation) -> Self {
-        Self { state: State::Open(stream), shared, _reservation: reservation }
+    /// Input is discarded for at most `time_max`, and not once `draining` is cancelled.
+    pub const fn new(
+        stream: S,
+        time_max: Duration,
+        draining: CancellationToken,
+        reservation: Reservation,
+    ) -> Self {
+        Self { state: State::Open(stream), time_max, draining, _reservation: reservation }
     }
 
     fn stream(&mut self) -> io::Result<Pin<&mut S>> {
@@ -52,16 +59,21 @@ impl<S: Unpin> Linger<S> {
     }
 }
 
-async fn discard(mut stream: impl AsyncRead + Unpin, shared: Arc<Shared>) {
+async fn discard(mut stream: impl AsyncRead + Unpin, time_max: Duration, draining: CancellationToken) {
     let mut buffer = vec![0; DISCARD_BUFFER_BYTES];
     let until_end =
         async { while let Ok(Ok(1..)) = timeout(LINGER_IDLE_MAX, stream.read(&mut buffer)).await {} };
     // Do not delay a drain: idle clients may not notice the shutdown for a long time.
-    let _ended_or_late =
-        shared.drain_started.run_until_cancelled(timeout(shared.limits.body_time, until_end)).await;
+    let _ended_or_late = draining.run_until_cancelled(timeout(time_max, until_end)).await;
 }
 
 // === impl Linger ===
+
+impl<S> fmt::Debug for Linger<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Linger").finish_non_exhaustive()
+    }
+}
 
 impl<S: AsyncRead + Unpin> AsyncRead for Linger<S> {
     fn poll_read(
@@ -101,7 +113,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> AsyncWrite for Linger<S
             ready!(stream.poll_shutdown(cx))?;
         }
         let mut discarding = match std::mem::replace(&mut self.state, State::Closed) {
-            State::Open(stream) => discard(stream, Arc::clone(&self.shared)).boxed(),
+            State::Open(stream) => discard(stream, self.time_max, self.draining.clone()).boxed(),
             State::Discarding(discarding) => discarding,
             State::Closed => return Poll::Ready(Ok(())),
         };

@@ -1,0 +1,227 @@
+//! Plain calls that may have a stream [attached](crate::node::attachments) in each direction.
+
+use std::{future::pending, sync::Arc, task::Poll, time::Duration};
+
+use bytes::Bytes;
+use futures_util::{FutureExt as _, StreamExt as _, TryFutureExt as _, stream};
+use parking_lot::Mutex;
+use serde_json::Value;
+use tokio::{
+    sync::oneshot,
+    time::{Instant, sleep_until, timeout},
+};
+
+use super::{
+    client::{RawRequest, read},
+    record::CallRecord,
+    streams::ReplyWithStream,
+};
+use crate::{
+    call::{
+        Failure, Outcome,
+        key::CallKey,
+        notes::AnswerMetadataError,
+        output_gate,
+        raw::{RawAnswer, RawError},
+        stream::{OnEnd, Receiver},
+    },
+    client::{
+        EncodedArguments, Route, StreamEnd, node_of,
+        outgoing::answer,
+        retry::attempts::{CallAttempts, Purpose},
+        routing::selection::Selection,
+    },
+    config::deadline_after,
+    node::{
+        NodeInner,
+        attachments::{FETCH_WAIT_MAX, Offer, TOKEN_KEY},
+    },
+    service::{Context, RawCall, RawReply, ServedStream, Withdrawal},
+    task, telemetry,
+};
+
+/// Maximum duration of a call whose attachment keeps moving.
+const UPLOAD_TIME_MAX: Duration = Duration::from_hours(24);
+
+/// A client for one plain method of a [`RawService`](crate::raw::RawService), whose calls and replies may have
+/// a stream *attached*. Created by [`NodeRef::raw_method`](crate::NodeRef::raw_method).
+///
+/// Use it for messages that are usually small, but have no size limit. Unlike calls with streams, these calls
+/// share a channel, and are retried and hedged. Both nodes must support attachments.
+#[derive(Clone, Debug)]
+pub struct RawMethod {
+    pub(crate) node: Arc<NodeInner>,
+    pub(crate) route: Arc<Route>,
+}
+
+/// The attachment of a call.
+struct Upload {
+    offer: Offer,
+    /// Since when the upload waits for the service. `None` while it waits for the caller.
+    blocked_since: Arc<Mutex<Option<Instant>>>,
+    /// Receives the failure of the caller's stream.
+    aborted: oneshot::Receiver<Failure>,
+}
+
+impl RawMethod {
+    /// Calls the method, and returns its result with the stream that the handler has [attached](RawCall::attach).
+    /// `qmesh tap` shows the result of `shown` in place of the arguments.
+    ///
+    /// The request's `upload` is attached, and its `method` and `download` are not read. Such a call is not
+    /// hedged, and is retried only until a handler reads the upload. Its timeout starts again with each item.
+    ///
+    /// # Cancel safety
+    /// Dropping the future cancels the call.
+    pub async fn call(
+        &self,
+        mut request: RawRequest,
+        shown: impl Fn() -> Value,
+    ) -> (Result<RawAnswer, RawError>, Option<Receiver<Bytes>>) {
+        if let Err(failure) = output_gate::open().await {
+            return (Err(failure.into()), None);
+        }
+        let keyed = request.key.as_deref().map(|key| self.route.subset(Selection::Key(CallKey::new(key))));
+        let (node, route) = (&self.node, keyed.map_or_else(|| Arc::clone(&self.route), Arc::new));
+        let mut options = request.take_options(&route, None);
+        let mut upload = request.upload.map(|items| Upload::new(node, items));
+        if let Some(upload) = &upload {
+            options.set_metadata(TOKEN_KEY, &upload.offer.token);
+        }
+        let record = CallRecord::showing(node, &route, &|| telemetry::tap_payload(&shown()), &mut options);
+        let calling = async {
+            let terms = options.terms_on(node, &route, 0)?;
+            let limit = options.timeout.unwrap_or_else(|| terms.default_timeout(node.config()));
+            let mut attempts = CallAttempts::new(Arc::clone(node), Arc::clone(&route), terms);
+            attempts.takes_attachment = true;
+            route.budget.deposit();
+            let mut arguments = EncodedArguments::verbatim(route.spec.codec, request.arguments);
+            let reply = match &mut upload {
+                Some(upload) => Box::pin(upload.call(&mut attempts, &mut arguments, limit)).await,
+                None => attempts.call(&mut arguments, &answer::untyped).await,
+            };
+            let mut on_end = OnEnd(attempts.stream_end.take().map(StreamEnd::open).into_iter().collect());
+            let reply = reply?;
+            let Some(token) = answer::attachment(&reply) else { return Ok((reply, None)) };
+            let mut items =
+                Box::pin(Arc::clone(node).fetch(token)).await.inspect_err(|why| on_end.run(Some(why)))?;
+            // The handler may read the upload for as long as its own stream lasts.
+            let upload = upload.take();
+            items.on_end(Box::new(move |failure| {
+                let is_callers_fault = upload.is_some_and(|mut upload| upload.aborted.try_recv().is_ok());
+                on_end.run(failure.filter(|_| !is_callers_fault));
+            }));
+            Ok((reply, Some(items)))
+        };
+        match record.end(calling.await, |(reply, _)| reply) {
+            Ok((reply, items)) => (read(ReplyWithStream { reply, items: None }, &route), items),
+            Err(failure) => (Err(failure.into()), None),
+        }
+    }
+}
+
+impl Upload {
+    fn new(node: &Arc<NodeInner>, mut items: Receiver<Bytes>) -> Self {
+        let (blocked_since, (abort, aborted)) =
+            (Arc::new(Mutex::new(Some(Instant::now()))), oneshot::channel());
+        items.on_end(Box::new(|failure| drop(failure.map(|failure| abort.send(failure.clone())))));
+        let (since, mut has_batch) = (Arc::clone(&blocked_since), false);
+        let watched = stream::poll_fn(move |cx| {
+            let polled = items.poll_next_unpin(cx);
+            match (&polled, std::mem::replace(&mut has_batch, polled.is_ready())) {
+                (Poll::Ready(_), _) => *since.lock() = Some(Instant::now()),
+                // The items so far are written now, which may block. The next poll shows that it did not.
+                (Poll::Pending, true) => cx.waker().wake_by_ref(),
+                (Poll::Pending, false) => *since.lock() = None,
+            }
+            polled
+        });
+        Self { offer: node.offer(Receiver::from_stream(watched), pending().boxed()), blocked_since, aborted }
+    }
+
+    async fn call(
+        &mut self,
+        attempts: &mut CallAttempts,
+        arguments: &mut EncodedArguments,
+        limit: Duration,
+    ) -> Result<RawReply, Failure> {
+        let deadline = attempts.deadline();
+        attempts.was_repeated = true;
+        loop {
+            let endpoint = attempts.reach(Purpose::Call).await?;
+            attempts.terms.skip_latency();
+            attempts.terms.ticket_mut().into_iter().for_each(|ticket| ticket.awaits_caller = true);
+            attempts.terms.set_deadline(Instant::now() + UPLOAD_TIME_MAX);
+            let reply = tokio::select! {
+                biased;
+                Ok(failure) = &mut self.aborted => {
+                    // The instance is not at fault.
+                    attempts.terms.expect_no_reply();
+                    return Err(failure.with_outcome(Outcome::Unknown));
+                }
+                reply = attempts.attempt(endpoint, arguments, &answer::untyped) => reply?,
+                failure = stalled(&self.blocked_since, limit) => {
+                    attempts.terms.record_attempt_end(None, Err(&failure));
+                    return Err(failure);
+                }
+            };
+            match reply {
+                Some(reply) => return attempts.unless_dropped(reply),
+                None if self.offer.is_fetched() => return Err(attempts.deadline_failure()),
+                None => attempts.terms.set_deadline(deadline),
+            }
+        }
+    }
+}
+
+/// Resolves when an upload has waited for the service for `limit`.
+async fn stalled(blocked_since: &Mutex<Option<Instant>>, limit: Duration) -> Failure {
+    loop {
+        let end = deadline_after(blocked_since.lock().unwrap_or_else(Instant::now), limit);
+        if end <= Instant::now() {
+            return Failure::unanswered_in_time();
+        }
+        sleep_until(end).await;
+    }
+}
+
+impl RawCall {
+    /// Returns the stream that a [`RawMethod`] has attached to this call. It is fetched when it is first read.
+    #[must_use]
+    pub fn attachment(&self, cx: &Context) -> Option<Receiver<Bytes>> {
+        let token = cx.metadata().get(TOKEN_KEY)?.to_owned();
+        let items = Receiver::from_stream(node_of(cx.host()).fetch(token).try_flatten_stream());
+        Some(match self.withdrawal(cx) {
+            Some(withdrawal) => withdrawal.abort_stream_if_revoked(items),
+            None => items,
+        })
+    }
+
+    /// Attaches a stream to the value or error that the handler returns. It is dropped unless the caller fetches
+    /// it within 10 s. Like any stream, it delays a drain, and is aborted if the caller loses its permission.
+    ///
+    /// # Errors
+    /// The response has no room for another [header](Context::add_header).
+    pub fn attach(&self, cx: &Context, mut items: Receiver<Bytes>) -> Result<(), AnswerMetadataError> {
+        let (node, withdrawal, (reading, read)) =
+            (node_of(cx.host()), self.withdrawal(cx), oneshot::channel::<()>());
+        let (service, method) = (cx.service().to_owned().into(), cx.core().method_name(self.method).into());
+        let drain = node.drain().track(Some(ServedStream { service, method, caller: cx.caller().clone() }));
+        let cut = async move {
+            match withdrawal {
+                Some(withdrawal) => withdrawal.revoked_or_drained(&drain).await,
+                None => drain.aborted().await,
+            }
+        };
+        items.on_end(Box::new(|_| drop(reading)));
+        let offer = node.offer(items, cut.boxed());
+        cx.add_header(TOKEN_KEY, &offer.token)?;
+        task::spawn_in(node.tasks(), timeout(FETCH_WAIT_MAX, read).map(|_| drop(offer)));
+        Ok(())
+    }
+
+    /// `None` if the service has stopped, or is a callback.
+    fn withdrawal(&self, cx: &Context) -> Option<Withdrawal> {
+        let endpoint = node_of(cx.host()).endpoint_with_keys(cx.service())?;
+        Arc::ptr_eq(&endpoint.core, cx.core()).then(|| endpoint.guest_withdrawal(&cx.scope, self.method))
+    }
+}

@@ -1,0 +1,64 @@
+//! The contract that all HTTP services share: one method per verb.
+
+use std::sync::LazyLock;
+
+use http::Method;
+use qmesh::{
+    NodeRef,
+    description::{Description, MethodDescription},
+};
+use xxhash_rust::xxh3::xxh3_64;
+
+/// The methods. Nodes recognize an HTTP service by their fingerprint, so the list must not change.
+pub(crate) const VERBS: [&str; 8] = ["get", "head", "options", "post", "put", "patch", "delete", "other"];
+/// The number of safe methods, which come first in [`VERBS`].
+const SAFE_VERBS: usize = 3;
+const OTHER: usize = VERBS.len() - 1;
+
+static FINGERPRINT: LazyLock<u64> = LazyLock::new(|| {
+    let mut signatures = VERBS.map(signature);
+    signatures.sort_unstable();
+    xxh3_64(signatures.join("\n").as_bytes())
+});
+
+/// Whether the directory lists an HTTP service with this name.
+#[must_use]
+pub fn is_http_service(node: &NodeRef, name: &str) -> bool {
+    let snapshot = node.directory().snapshot();
+    let mut offers = snapshot.endpoints(name).iter().filter_map(|record| record.service(name));
+    offers.any(|offer| offer.fingerprint == *FINGERPRINT)
+}
+
+/// The name of a request's method in rules, traces and metrics: `get`, `head`, `options`, `post`, `put`, `patch`,
+/// `delete`, or `other` for all the rest.
+#[must_use]
+pub fn method_name(method: &Method) -> &'static str {
+    VERBS[verb(method)]
+}
+
+/// The index in [`VERBS`]. Case is ignored, because some servers take `delete` for `DELETE`.
+pub(crate) fn verb(method: &Method) -> usize {
+    VERBS.iter().position(|verb| verb.eq_ignore_ascii_case(method.as_str())).unwrap_or(OTHER)
+}
+
+pub(crate) fn signature(verb: &str) -> String {
+    format!("{verb}(request: HttpRequest) -> HttpResponse")
+}
+
+pub(crate) fn description(name: &str) -> Description {
+    let method = |(index, verb): (usize, &str)| MethodDescription {
+        name: verb.to_owned(),
+        signature: signature(verb),
+        idempotent: index < SAFE_VERBS,
+        ..MethodDescription::default()
+    };
+    let advice = format!("it is an HTTP service: use `qmesh forward {name}`, or publish it on a gateway");
+    let methods = VERBS.into_iter().enumerate().map(method).collect();
+    Description {
+        service: name.to_owned(),
+        docs: "An HTTP service.".to_owned(),
+        methods,
+        ..Description::default()
+    }
+    .with_marks(&[("internal", ""), ("advice", &advice)])
+}

@@ -1,0 +1,197 @@
+//! What a proxy needs of HTTP/1, and hyper's server does not offer. It works on the bytes below hyper, which:
+//!
+//! - hides a `Content-Length` that came with `Transfer-Encoding`,
+//! - sends no interim response but 100,
+//! - drops trailers unless both sides have announced them,
+//! - and closes normally after a cut body, which looks complete in HTTP/1.0.
+
+use std::{
+    fmt,
+    future::poll_fn,
+    io::{self, IoSlice},
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, Waker, ready},
+};
+
+use bytes::{Buf as _, Bytes};
+use http::{HeaderMap, StatusCode};
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use crate::headers::HEAD_BYTES_MAX;
+
+/// The start of the last chunk of a body. The trailers follow it.
+const LAST_CHUNK: &str = "0\r\n";
+/// The capacity that a connection keeps for the next head.
+const KEPT_HEAD_BYTES: usize = 2 << 10;
+
+/// The stream of a [`Connection`](crate::Connection), for hyper to serve.
+pub struct ClientStream<S> {
+    pub(crate) stream: S,
+    pub(crate) control: Control,
+    pub(crate) reset_on_close: fn(&S),
+}
+
+/// Controls a [`ClientStream`].
+#[derive(Clone, Default)]
+pub(crate) struct Control(Arc<Mutex<State>>);
+
+#[derive(Default)]
+struct State {
+    /// The first bytes that were read after a write, which hold the head of the current request.
+    received: Vec<u8>,
+    has_written: bool,
+    /// Whether the connection speaks another protocol by now.
+    is_opaque: bool,
+    /// Bytes to write once hyper's buffer is empty, and the task that waits for that.
+    inserted: Option<(Bytes, Waker)>,
+    /// The number of hyper's next bytes that were already inserted.
+    skipped: usize,
+    must_reset: bool,
+}
+
+impl Control {
+    /// Whether the head of the request with this method and target had `Content-Length`. A pipelined head may be
+    /// missed; hyper then follows `Transfer-Encoding`, and closes the connection.
+    pub(crate) fn had_content_length(&self, request_line: &str) -> bool {
+        has_content_length(&self.0.lock().received, request_line)
+    }
+
+    /// Sets whether a close must reset the connection.
+    pub(crate) fn set_must_reset(&self, must_reset: bool) {
+        self.0.lock().must_reset = must_reset;
+    }
+
+    pub(crate) async fn write_interim(&self, status: StatusCode, headers: &HeaderMap) {
+        let line =
+            format!("HTTP/1.1 {} {}\r\n", status.as_str(), status.canonical_reason().unwrap_or_default());
+        self.insert([line.as_bytes(), &lines(headers), b"\r\n"].concat()).await;
+    }
+
+    /// Writes the trailers of a chunked body, which must end next.
+    pub(crate) async fn write_trailers(&self, trailers: &HeaderMap) {
+        self.insert([LAST_CHUNK.as_bytes(), &lines(trailers)].concat()).await;
+        self.0.lock().skipped = LAST_CHUNK.len();
+    }
+
+    /// Waits until hyper has written its buffer.
+    pub(crate) async fn flushed(&self) {
+        self.insert(Vec::new()).await;
+    }
+
+    /// This must be polled by the connection, which flushes its stream whenever it is woken.
+    async fn insert(&self, bytes: Vec<u8>) {
+        let mut bytes = Some(bytes);
+        poll_fn(|cx| {
+            let inserted = &mut self.0.lock().inserted;
+            if let Some(bytes) = bytes.take() {
+                *inserted = Some((bytes.into(), cx.waker().clone()));
+                cx.waker().wake_by_ref();
+            }
+            if inserted.is_some() { Poll::Pending } else { Poll::Ready(()) }
+        })
+        .await;
+    }
+}
+
+pub(crate) fn has_content_length(received: &[u8], request_line: &str) -> bool {
+    let lines =
+        received.split(|byte| *byte == b'\n').skip_while(|line| !line.starts_with(request_line.as_bytes()));
+    let mut names = lines
+        .take_while(|line| !line.trim_ascii().is_empty())
+        .filter_map(|line| line.split(|byte| *byte == b':').next());
+    names.any(|name| name.eq_ignore_ascii_case(b"content-length"))
+}
+
+fn lines(fields: &HeaderMap) -> Vec<u8> {
+    fields
+        .iter()
+        .flat_map(|(name, value)| [name.as_str().as_bytes(), b": ", value.as_bytes(), b"\r\n"].concat())
+        .collect()
+}
+
+// === impl ClientStream ===
+
+impl<S: AsyncRead + Unpin> AsyncRead for ClientStream<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let start = buffer.filled().len();
+        ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
+        let (mut state, read) = (self.control.0.lock(), &buffer.filled()[start..]);
+        if std::mem::take(&mut state.has_written) {
+            state.received.clear();
+            state.received.shrink_to(KEPT_HEAD_BYTES);
+        }
+        state.is_opaque |= state.received.is_empty() && read.starts_with(b"PRI * HTTP/2");
+        let room = if state.is_opaque { 0 } else { HEAD_BYTES_MAX - state.received.len() };
+        state.received.extend_from_slice(&read[..read.len().min(room)]);
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for ClientStream<S> {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[IoSlice::new(bytes)])
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let mut state = self.control.0.lock();
+        state.has_written = true;
+        state.is_opaque |= slices.first().is_some_and(|first| first.starts_with(b"HTTP/1.1 101 "));
+        if state.skipped > 0 {
+            let skipped = state.skipped.min(slices.iter().map(|slice| slice.len()).sum());
+            state.skipped -= skipped;
+            return Poll::Ready(Ok(skipped));
+        }
+        drop(state);
+        Pin::new(&mut self.stream).poll_write_vectored(cx, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let Self { stream, control, .. } = &mut *self;
+        let inserted = &mut control.0.lock().inserted;
+        while let Some((bytes, _)) = inserted.as_mut().filter(|(bytes, _)| !bytes.is_empty()) {
+            match ready!(Pin::new(&mut *stream).poll_write(cx, bytes))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                written => bytes.advance(written),
+            }
+        }
+        ready!(Pin::new(stream).poll_flush(cx))?;
+        if let Some((_, waiting)) = inserted.take() {
+            waiting.wake();
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        // hyper shuts down only after a complete response.
+        self.control.set_must_reset(false);
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}
+
+impl<S> Drop for ClientStream<S> {
+    fn drop(&mut self) {
+        if self.control.0.lock().must_reset {
+            (self.reset_on_close)(&self.stream);
+        }
+    }
+}
+
+impl<S> fmt::Debug for ClientStream<S> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ClientStream").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,59 @@
+//! Plain HTTP servers and clients as members of a mesh. Each request is one call, so balancing, retries, rules,
+//! canaries and traces apply to it.
+//!
+//! ```no_run
+//! use qmesh::prelude::*;
+//! use qmesh_http::{Body, Client, Exposure, http::Request};
+//!
+//! # async fn run(identity: Identity) -> Result<(), Box<dyn std::error::Error>> {
+//! // Beside the server:
+//! let orders = Exposure::of("http://127.0.0.1:8000".parse()?).server("orders")?;
+//! let host = Node::builder("orders-1").identity(identity.clone()).serve(orders).start().await?;
+//!
+//! // On any node:
+//! let app = Node::builder("app").identity(identity).start().await?;
+//! let response = Client::new(&app, "orders").send(Request::get("/orders/7").body(Body::empty())?).await?;
+//! println!("{:?}", response.into_body().bytes(1 << 20).await?);
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! | To | Use |
+//! |---|---|
+//! | Serve another process's port | [`Exposure`] |
+//! | Serve an axum `Router`, or any `tower::Service`, without a port | [`server`] |
+//! | Call from Rust | [`Client`] |
+//! | Let other programs call | [`Proxy`] |
+//! | Forward from a hyper server of your own | [`Connection`] |
+
+mod body;
+mod client;
+mod connection;
+mod contract;
+mod exposure;
+mod headers;
+mod health;
+mod http1;
+mod metrics;
+mod problem;
+mod proxy;
+mod router;
+mod service;
+mod sites;
+mod upgrade;
+mod upstream;
+mod url;
+mod wire;
+
+pub use body::Body;
+pub use client::Client;
+pub use connection::Connection;
+pub use contract::{is_http_service, method_name};
+pub use exposure::{Exposure, ExposureError};
+pub use http;
+pub use http1::ClientStream;
+pub use problem::problem;
+pub use proxy::Proxy;
+pub use router::server;
+pub use service::{HttpServer, HttpService};
+pub use url::{ParseUrlError, ServerUrl};

@@ -1,0 +1,80 @@
+//! Counts requests by service, method and status.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use http::StatusCode;
+use parking_lot::Mutex;
+use qmesh::{
+    NodeRef,
+    metrics::{Metric, MetricKind, Reading},
+};
+
+use crate::contract::VERBS;
+
+/// The counters of a node.
+#[derive(Debug, Default)]
+pub(crate) struct Metrics {
+    pub(crate) client: Arc<Counters>,
+    pub(crate) server: Arc<Counters>,
+}
+
+/// Counts by service.
+#[derive(Debug, Default)]
+pub(crate) struct Counters(Mutex<BTreeMap<String, ByVerbAndStatus>>);
+
+type ByVerbAndStatus = BTreeMap<(usize, StatusCode), u64>;
+
+impl Metrics {
+    pub(crate) fn of(node: &NodeRef) -> Arc<Self> {
+        node.extension(|| {
+            let metrics = Self::default();
+            for (counters, name, description) in [
+                (
+                    &metrics.client,
+                    "qmesh.http.client.requests",
+                    "Requests to HTTP services, by their final status.",
+                ),
+                (
+                    &metrics.server,
+                    "qmesh.http.server.requests",
+                    "Requests that this node's HTTP services have served.",
+                ),
+            ] {
+                let counters = Arc::clone(counters);
+                let metric = Metric { name, unit: "{request}", kind: MetricKind::Counter, description };
+                node.observe(&metric, move || counters.readings());
+            }
+            metrics
+        })
+    }
+}
+
+impl Counters {
+    /// Counts a request. A service gets its label only once it `exists`, because clients can make up names.
+    pub(crate) fn count(
+        &self,
+        service: &str,
+        verb: usize,
+        status: StatusCode,
+        exists: impl FnOnce() -> bool,
+    ) {
+        let mut services = self.0.lock();
+        let counts = match services.get_mut(service) {
+            Some(counts) => counts,
+            None => services.entry(if exists() { service } else { "_OTHER" }.to_owned()).or_default(),
+        };
+        *counts.entry((verb, status)).or_default() += 1;
+    }
+
+    fn readings(&self) -> Vec<Reading> {
+        let mut readings = Vec::new();
+        for (service, counts) in &*self.0.lock() {
+            readings.extend(counts.iter().map(|((verb, status), count)| {
+                Reading::labelled(*count, "qmesh.service", service)
+                    .and("http.request.method", VERBS[*verb].replace("other", "_other").to_uppercase())
+                    .and("http.response.status_code", status.as_str())
+            }));
+        }
+        readings
+    }
+}

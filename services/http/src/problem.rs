@@ -1,0 +1,62 @@
+//! The response for a failure of the mesh.
+
+use http::{
+    HeaderValue, Response, StatusCode,
+    header::{CACHE_CONTROL, CONNECTION, CONTENT_TYPE, RETRY_AFTER},
+};
+use qmesh::{Failure, Outcome, Reason};
+use qmesh_ingress::failures::{outcome_name, reason_name};
+
+use crate::body::Body;
+
+/// Renders a failure as problem details (RFC 9457).
+///
+/// The header `qmesh-outcome` is `not_sent` or `not_executed` if the request has not run, and `unknown` if it may
+/// have. A server's own responses never have that header.
+#[must_use]
+pub fn problem(failure: &Failure) -> Response<Body> {
+    let (status, outcome) = (status_of(failure), outcome_name(failure.outcome()));
+    let details = serde_json::json!({
+        "type": "about:blank",
+        "title": status.canonical_reason(),
+        "status": status.as_u16(),
+        "detail": failure.to_string(),
+        "reason": reason_name(failure.reason()),
+        "outcome": outcome,
+    });
+    let mut response = Response::new(Body::from(format!("{details}\n")));
+    *response.status_mut() = status;
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
+    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    headers.insert("qmesh-outcome", HeaderValue::from_static(outcome));
+    if matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE) {
+        let seconds =
+            failure.retry_after().map_or(0, |wait| wait.as_secs() + u64::from(wait.subsec_nanos() > 0));
+        headers.insert(RETRY_AFTER, seconds.max(1).into());
+    } else if status == StatusCode::BAD_REQUEST {
+        // The end of a malformed request is uncertain.
+        headers.insert(CONNECTION, HeaderValue::from_static("close"));
+    }
+    response
+}
+
+/// Clients retry after 503, so only a request that has not run gets it.
+pub(crate) fn status_of(failure: &Failure) -> StatusCode {
+    match (failure.reason(), failure.outcome()) {
+        _ if failure.retry_after().is_some() => StatusCode::TOO_MANY_REQUESTS,
+        (Reason::Refused, _) => StatusCode::FORBIDDEN,
+        (Reason::BadArguments, _) => StatusCode::BAD_REQUEST,
+        (Reason::Idle, _) => StatusCode::REQUEST_TIMEOUT,
+        (Reason::DeadlineExceeded, _) => StatusCode::GATEWAY_TIMEOUT,
+        (Reason::Incompatible | Reason::UnknownMethod | Reason::UnknownCodec, _) | (_, Outcome::Unknown) => {
+            StatusCode::BAD_GATEWAY
+        }
+        (Reason::TooLarge, _) => StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
+        _ => StatusCode::SERVICE_UNAVAILABLE,
+    }
+}
+
+pub(crate) fn not_sent(reason: Reason, detail: impl Into<String>) -> Failure {
+    Failure::new(Outcome::NotSent, reason, detail)
+}

@@ -1,0 +1,249 @@
+//! Serves the connections of local programs, and forwards their requests to HTTP services.
+
+use std::{
+    collections::BTreeMap, convert::Infallible, future::pending, io, net::SocketAddr, pin::pin, sync::Arc,
+    time::Duration,
+};
+
+use futures_util::{StreamExt as _, future::BoxFuture};
+use http::{Method, Request, Response};
+use hyper::{body::Incoming, service::service_fn};
+use hyper_util::{
+    rt::{TokioExecutor, TokioIo, TokioTimer},
+    server::conn::auto::Builder,
+};
+use parking_lot::Mutex;
+use qmesh::{Failure, NodeRef, Reason, outside::DrainHold};
+use qmesh_ingress::{Descriptors, Linger, accept, budget::Budget};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::{TcpListener, TcpStream},
+};
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    body::Body,
+    client::Client,
+    connection::Connection,
+    headers::HEADERS_MAX,
+    problem::{not_sent, problem},
+    sites::{self, Sites},
+};
+
+/// The connections of a port for which the limit on open files is checked.
+const EXPECTED_CONNECTIONS: usize = 1024;
+/// Memory reserved for each connection. The memory budget thus limits their number.
+const CONNECTION_BYTES: usize = 24 << 10;
+/// The size of a connection's buffers, and the receive window of an HTTP/2 stream.
+const BUFFER_BYTES: u32 = 128 << 10;
+/// Maximum concurrent requests of an HTTP/2 connection.
+const STREAMS_MAX: u32 = 256;
+/// Time after which an idle HTTP/1 connection is closed. Common clients close theirs earlier.
+const KEEP_ALIVE: Duration = Duration::from_mins(10);
+/// Maximum time for which the rest of a rejected request is read, so that its client gets the response.
+const LINGER_MAX: Duration = Duration::from_secs(30);
+/// Maximum host names whose clients are kept. Beyond it, all are dropped, and created again on demand.
+const CLIENTS_MAX: usize = 1024;
+
+/// Forwards HTTP/1.1 and h2c requests of local programs to HTTP services. Cheap to clone.
+///
+/// Any client that reaches it calls with the node's identity. Web pages of other sites are refused.
+#[derive(Clone, Debug)]
+pub struct Proxy {
+    node: NodeRef,
+    /// `None` if each request names its service.
+    client: Option<Client>,
+    by_host: Arc<Mutex<BTreeMap<String, Client>>>,
+    sites: Arc<Sites>,
+    is_default_port: bool,
+    closing: CancellationToken,
+}
+
+impl Proxy {
+    /// Creates a proxy for `http_proxy`: `http://orders.mesh/` is the service `orders`. Other hosts are refused.
+    pub fn new(node: impl Into<NodeRef>) -> Self {
+        let (by_host, sites, closing) = Default::default();
+        Self { node: node.into(), client: None, by_host, sites, is_default_port: false, closing }
+    }
+
+    /// Returns a proxy that sends every request to `service`. It [closes](Self::close) with this one.
+    #[must_use]
+    pub fn to(&self, service: &str) -> Self {
+        Self { client: Some(self.client_of(service)), ..self.clone() }.allow_host(service)
+    }
+
+    /// Trusts a name in `Host` and `Origin`, besides loopback and `.mesh`. `*` trusts all.
+    #[must_use]
+    pub fn allow_host(mut self, name: impl Into<String>) -> Self {
+        Arc::make_mut(&mut self.sites).0.push(name.into());
+        self
+    }
+
+    /// Opens a port until the proxy is closed or its node drains, and returns its address.
+    ///
+    /// # Errors
+    /// The address is not on loopback, or cannot be bound.
+    pub async fn listen(&self, address: SocketAddr) -> io::Result<SocketAddr> {
+        if !address.ip().to_canonical().is_loopback() {
+            let why = "it has no TLS and acts as its node, so it needs a loopback address; other hosts can use a gateway";
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
+        }
+        let listener = TcpListener::bind(address).await?;
+        let (address, proxy, drain) = (listener.local_addr()?, self.clone(), self.node.hold_drain());
+        self.node.spawn(async move {
+            let _descriptors = Descriptors::expect(&proxy.node, EXPECTED_CONNECTIONS);
+            let connections = accept::tcp(listener).map(|(stream, _remote)| proxy.serve_tcp(stream));
+            accept::serve(connections, usize::MAX, proxy.closed(&drain)).await;
+        });
+        Ok(address)
+    }
+
+    /// Serves a TCP connection that another listener has accepted, until it ends or is upgraded.
+    #[must_use]
+    pub fn serve_tcp(&self, stream: TcpStream) -> BoxFuture<'static, ()> {
+        // Socket options fail only if the connection is already gone.
+        let _gone = stream.set_nodelay(true);
+        let is_default_port = stream.local_addr().is_ok_and(|local| local.port() == 80);
+        Box::pin(
+            Self { is_default_port, ..self.clone() }.run(stream, |stream| drop(stream.set_zero_linger())),
+        )
+    }
+
+    /// Like [`serve_tcp`](Self::serve_tcp), for any stream.
+    pub fn serve(
+        &self,
+        stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    ) -> BoxFuture<'static, ()> {
+        // One type of stream keeps the code of the server from being compiled for each.
+        let stream: Box<dyn Duplex> = Box::new(stream);
+        Box::pin(self.clone().run(stream, |_| ()))
+    }
+
+    /// Closes the ports and the idle connections. The others close after their responses.
+    pub fn close(&self) {
+        self.closing.cancel();
+    }
+
+    async fn closed(&self, drain: &DrainHold) {
+        self.closing.run_until_cancelled(drain.begun()).await;
+        self.close();
+    }
+
+    async fn run<S: Duplex>(self, stream: S, reset_on_close: fn(&S)) {
+        // The budget counts a rejection, and `qmesh doctor` reports it.
+        let Ok(memory) = Budget::of(&self.node).account("http proxy").lasting().reserve(CONNECTION_BYTES)
+        else {
+            return;
+        };
+        let ((connection, stream), drain) = (Connection::new(stream, reset_on_close), self.node.hold_drain());
+        let stream = TokioIo::new(Linger::new(stream, LINGER_MAX, self.closing.clone(), memory));
+        let shared = Arc::new((self.clone(), connection));
+        let service = service_fn(move |request| {
+            let shared = Arc::clone(&shared);
+            async move {
+                Ok::<_, Infallible>(
+                    shared.0.respond(&shared.1, request).await.unwrap_or_else(|it| problem(&it)),
+                )
+            }
+        });
+        let builder = builder();
+        let mut serving = pin!(builder.serve_connection_with_upgrades(stream, service));
+        tokio::select! {
+            biased;
+            ended = &mut serving => return log(ended),
+            () = self.closed(&drain) => serving.as_mut().graceful_shutdown(),
+        }
+        log(serving.await);
+    }
+
+    async fn respond(
+        &self,
+        connection: &Connection,
+        request: Request<Incoming>,
+    ) -> Result<Response<Body>, Failure> {
+        let client = match &self.client {
+            Some(client) => client.clone(),
+            None if request.method() == Method::CONNECT => return self.connect(request),
+            None => self.client_of(service_name(&request)?),
+        };
+        connection.check(&request)?;
+        self.sites.check(&request, self.is_default_port)?;
+        connection.forward(&client, request, pending()).await
+    }
+
+    /// Serves HTTP within a `CONNECT`, by which browsers open WebSockets, and some clients everything.
+    fn connect(&self, request: Request<Incoming>) -> Result<Response<Body>, Failure> {
+        let proxy = self.to(service_name(&request)?);
+        if request.uri().port_u16() == Some(443) {
+            return Err(not_sent(
+                Reason::BadArguments,
+                "the mesh adds TLS itself: write http://, not https://",
+            ));
+        }
+        self.node.spawn(async move {
+            // The upgrade fails only if the client has disconnected.
+            if let Ok(stream) = hyper::upgrade::on(request).await {
+                proxy.serve(TokioIo::new(stream)).await;
+            }
+        });
+        Ok(Response::default())
+    }
+
+    /// Returns the client of the service with this name. Host names ignore case, so the directory has the spelling.
+    fn client_of(&self, name: &str) -> Client {
+        let mut clients = self.by_host.lock();
+        if let Some(client) = clients.get(name) {
+            return client.clone();
+        }
+        let snapshot = self.node.directory().snapshot();
+        let spellings = snapshot.service_names().filter(|known| known.eq_ignore_ascii_case(name));
+        let Some(service) = spellings.max_by_key(|known| *known == name) else {
+            return Client::new(&self.node, name);
+        };
+        if clients.len() >= CLIENTS_MAX {
+            clients.clear();
+        }
+        clients.entry(name.to_owned()).or_insert_with(|| Client::new(&self.node, service)).clone()
+    }
+}
+
+trait Duplex: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> Duplex for S {}
+
+fn service_name<B>(request: &Request<B>) -> Result<&str, Failure> {
+    let (host, _) = sites::split(sites::authority(request));
+    let name =
+        host.rsplit_once('.').filter(|(_, last)| last.eq_ignore_ascii_case("mesh")).map(|(name, _)| name);
+    name.ok_or_else(|| {
+        not_sent(
+            Reason::Refused,
+            format!("this proxy serves only http://NAME.mesh; add `{host}` to no_proxy"),
+        )
+    })
+}
+
+fn builder() -> Builder<TokioExecutor> {
+    let mut builder = Builder::new(TokioExecutor::new());
+    builder
+        .http1()
+        .timer(TokioTimer::new())
+        .header_read_timeout(KEEP_ALIVE)
+        .title_case_headers(true)
+        .max_headers(HEADERS_MAX)
+        .max_buf_size(BUFFER_BYTES as usize);
+    builder
+        .http2()
+        .max_concurrent_streams(STREAMS_MAX)
+        .max_header_list_size(BUFFER_BYTES)
+        .max_send_buf_size(BUFFER_BYTES as usize)
+        .initial_stream_window_size(BUFFER_BYTES)
+        .initial_connection_window_size(BUFFER_BYTES * STREAMS_MAX);
+    builder
+}
+
+fn log(ended: Result<(), tower::BoxError>) {
+    if let Err(error) = ended {
+        tracing::debug!(target: "qmesh::http", %error, "a connection has failed");
+    }
+}
