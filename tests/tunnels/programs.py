@@ -59,12 +59,6 @@ class Stage:
         self.qmesh = os.path.abspath(qmesh)
         self.folder = folder
         self.running: list[subprocess.Popen[bytes]] = []
-        as_root = os.geteuid() == 0
-        self.as_postgres = ["setpriv", "--reuid=postgres", "--regid=postgres", "--clear-groups"] if as_root else []
-        if as_root:
-            shutil.chown(folder, "postgres")
-        # The newest installed version.
-        self.postgres = sorted(glob.glob("/usr/lib/postgresql/*/bin"), key=lambda path: int(path.split("/")[4]))[-1]
 
     def start(self, name: str, *command: str) -> subprocess.Popen[bytes]:
         with open(f"{self.folder}/{name}.log", "ab") as log:
@@ -74,7 +68,8 @@ class Stage:
 
     def node(self, *command: str, mesh: str = "mesh") -> Any:
         """Starts a command that runs a node, and returns the last status that the node prints."""
-        process = self.start(f"qmesh-{len(self.running)}", self.qmesh, *command, "--data-dir", f"{self.folder}/{mesh}", "-o", "json")
+        end, options = [*command, "--"].index("--"), ["--data-dir", f"{self.folder}/{mesh}", "-o", "json"]
+        process = self.start(f"qmesh-{len(self.running)}", self.qmesh, *command[:end], *options, *command[end:])
         assert process.stdout
         lines = 2 if command[0] == "forward" else 1
         said = [process.stdout.readline() for _ in range(lines)]
@@ -91,12 +86,18 @@ class Stage:
 
     def database(self, name: str) -> int:
         """Starts a PostgreSQL server with the tables of pgbench."""
+        as_root = os.geteuid() == 0
+        as_postgres = ["setpriv", "--reuid=postgres", "--regid=postgres", "--clear-groups"] if as_root else []
+        if as_root:
+            shutil.chown(self.folder, "postgres")
+        # The newest installed version.
+        postgres = sorted(glob.glob("/usr/lib/postgresql/*/bin"), key=lambda path: int(path.split("/")[4]))[-1]
         port, data = free_port(), f"{self.folder}/{name}"
-        run(*self.as_postgres, f"{self.postgres}/initdb", "--pgdata", data, "--username=postgres", "--auth=trust", "--no-sync")
+        run(*as_postgres, f"{postgres}/initdb", "--pgdata", data, "--username=postgres", "--auth=trust", "--no-sync")
         settings = {"port": port, "listen_addresses": "127.0.0.1", "unix_socket_directories": "", "fsync": "off", "max_connections": 50}
         options = [part for key, value in settings.items() for part in ("-c", f"{key}={value}")]
-        self.start(name, *self.as_postgres, f"{self.postgres}/postgres", "-D", data, *options)
-        wait(name, lambda: accepts(port) and subprocess.run([f"{self.postgres}/pg_isready", "-q", *at(port)]).returncode == 0)
+        self.start(name, *as_postgres, f"{postgres}/postgres", "-D", data, *options)
+        wait(name, lambda: accepts(port) and subprocess.run([f"{postgres}/pg_isready", "-q", *at(port)]).returncode == 0)
         run("pgbench", "--initialize", "--quiet", *at(port), "postgres")
         return port
 

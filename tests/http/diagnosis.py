@@ -1,0 +1,79 @@
+#!/usr/bin/env python3
+"""Checks that `trace`, `why`, `tap`, `top`, `doctor` and the metrics see single HTTP requests.
+
+    diagnosis.py QMESH
+"""
+
+import json
+import os
+import re
+import subprocess
+from typing import Any
+
+from web import Web, ask, free_port, wait, web
+
+
+def check_trace(here: Web, front: int, back: int) -> None:
+    trace, parent = os.urandom(16).hex(), os.urandom(8).hex()
+    seen = ask(front, "GET", f"/chain?port={back}", {"traceparent": f"00-{trace}-{parent}-01"}).json()["headers"]
+    here.expect(trace in seen["traceparent"][0], f"the second server is in another trace: {seen}")
+    # Each request has a span for its call, its attempt and its server.
+    wait("the spans of both requests", lambda: sum(span["kind"] in ("client", "server") for span in here.query("trace", trace) or []) == 6)
+    spans = {span["span"]: span for span in here.query("trace", trace)}
+    roots = [span["parent"] for span in spans.values() if span["parent"] not in spans]
+    here.expect(roots == [parent] and len({span["node"] for span in spans.values()}) == 4, f"not one tree on four nodes: {spans}")
+    here.expect(seen["traceparent"][0].split("-")[2] in spans, f"the second server's parent is not in the trace: {seen}")
+    why = here.query("why", trace)
+    here.expect(len(why) == 2 and all(re.search(rf"{service}-\d+", str(why)) for service in ("front", "back")), f"why: {why}")
+
+
+def watch(here: Web, port: int, *words: str) -> Any:
+    """Makes requests until a command ends, and returns its output."""
+    with subprocess.Popen(here.command(*words), stdout=subprocess.PIPE) as watcher:
+        try:
+            wait(words[0], lambda: ask(port, "PUT", "/echo/order-4711?token=secret").status == 200 and watcher.poll() is not None)
+        finally:
+            watcher.kill()
+        return json.loads(watcher.communicate()[0])
+
+
+def check_metrics(here: Web, port: int, side: str) -> None:
+    text = ask(port, "GET", "/metrics").body.decode()
+    series = [line for line in text.splitlines() if line.startswith(f"qmesh_http_{side}_requests_total")]
+    for method, status in (("DELETE", 404), ("POST", 500)):
+        labels = ('qmesh_service="front"', f'http_request_method="{method}"', f'http_response_status_code="{status}"')
+        here.expect([float(line.split()[-1]) for line in series if all(label in line for label in labels)] == [20], f"{labels} in {series}")
+    here.expect("order-4711" not in text and "/echo" not in text, f"the {side}'s metrics have a path")
+
+
+def main() -> None:
+    with web() as here:
+        server, metrics = here.express(), {"client": free_port(), "server": free_port()}
+        here.member(server, "front", "--metrics", str(metrics["server"]))
+        (here.files / "healthy").touch()
+        here.member(here.express(), "back", "--health", "/healthy")
+        front = here.forward("front", "--name", "app", "--metrics", str(metrics["client"]), "--show-payloads")
+        check_trace(here, front, here.forward("back", "--name", "to-back"))
+
+        call = watch(here, front, "tap", "front", "--payload", "--count", "1")
+        here.expect(call["method"] == "put" and "/echo/order-4711" in str(call) and "secret" not in str(call), f"tap: {call}")
+        top = watch(here, front, "top")
+        here.expect("'put'" in str(top) and not top["findings"], f"top: {top}")
+
+        ask(server, "POST", "/fault?fault=500")
+        for _ in range(20):
+            ask(front, "DELETE", "/order-4711")
+            ask(front, "POST", "/work")
+        for side, port in metrics.items():
+            check_metrics(here, port, side)
+
+        def reports(*words: str) -> bool:
+            return any(all(word in str(finding) for word in words) for finding in here.query("doctor")["findings"])
+
+        wait("a finding about status 500", lambda: reports("failing_calls", "front"))
+        (here.files / "healthy").unlink()
+        wait("a finding about the health path", lambda: reports("back", "/healthy answers 404"))
+
+
+if __name__ == "__main__":
+    main()

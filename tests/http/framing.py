@@ -1,0 +1,130 @@
+#!/usr/bin/env python3
+"""Checks malformed requests, cut bodies, and the mesh's own headers, on each way to an Express server.
+
+    framing.py QMESH
+"""
+
+import socket
+import subprocess
+from http.client import HTTPException, HTTPResponse
+
+from web import Response, Way, Web, ask, wait, web
+
+# This is below every timeout of the mesh, so a response within it did not wait for one.
+QUICK_SECONDS = 5
+CHUNKED = "Transfer-Encoding: chunked\r\n"
+# The rest of a request after its Host header, and its status.
+MALFORMED = {
+    "length, then chunked": (f"Content-Length: 5\r\n{CHUNKED}\r\n0\r\n\r\n", 400),
+    "chunked, then length": (f"{CHUNKED}Content-Length: 5\r\n\r\n0\r\n\r\n", 400),
+    "both, without a body": (f"{CHUNKED}Content-Length: 5\r\n\r\n", 400),
+    "two lengths": ("Content-Length: 1\r\nContent-Length: 2\r\n\r\nab", 400),
+    "a signed length": ("Content-Length: +2\r\n\r\nab", 400),
+    "chunked twice": (f"{CHUNKED}{CHUNKED}\r\n0\r\n\r\n", 400),
+    "another coding": ("Transfer-Encoding: gzip, chunked\r\n\r\n0\r\n\r\n", 400),
+    "a space before the colon": ("Transfer-Encoding : chunked\r\n\r\n0\r\n\r\n", 400),
+    "a bad chunk size": (f"{CHUNKED}\r\nzz\r\n\r\n", 400),
+    "two hosts": ("Host: express.mesh\r\n\r\n", 400),
+    "a large head": (f"X-Large: {'x' * 70_000}\r\n\r\n", 431),
+    "an endless head": (f"X-Large: {'x' * 1_000_000}", 431),
+    "many headers": ("X-Tag: a\r\n" * 2000 + "\r\n", 431),
+}
+
+
+def connect(way: Way) -> socket.socket:
+    return socket.create_connection(("127.0.0.1", way.port), QUICK_SECONDS)
+
+
+def post(path: str, rest: str) -> bytes:
+    return f"POST {path} HTTP/1.1\r\nHost: express.mesh\r\n{rest}".encode()
+
+
+def exchange(client: socket.socket, request: bytes) -> Response:
+    client.sendall(request)
+    with HTTPResponse(client) as response:
+        response.begin()
+        return Response(response.status, response.headers, response.read())
+
+
+def check_malformed(here: Web, way: Way, server: int) -> None:
+    for name, (rest, status) in MALFORMED.items():
+        for earlier in (0, 1):
+            before = ask(server, "GET", "/state").json()["requests"]
+            with connect(way) as client:
+                if earlier:
+                    exchange(client, post("/echo", "Content-Length: 2\r\n\r\nab"))
+                try:
+                    seen: object = exchange(client, post("/work", rest)).status
+                except (OSError, HTTPException) as error:
+                    seen = error
+            arrived = ask(server, "GET", "/state").json()["requests"] - before
+            here.expect(seen == status and not arrived, f"{way}: {name}, after {earlier} requests: {seen!r}, and the server got {arrived}")
+
+
+def check_cut_upload(here: Web, way: Way, server: int, name: str, rest: str) -> None:
+    def state() -> object:
+        return ask(server, "GET", "/state").json()["uploads"].get(way.name + name)
+
+    with connect(way) as client:
+        client.sendall(post(f"/echo?id={way.name}{name}", rest))
+        wait(f"{way}: the start of the {name} upload", state)
+    wait(f"{way}: the end of the {name} upload", lambda: state() != "open")
+    here.expect(state() == "cut", f"{way}: a cut {name} upload looks complete")
+
+
+def check_cut_downloads(here: Web, way: Way) -> None:
+    # curl's exit codes for an HTTP/2 error, a partial body, status 502, a reset connection and a reset stream.
+    errors = (16, 18, 22, 56, 92)
+    for version in ("1.0", "1.1", "h2c"):
+        for query in ("bytes=10", "bytes=10&length=20", "bytes=300000", "bytes=300000&length=400000"):
+            done = subprocess.run(way.curl(f"/cut?{query}", version, "--fail"), capture_output=True)
+            is_cut = done.returncode in errors and (done.returncode != 22 or b"502" in done.stderr)
+            here.expect(is_cut, f"{way}, {version}: /cut?{query} ends with {done.returncode} {done.stderr!r}")
+
+
+def check_headers(here: Web, way: Way) -> None:
+    forged = "".join(f"{name}: forged\r\n" for name in ("qmesh-caller", "QMESH-Caller", "qmesh_caller", "qmesh-on-behalf-of"))
+    rest = f"{forged}Connection: qmesh-caller, x-hop\r\nX-Hop: forged\r\nTrailer: x-sum, qmesh-caller\r\n{CHUNKED}\r\n1\r\na\r\n0\r\nX-Sum: 7\r\n{forged}\r\n"
+    with connect(way) as client:
+        seen = exchange(client, post("/echo", rest)).json()
+    here.expect("forged" not in str(seen) and seen["headers"]["qmesh-caller"] == [f"node/{way.name}"], f"{way}: the caller: {seen}")
+    here.expect(seen["headers"].get("qmesh-on-behalf-of") == (["client/anonymous"] if way.name == "gateway" else None), f"{way}: the client: {seen}")
+    here.expect(seen["trailers"] == {"x-sum": "7"}, f"{way}: the request's trailers: {seen}")
+    if way.name == "gateway":
+        seen = ask(way.port, "GET", "/express/echo?a=1").json()
+        here.expect(seen["url"] == "/echo?a=1" and seen["headers"]["x-forwarded-prefix"] == ["/express"], f"below a prefix: {seen}")
+    else:
+        seen = way.ask("GET", "/echo", {"Authorization": "Bearer own"}).json()
+        here.expect(seen["headers"].get("authorization") == ["Bearer own"], f"{way}: the application's token: {seen}")
+
+
+def check_outcome(here: Web, way: Way, response: Response, status: int, *outcomes: str | None) -> None:
+    outcome = response.headers["qmesh-outcome"]
+    here.expect(response.status == status and outcome in outcomes, f"{way}: {response.status} {outcome} instead of {status} {outcomes}: {response.body!r}")
+
+
+def main() -> None:
+    with web() as here:
+        server = here.express()
+        process = here.running[-1]
+        here.member(server, "express")
+        ways, soon = here.ways("express"), {"qmesh-timeout-ms": "500"}
+        for way in ways:
+            check_malformed(here, way, server)
+            check_headers(here, way)
+            check_cut_upload(here, way, server, "sized", f"Content-Length: 400000\r\n\r\n{'x' * 200_000}")
+            check_cut_upload(here, way, server, "chunked", f"{CHUNKED}\r\n5\r\nhello\r\n")
+            check_cut_downloads(here, way)
+            check_outcome(here, way, way.ask("GET", "/forged"), 503, None)
+            check_outcome(here, way, way.ask("POST", "/drop"), 502, "unknown")
+            check_outcome(here, way, way.ask("POST", "/hang", soon), 504, "unknown")
+            if way.name == "proxy":
+                check_outcome(here, way, ask(way.port, "GET", f"http://127.0.0.1:{server}/"), 403, "not_sent")
+        process.kill()
+        process.wait()
+        for way in ways:
+            check_outcome(here, way, way.ask("POST", "/echo", soon), 503, "not_sent", "not_executed")
+
+
+if __name__ == "__main__":
+    main()
