@@ -34,6 +34,7 @@ mod proxy_header;
 mod relay;
 mod socket;
 mod socks;
+mod takeover;
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -45,6 +46,8 @@ pub use self::{
     exposer::Exposure,
     forwarder::{Forwarder, Forwarding, Protocol},
     ledger::{Connection, Connections, End},
+    socket::Stream,
+    takeover::Takeover,
 };
 
 /// Default limit of concurrent connections at each end of a tunnel. When an exposer (server side) is at its

@@ -52,7 +52,6 @@ pub(crate) struct Args {
 
 /// The commands.
 #[derive(Debug, Subcommand)]
-#[expect(clippy::large_enum_variant, reason = "a process parses one command")]
 pub(crate) enum Command {
     /// Run a development node with the built-in services and no configuration.
     Dev(commands::dev::Args),
@@ -62,7 +61,7 @@ pub(crate) enum Command {
     Load(commands::load::Args),
     /// Run a gateway for external clients: gRPC, HTTP with JSON, GraphQL and browsers.
     Gateway(commands::gateway::Args),
-    /// Expose a TCP or Unix socket server to the mesh under a name.
+    /// Expose an HTTP, TCP or Unix socket server to the mesh under a name.
     Expose(commands::expose::Args),
     /// Forward a local port to an exposed server.
     Forward(commands::forward::Args),
@@ -199,7 +198,7 @@ impl Command {
         match self {
             Self::Serve(serve) => serve.program_name(),
             Self::Import(import) => import.program_name(),
-            Self::Expose(expose) => expose.tunnel.clone(),
+            Self::Expose(expose) => expose.service.clone(),
             Self::Dev(_) => "qmesh-dev".into(),
             Self::Gateway(_) => "qmesh-gateway".into(),
             Self::Forward(_) => "qmesh-forward".into(),

@@ -1,6 +1,6 @@
 //! The lifecycle of a node that a command runs, configured by `NodeArgs`.
 
-use std::{future::pending, process::ExitCode};
+use std::{future::pending, process::ExitCode, time::Duration};
 
 use clap::builder::NonEmptyStringValueParser;
 use qmesh::{
@@ -14,10 +14,21 @@ use crate::{
     buffered_log::BufferedLog,
     connect::identity::NodeIdentity,
     hosting::{self, Plan, StartupSummary},
-    parse::names,
+    parse::{durations, names},
     process::Process,
     signals::{self, INTERRUPTED, Signals},
 };
+
+/// The default drain time for HTTP. It is short, because event streams and WebSockets never finish.
+pub(crate) const HTTP_DRAIN_MAX: Duration = Duration::from_secs(30);
+
+/// The flag for the drain of a command that carries other programs' traffic.
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub(crate) struct DrainArgs {
+    /// How long running requests and open connections may take at shutdown [default: 30s for HTTP, 10m for a tunnel].
+    #[arg(long, value_name = "TIME", value_parser = durations::parse_nonzero_seconds)]
+    pub(crate) drain_timeout: Option<Duration>,
+}
 
 /// The default name and the services of a command's node.
 #[derive(Clone, Copy, Debug)]

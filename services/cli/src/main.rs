@@ -10,6 +10,7 @@
 //! - Commands that dial a qtalk peer: `peer`
 //! - Commands that run a node: `process`, `hosting`, `hosted_node`, `listeners`, `rules`, `signals`, `health`. Most of their work is done by
 //!   `runtime/src/run`, which any program can use
+//! - Commands that run other programs: `process_group`
 //! - Output: `output_file`, `pretty`, `branches`, `logs`, `buffered_log`, and `top` for the screen of
 //!   `qmesh top`. Tables, errors and exit codes are in the crate `qmesh-terminal`
 //! - `qmesh demo` is the crate `qmesh-demo`
@@ -33,6 +34,7 @@ mod payload;
 mod peer;
 mod pretty;
 mod process;
+mod process_group;
 mod rules;
 mod session_path;
 mod signals;

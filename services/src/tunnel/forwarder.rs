@@ -2,10 +2,10 @@
 
 use std::{fmt, io, sync::Arc, time::Duration};
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
-use qmesh::{Address, CallError, Node, Reason};
+use qmesh::{Address, CallError, Node, NodeRef, Reason};
 use qmesh_ingress::{Descriptors, accept, budget::Budget};
 use tokio::{
     sync::Notify,
@@ -21,6 +21,7 @@ use crate::tunnel::{
     relay::{self, Side},
     socket::{AcceptedSocket, Listener, ReadBuffer, Socket},
     socks::{self, Read, ReplyCode},
+    takeover::{self, Takeover},
 };
 
 /// The minimum time between two log lines about failed connections.
@@ -60,7 +61,9 @@ pub struct Forwarder {
 /// The state that a forwarder shares with its connections.
 struct Port {
     forwarding: Forwarding,
+    node: NodeRef,
     exposers: Exposers,
+    takeover: Option<Arc<dyn Takeover>>,
     budget: Budget,
     _descriptors: Descriptors,
     /// The PostgreSQL sessions, tracked to route cancel requests.
@@ -71,6 +74,12 @@ struct Port {
     closing: Notify,
     /// When a failed connection was last logged.
     logged_at: Mutex<Option<Instant>>,
+}
+
+/// What serves a client.
+enum Route<'a> {
+    Tunnel(Connected),
+    Takeover(&'a dyn Takeover),
 }
 
 /// The reason why a client was not connected to a server.
@@ -119,12 +128,28 @@ impl Forwarding {
     /// # Errors
     /// The port cannot be opened.
     pub async fn listen(self, node: &Node, address: &Address) -> io::Result<Forwarder> {
+        self.listen_with(node, address, None).await
+    }
+
+    /// Like [`listen`](Self::listen), but offers each connection to `takeover` first, unless the port has a
+    /// [`protocol`](Self::protocol).
+    ///
+    /// # Errors
+    /// The port cannot be opened.
+    pub async fn listen_with(
+        self,
+        node: &Node,
+        address: &Address,
+        takeover: Option<Arc<dyn Takeover>>,
+    ) -> io::Result<Forwarder> {
         let listener = Listener::bind(address).await?;
         let address = listener.address()?;
         let port = Arc::new(Port {
             budget: Budget::of(&node.into()),
             _descriptors: Descriptors::expect(&node.into(), self.connections_max),
             forwarding: self,
+            node: node.into(),
+            takeover,
             exposers: Exposers::new(node.clone()),
             sessions: Arc::default(),
             ledger: Arc::default(),
@@ -154,10 +179,15 @@ impl Forwarder {
     ///
     /// # Cancel safety
     /// Dropping it resets the connections.
-    pub async fn close(mut self) {
+    pub async fn close(self) {
+        self.close_within(DRAIN_MAX).await;
+    }
+
+    /// Like [`close`](Self::close), with another time limit.
+    pub async fn close_within(mut self, limit: Duration) {
         self.port.closing.notify_one();
         // Ignore a timeout: dropping `self` resets the remaining connections.
-        let _late = timeout(DRAIN_MAX, &mut self.listening).await;
+        let _late = timeout(limit, &mut self.listening).await;
     }
 }
 
@@ -176,9 +206,13 @@ impl Port {
     async fn serve(self: Arc<Self>, socket: Socket, origin: Origin) {
         let connected = match (&self.forwarding.tunnel, self.forwarding.protocol) {
             (None, _) => return self.serve_by_name(socket, origin).await,
-            (Some(tunnel), Protocol::Any) => {
-                self.exposers.connect(tunnel, None, origin).await.map_err(ServeError::Tunnel)
-            }
+            (Some(tunnel), Protocol::Any) => match self.route(tunnel, origin).await {
+                Ok(Route::Tunnel(connected)) => Ok(connected),
+                Ok(Route::Takeover(takeover)) => {
+                    return takeover.take(tunnel, socket.into_stream(), Bytes::new());
+                }
+                Err(why) => Err(why.into()),
+            },
             (Some(tunnel), Protocol::Postgres) => {
                 let connecting = self.sessions.connect(&self.exposers, tunnel, &socket, origin);
                 timeout(HANDSHAKE_MAX, connecting).await.unwrap_or(Err(ServeError::Client))
@@ -186,7 +220,12 @@ impl Port {
         };
         match connected {
             Ok(connected) => self.relay_connection(socket, connected, origin).await,
-            Err(ServeError::Tunnel(why)) => self.log_failure(&why),
+            Err(ServeError::Tunnel(why)) => {
+                self.log_failure(&why);
+                if let (ConnectFailure::NoExposer(name), Some(takeover)) = (&why, &self.takeover) {
+                    takeover::refuse(&**takeover, name, socket).await;
+                }
+            }
             Err(ServeError::Client) => {}
         }
     }
@@ -196,8 +235,8 @@ impl Port {
         let mut received = BytesMut::new();
         let handshake = timeout(HANDSHAKE_MAX, read_name(&socket, &mut received));
         let Ok(Ok(tunnel)) = handshake.await else { return socket.finish() };
-        let connected = match self.exposers.connect(&tunnel, None, origin).await {
-            Ok(connected) => connected,
+        let route = match self.route(&tunnel, origin).await {
+            Ok(route) => route,
             Err(why) => {
                 self.log_failure(&why);
                 // Ignore a failed write: the client may have disconnected.
@@ -205,10 +244,27 @@ impl Port {
                 return socket.finish();
             }
         };
-        let has_replied = socket.write_all(&ReplyCode::Connected.bytes()).await.is_ok();
-        if has_replied && (received.is_empty() || connected.streams.to.send(received.freeze()).await.is_ok())
-        {
-            self.relay_connection(socket, connected, origin).await;
+        if socket.write_all(&ReplyCode::Connected.bytes()).await.is_err() {
+            return;
+        }
+        match route {
+            Route::Takeover(takeover) => takeover.take(&tunnel, socket.into_stream(), received.freeze()),
+            Route::Tunnel(connected) => {
+                if received.is_empty() || connected.streams.to.send(received.freeze()).await.is_ok() {
+                    self.relay_connection(socket, connected, origin).await;
+                }
+            }
+        }
+    }
+
+    async fn route(&self, name: &str, origin: Origin) -> Result<Route<'_>, ConnectFailure> {
+        tokio::select! {
+            biased;
+            takeover = takeover::wanted(self.takeover.as_deref(), &self.node, name) => Ok(Route::Takeover(takeover)),
+            connected = self.exposers.connect(name, None, origin) => connected.map(Route::Tunnel).or_else(|why| {
+                // The name may have appeared between the polls of the two branches.
+                self.takeover.as_deref().filter(|it| it.wants(name)).map(Route::Takeover).ok_or(why)
+            }),
         }
     }
 

@@ -38,13 +38,16 @@ const UNSENT_BYTES_MAX: u32 = 128 * 1024;
 /// A connection. It is reset when it is dropped, unless it was [finished](Self::finish).
 #[derive(Debug)]
 pub(super) struct Socket {
-    stream: Stream,
-    is_finished: bool,
+    /// `None` only while the socket is being consumed.
+    stream: Option<Stream>,
 }
 
+/// A plain connection.
 #[derive(Debug)]
-enum Stream {
+pub enum Stream {
+    /// By TCP.
     Tcp(TcpStream),
+    /// By a Unix socket.
     #[cfg(unix)]
     Unix(UnixStream),
 }
@@ -129,7 +132,15 @@ impl Socket {
     }
 
     const fn new(stream: Stream) -> Self {
-        Self { stream, is_finished: false }
+        Self { stream: Some(stream) }
+    }
+
+    const fn stream(&self) -> &Stream {
+        self.stream.as_ref().expect("only `into_stream` takes the stream")
+    }
+
+    pub(super) fn into_stream(mut self) -> Stream {
+        self.stream.take().expect("only `into_stream` takes the stream")
     }
 
     /// Reads the available bytes. Returns `None` at EOF.
@@ -138,11 +149,11 @@ impl Socket {
     /// Cancel safe.
     pub(super) async fn read(&self, buffer: &mut ReadBuffer) -> io::Result<Option<Bytes>> {
         loop {
-            on_either!(&self.stream, stream => stream.readable().await)?;
+            on_either!(self.stream(), stream => stream.readable().await)?;
             let read_size = buffer.reserve_for_read();
             let mut bytes = (&mut buffer.bytes).limit(read_size);
             // A short read does not show that the socket is empty, because a read also stops at urgent data.
-            match on_either!(&self.stream, stream => stream.try_read_buf(&mut bytes)) {
+            match on_either!(self.stream(), stream => stream.try_read_buf(&mut bytes)) {
                 Ok(0) => return Ok(None),
                 Ok(_) => return Ok(Some(buffer.take(read_size))),
                 Err(error) if is_transient(&error) => {}
@@ -164,10 +175,10 @@ impl Socket {
     /// Writes all these bytes.
     pub(super) async fn write_all(&self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
-            match on_either!(&self.stream, stream => stream.try_write(bytes)) {
+            match on_either!(self.stream(), stream => stream.try_write(bytes)) {
                 Ok(written) => bytes = &bytes[written..],
                 Err(error) if is_transient(&error) => {
-                    on_either!(&self.stream, stream => stream.writable().await)?;
+                    on_either!(self.stream(), stream => stream.writable().await)?;
                 }
                 Err(error) => return Err(error),
             }
@@ -177,7 +188,7 @@ impl Socket {
 
     /// Shuts down the write side. The other end reads the remaining data, then EOF.
     pub(super) fn end_writing(&self) -> io::Result<()> {
-        on_either!(&self.stream, stream => SockRef::from(stream).shutdown(Shutdown::Write))
+        on_either!(self.stream(), stream => SockRef::from(stream).shutdown(Shutdown::Write))
     }
 
     /// Resolves when the other end has reset the connection.
@@ -186,12 +197,12 @@ impl Socket {
     /// Cancel safe.
     pub(super) async fn was_reset(&self) {
         // An error means that no further readiness events will arrive.
-        let _ready = on_either!(&self.stream, stream => stream.ready(Interest::ERROR).await);
+        let _ready = on_either!(self.stream(), stream => stream.ready(Interest::ERROR).await);
     }
 
     /// Closes the connection gracefully.
-    pub(super) fn finish(mut self) {
-        self.is_finished = true;
+    pub(super) fn finish(self) {
+        drop(self.into_stream());
     }
 }
 
@@ -290,7 +301,7 @@ fn remove_dead_socket(path: &str) -> io::Result<()> {
 
 impl Drop for Socket {
     fn drop(&mut self) {
-        if let (Stream::Tcp(stream), false) = (&self.stream, self.is_finished) {
+        if let Some(Stream::Tcp(stream)) = &self.stream {
             // Send a reset. This fails only if the connection is already gone.
             let _gone = stream.set_zero_linger();
         }

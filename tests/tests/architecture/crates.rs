@@ -471,6 +471,7 @@ const CLI: Crate = Crate {
         "parse",
         "payload",
         "signals",
+        "process_group",
         "health",
         "operator_dir",
         "connect",

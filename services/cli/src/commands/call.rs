@@ -142,6 +142,10 @@ async fn call_service(
         }
         _ => failure.into(),
     })?;
+    if services::is_http(known.iter().map(|method| &method.signature)) {
+        client.close().await;
+        return Err(services::http_error(&wanted.service).into());
+    }
     // An unknown method is left for the service to reject.
     let method = find_method(&mut wanted, known);
     let by_policy = method.as_ref().and_then(|method| method.timeout_ms).filter(|_| args.timeout.is_none());

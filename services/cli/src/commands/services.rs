@@ -7,6 +7,7 @@ use qmesh::{ControlClient, ControlError, MethodInfo, ServiceInfo};
 use qmesh_terminal::{
     exit::{Exit, Problem},
     output::{self, OutputFormat, Shade, Table, TableCell, faint},
+    text,
 };
 
 use crate::{
@@ -115,7 +116,33 @@ async fn methods(mut client: ControlClient, typed: &str, output: OutputFormat) -
             TableCell::new(if method.one_way { "no answer" } else { "" }.to_owned(), Shade::Faint),
         ]);
     }
-    Ok(table.print()?)
+    table.print()?;
+    if is_http(methods.iter().map(|method| &method.signature)) {
+        output::line(format!(
+            "\n{service} is an HTTP service\n{}",
+            text::with_program_name(&http_hint(&service))
+        ))?;
+    }
+    Ok(())
+}
+
+/// Whether these are the signatures of an HTTP service, which has one method per verb, and `other` for the rest.
+pub(crate) fn is_http<'a>(mut signatures: impl Iterator<Item = &'a String>) -> bool {
+    signatures.any(|signature| signature == "other(request: HttpRequest) -> HttpResponse")
+}
+
+/// The error for a command that needs a contract, but was given an HTTP service.
+pub(crate) fn http_error(service: &str) -> Problem {
+    Problem::usage(format!(
+        "{service} is an HTTP service, which has no contract and takes only HTTP requests"
+    ))
+    .hint(http_hint(service))
+}
+
+fn http_hint(service: &str) -> String {
+    format!(
+        "open a port: qmesh forward {service} --port 9000\nthen send a request: curl http://127.0.0.1:9000/"
+    )
 }
 
 // === impl UnknownService ===

@@ -1,6 +1,26 @@
 //! Parses the address of an ordinary server, which listens on TCP or on a Unix socket.
 
 use qmesh::Address;
+use qmesh_http::ServerUrl;
+
+/// A server to expose.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Server {
+    Http(ServerUrl),
+    Tunnel(Address),
+}
+
+/// Parses the URL of an HTTP server, or else an address as [`parse`] does.
+///
+/// # Errors
+/// The input is invalid. The message says what to write.
+pub(crate) fn parse_server(typed: &str) -> Result<Server, String> {
+    let url = typed.trim().to_ascii_lowercase();
+    if matches!(url.split_once("://"), Some(("http" | "https" | "h2c", _))) {
+        return url.parse().map(Server::Http).map_err(|error| error.to_string());
+    }
+    parse(typed).map(Server::Tunnel).map_err(|advice| format!("{advice}; for HTTP, http://HOST:PORT"))
+}
 
 /// Parses `tcp://HOST:PORT` or `unix:///PATH`. A bare port means this host, and a leading slash means a path.
 ///
@@ -43,6 +63,16 @@ mod tests {
         for wrong in ["", "db", "70000", "http://a:80", "quic://127.0.0.1:1", "memory://db"] {
             assert!(parse(wrong).unwrap_err().contains("write a port"), "{wrong}");
         }
+    }
+
+    #[test]
+    fn only_a_url_of_http_is_not_a_tunnel() {
+        seeded::run(&"(tcp://|HTTP://|h2c://|/)?[a-z0-9.]{0,8}(:[0-9]{0,5})?", |typed| {
+            match parse_server(&typed) {
+                Ok(Server::Http(url)) => assert_eq!(url.to_string(), typed.to_lowercase()),
+                other => assert_eq!(other.ok(), parse(&typed).ok().map(Server::Tunnel), "{typed}"),
+            }
+        });
     }
 
     #[test]

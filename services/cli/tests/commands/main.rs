@@ -19,6 +19,7 @@ mod endings;
 mod errors;
 mod gateway;
 mod host;
+mod http_services;
 mod identities;
 mod input;
 mod inspect;
@@ -44,6 +45,8 @@ mod store_faults;
 mod store_owners;
 mod streams;
 mod stuck;
+#[cfg(target_os = "linux")]
+mod supervision;
 mod telemetry;
 #[cfg(target_os = "linux")]
 mod terminal;

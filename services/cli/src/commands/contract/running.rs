@@ -68,6 +68,14 @@ async fn fetch_through(
     let mut descriptions = Vec::new();
     for name in names {
         match (client.describe(&name, DESCRIBE_TIMEOUT).await?, selection) {
+            (Ok(description), ServiceSelection::Named(named))
+                if services::is_http(description.methods.iter().map(|method| &method.signature)) =>
+            {
+                if !named.is_empty() {
+                    return Err(services::http_error(&name).into());
+                }
+                notice(&format!("skipping {name}: an HTTP service has no contract"), output);
+            }
             (Ok(description), _) => descriptions.push(description),
             (Err(failure), ServiceSelection::IfRunning(_))
                 if failure.reason() == Reason::NoEndpoint && !services.contains(&name) => {}

@@ -13,11 +13,9 @@ use std::{
 use anyhow::Context as _;
 use qmesh_services::mailbox::{Ending, Envelope};
 use qmesh_terminal::exit::Problem;
-use tokio::{
-    io::AsyncWriteExt as _,
-    process::{Child, Command},
-    time::{sleep, timeout},
-};
+use tokio::{io::AsyncWriteExt as _, process::Command, time::sleep};
+
+use crate::process_group::ProcessGroup;
 
 /// The exit code that rejects a message: `EX_DATAERR` of `sysexits.h`.
 const EXIT_REJECT: i32 = 65;
@@ -32,7 +30,7 @@ const SIGNAL_DELAY: Duration = Duration::from_millis(100);
 /// A shell command.
 pub(super) struct Exec {
     command: String,
-    running: Option<Child>,
+    running: Option<ProcessGroup>,
     /// Whether the shell could not run the command for the last message.
     last_could_not_run: bool,
 }
@@ -63,8 +61,8 @@ impl Exec {
                 None => command.env_remove(name),
             };
         }
-        let child = command.stdin(Stdio::piped()).kill_on_drop(true).spawn();
-        let child = self.running.insert(child.context("cannot start the shell for --exec")?);
+        let group = ProcessGroup::spawn(command.stdin(Stdio::piped()));
+        let child = &mut self.running.insert(group.context("cannot start the shell for --exec")?).leader;
         let mut input = child.stdin.take().context("the command has no input")?;
         let feed = async move {
             match input.write_all(&envelope.payload).await {
@@ -98,23 +96,8 @@ impl Exec {
 
     /// Terminates the running command and its descendants.
     pub(super) async fn stop(&mut self) -> anyhow::Result<()> {
-        let Some(mut child) = self.running.take() else { return Ok(()) };
-        if let Some(group) = child.id().filter(|_| cfg!(unix)) {
-            signal(group, "TERM").await?;
-            // Wait for the whole group, since the shell may exit before its children do.
-            let exited = async {
-                child.wait().await?;
-                while signal(group, "0").await? {
-                    sleep(SIGNAL_DELAY).await;
-                }
-                anyhow::Ok(())
-            };
-            match timeout(KILL_GRACE_PERIOD, exited).await {
-                Ok(exited) => return exited,
-                Err(_late) => signal(group, "KILL").await?,
-            };
-        }
-        Ok(child.kill().await?)
+        let Some(mut group) = self.running.take() else { return Ok(()) };
+        group.stop(KILL_GRACE_PERIOD).await.context("the command cannot be stopped")
     }
 }
 
@@ -123,12 +106,10 @@ pub(super) fn parse_command(typed: &str) -> Result<String, &'static str> {
     if typed.trim().is_empty() { Err("write a command, for example ./worker") } else { Ok(typed.to_owned()) }
 }
 
-/// Builds a shell command that runs in a separate process group, so that Ctrl-C reaches only this process,
-/// which then terminates the group.
 #[cfg(unix)]
 fn shell(text: &str) -> Command {
     let mut command = Command::new("/bin/sh");
-    command.args(["-c", text]).process_group(0);
+    command.args(["-c", text]);
     command
 }
 
@@ -137,12 +118,6 @@ fn shell(text: &str) -> Command {
     let mut command = Command::new("cmd");
     command.arg("/C").raw_arg(text);
     command
-}
-
-/// Sends a signal to a process group. Returns whether the group still has a process.
-async fn signal(group: u32, name: &str) -> anyhow::Result<bool> {
-    let mut kill = shell(&format!("kill -s {name} -- -{group}"));
-    Ok(kill.stderr(Stdio::null()).status().await.context("the command cannot be stopped")?.success())
 }
 
 /// The environment variables for a message. A variable whose value is `None` is removed, so that the command
