@@ -40,6 +40,11 @@ pub struct GatewayArgs {
     /// allow).
     #[arg(long, env = "QMESH_GATEWAY_ALLOW", value_name = "[CALLERS=]CALLS", value_delimiter = ',')]
     gateway_allow: Vec<String>,
+    /// Publish an HTTP service: 'orders' at /orders, 'orders=/api' at another prefix, or 'orders=shop.example' for
+    /// every path of that host. Requests also need a rule, such as 'orders/get'. May be repeated.
+    // `QMESH_GATEWAY_HTTP` belongs to programs that have the setting `gateway.http`, as the shop example does.
+    #[arg(long, env = "QMESH_GATEWAY_HTTP_SERVICES", value_name = "NAME[=PLACE]", value_delimiter = ',')]
+    gateway_http: Vec<String>,
     /// The gateway's certificate, as PEM (default: the node's, which browsers reject). A renewed file applies
     /// within seconds.
     #[arg(long, env = "QMESH_GATEWAY_CERT", value_name = "FILE", value_parser = paths::parser())]
@@ -154,6 +159,10 @@ impl GatewayArgs {
         let gateway =
             self.gateway_origin.iter().map(|origin| origin.trim()).fold(gateway, Gateway::allow_origin);
         let gateway = self.gateway_host.iter().map(|host| host.trim()).fold(gateway, Gateway::allow_host);
+        let gateway = self.gateway_http.iter().fold(gateway, |gateway, value| match value.split_once('=') {
+            Some((service, place)) => gateway.publish_http(service.trim(), place.trim()),
+            None => gateway.publish_http(value.trim(), format!("/{}", value.trim())),
+        });
         let ports = self.allow_publishing(gateway)?.open(node, addresses).await;
         ports.map(Some).map_err(|why| {
             let hint = if why.kind() == std::io::ErrorKind::AddrInUse { "; name another port" } else { "" };
@@ -198,6 +207,7 @@ impl GatewayArgs {
     fn reject_flags_without_port(&self) -> Result<(), ProgramError> {
         let given = [
             ("allow", !self.gateway_allow.is_empty()),
+            ("http", !self.gateway_http.is_empty()),
             ("cert", self.gateway_cert.is_some()),
             ("origin", !self.gateway_origin.is_empty()),
             ("host", !self.gateway_host.is_empty()),

@@ -22,6 +22,7 @@ use crate::{
         certificate::{Certificate, Source},
         files::Files,
         origins::Origins,
+        publications::Publications,
     },
     port::{Frontend, Port, PortAddress, Ports},
     protocols::qtalk::publish::Publisher,
@@ -43,6 +44,7 @@ pub struct Gateway {
     origins: Vec<String>,
     hosts: Vec<String>,
     files: Files,
+    publications: Publications,
     limits: Limits,
 }
 
@@ -57,6 +59,7 @@ impl Gateway {
             origins: Vec::new(),
             hosts: Vec::new(),
             files: Files::default(),
+            publications: Publications::default(),
             limits: Limits::default(),
         }
     }
@@ -128,6 +131,14 @@ impl Gateway {
         self
     }
 
+    /// Publishes an [HTTP service](qmesh_http) at a place. That is a prefix such as `/orders`, which is removed from
+    /// the path, or a host such as `shop.example`, with all its paths. A request also needs a rule, such as
+    /// `orders/get`.
+    pub fn publish_http(mut self, service: impl Into<String>, place: impl Into<String>) -> Self {
+        self.publications.insert(service.into(), place.into());
+        self
+    }
+
     /// Sets the limits.
     pub const fn limits(mut self, limits: Limits) -> Self {
         self.limits = limits;
@@ -153,14 +164,22 @@ impl Gateway {
         node: impl Into<NodeRef>,
         addresses: impl IntoIterator<Item = PortAddress>,
     ) -> io::Result<Ports> {
-        let addresses = addresses.into_iter().collect();
+        let addresses: Vec<_> = addresses.into_iter().collect();
         let (node, invalid) = (node.into(), |why: String| io::Error::new(io::ErrorKind::InvalidInput, why));
         let certificate = Arc::new(Certificate::open(self.certificate.clone())?.checked_by(&node));
         self.files.validate().map_err(invalid)?;
+        self.publications.validate().map_err(invalid)?;
+        if !self.publications.is_empty() && !addresses.iter().any(|it| matches!(it, PortAddress::Http(_))) {
+            return Err(invalid(
+                "a published HTTP service needs an HTTP port; add --gateway ADDRESS".to_owned(),
+            ));
+        }
+        let hosts: Vec<_> = self.hosts.iter().cloned().chain(self.publications.hosts()).collect();
         let frontend = Frontend {
             certificate,
-            origins: Arc::new(Origins::new(&self.origins, &self.hosts).map_err(invalid)?),
+            origins: Arc::new(Origins::new(&self.origins, &hosts).map_err(invalid)?),
             files: self.files.clone(),
+            publications: self.publications.clone(),
             publisher: Publisher::new(node.clone()),
         };
         let shared = self.into_shared(node).map_err(invalid)?;

@@ -4,6 +4,7 @@
 //! - `body`, `items`, `problem`, `websocket`: bodies, uploads, error responses and
 //!   upgrades, which the protocols use
 //! - `certificate`, `origins`, `files`: the TLS certificate, CORS and host checks, and static files
+//! - `publications`: the hosts and prefixes of published HTTP services
 //! - `router`, `connection`: select the protocol for each request, and drive one connection
 
 pub(crate) mod body;
@@ -13,5 +14,6 @@ pub(crate) mod files;
 pub(crate) mod items;
 pub(crate) mod origins;
 mod problem;
+pub(crate) mod publications;
 pub(crate) mod router;
 pub(crate) mod websocket;

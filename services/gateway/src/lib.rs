@@ -15,7 +15,7 @@
 //! # Modules, in reading order
 //! - `dispatch`: the core that all protocols share: access rules, contracts, calls, status codes and limits
 //! - `http`: connections, the router, origin checks, bodies and WebSocket upgrades
-//! - `protocols`: one adapter each for gRPC, JSON, GraphQL, browsers, Yjs, [`qtalk`] and GopherPipe
+//! - `protocols`: one adapter each for gRPC, JSON, GraphQL, browsers, Yjs, HTTP services, [`qtalk`] and GopherPipe
 //! - `port`, `gateway`: the open ports, and the builder that opens them
 //! - [`import`]: the opposite direction, a service of a gRPC server as an endpoint of the mesh
 //! - `args`, `run`: command-line flags, and a ready-made `main` that parses them

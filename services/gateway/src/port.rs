@@ -17,7 +17,10 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 pub use self::address::PortAddress;
 use crate::{
     dispatch::{limits::Limits, shared::Shared},
-    http::{certificate::Certificate, connection, files::Files, origins::Origins, router::Router},
+    http::{
+        certificate::Certificate, connection, files::Files, origins::Origins, publications::Publications,
+        router::Router,
+    },
     protocols::{
         IncomingConnections, gopherpipe,
         qtalk::{self, publish::Publisher},
@@ -51,6 +54,7 @@ pub(crate) struct Frontend {
     pub(crate) certificate: Arc<Certificate>,
     pub(crate) origins: Arc<Origins>,
     pub(crate) files: Files,
+    pub(crate) publications: Publications,
     /// Publishes the services of qtalk peers in the mesh.
     pub(crate) publisher: Publisher,
 }
@@ -131,7 +135,12 @@ async fn bind(
             Box::pin(qtalk::bind(settings, shared, certificate, origins, frontend.publisher.clone())).await
         }
         PortAddress::Http(address) => {
-            let router = Arc::new(Router::new(&shared, origins, frontend.files.clone()));
+            let router = Arc::new(Router::new(
+                &shared,
+                origins,
+                frontend.files.clone(),
+                frontend.publications.clone(),
+            ));
             let serve = move |stream, remote| {
                 connection::serve(Arc::clone(&router), Arc::clone(&certificate), stream, remote)
             };

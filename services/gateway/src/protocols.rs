@@ -8,6 +8,7 @@
 //! - `graphql`: GraphQL, with live queries
 //! - `browser`: resumable sessions over WebSocket, with binary frames
 //! - `yjs`: documents for `y-websocket` clients
+//! - `proxy`: published HTTP services
 //! - `qtalk`, `gopherpipe`: protocols with ports of their own
 
 pub(crate) mod browser;
@@ -16,6 +17,7 @@ pub(crate) mod gopherpipe;
 pub(crate) mod graphql;
 pub(crate) mod grpc;
 pub(crate) mod json;
+pub(crate) mod proxy;
 pub mod qtalk;
 pub(crate) mod yjs;
 

@@ -76,6 +76,28 @@ async fn a_gateway_enforces_tokens_and_rules_and_counts_calls() {
 }
 
 #[tokio::test]
+async fn a_gateway_publishes_an_exposed_server_and_counts_its_requests() {
+    let host = Host::new();
+    let words =
+        "gateway 0 --gateway-http web,web=/api --gateway-allow web/get --without-proof anonymous --metrics 0";
+    let gateway = host.start(&words.split(' ').collect::<Vec<_>>()).await;
+    // The gateway's own port stands in for an HTTP server.
+    let _web = host.start(&["expose", gateway.summary["gateway"].as_str().unwrap(), "--as", "web"]).await;
+    for target in ["GET /web/qmesh/health", "GET /api/qmesh/health"] {
+        eventually(STEP_TIMEOUT, target, async || {
+            exchange(&gateway, target, "", "").await.ends_with("\nSERVING\n")
+        })
+        .await;
+    }
+    assert_eq!(post(&gateway, "/web", None, "").await.0, 403);
+    let metrics = gateway.metrics().await;
+    for (code, count) in [("\"OK\"", " 2"), ("\"PERMISSION_DENIED\"", " 1")] {
+        let mut ended = metrics.lines().filter(|line| line.starts_with("qmesh_gateway_calls_ended_total"));
+        assert!(ended.any(|line| line.contains(code) && line.ends_with(count)), "{code}: {metrics}");
+    }
+}
+
+#[tokio::test]
 async fn the_gateway_of_a_serving_node_uses_the_rules_of_that_node() {
     let host = Host::new();
     fs::write(host.path().join("rules.toml"), "[[allow]]\ncallers = [\"*\"]\ncalls = [\"echo.Echo/say\"]\n")
@@ -102,6 +124,8 @@ async fn a_misconfigured_gateway_fails_to_start_with_a_hint() {
         ("gateway 0 --gateway-allow * --gateway-contracts text", "text: "),
         ("gateway shop.example", "write a port, or IP:PORT"),
         ("serve echo.Echo --gateway-allow *", "add --gateway ADDRESS"),
+        ("serve echo.Echo --gateway-http orders", "add --gateway ADDRESS"),
+        ("gateway 0 --gateway-allow * --gateway-http graphql", "the gateway's own paths"),
         ("dev --no-mdns --gateway 0 --without-proof guest", "leave out --without-proof"),
     ] {
         let run = host.run(&words.split(' ').collect::<Vec<_>>()).await;

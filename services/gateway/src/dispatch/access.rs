@@ -82,12 +82,10 @@ const fn is_loopback(address: SocketAddr) -> bool {
     address.ip().to_canonical().is_loopback()
 }
 
-impl RequestAuth {
-    /// Returns the bearer token. Ignores other authorization schemes, which are meant for a proxy.
-    pub(super) fn bearer(&self) -> Option<&str> {
-        let (scheme, token) = self.authorization.as_ref()?.as_bytes().split_at_checked("bearer".len())?;
-        scheme.eq_ignore_ascii_case(b"bearer").then(|| str::from_utf8(token).unwrap_or_default().trim())
-    }
+/// Returns the bearer token of `Authorization`. Ignores other schemes, which are meant for a proxy or a server.
+pub(crate) fn bearer(authorization: &HeaderValue) -> Option<&str> {
+    let (scheme, token) = authorization.as_bytes().split_at_checked("bearer".len())?;
+    scheme.eq_ignore_ascii_case(b"bearer").then(|| str::from_utf8(token).unwrap_or_default().trim())
 }
 
 pub(crate) fn is_token_parameter(name: &str) -> bool {

@@ -9,7 +9,7 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use http::HeaderMap;
 use qmesh::{
-    Caller, Code, Failure, Outcome, Reason, Receiver,
+    Caller, Code, Receiver,
     raw::{RawAnswer, RawBody, RawRequest},
 };
 use qmesh_ingress::{Validity, budget::ReplyMeter, headers, replicas};
@@ -119,13 +119,7 @@ fn request(
     // The caller's token or certificate must still be valid.
     shared.check_proof(caller, &call.validity)?;
     shared.check_rules(caller, contract.name(), &method.name)?;
-    // Fail early: otherwise the node would wait for an endpoint until the call times out.
-    if !shared.catalog.is_offered(service) {
-        // Record the missing service, so that `qmesh doctor` reports it.
-        shared.node.diagnostics().note_unserved(contract.name());
-        let text = format!("no node serves {} at present", contract.name());
-        return Err(Failure::new(Outcome::NotSent, Reason::NoEndpoint, text).into());
-    }
+    shared.check_offered(contract.name())?;
     if call.arguments.len() > shared.limits.message_bytes_max {
         let text = format!("the arguments have more than {} bytes", shared.limits.message_bytes_max);
         return Err(Status::refusal(Code::ResourceExhausted, text));
@@ -156,9 +150,7 @@ async fn call_unary(
     conversion: &Conversion,
     request: RawRequest,
 ) -> Result<RawAnswer, Status> {
-    let reservation = shared.counters.calls.reserve(1, shared.limits.calls);
-    let _reservation =
-        reservation.ok_or_else(|| Status::overloaded("the gateway has too many calls in flight"))?;
+    let _reservation = shared.reserve_call()?;
     let mut memory = shared.memory.reserve_call(caller, service.contract.name(), &request)?;
     let target = Target { shared, caller, service, method };
     let response = conversion.send(&target, request, Arc::<ReplyMeter>::clone(&memory.answer)).await;

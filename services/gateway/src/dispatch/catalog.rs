@@ -163,7 +163,7 @@ impl Catalog {
         !progress.failures.contains_key(name) && (!progress.is_discovery_done || self.has_endpoint(name))
     }
 
-    fn has_endpoint(&self, name: &str) -> bool {
+    pub(crate) fn has_endpoint(&self, name: &str) -> bool {
         !self.node.directory().snapshot().endpoints(name).is_empty()
     }
 

@@ -6,7 +6,7 @@ use std::sync::{
 };
 
 use qmesh::Code;
-use qmesh_ingress::Shares;
+use qmesh_ingress::{Shares, budget};
 
 /// Maximum qtalk callbacks across a gateway's sessions: half of the node's limit. One caller may use half of
 /// the callbacks that other callers leave free. A call whose arguments contain more callbacks is rejected.
@@ -42,6 +42,9 @@ pub(crate) struct Reservation {
     usage: Arc<AtomicUsize>,
     amount: usize,
 }
+
+/// The place of a stream or WebSocket among the open ones, and its memory.
+pub(crate) type Slot = (Reservation, budget::Reservation);
 
 impl Counters {
     /// Counts a finished call by status code. `None` is success.

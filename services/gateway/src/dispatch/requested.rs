@@ -29,6 +29,9 @@ impl RequestedMethod<'_> {
     pub(crate) fn no_method(&self, service: &Service) -> Status {
         let allowed = self.allowed_methods(service);
         let hint = match self.rust_only(service) {
+            _ if qmesh_http::is_http_service(&self.shared.node, service.contract.name()) => {
+                "; it is an HTTP service, which --gateway-http publishes".to_owned()
+            }
             Some(why) => format!(" for external clients; {why}"),
             None if self.method.is_empty() => {
                 "; a path is /SERVICE/METHOD, and `qmesh forward` reaches an exposed server".to_owned()

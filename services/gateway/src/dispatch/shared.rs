@@ -1,21 +1,24 @@
-//! The state of one gateway, and the access checks that every protocol makes against it.
+//! The state of one gateway, and the checks that every protocol makes against it.
 
 use std::io;
 
-use qmesh::{Caller, Code, Decision, NodeRef, Outcome, Role};
+use qmesh::{Caller, Code, Decision, Failure, NodeRef, Outcome, Reason, Role};
 use qmesh_ingress::{Callers, Following, Lapsed, Named, Unnamed, Validity, replicas};
 use qmesh_schema::Method;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::dispatch::{
-    access::{ANONYMOUS, Access, CHECK_EVERY, Peer, RequestAuth},
+    access::{ANONYMOUS, Access, CHECK_EVERY, Peer, RequestAuth, bearer},
     catalog::{Catalog, Service},
-    counters::Counters,
+    counters::{Counters, Reservation, Slot},
     limits::Limits,
     memory::Memory,
     status::Status,
 };
+
+/// Memory reserved for each streaming call while it is open: its tasks and its channel.
+const STREAM_OVERHEAD_BYTES: usize = 24 << 10;
 
 /// The state of one gateway.
 pub(crate) struct Shared {
@@ -61,7 +64,8 @@ impl Shared {
         auth: &RequestAuth,
         token: Option<&str>,
     ) -> Result<Named, Status> {
-        let (certificate, token) = (auth.peer.certificate.as_ref(), token.or_else(|| auth.bearer()));
+        let (certificate, token) =
+            (auth.peer.certificate.as_ref(), token.or_else(|| bearer(auth.authorization.as_ref()?)));
         let named = self.callers.authenticate(certificate, token).await;
         self.admit(&auth.peer, named).inspect_err(|_| self.counters.count_refused_request())
     }
@@ -190,6 +194,50 @@ impl Shared {
             },
             _ => Status::refusal(Code::Unauthenticated, why.to_string()),
         })
+    }
+
+    /// Fails early if a service has no endpoint. The node would wait for one until the call times out.
+    pub(crate) fn check_offered(&self, service: &str) -> Result<(), Status> {
+        if self.catalog.has_endpoint(service) {
+            return Ok(());
+        }
+        // Record the missing service, so that `qmesh doctor` reports it.
+        self.node.diagnostics().note_unserved(service);
+        let text = format!("no node serves {service} at present");
+        Err(Failure::new(Outcome::NotSent, Reason::NoEndpoint, text).into())
+    }
+
+    /// Counts a unary call against the limit.
+    pub(crate) fn reserve_call(&self) -> Result<Reservation, Status> {
+        let reserved = self.counters.calls.reserve(1, self.limits.calls);
+        reserved.ok_or_else(|| Status::overloaded("the gateway has too many calls in flight"))
+    }
+
+    /// Counts a stream against the limit, and against its caller's share of the memory budget.
+    pub(crate) fn reserve_stream(&self, caller: &Caller) -> Result<Slot, Status> {
+        let reserved = self.counters.streams.reserve(1, self.limits.streams);
+        let reserved =
+            reserved.ok_or_else(|| Status::overloaded("the gateway has too many streams in flight"))?;
+        Ok((reserved, self.memory.account(caller).lasting().reserve(STREAM_OVERHEAD_BYTES)?))
+    }
+
+    /// Resolves when a call's streams must be aborted: the caller is no longer authorized, or the drain has
+    /// timed out. Cancel safe.
+    pub(crate) async fn abort_reason(
+        &self,
+        caller: &Caller,
+        validity: &Validity,
+        service: &str,
+        method: &str,
+    ) -> Failure {
+        while self.streams_aborted.run_until_cancelled(sleep(CHECK_EVERY)).await.is_some() {
+            let checked = self.check_proof(caller, validity);
+            if let Err(status) = checked.and_then(|()| self.check_rules(caller, service, method)) {
+                return Failure::new(Outcome::Unknown, Reason::Refused, status.text);
+            }
+        }
+        let text = "the gateway is stopping, and its time limit for open streams has passed";
+        Failure::new(Outcome::Unknown, Reason::Unavailable, text)
     }
 
     /// Resolves when the caller's credentials lapse. Cancel safe.

@@ -56,6 +56,12 @@ impl Status {
         Self { reason: OVERLOADED, ..Self::refusal(Code::Unavailable, text) }
     }
 
+    pub(crate) fn token_in_url() -> Self {
+        let text =
+            "a token must not be in a URL, where logs keep it: send the header `Authorization: Bearer TOKEN`";
+        Self::refusal(Code::InvalidArgument, text)
+    }
+
     fn new(code: Code, text: String, outcome: Option<Outcome>, reason: &'static str) -> Self {
         Self {
             code,

@@ -54,6 +54,7 @@ use crate::{
         certificate::Certificate,
         router::Router,
     },
+    protocols::proxy::Downstream,
 };
 
 /// Maximum size of a request head. A larger one gets status 431.
@@ -66,6 +67,7 @@ const GRACEFUL_CLOSE_MAX: Duration = Duration::from_secs(2);
 struct ConnectionState {
     router: Arc<Router>,
     peer: Arc<Peer>,
+    downstream: Option<Downstream>,
     /// The account of the peer's address.
     account: Account,
     /// Whether a request has arrived since the last idle check.
@@ -109,15 +111,19 @@ async fn handshake_and_serve(
         let Some(secured) = shared.drain_started.run_until_cancelled(handshake).await else { return Ok(()) };
         let secured = secured??;
         peer.certificate = secured.peer;
-        return Box::pin(serve_http(router, secured.stream, peer, account, reservation)).await;
+        // TLS needs no reset: a client notices a close without `close_notify`.
+        let (downstream, stream) = router.proxy.accept(secured.stream, remote.ip(), |_| ());
+        return Box::pin(serve_http(router, stream, peer, downstream, account, reservation)).await;
     }
-    Box::pin(serve_http(router, stream, peer, account, reservation)).await
+    let (downstream, stream) = router.proxy.accept(stream, remote.ip(), |it| drop(it.set_zero_linger()));
+    Box::pin(serve_http(router, stream, peer, downstream, account, reservation)).await
 }
 
 async fn serve_http(
     router: &Arc<Router>,
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     peer: Peer,
+    downstream: Option<Downstream>,
     account: Account,
     reservation: Reservation,
 ) -> Result<(), BoxError> {
@@ -128,8 +134,8 @@ async fn serve_http(
         stale_at.map_or(usual, |stale_at| stale_at.min(usual))
     };
     let (router, peer) = (Arc::clone(router), Arc::new(peer));
-    let state =
-        Arc::new(ConnectionState { router, peer, account, was_used: false.into(), is_http1: false.into() });
+    let (was_used, is_http1) = (false.into(), false.into());
+    let state = Arc::new(ConnectionState { router, peer, downstream, account, was_used, is_http1 });
     let service = service_fn({
         let state = Arc::clone(&state);
         move |request| Arc::clone(&state).respond(request)
@@ -234,7 +240,9 @@ impl ConnectionState {
         self.was_used.store(true, Relaxed);
         self.is_http1.store(request.version() < Version::HTTP_2, Relaxed);
         match self.account.reserve(memory::request_bytes(&request)) {
-            Ok(reservation) => (self.router.route(&self.peer, request), Some(reservation)),
+            Ok(reservation) => {
+                (self.router.route(&self.peer, self.downstream.as_ref(), request), Some(reservation))
+            }
             Err(why) => (Box::pin(Router::shed(why.into(), request)), None),
         }
     }

@@ -74,18 +74,8 @@ impl Origins {
         request: &Request<B>,
         is_plaintext: bool,
     ) -> Result<Option<HeaderValue>, Status> {
-        let headers = request.headers();
-        let in_header = || headers.get(HOST).and_then(|host| host.to_str().ok());
-        let authority =
-            request.uri().authority().map(Authority::as_str).or_else(in_header).unwrap_or_default();
-        // Check the host of plaintext requests to prevent DNS rebinding, in which a site points its own name
-        // at 127.0.0.1. TLS requests need no check, because the browser would reject the certificate.
-        if is_plaintext && !self.is_allowed_host(authority) {
-            return Err(refused(format!(
-                "this port accepts plaintext only for localhost and IP addresses, not for `{authority}`; \
-                 behind a proxy, allow the name with --gateway-host"
-            )));
-        }
+        let (headers, authority) = (request.headers(), authority(request));
+        self.check_host(authority, is_plaintext)?;
         let Some(origin) = headers.get(ORIGIN) else { return check_without_origin(request).map(|()| None) };
         if self.origins.iter().any(|allowed| origin == allowed) {
             return Ok(Some(origin.clone()));
@@ -110,15 +100,54 @@ impl Origins {
         )))
     }
 
+    /// Like [`check`](Self::check), for a published HTTP service. Other sites may link to its pages, and its
+    /// own forms may hide their origin by a referrer policy.
+    pub(crate) fn check_published<B>(
+        &self,
+        request: &Request<B>,
+        is_plaintext: bool,
+    ) -> Result<Option<HeaderValue>, Status> {
+        let has = |name, value| request.headers().get::<HeaderName>(name).is_some_and(|found| found == value);
+        let is_link = request.method() == Method::GET && has(SEC_FETCH_DEST, "document");
+        if is_link || (has(ORIGIN, "null") && has(SEC_FETCH_SITE, "same-origin")) {
+            return self.check_host(authority(request), is_plaintext).map(|()| None);
+        }
+        self.check(request, is_plaintext)
+    }
+
+    fn check_host(&self, authority: &str, is_plaintext: bool) -> Result<(), Status> {
+        // Check the host of plaintext requests to prevent DNS rebinding, in which a site points its own name
+        // at 127.0.0.1. TLS requests need no check, because the browser would reject the certificate.
+        if is_plaintext && !self.is_allowed_host(authority) {
+            return Err(refused(format!(
+                "this port accepts plaintext only for localhost and IP addresses, not for `{authority}`; \
+                 behind a proxy, allow the name with --gateway-host"
+            )));
+        }
+        Ok(())
+    }
+
     fn is_allowed_host(&self, authority: &str) -> bool {
-        let host = match authority.strip_prefix('[') {
-            Some(bracketed) => bracketed.split_once(']').map_or("", |(address, _port)| address),
-            None => authority.split_once(':').map_or(authority, |(host, _port)| host),
-        };
+        let host = host(authority);
         let last_label = host.rsplit_once('.').map_or(host, |(_, last)| last);
         host.parse::<IpAddr>().is_ok()
             || last_label.eq_ignore_ascii_case("localhost")
             || self.hosts.iter().any(|allowed| allowed.eq_ignore_ascii_case(host))
+    }
+}
+
+/// The host and port that a request names.
+pub(crate) fn authority<B>(request: &Request<B>) -> &str {
+    let in_header = || request.headers().get(HOST)?.to_str().ok();
+    let in_uri = request.uri().authority().and_then(|authority| authority.as_str().rsplit('@').next());
+    in_uri.or_else(in_header).unwrap_or_default()
+}
+
+/// The host of an authority, without brackets.
+pub(crate) fn host(authority: &str) -> &str {
+    match authority.strip_prefix('[') {
+        Some(bracketed) => bracketed.split_once(']').map_or("", |(address, _port)| address),
+        None => authority.split_once(':').map_or(authority, |(host, _port)| host),
     }
 }
 
@@ -168,6 +197,6 @@ pub(crate) fn preflight<B>(request: &Request<B>) -> Option<Response<Body>> {
 /// Lets the pages of an allowed origin read a response.
 pub(crate) fn add_cors_headers(origin: HeaderValue, headers: &mut HeaderMap) {
     headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-    headers.insert(ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static(EXPOSED_HEADERS));
+    headers.append(ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static(EXPOSED_HEADERS));
     headers.append(VARY, HeaderValue::from_static("origin"));
 }

@@ -47,6 +47,9 @@ impl Status {
         let headers = response.headers_mut();
         metadata::add_to(headers, "", &self.metadata.headers);
         metadata::add_to(headers, "trailer-", &self.metadata.trailers);
+        if let Some(outcome) = self.outcome {
+            headers.insert("qmesh-outcome", HeaderValue::from_static(outcome_name(outcome)));
+        }
         if self.code == Code::Unauthenticated {
             headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }

@@ -20,12 +20,14 @@ use crate::{
         body::{self, Body},
         files::Files,
         origins::{self, Origins},
+        publications::Publications,
     },
     protocols::{
         browser::{self, Browser},
         graphql::{self, GraphQl},
         grpc::Grpc,
         json::Json,
+        proxy::{Downstream, Proxy},
         yjs::{self, Yjs},
     },
 };
@@ -45,10 +47,16 @@ pub(crate) struct Router {
     graphql: GraphQl,
     browser: Browser,
     yjs: Yjs,
+    pub(crate) proxy: Proxy,
 }
 
 impl Router {
-    pub(crate) fn new(shared: &Arc<Shared>, origins: Arc<Origins>, files: Files) -> Self {
+    pub(crate) fn new(
+        shared: &Arc<Shared>,
+        origins: Arc<Origins>,
+        files: Files,
+        publications: Publications,
+    ) -> Self {
         Self {
             shared: Arc::clone(shared),
             origins,
@@ -58,6 +66,7 @@ impl Router {
             graphql: GraphQl::new(shared),
             browser: Browser::new(shared),
             yjs: Yjs::new(shared),
+            proxy: Proxy::new(shared, publications),
         }
     }
 
@@ -66,6 +75,7 @@ impl Router {
     pub(crate) fn route<'a>(
         &'a self,
         peer: &'a Arc<Peer>,
+        downstream: Option<&'a Downstream>,
         request: Request<Incoming>,
     ) -> BoxFuture<'a, Response<Body>> {
         if request.uri().path() == HEALTH_PATH && matches!(*request.method(), Method::GET | Method::HEAD) {
@@ -74,11 +84,19 @@ impl Router {
         if peer.is_exposed() {
             return Box::pin(self.serve_exposed(peer, request));
         }
-        // Serve files before any check: they are public, and other sites may link to them.
-        if let Some(file) = self.files.serve(&request) {
+        let published = downstream.and_then(|it| Some((it, self.proxy.publications.find(&request)?)));
+        // Serve files before any check: they are public, and other sites may link to them. A published host
+        // has none.
+        if published.is_none_or(|(_, publication)| publication.prefix().is_some())
+            && let Some(file) = self.files.serve(&request)
+        {
             return Box::pin(ready(file));
         }
-        let origin = match self.check(peer, &request) {
+        let checked = match published {
+            Some(_) => self.origins.check_published(&request, peer.is_plaintext),
+            None => self.check(peer, &request),
+        };
+        let origin = match checked {
             Ok(origin) => origin,
             Err(status) => return Box::pin(self.refuse(status, request)),
         };
@@ -86,10 +104,16 @@ impl Router {
             peer: Arc::clone(peer),
             authorization: request.headers().get(AUTHORIZATION).cloned(),
         };
-        let Some(origin) = origin else { return self.serve(auth, request) };
+        let serve = |request| match published {
+            Some((downstream, publication)) => {
+                self.proxy.serve(downstream, publication, auth, request).boxed()
+            }
+            None => self.serve(auth, request),
+        };
+        let Some(origin) = origin else { return serve(request) };
         let response = match origins::preflight(&request) {
             Some(response) => ready(response).boxed(),
-            None => self.serve(auth, request),
+            None => serve(request),
         };
         Box::pin(response.map(|mut response| {
             origins::add_cors_headers(origin, response.headers_mut());
@@ -167,8 +191,7 @@ impl Router {
         let origin = self.origins.check(request, peer.is_plaintext)?;
         let mut parameters = form_urlencoded::parse(request.uri().query().unwrap_or_default().as_bytes());
         if parameters.any(|(name, _)| is_token_parameter(&name)) && !yjs::is_handshake(request) {
-            let text = "a token must not be in a URL, where logs keep it: send the header `Authorization: Bearer TOKEN`";
-            return Err(Status::refusal(Code::InvalidArgument, text));
+            return Err(Status::token_in_url());
         }
         Ok(origin)
     }

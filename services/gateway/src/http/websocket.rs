@@ -17,7 +17,7 @@ pub(crate) use qmesh::outside::{WebSocket, WebSocketMessage as Message};
 use qmesh_ingress::budget::Account;
 
 use crate::{
-    dispatch::{memory::CONNECTION_BYTES, shared::Shared, status::Status},
+    dispatch::{counters::Slot, memory::CONNECTION_BYTES, shared::Shared, status::Status},
     http::body::{self, Body},
 };
 
@@ -69,12 +69,9 @@ pub(crate) fn upgrade<F: Future<Output = ()> + Send + 'static>(
         response.headers_mut().insert(SEC_WEBSOCKET_VERSION, VERSION);
         return response;
     };
-    let Some(reservation) = shared.counters.websockets.reserve(1, websockets_max(shared)) else {
-        return Status::overloaded("the gateway has too many WebSockets").problem();
-    };
-    let reservation = match shared.memory.websockets().reserve(WEBSOCKET_BYTES) {
-        Ok(memory) => (reservation, memory),
-        Err(why) => return Status::from(why).problem(),
+    let reservation = match reserve(shared) {
+        Ok(reservation) => reservation,
+        Err(status) => return status.problem(),
     };
     let mut response = body::empty(StatusCode::SWITCHING_PROTOCOLS);
     let headers = response.headers_mut();
@@ -98,6 +95,13 @@ pub(crate) fn upgrade<F: Future<Output = ()> + Send + 'static>(
     };
     drop(shared.node.spawn(shared.closed.clone().run_until_cancelled_owned(serve)));
     response
+}
+
+/// Counts a WebSocket against the limit and the memory budget.
+pub(crate) fn reserve(shared: &Shared) -> Result<Slot, Status> {
+    let reserved = shared.counters.websockets.reserve(1, websockets_max(shared));
+    let reserved = reserved.ok_or_else(|| Status::overloaded("the gateway has too many WebSockets"))?;
+    Ok((reserved, shared.memory.websockets().reserve(WEBSOCKET_BYTES)?))
 }
 
 /// Lets an authenticated client send messages of any allowed size, which are charged to its account.

@@ -20,6 +20,7 @@ mod gopherpipe;
 mod graphql;
 mod grpc;
 mod http_routes;
+mod http_services;
 mod json;
 mod marks;
 mod memory;

@@ -22,7 +22,7 @@ type Driven = Result<(), Stop>;
 
 const JSON: (&str, &str) = ("content-type", "application/json");
 
-fn header(setting: &Setting) -> Result<Option<(&'static str, String)>, Stop> {
+pub(super) fn header(setting: &Setting) -> Result<Option<(&'static str, String)>, Stop> {
     Ok(Some(match (setting, setting.entry()) {
         (_, Some((key, value))) => (key, value.to_owned()),
         (Setting::None, _) => return Ok(None),
@@ -52,7 +52,7 @@ async fn dial(address: SocketAddr) -> Result<TcpStream, Stop> {
     Ok(stream)
 }
 
-/// Sends a request over HTTP/2: a `GET` if it has no body. Returns the status, headers, body and trailers as text.
+/// Sends a request to the gateway.
 async fn exchange(
     scene: &Scene,
     path: &str,
@@ -60,7 +60,19 @@ async fn exchange(
     body: &'static [u8],
     setting: &Setting,
 ) -> Result<String, Stop> {
-    let (option, port) = (header(setting)?, http_port(scene));
+    exchange_at(scene, http_port(scene), path, headers, body, setting).await
+}
+
+/// Sends a request over HTTP/2: a `GET` if it has no body. Returns the status, headers, body and trailers as text.
+async fn exchange_at(
+    scene: &Scene,
+    port: SocketAddr,
+    path: &str,
+    headers: &[(&str, &str)],
+    body: &'static [u8],
+    setting: &Setting,
+) -> Result<String, Stop> {
+    let option = header(setting)?;
     let request = Request::builder()
         .method(if body.is_empty() { "GET" } else { "POST" })
         .uri(format!("http://{port}{path}"));
@@ -82,6 +94,19 @@ pub(super) async fn http(scene: &Scene, setting: Setting) -> Driven {
     let response =
         exchange(scene, &format!("/{}/{}", setting.service(), scene.way.method), &[JSON], b"{}", &setting)
             .await?;
+    success_if(response.starts_with('2'), response.as_bytes())
+}
+
+pub(super) async fn forwarded(scene: &Scene, setting: Setting) -> Driven {
+    /// Too large to travel with its head.
+    static UPLOAD: [u8; 80 << 10] = [0; _];
+    let body: &[u8] = if scene.way.method == "post" { &UPLOAD } else { b"" };
+    let response = exchange_at(scene, scene.http_proxy, "/", &[], body, &setting).await?;
+    success_if(response.starts_with('2'), response.as_bytes())
+}
+
+pub(super) async fn published(scene: &Scene, setting: Setting) -> Driven {
+    let response = exchange(scene, "/published", &[], b"", &setting).await?;
     success_if(response.starts_with('2'), response.as_bytes())
 }
 

@@ -392,14 +392,17 @@ async fn ejection(scene: &Scene) -> Found {
 /// A slow attempt is repeated before its instance counts as stalled, which takes 500 ms.
 async fn hedge(scene: &Scene) -> Found {
     let keys = format!("retries = 2\nhedge = \"{}\"", scene.way.method);
-    if scene.way.method != "run" {
+    if !matches!(scene.way.method, "run" | "get") {
         return or_refused(scene.check(&keys).await.map(|_| Cell::No), "cannot be hedged");
     }
     scene.set(&keys).await;
     for _ in 0..3 {
         // The node learns the method's latency, and earns a hedge.
         for _ in 0..50 {
-            scene.caller().client::<TargetClient>().run().await?;
+            match scene.way.method {
+                "get" => scene.drive(Setting::None).await?,
+                _ => _ = scene.caller().client::<TargetClient>().run().await?,
+            }
         }
         // A hedge of those calls may still be on its way.
         sleep(SHORT).await;

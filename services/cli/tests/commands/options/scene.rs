@@ -1,6 +1,6 @@
 //! A mesh for one way: `a` and `b` run version 1 of a service, `c` runs version 2, and `front` has the listeners.
 
-use std::{any::Any, cell::Cell, net::SocketAddr, sync::Arc, time::Duration};
+use std::{any::Any, cell::Cell, collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{FutureExt as _, future, stream};
@@ -13,6 +13,7 @@ use qmesh::{
     testing::MemoryStore,
 };
 use qmesh_gateway::{Callers, Gateway, PortAddress};
+use qmesh_http::{Body, Proxy};
 use qmesh_replicas::ReplicaService;
 use qmesh_services::{
     mailbox::MailboxService,
@@ -128,6 +129,8 @@ pub(super) struct Scene {
     pub(super) nats: SocketAddr,
     pub(super) qight: SocketAddr,
     pub(super) tunnel: Forwarder,
+    pub(super) http_proxy: SocketAddr,
+    pub(super) http_client: qmesh_http::Client,
     authority: Authority,
     _ports: Box<dyn Any>,
 }
@@ -197,8 +200,8 @@ impl Scene {
             PortAddress::Qtalk("tcp://127.0.0.1:0?codec=json".parse().unwrap()),
             PortAddress::GopherPipe { socket, peer_name: None },
         ];
-        let gateway =
-            Box::pin(Gateway::new(Callers::new()).trust_loopback().open(front, addresses)).await.unwrap();
+        let gateway = Gateway::new(Callers::new()).trust_loopback().publish_http(SERVICE, "/published");
+        let gateway = Box::pin(gateway.open(front, addresses)).await.unwrap();
         let nats = NatsListener::new(callers()).listen(front, &topics, socket).await.unwrap();
         let qight = QightListener::new(callers(), PortCertificate::throwaway().unwrap())
             .listen(front, socket)
@@ -209,6 +212,8 @@ impl Scene {
                 .listen(front, &"tcp://127.0.0.1:0".parse().unwrap())
                 .await
                 .unwrap(),
+            http_proxy: Proxy::new(front).to(SERVICE).listen(socket).await.unwrap(),
+            http_client: qmesh_http::Client::new(front, SERVICE),
             turn: Cell::new(0),
             gateway: gateway.addresses().to_vec(),
             nats: nats.address(),
@@ -323,7 +328,11 @@ fn instance(mut node: NodeBuilder, name: &'static str, way: &Way, script: &Share
                 .dependency(Arc::clone(script)),
         );
     }
-    if way.method == "connect" {
+    if matches!(way.method, "get" | "post") {
+        let script = Arc::clone(script);
+        let app = service_fn(move |request| respond(name, Arc::clone(&script), request));
+        node.serve(qmesh_http::server(SERVICE, app).unwrap().version(version).layer(layer))
+    } else if way.method == "connect" {
         node.serve(
             TunnelServer::new(Handler::default)
                 .named(SERVICE)
@@ -355,13 +364,40 @@ fn rejecting(node: &'static str, script: Shared) -> impl CallLayer {
 
 async fn record(cx: &Context) -> bool {
     let (node, key, metadata) = (cx.node().to_owned(), cx.key().to_owned(), cx.metadata().clone());
-    let script = cx.dependency::<Shared>();
-    script.lock().seen.push(Seen { node, key, metadata, remaining: cx.remaining(), trace: cx.trace_id() });
+    let seen = Seen { node, key, metadata, remaining: cx.remaining(), trace: cx.trace_id() };
+    play(cx.dependency::<Shared>(), seen).await;
+    true
+}
+
+/// Records what an HTTP server learns from the headers.
+async fn respond(
+    node: &str,
+    script: Shared,
+    request: http::Request<Body>,
+) -> Result<http::Response<Body>, Failure> {
+    let headers: BTreeMap<_, _> = request
+        .headers()
+        .iter()
+        .map(|(name, value)| (name.to_string(), value.to_str().unwrap().to_owned()))
+        .collect();
+    request.into_body().bytes(1 << 20).await?;
+    let seen = Seen {
+        node: node.to_owned(),
+        remaining: headers.get("qmesh-timeout-ms").map(|time| Duration::from_millis(time.parse().unwrap())),
+        key: headers.get("qmesh-key").cloned().unwrap_or_default(),
+        trace: headers.get("traceparent").and_then(|parent| parent.split('-').nth(1)).map(str::to_owned),
+        metadata: headers.into(),
+    };
+    play(&script, seen).await;
+    Ok(http::Response::default())
+}
+
+async fn play(script: &Shared, seen: Seen) {
+    script.lock().seen.push(seen);
     let pause = std::mem::take(&mut script.lock().pause);
     if !pause.is_zero() {
         sleep(pause).await;
     }
-    true
 }
 
 impl Target for Handler {

@@ -77,6 +77,10 @@ pub(super) static WAYS: &[Way] = ways! {
     "GopherPipe": external::gopherpipe { is_external: true, covers: "gopherpipe" }
     "NATS request": external::nats_request { is_external: true, covers: "nats" }
     "Tunnel": external::tunnel { method: "connect", covers: "tunnel" }
+    "HTTP service, forwarded": external::forwarded { method: "get" }
+    "HTTP service, upload": external::forwarded { method: "post" }
+    "HTTP service, Rust": http_client { method: "get" }
+    "HTTP service, gateway": external::published { is_external: true, method: "get", covers: "proxy" }
     "NATS publish": external::nats_publish { is_external: true, stands_for: Some("topics.Topics/publish") }
     "NATS subscribe": external::nats_subscribe { is_external: true, stands_for: Some("topics.Topics/subscribe") }
     "Qight": external::qight { is_external: true, stands_for: Some("mailbox.Mailbox/send"), covers: "qight" }
@@ -211,6 +215,15 @@ async fn raw(scene: &Scene, setting: Setting) -> Result<(), Stop> {
         .raw(setting.service(), codec, &Caller::outside("ada").unwrap())
         .call(request)
         .await?;
+    Ok(())
+}
+
+async fn http_client(scene: &Scene, setting: Setting) -> Result<(), Stop> {
+    let mut request = http::Request::get("/");
+    if let Some((name, value)) = external::header(&setting)? {
+        request = request.header(name, value);
+    }
+    assert_eq!(scene.http_client.send(request.body(qmesh_http::Body::empty())?).await?.status(), 200);
     Ok(())
 }
 

@@ -16,10 +16,7 @@ use qmesh::{
 };
 use qmesh_ingress::{
     Disclosure, Validity,
-    budget::{
-        self,
-        backlog::{Backlog, OnAbort},
-    },
+    budget::backlog::{Backlog, OnAbort},
 };
 use qmesh_schema::Method;
 use tokio::{
@@ -33,12 +30,8 @@ use super::{
     meter::StreamMeter,
 };
 use crate::dispatch::{
-    access::CHECK_EVERY, catalog::Service, counters::Reservation, limits::Limits, metadata::LateTrailers,
-    shared::Shared, status::Status,
+    catalog::Service, counters::Slot, limits::Limits, metadata::LateTrailers, shared::Shared, status::Status,
 };
-
-/// Memory reserved for each streaming call while it is open: its tasks and its channel.
-const STREAM_OVERHEAD_BYTES: usize = 24 << 10;
 
 /// State shared by the streams of one call.
 pub(super) struct Streams {
@@ -65,7 +58,7 @@ struct Download {
 struct Running {
     items: Receiver<Bytes>,
     abort_reason: BoxFuture<'static, Failure>,
-    _reservation: (Reservation, budget::Reservation),
+    _reservation: Slot,
 }
 
 impl Streams {
@@ -74,12 +67,9 @@ impl Streams {
         mut request: RawRequest,
         trailers: Option<LateTrailers>,
     ) -> Result<RawAnswer, Status> {
-        let reservation = self.shared.counters.streams.reserve(1, self.shared.limits.streams);
-        let reservation =
-            reservation.ok_or_else(|| Status::overloaded("the gateway has too many streams in flight"))?;
+        let reservation = self.shared.reserve_stream(&self.caller)?;
         let (shared, account) =
             (Arc::clone(&self.shared), self.shared.memory.account(&self.caller).lasting());
-        let reservation = (reservation, account.reserve(STREAM_OVERHEAD_BYTES)?);
         let mut memory = shared.memory.reserve_call(&self.caller, self.service.contract.name(), &request)?;
         let responded = CancellationToken::new();
         if self.may_block_other_calls() {
@@ -169,21 +159,9 @@ impl Streams {
         self.conversion.upload_item(&self.target(), number, item)
     }
 
-    /// Resolves when the streams must be aborted: the caller is no longer authorized, or the drain has timed
-    /// out.
     async fn abort_reason(self: Arc<Self>) -> Failure {
         let Self { shared, caller, validity, service, method, .. } = &*self;
-        while shared.streams_aborted.run_until_cancelled(sleep(CHECK_EVERY)).await.is_some() {
-            // The caller's credentials must still be valid, and the rules must still allow the call.
-            let checked = shared.check_proof(caller, validity);
-            if let Err(status) =
-                checked.and_then(|()| shared.check_rules(caller, service.contract.name(), &method.name))
-            {
-                return Failure::new(Outcome::Unknown, Reason::Refused, status.text);
-            }
-        }
-        let text = "the gateway is stopping, and its time limit for open streams has passed";
-        Failure::new(Outcome::Unknown, Reason::Unavailable, text)
+        shared.abort_reason(caller, validity, service.contract.name(), &method.name).await
     }
 }
 

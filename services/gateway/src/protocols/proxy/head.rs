@@ -1,0 +1,80 @@
+//! The changes to a request's head on its way to a published HTTP service.
+
+use std::{net::IpAddr, time::Duration};
+
+use http::{
+    HeaderMap, HeaderValue, Request, Uri,
+    header::{AUTHORIZATION, CONNECTION, Entry},
+};
+use qmesh_ingress::headers::{SERVER_AUTHORIZATION, TIMEOUT, parse_timeout};
+
+use crate::{dispatch::access::bearer, http::origins};
+
+/// Leaves only the credentials that are meant for the server. `owns_tokens` says whether bearer tokens are the
+/// gateway's.
+pub(super) fn set_authorization(headers: &mut HeaderMap, owns_tokens: bool) {
+    if let Some(credentials) = headers.remove(SERVER_AUTHORIZATION) {
+        headers.insert(AUTHORIZATION, credentials);
+    } else if owns_tokens && headers.get_all(AUTHORIZATION).iter().any(|value| bearer(value).is_some()) {
+        headers.remove(AUTHORIZATION);
+    }
+}
+
+pub(super) fn limit_timeout(headers: &mut HeaderMap, limit: Duration) {
+    if let Some(value) = headers.get_mut(TIMEOUT)
+        && value.to_str().ok().and_then(parse_timeout).is_some_and(|timeout| timeout > limit)
+    {
+        *value = u64::try_from(limit.as_millis()).unwrap_or(u64::MAX).into();
+    }
+}
+
+/// Replaces what the client claims about the request's way with what the gateway has seen.
+pub(super) fn set_forwarded<B>(
+    request: &mut Request<B>,
+    client: IpAddr,
+    is_plaintext: bool,
+    prefix: Option<&str>,
+) {
+    let seen = [
+        ("x-forwarded-for", &*client.to_string()),
+        ("x-forwarded-proto", if is_plaintext { "http" } else { "https" }),
+        ("x-forwarded-host", origins::authority(request)),
+        ("x-forwarded-prefix", prefix.unwrap_or_default()),
+    ]
+    .map(|(name, value)| HeaderValue::from_str(value).ok().filter(|it| !it.is_empty()).map(|it| (name, it)));
+    let headers = request.headers_mut();
+    let forged: Vec<_> = headers.keys().filter(|name| is_forwarding(name.as_str())).cloned().collect();
+    for name in forged {
+        headers.remove(name);
+    }
+    // The headers that `Connection` lists are removed later, so it must not list the gateway's.
+    if let Entry::Occupied(values) = headers.entry(CONNECTION) {
+        for value in values {
+            let names = value.to_str().unwrap_or_default().split(',');
+            let kept: Vec<_> = names.filter(|name| !is_forwarding(name.trim())).collect();
+            *value = kept.join(",").try_into().expect("parts of a header value are valid");
+        }
+    }
+    for (name, value) in seen.into_iter().flatten() {
+        headers.insert(name, value);
+    }
+}
+
+/// Whether servers trust a header to come from their proxy. CGI and WSGI read any punctuation as a hyphen.
+fn is_forwarding(name: &str) -> bool {
+    let starts_with = |start: &[&str]| {
+        let mut words = name.split(|it: char| !it.is_ascii_alphanumeric());
+        start.iter().all(|wanted| words.next().is_some_and(|word| word.eq_ignore_ascii_case(wanted)))
+    };
+    starts_with(&["forwarded"]) || starts_with(&["x", "forwarded"]) || starts_with(&["x", "real", "ip"])
+}
+
+/// Removes the prefix that the path starts with.
+pub(super) fn strip_prefix(uri: &mut Uri, prefix: &str) {
+    let mut parts = std::mem::take(uri).into_parts();
+    let rest =
+        parts.path_and_query.as_ref().and_then(|it| it.as_str().strip_prefix(prefix)).unwrap_or_default();
+    let target = ["/", rest.strip_prefix('/').unwrap_or(rest)].concat();
+    parts.path_and_query = Some(target.try_into().expect("the end of a path is a valid path"));
+    *uri = Uri::from_parts(parts).expect("only the path has changed");
+}
