@@ -21,6 +21,7 @@ ONCE = (1 / WINDOW, 2 / WINDOW)
 LIFETIME = (89 * 86400, 90 * 86400)
 MEMBERS = [node for node in NODES if node != "lost"]
 SAY, FAIL, WHO, WAIT, ADD, READ = "echo.Echo/say", "echo.Echo/fail", "echo.Echo/who_am_i", "clock.Clock/wait", "test.Counter/add", "test.List/read"
+GET = "test.Web/get"
 
 
 def calls(per_round: int) -> Range:
@@ -51,12 +52,12 @@ MESH: dict[str, list[Series]] = {
     "Calls in flight": [{"": FEW}],
     "Service instances": [echoes(ONE) | {"lost test.Lost": ZERO, "*": ONE}, echoes(FEW) | {"*": FEW}, only(echoes(ZERO))],
     "Ready nodes, by observer": [nodes((len(MEMBERS), len(MEMBERS)), lost=ONE)],
-    "Outgoing calls, by node": [nodes(ZERO, gateway=calls(5), load=calls(1))],
-    "Calls served, by method": [only(dict.fromkeys([SAY, FAIL, WAIT, ADD, READ], calls(1)))],
-    "Calls served, by serving node": [only({"stable": calls(3), "bank": calls(2)})],
-    "Slowest methods: server p99": [dict.fromkeys([SAY, FAIL, WAIT, ADD, READ], FAST)],
-    "Slowest methods: client p99": [{SAY: DELAYED} | dict.fromkeys([FAIL, WHO, WAIT, ADD, READ], FAST)],
-    "Slowest nodes: server p99": [{"stable": FAST, "bank": FAST}],
+    "Outgoing calls, by node": [nodes(ZERO, gateway=calls(5), load=calls(1)) | {"web-port": calls(1)}],
+    "Calls served, by method": [only(dict.fromkeys([SAY, FAIL, WAIT, ADD, READ, GET], calls(1)))],
+    "Calls served, by serving node": [only({"stable": calls(3), "bank": calls(2), "web": calls(1)})],
+    "Slowest methods: server p99": [dict.fromkeys([SAY, FAIL, WAIT, ADD, READ, GET], FAST)],
+    "Slowest methods: client p99": [{SAY: DELAYED} | dict.fromkeys([FAIL, WHO, WAIT, ADD, READ, GET], FAST)],
+    "Slowest nodes: server p99": [{"stable": FAST, "bank": FAST, "web": FAST}],
     "Failed calls, as seen by clients": [{f"{WHO} unavailable": calls(1), f"{READ} refused": calls(1), "test.List/append refused": ONCE}],
     "Failed calls, by outcome": [only({"not_executed": calls(2)})],
     "Service errors, by method": [{FAIL: calls(1)}],
@@ -68,14 +69,14 @@ MESH: dict[str, list[Series]] = {
     "Restarts": [only(echoes(ZERO))],
     "Sessions, by path": [{f"{node} unix": (1, len(MEMBERS) - 1) for node in MEMBERS}],
     "Rejected, replaced and aborted sessions": [nodes(ZERO)] * 3,
-    "Channels": [nodes((1, 40), lost=ZERO), nodes(ZERO)],
+    "Channels": [nodes((1, 50), lost=ZERO), nodes(ZERO)],
     "Orphaned handlers": [nodes(ZERO)],
     "Gossip: traffic": [{"* lost": ZERO, "receive *": (1, 1e5), "transmit *": (1, 1e5)}],
     "Gossip: messages": [{"* lost": ZERO, "receive *": (0.01, 100), "transmit *": (0.01, 100)}],
     "Gossip: changes and rejections": [nodes(ZERO), only({"* gateway": ZERO}), nodes(ZERO)],
     "Certificates: time left": [nodes(LIFETIME)],
     "Directory: time since last update": [dict.fromkeys(MEMBERS, FEW)],
-    "Remaining retry budget": [{"gateway": POSITIVE, "load": POSITIVE, "maps": POSITIVE}],
+    "Remaining retry budget": [{"gateway": POSITIVE, "load": POSITIVE, "maps": POSITIVE, "web-port": POSITIVE}],
     # The canary may have been ejected before its abort.
     "Ejected instances": [nodes(ZERO, gateway=(0, 1))],
     "Relayed sessions": [nodes(ZERO)],
@@ -103,11 +104,13 @@ MESSAGES: dict[str, list[Series]] = {
     "Connections": [{"": FEW}, {"": ZERO}, {"": ZERO}, {"": ZERO}],
     "Session memory": [{"gateway": ZERO}],
     "Contracts and callbacks": [{"gateway": (5, 30)}, {"gateway": ZERO}],
-    "Memory budget": [{"gateway": (0, 2**20)}, {"gateway": (2**20, inf)}],
-    "Memory budget rejections per second": [{"gateway": ZERO}],
+    "Memory budget": [dict.fromkeys(["gateway", "web*"], size) for size in ((0, 2**20), (2**20, inf))],
+    "Memory budget rejections per second": [{"gateway": ZERO, "web*": ZERO}],
     "Changes per second": [only({"map": ONCE})],
     "Replicas": [{"current": (0, 1), "stale": ZERO}],
     "Memory of owners": [{"maps": (1, 2**20)}],
+    "HTTP requests sent": [{"GET 200 test.Web": calls(1)}],
+    "HTTP requests served": [{"GET 200 test.Web": calls(1)}],
 }
 SERVICE: dict[str, list[Series]] = {
     "$service": [{"echo.Echo": ONE, "*.*": ONE}],

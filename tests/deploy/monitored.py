@@ -12,7 +12,7 @@ from contextlib import ExitStack
 from failures import check
 from ports import free_port
 
-# Each round makes one call of each kind through the gateway. `load` calls the clock at the same rate.
+# Each round makes one call of each kind through the gateway, and one HTTP request. `load` calls the clock at the same rate.
 ROUNDS_PER_SECOND = 5
 TOKEN = "5f1c0e7a9b3d4e2f8a6c"
 FILES = {
@@ -42,6 +42,9 @@ NODES = {
     "gateway": "qmesh mailbox serve --gateway {gateway} --tokens tokens --gateway-allow client/app=*",
     "bank": "durable-node --authorize counters.toml",
     "maps": "qmesh map serve",
+    # The probes of another node stand in for an HTTP server.
+    "web": "qmesh expose http://127.0.0.1:{probes} --as test.Web",
+    "web-port": "qmesh forward test.Web --port {web}",
     # It finds no peer, and therefore no policy.
     "lost": "qmesh expose {gateway} --as test.Lost --require-policy --data-dir lost --check-every 1s",
 }
@@ -52,12 +55,12 @@ class Mesh:
 
     def __init__(self, qmesh: str, folder: str, stack: ExitStack) -> None:
         self.qmesh, self.folder, self.stack, self.gateway = qmesh, folder, stack, free_port()
-        self.ports = {name: free_port() for name in NODES}
+        self.ports, self.web = {name: free_port() for name in NODES}, free_port()
         for name, text in FILES.items():
             with open(os.path.join(folder, name), "w") as file:
                 file.write(text)
         for name, command in NODES.items():
-            program, *arguments = command.format(gateway=self.gateway).split()
+            program, *arguments = command.format(gateway=self.gateway, probes=self.ports["stable"], web=self.web).split()
             arguments += ["--name", name, "--metrics", str(self.ports[name]), "--preset", "lan"]
             path = os.path.join(os.path.dirname(qmesh), program)
             self.keep(subprocess.Popen([path, *arguments], cwd=folder, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL))
@@ -100,6 +103,8 @@ class Mesh:
                 self.post("echo.Echo/fail", {"reason": "asked"})
                 for method in ("echo.Echo/who_am_i", "test.Counter/add", "test.List/read"):
                     self.post(method, {})
+                with urllib.request.urlopen(f"http://127.0.0.1:{self.web}/livez", timeout=30) as response:
+                    response.read()
 
         thread = threading.Thread(target=rounds)
         thread.start()

@@ -31,6 +31,9 @@ mod client;
 mod connection;
 mod contract;
 mod exposure;
+#[cfg(any(test, feature = "__fuzzing"))]
+#[doc(hidden)]
+pub mod fuzzing;
 mod headers;
 mod health;
 mod http1;

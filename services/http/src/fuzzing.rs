@@ -1,0 +1,100 @@
+//! Fuzz targets: one function for each decoder of this crate. The module exists only in tests and with the
+//! feature `__fuzzing`, which is for `fuzz/` alone.
+
+use bytes::Bytes;
+use futures_util::{FutureExt as _, StreamExt as _};
+use http::{
+    HeaderName, HeaderValue, Request,
+    header::{CONTENT_LENGTH, TRANSFER_ENCODING, UPGRADE},
+};
+
+use crate::{
+    body::{Body, Start},
+    headers, http1,
+    sites::Sites,
+    url::ServerUrl,
+    wire,
+};
+
+/// A request or response from another node. What is accepted survives another hop unchanged.
+pub fn http_message(bytes: &[u8]) {
+    let request = |bytes| {
+        let (head, body) = wire::decode_request(bytes, None)?.into_parts();
+        let (body, length) = (whole(body), headers::content_length(&head.headers));
+        assert!(length.is_none_or(|length| length == body.data.len() as u64));
+        let encoded = wire::encode_request(&head, &body);
+        Some((encoded, (head.method, head.uri, head.headers, body.data, body.trailers)))
+    };
+    if let Some((encoded, parts)) = request(Bytes::copy_from_slice(bytes)) {
+        assert_eq!(request(encoded).map(|(_, again)| again), Some(parts));
+    }
+    let response = |bytes| {
+        let (mut head, body) = wire::decode_response(bytes, None)?.into_parts();
+        let body = whole(body);
+        let encoded = wire::encode_response(&head, &body);
+        let wire::Interim(interim) = head.extensions.remove().unwrap_or_default();
+        Some((encoded, (interim, head.status, head.headers, body.data, body.trailers)))
+    };
+    if let Some((encoded, parts)) = response(Bytes::copy_from_slice(bytes)) {
+        assert_eq!(response(encoded).map(|(_, again)| again), Some(parts));
+    }
+}
+
+/// The header lines of a client. No header of the mesh and no ambiguous framing passes.
+pub fn http_headers(bytes: &[u8]) {
+    // Any bytes may precede the head, such as the rest of an earlier body.
+    let _arbitrary = http1::has_content_length(bytes, "POST /");
+    let (mut request, mut head) = (Request::new(()), b"POST / HTTP/1.1\r\n".to_vec());
+    for line in bytes.split(|byte| *byte == b'\n').take(headers::HEADERS_MAX) {
+        let Some(colon) = line.iter().position(|byte| *byte == b':') else { continue };
+        if let Ok(name) = HeaderName::from_bytes(&line[..colon])
+            && let Ok(value) = HeaderValue::from_bytes(line[colon + 1..].trim_ascii())
+        {
+            request.headers_mut().append(name, value);
+            head.extend([line, b"\r\n"].concat());
+        }
+    }
+    assert_eq!(http1::has_content_length(&head, "POST /"), request.headers().contains_key(CONTENT_LENGTH));
+
+    let passes = |sites: Sites, is_default_port| sites.check(&request, is_default_port).is_ok();
+    assert!(passes(Sites(vec!["*".to_owned()]), true));
+    assert!(passes(Sites::default(), false) || !passes(Sites::default(), true));
+
+    let fields = request.headers_mut();
+    let (is_upgrade, has_coding) =
+        (headers::asks_for_upgrade(fields), fields.contains_key(TRANSFER_ENCODING));
+    assert!(has_coding || !headers::has_other_coding(fields));
+    headers::keep_end_to_end(fields, is_upgrade);
+    assert!(!fields.keys().any(|name| name.as_str().replace('_', "-").starts_with("qmesh-")));
+    assert!(!fields.contains_key(TRANSFER_ENCODING));
+    assert!(!(has_coding && fields.contains_key(CONTENT_LENGTH)));
+    assert_eq!((fields.contains_key(UPGRADE), headers::asks_for_upgrade(fields)), (is_upgrade, is_upgrade));
+}
+
+/// The URL of a server. It reads back as it is printed.
+pub fn http_url(bytes: &[u8]) {
+    if let Ok(url) = String::from_utf8_lossy(bytes).parse::<ServerUrl>() {
+        assert!(!url.host().contains(['/', '@']));
+        assert_eq!(url.to_string().parse(), Ok(url));
+    }
+}
+
+fn whole(body: Body) -> Start {
+    let frames = body.frames().collect::<Vec<_>>().now_or_never().expect("the body is in its message");
+    let mut start = Start::default();
+    for frame in frames {
+        match frame.expect("a body in a message is never cut").into_data() {
+            Ok(data) => start.data = data,
+            Err(frame) => start.trailers = frame.into_trailers().ok(),
+        }
+    }
+    start
+}
+
+#[cfg(test)]
+qmesh_test_support::fuzz_test! {
+    "http_";
+    http_headers: 128 << 10,
+    http_message: 128 << 10,
+    http_url: 16 << 10,
+}

@@ -1,0 +1,86 @@
+//! Programs that call through a `Proxy`, on connections in memory.
+
+use axum::{Router, extract::Request};
+use futures_util::{SinkExt as _, StreamExt as _};
+use hyper_util::rt::TokioIo;
+use qmesh::testing::Mesh;
+use qmesh_http::Proxy;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex},
+    sync::mpsc,
+    time::sleep,
+};
+use tokio_tungstenite::{
+    WebSocketStream, client_async,
+    tungstenite::{Message, handshake::server::create_response_with_body, protocol::Role},
+};
+
+use crate::fixture::*;
+
+/// The handler takes hyper's upgrade itself, as axum's extractor does. The feature `ws` of axum would change the
+/// features of crates that the whole workspace is built on.
+#[tokio::test(start_paused = true)]
+async fn a_websocket_reaches_a_router_and_outlasts_the_timeout() {
+    let (sender, mut upgrades) = mpsc::channel(1);
+    let router = Router::new().fallback(move |request: Request| async move {
+        let response = create_response_with_body(&request, axum::body::Body::empty).unwrap();
+        sender.send(hyper::upgrade::on(request)).await.unwrap();
+        response
+    });
+    let mesh = serve(1, move |_| web(router.clone())).await;
+    for node in [CALLER, SERVER] {
+        let stream = connect(&mesh, &Proxy::new(&mesh.node(node)));
+        let (mut near, _) = soon(client_async("ws://web.mesh/chat", stream)).await.unwrap();
+        let upgraded = soon(upgrades.recv().await.unwrap()).await.unwrap();
+        let mut far = WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, None).await;
+        for message in [Message::text("hi"), Message::Binary(pattern(LONG))] {
+            let (sent, received) = tokio::join!(soon(far.send(message.clone())), soon(near.next()));
+            assert!(sent.is_ok() && received.unwrap().unwrap() == message);
+            let (sent, received) = tokio::join!(soon(near.send(message.clone())), soon(far.next()));
+            assert!(sent.is_ok() && received.unwrap().unwrap() == message);
+            sleep(15 * SECOND).await;
+        }
+        drop(near);
+        assert!(!matches!(soon(far.next()).await, Some(Ok(_))));
+    }
+    finish(mesh).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn pages_of_other_sites_and_hosts_outside_the_mesh_are_refused() {
+    let mesh = serve(1, |_| web(echo())).await;
+    let by_host = Proxy::new(&mesh.node(CALLER));
+    let port = by_host.to("web").allow_host("dev.example");
+    for (proxy, host, headers, expected) in [
+        (&port, "localhost:9000", "", "200"),
+        (&port, "[::1]:9000", "", "200"),
+        (&port, "DEV.example:9000", "", "200"),
+        (&port, "virtual.example", "", "200"),
+        (&port, "other.example:9000", "", "403"),
+        (&port, "localhost.other.example:9000", "", "403"),
+        (&port, "localhost:9000", "origin: http://127.0.0.1:3000\r\n", "200"),
+        (&port, "localhost:9000", "origin: https://dev.example\r\n", "200"),
+        (&port, "localhost:9000", "origin: https://other.example\r\n", "403"),
+        (&port, "localhost:9000", "origin: null\r\n", "403"),
+        (&port, "localhost:9000", "sec-fetch-site: cross-site\r\nsec-fetch-dest: image\r\n", "403"),
+        (&port, "localhost:9000", "sec-fetch-site: cross-site\r\nsec-fetch-dest: document\r\n", "200"),
+        (&by_host, "WEB.mesh", "", "200"),
+        (&by_host, "web.mesh", "origin: https://other.example\r\n", "403"),
+        (&by_host, "other.example", "", "403"),
+    ] {
+        let (mut stream, mut line) = (connect(&mesh, proxy), [0; "HTTP/1.1 200".len()]);
+        stream
+            .write_all(format!("GET / HTTP/1.1\r\nhost: {host}\r\n{headers}\r\n").as_bytes())
+            .await
+            .unwrap();
+        soon(stream.read_exact(&mut line)).await.unwrap();
+        assert_eq!(String::from_utf8_lossy(&line), format!("HTTP/1.1 {expected}"), "{host} {headers}");
+    }
+    finish(mesh).await;
+}
+
+fn connect(mesh: &Mesh, proxy: &Proxy) -> DuplexStream {
+    let (near, far) = duplex(INLINE);
+    mesh.node(CALLER).spawn(proxy.serve(far));
+    near
+}
