@@ -13,28 +13,29 @@ from typing import Any
 from web import Web, ask, free_port, wait, web
 
 
-def check_trace(here: Web, front: int, back: int) -> None:
-    trace, parent = os.urandom(16).hex(), os.urandom(8).hex()
-    seen = ask(front, "GET", f"/chain?port={back}", {"traceparent": f"00-{trace}-{parent}-01"}).json()["headers"]
-    here.expect(trace in seen["traceparent"][0], f"the second server is in another trace: {seen}")
+def check_trace(here: Web, front: int, back: int, parent: str | None) -> None:
+    """`parent` is the client's span, if the client has a trace of its own."""
+    sent = {"traceparent": f"00-{os.urandom(16).hex()}-{parent}-01"} if parent else {}
+    _, trace, last, _ = ask(front, "GET", f"/chain?port={back}", sent).json()["headers"]["traceparent"][0].split("-")
+    here.expect(not sent or trace in sent["traceparent"], "the second server is not in the client's trace")
     # Each request has a span for its call, its attempt and its server.
     wait("the spans of both requests", lambda: sum(span["kind"] in ("client", "server") for span in here.query("trace", trace) or []) == 6)
     spans = {span["span"]: span for span in here.query("trace", trace)}
-    roots = [span["parent"] for span in spans.values() if span["parent"] not in spans]
-    here.expect(roots == [parent] and len({span["node"] for span in spans.values()}) == 4, f"not one tree on four nodes: {spans}")
-    here.expect(seen["traceparent"][0].split("-")[2] in spans, f"the second server's parent is not in the trace: {seen}")
+    roots = [(span["name"], span["parent"]) for span in spans.values() if span["parent"] not in spans]
+    here.expect(roots == [("front/get", parent)], f"below {parent}, the trace has the roots {roots}")
+    here.expect(last in spans and spans[last]["node"].startswith("back-"), f"below {parent}, the second server's parent {last} is no span of its node")
     why = here.query("why", trace)
     here.expect(len(why) == 2 and all(re.search(rf"{service}-\d+", str(why)) for service in ("front", "back")), f"why: {why}")
 
 
 def watch(here: Web, port: int, *words: str) -> Any:
-    """Makes requests until a command ends, and returns its output."""
+    """Makes requests until a command ends, and returns its last line."""
     with subprocess.Popen(here.command(*words), stdout=subprocess.PIPE) as watcher:
         try:
             wait(words[0], lambda: ask(port, "PUT", "/echo/order-4711?token=secret").status == 200 and watcher.poll() is not None)
         finally:
             watcher.kill()
-        return json.loads(watcher.communicate()[0])
+        return json.loads(watcher.communicate()[0].splitlines()[-1])
 
 
 def check_metrics(here: Web, port: int, side: str) -> None:
@@ -53,7 +54,9 @@ def main() -> None:
         (here.files / "healthy").touch()
         here.member(here.express(), "back", "--health", "/healthy")
         front = here.forward("front", "--name", "app", "--metrics", str(metrics["client"]), "--show-payloads")
-        check_trace(here, front, here.forward("back", "--name", "to-back"))
+        back = here.forward("back", "--name", "to-back")
+        for parent in (os.urandom(8).hex(), None):
+            check_trace(here, front, back, parent)
 
         call = watch(here, front, "tap", "front", "--payload", "--count", "1")
         here.expect(call["method"] == "put" and "/echo/order-4711" in str(call) and "secret" not in str(call), f"tap: {call}")
