@@ -71,7 +71,8 @@ routes.all("/hang", () => {});
 routes.get("/forged", (_, response) => response.writeHead(503, { "qmesh-outcome": "not_sent" }).end("the server's own"));
 
 routes.get("/chain", async (request, response) => {
-  const next = await fetch(`http://127.0.0.1:${Number(query(request).port)}/echo`, { headers: { traceparent: request.headers.traceparent } });
+  const headers = Object.entries(request.headers).filter(([name]) => ["traceparent", "tracestate"].includes(name));
+  const next = await fetch(`http://127.0.0.1:${Number(query(request).port)}/echo`, { headers });
   json(response, await next.json());
 });
 

@@ -16,14 +16,15 @@ from web import Web, ask, free_port, wait, web
 def check_trace(here: Web, front: int, back: int, parent: str | None) -> None:
     """`parent` is the client's span, if the client has a trace of its own."""
     sent = {"traceparent": f"00-{os.urandom(16).hex()}-{parent}-01"} if parent else {}
-    _, trace, last, _ = ask(front, "GET", f"/chain?port={back}", sent).json()["headers"]["traceparent"][0].split("-")
+    seen = ask(front, "GET", f"/chain?port={back}", sent).json()["headers"]
+    trace, context = seen["traceparent"][0].split("-")[1], str(seen["traceparent"] + seen.get("tracestate", []))
     here.expect(not sent or trace in sent["traceparent"], "the second server is not in the client's trace")
     # Each request has a span for its call, its attempt and its server.
     wait("the spans of both requests", lambda: sum(span["kind"] in ("client", "server") for span in here.query("trace", trace) or []) == 6)
     spans = {span["span"]: span for span in here.query("trace", trace)}
     roots = [(span["name"], span["parent"]) for span in spans.values() if span["parent"] not in spans]
     here.expect(roots == [("front/get", parent)], f"below {parent}, the trace has the roots {roots}")
-    here.expect(last in spans and spans[last]["node"].startswith("back-"), f"below {parent}, the second server's parent {last} is no span of its node")
+    here.expect(any(key in context for key, span in spans.items() if span["node"].startswith("back-")), f"{context} has no span of the second server's node")
     why = here.query("why", trace)
     here.expect(len(why) == 2 and all(re.search(rf"{service}-\d+", str(why)) for service in ("front", "back")), f"why: {why}")
 
