@@ -64,8 +64,10 @@ impl CallAttempts {
         // Only this attempt's outcome decides whether a retry is safe: the outcomes of earlier attempts were
         // already checked.
         let is_safe = outcome != Outcome::Unknown
-            || (at.is_idempotent && self.is_idempotent_for_caller())
+            || (at.is_idempotent && self.is_idempotent_for_caller() && self.reruns_left != Some(0))
             || (at.is_durable && self.terms.has_idempotency_key() && reason != Reason::Panicked);
+        self.reruns_left =
+            self.reruns_left.map(|left| left.saturating_sub((outcome == Outcome::Unknown).into()));
         // A retry at another instance would multiply a rate limit.
         let may_retry = is_safe && failure.retry_after().is_none() && self.may_succeed_later(at.node, reason);
         // A retry after a key handover is free: the service is not at fault, and the next attempt adds no

@@ -321,7 +321,10 @@ impl StateAdmin for Admin {
                     Err(CallError::Failed(failure)) if failure.reason() == Reason::Refused => {
                         problem = Status::new(Code::PermissionDenied, failure.to_string());
                     }
-                    Err(CallError::Failed(failure)) => problem = unavailable(failure),
+                    Err(CallError::Failed(failure)) if problem.code == Code::Unavailable => {
+                        problem = unavailable(failure)
+                    }
+                    Err(CallError::Failed(_less_definite)) => {}
                 }
             }
         }

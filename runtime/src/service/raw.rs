@@ -61,6 +61,7 @@ pub struct RawCall {
     pub traceparent: Option<String>,
     /// The header `tracestate` of that trace.
     pub tracestate: Option<String>,
+    trace: Trace,
 }
 
 /// The placeholder contract in the [`Server`] type of every service without a Rust contract.
@@ -89,6 +90,15 @@ pub enum RawServerError {
     /// This process has served too many different descriptions.
     #[error("this process has served too many different descriptions: restart it")]
     TooManyDescriptions,
+}
+
+impl RawCall {
+    /// Like the fields `traceparent` and `tracestate`, for a program that calls into the mesh again. If it copies
+    /// these headers, its calls appear below this one in `qmesh trace`, also without an exporter.
+    #[must_use]
+    pub fn resumable_trace(&self) -> (Option<String>, Option<String>) {
+        self.trace.resumable_headers()
+    }
 }
 
 impl RawServer {
@@ -184,8 +194,9 @@ async fn run(service: &impl RawService, cx: &Context, call: QueuedRawCall) {
     let described = cx.core().described.as_deref();
     let may_change = described.is_some_and(|described| described.description.methods[number].exclusive);
     let _changed = (may_change && service.signals_change(number)).then(|| SignalChangeOnDrop(cx));
-    let (traceparent, tracestate) = Trace::inherited().w3c_headers();
-    let call = RawCall { method: number, codec, arguments, upload, traceparent, tracestate };
+    let trace = Trace::inherited();
+    let (traceparent, tracestate) = trace.w3c_headers();
+    let call = RawCall { method: number, codec, arguments, upload, traceparent, tracestate, trace };
     reply.answer(cx, service.call(cx, call).await);
 }
 

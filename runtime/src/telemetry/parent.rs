@@ -13,7 +13,6 @@ use crate::{
             Context,
             trace::{SpanContext, SpanId, TraceContextExt as _, TraceFlags, TraceId, TraceState},
         },
-        span::SpanParent,
         trace::Trace,
     },
 };
@@ -168,8 +167,7 @@ impl TraceParent {
 
     /// The trace of a call with this parent.
     pub(crate) fn into_trace(self) -> Trace {
-        let of = |context| Trace::of(SpanParent { context, retained: None }, None);
-        self.context().map_or(Trace::Undecided, of)
+        self.context().map_or(Trace::Undecided, Trace::resumed)
     }
 }
 

@@ -20,12 +20,12 @@ use crate::{
 };
 
 /// The default drain time for HTTP. It is short, because event streams and WebSockets never finish.
-pub(crate) const HTTP_DRAIN_MAX: Duration = Duration::from_secs(30);
+pub(crate) const HTTP_DRAIN_MAX: Duration = Duration::from_secs(25);
 
 /// The flag for the drain of a command that carries other programs' traffic.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct DrainArgs {
-    /// How long running requests and open connections may take at shutdown [default: 30s for HTTP, 10m for a tunnel].
+    /// How long running requests and open connections may take at shutdown [default: 25s for HTTP, 10m for a tunnel].
     #[arg(long, value_name = "TIME", value_parser = durations::parse_nonzero_seconds)]
     pub(crate) drain_timeout: Option<Duration>,
 }

@@ -149,7 +149,7 @@ impl Body {
         Ok(Start { rest: (!has_ended).then_some(self), ..start })
     }
 
-    fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<NextFrame>> {
+    pub(crate) fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<NextFrame>> {
         if !self.first.is_empty() {
             return Poll::Ready(Some(Ok(Frame::data(std::mem::take(&mut self.first)))));
         }

@@ -52,6 +52,8 @@ struct Shared {
     caller: Option<Caller>,
     methods: [OnceLock<RawMethod>; VERBS.len()],
     account: Account,
+    /// Without a caller, this differs from `account`, so that stalled streams leave room for small requests.
+    streams: Account,
     metrics: Arc<Metrics>,
 }
 
@@ -68,14 +70,17 @@ impl Client {
 
     fn calling_as(node: NodeRef, service: &str, caller: Option<Caller>) -> Self {
         let (budget, metrics) = (Budget::of(&node), Metrics::of(&node));
-        let account =
-            caller.as_ref().map_or_else(|| budget.account(("http client", service)), |it| budget.caller(it));
+        let account = |purpose| {
+            caller.as_ref().map_or_else(|| budget.account((purpose, service)), |it| budget.caller(it))
+        };
+        let (account, streams) = (account("http requests"), account("http streams"));
         Self(Arc::new(Shared {
             node,
             service: service.to_owned(),
             caller,
             methods: Default::default(),
             account,
+            streams,
             metrics,
         }))
     }
@@ -118,7 +123,7 @@ impl Client {
 
 impl Shared {
     async fn exchange(&self, verb: usize, mut head: Parts, body: Body) -> Result<Response<Body>, Failure> {
-        let Self { node, service, caller, account, .. } = self;
+        let Self { node, service, caller, account, streams, .. } = self;
         let (mut call, is_upgrade) = (options(&head.headers)?, headers::asks_for_upgrade(&head.headers));
         let head_bytes = normalize(&mut head, is_upgrade)?;
         let (inline_bytes, wait) = match headers::content_length(&head.headers).map(usize::try_from) {
@@ -141,7 +146,7 @@ impl Shared {
             }
             None => Start::unread(body),
         };
-        call.upload = start.rest.take().map(|rest| wire::send(rest, node, account.clone()));
+        call.upload = start.rest.take().map(|rest| wire::send(rest, node, streams.clone()));
         call.arguments = wire::encode_request(&head, &start);
         let method = self.methods[verb].get_or_init(|| {
             node.raw_method(service, &contract::signature(VERBS[verb]), Codec::Protobuf, caller.as_ref())
@@ -157,11 +162,15 @@ impl Shared {
             Err(RawError::Failed(failure)) => return Err(self.explain(failure)),
         };
         let reply = if reply.len() > REQUEST_OVERHEAD_BYTES { account.hold(reply) } else { reply };
-        let rest = rest.map(|items| wire::receive(items, node, account.clone())).transpose()?;
+        let rest = rest.map(|items| wire::receive(items, node, streams.clone())).transpose()?;
         wire::decode_response(reply, rest).ok_or_else(malformed)
     }
 
     fn explain(&self, failure: Failure) -> Failure {
+        if failure.reason() == Reason::NoEndpoint {
+            let detail = format!("{}; `qmesh doctor` lists the servers that are not ready", failure.detail());
+            return Failure::new(failure.outcome(), Reason::NoEndpoint, detail);
+        }
         if !matches!(failure.reason(), Reason::UnknownCodec | Reason::UnknownMethod | Reason::Incompatible) {
             return failure;
         }

@@ -1,29 +1,26 @@
 //! Forwards the requests of one connection that hyper serves.
 
-use std::{fmt, sync::Arc, task::Poll, time::Duration};
+use std::{fmt, sync::Arc};
 
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use http::{
     Request, Response, StatusCode, Version,
     header::{CONTENT_LENGTH, HOST, TRANSFER_ENCODING, UPGRADE},
-    request::Parts,
 };
 use hyper::{body::Incoming, upgrade::OnUpgrade};
-use qmesh::{Failure, Outcome, Reason};
-use tokio::{sync::oneshot, time::timeout};
+use qmesh::{Failure, Reason};
+use tokio::sync::oneshot;
 
 use crate::{
     body::Body,
     client::Client,
+    exchange::Exchange,
     headers,
     http1::{ClientStream, Control},
     problem::not_sent,
     upgrade,
     wire::Interim,
 };
-
-/// Silence of a request's body after which it gets status 408, unless its response has started.
-const UPLOAD_IDLE_MAX: Duration = Duration::from_secs(60);
 
 /// A client's connection, whose requests go to HTTP services. Unlike a plain [`Client`], it checks their framing,
 /// and passes on upgrades and interim responses.
@@ -35,7 +32,7 @@ impl Connection {
     /// an error for the client, as `set_zero_linger` does. HTTP/1.0 has no other way to report a cut body.
     pub fn new<S>(stream: S, reset_on_close: fn(&S)) -> (Self, ClientStream<S>) {
         let control = Control::default();
-        (Self(control.clone()), ClientStream { stream, control, reset_on_close })
+        (Self(control.clone()), ClientStream::new(stream, control, reset_on_close))
     }
 
     /// Checks a request as it was received, before its URI or headers are changed.
@@ -60,7 +57,7 @@ impl Connection {
     /// Forwards a [checked](Self::check) request. Await this in hyper's service, and return the response with its
     /// framing unchanged.
     ///
-    /// `cut` aborts the response's body or the upgraded connection when it resolves, and is dropped at their end.
+    /// `cut` aborts the bodies or the upgraded connection when it resolves, and is dropped at their end.
     ///
     /// # Errors
     /// As [`Client::send`]. [`problem`](crate::problem()) renders the failure.
@@ -72,14 +69,19 @@ impl Connection {
     ) -> Result<Response<Body>, Failure> {
         let (mut head, body) = request.into_parts();
         let (version, upgrade) = (head.version, head.extensions.remove::<OnUpgrade>());
-        let (mut response, upgraded) = match upgrade.filter(|_| headers::asks_for_upgrade(&head.headers)) {
+        let exchange = Arc::<Exchange>::default();
+        let (body, upgraded) = match upgrade.filter(|_| headers::asks_for_upgrade(&head.headers)) {
             Some(upgrade) => {
                 let (upgraded, sent) = oneshot::channel::<Body>();
                 let body = Body::of(sent.map(|body| body.unwrap_or_default().frames()).flatten_stream());
-                (Box::pin(client.pass(head, body)).await?, Some((upgrade, upgraded)))
+                (body, Some((upgrade, upgraded)))
             }
-            None => (pass_plain(client, head, body).await?, None),
+            None => {
+                head.headers.remove(UPGRADE);
+                (exchange.upload(Body::received(body, version, Reason::BadArguments)), None)
+            }
         };
+        let mut response = client.pass(head, body).await?;
         if let Some(Interim(all)) = response.extensions_mut().remove().filter(|_| version == Version::HTTP_11)
         {
             for (status, headers) in all {
@@ -107,9 +109,10 @@ impl Connection {
                 });
                 Body::empty()
             }
-            None if !body.is_streamed() => body,
-            None if version == Version::HTTP_2 => until(body, cut),
-            None => self.in_http1(until(body, cut), version == Version::HTTP_11 && !has_length),
+            None => match exchange.download(body, client.node(), cut) {
+                body if !body.is_streamed() || version == Version::HTTP_2 => body,
+                body => self.in_http1(body, version == Version::HTTP_11 && !has_length),
+            },
         }))
     }
 
@@ -130,32 +133,6 @@ impl Connection {
             Some((frame, (frames, control)))
         }))
     }
-}
-
-/// Sends a request without an upgrade.
-async fn pass_plain(client: &Client, mut head: Parts, body: Incoming) -> Result<Response<Body>, Failure> {
-    head.headers.remove(UPGRADE);
-    let mut body = Body::received(body, head.version, Reason::BadArguments);
-    let awaits_response = body.is_streamed().then(|| Arc::new(()));
-    if let Some(awaiting) = awaits_response.as_ref().map(Arc::downgrade) {
-        body = Body::of(stream::unfold((body.frames(), awaiting), |(mut frames, awaiting)| async move {
-            let frame = match timeout(UPLOAD_IDLE_MAX, frames.next()).await {
-                Ok(frame) => frame?,
-                Err(_) if awaiting.strong_count() == 0 => frames.next().await?,
-                Err(_) => Err(Failure::new(Outcome::Unknown, Reason::Idle, "the request's body has stalled")),
-            };
-            Some((frame, (frames, awaiting)))
-        }));
-    }
-    client.pass(head, body).await
-}
-
-fn until(body: Body, cut: impl Future<Output = Failure> + Send + 'static) -> Body {
-    let (mut frames, mut cut) = (body.frames(), Box::pin(cut.fuse()));
-    Body::of(stream::poll_fn(move |cx| match cut.poll_unpin(cx) {
-        Poll::Pending => frames.poll_next_unpin(cx),
-        Poll::Ready(failure) => Poll::Ready(Some(Err(failure))),
-    }))
 }
 
 impl fmt::Debug for Connection {

@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use http::Method;
+use http::{HeaderMap, Method};
 use qmesh::{
     NodeRef,
     description::{Description, MethodDescription},
@@ -34,6 +34,21 @@ pub fn is_http_service(node: &NodeRef, name: &str) -> bool {
 #[must_use]
 pub fn method_name(method: &Method) -> &'static str {
     VERBS[verb(method)]
+}
+
+/// The [names](method_name) of the methods that a request asks for in headers such as `X-HTTP-Method-Override`.
+/// Some servers obey those, so rules must allow them too.
+pub fn method_overrides(headers: &HeaderMap) -> impl Iterator<Item = &'static str> {
+    let is_override = |name: &str| {
+        name.contains("method")
+            && matches!(
+                &*name.replace('_', "-"),
+                "x-http-method-override" | "x-http-method" | "x-method-override"
+            )
+    };
+    let values = headers.iter().filter(move |(name, _)| is_override(name.as_str()));
+    let methods = values.flat_map(|(_, value)| value.as_bytes().split(|byte| *byte == b','));
+    methods.filter_map(|method| Some(method_name(&Method::from_bytes(method.trim_ascii()).ok()?)))
 }
 
 /// The index in [`VERBS`]. Case is ignored, because some servers take `delete` for `DELETE`.

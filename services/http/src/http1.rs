@@ -6,8 +6,9 @@
 //! - and closes normally after a cut body, which looks complete in HTTP/1.0.
 
 use std::{
+    convert::Infallible,
     fmt,
-    future::poll_fn,
+    future::{pending, poll_fn},
     io::{self, IoSlice},
     pin::Pin,
     sync::Arc,
@@ -15,22 +16,30 @@ use std::{
 };
 
 use bytes::{Buf as _, Bytes};
+use futures_util::future::BoxFuture;
 use http::{HeaderMap, StatusCode};
 use parking_lot::Mutex;
+use qmesh_ingress::budget::{Account, Exhausted};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::headers::HEAD_BYTES_MAX;
 
 /// The start of the last chunk of a body. The trailers follow it.
 const LAST_CHUNK: &str = "0\r\n";
+/// The memory that a connection holds for a client that does not read.
+const BLOCKED_BYTES: usize = 384 << 10;
 /// The capacity that a connection keeps for the next head.
 const KEPT_HEAD_BYTES: usize = 2 << 10;
 
 /// The stream of a [`Connection`](crate::Connection), for hyper to serve.
 pub struct ClientStream<S> {
-    pub(crate) stream: S,
-    pub(crate) control: Control,
-    pub(crate) reset_on_close: fn(&S),
+    stream: S,
+    control: Control,
+    reset_on_close: fn(&S),
+    /// Pays for hyper's buffer while a write is blocked, unless the listener charges the bodies itself.
+    pub(crate) account: Option<Account>,
+    /// Holds that memory, and resolves if it does not fit.
+    blocked: Option<BoxFuture<'static, Result<Infallible, Exhausted>>>,
 }
 
 /// Controls a [`ClientStream`].
@@ -113,6 +122,12 @@ fn lines(fields: &HeaderMap) -> Vec<u8> {
 
 // === impl ClientStream ===
 
+impl<S> ClientStream<S> {
+    pub(crate) const fn new(stream: S, control: Control, reset_on_close: fn(&S)) -> Self {
+        Self { stream, control, reset_on_close, account: None, blocked: None }
+    }
+}
+
 impl<S: AsyncRead + Unpin> AsyncRead for ClientStream<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
@@ -152,7 +167,17 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for ClientStream<S> {
             return Poll::Ready(Ok(skipped));
         }
         drop(state);
-        Pin::new(&mut self.stream).poll_write_vectored(cx, slices)
+        let written = Pin::new(&mut self.stream).poll_write_vectored(cx, slices);
+        let Some(account) = self.account.as_ref().filter(|_| written.is_pending()).cloned() else {
+            self.blocked = None;
+            return written;
+        };
+        let blocked = self.blocked.get_or_insert_with(|| {
+            Box::pin(async move { account.while_blocked(BLOCKED_BYTES, pending()).await })
+        });
+        let Err(why) = ready!(blocked.as_mut().poll(cx));
+        self.blocked = None;
+        Poll::Ready(Err(io::Error::other(why)))
     }
 
     fn is_write_vectored(&self) -> bool {

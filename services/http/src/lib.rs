@@ -30,6 +30,7 @@ mod body;
 mod client;
 mod connection;
 mod contract;
+mod exchange;
 mod exposure;
 #[cfg(any(test, feature = "__fuzzing"))]
 #[doc(hidden)]
@@ -51,7 +52,7 @@ mod wire;
 pub use body::Body;
 pub use client::Client;
 pub use connection::Connection;
-pub use contract::{is_http_service, method_name};
+pub use contract::{is_http_service, method_name, method_overrides};
 pub use exposure::{Exposure, ExposureError};
 pub use http;
 pub use http1::ClientStream;

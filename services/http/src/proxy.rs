@@ -69,7 +69,9 @@ impl Proxy {
     /// Returns a proxy that sends every request to `service`. It [closes](Self::close) with this one.
     #[must_use]
     pub fn to(&self, service: &str) -> Self {
-        Self { client: Some(self.client_of(service)), ..self.clone() }.allow_host(service)
+        let proxy = Self { client: Some(self.client_of(service)), ..self.clone() };
+        // A name with a dot may be someone's domain.
+        if service.contains('.') { proxy } else { proxy.allow_host(service) }
     }
 
     /// Trusts a name in `Host` and `Origin`, besides loopback and `.mesh`. `*` trusts all.
@@ -135,7 +137,9 @@ impl Proxy {
         else {
             return;
         };
-        let ((connection, stream), drain) = (Connection::new(stream, reset_on_close), self.node.hold_drain());
+        let ((connection, mut stream), drain) =
+            (Connection::new(stream, reset_on_close), self.node.hold_drain());
+        stream.account = Some(Budget::of(&self.node).account("http readers"));
         let stream = TokioIo::new(Linger::new(stream, LINGER_MAX, self.closing.clone(), memory));
         let shared = Arc::new((self.clone(), connection));
         let service = service_fn(move |request| {

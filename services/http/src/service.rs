@@ -5,7 +5,7 @@ use std::{fmt, sync::Arc};
 use futures_util::future::BoxFuture;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header::CONTENT_TYPE};
 use qmesh::{
-    Code, Codec, Context, Failure, NodeRef, Outcome, Reason, Server,
+    Code, Codec, Context, Decision, Failure, NodeRef, Outcome, Reason, Server,
     policy::VERSION_KEY,
     raw::{
         AnswerMetadata, OwnError, RawAnswer, RawBody, RawCall, RawContract, RawError, RawServer,
@@ -65,6 +65,16 @@ impl HttpService {
             .ok_or_else(|| {
                 Failure::new(Outcome::NotExecuted, Reason::BadArguments, "the request is malformed")
             })?;
+        if let Some(denied) =
+            contract::method_overrides(request.headers()).find(|it| cx.decide(it) == Decision::Deny)
+        {
+            cx.report_refusal(cx.service(), denied);
+            let why = format!(
+                "a header overrides the method, and the caller may not call {}/{denied}",
+                cx.service()
+            );
+            return Err(Failure::new(Outcome::NotExecuted, Reason::Refused, why));
+        }
         let (is_upgrade, is_streamed) =
             (headers::asks_for_upgrade(request.headers()), request.body().is_streamed());
         headers::keep_end_to_end(request.headers_mut(), is_upgrade);
@@ -108,8 +118,9 @@ fn describe_call(headers: &mut HeaderMap, cx: &Context, call: &RawCall, is_strea
     set("qmesh-key", Some(cx.key()).filter(|key| !key.is_empty()).map(str::to_owned));
     set(VERSION_KEY, cx.metadata().get(VERSION_KEY).map(str::to_owned));
     set(TIMEOUT, cx.remaining().filter(|_| !is_streamed).map(|time| time.as_millis().max(1).to_string()));
-    set("traceparent", call.traceparent.clone());
-    set("tracestate", call.tracestate.clone());
+    let (traceparent, tracestate) = call.resumable_trace();
+    set("traceparent", traceparent);
+    set("tracestate", tracestate);
 }
 
 /// Whether the head already shows that the body has to be streamed.

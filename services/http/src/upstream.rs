@@ -97,7 +97,7 @@ impl Upstream {
         let mut uri = std::mem::take(request.uri_mut()).into_parts();
         (uri.scheme, uri.authority) = (Some(Scheme::HTTP), Some(authority));
         *request.uri_mut() = Uri::from_parts(uri).expect("the URI has all its parts");
-        let mut response = pool.request(request).await.map_err(|error| failure(&error))?;
+        let mut response = pool.request(request).await.map_err(|error| failure(&error, &self.url))?;
         let interim = std::mem::take(&mut *hints.interim.lock());
         if !interim.0.is_empty() {
             response.extensions_mut().insert(interim);
@@ -149,8 +149,8 @@ fn is_unprocessed(error: &h2::Error) -> bool {
     error.is_remote() && error.reason() == Some(reason)
 }
 
-fn failure(error: &Error) -> Failure {
-    let why = cause(error);
+fn failure(error: &Error, url: &ServerUrl) -> Failure {
+    let (why, protocol) = (cause(error), if url.is_http2 { "HTTP/2 (h2c://)" } else { "HTTP/1.1" });
     if error.is_connect() {
         Failure::new(
             Outcome::NotExecuted,
@@ -169,7 +169,7 @@ fn failure(error: &Error) -> Failure {
         Failure::new(
             Outcome::Unknown,
             Reason::ConnectionLost,
-            format!("the HTTP server sent no response: {why}"),
+            format!("the server sent no response in {protocol}: {why}"),
         )
     }
 }

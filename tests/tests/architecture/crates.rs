@@ -260,6 +260,7 @@ const HTTP: Crate = Crate {
         "exposure",
         // The calling side.
         "client",
+        "exchange",
         "http1",
         "connection",
         "sites",

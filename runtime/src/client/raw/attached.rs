@@ -29,7 +29,7 @@ use crate::{
         EncodedArguments, Route, StreamEnd, node_of,
         outgoing::answer,
         retry::attempts::{CallAttempts, Purpose},
-        routing::selection::Selection,
+        routing::{selection::Selection, steering::Steering},
     },
     config::deadline_after,
     node::{
@@ -40,6 +40,9 @@ use crate::{
     task, telemetry,
 };
 
+/// Maximum retries after an unknown outcome, unless the policy sets the retries. The call may be what crashes the
+/// program behind a raw service.
+const RERUNS_MAX: u8 = 2;
 /// Maximum duration of a call whose attachment keeps moving.
 const UPLOAD_TIME_MAX: Duration = Duration::from_hours(24);
 
@@ -93,6 +96,8 @@ impl RawMethod {
             let limit = options.timeout.unwrap_or_else(|| terms.default_timeout(node.config()));
             let mut attempts = CallAttempts::new(Arc::clone(node), Arc::clone(&route), terms);
             attempts.takes_attachment = true;
+            attempts.reruns_left =
+                attempts.terms.steering().and_then(Steering::retries).is_none().then_some(RERUNS_MAX);
             route.budget.deposit();
             let mut arguments = EncodedArguments::verbatim(route.spec.codec, request.arguments);
             let reply = match &mut upload {

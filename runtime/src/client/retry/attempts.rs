@@ -62,6 +62,8 @@ pub(crate) struct CallAttempts {
     /// Whether the call was hedged, or retried after a panic. Once this is set, the call is neither hedged
     /// nor retried after a panic again.
     pub(crate) was_repeated: bool,
+    /// How often the call may still be retried after it may have run, if that has a limit of its own.
+    pub(crate) reruns_left: Option<u8>,
     /// The endpoint of the first attempt, if it was picked already.
     pub(crate) picked: Option<PickedEndpoint>,
     /// Whether the caller fetches a stream that is attached to the reply, and counts it with `stream_end`.
@@ -174,6 +176,7 @@ impl CallAttempts {
             is_remote_only: false,
             excluded_nodes: Vec::new(),
             was_repeated: false,
+            reruns_left: None,
             picked: None,
             takes_attachment: false,
             stream_end: None,

@@ -4,6 +4,7 @@ mod head;
 
 use std::{net::IpAddr, num::NonZero, sync::Arc};
 
+use futures_util::FutureExt as _;
 use http::{
     Request, Response, StatusCode,
     header::{ACCEPT, UPGRADE},
@@ -14,8 +15,9 @@ use hyper::body::Incoming;
 use lru::LruCache;
 use parking_lot::Mutex;
 use qmesh::{Caller, Code, Failure, NodeId, Outcome, Reason};
-use qmesh_http::{Client, ClientStream, Connection, method_name, problem};
+use qmesh_http::{Client, ClientStream, Connection, method_name, method_overrides, problem};
 use qmesh_ingress::{Disclosure, Named};
+use tokio::time::sleep;
 use tokio_util::either::Either;
 
 use crate::{
@@ -36,7 +38,7 @@ use crate::{
 const CLIENTS_MAX: NonZero<usize> = NonZero::new(1024).expect("it is not zero");
 /// A request whose body may be larger counts as a stream.
 const UNARY_BODY_BYTES_MAX: u64 = 64 << 10;
-/// Maximum query parameters that are compared with the gateway's tokens, since each may cost a signature check.
+/// Maximum query parameters of a request that may hold a token, since each may cost a signature check.
 const CHECKED_PARAMETERS_MAX: usize = 3;
 
 /// The handler for published HTTP services.
@@ -158,9 +160,13 @@ impl Exchange {
     async fn check(&self, request: &Request<Incoming>) -> Result<(), Status> {
         let Self { shared, named, service, method, .. } = self;
         shared.check_rules(&named.caller, service, method)?;
+        method_overrides(request.headers())
+            .try_for_each(|it| shared.check_rules(&named.caller, service, it))?;
         let parameters = form_urlencoded::parse(request.uri().query().unwrap_or_default().as_bytes());
-        let mut tokens = parameters.filter(|(name, _)| is_token_parameter(name)).take(CHECKED_PARAMETERS_MAX);
-        if tokens.any(|(_, token)| shared.callers.name(None, Some(&token)).is_ok()) {
+        let mut tokens = parameters.filter(|(name, _)| is_token_parameter(name)).enumerate();
+        if tokens.any(|(index, (_, token))| {
+            index >= CHECKED_PARAMETERS_MAX || shared.callers.name(None, Some(&token)).is_ok()
+        }) {
             return Err(Status::token_in_url());
         }
         if !shared.catalog.has_endpoint(service) {
@@ -198,23 +204,34 @@ impl Exchange {
             biased;
             response = connection.forward(client, request, Arc::clone(self).cut()) => response,
             failure = Arc::clone(self).cut() => return Err(failure),
+            // A slow request must not keep a slot that all callers share.
+            Err(failure) = sleep(self.shared.limits.body_time).map(|()| self.count_as_stream()) => return Err(failure),
         };
         let mut response = response.map_err(|failure| Disclosure::of(&self.shared.node).failure(failure))?;
         *self.code.lock() = response.status().is_server_error().then_some(Code::Internal);
         let mut slots = self.slots.lock();
         slots.call = None;
         slots.websocket.take_if(|_| response.status() != StatusCode::SWITCHING_PROTOCOLS);
-        // Only a response that streams still holds its `cut`.
-        if Arc::strong_count(self) > 1 && slots.stream.is_none() {
-            let reserved = self.shared.reserve_stream(&self.named.caller);
-            slots.stream =
-                Some(reserved.map_err(|why| Failure::new(Outcome::Unknown, Reason::Overloaded, why.text))?);
-        }
         drop(slots);
+        // Only an exchange that streams still holds its `cut`.
+        if Arc::strong_count(self) > 1 {
+            self.count_as_stream()?;
+        }
         response.extensions_mut().insert(self.shared.memory.account(&self.named.caller));
         let this = Arc::clone(self);
         Ok(response
             .map(|body| body.map_err(move |failure| BoxError::from(this.fail(failure))).boxed_unsync()))
+    }
+
+    fn count_as_stream(&self) -> Result<(), Failure> {
+        let mut slots = self.slots.lock();
+        slots.call = None;
+        if slots.stream.is_none() {
+            let reserved = self.shared.reserve_stream(&self.named.caller);
+            slots.stream =
+                Some(reserved.map_err(|why| Failure::new(Outcome::Unknown, Reason::Overloaded, why.text))?);
+        }
+        Ok(())
     }
 
     /// Resolves when the exchange must be aborted. An upgraded connection would otherwise outlive its port.

@@ -83,6 +83,8 @@ async fn a_request_needs_a_name_and_a_rule_for_its_verb() {
     assert_eq!(outcome(&mesh.get("/orders", &[]).await), (401, "not_sent"));
     assert_eq!(outcome(&mesh.post_with("/orders", &[BILLING], "{}").await), (403, "not_sent"));
     assert_eq!(outcome(&mesh.get("/orders", &[BILLING]).await), (200, ""));
+    let disguised = mesh.get("/orders", &[BILLING, ("x-http-method-override", "DELETE")]).await;
+    assert_eq!(outcome(&disguised), (403, "not_sent"));
 }
 
 #[tokio::test]

@@ -20,6 +20,22 @@ use tower::service_fn;
 use crate::fixture::*;
 
 #[tokio::test(start_paused = true)]
+async fn a_get_that_breaks_every_server_runs_three_times() {
+    for instances in [1, 5] {
+        let runs = Counter::default();
+        let counted = runs.clone();
+        let broken = service_fn(move |_| {
+            counted.add(1);
+            async { Err::<Response<Body>, _>("broken") }
+        });
+        let mesh = serve(instances, move |_| qmesh_http::server("web", broken.clone()).unwrap()).await;
+        let failure = fetch(&client(&mesh, CALLER), get("/")).await.unwrap_err();
+        assert_eq!((failure.outcome(), runs.get()), (Outcome::Unknown, 3));
+        finish(mesh).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_request_that_may_have_run_is_retried_only_if_it_is_safe_and_its_upload_is_unread() {
     for (method, length, reads, expected_runs) in [
         ("GET", 10, true, 2),

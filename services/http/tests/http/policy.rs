@@ -62,6 +62,12 @@ async fn a_new_rule_cuts_both_bodies_of_its_verb_only() {
         assert_eq!(soon(download.bytes(LONG)).await.unwrap_err().reason(), Reason::Refused);
         let refusal = fetch(&client(&script.mesh, node), post("")).await.unwrap_err();
         assert_eq!(problem(&refusal).status(), 403);
+        let mut disguised = get("/");
+        disguised.headers_mut().insert("x_http_method_override", "post".parse().unwrap());
+        assert_eq!(
+            fetch(&client(&script.mesh, node), disguised).await.unwrap_err().reason(),
+            Reason::Refused
+        );
 
         other.send("end".into()).await.unwrap();
         other.finish();
