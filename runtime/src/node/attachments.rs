@@ -3,14 +3,16 @@
 //! The sending node holds the stream under a secret token, which travels as metadata. The other node fetches the
 //! stream on a channel of its own. That is no call, so rules, limits and a drain do not apply a second time.
 
-use std::{collections::BTreeMap, future::pending, sync::Arc, time::Duration};
+pub(super) mod table;
+
+use std::{future::pending, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use parking_lot::Mutex;
 use qmesh_transport::{Channel, ChannelWriter, NodeId};
 use tokio::time::{Instant, timeout_at};
 
+use self::table::gone;
 use crate::{
     call::{Failure, Outcome, Reason, stream::Receiver},
     node::NodeInner,
@@ -21,7 +23,7 @@ use crate::{
         FRAME_OVERHEAD,
         channel_end::connection_lost,
         frame::{self, Chunk, Frames, kind},
-        items::{self, Outgoing, Throttle, verbatim},
+        items::{self, Throttle, verbatim},
         link::Link,
         pipe,
     },
@@ -31,13 +33,6 @@ use crate::{
 pub(crate) const TOKEN_KEY: &str = "qmesh-attachment";
 /// Time in which the attachment of a reply must be fetched. After it, the stream is dropped.
 pub(crate) const FETCH_WAIT_MAX: Duration = Duration::from_secs(10);
-
-/// The attachments that no node has fetched yet, by their tokens.
-#[derive(Default)]
-pub(crate) struct Attachments(Mutex<BTreeMap<String, Attachment>>);
-
-/// A stream, and a future that resolves if it must be aborted.
-type Attachment = (Box<dyn Outgoing>, BoxFuture<'static, Failure>);
 
 /// Withdraws an attachment when dropped, unless it was fetched.
 pub(crate) struct Offer {
@@ -108,18 +103,7 @@ impl NodeInner {
     }
 }
 
-impl Attachments {
-    fn take(&self, token: &str) -> Attachment {
-        let taken = self.0.lock().remove(token);
-        taken.unwrap_or_else(|| (verbatim::outgoing(Receiver::of([]), 0), Box::pin(async { gone() })))
-    }
-}
-
-fn gone() -> Failure {
-    connection_lost("the attached stream has expired, or was fetched before")
-}
-
-// === impl Offer, Attachments ===
+// === impl Offer ===
 
 impl Offer {
     pub(crate) fn is_fetched(&self) -> bool {
@@ -132,5 +116,3 @@ impl Drop for Offer {
         drop(self.node.attachments.take(&self.token));
     }
 }
-
-impl_debug!(Attachments, it => { count: it.0.lock().len() });

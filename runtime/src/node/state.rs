@@ -18,7 +18,7 @@ use crate::{
     config::Config,
     events::EventLog,
     node::{
-        attachments::Attachments,
+        attachments::table::Attachments,
         callbacks::Callbacks,
         data_dir::{DataDir, DataDirError},
         diagnostics::Diagnostics,

@@ -191,6 +191,7 @@ fn wrapped_libraries_are_used_by_their_owner_only() {
     let exceptions = [
         // TLS to PostgreSQL is not a session of the mesh.
         ("qmesh-store", "rustls", "services/store/src/postgres/tls.rs"),
+        ("qmesh-http", "tungstenite", "services/http/tests/http/proxy.rs"),
         ("qmesh-tests", "syn", "tests/tests/architecture/source.rs"),
     ];
     let packages = packages();

@@ -1,6 +1,6 @@
 //! Programs that call through a `Proxy`, on connections in memory.
 
-use axum::{Router, extract::Request};
+use axum::{Router, extract::Request, routing::any};
 use futures_util::{SinkExt as _, StreamExt as _};
 use hyper_util::rt::TokioIo;
 use qmesh::testing::Mesh;
@@ -76,6 +76,32 @@ async fn pages_of_other_sites_and_hosts_outside_the_mesh_are_refused() {
         soon(stream.read_exact(&mut line)).await.unwrap();
         assert_eq!(String::from_utf8_lossy(&line), format!("HTTP/1.1 {expected}"), "{host} {headers}");
     }
+    finish(mesh).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn stalled_readers_beyond_the_budget_are_disconnected_and_small_requests_pass() {
+    const BUDGET: usize = 16 << 20;
+    let router = echo().route("/endless", any(|| async { endless(&Counter::default()) }));
+    let mesh = Mesh::builder().nodes(2).furnish(move |site, node| match site.number() {
+        CALLER => node.configure(|config| config.limits.memory_budget_bytes = Some(BUDGET)),
+        _ => node.serve(web(router.clone())),
+    });
+    let mesh = mesh.build().await;
+    let (proxy, mut readers) = (Proxy::new(&mesh.node(CALLER)), Vec::new());
+    for _ in 0..60 {
+        let (mut near, far) = duplex(INLINE);
+        near.write_all(b"GET /endless HTTP/1.1\r\nhost: web.mesh\r\n\r\n").await.unwrap();
+        readers.push((near, mesh.node(CALLER).spawn(proxy.serve(far))));
+        sleep(SECOND / 4).await;
+    }
+    let open = readers.iter().filter(|(_, serving)| !serving.is_finished()).count();
+    assert!((5..40).contains(&open), "{open}");
+    let (mut stream, mut line) = (connect(&mesh, &proxy), [0; "HTTP/1.1 200".len()]);
+    stream.write_all(b"GET / HTTP/1.1\r\nhost: web.mesh\r\n\r\n").await.unwrap();
+    soon(stream.read_exact(&mut line)).await.unwrap();
+    assert_eq!(&line, b"HTTP/1.1 200");
+    drop((readers, stream));
     finish(mesh).await;
 }
 
