@@ -30,6 +30,7 @@
 
 pub mod clock;
 mod content;
+mod drain;
 pub mod echo;
 #[cfg(any(test, feature = "__fuzzing"))]
 #[doc(hidden)]

@@ -37,18 +37,4 @@ impl DrainWatch {
     pub async fn changed(&mut self) {
         self.changes.changed().await;
     }
-
-    /// Resolves when the next drain of this node's instance begins. A drain that is in force already does not
-    /// count, since the callers of a drained instance have chosen it.
-    pub fn next_drain(mut self) -> impl Future<Output = ()> + Send + use<> {
-        let was_drained = self.is_drained(self.node.name());
-        async move {
-            while was_drained && self.is_drained(self.node.name()) {
-                self.changed().await;
-            }
-            while !self.is_drained(self.node.name()) {
-                self.changed().await;
-            }
-        }
-    }
 }

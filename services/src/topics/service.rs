@@ -19,6 +19,7 @@ use tokio::{
 
 use crate::{
     Content,
+    drain::next_drain,
     rate::RATE_PERIOD,
     topics::{
         Event, Header, Interest, NodeReport, Publication, Published, SERVICE, Subscribe, TopicError,
@@ -178,7 +179,7 @@ impl TopicExchange for Exchange {
                  {OUTSIDE_CAPACITY_MAX}; to miss nothing, let a mailbox subscribe"
             )));
         }
-        let mut drained = Box::pin(cx.node_ref().watch_drains(SERVICE).next_drain().fuse());
+        let mut drained = Box::pin(next_drain(cx, SERVICE).fuse());
         let mut subscription =
             self.topics.subscribe_for(request, cx.original_caller().to_string(), None).await?;
         let first = Event::Subscribed { unconfirmed: subscription.unconfirmed().to_vec() };

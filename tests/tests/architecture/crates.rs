@@ -329,6 +329,7 @@ const SERVICES: Crate = Crate {
     layers: &[
         // Shared utilities.
         "content",
+        "drain",
         "inspection",
         "outside",
         "overview",

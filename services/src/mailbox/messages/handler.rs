@@ -10,6 +10,7 @@ use qmesh::{
 
 use crate::{
     Content,
+    drain::next_drain,
     mailbox::{
         Delivery, Ending, MailboxError, Mailboxes, Message, Receive, SERVICE,
         access::Gateways,
@@ -110,7 +111,7 @@ impl Messages for Handler {
             biased;
             batch = Box::pin(client.lease(request, wait)) => batch?,
             () = cx.draining() => Vec::new(),
-            () = cx.node_ref().watch_drains(SERVICE).next_drain() => Vec::new(),
+            () = next_drain(cx, SERVICE) => Vec::new(),
         };
         Ok(build_reply(cx, &mailbox, batch))
     }
