@@ -24,7 +24,8 @@ thread_local! {
 const TEXT_BYTES_MAX: usize = 4096;
 
 /// A decoding error. Its message is in [`LATEST_MESSAGE`].
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{}", LATEST_MESSAGE.try_with(|latest| latest.borrow().clone()).unwrap_or_default())]
 pub(super) struct DecodeFailed(());
 
 impl DecodeFailed {
@@ -55,14 +56,6 @@ impl de::Error for DecodeFailed {
         Self(())
     }
 }
-
-impl fmt::Display for DecodeFailed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&LATEST_MESSAGE.try_with(|latest| latest.borrow().clone()).unwrap_or_default())
-    }
-}
-
-impl std::error::Error for DecodeFailed {}
 
 #[cfg(test)]
 mod tests {

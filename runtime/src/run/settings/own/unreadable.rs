@@ -7,17 +7,20 @@ use serde::de;
 use crate::run::settings::setting::Origin;
 
 /// An error deserializing a value.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{what}")]
 pub(super) struct DeserializeError {
     pub(super) what: ErrorKind,
     pub(super) at: Option<Location>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(super) enum ErrorKind {
     /// A field has no value.
+    #[error("{0} is missing")]
     Missing(&'static str),
     /// A value or key is invalid, for the given reason.
+    #[error("{0}")]
     Wrong(String),
 }
 
@@ -47,14 +50,3 @@ impl de::Error for DeserializeError {
         Self { what: ErrorKind::Missing(field), at: None }
     }
 }
-
-impl fmt::Display for DeserializeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.what {
-            ErrorKind::Missing(field) => write!(f, "{field} is missing"),
-            ErrorKind::Wrong(why) => f.write_str(why),
-        }
-    }
-}
-
-impl std::error::Error for DeserializeError {}
