@@ -20,7 +20,6 @@ use crate::{
         revision, traffic,
     },
     node::{NodeInner, peers::accept},
-    policy::state::Transfer,
     supervisor::Work,
     time::duration::HumanDuration,
     wire::{
@@ -28,7 +27,6 @@ use crate::{
         frame::{FrameError, Frames, RawFrame, kind},
         framed,
         link::{Link, MONITORS_MAX, QUESTIONS_MAX},
-        messages::PolicyStamp,
     },
 };
 
@@ -233,25 +231,6 @@ async fn ask(
         return Err(Failure::not_sent(Reason::Incompatible, "the node's version does not support queries"));
     }
     ask_on(&link, &query, deadline).await
-}
-
-/// Fetches a peer's policy, unless this node has it, and its verdicts.
-pub(super) async fn fetch_policy(link: &Link, own: PolicyStamp) -> Result<Transfer, Failure> {
-    let query = Query::Policy { known: own.digest, texts: Some(own.texts) };
-    let answer = ask_on(link, &query, Instant::now() + QUERY_TIMEOUT).await?;
-    match Answer::from_json(&answer) {
-        Ok(Answer::Policy(transfer)) => Ok(transfer),
-        _ => Err(Failure::unknown(Reason::Protocol, "the peer sent an unexpected response")),
-    }
-}
-
-/// Fetches a peer's certificate revocation lists.
-pub(crate) async fn fetch_lists(link: &Link) -> Result<Vec<String>, Failure> {
-    let answer = ask_on(link, &Query::Revocations, Instant::now() + QUERY_TIMEOUT).await?;
-    match Answer::from_json(&answer) {
-        Ok(Answer::Revocations(lists)) => Ok(lists),
-        _ => Err(Failure::unknown(Reason::Protocol, "the peer sent an unexpected response")),
-    }
 }
 
 /// Sends a query on a link, and returns the JSON response.

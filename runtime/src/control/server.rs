@@ -7,6 +7,7 @@ use futures_util::future::BoxFuture;
 use prost::Message;
 use qmesh_discovery::NodeRecord;
 use qmesh_transport::{CertificateRequest, ChannelWriter};
+use tokio::time::Instant;
 
 use crate::{
     call::{Caller, Failure, Metadata, Reason},
@@ -14,7 +15,8 @@ use crate::{
     control::{
         certificates, describe, inspection, monitor, policy,
         query::{self, Answer, Query},
-        questions, relay,
+        questions::{self, QUERY_TIMEOUT, ask_on},
+        relay,
     },
     node::{
         NodeInner, Watched,
@@ -29,8 +31,7 @@ use crate::{
     telemetry::Trace,
     wire::{
         link::Link,
-        messages::PolicyStamp,
-        messages::{CallHead, Request, Response},
+        messages::{CallHead, PolicyStamp, Request, Response},
     },
 };
 
@@ -41,7 +42,12 @@ pub(crate) struct ControlServer;
 #[async_trait::async_trait]
 impl ControlHandler for ControlServer {
     async fn answer(&self, node: &Arc<NodeInner>, control_client: &Caller, request: Request) -> Response {
-        answer(node, control_client, request).await
+        let answer = match serde_json::from_slice(&request.query) {
+            Ok(query) => answer_to(node, control_client, query).await,
+            Err(error) => Answer::Unknown(error.to_string()),
+        };
+        let answer = questions::encode(&answer, question_bytes_max(&node.config().limits));
+        Response { id: request.id, answer: answer.into() }
     }
 
     async fn answer_peer(
@@ -75,11 +81,20 @@ impl ControlHandler for ControlServer {
     }
 
     async fn fetch_lists(&self, link: &Link) -> Result<Vec<String>, Failure> {
-        questions::fetch_lists(link).await
+        let answer = ask_on(link, &Query::Revocations, Instant::now() + QUERY_TIMEOUT).await?;
+        match Answer::from_json(&answer) {
+            Ok(Answer::Revocations(lists)) => Ok(lists),
+            _ => Err(Failure::unknown(Reason::Protocol, "the peer sent an unexpected response")),
+        }
     }
 
     async fn fetch_policy(&self, link: &Link, own: PolicyStamp) -> Result<Transfer, Failure> {
-        questions::fetch_policy(link, own).await
+        let query = Query::Policy { known: own.digest, texts: Some(own.texts) };
+        let answer = ask_on(link, &query, Instant::now() + QUERY_TIMEOUT).await?;
+        match Answer::from_json(&answer) {
+            Ok(Answer::Policy(transfer)) => Ok(transfer),
+            _ => Err(Failure::unknown(Reason::Protocol, "the peer sent an unexpected response")),
+        }
     }
 
     async fn send_counts(&self, node: &Arc<NodeInner>, judge: &Arc<NodeRecord>, report: StepReport) -> bool {
@@ -90,15 +105,6 @@ impl ControlHandler for ControlServer {
     async fn relay(&self, node: &Arc<NodeInner>, link: &Arc<Link>) {
         relay::run(node, link).await
     }
-}
-
-async fn answer(node: &Arc<NodeInner>, control_client: &Caller, request: Request) -> Response {
-    let answer = match serde_json::from_slice(&request.query) {
-        Ok(query) => answer_to(node, control_client, query).await,
-        Err(error) => Answer::Unknown(error.to_string()),
-    };
-    let answer = questions::encode(&answer, question_bytes_max(&node.config().limits));
-    Response { id: request.id, answer: answer.into() }
 }
 
 /// Responds to a control client's query.

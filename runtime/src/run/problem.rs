@@ -71,11 +71,6 @@ impl ProgramError {
     pub const fn is_usage(&self) -> bool {
         self.is_usage
     }
-
-    fn with_start_error(mut self, error: StartError) -> Self {
-        self.start = Some(Box::new(error));
-        self
-    }
 }
 
 /// Writes an error to standard error, and returns the exit code of the program.
@@ -144,7 +139,7 @@ impl From<StartError> for ProgramError {
             ),
             _ => Self::failed(error.to_string()),
         };
-        problem.with_start_error(error)
+        Self { start: Some(Box::new(error)), ..problem }
     }
 }
 

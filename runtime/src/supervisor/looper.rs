@@ -4,7 +4,7 @@
 //! The actor fails when the loop fails, exits when the loop exits, and drops the loop when it is stopped.
 //! Bytes flow through the loop, never through the actor's queue.
 
-use std::{panic::AssertUnwindSafe, sync::Arc};
+use std::panic::AssertUnwindSafe;
 
 use futures_util::{FutureExt, future::BoxFuture};
 use ractor::{Actor, ActorProcessingErr, ActorRef};
@@ -62,7 +62,6 @@ impl Actor for Looper {
 /// Returns the function that starts a looper actor. On each start and restart, it calls `work` to create a
 /// new loop, and runs that loop on `executor`.
 pub(crate) fn looper(executor: Executor, work: impl Fn() -> Work + Send + Sync + 'static) -> Spawn {
-    let work = Arc::new(work);
     Box::new(move |supervisor| {
         let arguments = LooperArguments { executor: executor.clone(), work: work() };
         Box::pin(

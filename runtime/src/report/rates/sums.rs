@@ -153,16 +153,12 @@ fn node(measured: &NodeMeasurement<'_>) -> NodeRow {
         flows.iter().for_each(|delta| sum.add(delta, *seconds));
         sum.calls()
     };
-    let row = |delta: &FlowDelta<'_>| {
-        let (flow, mut sum) = (delta.flow, Sum::default());
-        sum.add(delta, *seconds);
-        FlowRow {
-            from: flow.from.clone(),
-            node: flow.node.clone(),
-            service: flow.service.clone(),
-            method: flow.method.clone(),
-            calls: sum.calls(),
-        }
+    let row = |delta: &FlowDelta<'_>| FlowRow {
+        from: delta.flow.from.clone(),
+        node: delta.flow.node.clone(),
+        service: delta.flow.service.clone(),
+        method: delta.flow.method.clone(),
+        calls: sum(std::slice::from_ref(delta)),
     };
     let handled = sum(served);
     NodeRow {

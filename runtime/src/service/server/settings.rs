@@ -6,9 +6,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::future::BoxFuture;
 use qmesh_discovery::ServiceRecord;
-use ractor::{ActorCell, SpawnErr};
 
 use crate::{
     call::{Method, key},
@@ -23,7 +21,7 @@ use crate::{
         host::Host,
         lifecycle::{hand_over::HandOver, warm_up::WarmUpHook},
     },
-    supervisor::RestartPolicy,
+    supervisor::{RestartPolicy, Spawn},
 };
 
 /// Default limit of queued and running calls. Further calls wait up to 100 ms, and are then *not executed*.
@@ -130,11 +128,8 @@ pub(crate) trait Extension: Any + Send + Sync {
 /// A service that the supervisor can start and restart.
 pub(crate) struct SpawnableService {
     pub(crate) endpoint: Arc<Endpoint>,
-    pub(crate) spawn: SpawnService,
+    pub(crate) spawn: Spawn,
 }
-
-pub(crate) type SpawnService =
-    Box<dyn Fn(ActorCell) -> BoxFuture<'static, Result<ActorCell, SpawnErr>> + Send + Sync + 'static>;
 
 impl Settings {
     pub(super) fn new(contract: &'static AnyContract, has_protobuf: bool, placement: Placement) -> Self {
