@@ -72,12 +72,13 @@ impl CallAttempts {
         let may_retry = is_safe && failure.retry_after().is_none() && self.may_succeed_later(at.node, reason);
         // A retry after a key handover is free: the service is not at fault, and the next attempt adds no
         // load.
-        let spends_retry =
-            outcome != Outcome::NotSent && reason != Reason::Moving && !self.waits_for_warm_up(&failure);
+        // So is one past another kind of service with the same name, such as a tunnel beside HTTP servers.
+        let is_free = reason == Reason::Moving || (reason == Reason::UnknownCodec && self.takes_attachment);
+        let spends_retry = outcome != Outcome::NotSent && !is_free && !self.waits_for_warm_up(&failure);
         // Retries after the reasons below bypass the retry budget that this node's clients of the service
         // share (the route's budget). During a rollout, instances differ in their rules and methods, so more
         // calls need a retry than that budget allows.
-        let adds_load = !matches!(reason, Reason::Refused | Reason::Incompatible | Reason::UnknownMethod);
+        let adds_load = !is_mismatch(reason);
         let mut failure = failure.at(at.name).after(self.last_failure.as_ref());
         if !may_retry || Instant::now() >= self.deadline() {
             return Err(failure);
@@ -119,7 +120,6 @@ impl CallAttempts {
             | Reason::BadReply
             | Reason::TooLarge
             | Reason::TooManyHops
-            | Reason::UnknownCodec
             | Reason::Stale => false,
             _ => true,
         }
@@ -172,9 +172,7 @@ impl CallAttempts {
 
     /// Takes the last failure, if no endpoint is expected to succeed later.
     pub(super) fn take_permanent_failure(&mut self) -> Option<Failure> {
-        self.last_failure.take_if(|last| {
-            matches!(last.reason(), Reason::Incompatible | Reason::UnknownMethod | Reason::Refused)
-        })
+        self.last_failure.take_if(|last| is_mismatch(last.reason()))
     }
 
     /// Waits for a change in the mesh or the end of a backoff, after which the failed nodes are tried again.
@@ -199,4 +197,9 @@ impl CallAttempts {
         }
         if now >= self.deadline() { Err(self.deadline_failure()) } else { Ok(()) }
     }
+}
+
+/// Whether an instance's rules or contract do not fit the call. Those of another instance may.
+const fn is_mismatch(reason: Reason) -> bool {
+    matches!(reason, Reason::Refused | Reason::Incompatible | Reason::UnknownMethod | Reason::UnknownCodec)
 }

@@ -105,7 +105,9 @@ where
                     let attempt = timeout_at(attempts.deadline(), queued).map(|ended| {
                         result(&local, ended).store_reply(&mut answer, answer::of_result::<C, _, _>)
                     });
-                    attempts.follow(at, pin!(attempt), &false.into(), &mut copy, &classify).await?
+                    attempts
+                        .follow(at, pin!(attempt), &std::sync::OnceLock::new(), &mut copy, &classify)
+                        .await?
                 }
                 Err(failure) => attempts.retry(at, failure).map(|()| ReplySource::Retry)?,
             };

@@ -107,8 +107,12 @@ impl RawMethod {
             let mut on_end = OnEnd(attempts.stream_end.take().map(StreamEnd::open).into_iter().collect());
             let reply = reply?;
             let Some(token) = answer::attachment(&reply) else { return Ok((reply, None)) };
-            let mut items =
-                Box::pin(Arc::clone(node).fetch(token)).await.inspect_err(|why| on_end.run(Some(why)))?;
+            let mut items = match attempts.fetched.take() {
+                Some(items) => (*items).into_inner(),
+                None => {
+                    Box::pin(Arc::clone(node).fetch(token)).await.inspect_err(|why| on_end.run(Some(why)))?
+                }
+            };
             // The handler may read the upload for as long as its own stream lasts.
             let upload = upload.take();
             items.on_end(Box::new(move |failure| {

@@ -5,19 +5,18 @@
 
 use std::{
     pin::pin,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+    sync::{Arc, OnceLock},
     task::Waker,
 };
 
+use bytes::Bytes;
 use futures_util::{FutureExt as _, future::BoxFuture};
+use parking_lot::Mutex;
 use qmesh_transport::NodeId;
 use tokio::time::{Instant, timeout_at};
 
 use crate::{
-    call::{Failure, Reason},
+    call::{Failure, Reason, stream::Receiver},
     client::{
         Choice, EncodedArguments, PeerEndpoint, Route, StreamEnd,
         balance::AnswerKind,
@@ -69,6 +68,8 @@ pub(crate) struct CallAttempts {
     /// Whether the caller fetches a stream that is attached to the reply, and counts it with `stream_end`.
     pub(crate) takes_attachment: bool,
     pub(crate) stream_end: Option<StreamEnd>,
+    /// The reply's stream, if it was fetched already. The mutex only makes it `Sync`.
+    pub(crate) fetched: Option<Box<Mutex<Receiver<Bytes>>>>,
 }
 
 /// A first attempt that was sent to another node.
@@ -180,6 +181,7 @@ impl CallAttempts {
             picked: None,
             takes_attachment: false,
             stream_end: None,
+            fetched: None,
         }
     }
 
@@ -273,13 +275,15 @@ impl CallAttempts {
         classify: Classify<'_>,
     ) -> Result<Option<RawReply>, Failure> {
         let (mut answer, codec) = (None, arguments.answer_codec());
-        let (takes_attachment, has_stream) = (self.takes_attachment, AtomicBool::new(false));
+        let (takes_attachment, token) = (self.takes_attachment, OnceLock::new());
         let kind = |reply: &_| {
-            has_stream.store(takes_attachment && answer::attachment(reply).is_some(), Relaxed);
+            if takes_attachment && let Some(found) = answer::attachment(reply) {
+                token.get_or_init(|| found);
+            }
             answer::kind(reply, |error| classify(codec, error))
         };
         let attempt = attempt.map(|ended| ended.store_reply(&mut answer, kind));
-        let reply_source = self.follow(at, pin!(attempt), &has_stream, arguments, classify).await?;
+        let reply_source = self.follow(at, pin!(attempt), &token, arguments, classify).await?;
         Ok(match reply_source {
             ReplySource::Answered => answer,
             ReplySource::Replaced(reply) => Some(reply),

@@ -8,7 +8,7 @@
 use std::{
     future::pending,
     pin::Pin,
-    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    sync::{Arc, OnceLock},
 };
 
 use futures_util::future::BoxFuture;
@@ -33,7 +33,7 @@ pub(crate) type RunningAttempt<'a> = Pin<&'a mut (dyn Future<Output = AttemptRes
 const STALLED: &str = "the instance stalled, and another instance replied first";
 
 impl CallAttempts {
-    /// Waits for the attempt in flight, and records its result. The attempt sets `has_stream` if a stream is
+    /// Waits for the attempt in flight, and records its result. The attempt sets `token` if a stream is
     /// attached to its reply.
     ///
     /// # Errors
@@ -42,7 +42,7 @@ impl CallAttempts {
         &mut self,
         at: Destination<'_>,
         mut attempt: RunningAttempt<'_>,
-        has_stream: &AtomicBool,
+        token: &OnceLock<String>,
         arguments: &mut EncodedArguments,
         classify: Classify<'_>,
     ) -> Result<ReplySource, Failure> {
@@ -54,7 +54,7 @@ impl CallAttempts {
                 return self.hedge(at, attempt, has_stalled, arguments, classify).await;
             }
         };
-        if has_stream.load(Relaxed) && matches!(result, Ok(AnswerKind::Value)) {
+        if token.get().is_some() && matches!(result, Ok(AnswerKind::Value)) {
             self.stream_end = Some(StreamEnd::expect(&self.node, &self.route, &mut self.terms, at.name));
         }
         self.terms.record_attempt_end(retries_spent, result.as_ref().copied());
@@ -65,11 +65,15 @@ impl CallAttempts {
         if !(may_repeat && kind.server_fault().is_some() && self.allow_hedge(at.node)) {
             return Ok(ReplySource::Answered);
         }
+        // Unfetched, the error's stream would expire during the retry, or delay its node's drain after it.
+        let fetched = match token.get() {
+            Some(token) => Box::pin(Arc::clone(&self.node).fetch(token.clone())).await.ok(),
+            None => None,
+        };
+        let reply = self.call_elsewhere(arguments, classify).await;
         // If no other instance replies, the caller gets the service's error.
-        Ok(self
-            .call_elsewhere(arguments, classify)
-            .await
-            .map_or(ReplySource::Answered, ReplySource::Replaced))
+        self.fetched = fetched.filter(|_| reply.is_err()).map(|items| Box::new(items.into()));
+        Ok(reply.map_or(ReplySource::Answered, ReplySource::Replaced))
     }
 
     /// Resolves when the call may go to another instance, with whether the one on `node` has stalled.
