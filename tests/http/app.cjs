@@ -61,6 +61,12 @@ routes.post("/events", (_, response) => {
   response.end();
 });
 
+routes.get("/feed", (_, response) => response.writeHead(200, { "content-type": "text/event-stream" }).write("data: first\n\n"));
+routes.get("/form", (_, response) => {
+  response.writeHead(200, { "content-type": "text/html", "referrer-policy": "no-referrer" });
+  response.end('<form method="post" action="/echo"><button>Order</button></form>');
+});
+
 routes.get("/cut", (request, response) => {
   const { bytes, length } = query(request);
   response.writeHead(200, length ? { "content-length": length } : {});

@@ -26,7 +26,7 @@ from harness import BROWSER
 VERSIONS = ("1.0", "1.1", "h2c")
 SINCE_1_1 = VERSIONS[1:]
 OF_ONE_HOP = {"connection", "keep-alive", "transfer-encoding"}
-ADDED_TO_REQUESTS = re.compile(r"qmesh-(caller|on-behalf-of|timeout-ms)|traceparent|x-forwarded-\w+")
+ADDED_TO_REQUESTS = re.compile(r"qmesh-(caller|on-behalf-of|timeout-ms)|traceparent|tracestate|x-forwarded-\w+")
 
 
 @dataclass
@@ -196,6 +196,27 @@ def check_other_sites(here: Web, browser: Browser, site: int, direct: Way, forwa
         here.expect(rebound and rebound.status == 403, "the forwarded port serves another site's host name")
 
 
+def check_embedding(here: Web, browser: Browser, site: int, direct: Way, proxy: Way) -> None:
+    """Chromium sends no `Sec-Fetch-*` to `.mesh`."""
+    with browser.new_context(proxy={"server": f"127.0.0.1:{proxy.port}", "bypass": "other.test"}) as context:
+        page, before = context.new_page(), direct.ask("GET", "/state").json()["requests"]
+        tags = "".join(f'<{tag} src="http://express.mesh/work?{tag}"></{tag}>' for tag in ("img", "script", "iframe"))
+        (here.files / "embeds.html").write_text(tags)
+        page.goto(f"http://other.test:{site}/embeds.html")
+        arrived = direct.ask("GET", "/state").json()["requests"] - before
+        here.expect(not arrived, f"{arrived} images, scripts and frames of another site have passed the proxy")
+
+
+def check_own_form(here: Web, browser: Browser, forwarded: Way) -> None:
+    """The page's referrer policy makes its origin `null`."""
+    with browser.new_context() as context:
+        page = context.new_page()
+        page.goto(f"http://localhost:{forwarded.port}/form")
+        with page.expect_response("**/echo") as posted:
+            page.click("button")
+        here.expect(posted.value.status == 200, f"an application's own form gets {posted.value.status}")
+
+
 def main() -> None:
     with web() as here:
         (here.files / "large").write_bytes(os.urandom(int(sys.argv[2] if sys.argv[2:] else 6) * MIB))
@@ -213,6 +234,8 @@ def main() -> None:
             for service in PAGES:
                 check_page(here, browser, ways[service])
             check_other_sites(here, browser, servers["nginx"], *ways["express"][:2])
+            check_embedding(here, browser, servers["nginx"], ways["express"][0], ways["express"][2])
+            check_own_form(here, browser, ways["express"][1])
 
 
 if __name__ == "__main__":

@@ -4,11 +4,12 @@
     framing.py QMESH
 """
 
+import re
 import socket
 import subprocess
 from http.client import HTTPException, HTTPResponse
 
-from web import Response, Way, Web, ask, wait, web
+from web import PATIENCE, Response, Way, Web, ask, wait, web
 
 # This is below every timeout of the mesh, so a response within it did not wait for one.
 QUICK_SECONDS = 5
@@ -61,6 +62,51 @@ def check_malformed(here: Web, way: Way, server: int) -> None:
             here.expect(seen == status and not arrived, f"{way}: {name}, after {earlier} requests: {seen!r}, and the server got {arrived}")
 
 
+def check_pipelining(here: Web, way: Way) -> None:
+    """The bodies look like ambiguous heads, and must not be taken for such."""
+    text = post("/work", MALFORMED["length, then chunked"][0]).decode()
+    sized = post("/echo/1", f"Content-Length: {len(text)}\r\n\r\n{text}")
+    chunked = post("/echo/2", f"{CHUNKED}\r\n{len(text):X};a=b\r\n{text}\r\n0\r\nX-Sum: 7\r\n\r\n")
+    last, large = post("/echo/3", "Connection: close\r\n\r\n"), post("/echo/1", f"Content-Length: 200000\r\n\r\n{'x' * 200_000}")
+    for requests, wanted in (
+        (sized + chunked + sized + last, "200 /echo/1 200 /echo/2 200 /echo/1 200 /echo/3"),
+        (sized + text.encode(), "200 /echo/1 400"),
+        (large + text.encode(), "200 /echo/1 400"),
+    ):
+        with connect(way) as client, client.makefile("rb") as responses:
+            client.sendall(requests)
+            seen = b" ".join(re.findall(rb"(?<=HTTP/1.1 )\d+|/echo/\d", responses.read())).decode()
+        here.expect(seen == wanted, f"{way}: pipelined requests get {seen} instead of {wanted}")
+
+
+def check_cut_without_chunks(here: Web, proxy: Way) -> None:
+    """In HTTP/1.0, only a reset or a length shows a cut."""
+    path = f"{here.folder}/http.sock"
+    here.node("forward", "express", "--port", f"unix://{path}", "--name", "unix")
+    socks = int(here.node("forward", "--socks", "0", "--name", "socks")["address"].rsplit(":", 1)[1])
+
+    def fetch(way: str, target: str) -> bytes:
+        request = f"GET {target} HTTP/1.0\r\nHost: express.mesh\r\n\r\n".encode()
+        with socket.socket(socket.AF_UNIX if way == "Unix" else socket.AF_INET) as client, client.makefile("rb") as response:
+            client.settimeout(PATIENCE)
+            client.connect(path if way == "Unix" else ("127.0.0.1", socks if way == "SOCKS" else proxy.port))
+            if way == "CONNECT":
+                client.sendall(b"CONNECT express.mesh:80 HTTP/1.1\r\nHost: express.mesh\r\n\r\n")
+                while response.readline().strip():
+                    pass
+            client.sendall(b"\5\1\0\5\1\0\3\x0cexpress.mesh\0\x50" * (way == "SOCKS") + request)
+            try:
+                return response.read()
+            except ConnectionResetError:
+                return b"reset"
+
+    for way in ("Unix", "CONNECT", "SOCKS"):
+        whole, cut = fetch(way, "/trailers?bytes=300000"), fetch(way, "/cut?bytes=300000")
+        here.expect(whole.endswith(b"\r\n\r\n" + b"x" * 300_000), f"{way}: a whole body: {whole[:300]!r}")
+        here.expect(b" 502 " in cut[:20] if way == "Unix" else cut == b"reset", f"{way}: a cut body: {cut[:300]!r}")
+    here.expect(b"proxy_http_version" in (long := fetch("Unix", "/trailers?bytes=2000000")), f"Unix: a long body: {long[:300]!r}")
+
+
 def check_cut_upload(here: Web, way: Way, server: int, name: str, rest: str) -> None:
     def state() -> object:
         return ask(server, "GET", "/state").json()["uploads"].get(way.name + name)
@@ -84,12 +130,17 @@ def check_cut_downloads(here: Web, way: Way) -> None:
 
 def check_headers(here: Web, way: Way) -> None:
     forged = "".join(f"{name}: forged\r\n" for name in ("qmesh-caller", "QMESH-Caller", "qmesh_caller", "qmesh-on-behalf-of"))
-    rest = f"{forged}Connection: qmesh-caller, x-hop\r\nX-Hop: forged\r\nTrailer: x-sum, qmesh-caller\r\n{CHUNKED}\r\n1\r\na\r\n0\r\nX-Sum: 7\r\n{forged}\r\n"
+    late = ("X-Forwarded-For", "X-Real-IP", "X-HTTP-Method-Override")
+    trailers = "X-Sum: 7\r\n" + forged + "".join(f"{name}: forged\r\n" for name in late)
+    rest = f"{forged}Connection: qmesh-caller, x-hop\r\nX-Hop: forged\r\nTrailer: x-sum, qmesh-caller, {', '.join(late)}\r\n"
+    rest += f"{CHUNKED}\r\n1\r\na\r\n0\r\n{trailers}\r\n"
     with connect(way) as client:
         seen = exchange(client, post("/echo", rest)).json()
     here.expect("forged" not in str(seen) and seen["headers"]["qmesh-caller"] == [f"node/{way.name}"], f"{way}: the caller: {seen}")
     here.expect(seen["headers"].get("qmesh-on-behalf-of") == (["client/anonymous"] if way.name == "gateway" else None), f"{way}: the client: {seen}")
     here.expect(seen["trailers"] == {"x-sum": "7"}, f"{way}: the request's trailers: {seen}")
+    with connect(way) as client:
+        here.expect(exchange(client, post("/echo", "X-Tag: a\r\n" * 500 + "\r\n")).status == 200, f"{way}: 500 headers are refused")
     if way.name == "gateway":
         seen = ask(way.port, "GET", "/express/echo?a=1").json()
         here.expect(seen["url"] == "/echo?a=1" and seen["headers"]["x-forwarded-prefix"] == ["/express"], f"below a prefix: {seen}")
@@ -112,6 +163,7 @@ def main() -> None:
         for way in ways:
             check_malformed(here, way, server)
             check_headers(here, way)
+            check_pipelining(here, way)
             check_cut_upload(here, way, server, "sized", f"Content-Length: 400000\r\n\r\n{'x' * 200_000}")
             check_cut_upload(here, way, server, "chunked", f"{CHUNKED}\r\n5\r\nhello\r\n")
             check_cut_downloads(here, way)
@@ -119,6 +171,7 @@ def main() -> None:
             check_outcome(here, way, way.ask("POST", "/drop"), 502, "unknown")
             check_outcome(here, way, way.ask("POST", "/hang", soon), 504, "unknown")
             if way.name == "proxy":
+                check_cut_without_chunks(here, way)
                 check_outcome(here, way, ask(way.port, "GET", f"http://127.0.0.1:{server}/"), 403, "not_sent")
         process.kill()
         process.wait()

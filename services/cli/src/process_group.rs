@@ -100,11 +100,6 @@ impl ProcessGroup {
         Ok(Self { leader: command.creation_flags(CREATE_NEW_PROCESS_GROUP).kill_on_drop(true).spawn()? })
     }
 
-    /// Fails, because job objects need unsafe code.
-    pub(crate) fn guard(&mut self) -> io::Result<()> {
-        Err(io::ErrorKind::Unsupported.into())
-    }
-
     /// Kills the program and its descendants at once, since Windows has no SIGTERM.
     pub(crate) async fn stop(&mut self, _grace: Duration) -> io::Result<()> {
         let Some(id) = self.leader.id() else { return Ok(()) };

@@ -113,8 +113,9 @@ impl Client {
 
     /// Sends a request with the framing that it has.
     pub(crate) async fn pass(&self, head: Parts, body: Body) -> Result<Response<Body>, Failure> {
-        let (Shared { node, service, metrics, .. }, verb) = (&*self.0, contract::verb(&head.method));
-        let response = self.0.exchange(verb, head, body).await;
+        let Shared { node, service, metrics, .. } = &*self.0;
+        let mut verb = contract::verb(&head.method);
+        let response = self.0.exchange(&mut verb, head, body).await;
         let status = response.as_ref().map_or_else(status_of, Response::status);
         metrics.client.count(service, verb, status, || response.is_ok() || is_http_service(node, service));
         response
@@ -122,10 +123,18 @@ impl Client {
 }
 
 impl Shared {
-    async fn exchange(&self, verb: usize, mut head: Parts, body: Body) -> Result<Response<Body>, Failure> {
+    /// Replaces `verb` with the one that is called.
+    async fn exchange(
+        &self,
+        verb: &mut usize,
+        mut head: Parts,
+        body: Body,
+    ) -> Result<Response<Body>, Failure> {
         let Self { node, service, caller, account, streams, .. } = self;
         let (mut call, is_upgrade) = (options(&head.headers)?, headers::asks_for_upgrade(&head.headers));
         let head_bytes = normalize(&mut head, is_upgrade)?;
+        *verb = contract::called_verb(&head.method, &head.headers);
+        let verb = *verb;
         let (inline_bytes, wait) = match headers::content_length(&head.headers).map(usize::try_from) {
             _ if is_upgrade
                 || !body.is_streamed()

@@ -1,6 +1,6 @@
 //! Forwards the requests of one connection that hyper serves.
 
-use std::{fmt, sync::Arc};
+use std::{fmt, sync::Arc, time::Duration};
 
 use futures_util::{FutureExt as _, StreamExt as _, stream};
 use http::{
@@ -8,31 +8,53 @@ use http::{
     header::{CONTENT_LENGTH, HOST, TRANSFER_ENCODING, UPGRADE},
 };
 use hyper::{body::Incoming, upgrade::OnUpgrade};
-use qmesh::{Failure, Reason};
+use qmesh::{Failure, NodeRef, Outcome, Reason};
+use qmesh_ingress::budget::Budget;
 use tokio::sync::oneshot;
 
 use crate::{
-    body::Body,
+    body::{Body, Start},
     client::Client,
     exchange::Exchange,
     headers,
-    http1::{ClientStream, Control},
+    http1::{ClientStream, Control, Reset},
     problem::not_sent,
     upgrade,
     wire::Interim,
 };
 
+/// Maximum size of a body that is buffered to learn its length.
+const MEASURED_BYTES_MAX: usize = 1 << 20;
+/// Maximum time to wait for the end of such a body.
+const MEASURE_WAIT_MAX: Duration = Duration::from_secs(10);
+
 /// A client's connection, whose requests go to HTTP services. Unlike a plain [`Client`], it checks their framing,
 /// and passes on upgrades and interim responses.
 #[derive(Clone)]
-pub struct Connection(Control);
+pub struct Connection {
+    control: Control,
+    can_reset: bool,
+}
 
 impl Connection {
     /// Wraps a stream, which hyper must then serve with upgrades. `reset_on_close` makes the close of the stream
     /// an error for the client, as `set_zero_linger` does. HTTP/1.0 has no other way to report a cut body.
     pub fn new<S>(stream: S, reset_on_close: fn(&S)) -> (Self, ClientStream<S>) {
-        let control = Control::default();
-        (Self(control.clone()), ClientStream::new(stream, control, reset_on_close))
+        Self::with_reset(stream, Reset::By(reset_on_close))
+    }
+
+    pub(crate) fn with_reset<S>(stream: S, reset: Reset<S>) -> (Self, ClientStream<S>) {
+        let (control, can_reset) = (Control::default(), !matches!(reset, Reset::Impossible));
+        (Self { control: control.clone(), can_reset }, ClientStream::new(stream, control, reset))
+    }
+
+    /// The reset of the stream that a `CONNECT` opens. In HTTP/2, other requests share the connection.
+    pub(crate) fn inner_reset<S>(&self, version: Version) -> Reset<S> {
+        if self.can_reset && version < Version::HTTP_2 {
+            Reset::Outer(self.control.clone())
+        } else {
+            Reset::Impossible
+        }
     }
 
     /// Checks a request as it was received, before its URI or headers are changed.
@@ -40,13 +62,13 @@ impl Connection {
     /// # Errors
     /// Its framing or its host is ambiguous.
     pub fn check<B>(&self, request: &Request<B>) -> Result<(), Failure> {
-        let (headers, line) = (request.headers(), || format!("{} {}", request.method(), request.uri()));
+        let headers = request.headers();
         let hosts = headers.get_all(HOST).iter().count();
         let why = if hosts > 1 || (hosts == 0 && request.version() == Version::HTTP_11) {
             "a request needs exactly one Host header"
         } else if headers::has_other_coding(headers) {
             "the only supported Transfer-Encoding is `chunked`"
-        } else if headers.contains_key(TRANSFER_ENCODING) && self.0.had_content_length(&line()) {
+        } else if headers.contains_key(TRANSFER_ENCODING) && self.control.is_ambiguous() {
             "a request must not have both Content-Length and Transfer-Encoding"
         } else {
             return Ok(());
@@ -85,13 +107,17 @@ impl Connection {
         if let Some(Interim(all)) = response.extensions_mut().remove().filter(|_| version == Version::HTTP_11)
         {
             for (status, headers) in all {
-                self.0.write_interim(status, &headers).await;
+                self.control.write_interim(status, &headers).await;
             }
         }
         let has_switched = response.status() == StatusCode::SWITCHING_PROTOCOLS;
         let has_length = response.headers().contains_key(CONTENT_LENGTH);
         if version == Version::HTTP_10 {
-            self.0.set_must_reset(!has_length);
+            if !has_length && !self.can_reset {
+                let response = response.map(|body| exchange.download(body, client.node(), cut));
+                return Box::pin(with_length(response, client.node())).await;
+            }
+            self.control.set_must_reset(!has_length);
         }
         Ok(response.map(|body| match upgraded.filter(|_| has_switched) {
             Some((upgrade, upgraded)) => {
@@ -118,21 +144,43 @@ impl Connection {
 
     /// Writes the trailers itself, and lets the data before a failure reach the client.
     fn in_http1(&self, body: Body, is_chunked: bool) -> Body {
-        Body::of(stream::unfold((body.frames(), self.0.clone()), move |(mut frames, control)| async move {
-            let frame = frames.next().await?;
-            match frame.as_ref().map(|frame| frame.trailers_ref()) {
-                Ok(Some(trailers)) => {
-                    if is_chunked {
-                        control.write_trailers(trailers).await;
+        Body::of(stream::unfold(
+            (body.frames(), self.control.clone()),
+            move |(mut frames, control)| async move {
+                let frame = frames.next().await?;
+                match frame.as_ref().map(|frame| frame.trailers_ref()) {
+                    Ok(Some(trailers)) => {
+                        if is_chunked {
+                            control.write_trailers(trailers).await;
+                        }
+                        return None;
                     }
-                    return None;
+                    Ok(None) => {}
+                    Err(_) => control.flushed().await,
                 }
-                Ok(None) => {}
-                Err(_) => control.flushed().await,
-            }
-            Some((frame, (frames, control)))
-        }))
+                Some((frame, (frames, control)))
+            },
+        ))
     }
+}
+
+/// Gives a response a length, for an HTTP/1.0 client that could not tell a cut from the end otherwise.
+async fn with_length(response: Response<Body>, node: &NodeRef) -> Result<Response<Body>, Failure> {
+    let ((mut head, body), account) = (response.into_parts(), Budget::of(node).account("http readers"));
+    if http_body::Body::is_end_stream(&body) {
+        return Ok(Response::from_parts(head, body));
+    }
+    let reserved = account.reserve(if body.is_streamed() { 2 * MEASURED_BYTES_MAX } else { 0 });
+    let _reserved =
+        reserved.map_err(|why| Failure::new(Outcome::Unknown, Reason::Overloaded, why.to_string()))?;
+    let wait = if headers::is_event_stream(&head.headers) { Duration::ZERO } else { MEASURE_WAIT_MAX };
+    let Start { data, rest: None, .. } = body.start(MEASURED_BYTES_MAX, wait).await? else {
+        let why = "HTTP/1.0 cannot report a cut on this socket, and the response is long and has no Content-Length; \
+                   use HTTP/1.1 (in nginx, `proxy_http_version 1.1`), or a TCP port";
+        return Err(Failure::new(Outcome::Unknown, Reason::BadReply, why));
+    };
+    head.headers.insert(CONTENT_LENGTH, data.len().into());
+    Ok(Response::from_parts(head, account.hold(data).into()))
 }
 
 impl fmt::Debug for Connection {

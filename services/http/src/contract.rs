@@ -39,16 +39,27 @@ pub fn method_name(method: &Method) -> &'static str {
 /// The [names](method_name) of the methods that a request asks for in headers such as `X-HTTP-Method-Override`.
 /// Some servers obey those, so rules must allow them too.
 pub fn method_overrides(headers: &HeaderMap) -> impl Iterator<Item = &'static str> {
-    let is_override = |name: &str| {
-        name.contains("method")
-            && matches!(
-                &*name.replace('_', "-"),
-                "x-http-method-override" | "x-http-method" | "x-method-override"
-            )
-    };
-    let values = headers.iter().filter(move |(name, _)| is_override(name.as_str()));
+    overrides(headers).map(|verb| VERBS[verb])
+}
+
+/// The verb that a request calls. An unsafe override replaces a safe method, which would be retried and hedged.
+pub(crate) fn called_verb(method: &Method, headers: &HeaderMap) -> usize {
+    let own = verb(method);
+    if own < SAFE_VERBS { overrides(headers).find(|verb| *verb >= SAFE_VERBS).unwrap_or(own) } else { own }
+}
+
+fn overrides(headers: &HeaderMap) -> impl Iterator<Item = usize> {
+    let values = headers.iter().filter(|(name, _)| is_override(name.as_str()));
     let methods = values.flat_map(|(_, value)| value.as_bytes().split(|byte| *byte == b','));
-    methods.filter_map(|method| Some(method_name(&Method::from_bytes(method.trim_ascii()).ok()?)))
+    methods.filter_map(|method| Some(verb(&Method::from_bytes(method.trim_ascii()).ok()?)))
+}
+
+pub(crate) fn is_override(name: &str) -> bool {
+    name.contains("method")
+        && matches!(
+            &*name.replace('_', "-"),
+            "x-http-method-override" | "x-http-method" | "x-method-override"
+        )
 }
 
 /// The index in [`VERBS`]. Case is ignored, because some servers take `delete` for `DELETE`.

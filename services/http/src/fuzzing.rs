@@ -10,7 +10,8 @@ use http::{
 
 use crate::{
     body::{Body, Start},
-    headers, http1,
+    framing::Framing,
+    headers,
     sites::Sites,
     url::ServerUrl,
     wire,
@@ -42,8 +43,12 @@ pub fn http_message(bytes: &[u8]) {
 
 /// The header lines of a client. No header of the mesh and no ambiguous framing passes.
 pub fn http_headers(bytes: &[u8]) {
-    // Any bytes may precede the head, such as the rest of an earlier body.
-    let _arbitrary = http1::has_content_length(bytes, "POST /");
+    let framing = |bytes: &[u8], piece_bytes| {
+        let mut framing = Framing::default();
+        bytes.chunks(piece_bytes).for_each(|piece| framing.read(piece));
+        framing
+    };
+    assert_eq!(framing(bytes, usize::MAX), framing(bytes, 3));
     let (mut request, mut head) = (Request::new(()), b"POST / HTTP/1.1\r\n".to_vec());
     for line in bytes.split(|byte| *byte == b'\n').take(headers::HEADERS_MAX) {
         let Some(colon) = line.iter().position(|byte| *byte == b':') else { continue };
@@ -54,7 +59,9 @@ pub fn http_headers(bytes: &[u8]) {
             head.extend([line, b"\r\n"].concat());
         }
     }
-    assert_eq!(http1::has_content_length(&head, "POST /"), request.headers().contains_key(CONTENT_LENGTH));
+    let has_both =
+        [CONTENT_LENGTH, TRANSFER_ENCODING].iter().all(|name| request.headers().contains_key(name));
+    assert!(!has_both || framing(&head, usize::MAX).is_ambiguous());
 
     let passes = |sites: Sites, is_default_port| sites.check(&request, is_default_port).is_ok();
     assert!(passes(Sites(vec!["*".to_owned()]), true));

@@ -2,13 +2,14 @@
 
 use http::{
     HeaderMap, HeaderName, HeaderValue,
-    header::{CONNECTION, CONTENT_LENGTH, HOST, TE, TRANSFER_ENCODING, UPGRADE},
+    header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, HOST, TE, TRANSFER_ENCODING, UPGRADE},
 };
 
 /// Maximum size of the head of a request or response. A larger request gets status 431.
 pub(crate) const HEAD_BYTES_MAX: usize = 64 << 10;
 /// Maximum number of headers in HTTP/1.
-pub(crate) const HEADERS_MAX: usize = 512;
+pub const HEADERS_MAX: usize = 512;
+pub(crate) const EVENT_STREAM: &str = "text/event-stream";
 
 /// Removes the hop-by-hop headers, and the mesh's own. An upgrade is kept if `keeps_upgrade` is set.
 pub(crate) fn keep_end_to_end(headers: &mut HeaderMap, keeps_upgrade: bool) {
@@ -46,6 +47,21 @@ fn is_end_to_end(name: &HeaderName) -> bool {
             !name.strip_prefix("qmesh").is_some_and(|rest| rest.starts_with(|it: char| !it.is_alphanumeric()))
         }
     }
+}
+
+/// Whether servers trust a header to come from their proxy, as they do `X-Forwarded-For`. CGI and WSGI read any
+/// punctuation as a hyphen.
+#[must_use]
+pub fn is_forwarding_header(name: &str) -> bool {
+    let starts_with = |start: &[&str]| {
+        let mut words = name.split(|it: char| !it.is_ascii_alphanumeric());
+        start.iter().all(|wanted| words.next().is_some_and(|word| word.eq_ignore_ascii_case(wanted)))
+    };
+    starts_with(&["forwarded"]) || starts_with(&["x", "forwarded"]) || starts_with(&["x", "real", "ip"])
+}
+
+pub(crate) fn is_event_stream(headers: &HeaderMap) -> bool {
+    headers.get(CONTENT_TYPE).is_some_and(|it| it.as_bytes().starts_with(EVENT_STREAM.as_bytes()))
 }
 
 /// Whether a request asks for an upgrade that may pass. After one to another version of HTTP, or to TLS, further

@@ -22,24 +22,32 @@ use parking_lot::Mutex;
 use qmesh_ingress::budget::{Account, Exhausted};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::headers::HEAD_BYTES_MAX;
+use crate::framing::Framing;
 
 /// The start of the last chunk of a body. The trailers follow it.
 const LAST_CHUNK: &str = "0\r\n";
 /// The memory that a connection holds for a client that does not read.
 const BLOCKED_BYTES: usize = 384 << 10;
-/// The capacity that a connection keeps for the next head.
-const KEPT_HEAD_BYTES: usize = 2 << 10;
 
 /// The stream of a [`Connection`](crate::Connection), for hyper to serve.
 pub struct ClientStream<S> {
     stream: S,
     control: Control,
-    reset_on_close: fn(&S),
+    reset: Reset<S>,
+    /// What the listener has already read from the stream.
+    pub(crate) early: Bytes,
     /// Pays for hyper's buffer while a write is blocked, unless the listener charges the bodies itself.
     pub(crate) account: Option<Account>,
     /// Holds that memory, and resolves if it does not fit.
     blocked: Option<BoxFuture<'static, Result<Infallible, Exhausted>>>,
+}
+
+/// How the close of a stream becomes an error for its client.
+pub(crate) enum Reset<S> {
+    By(fn(&S)),
+    /// The stream is inside this connection, after a `CONNECT`.
+    Outer(Control),
+    Impossible,
 }
 
 /// Controls a [`ClientStream`].
@@ -48,11 +56,7 @@ pub(crate) struct Control(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
-    /// The first bytes that were read after a write, which hold the head of the current request.
-    received: Vec<u8>,
-    has_written: bool,
-    /// Whether the connection speaks another protocol by now.
-    is_opaque: bool,
+    framing: Framing,
     /// Bytes to write once hyper's buffer is empty, and the task that waits for that.
     inserted: Option<(Bytes, Waker)>,
     /// The number of hyper's next bytes that were already inserted.
@@ -61,10 +65,9 @@ struct State {
 }
 
 impl Control {
-    /// Whether the head of the request with this method and target had `Content-Length`. A pipelined head may be
-    /// missed; hyper then follows `Transfer-Encoding`, and closes the connection.
-    pub(crate) fn had_content_length(&self, request_line: &str) -> bool {
-        has_content_length(&self.0.lock().received, request_line)
+    /// See [`Framing::is_ambiguous`].
+    pub(crate) fn is_ambiguous(&self) -> bool {
+        self.0.lock().framing.is_ambiguous()
     }
 
     /// Sets whether a close must reset the connection.
@@ -104,15 +107,6 @@ impl Control {
     }
 }
 
-pub(crate) fn has_content_length(received: &[u8], request_line: &str) -> bool {
-    let lines =
-        received.split(|byte| *byte == b'\n').skip_while(|line| !line.starts_with(request_line.as_bytes()));
-    let mut names = lines
-        .take_while(|line| !line.trim_ascii().is_empty())
-        .filter_map(|line| line.split(|byte| *byte == b':').next());
-    names.any(|name| name.eq_ignore_ascii_case(b"content-length"))
-}
-
 fn lines(fields: &HeaderMap) -> Vec<u8> {
     fields
         .iter()
@@ -123,8 +117,8 @@ fn lines(fields: &HeaderMap) -> Vec<u8> {
 // === impl ClientStream ===
 
 impl<S> ClientStream<S> {
-    pub(crate) const fn new(stream: S, control: Control, reset_on_close: fn(&S)) -> Self {
-        Self { stream, control, reset_on_close, account: None, blocked: None }
+    pub(crate) const fn new(stream: S, control: Control, reset: Reset<S>) -> Self {
+        Self { stream, control, reset, early: Bytes::new(), account: None, blocked: None }
     }
 }
 
@@ -135,15 +129,13 @@ impl<S: AsyncRead + Unpin> AsyncRead for ClientStream<S> {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let start = buffer.filled().len();
-        ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
-        let (mut state, read) = (self.control.0.lock(), &buffer.filled()[start..]);
-        if std::mem::take(&mut state.has_written) {
-            state.received.clear();
-            state.received.shrink_to(KEPT_HEAD_BYTES);
+        if self.early.is_empty() {
+            ready!(Pin::new(&mut self.stream).poll_read(cx, buffer))?;
+        } else {
+            let count = self.early.len().min(buffer.remaining());
+            buffer.put_slice(&self.early.split_to(count));
         }
-        state.is_opaque |= state.received.is_empty() && read.starts_with(b"PRI * HTTP/2");
-        let room = if state.is_opaque { 0 } else { HEAD_BYTES_MAX - state.received.len() };
-        state.received.extend_from_slice(&read[..read.len().min(room)]);
+        self.control.0.lock().framing.read(&buffer.filled()[start..]);
         Poll::Ready(Ok(()))
     }
 }
@@ -159,8 +151,9 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for ClientStream<S> {
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let mut state = self.control.0.lock();
-        state.has_written = true;
-        state.is_opaque |= slices.first().is_some_and(|first| first.starts_with(b"HTTP/1.1 101 "));
+        if slices.first().is_some_and(|first| first.starts_with(b"HTTP/1.1 101 ")) {
+            state.framing.switch();
+        }
         if state.skipped > 0 {
             let skipped = state.skipped.min(slices.iter().map(|slice| slice.len()).sum());
             state.skipped -= skipped;
@@ -209,8 +202,11 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for ClientStream<S> {
 
 impl<S> Drop for ClientStream<S> {
     fn drop(&mut self) {
-        if self.control.0.lock().must_reset {
-            (self.reset_on_close)(&self.stream);
+        let must_reset = self.control.0.lock().must_reset;
+        match &self.reset {
+            Reset::By(reset) if must_reset => reset(&self.stream),
+            Reset::Outer(outer) => outer.set_must_reset(must_reset),
+            _ => {}
         }
     }
 }

@@ -27,11 +27,13 @@
 //! | Forward from a hyper server of your own | [`Connection`] |
 
 mod body;
+mod channels;
 mod client;
 mod connection;
 mod contract;
 mod exchange;
 mod exposure;
+mod framing;
 #[cfg(any(test, feature = "__fuzzing"))]
 #[doc(hidden)]
 pub mod fuzzing;
@@ -54,6 +56,7 @@ pub use client::Client;
 pub use connection::Connection;
 pub use contract::{is_http_service, method_name, method_overrides};
 pub use exposure::{Exposure, ExposureError};
+pub use headers::{HEADERS_MAX, is_forwarding_header};
 pub use http;
 pub use http1::ClientStream;
 pub use problem::problem;

@@ -41,9 +41,12 @@ pub fn problem(failure: &Failure) -> Response<Body> {
     response
 }
 
-/// Clients retry after 503, so only a request that has not run gets it.
+/// Clients retry after 429 and 503, and after 403 with a new credential. Only a request that has not run gets those.
 pub(crate) fn status_of(failure: &Failure) -> StatusCode {
     match (failure.reason(), failure.outcome()) {
+        (reason, Outcome::Unknown) if reason == Reason::Refused || failure.retry_after().is_some() => {
+            StatusCode::BAD_GATEWAY
+        }
         _ if failure.retry_after().is_some() => StatusCode::TOO_MANY_REQUESTS,
         (Reason::Refused, _) => StatusCode::FORBIDDEN,
         (Reason::BadArguments, _) => StatusCode::BAD_REQUEST,

@@ -1,12 +1,22 @@
 //! Serves the connections of local programs, and forwards their requests to HTTP services.
 
 use std::{
-    collections::BTreeMap, convert::Infallible, future::pending, io, net::SocketAddr, pin::pin, sync::Arc,
+    collections::BTreeMap,
+    convert::Infallible,
+    future::pending,
+    io,
+    net::SocketAddr,
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
+use bytes::Bytes;
 use futures_util::{StreamExt as _, future::BoxFuture};
-use http::{Method, Request, Response};
+use http::{Method, Request, Response, Version};
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
@@ -18,6 +28,7 @@ use qmesh_ingress::{Descriptors, Linger, accept, budget::Budget};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpStream},
+    time::sleep,
 };
 use tokio_util::sync::CancellationToken;
 
@@ -26,6 +37,7 @@ use crate::{
     client::Client,
     connection::Connection,
     headers::HEADERS_MAX,
+    http1::Reset,
     problem::{not_sent, problem},
     sites::{self, Sites},
 };
@@ -38,7 +50,9 @@ const CONNECTION_BYTES: usize = 24 << 10;
 const BUFFER_BYTES: u32 = 128 << 10;
 /// Maximum concurrent requests of an HTTP/2 connection.
 const STREAMS_MAX: u32 = 256;
-/// Time after which an idle HTTP/1 connection is closed. Common clients close theirs earlier.
+/// Time in which a connection must send the head of its first request.
+const FIRST_HEAD_MAX: Duration = Duration::from_secs(60);
+/// Time after which an idle connection is closed; in HTTP/2, up to twice that. Common clients close theirs earlier.
 const KEEP_ALIVE: Duration = Duration::from_mins(10);
 /// Maximum time for which the rest of a rejected request is read, so that its client gets the response.
 const LINGER_MAX: Duration = Duration::from_secs(30);
@@ -57,6 +71,14 @@ pub struct Proxy {
     sites: Arc<Sites>,
     is_default_port: bool,
     closing: CancellationToken,
+}
+
+/// What the requests of a connection have shown.
+#[derive(Default)]
+struct Activity {
+    /// Whether a request has arrived since the last check.
+    was_used: AtomicBool,
+    is_http2: AtomicBool,
 }
 
 impl Proxy {
@@ -103,22 +125,31 @@ impl Proxy {
     /// Serves a TCP connection that another listener has accepted, until it ends or is upgraded.
     #[must_use]
     pub fn serve_tcp(&self, stream: TcpStream) -> BoxFuture<'static, ()> {
+        self.serve_tcp_after(Bytes::new(), stream)
+    }
+
+    /// Like [`serve_tcp`](Self::serve_tcp), if the listener has already `received` the start of the first request.
+    #[must_use]
+    pub fn serve_tcp_after(&self, received: Bytes, stream: TcpStream) -> BoxFuture<'static, ()> {
         // Socket options fail only if the connection is already gone.
         let _gone = stream.set_nodelay(true);
         let is_default_port = stream.local_addr().is_ok_and(|local| local.port() == 80);
-        Box::pin(
-            Self { is_default_port, ..self.clone() }.run(stream, |stream| drop(stream.set_zero_linger())),
-        )
+        let reset = Reset::By(|stream: &TcpStream| drop(stream.set_zero_linger()));
+        Box::pin(Self { is_default_port, ..self.clone() }.run(received, stream, reset))
     }
 
-    /// Like [`serve_tcp`](Self::serve_tcp), for any stream.
+    /// Like [`serve_tcp`](Self::serve_tcp), for any stream. That has no reset to report a cut body with, so an
+    /// HTTP/1.0 client gets a response without a length only if it ends within 1 MiB and 10 s, and otherwise status 502.
     pub fn serve(
         &self,
         stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     ) -> BoxFuture<'static, ()> {
         // One type of stream keeps the code of the server from being compiled for each.
-        let stream: Box<dyn Duplex> = Box::new(stream);
-        Box::pin(self.clone().run(stream, |_| ()))
+        self.serve_inner(Box::new(stream), Reset::Impossible)
+    }
+
+    fn serve_inner(&self, stream: Box<dyn Duplex>, reset: Reset<Box<dyn Duplex>>) -> BoxFuture<'static, ()> {
+        Box::pin(self.clone().run(Bytes::new(), stream, reset))
     }
 
     /// Closes the ports and the idle connections. The others close after their responses.
@@ -131,18 +162,22 @@ impl Proxy {
         self.close();
     }
 
-    async fn run<S: Duplex>(self, stream: S, reset_on_close: fn(&S)) {
+    async fn run<S: Duplex>(self, early: Bytes, stream: S, reset: Reset<S>) {
         // The budget counts a rejection, and `qmesh doctor` reports it.
         let Ok(memory) = Budget::of(&self.node).account("http proxy").lasting().reserve(CONNECTION_BYTES)
         else {
             return;
         };
         let ((connection, mut stream), drain) =
-            (Connection::new(stream, reset_on_close), self.node.hold_drain());
+            (Connection::with_reset(stream, reset), self.node.hold_drain());
+        stream.early = early;
         stream.account = Some(Budget::of(&self.node).account("http readers"));
         let stream = TokioIo::new(Linger::new(stream, LINGER_MAX, self.closing.clone(), memory));
-        let shared = Arc::new((self.clone(), connection));
-        let service = service_fn(move |request| {
+        let (shared, activity) = (Arc::new((self.clone(), connection)), Arc::<Activity>::default());
+        let seen = Arc::clone(&activity);
+        let service = service_fn(move |request: Request<Incoming>| {
+            seen.was_used.store(true, Relaxed);
+            seen.is_http2.store(request.version() == Version::HTTP_2, Relaxed);
             let shared = Arc::clone(&shared);
             async move {
                 Ok::<_, Infallible>(
@@ -155,8 +190,12 @@ impl Proxy {
         tokio::select! {
             biased;
             ended = &mut serving => return log(ended),
-            () = self.closed(&drain) => serving.as_mut().graceful_shutdown(),
+            () = self.closed(&drain) => {}
+            was_used = activity.idle() => if !was_used {
+                return;
+            },
         }
+        serving.as_mut().graceful_shutdown();
         log(serving.await);
     }
 
@@ -167,7 +206,7 @@ impl Proxy {
     ) -> Result<Response<Body>, Failure> {
         let client = match &self.client {
             Some(client) => client.clone(),
-            None if request.method() == Method::CONNECT => return self.connect(request),
+            None if request.method() == Method::CONNECT => return self.connect(connection, request),
             None => self.client_of(service_name(&request)?),
         };
         connection.check(&request)?;
@@ -176,7 +215,7 @@ impl Proxy {
     }
 
     /// Serves HTTP within a `CONNECT`, by which browsers open WebSockets, and some clients everything.
-    fn connect(&self, request: Request<Incoming>) -> Result<Response<Body>, Failure> {
+    fn connect(&self, outer: &Connection, request: Request<Incoming>) -> Result<Response<Body>, Failure> {
         let proxy = self.to(service_name(&request)?);
         if request.uri().port_u16() == Some(443) {
             return Err(not_sent(
@@ -184,10 +223,11 @@ impl Proxy {
                 "the mesh adds TLS itself: write http://, not https://",
             ));
         }
+        let reset = outer.inner_reset(request.version());
         self.node.spawn(async move {
             // The upgrade fails only if the client has disconnected.
             if let Ok(stream) = hyper::upgrade::on(request).await {
-                proxy.serve(TokioIo::new(stream)).await;
+                proxy.serve_inner(Box::new(TokioIo::new(stream)), reset).await;
             }
         });
         Ok(Response::default())
@@ -208,6 +248,23 @@ impl Proxy {
             clients.clear();
         }
         clients.entry(name.to_owned()).or_insert_with(|| Client::new(&self.node, service)).clone()
+    }
+}
+
+// === impl Activity ===
+
+impl Activity {
+    /// Resolves when the connection is to close, with whether it has had a request. hyper has a timeout only for
+    /// the heads of HTTP/1, and only once it knows the version.
+    async fn idle(&self) -> bool {
+        sleep(FIRST_HEAD_MAX).await;
+        if !self.was_used.load(Relaxed) {
+            return false;
+        }
+        while self.was_used.swap(false, Relaxed) || !self.is_http2.load(Relaxed) {
+            sleep(KEEP_ALIVE).await;
+        }
+        true
     }
 }
 
@@ -238,6 +295,9 @@ fn builder() -> Builder<TokioExecutor> {
         .max_buf_size(BUFFER_BYTES as usize);
     builder
         .http2()
+        .timer(TokioTimer::new())
+        .keep_alive_interval(KEEP_ALIVE)
+        .keep_alive_timeout(KEEP_ALIVE)
         .max_concurrent_streams(STREAMS_MAX)
         .max_header_list_size(BUFFER_BYTES)
         .max_send_buf_size(BUFFER_BYTES as usize)

@@ -3,7 +3,7 @@
 use std::{fmt, sync::Arc};
 
 use futures_util::future::BoxFuture;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header::CONTENT_TYPE};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, header::ACCEPT};
 use qmesh::{
     Code, Codec, Context, Decision, Failure, NodeRef, Outcome, Reason, Server,
     policy::VERSION_KEY,
@@ -16,7 +16,9 @@ use qmesh_ingress::{budget::Budget, headers::TIMEOUT};
 
 use crate::{
     body::{Body, INLINE_BYTES_MAX, INLINE_WAIT_MAX, Start},
-    contract, headers,
+    channels::Slot,
+    contract,
+    headers::{self, EVENT_STREAM},
     metrics::Metrics,
     problem::status_of,
     upgrade, wire,
@@ -60,13 +62,19 @@ impl HttpService {
         // Use a separate account, because a gateway on this node charges the caller's for the same bodies.
         let account = || Budget::of(&node).account(("http", cx.original_caller().name()));
         let rest = call.attachment(cx).map(|items| wire::receive(items, &node, account())).transpose()?;
-        let mut request = wire::decode_request(call.arguments.clone(), rest)
-            .filter(|it| contract::verb(it.method()) == call.method && it.method() != Method::CONNECT)
+        let request = wire::decode_request(call.arguments.clone(), rest)
+            .filter(|it| {
+                contract::called_verb(it.method(), it.headers()) == call.method
+                    && it.method() != Method::CONNECT
+            })
             .ok_or_else(|| {
                 Failure::new(Outcome::NotExecuted, Reason::BadArguments, "the request is malformed")
             })?;
-        if let Some(denied) =
-            contract::method_overrides(request.headers()).find(|it| cx.decide(it) == Decision::Deny)
+        let own = (contract::verb(request.method()) != call.method)
+            .then(|| contract::method_name(request.method()));
+        if let Some(denied) = contract::method_overrides(request.headers())
+            .chain(own)
+            .find(|it| cx.decide(it) == Decision::Deny)
         {
             cx.report_refusal(cx.service(), denied);
             let why = format!(
@@ -77,6 +85,10 @@ impl HttpService {
         }
         let (is_upgrade, is_streamed) =
             (headers::asks_for_upgrade(request.headers()), request.body().is_streamed());
+        let is_stream =
+            is_upgrade || is_streamed || headers::has_token(request.headers(), ACCEPT, EVENT_STREAM);
+        let slot = Slot::reserve(&node, cx.caller(), is_stream)?;
+        let mut request = request.map(|body| slot.held_by(body));
         headers::keep_end_to_end(request.headers_mut(), is_upgrade);
         describe_call(request.headers_mut(), cx, &call, is_streamed);
         let after_upgrade = is_upgrade.then(|| std::mem::take(request.body_mut()));
@@ -100,7 +112,7 @@ impl HttpService {
             body.start(INLINE_BYTES_MAX, INLINE_WAIT_MAX).await?
         };
         if let Some(rest) = start.rest.take() {
-            call.attach(cx, wire::send(rest, &node, account())).map_err(bad_response)?;
+            call.attach(cx, wire::send(slot.held_by(rest), &node, account())).map_err(bad_response)?;
         }
         Ok((head.status, wire::encode_response(&head, &start)))
     }
@@ -126,7 +138,7 @@ fn describe_call(headers: &mut HeaderMap, cx: &Context, call: &RawCall, is_strea
 /// Whether the head already shows that the body has to be streamed.
 fn is_long(headers: &HeaderMap) -> bool {
     headers::content_length(headers).is_some_and(|length| length > INLINE_BYTES_MAX as u64)
-        || headers.get(CONTENT_TYPE).is_some_and(|it| it.as_bytes().starts_with(b"text/event-stream"))
+        || headers::is_event_stream(headers)
 }
 
 fn bad_response(what: impl fmt::Display) -> Failure {

@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 
 use http::{
-    Method, Request,
-    header::{HOST, ORIGIN},
+    HeaderValue, Method, Request,
+    header::{HOST, ORIGIN, REFERER},
     uri::Authority,
 };
 use qmesh::{Failure, Reason};
@@ -24,23 +24,27 @@ impl Sites {
         if (has_port || is_default_port) && host.parse::<IpAddr>().is_err() && !self.trusts(host) {
             return Err(refused(format!("the host `{host}`")));
         }
-        if let Some(origin) = headers.get(ORIGIN) {
-            let origin = origin.to_str().unwrap_or_default().trim_end_matches('/');
-            let (page, _) = split(origin.split_once("://").map_or(origin, |(_scheme, rest)| rest));
-            let is_allowed = page.eq_ignore_ascii_case(host) || self.trusts(page);
-            return if is_allowed { Ok(()) } else { Err(refused(format!("pages of `{page}`"))) };
-        }
-        // Images and scripts have no `Origin`. Links pass, because logins return by them.
         let has = |name, value| headers.get(name).is_some_and(|found| found == value);
-        let is_link = || request.method() == Method::GET && has("sec-fetch-dest", "document");
-        let page = || headers.get(http::header::REFERER)?.to_str().ok()?.split('/').nth(2);
-        if has("sec-fetch-site", "cross-site")
-            && !is_link()
-            && !self.trusts(split(page().unwrap_or_default()).0)
-        {
-            return Err(refused("pages of other sites"));
+        let check_page = |url: &HeaderValue| {
+            let url = url.to_str().unwrap_or_default();
+            let (page, _) = split(url.split('/').nth(2).unwrap_or(url));
+            let is_allowed = page.eq_ignore_ascii_case(host) || self.trusts(page);
+            if is_allowed { Ok(()) } else { Err(refused(format!("pages of `{page}`"))) }
+        };
+        if let Some(origin) = headers.get(ORIGIN) {
+            // A referrer policy hides the origin of a page's own forms. No page can set `Sec-Fetch-Site`.
+            let is_own_form = origin == "null" && has("sec-fetch-site", "same-origin");
+            return if is_own_form { Ok(()) } else { check_page(origin) };
         }
-        Ok(())
+        // Images, scripts and frames have no `Origin`. Links pass, because logins return by them.
+        let is_link = request.method() == Method::GET && has("sec-fetch-dest", "document");
+        let is_foreign = has("sec-fetch-site", "cross-site") && !is_link;
+        match headers.get(REFERER) {
+            // Browsers send `Sec-Fetch-*` only to HTTPS and loopback. Without those, a link looks like a frame.
+            Some(page) if is_foreign || !headers.contains_key("sec-fetch-site") => check_page(page),
+            None if is_foreign && !self.trusts("") => Err(refused("pages of other sites")),
+            _ => Ok(()),
+        }
     }
 
     fn trusts(&self, host: &str) -> bool {

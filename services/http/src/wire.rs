@@ -16,7 +16,7 @@ use qmesh_ingress::budget::{Account, backlog::Backlog};
 
 use crate::{
     body::{Body, Start},
-    headers,
+    contract, headers,
 };
 
 /// Maximum size of a message, which bounds the memory for decoding it.
@@ -194,5 +194,11 @@ fn decode_fields(lines: &Bytes) -> Option<HeaderMap> {
 fn decode_trailers(lines: &Bytes) -> Option<Frame<Bytes>> {
     let mut trailers = decode_fields(lines)?;
     headers::keep_end_to_end(&mut trailers, false);
+    // Some servers merge trailers into the headers, where these would have been checked or replaced.
+    let is_checked = |name: &str| headers::is_forwarding_header(name) || contract::is_override(name);
+    let removed: Vec<_> = trailers.keys().filter(|name| is_checked(name.as_str())).cloned().collect();
+    for name in removed {
+        trailers.remove(name);
+    }
     Some(Frame::trailers(trailers))
 }

@@ -141,7 +141,11 @@ async fn serve_http(
         move |request| Arc::clone(&state).respond(request)
     });
     let mut requests = Requests::default();
-    let builder = builder(requests.spawner(), &shared.limits);
+    let mut builder = builder(requests.spawner(), &shared.limits);
+    // More than hyper's default of 100 costs each request an allocation, so only published services get it.
+    if state.downstream.is_some() {
+        builder.http1().max_headers(qmesh_http::HEADERS_MAX);
+    }
     let stream = Guard::new(stream, Expected::Http, "HTTP, gRPC and GraphQL");
     let stream = StallLimit::new(stream, shared.limits.idle_time);
     let stream =

@@ -4,7 +4,7 @@ use std::convert::Infallible;
 
 use axum::{Router, body::Body, routing::any};
 use bytes::Bytes;
-use futures_util::stream;
+use futures_util::{FutureExt as _, StreamExt as _, stream};
 use http::{Request, Response, StatusCode};
 use http_body::Frame;
 use http_body_util::StreamBody;
@@ -13,7 +13,7 @@ use qmesh_http::{Client, Exposure};
 use tokio::{
     net::TcpListener,
     sync::oneshot,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 use tower::service_fn;
 
@@ -139,6 +139,54 @@ async fn uploads_that_their_caller_cuts_or_cancels_eject_no_instance() {
         assert!(!is_ejected(router, request).await, "cuts: {cuts}");
         assert!(given_up.get() > 20, "{}", given_up.get());
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_get_with_an_unsafe_override_runs_once() {
+    let runs = Counter::default();
+    let counted = runs.clone();
+    let broken = Router::new().fallback(move || async move {
+        counted.add(1);
+        StatusCode::INTERNAL_SERVER_ERROR
+    });
+    let mesh = serve(2, move |_| web(broken.clone())).await;
+    let mut request = get("/");
+    request.headers_mut().insert("x-http-method-override", "DELETE".parse().unwrap());
+    assert_eq!(soon(client(&mesh, CALLER).send(request)).await.unwrap().status(), 500);
+    assert_eq!(runs.get(), 1);
+    finish(mesh).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_streamed_500_is_dropped_if_its_retry_succeeds_and_is_whole_if_that_fails_late() {
+    for retry_hangs in [false, true] {
+        let runs = Counter::default();
+        let router = Router::new().fallback(move || async move {
+            if runs.add(1) == 0 {
+                let piece =
+                    |seconds: u32| sleep(seconds * SECOND).map(|()| Ok::<_, Infallible>(pattern(LONG)));
+                let body = Body::from_stream(stream::iter([0, 12]).then(piece));
+                return (StatusCode::INTERNAL_SERVER_ERROR, body);
+            }
+            sleep(u32::from(retry_hangs) * 60 * SECOND).await;
+            (StatusCode::OK, Body::from("ok"))
+        });
+        let mesh = serve(2, move |_| web(router.clone())).await;
+        let mut request = get("/");
+        request.headers_mut().insert("qmesh-timeout-ms", 15_000.into());
+        let body = fetch(&client(&mesh, CALLER), request).await.unwrap();
+        assert!(body == if retry_hangs { [pattern(LONG), pattern(LONG)].concat() } else { "ok".into() });
+        let start = Instant::now();
+        tokio::join!(mesh.stop(SERVER), mesh.stop(SERVER + 1));
+        assert!(retry_hangs || start.elapsed() < 5 * SECOND, "{:?}", start.elapsed());
+        finish(mesh).await;
+    }
+}
+
+#[test]
+fn a_request_that_may_have_run_gets_no_403() {
+    let status = |outcome| qmesh_http::problem(&Failure::new(outcome, Reason::Refused, "expired")).status();
+    assert_eq!([Outcome::NotExecuted, Outcome::Unknown].map(status), [403, 502]);
 }
 
 /// hyper reports this reset as the end of the body.

@@ -1,6 +1,7 @@
 //! Programs that call through a `Proxy`, on connections in memory.
 
 use axum::{Router, extract::Request, routing::any};
+use bytes::Bytes;
 use futures_util::{SinkExt as _, StreamExt as _};
 use hyper_util::rt::TokioIo;
 use qmesh::testing::Mesh;
@@ -8,7 +9,7 @@ use qmesh_http::Proxy;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream, duplex},
     sync::mpsc,
-    time::sleep,
+    time::{Instant, sleep, timeout},
 };
 use tokio_tungstenite::{
     WebSocketStream, client_async,
@@ -64,6 +65,11 @@ async fn pages_of_other_sites_and_hosts_outside_the_mesh_are_refused() {
         (&port, "localhost:9000", "origin: null\r\n", "403"),
         (&port, "localhost:9000", "sec-fetch-site: cross-site\r\nsec-fetch-dest: image\r\n", "403"),
         (&port, "localhost:9000", "sec-fetch-site: cross-site\r\nsec-fetch-dest: document\r\n", "200"),
+        (&port, "localhost:9000", "origin: null\r\nsec-fetch-site: same-origin\r\n", "200"),
+        (&port, "localhost:9000", "origin: null\r\nsec-fetch-site: cross-site\r\n", "403"),
+        (&port, "virtual.example", "referer: http://virtual.example/page\r\n", "200"),
+        (&by_host, "web.mesh", "referer: http://shop.mesh/page\r\n", "200"),
+        (&by_host, "web.mesh", "referer: http://other.example/web.mesh\r\n", "403"),
         (&by_host, "WEB.mesh", "", "200"),
         (&by_host, "web.mesh", "origin: https://other.example\r\n", "403"),
         (&by_host, "other.example", "", "403"),
@@ -102,6 +108,54 @@ async fn stalled_readers_beyond_the_budget_are_disconnected_and_small_requests_p
     soon(stream.read_exact(&mut line)).await.unwrap();
     assert_eq!(&line, b"HTTP/1.1 200");
     drop((readers, stream));
+    finish(mesh).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_that_sends_no_request_is_disconnected() {
+    let mesh = serve(1, |_| web(echo())).await;
+    let proxy = Proxy::new(&mesh.node(CALLER));
+    for sent in ["", "PRI * HT", "PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", "GET / HTTP/1.1\r\n"] {
+        let (mut stream, start) = (connect(&mesh, &proxy), Instant::now());
+        stream.write_all(sent.as_bytes()).await.unwrap();
+        timeout(61 * SECOND, stream.read_to_end(&mut Vec::new())).await.unwrap().unwrap();
+        assert!(start.elapsed() >= 60 * SECOND, "{sent}");
+    }
+    finish(mesh).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_h2c_connection_closes_after_its_download() {
+    let (mut script, (sender, body)) = (Scripted::start().await, pipe());
+    let stream = connect(&script.mesh, &Proxy::new(&script.mesh.node(CALLER)));
+    let (mut client, connection) = h2::client::handshake(stream).await.unwrap();
+    let connection = script.mesh.node(CALLER).spawn(connection);
+    let (response, _) =
+        client.send_request(Request::get("http://web.mesh/").body(()).unwrap(), true).unwrap();
+    script.accept().await.1.send(http::Response::new(body)).unwrap();
+    let mut download = soon(response).await.unwrap().into_body();
+    sleep(12 * 60 * SECOND).await;
+    sender.send("late".into()).await.unwrap();
+    sender.finish();
+    assert_eq!(soon(download.data()).await.unwrap().unwrap(), "late");
+    assert!(soon(connection).await.is_ok());
+    finish(script.mesh).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stalled_upload_gets_408() {
+    let mesh = serve(1, |_| web(Router::new().fallback(async |whole: Bytes| whole))).await;
+    let proxy = Proxy::new(&mesh.node(CALLER));
+    for rest in [
+        "content-length: 9\r\n\r\na",
+        "content-length: 900000\r\n\r\na",
+        "transfer-encoding: chunked\r\n\r\n",
+    ] {
+        let (mut stream, mut response) = (connect(&mesh, &proxy), String::new());
+        stream.write_all(format!("POST / HTTP/1.1\r\nhost: web.mesh\r\n{rest}").as_bytes()).await.unwrap();
+        timeout(75 * SECOND, stream.read_to_string(&mut response)).await.unwrap().unwrap();
+        assert!(response.starts_with("HTTP/1.1 408"), "{response}");
+    }
     finish(mesh).await;
 }
 

@@ -139,6 +139,8 @@ impl Supervisor {
             Problem::usage(format!("cannot start {}: {error}", self.command.as_std().get_program().display()))
                 .hint("check the program's name and permissions; for a shell line, write -- sh -c 'LINE'")
         })?);
+        // Windows would need a job object, and so unsafe code.
+        #[cfg(unix)]
         if let Err(error) = group.guard() {
             tracing::warn!(target: "qmesh::cli", %error, "cannot run /bin/sh: the server stays if qmesh is killed");
         }

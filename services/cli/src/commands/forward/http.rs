@@ -2,7 +2,6 @@
 
 use std::{
     collections::BTreeMap,
-    io::Cursor,
     sync::{Arc, Mutex, Once, PoisonError},
 };
 
@@ -11,7 +10,6 @@ use futures_util::FutureExt as _;
 use qmesh::{Address, Failure, Node, NodeRef, Outcome, Reason};
 use qmesh_http::{Proxy, is_http_service, problem};
 use qmesh_services::tunnel::{Stream, Takeover};
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, join, split};
 
 /// Maximum names whose kind is remembered. Beyond it, one is forgotten.
 const REMEMBERED_NAMES_MAX: usize = 1024;
@@ -91,10 +89,13 @@ impl Takeover for HttpPort {
     fn take(&self, name: &str, stream: Stream, received: Bytes) {
         let proxy = self.proxy.to(name);
         self.node.spawn(match stream {
-            Stream::Tcp(stream) if received.is_empty() => proxy.serve_tcp(stream),
-            Stream::Tcp(stream) => proxy.serve(prepend(received, stream)),
+            Stream::Tcp(stream) => proxy.serve_tcp_after(received, stream),
             #[cfg(unix)]
-            Stream::Unix(stream) => proxy.serve(prepend(received, stream)),
+            Stream::Unix(stream) => {
+                let (reader, writer) = stream.into_split();
+                let reader = tokio::io::AsyncReadExt::chain(std::io::Cursor::new(received), reader);
+                proxy.serve(tokio::io::join(reader, writer))
+            }
         });
     }
 
@@ -116,9 +117,4 @@ impl Takeover for HttpPort {
         }
         Some([text.as_bytes(), b"\r\n", if line.starts_with(b"HEAD ") { &[] } else { &body }].concat())
     }
-}
-
-fn prepend(received: Bytes, stream: impl AsyncRead + AsyncWrite) -> impl AsyncRead + AsyncWrite + Unpin {
-    let (reader, writer) = split(stream);
-    join(Cursor::new(received).chain(reader), writer)
 }

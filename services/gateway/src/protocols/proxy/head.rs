@@ -6,6 +6,7 @@ use http::{
     HeaderMap, HeaderValue, Request, Uri,
     header::{AUTHORIZATION, CONNECTION, Entry},
 };
+use qmesh_http::is_forwarding_header;
 use qmesh_ingress::headers::{SERVER_AUTHORIZATION, TIMEOUT, parse_timeout};
 
 use crate::{dispatch::access::bearer, http::origins};
@@ -43,7 +44,7 @@ pub(super) fn set_forwarded<B>(
     ]
     .map(|(name, value)| HeaderValue::from_str(value).ok().filter(|it| !it.is_empty()).map(|it| (name, it)));
     let headers = request.headers_mut();
-    let forged: Vec<_> = headers.keys().filter(|name| is_forwarding(name.as_str())).cloned().collect();
+    let forged: Vec<_> = headers.keys().filter(|name| is_forwarding_header(name.as_str())).cloned().collect();
     for name in forged {
         headers.remove(name);
     }
@@ -51,22 +52,13 @@ pub(super) fn set_forwarded<B>(
     if let Entry::Occupied(values) = headers.entry(CONNECTION) {
         for value in values {
             let names = value.to_str().unwrap_or_default().split(',');
-            let kept: Vec<_> = names.filter(|name| !is_forwarding(name.trim())).collect();
+            let kept: Vec<_> = names.filter(|name| !is_forwarding_header(name.trim())).collect();
             *value = kept.join(",").try_into().expect("parts of a header value are valid");
         }
     }
     for (name, value) in seen.into_iter().flatten() {
         headers.insert(name, value);
     }
-}
-
-/// Whether servers trust a header to come from their proxy. CGI and WSGI read any punctuation as a hyphen.
-fn is_forwarding(name: &str) -> bool {
-    let starts_with = |start: &[&str]| {
-        let mut words = name.split(|it: char| !it.is_ascii_alphanumeric());
-        start.iter().all(|wanted| words.next().is_some_and(|word| word.eq_ignore_ascii_case(wanted)))
-    };
-    starts_with(&["forwarded"]) || starts_with(&["x", "forwarded"]) || starts_with(&["x", "real", "ip"])
 }
 
 /// Removes the prefix that the path starts with.

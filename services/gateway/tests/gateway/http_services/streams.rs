@@ -142,7 +142,7 @@ async fn a_withdrawn_token_or_rule_cuts_streams_uploads_and_websockets() {
                 mesh.front.authorize_by(allowing("orders/head"));
             }
         });
-        assert_eq!(outcome(&FullResponse::read(upload).await), (403, "unknown"));
+        assert_eq!(outcome(&FullResponse::read(upload).await), (502, "unknown"));
         tokio::join!(assert_cut(rest), assert_closed(upgraded));
     };
     tokio::join!(Box::pin(check(true)), Box::pin(check(false)));

@@ -1,0 +1,88 @@
+#!/usr/bin/env python3
+"""Checks a name that is also a tunnel, requests that an h2c server declines, and more streams than a session has channels.
+
+    edges.py QMESH
+"""
+
+import contextlib
+import resource
+import socket
+from collections import Counter
+from pathlib import Path
+
+from web import PATIENCE, Web, ask, free_port, wait, web
+
+# A server that declines every second request, by GOAWAY or by REFUSED_STREAM. It records the others.
+DECLINING = """
+const http2 = require("node:http2");
+let count = 0;
+http2.createServer().on("stream", (stream, headers) => {
+  stream.on("error", () => {});
+  if (headers[":path"] === "/ran") return stream.respond(), stream.end(String(count >> 1));
+  if (++count % 2 === 0) return stream.respond(), stream.end("ok");
+  if (headers[":path"] === "/refuse") return stream.close(http2.constants.NGHTTP2_REFUSED_STREAM);
+  stream.session.goaway(0, stream.id - 2);
+}).listen(process.argv[1], "127.0.0.1");
+"""
+STREAMS_MAX = 3072
+OPEN_MAX = 3584
+
+
+def check_migration(here: Web) -> None:
+    server = here.express()
+    for number in range(3):
+        here.expose(server, "mixed", "--name", f"tunnel-{number}")
+    here.member(server, "mixed")
+    port = here.forward("mixed", "--name", "to-mixed")
+    wait("the HTTP instance", lambda: b"qmesh-caller" in ask(port, "GET", "/echo").body)
+    statuses = Counter(ask(port, method, "/echo").status for method in ("GET", "POST") * 100)
+    here.expect(statuses == {200: 200}, f"beside tunnels: {statuses}")
+
+
+def check_declined(here: Web) -> None:
+    server = free_port()
+    here.member(here.server("declining", server, "node", "-e", DECLINING, str(server)), "declining", scheme="h2c")
+    port = here.forward("declining", "--name", "to-declining")
+    for path in ("/refuse", "/goaway") * 2:
+        # A GOAWAY needs an earlier stream on its connection.
+        before = int(ask(port, "GET", "/ran").body)
+        response = ask(port, "POST", path)
+        here.expect(response.status == 200 and int(ask(port, "GET", "/ran").body) == before + 1, f"{path}: {response}")
+
+
+def check_streams(here: Web) -> None:
+    here.member(here.express(), "feeds")
+    port = here.forward("feeds", "--name", "to-feeds")
+    with contextlib.ExitStack() as clients:
+
+        def subscribe(count: int, headers: str) -> Counter[bytes]:
+            statuses = Counter[bytes]()
+            for _ in range(count // 32):
+                batch = [clients.enter_context(socket.create_connection(("127.0.0.1", port), PATIENCE)) for _ in range(32)]
+                for client in batch:
+                    client.sendall(f"GET /feed HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n".encode())
+                statuses.update(client.recv(4096)[9:12] for client in batch)
+            return statuses
+
+        seen = subscribe(STREAMS_MAX, "Accept: text/event-stream\r\n")
+        here.expect(seen == {b"200": STREAMS_MAX}, f"event streams: {seen}")
+        for accept, status in (("text/event-stream", 503), ("*/*", 200)):
+            response = ask(port, "GET", "/", {"Accept": accept, "qmesh-timeout-ms": "500"})
+            here.expect(response.status == status, f"beyond the limit, {accept} gets {response}")
+        seen = subscribe(OPEN_MAX - STREAMS_MAX, "")
+        here.expect(seen == {b"200": OPEN_MAX - STREAMS_MAX}, f"unannounced streams: {seen}")
+        response = ask(port, "POST", "/work", {"qmesh-timeout-ms": "500"})
+        here.expect(response.status == 503 and not Path(here.folder, "posts").exists(), f"beyond both limits: {response}")
+    wait("the release of the streams", lambda: ask(port, "GET", "/", {"Accept": "text/event-stream"}).status == 200)
+
+
+def main() -> None:
+    resource.setrlimit(resource.RLIMIT_NOFILE, (2 * OPEN_MAX, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
+    with web() as here:
+        check_migration(here)
+        check_declined(here)
+        check_streams(here)
+
+
+if __name__ == "__main__":
+    main()
