@@ -1,0 +1,116 @@
+"""Calls from code without an event loop. One thread of each process runs them."""
+
+import asyncio
+import atexit
+import concurrent.futures
+import os
+import sys
+import threading
+from collections.abc import AsyncIterable, Awaitable, Callable, Iterator
+from typing import Any, TypeVar, Unpack
+
+from . import _worker
+from ._client import CallOptions, client
+from ._context import current
+
+T = TypeVar("T")
+
+_lock = threading.Lock()
+_loop: asyncio.AbstractEventLoop | None = None
+#: The loops of ancestors, whose finalizers must not run in a forked child.
+_inherited: list[object] = []
+
+
+def wait(call: Awaitable[T]) -> T:
+    """Blocks until a call has ended, as in `qmesh.wait(qmesh.client(Prices).quote("pear"))`. Any thread and any forked child may use it."""
+    if asyncio._get_running_loop() is not None:
+        if asyncio.iscoroutine(call):
+            call.close()
+        raise RuntimeError("a blocking call would stop this thread's event loop; await the call instead")
+    invocation = current.get()
+    if invocation is not None and not invocation.is_answered and invocation.connection.is_open:
+        # A handler's thread calls on the handler's connection, so that it inherits the deadline.
+        result = asyncio.run_coroutine_threadsafe(_awaited(call), invocation.connection.loop)
+    else:
+        result = submit(call)
+    try:
+        return result.result()
+    finally:
+        result.cancel()
+
+
+def iterate(stream: AsyncIterable[T]) -> Iterator[T]:
+    """Blocks for each item of a stream. Closing the iterator cancels the stream."""
+    items = aiter(stream)
+    try:
+        while True:
+            try:
+                yield wait(anext(items))
+            except StopAsyncIteration:
+                return
+    finally:
+        if (close := getattr(items, "aclose", None)) and not sys.is_finalizing():
+            wait(close())
+
+
+class _Blocking:
+    """Wraps a client or its method."""
+
+    def __init__(self, inner: Any) -> None:
+        self._inner = inner
+
+    def __getattr__(self, name: str) -> "_Blocking":
+        if name.startswith("_"):
+            raise AttributeError(name)
+        return _Blocking(getattr(self._inner, name))
+
+    def __getitem__(self, name: str) -> "_Blocking":
+        return _Blocking(self._inner[name])
+
+    def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
+        started = self._inner(*args, **kwargs)
+        return iterate(started) if isinstance(started, AsyncIterable) else wait(started)
+
+
+def blocking_client(service: str | Callable[..., object], /, **options: Unpack[CallOptions]) -> Any:
+    """Like `client`, but its methods block. Type checkers cannot follow this; they do follow `wait`."""
+    return _Blocking(client(service, **options))
+
+
+def submit(call: Awaitable[T]) -> "concurrent.futures.Future[T]":
+    return asyncio.run_coroutine_threadsafe(_awaited(call), _background_loop())
+
+
+def _background_loop() -> asyncio.AbstractEventLoop:
+    global _loop
+    with _lock:
+        if _loop is None:
+            _loop = asyncio.new_event_loop()
+            threading.Thread(target=_loop.run_forever, name="qmesh-blocking", daemon=True).start()
+        return _loop
+
+
+def leave() -> None:
+    """Disconnects all workers of this process. That of the blocking calls is the last, and waits for the node."""
+
+    async def leave_in_loop() -> None:
+        await _worker.current().leave()
+
+    _worker.abandon_all(keep=_loop)
+    if _loop is not None:
+        submit(leave_in_loop()).result()
+
+
+async def _awaited(call: Awaitable[T]) -> T:
+    return await call
+
+
+def _after_fork() -> None:
+    global _lock, _loop
+    _inherited.append(_loop)
+    _lock, _loop = threading.Lock(), None
+
+
+atexit.register(leave)
+if sys.platform != "win32":
+    os.register_at_fork(after_in_child=_after_fork)

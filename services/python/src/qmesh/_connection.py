@@ -1,0 +1,138 @@
+"""One connection to the node: framing, and the tables of open calls and invocations."""
+
+import asyncio
+import logging
+import struct
+import time
+from typing import TYPE_CHECKING, Any, cast
+
+import msgspec
+
+from . import _frames
+from ._attachment import Attachment
+from ._errors import Code, Failure, InvalidValueError, Outcome, ServiceError, code_of
+from ._streams import Inflow, Outflow
+
+if TYPE_CHECKING:
+    from ._invocation import Invocation, Offer
+
+logger = logging.getLogger("qmesh")
+_length_at = struct.Struct(">I").unpack_from
+
+
+class TooLargeError(InvalidValueError):
+    """A frame exceeds the node's limit."""
+
+
+class Connection(asyncio.Protocol):
+    def __init__(self, attachment: Attachment) -> None:
+        self.attachment = attachment
+        self.loop = asyncio.get_running_loop()
+        self.is_open = True
+        self.closed: asyncio.Future[None] = self.loop.create_future()
+        self.offers: dict[int, Offer] = {}
+        self.calls: dict[int, asyncio.Future[msgspec.Raw]] = {}
+        self.invocations: dict[int, Invocation] = {}
+        self.inflows: dict[int, Inflow] = {}
+        self.outflows: dict[int, Outflow] = {}
+        #: When the frames that are being handled have arrived.
+        self.received_at = 0.0
+        self._frame_bytes_max = attachment.welcome.frame_bytes_max
+        self._last_id = -1
+        self._outgoing: list[bytes] = []
+        self._partial = bytearray()
+        self._awaited_bytes = 0
+
+    def next_id(self) -> int:
+        self._last_id += 2
+        return self._last_id
+
+    def send(self, frame: tuple[Any, ...]) -> None:
+        """Queues a frame for the one write of this iteration of the loop."""
+        data = _frames.encode(frame)
+        if len(data) - 4 > self._frame_bytes_max:
+            raise TooLargeError(f"the message has {len(data) - 4} bytes, and the limit is {self._frame_bytes_max}; use a stream")
+        if self.is_open:
+            if not self._outgoing:
+                self.loop.call_soon(self._flush)
+            self._outgoing.append(data)
+
+    def _flush(self) -> None:
+        outgoing, self._outgoing = self._outgoing, []
+        if not self._transport.is_closing():
+            self._transport.write(b"".join(outgoing))
+
+    def abort(self) -> None:
+        self._transport.abort()
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast(asyncio.Transport, transport)
+
+    def data_received(self, data: bytes) -> None:
+        if self._partial:
+            self._partial += data
+            if len(self._partial) < self._awaited_bytes:
+                return
+            data = bytes(self._partial)
+            self._partial.clear()
+        self.received_at = time.monotonic()
+        view, start, size = memoryview(data), 0, len(data)
+        try:
+            while start < size:
+                length = _length_at(data, start)[0] if size - start >= 4 else 0
+                if length > self._frame_bytes_max:
+                    raise msgspec.DecodeError(f"it has {length} bytes")
+                end = start + 4 + length
+                if end > size:
+                    self._partial += view[start:]
+                    self._awaited_bytes = end - start
+                    return
+                self._handle(_frames.decode(view[start + 4 : end]))
+                start = end
+        except msgspec.MsgspecError as error:
+            logger.error("the node has sent a malformed frame: %s", error)
+            self.abort()
+
+    def _handle(self, frame: _frames.Incoming) -> None:
+        if type(frame) is _frames.Invoke:
+            if offer := self.offers.get(frame.offer):
+                offer.invoke(self, frame)
+            else:
+                self.send((_frames.FAILURE, frame.id, "not_executed", "unavailable", None, "the worker has withdrawn this offer", None))
+        elif type(frame) is _frames.Reply:
+            if (call := self.calls.pop(frame.id, None)) and not call.done():
+                call.set_result(frame.value)
+        elif type(frame) is _frames.Item:
+            if inflow := self.inflows.get(frame.id):
+                inflow.push(frame.value)
+        elif type(frame) is _frames.Credit:
+            if outflow := self.outflows.get(frame.id):
+                outflow.grant(frame.count)
+        elif type(frame) is _frames.End:
+            if inflow := self.inflows.pop(frame.id, None):
+                inflow.end(frame)
+        elif type(frame) is _frames.Error:
+            self.fail(frame.id, ServiceError(code_of(frame.code), frame.message, frame.value))
+        elif type(frame) is _frames.Failure:
+            retry_after = None if frame.retry_after_ms is None else frame.retry_after_ms / 1000
+            self.fail(frame.id, Failure(code_of(frame.code), frame.message or "", cast(Outcome, frame.outcome), frame.reason, retry_after))
+        elif type(frame) is _frames.Cancel:
+            if invocation := self.invocations.get(frame.id):
+                invocation.cancel()
+        elif type(frame) is _frames.Ping:
+            self.send((_frames.PONG,))
+
+    def fail(self, id: int, error: BaseException) -> None:
+        """Ends a call, or the stream that it has returned, with an exception."""
+        if (call := self.calls.pop(id, None)) and not call.done():
+            call.set_exception(error)
+        elif inflow := self.inflows.get(id):
+            inflow.close(error)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self.is_open = False
+        for id in {*self.calls, *self.inflows}:
+            self.fail(id, Failure(Code.UNAVAILABLE, "the connection to this program's node has closed", "unknown", "connection_lost"))
+        for invocation in list(self.invocations.values()):
+            invocation.cancel()
+        self.closed.set_result(None)

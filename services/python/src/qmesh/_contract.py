@@ -1,0 +1,210 @@
+"""Reads a contract from a class, and describes it to the node."""
+
+import collections.abc
+import functools
+import inspect
+import types
+from collections.abc import Callable, Mapping
+from typing import Any, NotRequired, TypedDict, get_args, get_origin
+
+import msgspec
+
+from ._analysis import Analysis, docs_of, hints_of
+from ._codec import UNTYPED, Codec
+from ._errors import DefinitionError, InvalidValueError
+from ._hints import wire_name
+from ._shapes import NO_DEFAULT, Definitions, Field, Record, Schema, with_default
+
+_STREAMS = (collections.abc.AsyncIterable, collections.abc.AsyncIterator, collections.abc.AsyncGenerator)
+_LIBRARIES = ("builtins", "typing", "abc", "pydantic", "msgspec")
+
+
+class Method:
+    """A method with its resolved hints."""
+
+    def __init__(self, cls: type, attribute: str, analysis: Analysis) -> None:
+        function, where = getattr(cls, attribute), f"{cls.__name__}.{attribute}"
+        self.attribute, self.where, self.function = attribute, where, function
+        self.name: str = mark(cls, attribute, "name") or attribute
+        self.reads, self.idempotent, self.one_way = (bool(mark(cls, attribute, each)) for each in ("reads", "idempotent", "one_way"))
+        hints, parameters = hints_of(function, cls), list(inspect.signature(function).parameters.values())[1:]
+
+        def codec(hint: Any, what: str) -> Codec:
+            return Codec(hint, analysis.shape(hint, f"{where}, {what}"))
+
+        self.upload: Codec | None = None
+        self.upload_parameter = ""
+        self.record = Record(self, "", "", dict)
+        for parameter in parameters:
+            name, hint = parameter.name, hints[parameter.name]
+            if (item := _item_of(hint)) is None:
+                default = NO_DEFAULT if parameter.default is parameter.empty else parameter.default
+                shape = analysis.shape(hint, f"{where}, parameter {name}")
+                self.record.fields.append(Field(name, wire_name(name, hint), shape, default is NO_DEFAULT, default))
+            elif self.upload is None:
+                self.upload, self.upload_parameter = codec(item, f"parameter {name}"), name
+            else:
+                raise DefinitionError(f"{where} takes two streams; use one stream of a union")
+        self._renamed = {each.attribute: each.name for each in self.record.fields if each.attribute != each.name}
+        self.record.is_foreign = bool(self._renamed)
+        members = {each.attribute: hints[each.attribute] if each.is_required else NotRequired[hints[each.attribute]] for each in self.record.fields}
+        typed_dict: Any = TypedDict
+        self.arguments = Codec(typed_dict("Arguments", members), self.record)
+
+        item = _item_of(hints["return"])
+        self.download = item is not None
+        self.answer = codec(hints["return"] if item is None else item, "result")
+        if self.download == inspect.iscoroutinefunction(inspect.unwrap(function)):
+            remedy = "`yield` its items, or make it a plain `def` that returns the iterator" if self.download else "make it `async def`"
+            remedy = "annotate it with `-> AsyncIterator[Item]`" if inspect.isasyncgenfunction(function) else remedy
+            raise DefinitionError(f"{where} does not fit its return type; {remedy}")
+        if self.one_way and (hints["return"] is not types.NoneType or self.upload):
+            raise DefinitionError(f"{where} is one-way, so it must return None and take no stream")
+
+        self._positional = [each.name for each in parameters if each.kind is not each.KEYWORD_ONLY]
+        self._names = frozenset(each.name for each in parameters)
+        self._required = frozenset(each.name for each in parameters if each.default is each.empty or each.name == self.upload_parameter)
+
+    def bind(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[msgspec.Raw, Any]:
+        """Returns the encoded arguments of a call, and its upload."""
+        values = dict(zip(self._positional, args, strict=False), **kwargs) if args else kwargs
+        if len(values) != len(args) + len(kwargs) or not self._required <= values.keys() <= self._names:
+            try:
+                inspect.signature(self.function).bind(None, *args, **kwargs)
+            except TypeError as error:
+                raise TypeError(f"{self.where}: {error}") from None
+            raise TypeError(f"{self.where}: missing the stream {self.upload_parameter!r}")
+        upload = values.pop(self.upload_parameter) if self.upload else None
+        if self._renamed:
+            values = {self._renamed.get(name, name): value for name, value in values.items()}
+        return self.arguments.encode(values), upload
+
+    def describe(self, definitions: Definitions) -> Schema:
+        return {
+            "name": self.name,
+            "docs": docs_of(self.function),
+            "parameters": [
+                {"name": each.name, "schema": with_default(each.shape.schema(definitions), each.default), "optional": not each.is_required}
+                for each in self.record.fields
+            ],
+            "upload": self.upload.shape.schema(definitions) if self.upload else None,
+            "answer": self.answer.shape.schema(definitions),
+            "download": self.download,
+            "one_way": self.one_way,
+            "idempotent": self.idempotent,
+            "reads": self.reads,
+        }
+
+
+class State:
+    """Loads the stored state of an entity, in any version that it can migrate."""
+
+    def __init__(self, cls: type, version: int, migrations: Mapping[int, Callable[[Any], Any]]) -> None:
+        self.cls, self.version = cls, version
+        self.codec = Codec(cls, Analysis().shape(cls, cls.__name__))
+        self.migrations = {old: (_input_of(migrate), migrate) for old, migrate in migrations.items()}
+        try:
+            self.codec.decode(self.codec.encode(cls()))
+        except (TypeError, ValueError) as error:
+            raise DefinitionError(f"a new entity is `{cls.__name__}()`, so give each field a default of its type: {error}") from None
+
+    def load(self, version: int, raw: msgspec.Raw) -> Any:
+        if version == self.version:
+            return self.codec.decode(raw)
+        if version not in self.migrations:
+            raise InvalidValueError(f"it has version {version}, and this program has version {self.version} and no migration for it")
+        codec, migrate = self.migrations[version]
+        migrated = migrate(codec.decode(raw))
+        if not isinstance(migrated, self.cls):
+            raise InvalidValueError(f"the migration of version {version} must return a {self.cls.__name__}")
+        return migrated
+
+
+class Contract:
+    """What a decorator knows of its class. Hints are resolved at first use, because they may name later classes."""
+
+    def __init__(self, cls: type, name: str, *, concurrency: int | None, version: int | None = None, migrations: Mapping[int, Any] | None = None) -> None:
+        self.cls, self.name = cls, name
+        #: None for a contract without an implementation.
+        self.concurrency = concurrency
+        #: None for a service without entities.
+        self.version = version
+        self._migrations = migrations or {}
+        functions = _functions(cls)
+        self.reminders = [each for each in functions if mark(cls, each, "reminder")]
+        self.consumers = [each for each in functions if hasattr(getattr(cls, each), "__qmesh_consumer__")]
+        self._attributes = [each for each in functions if not each.startswith("_") and each not in (*self.reminders, *self.consumers)]
+        if self.reminders and version is None:
+            raise DefinitionError(f"{cls.__name__}.{self.reminders[0]} is a reminder, which needs @qmesh.entity")
+        if self.consumers and version is not None:
+            raise DefinitionError(f"{cls.__name__}.{self.consumers[0]}: an entity cannot consume messages; use a function that calls the entity")
+        for attribute in self._attributes:
+            _check_signature(getattr(cls, attribute), f"{cls.__name__}.{attribute}")
+
+    @functools.cached_property
+    def methods(self) -> list[Method]:
+        analysis = Analysis()
+        methods = [Method(self.cls, attribute, analysis) for attribute in self._attributes]
+        for method in methods:
+            if self.version is not None and method.download and not method.reads:
+                raise DefinitionError(f"{method.where} returns a stream, which an entity can only do without changes; mark it with @qmesh.reads")
+        return methods
+
+    @functools.cached_property
+    def state(self) -> State | None:
+        return None if self.version is None else State(self.cls, self.version, self._migrations)
+
+    def describe(self) -> Schema:
+        definitions = Definitions()
+        methods = [method.describe(definitions) for method in self.methods]
+        entity = None
+        if self.state:
+            schema = self.state.codec.shape.schema(definitions)
+            entity = {"schema": schema, "version": self.version, "migrates": sorted(self._migrations), "reminders": self.reminders}
+        return {"name": self.name, "docs": docs_of(self.cls), "methods": methods, "definitions": definitions.schemas, "entity": entity}
+
+
+def contract_of(cls: Any) -> Contract:
+    contract = getattr(cls, "__qmesh_contract__", None)
+    if not isinstance(contract, Contract):
+        raise DefinitionError(f"{cls!r} has no contract; mark the class with @qmesh.service, @qmesh.entity or @qmesh.contract")
+    return contract
+
+
+def mark(cls: type, attribute: str, name: str) -> Any:
+    """A mark of a method, or of one that it overrides."""
+    return next(filter(None, (getattr(vars(base).get(attribute), f"__qmesh_{name}__", None) for base in cls.__mro__)), None)
+
+
+def _functions(cls: type) -> list[str]:
+    """The names of the instance methods, without those that override a library's."""
+    theirs = {name for base in cls.__mro__ if base.__module__.partition(".")[0] in _LIBRARIES for name in vars(base)}
+    names = dict.fromkeys(name for base in reversed(cls.__mro__) for name in vars(base))
+    return [name for name in names if name not in theirs and inspect.isfunction(inspect.getattr_static(cls, name))]
+
+
+def _check_signature(function: Any, where: str) -> None:
+    signature, inner = inspect.signature(function), inspect.unwrap(function)
+    is_async = inspect.iscoroutinefunction(inner) or inspect.isasyncgenfunction(inner)
+    if not is_async and "Async" not in str(signature.return_annotation):
+        raise DefinitionError(f"{where} must be `async def`. Run blocking code with asyncio.to_thread, and start the name of a helper with `_`")
+    for parameter in list(signature.parameters.values())[1:]:
+        if parameter.kind not in (parameter.POSITIONAL_OR_KEYWORD, parameter.KEYWORD_ONLY):
+            raise DefinitionError(f"{where}: arguments are sent by name, so `*args`, `**kwargs` and `/` are not supported; use a list or a dict")
+        if parameter.annotation is parameter.empty:
+            raise DefinitionError(f"{where}: the parameter {parameter.name} needs a type hint; `Any` accepts all JSON")
+    if signature.return_annotation is signature.empty:
+        raise DefinitionError(f"{where} needs a return type, such as `-> None`")
+
+
+def _item_of(hint: Any) -> Any:
+    """The type of a stream's items, or None if the hint is no stream."""
+    if (get_origin(hint) or hint) not in _STREAMS:
+        return None
+    return next(iter(get_args(hint)), Any) or types.NoneType
+
+
+def _input_of(migrate: Callable[[Any], Any]) -> Codec:
+    parameter = next(iter(inspect.signature(migrate).parameters))
+    hint = hints_of(migrate).get(parameter)
+    return UNTYPED if hint is None else Codec(hint, Analysis().shape(hint, migrate.__qualname__))

@@ -1,0 +1,76 @@
+"""The decorators that mark classes and methods."""
+
+import dataclasses
+import inspect
+from collections.abc import Callable, Mapping
+from typing import Any, TypeVar
+
+import msgspec
+
+from ._contract import Contract
+from ._errors import DefinitionError
+
+T = TypeVar("T")
+F = TypeVar("F", bound=Callable[..., Any])
+
+
+def service(name: str, *, concurrency: int = 256) -> Callable[[type[T]], type[T]]:
+    """Makes the public methods of a class a service. A worker runs at most `concurrency` of its calls at once."""
+    return _marking(name, concurrency=concurrency)
+
+
+def entity(
+    name: str, *, version: int = 1, migrations: Mapping[int, Callable[[Any], Any]] | None = None, concurrency: int = 256
+) -> Callable[[type[T]], type[T]]:
+    """Makes a dataclass, a Struct or a pydantic model a durable entity, whose fields are stored for each key.
+
+    `migrations` has a function for each older version. Its parameter's hint is the old type, and it returns the current one.
+    """
+    if version < 1 or not all(1 <= old < version for old in migrations or ()):
+        raise DefinitionError(f"{name}: versions start at 1, and a migration reads a version below `version`, which is {version}")
+    return _marking(name, concurrency=concurrency, version=version, migrations=migrations)
+
+
+def contract(name: str) -> Callable[[type[T]], type[T]]:
+    """Declares the methods of a service that another program serves."""
+    return _marking(name, concurrency=None)
+
+
+def _marking(name: str, **properties: Any) -> Callable[[type[T]], type[T]]:
+    if not isinstance(name, str) or not name:
+        raise DefinitionError('the decorator needs the name of the service, as in @qmesh.service("shop.Prices")')
+
+    def decorate(cls: Any) -> Any:
+        has_fields = dataclasses.is_dataclass(cls) or issubclass(cls, msgspec.Struct) or hasattr(cls, "__pydantic_validator__")
+        if "version" in properties and not has_fields:
+            raise DefinitionError(f"{cls.__name__} must be a dataclass, a msgspec Struct or a pydantic model; put @dataclass below @qmesh.entity")
+        cls.__qmesh_contract__ = Contract(cls, name, **properties)
+        return cls
+
+    return decorate
+
+
+def reads(method: F) -> F:
+    """The method changes nothing. It is a query in GraphQL, and runs beside the other reads of its entity."""
+    method.__dict__["__qmesh_reads__"] = True
+    return method
+
+
+def idempotent(method: F) -> F:
+    """The method may be retried, even if it may have run."""
+    method.__dict__["__qmesh_idempotent__"] = True
+    return method
+
+
+def one_way(method: F) -> F:
+    """Callers do not wait for the method to run."""
+    method.__dict__["__qmesh_one_way__"] = True
+    return method
+
+
+def reminder(method: F) -> F:
+    """The method is a job for `qmesh.remind`, and no part of the contract."""
+    if not inspect.iscoroutinefunction(method) or len(inspect.signature(method).parameters) != 1:
+        raise DefinitionError(f"the reminder {method.__qualname__} must be `async def`, and take only `self`")
+    method.__dict__["__qmesh_reminder__"] = True
+    return method

@@ -1,0 +1,156 @@
+"""Runs one handler in a task, and answers the node exactly once."""
+
+import asyncio
+import contextlib
+from typing import Any
+
+from msgspec import Raw
+
+from . import _frames, _tracing
+from ._connection import Connection, logger
+from ._context import Context, current
+from ._errors import CallError, Code, Error, InvalidValueError
+from ._streams import Inflow
+
+#: Keeps an error's frame below any limit of the node.
+MESSAGE_CHARACTERS_MAX = 4096
+
+
+class Offer:
+    """A service or a consumer. `operation` and `arguments` offer it to the node."""
+
+    operation: str
+    arguments: dict[str, Any]
+    #: The module that defines it.
+    module: str
+
+    def invoke(self, connection: Connection, frame: _frames.Invoke) -> None:
+        invocation = connection.invocations[frame.id] = Invocation(connection, frame, self)
+        self.prepare(invocation)
+        invocation.task = connection.loop.create_task(invocation.run())
+
+    def prepare(self, invocation: "Invocation") -> None:
+        """Runs before the next frame is read."""
+
+    def name(self, frame: _frames.Invoke) -> str:
+        """Names a handler in logs and spans."""
+        raise NotImplementedError
+
+    async def handle(self, invocation: "Invocation") -> None:
+        """Runs the handler, and answers. An exception becomes an error or a failure."""
+        raise NotImplementedError
+
+
+class RejectedError(Exception):
+    """Fails an invocation with an outcome and a reason."""
+
+    def __init__(self, outcome: str, reason: str, message: str) -> None:
+        super().__init__(message)
+        self.outcome, self.reason = outcome, reason
+
+
+class Invocation:
+    __slots__ = ("_context", "_is_cancelled", "_is_started", "_received_at", "commit", "connection", "frame", "is_answered", "offer", "task", "upload")
+    task: asyncio.Task[None]
+
+    def __init__(self, connection: Connection, frame: _frames.Invoke, offer: Offer) -> None:
+        self.connection, self.frame, self.offer = connection, frame, offer
+        self.is_answered = self._is_started = self._is_cancelled = False
+        #: What an entity's turn will store. It is None outside a turn.
+        self.commit: dict[str, Any] | None = None
+        self.upload: Inflow | None = None
+        self._context: Context | None = None
+        self._received_at = connection.received_at
+
+    def context(self) -> Context:
+        if self._context is None:
+            sent = _frames.decode_context(self.frame.context)
+            self._context = Context(
+                caller=sent.caller or "",
+                on_behalf_of=sent.on_behalf_of,
+                key=sent.key or "",
+                deadline=None if sent.timeout_ms is None else self._received_at + sent.timeout_ms / 1000,
+                traceparent=sent.traceparent,
+                tracestate=sent.tracestate,
+                metadata=sent.metadata or {},
+                reminder=self.frame.method if isinstance(self.frame.method, str) else None,
+            )
+        return self._context
+
+    def cancel(self) -> None:
+        # A task that is cancelled before its first step never runs, so it could not answer.
+        if self._is_started and not self._is_cancelled:
+            self.task.cancel()
+        self._is_cancelled = True
+
+    async def run(self) -> None:
+        self._is_started = True
+        current.set(self)
+        try:
+            if self._is_cancelled:
+                raise asyncio.CancelledError
+            if (tracing := _tracing.active()) is None:
+                await self.offer.handle(self)
+            else:
+                with tracing.span(self.offer.name(self.frame), self.context(), is_consumer=self.offer.operation != "serve"):
+                    await self.offer.handle(self)
+        except BaseException as error:
+            self._report(error)
+            if not isinstance(error, Exception):
+                raise
+        finally:
+            self.commit = None
+            del self.connection.invocations[self.frame.id]
+            if self.upload is not None:
+                self.connection.inflows.pop(self.frame.id, None)
+                self.upload.close(RuntimeError("the handler of this stream has ended"))
+
+    def reply(self, value: Raw | None, commit: dict[str, Any] | None = None) -> None:
+        self._answer((_frames.REPLY, self.frame.id, value, commit))
+
+    def _answer(self, frame: tuple[Any, ...]) -> None:
+        try:
+            self.connection.send(frame)
+        except InvalidValueError as error:
+            raise RejectedError("unknown", "bad_reply", str(error)) from None
+        self.is_answered = True
+
+    def _report(self, error: BaseException) -> None:
+        name = self.offer.name(self.frame)
+        if isinstance(error, Error):
+            if self.is_answered:
+                return self._abort(error.code, error.message)
+            try:
+                return self._answer((_frames.ERROR, self.frame.id, error.code, _text(error.message), None, self.commit or None))
+            except RejectedError as rejected:
+                error = rejected
+        outcome, reason, code, message = "unknown", "panicked", None, f"the handler raised {type(error).__name__}"
+        if isinstance(error, RejectedError):
+            outcome, reason, message = error.outcome, error.reason, str(error)
+            if reason != "bad_arguments":
+                logger.error("%s: %s", name, error, exc_info=error.__cause__)
+        elif isinstance(error, asyncio.CancelledError):
+            reason, code, message = "cancelled", Code.CANCELLED if self.is_answered else None, "the handler was cancelled"
+        else:
+            if cause := _call_error_in(error):
+                code, message = cause.code, f"the handler did not catch {type(cause).__name__}: {cause}"
+            logger.error("%s raised an exception", name, exc_info=error)
+        if self.is_answered:
+            return self._abort(code or Code.UNKNOWN, message)
+        return self._answer((_frames.FAILURE, self.frame.id, outcome, reason, code, _text(message), None))
+
+    def _abort(self, code: Code, message: str) -> None:
+        """Ends the returned stream."""
+        if not self._is_cancelled:
+            with contextlib.suppress(InvalidValueError):
+                self.connection.send((_frames.END, self.frame.id, code, _text(message)))
+
+
+def _text(message: str) -> str:
+    return message[:MESSAGE_CHARACTERS_MAX].encode(errors="replace").decode()
+
+
+def _call_error_in(error: BaseException) -> CallError | None:
+    if isinstance(error, BaseExceptionGroup):
+        return next(filter(None, map(_call_error_in, error.exceptions)), None)
+    return error if isinstance(error, CallError) else None

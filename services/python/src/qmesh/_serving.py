@@ -1,0 +1,124 @@
+"""Serves classes and consumers, for a block or for the life of the program."""
+
+import asyncio
+import contextlib
+import signal
+import sys
+import threading
+from collections.abc import AsyncIterator, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from . import _settings, _worker
+from ._contract import contract_of
+from ._errors import DefinitionError, StartError
+from ._invocation import Offer
+from ._messages import ConsumerOffer
+from ._services import ServiceOffer
+from ._settings import Setting
+
+
+@dataclass(frozen=True)
+class Node:
+    """The node to which a worker has attached, with its process id at that time."""
+
+    name: str
+    pid: int
+
+
+@contextlib.asynccontextmanager
+async def serve(*served: object, flags: Sequence[str] = (), linger_ms: int | None = None, **settings: Setting) -> AsyncIterator[Node]:
+    """Serves service instances, entity classes and consumers during a block, whose end waits for their handlers.
+
+    The keyword arguments are those of `configure`. Unless the program handles SIGTERM itself, that signal ends the block and the program.
+    """
+    offers = [offer for each in served for offer in _offers(each)]
+    worker = _worker.current()
+    _settings.configure(flags=flags, linger_ms=linger_ms, **settings)
+    if offers:
+        _settings.name_after(offers[0].module)
+    if worker.connection and worker.connection.is_open and worker.settings.command() != _settings.current.command():
+        if not worker.servings:
+            # An earlier call has attached before the program's name and settings were known.
+            await worker.leave()
+        elif worker.settings.flags != _settings.current.flags:
+            raise StartError("this event loop already serves with other settings; pass them to the first qmesh.serve")
+    numbers: list[int] = []
+    with _exit_on_sigterm():
+        worker.servings += 1
+        try:
+            attachment = (await worker.connect()).attachment
+            # Consumers come last, because their first message may need a service.
+            for offer in sorted(offers, key=lambda offer: offer.operation != "serve"):
+                numbers.append(await worker.offer(offer))
+            yield Node(attachment.welcome.node, attachment.address.pid)
+        finally:
+            worker.servings -= 1
+            if worker.servings:
+                for number in reversed(numbers):
+                    await worker.withdraw(number)
+            else:
+                await worker.leave()
+
+
+def run(*served: object, flags: Sequence[str] = (), linger_ms: int | None = None, **settings: Setting) -> None:
+    """Serves until SIGTERM or SIGINT, and then finishes the running calls. The arguments are those of `serve`."""
+
+    async def main() -> None:
+        async with serve(*served, flags=flags, linger_ms=linger_ms, **settings):
+            await asyncio.Event().wait()
+
+    try:
+        asyncio.run(main())
+    except KeyboardInterrupt:
+        pass
+    except StartError as error:
+        sys.exit(f"error: {error}")
+
+
+def _offers(served: Any) -> list[Offer]:
+    if hasattr(served, "__qmesh_consumer__"):
+        return [ConsumerOffer(served)]
+    is_class = isinstance(served, type)
+    contract = contract_of(served if is_class else type(served))
+    name = contract.cls.__name__
+    if contract.concurrency is None:
+        raise DefinitionError(f"{name} is only a contract; serve a class with @qmesh.service or @qmesh.entity")
+    if contract.version is not None:
+        if served is not contract.cls:
+            raise DefinitionError(f"{name} is an entity, whose instances come from the store; serve the class that @qmesh.entity marks")
+        return [ServiceOffer(contract, None)]
+    if is_class:
+        raise DefinitionError(f"{name} is a service; serve an instance, as in qmesh.run({name}())")
+    return [ServiceOffer(contract, served), *(ConsumerOffer(getattr(served, each)) for each in contract.consumers)]
+
+
+@contextlib.contextmanager
+def _exit_on_sigterm() -> Iterator[None]:
+    """Lets SIGTERM cancel the current task, as `asyncio.run` does for SIGINT. A second one ends the process at once."""
+    task = asyncio.current_task()
+    if task is None or threading.current_thread() is not threading.main_thread() or signal.getsignal(signal.SIGTERM) != signal.SIG_DFL:
+        yield
+        return
+    is_terminated, worker = False, _worker.current()
+
+    def terminate(number: int, frame: object) -> None:
+        nonlocal is_terminated
+        signal.signal(signal.SIGTERM, signal.SIG_DFL)
+        # A forked child inherits this handler, but not the worker.
+        if task.done() or not worker.is_registered():
+            signal.raise_signal(signal.SIGTERM)
+        is_terminated = True
+        task.get_loop().call_soon_threadsafe(task.cancel)
+
+    signal.signal(signal.SIGTERM, terminate)
+    try:
+        yield
+    except asyncio.CancelledError:
+        if not is_terminated:
+            raise
+    finally:
+        if signal.getsignal(signal.SIGTERM) is terminate:
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    if is_terminated:
+        raise SystemExit(0)

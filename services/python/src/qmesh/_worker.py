@@ -1,0 +1,224 @@
+"""Keeps one event loop attached to the node, from its first call until it ends."""
+
+import asyncio
+import concurrent.futures
+import contextvars
+import itertools
+import os
+import random
+import sys
+import threading
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+from . import _frames, _settings
+from ._attachment import LEAVE, LEAVING_SECONDS, Attachment, attach
+from ._connection import Connection, logger
+from ._errors import CallError, Failure, StartError
+from ._invocation import Offer
+
+T = TypeVar("T")
+BACKOFF_SECONDS_MIN, BACKOFF_SECONDS_MAX = 0.05, 5.0
+
+_workers: dict[asyncio.AbstractEventLoop, "Worker"] = {}
+#: What a forked child has inherited. Finalizers would act on the parent's event loops.
+_inherited: list[object] = []
+
+
+class Worker:
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.loop = loop
+        self.connection: Connection | None = None
+        self.settings = _settings.current
+        #: The offers that the node has accepted, which a new node gets again.
+        self.offers: dict[int, Offer] = {}
+        #: The number of open `serve` blocks.
+        self.servings = 0
+        self._numbers = itertools.count(1)
+        self._keeper: asyncio.Task[None] | None = None
+        self._waiting: list[asyncio.Future[Connection]] = []
+        self._is_leaving = False
+
+    async def connect(self) -> Connection:
+        if self.connection is not None and self.connection.is_open:
+            return self.connection
+        waiter: asyncio.Future[Connection] = self.loop.create_future()
+        self._waiting.append(waiter)
+        if self._keeper is None or self._keeper.done():
+            # Handlers inherit this task's context, which must not be that of the first caller.
+            self._keeper = self.loop.create_task(self._keep(), name="qmesh-worker", context=contextvars.Context())
+        return await waiter
+
+    async def offer(self, offer: Offer) -> int:
+        number, connection = next(self._numbers), await self.connect()
+        try:
+            await _offer(connection, number, offer)
+        except CallError as error:
+            connection.offers.pop(number, None)
+            raise StartError(f"the node has rejected an offer from {offer.module}: {error.message}") from None
+        self.offers[number] = offer
+        return number
+
+    async def withdraw(self, number: int) -> None:
+        self.offers.pop(number, None)
+        if (connection := self.connection) and connection.is_open:
+            try:
+                await _operate(connection, "withdraw", {"offer": number})
+            except Failure:
+                if connection.is_open:
+                    raise
+            connection.offers.pop(number, None)
+
+    async def leave(self) -> None:
+        """Finishes the handlers, and returns when the node has closed the connection."""
+        self.offers.clear()
+        if (connection := self.connection) is None:
+            return
+        if not self._is_leaving:
+            self._is_leaving = True
+            connection.send(LEAVE)
+        try:
+            await asyncio.wait([connection.closed], timeout=LEAVING_SECONDS)
+        finally:
+            if connection.is_open:
+                connection.abort()
+        await _in_thread(connection.attachment.reap)
+
+    async def _keep(self) -> None:
+        backoff = BACKOFF_SECONDS_MIN
+        try:
+            while self.offers or self._waiting:
+                began = self.loop.time()
+                try:
+                    await self._stay_attached()
+                except StartError as error:
+                    self._wake(error)
+                    if self.offers:
+                        logger.error("cannot attach to the node: %s", error)
+                if self.offers:
+                    backoff = BACKOFF_SECONDS_MIN if self.loop.time() - began > BACKOFF_SECONDS_MAX else min(2 * backoff, BACKOFF_SECONDS_MAX)
+                    await asyncio.sleep(backoff * random.uniform(0.5, 1))
+        except asyncio.CancelledError:
+            # `asyncio.run` cancels all tasks at its end, and waits for them.
+            self._wake(StartError("the event loop is shutting down"))
+            if self.connection and self.connection.invocations:
+                self.connection.abort()
+            await self.leave()
+            raise
+
+    async def _stay_attached(self) -> None:
+        self.connection, self._is_leaving = None, False
+        if not self.offers:
+            self.settings = _settings.current
+        attachment = await self._attach()
+        connection = Connection(attachment)
+        await self.loop.create_connection(lambda: connection, sock=attachment.socket)
+        self.connection = connection
+        try:
+            for number, offer in list(self.offers.items()):
+                await _offer(connection, number, offer)
+        except CallError as error:
+            connection.abort()
+            raise StartError(f"the node has rejected an offer that it had accepted before: {error.message}") from None
+        self._wake(connection)
+        await asyncio.shield(connection.closed)
+        if self.offers:
+            logger.warning("the node has stopped; attaching again")
+
+    async def _attach(self) -> Attachment:
+        attaching = _in_thread(lambda: attach(self.settings))
+        try:
+            return await asyncio.shield(attaching)
+        except asyncio.CancelledError:
+            # The node that is starting would stay without a worker.
+            await asyncio.wait([attaching])
+            if attaching.exception() is None:
+                with attaching.result().socket:
+                    await _in_thread(attaching.result().leave)
+            raise
+
+    def _wake(self, result: Connection | StartError) -> None:
+        waiting, self._waiting = self._waiting, []
+        for waiter in waiting:
+            if waiter.done():
+                continue
+            if isinstance(result, Connection):
+                waiter.set_result(result)
+            else:
+                waiter.set_exception(result)
+
+    def is_registered(self) -> bool:
+        return _workers.get(self.loop) is self
+
+    def abandon(self) -> None:
+        """Disconnects without the help of the event loop, which has stopped or belongs to another thread."""
+        _workers.pop(self.loop, None)
+        self.offers.clear()
+        if (connection := self.connection) and connection.is_open:
+            if not (self.loop.is_running() or connection.offers):
+                connection.attachment.leave()
+            connection.attachment.sever()
+
+
+def current() -> Worker:
+    """The worker of the running event loop."""
+    loop = asyncio.get_running_loop()
+    worker = _workers.get(loop)
+    if worker is None:
+        for ended in [each for each in list(_workers.values()) if each.loop.is_closed()]:
+            _workers.pop(ended.loop, None)
+            if ended.connection and ended.connection.is_open:
+                ended.connection.attachment.sever()
+        worker = _workers[loop] = Worker(loop)
+    return worker
+
+
+def _operate(connection: Connection, operation: str, arguments: dict[str, Any]) -> "asyncio.Future[Any]":
+    id, answer = connection.next_id(), connection.loop.create_future()
+    connection.send((_frames.CALL, id, "", operation, None, None, arguments))
+    connection.calls[id] = answer
+    return answer
+
+
+async def _offer(connection: Connection, number: int, offer: Offer) -> None:
+    if not connection.is_open:
+        raise StartError("the node has stopped")
+    # The first invocation may arrive before the answer.
+    connection.offers[number] = offer
+    await _operate(connection, offer.operation, {"offer": number, **offer.arguments})
+
+
+def _in_thread(function: Callable[[], T]) -> "asyncio.Future[T]":
+    """Unlike the loop's executor, this works while the loop or the interpreter shuts down."""
+    result: concurrent.futures.Future[T] = concurrent.futures.Future()
+
+    def run() -> None:
+        try:
+            result.set_result(function())
+        except BaseException as error:
+            result.set_exception(error)
+
+    result.set_running_or_notify_cancel()
+    try:
+        threading.Thread(target=run, name="qmesh-attach", daemon=True).start()
+    except RuntimeError:
+        run()
+    return asyncio.wrap_future(result)
+
+
+def abandon_all(*, keep: asyncio.AbstractEventLoop | None = None) -> None:
+    for worker in list(_workers.values()):
+        if worker.loop is not keep:
+            worker.abandon()
+
+
+def _after_fork() -> None:
+    for worker in _workers.values():
+        _inherited.append(worker)
+        if worker.connection:
+            worker.connection.is_open = False
+    _workers.clear()
+
+
+if sys.platform != "win32":
+    os.register_at_fork(after_in_child=_after_fork)

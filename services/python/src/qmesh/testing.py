@@ -1,0 +1,63 @@
+"""The pytest plugin. Its fixture `qmesh_node` gives each test a real node in a temporary directory."""
+
+import contextlib
+import tempfile
+from collections.abc import Awaitable, Callable, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from . import _blocking, _settings, _worker
+from ._calls import operate
+from ._contract import contract_of
+from ._effects import reminder_name
+from ._settings import Setting
+
+__all__ = ["TemporaryNode", "qmesh_node", "temporary_node"]
+
+
+@dataclass(frozen=True)
+class TemporaryNode:
+    """A node with mailboxes and maps. While it exists, `qmesh.serve` and all clients of this process use it."""
+
+    data_dir: Path
+
+    async def run_reminder(self, entity: type, key: str, job: Callable[[Any], Awaitable[object]], *, suffix: str | None = None) -> None:
+        """Runs a reminder that is set, such as `Cart.expire`, now, and waits for its commit."""
+        await operate("run_reminder", service=contract_of(entity).name, key=key, name=reminder_name(job, suffix))
+
+
+@contextlib.contextmanager
+def temporary_node(**settings: Setting) -> Iterator[TemporaryNode]:
+    """Runs a node, for a fixture of another scope. It ignores the program's settings and the `QMESH_` variables, so it joins no real mesh."""
+
+    async def attach() -> None:
+        await _worker.current().connect()
+
+    # pytest's own directories are often too long for a Unix socket.
+    with tempfile.TemporaryDirectory(prefix="qmesh-") as directory:
+        _blocking.leave()
+        before = _settings.current
+        flags = _settings.flags_of({"data_dir": directory, "with": "mailboxes,maps", **settings})
+        _settings.current = _settings.Settings(tuple(flags), default_name="test", linger_ms=0, is_pinned=True)
+        try:
+            # This worker keeps the node running between the `serve` blocks and event loops of the test.
+            _blocking.submit(attach()).result()
+            yield TemporaryNode(Path(directory))
+        finally:
+            _blocking.leave()
+            _settings.current = before
+
+
+@pytest.fixture
+def qmesh_node(request: pytest.FixtureRequest) -> Iterator[TemporaryNode]:
+    """A node for one test. The marker `@pytest.mark.qmesh(name="shop")` adds settings."""
+    marker = request.node.get_closest_marker("qmesh")
+    with temporary_node(**(marker.kwargs if marker else {})) as node:
+        yield node
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line("markers", "qmesh(**settings): further settings for the node of the fixture qmesh_node")

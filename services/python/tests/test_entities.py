@@ -1,0 +1,178 @@
+"""Durable entities: what commits, reminders, the outbox and migrations."""
+
+import asyncio
+from collections.abc import AsyncIterator
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from typing import Any
+
+import msgspec
+import pydantic
+import pytest
+import qmesh
+from qmesh.testing import TemporaryNode
+from shop import Stock
+from support import eventually
+
+pytestmark = pytest.mark.usefixtures("node")
+background: list[asyncio.Task[None]] = []
+
+
+@qmesh.entity("test.Account")
+@dataclass
+class Account:
+    cents: int = 0
+    reminded: str | None = None
+
+    async def add(self, cents: int, then: str = "") -> int:
+        before = self.cents
+        await asyncio.sleep(0)
+        self.cents = before + cents
+        if then:
+            qmesh.after_commit(qmesh.client(Account, key=f"{qmesh.context().key}-copy").add, cents)
+        if then == "refuse":
+            raise qmesh.Error(qmesh.Code.ABORTED, "refused")
+        if then == "crash":
+            raise KeyError
+        if then == "call":
+            await qmesh.client(Account, key="another").add(0, "refuse")
+        if then == "corrupt":
+            self.reminded = 5  # type: ignore[assignment]
+        return self.cents
+
+    async def plan(self, seconds: float | None, suffix: str | None = None) -> None:
+        if seconds is None:
+            qmesh.cancel_reminder(self.ring, suffix=suffix)
+        else:
+            qmesh.remind(self.ring, seconds, suffix=suffix)
+
+    async def detach(self) -> None:
+        async def later() -> None:
+            qmesh.delete_entity()
+
+        background.append(asyncio.create_task(later()))
+
+    async def close(self) -> None:
+        qmesh.delete_entity()
+
+    @qmesh.reminder
+    async def ring(self) -> None:
+        self.reminded = qmesh.context().reminder
+
+    @qmesh.reads
+    async def get(self) -> "Account":
+        return self
+
+    @qmesh.reads
+    async def misbehave(self) -> None:
+        qmesh.delete_entity()
+
+    @qmesh.reads
+    async def digits(self) -> AsyncIterator[str]:
+        for digit in str(self.cents):
+            yield digit
+
+
+@pytest.fixture
+async def key(request: pytest.FixtureRequest) -> AsyncIterator[str]:
+    async with qmesh.serve(Account):
+        yield str(request.node.name)
+
+
+async def test_turns_are_exclusive_and_keys_are_separate(key: str) -> None:
+    account = qmesh.client(Account, key=key)
+    assert sorted(await asyncio.gather(*(account.add(1) for _ in range(25)))) == list(range(1, 26))
+    assert [digit async for digit in account.digits()] == ["2", "5"]
+    assert await qmesh.client(Account, key=key + "2").get() == Account()
+    await account.close()
+    assert await account.get() == Account()
+
+
+async def test_a_declared_error_commits(key: str) -> None:
+    with pytest.raises(qmesh.ServiceError):
+        await qmesh.client(Account, key=key).add(5, "refuse")
+    assert await qmesh.client(Account, key=key).get() == Account(5)
+    await eventually(qmesh.client(Account, key=f"{key}-copy").get, Account(5))
+
+
+@pytest.mark.parametrize("then", ["crash", "call", "corrupt"])
+async def test_a_failed_turn_commits_nothing(key: str, then: str) -> None:
+    account = qmesh.client(Account, key=key, idempotency_key="once")
+    with pytest.raises(qmesh.Failure):
+        await account.add(5, then)
+    assert await account.add(1, "copy") == 1
+    await eventually(qmesh.client(Account, key=f"{key}-copy").get, Account(1))
+
+
+async def test_an_idempotency_key_repeats_the_answer(key: str) -> None:
+    account = qmesh.client(Account, key=key, idempotency_key="once")
+    assert [await account.add(5), await account.add(5)] == [5, 5]
+
+
+async def test_reminders_run_and_can_be_cancelled(key: str, node: TemporaryNode) -> None:
+    account = qmesh.client(Account, key=key)
+    await account.plan(0.01)
+    await eventually(account.get, Account(0, "ring"))
+    await account.plan(3600, "a")
+    await account.plan(3600, "b")
+    await account.plan(None, "b")
+    await node.run_reminder(Account, key, Account.ring, suffix="a")
+    with pytest.raises(qmesh.CallError):
+        await node.run_reminder(Account, key, Account.ring, suffix="b")
+    assert await account.get() == Account(0, "ring/a")
+
+
+async def test_effects_raise_outside_a_turn(key: str) -> None:
+    account = qmesh.client(Account, key=key)
+    await account.add(1)
+    await account.detach()
+    with pytest.raises(RuntimeError, match="has ended"):
+        await background.pop()
+    with pytest.raises(qmesh.Failure, match="RuntimeError"):
+        await account.misbehave()
+    assert await account.get() == Account(1)
+
+
+async def test_an_old_state_is_migrated_and_a_newer_one_is_refused() -> None:
+    @qmesh.entity("shop.Stock")
+    @dataclass
+    class OldStock:
+        reserved: int = 0
+
+        async def reserve(self, count: int) -> None:
+            self.reserved += count
+
+    async with qmesh.serve(OldStock):
+        await qmesh.client(OldStock, key="pear").reserve(3)
+    async with qmesh.serve(Stock):
+        await qmesh.client(Stock, key="pear").reserve(1)
+        assert await qmesh.client(Stock, key="pear").count() == 4
+    with pytest.raises((qmesh.Failure, qmesh.StartError), match="version"):
+        async with qmesh.serve(OldStock):
+            await qmesh.client(OldStock, key="pear", timeout=2).reserve(1)
+
+
+@qmesh.entity("test.StructLog")
+class StructLog(msgspec.Struct):
+    entries: dict[int, tuple[datetime, bytes]] = {}
+
+    async def append(self, at: datetime, data: bytes) -> dict[int, tuple[datetime, bytes]]:
+        self.entries[len(self.entries)] = (at, data)
+        return self.entries
+
+
+@qmesh.entity("test.ModelLog")
+class ModelLog(pydantic.BaseModel):
+    entries: dict[int, tuple[datetime, bytes]] = {}
+
+    async def append(self, at: datetime, data: bytes) -> dict[int, tuple[datetime, bytes]]:
+        self.entries[len(self.entries)] = (at, data)
+        return self.entries
+
+
+@pytest.mark.parametrize("entity", [StructLog, ModelLog])
+async def test_structs_and_models_are_entities(entity: Any) -> None:
+    now = datetime.now(UTC)
+    async with qmesh.serve(entity):
+        await qmesh.client(entity, key="a").append(now, b"\xff")
+        assert await qmesh.client(entity, key="a").append(now, b"") == {0: (now, b"\xff"), 1: (now, b"")}

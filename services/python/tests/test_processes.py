@@ -1,0 +1,207 @@
+"""Starting, stopping, killing and forking of workers and their node."""
+
+import asyncio
+import itertools
+import json
+import os
+import signal
+import socket
+import subprocess
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+import qmesh
+from qmesh import _binary, _blocking, _settings
+from support import EXAMPLES, PATIENCE_SECONDS, PROGRAMS, Site, free_port, is_running, line_of, post, until
+from worker import Counter, Process
+
+
+@pytest.fixture
+def caller(site: Site) -> Iterator[None]:
+    """Lets this process call the site's services through a node of its own."""
+    before = _settings.current
+    _settings.current = _settings.Settings((f"--data-dir={site.directory / 'data'}",), "caller", 0, is_pinned=True)
+    yield
+    _blocking.leave()
+    _settings.current = before
+
+
+def succeeds(call: object) -> bool:
+    assert asyncio.iscoroutine(call)
+    try:
+        qmesh.wait(call)
+    except qmesh.Failure:
+        return False
+    return True
+
+
+def is_listening(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
+
+
+@pytest.mark.usefixtures("caller")
+@pytest.mark.parametrize(("number", "flags"), [(signal.SIGTERM, []), (signal.SIGINT, ["--workers-tcp"])])
+def test_a_signal_lets_calls_finish_and_ends_the_node(site: Site, number: int, flags: list[str]) -> None:
+    worker, node = site.worker(*flags)
+    call = _blocking.submit(qmesh.client(Process).wait("release"))
+    assert line_of(worker) == "waiting"
+    worker.send_signal(number)
+    with pytest.raises(subprocess.TimeoutExpired):
+        worker.wait(0.3)
+    (site.directory / "release").touch()
+    assert call.result() == "finished"
+    assert worker.wait(PATIENCE_SECONDS) == (0 if number == signal.SIGTERM else -signal.SIGINT)
+    with pytest.raises(ProcessLookupError):
+        os.kill(node, 0)
+
+
+@pytest.mark.usefixtures("caller")
+def test_a_worker_that_is_killed_in_mid_turn_commits_nothing_and_leaves_no_orphan(site: Site) -> None:
+    (first, node), counter = site.worker(), qmesh.client(Counter, key="a")
+    assert qmesh.wait(counter.add()) == 1
+    # The forked child outlives its parent, and must not keep the connection open.
+    child = qmesh.wait(qmesh.client(Process).fork("release"))
+    try:
+        assert line_of(first) == "blocked"
+        call = _blocking.submit(counter.hang())
+        assert line_of(first) == "in the turn"
+        second, same_node = site.worker()
+        first.kill()
+        with pytest.raises(qmesh.Failure) as raised:
+            call.result()
+        assert (raised.value.outcome, same_node) == ("unknown", node)
+        assert raised.value.reason != "deadline_exceeded"
+        assert (qmesh.wait(counter.get()), qmesh.wait(qmesh.client(Counter, key="other").get())) == (1, 0)
+        second.kill()
+        until(lambda: not is_running(node))
+    finally:
+        os.kill(child, signal.SIGKILL)
+
+
+@pytest.mark.usefixtures("caller")
+def test_a_killed_node_is_restarted_with_its_services_and_state(site: Site) -> None:
+    (worker, node), counter = site.worker(), qmesh.client(Counter, key="a", timeout=1)
+    assert [qmesh.wait(qmesh.client(Counter, key="a").add()) for _ in range(3)] == [1, 2, 3]
+    os.kill(node, signal.SIGKILL)
+    until(lambda: not is_running(node))
+    until(lambda: succeeds(counter.get()))
+    assert qmesh.wait(counter.add()) == 4
+    worker.terminate()
+    assert worker.wait(PATIENCE_SECONDS) == 0
+
+
+def test_the_open_calls_of_a_dead_node_are_unknown(site: Site, caller: None) -> None:
+    @qmesh.service("test.Fatal")
+    class Fatal:
+        async def kill(self, pid: int) -> None:
+            os.kill(pid, signal.SIGKILL)
+            await asyncio.Event().wait()
+
+        async def ping(self) -> None:
+            pass
+
+    async def main() -> None:
+        async with qmesh.serve(Fatal()) as node:
+            with pytest.raises(qmesh.Failure) as raised:
+                await qmesh.client(Fatal).kill(node.pid)
+            assert (raised.value.outcome, raised.value.reason) == ("unknown", "connection_lost")
+            await qmesh.client(Fatal).ping()
+
+    asyncio.run(main())
+
+
+@pytest.mark.usefixtures("caller")
+def test_a_blocked_event_loop_takes_its_worker_out_of_use_and_keeps_its_lease(site: Site) -> None:
+    blocked, _ = site.worker("--with=mailboxes")
+    qmesh.wait(qmesh.send("jobs", "release"))
+    assert line_of(blocked).endswith("of release") and line_of(blocked) == "blocked"
+    other, _ = site.worker("--with=mailboxes")
+    process = qmesh.client(Process, timeout=0.3, retries=0)
+    until(lambda: all(succeeds(process.pid()) for _ in range(10)))
+    assert {qmesh.wait(qmesh.client(Process).pid()) for _ in range(10)} == {other.pid}
+    (site.directory / "release").touch()
+    until(lambda: qmesh.wait(qmesh.client(Process).pid()) == blocked.pid)
+    for worker in (other, blocked):
+        worker.terminate()
+        assert "attempt" not in worker.communicate(timeout=PATIENCE_SECONDS)[0]
+
+
+@pytest.mark.parametrize("manner", ["blocking", "loops", "abandoned"])
+def test_a_script_ends_after_its_node(site: Site, manner: str) -> None:
+    nodes = site.run(PROGRAMS / "scripted.py", manner).split()
+    assert len(nodes) == (2 if manner == "loops" else 1)
+    for node in nodes:
+        with pytest.raises(ProcessLookupError):
+            os.kill(int(node), 0)
+
+
+def test_threads_and_forked_children_make_blocking_calls(site: Site) -> None:
+    site.worker()
+    assert site.run(PROGRAMS / "forking.py") == "True\n"
+
+
+def test_a_node_that_cannot_start_is_explained(site: Site, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
+    assert site.start("-c", "import qmesh, shop; qmesh.run(shop.Prices(), no_such_flag=1)").wait(PATIENCE_SECONDS) == 1
+    errors = capfd.readouterr().err
+    assert "--no-such-flag" in errors and "Traceback" not in errors
+    monkeypatch.setenv("QMESH_BINARY", str(site.directory / "absent"))
+    with pytest.raises(qmesh.StartError, match="QMESH_BINARY"):
+        _binary.path()
+
+
+def test_uvicorn_and_python_share_the_name_and_the_state(site: Site) -> None:
+    port = free_port()
+    server = site.start("-m", "uvicorn", "web:app", "--port", port, "--log-level=warning")
+    until(lambda: is_listening(port))
+    assert post(port, "/carts/ada/pear") == 120
+    server.terminate()
+    server.wait(PATIENCE_SECONDS)
+    program = site.start(EXAMPLES / "shop.py")
+    assert site.run(EXAMPLES / "report.py") == "ada: 120\npear: 120\nfig: 80\n"
+    program.send_signal(signal.SIGINT)
+    assert program.wait(PATIENCE_SECONDS) == 0
+
+
+@pytest.mark.usefixtures("caller")
+def test_gunicorn_reloads_under_load_fail_no_call(site: Site) -> None:
+    from shop import Cart
+
+    port, log, stop = free_port(), site.directory / "gunicorn.log", threading.Event()
+    log.touch()
+    flags = ["--preload", "-w4", "-kuvicorn_worker.UvicornWorker", f"-b127.0.0.1:{port}", f"--error-logfile={log}"]
+    server = site.start("-m", "gunicorn", *flags, "web:app", HOME=str(site.directory))
+
+    def load(key: str) -> int:
+        for count in itertools.count(1):
+            assert qmesh.wait(qmesh.client(Cart, key=key).add("fig")) == 80 * count
+            if stop.is_set():
+                break
+        return count
+
+    def has_logged(text: str, count: int) -> None:
+        until(lambda: log.read_text().count(text) >= count)
+
+    has_logged("Application startup complete", 4)
+    assert post(port, "/carts/web/pear") == 120
+    with ThreadPoolExecutor(3) as pool:
+        loads = [pool.submit(load, key) for key in "abc"]
+        try:
+            for reloads in (1, 2):
+                server.send_signal(signal.SIGHUP)
+                has_logged("Application startup complete", 4 + 4 * reloads)
+                has_logged("Application shutdown complete", 4 * reloads)
+                assert post(port, "/carts/web/pear") == 120 + 120 * reloads
+        finally:
+            stop.set()
+        assert all(each.result() > 1 for each in loads)
+    server.terminate()
+    assert server.wait(PATIENCE_SECONDS) == 0
+
+
+def test_opentelemetry_sees_one_trace(site: Site) -> None:
+    spans = json.loads(site.run(PROGRAMS / "traced.py"))
+    for name in ("shop.Cart/add", "shop.Prices/quote"):
+        assert spans[name] == {"trace": spans["checkout"]["trace"], "kind": "SERVER", "has_parent": True}
