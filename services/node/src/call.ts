@@ -1,0 +1,220 @@
+// One call, from its first frame until its answer or the end of its stream.
+
+import { CallError, CallFailure, codeName, messageOf, type Outcome, type QmeshError } from "./errors.js";
+import { Invocation } from "./invocation.js";
+import { camelCase } from "./names.js";
+import { type CallOptions, wireOptions } from "./options.js";
+import { CALL, CANCEL, CREDIT, END, ERROR, FAILURE, type Frame, ITEM, OPEN_CALLS_MAX, REPLY } from "./protocol.js";
+import { type Schema, validate } from "./schema.js";
+import type { Scope } from "./scope.js";
+import type { Session } from "./session.js";
+import { Inbound, type Items, Outbound } from "./streams.js";
+import { activeTrace } from "./telemetry.js";
+import { encode, TooLargeError } from "./writer.js";
+
+/** What a client knows about a method. */
+export interface Target {
+  readonly service: string;
+  readonly method: string;
+  /** Whether the method returns a stream. With `any`, the host tells. */
+  readonly download: boolean | "any";
+  /** The schema of the result, or of an item of the stream. */
+  readonly schema?: Schema;
+  /** Whether to drop the result. */
+  readonly isVoid?: boolean;
+}
+
+const badReply = (issues: string) => new CallFailure("unknown", "badReply", "INTERNAL", `the result is invalid: ${issues}`);
+const ignore = () => {};
+
+export class Call {
+  /** The result, or the stream once it is open. */
+  readonly answer: Promise<unknown>;
+  isStreaming = false;
+  #resolve: (value: unknown) => void = ignore;
+  #reject: (error: unknown) => void = ignore;
+  #session: Session | undefined;
+  #scope: Scope | undefined;
+  #id = 0;
+  #parent: number | null = null;
+  #wire: Record<string, unknown> | undefined;
+  #isSent = false;
+  #hasEnded = false;
+  /** Set once `CANCEL` is sent. */
+  #cancellation: CallFailure | undefined;
+  /** What the stream of a call that has ended throws. */
+  #error: Error | undefined;
+  #upload: Outbound | undefined;
+  #download: Inbound | undefined;
+  #onAbort: (() => void) | undefined;
+  /** The timeout while the worker attaches. Afterwards the host keeps the time. */
+  #waiting: { timer: ReturnType<typeof setTimeout>; deadline: number } | undefined;
+
+  constructor(
+    private readonly target: Target,
+    private args: unknown,
+    private readonly items?: Items<unknown>,
+    private readonly options?: CallOptions,
+  ) {
+    this.answer = new Promise((resolve, reject) => {
+      this.#resolve = resolve;
+      this.#reject = reject;
+    });
+  }
+
+  /** The stream that the method returns. From now on it reports failures, in place of `answer`. */
+  get stream(): AsyncIterableIterator<unknown> {
+    this.answer.catch(ignore);
+    const stream = this.#inbound();
+    if (this.#hasEnded) stream.end(this.#error ?? this.#noStream());
+    return stream;
+  }
+
+  /** Sends the call on its parent's session, or else on the one that `attach` returns. */
+  start(scope: Scope | undefined, attach: () => Session): this {
+    const { options, target } = this;
+    const parent = scope instanceof Invocation && !scope.isAnswered ? scope : undefined;
+    try {
+      if (typeof this.args !== "object" || this.args === null || Array.isArray(this.args)) {
+        throw new TypeError("the arguments must be an object with a field for each parameter");
+      }
+      const trace = activeTrace() ?? (parent ? undefined : scope);
+      if (options || trace || this.items || target.download) {
+        this.#wire = wireOptions(options, trace);
+        if (this.items) this.#wire.upload = true;
+        if (target.download) this.#wire.download = target.download;
+      }
+      if (options?.signal?.aborted || (scope?.isCancelled && !scope.hasEnded)) {
+        this.cancel(options?.signal?.reason);
+        return this;
+      }
+
+      const session = parent?.session ?? attach();
+      if (session.calls.size >= OPEN_CALLS_MAX) {
+        this.fail(new CallFailure("notSent", "overloaded", "RESOURCE_EXHAUSTED", `${OPEN_CALLS_MAX} calls are open`));
+        return this;
+      }
+      this.#session = session;
+      this.#id = session.add(this);
+      if (parent) this.#parent = parent.id;
+      else if (scope && !scope.hasEnded) ((this.#scope = scope).calls ??= new Set()).add(this);
+      options?.signal?.addEventListener("abort", (this.#onAbort = () => this.cancel(options.signal?.reason)));
+      if (session.isAttached) this.transmit();
+      else this.#wait();
+    } catch (error) {
+      this.#refuse(error);
+    }
+    return this;
+  }
+
+  /** Writes the first frame, once the session is attached. */
+  transmit(): void {
+    const session = this.#session!;
+    if (this.#waiting) {
+      clearTimeout(this.#waiting.timer);
+      this.#wire!.timeout_ms = Math.max(0, Math.ceil(this.#waiting.deadline - performance.now()));
+    }
+    try {
+      session.send([CALL, this.#id, this.target.service, this.target.method, this.#parent, this.#wire, this.args]);
+    } catch (error) {
+      return this.#refuse(error);
+    }
+    this.#isSent = true;
+    this.args = undefined;
+    if (!this.items) return;
+    this.#upload = new Outbound(session, this.#id);
+    this.#upload.pump(this.items).catch((cause) => this.cancel(cause, `the stream to the service failed: ${messageOf(cause)}`));
+  }
+
+  receive(frame: Frame): void {
+    switch (frame[0]) {
+      case REPLY:
+        return this.target.download === true || frame[4] === true ? this.#open() : this.#succeed(frame[2]);
+      case ERROR:
+        return this.fail(new CallError(codeName(frame[2]), frame[3], frame[4] ?? undefined));
+      case FAILURE: {
+        const cancellation = frame[3] === "cancelled" ? this.#cancellation : undefined;
+        const more = { retryAfter: frame[6] == null ? undefined : Number(frame[6]), ...(cancellation && { cause: cancellation.cause }) };
+        const message = cancellation?.message ?? frame[5];
+        return this.fail(new CallFailure(camelCase(frame[2]) as Outcome, camelCase(frame[3]), codeName(frame[4]), message, more));
+      }
+      case ITEM:
+        return this.#download?.push(frame[2]);
+      case CREDIT:
+        return this.#upload?.grant(frame[2]);
+      case END:
+        this.#download?.end(frame[2] ? new CallError(codeName(frame[2]), frame[3] ?? "") : undefined);
+        return this.#end();
+    }
+  }
+
+  /** A call that has been sent still waits for its answer, which has the exact outcome. */
+  cancel(cause?: unknown, message = "the call was cancelled"): void {
+    if (this.#hasEnded || this.#cancellation) return;
+    this.#cancellation = new CallFailure(this.#isSent ? "unknown" : "notSent", "cancelled", "CANCELLED", message, { cause });
+    if (!this.#isSent) return this.fail(this.#cancellation);
+    this.#session!.send([CANCEL, this.#id]);
+    this.#upload?.stop();
+    this.#download?.abort(this.#cancellation);
+    if (this.isStreaming) this.#end();
+  }
+
+  fail(error: QmeshError): void {
+    this.#error = error;
+    this.#reject(error);
+    this.#download?.end(error);
+    this.#end();
+  }
+
+  #wait(): void {
+    this.args = encode(this.args);
+    const timeout = this.#wire?.timeout_ms as number | undefined;
+    if (timeout === undefined) return;
+    const expire = () => this.fail(new CallFailure("notSent", "deadlineExceeded", "DEADLINE_EXCEEDED", "the node did not start in time"));
+    this.#waiting = { timer: setTimeout(expire, timeout), deadline: performance.now() + timeout };
+  }
+
+  #refuse(cause: unknown): void {
+    const [reason, code] = cause instanceof TooLargeError ? ["tooLarge", "RESOURCE_EXHAUSTED" as const] : ["badArguments", "INVALID_ARGUMENT" as const];
+    this.fail(new CallFailure("notSent", reason, code, `${this.target.service}/${this.target.method}: ${messageOf(cause)}`, { cause }));
+  }
+
+  #open(): void {
+    if (this.#cancellation) return this.fail(this.#cancellation);
+    this.isStreaming = true;
+    this.#resolve(this.#inbound());
+  }
+
+  #succeed(value: unknown): void {
+    const { schema, isVoid } = this.target;
+    try {
+      this.#resolve(schema ? validate(schema, value, badReply) : isVoid ? undefined : value);
+    } catch (error) {
+      this.#reject(error);
+    }
+    this.#download?.end(this.#noStream());
+    this.#end();
+  }
+
+  #inbound(): Inbound {
+    const { schema } = this.target;
+    return (this.#download ??= new Inbound(
+      (count) => this.#session!.send([CREDIT, this.#id, count]),
+      schema && ((item) => validate(schema, item, badReply)),
+      () => this.cancel(),
+    ));
+  }
+
+  #noStream(): TypeError {
+    return new TypeError(`${this.target.method} has one result and no stream: await it`);
+  }
+
+  #end(): void {
+    this.#hasEnded = true;
+    this.#session?.remove(this.#id);
+    this.#scope?.calls?.delete(this);
+    this.#upload?.stop();
+    if (this.#waiting) clearTimeout(this.#waiting.timer);
+    if (this.#onAbort) this.options?.signal?.removeEventListener("abort", this.#onAbort);
+  }
+}

@@ -1,0 +1,29 @@
+// The ambient context of a handler.
+
+import { Invocation } from "./invocation.js";
+import { scopes } from "./scope.js";
+
+/** The call that a handler serves. */
+export interface Context {
+  /** The authenticated caller, such as `node/web`. */
+  readonly caller: string;
+  /** The external client for which a gateway calls. */
+  readonly onBehalfOf: string | undefined;
+  /** The key of the entity, or the routing key of the call. */
+  readonly key: string | undefined;
+  /** When the caller stops waiting, comparable with `Date.now()`. */
+  readonly deadline: number | undefined;
+  /** The W3C trace context. */
+  readonly traceparent: string | undefined;
+  readonly tracestate: string | undefined;
+  readonly metadata: Readonly<Record<string, string>>;
+  /** Aborts when the caller has gone, the deadline has passed, or the node has died. */
+  readonly signal: AbortSignal;
+}
+
+/** Returns the context of the running handler. Throws outside a handler. */
+export function context(): Context {
+  const scope = scopes.getStore();
+  if (scope instanceof Invocation) return scope;
+  throw new Error("context() is available only in a handler");
+}

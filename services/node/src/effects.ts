@@ -1,0 +1,66 @@
+// What an entity commits together with its state.
+
+import { bindingOf, merge } from "./client.js";
+import { Invocation } from "./invocation.js";
+import { snakeCase } from "./names.js";
+import { type CallOptions, milliseconds, wireOptions } from "./options.js";
+import { scopes } from "./scope.js";
+import type { Turn } from "./turn.js";
+import { encode } from "./writer.js";
+
+export interface OutboxOptions extends Pick<CallOptions, "key" | "metadata"> {
+  /** Repeats the call after the service's own error, too. */
+  untilOk?: boolean;
+}
+
+/** A method that `reminders` lists, or its name. A name such as `expire/42` sets one of several reminders. */
+export type Reminder = string | ((suffix: string) => unknown);
+
+/** Calls a client's method once this turn has committed, and retries until it answers, also after a crash. */
+export function afterCommit<A>(
+  method: (args: A) => Promise<unknown>,
+  ...[args, options]: undefined extends A ? [args?: NoInfer<A>, options?: OutboxOptions] : [args: NoInfer<A>, options?: OutboxOptions]
+): void {
+  const turn = writingTurn("afterCommit");
+  const binding = bindingOf(method);
+  if (!binding || binding.target.download === true) {
+    throw new TypeError("pass a client's method without streams, as in afterCommit(client(Stock).reserve, { count: 1 })");
+  }
+  const { untilOk = false, ...rest } = options ?? {};
+  const { service, method: name } = binding.target;
+  (turn.outbox ??= []).push(encode([service, name, wireOptions(merge(binding.defaults, rest)), args ?? {}, Boolean(untilOk)]));
+}
+
+/** Runs a reminder after `delay` milliseconds, or at a date. This replaces a reminder of the same name. */
+export function remind(reminder: Reminder, delay: number | Date): void {
+  setReminder(writingTurn("remind"), reminder, milliseconds("delay", delay instanceof Date ? +delay - Date.now() : (delay ?? NaN))!);
+}
+
+export function cancelReminder(reminder: Reminder): void {
+  setReminder(writingTurn("cancelReminder"), reminder, null);
+}
+
+/** Deletes the entity's state and reminders when this turn commits. */
+export function deleteEntity(): void {
+  writingTurn("deleteEntity").isDeleted = true;
+}
+
+/** Spells the method of a reminder's name as the mesh does. */
+export function reminderName(name: string): string {
+  return name.replace(/^[^/]*/, snakeCase);
+}
+
+function setReminder(turn: Turn, reminder: Reminder, delay: number | null): void {
+  const listed = turn.definition.reminders ?? [];
+  const name = typeof reminder === "string" ? reminder : (listed.find((key) => Reflect.get(turn.entity, key) === reminder) ?? reminder.name);
+  if (!listed.includes(name.split("/")[0])) throw new TypeError(`${name} is no reminder: list it in Entity(schema, { reminders })`);
+  (turn.reminders ??= new Map()).set(reminderName(name), delay);
+}
+
+function writingTurn(effect: string): Turn {
+  const scope = scopes.getStore();
+  if (!(scope instanceof Invocation) || !scope.turn) throw new Error(`${effect}() is available only in a method of an entity`);
+  if (scope.hasEnded) throw new Error(`${effect}() came after its handler had ended`);
+  if (!scope.turn.writes) throw new Error(`${effect}() is not available in a method with reads`);
+  return scope.turn;
+}

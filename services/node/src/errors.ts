@@ -1,0 +1,79 @@
+// The errors that handlers throw, and those that calls throw.
+
+const CODES = [
+  "CANCELLED", "UNKNOWN", "INVALID_ARGUMENT", "DEADLINE_EXCEEDED", "NOT_FOUND", "ALREADY_EXISTS", "PERMISSION_DENIED",
+  "RESOURCE_EXHAUSTED", "FAILED_PRECONDITION", "ABORTED", "OUT_OF_RANGE", "UNIMPLEMENTED", "INTERNAL", "UNAVAILABLE",
+  "DATA_LOSS", "UNAUTHENTICATED",
+] as const;
+
+/** A gRPC status code. */
+export type Code = (typeof CODES)[number];
+
+/** After `notSent` and `notExecuted`, the call has not run and is safe to retry. After `unknown`, it may have run. */
+export type Outcome = "notSent" | "notExecuted" | "unknown";
+
+/** The cause of a failure: a `qmesh::Reason`. Later versions may add others. */
+export type Reason =
+  | "noEndpoint" | "deadlineExceeded" | "idle" | "cancelled" | "overloaded" | "unreachable" | "connectionLost"
+  | "panicked" | "unavailable" | "unknownService" | "unknownMethod" | "incompatible" | "unknownCodec" | "badArguments"
+  | "badReply" | "tooLarge" | "refused" | "protocol" | "tooManyHops" | (string & {});
+
+/** A declared error. The caller gets its code and message, and an entity commits its changes. */
+export class ServiceError extends Error {
+  override name = "ServiceError";
+  readonly code: Code;
+
+  constructor(code: Code, message: string, options?: ErrorOptions) {
+    super(message, options);
+    if (!CODES.includes(code)) throw new TypeError(`${code} is no status code: use one of ${CODES.join(", ")}`);
+    this.code = code;
+  }
+}
+
+/** Any error of a call. A handler that does not catch it fails with the same code, and commits nothing. */
+export abstract class QmeshError<E = unknown> extends Error {
+  abstract readonly outcome: Outcome | "answered";
+  readonly code: Code;
+  /** The service's own error, if its contract describes one. */
+  readonly error: E | undefined;
+
+  constructor(code: Code, message: string, error?: E, options?: ErrorOptions) {
+    super(message, options);
+    this.code = code;
+    this.error = error;
+  }
+}
+
+/** The called service answered with its own error, or aborted its stream. */
+export class CallError<E = unknown> extends QmeshError<E> {
+  override name = "CallError";
+  readonly outcome = "answered";
+}
+
+/** The call failed without an answer of the service. */
+export class CallFailure extends QmeshError<never> {
+  override name = "CallFailure";
+  readonly outcome: Outcome;
+  readonly reason: Reason;
+  /** The milliseconds to wait before a retry, if the service named them. */
+  readonly retryAfter: number | undefined;
+
+  constructor(outcome: Outcome, reason: Reason, code: Code, message: string, more: ErrorOptions & { retryAfter?: number } = {}) {
+    super(code, message, undefined, more);
+    this.outcome = outcome;
+    this.reason = reason;
+    this.retryAfter = more.retryAfter;
+  }
+}
+
+export function codeNumber(code: Code): number {
+  return CODES.indexOf(code) + 1;
+}
+
+export function codeName(code: number): Code {
+  return CODES[code - 1] ?? "UNKNOWN";
+}
+
+export function messageOf(error: unknown): string {
+  return error instanceof Error ? error.message : String(error);
+}

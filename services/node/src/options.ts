@@ -1,0 +1,75 @@
+// The options of a call, and their form in the protocol.
+
+import type { Trace } from "./scope.js";
+
+/** The options of one call, or of all calls of a client. */
+export interface CallOptions {
+  /** The key of an entity. For other services, all calls with one key run at the same instance. */
+  key?: string;
+  /** Cancels the call and its streams. */
+  signal?: AbortSignal;
+  /** Milliseconds for all attempts together. */
+  timeout?: number;
+  /** Makes a call to a durable entity take effect once, however often it is repeated. */
+  idempotencyKey?: string;
+  /** Limits retries, including those of nested calls. */
+  retries?: number;
+  /** Entries for the handler's `context().metadata`. */
+  metadata?: Record<string, string>;
+  /** The name of the node that must serve the call. */
+  at?: string;
+  /** Fails at once if no node serves the service, instead of waiting for one. */
+  failFast?: boolean;
+  /** The trace that the call belongs to. The default is the current one. */
+  traceparent?: string;
+}
+
+/** The longest timeout that timers support. */
+const TIMEOUT_MAX = 2 ** 31 - 1;
+
+const isString = (value: unknown) => typeof value === "string";
+const isCount = (value: unknown) => typeof value === "number" && value >= 0;
+
+/** For each option: its key in the protocol, what it must be, and the test of that. */
+const RULES = new Map<string, [string | undefined, string, (value: any) => boolean]>([
+  ["key", ["key", "a string", isString]],
+  ["signal", [undefined, "an AbortSignal", (value) => typeof value?.addEventListener === "function"]],
+  ["timeout", ["timeout_ms", "a number of milliseconds", isCount]],
+  ["idempotencyKey", ["idempotency_key", "a string", isString]],
+  ["retries", ["retries", "a count", (value) => value >>> 0 === value]],
+  ["metadata", ["metadata", "an object of strings", isMetadata]],
+  ["at", ["at", "a string", isString]],
+  ["failFast", ["fail_fast", "a boolean", (value) => typeof value === "boolean"]],
+  ["traceparent", ["traceparent", "a string", isString]],
+]);
+
+function isMetadata(value: object): boolean {
+  return Object.prototype.toString.call(value) === "[object Object]" && Object.values(value).every(isString);
+}
+
+/** Throws if an option is invalid, because a malformed frame would fail every call of the connection. */
+export function wireOptions(options: CallOptions | undefined, trace?: Trace): Record<string, unknown> {
+  const wire: Record<string, unknown> = {};
+  if (trace?.traceparent && !options?.traceparent) {
+    wire.traceparent = trace.traceparent;
+    wire.tracestate = trace.tracestate;
+  }
+  for (const name in options) {
+    const value = options[name as keyof CallOptions];
+    const rule = RULES.get(name);
+    if (!rule) throw new TypeError(`${name} is no option: use ${[...RULES.keys()].join(", ")}`);
+    if (value === undefined) continue;
+    if (!rule[2](value)) throw new TypeError(`${name} must be ${rule[1]}`);
+    if (rule[0]) wire[rule[0]] = value;
+  }
+  if (options?.timeout !== undefined) wire.timeout_ms = Math.min(Math.ceil(options.timeout), TIMEOUT_MAX);
+  if (options?.metadata) wire.metadata = { ...options.metadata };
+  return wire;
+}
+
+/** Returns whole milliseconds, for a delay or a lifetime. */
+export function milliseconds(name: string, value: number | undefined): number | undefined {
+  if (value === undefined) return undefined;
+  if (typeof value !== "number" || !Number.isSafeInteger(Math.ceil(value))) throw new TypeError(`${name} must be a number of milliseconds`);
+  return Math.max(0, Math.ceil(value));
+}

@@ -1,0 +1,29 @@
+// What a handler or an HTTP request passes on to the calls that it makes.
+
+import { AsyncLocalStorage } from "node:async_hooks";
+
+export interface Trace {
+  /** The W3C trace context. */
+  readonly traceparent: string | undefined;
+  readonly tracestate: string | undefined;
+}
+
+export class Scope implements Trace {
+  isCancelled = false;
+  /** After the end, background work inherits only the trace. */
+  hasEnded = false;
+  /** The calls to cancel with this scope. The host cancels those that name a parent. */
+  calls: Set<{ cancel(): void }> | undefined;
+
+  constructor(
+    readonly traceparent: string | undefined,
+    readonly tracestate: string | undefined,
+  ) {}
+
+  cancel(): void {
+    this.isCancelled = true;
+    for (const call of this.calls ?? []) call.cancel();
+  }
+}
+
+export const scopes = new AsyncLocalStorage<Scope>();

@@ -1,0 +1,103 @@
+// The calls and invocations of one attachment to the host.
+
+import { setTimeout as sleep } from "node:timers/promises";
+
+import type { Call } from "./call.js";
+import { Connection, type Listener } from "./connection.js";
+import { CallFailure, messageOf } from "./errors.js";
+import { Invocation, type Offer } from "./invocation.js";
+import { type Command, launch } from "./launch.js";
+import { FAILURE, type Frame, INVOKE, PING, PONG } from "./protocol.js";
+
+/** How often to run the command if its node turns out to be shutting down. */
+const ATTACH_ATTEMPTS = 10;
+
+export interface Attachment extends Command {
+  linger: number;
+}
+
+export function backoff(attempt: number): number {
+  return Math.min(5000, 20 * 2 ** attempt) * (0.5 + Math.random() / 2);
+}
+
+export class Session implements Listener {
+  readonly calls = new Map<number, Call>();
+  readonly invocations = new Map<number, Invocation>();
+  readonly offers = new Map<number, Offer>();
+  /** Resolves when the connection has closed, or could not be opened. */
+  readonly ended: Promise<void>;
+  hasEnded = false;
+  #connection: Connection | undefined;
+  #nextId = 1;
+  #resolveEnded = () => {};
+
+  constructor(attachment: Attachment) {
+    this.ended = new Promise((resolve) => (this.#resolveEnded = resolve));
+    this.#attach(attachment).catch((cause) => {
+      this.#end(new CallFailure("notSent", "unavailable", "UNAVAILABLE", `no node: ${messageOf(cause)}`, { cause }));
+    });
+  }
+
+  get isAttached(): boolean {
+    return this.#connection !== undefined;
+  }
+
+  send(frame: unknown[]): void {
+    this.#connection?.send(frame);
+  }
+
+  /** Registers a call, and returns its id. */
+  add(call: Call): number {
+    const id = this.#nextId;
+    this.#nextId += 2;
+    this.calls.set(id, call);
+    if (this.calls.size === 1) this.updateRef();
+    return id;
+  }
+
+  remove(id: number): void {
+    this.calls.delete(id);
+    if (this.calls.size === 0) this.updateRef();
+  }
+
+  /** An idle connection must not keep a script from exiting. */
+  updateRef(): void {
+    this.#connection?.keepProcessAlive(this.calls.size > 0 || this.offers.size > 0);
+  }
+
+  welcome(connection: Connection): void {
+    this.#connection = connection;
+    for (const call of this.calls.values()) call.transmit();
+    this.updateRef();
+  }
+
+  receive(frame: Frame): void {
+    if (frame[0] === PING) return this.send([PONG]);
+    const id = Number(frame[1]);
+    if (frame[0] !== INVOKE) return (id % 2 === 1 ? this.calls : this.invocations).get(id)?.receive(frame);
+    const offer = this.offers.get(frame[2]);
+    if (offer) new Invocation(this, id, frame[4]).start(offer, frame[3], frame[5], frame[6]);
+    else this.send([FAILURE, id, "not_executed", "unavailable", null, "the worker has withdrawn this offer", null]);
+  }
+
+  closed(): void {
+    this.#end(new CallFailure("unknown", "connectionLost", "UNAVAILABLE", "the connection to the node has closed"));
+  }
+
+  async #attach(attachment: Attachment): Promise<void> {
+    for (let attempt = 1; ; attempt++) {
+      const fault = await new Connection(await launch(attachment), attachment.linger, this).opened;
+      if (!fault) return;
+      if (attempt === ATTACH_ATTEMPTS) throw fault;
+      await sleep(backoff(attempt));
+    }
+  }
+
+  #end(failure: CallFailure): void {
+    this.hasEnded = true;
+    this.#connection = undefined;
+    for (const call of this.calls.values()) call.fail(failure);
+    for (const invocation of this.invocations.values()) invocation.cancel();
+    this.#resolveEnded();
+  }
+}

@@ -1,0 +1,153 @@
+// This process as a worker: it attaches on demand, repeats its offers after the node's death, and leaves.
+
+import cluster from "node:cluster";
+import { setTimeout as sleep } from "node:timers/promises";
+
+import { Call, type Target } from "./call.js";
+import { CallFailure, messageOf } from "./errors.js";
+import { leaveOnExit } from "./exit.js";
+import type { Offer } from "./invocation.js";
+import { type CallOptions, milliseconds } from "./options.js";
+import { HOST } from "./protocol.js";
+import { scopes } from "./scope.js";
+import { type Attachment, backoff, Session } from "./session.js";
+import { flags, type Settings } from "./settings.js";
+import type { Items } from "./streams.js";
+
+/** The node outlives the gap between a cluster's last old worker and its first new one. */
+const CLUSTER_LINGER = 5000;
+/** How long a leave waits for the worker's own calls. */
+const OWN_CALLS_TIMEOUT = 10_000;
+
+export interface WorkerOptions {
+  /** Milliseconds for which the node outlives its last worker. The default is 5000 under `cluster`, and otherwise 0. */
+  linger?: number;
+}
+
+/** A service, consumer or subscriber that the node has accepted. It keeps the process alive. */
+export interface Served {
+  /** Withdraws it, and resolves once its handlers have finished. */
+  close(): Promise<void>;
+}
+
+let attachment: Attachment | undefined;
+let current: Session | undefined;
+let leaving: Promise<void> | undefined;
+/** The offers that a new node must get again. */
+const offers = new Map<number, Offer>();
+let nextOffer = 1;
+let isRestoring = false;
+
+/** Sets the node's settings. They take effect if this worker starts the node, so call this before anything else. */
+export function configure(settings: Settings, options: WorkerOptions = {}): void {
+  attachWith(attachmentFor(settings, options));
+}
+
+export function attachmentFor(settings: Settings, { linger }: WorkerOptions): Attachment {
+  return { flags: flags(settings), linger: milliseconds("linger", linger) ?? (cluster.isWorker ? CLUSTER_LINGER : 0) };
+}
+
+/** Replaces the configuration, and returns the previous one. */
+export function attachWith(next: Attachment | undefined): Attachment | undefined {
+  if (current && !current.hasEnded) throw new Error("this process already has a node: configure it before the first call, or leave() first");
+  const previous = attachment;
+  attachment = next;
+  return previous;
+}
+
+export function call(target: Target, args: unknown, items?: Items<unknown>, options?: CallOptions): Call {
+  return new Call(target, args, items, options).start(scopes.getStore(), attach);
+}
+
+/** Runs an operation of the host, outside any handler's deadline. */
+export function operate(method: string, args: object, session?: Session): Promise<unknown> {
+  return new Call({ service: HOST, method, download: false }, args).start(undefined, () => session ?? attach()).answer;
+}
+
+export async function makeOffer(offer: Offer): Promise<Served> {
+  const id = nextOffer++;
+  await register(attach(), id, offer);
+  offers.set(id, offer);
+  let closing: Promise<void> | undefined;
+  return { close: () => (closing ??= withdraw(id)) };
+}
+
+/**
+ * Withdraws everything, finishes the running handlers and calls, and disconnects. The last worker also waits for the
+ * node's end. A later call attaches again.
+ */
+export function leave(): Promise<void> {
+  const session = current;
+  current = undefined;
+  offers.clear();
+  if (session) leaving = Promise.all([leaving, depart(session)]).then(() => {});
+  return leaving ?? Promise.resolve();
+}
+
+function attach(): Session {
+  if (current && !current.hasEnded) return current;
+  const session = (current = new Session(attachment ?? attachmentFor({}, {})));
+  const forget = leaveOnExit({
+    isServing: () => session.offers.size > 0,
+    leave: (isFinal) => {
+      const left = current === session ? leave() : session.ended;
+      // A process that is about to exit must not start another node for its last calls.
+      if (isFinal) current ??= session;
+      return left;
+    },
+  });
+  void session.ended.then(() => {
+    forget();
+    if (!isRestoring) void restore();
+  });
+  return session;
+}
+
+async function register(session: Session, id: number, offer: Offer): Promise<void> {
+  session.offers.set(id, offer);
+  try {
+    await operate(offer.operation, { offer: id, ...offer.terms }, session);
+  } catch (error) {
+    session.offers.delete(id);
+    session.updateRef();
+    throw error;
+  }
+}
+
+async function withdraw(id: number): Promise<void> {
+  offers.delete(id);
+  const session = current;
+  if (!session?.offers.has(id) || session.hasEnded) return leaving;
+  try {
+    await operate("withdraw", { offer: id }, session);
+  } catch (error) {
+    if (!session.hasEnded) throw error;
+  } finally {
+    session.offers.delete(id);
+    session.updateRef();
+  }
+}
+
+async function restore(): Promise<void> {
+  isRestoring = true;
+  const missing = () => [...offers].filter(([id]) => !current?.offers.has(id) || current.hasEnded);
+  for (let attempt = 0; missing().length > 0; attempt++) {
+    await sleep(backoff(attempt));
+    for (const result of await Promise.allSettled(missing().map(([id, offer]) => register(attach(), id, offer)))) {
+      if (result.status === "rejected") console.error(`qmesh: cannot serve again yet: ${messageOf(result.reason)}`);
+    }
+  }
+  isRestoring = false;
+}
+
+async function depart(session: Session): Promise<void> {
+  // The host closes the connection without regard to the worker's own calls, whose outcome would be unknown.
+  const open = [...session.calls.values()].filter((call) => !call.isStreaming).map((call) => call.answer);
+  await Promise.race([Promise.allSettled(open), sleep(OWN_CALLS_TIMEOUT, undefined, { ref: false })]);
+  if (session.hasEnded) return;
+  // This call has no answer. It keeps the process alive until the connection closes.
+  await operate("leave", {}, session).catch((error: unknown) => {
+    if (!(error instanceof CallFailure && session.hasEnded)) throw error;
+  });
+  await session.ended;
+}

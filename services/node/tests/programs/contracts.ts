@@ -1,0 +1,16 @@
+// The contracts of the worker program.
+
+import { contract } from "@qmesh/node";
+import { z } from "zod";
+
+export const Probe = contract("test.Probe", {
+  pid: { output: z.int32(), reads: true },
+  /** Answers after a line on standard input. */
+  wait: { output: z.string() },
+});
+
+export const Counter = contract("test.Counter", {
+  add: { output: z.int32() },
+  addAndHang: {},
+  get: { output: z.int32(), reads: true },
+});
