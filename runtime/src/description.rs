@@ -55,6 +55,14 @@ pub struct StateDescription {
     pub shape: Value,
 }
 
+impl StateDescription {
+    /// Describes the state of a [raw service](crate::raw::RawServer::durable).
+    #[must_use]
+    pub const fn new(version: u32, migrates: Vec<u32>, shape: Value) -> Self {
+        Self { version, migrates, shape }
+    }
+}
+
 impl Description {
     /// Returns a [mark](macro@crate::service#marks-for-external-clients) of the contract, such as `advice`, or
     /// of a method, such as `advice/add_item`. A mark without a value is empty.

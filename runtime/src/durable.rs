@@ -54,6 +54,7 @@ mod idempotency;
 mod jobs;
 mod outbox;
 mod pause;
+mod raw;
 mod record;
 mod row_ids;
 mod rows;
@@ -75,6 +76,7 @@ pub(crate) use self::{backup::fuzz as fuzz_backup, record::fuzz as fuzz_record};
 pub use self::{
     catalog::Catalog,
     definition::{Schedule, State},
+    raw::{RawEntities, RawState},
     store::{Action, Applied, Listed, Operation, Place, Row, Store, StoreError, StoredReply, Table, Write},
 };
 #[doc(hidden)]

@@ -36,6 +36,7 @@ pub use contract::{Contract, Serve, misrouted};
 pub use lifecycle::readiness::Readiness;
 pub use lifecycle::warm_up::WarmUp;
 pub use lifecycle::{Job, JobResult};
+pub(crate) use raw::AnyReply;
 pub use raw::{QueuedRawCall, RawCall, RawContract, RawServer, RawServerError, RawService};
 pub use replies::notes::{ErrorProbe, StreamTrailers, explained};
 pub use replies::reply::{Never, Reply, Responder};

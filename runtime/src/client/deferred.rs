@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use crate::{
     call::{Failure, Reason, key::CallKey},
     client::{
-        CallOptions, defaults_of,
+        CallOptions, Route, defaults_of,
         invocation::Invocation,
         raw::{self, MethodRoutes, route_to_signature},
         routing::selection::Selection,
@@ -55,19 +55,33 @@ impl DeferredCall {
         Invocation { client, method, options, .. }: &Invocation<C>,
         arguments: &A,
     ) -> Result<Self, Failure> {
-        let (route, limits) = (client.route(), &client.node().config().limits);
-        if client.pinning().is_some() || route.spec.target.is_some() || route.selection.node_name().is_some()
-        {
-            let detail = "its client selects one instance, which may be gone by then; select by key instead";
-            return Err(Failure::not_sent(Reason::BadArguments, detail));
+        if client.pinning().is_some() {
+            return Err(selects_one_instance());
+        }
+        let (method, is_protobuf) = (&C::METHODS[*method], C::PROTOBUF.is_some());
+        let method = OpenMethod { name: method.name.to_owned(), signature: method.to_string() };
+        let arguments = codec(is_protobuf).encode_arguments(arguments)?.into();
+        Self::encoded(client.node(), client.route(), method, is_protobuf, arguments, options)
+    }
+
+    /// Like [`new`](Self::new), with encoded arguments.
+    pub(super) fn encoded(
+        node: &NodeInner,
+        route: &Route,
+        OpenMethod { name, signature }: OpenMethod,
+        is_protobuf: bool,
+        arguments: Bytes,
+        options: &CallOptions,
+    ) -> Result<Self, Failure> {
+        let limits = &node.config().limits;
+        if route.spec.target.is_some() || route.selection.node_name().is_some() {
+            return Err(selects_one_instance());
         }
         if route.spec.guest.is_some() {
             let detail = "an outbox cannot call on behalf of a client; pass the client as an argument";
             return Err(Failure::not_sent(Reason::BadArguments, detail));
         }
         options.labels.check(limits.metadata_bytes_max.saturating_sub(ADDED_METADATA_BYTES))?;
-        let is_protobuf = C::PROTOBUF.is_some();
-        let arguments = codec(is_protobuf).encode_arguments(arguments)?;
         if arguments.len() > limits.message_bytes_max {
             let detail =
                 format!("it has {} bytes; the limit is {}", arguments.len(), limits.message_bytes_max);
@@ -75,14 +89,14 @@ impl DeferredCall {
         }
         // No `..`, so that a new option has to be considered here.
         let CallOptions { timeout, retries, fails_fast, ref labels, trace: _, watched: _ } = *options;
-        let (method, metadata) = (&C::METHODS[*method], labels.metadata());
+        let metadata = labels.metadata();
         Ok(Self {
-            service: Arc::clone(client.service_name()),
-            method: method.name.to_owned(),
-            signature: method.to_string(),
+            service: Arc::clone(&route.spec.service),
+            method: name,
+            signature,
             key: labels.key().map(|key| Arc::clone(key.text())),
             is_protobuf,
-            arguments: arguments.into(),
+            arguments,
             metadata: metadata.map(|it| it.as_ref().clone().into_entries()).unwrap_or_default(),
             traceparent: options.trace().w3c_headers().0,
             timeout_ms: timeout.map(|timeout| millis(timeout).max(1)),
@@ -111,6 +125,11 @@ impl DeferredCall {
     }
 }
 
+fn selects_one_instance() -> Failure {
+    let detail = "its client selects one instance, which may be gone by then; select by key instead";
+    Failure::not_sent(Reason::BadArguments, detail)
+}
+
 const fn codec(is_protobuf: bool) -> Codec {
     if is_protobuf { Codec::Protobuf } else { Codec::Exact }
 }
@@ -125,7 +144,8 @@ impl DeferredCalls {
         failures: u32,
     ) -> Result<Result<(), String>, Failure> {
         let DeferredCall { service, method, signature, .. } = call;
-        let route = self.0.get_or(&format!("{service}/{signature}"), || {
+        // A call by name has no signature, and may have either codec.
+        let route = self.0.get_or(&format!("{service}/{method}/{}/{signature}", call.is_protobuf), || {
             let method = OpenMethod { name: method.clone(), signature: signature.clone() };
             route_to_signature(node, None, service, codec(call.is_protobuf), method)
         });

@@ -84,6 +84,9 @@ trait StateAdmin {
         id: String,
         only_if_active: bool,
     ) -> Result<bool, Status>;
+    /// Runs a reminder although it is not due, for tests. Returns `false` if the entity is not here.
+    #[internal]
+    async fn run_now(&self, cx: &Context, key: String, id: String) -> Result<bool, Status>;
     /// Removes a reminder or an outbox call. Returns `false` if the entity is not here.
     #[internal]
     async fn discard(
@@ -281,6 +284,11 @@ impl StateAdmin for Admin {
         only_if_active: bool,
     ) -> Result<bool, Status> {
         self.remedy(cx, &key, &id, only_if_active, Remedy::Retry).await
+    }
+
+    async fn run_now(&self, cx: &Context, key: String, id: String) -> Result<bool, Status> {
+        self.open(cx)?;
+        self.remedy(cx, &key, &id, false, Remedy::RunNow).await
     }
 
     async fn discard(

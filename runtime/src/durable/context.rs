@@ -11,8 +11,8 @@ use super::{
     service::Service,
 };
 use crate::{
-    call::Reason,
-    client::Call,
+    call::{Failure, Reason},
+    client::{Call, DeferredCall, RawClient, RawRequest},
     service::{Context, Contract, Returns},
     time::duration::millis,
 };
@@ -110,7 +110,7 @@ impl<C: Contract, A: Serialize + DeserializeOwned, R: Returns> Call<C, A, R> {
     /// Outside a `&mut self` method or job of a durable entity.
     #[track_caller]
     pub fn after_commit(self, cx: &Context) {
-        self.defer(cx, false);
+        defer(cx, self.into_deferred(), false);
     }
 
     /// Like [`after_commit`](Self::after_commit), but also retries after the receiver's own error. This is for
@@ -120,23 +120,34 @@ impl<C: Contract, A: Serialize + DeserializeOwned, R: Returns> Call<C, A, R> {
     /// See [`after_commit`](Self::after_commit).
     #[track_caller]
     pub fn after_commit_until_ok(self, cx: &Context) {
-        self.defer(cx, true);
+        defer(cx, self.into_deferred(), true);
     }
+}
 
+impl RawClient {
+    /// Like [`Call::after_commit`], or [`Call::after_commit_until_ok`] if `retries_errors` is set. The client must
+    /// be the [node's own](crate::NodeRef::raw_client), with [`Codec::Exact`](crate::Codec::Exact) or Protobuf.
+    ///
+    /// # Panics
+    /// See [`Call::after_commit`].
     #[track_caller]
-    fn defer(self, cx: &Context, retries_errors: bool) {
-        let call = self.into_deferred();
-        cx.with_effects(|effects, service| match call {
-            Ok(call) => {
-                let random = service.node.random().next();
-                effects.deliveries.push(Delivery::new(call, retries_errors, service.now(), random));
-            }
-            Err(failure) => {
-                let why = format!("a call cannot be deferred: {}", failure.detail());
-                let is_too_large = failure.reason() == Reason::TooLarge;
-                effects.mistake =
-                    Some(if is_too_large { Mistake::too_large(why) } else { Mistake::invalid(why) });
-            }
-        });
+    pub fn after_commit(&self, cx: &Context, request: RawRequest, retries_errors: bool) {
+        defer(cx, self.defer(request), retries_errors);
     }
+}
+
+#[track_caller]
+fn defer(cx: &Context, call: Result<DeferredCall, Failure>, retries_errors: bool) {
+    cx.with_effects(|effects, service| match call {
+        Ok(call) => {
+            let random = service.node.random().next();
+            effects.deliveries.push(Delivery::new(call, retries_errors, service.now(), random));
+        }
+        Err(failure) => {
+            let why = format!("a call cannot be deferred: {}", failure.detail());
+            let is_too_large = failure.reason() == Reason::TooLarge;
+            effects.mistake =
+                Some(if is_too_large { Mistake::too_large(why) } else { Mistake::invalid(why) });
+        }
+    });
 }

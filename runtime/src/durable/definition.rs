@@ -36,6 +36,36 @@ pub trait State: Serialize + DeserializeOwned + JsonSchema + Send + 'static {}
 #[diagnostic::do_not_recommend]
 impl<S: Serialize + DeserializeOwned + JsonSchema + Send + 'static> State for S {}
 
+/// A state as the store sees it: a Rust type, or the bytes of a raw service.
+pub(super) trait Stored: Sized + Send + 'static {
+    fn encode(&self) -> Result<Bytes, String>;
+    fn decode(bytes: &[u8]) -> Result<Self, BadArguments>;
+    /// The JSON Schema, without names and documentation, which are not stored.
+    fn shape() -> serde_json::Value;
+}
+
+impl<S: State> Stored for S {
+    fn encode(&self) -> Result<Bytes, String> {
+        Codec::Exact.encode_value(self).map(Bytes::from).map_err(|why| why.to_string())
+    }
+
+    fn decode(bytes: &[u8]) -> Result<Self, BadArguments> {
+        Codec::Exact.decode(bytes)
+    }
+
+    fn shape() -> serde_json::Value {
+        let strip = RecursiveTransform(|schema: &mut Schema| {
+            for keyword in ["title", "description", "default", "examples"] {
+                schema.remove(keyword);
+            }
+        });
+        let settings = SchemaSettings::draft2020_12().for_serialize().with_transform(strip);
+        let settings =
+            settings.with(|settings| (settings.inline_subschemas, settings.meta_schema) = (true, None));
+        settings.into_generator().into_root_schema_for::<S>().into()
+    }
+}
+
 /// The times at which a [scheduled job](crate::Server::schedule) runs. `qmesh_store::Cron` is one.
 pub trait Schedule: Send + Sync + 'static {
     /// Identifies the times. When it changes, entities compute their next run again.
@@ -54,6 +84,8 @@ pub(super) struct Definition<S> {
     pub(super) schedules: BTreeMap<String, Box<dyn Schedule>>,
     /// The conversions to the current version, by the version that they read.
     pub(super) migrations: BTreeMap<u32, Migration<S>>,
+    /// Set for a raw service, whose version and shape no Rust type has.
+    pub(super) described: Option<StateDescription>,
     /// The first invalid setting.
     pub(super) mistake: Option<String>,
 }
@@ -76,16 +108,18 @@ impl Mistake {
     }
 }
 
-impl<S: State> Definition<S> {
+impl<S: Stored> Definition<S> {
     pub(super) fn version(&self) -> u32 {
-        self.migrations.last_key_value().map_or(1, |(from, _)| from.saturating_add(1))
+        let after_migrations =
+            || self.migrations.last_key_value().map_or(1, |(from, _)| from.saturating_add(1));
+        self.described.as_ref().map_or_else(after_migrations, |state| state.version)
     }
 
     pub(super) fn decode(&self, version: u32, bytes: &[u8]) -> Result<S, String> {
         let current = self.version();
         let decoded = match self.migrations.get(&version) {
             Some(migrate) => migrate(bytes),
-            None if version == current => Codec::Exact.decode(bytes),
+            None if version == current => S::decode(bytes),
             None if version > current => {
                 return Err(format!("it has version {version}, and this program reads up to {current}"));
             }
@@ -105,28 +139,16 @@ impl<S: State> Definition<S> {
     }
 
     pub(super) fn describe(&self) -> StateDescription {
-        // Names and documentation are not stored, so they are not part of the shape.
-        let strip = RecursiveTransform(|schema: &mut Schema| {
-            for keyword in ["title", "description", "default", "examples"] {
-                schema.remove(keyword);
-            }
-        });
-        let settings = SchemaSettings::draft2020_12().for_serialize().with_transform(strip);
-        let settings =
-            settings.with(|settings| (settings.inline_subschemas, settings.meta_schema) = (true, None));
-        let shape = settings.into_generator().into_root_schema_for::<S>().into();
-        StateDescription {
-            version: self.version(),
-            migrates: self.migrations.keys().copied().collect(),
-            shape,
-        }
+        let of_type =
+            || StateDescription::new(self.version(), self.migrations.keys().copied().collect(), S::shape());
+        self.described.clone().unwrap_or_else(of_type)
     }
 }
 
 impl<S> Default for Definition<S> {
     fn default() -> Self {
         let (jobs, schedules, migrations) = Default::default();
-        Self { store: None, jobs, schedules, migrations, mistake: None }
+        Self { store: None, jobs, schedules, migrations, described: None, mistake: None }
     }
 }
 
@@ -138,21 +160,21 @@ pub(super) fn job_name(reminder: &str) -> &str {
     }
 }
 
-pub(super) fn encode<S: State>(state: &S) -> Result<Bytes, Mistake> {
-    let bytes = Codec::Exact.encode_value(state);
-    let bytes = bytes.map_err(|why| Mistake::invalid(format!("the state cannot be encoded: {why}")))?;
+pub(super) fn encode<S: Stored>(state: &S) -> Result<Bytes, Mistake> {
+    let bytes =
+        state.encode().map_err(|why| Mistake::invalid(format!("the state cannot be encoded: {why}")))?;
     if bytes.len() > STATE_BYTES_MAX {
         let length = bytes.len();
         return Err(Mistake::too_large(format!(
             "the state has {length} bytes, and the limit is {STATE_BYTES_MAX}: split the entity"
         )));
     }
-    Ok(bytes.into())
+    Ok(bytes)
 }
 
 /// Checks that the next activation could load an encoded state.
-pub(super) fn read_back<S: State>(bytes: &[u8]) -> Result<(), Mistake> {
-    Codec::Exact.decode::<S>(bytes).map(drop).map_err(|why| {
+pub(super) fn read_back<S: Stored>(bytes: &[u8]) -> Result<(), Mistake> {
+    S::decode(bytes).map(drop).map_err(|why| {
         Mistake::invalid(format!(
             "the state could not be loaded again ({why}); a field that is not always written needs \
              `#[serde(default)]`"

@@ -86,6 +86,8 @@ pub(super) struct Effects {
     /// The new rows. `None` deletes a row.
     pub(super) rows: BTreeMap<String, Option<Bytes>>,
     pub(super) deletes: bool,
+    /// Set if a raw handler has failed, and its changes were undone.
+    pub(super) is_rolled_back: bool,
     /// The first invalid request, which fails the turn.
     pub(super) mistake: Option<Mistake>,
 }

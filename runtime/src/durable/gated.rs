@@ -6,7 +6,7 @@ use std::{any::Any, marker::PhantomData, sync::Arc};
 use tokio::sync::oneshot;
 
 use super::{
-    definition::State,
+    definition::Stored,
     entity::Entity,
     held::{HeldReply, Interceptor},
     idempotency::{Once, Request},
@@ -19,7 +19,7 @@ use crate::{
     codec::{BadArguments, Codec},
     contract::{Code, Outcome},
     description::outline::{Outline, ProtobufFiles},
-    service::{Context, Contract, Ports, RawReply, Responder, Serve},
+    service::{AnyReply, Context, Contract, Ports, QueuedRawCall, RawReply, Responder, Serve},
     wire::frame::status,
 };
 
@@ -51,9 +51,21 @@ enum Admission {
     Replay(Result<RawReply, Failure>),
 }
 
-fn request<C: Contract>(method: usize, codec: Codec, arguments: &[u8]) -> Option<Request> {
-    let method = C::METHODS.get(method).filter(|method| method.exclusive)?;
+fn request(method: Option<&'static Method>, codec: Codec, arguments: &[u8]) -> Option<Request> {
+    let method = method.filter(|method| method.exclusive)?;
     Some(Request { method: method.name, codec, arguments: arguments.into() })
+}
+
+fn intercept_raw<C: Contract>(mut call: QueuedRawCall) -> GatedCall<C> {
+    let request = request(Some(call.method()), call.codec, &call.arguments);
+    let ((to_unary, unary), (to_stream, stream)) = (oneshot::channel(), oneshot::channel());
+    let reply = match &mut call.reply {
+        AnyReply::OneWay => Interceptor::ONE_WAY,
+        AnyReply::Value(reply) => Interceptor::unary(reply.redirect(Responder::single(to_unary)), unary),
+        AnyReply::ValueAfterUpload(reply) => Interceptor::stream(reply.redirect(to_stream), stream),
+        AnyReply::Items(reply) => Interceptor::stream(reply.redirect(to_stream), stream),
+    };
+    GatedCall::Call { call: C::FROM_RAW.expect("the contract is raw")(call), reply, request }
 }
 
 impl<C: Contract> Contract for Gated<C> {
@@ -61,6 +73,8 @@ impl<C: Contract> Contract for Gated<C> {
     const METHODS: &'static [Method] = C::METHODS;
     const PROTOBUF: Option<ProtobufFiles> = C::PROTOBUF;
     const MARKS: &'static [(&'static str, &'static str)] = C::MARKS;
+    const FROM_RAW: Option<fn(QueuedRawCall) -> Self::Call> =
+        if C::FROM_RAW.is_some() { Some(intercept_raw::<C>) } else { None };
     type Call = GatedCall<C>;
 
     fn outline() -> Outline {
@@ -68,7 +82,10 @@ impl<C: Contract> Contract for Gated<C> {
     }
 
     fn method_of(call: &Self::Call, number: usize) -> Option<&'static Method> {
-        if matches!(call, GatedCall::Wake { .. }) { Some(&REMINDERS) } else { C::METHODS.get(number) }
+        match call {
+            GatedCall::Call { call, .. } => C::method_of(call, number),
+            GatedCall::Wake { .. } => Some(&REMINDERS),
+        }
     }
 
     fn error_code(error: &dyn Any) -> Option<Code> {
@@ -84,7 +101,7 @@ impl<C: Contract> Contract for Gated<C> {
         let (handler, reply) = oneshot::channel();
         let call = C::decode(method, codec, arguments, || Responder::single(handler))?;
         let reply = Interceptor::unary(responder(), reply);
-        Ok(GatedCall::Call { call, reply, request: request::<C>(method, codec, arguments) })
+        Ok(GatedCall::Call { call, reply, request: request(C::METHODS.get(method), codec, arguments) })
     }
 
     fn decode_one_way(method: usize, codec: Codec, arguments: &[u8]) -> Result<Self::Call, BadArguments> {
@@ -92,7 +109,7 @@ impl<C: Contract> Contract for Gated<C> {
         Ok(GatedCall::Call {
             call,
             reply: Interceptor::ONE_WAY,
-            request: request::<C>(method, codec, arguments),
+            request: request(C::METHODS.get(method), codec, arguments),
         })
     }
 
@@ -106,7 +123,7 @@ impl<C: Contract> Contract for Gated<C> {
         let caller = ports.redirect_reply(handler);
         let call = C::decode_stream(method, codec, arguments, ports)?;
         let reply = Interceptor::stream(caller, reply);
-        Ok(GatedCall::Call { call, reply, request: request::<C>(method, codec, &[]) })
+        Ok(GatedCall::Call { call, reply, request: request(C::METHODS.get(method), codec, &[]) })
     }
 
     fn refuse(call: Self::Call, failure: Failure) {
@@ -117,7 +134,7 @@ impl<C: Contract> Contract for Gated<C> {
     }
 }
 
-impl<C: Serve<S>, S: State> Serve<S> for Gated<C> {
+impl<C: Serve<S>, S: Stored> Serve<S> for Gated<C> {
     type State = C::State;
 
     async fn shared(state: &C::State, cx: &Context, call: Self::Call) {
@@ -157,6 +174,7 @@ impl<C: Serve<S>, S: State> Serve<S> for Gated<C> {
                 entity.gate.within(C::exclusive(state, cx, call)).await;
                 let mut reply = reply.hold(&entity.gate).map(|reply| traced(entity, reply));
                 let result = reply.as_mut().and_then(HeldReply::result);
+                let once = once.filter(|_| !turn.is_rolled_back());
                 let stored =
                     once.map(|once| once.finish(result, cx, entity.service.now())).unwrap_or_default();
                 // The caller and the log have the error.

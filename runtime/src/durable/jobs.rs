@@ -11,7 +11,7 @@ use tokio::time::sleep_until;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    definition::{self, DELETION, Definition, SCHEDULE_MARK, State, job_name},
+    definition::{self, DELETION, Definition, SCHEDULE_MARK, Stored, job_name},
     entity::{Entity, Inner, Loaded},
     outbox, pause,
     record::{DUE_NOW, Record, Reminder},
@@ -40,7 +40,7 @@ struct Periodic<S>(NamedJob<S>);
 struct Flush<S>(Option<NamedJob<S>>);
 
 /// Makes the program's jobs durable.
-pub(super) fn wrap<S: State>(service: &Arc<Service>, lifecycle: &mut Lifecycle<S>) {
+pub(super) fn wrap<S: Stored>(service: &Arc<Service>, lifecycle: &mut Lifecycle<S>) {
     let name = |job: &Option<NamedJob<S>>, default| job.as_ref().map_or(default, |job| job.name);
     let (started, stopping) = (lifecycle.started.take(), lifecycle.stopping.take());
     lifecycle.started =
@@ -51,16 +51,16 @@ pub(super) fn wrap<S: State>(service: &Arc<Service>, lifecycle: &mut Lifecycle<S
     }
 }
 
-pub(super) fn definition_of<S: State>(service: &Service) -> &Definition<S> {
+pub(super) fn definition_of<S: Stored>(service: &Service) -> &Definition<S> {
     service.definition.downcast_ref().expect("a service has the definition for its own state")
 }
 
-pub(super) fn is_readable<S: State>(service: &Service, record: &Record) -> bool {
+pub(super) fn is_readable<S: Stored>(service: &Service, record: &Record) -> bool {
     record.state.as_ref().is_some_and(|it| definition_of::<S>(service).decode(record.version, it).is_ok())
 }
 
 /// Runs the program's deletion job if an operator has requested it, whatever this node's clock shows.
-async fn finish_deletion<S: State>(state: &mut S, cx: &Context) -> Result<(), String> {
+async fn finish_deletion<S: Stored>(state: &mut S, cx: &Context) -> Result<(), String> {
     let Some(Ok(entity)) = Entity::of(cx) else { return Ok(()) };
     if entity.inner.lock().record.reminders.get_mut(DELETION).map(|it| it.due = DUE_NOW).is_none() {
         return Ok(());
@@ -70,7 +70,7 @@ async fn finish_deletion<S: State>(state: &mut S, cx: &Context) -> Result<(), St
     is_usable.then_some(()).ok_or_else(|| "the entity is being deleted".to_owned())
 }
 
-async fn run_as_turn<S: State>(job: &NamedJob<S>, state: &mut S, cx: &Context) -> Result<(), String> {
+async fn run_as_turn<S: Stored>(job: &NamedJob<S>, state: &mut S, cx: &Context) -> Result<(), String> {
     let Some(Ok(entity)) = Entity::of(cx) else { return Ok(()) };
     let turn = Turn::begin(entity, None);
     let result = entity.gate.within(job.job.run(state, cx)).await;
@@ -78,7 +78,7 @@ async fn run_as_turn<S: State>(job: &NamedJob<S>, state: &mut S, cx: &Context) -
 }
 
 /// Runs the reminders that are due, each as a turn.
-pub(super) async fn run_reminders<S: State>(entity: &Arc<Entity>, state: &mut S, cx: &Context) {
+pub(super) async fn run_reminders<S: Stored>(entity: &Arc<Entity>, state: &mut S, cx: &Context) {
     let (definition, until) = (definition_of::<S>(&entity.service), entity.service.now());
     entity.inner.lock().timer = None;
     // Reminders that a job sets are due after `until`, so this loop ends.
@@ -120,7 +120,7 @@ fn take_due(entity: &Entity, until: u64) -> Option<(String, CancellationToken)> 
     Some((name, cancel))
 }
 
-impl<S: State> Load<S> {
+impl<S: Stored> Load<S> {
     /// Claims the entity and replaces `state` with the stored one.
     ///
     /// # Errors
@@ -178,7 +178,7 @@ fn wait_out_pause(service: &Arc<Service>, cx: &Context) -> Failure {
     pause::failure(&service.name)
 }
 
-fn restore<S: State>(entity: &Arc<Entity>, stored: Option<&[u8]>, state: &mut S) -> Result<(), String> {
+fn restore<S: Stored>(entity: &Arc<Entity>, stored: Option<&[u8]>, state: &mut S) -> Result<(), String> {
     let definition = definition_of::<S>(&entity.service);
     let mut record = Record::of(&entity.key, stored)?;
     if let Some(bytes) = &record.state {
@@ -212,7 +212,7 @@ pub(super) fn start_work(entity: &Arc<Entity>) {
     }
 }
 
-impl<'a, S: State> Job<'a, S> for Load<S> {
+impl<'a, S: Stored> Job<'a, S> for Load<S> {
     fn run(&self, state: &'a mut S, cx: &'a Context) -> BoxFuture<'a, Result<(), String>> {
         let this = Self(Arc::clone(&self.0), self.1.clone());
         Box::pin(async move {
@@ -228,14 +228,14 @@ impl<'a, S: State> Job<'a, S> for Load<S> {
     }
 }
 
-impl<'a, S: State> Job<'a, S> for Periodic<S> {
+impl<'a, S: Stored> Job<'a, S> for Periodic<S> {
     fn run(&self, state: &'a mut S, cx: &'a Context) -> BoxFuture<'a, Result<(), String>> {
         let job = self.0.clone();
         Box::pin(async move { run_as_turn(&job, state, cx).await })
     }
 }
 
-impl<'a, S: State> Job<'a, S> for Flush<S> {
+impl<'a, S: Stored> Job<'a, S> for Flush<S> {
     fn run(&self, state: &'a mut S, cx: &'a Context) -> BoxFuture<'a, Result<(), String>> {
         let stopping = self.0.clone();
         Box::pin(async move {

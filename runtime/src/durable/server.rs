@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 use super::{
     admin,
     catalog::Catalog,
-    definition::{DELETION, Definition, SCHEDULE_MARK, Schedule, State},
+    definition::{DELETION, Definition, SCHEDULE_MARK, Schedule, State, Stored},
     gated::Gated,
     guard::{StoreGuard, StoreId},
     jobs, pause, scanner, scrub,
@@ -58,7 +58,7 @@ impl<C: Serve<S>, S: State> Server<C, S> {
     /// [The module](crate::durable) has an example.
     #[must_use]
     pub fn durable(mut self, store: impl Store) -> Self {
-        self.definition().store = Some(Arc::new(store));
+        definition(&mut self).store = Some(Arc::new(store));
         self
     }
 
@@ -67,12 +67,7 @@ impl<C: Serve<S>, S: State> Server<C, S> {
     /// backoff from 1 s to 5 min.
     #[must_use]
     pub fn reminder(mut self, name: &str, job: impl for<'a> Job<'a, S> + 'static) -> Self {
-        let definition = self.definition();
-        if name.is_empty() || name.contains(['/', SCHEDULE_MARK]) {
-            definition.mistake = Some(format!("the reminder {name:?} needs a name without `/` and `@`"));
-        } else if definition.jobs.insert(name.to_owned(), NamedJob::new(job)).is_some() {
-            definition.mistake = Some(format!("the reminder {name:?} has two jobs"));
-        }
+        add_reminder(definition(&mut self), name, NamedJob::new(job));
         self
     }
 
@@ -81,7 +76,7 @@ impl<C: Serve<S>, S: State> Server<C, S> {
     /// [singleton](Self::singleton).
     #[must_use]
     pub fn schedule(mut self, schedule: impl Schedule, job: impl for<'a> Job<'a, S> + 'static) -> Self {
-        let (definition, job) = (self.definition(), NamedJob::new(job));
+        let (definition, job) = (definition(&mut self), NamedJob::new(job));
         let name = format!("{SCHEDULE_MARK}{} {}", job.name, schedule.name());
         if definition.jobs.insert(name.clone(), job).is_some() {
             definition.mistake = Some(format!("two jobs have the schedule {name:?}; merge them"));
@@ -101,7 +96,7 @@ impl<C: Serve<S>, S: State> Server<C, S> {
         from: u32,
         convert: impl Fn(Old) -> S + Send + Sync + 'static,
     ) -> Self {
-        let definition = self.definition();
+        let definition = definition(&mut self);
         let migration = Box::new(move |bytes: &[u8]| Codec::Exact.decode(bytes).map(&convert));
         if definition.migrations.insert(from, migration).is_some() || from == 0 {
             definition.mistake =
@@ -120,24 +115,29 @@ impl<C: Serve<S>, S: State> Server<C, S> {
 
     /// Returns a reader of the stored entities, which works while this server runs.
     pub fn catalog(&mut self) -> Catalog<S> {
-        Catalog::new(Arc::clone(&self.durable_part().service))
-    }
-
-    fn definition(&mut self) -> &mut Definition<S> {
-        &mut self.durable_part().definition
-    }
-
-    fn durable_part(&mut self) -> &mut Durable<S> {
-        let new = || Durable {
-            definition: Definition::default(),
-            service: Arc::default(),
-            store_id: Arc::default(),
-        };
-        self.extension::<Durable<S>>(new, start)
+        Catalog::new(Arc::clone(&durable_part(self).service))
     }
 }
 
-impl<S: State> Extension for Durable<S> {
+pub(super) fn definition<C: Serve<S>, S: Stored>(server: &mut Server<C, S>) -> &mut Definition<S> {
+    &mut durable_part(server).definition
+}
+
+fn durable_part<C: Serve<S>, S: Stored>(server: &mut Server<C, S>) -> &mut Durable<S> {
+    let new =
+        || Durable { definition: Definition::default(), service: Arc::default(), store_id: Arc::default() };
+    server.extension::<Durable<S>>(new, start)
+}
+
+pub(super) fn add_reminder<S>(definition: &mut Definition<S>, name: &str, job: NamedJob<S>) {
+    if name.is_empty() || name.contains(['/', SCHEDULE_MARK]) {
+        definition.mistake = Some(format!("the reminder {name:?} needs a name without `/` and `@`"));
+    } else if definition.jobs.insert(name.to_owned(), job).is_some() {
+        definition.mistake = Some(format!("the reminder {name:?} has two jobs"));
+    }
+}
+
+impl<S: Stored> Extension for Durable<S> {
     fn check(&self) -> Result<(), String> {
         self.definition.mistake.clone().map_or(Ok(()), Err)?;
         let no_store = || "reminders, schedules and migrations need `.durable(store)`".to_owned();
@@ -149,7 +149,7 @@ impl<S: State> Extension for Durable<S> {
     }
 }
 
-fn start<C: Serve<S>, S: State>(server: Server<C, S>, host: Arc<dyn Host>) -> SpawnableService {
+fn start<C: Serve<S>, S: Stored>(server: Server<C, S>, host: Arc<dyn Host>) -> SpawnableService {
     let (mut server, Durable { definition, service: slot, store_id }) = server.wrap::<Gated<C>, Durable<S>>();
     let store = definition.store.clone().expect("the server has been checked");
     let status = Arc::new(StoreStatus::new(definition.describe()));

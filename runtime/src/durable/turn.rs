@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, thread};
 use bytes::Bytes;
 
 use super::{
-    definition::{self, Mistake, State},
+    definition::{self, Mistake, Stored},
     entity::{Effects, Entity, Inner},
     held::HeldReply,
     record::{Delivery, Record, Reminder},
@@ -42,6 +42,11 @@ impl<'a> Turn<'a> {
         }
     }
 
+    /// Whether the handler has failed, so that its call has had no effect.
+    pub(super) fn is_rolled_back(&self) -> bool {
+        self.entity.inner.lock().effects.as_ref().is_some_and(|effects| effects.is_rolled_back)
+    }
+
     /// Records why the turn's reminder, if any, has failed.
     pub(super) fn record_error(&self, why: &str) {
         let Inner { record, effects, .. } = &mut *self.entity.inner.lock();
@@ -56,7 +61,7 @@ impl<'a> Turn<'a> {
     ///
     /// # Errors
     /// The changes are invalid, and are discarded. `reply` has the same error.
-    pub(super) fn finish<S: State>(
+    pub(super) fn finish<S: Stored>(
         self,
         state: &S,
         reply: Option<HeldReply>,

@@ -36,6 +36,8 @@ pub(super) struct Work {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Remedy {
     Retry,
+    /// Like `Retry`, also for a reminder that is not due yet.
+    RunNow,
     Drop,
 }
 
@@ -83,11 +85,11 @@ impl Remedy {
             (Self::Retry, Some(reminder)) if reminder.failures == 0 && reminder.due > now => {
                 return refuse("is not due yet");
             }
-            (Self::Retry, Some(reminder)) => reminder.due = reminder.due.min(now),
-            (Self::Retry, None) if work.is_waiting => {
+            (Self::Retry | Self::RunNow, Some(reminder)) => reminder.due = reminder.due.min(now),
+            (Self::Retry | Self::RunNow, None) if work.is_waiting => {
                 return refuse("waits for an earlier call to its receiver");
             }
-            (Self::Retry, None) => {}
+            (Self::Retry | Self::RunNow, None) => {}
             (Self::Drop, Some(_)) => drop(record.reminders.remove(id)),
             (Self::Drop, None) => record.outbox.retain(|delivery| delivery.id != id),
         }

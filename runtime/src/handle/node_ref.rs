@@ -258,7 +258,13 @@ impl NodeRef {
     /// As with [`call_for`](Self::call_for), the service's policies authorize the external client.
     #[must_use]
     pub fn raw(&self, service: &str, codec: Codec, caller: &Caller) -> RawClient {
-        RawClient::new(Arc::clone(&self.0), service, codec, caller.clone())
+        RawClient::new(Arc::clone(&self.0), service, codec, Some(caller.clone()))
+    }
+
+    /// Like [`raw`](Self::raw), for calls that this node makes for itself.
+    #[must_use]
+    pub fn raw_client(&self, service: &str, codec: Codec) -> RawClient {
+        RawClient::new(Arc::clone(&self.0), service, codec, None)
     }
 
     /// Creates a client for the method with this signature, such as `get(request: Page) -> Text`. Its calls are

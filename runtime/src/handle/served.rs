@@ -1,6 +1,8 @@
 //! Starts and stops services on a running node.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
+
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::{
     description::ProtobufOrigin,
@@ -8,6 +10,9 @@ use crate::{
     node::NodeInner,
     service::{AnyServer, Endpoint, RawContract, RawService, Serve, Server, ServiceStartError},
 };
+
+/// Time in which callers learn that a service has left the directory.
+const ANNOUNCEMENT_TIME: Duration = Duration::from_millis(50);
 
 /// A handle to a service started by [`NodeRef::serve`]. The service runs until [`stop`](Self::stop) is
 /// called or its node stops.
@@ -57,8 +62,7 @@ impl NodeRef {
         self.inner().revise_schema(service, files, digest).map_err(ServeError::Unlisted)
     }
 
-    /// Starts a service on the running node, and announces it in the directory. A durable service
-    /// needs [`NodeBuilder::serve`](crate::NodeBuilder::serve).
+    /// Starts a service on the running node, and announces it in the directory.
     ///
     /// # Errors
     /// [`ServeError`]. The service is not started.
@@ -86,9 +90,6 @@ impl Served {
     async fn start(&mut self, server: Box<dyn AnyServer>) -> Result<(), ServeError> {
         let mut waiting = vec![server];
         while let Some(mut server) = waiting.pop() {
-            if server.is_durable() {
-                return Err(ServeError::Start("it is durable; use `NodeBuilder::serve`".to_owned()));
-            }
             waiting.extend(server.take_companions());
             self.endpoints.push(self.node.start_service(server).await.map_err(|error| match error {
                 ServiceStartError::NameTaken(name) => ServeError::NameTaken(name.to_string()),
@@ -96,6 +97,24 @@ impl Served {
             })?);
         }
         self.node.announce_services().map_err(|error| ServeError::Unlisted(error.to_string()))
+    }
+
+    /// Like [`stop`](Self::stop), but gracefully. The service leaves the directory, gets up to `grace` for its
+    /// queued calls, and then runs its [`stopping`](Server::stopping) hook or passivates its entities.
+    ///
+    /// # Cancel safety
+    /// If cancelled, the service may stay out of the directory, and keep its name.
+    pub async fn drain(self, grace: Duration) {
+        let (main, end) = (&self.endpoints[0], Instant::now() + grace);
+        // If the directory cannot be updated, `stop` reports that.
+        if self.node.set_ready(&main.core, false).is_ok() {
+            sleep(ANNOUNCEMENT_TIME).await;
+            while main.depth() > 0 && Instant::now() < end {
+                sleep(ANNOUNCEMENT_TIME).await;
+            }
+        }
+        let _late = timeout(self.node.time_to_stop(), main.finish()).await;
+        self.stop().await;
     }
 
     /// Removes the service from the directory immediately, and releases its name. Queued calls are *not

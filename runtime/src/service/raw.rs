@@ -19,6 +19,7 @@ use crate::{
     service::{Context, Contract, Described, Ports, Responder, Serve, Server, wrong_name},
     telemetry::Trace,
 };
+pub(crate) use queued::AnyReply;
 pub use queued::QueuedRawCall;
 
 /// Creates servers for services without a Rust contract.
@@ -109,8 +110,9 @@ impl RawServer {
     /// `exclusive` finishes, watchers are notified that the service has changed.
     ///
     /// A method that returns `_` or `Receiver<_>` is *untyped*. `add(a: _, b: _) -> _` accepts typed clients
-    /// whose parameters have these names in this order, with any types. `add(args: ..) -> _` accepts any
-    /// parameters.
+    /// whose parameters have these names in this order, with any types. They may omit the last
+    /// parameters if those are `Option<_>`. `add(args: ..) -> _` accepts any parameters, and `add(a: _) one-way`
+    /// is untyped too.
     ///
     /// # Errors
     /// [`RawServerError`].
@@ -120,14 +122,19 @@ impl RawServer {
         codecs: &[Codec],
         factory: impl Fn() -> S + Send + Sync + 'static,
     ) -> Result<Server<RawContract, S>, RawServerError> {
+        // Raw handlers only forward calls, which must stay in order.
+        Ok(Server::new(factory).sequential().described(Described::new(description, false)?, codecs))
+    }
+}
+
+impl Described {
+    /// Without a state, `exclusive` only says that a method changes something, and its calls run concurrently.
+    pub(crate) fn new(description: Description, has_state: bool) -> Result<Arc<Self>, RawServerError> {
         if let Some(wrong) = wrong_name(&description.service) {
             return Err(RawServerError::Name(wrong));
         }
-        let methods = table::of(&description.methods)?;
-        let described =
-            Arc::new(Described { description, methods, schema_digest: None, revised: Arc::default() });
-        // Raw handlers only forward calls, which must stay in order.
-        Ok(Server::new(factory).sequential().described(described, codecs))
+        let methods = table::of(&description.methods, has_state)?;
+        Ok(Arc::new(Self { description, methods, schema_digest: None, revised: Arc::default() }))
     }
 }
 
@@ -189,15 +196,24 @@ impl<S: RawService> Serve<S> for RawContract {
 }
 
 async fn run(service: &impl RawService, cx: &Context, call: QueuedRawCall) {
-    let QueuedRawCall { number, codec, arguments, upload, reply, .. } = call;
-    let reply = reply.begin();
     let described = cx.core().described.as_deref();
-    let may_change = described.is_some_and(|described| described.description.methods[number].exclusive);
-    let _changed = (may_change && service.signals_change(number)).then(|| SignalChangeOnDrop(cx));
-    let trace = Trace::inherited();
-    let (traceparent, tracestate) = trace.w3c_headers();
-    let call = RawCall { method: number, codec, arguments, upload, traceparent, tracestate, trace };
-    reply.answer(cx, service.call(cx, call).await);
+    let may_change = described.is_some_and(|described| described.description.methods[call.number].exclusive);
+    let _changed = (may_change && service.signals_change(call.number)).then(|| SignalChangeOnDrop(cx));
+    call.run(cx, |call| service.call(cx, call)).await;
+}
+
+impl QueuedRawCall {
+    /// Runs the handler, and responds with its result.
+    pub(crate) async fn run<F>(self, cx: &Context, handler: impl FnOnce(RawCall) -> F)
+    where
+        F: Future<Output = Result<RawAnswer, RawError>>,
+    {
+        let Self { number, codec, arguments, upload, reply, .. } = self;
+        let (reply, trace) = (reply.begin(), Trace::inherited());
+        let (traceparent, tracestate) = trace.w3c_headers();
+        let call = RawCall { method: number, codec, arguments, upload, traceparent, tracestate, trace };
+        reply.answer(cx, handler(call).await);
+    }
 }
 
 /// Notifies watchers of a change when a call finishes, even if its handler is dropped midway.

@@ -132,7 +132,7 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
     }
 
     /// Sets the server's methods from a description, and its codecs.
-    pub(super) fn described(mut self, described: Arc<Described>, codecs: &[Codec]) -> Self {
+    pub(crate) fn described(mut self, described: Arc<Described>, codecs: &[Codec]) -> Self {
         self.settings.name = described.description.service.as_str().into();
         (self.settings.described, self.settings.codecs) = (Some(described), codecs.to_vec());
         self

@@ -1,6 +1,6 @@
-//! The names by which listeners report a failed call.
+//! The names and codes by which listeners report a failed call.
 
-use qmesh::{Outcome, Reason};
+use qmesh::{Code, Failure, Outcome, Reason};
 
 /// The name of an outcome, as clients see it.
 #[must_use]
@@ -38,5 +38,23 @@ pub const fn reason_name(reason: Reason) -> &'static str {
         Reason::Moving => "moving",
         Reason::Stale => "stale",
         _ => "other",
+    }
+}
+
+/// Maps a failure to a status code. `UNAVAILABLE` tells clients to retry, so only a call that did not run
+/// gets that code.
+#[must_use]
+pub fn code_of(failure: &Failure) -> Code {
+    match (failure.reason(), failure.outcome()) {
+        _ if let Some(code) = failure.code() => code,
+        _ if failure.retry_after().is_some() => Code::ResourceExhausted,
+        (Reason::DeadlineExceeded | Reason::Idle, _) => Code::DeadlineExceeded,
+        (Reason::UnknownMethod | Reason::Incompatible | Reason::UnknownCodec, _) => Code::Unimplemented,
+        (Reason::Refused, _) => Code::PermissionDenied,
+        (Reason::TooLarge, _) | (Reason::Overloaded, Outcome::Unknown) => Code::ResourceExhausted,
+        (Reason::BadArguments, _) => Code::InvalidArgument,
+        (Reason::BadReply, _) => Code::Internal,
+        (_, Outcome::NotSent | Outcome::NotExecuted) => Code::Unavailable,
+        (_, Outcome::Unknown) => Code::Unknown,
     }
 }

@@ -12,14 +12,14 @@ use super::{
 };
 use crate::{
     call::{
-        Caller,
+        Caller, Failure, Reason,
         key::CallKey,
         meter::Meter,
         notes::{self, ResponseMetadata},
         raw::{OwnError, RawAnswer, RawBody, RawError},
         stream::Receiver,
     },
-    client::{CallOptions, Route, routing::selection::Selection},
+    client::{CallOptions, DeferredCall, Route, routing::selection::Selection},
     codec::{Codec, Json},
     contract::Reference,
     node::{NodeInner, Target},
@@ -46,7 +46,15 @@ use crate::{
 ///
 /// Cheap to clone. Clones share their channels, so keep the client between calls.
 #[derive(Clone, Debug)]
-pub struct RawClient(Arc<Shared>);
+pub struct RawClient(Arc<Shared>, Choices);
+
+/// The settings of a client that a [`RawRequest`] does not have.
+#[derive(Clone, Debug, Default)]
+struct Choices {
+    selection: Selection,
+    retries: Option<u32>,
+    fails_fast: bool,
+}
 
 /// State shared by all clones of a client.
 #[derive(Debug)]
@@ -54,7 +62,8 @@ struct Shared {
     node: Arc<NodeInner>,
     service: Arc<str>,
     codec: Codec,
-    caller: Caller,
+    /// `None` if the node calls for itself.
+    caller: Option<Caller>,
     /// The target and key of all calls, if the client was created from a reference.
     target: Option<Target>,
     key: Option<String>,
@@ -101,9 +110,12 @@ impl RawRequest {
 }
 
 impl RawClient {
-    pub(crate) fn new(node: Arc<NodeInner>, service: &str, codec: Codec, caller: Caller) -> Self {
+    pub(crate) fn new(node: Arc<NodeInner>, service: &str, codec: Codec, caller: Option<Caller>) -> Self {
         let (service, routes) = (service.into(), MethodRoutes::default());
-        Self(Arc::new(Shared { node, service, codec, caller, target: None, key: None, routes }))
+        Self(
+            Arc::new(Shared { node, service, codec, caller, target: None, key: None, routes }),
+            Choices::default(),
+        )
     }
 
     /// Creates a client for the target of a reference.
@@ -115,7 +127,54 @@ impl RawClient {
     ) -> Self {
         let (service, routes) = (reference.service.as_str().into(), MethodRoutes::default());
         let (target, key) = (Some(Target::of(reference)), reference.key().map(str::to_owned));
-        Self(Arc::new(Shared { node, service, codec, caller, target, key, routes }))
+        Self(
+            Arc::new(Shared { node, service, codec, caller: Some(caller), target, key, routes }),
+            Choices::default(),
+        )
+    }
+
+    /// Returns a client that calls only the instance on `node`, like [`ServiceClient::at`](crate::ServiceClient::at).
+    /// A request's key takes precedence.
+    #[must_use]
+    pub fn at(mut self, node: &str) -> Self {
+        self.1.selection = Selection::named(node);
+        self
+    }
+
+    /// Returns a client whose calls have this number of [retries](crate::Call::retries).
+    #[must_use]
+    pub const fn retries(mut self, count: u32) -> Self {
+        self.1.retries = Some(count);
+        self
+    }
+
+    /// Returns a client whose calls [fail at once](crate::Call::fail_fast) if no node offers the service.
+    #[must_use]
+    pub const fn fail_fast(mut self) -> Self {
+        self.1.fails_fast = true;
+        self
+    }
+
+    /// Turns a request into a call for an outbox.
+    pub(crate) fn defer(&self, mut request: RawRequest) -> Result<DeferredCall, Failure> {
+        let (route, options) = self.prepare(&mut request, None);
+        if request.upload.is_some()
+            || request.download
+            || !matches!(self.0.codec, Codec::Exact | Codec::Protobuf)
+        {
+            let detail = "an outbox stores plain calls in `msgpack-exact` or `protobuf`";
+            return Err(Failure::not_sent(Reason::BadArguments, detail));
+        }
+        let (method, is_protobuf) = (route.spec.methods[0].clone(), self.0.codec == Codec::Protobuf);
+        DeferredCall::encoded(&self.0.node, &route, method, is_protobuf, request.arguments, &options)
+    }
+
+    fn prepare(&self, request: &mut RawRequest, meter: Option<Arc<dyn Meter>>) -> (Arc<Route>, CallOptions) {
+        let (route, Choices { retries, fails_fast, .. }) =
+            (self.route(&request.method, request.key.as_deref()), &self.1);
+        let options =
+            CallOptions { retries: *retries, fails_fast: *fails_fast, ..request.take_options(&route, meter) };
+        (route, options)
     }
 
     /// Calls a method. A one-way method returns once the send has left this node. The service declares
@@ -144,8 +203,7 @@ impl RawClient {
         mut request: RawRequest,
         meter: Option<Arc<dyn Meter>>,
     ) -> Result<RawAnswer, RawError> {
-        let route = self.route(&request.method, request.key.as_deref());
-        let options = request.take_options(&route, meter);
+        let (route, options) = self.prepare(&mut request, meter);
         let RawRequest { arguments, upload, download, .. } = request;
         let node = &self.0.node;
         // Both futures are large. Unless they are boxed, each layer of a listener copies them.
@@ -162,10 +220,11 @@ impl RawClient {
 
     fn route(&self, method: &str, key: Option<&str>) -> Arc<Route> {
         let Shared { node, service, codec, caller, target, key: own_key, routes } = &*self.0;
-        let full_route = routes
-            .get_or(method, || route_to_method(node, Some(caller.clone()), service, *target, *codec, method));
+        let full_route =
+            routes.get_or(method, || route_to_method(node, caller.clone(), service, *target, *codec, method));
         match own_key.as_deref().or(key) {
             Some(key) => Arc::new(full_route.subset(Selection::Key(CallKey::new(key)))),
+            None if self.1.selection.is_explicit() => Arc::new(full_route.subset(self.1.selection.clone())),
             None => full_route,
         }
     }

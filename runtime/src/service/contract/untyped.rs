@@ -4,29 +4,40 @@ use crate::call::Method;
 
 /// The type of a parameter that stands for any number of arguments.
 const ANY_ARGUMENTS: &str = "..";
+/// The type of a parameter that callers may omit.
+const OPTIONAL: &str = "Option<_>";
 /// The prefix of a stream type.
 const STREAM: &str = "Receiver<";
 
 /// Whether the method is untyped, that is, whether its output is `_` or `Receiver<_>`. No Rust contract can
-/// have these outputs.
+/// have these outputs. A one-way method is untyped if its parameters are.
 pub(crate) fn is_untyped(method: &Method) -> bool {
     matches!(method.output, "_" | "Receiver<_>")
+        || (method.one_way
+            && method.parameters.iter().all(|parameter| matches!(parameter.ty, "_" | OPTIONAL)))
 }
 
 /// Whether `method` is untyped and accepts a caller whose method has this `signature`. Both must send streams
 /// in the same directions. The parameter names must match in order, unless `method` accepts any arguments.
+/// The caller may omit optional parameters at the end.
 pub(crate) fn takes(method: &Method, signature: &str) -> bool {
     let rest = signature.strip_prefix(method.name).and_then(|rest| rest.strip_prefix('('));
-    let Some((list, output)) = rest.and_then(|rest| rest.split_once(") -> ")) else { return false };
+    let parts = rest.and_then(|rest| match method.one_way {
+        true => Some((rest.strip_suffix(") one-way")?, "")),
+        false => rest.split_once(") -> "),
+    });
+    let Some((list, output)) = parts else { return false };
     // Splitting is safe: types are spelled without white space, so no type contains these separators.
     let theirs = list.split(", ").filter_map(|parameter| parameter.split_once(": "));
     let has_upload = theirs.clone().any(|(_, ty)| ty.starts_with(STREAM));
-    let their_names = theirs.filter(|(_, ty)| !ty.starts_with(STREAM)).map(|(name, _)| name);
-    let ours = method.parameters.iter().filter(|parameter| !parameter.ty.starts_with(STREAM));
+    let mut their_names = theirs.filter(|(_, ty)| !ty.starts_with(STREAM)).map(|(name, _)| name);
+    let mut ours = method.parameters.iter().filter(|parameter| !parameter.ty.starts_with(STREAM));
     let takes_any = ours.clone().any(|parameter| parameter.ty == ANY_ARGUMENTS);
     is_untyped(method)
         && (method.upload, method.download) == (has_upload, output.contains(STREAM))
-        && (takes_any || their_names.eq(ours.map(|parameter| parameter.name)))
+        && (takes_any
+            || (their_names.all(|name| ours.next().is_some_and(|parameter| parameter.name == name))
+                && ours.all(|parameter| parameter.ty == OPTIONAL)))
 }
 
 #[cfg(test)]
@@ -60,5 +71,13 @@ mod tests {
             assert!(!takes(&ANY, other), "{other}");
         }
         assert!(!takes(&Method { output: "u8", ..NAMED }, "put(a: u8, b: u8) -> u16"));
+    }
+
+    #[test]
+    fn an_untyped_method_may_be_one_way_and_have_optional_parameters() {
+        let parameters = &[Parameter { name: "a", ty: "_" }, Parameter { name: "b", ty: OPTIONAL }];
+        let send = Method { parameters, output: "()", one_way: true, ..NAMED };
+        assert!(takes(&send, "put(a: u8, b: u8) one-way") && takes(&send, "put(a: u8) one-way"));
+        assert!(!takes(&send, "put(b: u8) one-way") && !takes(&send, "put(a: u8, b: u8) -> ()"));
     }
 }

@@ -22,16 +22,16 @@ pub struct QueuedRawCall {
     method: &'static Method,
     /// The index of the method in the description.
     pub(super) number: usize,
-    pub(super) codec: Codec,
-    pub(super) arguments: Bytes,
+    pub(crate) codec: Codec,
+    pub(crate) arguments: Bytes,
     /// The caller's stream, if the method takes one.
     pub(super) upload: Option<Receiver<Bytes>>,
-    pub(super) reply: AnyReply,
+    pub(crate) reply: AnyReply,
 }
 
 /// The reply handle, for each kind of method.
 #[derive(Debug)]
-pub(super) enum AnyReply {
+pub(crate) enum AnyReply {
     OneWay,
     Value(Reply<Bytes, Bytes>),
     ValueAfterUpload(StreamReply<Fallible<Bytes, Bytes>>),
@@ -89,7 +89,7 @@ impl QueuedRawCall {
         Self { method, number, codec, arguments: Bytes::copy_from_slice(arguments), upload: None, reply }
     }
 
-    pub(super) const fn method(&self) -> &'static Method {
+    pub(crate) const fn method(&self) -> &'static Method {
         self.method
     }
 

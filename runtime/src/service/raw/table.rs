@@ -31,10 +31,15 @@ struct Signature<'a> {
 }
 
 /// Returns the table for these methods, and creates it if necessary.
-pub(super) fn of(methods: &[MethodDescription]) -> Result<&'static [Method], RawServerError> {
+pub(super) fn of(
+    methods: &[MethodDescription],
+    has_state: bool,
+) -> Result<&'static [Method], RawServerError> {
     check(methods)?;
     let line = |method: &MethodDescription| {
-        format!("{:?}\n", (&method.signature, method.idempotent, method.upload.is_some(), method.download))
+        let flags =
+            (method.idempotent, method.upload.is_some(), method.download, has_state && method.exclusive);
+        format!("{:?}\n", (&method.signature, flags))
     };
     let key: String = methods.iter().map(line).collect();
     let mut tables = TABLES.lock();
@@ -44,7 +49,8 @@ pub(super) fn of(methods: &[MethodDescription]) -> Result<&'static [Method], Raw
     if tables.keys().map(String::len).sum::<usize>() + key.len() > TABLES_BYTES_MAX {
         return Err(RawServerError::TooManyDescriptions);
     }
-    let table: &'static [Method] = methods.iter().map(leak_method).collect::<Vec<_>>().leak();
+    let table: &'static [Method] =
+        methods.iter().map(|it| leak_method(it, has_state)).collect::<Vec<_>>().leak();
     tables.insert(key, table);
     Ok(table)
 }
@@ -68,7 +74,7 @@ fn check(methods: &[MethodDescription]) -> Result<(), RawServerError> {
 }
 
 /// Builds a method whose data lives for the rest of the process.
-fn leak_method(method: &MethodDescription) -> Method {
+fn leak_method(method: &MethodDescription, has_state: bool) -> Method {
     let signature = parse(method.signature.clone().leak(), method.one_way);
     let Signature { name, parameters, output } = signature.expect("the signature was checked");
     Method {
@@ -83,8 +89,7 @@ fn leak_method(method: &MethodDescription) -> Method {
         one_way: method.one_way,
         upload: method.upload.is_some(),
         download: method.download,
-        // A raw handler always takes `&self`.
-        exclusive: false,
+        exclusive: has_state && method.exclusive,
     }
 }
 

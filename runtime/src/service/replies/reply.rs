@@ -178,6 +178,14 @@ impl<T, E> Reply<T, E> {
         self.fail(failure, 0);
     }
 
+    /// Sends the encoded response to `to` instead, and returns its earlier destination.
+    pub(crate) fn redirect(&mut self, to: Responder) -> Responder {
+        let Some(ReplyTarget::Wire(responder, _)) = &mut self.target else {
+            unreachable!("a raw call arrives as bytes")
+        };
+        std::mem::replace(responder, to)
+    }
+
     /// Responds with a failure that the handler reported.
     pub(crate) fn answer_with_failure(mut self, failure: Failure) {
         inherited::failed(failure.reason());

@@ -100,6 +100,17 @@ impl<A: Answers> StreamReply<A> {
         Self { target: Some(StreamReplyTarget::Local(caller)), has_begun: false }
     }
 
+    /// Sends the encoded response to `to` instead, and returns its earlier destination.
+    pub(crate) fn redirect(
+        &mut self,
+        to: oneshot::Sender<SettledStream>,
+    ) -> Option<oneshot::Sender<SettledStream>> {
+        match &mut self.target {
+            Some(StreamReplyTarget::Wire { channel, .. }) => Some(std::mem::replace(channel, to)),
+            _ => None,
+        }
+    }
+
     /// Marks the handler as started. If the reply is dropped after that, the outcome is *unknown*.
     #[must_use]
     pub const fn begin(mut self) -> Self {

@@ -17,6 +17,7 @@ use crate::{
     service::{
         AnyContract, Described, Endpoint,
         access::authorize::Policy,
+        contract::untyped,
         dependencies::Dependencies,
         host::Host,
         lifecycle::{hand_over::HandOver, warm_up::WarmUpHook},
@@ -185,7 +186,7 @@ impl dyn AnyServer {
         }
         if let Some(extension) = &settings.extension {
             if settings.placement == Placement::PerInstance || settings.callback.is_some() {
-                let why = "a durable service needs `per_key` or `singleton`, and `NodeBuilder::serve`";
+                let why = "a durable service needs `per_key` or `singleton`, and cannot be a callback";
                 return Err(ServiceStartError::Durability(why.to_owned()));
             }
             extension.check().map_err(ServiceStartError::Durability)?;
@@ -210,8 +211,11 @@ impl dyn AnyServer {
 
     pub(crate) fn record(&self) -> ServiceRecord {
         let settings = self.settings();
+        // Untyped signatures stay the same when a type changes, but gateways must fetch the new description.
+        let digest = settings.described.as_ref().and_then(|it| it.schema_digest);
+        let digest = digest.filter(|_| settings.methods().iter().all(untyped::is_untyped)).unwrap_or(0);
         let (fingerprint, is_singleton) =
-            (fingerprint(settings.methods()), settings.placement == Placement::Singleton);
+            (fingerprint(settings.methods()) ^ digest, settings.placement == Placement::Singleton);
         ServiceRecord {
             name: settings.name.to_string(),
             version: settings.version.clone(),
@@ -223,10 +227,6 @@ impl dyn AnyServer {
     /// The version that replaces the record's once it is set.
     pub(crate) fn version_slot(&self) -> Option<Arc<OnceLock<String>>> {
         self.settings().late_version.clone()
-    }
-
-    pub(crate) fn is_durable(&self) -> bool {
-        self.settings().extension.is_some()
     }
 
     pub(crate) fn restart(&self) -> RestartPolicy {

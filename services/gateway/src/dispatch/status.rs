@@ -9,7 +9,10 @@ use qmesh::{
     raw::{AnswerMetadata, OwnError},
 };
 pub(crate) use qmesh_ingress::failures::outcome_name;
-use qmesh_ingress::{failures::reason_name, replicas::HTTP_STATUS};
+use qmesh_ingress::{
+    failures::{code_of, reason_name},
+    replicas::HTTP_STATUS,
+};
 
 use crate::dispatch::details::{self, ErrorDetails};
 
@@ -107,21 +110,6 @@ impl Status {
     }
 }
 
-/// Maps a failure to a status code. `UNAVAILABLE` tells clients to retry, so only a call that did not run
-/// gets that code.
-const fn code_of(reason: Reason, outcome: Outcome) -> Code {
-    match (reason, outcome) {
-        (Reason::DeadlineExceeded | Reason::Idle, _) => Code::DeadlineExceeded,
-        (Reason::UnknownMethod | Reason::Incompatible | Reason::UnknownCodec, _) => Code::Unimplemented,
-        (Reason::Refused, _) => Code::PermissionDenied,
-        (Reason::TooLarge, _) | (Reason::Overloaded, Outcome::Unknown) => Code::ResourceExhausted,
-        (Reason::BadArguments, _) => Code::InvalidArgument,
-        (Reason::BadReply, _) => Code::Internal,
-        (_, Outcome::NotSent | Outcome::NotExecuted) => Code::Unavailable,
-        (_, Outcome::Unknown) => Code::Unknown,
-    }
-}
-
 // === impl Status ===
 
 impl From<Failure> for Status {
@@ -136,7 +124,7 @@ impl From<Failure> for Status {
         let (reason, outcome) = (failure.reason(), failure.outcome());
         let text = failure.to_string();
         let retry_after = failure.retry_after();
-        let code = if retry_after.is_some() { Code::ResourceExhausted } else { code_of(reason, outcome) };
+        let code = code_of(&failure);
         Self { metadata, retry_after, ..Self::new(code, text, Some(outcome), reason_name(reason)) }
     }
 }
