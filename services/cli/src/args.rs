@@ -67,6 +67,8 @@ pub(crate) enum Command {
     Forward(commands::forward::Args),
     /// Publish a gRPC server's services, or a qtalk program, in the mesh.
     Import(commands::import::Args),
+    /// Run the node of a Python or Node.js program. Its package does this for you.
+    Host(commands::host::Args),
     /// Inspect and change the entities, reminders and outboxes of a durable service.
     State(commands::state::Args),
     /// Write one consistent backup of the durable services, the mailboxes and the policy.
@@ -147,6 +149,7 @@ impl Command {
             Self::Gateway(gateway) => Some(&gateway.node),
             Self::Expose(expose) => Some(&expose.node),
             Self::Import(import) => Some(&import.node),
+            Self::Host(host) => Some(&host.node),
             Self::Forward(forward) => Some(&forward.node),
             Self::Mailbox(mailbox::Args { action: mailbox::Action::Serve(serve) }) => Some(&serve.node),
             Self::Topic(topic::Args { action: topic::Action::Serve(serve) }) => Some(&serve.node),
@@ -178,6 +181,7 @@ impl Command {
             Self::Gateway(gateway) => gateway.node.hosting.metrics = address,
             Self::Expose(expose) => expose.node.hosting.metrics = address,
             Self::Import(import) => import.node.hosting.metrics = address,
+            Self::Host(host) => host.node.hosting.metrics = address,
             Self::Forward(forward) => forward.node.hosting.metrics = address,
             Self::Load(load) => load.hosting.metrics = address,
             Self::Mailbox(mailbox::Args { action: mailbox::Action::Serve(serve) }) => {
@@ -198,6 +202,7 @@ impl Command {
         match self {
             Self::Serve(serve) => serve.program_name(),
             Self::Import(import) => import.program_name(),
+            Self::Host(host) => host.program_name(),
             Self::Expose(expose) => expose.service.clone(),
             Self::Dev(_) => "qmesh-dev".into(),
             Self::Gateway(_) => "qmesh-gateway".into(),
@@ -221,6 +226,7 @@ impl Command {
             Self::Gateway(gateway) => Some(gateway.node.hosting.metrics),
             Self::Expose(expose) => Some(expose.node.hosting.metrics),
             Self::Import(import) => Some(import.node.hosting.metrics),
+            Self::Host(host) => Some(host.node.hosting.metrics),
             Self::Forward(forward) => Some(forward.node.hosting.metrics),
             Self::Load(load) => Some(load.hosting.metrics),
             Self::Mailbox(_) | Self::Topic(_) | Self::Map(_) => match self.node_args() {

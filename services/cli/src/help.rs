@@ -8,7 +8,7 @@ use crate::args::HELP_COLUMNS_MAX;
 const GROUPS: &[(&str, &[&str])] = &[
     ("Run a mesh", &["dev", "serve", "config", "demo"]),
     ("Call services", &["call", "services", "contract", "load"]),
-    ("Connect other programs", &["gateway", "import", "expose", "forward"]),
+    ("Connect other programs", &["gateway", "import", "expose", "forward", "host"]),
     ("Work with messages and data", &["mailbox", "topic", "map", "state", "backup", "restore"]),
     (
         "Find problems",

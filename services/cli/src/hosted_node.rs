@@ -130,6 +130,11 @@ impl HostedNode {
         self.summary.announce(self.output)
     }
 
+    /// Like [`announce`](Self::announce), in one line of the log.
+    pub(crate) fn log_announcement(&self) {
+        tracing::info!(target: "qmesh::run", "{}", self.summary.in_one_line());
+    }
+
     /// Announces the node, runs it until a signal arrives, and then shuts it down. A second signal exits
     /// immediately.
     ///

@@ -109,6 +109,18 @@ impl StartupSummary {
         Ok(())
     }
 
+    /// The summary for a log.
+    pub(crate) fn in_one_line(&self) -> String {
+        let Self { node, mesh, addresses, metrics, console, gateway, .. } = self;
+        let ports = [("console", console), ("gateway", gateway), ("metrics", metrics)];
+        let ports = ports.iter().filter_map(|(name, url)| Some(format!(", {name} {}", url.as_ref()?)));
+        format!(
+            "node {node} is running at {}, in mesh {mesh}{}",
+            addresses.join(", "),
+            String::from_iter(ports)
+        )
+    }
+
     fn print(&self) -> anyhow::Result<()> {
         output::line(format!("The node {} is running.\n", bold(&self.node)))?;
         let mut facts = Table::new(["", "", ""]);

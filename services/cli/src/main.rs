@@ -69,6 +69,11 @@ fn main() -> ExitCode {
 }
 
 fn run(mut args: Args, settings: Option<Settings>, log: Log) -> anyhow::Result<ExitCode> {
+    if let Command::Host(host) = &mut args.command
+        && !host.claim()?
+    {
+        return Ok(ExitCode::SUCCESS);
+    }
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     let probes = Probes::default();
     // The telemetry exporters, if the command uses any.
@@ -101,6 +106,7 @@ async fn dispatch(args: Args, process: Process) -> anyhow::Result<ExitCode> {
         Command::Expose(expose) => Box::pin(commands::expose::run(expose, process, output)).await,
         Command::Import(import) => Box::pin(commands::import::run(import, process, output)).await,
         Command::Forward(forward) => Box::pin(commands::forward::run(forward, process, output)).await,
+        Command::Host(host) => Box::pin(commands::host::run(host, process)).await,
         Command::Mailbox(mailbox) => Box::pin(commands::mailbox::run(mailbox, process, output)).await,
         Command::Topic(topic) => Box::pin(commands::topic::run(topic, process, output)).await,
         Command::Map(map) => Box::pin(commands::map::run(map, process, output)).await,

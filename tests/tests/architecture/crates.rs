@@ -12,9 +12,9 @@ pub(crate) struct Crate {
     pub(crate) cycles: &'static [(&'static str, &'static str)],
 }
 
-pub(crate) static CRATES: [Crate; 16] = [
+pub(crate) static CRATES: [Crate; 17] = [
     TRANSPORT, QTALK, DISCOVERY, MACROS, BUILD, RUNTIME, INGRESS, HTTP, REPLICAS, STORE, SERVICES, SCHEMA,
-    GATEWAY, TERMINAL, DEMO, CLI,
+    HOST, GATEWAY, TERMINAL, DEMO, CLI,
 ];
 
 /// The reason for most small cycles.
@@ -397,6 +397,33 @@ const SCHEMA: Crate = Crate {
         ("check", SUBMODULES),
         ("openapi", SUBMODULES),
     ],
+};
+
+const HOST: Crate = Crate {
+    name: "qmesh-host",
+    layers: &[
+        // Pure.
+        "pack",
+        "frame",
+        "definition",
+        // Workers, and the calls in both directions.
+        "worker",
+        "pool",
+        "catalog",
+        "calls",
+        "handler",
+        "services",
+        "messages",
+        // Attaching and leaving.
+        "members",
+        "operations",
+        "session",
+        "port",
+        "host",
+        "lib",
+    ],
+    exceptions: &[],
+    cycles: &[("frame", SUBMODULES)],
 };
 
 const GATEWAY: Crate = Crate {

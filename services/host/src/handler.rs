@@ -1,0 +1,290 @@
+//! Passes the calls and reminders of a service to its workers, and commits the turns of entities.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures_util::{StreamExt, future::BoxFuture};
+use qmesh::{
+    Codec, Context, Failure, Outcome, Reason, Receiver, Status,
+    durable::{RawEntities, RawState},
+    raw::{AnswerMetadata, OwnError, RawAnswer, RawBody, RawCall, RawError, RawService},
+    trace::TraceParent,
+};
+use qmesh_schema::{Contract, ConvertError, Converter, Format, Part, untyped_from_exact};
+use tokio::sync::broadcast;
+
+use crate::{
+    calls::prepare_for_outbox,
+    catalog::Catalog,
+    definition::{Definition, Entity},
+    frame::{Answer, Commit, Invocation, InvocationContext, Target},
+    pack::NIL,
+    pool::Pool,
+    worker::{Open, Running},
+};
+
+/// Maximum finished reminders that a test has not looked at yet. It misses further ones.
+const REMINDED_MAX: usize = 1024;
+
+/// One version of a service, with the workers that offer it.
+pub(crate) struct Version {
+    pub(crate) definition: Definition,
+    pub(crate) pool: Pool,
+    catalog: Arc<Catalog>,
+    pub(crate) reminded: broadcast::Sender<Reminded>,
+}
+
+/// A reminder whose handler has finished.
+#[derive(Clone)]
+pub(crate) struct Reminded {
+    pub(crate) key: String,
+    pub(crate) name: String,
+    pub(crate) result: Result<(), String>,
+}
+
+/// The handler of a raw service.
+pub(crate) struct Handler(pub(crate) Arc<Version>);
+
+impl Version {
+    pub(crate) fn new(definition: Definition, catalog: Arc<Catalog>) -> Self {
+        Self { definition, pool: Pool::default(), catalog, reminded: broadcast::Sender::new(REMINDED_MAX) }
+    }
+
+    fn converter(&self, method: usize, codec: Codec) -> Converter<'_> {
+        let contract = &self.definition.contract;
+        contract.converter(&contract.methods()[method]).with_codec(codec)
+    }
+
+    async fn serve(
+        self: &Arc<Self>,
+        cx: &Context,
+        state: Option<&mut RawState>,
+        mut call: RawCall,
+    ) -> Result<RawAnswer, RawError> {
+        let (number, codec) = (call.method, call.codec);
+        let (method, converter) =
+            (&self.definition.contract.methods()[number], self.converter(number, codec));
+        let slot = self.pool.acquire(cx.deadline()).await?;
+        let (worker, format) = (slot.worker(), slot.worker().format);
+        let arguments = converter.to_handler(Part::Arguments, format, std::mem::take(&mut call.arguments));
+        let invalid = |why| format!("the arguments of `{}` are invalid: {why}", method.name);
+        let arguments = arguments
+            .map_err(|why| Failure::new(Outcome::NotExecuted, Reason::BadArguments, invalid(why)))?;
+        let loaded = state.as_deref().map(|state| self.load(state, format)).transpose()?.flatten();
+
+        let (id, mut open) = (worker.next_id(), Open::default());
+        let items = method.download.then(|| worker.incoming(id, &mut open));
+        let uploading = call.upload.take().map(|upload| {
+            let (version, worker) = (Arc::clone(self), Arc::clone(worker));
+            open.bind(async move {
+                let converter = version.converter(number, codec);
+                let invalid = |why| {
+                    Failure::new(Outcome::Unknown, Reason::BadArguments, format!("an item is invalid: {why}"))
+                };
+                let convert = |item| converter.to_handler(Part::UploadItem, format, item).map_err(invalid);
+                worker.send_items(id, upload, convert).await;
+            })
+        });
+        let invocation = Invocation {
+            target: Target::Method(number),
+            context: context(cx, call.resumable_trace()),
+            state: loaded.as_ref().map(|(version, state)| (*version, &**state)),
+            arguments: &arguments,
+        };
+        // This must be dropped before `items`, so that exactly one of them cancels the invocation.
+        let mut running = slot.invoke((id, open), &invocation)?;
+        uploading.into_iter().for_each(|uploading| drop(cx.node_ref().spawn(uploading)));
+
+        let (result, commit) = match self.await_answer(&mut running).await {
+            Answer::Reply { value, commit } => {
+                let body = match items {
+                    Some(items) => RawBody::Items(self.convert_items(number, codec, format, items)),
+                    None if method.one_way => RawBody::Value(Bytes::new()),
+                    None => RawBody::Value(
+                        converter.from_handler(Part::Answer, format, value).map_err(bad_result)?,
+                    ),
+                };
+                (Ok(body.into()), commit)
+            }
+            Answer::Error { status, commit } => (Err(own_error(status, codec)), commit),
+            Answer::Failed(failure) => return Err(failure.into()),
+        };
+        if let (Some(state), Some(commit), false) = (state, commit, method.reads_only) {
+            self.commit(cx, state, format, commit).await?;
+        }
+        result
+    }
+
+    /// The calls that an entity's handler has not awaited are cancelled, because they would bypass its output gate.
+    async fn await_answer(&self, running: &mut Running) -> Answer {
+        let answer = running.answer().await;
+        if self.definition.entity.is_none() {
+            running.detach_nested()
+        } else {
+            running.cancel_nested()
+        }
+        answer
+    }
+
+    fn convert_items(
+        self: &Arc<Self>,
+        method: usize,
+        codec: Codec,
+        format: Format,
+        items: Receiver<Bytes>,
+    ) -> Receiver<Bytes> {
+        let version = Arc::clone(self);
+        let convert = move |item| version.converter(method, codec).from_handler(Part::Answer, format, item);
+        Receiver::from_stream(StreamExt::map(items, move |item| convert(item?).map_err(bad_result)))
+    }
+
+    async fn remind(&self, cx: &Context, state: &mut RawState, name: &str) -> Result<(), Failure> {
+        let slot = self.pool.acquire(None).await?;
+        let (id, format) = (slot.worker().next_id(), slot.worker().format);
+        let loaded = self.load(state, format)?;
+        let invocation = Invocation {
+            target: Target::Reminder(name),
+            context: context(cx, trace_headers(&TraceParent::current())),
+            state: loaded.as_ref().map(|(version, state)| (*version, &**state)),
+            arguments: &NIL,
+        };
+        match self.await_answer(&mut slot.invoke((id, Open::default()), &invocation)?).await {
+            Answer::Reply { commit: Some(commit), .. } => self.commit(cx, state, format, commit).await,
+            Answer::Reply { commit: None, .. } => Ok(()),
+            Answer::Error { status, .. } => Err(status.into()),
+            Answer::Failed(failure) => Err(failure),
+        }
+    }
+
+    fn entity(&self) -> &Entity {
+        self.definition.entity.as_ref().expect("only an entity has a state")
+    }
+
+    /// Returns the version of a stored state, and its value for a worker.
+    fn load(&self, state: &RawState, format: Format) -> Result<Option<(u32, Bytes)>, Failure> {
+        let (Entity { state: described, contract, .. }, Some(value)) = (self.entity(), state.get()) else {
+            return Ok(None);
+        };
+        let version = state.older_version().unwrap_or(described.version);
+        let converted = match state.older_version() {
+            Some(_) => untyped_from_exact(format, value.clone()).map_err(|why| why.to_string()),
+            None => state_converter(contract)
+                .to_client(Part::Answer, format, value.clone())
+                .map_err(|why| why.to_string()),
+        };
+        converted.map(|value| Some((version, value))).map_err(|why| {
+            let why = format!(
+                "the stored state does not fit version {version} ({why}); a changed type needs a new version and a migration"
+            );
+            Failure::new(Outcome::NotExecuted, Reason::Incompatible, why)
+        })
+    }
+
+    /// Adds a worker's changes to the running turn. After an error, the runtime rolls the turn back.
+    async fn commit(
+        &self,
+        cx: &Context,
+        state: &mut RawState,
+        format: Format,
+        commit: Bytes,
+    ) -> Result<(), Failure> {
+        let invalid = |why: &dyn std::fmt::Display| {
+            Failure::new(
+                Outcome::Unknown,
+                Reason::BadReply,
+                format!("the handler ran, but nothing was stored: {why}"),
+            )
+        };
+        let Commit { state: changed, reminders, outbox, deletes } =
+            Commit::parse(commit).map_err(|why| invalid(&why))?;
+        if let Some(changed) = changed {
+            let stored = state_converter(&self.entity().contract).from_handler(Part::Answer, format, changed);
+            state
+                .set(stored.map_err(|why| invalid(&format_args!("the state does not fit its type: {why}")))?);
+        }
+        for (name, delay) in reminders {
+            match delay {
+                Some(delay) => cx.remind(&name, Duration::from_millis(delay.0)),
+                None => cx.cancel_reminder(&name),
+            }
+        }
+        for call in outbox {
+            let until_ok = call.until_ok;
+            let prepared = Box::pin(prepare_for_outbox(&cx.node_ref(), &self.catalog, format, call)).await;
+            let (client, request) = prepared.map_err(|why| invalid(&why.detail()))?;
+            client.after_commit(cx, request, until_ok);
+        }
+        if deletes {
+            cx.delete_entity();
+        }
+        Ok(())
+    }
+}
+
+fn state_converter(contract: &Contract) -> Converter<'_> {
+    contract.converter(&contract.methods()[0]).with_codec(Codec::Exact)
+}
+
+fn context(
+    cx: &Context,
+    (traceparent, tracestate): (Option<String>, Option<String>),
+) -> InvocationContext<'_> {
+    InvocationContext {
+        caller: cx.caller().to_string(),
+        on_behalf_of: cx.on_behalf_of().map(ToString::to_string),
+        key: Some(cx.key()).filter(|key| !key.is_empty()),
+        remaining: cx.remaining(),
+        traceparent,
+        tracestate,
+        metadata: (!cx.metadata().is_empty()).then(|| cx.metadata().iter().collect()),
+    }
+}
+
+/// The headers `traceparent` and `tracestate`.
+pub(crate) fn trace_headers(trace: &TraceParent) -> (Option<String>, Option<String>) {
+    let header = |wanted| trace.headers().find(|(name, _)| *name == wanted).map(|(_, value)| value);
+    (header("traceparent"), header("tracestate"))
+}
+
+fn bad_result(why: ConvertError) -> Failure {
+    Failure::new(
+        Outcome::Unknown,
+        Reason::BadReply,
+        format!("the handler's result does not fit its type: {why}"),
+    )
+}
+
+fn own_error(status: Status, codec: Codec) -> RawError {
+    let value = codec.encode(&status).expect("each codec of the service can encode a status").into();
+    OwnError { value, code: Some(status.code), text: status.message, metadata: AnswerMetadata::default() }
+        .into()
+}
+
+// === impl Handler ===
+
+impl RawService for Handler {
+    fn call(&self, cx: &Context, call: RawCall) -> impl Future<Output = Result<RawAnswer, RawError>> + Send {
+        self.0.serve(cx, None, call)
+    }
+}
+
+impl RawEntities for Handler {
+    fn call<'a>(
+        &'a self,
+        cx: &'a Context,
+        state: &'a mut RawState,
+        call: RawCall,
+    ) -> BoxFuture<'a, Result<RawAnswer, RawError>> {
+        Box::pin(self.0.serve(cx, Some(state), call))
+    }
+
+    fn remind<'a>(&'a self, cx: &'a Context, state: &'a mut RawState) -> BoxFuture<'a, Result<(), String>> {
+        Box::pin(async move {
+            let name = cx.reminder().unwrap_or_default();
+            let result = self.0.remind(cx, state, &name).await.map_err(|failure| failure.detail().to_owned());
+            // Only a test listens.
+            drop(self.0.reminded.send(Reminded { key: cx.key().to_owned(), name, result: result.clone() }));
+            result
+        })
+    }
+}

@@ -1,0 +1,301 @@
+//! Mailboxes and topics for workers. The node holds the leases and subscriptions, and invokes a handler per message.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use qmesh::{
+    Backoff, ErrorCode as _, Failure, NodeRef, Outcome, Reason,
+    outside::DrainHold,
+    raw::ServeError,
+    trace::{TraceParent, within},
+};
+use qmesh_services::{
+    mailbox::{self, Deliveries, Delivery, MailboxError, Mailboxes, Receive},
+    topics::{self, Item, Publication, Subscribe, Subscription, TopicError, Topics},
+};
+use serde::{Deserialize, Serialize};
+use tokio::{sync::OnceCell, time::sleep};
+
+use crate::{
+    frame::{Answer, Invocation, InvocationContext, Target},
+    handler::trace_headers,
+    pack::{Number, encode},
+    pool::Offer,
+    worker::Open,
+};
+
+/// The delay before a consumer opens its mailbox again.
+const REOPEN_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
+/// The most messages that a mailbox leases to one receiver.
+const PREFETCH_MAX: u32 = 4096;
+
+pub(crate) struct Messages {
+    node: NodeRef,
+    mailboxes: Mailboxes,
+    topics: Topics,
+    /// Set once the node serves topics, which it does only for a program that uses them.
+    serves_topics: OnceCell<()>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct SendRequest {
+    mailbox: String,
+    payload: Bytes,
+    id: Option<String>,
+    key: Option<String>,
+    delay_ms: Option<Number>,
+    ttl_ms: Option<Number>,
+    content_type: Option<String>,
+    headers: Option<BTreeMap<String, String>>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct PublishRequest {
+    topic: String,
+    payload: Bytes,
+    headers: Option<BTreeMap<String, String>>,
+    retain: Option<bool>,
+}
+
+#[derive(Serialize)]
+struct Receipt {
+    id: String,
+    is_repeat: bool,
+}
+
+#[derive(Serialize)]
+struct MailboxMessage<'a> {
+    mailbox: &'a str,
+    id: &'a str,
+    sender: &'a str,
+    payload: &'a Bytes,
+    key: Option<&'a str>,
+    content_type: Option<&'a str>,
+    headers: &'a BTreeMap<String, String>,
+    attempts: u32,
+    unix_ms: u64,
+}
+
+#[derive(Serialize)]
+struct TopicMessage<'a> {
+    topic: &'a str,
+    publisher: &'a str,
+    payload: Bytes,
+    headers: BTreeMap<&'a str, &'a str>,
+    missed: u32,
+    interrupted: bool,
+}
+
+impl Messages {
+    pub(crate) fn new(node: NodeRef, topics: Topics) -> Self {
+        Self { mailboxes: Mailboxes::new(&node), node, topics, serves_topics: OnceCell::new() }
+    }
+
+    pub(crate) async fn send(&self, request: SendRequest) -> Result<Bytes, Failure> {
+        let SendRequest { mailbox, payload, id, key, delay_ms, ttl_ms, content_type, headers } = request;
+        let mut message = id.into_iter().fold(mailbox::Message::to(mailbox, payload), mailbox::Message::id);
+        (message.key, message.content_type, message.headers) =
+            (key, content_type, headers.unwrap_or_default());
+        (message.delay_ms, message.ttl_ms) = (delay_ms.map(|it| it.0), ttl_ms.map(|it| it.0));
+        let receipt = self.mailboxes.send(message).await.map_err(mailbox_failure)?;
+        Ok(encode(&Receipt { id: receipt.id, is_repeat: receipt.is_repeat }))
+    }
+
+    pub(crate) async fn publish(&self, request: PublishRequest) -> Result<(), Failure> {
+        let PublishRequest { topic, payload, headers, retain } = request;
+        let headers = headers.iter().flatten();
+        let publication =
+            headers.fold(Publication::new(topic, payload), |it, (name, value)| it.header(name, value));
+        let publication = if retain == Some(true) { publication.retain() } else { publication };
+        self.topics().await?.publish_with(&publication).await.map(drop).map_err(topic_failure)
+    }
+
+    /// Delivers a mailbox's messages until the offer is withdrawn. A mailbox that is unavailable is awaited.
+    ///
+    /// # Errors
+    /// The node may not read the mailbox, or its name is invalid.
+    pub(crate) async fn consume(&self, offer: Arc<Offer>, mailbox: String) -> Result<(), Failure> {
+        let prefetch = u32::try_from(offer.concurrency).map_or(PREFETCH_MAX, |it| it.min(PREFETCH_MAX));
+        let (request, mailboxes) = (Receive::of(&mailbox).prefetch(prefetch), self.mailboxes.clone());
+        let mut opened = match mailboxes.receive(request.clone()).await {
+            Err(error @ (MailboxError::Refused(_) | MailboxError::Invalid(_))) => {
+                return Err(mailbox_failure(error));
+            }
+            opened => opened,
+        };
+        let (node, in_use) = (self.node.clone(), offer.uses.token());
+        self.node.spawn(async move {
+            let (_in_use, drain, mut backoff) = (in_use, node.hold_drain(), REOPEN_BACKOFF);
+            let stopped = || stopped(&offer, &drain);
+            loop {
+                let ended = match opened {
+                    Ok(deliveries) => deliver_all(&offer, deliveries, stopped()).await,
+                    Err(error) => Err(error),
+                };
+                let Err(error) = ended else { return };
+                tracing::warn!(target: "qmesh::host", mailbox, %error, "cannot receive from the mailbox, and will retry");
+                let reopening = async {
+                    sleep(backoff.next_delay(node.random())).await;
+                    mailboxes.receive(request.clone()).await
+                };
+                tokio::select! {
+                    () = stopped() => return,
+                    reopened = reopening => opened = reopened,
+                }
+            }
+        });
+        Ok(())
+    }
+
+    /// Delivers the messages of topics, one at a time, until the offer is withdrawn.
+    pub(crate) async fn subscribe(
+        &self,
+        offer: Arc<Offer>,
+        filter: String,
+        group: Option<String>,
+    ) -> Result<(), Failure> {
+        let request = group.into_iter().fold(Subscribe::to(&filter), Subscribe::group);
+        let subscription = self.topics().await?.subscribe(request).await.map_err(topic_failure)?;
+        let (drain, in_use) = (self.node.hold_drain(), offer.uses.token());
+        self.node.spawn(async move {
+            let _in_use = in_use;
+            if let Err(error) = notify_all(&offer, subscription, stopped(&offer, &drain)).await {
+                tracing::error!(target: "qmesh::host", filter, %error, "the subscription has ended");
+            }
+        });
+        Ok(())
+    }
+
+    async fn topics(&self) -> Result<&Topics, Failure> {
+        let serve = || async {
+            match self.node.serve(self.topics.server()).await {
+                Ok(_) | Err(ServeError::NameTaken(_)) => Ok(()),
+                Err(error) => Err(Failure::new(Outcome::NotSent, Reason::Unavailable, error.to_string())),
+            }
+        };
+        Box::pin(self.serves_topics.get_or_try_init(serve)).await.map(|()| &self.topics)
+    }
+}
+
+/// Resolves when the offer is withdrawn, or the node drains.
+async fn stopped(offer: &Offer, drain: &DrainHold) {
+    offer.withdrawn.run_until_cancelled(drain.begun()).await;
+}
+
+async fn deliver_all(
+    offer: &Arc<Offer>,
+    mut deliveries: Deliveries,
+    stopped: impl Future<Output = ()>,
+) -> Result<(), MailboxError> {
+    let (mut stopped, mut running) = (std::pin::pin!(stopped), FuturesUnordered::new());
+    let ended = loop {
+        tokio::select! {
+            biased;
+            () = &mut stopped => break Ok(()),
+            Some(()) = running.next() => {}
+            delivery = deliveries.next(), if running.len() < offer.concurrency => match delivery {
+                Ok(delivery) => running.push(deliver(offer, delivery)),
+                Err(error) => break Err(error),
+            },
+        }
+    };
+    tokio::join!(running.collect::<()>(), deliveries.close());
+    ended
+}
+
+async fn deliver(offer: &Arc<Offer>, delivery: Delivery) {
+    let mailbox::Message { recipient, id, payload, key, content_type, headers, .. } = &delivery.message;
+    let arguments = encode(&MailboxMessage {
+        mailbox: recipient,
+        id,
+        sender: &delivery.sender,
+        payload,
+        key: key.as_deref(),
+        content_type: content_type.as_deref(),
+        headers,
+        attempts: delivery.attempts,
+        unix_ms: delivery.unix_ms,
+    });
+    let (mailbox, id) = (recipient.clone(), id.clone());
+    let settled = match delivery.within(invoke(offer, &delivery.sender, &arguments)).await {
+        Ok(Answer::Reply { .. }) => delivery.ack().await,
+        Ok(Answer::Error { status, .. }) => delivery.reject(&status.message).await,
+        Ok(Answer::Failed(failure)) => delivery.fail(failure.detail()).await,
+        Err(_not_executed) => delivery.release().await,
+    };
+    if let Err(error) = settled {
+        tracing::warn!(target: "qmesh::host", mailbox, id, %error, "cannot settle a message, which may be delivered again");
+    }
+}
+
+async fn notify_all(
+    offer: &Arc<Offer>,
+    mut subscription: Subscription,
+    stopped: impl Future<Output = ()>,
+) -> Result<(), TopicError> {
+    let (mut stopped, mut missed, mut interrupted) = (std::pin::pin!(stopped), 0_u32, false);
+    loop {
+        let item = tokio::select! {
+            biased;
+            () = &mut stopped => return Ok(()),
+            item = subscription.next() => item?,
+        };
+        match item {
+            Item::Missed(count) => missed = missed.saturating_add(u32::try_from(count).unwrap_or(u32::MAX)),
+            Item::Interrupted(_) => interrupted = true,
+            Item::Message(message) => {
+                let arguments = encode(&topic_message(&message, missed, interrupted));
+                (missed, interrupted) = (0, false);
+                // The worker logs the failure of its handler.
+                drop(within(message.trace_parent(), invoke(offer, message.publisher(), &arguments)).await);
+            }
+        }
+    }
+}
+
+fn topic_message(message: &topics::Message, missed: u32, interrupted: bool) -> TopicMessage<'_> {
+    let (payload, headers) = (Bytes::copy_from_slice(message.payload()), message.headers().collect());
+    TopicMessage {
+        topic: message.topic(),
+        publisher: message.publisher(),
+        payload,
+        headers,
+        missed,
+        interrupted,
+    }
+}
+
+/// Runs a handler for a message, within the current trace.
+async fn invoke(offer: &Arc<Offer>, sender: &str, arguments: &[u8]) -> Result<Answer, Failure> {
+    let (traceparent, tracestate) = trace_headers(&TraceParent::current());
+    let context =
+        InvocationContext { caller: sender.to_owned(), traceparent, tracestate, ..Default::default() };
+    let invocation = Invocation { target: Target::Method(0), context, state: None, arguments };
+    let mut running = offer.slot().invoke((offer.worker.next_id(), Open::default()), &invocation)?;
+    let answer = running.answer().await;
+    running.detach_nested();
+    Ok(answer)
+}
+
+fn mailbox_failure(error: MailboxError) -> Failure {
+    let (reason, why) = match &error {
+        MailboxError::Failed(failure) => return failure.clone(),
+        MailboxError::Full(why) => (Reason::Overloaded, why.clone()),
+        MailboxError::Refused(why) => (Reason::Refused, why.clone()),
+        MailboxError::Invalid(why) => (Reason::BadArguments, why.clone()),
+        other => (Reason::Unavailable, other.to_string()),
+    };
+    Failure::new(error.outcome(), reason, why)
+}
+
+fn topic_failure(error: TopicError) -> Failure {
+    let reason = match error.code() {
+        qmesh::Code::InvalidArgument => Reason::BadArguments,
+        qmesh::Code::ResourceExhausted => Reason::Overloaded,
+        _ => Reason::Unavailable,
+    };
+    Failure::new(Outcome::NotSent, reason, error.to_string())
+}

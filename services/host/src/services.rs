@@ -1,0 +1,253 @@
+//! Starts, replaces and stops the node's services as workers come and go.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use qmesh::{
+    Codec, NodeRef,
+    diagnostics::Warning,
+    raw::{RawServer, Served},
+};
+use qmesh_services::store::Configured;
+use tokio::{
+    sync::{Notify, oneshot},
+    time::{Instant, sleep, timeout},
+};
+use tokio_util::{sync::CancellationToken, task::task_tracker::TaskTrackerToken};
+
+use crate::{
+    catalog::Catalog,
+    definition::{Definition, Entity},
+    handler::{Handler, Version},
+    pool::{CHECK_EVERY, Offer},
+};
+
+const CODECS: [Codec; 3] = [Codec::Exact, Codec::MessagePack, Codec::Json];
+/// A service leaves the directory after this time without a responsive worker, unless it is the last instance.
+const UNRESPONSIVE_MAX: Duration = Duration::from_secs(5);
+/// How long the last instance of a service holds its calls after its last worker has died, for a successor.
+const RESTART_WAIT: Duration = Duration::from_secs(10);
+/// The time that a service gets for its queued calls when it stops or is replaced.
+const STOP_GRACE: Duration = Duration::from_secs(1);
+/// The delay after a service could not start.
+const START_BACKOFF: Duration = Duration::from_secs(1);
+
+pub(crate) struct Services {
+    node: NodeRef,
+    catalog: Arc<Catalog>,
+    /// The offers of each service, from the oldest to the newest. A name is here exactly while its loop runs.
+    offers: Mutex<BTreeMap<String, Vec<Offered>>>,
+    /// Notified when an offer is added or withdrawn.
+    pub(crate) changed: Notify,
+    /// Cancelled when the node begins to drain.
+    closing: CancellationToken,
+}
+
+struct Offered {
+    offer: Arc<Offer>,
+    version: Arc<Version>,
+    /// Tells the worker whether its service has started.
+    started: Option<oneshot::Sender<Result<(), String>>>,
+    /// A withdrawal waits until the offer has left its pool.
+    _in_pool: TaskTrackerToken,
+}
+
+/// The loop of one service.
+struct Instance {
+    services: Arc<Services>,
+    name: String,
+    running: Option<(Arc<Version>, Served)>,
+    /// Until when the last instance waits for a new worker.
+    awaits_worker_until: Instant,
+}
+
+impl Services {
+    pub(crate) fn new(node: NodeRef, catalog: Arc<Catalog>, closing: CancellationToken) -> Self {
+        Self { node, catalog, offers: Mutex::default(), changed: Notify::new(), closing }
+    }
+
+    /// Adds an offer, and waits until the node serves it or a newer one.
+    ///
+    /// # Errors
+    /// The service cannot start.
+    pub(crate) async fn add(
+        self: &Arc<Self>,
+        offer: Arc<Offer>,
+        definition: Definition,
+    ) -> Result<(), String> {
+        let (name, (started, has_started)) = (definition.contract.name().to_owned(), oneshot::channel());
+        {
+            let mut services = self.offers.lock();
+            let offers = services.entry(name.clone()).or_insert_with(|| {
+                let (services, awaits_worker_until) = (Arc::clone(self), Instant::now());
+                self.node.spawn(Instance { services, name, running: None, awaits_worker_until }.run());
+                Vec::new()
+            });
+            let same = offers.iter().find(|other| other.version.definition.digest == definition.digest);
+            let version = same.map_or_else(
+                || Arc::new(Version::new(definition, Arc::clone(&self.catalog))),
+                |same| Arc::clone(&same.version),
+            );
+            version.pool.add(Arc::clone(&offer));
+            offers.push(Offered { _in_pool: offer.uses.token(), offer, version, started: Some(started) });
+        }
+        self.changed.notify_waiters();
+        has_started.await.unwrap_or_else(|_| Err("the offer was withdrawn".to_owned()))
+    }
+
+    /// The newest version of a service.
+    pub(crate) fn version(&self, service: &str) -> Option<Arc<Version>> {
+        Some(Arc::clone(&self.offers.lock().get(service)?.last()?.version))
+    }
+
+    /// The findings for `qmesh doctor`.
+    pub(crate) fn warnings(&self) -> Vec<Warning> {
+        let offers = self.offers.lock();
+        let all =
+            offers.iter().flat_map(|(name, offers)| offers.iter().map(move |it| (name, &it.offer.worker)));
+        let blocked = all.filter(|(_, worker)| !worker.is_closed() && !worker.is_responsive());
+        Vec::from_iter(blocked.map(|(service, worker)| Warning {
+            about: service.clone(),
+            what: format!(
+                "the event loop of the worker with the pid {} is blocked, so it gets no calls of {service}",
+                worker.pid
+            ),
+            advice:
+                "move blocking or long work to a thread, or check whether the process is paused".to_owned(),
+        }))
+    }
+}
+
+// === impl Instance ===
+
+impl Instance {
+    async fn run(mut self) {
+        let services = Arc::clone(&self.services);
+        loop {
+            let changed = services.changed.notified();
+            let withdrawn = self.withdrawn();
+            if let Some(offer) = withdrawn.last() {
+                let wait = if offer.worker.is_closed() { RESTART_WAIT } else { offer.worker.linger };
+                self.awaits_worker_until = Instant::now() + wait;
+            }
+            let result = self.follow_offers().await;
+            // Withdrawn workers have served the last calls of a service that has stopped.
+            let is_over = self.report_and_release(&withdrawn, &result);
+            if is_over {
+                return;
+            }
+            if let Err((_, why)) = result {
+                tracing::error!(target: "qmesh::host", service = self.name, why, "the service cannot start");
+                sleep(START_BACKOFF).await;
+            }
+            let _due = timeout(CHECK_EVERY, changed).await;
+        }
+    }
+
+    fn with_offers<T>(&self, read: impl FnOnce(&mut Vec<Offered>) -> T) -> T {
+        read(self.services.offers.lock().get_mut(&self.name).expect("only its loop removes a service"))
+    }
+
+    fn withdrawn(&self) -> Vec<Arc<Offer>> {
+        self.with_offers(|offers| {
+            offers.iter().filter(|it| it.offer.is_withdrawn()).map(|it| Arc::clone(&it.offer)).collect()
+        })
+    }
+
+    /// Returns the version that the node should serve now.
+    fn wanted(&mut self) -> Option<Arc<Version>> {
+        let (node, running) = (&self.services.node, self.running.as_ref().map(|(version, _)| version));
+        let is_last = node.directory().snapshot().endpoints(&self.name).iter().all(|it| it.id == node.id());
+        self.with_offers(|offers| {
+            // A successor of the last worker joins the pool in which the calls wait.
+            for offered in offers.iter_mut() {
+                let same = running.filter(|it| it.definition.digest == offered.version.definition.digest);
+                if let Some(running) = same.filter(|running| !Arc::ptr_eq(running, &offered.version)) {
+                    running.pool.add(Arc::clone(&offered.offer));
+                    offered.version = Arc::clone(running);
+                }
+            }
+            let mut live = offers.iter().filter(|it| !it.offer.is_withdrawn());
+            let Some(newest) = live.clone().next_back() else {
+                return running.filter(|_| is_last && Instant::now() < self.awaits_worker_until).cloned();
+            };
+            let is_usable = |it: &Offered| {
+                Arc::ptr_eq(&it.version, &newest.version) && it.offer.worker.lag() < UNRESPONSIVE_MAX
+            };
+            (is_last || live.any(is_usable)).then(|| Arc::clone(&newest.version))
+        })
+    }
+
+    /// Starts, replaces or stops the service.
+    ///
+    /// # Errors
+    /// This version cannot start.
+    async fn follow_offers(&mut self) -> Result<(), (Arc<Version>, String)> {
+        if self.services.closing.is_cancelled() {
+            self.running.iter().for_each(|(version, _)| version.pool.is_stopping.store(true, Relaxed));
+            return Ok(());
+        }
+        let wanted = self.wanted();
+        let is_unwanted =
+            |(running, _): &mut (_, _)| wanted.as_ref().is_none_or(|it| !Arc::ptr_eq(it, running));
+        if let Some((version, served)) = self.running.take_if(is_unwanted) {
+            version.pool.is_stopping.store(true, Relaxed);
+            served.drain(STOP_GRACE).await;
+        }
+        if let (Some(version), None) = (wanted, &self.running) {
+            version.pool.is_stopping.store(false, Relaxed);
+            let served =
+                serve(&self.services.node, &version).await.map_err(|why| (Arc::clone(&version), why))?;
+            self.running = Some((version, served));
+        }
+        Ok(())
+    }
+
+    /// Answers the new offers, and removes the withdrawn and the failed ones. Returns whether the service is gone.
+    fn report_and_release(
+        &self,
+        withdrawn: &[Arc<Offer>],
+        result: &Result<(), (Arc<Version>, String)>,
+    ) -> bool {
+        let mut services = self.services.offers.lock();
+        let offers = services.get_mut(&self.name).expect("only its loop removes a service");
+        let running = self.running.as_ref().map(|(version, _)| version);
+        // An offer that has arrived during this round is answered in the next, unless its version already runs.
+        let answered =
+            offers.iter().rposition(|it| running.is_some_and(|running| Arc::ptr_eq(running, &it.version)));
+        let mut index = 0;
+        offers.retain_mut(|offered| {
+            let failed = result.as_ref().err().filter(|(version, _)| Arc::ptr_eq(version, &offered.version));
+            let is_answered = failed.is_some() || answered.is_some_and(|last| index <= last);
+            let started = offered.started.take_if(|_| is_answered);
+            let is_rejected = failed.is_some() && started.is_some();
+            // The worker may have gone.
+            drop(started.map(|started| started.send(failed.map_or(Ok(()), |(_, why)| Err(why.clone())))));
+            index += 1;
+            let stays = !is_rejected && !withdrawn.iter().any(|offer| Arc::ptr_eq(offer, &offered.offer));
+            if !stays {
+                offered.version.pool.remove(&offered.offer);
+            }
+            stays
+        });
+        offers.is_empty() && self.running.is_none() && services.remove(&self.name).is_some()
+    }
+}
+
+async fn serve(node: &NodeRef, version: &Arc<Version>) -> Result<Served, String> {
+    let Definition { contract, entity, digest } = &version.definition;
+    let (description, version) = (contract.description().clone(), Arc::clone(version));
+    let served = if let Some(Entity { state, reminders, .. }) = entity {
+        let handler = Arc::new(Handler(version));
+        let server = RawServer::durable(description, &CODECS, state.clone(), reminders, Configured, handler);
+        node.serve(server.map_err(|why| why.to_string())?.schema_digest(*digest)).await
+    } else {
+        let server = RawServer::new(description, &CODECS, move || Handler(Arc::clone(&version)));
+        node.serve(server.map_err(|why| why.to_string())?.schema_digest(*digest)).await
+    };
+    served.map_err(|why| why.to_string())
+}
