@@ -21,6 +21,7 @@ import tempfile
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[3]
+EXECUTABLE = "qmesh.exe" if os.name == "nt" else "qmesh"
 UNIT = ROOT / "examples/deploy/systemd/qmesh.service"
 # Where each shell looks for completions below a prefix.
 COMPLETIONS = {
@@ -63,18 +64,42 @@ fi
 
 
 def run(*command: str | Path) -> str:
-    return subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.PIPE, text=True).stdout
+    return subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.PIPE, encoding="utf-8").stdout
 
 
 def write(path: Path, text: str, mode: int = 0o644) -> None:
     path.parent.mkdir(parents=True, exist_ok=True)
-    path.write_text(text)
+    path.write_text(text, encoding="utf-8", newline="\n")
     path.chmod(mode)
 
 
 def build() -> Path:
     run("cargo", "build", "--profile", "dist", "--locked", "--package", "qmesh-cli")
-    return Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")) / "dist/qmesh"
+    return Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")) / "dist" / EXECUTABLE
+
+
+def commit_date() -> int:
+    """Returns the date of all packaged files, and passes it to other tools."""
+    os.environ["SOURCE_DATE_EPOCH"] = run("git", "log", "-1", "--format=%ct").strip()
+    return int(os.environ["SOURCE_DATE_EPOCH"])
+
+
+def strip(binary: Path, to: Path) -> None:
+    to.parent.mkdir(parents=True)
+    # On Windows, symbols are in a separate file.
+    if os.name == "nt":
+        shutil.copyfile(binary, to)
+    else:
+        run("strip", "-o", to, binary)
+    to.chmod(0o755)
+
+
+def glibc(binary: Path) -> str:
+    """Returns the oldest version of glibc that runs the binary, such as `2.34`."""
+    versions = [(int(major), int(minor)) for major, minor in re.findall(rb"GLIBC_(\d+)\.(\d+)", binary.read_bytes())]
+    if not versions:
+        raise SystemExit("error: the binary does not link glibc")
+    return "{}.{}".format(*max(versions))
 
 
 def licences() -> str:
@@ -89,7 +114,7 @@ def licences() -> str:
         title = f"{package['name']} {package['version']} ({package['license'] or 'see below'})"
         folder = Path(package["manifest_path"]).parent
         files = [file for file in sorted(folder.iterdir()) if file.is_file() and LICENCE_FILES.match(file.name)]
-        for text in [file.read_text(errors="replace").strip() for file in files] or [NO_TEXT]:
+        for text in [file.read_text(encoding="utf-8", errors="replace").strip() for file in files] or [NO_TEXT]:
             texts.setdefault(text, []).append(title)
     return "".join(f"{'=' * 80}\n{chr(10).join(titles)}\n{'=' * 80}\n\n{text}\n\n" for text, titles in texts.items())
 
@@ -97,9 +122,7 @@ def licences() -> str:
 def install(binary: Path, prefix: Path) -> str:
     """Installs qmesh below a prefix, without the unit. Returns the version."""
     qmesh = prefix / "bin/qmesh"
-    qmesh.parent.mkdir(parents=True)
-    run("strip", "-o", qmesh, binary)
-    qmesh.chmod(0o755)
+    strip(binary, qmesh)
     for shell, path in COMPLETIONS.items():
         write(prefix / path, run(qmesh, "completions", shell))
     run(qmesh, "man", prefix / "share/man/man1")
@@ -110,7 +133,9 @@ def install(binary: Path, prefix: Path) -> str:
     return run(qmesh, "--version").split()[1]
 
 
-def archive(prefix: Path, name: str, out: Path, date: int) -> None:
+def archive(folder: Path, name: str, to: Path, date: int, level: int = 9) -> None:
+    """Writes a gzipped tar file in which the folder has the given name."""
+
     def plain(member: tarfile.TarInfo) -> tarfile.TarInfo:
         member.uid = member.gid = 0
         member.uname = member.gname = "root"
@@ -118,11 +143,11 @@ def archive(prefix: Path, name: str, out: Path, date: int) -> None:
         return member
 
     with (
-        open(out / f"{name}.tar.gz", "wb") as file,
-        gzip.GzipFile(filename="", mode="wb", fileobj=file, mtime=date) as packed,
+        open(to, "wb") as file,
+        gzip.GzipFile(filename="", mode="wb", fileobj=file, mtime=date, compresslevel=level) as packed,
         tarfile.open(fileobj=packed, mode="w") as tar,
     ):
-        tar.add(prefix, name, filter=plain)
+        tar.add(folder, name, filter=plain)
 
 
 def debian(prefix: Path, version: str, out: Path, work: Path) -> None:
@@ -137,10 +162,9 @@ def debian(prefix: Path, version: str, out: Path, work: Path) -> None:
     write(document / "copyright", licence + (document / "LICENSE-MIT").read_text())
     for unit in (package / "usr/lib/systemd/system").iterdir():
         write(unit, unit.read_text().replace("/usr/local/bin/", "/usr/bin/"))
-    libc = max(re.findall(rb"GLIBC_(\d+)\.(\d+)", (package / "usr/bin/qmesh").read_bytes()), key=lambda found: [*map(int, found)])
     architecture = run("dpkg", "--print-architecture").strip()
     kilobytes = sum(file.stat().st_size for file in package.rglob("*") if file.is_file()) // 1024
-    facts = {"version": version, "architecture": architecture, "kilobytes": kilobytes, "libc": b".".join(libc).decode()}
+    facts = {"version": version, "architecture": architecture, "kilobytes": kilobytes, "libc": glibc(package / "usr/bin/qmesh")}
     write(package / "DEBIAN/control", CONTROL.format(**facts))
     write(package / "DEBIAN/postinst", RELOAD, 0o755)
     write(package / "DEBIAN/postrm", RELOAD, 0o755)
@@ -156,15 +180,15 @@ def main() -> None:
     binary, out = (given.binary or build()).resolve(), given.out.resolve()
     shutil.rmtree(out, ignore_errors=True)
     out.mkdir(parents=True)
-    date = int(run("git", "log", "-1", "--format=%ct"))
-    os.environ["SOURCE_DATE_EPOCH"] = str(date)
+    date = commit_date()
     with tempfile.TemporaryDirectory() as folder:
         work = Path(folder)
         prefix = work / "qmesh"
         version = install(binary, prefix)
         write(prefix / "lib/systemd/system/qmesh.service", UNIT.read_text())
         machine = re.search(r"host: (\S+)", run("rustc", "-vV"))
-        archive(prefix, f"qmesh-{version}-{machine[1] if machine else 'unknown'}", out, date)
+        name = f"qmesh-{version}-{machine[1] if machine else 'unknown'}"
+        archive(prefix, name, out / f"{name}.tar.gz", date)
         if shutil.which("dpkg-deb"):
             debian(prefix, version, out, work)
     files = sorted(out.iterdir())
