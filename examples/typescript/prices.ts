@@ -1,6 +1,6 @@
 // A service without durable state.
 
-import { type Arguments, type Implementation, ServiceError } from "@qmesh/node";
+import { type Arguments, type Implementation, StatusError } from "@qmesh/node";
 
 import type { Prices } from "./contracts.js";
 
@@ -9,7 +9,7 @@ export class PriceList implements Implementation<typeof Prices> {
 
   quote({ sku, count }: Arguments<typeof Prices, "quote">) {
     const cents = this.#cents.get(sku);
-    if (cents === undefined) throw new ServiceError("NOT_FOUND", `no article ${sku}`);
+    if (cents === undefined) throw new StatusError("NOT_FOUND", `no article ${sku}`);
     return cents * count;
   }
 

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
 
-import { CallError, CallFailure, client, map, serve } from "@qmesh/node";
+import { client, Failure, map, serve, ServiceError } from "@qmesh/node";
 import { testNode } from "@qmesh/node/testing";
 
 import { Cart, Prices, Stock } from "./contracts.js";
@@ -30,8 +30,8 @@ test("an unknown article has no price", async () => {
     try {
       return await client(Prices).quote({ sku }, { timeout: 2000 });
     } catch (error) {
-      if (error instanceof CallError && error.code === "NOT_FOUND") return "not for sale";
-      if (error instanceof CallFailure && error.outcome !== "unknown") return "try again";
+      if (error instanceof ServiceError && error.code === "NOT_FOUND") return "not for sale";
+      if (error instanceof Failure && error.outcome !== "unknown") return "try again";
       throw error;
     }
   }

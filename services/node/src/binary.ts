@@ -2,7 +2,8 @@
 
 import { createRequire } from "node:module";
 import { dirname, join } from "node:path";
-import process from "node:process";
+
+import { process } from "./process.js";
 
 /** Returns the path of the `qmesh` command: `QMESH_BINARY`, or else the one in this platform's package. */
 export function binary(): string {

@@ -1,6 +1,8 @@
 // One call, from its first frame until its answer or the end of its stream.
 
-import { CallError, CallFailure, codeName, messageOf, type Outcome, type QmeshError } from "./errors.js";
+import { AsyncResource } from "node:async_hooks";
+
+import { type CallError, codeName, Failure, messageOf, type Outcome, ServiceError, StreamError } from "./errors.js";
 import { Invocation } from "./invocation.js";
 import { camelCase } from "./names.js";
 import { type CallOptions, wireOptions } from "./options.js";
@@ -24,7 +26,7 @@ export interface Target {
   readonly isVoid?: boolean;
 }
 
-const badReply = (issues: string) => new CallFailure("unknown", "badReply", "INTERNAL", `the result is invalid: ${issues}`);
+const badReply = (issues: string) => new Failure("unknown", "badReply", "INTERNAL", `the result is invalid: ${issues}`);
 const ignore = () => {};
 
 export class Call {
@@ -41,7 +43,7 @@ export class Call {
   #isSent = false;
   #hasEnded = false;
   /** Set once `CANCEL` is sent. */
-  #cancellation: CallFailure | undefined;
+  #cancellation: Failure | undefined;
   /** What the stream of a call that has ended throws. */
   #error: Error | undefined;
   #upload: Outbound | undefined;
@@ -91,7 +93,7 @@ export class Call {
 
       const session = parent?.session ?? attach();
       if (session.calls.size >= OPEN_CALLS_MAX) {
-        this.fail(new CallFailure("notSent", "overloaded", "RESOURCE_EXHAUSTED", `${OPEN_CALLS_MAX} calls are open`));
+        this.fail(new Failure("notSent", "overloaded", "RESOURCE_EXHAUSTED", `${OPEN_CALLS_MAX} calls are open`));
         return this;
       }
       this.#session = session;
@@ -131,19 +133,19 @@ export class Call {
       case REPLY:
         return this.target.download === true || frame[4] === true ? this.#open() : this.#succeed(frame[2]);
       case ERROR:
-        return this.fail(new CallError(codeName(frame[2]), frame[3], frame[4] ?? undefined));
+        return this.fail(new ServiceError(codeName(frame[2]), frame[3], frame[4] ?? undefined));
       case FAILURE: {
         const cancellation = frame[3] === "cancelled" ? this.#cancellation : undefined;
         const more = { retryAfter: frame[6] == null ? undefined : Number(frame[6]), ...(cancellation && { cause: cancellation.cause }) };
         const message = cancellation?.message ?? frame[5];
-        return this.fail(new CallFailure(camelCase(frame[2]) as Outcome, camelCase(frame[3]), codeName(frame[4]), message, more));
+        return this.fail(new Failure(camelCase(frame[2]) as Outcome, camelCase(frame[3]), codeName(frame[4]), message, more));
       }
       case ITEM:
         return this.#download?.push(frame[2]);
       case CREDIT:
         return this.#upload?.grant(frame[2]);
       case END:
-        this.#download?.end(frame[2] ? new CallError(codeName(frame[2]), frame[3] ?? "") : undefined);
+        this.#download?.end(frame[2] ? new StreamError(codeName(frame[2]), frame[3] ?? "") : undefined);
         return this.#end();
     }
   }
@@ -151,7 +153,7 @@ export class Call {
   /** A call that has been sent still waits for its answer, which has the exact outcome. */
   cancel(cause?: unknown, message = "the call was cancelled"): void {
     if (this.#hasEnded || this.#cancellation) return;
-    this.#cancellation = new CallFailure(this.#isSent ? "unknown" : "notSent", "cancelled", "CANCELLED", message, { cause });
+    this.#cancellation = new Failure(this.#isSent ? "unknown" : "notSent", "cancelled", "CANCELLED", message, { cause });
     if (!this.#isSent) return this.fail(this.#cancellation);
     this.#session!.send([CANCEL, this.#id]);
     this.#upload?.stop();
@@ -159,7 +161,7 @@ export class Call {
     if (this.isStreaming) this.#end();
   }
 
-  fail(error: QmeshError): void {
+  fail(error: CallError): void {
     this.#error = error;
     this.#reject(error);
     this.#download?.end(error);
@@ -168,15 +170,17 @@ export class Call {
 
   #wait(): void {
     this.args = encode(this.args);
+    // The upload's source must run in the caller's context, and not in the socket's.
+    if (this.items) this.transmit = AsyncResource.bind(this.transmit.bind(this));
     const timeout = this.#wire?.timeout_ms as number | undefined;
     if (timeout === undefined) return;
-    const expire = () => this.fail(new CallFailure("notSent", "deadlineExceeded", "DEADLINE_EXCEEDED", "the node did not start in time"));
+    const expire = () => this.fail(new Failure("notSent", "deadlineExceeded", "DEADLINE_EXCEEDED", "the node did not start in time"));
     this.#waiting = { timer: setTimeout(expire, timeout), deadline: performance.now() + timeout };
   }
 
   #refuse(cause: unknown): void {
     const [reason, code] = cause instanceof TooLargeError ? ["tooLarge", "RESOURCE_EXHAUSTED" as const] : ["badArguments", "INVALID_ARGUMENT" as const];
-    this.fail(new CallFailure("notSent", reason, code, `${this.target.service}/${this.target.method}: ${messageOf(cause)}`, { cause }));
+    this.fail(new Failure("notSent", reason, code, `${this.target.service}/${this.target.method}: ${messageOf(cause)}`, { cause }));
   }
 
   #open(): void {

@@ -2,10 +2,10 @@
 
 import { Buffer } from "node:buffer";
 import { connect, type Socket } from "node:net";
-import process from "node:process";
 import { setImmediate } from "node:timers";
 
 import type { Address } from "./launch.js";
+import { process } from "./process.js";
 import { FAILURE, type Frame, HELLO, VERSION, WELCOME } from "./protocol.js";
 import { Reader } from "./reader.js";
 import { Writer } from "./writer.js";

@@ -7,8 +7,8 @@ export interface EntityOptions<S extends Schema, R extends string> {
   initial?: () => Input<S>;
   /** The version of the state's schema. The default is 1. */
   version?: number;
-  /** For each older version, a function that returns the state of the version after it. */
-  migrations?: Readonly<Record<number, (old: never) => unknown>>;
+  /** For each older version, a function that returns the state in the current one. */
+  migrations?: Readonly<Record<number, (old: never) => Input<S>>>;
   /** The methods that `remind` may name. Each gets the part of the reminder's name after a `/`. */
   reminders?: readonly R[];
 }
@@ -20,7 +20,7 @@ export interface Definition<R extends string = string> extends EntityOptions<Sch
 
 export interface EntityClass<State, R extends string> {
   new (state: State): {
-    /** The durable state. A method without `reads` commits it when it returns, or throws a `ServiceError`. */
+    /** The durable state. A method without `reads` commits it when it returns, or throws a `StatusError`. */
     state: State;
   };
   readonly entityDefinition: Definition<R>;
@@ -36,7 +36,6 @@ export function Entity<S extends Schema, const R extends string = never>(
   if (!Number.isInteger(version) || version < 1) throw new TypeError("version must be a positive integer");
   for (const from of Object.keys(migrations).map(Number)) {
     if (!(from < version)) throw new TypeError(`the migration from ${from} is not from a version before ${version}`);
-    if (from + 1 < version && !migrations[from + 1]) throw new TypeError(`the migration from version ${from + 1} is missing`);
   }
   return class {
     static readonly entityDefinition = { ...options, schema, version };

@@ -19,8 +19,8 @@ export type Reason =
   | "badReply" | "tooLarge" | "refused" | "protocol" | "tooManyHops" | (string & {});
 
 /** A declared error. The caller gets its code and message, and an entity commits its changes. */
-export class ServiceError extends Error {
-  override name = "ServiceError";
+export class StatusError extends Error {
+  override name = "StatusError";
   readonly code: Code;
 
   constructor(code: Code, message: string, options?: ErrorOptions) {
@@ -31,7 +31,7 @@ export class ServiceError extends Error {
 }
 
 /** Any error of a call. A handler that does not catch it fails with the same code, and commits nothing. */
-export abstract class QmeshError<E = unknown> extends Error {
+export abstract class CallError<E = unknown> extends Error {
   abstract readonly outcome: Outcome | "answered";
   readonly code: Code;
   /** The service's own error, if its contract describes one. */
@@ -44,15 +44,21 @@ export abstract class QmeshError<E = unknown> extends Error {
   }
 }
 
-/** The called service answered with its own error, or aborted its stream. */
-export class CallError<E = unknown> extends QmeshError<E> {
-  override name = "CallError";
+/** The called service answered with its own error. */
+export class ServiceError<E = unknown> extends CallError<E> {
+  override name = "ServiceError";
   readonly outcome = "answered";
 }
 
+/** A stream was aborted, by its sender or by a failure. */
+export class StreamError extends CallError<never> {
+  override name = "StreamError";
+  readonly outcome = "unknown";
+}
+
 /** The call failed without an answer of the service. */
-export class CallFailure extends QmeshError<never> {
-  override name = "CallFailure";
+export class Failure extends CallError<never> {
+  override name = "Failure";
   readonly outcome: Outcome;
   readonly reason: Reason;
   /** The milliseconds to wait before a retry, if the service named them. */

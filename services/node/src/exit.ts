@@ -1,7 +1,8 @@
 // Leaves the node before the process ends.
 
 import cluster from "node:cluster";
-import process from "node:process";
+
+import { process } from "./process.js";
 
 const SIGNALS = ["SIGTERM", "SIGINT"] as const;
 

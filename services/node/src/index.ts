@@ -6,7 +6,7 @@ export { type Context, context } from "./context.js";
 export { type Arguments, type Client, type Contract, contract, type Implementation, type Method } from "./contract.js";
 export { afterCommit, cancelReminder, deleteEntity, type OutboxOptions, remind, type Reminder } from "./effects.js";
 export { Entity, type EntityClass, type EntityOptions } from "./entity.js";
-export { CallError, CallFailure, type Code, type Outcome, QmeshError, type Reason, ServiceError } from "./errors.js";
+export { CallError, type Code, Failure, type Outcome, type Reason, ServiceError, StatusError, StreamError } from "./errors.js";
 export { type Change, type Entry, map, type ReplicatedMap } from "./maps.js";
 export { consume, publish, send, subscribe } from "./messages.js";
 export type { ConsumeOptions, MailboxMessage, Message, Payload, PublishOptions, SendOptions, TopicMessage } from "./messages.js";

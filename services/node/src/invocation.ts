@@ -1,7 +1,7 @@
 // One run of a handler: its context, its streams, and its answer.
 
 import type { Context } from "./context.js";
-import { CallError, CallFailure, codeName, codeNumber, QmeshError, ServiceError } from "./errors.js";
+import { CallError, codeName, codeNumber, Failure, StatusError, StreamError } from "./errors.js";
 import { CANCEL, CREDIT, END, ERROR, FAILURE, type Frame, ITEM, REPLY } from "./protocol.js";
 import { type Schema, validate } from "./schema.js";
 import { Scope, scopes } from "./scope.js";
@@ -52,7 +52,7 @@ export class Fault extends Error {
 
 const badArguments = (issues: string) => new Fault("not_executed", "bad_arguments", issues);
 const badResult = (issues: string) => new Fault("unknown", "bad_reply", `the result is invalid: ${issues}`);
-const badItem = (issues: string) => new ServiceError("INVALID_ARGUMENT", `an item is invalid: ${issues}`);
+const badItem = (issues: string) => new StatusError("INVALID_ARGUMENT", `an item is invalid: ${issues}`);
 
 export class Invocation extends Scope implements Context {
   readonly caller: string;
@@ -104,7 +104,7 @@ export class Invocation extends Scope implements Context {
     if (frame[0] === CANCEL) this.cancel();
     else if (frame[0] === ITEM) this.#upload?.push(frame[2]);
     else if (frame[0] === CREDIT) this.#download?.grant(frame[2]);
-    else if (frame[0] === END) this.#upload?.end(frame[2] ? new CallError(codeName(frame[2]), frame[3] ?? "") : undefined);
+    else if (frame[0] === END) this.#upload?.end(frame[2] ? new StreamError(codeName(frame[2]), frame[3] ?? "") : undefined);
   }
 
   override cancel(): void {
@@ -124,12 +124,12 @@ export class Invocation extends Scope implements Context {
       this.turn = turn instanceof Promise ? await turn : turn;
 
       let result: unknown;
-      let declared: ServiceError | undefined;
+      let declared: StatusError | undefined;
       try {
         result = handler.run(this.turn?.entity, args, this.#upload);
         if (typeof (result as PromiseLike<unknown> | undefined)?.then === "function") result = await result;
       } catch (error) {
-        if (!(error instanceof ServiceError)) throw error;
+        if (!(error instanceof StatusError)) throw error;
         declared = error;
       }
       if (handler.download && !declared) return await this.#stream(result, handler.download);
@@ -162,8 +162,8 @@ export class Invocation extends Scope implements Context {
 
   #fail(name: string, error: unknown): void {
     const fault = this.#classify(error);
-    const code = error instanceof QmeshError && !this.isCancelled ? codeNumber(error.code) : null;
-    const isDeclared = this.isAnswered && error instanceof ServiceError;
+    const code = error instanceof CallError && !this.isCancelled ? codeNumber(error.code) : null;
+    const isDeclared = this.isAnswered && error instanceof StatusError;
     const isExpected = isDeclared || fault.reason === "cancelled" || fault.reason === "bad_arguments";
     if (!isExpected) console.error(`qmesh: ${name} failed:`, error);
 
@@ -177,13 +177,14 @@ export class Invocation extends Scope implements Context {
     if (error instanceof Fault) return error;
     if (this.isCancelled) return new Fault("unknown", "cancelled", "the handler was cancelled");
     if (error instanceof EncodeError) return badResult(error.message);
+    if (error instanceof CallError) return new Fault("unknown", "panicked", error.message);
     // The message of an undeclared exception may hold secrets, so only the log gets it.
     return new Fault("unknown", "panicked", `the handler threw ${error instanceof Error ? error.name : typeof error}`);
   }
 }
 
-function cancelled(): CallFailure {
-  return new CallFailure("unknown", "cancelled", "CANCELLED", "the call has ended");
+function cancelled(): Failure {
+  return new Failure("unknown", "cancelled", "CANCELLED", "the call has ended");
 }
 
 function brief(message: string): string {

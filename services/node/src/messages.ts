@@ -84,7 +84,7 @@ export async function send(mailbox: string, payload: Payload, options: SendOptio
 }
 
 /**
- * Handles a mailbox's messages. Returning acknowledges a message. A `ServiceError` makes it a
+ * Handles a mailbox's messages. Returning acknowledges a message. A `StatusError` makes it a
  * dead letter, and after any other exception it is delivered again.
  */
 export function consume(mailbox: string, handle: (message: MailboxMessage) => unknown, options: ConsumeOptions = {}): Promise<Served> {

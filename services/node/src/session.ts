@@ -4,7 +4,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 
 import type { Call } from "./call.js";
 import { Connection, type Listener } from "./connection.js";
-import { CallFailure, messageOf } from "./errors.js";
+import { Failure, messageOf } from "./errors.js";
 import { Invocation, type Offer } from "./invocation.js";
 import { type Command, launch } from "./launch.js";
 import { FAILURE, type Frame, INVOKE, PING, PONG } from "./protocol.js";
@@ -34,7 +34,7 @@ export class Session implements Listener {
   constructor(attachment: Attachment) {
     this.ended = new Promise((resolve) => (this.#resolveEnded = resolve));
     this.#attach(attachment).catch((cause) => {
-      this.#end(new CallFailure("notSent", "unavailable", "UNAVAILABLE", `no node: ${messageOf(cause)}`, { cause }));
+      this.#end(new Failure("notSent", "unavailable", "UNAVAILABLE", `no node: ${messageOf(cause)}`, { cause }));
     });
   }
 
@@ -81,7 +81,7 @@ export class Session implements Listener {
   }
 
   closed(): void {
-    this.#end(new CallFailure("unknown", "connectionLost", "UNAVAILABLE", "the connection to the node has closed"));
+    this.#end(new Failure("unknown", "connectionLost", "UNAVAILABLE", "the connection to the node has closed"));
   }
 
   async #attach(attachment: Attachment): Promise<void> {
@@ -93,7 +93,7 @@ export class Session implements Listener {
     }
   }
 
-  #end(failure: CallFailure): void {
+  #end(failure: Failure): void {
     this.hasEnded = true;
     this.#connection = undefined;
     for (const call of this.calls.values()) call.fail(failure);

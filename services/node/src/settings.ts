@@ -1,9 +1,9 @@
 // Turns a program's settings into the flags of `qmesh host`.
 
 import { parse } from "node:path";
-import process from "node:process";
 
 import { snakeCase } from "./names.js";
+import { process } from "./process.js";
 
 type Value = string | number;
 

@@ -3,10 +3,10 @@
 import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import process from "node:process";
 
 import type { Contract } from "./contract.js";
 import { reminderName } from "./effects.js";
+import { process } from "./process.js";
 import type { Settings } from "./settings.js";
 import { attachmentFor, attachWith, leave, operate } from "./worker.js";
 

@@ -64,14 +64,12 @@ export async function turnsOf(name: string, Class: Class, definition: Definition
 }
 
 function migrate({ version, migrations }: Definition, from: number, state: unknown): unknown {
-  for (; from !== version; from++) {
-    const migration = migrations?.[from];
-    if (!migration) throw unreadable(`it has version ${from}, and this worker reads version ${version}`);
-    try {
-      state = migration(state as never);
-    } catch (cause) {
-      throw new Fault("not_executed", "incompatible", `the migration from version ${from} failed`, { cause });
-    }
+  if (from === version) return state;
+  const migration = migrations?.[from];
+  if (!migration) throw unreadable(`it has version ${from}, and this worker has no migration to version ${version}`);
+  try {
+    return migration(state as never);
+  } catch (cause) {
+    throw new Fault("not_executed", "incompatible", `the migration from version ${from} failed`, { cause });
   }
-  return state;
 }

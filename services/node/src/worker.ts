@@ -4,7 +4,7 @@ import cluster from "node:cluster";
 import { setTimeout as sleep } from "node:timers/promises";
 
 import { Call, type Target } from "./call.js";
-import { CallFailure, messageOf } from "./errors.js";
+import { Failure, messageOf } from "./errors.js";
 import { leaveOnExit } from "./exit.js";
 import type { Offer } from "./invocation.js";
 import { type CallOptions, milliseconds } from "./options.js";
@@ -147,7 +147,7 @@ async function depart(session: Session): Promise<void> {
   if (session.hasEnded) return;
   // This call has no answer. It keeps the process alive until the connection closes.
   await operate("leave", {}, session).catch((error: unknown) => {
-    if (!(error instanceof CallFailure && session.hasEnded)) throw error;
+    if (!(error instanceof Failure && session.hasEnded)) throw error;
   });
   await session.ended;
 }

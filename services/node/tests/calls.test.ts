@@ -7,7 +7,7 @@ import { get } from "node:http";
 import type { AddressInfo } from "node:net";
 import { after, test } from "node:test";
 
-import { CallError, client, configure, context, contract, serve, ServiceError } from "@qmesh/node";
+import { client, configure, context, contract, serve, StatusError } from "@qmesh/node";
 import { middleware } from "@qmesh/node/express";
 import { testNode } from "@qmesh/node/testing";
 import { bytes } from "@qmesh/node/zod";
@@ -81,7 +81,7 @@ await serve(Lab, {
   greetUser: ({ name }) => `hello ${name}`,
   order: () => assert.fail("the handler ran"),
   async fail({ how }): Promise<number> {
-    if (how === "declared") throw new ServiceError("NOT_FOUND", "no such thing");
+    if (how === "declared") throw new StatusError("NOT_FOUND", "no such thing");
     if (how === "thrown") throw new RangeError("secret");
     return how === "nested" ? lab.fail({ how: "declared" }) : 0.5;
   },
@@ -100,7 +100,7 @@ await serve(Lab, {
   async *count({ to, fails }) {
     try {
       for (produced = 0; produced < to; ) yield produced++;
-      if (fails) throw new ServiceError("OUT_OF_RANGE", "no more");
+      if (fails) throw new StatusError("OUT_OF_RANGE", "no more");
     } finally {
       stopped.resolve();
     }
@@ -139,14 +139,14 @@ test("defaults and asynchronous checks apply, and any spelling names a method", 
 });
 
 test("wrong arguments fail with their path, and are not executed", async () => {
-  const expected = { name: "CallFailure", reason: "badArguments", code: "INVALID_ARGUMENT", message: /lines\[1\]\.sku/ };
+  const expected = { name: "Failure", reason: "badArguments", code: "INVALID_ARGUMENT", message: /lines\[1\]\.sku/ };
   await assert.rejects(lab.order({ lines: [{ sku: "ok" }, { sku: "x" }] }), { ...expected, outcome: "notExecuted" });
   await assert.rejects(client("test.Lab").order({ lines: [{ sku: "ok" }, { sku: 1 }] }), { ...expected, outcome: /^not/ });
 });
 
 test("a call that cannot be written fails alone", async () => {
   await assert.rejects(client("test.Lab").order({ lines: new Set() }), { outcome: "notSent", reason: "badArguments" });
-  await assert.rejects(lab.greetUser({ name: "x".repeat(70_000_000) }), { outcome: "notSent", reason: "tooLarge" });
+  await assert.rejects(client("test.Lab").order({ lines: Buffer.alloc(128 << 20) }), { outcome: "notSent", reason: "tooLarge" });
   await assert.rejects(lab.seen({}, { timeout: "1s" as never }), { outcome: "notSent", message: /timeout must be/ });
   await assert.rejects(lab.seen({}, { signal: AbortSignal.abort() }), { outcome: "notSent", reason: "cancelled" });
   await assert.rejects(client("test.Missing").m({}, { failFast: true }), { outcome: "notSent" });
@@ -156,17 +156,17 @@ test("a call that cannot be written fails alone", async () => {
 
 test("errors keep their code and outcome", async (t) => {
   const log = t.mock.method(console, "error", () => {});
-  await assert.rejects(lab.fail({ how: "declared" }), new CallError("NOT_FOUND", "no such thing"));
+  await assert.rejects(lab.fail({ how: "declared" }), { name: "ServiceError", outcome: "answered", code: "NOT_FOUND", message: "no such thing" });
   await assert.rejects(lab.fail({ how: "thrown" }), { outcome: "unknown", reason: "panicked", message: /^(?!.*secret).*RangeError/ });
-  await assert.rejects(lab.fail({ how: "nested" }), { name: "CallFailure", outcome: "unknown", code: "NOT_FOUND" });
+  await assert.rejects(lab.fail({ how: "nested" }), { name: "Failure", outcome: "unknown", code: "NOT_FOUND" });
   await assert.rejects(lab.fail({ how: "result" }), { outcome: "unknown", reason: "badReply" });
   assert.equal(log.mock.callCount(), 3);
 });
 
 test("a handler sees its call, and nested calls inherit deadline and trace", async () => {
-  const seen = await client(Lab, { key: "k", metadata: { a: "1" } }).seen({}, { metadata: { b: "2" }, at: "test", retries: 0 });
+  const seen = await client(Lab, { key: "k", metadata: { a: "1" } }).seen({}, { metadata: { b: "2" }, retries: 0 });
   assert.deepEqual([seen.caller, seen.key, seen.metadata], ["node/test", "k", { a: "1", b: "2" }]);
-  const nested = await lab.nested({}, { timeout: 4000, traceparent });
+  const nested = await lab.nested({}, { timeout: 4000, traceparent, at: "test" });
   assert.ok(nested.deadline! <= Date.now() + 4000);
   assert.match(nested.traceparent!, new RegExp(TRACE));
 });
@@ -213,7 +213,7 @@ test("streams report errors after their items", async () => {
   const read = async () => {
     for await (const item of lab.count({ to: 2, fails: true })) items.push(item);
   };
-  await assert.rejects(read, { code: "OUT_OF_RANGE", message: /no more/ });
+  await assert.rejects(read, { name: "StreamError", code: "OUT_OF_RANGE", message: /no more/ });
   assert.deepEqual(items, [0, 1]);
   await assert.rejects(collect(lab.count({ to: 0.5 })), { reason: "badArguments" });
   await assert.rejects(lab.sum({}, [1, 13]), { code: "INVALID_ARGUMENT" });

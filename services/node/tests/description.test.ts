@@ -47,7 +47,7 @@ test("mistakes in contracts and classes are reported before a node starts", asyn
   assert.throws(() => contract("a.B", { addItem: {}, add_item: {} }), /also spelled add_item/);
   assert.throws(() => contract("a.B", { m: { oneWay: true, output: z.string() } }), /one-way/);
   assert.throws(() => contract("a.B", { m: { ouput: z.string() } as Method }), /ouput is none of/);
-  assert.throws(() => Entity(z.object({}), { version: 3, migrations: { 1: () => ({}) } }), /from version 2 is missing/);
+  assert.throws(() => Entity(z.object({}), { migrations: { 1: () => ({}) } }), /not from a version before 1/);
   await assert.rejects(serve(contract("a.B", { m: {} }), {} as never), /lacks the method m/);
   await assert.rejects(serve(contract("a.B", {}), Entity(z.object({ a: z.string() }))), /no initial state.*a: /);
   class Streams extends Entity(z.object({})) {

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { after, test } from "node:test";
 import { setImmediate } from "node:timers/promises";
 
-import { afterCommit, cancelReminder, client, context, contract, deleteEntity, Entity, remind, serve, ServiceError } from "@qmesh/node";
+import { afterCommit, cancelReminder, client, context, contract, deleteEntity, Entity, remind, serve, StatusError } from "@qmesh/node";
 import { testNode } from "@qmesh/node/testing";
 import { z } from "zod";
 
@@ -29,7 +29,7 @@ class Lines extends Entity(z.object({ book: z.object({ lines: z.array(z.string()
     await setImmediate();
     lines.push(ending === "invalid" ? (1 as never) : text);
     if (copyTo) afterCommit(client(Log, { key: copyTo }).append, { text });
-    if (ending === "declared") throw new ServiceError("ABORTED", "declared");
+    if (ending === "declared") throw new StatusError("ABORTED", "declared");
     if (ending === "thrown") throw new Error("thrown");
     if (ending === "nested") await client(Log, { key: "other" }).append({ text, ending: "declared" });
     return lines.length;
@@ -77,9 +77,9 @@ test("turns of one key are exclusive, and keys share nothing", async () => {
 test("only a return or a declared error commits state and outbox", async (t) => {
   t.mock.method(console, "error", () => {});
   for (const ending of ["thrown", "nested", "invalid"] as const) {
-    await assert.rejects(log("a").append({ text: ending, ending, copyTo: "copy" }), { name: "CallFailure", outcome: "unknown" });
+    await assert.rejects(log("a").append({ text: ending, ending, copyTo: "copy" }), { name: "Failure", outcome: "unknown" });
   }
-  await assert.rejects(log("a").append({ text: "declared", ending: "declared", copyTo: "copy" }), { name: "CallError", code: "ABORTED" });
+  await assert.rejects(log("a").append({ text: "declared", ending: "declared", copyTo: "copy" }), { name: "ServiceError", code: "ABORTED" });
   await log("a").append({ text: "ok", copyTo: "copy" });
   assert.deepEqual(await lines("a"), ["declared", "ok"]);
   await until("the outbox is delivered", async () => (await lines("copy")).includes("ok"));
@@ -118,13 +118,13 @@ test("reading methods and background work have no effects", async () => {
   assert.deepEqual(await lines("e"), ["kept"]);
 });
 
-test("state migrates through every version", async () => {
+test("state migrates from an older version", async () => {
   const Purse = contract("test.Purse", { touch: { output: z.string() } });
   const purse = client(Purse, { key: "ada" });
   class First extends Entity(z.object({ euros: z.int32() }), { initial: () => ({ euros: 1 }) }) {
     touch = () => `${++this.state.euros} euros`;
   }
-  const migrations = { 1: (old: { euros: number }) => ({ cents: old.euros * 100 }), 2: (old: { cents: number }) => ({ mills: BigInt(old.cents * 10) }) };
+  const migrations = { 1: (old: { euros: number }) => ({ mills: BigInt(old.euros * 1000) }), 2: (old: { cents: number }) => ({ mills: BigInt(old.cents * 10) }) };
   class Third extends Entity(z.object({ mills: z.int64().default(0n) }), { version: 3, migrations }) {
     touch = () => `${this.state.mills++} mills`;
   }

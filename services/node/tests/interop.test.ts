@@ -1,13 +1,14 @@
 // The command, the gateway and generated clients.
 
 import assert from "node:assert/strict";
+import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { writeFile } from "node:fs/promises";
 import { type AddressInfo, createServer } from "node:net";
 import process from "node:process";
 import { after, test } from "node:test";
 
-import { contract, serve, ServiceError } from "@qmesh/node";
+import { binary, client, contract, serve, StatusError } from "@qmesh/node";
 import { testNode } from "@qmesh/node/testing";
 import { bytes } from "@qmesh/node/zod";
 import { z } from "zod";
@@ -19,14 +20,14 @@ await once(probe, "listening");
 const gateway = `127.0.0.1:${(probe.address() as AddressInfo).port}`;
 await once(probe.close(), "close");
 
-const node = await testNode({ with: "echo", gateway, gatewayAllow: "shop.Shelf/*", withoutProof: "anonymous" });
+const node = await testNode({ gateway, gatewayAllow: "shop.Shelf/*", withoutProof: "anonymous" });
 after(() => node.close());
 
 const Item = z.object({ name: z.string(), count: z.int(), serial: z.int64(), label: bytes() }).meta({ id: "Item" });
 const findItem = { docs: "Finds an item.", input: z.object({ name: z.string().min(1), count: z.int().default(1) }), output: Item, reads: true };
 const shelf = {
   findItem({ name, count }: { name: string; count: number }) {
-    if (name === "fig") throw new ServiceError("NOT_FOUND", "no fig");
+    if (name === "fig") throw new StatusError("NOT_FOUND", "no fig");
     return { name, count, serial: 2n ** 60n, label: Uint8Array.of(1, 2, 3) };
   },
   clear() {},
@@ -40,7 +41,7 @@ const post = (route: string, body: object) =>
 test("qmesh call reaches a service, and reports outcomes", async () => {
   const find = (name: string) => qmesh(node.dataDir, "call", "shop.Shelf/FindItem", JSON.stringify({ name }));
   const [found] = await Promise.all([find("pear"), assert.rejects(find("fig"), { code: 4 })]);
-  assert.deepEqual({ ...JSON.parse(found), serial: PEAR.serial }, PEAR);
+  assert.deepEqual({ ...JSON.parse(found), serial: PEAR.serial }, { ...PEAR, label: [1, 2, 3] });
   assert.ok(found.includes(PEAR.serial));
 });
 
@@ -53,7 +54,10 @@ test("the gateway serves JSON and GraphQL", async () => {
   assert.deepEqual(await (await post("graphql", { query: "mutation { shopShelf_clear }" })).json(), { data: { shopShelf_clear: true } });
 });
 
-test("generated types fit a Rust service and a Node service", async () => {
+test("generated types fit a Rust service and a Node service", async (t) => {
+  const echo = spawn(binary(), ["serve", "echo.Echo", "--data-dir", node.dataDir], { stdio: "ignore" });
+  t.after(() => (echo.kill(), once(echo, "exit")));
+  await client("echo.Echo").say({ text: "are you there?" }, { timeout: 30_000 });
   const types = await Promise.all(["echo.Echo", "shop.Shelf"].map((name) => qmesh(node.dataDir, "contract", "show", name, "--as", "ts")));
   assert.match(types[1], /Finds an item/);
   await writeFile(path("generated/echo.ts"), types[0]);

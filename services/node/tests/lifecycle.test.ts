@@ -16,17 +16,17 @@ test("a script starts a node only to call, and ends with it", async (t) => {
   assert.deepEqual(readdirSync(env.QMESH_DATA_DIR), []);
 
   const script = start(t, "programs/script.js", [], env);
-  await script.says("hello");
+  assert.equal(await script.says("run"), "1");
   assert.equal(await script.exited, 0);
-  await until("the node has ended", () => hosts(env.QMESH_DATA_DIR).length === 0);
+  assert.deepEqual(hosts(env.QMESH_DATA_DIR), []);
   assert.deepEqual(readdirSync(`${env.QMESH_DATA_DIR}/nodes`), ["script"]);
 
   const interrupted = start(t, "programs/script.js", ["stay"], env);
-  await interrupted.says("hello");
+  assert.equal(await interrupted.says("run"), "2");
   assert.equal(hosts(env.QMESH_DATA_DIR).length, 1);
   interrupted.child.kill("SIGINT");
   assert.equal(await interrupted.exited, "SIGINT");
-  await until("the node has ended", () => hosts(env.QMESH_DATA_DIR).length === 0);
+  assert.deepEqual(hosts(env.QMESH_DATA_DIR), []);
 });
 
 test("a node that cannot start fails the call as not sent", async () => {

@@ -3,10 +3,10 @@
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
 
-import { consume, type MailboxMessage, map, publish, send, ServiceError, subscribe, type TopicMessage } from "@qmesh/node";
+import { consume, type MailboxMessage, map, publish, send, StatusError, subscribe, type TopicMessage } from "@qmesh/node";
 import { testNode } from "@qmesh/node/testing";
 
-import { collect, deferred, qmesh, until } from "./support.js";
+import { collect, deferred, until } from "./support.js";
 
 const node = await testNode();
 after(() => node.close());
@@ -31,7 +31,7 @@ test("an exception repeats a message, and a declared error makes it a dead lette
   const seen: string[] = [];
   const consumer = await consume("jobs", (message) => {
     seen.push(`${message.text()} ${message.attempts}`);
-    if (message.text() === "poison") throw new ServiceError("INVALID_ARGUMENT", "unreadable");
+    if (message.text() === "poison") throw new StatusError("INVALID_ARGUMENT", "unreadable");
     if (message.attempts === 1) throw new Error("not yet");
   });
   await send("jobs", "poison");
@@ -39,7 +39,9 @@ test("an exception repeats a message, and a declared error makes it a dead lette
   await until("the second attempt", () => seen.includes("flaky 2"));
   await consumer.close();
   assert.deepEqual(seen.sort(), ["flaky 1", "flaky 2", "poison 1"]);
-  assert.match(await qmesh(node.dataDir, "mailbox", "dead", "jobs", "--as", "test"), /unreadable/);
+  const dead = deferred<MailboxMessage>();
+  await consume("jobs.dead", dead.resolve);
+  assert.equal((await dead.promise).text(), "poison");
 });
 
 test("subscribers get matching messages in order", async () => {
@@ -57,7 +59,7 @@ test("subscribers get matching messages in order", async () => {
 test("a map is read, written and watched", async () => {
   const settings = map("settings");
   const revision = await settings.set("a", { big: 2 ** 40 }, { ifRevision: 0 });
-  await assert.rejects(settings.set("a", 1, { ifRevision: 0 }), { name: "CallError" });
+  await assert.rejects(settings.set("a", 1, { ifRevision: 0 }), { name: "ServiceError" });
   assert.deepEqual(await settings.get("a"), { key: "a", value: { big: 2 ** 40 }, revision, expiresAt: undefined });
   assert.equal(await settings.get("b"), undefined);
   assert.deepEqual([await settings.add("n", 2, { ttl: 600_000 }), await settings.add("n", -5)], [2, -3]);

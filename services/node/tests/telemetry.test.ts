@@ -5,7 +5,7 @@ import { after, test } from "node:test";
 
 import { SpanKind, SpanStatusCode, trace } from "@opentelemetry/api";
 import { InMemorySpanExporter, NodeTracerProvider, SimpleSpanProcessor } from "@opentelemetry/sdk-trace-node";
-import { client, context, contract, serve, ServiceError } from "@qmesh/node";
+import { client, context, contract, serve, StatusError } from "@qmesh/node";
 import { testNode } from "@qmesh/node/testing";
 
 import { until } from "./support.js";
@@ -31,7 +31,7 @@ test("handlers get server spans, and calls send the current span", async () => {
     },
     inner() {
       parents.push(context().traceparent);
-      throw new ServiceError("NOT_FOUND", "nothing");
+      throw new StatusError("NOT_FOUND", "nothing");
     },
   });
   const { traceId } = await tracer.startActiveSpan("root", async (span) => (await client(Traced).outer(), span.spanContext()));

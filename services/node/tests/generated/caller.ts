@@ -15,7 +15,7 @@ export async function check(): Promise<void> {
   for await (const item of echo.repeat({}, ["a", "b"])) texts.push(item);
   assert.deepEqual([text, count, texts], ["hello", 2n, ["a", "b"]]);
   assert.match((await echo.whoAmI()).caller, /test/);
-  await assert.rejects(echo.fail({ reason: "why" }), (error: any) => error.name === "CallError" && /why/.test(JSON.stringify(error.error)));
+  await assert.rejects(echo.fail({ reason: "why" }), (error: any) => error.name === "ServiceError" && /why/.test(JSON.stringify(error.error)));
   // @ts-expect-error A wrong type.
   await assert.rejects(echo.say({ text: 1 }), { reason: "badArguments" });
 

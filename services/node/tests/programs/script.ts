@@ -2,8 +2,8 @@
 
 import process from "node:process";
 
-import { client, configure } from "@qmesh/node";
+import { configure, map } from "@qmesh/node";
 
-configure({ with: ["echo"] });
-if (!process.argv.includes("idle")) console.log(await client("echo.Echo").say({ text: "hello" }));
+configure({ with: ["maps"] });
+if (!process.argv.includes("idle")) console.log("run", await map("runs").add("count", 1));
 if (process.argv.includes("stay")) process.stdin.resume();

@@ -3,13 +3,14 @@
 import { Buffer } from "node:buffer";
 import { once } from "node:events";
 import { readSync, writeSync } from "node:fs";
-import process from "node:process";
 
 import { afterCommit, client, configure, consume, context, Entity, serve } from "@qmesh/node";
 import { z } from "zod";
 
 import { Counter, Probe } from "./contracts.js";
 
+// Importing node:process would make standard input non-blocking.
+const { process } = globalThis;
 const has = (mode: string) => process.argv.includes(mode);
 const say = (line: string) => writeSync(1, `${line}\n`);
 
