@@ -27,7 +27,10 @@ use bytes::Bytes;
 pub(crate) use self::document::FLOAT_LIMIT;
 use self::document::{Document as _, cbor};
 pub use self::{
-    converter::Converter,
+    converter::{
+        Converter,
+        workers::{untyped_from_exact, untyped_to_exact},
+    },
     document::json::JsonText,
     error::{ConvertError, ValueError},
     proto_json::{message_from_json, message_to_json},
@@ -78,6 +81,14 @@ pub enum Format {
     GoJson,
     /// Like `Cbor`, with Go's conventions. Integer keys are written as integers.
     GoCbor,
+    /// The values of workers: the structure of `Json` in MessagePack without extension types. Bytes are `bin`,
+    /// integer keys are integers, and only integers of more than 64 bits are strings. Floats have 64 bits, and
+    /// may be infinite or NaN. Nil also stands for no arguments.
+    MessagePack,
+    /// Like `MessagePack`, for JavaScript. Exactly the integers of [wide](crate::types::Integer::is_wide) types
+    /// are written with 64 bits, which JavaScript decodes as `bigint`. Other integers of more than 32 bits are
+    /// floats, and keys are strings. An integer without a type is wide if it is beyond ±(2^53 - 1).
+    JsMessagePack,
 }
 
 /// Converts a value in [`Format::Cbor`] to JSON without a type. Bytes become base64, and integers of more
@@ -92,6 +103,10 @@ pub fn cbor_to_json(bytes: &[u8]) -> Result<String, ValueError> {
 // === impl Format ===
 
 impl Format {
+    const fn is_worker(self) -> bool {
+        matches!(self, Self::MessagePack | Self::JsMessagePack)
+    }
+
     const fn is_go(self) -> bool {
         matches!(self, Self::GoJson | Self::GoCbor)
     }

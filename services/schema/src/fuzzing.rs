@@ -17,9 +17,13 @@ use qmesh::{
 use serde::de::IgnoredAny;
 
 use crate::{
-    Contract, ContractError, ConvertError, Converter, Form, Format, Lock, Part, check,
-    http_rules::template::Template, json_schema, message_from_json, message_to_json, openapi, proto,
+    Contract, ContractError, ConvertError, Converter, Form, Format, Lock, Method, Part, check,
+    http_rules::template::Template, json_schema, message_from_json, message_to_json, openapi, proto, python,
+    untyped_from_exact, untyped_to_exact,
 };
+
+/// The least format byte of [`schema_values`] that selects a format of workers.
+const WORKER_FORMATS: u8 = 128;
 
 /// A Rust contract with every kind of type, and a contract from `.proto` files.
 static CONTRACTS: LazyLock<Vec<Contract>> = LazyLock::new(|| {
@@ -28,7 +32,7 @@ static CONTRACTS: LazyLock<Vec<Contract>> = LazyLock::new(|| {
 });
 
 /// Converts a value in both directions, in both mesh codecs. The first three bytes select the method, the
-/// part and the format.
+/// part and the format. A third byte of 128 or more selects a format of workers.
 ///
 /// # Panics
 /// A conversion produces malformed output, or output that the reverse conversion rejects. Also if the codec
@@ -37,10 +41,10 @@ pub fn schema_values(bytes: &[u8]) {
     const FORMATS: [Format; 6] =
         [Format::Json, Format::Protobuf, Format::ProtoJson, Format::Cbor, Format::GoJson, Format::GoCbor];
     let [method, part, format, value @ ..] = bytes else { return };
-    let methods =
-        CONTRACTS.iter().flat_map(|contract| contract.methods().iter().map(move |it| (contract, it)));
-    let (contract, method) = methods.cycle().nth(usize::from(*method)).expect("there are methods");
-    let part = [Part::Arguments, Part::UploadItem, Part::Answer, Part::Error][usize::from(part % 4)];
+    let (contract, method, part) = select(*method, *part);
+    if let Some(selector) = format.checked_sub(WORKER_FORMATS) {
+        return worker_values(contract.converter(method), part, selector, value);
+    }
     let (format, value) = (FORMATS[usize::from(*format) % FORMATS.len()], Bytes::copy_from_slice(value));
     let convert = |converter: Converter<'_>| {
         if let Ok(client_value) = converter.to_client(part, format, value.clone())
@@ -62,6 +66,41 @@ pub fn schema_values(bytes: &[u8]) {
         Ok::<_, ConvertError>(())
     };
     assert_eq!(convert(contract.converter(method)), convert(contract.converter(method).prefer_binary()));
+}
+
+/// Converts a value from and to a worker. `selector` selects the format and the codec.
+fn worker_values(converter: Converter<'_>, part: Part, selector: u8, value: &[u8]) {
+    let format = [Format::MessagePack, Format::JsMessagePack][usize::from(selector % 2)];
+    let codec = [Codec::Exact, Codec::MessagePack, Codec::Json][usize::from(selector / 2 % 3)];
+    let (converter, value) = (converter.with_codec(codec), Bytes::copy_from_slice(value));
+    let for_worker = [
+        converter.to_client(part, format, value.clone()).ok(),
+        converter.to_handler(part, format, value.clone()).ok(),
+        untyped_from_exact(format, value.clone()).ok(),
+    ];
+    // Types and untyped values each have their own nesting limit.
+    let assert_too_deep =
+        |error: &dyn std::error::Error| assert!(error.to_string().contains("nest"), "{error}");
+    for error in for_worker.into_iter().flatten().filter_map(|it| untyped_to_exact(format, it).err()) {
+        assert_too_deep(&error);
+    }
+    if let Ok(exact) = untyped_to_exact(format, value.clone()) {
+        untyped_from_exact(format, exact).expect("an untyped value converts back");
+    }
+    let for_mesh =
+        [converter.to_mesh(part, format, value.clone()), converter.from_handler(part, format, value)];
+    for mesh_value in for_mesh.into_iter().flatten().filter(|_| converter.codec() != Codec::Protobuf) {
+        if let Err(error) = converter.to_handler(part, format, mesh_value) {
+            assert_too_deep(&error);
+        }
+    }
+}
+
+fn select(method: u8, part: u8) -> (&'static Contract, &'static Method, Part) {
+    let methods =
+        CONTRACTS.iter().flat_map(|contract| contract.methods().iter().map(move |it| (contract, it)));
+    let (contract, method) = methods.cycle().nth(usize::from(method)).expect("there are methods");
+    (contract, method, [Part::Arguments, Part::UploadItem, Part::Answer, Part::Error][usize::from(part % 4)])
 }
 
 /// Converts between Protobuf and its JSON mapping. The first byte selects one of the well-known messages.
@@ -97,7 +136,7 @@ pub fn schema_lock(bytes: &[u8]) {
     }
 }
 
-/// Resolves a description in JSON, as another node sends it.
+/// Resolves a description in JSON, as another node sends it, and as if it came from a package.
 ///
 /// # Panics
 /// The descriptors generated for a Rust contract are not valid Protobuf.
@@ -105,9 +144,13 @@ pub fn schema_description(bytes: &[u8]) {
     let Ok(description) = serde_json::from_slice::<Description>(bytes) else { return };
     // Exempt names that start with `google`, which Protobuf reserves.
     let has_to_be_valid = description.protobuf.is_none() && !description.service.starts_with("google");
-    match Contract::new(description, &Lock::default()) {
-        Ok(contract) => exercise(&contract),
-        Err(error) => assert!(!(has_to_be_valid && matches!(error, ContractError::Protobuf(_))), "{error}"),
+    for description in [description.clone().with_marks(&[("package", "")]), description] {
+        match Contract::new(description, &Lock::default()) {
+            Ok(contract) => exercise(&contract),
+            Err(error) => {
+                assert!(!(has_to_be_valid && matches!(error, ContractError::Protobuf(_))), "{error}")
+            }
+        }
     }
 }
 
@@ -183,7 +226,7 @@ fn contract_with_rule(template: &str, body: &str) -> Contract {
 
 /// Generates each output, and converts empty values.
 fn exercise(contract: &Contract) {
-    drop((proto(contract), openapi(&[contract]), json_schema(contract)));
+    drop((proto(contract), openapi(&[contract]), json_schema(contract), python(&[contract])));
     for method in contract.methods() {
         for (form, value) in [(Form::Protobuf, ""), (Form::Json, "{}"), (Form::Json, "")] {
             drop(contract.to_mesh(method, Part::Arguments, form, Bytes::from(value)));
@@ -201,4 +244,32 @@ qmesh_test_support::fuzz_test! {
     schema_lock: 512 << 10,
     schema_proto_json: 64 << 10,
     schema_values: 64 << 10,
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::{prelude::any, sample::Index};
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn damaged_values_of_workers_break_no_conversion() {
+        let animal = json!({
+            "id": 7, "pet-name": "Ada", "initial": "a", "diet": "Grass", "cage": { "Round": 0.5 }, "label": 7,
+            "last": { "type": "moved", "x": -3 }, "sound": { "t": "Silence" }, "x": 1, "nothing": null,
+            "notes": { "tame": [true, 1e10] },
+        });
+        let values =
+            [json!({ "animal": animal }), json!([animal]), animal, json!({ "id": 1 }), json!([1, 2])];
+        let values = values.map(|value| Codec::Exact.encode(&value).expect("JSON has a form in MessagePack"));
+        let methods = CONTRACTS.iter().map(|contract| contract.methods().len()).sum::<usize>();
+        qmesh_test_support::seeded::run(&any::<(Index, Index, u8, u8)>(), |(value, at, byte, format)| {
+            let mut value = value.get(&values).clone();
+            *at.get_mut(&mut value) = byte;
+            for (method, part) in (0..).take(methods).flat_map(|method| (0..4).map(move |it| (method, it))) {
+                schema_values(&[&[method, part, format | WORKER_FORMATS], &value[..]].concat());
+            }
+        });
+    }
 }

@@ -1,4 +1,4 @@
-//! The contracts of qmesh as Protobuf, OpenAPI, GraphQL and TypeScript.
+//! The contracts of qmesh as Protobuf, OpenAPI, GraphQL, TypeScript and Python.
 //!
 //! A [`Contract`] is a [`Description`](qmesh::description::Description) whose types are resolved. Its
 //! [`Converter`] converts values between the formats of external clients and the mesh codec. A [`Lock`]
@@ -17,6 +17,7 @@ mod lock;
 mod names;
 mod openapi;
 mod protobuf;
+mod python;
 mod transcode;
 pub mod types;
 mod typescript;
@@ -25,7 +26,7 @@ pub use check::{Break, Client, check};
 pub use contract::{Contract, ContractError, Method, RustOnly};
 pub use convert::{
     ConvertError, Converter, Form, Format, JsonText, Part, Shallow, ValueError, cbor_to_json,
-    message_from_json, message_to_json, writer,
+    message_from_json, message_to_json, untyped_from_exact, untyped_to_exact, writer,
 };
 pub use graphql::graphql;
 pub use http_rules::{HttpRule, HttpRules};
@@ -36,5 +37,6 @@ pub use protobuf::{
     soundness::descriptor_pool,
     text::{ProtoFile, proto, proto_files, proto_files_of},
 };
+pub use python::python;
 pub use transcode::UrlFields;
 pub use typescript::typescript;

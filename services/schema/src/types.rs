@@ -10,6 +10,7 @@ pub(crate) mod from_schema;
 use std::{collections::BTreeMap, fmt};
 
 use qmesh::description::REMOTE_FORMAT;
+use serde_json::Value;
 
 /// The type of a value. Types nest at most 32 levels deep, not counting the targets of [`Type::Named`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,7 +46,7 @@ pub enum Type {
 /// The width and the range of an integer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Integer {
-    /// 8, 16, 32, 64 or 128.
+    /// 8, 16, 32, 64 or 128, or 54 for JavaScript's safe integers, which only Python and Node declare.
     pub bits: u32,
     /// Whether the Rust type is signed.
     pub signed: bool,
@@ -84,7 +85,10 @@ pub enum Key {
 
 /// The named types of a contract.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Types(pub(crate) BTreeMap<String, Definition>);
+pub struct Types(pub(crate) BTreeMap<String, Definition>, Defaults);
+
+/// The `default` of each field that declares one, by the names of its record and of the field.
+type Defaults = BTreeMap<(String, String), Value>;
 
 /// A type with a name.
 #[derive(Clone, Debug, PartialEq)]
@@ -231,6 +235,9 @@ impl Integer {
     /// The integers that have 64 bits, signed or not.
     pub(crate) const ANY_64_BITS: Self = Self { max: u64::MAX as u128, ..Self::of(64, true) };
 
+    /// The integers that a JavaScript number represents exactly.
+    pub(crate) const SAFE: Self = Self { min: 1 - (1 << 53), ..Self::of(54, true) };
+
     /// The full range of integers with this width.
     pub(crate) const fn of(bits: u32, signed: bool) -> Self {
         let unused_bits = 128 - bits;
@@ -243,7 +250,7 @@ impl Integer {
 
     /// The full range of this integer's width, ignoring any declared range.
     pub(crate) const fn unrestricted(self) -> Self {
-        Self::of(self.bits, self.signed)
+        if self.bits == Self::SAFE.bits { Self::SAFE } else { Self::of(self.bits, self.signed) }
     }
 
     /// Whether the type has 64 bits or more, and so does not fit in a JavaScript number.
@@ -302,6 +309,11 @@ impl Types {
     /// All definitions, sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = &Definition> {
         self.0.values()
+    }
+
+    /// The `default` that the schema of a record's field declares.
+    pub(crate) fn default_of(&self, record: &str, field: &str) -> Option<&Value> {
+        self.1.get(&(record.to_owned(), field.to_owned()))
     }
 
     /// The shape of a named type.

@@ -264,7 +264,8 @@ fn names_in(definition: &Definition) -> Vec<&str> {
     names
 }
 
-fn add_names<'a>(ty: &'a Type, names: &mut Vec<&'a str>) {
+/// Adds the named types that occur in `ty`.
+pub(crate) fn add_names<'a>(ty: &'a Type, names: &mut Vec<&'a str>) {
     match ty {
         Type::Named(name) => names.push(name),
         Type::Optional(inner) | Type::List(inner, _) | Type::Map(_, inner) => add_names(inner, names),

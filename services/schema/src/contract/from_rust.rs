@@ -1,4 +1,4 @@
-//! Resolves a contract that was written in Rust.
+//! Resolves a contract that was written in Rust, or with the package for Python or Node.
 
 use qmesh::description::{Description, MethodDescription, TypeDescription};
 
@@ -11,7 +11,8 @@ use crate::{
 };
 
 pub(super) fn resolve(description: Description, mut numbers: Numbers) -> Result<Contract, ContractError> {
-    let (mut reader, mut names) = (Reader::new(&description.definitions), Scope::default());
+    let is_package = marks::is_package(&description);
+    let (mut reader, mut names) = (Reader::new(&description.definitions, is_package), Scope::default());
     let (mut methods, mut rust_only) = (Vec::new(), Vec::new());
     for described in &description.methods {
         if marks::is_internal(&description, &described.name) {
@@ -36,7 +37,12 @@ pub(super) fn resolve(description: Description, mut numbers: Numbers) -> Result<
     }
     let mut types = reader.finish()?;
     numbers.assign(&mut types, &mut methods);
-    binary::mark(&types, &mut methods);
+    if is_package {
+        // A host converts by these same types, so no value has another form in MessagePack.
+        methods.iter_mut().for_each(|method| method.allows_binary = true);
+    } else {
+        binary::mark(&types, &mut methods);
+    }
     let protobuf = descriptors::build(&description, &types, &numbers, &mut methods)?;
     Ok(Contract { description, types, methods, rust_only, protobuf, numbers })
 }

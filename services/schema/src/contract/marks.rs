@@ -12,6 +12,11 @@ pub(crate) fn is_internal(description: &Description, method: &str) -> bool {
     of_method(description, "internal", method).is_some()
 }
 
+/// Whether the schemas come from the package for Python or Node.
+pub(crate) fn is_package(description: &Description) -> bool {
+    description.mark("package").is_some()
+}
+
 pub(super) fn advice<'a>(description: &'a Description, method: &str) -> Option<&'a str> {
     of_method(description, "advice", method).or_else(|| older_nodes::advice(description))
 }

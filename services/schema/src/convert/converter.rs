@@ -1,5 +1,7 @@
 //! Selects the reader and the writer for each part of a call.
 
+pub(super) mod workers;
+
 use bumpalo::Bump;
 use bytes::Bytes;
 use prost_reflect::MessageDescriptor;
@@ -8,10 +10,10 @@ use qmesh::Codec;
 use super::{
     Format, Part,
     document::{
-        Document, DocumentWriter, Syntax,
+        Document, DocumentWriter, Syntax, Target,
         cbor::{self, CborSyntax},
         json::{JsonSyntax, JsonText},
-        messagepack::{self, ExactSyntax},
+        messagepack::{self, MessagePackSyntax},
     },
     error::{ConvertError, Done, ValueError},
     limits::{CONVERTED_BYTES_MAX, Limits, trimmed},
@@ -54,11 +56,19 @@ impl<'a> Converter<'a> {
     /// Selects [`Codec::Exact`] instead of JSON, in which bytes need no conversion. The arguments are then a
     /// map by parameter name, so that they do not depend on the order of an endpoint's parameters.
     ///
-    /// Has no effect on a Protobuf contract, or on a method with types whose serde form depends on the codec,
-    /// such as untyped JSON.
+    /// Has no effect on a Protobuf contract, or on a Rust method with types whose serde form depends on the
+    /// codec, such as untyped JSON.
     #[must_use]
     pub fn prefer_binary(self) -> Self {
         if self.method.allows_binary { Self { codec: Codec::Exact, ..self } } else { self }
+    }
+
+    /// Selects the codec, such as the one that a caller has chosen. Conversions support [`Codec::Exact`],
+    /// [`Codec::MessagePack`] and [`Codec::Json`], and fail with any other. Has no effect on a Protobuf
+    /// contract.
+    #[must_use]
+    pub fn with_codec(self, codec: Codec) -> Self {
+        if self.contract.codec() == Codec::Protobuf { self } else { Self { codec, ..self } }
     }
 
     /// Lowers the size limit of a converted value. The default is 64 MiB.
@@ -78,6 +88,9 @@ impl<'a> Converter<'a> {
     /// # Errors
     /// The value does not fit its type or exceeds a limit, or the method has no such part.
     pub fn to_mesh(self, part: Part, from: Format, bytes: Bytes) -> Converted {
+        if from.is_worker() {
+            return self.worker_to_mesh(part, from, &bytes);
+        }
         let (content, takes_protobuf) = (self.content(part)?, self.codec == Codec::Protobuf);
         if part == Part::Arguments && self.method.upload && !self.method.opens_with_arguments {
             // The request message is the item type, so there are no arguments.
@@ -119,6 +132,7 @@ impl<'a> Converter<'a> {
             (Format::GoJson, _) => self.write_document(part, JsonSyntax::Go, bytes),
             (Format::Cbor, _) => self.write_document(part, CborSyntax::Browser, bytes),
             (Format::GoCbor, _) => self.write_document(part, CborSyntax::Go, bytes),
+            (Format::MessagePack | Format::JsMessagePack, _) => self.mesh_to_worker(part, to, &bytes),
         }
     }
 
@@ -134,13 +148,15 @@ impl<'a> Converter<'a> {
         place: W::Place,
     ) -> Result<(), ConvertError> {
         let (content, bytes) = (self.content(part)?, self.or_one_way_reply(part, bytes));
-        let (dialect, bytes) = match self.codec {
-            Codec::Protobuf => (Dialect::Mapped, self.message_json(part, Style::Complete, &bytes)?),
-            _ => (Dialect::Serde, bytes),
+        let (dialect, source, bytes) = match self.codec {
+            Codec::Protobuf => {
+                (Dialect::Mapped, Target::Json, self.message_json(part, Style::Complete, &bytes)?)
+            }
+            _ => (Dialect::Serde, self.target()?, bytes),
         };
-        self.walk(dialect, &bytes, |cx| match self.codec {
-            Codec::Exact => cx.walk(content, messagepack::parse(&bytes)?, out, place),
-            _ => cx.walk(content, JsonText::parse(&bytes)?, out, place),
+        self.walk(dialect, &bytes, |cx| match source {
+            Target::MessagePack(from) => cx.walk(content, messagepack::parse(from, &bytes)?, out, place),
+            Target::Json => cx.walk(content, JsonText::parse(&bytes)?, out, place),
         })
     }
 
@@ -201,10 +217,21 @@ impl<'a> Converter<'a> {
         input: impl Reader<'d>,
         size: usize,
     ) -> Result<Bytes, ValueError> {
+        to_document(cx, content, input, self.target()?, size)
+    }
+
+    /// The syntax of the codec of a Rust contract.
+    fn target(self) -> Result<Target, ValueError> {
         match self.codec {
-            Codec::Exact => to_document(cx, content, input, ExactSyntax, size),
-            _ => to_document(cx, content, input, JsonSyntax::Serde, size),
+            Codec::Json | Codec::TypedJson => Ok(Target::Json),
+            Codec::Exact => Ok(Target::MessagePack(MessagePackSyntax::Exact)),
+            Codec::MessagePack => Ok(Target::MessagePack(MessagePackSyntax::Plain)),
+            _ => Err(self.unsupported_codec()),
         }
+    }
+
+    fn unsupported_codec(self) -> ValueError {
+        ValueError::new(format!("this conversion does not support the codec {}", self.codec.name()))
     }
 
     fn write_document(self, part: Part, syntax: impl Syntax, bytes: Bytes) -> Converted {
@@ -213,7 +240,7 @@ impl<'a> Converter<'a> {
         Ok(trimmed(out.bytes).into())
     }
 
-    /// Converts a client's JSON or CBOR to the binary message of `part`.
+    /// Converts a client's JSON, CBOR or MessagePack to the binary message of `part`.
     fn to_message(self, part: Part, from: Format, bytes: &[u8]) -> Converted {
         let descriptor = self.message(part)?;
         let are_parameters = part == Part::Arguments && from != Format::ProtoJson;
@@ -226,6 +253,10 @@ impl<'a> Converter<'a> {
             match from {
                 Format::Cbor | Format::GoCbor => {
                     to_message(reader, descriptor, is_wrapped, cbor::parse(bytes)?, &mut out)
+                }
+                Format::MessagePack | Format::JsMessagePack => {
+                    let input = messagepack::parse(workers::syntax_of(from)?, bytes)?;
+                    to_message(reader, descriptor, is_wrapped, input, &mut out)
                 }
                 _ => to_message(reader, descriptor, is_wrapped, JsonText::parse(bytes)?, &mut out),
             }?;
@@ -263,12 +294,16 @@ impl<'a> Converter<'a> {
     fn or_one_way_reply(self, part: Part, bytes: Bytes) -> Bytes {
         match self.codec {
             _ if part != Part::Answer || !self.method.one_way => bytes,
-            Codec::Protobuf => Bytes::new(),
-            codec => codec.encode(&()).expect("serde's codecs have a unit").into(),
+            Codec::Json | Codec::TypedJson => Bytes::from_static(b"null"),
+            Codec::Exact | Codec::MessagePack => Bytes::from_static(&[messagepack::NIL]),
+            _ => Bytes::new(),
         }
     }
 
     fn content(self, part: Part) -> Result<Content<'a>, ValueError> {
+        if self.codec == Codec::Protobuf && self.contract.codec() != Codec::Protobuf {
+            return Err(self.unsupported_codec());
+        }
         let ty = match part {
             Part::Arguments => return Ok(Content::Parameters(&self.method.parameters)),
             Part::UploadItem => self.method.upload_item.as_ref(),

@@ -10,12 +10,16 @@ pub(super) mod messagepack;
 mod octets;
 mod packed;
 mod reader;
+mod target;
 mod writer;
 
 use std::{borrow::Cow, fmt};
 
 pub(crate) use self::reader::FLOAT_LIMIT;
-pub(super) use self::writer::{DocumentWriter, transcode};
+pub(super) use self::{
+    target::Target,
+    writer::{DocumentWriter, transcode},
+};
 use super::{
     error::{Done, ValueError},
     integer::BigInteger,
@@ -40,6 +44,11 @@ pub(super) trait Document<'d>: Copy {
 
     /// Returns the value as JSON. `limits` bounds its size, if it has to be converted.
     fn json(self, limits: Option<&Limits>) -> Result<Cow<'d, str>, ValueError>;
+
+    /// Appends the value, which has no type, to `out`.
+    fn copy(self, target: Target, limits: &Limits, out: &mut Vec<u8>) -> Done {
+        transcode(self, target, Some(limits), 0, out)
+    }
 
     /// Describes the value for an error message. Strings are truncated.
     fn found(self) -> String;

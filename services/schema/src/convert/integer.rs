@@ -44,7 +44,29 @@ impl BigInteger {
 
     /// Converts a whole float by its shortest decimal form, as if it had been written in JSON.
     pub(super) fn from_float(number: f64) -> Option<Self> {
-        Self::from_json(&format!("{number:e}"))
+        Self::from_safe_float(number).or_else(|| Self::from_json(&format!("{number:e}")))
+    }
+
+    /// Converts a whole float by its exact value.
+    #[expect(clippy::cast_possible_truncation, reason = "the value is whole and fits")]
+    pub(super) fn from_exact_float(number: f64) -> Option<Self> {
+        let fits = number.fract() == 0.0 && number.abs() < u128::MAX as f64;
+        fits.then(|| Self { negative: number < 0.0, magnitude: number.abs() as u128 })
+    }
+
+    /// Converts a whole float that no other integer rounds to.
+    pub(super) fn from_safe_float(number: f64) -> Option<Self> {
+        Self::from_exact_float(number).filter(|integer| integer.is_within(Integer::SAFE))
+    }
+
+    /// The nearest float.
+    pub(super) fn to_float(self) -> f64 {
+        if self.negative { -(self.magnitude as f64) } else { self.magnitude as f64 }
+    }
+
+    /// The value in two's complement.
+    pub(super) const fn to_be_bytes(self) -> [u8; 16] {
+        if self.negative { self.magnitude.wrapping_neg() } else { self.magnitude }.to_be_bytes()
     }
 
     pub(super) const fn is_negative(self) -> bool {

@@ -6,6 +6,7 @@ use std::cell::Cell;
 use bumpalo::Bump;
 
 use super::{
+    document::{Syntax as _, Target},
     error::{Done, ValueError, check_items},
     limits::Limits,
     writer::{Container, MapKey, Member, Scalar, Writer},
@@ -16,6 +17,11 @@ use crate::types::{Key, Length, Record, Shape, Tagging, Type, Types, Variant};
 pub(super) trait Reader<'d>: Copy {
     /// Reads a value whose type has no members, and is not an enum.
     fn scalar(self, cx: &Context<'d>, ty: &Type) -> Result<Scalar<'d>, ValueError>;
+
+    /// Appends a value that has no type to `out`.
+    fn untyped(self, cx: &Context<'d>, target: Target, out: &mut Vec<u8>) -> Done {
+        target.scalar(self.scalar(cx, &Type::Any)?, out)
+    }
 
     /// Reads a variant of an enum without payloads.
     fn constant(self, cx: &Context<'d>, variants: &'d [Variant]) -> Result<Scalar<'d>, ValueError>;
@@ -56,8 +62,15 @@ pub(super) enum Dialect {
     Client,
     /// Like `Client`, but null also stands for an empty list, map or byte string, as Go writes them.
     Go,
+    /// Like `Client`, but floats need not be finite, and neither bytes nor 64-bit integers are strings.
+    Worker,
     /// serde. Declared ranges and lengths are left to the service.
     Serde,
+    /// Like `Serde`, for a request that a worker serves. Its fields are checked as a Rust service would.
+    Caller {
+        /// Whether a key that resembles a field comes from another version of the type, and is no misspelling.
+        is_typed: bool,
+    },
     /// Protobuf's JSON mapping, as this crate writes it.
     Mapped,
 }
@@ -81,9 +94,24 @@ pub(super) struct Context<'d> {
     pub(super) dialect: Dialect,
     /// Set when a client's key is rejected as a misspelling of an absent field.
     pub(super) is_misspelled: Cell<bool>,
-    /// While this is set, all records reject unknown fields.
-    pub(super) rejects_unknown_fields: Cell<bool>,
+    /// How closely the input has to match the variant of an untagged enum that is being tried.
+    pub(super) fit: Cell<Fit>,
     pub(super) functions: Option<Functions<'d>>,
+    /// The syntax of the output, in a conversion from or to a worker. Values without a type are then copied
+    /// directly, because JSON would lose their bytes, their integer keys and NaN.
+    pub(super) target: Option<Target>,
+    /// The parameters, if the arguments may be an array.
+    pub(super) positional: Option<&'d Record>,
+}
+
+/// How closely a value has to match its type, from the closest to the loosest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Fit {
+    /// Like `AllFields`, and integers and floats do not stand for each other.
+    SameNumbers,
+    /// All records reject unknown fields.
+    AllFields,
+    Loose,
 }
 
 /// One value: its position in the input, and its place in the output.
@@ -98,7 +126,20 @@ struct Step<'d, R, P> {
 
 impl Dialect {
     pub(super) fn is_client(self) -> bool {
-        matches!(self, Self::Client | Self::Go)
+        matches!(self, Self::Client | Self::Go | Self::Worker)
+    }
+
+    pub(super) fn is_serde(self) -> bool {
+        matches!(self, Self::Serde | Self::Caller { .. })
+    }
+
+    /// Whether required fields must be present, and closed records reject unknown ones.
+    pub(super) fn checks_fields(self) -> bool {
+        self.is_client() || matches!(self, Self::Caller { .. })
+    }
+
+    pub(super) fn checks_spelling(self) -> bool {
+        self.is_client() || self == Self::Caller { is_typed: false }
     }
 }
 
@@ -112,8 +153,10 @@ impl<'d> Context<'d> {
             arena,
             dialect,
             is_misspelled: Cell::new(false),
-            rejects_unknown_fields: Cell::new(false),
+            fit: Cell::new(Fit::Loose),
             functions: None,
+            target: None,
+            positional: None,
         }
     }
 
@@ -153,6 +196,7 @@ impl<'d, R: Reader<'d>, P: Copy> Step<'d, R, P> {
                     Shape::Union(tagging, variants) => self.union(name, tagging, variants, out),
                 }
             }
+            Type::Any if let Some(target) = cx.target => input.untyped(cx, target, out.buffer()),
             _ => input.scalar(cx, ty).and_then(|scalar| {
                 cx.limits.check_expansion(out.buffer().len(), &scalar, |it| out.expanded_bytes(it))?;
                 out.scalar(place, scalar)

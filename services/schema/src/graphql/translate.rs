@@ -288,6 +288,8 @@ fn scalar_of(integer: &Integer) -> Scalar {
     match (integer.bits, integer.signed) {
         (..32, _) | (32, true) => Scalar::Int,
         (32, false) => Scalar::UInt32,
+        // Safe integers are numbers in JSON, and too large for `Int`.
+        (33..64, _) => Scalar::Float,
         (64, true) => Scalar::Int64,
         (64, false) => Scalar::UInt64,
         (_, true) => Scalar::Int128,

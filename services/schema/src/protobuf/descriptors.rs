@@ -266,7 +266,7 @@ impl<'a> Builder<'a> {
             Type::Bool => plain(Kind::Bool),
             Type::Integer(Integer { bits: ..=32, signed: true, .. }) => plain(Kind::Int32),
             Type::Integer(Integer { bits: ..=32, .. }) => plain(Kind::Uint32),
-            Type::Integer(Integer { bits: 64, signed: true, .. }) => plain(Kind::Int64),
+            Type::Integer(Integer { bits: ..=64, signed: true, .. }) => plain(Kind::Int64),
             Type::Integer(Integer { bits: 64, .. }) => plain(Kind::Uint64),
             Type::Integer(_) | Type::String(_) => plain(Kind::String),
             Type::Float => plain(Kind::Float),

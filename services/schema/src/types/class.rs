@@ -1,7 +1,9 @@
 //! Classifies the outermost level of a JSON Schema, ignoring nested values.
 //!
-//! The schemas come from schemars. Unrecognized constraints are left for the service to check. An
-//! unrecognized structure becomes [`Type::Any`].
+//! The schemas come from schemars, or from the libraries that `packages` adds. Unrecognized constraints are
+//! left for the service to check. An unrecognized structure becomes [`Type::Any`].
+
+mod packages;
 
 use std::{cell::Cell, collections::BTreeSet};
 
@@ -61,17 +63,25 @@ pub(super) enum Payload<'a> {
     Nothing,
     Schema(&'a Value),
     Fields(Properties<'a>),
+    /// The fields of the definition `key`, without its `tag`.
+    Definition {
+        key: &'a str,
+        tag: &'a str,
+        properties: Properties<'a>,
+    },
 }
 
 /// Classifies the schemas of one description, within a work budget.
 pub(super) struct Classifier<'a> {
     definitions: &'a Map<String, Value>,
+    /// Whether the schemas come from the package for Python or Node.
+    pub(super) is_package: bool,
     steps_left: Cell<usize>,
 }
 
 impl<'a> Classifier<'a> {
-    pub(super) fn new(definitions: &'a Map<String, Value>, steps_max: usize) -> Self {
-        Self { definitions, steps_left: Cell::new(steps_max) }
+    pub(super) fn new(definitions: &'a Map<String, Value>, is_package: bool, steps_max: usize) -> Self {
+        Self { definitions, is_package, steps_left: Cell::new(steps_max) }
     }
 
     /// Charges work to the budget. Returns `None` when the budget is exhausted.
@@ -92,6 +102,11 @@ impl<'a> Classifier<'a> {
     fn known_class(&self, schema: &'a Value) -> Option<Class<'a>> {
         let lists = ["type", "enum", "anyOf", "oneOf"].map(|keyword| array(schema, keyword).len());
         self.spend(1 + lists.iter().sum::<usize>())?;
+        if self.is_package
+            && let Some(class) = self.package_class(schema)
+        {
+            return Some(class);
+        }
         let has_fields = FIELD_KEYWORDS.iter().any(|keyword| schema.get(keyword).is_some());
         match combinators(schema)[..] {
             [] => self.simple(schema),
@@ -104,6 +119,27 @@ impl<'a> Classifier<'a> {
             },
             _ => None,
         }
+    }
+
+    /// Whether the schema also allows `null`.
+    pub(super) fn is_nullable(&self, schema: &Value) -> bool {
+        let has_null = |keyword| array(schema, keyword).iter().any(|option| option["type"] == "null");
+        array(schema, "type").iter().any(|name| name == "null")
+            || array(schema, "enum").iter().any(Value::is_null)
+            || has_null("anyOf")
+            || (self.is_package && has_null("oneOf"))
+    }
+
+    /// Returns the doc comment of a type, field or variant called `name`.
+    pub(super) fn docs(&self, schema: &Value, name: &str) -> String {
+        if self.is_package
+            && schema["title"].as_str().is_some_and(|title| {
+                self.spend((title.len() + name.len()) / 64).is_some() && packages::repeats(title, name)
+            })
+        {
+            return schema["description"].as_str().unwrap_or_default().to_owned();
+        }
+        docs(schema)
     }
 
     /// The key and the definition that a schema refers to.
@@ -253,15 +289,8 @@ impl<'a> Classifier<'a> {
     }
 }
 
-/// Whether the schema also allows `null`.
-pub(super) fn is_nullable(schema: &Value) -> bool {
-    array(schema, "type").iter().any(|name| name == "null")
-        || array(schema, "enum").iter().any(Value::is_null)
-        || array(schema, "anyOf").iter().any(|option| option["type"] == "null")
-}
-
 /// Returns the doc comment. schemars stores a heading in the comment's first line as the `title`.
-pub(super) fn docs(schema: &Value) -> String {
+fn docs(schema: &Value) -> String {
     let parts: Vec<_> = ["title", "description"].iter().filter_map(|key| schema[key].as_str()).collect();
     parts.join("\n\n")
 }
@@ -329,7 +358,10 @@ fn integer(schema: &Value, constants: &[&Value]) -> Option<Integer> {
     let constants = constants.iter().map(|constant| as_integer(constant)).collect::<Option<Vec<_>>>()?;
     let min = as_integer(&schema["minimum"]).or_else(|| constants.iter().copied().min());
     let max = as_integer(&schema["maximum"]).or_else(|| constants.iter().copied().max());
-    let format = schema["format"].as_str().unwrap_or_default();
+    integer_within(schema["format"].as_str().unwrap_or_default(), min, max)
+}
+
+fn integer_within(format: &str, min: Option<i128>, max: Option<i128>) -> Option<Integer> {
     let is_small = |bound: Option<i128>| bound.is_some_and(|bound| i32::try_from(bound).is_ok());
     let mut integer = match format.strip_prefix('u').unwrap_or(format).strip_prefix("int") {
         Some("") => Integer::of(64, !format.starts_with('u')),

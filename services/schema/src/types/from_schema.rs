@@ -1,4 +1,4 @@
-//! The types of a Rust contract, from its JSON Schemas.
+//! The types of a contract that is not from a `.proto` file, from its JSON Schemas.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 
 use super::{
     Definition, Field, Record, Shape, Tagging, Type, Types, Variant,
-    class::{Class, Classifier, Members, Payload, Properties, Property, VariantSchema, docs, is_nullable},
+    class::{Class, Classifier, Members, Payload, Properties, Property, VariantSchema},
 };
 use crate::{
     ContractError,
@@ -16,6 +16,8 @@ use crate::{
 
 /// Maximum nesting of lists, maps, tuples and newtypes. Deeper values are treated as arbitrary JSON.
 const TYPE_DEPTH_MAX: usize = 32;
+/// Maximum length of a string that is kept as a field's default.
+const DEFAULT_BYTES_MAX: usize = 256;
 /// Maximum work to resolve one contract, in steps. A step is a type, a field, a variant or 64 bytes of text.
 /// A contract that needs more is rejected.
 pub(crate) const TYPE_STEPS_MAX: usize = 200_000;
@@ -25,10 +27,12 @@ pub(crate) struct Reader<'a> {
     classifier: Classifier<'a>,
     /// The type names already in use in the model.
     names: Scope,
-    /// The names reserved for definitions, keyed by schema address.
-    reserved_names: BTreeMap<*const Value, String>,
+    /// The keys of definitions and the names reserved for them, keyed by schema address.
+    reserved_names: BTreeMap<*const Value, (&'a str, String)>,
     /// The named types encountered so far, keyed by schema address.
     named_types: BTreeMap<*const Value, Type>,
+    /// The payloads of internally tagged variants, by the key of their definition and by their tag.
+    payloads: BTreeMap<(&'a str, &'a str), Type>,
     /// A work queue of named types, so that a long chain cannot overflow the stack.
     queue: VecDeque<PendingType<'a>>,
     /// The schemas that enclose the one being read.
@@ -42,17 +46,20 @@ struct PendingType<'a> {
 }
 
 impl<'a> Reader<'a> {
-    pub(crate) fn new(definitions: &'a Map<String, Value>) -> Self {
+    pub(crate) fn new(definitions: &'a Map<String, Value>, is_package: bool) -> Self {
         let mut names = Scope::default();
         let reserved_names = definitions
             .iter()
-            .map(|(key, schema)| (std::ptr::from_ref(schema), names.take(&pascal_case(key, "Type"))))
+            .map(|(key, schema)| {
+                (std::ptr::from_ref(schema), (key.as_str(), names.take(&pascal_case(key, "Type"))))
+            })
             .collect();
         Self {
-            classifier: Classifier::new(definitions, TYPE_STEPS_MAX),
+            classifier: Classifier::new(definitions, is_package, TYPE_STEPS_MAX),
             names,
             reserved_names,
             named_types: BTreeMap::new(),
+            payloads: BTreeMap::new(),
             queue: VecDeque::new(),
             enclosing: Vec::new(),
         }
@@ -85,24 +92,29 @@ impl<'a> Reader<'a> {
             }
             Class::Map(key, value) => Type::Map(key, Box::new(self.ty(value, hint))),
             Class::Named(members) => match self.reserved_names.remove(&address) {
-                Some(name) => self.define(name, docs(schema), members),
+                Some((key, name)) => self.define(name, self.classifier.docs(schema, key), members),
                 None => self.define_unnamed(hint, members),
             },
         };
         self.enclosing.pop();
-        let ty = if is_nullable(schema) { ty.optional() } else { ty };
+        let ty = if self.classifier.is_nullable(schema) { ty.optional() } else { ty };
         if is_named {
             self.named_types.insert(address, ty.clone());
         }
         ty
     }
 
-    /// A parameter of the method `owner`, if it has a schema. A caller may leave out an `Option`.
+    /// A parameter of the method `owner`, if it has a schema. A caller may leave out an `Option`, or a
+    /// package's parameter that has a default.
     pub(crate) fn parameter(&mut self, parameter: &'a ParameterDescription, owner: &str) -> Option<Field> {
         let schema = parameter.ty.schema.as_ref()?;
-        // Also check the Rust type, because the schema of `Option<serde_json::Value>` is just "any value".
-        let is_option = is_nullable(schema) || parameter.ty.rust.starts_with("Option<");
-        Some(self.field(Property { name: &parameter.name, schema, required: !is_option }, owner))
+        let is_optional = if self.classifier.is_package {
+            schema.get("default").is_some()
+        } else {
+            // Also check the Rust type, because the schema of `Option<serde_json::Value>` is just "any value".
+            self.classifier.is_nullable(schema) || parameter.ty.rust.starts_with("Option<")
+        };
+        Some(self.field(Property { name: &parameter.name, schema, required: !is_optional }, owner))
     }
 
     /// Returns all named types encountered, including nested ones.
@@ -112,6 +124,10 @@ impl<'a> Reader<'a> {
             self.classifier.spend(1 + docs.len() / 64).ok_or(ContractError::TooLarge)?;
             let shape = match members {
                 Members::Fields(Properties { fields, closed }) => {
+                    for Property { name: field, schema, .. } in &fields {
+                        let default = schema.get("default").map(simplified);
+                        types.1.extend(default.map(|it| ((name.clone(), (*field).to_owned()), it)));
+                    }
                     let fields = fields.into_iter().map(|property| self.field(property, &name)).collect();
                     Shape::Record(Record { fields, closed })
                 }
@@ -132,17 +148,27 @@ impl<'a> Reader<'a> {
         self.define(name, String::new(), members)
     }
 
+    /// The definition's own name stays reserved for the record that includes the tag.
+    fn payload(&mut self, key: &'a str, tag: &'a str, properties: Properties<'a>) -> Type {
+        if let Some(ty) = self.payloads.get(&(key, tag)) {
+            return ty.clone();
+        }
+        let ty = self.define_unnamed(&(pascal_case(key, "Type") + "Fields"), Members::Fields(properties));
+        self.payloads.insert((key, tag), ty.clone());
+        ty
+    }
+
     fn field(&mut self, Property { name, schema, required }: Property<'a>, owner: &str) -> Field {
         let ty = self.ty(schema, &format!("{owner}{}", pascal_case(name, "Field")));
-        let mut text = docs(schema);
+        let mut text = self.classifier.docs(schema, name);
         // A newtype gets no definition in the model. If a field of that type has no doc comment, use the
         // newtype's doc comment.
         if text.is_empty()
             && !matches!(ty, Type::Named(_))
             && !self.classifier.is_exhausted()
-            && let Some((_, target)) = self.classifier.target(schema)
+            && let Some((key, target)) = self.classifier.target(schema)
         {
-            text = docs(target);
+            text = self.classifier.docs(target, key);
         }
         self.classifier.spend(1 + (name.len() + text.len()) / 64);
         Field { name: name.to_owned(), docs: text, ty, required, always_sent: required, number: 0 }
@@ -156,6 +182,7 @@ impl<'a> Reader<'a> {
                 Payload::Nothing => None,
                 Payload::Schema(schema) => Some(self.ty(schema, &hint)),
                 Payload::Fields(properties) => Some(self.define_unnamed(&hint, Members::Fields(properties))),
+                Payload::Definition { key, tag, properties } => Some(self.payload(key, tag, properties)),
             };
             let name = match name {
                 Some(name) => name.to_owned(),
@@ -170,4 +197,15 @@ impl<'a> Reader<'a> {
             Shape::Union(tagging, variants)
         }
     }
+}
+
+/// Replaces a default that is too large to copy for each use with `[null]`, for which no output has a literal.
+fn simplified(default: &Value) -> Value {
+    let is_simple = match default {
+        Value::Array(items) => items.is_empty(),
+        Value::Object(entries) => entries.is_empty(),
+        Value::String(text) => text.len() <= DEFAULT_BYTES_MAX,
+        _ => true,
+    };
+    if is_simple { default.clone() } else { vec![Value::Null].into() }
 }

@@ -2,6 +2,7 @@
 
 use std::fmt::Debug;
 
+use bytes::Bytes;
 use proptest::{
     collection::{btree_map, btree_set, vec},
     num, option,
@@ -104,6 +105,26 @@ fn non_message_values_round_trip_in_each_form() {
     });
 }
 
+/// Asserts that a value round-trips through a worker that serves it, and through one that calls with it.
+fn assert_round_trips_through_workers<T: Debug + PartialEq + Serialize + DeserializeOwned>(
+    contract: &Contract,
+    method: &str,
+    part: Part,
+    value: &T,
+) {
+    for codec in [Codec::Exact, Codec::MessagePack, Codec::Json] {
+        let converter = contract.converter(contract.method(method).unwrap()).with_codec(codec);
+        let sent = Bytes::from(codec.encode(value).unwrap());
+        for format in [Format::MessagePack, Format::JsMessagePack] {
+            let served = converter.to_handler(part, format, sent.clone()).unwrap();
+            assert_eq!(converter.to_client(part, format, sent.clone()).unwrap(), served);
+            let back = converter.from_handler(part, format, served.clone()).unwrap();
+            assert_eq!(&codec.decode::<T>(&back).unwrap(), value, "{codec:?}, {format:?}");
+            assert_eq!(converter.to_mesh(part, format, served).unwrap(), back);
+        }
+    }
+}
+
 /// Asserts that a value round-trips through each form. `ProtoJson` follows the descriptors, so this also
 /// checks that the conversions match them.
 fn assert_round_trips<T: Debug + PartialEq + Serialize + DeserializeOwned>(
@@ -112,6 +133,7 @@ fn assert_round_trips<T: Debug + PartialEq + Serialize + DeserializeOwned>(
     part: Part,
     value: &T,
 ) {
+    assert_round_trips_through_workers(contract, method, part, value);
     for form in [Form::Json, Form::Protobuf, Form::ProtoJson] {
         let client_value =
             from_mesh(contract, method, part, form, serde_json::to_vec(value).unwrap()).unwrap();

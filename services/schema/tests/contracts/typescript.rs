@@ -84,7 +84,7 @@ pub struct Record {
 pub struct Secret;
 
 /// In Protobuf, a caller may omit fields that are present in every response.
-fn from_proto() -> Description {
+pub(crate) fn from_proto() -> Description {
     let text = "syntax = 'proto3';
         message Letter { int64 weight = 1; repeated Stamp stamps = 2; }
         message Stamp { bytes picture = 1; }

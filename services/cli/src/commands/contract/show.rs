@@ -56,9 +56,12 @@ enum Language {
     Openapi,
     /// A GraphQL schema.
     Graphql,
-    /// TypeScript, for the browser client.
+    /// TypeScript, for the browser client and for Node.js.
     #[value(alias = "typescript")]
     Ts,
+    /// A Python module with typed clients.
+    #[value(alias = "py")]
+    Python,
     /// JSON Schema 2020-12 for all types, arguments and responses.
     JsonSchema,
 }
@@ -93,6 +96,7 @@ pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
         (Language::Openapi, _) => print_json(&qmesh_schema::openapi(&contracts), output)?,
         (Language::Graphql, _) => print_text(&qmesh_schema::graphql(&contracts), output)?,
         (Language::Ts, _) => print_text(&qmesh_schema::typescript(&contracts), output)?,
+        (Language::Python, _) => print_text(&qmesh_schema::python(&contracts), output)?,
         (Language::JsonSchema, _) => {
             print_json(&qmesh_schema::json_schema(single_contract(&contracts)?), output)?
         }

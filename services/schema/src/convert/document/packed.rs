@@ -3,8 +3,9 @@
 use std::borrow::Cow;
 
 use super::{
-    Document, Kind, Token,
+    Document, Kind, Target, Token,
     json::{JsonSyntax, into_text},
+    messagepack::MessagePackSyntax,
     transcode,
 };
 use crate::convert::{
@@ -70,6 +71,11 @@ impl<'d> Packed<'d> {
             values_left = (values_left - 1).saturating_add(read_head(rest)?.values());
         }
         Ok(Self { head, members: &start[..start.len() - rest.len()], read_head })
+    }
+
+    /// Appends the value, which has no type, in one pass.
+    pub(in crate::convert) fn copy_to_messagepack(self, to: MessagePackSyntax, out: &mut Vec<u8>) -> Done {
+        to.copy(self.head, &mut { self.members }, self.read_head, 0, out)
     }
 
     /// Returns the value as the key of a JSON object.
@@ -141,6 +147,13 @@ impl<'d> Document<'d> for Packed<'d> {
         let mut json = Vec::with_capacity(self.size());
         transcode(self, JsonSyntax::Go, limits, 0, &mut json)?;
         Ok(into_text(json))
+    }
+
+    fn copy(self, target: Target, limits: &Limits, out: &mut Vec<u8>) -> Done {
+        match target {
+            Target::Json => transcode(self, target, Some(limits), 0, out),
+            Target::MessagePack(to) => self.copy_to_messagepack(to, out),
+        }
     }
 
     fn found(self) -> String {

@@ -4,7 +4,7 @@ use std::{borrow::Cow, sync::LazyLock};
 
 use data_encoding::{BASE64, Encoding};
 
-use super::{Document, Kind, Token};
+use super::{Document, Kind, Target, Token};
 use crate::{
     convert::{
         error::{
@@ -12,7 +12,7 @@ use crate::{
             names,
         },
         integer::{BigInteger, out_of_range},
-        walk::{Context, Dialect, Reader},
+        walk::{Context, Dialect, Fit, Reader},
         writer::{MapKey, Member, Scalar},
     },
     types::{Field, Integer, Key, Record, Tagging, Text, Type, Variant},
@@ -22,6 +22,8 @@ use crate::{
 const FAILED_VARIANT_WORK: usize = 32;
 /// The largest `f32`, as written in JSON.
 pub(crate) const FLOAT_LIMIT: f64 = 3.402_823_5e38;
+/// Maximum fields of a record that is read without an allocation.
+const INLINE_FIELDS_MAX: usize = 64;
 /// The key of the object that stands for a function in qtalk.
 const FUNCTION_KEY: &str = "$fnptr";
 
@@ -40,6 +42,7 @@ impl<'d, D: Document<'d>> Reader<'d> for D {
         cx.limits.spend(self.size())?;
         match ty {
             Type::Unit if self.kind() == Kind::Null => Ok(Scalar::Unit),
+            Type::Unit if is_unit_struct(self, cx) => Ok(Scalar::Unit),
             Type::Unit => Err(self.expected("null")),
             Type::Bool => match self.token()? {
                 Token::Bool(value) => Ok(Scalar::Bool(value)),
@@ -51,6 +54,11 @@ impl<'d, D: Document<'d>> Reader<'d> for D {
             Type::Bytes => bytes(self, cx).map(Scalar::Bytes),
             _ => self.json(Some(cx.limits)).map(Scalar::Json),
         }
+    }
+
+    fn untyped(self, cx: &Context<'d>, target: Target, out: &mut Vec<u8>) -> Done {
+        cx.limits.spend(self.size())?;
+        self.copy(target, cx.limits, out)
     }
 
     fn constant(self, cx: &Context<'d>, variants: &'d [Variant]) -> Result<Scalar<'d>, ValueError> {
@@ -94,7 +102,15 @@ impl<'d, D: Document<'d>> Reader<'d> for D {
         each: &mut dyn FnMut(Member<'_>, Self) -> Done,
     ) -> Done {
         let fields = &record.fields;
-        let (mut seen, mut next) = (vec![false; fields.len()], 0);
+        if self.kind() == Kind::Array && cx.positional.is_some_and(|it| std::ptr::eq(it, record)) {
+            return positional(self, cx, fields, each);
+        }
+        let (mut inline, mut next) = ([false; INLINE_FIELDS_MAX], 0);
+        let seen = if fields.len() <= INLINE_FIELDS_MAX {
+            &mut inline[..]
+        } else {
+            &mut vec![false; fields.len()][..]
+        };
         entries(self, cx, &mut |name, value| {
             // Start the search after the previous field, because fields usually arrive in declaration order.
             match (next..fields.len()).chain(0..next).find(|index| fields[*index].name == name) {
@@ -109,8 +125,8 @@ impl<'d, D: Document<'d>> Reader<'d> for D {
             }
         })?;
         let is_needed =
-            |field: &Field| if cx.dialect.is_client() { field.required } else { field.always_sent };
-        match fields.iter().zip(seen).find(|(field, seen)| !seen && is_needed(field)) {
+            |field: &Field| if cx.dialect.checks_fields() { field.required } else { field.always_sent };
+        match fields.iter().zip(seen).find(|(field, seen)| !**seen && is_needed(field)) {
             Some((field, _)) => Err(missing(&field.name)),
             None => Ok(()),
         }
@@ -143,6 +159,28 @@ impl<'d, D: Document<'d>> Reader<'d> for D {
     }
 }
 
+/// Reads arguments in the order of the parameters. Nil omits an optional parameter whose type has no null.
+fn positional<'d, D: Document<'d>>(
+    input: D,
+    cx: &Context<'d>,
+    parameters: &[Field],
+    each: &mut dyn FnMut(Member<'_>, D) -> Done,
+) -> Done {
+    let mut rest = parameters.iter().enumerate();
+    items(input, cx, &mut |value| match rest.next() {
+        Some((_, it)) if value.kind() == Kind::Null && !it.required && !it.ty.takes_null() => Ok(()),
+        Some((index, parameter)) => each(Member::Field(index, parameter), value),
+        None => Err(ValueError::new(format!("expected at most {} arguments, found more", parameters.len()))),
+    })?;
+    rest.find(|(_, parameter)| parameter.required).map_or(Ok(()), |(_, it)| Err(missing(&it.name)))
+}
+
+/// Whether the value is the empty array that the codec `msgpack` has for a unit struct.
+fn is_unit_struct<'d>(input: impl Document<'d>, cx: &Context<'d>) -> bool {
+    let is_for_worker = cx.dialect.is_serde() && cx.target.is_some();
+    is_for_worker && cx.fit.get() == Fit::Loose && input.kind() == Kind::Array && input.size() == 1
+}
+
 /// Whether the value is the null that Go writes for an empty slice or map.
 fn is_nil<'d>(input: impl Document<'d>, cx: &Context<'d>) -> bool {
     cx.dialect == Dialect::Go && input.kind() == Kind::Null
@@ -150,7 +188,7 @@ fn is_nil<'d>(input: impl Document<'d>, cx: &Context<'d>) -> bool {
 
 fn items<'d, D: Document<'d>>(input: D, cx: &Context<'d>, each: &mut dyn FnMut(D) -> Done) -> Done {
     // `msgpack-exact` packs every sequence of `u8`, also a set or a tuple.
-    let is_packed = cx.dialect == Dialect::Serde && input.kind() == Kind::Bytes;
+    let is_packed = cx.dialect.is_serde() && input.kind() == Kind::Bytes;
     let kind = if is_packed { Kind::Bytes } else { Kind::Array };
     cx.limits.nested(|| input.members(kind, cx.limits, &mut |_, item| each(item)))
 }
@@ -162,11 +200,23 @@ fn entries<'d, D: Document<'d>>(input: D, cx: &Context<'d>, each: Each<'_, D>) -
 fn integer<'d>(input: impl Document<'d>, cx: &Context<'d>, range: Integer) -> Result<BigInteger, ValueError> {
     let range = if cx.dialect.is_client() { range } else { range.unrestricted() };
     let token = input.token()?;
-    let parsed = match &token {
-        Token::Text(digits) if range.is_wide() && cx.dialect != Dialect::Serde => {
+    let parsed = match (&token, cx.dialect) {
+        (token, _) if cx.fit.get() == Fit::SameNumbers && is_float(token) => None,
+        // A caller's value may come from a worker that did not know its type.
+        (Token::Text(digits), Dialect::Worker | Dialect::Caller { is_typed: true }) if range.bits > 64 => {
             BigInteger::from_digits(digits)
         }
-        token => token.integer(),
+        (Token::Text(digits), Dialect::Client | Dialect::Go | Dialect::Mapped) if range.is_wide() => {
+            BigInteger::from_digits(digits)
+        }
+        (Token::Double(number), Dialect::Worker) => BigInteger::from_exact_float(*number),
+        (Token::Float(number), Dialect::Worker) => BigInteger::from_exact_float((*number).into()),
+        // The codec `msgpack` has 16 bytes for a 128-bit integer.
+        (Token::Bytes(bytes), dialect) if dialect.is_serde() && range.bits > 64 => {
+            let bits = <[u8; 16]>::try_from(*bytes).ok().map(u128::from_be_bytes);
+            bits.map(|bits| if range.signed { bits.cast_signed().into() } else { bits.into() })
+        }
+        (token, _) => token.integer(),
     };
     let parsed =
         parsed.filter(|parsed| parsed.is_within(range)).ok_or_else(|| out_of_range(range, input.found()))?;
@@ -178,12 +228,50 @@ fn integer<'d>(input: impl Document<'d>, cx: &Context<'d>, range: Integer) -> Re
     Ok(parsed)
 }
 
+/// Whether the token is a number that is written as a float.
+fn is_float(token: &Token<'_>) -> bool {
+    match token {
+        Token::Digits(digits) => digits.contains(['.', 'e', 'E']),
+        token => matches!(token, Token::Float(_) | Token::Double(_)),
+    }
+}
+
+/// Reads a binary number as a float in a conversion from or to a worker. `None` if the general rules apply.
+#[expect(clippy::cast_possible_truncation, reason = "the number is in range, and is rounded on purpose")]
+fn worker_float(token: &Token<'_>, dialect: Dialect, is_single: bool) -> Option<Scalar<'static>> {
+    let number = match *token {
+        Token::Float(number) if is_single || !number.is_finite() => number.into(),
+        Token::Double(number) => number,
+        // Keep an integer for types such as `serde_json::Number`. serde reads it as any float.
+        Token::Integer(value) if dialect == Dialect::Worker && !is_single => {
+            return value
+                .is_within(Integer::ANY_64_BITS)
+                .then_some(Scalar::Integer(value, Integer::ANY_64_BITS));
+        }
+        Token::Integer(value) => value.to_float(),
+        _ => return None,
+    };
+    if !is_single {
+        return Some(Scalar::Double(number, None));
+    }
+    (!number.is_finite() || number.abs() <= FLOAT_LIMIT).then_some(Scalar::Float(number as f32, None))
+}
+
 fn float<'d>(input: impl Document<'d>, cx: &Context<'d>, is_single: bool) -> Result<Scalar<'d>, ValueError> {
     #[expect(clippy::cast_possible_truncation, reason = "used only for values that are not finite")]
     let not_finite = |number: f64, json| {
         if is_single { Scalar::Float(number as f32, json) } else { Scalar::Double(number, json) }
     };
-    let digits = match (input.token()?, cx.dialect) {
+    let token = input.token()?;
+    if cx.fit.get() == Fit::SameNumbers && !is_float(&token) {
+        return Err(input.expected("a float"));
+    }
+    if cx.target.is_some()
+        && let Some(scalar) = worker_float(&token, cx.dialect, is_single)
+    {
+        return Ok(scalar);
+    }
+    let digits = match (token, cx.dialect) {
         (Token::Float(number), Dialect::Serde) if is_single => return Ok(Scalar::Float(number, None)),
         (Token::Float(number), Dialect::Serde) if !number.is_finite() => {
             return Ok(not_finite(number.into(), None));
@@ -196,6 +284,9 @@ fn float<'d>(input: impl Document<'d>, cx: &Context<'d>, is_single: bool) -> Res
         }
         (Token::Double(number), _) if !is_single => return Ok(Scalar::Double(number, None)),
         // serde's JSON has `null` for a float that is not finite, and Protobuf's has its name.
+        (Token::Null, Dialect::Serde) if cx.target.is_some() => {
+            return Err(ValueError::new("expected a number, found null, as JSON has for NaN and infinities"));
+        }
         (Token::Null, Dialect::Serde) => return Ok(not_finite(f64::NAN, None)),
         (Token::Text(name), Dialect::Mapped) if let Ok(number) = name.parse() => {
             return Ok(not_finite(number, Some(input.json(None)?)));
@@ -230,7 +321,12 @@ fn string<'d>(input: impl Document<'d>, cx: &Context<'d>, text: &Text) -> Result
 fn bytes<'d>(input: impl Document<'d>, cx: &Context<'d>) -> Result<Cow<'d, [u8]>, ValueError> {
     let decoded = match (input.token()?, cx.dialect) {
         (Token::Bytes(bytes), _) => return Ok(bytes.into()),
-        (_, Dialect::Serde) => {
+        (_, Dialect::Worker) => return Err(input.expected("bytes")),
+        // serde reads a string as the bytes of its UTF-8.
+        (Token::Text(text), Dialect::Caller { .. }) if cx.fit.get() == Fit::Loose => {
+            return Ok(text.into_owned().into_bytes().into());
+        }
+        (_, Dialect::Serde | Dialect::Caller { .. }) => {
             return input.octets().map(Cow::Owned).ok_or_else(|| input.expected("an array of bytes"));
         }
         (Token::Null, Dialect::Go) => Some(Vec::new()),
@@ -246,12 +342,12 @@ fn bytes<'d>(input: impl Document<'d>, cx: &Context<'d>) -> Result<Cow<'d, [u8]>
 /// Decides whether a key of `input` that the record does not declare may be ignored.
 fn check_unknown_field<'d>(input: impl Document<'d>, cx: &Context<'d>, record: &Record, key: &str) -> Done {
     let names = || record.fields.iter().map(|field| &field.name);
-    if cx.dialect.is_client()
+    if cx.dialect.checks_spelling()
         && let Some(meant) = misspelled(key, names())
         && !input.has_any_key(&[meant.as_str()], cx.limits)?
     {
         cx.is_misspelled.set(true);
-    } else if !(cx.rejects_unknown_fields.get() || (record.closed && cx.dialect.is_client())) {
+    } else if cx.fit.get() == Fit::Loose && !(record.closed && cx.dialect.checks_fields()) {
         return Ok(());
     }
     Err(ValueError::unknown_field(key, names()))
@@ -304,16 +400,21 @@ fn untagged<'d, D: Document<'d>>(
     variants: &[Variant],
     each: &mut dyn FnMut(usize, D) -> Done,
 ) -> Done {
-    let was_strict = cx.rejects_unknown_fields.get();
-    // For a reply, first look for a variant that declares every field of the input, so that none is dropped.
-    let passes: &[bool] = if cx.dialect.is_client() || was_strict { &[was_strict] } else { &[true, false] };
+    let outer = cx.fit.get();
+    // Except for external clients, first look for a variant that declares every field of the input, so that
+    // none is dropped. A worker also tells 1 from 1.0.
+    let passes: &[Fit] = match cx.target {
+        Some(_) => &[Fit::SameNumbers, Fit::AllFields, Fit::Loose],
+        None if cx.dialect.is_client() => &[outer],
+        None => &[Fit::AllFields, Fit::Loose],
+    };
     let mut misspelling = None;
-    for is_strict in passes {
+    for fit in passes.iter().copied().filter(|fit| *fit <= outer) {
         for index in 0..variants.len() {
             // After a misspelled key, accept only a variant that declares it. Others would ignore the key.
-            cx.rejects_unknown_fields.set(*is_strict || misspelling.is_some());
+            cx.fit.set(if misspelling.is_some() { fit.min(Fit::AllFields) } else { fit });
             let result = each(index, input);
-            cx.rejects_unknown_fields.set(was_strict);
+            cx.fit.set(outer);
             let is_misspelled = cx.is_misspelled.take();
             let Err(error) = result else { return Ok(()) };
             misspelling = misspelling.or_else(|| is_misspelled.then_some(error));

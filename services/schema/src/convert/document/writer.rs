@@ -11,9 +11,6 @@ use crate::{
     types::{Integer, Tagging, Type},
 };
 
-/// The integers that a JavaScript number represents exactly.
-const SAFE_INTEGERS: Integer = Integer { min: 1 - (1 << 53), ..Integer::of(54, true) };
-
 /// A [`Writer`] for the format `S`.
 pub(in crate::convert) struct DocumentWriter<S> {
     pub(in crate::convert) syntax: S,
@@ -165,7 +162,8 @@ fn number(digits: &str) -> Result<Scalar<'static>, ValueError> {
         .ok_or_else(|| ValueError::new("a number is out of range"))
 }
 
-fn integer(value: BigInteger) -> Scalar<'static> {
+/// An integer that has no type. It is wide unless a JavaScript number represents it exactly.
+pub(super) fn integer(value: BigInteger) -> Scalar<'static> {
     let wide = Integer::of(128, value.is_negative());
-    Scalar::Integer(value, if value.is_within(SAFE_INTEGERS) { SAFE_INTEGERS } else { wide })
+    Scalar::Integer(value, if value.is_within(Integer::SAFE) { Integer::SAFE } else { wide })
 }

@@ -205,7 +205,7 @@ fn integer(range: Integer, input: Occurrences<'_>, limits: &Limits) -> Result<Bi
             digits => BigInteger::from_digits(digits)
                 .ok_or_else(|| out_of_range(range, format_args!("{:?}", excerpt(digits))))?,
         },
-        (64, true) => input.varint(limits)?.cast_signed().into(),
+        (33.., true) => input.varint(limits)?.cast_signed().into(),
         (_, true) => {
             // Sign-extend, because some encoders write a negative `int32` with only 32 bits.
             let bits = input.varint(limits)?;
