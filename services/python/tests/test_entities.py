@@ -176,3 +176,25 @@ async def test_structs_and_models_are_entities(entity: Any) -> None:
     async with qmesh.serve(entity):
         await qmesh.client(entity, key="a").append(now, b"\xff")
         assert await qmesh.client(entity, key="a").append(now, b"") == {0: (now, b"\xff"), 1: (now, b"")}
+
+
+async def test_the_outbox_can_repeat_a_call_until_it_succeeds() -> None:
+    answers = [qmesh.Code.ABORTED]
+    succeeded = asyncio.Event()
+
+    @qmesh.service("test.Reluctant")
+    class Reluctant:
+        async def accept(self) -> None:
+            if answers:
+                raise qmesh.Error(answers.pop(), "not yet")
+            succeeded.set()
+
+    @qmesh.entity("test.Insistent")
+    @dataclass
+    class Insistent:
+        async def ask(self) -> None:
+            qmesh.after_commit_until_ok(qmesh.client("test.Reluctant").accept)
+
+    async with qmesh.serve(Reluctant(), Insistent):
+        await qmesh.client(Insistent, key="a").ask()
+        await succeeded.wait()

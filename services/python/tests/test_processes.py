@@ -8,6 +8,7 @@ import signal
 import socket
 import subprocess
 import threading
+import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
@@ -15,7 +16,7 @@ import pytest
 import qmesh
 from qmesh import _binary, _blocking, _settings
 from support import EXAMPLES, PATIENCE_SECONDS, PROGRAMS, Site, free_port, is_running, line_of, post, until
-from worker import Counter, Process
+from worker import LEASE_SECONDS, Counter, Process
 
 
 @pytest.fixture
@@ -118,9 +119,12 @@ def test_a_blocked_event_loop_takes_its_worker_out_of_use_and_keeps_its_lease(si
     blocked, _ = site.worker("--with=mailboxes")
     qmesh.wait(qmesh.send("jobs", "release"))
     assert line_of(blocked).endswith("of release") and line_of(blocked) == "blocked"
+    began = time.monotonic()
     other, _ = site.worker("--with=mailboxes")
     process = qmesh.client(Process, timeout=0.3, retries=0)
     until(lambda: all(succeeds(process.pid()) for _ in range(10)))
+    while time.monotonic() - began < 2.5 * LEASE_SECONDS:
+        assert qmesh.wait(qmesh.client(Process).pid()) == other.pid
     assert {qmesh.wait(qmesh.client(Process).pid()) for _ in range(10)} == {other.pid}
     (site.directory / "release").touch()
     until(lambda: qmesh.wait(qmesh.client(Process).pid()) == blocked.pid)
@@ -205,3 +209,30 @@ def test_opentelemetry_sees_one_trace(site: Site) -> None:
     spans = json.loads(site.run(PROGRAMS / "traced.py"))
     for name in ("shop.Cart/add", "shop.Prices/quote"):
         assert spans[name] == {"trace": spans["checkout"]["trace"], "kind": "SERVER", "has_parent": True}
+
+
+@pytest.mark.parametrize(("flags", "linger_ms"), [([], 0), (["--workers=2"], 5000), (["--reload"], 5000)])
+def test_the_node_lingers_under_the_supervisors_of_uvicorn(site: Site, flags: list[str], linger_ms: int) -> None:
+    (site.directory / "probe.py").write_text("import os, qmesh; os.write(1, b'%d\\n' % qmesh._settings.current.linger()); app = lambda: None")
+    server = site.start("-m", "uvicorn", "probe:app", "--port", free_port(), "--lifespan=off", "--log-level=error", *flags)
+    assert int(line_of(server)) == linger_ms
+
+
+def test_a_call_before_serving_does_not_decide_the_name(site: Site) -> None:
+    script = """
+import asyncio, qmesh, shop
+async def main():
+    await qmesh.publish("started", "")
+    async with qmesh.serve(shop.Prices()) as node:
+        print(node.name)
+qmesh.configure(log="error")
+asyncio.run(main())
+"""
+    assert site.run("-c", script) == "shop\n"
+
+
+@pytest.mark.qmesh(name="till")
+@pytest.mark.usefixtures("qmesh_node")
+async def test_the_fixture_obeys_its_marker_and_not_the_program() -> None:
+    async with qmesh.serve(Process(), name="production") as node:
+        assert node.name == "till"

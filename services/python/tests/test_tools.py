@@ -12,7 +12,7 @@ from support import PATIENCE_SECONDS, SOURCES, Site, free_port, line_of, post
 SHOP = """
 import asyncio, qmesh, shop
 async def main():
-    async with qmesh.serve(shop.Prices(), shop.Cart, shop.Stock, gateway={port}, gateway_allow=["shop.*"], without_proof="anonymous"):
+    async with qmesh.serve(shop.Prices(), shop.Cart, shop.Stock, gateway={port}, gateway_allow=["shop.Cart/*", "shop.Prices/*"], without_proof="anonymous"):
         print("serving")
         await asyncio.Event().wait()
 asyncio.run(main())
@@ -38,7 +38,7 @@ def test_commands_and_the_gateway_use_the_hints(site: Site) -> None:
     port = free_port()
     shop = site.start("-c", SHOP.format(port=port))
     assert line_of(shop) == "serving"
-    assert json.loads(site.run("-m", "qmesh", "call", "shop.Cart/add", '{"sku": "pear"}', "--key", "ada")) in (120, "120")
+    assert json.loads(site.run("-m", "qmesh", "call", "shop.Cart/add", '{"sku": "pear"}', "--by-key", "ada")) in (120, "120")
     assert post(port, "/shop.Cart/Add", {"sku": "fig"}, qmesh_key="ada") == "200"
     assert post(port, "/graphql", {"query": '{ shopPrices_quote(sku: "fig") }'}) == {"data": {"shopPrices_quote": "80"}}
     for arguments, status in (({"sku": "plum"}, 404), ({"sku": 1}, 400)):

@@ -6,6 +6,7 @@ import datetime
 import decimal
 import enum
 import inspect
+import sys
 import types
 import typing
 import uuid
@@ -47,6 +48,15 @@ def hints_of(owner: Any, cls: type | None = None) -> dict[str, Any]:
         return typing.get_type_hints(owner, localns={cls.__name__: cls} if cls else None, include_extras=True)
     except NameError as error:
         raise DefinitionError(f"{owner.__qualname__}: {error}; define or import that type at the top of the module, outside `if TYPE_CHECKING`") from None
+
+
+def signature_of(function: Any) -> inspect.Signature:
+    """Does not evaluate annotations, which since Python 3.14 may name later classes without quotes."""
+    if sys.version_info >= (3, 14):
+        import annotationlib
+
+        return inspect.signature(function, annotation_format=annotationlib.Format.STRING)
+    return inspect.signature(function)
 
 
 def docs_of(owner: Any) -> str:

@@ -9,7 +9,7 @@ from typing import Any, NotRequired, TypedDict, get_args, get_origin
 
 import msgspec
 
-from ._analysis import Analysis, docs_of, hints_of
+from ._analysis import Analysis, docs_of, hints_of, signature_of
 from ._codec import UNTYPED, Codec
 from ._errors import DefinitionError, InvalidValueError
 from ._hints import wire_name
@@ -184,7 +184,7 @@ def _functions(cls: type) -> list[str]:
 
 
 def _check_signature(function: Any, where: str) -> None:
-    signature, inner = inspect.signature(function), inspect.unwrap(function)
+    signature, inner = signature_of(function), inspect.unwrap(function)
     is_async = inspect.iscoroutinefunction(inner) or inspect.isasyncgenfunction(inner)
     if not is_async and "Async" not in str(signature.return_annotation):
         raise DefinitionError(f"{where} must be `async def`. Run blocking code with asyncio.to_thread, and start the name of a helper with `_`")

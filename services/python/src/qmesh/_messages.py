@@ -77,9 +77,13 @@ class Consumer:
     kind: type
 
 
-def mailbox(name: str, *, concurrency: int = 16) -> Callable[[F], F]:
-    """Makes a function consume a mailbox. Returning acknowledges the `Message`, `qmesh.Error` makes it a dead letter, and other exceptions retry it."""
-    return _marking(Consumer("consume", name, {"mailbox": name, "concurrency": concurrency}, Message))
+def mailbox(name: str, *, concurrency: int = 16, lease: Duration | None = None) -> Callable[[F], F]:
+    """Makes a function consume a mailbox. Returning acknowledges the `Message`, `qmesh.Error` makes it a dead letter, and other exceptions retry it.
+
+    The node renews each `lease`, so it only sets how soon a message is delivered again after the node has died.
+    """
+    leasing = {} if lease is None else {"lease_ms": milliseconds(lease)}
+    return _marking(Consumer("consume", name, {"mailbox": name, "concurrency": concurrency, **leasing}, Message))
 
 
 def topic(filter: str, *, group: str | None = None) -> Callable[[F], F]:

@@ -37,6 +37,8 @@ async def serve(*served: object, flags: Sequence[str] = (), linger_ms: int | Non
     _settings.configure(flags=flags, linger_ms=linger_ms, **settings)
     if offers:
         _settings.name_after(offers[0].module)
+    if worker.is_leaving and worker.connection:
+        await asyncio.shield(worker.connection.closed)
     if worker.connection and worker.connection.is_open and worker.settings.command() != _settings.current.command():
         if not worker.servings:
             # An earlier call has attached before the program's name and settings were known.

@@ -37,7 +37,7 @@ class Worker:
         self._numbers = itertools.count(1)
         self._keeper: asyncio.Task[None] | None = None
         self._waiting: list[asyncio.Future[Connection]] = []
-        self._is_leaving = False
+        self.is_leaving = False
 
     async def connect(self) -> Connection:
         if self.connection is not None and self.connection.is_open:
@@ -47,6 +47,8 @@ class Worker:
         if self._keeper is None or self._keeper.done():
             # Handlers inherit this task's context, which must not be that of the first caller.
             self._keeper = self.loop.create_task(self._keep(), name="qmesh-worker", context=contextvars.Context())
+            # A program may drop its loop without cancelling tasks. `abandon` handles that, so it deserves no warning.
+            self._keeper._log_destroy_pending = False  # type: ignore[attr-defined]
         return await waiter
 
     async def offer(self, offer: Offer) -> int:
@@ -74,8 +76,8 @@ class Worker:
         self.offers.clear()
         if (connection := self.connection) is None:
             return
-        if not self._is_leaving:
-            self._is_leaving = True
+        if not self.is_leaving:
+            self.is_leaving = True
             connection.send(LEAVE)
         try:
             await asyncio.wait([connection.closed], timeout=LEAVING_SECONDS)
@@ -91,8 +93,8 @@ class Worker:
                 began = self.loop.time()
                 try:
                     await self._stay_attached()
-                except StartError as error:
-                    self._wake(error)
+                except Exception as error:
+                    self._wake(error if isinstance(error, StartError) else StartError(f"cannot attach to the node: {error!r}"))
                     if self.offers:
                         logger.error("cannot attach to the node: %s", error)
                 if self.offers:
@@ -107,7 +109,7 @@ class Worker:
             raise
 
     async def _stay_attached(self) -> None:
-        self.connection, self._is_leaving = None, False
+        self.connection, self.is_leaving = None, False
         if not self.offers:
             self.settings = _settings.current
         attachment = await self._attach()

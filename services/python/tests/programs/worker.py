@@ -9,6 +9,8 @@ from pathlib import Path
 
 import qmesh
 
+LEASE_SECONDS = 1
+
 
 def block_until(file: str) -> None:
     """Blocks the event loop."""
@@ -59,7 +61,7 @@ class Counter:
         return self.count
 
 
-@qmesh.mailbox("jobs")
+@qmesh.mailbox("jobs", lease=LEASE_SECONDS)
 async def work(message: qmesh.Message) -> None:
     print(f"attempt {message.attempts} of {message.text}")
     block_until(message.text)
