@@ -84,3 +84,13 @@ pub use self::{
     guard::{Owned, StoreGuard, StoreId, StoreRecord},
     record::DUE_NOW,
 };
+
+/// Waits until the earlier turns of the entity whose handler calls this are stored, and returns at once elsewhere.
+///
+/// Calls, streams and topics wait by themselves. Await this before you show the state in any other way.
+///
+/// # Errors
+/// The entity can store no further change: *not sent*.
+pub fn output_gate() -> impl Future<Output = Result<(), crate::Failure>> {
+    crate::call::output_gate::open()
+}

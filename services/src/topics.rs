@@ -173,6 +173,7 @@ pub enum TopicError {
     #[error("the subscription has ended, since it did not keep up")]
     TooSlow,
     /// No node is running this [`Topics`]: the node is shutting down, or does not serve [`Topics::server`].
+    /// A durable entity also gets this if its state cannot be stored, which fails its call.
     #[error("topics are not running on this node: it is shutting down, or does not serve `Topics::server`")]
     Stopped,
 }

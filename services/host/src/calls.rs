@@ -10,7 +10,7 @@ use qmesh::{
     raw::{OwnError, RawAnswer, RawBody, RawClient, RawError, RawRequest},
 };
 use qmesh_schema::{Contract, Converter, Format, Method, Part, untyped_to_exact};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::{
     catalog::{Callee, Catalog},
@@ -208,32 +208,34 @@ fn prepare(
     )
 }
 
-/// Encodes a call for an outbox. It is checked against its contract, unless that is unavailable: an outbox must
-/// accept calls to a service that is down.
+/// Encodes a call for an outbox. It is checked against its contract, unless that is unavailable until `deadline`: an
+/// outbox must accept calls to a service that is down.
 ///
 /// # Errors
 /// The call could never succeed.
 pub(crate) async fn prepare_for_outbox(
     node: &NodeRef,
     catalog: &Catalog,
-    format: Format,
+    (format, deadline): (Format, Instant),
     OutboxCall { service, method, options, arguments, .. }: OutboxCall,
 ) -> Result<(RawClient, RawRequest), Failure> {
-    /// How long a turn waits for the contract.
-    const WAIT_MAX: Duration = Duration::from_secs(2);
-    let callee =
-        if catalog.is_missing(&service) { None } else { timeout(WAIT_MAX, catalog.get(&service)).await.ok() };
+    let callee = if catalog.is_missing(&service) {
+        None
+    } else {
+        timeout_at(deadline, catalog.get(&service)).await.ok()
+    };
     let (client, request) = if let Some(Ok(callee)) = callee {
         let method = find_method(&callee.contract, &method)?;
         let converter = callee.contract.converter(method);
         let converter =
             if converter.codec() == Codec::Protobuf { converter } else { converter.with_codec(Codec::Exact) };
         let arguments = encode_arguments(converter, &service, method, format, arguments)?;
-        if method.upload || method.download {
-            return Err(not_sent(
-                Reason::BadArguments,
-                format!("{} has a stream, which an outbox cannot store", method.name),
-            ));
+        if method.upload || method.download || method.one_way {
+            let why = format!(
+                "an outbox needs a method with one answer, and without streams, unlike {}",
+                method.name
+            );
+            return Err(not_sent(Reason::BadArguments, why));
         }
         prepare(callee.client(converter.codec()), &method.name, &options, arguments)
     } else {

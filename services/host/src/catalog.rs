@@ -5,13 +5,18 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use qmesh::{Codec, Failure, NodeRef, Outcome, Reason, raw::RawClient};
 use qmesh_schema::{Contract, Lock};
-use tokio::{sync::OnceCell, time::timeout};
+use tokio::{
+    sync::OnceCell,
+    time::{Instant, timeout},
+};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Maximum cached services. Beyond it, all are dropped, and fetched again on demand.
 const SERVICES_MAX: usize = 4096;
 /// How long calls wait for the contract of a service whose instances have changed. They then use the earlier one.
 const REFRESH_TIME_MAX: Duration = Duration::from_secs(1);
+/// For how long they do so without a further attempt.
+const REFRESH_BACKOFF: Duration = Duration::from_secs(5);
 
 pub(crate) struct Catalog {
     node: NodeRef,
@@ -23,6 +28,7 @@ struct Entry {
     instances: u64,
     current: OnceCell<Arc<Callee>>,
     earlier: Option<Arc<Callee>>,
+    refresh_at: Mutex<Instant>,
 }
 
 /// A service that workers call.
@@ -51,12 +57,16 @@ impl Catalog {
         if let Some(callee) = entry.current.get() {
             return Ok(Arc::clone(callee));
         }
-        let fetch = || async {
-            let Some(earlier) = &entry.earlier else { return self.fetch(service, None).await };
-            let fetched = timeout(REFRESH_TIME_MAX, self.fetch(service, Some(earlier))).await;
-            Ok(fetched.ok().and_then(Result::ok).unwrap_or_else(|| Arc::clone(earlier)))
-        };
-        Box::pin(entry.current.get_or_try_init(fetch)).await.cloned()
+        let fetching =
+            Box::pin(entry.current.get_or_try_init(|| self.fetch(service, entry.earlier.as_ref())));
+        let Some(earlier) = &entry.earlier else { return fetching.await.cloned() };
+        if Instant::now() >= *entry.refresh_at.lock() {
+            if let Ok(Ok(callee)) = timeout(REFRESH_TIME_MAX, fetching).await {
+                return Ok(Arc::clone(callee));
+            }
+            *entry.refresh_at.lock() = Instant::now() + REFRESH_BACKOFF;
+        }
+        Ok(Arc::clone(earlier))
     }
 
     fn entry(&self, service: &str) -> Arc<Entry> {
@@ -66,7 +76,8 @@ impl Catalog {
             return Arc::clone(entry);
         }
         let earlier = known.and_then(|entry| entry.latest());
-        let entry = Arc::new(Entry { instances: instances.unwrap_or(0), current: OnceCell::new(), earlier });
+        let (current, refresh_at) = (OnceCell::new(), Mutex::new(Instant::now()));
+        let entry = Arc::new(Entry { instances: instances.unwrap_or(0), current, earlier, refresh_at });
         if services.len() >= SERVICES_MAX {
             services.clear();
         }

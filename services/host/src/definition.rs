@@ -113,6 +113,10 @@ impl Definition {
         let contract = resolve(Description { service: name, docs, methods, definitions, protobuf: None })?;
         Ok(Self { contract, entity, digest: xxh3_64(json.as_bytes()) })
     }
+
+    pub(crate) fn state_version(&self) -> Option<u32> {
+        self.entity.as_ref().map(|entity| entity.state.version)
+    }
 }
 
 fn resolve(description: Description) -> Result<Contract, String> {

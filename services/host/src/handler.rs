@@ -1,17 +1,23 @@
 //! Passes the calls and reminders of a service to its workers, and commits the turns of entities.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, future::BoxFuture};
 use qmesh::{
     Codec, Context, Failure, Outcome, Reason, Receiver, Status,
-    durable::{RawEntities, RawState},
+    durable::{RawEntities, RawState, output_gate},
     raw::{AnswerMetadata, OwnError, RawAnswer, RawBody, RawCall, RawError, RawService},
     trace::TraceParent,
 };
 use qmesh_schema::{Contract, ConvertError, Converter, Format, Part, untyped_from_exact};
-use tokio::sync::broadcast;
+use tokio::{
+    sync::broadcast,
+    time::{Instant, sleep},
+};
 
 use crate::{
     calls::prepare_for_outbox,
@@ -19,12 +25,14 @@ use crate::{
     definition::{Definition, Entity},
     frame::{Answer, Commit, Invocation, InvocationContext, Target},
     pack::NIL,
-    pool::Pool,
-    worker::{Open, Running},
+    pool::{CHECK_EVERY, Pool},
+    worker::{Open, Running, Worker},
 };
 
 /// Maximum finished reminders that a test has not looked at yet. It misses further ones.
 const REMINDED_MAX: usize = 1024;
+/// How long a turn waits for the contracts of its outbox's receivers.
+const CONTRACTS_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// One version of a service, with the workers that offer it.
 pub(crate) struct Version {
@@ -64,6 +72,12 @@ impl Version {
         let (number, codec) = (call.method, call.codec);
         let (method, converter) =
             (&self.definition.contract.methods()[number], self.converter(number, codec));
+        if method.download && state.is_some() {
+            // A generator runs after its answer, so nothing holds its calls until the state that it sees is stored.
+            output_gate()
+                .await
+                .map_err(|why| Failure::new(Outcome::NotExecuted, why.reason(), why.detail()))?;
+        }
         let slot = self.pool.acquire(cx.deadline()).await?;
         let (worker, format) = (slot.worker(), slot.worker().format);
         let arguments = converter.to_handler(Part::Arguments, format, std::mem::take(&mut call.arguments));
@@ -95,7 +109,7 @@ impl Version {
         let mut running = slot.invoke((id, open), &invocation)?;
         uploading.into_iter().for_each(|uploading| drop(cx.node_ref().spawn(uploading)));
 
-        let (result, commit) = match self.await_answer(&mut running).await {
+        let (result, commit) = match self.await_answer(cx, &mut running).await {
             Answer::Reply { value, commit } => {
                 let body = match items {
                     Some(items) => RawBody::Items(self.convert_items(number, codec, format, items)),
@@ -115,15 +129,34 @@ impl Version {
         result
     }
 
-    /// The calls that an entity's handler has not awaited are cancelled, because they would bypass its output gate.
-    async fn await_answer(&self, running: &mut Running) -> Answer {
-        let answer = running.answer().await;
+    async fn await_answer(&self, cx: &Context, running: &mut Running) -> Answer {
         if self.definition.entity.is_none() {
-            running.detach_nested()
-        } else {
-            running.cancel_nested()
+            let answer = running.answer().await;
+            running.detach_nested();
+            return answer;
         }
+        let worker = Arc::clone(&running.worker);
+        let answer = tokio::select! {
+            biased;
+            answer = running.answer() => answer,
+            failure = self.abandoned(cx, &worker) => Answer::Failed(failure),
+        };
+        // The calls that the handler has not awaited would bypass its entity's output gate.
+        running.cancel_nested();
         answer
+    }
+
+    /// Resolves when a blocked worker must lose its turn, so that another one can serve the entity.
+    async fn abandoned(&self, cx: &Context, worker: &Worker) -> Failure {
+        let is_due = || self.pool.is_stopping.load(Relaxed) || cx.remaining().is_some_and(|it| it.is_zero());
+        while worker.is_responsive() || !is_due() {
+            sleep(CHECK_EVERY).await;
+        }
+        Failure::new(
+            Outcome::Unknown,
+            Reason::Unavailable,
+            "the worker was blocked, so its turn was not stored",
+        )
     }
 
     fn convert_items(
@@ -148,7 +181,7 @@ impl Version {
             state: loaded.as_ref().map(|(version, state)| (*version, &**state)),
             arguments: &NIL,
         };
-        match self.await_answer(&mut slot.invoke((id, Open::default()), &invocation)?).await {
+        match self.await_answer(cx, &mut slot.invoke((id, Open::default()), &invocation)?).await {
             Answer::Reply { commit: Some(commit), .. } => self.commit(cx, state, format, commit).await,
             Answer::Reply { commit: None, .. } => Ok(()),
             Answer::Error { status, .. } => Err(status.into()),
@@ -169,7 +202,7 @@ impl Version {
         let converted = match state.older_version() {
             Some(_) => untyped_from_exact(format, value.clone()).map_err(|why| why.to_string()),
             None => state_converter(contract)
-                .to_client(Part::Answer, format, value.clone())
+                .stored_to_worker(Part::Answer, format, value.clone())
                 .map_err(|why| why.to_string()),
         };
         converted.map(|value| Some((version, value))).map_err(|why| {
@@ -208,9 +241,10 @@ impl Version {
                 None => cx.cancel_reminder(&name),
             }
         }
+        let terms = (format, Instant::now() + CONTRACTS_WAIT_MAX);
         for call in outbox {
             let until_ok = call.until_ok;
-            let prepared = Box::pin(prepare_for_outbox(&cx.node_ref(), &self.catalog, format, call)).await;
+            let prepared = Box::pin(prepare_for_outbox(&cx.node_ref(), &self.catalog, terms, call)).await;
             let (client, request) = prepared.map_err(|why| invalid(&why.detail()))?;
             client.after_commit(cx, request, until_ok);
         }

@@ -28,7 +28,7 @@ use crate::{
 /// The delay before a consumer opens its mailbox again.
 const REOPEN_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
 /// The most messages that a mailbox leases to one receiver.
-const PREFETCH_MAX: u32 = 4096;
+const PREFETCHED_MAX: u32 = 4096;
 
 pub(crate) struct Messages {
     node: NodeRef,
@@ -117,9 +117,16 @@ impl Messages {
     ///
     /// # Errors
     /// The node may not read the mailbox, or its name is invalid.
-    pub(crate) async fn consume(&self, offer: Arc<Offer>, mailbox: String) -> Result<(), Failure> {
-        let prefetch = u32::try_from(offer.concurrency).map_or(PREFETCH_MAX, |it| it.min(PREFETCH_MAX));
+    pub(crate) async fn consume(
+        &self,
+        offer: Arc<Offer>,
+        mailbox: String,
+        lease_ms: Option<Number>,
+    ) -> Result<(), Failure> {
+        let prefetch = u32::try_from(offer.concurrency).map_or(PREFETCHED_MAX, |it| it.min(PREFETCHED_MAX));
         let (request, mailboxes) = (Receive::of(&mailbox).prefetch(prefetch), self.mailboxes.clone());
+        let request =
+            lease_ms.map(|it| Duration::from_millis(it.0)).into_iter().fold(request, Receive::lease);
         let mut opened = match mailboxes.receive(request.clone()).await {
             Err(error @ (MailboxError::Refused(_) | MailboxError::Invalid(_))) => {
                 return Err(mailbox_failure(error));
@@ -135,13 +142,16 @@ impl Messages {
                     Ok(deliveries) => deliver_all(&offer, deliveries, stopped()).await,
                     Err(error) => Err(error),
                 };
-                let Err(error) = ended else { return };
-                tracing::warn!(target: "qmesh::host", mailbox, %error, "cannot receive from the mailbox, and will retry");
                 let reopening = async {
-                    sleep(backoff.next_delay(node.random())).await;
+                    if let Err(error) = ended {
+                        tracing::warn!(target: "qmesh::host", mailbox, %error, "cannot receive from the mailbox, and will retry");
+                        sleep(backoff.next_delay(node.random())).await;
+                    }
+                    offer.worker.until_responsive(true).await;
                     mailboxes.receive(request.clone()).await
                 };
                 tokio::select! {
+                    biased;
                     () = stopped() => return,
                     reopened = reopening => opened = reopened,
                 }
@@ -185,16 +195,19 @@ async fn stopped(offer: &Offer, drain: &DrainHold) {
     offer.withdrawn.run_until_cancelled(drain.begun()).await;
 }
 
+/// Also ends while the worker is blocked, so that other consumers get the further messages.
 async fn deliver_all(
     offer: &Arc<Offer>,
     mut deliveries: Deliveries,
     stopped: impl Future<Output = ()>,
 ) -> Result<(), MailboxError> {
     let (mut stopped, mut running) = (std::pin::pin!(stopped), FuturesUnordered::new());
+    let mut blocked = std::pin::pin!(offer.worker.until_responsive(false));
     let ended = loop {
         tokio::select! {
             biased;
             () = &mut stopped => break Ok(()),
+            () = &mut blocked => break Ok(()),
             Some(()) = running.next() => {}
             delivery = deliveries.next(), if running.len() < offer.concurrency => match delivery {
                 Ok(delivery) => running.push(deliver(offer, delivery)),

@@ -49,6 +49,7 @@ struct Offering {
     concurrency: Option<NonZeroU32>,
     service: Option<String>,
     mailbox: Option<String>,
+    lease_ms: Option<Number>,
     filter: Option<String>,
     group: Option<String>,
 }
@@ -132,7 +133,8 @@ impl Operations {
     }
 
     async fn offer(&self, method: &str, offering: Offering) -> Result<(), Failure> {
-        let Offering { offer: Number(number), concurrency, service, mailbox, filter, group } = offering;
+        let Offering { offer: Number(number), concurrency, service, mailbox, lease_ms, filter, group } =
+            offering;
         let offer = Offer::new(&self.worker, number, concurrency.map_or(1, |it| it.get() as usize));
         {
             let mut offers = self.offers.lock();
@@ -145,7 +147,7 @@ impl Operations {
         }
         let result = match (method, service, mailbox, filter) {
             ("serve", Some(service), ..) => self.shared.serve(offer, &service).await,
-            ("consume", _, Some(mailbox), _) => self.shared.messages.consume(offer, mailbox).await,
+            ("consume", _, Some(mailbox), _) => self.shared.messages.consume(offer, mailbox, lease_ms).await,
             ("subscribe", .., Some(filter)) => self.shared.messages.subscribe(offer, filter, group).await,
             _ => Err(invalid(format!("an argument of `{method}` is missing"))),
         };

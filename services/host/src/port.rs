@@ -36,6 +36,8 @@ pub struct Endpoint {
     address: Address,
     token: String,
     pid: u32,
+    /// A digest of the node's settings.
+    settings: String,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -89,17 +91,17 @@ pub enum PortError {
 
 impl Port {
     /// Finds the node whose directory is `folder`, or binds its socket. This blocks while that node shuts down. A Unix
-    /// socket is used where possible, unless `prefers_tcp` is set.
+    /// socket is used where possible, unless `prefers_tcp` is set. `settings` are for [`Endpoint::has_settings`].
     ///
     /// # Errors
     /// [`PortError`].
-    pub fn claim(folder: &Path, prefers_tcp: bool) -> Result<Claim, PortError> {
-        let claimed = Self::try_claim(folder, prefers_tcp);
+    pub fn claim(folder: &Path, prefers_tcp: bool, settings: &str) -> Result<Claim, PortError> {
+        let claimed = Self::try_claim(folder, prefers_tcp, settings);
         let claimed = claimed.map_err(|source| PortError::Io { folder: folder.to_owned(), source })?;
         claimed.ok_or_else(|| PortError::Stuck(folder.to_owned()))
     }
 
-    fn try_claim(folder: &Path, prefers_tcp: bool) -> io::Result<Option<Claim>> {
+    fn try_claim(folder: &Path, prefers_tcp: bool, settings: &str) -> io::Result<Option<Claim>> {
         fs::create_dir_all(folder)?;
         let (folder, mut waited) = (&std::path::absolute(folder)?, Duration::ZERO);
         let lock = File::options().create(true).truncate(false).write(true).open(folder.join("host.lock"))?;
@@ -109,7 +111,8 @@ impl Port {
                 Ok(()) => {
                     let (listener, address) = Listener::bind(folder, prefers_tcp)?;
                     let token = format!("{:032x}", rand::random::<u128>());
-                    let endpoint = Endpoint { address, token, pid: std::process::id() };
+                    let endpoint =
+                        Endpoint { address, token, pid: std::process::id(), settings: digest(settings) };
                     files::write_unsynced(&file, serde_json::to_vec(&endpoint)?, Access::Private)?;
                     return Ok(Some(Claim::Vacant(Self { endpoint, listener, lock })));
                 }
@@ -135,7 +138,17 @@ impl Port {
     }
 }
 
+fn digest(settings: &str) -> String {
+    format!("{:016x}", xxhash_rust::xxh3::xxh3_64(settings.as_bytes()))
+}
+
 impl Endpoint {
+    /// Whether the node has claimed its port with these settings.
+    #[must_use]
+    pub fn has_settings(&self, settings: &str) -> bool {
+        self.settings == digest(settings)
+    }
+
     /// `None` while the node has not written the file.
     fn read(file: &Path) -> io::Result<Option<Self>> {
         match fs::read(file) {

@@ -99,27 +99,46 @@ impl Services {
         has_started.await.unwrap_or_else(|_| Err("the offer was withdrawn".to_owned()))
     }
 
-    /// The newest version of a service.
+    /// The preferred version of a service.
     pub(crate) fn version(&self, service: &str) -> Option<Arc<Version>> {
-        Some(Arc::clone(&self.offers.lock().get(service)?.last()?.version))
+        Some(Arc::clone(&preferred(self.offers.lock().get(service)?.iter())?.version))
     }
 
     /// The findings for `qmesh doctor`.
     pub(crate) fn warnings(&self) -> Vec<Warning> {
         let offers = self.offers.lock();
-        let all =
-            offers.iter().flat_map(|(name, offers)| offers.iter().map(move |it| (name, &it.offer.worker)));
-        let blocked = all.filter(|(_, worker)| !worker.is_closed() && !worker.is_responsive());
-        Vec::from_iter(blocked.map(|(service, worker)| Warning {
-            about: service.clone(),
-            what: format!(
-                "the event loop of the worker with the pid {} is blocked, so it gets no calls of {service}",
-                worker.pid
-            ),
-            advice:
-                "move blocking or long work to a thread, or check whether the process is paused".to_owned(),
-        }))
+        let mut warnings = Vec::new();
+        for (service, offers) in offers.iter() {
+            let live = offers.iter().filter(|it| !it.offer.is_withdrawn());
+            let Some(serving) = preferred(live.clone()) else { continue };
+            for Offered { offer, version, .. } in live {
+                let (what, advice) = if !offer.worker.is_responsive() {
+                    (
+                        format!("the event loop of the worker with the pid {} is blocked", offer.worker.pid),
+                        "move blocking or long work to a thread, or check whether the process is paused",
+                    )
+                } else if version.definition.digest != serving.version.definition.digest {
+                    let (own, other) = (offer.worker.pid, serving.offer.worker.pid);
+                    (
+                        format!(
+                            "the worker with the pid {own} has another contract than that with the pid {other}"
+                        ),
+                        "finish the rollout, or give the other program its own node with --name",
+                    )
+                } else {
+                    continue;
+                };
+                let what = format!("{what}, so it gets no calls of {service}");
+                warnings.push(Warning { about: service.clone(), what, advice: advice.to_owned() });
+            }
+        }
+        warnings
     }
+}
+
+/// The newest offer, unless an older one has a higher version of the state: only that can read all entities.
+fn preferred<'a>(offers: impl Iterator<Item = &'a Offered>) -> Option<&'a Offered> {
+    offers.max_by_key(|it| it.version.definition.state_version())
 }
 
 // === impl Instance ===
@@ -134,13 +153,13 @@ impl Instance {
                 let wait = if offer.worker.is_closed() { RESTART_WAIT } else { offer.worker.linger };
                 self.awaits_worker_until = Instant::now() + wait;
             }
-            let result = self.follow_offers().await;
+            let result = self.follow_offers(&withdrawn).await;
             // Withdrawn workers have served the last calls of a service that has stopped.
             let is_over = self.report_and_release(&withdrawn, &result);
             if is_over {
                 return;
             }
-            if let Err((_, why)) = result {
+            if let (Err((_, why)), false) = (result, services.closing.is_cancelled()) {
                 tracing::error!(target: "qmesh::host", service = self.name, why, "the service cannot start");
                 sleep(START_BACKOFF).await;
             }
@@ -158,8 +177,8 @@ impl Instance {
         })
     }
 
-    /// Returns the version that the node should serve now.
-    fn wanted(&mut self) -> Option<Arc<Version>> {
+    /// Returns the version that the node should serve now. Later withdrawals are left to the next round.
+    fn wanted(&mut self, withdrawn: &[Arc<Offer>]) -> Option<Arc<Version>> {
         let (node, running) = (&self.services.node, self.running.as_ref().map(|(version, _)| version));
         let is_last = node.directory().snapshot().endpoints(&self.name).iter().all(|it| it.id == node.id());
         self.with_offers(|offers| {
@@ -171,8 +190,9 @@ impl Instance {
                     offered.version = Arc::clone(running);
                 }
             }
-            let mut live = offers.iter().filter(|it| !it.offer.is_withdrawn());
-            let Some(newest) = live.clone().next_back() else {
+            let mut live =
+                offers.iter().filter(|it| !withdrawn.iter().any(|gone| Arc::ptr_eq(gone, &it.offer)));
+            let Some(newest) = preferred(live.clone()) else {
                 return running.filter(|_| is_last && Instant::now() < self.awaits_worker_until).cloned();
             };
             let is_usable = |it: &Offered| {
@@ -186,15 +206,18 @@ impl Instance {
     ///
     /// # Errors
     /// This version cannot start.
-    async fn follow_offers(&mut self) -> Result<(), (Arc<Version>, String)> {
+    async fn follow_offers(&mut self, withdrawn: &[Arc<Offer>]) -> Result<(), (Arc<Version>, String)> {
         if self.services.closing.is_cancelled() {
             self.running.iter().for_each(|(version, _)| version.pool.is_stopping.store(true, Relaxed));
             return Ok(());
         }
-        let wanted = self.wanted();
+        let wanted = self.wanted(withdrawn);
         let is_unwanted =
             |(running, _): &mut (_, _)| wanted.as_ref().is_none_or(|it| !Arc::ptr_eq(it, running));
         if let Some((version, served)) = self.running.take_if(is_unwanted) {
+            if wanted.is_some() {
+                tracing::info!(target: "qmesh::host", service = self.name, "switching to the contract of other workers");
+            }
             version.pool.is_stopping.store(true, Relaxed);
             served.drain(STOP_GRACE).await;
         }
@@ -222,7 +245,11 @@ impl Instance {
         let mut index = 0;
         offers.retain_mut(|offered| {
             let failed = result.as_ref().err().filter(|(version, _)| Arc::ptr_eq(version, &offered.version));
-            let is_answered = failed.is_some() || answered.is_some_and(|last| index <= last);
+            let is_answered = failed.is_some()
+                || answered.is_some_and(|last| index <= last)
+                || running.is_some_and(|it| {
+                    offered.version.definition.state_version() < it.definition.state_version()
+                });
             let started = offered.started.take_if(|_| is_answered);
             let is_rejected = failed.is_some() && started.is_some();
             // The worker may have gone.

@@ -23,13 +23,14 @@ use crate::{
     worker::{Open, Worker},
 };
 
-/// The time and the size that a `HELLO` may take. Until then, the peer is not authenticated.
+/// The time in which a connection must send its `HELLO`, or is closed.
 const HELLO_WAIT_MAX: Duration = Duration::from_secs(10);
+/// Maximum size of that frame, before which the peer is not authenticated.
 const HELLO_BYTES_MAX: usize = 1024;
 /// Maximum size of a frame. It exceeds every converted value, and a commit with a full outbox.
 const FRAME_BYTES_MAX: usize = 128 << 20;
 /// Maximum open calls of a worker. Further calls are *not sent*.
-const CALLS_MAX: usize = 16_384;
+const OPEN_CALLS_MAX: usize = 16_384;
 /// The size of the read buffer, and the capacity that the write buffer keeps.
 const BUFFER_BYTES: usize = 64 << 10;
 /// While this much waits for a worker that does not read, its further frames are not read either.
@@ -167,8 +168,9 @@ impl Session {
         let (operations, worker) = (Arc::clone(&self.operations), &self.operations.worker);
         let (mut responder, mut open) = (Responder::new(worker, id), Open::default());
         let options = match options {
-            Ok(_) if worker.open_calls() >= CALLS_MAX => {
-                let why = format!("this process has {CALLS_MAX} calls in flight; limit their concurrency");
+            Ok(_) if worker.open_calls() >= OPEN_CALLS_MAX => {
+                let why =
+                    format!("this process has {OPEN_CALLS_MAX} calls in flight; limit their concurrency");
                 return responder.finish(Err(not_sent(Reason::Overloaded, why)));
             }
             Ok(options) => options,

@@ -76,7 +76,7 @@ struct HandlerInbox {
 
 /// An invocation that was sent. Dropping it before its answer cancels it.
 pub(crate) struct Running {
-    worker: Arc<Worker>,
+    pub(crate) worker: Arc<Worker>,
     id: u64,
     handler: Arc<Handler>,
     /// The handler's calls that have not finished.
@@ -158,6 +158,13 @@ impl Worker {
     /// Whether the worker is connected, and its event loop runs.
     pub(crate) fn is_responsive(&self) -> bool {
         !self.is_closed() && self.lag() < LAG_MAX
+    }
+
+    /// Resolves when [`is_responsive`](Self::is_responsive) has this value.
+    pub(crate) async fn until_responsive(&self, is_responsive: bool) {
+        while self.is_responsive() != is_responsive {
+            tokio::time::sleep(crate::pool::CHECK_EVERY).await;
+        }
     }
 
     pub(crate) fn open_calls(&self) -> usize {

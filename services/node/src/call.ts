@@ -24,6 +24,7 @@ export interface Target {
   readonly schema?: Schema;
   /** Whether to drop the result. */
   readonly isVoid?: boolean;
+  readonly oneWay?: boolean;
 }
 
 const badReply = (issues: string) => new Failure("unknown", "badReply", "INTERNAL", `the result is invalid: ${issues}`);

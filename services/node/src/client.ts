@@ -63,9 +63,9 @@ export function merge(defaults: CallOptions | undefined, options: CallOptions | 
 function targetsOf(contract: Contract): [string, Target][] {
   let found = targets.get(contract);
   if (!found) {
-    found = Object.entries(contract.methods).map(([name, { output, download }]) => [
+    found = Object.entries(contract.methods).map(([name, { output, download, oneWay }]) => [
       name,
-      { service: contract.name, method: snakeCase(name), download: Boolean(download), schema: output ?? download, isVoid: !output },
+      { service: contract.name, method: snakeCase(name), download: Boolean(download), schema: output ?? download, isVoid: !output, oneWay: Boolean(oneWay) },
     ]);
     targets.set(contract, found);
   }

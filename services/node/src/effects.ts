@@ -23,8 +23,8 @@ export function afterCommit<A>(
 ): void {
   const turn = writingTurn("afterCommit");
   const binding = bindingOf(method);
-  if (!binding || binding.target.download === true) {
-    throw new TypeError("pass a client's method without streams, as in afterCommit(client(Stock).reserve, { count: 1 })");
+  if (!binding || binding.target.download === true || binding.target.oneWay) {
+    throw new TypeError("pass a client's method that answers and has no streams, as in afterCommit(client(Stock).reserve, { count: 1 })");
   }
   const { untilOk = false, ...rest } = options ?? {};
   const { service, method: name } = binding.target;

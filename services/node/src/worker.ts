@@ -18,6 +18,8 @@ import type { Items } from "./streams.js";
 const CLUSTER_LINGER = 5000;
 /** How long a leave waits for the worker's own calls. */
 const OWN_CALLS_TIMEOUT = 10_000;
+/** An offer is repeated if the node dies before it answers. */
+const OFFER_ATTEMPTS_MAX = 5;
 
 export interface WorkerOptions {
   /** Milliseconds for which the node outlives its last worker. The default is 5000 under `cluster`, and otherwise 0. */
@@ -66,7 +68,16 @@ export function operate(method: string, args: object, session?: Session): Promis
 
 export async function makeOffer(offer: Offer): Promise<Served> {
   const id = nextOffer++;
-  await register(attach(), id, offer);
+  for (let attempt = 1; ; attempt++) {
+    const session = attach();
+    try {
+      await register(session, id, offer);
+      break;
+    } catch (error) {
+      const hasNodeDied = error instanceof Failure && error.outcome === "unknown" && session.hasEnded && current === session;
+      if (!hasNodeDied || attempt === OFFER_ATTEMPTS_MAX) throw error;
+    }
+  }
   offers.set(id, offer);
   let closing: Promise<void> | undefined;
   return { close: () => (closing ??= withdraw(id)) };

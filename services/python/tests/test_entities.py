@@ -152,6 +152,67 @@ async def test_an_old_state_is_migrated_and_a_newer_one_is_refused() -> None:
             await qmesh.client(OldStock, key="pear", timeout=2).reserve(1)
 
 
+async def test_a_late_worker_with_an_older_state_does_not_take_over() -> None:
+    @qmesh.entity("shop.Stock")
+    @dataclass
+    class OldStock:
+        reserved: int = 0
+
+        async def reserve(self, count: int) -> None:
+            self.reserved += count
+
+    async with qmesh.serve(Stock):
+        await qmesh.client(Stock, key="plum").reserve(1)
+        async with qmesh.serve(OldStock):
+            assert await qmesh.client(Stock, key="plum", timeout=2).count() == 1
+
+
+async def test_a_renamed_field_without_a_new_version_loses_nothing() -> None:
+    @qmesh.entity("test.Renamed")
+    @dataclass
+    class Before:
+        total: int = 0
+
+        async def add(self) -> int:
+            self.total += 1
+            return self.total
+
+    @qmesh.entity("test.Renamed")
+    @dataclass
+    class After:
+        sum: int = 0
+
+        async def add(self) -> int:
+            self.sum += 1
+            return self.sum
+
+    async with qmesh.serve(Before):
+        assert await qmesh.client(Before, key="a").add() == 1
+    async with qmesh.serve(After):
+        with pytest.raises(qmesh.Failure, match="total.*new version"):
+            await qmesh.client(After, key="a").add()
+    async with qmesh.serve(Before):
+        assert await qmesh.client(Before, key="a").add() == 2
+
+
+async def test_the_outbox_refuses_a_one_way_method() -> None:
+    @qmesh.service("test.Silent")
+    class Silent:
+        @qmesh.one_way
+        async def note(self) -> None: ...
+
+    @qmesh.entity("test.Noting")
+    @dataclass
+    class Noting:
+        async def note(self, is_typed: bool) -> None:
+            qmesh.after_commit((qmesh.client(Silent) if is_typed else qmesh.client("test.Silent")).note)
+
+    async with qmesh.serve(Silent(), Noting):
+        for is_typed in (True, False):
+            with pytest.raises(qmesh.Failure):
+                await qmesh.client(Noting, key="a").note(is_typed)
+
+
 @qmesh.entity("test.StructLog")
 class StructLog(msgspec.Struct):
     entries: dict[int, tuple[datetime, bytes]] = {}

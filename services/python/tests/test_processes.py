@@ -133,6 +133,28 @@ def test_a_blocked_event_loop_takes_its_worker_out_of_use_and_keeps_its_lease(si
         assert "attempt" not in worker.communicate(timeout=PATIENCE_SECONDS)[0]
 
 
+@pytest.mark.usefixtures("caller")
+def test_a_paused_worker_loses_its_turn_and_gets_no_further_messages(site: Site) -> None:
+    paused, _ = site.worker("--with=mailboxes")
+    counter = qmesh.client(Counter, key="a", timeout=3)
+    with ThreadPoolExecutor() as threads:
+        hanging = threads.submit(succeeds, counter.hang())
+        assert line_of(paused) == "in the turn"
+        paused.send_signal(signal.SIGSTOP)
+        other, _ = site.worker("--with=mailboxes")
+        assert not hanging.result()
+    assert qmesh.wait(qmesh.client(Counter, key="a").add()) == 1
+    for _ in range(4):
+        qmesh.wait(qmesh.send("jobs", "."))
+    assert [line_of(other) for _ in range(8)] == ["attempt 1 of .", "blocked"] * 4
+
+
+def test_settings_that_have_no_effect_are_reported(site: Site, capfd: pytest.CaptureFixture[str]) -> None:
+    for flags, is_reported in [(["--service-version=1"], False), (["--service-version=1"], False), ([], False), (["--service-version=2"], True)]:
+        site.worker(*flags)
+        assert ("already runs with other settings" in capfd.readouterr().err) == is_reported
+
+
 @pytest.mark.parametrize("manner", ["blocking", "loops", "abandoned"])
 def test_a_script_ends_after_its_node(site: Site, manner: str) -> None:
     nodes = site.run(PROGRAMS / "scripted.py", manner).split()

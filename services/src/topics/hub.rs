@@ -264,6 +264,7 @@ impl Hub {
 
     async fn publish(&self, offer: Offer<'_>) -> Result<Published, TopicError> {
         offer.parts.check()?;
+        qmesh::durable::output_gate().await.map_err(|_not_stored| TopicError::Stopped)?;
         // Yield occasionally, so that a tight publishing loop does not starve the tasks that send its
         // messages.
         consume_budget().await;

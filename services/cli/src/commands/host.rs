@@ -1,6 +1,6 @@
 //! `qmesh host`: runs the node of a Python or Node.js program, whose package starts it.
 
-use std::process::ExitCode;
+use std::{env, process::ExitCode};
 
 use qmesh::{__cli::args::NodeArgs, NodeBuilder};
 use qmesh_gateway::__cli::GatewayArgs;
@@ -64,8 +64,19 @@ impl Args {
                 Some(certified.and_then(Result::ok).unwrap_or_else(|| self.default_name.clone()));
         }
         let folder = self.node.identity.data_dir.path.join("nodes").join(self.program_name());
-        match Port::claim(&folder, self.workers_tcp)? {
-            Claim::Running(endpoint) => output::json(&endpoint)?,
+        let settings = given_settings();
+        match Port::claim(&folder, self.workers_tcp, &settings)? {
+            Claim::Running(endpoint) => {
+                if !settings.is_empty() && !endpoint.has_settings(&settings) {
+                    let warning = format!(
+                        "warning: the node {} already runs with other settings, so those of this process have no effect; \
+                         stop all of its workers, or give this process its own node with --name",
+                        self.program_name()
+                    );
+                    output::notice(&warning, OutputFormat::Table);
+                }
+                output::json(&endpoint)?;
+            }
             Claim::Vacant(port) => self.port = Some(port),
         }
         Ok(self.port.is_some())
@@ -74,6 +85,19 @@ impl Args {
     pub(crate) fn program_name(&self) -> String {
         self.node.name.as_ref().unwrap_or(&self.default_name).as_str().to_owned()
     }
+}
+
+/// The flags and variables that this process was given, except those that only select the node or the binary.
+fn given_settings() -> String {
+    const SELECTORS: [&str; 6] =
+        ["--default-name=", "--name=", "--data-dir=", "QMESH_NAME=", "QMESH_DATA_DIR=", "QMESH_BINARY="];
+    let variables = env::vars_os().map(|(name, value)| format!("{}={}", name.display(), value.display()));
+    let flags = env::args_os().skip(2).map(|flag| flag.display().to_string());
+    let given = flags.chain(variables.filter(|variable| variable.starts_with("QMESH_")));
+    let mut given =
+        Vec::from_iter(given.filter(|it| !SELECTORS.iter().any(|selector| it.starts_with(selector))));
+    given.sort_unstable();
+    given.join("\n")
 }
 
 /// Runs the node until its last worker has gone, or a signal arrives.

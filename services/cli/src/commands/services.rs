@@ -122,8 +122,17 @@ async fn methods(mut client: ControlClient, typed: &str, output: OutputFormat) -
             "\n{service} is an HTTP service\n{}",
             text::with_program_name(&http_hint(&service))
         ))?;
+    } else if methods.iter().any(|method| is_untyped(&method.signature)) {
+        output::line(text::with_program_name(&format!(
+            "\nFor the types, run `qmesh contract show {service}`."
+        )))?;
     }
     Ok(())
+}
+
+/// Whether a signature has `_` for its types, as those of Python and Node.js services do.
+pub(crate) fn is_untyped(signature: &str) -> bool {
+    [": _", " -> _", "<_>"].iter().any(|placeholder| signature.contains(placeholder))
 }
 
 /// Whether these are the signatures of an HTTP service, which has one method per verb, and `other` for the rest.

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use qmesh::{Code, Failure};
+use qmesh::{Code, Failure, Reason};
 use qmesh_ingress::failures::{code_of, outcome_name, reason_name};
 use serde::Serialize;
 
@@ -126,18 +126,21 @@ impl HostFrame<'_> {
             }
             Self::Failure(id, failure) => {
                 let (outcome, reason) = (outcome_name(failure.outcome()), reason_name(failure.reason()));
-                let (code, retry_after) = (code_of(failure).number(), failure.retry_after().map(millis));
-                out.value(&(kind::FAILURE, id, outcome, reason, code, message(failure), retry_after))
+                let (number, retry_after) = (code(failure), failure.retry_after().map(millis));
+                out.value(&(kind::FAILURE, id, outcome, reason, number, message(failure), retry_after))
             }
             Self::Cancel(id) => out.value(&(kind::CANCEL, id)),
             Self::Item(id, value) => out.array(3).value(&kind::ITEM).value(&id).encoded(value),
-            Self::End(id, failure) => {
-                out.value(&(kind::END, id, failure.map(|it| code_of(it).number()), failure.map(message)))
-            }
+            Self::End(id, failure) => out.value(&(kind::END, id, failure.map(code), failure.map(message))),
             Self::Credit(id, count) => out.value(&(kind::CREDIT, id, count)),
             Self::Ping => out.value(&(kind::PING,)),
         };
     }
+}
+
+fn code(failure: &Failure) -> u32 {
+    let is_cancelled = failure.reason() == Reason::Cancelled && failure.code().is_none();
+    if is_cancelled { Code::Cancelled } else { code_of(failure) }.number()
 }
 
 fn millis(time: Duration) -> u32 {

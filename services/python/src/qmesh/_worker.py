@@ -19,6 +19,10 @@ from ._invocation import Offer
 
 T = TypeVar("T")
 BACKOFF_SECONDS_MIN, BACKOFF_SECONDS_MAX = 0.05, 5.0
+#: An offer is repeated if the node dies before it answers.
+OFFER_ATTEMPTS_MAX = 5
+#: How long a leave waits for the worker's own calls, whose outcome would otherwise be unknown.
+OWN_CALLS_SECONDS = 10
 
 _workers: dict[asyncio.AbstractEventLoop, "Worker"] = {}
 #: What a forked child has inherited. Finalizers would act on the parent's event loops.
@@ -52,14 +56,19 @@ class Worker:
         return await waiter
 
     async def offer(self, offer: Offer) -> int:
-        number, connection = next(self._numbers), await self.connect()
-        try:
-            await _offer(connection, number, offer)
-        except CallError as error:
-            connection.offers.pop(number, None)
-            raise StartError(f"the node has rejected an offer from {offer.module}: {error.message}") from None
-        self.offers[number] = offer
-        return number
+        number = next(self._numbers)
+        for _ in range(OFFER_ATTEMPTS_MAX):
+            connection = await self.connect()
+            try:
+                await _offer(connection, number, offer)
+            except CallError as error:
+                connection.offers.pop(number, None)
+                if connection.is_open:
+                    raise StartError(f"the node has rejected an offer from {offer.module}: {error.message}") from None
+            else:
+                self.offers[number] = offer
+                return number
+        raise StartError(f"the node has stopped {OFFER_ATTEMPTS_MAX} times before it could answer an offer from {offer.module}")
 
     async def withdraw(self, number: int) -> None:
         self.offers.pop(number, None)
@@ -76,10 +85,12 @@ class Worker:
         self.offers.clear()
         if (connection := self.connection) is None:
             return
-        if not self.is_leaving:
-            self.is_leaving = True
-            connection.send(LEAVE)
         try:
+            if calls := [call for call in connection.calls.values() if not call.done()]:
+                await asyncio.wait(calls, timeout=OWN_CALLS_SECONDS)
+            if not self.is_leaving:
+                self.is_leaving = True
+                connection.send(LEAVE)
             await asyncio.wait([connection.closed], timeout=LEAVING_SECONDS)
         finally:
             if connection.is_open:

@@ -8,7 +8,10 @@ use qmesh::{
     testing::{MemoryStore, Mesh},
 };
 use qmesh_durable_tests::services::{Count, CounterClient, CounterServer};
-use qmesh_services::mailbox::{MailboxService, Mailboxes, Message, Outbox as _};
+use qmesh_services::{
+    mailbox::{MailboxService, Mailboxes, Message, Outbox as _},
+    topics::{Item, Topics},
+};
 use qmesh_store::Embedded;
 use tokio::time::{sleep, timeout};
 
@@ -206,4 +209,48 @@ async fn the_outbox_waits_for_its_receiver() {
     mesh.restart(2).await;
     sleep(60 * SECOND).await;
     assert_eq!(mesh.client::<CounterClient>(2).by_key("outbox").add().await, Ok(2));
+}
+
+#[qmesh::service(name = "test.Announcer")]
+trait Announcer {
+    async fn add(&mut self);
+    async fn announce(&self);
+}
+
+#[derive(Serialize, Deserialize, Describe)]
+struct Announced {
+    count: u8,
+}
+
+static TOPICS: std::sync::LazyLock<Topics> = std::sync::LazyLock::new(Topics::new);
+
+impl Announcer for Announced {
+    async fn add(&mut self) {
+        self.count += 1;
+    }
+
+    async fn announce(&self) {
+        TOPICS.publish("counts", &[self.count]).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_publication_leaves_before_the_commit() {
+    let store = MemoryStore::new();
+    let shared = store.clone();
+    let mesh = Mesh::builder().nodes(1).furnish(move |_, node| {
+        let announcers = AnnouncerServer::per_key(|_| Announced { count: 0 }).durable(shared.clone());
+        node.serve(TOPICS.server()).serve(announcers)
+    });
+    let mesh = mesh.build().await;
+    let (announcer, mut counts) =
+        (mesh.client::<AnnouncerClient>(0).by_key("ada"), TOPICS.subscribe("counts").await.unwrap());
+    announcer.add().await.unwrap();
+    store.set_latency(SECOND);
+    let adding = tokio::spawn(announcer.add());
+    sleep(SECOND / 10).await;
+    let announcing = tokio::spawn(announcer.announce());
+    assert!(timeout(SECOND / 2, counts.next()).await.is_err());
+    assert_eq!((adding.await.unwrap(), announcing.await.unwrap()), (Ok(()), Ok(())));
+    assert!(matches!(counts.next().await, Ok(Item::Message(message)) if message.payload() == [2]));
 }

@@ -1,10 +1,12 @@
 //! A human-readable listing of a contract's methods and types, in Rust-like syntax.
 
 use qmesh_schema::{
-    Contract,
+    Contract, Method,
     types::{Definition, Field, Shape, Tagging, Type},
 };
 use qmesh_terminal::output::{Shade, bold, faint, shaded};
+
+use crate::commands::services::is_untyped;
 
 #[derive(Default)]
 struct Lines(Vec<String>);
@@ -25,13 +27,27 @@ pub(super) fn render(contract: &Contract) -> String {
         }
         let annotations =
             if annotations.is_empty() { String::new() } else { format!("  [{}]", annotations.join(", ")) };
-        lines.add("  ", &described.docs, &format!("{}{annotations}", described.signature));
+        let typed = contract.method(&described.name).filter(|_| is_untyped(&described.signature));
+        let signature = typed.map_or_else(|| described.signature.clone(), signature_of);
+        lines.add("  ", &described.docs, &format!("{signature}{annotations}"));
     }
     for definition in contract.types().iter() {
         lines.0.push(String::new());
         lines.definition(definition);
     }
     lines.0.join("\n")
+}
+
+/// The signature of a method whose types are only in its schemas.
+fn signature_of(method: &Method) -> String {
+    let parameters = method.parameters.fields.iter().map(|field| format!("{}: {}", field.name, field.ty));
+    let upload = method.upload_item.iter().map(|item| format!("upload: Receiver<{item}>"));
+    let output = match (method.one_way, method.download) {
+        (true, _) => "one-way".to_owned(),
+        (false, true) => format!("-> Receiver<{}>", method.answer),
+        (false, false) => format!("-> {}", method.answer),
+    };
+    format!("{}({}) {output}", method.name, Vec::from_iter(parameters.chain(upload)).join(", "))
 }
 
 impl Lines {

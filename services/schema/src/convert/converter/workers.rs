@@ -14,7 +14,7 @@ use crate::convert::{
     error::ValueError,
     limits::trimmed,
     proto_json::Style,
-    walk::{Content, Context, Dialect},
+    walk::{Content, Context, Dialect, Fit},
 };
 
 /// Converts a worker's value whose type is unknown to [`Codec::Exact`]. Bytes and integer keys are preserved.
@@ -56,7 +56,12 @@ impl Converter<'_> {
             (Target::MessagePack(_), _, bytes) => or_no_arguments(part, bytes),
             (.., bytes) => bytes,
         };
-        self.to_worker(content, Dialect::Caller { is_typed: self.codec != Codec::Json }, syntax, bytes)
+        self.to_worker(
+            content,
+            (Dialect::Caller { is_typed: self.codec != Codec::Json }, Fit::Loose),
+            syntax,
+            bytes,
+        )
     }
 
     /// Validates the answer or error of the worker that serves a call, and encodes it in [the
@@ -66,6 +71,14 @@ impl Converter<'_> {
     /// As for [`to_handler`](Self::to_handler). JSON also has no floats that are not finite.
     pub fn from_handler(self, part: Part, format: Format, bytes: Bytes) -> Converted {
         self.read_worker(self.content(part)?, syntax_of(format)?, &bytes)
+    }
+
+    /// Like [`to_client`](Self::to_client), for a value that the worker writes back. No field may therefore be dropped.
+    ///
+    /// # Errors
+    /// As for [`to_handler`](Self::to_handler), or the value has a field that its type lacks.
+    pub fn stored_to_worker(self, part: Part, format: Format, bytes: Bytes) -> Converted {
+        self.to_worker(self.content(part)?, (Dialect::Serde, Fit::AllFields), syntax_of(format)?, &bytes)
     }
 
     /// [`to_mesh`](Self::to_mesh) for a worker that makes a call.
@@ -83,9 +96,14 @@ impl Converter<'_> {
     pub(super) fn mesh_to_worker(self, part: Part, to: Format, bytes: &[u8]) -> Converted {
         let (content, syntax) = (self.content(part)?, syntax_of(to)?);
         if self.codec != Codec::Protobuf {
-            return self.to_worker(content, Dialect::Serde, syntax, bytes);
+            return self.to_worker(content, (Dialect::Serde, Fit::Loose), syntax, bytes);
         }
-        self.to_worker(content, Dialect::Mapped, syntax, &self.message_json(part, Style::Complete, bytes)?)
+        self.to_worker(
+            content,
+            (Dialect::Mapped, Fit::Loose),
+            syntax,
+            &self.message_json(part, Style::Complete, bytes)?,
+        )
     }
 
     fn read_worker(self, content: Content<'_>, from: MessagePackSyntax, bytes: &[u8]) -> Converted {
@@ -99,7 +117,7 @@ impl Converter<'_> {
     fn to_worker(
         self,
         content: Content<'_>,
-        dialect: Dialect,
+        (dialect, fit): (Dialect, Fit),
         to: MessagePackSyntax,
         bytes: &[u8],
     ) -> Converted {
@@ -110,7 +128,7 @@ impl Converter<'_> {
             _ => None,
         };
         self.walk(dialect, bytes, |cx| {
-            let cx = Context { target: Some(target), positional, ..cx };
+            let cx = Context { target: Some(target), positional, fit: fit.into(), ..cx };
             match source {
                 Target::Json => to_document(&cx, content, JsonText::parse(bytes)?, target, bytes.len()),
                 Target::MessagePack(from) => {
