@@ -101,6 +101,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("qmesh-http", &["qmesh", "qmesh-ingress"]),
     ("qmesh-build", &[]),
     ("qmesh-schema", &["qmesh"]),
+    ("qmesh-host", &["qmesh", "qmesh-ingress", "qmesh-schema", "qmesh-services"]),
     (
         "qmesh-gateway",
         &["qmesh", "qmesh-qtalk", "qmesh-ingress", "qmesh-http", "qmesh-replicas", "qmesh-schema"],
@@ -114,6 +115,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "qmesh-services",
             "qmesh-schema",
             "qmesh-gateway",
+            "qmesh-host",
             "qmesh-http",
             "qmesh-demo",
             "qmesh-terminal",
@@ -150,6 +152,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
         &["qmesh", "qmesh-gateway", "qmesh-services", "qmesh-store", "qmesh-test-support"],
     ),
     ("qmesh-interop", &["qmesh", "qmesh-gateway", "qmesh-build"]),
+    ("qmesh-test-languages", &["qmesh", "qmesh-store"]),
     ("qmesh-features", &[]),
     ("qmesh-node-features", &["qmesh", "qmesh-transport", "qmesh-discovery", "qmesh-features"]),
     ("qmesh-test-support", &[]),

@@ -9,6 +9,7 @@ mod inventory;
 mod probes;
 mod scene;
 mod ways;
+mod worker;
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -13,6 +13,7 @@ use qmesh::{
     testing::MemoryStore,
 };
 use qmesh_gateway::{Callers, Gateway, PortAddress};
+use qmesh_host::{Claim, Port};
 use qmesh_http::{Body, Proxy};
 use qmesh_replicas::ReplicaService;
 use qmesh_services::{
@@ -131,6 +132,8 @@ pub(super) struct Scene {
     pub(super) tunnel: Forwarder,
     pub(super) http_proxy: SocketAddr,
     pub(super) http_client: qmesh_http::Client,
+    /// How a worker attaches to `front`.
+    pub(super) workers: serde_json::Value,
     authority: Authority,
     _ports: Box<dyn Any>,
 }
@@ -206,7 +209,9 @@ impl Scene {
         let qight = QightListener::new(callers(), PortCertificate::throwaway().unwrap())
             .listen(front, socket)
             .unwrap();
+        let (workers, worker_host) = host_workers(front, &host, &topics);
         Self {
+            workers,
             pinned: front.client::<TargetClient>().pinned(),
             tunnel: Forwarding::to(SERVICE)
                 .listen(front, &"tcp://127.0.0.1:0".parse().unwrap())
@@ -218,7 +223,7 @@ impl Scene {
             gateway: gateway.addresses().to_vec(),
             nats: nats.address(),
             qight: qight.address(),
-            _ports: Box::new((gateway, nats, qight)),
+            _ports: Box::new((gateway, nats, qight, worker_host)),
             way,
             host,
             nodes,
@@ -317,6 +322,13 @@ impl Scene {
         std::fs::write(self.host.path().join("policy.toml"), format!("[service.\"{SERVICE}\"]\n{keys}"))?;
         self.command(&["policy", "check", "policy.toml"]).await
     }
+}
+
+fn host_workers(node: &Node, host: &Host, topics: &Topics) -> (serde_json::Value, qmesh_host::Host) {
+    let Claim::Vacant(port) = Port::claim(&host.path().join("workers"), true, "").unwrap() else {
+        unreachable!()
+    };
+    (serde_json::json!(port.endpoint()), qmesh_host::Host::start(node, port, topics.clone()).unwrap())
 }
 
 fn instance(mut node: NodeBuilder, name: &'static str, way: &Way, script: &Shared) -> NodeBuilder {

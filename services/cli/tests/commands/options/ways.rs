@@ -12,6 +12,7 @@ use tower::util::MapRequestLayer;
 use super::{
     external,
     scene::{OutboxClient, SERVICE, Scene, Setting, Stop, TRACEPARENT, TargetClient},
+    worker,
 };
 
 /// A row of the page.
@@ -65,6 +66,7 @@ pub(super) static WAYS: &[Way] = ways! {
     "try_send": try_send { method: "note", covers: "try_send" }
     "Dynamic": dynamic { covers: "DynamicCall items upload" }
     "Raw": raw { is_external: true }
+    "Worker": worker::call {}
     "HTTP": external::http { is_external: true, covers: "json" }
     "HTTP, stream": external::http { is_external: true, method: "follow" }
     "HTTP, one-way": external::http { is_external: true, method: "note" }
@@ -209,12 +211,18 @@ async fn raw(scene: &Scene, setting: Setting) -> Result<(), Stop> {
         (Setting::Traceparent, _) => request.traceparent = Some(TRACEPARENT.to_owned()),
         (Setting::Key(key), _) => request.key = Some(key.clone()),
         (Setting::Codec, _) => codec = Codec::Protobuf,
+        (Setting::Retries(_) | Setting::FailFast | Setting::At(_), _) => {}
         _ => return Err(Stop::NoMeans),
     }
-    NodeRef::from(scene.caller())
-        .raw(setting.service(), codec, &Caller::outside("ada").unwrap())
-        .call(request)
-        .await?;
+    let client =
+        NodeRef::from(scene.caller()).raw(setting.service(), codec, &Caller::outside("ada").unwrap());
+    let client = match &setting {
+        Setting::Retries(count) => client.retries(*count),
+        Setting::FailFast => client.fail_fast(),
+        Setting::At(node) => client.at(node),
+        _ => client,
+    };
+    client.call(request).await?;
     Ok(())
 }
 
