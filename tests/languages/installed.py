@@ -1,0 +1,81 @@
+#!/usr/bin/env python3
+"""Installs the built packages into empty projects, and runs the programs of the two pages on a first service.
+
+    installed.py PACKAGES
+
+PACKAGES is the output of services/cli/release/packages.py. The projects are outside the checkout, and have neither cargo nor
+QMESH_BINARY. This runs on Linux, macOS and Windows, and needs only Python, Node.js and their registries.
+"""
+
+import os
+import re
+import shutil
+import sys
+import tempfile
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from programs import ROOT, output, running
+
+PATH = os.pathsep.join(folder for folder in os.get_exec_path() if not shutil.which("cargo", path=folder))
+CLEAN = {name: value for name, value in os.environ.items() if not name.startswith(("QMESH_", "PYTHONPATH", "NODE_PATH"))} | {"PATH": PATH}
+INSTALL_SECONDS = 300
+
+
+def python(packages: Path, project: Path) -> None:
+    save_files("python.md", project)
+    scripts = project / ".venv" / ("Scripts" if os.name == "nt" else "bin")
+    output([sys.executable, "-m", "venv", "--without-pip", ".venv"], project, CLEAN)
+    interpreter = tool("python", str(scripts))
+    [wheel] = packages.glob("qmesh_sdk-*.whl")
+    output([sys.executable, "-m", "pip", "--python", interpreter, "install", "--disable-pip-version-check", wheel], project, CLEAN, INSTALL_SECONDS)
+    with running([interpreter, "shop.py"], project, CLEAN, "running") as shop:
+        shop.wait_until_ready()
+        expect("120", [tool("qmesh", str(scripts)), "call", "shop.Cart/add", '{"sku":"pear"}', "--by-key", "ada"], project)
+        expect("120", [interpreter, "total.py"], project)
+
+
+def node(packages: Path, project: Path) -> None:
+    save_files("typescript.md", project)
+    (project / "package.json").write_text('{"type": "module"}')
+    [library], [binary] = packages.glob("qmesh-node-*.tgz"), packages.glob("qmesh-cli-*.tgz")
+    flags = ["--prefer-offline", "--ignore-scripts", "--no-audit", "--no-fund"]
+    output([tool("npm"), "install", *flags, library, binary, "zod", "typescript", "@types/node@20"], project, CLEAN, INSTALL_SECONDS)
+    qmesh, tsc = (tool(name, str(project / "node_modules/.bin")) for name in ["qmesh", "tsc"])
+    # The client imports types that are generated from the running service.
+    client = (project / "total.ts").rename(project / "total.later")
+    output([tsc], project, CLEAN)
+    with running([tool("node"), "cart.js"], project, CLEAN, "serving shop.Cart") as cart:
+        cart.wait_until_ready()
+        expect("1", [qmesh, "call", "shop.Cart/AddItem", "--by-key", "ada", '{"name":"pear","cents":120}'], project)
+        (project / "contract.ts").write_text(output([qmesh, "contract", "show", "shop.Cart", "--as", "ts"], project, CLEAN), encoding="utf-8")
+        client.rename(project / "total.ts")
+        output([tsc], project, CLEAN)
+        expect("120", [tool("node"), "total.js"], project)
+
+
+def save_files(page: str, project: Path) -> None:
+    text = (ROOT / "docs/start" / page).read_text(encoding="utf-8")
+    for name, code in re.findall(r"<!-- file: (\S+) -->\n(?:<!--[^\n]*-->\n)*```\w+\n(.*?)```", text, re.DOTALL):
+        (project / name).write_text(code, encoding="utf-8")
+
+
+def tool(name: str, path: str = PATH) -> str:
+    return shutil.which(name, path=path) or sys.exit(f"error: {name} is not in {path}")
+
+
+def expect(expected: str, command: list[str | Path], project: Path) -> None:
+    if (printed := output(command, project, CLEAN).strip()) != expected:
+        sys.exit(f"error: {command} printed {printed!r} instead of {expected!r}")
+
+
+def main() -> None:
+    packages = Path(sys.argv[1]).resolve()
+    with tempfile.TemporaryDirectory() as first, tempfile.TemporaryDirectory() as second, ThreadPoolExecutor() as pool:
+        for job in [pool.submit(python, packages, Path(first)), pool.submit(node, packages, Path(second))]:
+            job.result()
+    print("both packages run their first service")
+
+
+if __name__ == "__main__":
+    main()
