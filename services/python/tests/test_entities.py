@@ -189,7 +189,7 @@ async def test_a_renamed_field_without_a_new_version_loses_nothing() -> None:
     async with qmesh.serve(Before):
         assert await qmesh.client(Before, key="a").add() == 1
     async with qmesh.serve(After):
-        with pytest.raises(qmesh.Failure, match="total.*new version"):
+        with pytest.raises(qmesh.Failure, match=r"total.*new version"):
             await qmesh.client(After, key="a").add()
     async with qmesh.serve(Before):
         assert await qmesh.client(Before, key="a").add() == 2

@@ -112,7 +112,7 @@ def request_of(method: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Re
         return method._request(None, kwargs)
     owner, described = getattr(method, "__self__", None), getattr(method, "__qmesh_method__", None)
     if not isinstance(owner, TypedClient) or described is None or described.upload or described.download or described.one_way:
-        raise TypeError("expected a client's method that answers and has no streams, and then its arguments, as in `qmesh.client(Stock, key=sku).reserve, count=1`")
+        raise TypeError("expected a client's method with one answer and no streams, then its arguments: `qmesh.client(Stock, key=sku).reserve, count=1`")
     return owner._request(described, args, kwargs)
 
 
