@@ -25,8 +25,8 @@ use crate::{
     definition::{Definition, Entity},
     frame::{Answer, Commit, Invocation, InvocationContext, Target},
     pack::NIL,
-    pool::{CHECK_EVERY, Pool},
-    worker::{Open, Running, Worker},
+    pool::Pool,
+    worker::{CHECK_EVERY, Open, Running, Worker},
 };
 
 /// Maximum finished reminders that a test has not looked at yet. It misses further ones.

@@ -22,11 +22,9 @@ use tokio_util::{
 
 use crate::{
     frame::Invocation,
-    worker::{Open, Running, Worker},
+    worker::{CHECK_EVERY, Open, Running, Worker},
 };
 
-/// The interval at which workers are pinged, and at which decisions that depend on their lag are made again.
-pub(crate) const CHECK_EVERY: Duration = Duration::from_millis(250);
 /// A call stops waiting for a worker this long before its deadline, so that its caller learns that it has not run.
 const REPORT_TIME: Duration = Duration::from_millis(50);
 

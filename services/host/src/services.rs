@@ -23,7 +23,8 @@ use crate::{
     catalog::Catalog,
     definition::{Definition, Entity},
     handler::{Handler, Version},
-    pool::{CHECK_EVERY, Offer},
+    pool::Offer,
+    worker::CHECK_EVERY,
 };
 
 const CODECS: [Codec; 3] = [Codec::Exact, Codec::MessagePack, Codec::Json];

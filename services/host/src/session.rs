@@ -19,8 +19,7 @@ use crate::{
     frame::{Call, HostFrame, VERSION, WorkerFrame},
     operations::{Operations, Shared},
     pack::{Malformed, Parsed},
-    pool::CHECK_EVERY,
-    worker::{Open, Worker},
+    worker::{CHECK_EVERY, Open, Worker},
 };
 
 /// The time in which a connection must send its `HELLO`, or is closed.

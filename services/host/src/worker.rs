@@ -22,6 +22,8 @@ use crate::{
     pack::{Malformed, Parsed},
 };
 
+/// The interval at which workers are pinged, and at which decisions that depend on their lag are made again.
+pub(crate) const CHECK_EVERY: Duration = Duration::from_millis(250);
 /// A worker that has not answered a ping for this long gets no further calls.
 const LAG_MAX: Duration = Duration::from_secs(1);
 
@@ -163,7 +165,7 @@ impl Worker {
     /// Resolves when [`is_responsive`](Self::is_responsive) has this value.
     pub(crate) async fn until_responsive(&self, is_responsive: bool) {
         while self.is_responsive() != is_responsive {
-            tokio::time::sleep(crate::pool::CHECK_EVERY).await;
+            tokio::time::sleep(CHECK_EVERY).await;
         }
     }
 

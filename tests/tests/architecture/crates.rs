@@ -252,6 +252,7 @@ const HTTP: Crate = Crate {
         "problem",
         "upgrade",
         // The serving side.
+        "channels",
         "service",
         "router",
         "url",
@@ -261,6 +262,7 @@ const HTTP: Crate = Crate {
         // The calling side.
         "client",
         "exchange",
+        "framing",
         "http1",
         "connection",
         "sites",
@@ -384,6 +386,7 @@ const SCHEMA: Crate = Crate {
         "openapi",
         "graphql",
         "typescript",
+        "python",
         "lib",
     ],
     exceptions: &[
@@ -394,6 +397,7 @@ const SCHEMA: Crate = Crate {
     ],
     cycles: &[
         ("contract", "a lock file is updated from contracts, which take their field numbers from it"),
+        ("convert/document/packed", "its values are copied to MessagePack, whose reader is built on it"),
         ("check", SUBMODULES),
         ("openapi", SUBMODULES),
     ],
@@ -423,7 +427,7 @@ const HOST: Crate = Crate {
         "lib",
     ],
     exceptions: &[],
-    cycles: &[("frame", SUBMODULES)],
+    cycles: &[],
 };
 
 const GATEWAY: Crate = Crate {
