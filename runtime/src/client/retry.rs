@@ -199,7 +199,7 @@ impl CallAttempts {
     }
 }
 
-/// Whether an instance's rules or contract do not fit the call. Those of another instance may.
+/// Whether an instance's rules or contract do not fit the call. Another instance may accept it.
 const fn is_mismatch(reason: Reason) -> bool {
     matches!(reason, Reason::Refused | Reason::Incompatible | Reason::UnknownMethod | Reason::UnknownCodec)
 }

@@ -65,7 +65,7 @@ impl Offer {
         Arc::new(Self { worker, number, concurrency, active, withdrawn, uses })
     }
 
-    /// Takes a slot, whatever the offer's load.
+    /// Takes a slot without checking the concurrency limit.
     pub(crate) fn slot(self: &Arc<Self>) -> Slot {
         self.active.fetch_add(1, Relaxed);
         Slot { offer: Arc::clone(self), released: None, token: Some(self.uses.token()) }

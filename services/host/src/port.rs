@@ -172,7 +172,7 @@ impl Endpoint {
 
 impl Listener {
     fn bind(folder: &Path, prefers_tcp: bool) -> io::Result<(Self, Address)> {
-        // Remove the file first, so that nobody takes its token for that of the new socket.
+        // Remove the file first, so that no worker sends the old token to the new socket.
         for stale in ["host.json", "host.sock"] {
             fs::remove_file(folder.join(stale))
                 .or_else(|it| if it.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(it) })?;

@@ -281,7 +281,7 @@ impl Worker {
         }
     }
 
-    /// Returns the stream that the worker sends for a call. Dropping that of an invocation cancels the invocation.
+    /// Returns the stream that the worker sends for a call. Dropping an invocation's stream cancels the invocation.
     pub(crate) fn incoming(self: &Arc<Self>, id: u64, call: &mut Open) -> Receiver<Bytes> {
         let (sender, mut items) = mpsc::channel(WINDOW + 1);
         call.items = Some(sender);

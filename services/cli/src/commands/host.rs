@@ -69,7 +69,7 @@ impl Args {
             Claim::Running(endpoint) => {
                 if !settings.is_empty() && !endpoint.has_settings(&settings) {
                     let warning = format!(
-                        "warning: the node {} already runs with other settings, so those of this process have no effect; \
+                        "warning: the node {} already runs with other settings, so this process's settings are ignored; \
                          stop all of its workers, or give this process its own node with --name",
                         self.program_name()
                     );
@@ -128,7 +128,7 @@ pub(crate) async fn run(mut args: Args, process: Process) -> anyhow::Result<Exit
     }
     host.close();
     let code = node.shut_down_after(async {}).await;
-    // The last worker and the next node must see the end of this process, and not that of the node before it.
+    // Keep the lock and the connections until the process exits: the last worker and the next node wait for them.
     std::mem::forget(host);
     Ok(code)
 }

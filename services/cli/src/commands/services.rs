@@ -130,7 +130,7 @@ async fn methods(mut client: ControlClient, typed: &str, output: OutputFormat) -
     Ok(())
 }
 
-/// Whether a signature has `_` for its types, as those of Python and Node.js services do.
+/// Whether a signature has `_` in place of types. Python and Node.js services have such signatures.
 pub(crate) fn is_untyped(signature: &str) -> bool {
     [": _", " -> _", "<_>"].iter().any(|placeholder| signature.contains(placeholder))
 }

@@ -15,7 +15,7 @@ use crate::{
     http_services::{OK, accept, get, port_of, read_until, reserve},
 };
 
-/// Records its own id and that of a child. Both ignore SIGTERM.
+/// Records its own pid and a child's pid. Both ignore SIGTERM.
 const STUBBORN: &str = "trap '' TERM; sleep 300 & echo $$ $! >> pids; wait";
 
 /// Starts the node as a terminal would: as the leader of a process group.
