@@ -25,12 +25,14 @@ mod reference;
 mod retry;
 mod routing;
 mod setters;
+mod stored;
 mod stream_call;
 
 use std::sync::Arc;
 
 pub use call::Call;
 pub(crate) use context::node_of;
+pub use deferred::StoredResponse;
 pub(crate) use deferred::{DeferredCall, DeferredCalls};
 pub use dynamic::{DynamicCall, DynamicClient, DynamicError, ServiceError, StreamAnswer};
 pub(crate) use dynamic::{JsonCall, call_json, methods, read_answer, read_streams};
@@ -51,6 +53,7 @@ pub(crate) use routing::remote::PeerEndpoint;
 pub(crate) use routing::route::{Route, RouteSpec};
 pub(crate) use routing::routes::Routes;
 pub(crate) use routing::steering::defaults_of;
+pub use stored::{Storable, StoredCall};
 pub use stream_call::StreamCall;
 
 use qmesh_discovery::NodeRecord;

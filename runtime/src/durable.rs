@@ -39,6 +39,7 @@
 //! [`Server::durable`](crate::Server::durable) has the guarantees. In production, pass it `Configured` from the
 //! crate `qmesh-store`, for a file or PostgreSQL. [`Store`] and [`Table`] are for authors of other stores.
 
+mod activation;
 mod admin;
 mod backup;
 mod barrier;
@@ -47,10 +48,12 @@ mod context;
 mod definition;
 mod deletion;
 mod entity;
+mod find;
 mod gated;
 mod guard;
 mod held;
 mod idempotency;
+mod index;
 mod jobs;
 mod outbox;
 mod pause;
@@ -65,25 +68,32 @@ mod service;
 mod store;
 mod stored_reply;
 mod stuck;
+mod terms;
 mod turn;
 mod waker;
 mod work;
 mod writer;
 mod written;
 
-#[cfg(any(test, feature = "__fuzzing"))]
-pub(crate) use self::{backup::fuzz as fuzz_backup, record::fuzz as fuzz_record};
 pub use self::{
+    activation::Activation,
     catalog::Catalog,
     definition::{Schedule, State},
+    find::{Find, Keys},
     raw::{RawEntities, RawState},
-    store::{Action, Applied, Listed, Operation, Place, Row, Store, StoreError, StoredReply, Table, Write},
+    store::{
+        Action, Applied, Found, Listed, Operation, Place, Row, Store, StoreError, StoredReply, Table, Write,
+    },
+    terms::{COVERAGE, terms},
 };
+#[cfg(any(test, feature = "__fuzzing"))]
+pub(crate) use self::{backup::fuzz as fuzz_backup, record::fuzz as fuzz_record};
 #[doc(hidden)]
 pub use self::{
     guard::{Owned, StoreGuard, StoreId, StoreRecord},
     record::DUE_NOW,
 };
+pub use crate::client::{Storable, StoredCall, StoredResponse};
 
 /// Waits until the earlier turns of the entity whose handler calls this are stored, and returns at once elsewhere.
 ///

@@ -90,6 +90,7 @@
 
 mod builder;
 mod checks;
+mod fast_forward;
 mod faults;
 mod ledger;
 mod log;

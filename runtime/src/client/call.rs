@@ -18,7 +18,8 @@ use crate::{
     __private::{CallResult, Forms, Returns},
     call::{Failure, Reason, output_gate},
     client::{
-        CallOptions, Choice, Client, DeferredCall, EncodedArguments, PeerEndpoint,
+        CallOptions, Choice, Client, DeferredCall, EncodedArguments, PeerEndpoint, Storable, StoredCall,
+        StoredResponse, deferred,
         invocation::Invocation,
         options::CallTerms,
         outgoing::{
@@ -102,7 +103,7 @@ impl<C: Contract, A, R: Returns> Call<C, A, R> {
         traceparent,
     }
 
-    pub(crate) fn into_deferred(self) -> Result<DeferredCall, Failure>
+    pub(crate) fn to_deferred(&self) -> Result<DeferredCall, Failure>
     where
         A: Serialize + DeserializeOwned,
     {
@@ -391,6 +392,27 @@ where
             let mut inner = Self { invocation, make, forms, state: State::New(arguments) };
             poll_fn(move |cx| inner.poll_answer(cx))
         }))
+    }
+}
+
+impl<C: Contract, A: Serialize + DeserializeOwned + Send, R: Returns> Storable for Call<C, A, R> {
+    type Output = R::Output;
+
+    fn store(&self) -> Result<StoredCall, Failure> {
+        // Without a trace of its own, the call continues the trace in which it is made.
+        let traceparent = self.invocation.options.trace.w3c_headers().0;
+        let mut call = self.to_deferred()?;
+        call.traceparent = traceparent;
+        Ok(StoredCall(call))
+    }
+
+    fn decode(&self, response: &StoredResponse) -> Result<R::Output, Failure> {
+        let answer = decode::<R>(self.forms, deferred::codec(C::PROTOBUF.is_some()), &response.as_reply())?;
+        Ok(R::output(Ok(answer)))
+    }
+
+    fn failed(failure: Failure) -> R::Output {
+        R::output(Err(failure))
     }
 }
 

@@ -33,16 +33,27 @@ pub(crate) struct DeferredCall {
     signature: String,
     pub(crate) key: Option<Arc<str>>,
     /// Whether the arguments are Protobuf. Otherwise they are exact MessagePack.
-    is_protobuf: bool,
-    arguments: Bytes,
-    metadata: BTreeMap<String, String>,
-    traceparent: Option<String>,
+    pub(super) is_protobuf: bool,
+    pub(super) arguments: Bytes,
+    pub(super) metadata: BTreeMap<String, String>,
+    pub(super) traceparent: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     timeout_ms: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     retries: Option<u32>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     fails_fast: bool,
+}
+
+/// The response to a [stored call](super::StoredCall). Later versions of qmesh can deserialize it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct StoredResponse {
+    /// The value or the service's own error, in the [codec](super::StoredCall::codec) of the call.
+    pub body: Bytes,
+    /// The message of that error.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
 }
 
 /// Makes deferred calls, and keeps their channels open.
@@ -130,19 +141,19 @@ fn selects_one_instance() -> Failure {
     Failure::not_sent(Reason::BadArguments, detail)
 }
 
-const fn codec(is_protobuf: bool) -> Codec {
+pub(super) const fn codec(is_protobuf: bool) -> Codec {
     if is_protobuf { Codec::Protobuf } else { Codec::Exact }
 }
 
 impl DeferredCalls {
-    /// Makes a call with one more metadata entry. The inner error is the message of the service's own error.
+    /// Makes a call with further metadata.
     pub(crate) async fn call(
         &self,
         node: &Arc<NodeInner>,
         call: &DeferredCall,
-        added: (&str, &str),
+        added: &[(&str, &str)],
         failures: u32,
-    ) -> Result<Result<(), String>, Failure> {
+    ) -> Result<StoredResponse, Failure> {
         let DeferredCall { service, method, signature, .. } = call;
         // A call by name has no signature, and may have either codec.
         let route = self.0.get_or(&format!("{service}/{method}/{}/{signature}", call.is_protobuf), || {
@@ -162,15 +173,16 @@ impl DeferredCalls {
             ..CallOptions::of(&route.selection)
         };
         options.labels.request_response_metadata();
-        for (key, value) in call.metadata.iter().map(|(key, value)| (&**key, &**value)).chain([added]) {
+        for (key, value) in
+            call.metadata.iter().map(|(key, value)| (&**key, &**value)).chain(added.iter().copied())
+        {
             options.set_metadata(key, value);
         }
         let RawReply { status, mut body } = raw::call(node, &route, call.arguments.clone(), options).await?;
-        if status::is_value(status) {
-            return Ok(Ok(()));
-        }
         let text = (status & status::NOTED != 0).then(|| notes::take(&mut body)).transpose()?;
-        Ok(Err(text.and_then(|notes| notes.text).unwrap_or_else(|| "an error without a message".to_owned())))
+        let text =
+            || text.and_then(|notes| notes.text).unwrap_or_else(|| "an error without a message".to_owned());
+        Ok(StoredResponse { body, error: (!status::is_value(status)).then(text) })
     }
 }
 

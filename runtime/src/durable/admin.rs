@@ -16,7 +16,7 @@ use serde_json::json;
 use self::streams::BUFFERED_ROWS;
 use super::{
     backup::Line,
-    deletion,
+    deletion, index,
     pause::{self, MARKER_KEY},
     record::Record,
     rows,
@@ -45,10 +45,10 @@ const SHOWN_ROWS_MAX: usize = 100;
 /// How long `end_stuck` waits for an instance.
 const REMEDY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The stored entities of a durable service. It refuses external clients. Only `inspect` and the methods of its
+/// The stored entities of a durable service. It refuses external clients. Only `find`, `inspect` and the methods of its
 /// actions can be called through another node or the console.
 #[qmesh::service(name = "qmesh.State", advice = "it is for operators; use `qmesh state`")]
-trait StateAdmin {
+pub(super) trait StateAdmin {
     /// Lists up to 1000 entities whose keys follow `after`.
     #[idempotent]
     async fn list(&self, cx: &Context, after: Option<String>) -> Result<Vec<Listed>, Status>;
@@ -99,14 +99,25 @@ trait StateAdmin {
     /// Calls `retry` or `discard` at the instance that has the entity. The caller is admitted and counted only here.
     #[internal]
     async fn end_stuck(&self, cx: &Context, key: String, id: String, discards: bool) -> Result<(), Status>;
-    /// Shows what `list`, `show` and `stuck` return, to a caller that may call them.
+    /// Lists up to `limit` keys that follow `after`, of the entities that have this value in an index.
+    #[idempotent]
+    #[internal]
+    async fn find(
+        &self,
+        cx: &Context,
+        index: String,
+        value: String,
+        after: Option<String>,
+        limit: usize,
+    ) -> Result<Vec<String>, Status>;
+    /// Shows what `list`, `find`, `show` and `stuck` return, to a caller that may call them.
     #[idempotent]
     #[internal]
     async fn inspect(&self, cx: &Context, request: Request) -> Result<View, Status>;
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Shown {
+pub(super) struct Shown {
     key: String,
     version: Option<u32>,
     state: Option<Json>,
@@ -339,6 +350,17 @@ impl StateAdmin for Admin {
         Err(problem)
     }
 
+    async fn find(
+        &self,
+        cx: &Context,
+        index: String,
+        value: String,
+        after: Option<String>,
+        limit: usize,
+    ) -> Result<Vec<String>, Status> {
+        index::find(self.open_for_operator(cx)?.0, &index, &value, &after.unwrap_or_default(), limit).await
+    }
+
     async fn inspect(&self, cx: &Context, request: Request) -> Result<View, Status> {
         let (service, table) = self.open_for_operator(cx)?;
         let admit = |method| cx.admit(&name(&service.name), method);
@@ -347,6 +369,10 @@ impl StateAdmin for Admin {
             ["stuck"] => {
                 admit("stuck")?;
                 views::stuck_work(service, &*table, &request).await
+            }
+            ["find", index, value] => {
+                admit("find")?;
+                return views::found(service, &request, index, value).await;
             }
             ["entity", key] => {
                 admit("show")?;

@@ -6,8 +6,20 @@ use std::{
     sync::{Arc, OnceLock},
 };
 
-use super::{definition::State, jobs::definition_of, record::Record, service::Service};
-use crate::call::{Failure, Reason};
+use bytes::Bytes;
+
+use super::{
+    definition::State,
+    index,
+    jobs::definition_of,
+    record::Record,
+    rows,
+    service::{Service, unavailable},
+};
+use crate::{
+    call::{Failure, Reason},
+    contract::Status,
+};
 
 /// Reads the stored entities of a service without activating them. See [`Server::catalog`](crate::Server::catalog).
 pub struct Catalog<S>(Arc<OnceLock<Arc<Service>>>, PhantomData<fn() -> S>);
@@ -25,6 +37,29 @@ impl<S: State> Catalog<S> {
         let service = self.service()?;
         let listed = service.table()?.list(after, limit).await.map_err(|why| service.read_failed(&why))?;
         Ok(listed.into_iter().map(|it| it.key).collect())
+    }
+
+    /// Like [`keys`](Self::keys), for the entities that have this value in an [index](crate::Server::index).
+    ///
+    /// # Errors
+    /// See [`Keys::page`](super::Keys::page).
+    pub async fn find(
+        &self,
+        index: &str,
+        value: &str,
+        after: &str,
+        limit: usize,
+    ) -> Result<Vec<String>, Status> {
+        index::find(self.service().map_err(|why| unavailable(why.detail()))?, index, value, after, limit)
+            .await
+    }
+
+    /// Returns up to `limit` of an entity's [rows](crate::Context::put_row) whose ids follow `after`, in byte order.
+    ///
+    /// # Errors
+    /// The store is unavailable, or, with [`Reason::Incompatible`], a row is damaged.
+    pub async fn rows(&self, key: &str, after: &str, limit: usize) -> Result<Vec<(String, Bytes)>, Failure> {
+        rows::page(self.service()?, key, after, limit).await
     }
 
     /// Returns the stored state of an entity, if it has one.

@@ -1,6 +1,9 @@
 //! What a handler can add to its commit: reminders, calls, and the deletion of the entity.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
 
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -87,10 +90,16 @@ impl Context {
     }
 
     #[track_caller]
-    pub(super) fn with_effects<T>(&self, change: impl FnOnce(&mut Effects, &Service) -> T) {
+    pub(super) fn durable_entity(&self) -> &Arc<Entity> {
         let Some(Ok(entity)) = Entity::of(self) else {
             panic!("{} is not durable: add `.durable(store)` to its server", self.core().name)
         };
+        entity
+    }
+
+    #[track_caller]
+    pub(super) fn with_effects<T>(&self, change: impl FnOnce(&mut Effects, &Service) -> T) {
+        let entity = self.durable_entity();
         let mut inner = entity.inner.lock();
         let effects = inner.effects.as_mut().expect("a `&self` method commits nothing: take `&mut self`");
         change(effects, &entity.service);
@@ -110,7 +119,7 @@ impl<C: Contract, A: Serialize + DeserializeOwned, R: Returns> Call<C, A, R> {
     /// Outside a `&mut self` method or job of a durable entity.
     #[track_caller]
     pub fn after_commit(self, cx: &Context) {
-        defer(cx, self.into_deferred(), false);
+        defer(cx, self.to_deferred(), false);
     }
 
     /// Like [`after_commit`](Self::after_commit), but also retries after the receiver's own error. This is for
@@ -120,7 +129,7 @@ impl<C: Contract, A: Serialize + DeserializeOwned, R: Returns> Call<C, A, R> {
     /// See [`after_commit`](Self::after_commit).
     #[track_caller]
     pub fn after_commit_until_ok(self, cx: &Context) {
-        defer(cx, self.into_deferred(), true);
+        defer(cx, self.to_deferred(), true);
     }
 }
 

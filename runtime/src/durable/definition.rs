@@ -1,7 +1,8 @@
 //! What a program declares about a durable service: its store, reminders, schedules and migrations.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
+    panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
@@ -10,7 +11,7 @@ use bytes::Bytes;
 use schemars::{JsonSchema, Schema, generate::SchemaSettings, transform::RecursiveTransform};
 use serde::{Serialize, de::DeserializeOwned};
 
-use super::store::Store;
+use super::{store::Store, terms};
 use crate::{
     call::Reason,
     codec::{BadArguments, Codec},
@@ -21,6 +22,8 @@ use crate::{
 
 /// Maximum size of an entity's encoded state. A call that exceeds it fails, and changes nothing.
 const STATE_BYTES_MAX: usize = 1 << 20;
+/// Maximum values of one entity in all indexes. A call that exceeds it fails, and changes nothing.
+const INDEXED_VALUES_MAX: usize = 1024;
 /// The first character of a schedule's reminder. Other reminders cannot have it.
 pub(super) const SCHEDULE_MARK: char = '@';
 /// The reminder with which an operator requests the program's deletion job.
@@ -76,6 +79,7 @@ pub trait Schedule: Send + Sync + 'static {
 }
 
 pub(super) type Migration<S> = Box<dyn Fn(&[u8]) -> Result<S, BadArguments> + Send + Sync>;
+pub(super) type Index<S> = Box<dyn Fn(&S) -> Vec<String> + Send + Sync>;
 
 pub(super) struct Definition<S> {
     pub(super) store: Option<Arc<dyn Store>>,
@@ -84,6 +88,7 @@ pub(super) struct Definition<S> {
     pub(super) schedules: BTreeMap<String, Box<dyn Schedule>>,
     /// The conversions to the current version, by the version that they read.
     pub(super) migrations: BTreeMap<u32, Migration<S>>,
+    pub(super) indexes: BTreeMap<String, Index<S>>,
     /// Set for a raw service, whose version and shape no Rust type has.
     pub(super) described: Option<StateDescription>,
     /// The first invalid setting.
@@ -132,6 +137,21 @@ impl<S: Stored> Definition<S> {
         })
     }
 
+    /// The terms of a state's values in all indexes.
+    pub(super) fn terms(&self, state: &S) -> Result<BTreeSet<String>, Mistake> {
+        let mut all = BTreeSet::new();
+        for (name, index) in &self.indexes {
+            let values = catch_unwind(AssertUnwindSafe(|| index(state)))
+                .map_err(|_panic| Mistake::invalid(format!("the index {name:?} panicked")))?;
+            all.extend(values.iter().map(|value| terms::of_value(name, value)));
+        }
+        if all.len() > INDEXED_VALUES_MAX {
+            let why = format!("it has {} indexed values, and the limit is {INDEXED_VALUES_MAX}", all.len());
+            return Err(Mistake::too_large(why));
+        }
+        Ok(all)
+    }
+
     /// The first time of a schedule after `now`, in Unix milliseconds.
     pub(super) fn next_run(&self, name: &str, now: u64) -> Option<u64> {
         let next = self.schedules.get(name)?.next_after(UNIX_EPOCH + Duration::from_millis(now))?;
@@ -147,8 +167,8 @@ impl<S: Stored> Definition<S> {
 
 impl<S> Default for Definition<S> {
     fn default() -> Self {
-        let (jobs, schedules, migrations) = Default::default();
-        Self { store: None, jobs, schedules, migrations, described: None, mistake: None }
+        let (jobs, schedules, migrations, indexes) = Default::default();
+        Self { store: None, jobs, schedules, migrations, indexes, described: None, mistake: None }
     }
 }
 
@@ -172,9 +192,9 @@ pub(super) fn encode<S: Stored>(state: &S) -> Result<Bytes, Mistake> {
     Ok(bytes)
 }
 
-/// Checks that the next activation could load an encoded state.
-pub(super) fn read_back<S: Stored>(bytes: &[u8]) -> Result<(), Mistake> {
-    S::decode(bytes).map(drop).map_err(|why| {
+/// Returns an encoded state as the next activation would load it.
+pub(super) fn read_back<S: Stored>(bytes: &[u8]) -> Result<S, Mistake> {
+    S::decode(bytes).map_err(|why| {
         Mistake::invalid(format!(
             "the state could not be loaded again ({why}); a field that is not always written needs \
              `#[serde(default)]`"

@@ -11,8 +11,8 @@ use super::{
     held::{HeldReply, Interceptor},
     idempotency::{Once, Request},
     jobs, outbox,
-    service::Wake,
     turn::Turn,
+    waker::OwnCall,
 };
 use crate::{
     call::{Failure, Method, Reason, inherited},
@@ -23,7 +23,7 @@ use crate::{
     wire::frame::status,
 };
 
-/// The method under which reminders appear in traces.
+/// The method under which reminders and the turns of tasks appear in traces.
 static REMINDERS: Method = Method {
     name: "reminders",
     parameters: &[],
@@ -40,9 +40,12 @@ pub(super) struct Gated<C>(PhantomData<fn() -> C>);
 
 pub(super) enum GatedCall<C: Contract> {
     /// `call` is dropped first, so that `reply` has its failure. `request` is set for `&mut self` methods.
-    Call { call: C::Call, reply: Interceptor, request: Option<Request> },
-    /// Runs the reminders that are due.
-    Wake { _queued: Wake },
+    Call {
+        call: C::Call,
+        reply: Interceptor,
+        request: Option<Request>,
+    },
+    Own(OwnCall),
 }
 
 /// What to do with a `&mut self` call.
@@ -84,7 +87,7 @@ impl<C: Contract> Contract for Gated<C> {
     fn method_of(call: &Self::Call, number: usize) -> Option<&'static Method> {
         match call {
             GatedCall::Call { call, .. } => C::method_of(call, number),
-            GatedCall::Wake { .. } => Some(&REMINDERS),
+            GatedCall::Own(_) => Some(&REMINDERS),
         }
     }
 
@@ -152,6 +155,9 @@ impl<C: Serve<S>, S: Stored> Serve<S> for Gated<C> {
             Ok(entity) => entity,
             Err(failure) => return refuse::<C>(call, failure),
         };
+        if let GatedCall::Own(OwnCall::Turn(turn)) = call {
+            return turn.run(entity, state, cx);
+        }
         let GatedCall::Call { reply, request, .. } = &mut call else {
             // A job may set a reminder that needs the next wake-up.
             drop(call);

@@ -1,6 +1,7 @@
 //! The work of a durable entity besides calls: loading, reminders, and the program's lifecycle jobs as turns.
 
 use std::{
+    collections::BTreeSet,
     sync::{Arc, atomic::Ordering::Relaxed},
     time::Duration,
 };
@@ -12,8 +13,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     definition::{self, DELETION, Definition, SCHEDULE_MARK, Stored, job_name},
-    entity::{Entity, Inner, Loaded},
-    outbox, pause,
+    entity::{Entity, Inner, LOOKAHEAD_MS, Loaded},
+    index, outbox, pause,
     record::{DUE_NOW, Record, Reminder},
     service::Service,
     store::{Action, Applied},
@@ -59,6 +60,13 @@ pub(super) fn is_readable<S: Stored>(service: &Service, record: &Record) -> bool
     record.state.as_ref().is_some_and(|it| definition_of::<S>(service).decode(record.version, it).is_ok())
 }
 
+pub(super) fn terms_of<S: Stored>(service: &Service, record: &Record) -> Result<BTreeSet<String>, String> {
+    let (definition, Some(state)) = (definition_of::<S>(service), &record.state) else {
+        return Ok(BTreeSet::new());
+    };
+    definition.terms(&definition.decode(record.version, state)?).map_err(|mistake| mistake.why)
+}
+
 /// Runs the program's deletion job if an operator has requested it, whatever this node's clock shows.
 async fn finish_deletion<S: Stored>(state: &mut S, cx: &Context) -> Result<(), String> {
     let Some(Ok(entity)) = Entity::of(cx) else { return Ok(()) };
@@ -81,6 +89,10 @@ async fn run_as_turn<S: Stored>(job: &NamedJob<S>, state: &mut S, cx: &Context) 
 pub(super) async fn run_reminders<S: Stored>(entity: &Arc<Entity>, state: &mut S, cx: &Context) {
     let (definition, until) = (definition_of::<S>(&entity.service), entity.service.now());
     entity.inner.lock().timer = None;
+    // The store has work that this activation does not know of, so it may be fenced. A commit finds out.
+    if entity.inner.lock().record.due().is_none_or(|due| due > until + LOOKAHEAD_MS) {
+        return entity.commit(entity.inner.lock(), None);
+    }
     // Reminders that a job sets are due after `until`, so this loop ends.
     while !cx.core().is_discarded()
         && let Some((name, cancel)) = take_due(entity, until)
@@ -190,6 +202,8 @@ fn restore<S: Stored>(entity: &Arc<Entity>, stored: Option<&[u8]>, state: &mut S
         .reminders
         .retain(|name, _| !name.starts_with(SCHEDULE_MARK) || definition.schedules.contains_key(name));
     let mut is_changed = record.reminders.len() < count;
+    // If an index fails for this state, a call can still change it. The backfill reports the cause.
+    is_changed |= index::complete(&entity.service, &entity.key, &mut record) == Ok(true) && stored.is_some();
     for name in definition.schedules.keys() {
         if !record.reminders.contains_key(name)
             && let Some(due) = definition.next_run(name, entity.service.now())

@@ -60,8 +60,8 @@ async fn deliver(entity: Arc<Entity>, Delivery { id, call, retries_errors, failu
     let (service, key, since) = (&entity.service, &*entity.key, Instant::now());
     let (mut backoff, mut failures) = (DELIVERY_BACKOFF, failures.unwrap_or(0));
     loop {
-        let result = service.deliveries.call(&service.node, &call, (DELIVERY_ID, &id), failures).await;
-        let (result, is_final) = match result {
+        let result = service.deliveries.call(&service.node, &call, &[(DELIVERY_ID, &id)], failures).await;
+        let (result, is_final) = match result.map(|response| response.error.map_or(Ok(()), Err)) {
             // A retry would take effect once the receiver has forgotten the key.
             Err(failure) if failure.is_key_reused() => (Ok(Err(failure.detail().to_owned())), true),
             result => (result, !retries_errors),

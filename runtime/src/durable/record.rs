@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::row_ids::RowDigest;
+use super::{row_ids::RowDigest, terms};
 use crate::{
     client::DeferredCall,
     codec::{Codec, EncodeError},
@@ -37,6 +37,9 @@ pub(super) struct Record {
     /// Absent if the activation that last changed a row had not read them all.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) rows: Option<RowDigest>,
+    /// The index entries of `state`, one per line. [`terms`] encodes them.
+    #[serde(skip)]
+    pub(super) terms: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,6 +84,7 @@ impl Record {
         let mut bytes = Vec::with_capacity(64 + self.state.as_ref().map_or(0, Bytes::len));
         bytes.resize(HEAD_BYTES, FORMAT);
         Codec::MessagePack.append(self, &mut bytes)?;
+        self.terms.iter().for_each(|lines| terms::insert(&mut bytes, lines));
         let checksum = xxh3_64(&bytes[HEAD_BYTES..]);
         bytes[1..HEAD_BYTES].copy_from_slice(&checksum.to_le_bytes());
         Ok(Some(bytes.into()))
@@ -99,7 +103,10 @@ impl Record {
     fn decode(bytes: &[u8]) -> Result<Self, String> {
         match bytes.split_first_chunk::<HEAD_BYTES>() {
             Some(([FORMAT, checksum @ ..], body)) if u64::from_le_bytes(*checksum) == xxh3_64(body) => {
-                Codec::MessagePack.decode(body).map_err(|why| format!("its record is malformed: {why}"))
+                let record = Codec::MessagePack
+                    .decode(body)
+                    .map_err(|why| format!("its record is malformed: {why}"))?;
+                Ok(Self { terms: terms::read(bytes).map(str::to_owned), ..record })
             }
             Some(([format, ..], _)) if *format > FORMAT => {
                 Err(format!("its record has format {format}, which needs a later version of qmesh"))

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::{definition::Mistake, entity::Entity, row_ids::RowIds};
+use super::{definition::Mistake, entity::Entity, row_ids::RowIds, service::Service};
 use crate::{
     call::{Failure, Reason},
     service::Context,
@@ -36,7 +36,8 @@ impl Context {
                 let why = format!(
                     "a row has an id of 1 to {ROW_ID_BYTES_MAX} bytes, and at most {ROW_CONTENT_BYTES_MAX} bytes"
                 );
- effects.mistake = Some(if id.is_empty() { Mistake::invalid(why) } else { Mistake::too_large(why) });
+                let mistake = if id.is_empty() { Mistake::invalid } else { Mistake::too_large };
+                effects.mistake = Some(mistake(why));
             }
             effects.rows.insert(id.to_owned(), Some([&checksum(id, content), content].concat().into()));
         });
@@ -69,29 +70,38 @@ impl Context {
             entity.gate.store_failure().map_or(Ok(()), Err)?;
             entity.check_token().await?;
             let why = "some of its rows are missing or foreign; import a backup".to_owned();
-            return Err(damaged(entity, why));
+            return Err(damaged(&entity.service, &entity.key, why));
         }
         entity.inner.lock().row_ids = Some(ids);
         Ok(rows)
     }
 }
 
-async fn read(entity: &Entity) -> Result<BTreeMap<String, Bytes>, Failure> {
-    let Entity { service, key, .. } = entity;
-    let (table, mut rows) = (service.table()?, BTreeMap::<String, Bytes>::new());
+async fn read(Entity { service, key, .. }: &Entity) -> Result<BTreeMap<String, Bytes>, Failure> {
+    let mut rows = BTreeMap::<String, Bytes>::new();
     loop {
-        let after = rows.last_key_value().map_or("", |(id, _)| id);
-        let page = table.rows(key, after, LOADED_PAGE_ROWS).await.map_err(|why| service.read_failed(&why))?;
+        let page =
+            page(service, key, rows.last_key_value().map_or("", |(id, _)| id), LOADED_PAGE_ROWS).await?;
         let is_last = page.len() < LOADED_PAGE_ROWS;
-        for (id, stored) in page {
-            let wrong = || damaged(entity, format!("its row {id:?} has a wrong checksum; import a backup"));
-            let content = content(&id, &stored).ok_or_else(wrong)?;
-            rows.insert(id, stored.slice_ref(content));
-        }
+        rows.extend(page);
         if is_last {
             return Ok(rows);
         }
     }
+}
+
+pub(super) async fn page(
+    service: &Service,
+    key: &str,
+    after: &str,
+    limit: usize,
+) -> Result<Vec<(String, Bytes)>, Failure> {
+    let mut page = service.table()?.rows(key, after, limit).await.map_err(|why| service.read_failed(&why))?;
+    for (id, stored) in &mut page {
+        let wrong = || damaged(service, key, format!("its row {id:?} has a wrong checksum; import a backup"));
+        *stored = stored.slice_ref(content(id, stored).ok_or_else(wrong)?);
+    }
+    Ok(page)
 }
 
 fn checksum(id: &str, content: &[u8]) -> [u8; 8] {
@@ -110,7 +120,7 @@ pub(super) fn preview(id: &str, stored: &[u8]) -> String {
 }
 
 /// Reports damaged rows to `doctor`, and returns the failure for the caller.
-fn damaged(entity: &Entity, why: String) -> Failure {
-    entity.service.status.set_unreadable(&entity.key, Some(&why));
+fn damaged(service: &Service, key: &str, why: String) -> Failure {
+    service.status.set_unreadable(key, Some(&why));
     Failure::not_executed(Reason::Incompatible, why)
 }

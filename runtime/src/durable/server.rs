@@ -10,7 +10,7 @@ use super::{
     definition::{DELETION, Definition, SCHEDULE_MARK, Schedule, State, Stored},
     gated::Gated,
     guard::{StoreGuard, StoreId},
-    jobs, pause, scanner, scrub,
+    index, jobs, pause, scanner, scrub,
     service::Service,
     store::{Place, Store},
     stuck,
@@ -26,6 +26,11 @@ use crate::{
     },
     supervisor::Work,
 };
+
+/// Maximum indexes of a service.
+const INDEXES_MAX: usize = 16;
+/// Maximum length of an index's name.
+const INDEX_NAME_BYTES_MAX: usize = 64;
 
 /// The durable part of a server, before it starts.
 struct Durable<S> {
@@ -105,6 +110,36 @@ impl<C: Serve<S>, S: State> Server<C, S> {
         self
     }
 
+    /// Lets callers [find](super::Find::find) entities by a value of their stored state. The value commits with
+    /// the state. A new index is backfilled, and `find` fails until it is complete.
+    ///
+    /// `value` must depend only on the stored fields. **Rename the index when you change what it returns**, also
+    /// through a migration. A name has up to 64 letters, digits and `_`.
+    #[must_use]
+    pub fn index<V: ToString>(self, name: &str, value: impl Fn(&S) -> V + Send + Sync + 'static) -> Self {
+        self.index_each(name, move |state| [value(state)])
+    }
+
+    /// Like [`index`](Self::index), for any number of values, such as an `Option` or a list of tags.
+    #[must_use]
+    pub fn index_each<V: IntoIterator<Item: ToString>>(
+        mut self,
+        name: &str,
+        values: impl Fn(&S) -> V + Send + Sync + 'static,
+    ) -> Self {
+        let Definition { indexes, mistake, .. } = definition(&mut self);
+        let index = Box::new(move |state: &S| values(state).into_iter().map(|it| it.to_string()).collect());
+        let is_valid = (1..=INDEX_NAME_BYTES_MAX).contains(&name.len())
+            && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+        if indexes.insert(name.to_owned(), index).is_some() || !is_valid || indexes.len() > INDEXES_MAX {
+            *mistake = Some(format!(
+                "the index {name:?}: a service has up to {INDEXES_MAX} indexes, with distinct names of 1 to \
+                 {INDEX_NAME_BYTES_MAX} letters, digits and `_`"
+            ));
+        }
+        self
+    }
+
     /// Makes `qmesh state delete` run a job instead of removing the state and rows, so that the job can leave a
     /// tombstone. The entity is activated again, and runs it before [`started`](Self::started) and any call, until it
     /// succeeds. An entity whose state is unreadable is removed without it.
@@ -140,7 +175,7 @@ pub(super) fn add_reminder<S>(definition: &mut Definition<S>, name: &str, job: N
 impl<S: Stored> Extension for Durable<S> {
     fn check(&self) -> Result<(), String> {
         self.definition.mistake.clone().map_or(Ok(()), Err)?;
-        let no_store = || "reminders, schedules and migrations need `.durable(store)`".to_owned();
+        let no_store = || "indexes, reminders, schedules and migrations need `.durable(store)`".to_owned();
         self.definition.store.as_ref().map(drop).ok_or_else(no_store)
     }
 
@@ -158,6 +193,8 @@ fn start<C: Serve<S>, S: Stored>(server: Server<C, S>, host: Arc<dyn Host>) -> S
         node: node_of(&host),
         version: definition.version(),
         reminders: definition.jobs.keys().cloned().collect(),
+        indexes: definition.indexes.keys().cloned().collect(),
+        terms_of: jobs::terms_of::<S>,
         definition: Arc::new(definition),
         status: Arc::clone(&status),
         table: None.into(),
@@ -241,6 +278,9 @@ async fn run(
     if let Some(record) = record {
         guard.remember(record).await.map_err(unusable)?;
     }
+    if !service.indexes.is_empty() {
+        table.build_index().await.inspect_err(|error| status.fail(error)).map_err(unusable)?;
+    }
     service.follow_pause(&*table).await.map_err(|why| format!("its store cannot be read: {why}"))?;
     *service.table.lock() = Some(Arc::clone(&table));
     let (_open, writer) = (OpenTable(service), service.queue.open());
@@ -259,6 +299,7 @@ async fn run(
         never = scanner::expire_replies(service, &*table) => match never {},
         never = stuck::report(service, &*table) => match never {},
         never = scrub::run(service, &*table) => match never {},
+        never = index::backfill(service, &*table) => match never {},
         result = conflict => result,
         refusal = guard.watch_owner(StoreId(table.id()), &table) => Err(unusable(refusal)),
     }

@@ -20,7 +20,7 @@ use super::{
     record::Record,
     store::{Action, Applied, StoreError, Table, Write},
     stuck::Suspects,
-    waker::Waker,
+    waker::{OwnCall, Waker},
     writer::Queue,
     written::Written,
 };
@@ -44,6 +44,10 @@ pub(super) struct Service {
     pub(super) definition: Arc<dyn Any + Send + Sync>,
     /// Whether a record has a state that this program can load.
     pub(super) is_readable: fn(&Self, &Record) -> bool,
+    /// The terms of a record's values in this program's indexes.
+    pub(super) terms_of: fn(&Self, &Record) -> Result<BTreeSet<String>, String>,
+    /// The names of those indexes, sorted.
+    pub(super) indexes: Vec<String>,
     /// The names that have a reminder job.
     pub(super) reminders: Vec<String>,
     pub(super) status: Arc<StoreStatus>,
@@ -53,7 +57,7 @@ pub(super) struct Service {
     pub(super) waker: OnceLock<Waker>,
     /// The keys with a queued wake-up.
     pub(super) waking: Arc<Mutex<BTreeSet<Arc<str>>>>,
-    /// Counts the changes by operators, so that an entity notices one that races with its load.
+    /// Counts the changes by operators and backfills, so that an entity notices one that races with its load.
     pub(super) edits: AtomicU64,
     pub(super) written: Written,
     pub(super) deliveries: DeferredCalls,
@@ -73,7 +77,7 @@ pub(super) struct Active(Mutex<BTreeMap<Arc<str>, Weak<Entity>>>);
 
 /// The only queued wake-up of an entity.
 pub(super) struct Wake {
-    pub(super) key: Arc<str>,
+    key: Arc<str>,
     waking: Arc<Mutex<BTreeSet<Arc<str>>>>,
 }
 
@@ -140,9 +144,9 @@ impl Service {
     pub(super) fn wake(&self, key: &str) -> bool {
         let key = Arc::<str>::from(key);
         let is_new = self.waking.lock().insert(Arc::clone(&key));
-        let wake = is_new.then(|| Wake { key, waking: Arc::clone(&self.waking) });
+        let wake = is_new.then(|| Wake { key: Arc::clone(&key), waking: Arc::clone(&self.waking) });
         if let Some((waker, wake)) = self.waker.get().zip(wake) {
-            waker.wake(wake);
+            waker.push(&key, OwnCall::Wake { _queued: wake });
         }
         is_new
     }
@@ -165,6 +169,12 @@ impl Active {
 
     pub(super) fn get(&self, key: &str) -> Option<Arc<Entity>> {
         self.0.lock().get(key)?.upgrade()
+    }
+
+    /// Runs `work` before the entity can become active.
+    pub(super) fn unless_active<T>(&self, key: &str, work: impl FnOnce() -> T) -> Option<T> {
+        let entities = self.0.lock();
+        (!entities.contains_key(key)).then(work)
     }
 
     pub(super) fn forget_if_ended(&self, key: &str) {

@@ -8,6 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::call::stream::{Receiver, Sender};
 
+const NO_INDEXES: &str = "it supports no indexes; implement `Table::build_index` and `Table::find`";
+
 /// Storage for durable services.
 #[async_trait]
 pub trait Store: Send + Sync + 'static {
@@ -70,6 +72,18 @@ pub trait Table: Send + Sync + 'static {
 
     /// Returns up to `limit` entities whose keys follow `after`, in byte order.
     async fn list(&self, after: &str, limit: usize) -> Result<Vec<Listed>, StoreError>;
+
+    /// Starts to index the [`terms`](super::terms) of every record but that of the empty key, and adds a batch of
+    /// the existing ones. Returns whether none is left. From then on, the index changes atomically with each
+    /// write and import, also those of other programs. Only a service with an index calls this.
+    async fn build_index(&self) -> Result<bool, StoreError> {
+        Err(StoreError::new(NO_INDEXES))
+    }
+
+    /// Returns up to `limit` keys that follow `after`, in byte order, and whose records have this term.
+    async fn find(&self, _term: &str, _after: &str, _limit: usize) -> Result<Found, StoreError> {
+        Err(StoreError::new(NO_INDEXES))
+    }
 
     /// Returns the next `limit` pairs of [`Write::due`] and key that follow `after`, up to the time `until`.
     async fn due(
@@ -159,6 +173,16 @@ pub struct Listed {
     pub bytes: u64,
     /// See [`Write::due`].
     pub due: Option<u64>,
+}
+
+/// The result of [`Table::find`], from one snapshot.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Found {
+    /// The page of keys.
+    pub keys: Vec<String>,
+    /// The distinct terms of all records that start with [`COVERAGE`](super::COVERAGE). Until the index is built,
+    /// they include `COVERAGE` itself.
+    pub coverages: Vec<String>,
 }
 
 /// A row of a backup, with its entity's key.

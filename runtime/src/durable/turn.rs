@@ -1,6 +1,10 @@
 //! A turn: one `&mut self` call or job, whose changes commit together or not at all.
 
-use std::{collections::BTreeMap, sync::Arc, thread};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    thread,
+};
 
 use bytes::Bytes;
 
@@ -8,8 +12,10 @@ use super::{
     definition::{self, Mistake, Stored},
     entity::{Effects, Entity, Inner},
     held::HeldReply,
+    jobs::definition_of,
     record::{Delivery, Record, Reminder},
     store::StoredReply,
+    terms,
 };
 use crate::{
     call::{Failure, Reason, inherited, overrun},
@@ -67,13 +73,14 @@ impl<'a> Turn<'a> {
         reply: Option<HeldReply>,
         stored: Vec<StoredReply>,
     ) -> Result<(), String> {
+        let mut values = BTreeSet::new();
         let encoded = definition::encode(state).and_then(|bytes| {
             if self.stores(&bytes) {
-                definition::read_back::<S>(&bytes)?;
+                values = definition_of(&self.entity.service).terms(&definition::read_back::<S>(&bytes)?)?;
             }
             Ok(bytes)
         });
-        self.finish_encoded(encoded, reply, stored)
+        self.finish_encoded(encoded, &values, reply, stored)
     }
 
     fn stores(&self, state: &Bytes) -> bool {
@@ -84,6 +91,7 @@ impl<'a> Turn<'a> {
     fn finish_encoded(
         mut self,
         state: Result<Bytes, Mistake>,
+        values: &BTreeSet<String>,
         reply: Option<HeldReply>,
         stored: Vec<StoredReply>,
     ) -> Result<(), String> {
@@ -103,6 +111,9 @@ impl<'a> Turn<'a> {
         }
         let turn = entity.gate.end();
         self.is_finished = true;
+        if effects.deletes || stores_state(&inner, &effects, &state) {
+            inner.record.terms = terms::join(&entity.service.indexes, values);
+        }
         apply(&mut inner, effects, (entity.service.version, state), turn);
         entity.set_timer(&mut inner);
         let has_output = reply.is_some() || !stored.is_empty();

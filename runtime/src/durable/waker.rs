@@ -1,10 +1,11 @@
-//! Queues wake-ups for the entities of a durable service, without knowing its contract.
+//! Queues wake-ups and turns for the entities of a durable service, without knowing its contract.
 
 use std::sync::{Arc, Weak};
 
 use tokio::time::Instant;
 
 use super::{
+    activation::QueuedTurn,
     gated::{Gated, GatedCall},
     service::Wake,
 };
@@ -14,8 +15,17 @@ use crate::{
     wire::head::Head,
 };
 
-/// Wraps a wake-up as a call of the service's contract.
-pub(super) type WrapWake = fn(Wake, Conditions) -> Envelope;
+/// A call that a service makes to one of its own entities.
+pub(super) enum OwnCall {
+    /// Runs the reminders that are due.
+    Wake {
+        _queued: Wake,
+    },
+    Turn(QueuedTurn),
+}
+
+/// Wraps it as a call of the service's contract.
+pub(super) type WrapWake = fn(OwnCall, Conditions) -> Envelope;
 
 pub(super) struct Waker {
     endpoint: Weak<Endpoint>,
@@ -23,8 +33,8 @@ pub(super) struct Waker {
     scope: Arc<CallScope>,
 }
 
-pub(super) fn wrap<C: Contract>(wake: Wake, conditions: Conditions) -> Envelope {
-    Envelope::local::<Gated<C>>(GatedCall::Wake { _queued: wake }, usize::MAX, conditions)
+pub(super) fn wrap<C: Contract>(call: OwnCall, conditions: Conditions) -> Envelope {
+    Envelope::local::<Gated<C>>(GatedCall::Own(call), usize::MAX, conditions)
 }
 
 impl Waker {
@@ -34,11 +44,11 @@ impl Waker {
         Self { endpoint: Arc::downgrade(endpoint), wrap, scope }
     }
 
-    /// Activates an entity, and runs its due reminders. Does nothing if the queue is full.
-    pub(super) fn wake(&self, wake: Wake) {
+    /// Activates an entity, and queues the call. Drops it if the queue is full.
+    pub(super) fn push(&self, key: &str, call: OwnCall) {
         if let Some(endpoint) = self.endpoint.upgrade().filter(|endpoint| endpoint.inbox.try_admit(1)) {
-            let head = Head::new(Allowance::USUAL, Labels::new(None, Some(CallKey::new(&wake.key))));
-            let envelope = (self.wrap)(wake, Conditions::one_way(head));
+            let head = Head::new(Allowance::USUAL, Labels::new(None, Some(CallKey::new(key))));
+            let envelope = (self.wrap)(call, Conditions::one_way(head));
             endpoint.inbox.push_one(&self.scope, envelope, Instant::now());
         }
     }

@@ -28,7 +28,7 @@ use crate::{
             authorize::{self, Decision},
         },
     },
-    telemetry::{MessageOperation, MessageSpan, Trace},
+    telemetry::{MessageOperation, MessageSpan, Trace, TraceParent},
     wire::messages::OpenMethod,
 };
 
@@ -93,6 +93,12 @@ impl NodeRef {
     #[must_use]
     pub fn client<T: ServiceClient>(&self) -> T {
         T::from_client(Client::new(Arc::clone(&self.0)))
+    }
+
+    /// Creates a client for the named service. See [`Node::client_named`].
+    #[must_use]
+    pub fn client_named<T: ServiceClient>(&self, name: &str) -> T {
+        T::from_client(Client::named(Arc::clone(&self.0), name))
     }
 
     /// Spawns a task that stops with the node. See [`Node::spawn`].
@@ -320,6 +326,13 @@ impl NodeRef {
     #[must_use]
     pub fn message_span(&self, operation: MessageOperation<'_>) -> Option<MessageSpan> {
         operation.begin(self.0.telemetry(), self.name())
+    }
+
+    /// Starts a span for work that continues a [stored trace](TraceParent::resumable). Returns `None` if there
+    /// is no trace.
+    #[must_use]
+    pub fn span(&self, name: impl std::fmt::Display, parent: &TraceParent) -> Option<MessageSpan> {
+        MessageSpan::resume(self.0.telemetry(), self.name(), &name, parent)
     }
 
     /// Exports a metric alongside the node's own metrics until the node stops. `read` is called whenever the

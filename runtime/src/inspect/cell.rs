@@ -1,6 +1,6 @@
 //! One value of a view.
 
-use std::time::Duration;
+use std::{ops::Range, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
@@ -24,6 +24,9 @@ pub struct Cell {
     pub tone: Tone,
     /// The path of the view that it opens.
     pub link: Option<Vec<String>>,
+    /// The start and the end of a bar that tools draw beside the text, in thousandths of the column.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bar: Option<[u64; 2]>,
 }
 
 /// How tools format a [`Cell`].
@@ -69,6 +72,14 @@ impl Cell {
     #[must_use]
     pub fn tone(self, tone: Tone) -> Self {
         if self.kind == CellKind::Number && self.text == "0" { self } else { Self { tone, ..self } }
+    }
+
+    /// Adds a bar that shows where `part` lies within `whole`. A column of them is a timeline.
+    #[must_use]
+    pub fn bar(self, part: Range<u64>, whole: Range<u64>) -> Self {
+        let length = whole.end.saturating_sub(whole.start).max(1);
+        let place = |at: u64| at.saturating_sub(whole.start).min(length).saturating_mul(1000) / length;
+        Self { bar: Some([part.start, part.end.max(part.start)].map(place)), ..self }
     }
 
     /// Makes the cell open the view at `path`.

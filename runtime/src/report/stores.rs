@@ -46,4 +46,8 @@ pub(crate) struct StoreReport {
     /// Some entities with a reminder whose job has not finished long after its time.
     pub(crate) overdue: BTreeMap<String, String>,
     pub(crate) is_paused: bool,
+    /// The indexes that some records lack.
+    pub(crate) incomplete_indexes: Vec<String>,
+    /// The indexes whose function has changed, each with an entity that shows it.
+    pub(crate) changed_indexes: BTreeMap<String, String>,
 }

@@ -2,6 +2,8 @@
 //!
 //! These spans only continue existing traces, so a message without a trace has no overhead.
 
+use std::fmt::Display;
+
 use crate::{
     call::Failure,
     telemetry::{
@@ -16,6 +18,7 @@ use crate::{
         parent::{TraceParent, Within},
         recorder::RetentionDecision,
         span::{Span, SpanParent},
+        trace::Trace,
         tracer::NewSpan,
     },
 };
@@ -47,8 +50,8 @@ pub struct MessageOperation<'a> {
     created: TraceParent,
 }
 
-/// The span of a [`MessageOperation`]. It ends when it is dropped. If the trace is not recorded on this node,
-/// the value only propagates the trace.
+/// The span of a [`MessageOperation`], or of [other work](crate::NodeRef::span). It ends when it is dropped. If the
+/// trace is not recorded on this node, the value only propagates the trace.
 #[derive(Debug)]
 pub struct MessageSpan {
     span: Span,
@@ -126,6 +129,31 @@ impl<'a> MessageOperation<'a> {
 }
 
 impl MessageSpan {
+    pub(crate) fn resume(
+        telemetry: &Telemetry,
+        node: &str,
+        name: &dyn Display,
+        parent: &TraceParent,
+    ) -> Option<Self> {
+        let Trace::Of(trace) = parent.clone().into_trace() else { return None };
+        let SpanParent { context, retained } = &trace.span_parent;
+        let span = if let Some(tracer) = telemetry.tracer()
+            && let TraceDecision::Recorded(parent, is_exported) =
+                decide_sampling(tracer, context, *retained, RetentionDecision::Inherits)
+        {
+            let (name, attributes) =
+                (name.to_string().into(), vec![KeyValue::new(names::NODE, node.to_owned())]);
+            tracer.start(
+                NewSpan { name, attributes, ..NewSpan::internal("", Moment::now()) },
+                &parent,
+                is_exported,
+            )
+        } else {
+            Span::new(trace.span_parent.clone(), false, None)
+        };
+        Some(Self { span, failed: None })
+    }
+
     /// Returns this span as a trace parent, for message headers or another process.
     #[must_use]
     pub fn as_parent(&self) -> TraceParent {

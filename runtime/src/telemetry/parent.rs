@@ -80,6 +80,14 @@ impl TraceParent {
         Context::map_current(Self::of)
     }
 
+    /// Like [`current`](Self::current), but also for a trace that only the flight recorders have. Store its
+    /// [`headers`](Self::headers) to continue the trace later, on any node.
+    #[must_use]
+    pub fn resumable() -> Self {
+        let (parent, state) = Trace::inherited().resumable_headers();
+        Self::from(parent.as_ref()).tracestate(&state)
+    }
+
     /// Returns `true` if there is no trace to continue.
     #[must_use]
     pub const fn is_none(&self) -> bool {

@@ -1,7 +1,7 @@
 //! A store for durable entities that outlives the nodes of a test.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     ops::Bound::{Excluded, Unbounded},
     sync::{
         Arc,
@@ -17,7 +17,9 @@ use tokio::time::sleep;
 
 use crate::{
     call::stream::{Receiver, Sender},
-    durable::{Action, Applied, Listed, Operation, Place, Row, Store, StoreError, StoredReply, Table},
+    durable::{
+        Action, Applied, Found, Listed, Operation, Place, Row, Store, StoreError, StoredReply, Table, terms,
+    },
 };
 
 /// The time that a request and its response each take by default.
@@ -78,6 +80,17 @@ impl MemoryStore {
     /// Starts or ends an outage. Requests fail during it, including those that are already applied.
     pub fn set_available(&self, is_available: bool) {
         self.0.lock().is_available = is_available;
+    }
+
+    /// When any entity next has work without being called.
+    pub(super) fn next_due(&self) -> Option<u64> {
+        self.0
+            .lock()
+            .services
+            .values()
+            .flat_map(|rows| rows.entities.values())
+            .filter_map(|(_, due)| *due)
+            .min()
     }
 
     async fn travel(&self) -> Result<(), StoreError> {
@@ -198,6 +211,24 @@ impl Table for MemoryTable {
                 due: *due,
             })
             .collect()
+        })
+        .await
+    }
+
+    async fn build_index(&self) -> Result<bool, StoreError> {
+        self.request(|_, _| true).await
+    }
+
+    async fn find(&self, term: &str, after: &str, limit: usize) -> Result<Found, StoreError> {
+        self.request(|rows, _| {
+            let following = |after| rows.entities.range::<str, _>((Excluded(after), Unbounded));
+            let matching = following(after).filter(|(_, (record, _))| terms(record).any(|it| it == term));
+            let coverages =
+                BTreeSet::from_iter(following("").filter_map(|(_, (record, _))| terms(record).next()));
+            Found {
+                keys: matching.take(limit).map(|(key, _)| key.clone()).collect(),
+                coverages: coverages.into_iter().map(str::to_owned).collect(),
+            }
         })
         .await
     }

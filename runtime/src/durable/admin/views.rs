@@ -8,6 +8,7 @@ use crate::{
     codec::{Codec, Json},
     contract::Status,
     durable::{
+        index,
         record::Record,
         rows,
         service::Service,
@@ -48,6 +49,9 @@ pub(super) async fn overview(
         .field("state version", report.version.to_string())
         .field("stuck work", Cell::from("Reminders and calls that fail or hang").link(&["stuck"]))
         .lookup("Open the entity with the key", &["entity"]);
+    for index in &service.indexes {
+        view = view.lookup(&format!("Find entities by {index}"), &["find", index]);
+    }
     view.notes.extend(report.is_paused.then(|| Cell::from("The service is paused.").tone(Tone::Warn)));
     if let Err(denied) = may_list {
         return view.note(Cell::from(denied.message).tone(Tone::Warn));
@@ -64,6 +68,18 @@ pub(super) async fn overview(
         },
     );
     view.table(Table::new("Entities", &["Key", "Next work", "Bytes"]).page(rows).searchable())
+}
+
+pub(super) async fn found(
+    service: &Service,
+    request: &Request,
+    index: &str,
+    value: &str,
+) -> Result<View, Status> {
+    let after = request.after.get("Entities").map_or("", String::as_str);
+    let keys = index::find(service, index, value, after, PAGE_ROWS + 1).await?;
+    let rows = keys.into_iter().map(|key| (key.clone(), Row::new(link(&key))));
+    Ok(View::new(format!("{index} is {value:?}")).table(Table::new("Entities", &["Key"]).page(rows)))
 }
 
 pub(super) async fn entity(

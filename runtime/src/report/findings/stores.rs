@@ -39,6 +39,18 @@ fn of_store(node: &str, service: &str, store: &StoreReport) -> Vec<Finding> {
         let advice = format!("run a program that can read it; `qmesh state show {service} KEY` shows it");
         found.push(warning("state_unreadable", service, what, advice));
     }
+    if !store.incomplete_indexes.is_empty() {
+        let indexes = list(store.incomplete_indexes.iter().map(String::as_str));
+        let what = format!("{node} cannot find entities of {service} by {indexes} until a backfill ends");
+        let advice = "wait; all instances need the index, and all entities must be readable";
+        found.push(warning("index_incomplete", service, what, advice));
+    }
+    if let Some((index, key)) = store.changed_indexes.first_key_value() {
+        let what = format!(
+            "the index {index} of {service} on {node} gives other values than it has stored for {key}"
+        );
+        found.push(warning("index_changed", service, what, "rename the index to rebuild it").error());
+    }
     if store.is_paused {
         let what = format!("{service} is paused on {node}, so it runs no calls, reminders or outboxes");
         let advice = format!("finish `qmesh restore`, or run `qmesh state resume {service}` if none is due");

@@ -7,6 +7,7 @@ mod head;
 mod open_file;
 mod scan;
 mod tables;
+mod terms;
 #[cfg(test)]
 mod tests;
 
@@ -21,7 +22,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use qmesh::{
     Receiver, Sender,
-    durable::{Action, Applied, Listed, Operation, Place, Row, Store, StoreError, Table},
+    durable::{Action, Applied, Found, Listed, Operation, Place, Row, Store, StoreError, Table},
 };
 use tokio::{runtime::Handle, sync::mpsc, task::spawn_blocking};
 
@@ -203,6 +204,15 @@ impl Table for FileTable {
     async fn list(&self, after: &str, limit: usize) -> Result<Vec<Listed>, StoreError> {
         let after = after.to_owned();
         self.run(move |file| file.tables().list(&after, limit)).await
+    }
+
+    async fn build_index(&self) -> Result<bool, StoreError> {
+        self.run(OpenFile::build_index).await
+    }
+
+    async fn find(&self, term: &str, after: &str, limit: usize) -> Result<Found, StoreError> {
+        let (term, after) = (term.to_owned(), after.to_owned());
+        self.run(move |file| file.tables().find(&term, &after, limit)).await
     }
 
     async fn due(

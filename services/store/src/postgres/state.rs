@@ -9,6 +9,7 @@ mod owner;
 mod replies;
 mod schema;
 mod statement;
+mod terms;
 #[cfg(test)]
 #[cfg(unix)]
 pub(super) mod tests;
@@ -19,7 +20,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use qmesh::{
     Receiver, Sender,
-    durable::{Applied, Listed, Operation, Place, Row, Store, StoreError, Table},
+    durable::{Applied, Found, Listed, Operation, Place, Row, Store, StoreError, Table},
 };
 use tokio_postgres::types::{ToSql, Type};
 
@@ -169,6 +170,14 @@ impl Table for PostgresTable {
             Ok(Listed { key: text(row, 0)?, bytes: number(row, 1)?.unwrap_or(0), due: number(row, 2)? })
         };
         self.query(LOOKUP, LIST, parameters, listed).await
+    }
+
+    async fn build_index(&self) -> Result<bool, StoreError> {
+        Ok(self.add_terms().await?)
+    }
+
+    async fn find(&self, term: &str, after: &str, limit: usize) -> Result<Found, StoreError> {
+        self.find_term(term, after, limit).await
     }
 
     async fn due(

@@ -127,6 +127,17 @@ impl OpenFile {
         Ok(owner.clone())
     }
 
+    pub(super) fn build_index(&self) -> Result<bool, redb::Error> {
+        let (mut writer, mut tables) = (self.writer.lock(), self.tables());
+        if !tables.is_indexed() {
+            tables.index_page()?;
+            if tables.is_indexed() {
+                self.checkpoint(&mut writer.journal, &mut tables)?;
+            }
+        }
+        Ok(tables.is_indexed())
+    }
+
     pub(super) fn tables(&self) -> MutexGuard<'_, Tables> {
         self.tables.lock()
     }

@@ -6,16 +6,19 @@ use std::{
 };
 
 use bytes::Bytes;
-use qmesh::durable::{Listed, Row, StoredReply, Write};
+use qmesh::durable::{COVERAGE, Found, Listed, Row, StoredReply, Write};
 use redb::{
-    Builder, Database, Error, ReadTransaction, ReadableDatabase as _, ReadableTable as _, TableDefinition,
-    WriteTransaction,
+    Builder, Database, Error, ReadTransaction, ReadableDatabase as _, ReadableTable as _, Table,
+    TableDefinition, WriteTransaction,
 };
 
+use super::terms::{self, Progress, TERMS};
 use crate::embedded::{owner, pages::Pages};
 
 /// The size of redb's page cache for each durable service.
 const STATE_CACHE_BYTES: usize = 32 << 20;
+/// The records that are added to a new index at once.
+const INDEXED_PAGE: usize = 4096;
 
 const META: TableDefinition<'_, &str, u64> = TableDefinition::new("meta");
 /// The due time (0 for none) and the record, by key.
@@ -33,6 +36,7 @@ pub(super) struct Tables {
     database: Database,
     /// The number of checkpoints.
     epoch: u64,
+    index: Progress,
 }
 
 impl Tables {
@@ -40,7 +44,10 @@ impl Tables {
         let database = Builder::new().set_cache_size(STATE_CACHE_BYTES).create_with_backend(pages)?;
         let open = database.begin_write()?;
         let epoch = open.open_table(META)?.get("epoch")?.map_or(0, |epoch| epoch.value());
-        Ok(Self { open: Some(open), database, epoch })
+        // Every version of qmesh makes a checkpoint before it writes.
+        let is_indexed = open.open_table(META)?.get("indexed")?.is_some_and(|it| it.value() == epoch);
+        let index = if is_indexed { Progress::Built } else { Progress::Absent };
+        Ok(Self { open: Some(open), database, epoch, index })
     }
 
     fn transaction(&self) -> Result<&WriteTransaction, Error> {
@@ -51,6 +58,9 @@ impl Tables {
     pub(super) fn checkpoint(&mut self) -> Result<u64, Error> {
         let mut open = self.open.take().ok_or(Error::PreviousIo)?;
         open.open_table(META)?.insert("epoch", self.epoch + 1)?;
+        if self.is_indexed() {
+            open.open_table(META)?.insert("indexed", self.epoch + 1)?;
+        }
         // Opening a table creates it, for snapshots.
         drop((open.open_table(ENTITIES)?, open.open_table(REPLIES)?, open.open_table(ROWS)?));
         // In two phases, so that a damaged checkpoint cannot pass for a torn one.
@@ -84,12 +94,16 @@ impl Tables {
     pub(super) fn write(&self, writes: &[(Arc<str>, Write)]) -> Result<(), Error> {
         let open = self.transaction()?;
         let (mut entities, mut index) = (open.open_table(ENTITIES)?, None);
+        let mut terms = (self.index != Progress::Absent).then(|| open.open_table(TERMS)).transpose()?;
         for (key, Write { record, due, .. }) in writes {
             let (key, due) = (&**key, due.unwrap_or(0));
             let before = match record {
                 Some(record) => entities.insert(key, (due, &record[..]))?,
                 None => entities.remove(key)?,
             };
+            if let Some(terms) = &mut terms {
+                terms::update(terms, key, before.as_ref().map(|row| row.value().1), record.as_deref())?;
+            }
             let before = before.map_or(0, |row| row.value().0);
             if before != due {
                 let index = match &mut index {
@@ -100,8 +114,9 @@ impl Tables {
                 (due != 0).then(|| index.insert((due, key), ())).transpose()?;
             }
         }
-        for (key, write) in writes.iter().filter(|(_, write)| write.clears_rows || !write.rows.is_empty()) {
-            self.write_rows(key, write)?;
+        if writes.iter().any(|(_, write)| write.clears_rows || !write.rows.is_empty()) {
+            let mut rows = open.open_table(ROWS)?;
+            writes.iter().try_for_each(|(key, write)| Self::write_rows(&mut rows, key, write))?;
         }
         if writes.iter().any(|(_, write)| !write.replies.is_empty()) {
             self.add_replies(
@@ -111,8 +126,7 @@ impl Tables {
         Ok(())
     }
 
-    fn write_rows(&self, key: &str, write: &Write) -> Result<(), Error> {
-        let mut rows = self.transaction()?.open_table(ROWS)?;
+    fn write_rows(rows: &mut Table<'_, (&str, &str), &[u8]>, key: &str, write: &Write) -> Result<(), Error> {
         if write.clears_rows {
             rows.retain_in((key, "")..(&*format!("{key}\0"), ""), |_, _| false)?;
         }
@@ -144,7 +158,7 @@ impl Tables {
             }
             Row::Reply(key, reply) => self.add_replies(std::iter::once((&*key, &reply))),
             Row::OfEntity(key, id, content) => {
-                self.write_rows(&key, &Write { rows: [(id, Some(content))].into(), ..Write::default() })
+                Ok(self.transaction()?.open_table(ROWS)?.insert((&*key, &*id), &content[..]).map(drop)?)
             }
         }
     }
@@ -156,7 +170,39 @@ impl Tables {
         open.delete_table(REPLIES)?;
         open.delete_table(EXPIRIES)?;
         open.delete_table(ROWS)?;
+        open.delete_table(TERMS)?;
         Ok(())
+    }
+
+    pub(super) fn is_indexed(&self) -> bool {
+        self.index == Progress::Built
+    }
+
+    /// Adds the next records to an index that is not built yet.
+    pub(super) fn index_page(&mut self) -> Result<(), Error> {
+        let open = self.open.as_ref().ok_or(Error::PreviousIo)?;
+        let after = match &self.index {
+            Progress::Building(after) => after.clone(),
+            Progress::Absent | Progress::Built => open.delete_table(TERMS).map(|_| String::new())?,
+        };
+        let (entities, mut terms) = (open.open_table(ENTITIES)?, open.open_table(TERMS)?);
+        for (count, row) in (1..).zip(entities.range((Excluded(&*after), Unbounded))?) {
+            let (key, row) = row?;
+            terms::update(&mut terms, key.value(), None, Some(row.value().1))?;
+            if count == INDEXED_PAGE {
+                self.index = Progress::Building(key.value().to_owned());
+                return Ok(());
+            }
+        }
+        self.index = Progress::Built;
+        Ok(())
+    }
+
+    pub(super) fn find(&self, term: &str, after: &str, limit: usize) -> Result<Found, Error> {
+        if !self.is_indexed() {
+            return Ok(Found { keys: Vec::new(), coverages: vec![COVERAGE.to_owned()] });
+        }
+        terms::find(&self.transaction()?.open_table(TERMS)?, term, after, limit)
     }
 
     pub(super) fn record(&self, key: &str) -> Result<Option<Bytes>, Error> {
