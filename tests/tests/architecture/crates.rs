@@ -12,9 +12,9 @@ pub(crate) struct Crate {
     pub(crate) cycles: &'static [(&'static str, &'static str)],
 }
 
-pub(crate) static CRATES: [Crate; 17] = [
-    TRANSPORT, QTALK, DISCOVERY, MACROS, BUILD, RUNTIME, INGRESS, HTTP, REPLICAS, STORE, SERVICES, SCHEMA,
-    HOST, GATEWAY, TERMINAL, DEMO, CLI,
+pub(crate) static CRATES: [Crate; 18] = [
+    TRANSPORT, QTALK, DISCOVERY, MACROS, BUILD, RUNTIME, INGRESS, HTTP, REPLICAS, STORE, WORKFLOWS, SERVICES,
+    SCHEMA, HOST, GATEWAY, TERMINAL, DEMO, CLI,
 ];
 
 /// The reason for most small cycles.
@@ -267,6 +267,43 @@ const HTTP: Crate = Crate {
         "connection",
         "sites",
         "proxy",
+        "lib",
+    ],
+    exceptions: &[],
+    cycles: &[],
+};
+
+const WORKFLOWS: Crate = Crate {
+    name: "qmesh-workflows",
+    layers: &[
+        // Values and stored formats.
+        "stop",
+        "value",
+        "fingerprint",
+        "contract",
+        "inbox",
+        "journal",
+        "head",
+        "export",
+        // What runs share, and their callers.
+        "waits",
+        "settings",
+        "metrics",
+        "client",
+        // The function and its operations.
+        "execution",
+        "operation",
+        "attempts",
+        "children",
+        "compensation",
+        "flow",
+        "driver",
+        // The entity and its server.
+        "watchers",
+        "entity",
+        "admin",
+        "server",
+        "testing",
         "lib",
     ],
     exceptions: &[],

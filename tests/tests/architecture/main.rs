@@ -73,7 +73,7 @@ fn sources(packages: &BTreeMap<String, Package>, names: &[&str]) -> Vec<&'static
     FILES.iter().filter(is_inside).filter(|file| !file.is_test_module()).collect()
 }
 
-const LIBRARIES: [&str; 9] = [
+const LIBRARIES: [&str; 10] = [
     "qmesh-transport",
     "qmesh-qtalk",
     "qmesh-discovery",
@@ -83,6 +83,7 @@ const LIBRARIES: [&str; 9] = [
     "qmesh-replicas",
     "qmesh-store",
     "qmesh-services",
+    "qmesh-workflows",
 ];
 
 /// Each package, with the packages that it may depend on.
@@ -94,6 +95,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("qmesh", &["qmesh-transport", "qmesh-discovery", "qmesh-macros"]),
     ("qmesh-ingress", &["qmesh"]),
     ("qmesh-store", &["qmesh"]),
+    ("qmesh-workflows", &["qmesh"]),
     ("qmesh-services", &["qmesh", "qmesh-ingress", "qmesh-store"]),
     ("qmesh-terminal", &["qmesh"]),
     ("qmesh-demo", &["qmesh", "qmesh-terminal"]),
@@ -129,6 +131,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "qmesh-replicas",
             "qmesh-services",
             "qmesh-store",
+            "qmesh-workflows",
             "qmesh-schema",
             "qmesh-gateway",
             "qmesh-build",
@@ -149,7 +152,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ),
     (
         "qmesh-durable-tests",
-        &["qmesh", "qmesh-gateway", "qmesh-services", "qmesh-store", "qmesh-test-support"],
+        &["qmesh", "qmesh-gateway", "qmesh-services", "qmesh-store", "qmesh-workflows", "qmesh-test-support"],
     ),
     ("qmesh-interop", &["qmesh", "qmesh-gateway", "qmesh-build"]),
     ("qmesh-test-languages", &["qmesh", "qmesh-store"]),

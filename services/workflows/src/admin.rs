@@ -1,0 +1,197 @@
+//! `workflow.NAME`: the companion that shows runs to operators. It reads the store, and activates no run.
+
+mod stored;
+mod views;
+
+use std::{
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use qmesh::{
+    Code, Server, Status,
+    durable::Catalog,
+    inspect::{Finding, Inspection, Request, View},
+    prelude::*,
+    server::Decision,
+};
+use serde_json::Value;
+
+pub(crate) use self::stored::STATUS_INDEX;
+use self::stored::{Listed, Stored, unavailable};
+use crate::{
+    contract::{RunInfo, RunStatus, RunsClient},
+    entity::RunState,
+    metrics::Counters,
+    value,
+};
+
+/// Maximum runs in one page of `list`.
+const LISTED_MAX: usize = 200;
+/// Maximum runs of one status that are counted.
+const COUNTED_MAX: usize = 1000;
+/// How often blocked runs are counted for the metric.
+const COUNT_INTERVAL: Duration = Duration::from_secs(10);
+/// `doctor` reports a run that has been retrying for this long.
+const RETRYING_REPORTED: Duration = Duration::from_mins(1);
+/// Maximum size of one item of an export.
+const EXPORT_PIECE_BYTES: usize = 256 << 10;
+
+/// The runs of a workflow, for operators.
+#[qmesh::service(name = "workflow.Admin", internal, advice = "it is for operators; use `qmesh workflow`")]
+pub(crate) trait Admin {
+    /// Lists up to 200 runs whose ids follow `after`, without their progress and output. The last page is empty.
+    #[idempotent]
+    async fn list(&self, status: Option<RunStatus>, after: Option<String>) -> Result<Vec<Listed>, Status>;
+    /// Describes a run as it is stored.
+    #[idempotent]
+    async fn status(&self, id: String) -> Result<RunInfo, Status>;
+    /// Streams a run with its journal, as the pieces of one line of JSON.
+    async fn export(&self, id: String) -> Result<Receiver<String>, Status>;
+    /// Calls the run's method of this name, if the caller may. So do the next three.
+    async fn signal(
+        &self,
+        cx: &Context,
+        id: String,
+        name: String,
+        value: Option<Value>,
+    ) -> Result<String, Status>;
+    async fn cancel(&self, cx: &Context, id: String) -> Result<String, Status>;
+    async fn terminate(&self, cx: &Context, id: String) -> Result<String, Status>;
+    async fn retry(&self, cx: &Context, id: String) -> Result<String, Status>;
+    /// Shows what `list` and `export` return, to a caller that may call them.
+    #[idempotent]
+    async fn inspect(&self, cx: &Context, request: Request) -> Result<View, Status>;
+    #[idempotent]
+    async fn findings(&self, cx: &Context) -> Result<Vec<Finding>, Status>;
+}
+
+pub(crate) fn server(
+    workflow: &'static str,
+    catalog: Arc<Catalog<RunState>>,
+) -> Server<AdminContract, Stored> {
+    AdminServer::new(move || Stored { workflow, catalog: Arc::clone(&catalog) })
+        .named(format!("workflow.{workflow}"))
+        .inspection(Inspection::shared("Workflows"))
+        .authorize(|caller, _, _| if caller.is_external() { Decision::Deny } else { Decision::Allow })
+        .started(async |stored: &mut Stored, cx: &Context| {
+            cx.spawn(count_blocked(stored.clone(), Counters::of(&cx.node_ref(), stored.workflow)));
+        })
+}
+
+async fn count_blocked(stored: Stored, counters: Arc<Counters>) {
+    loop {
+        tokio::time::sleep(COUNT_INTERVAL).await;
+        // The runtime reports a store that fails, and the gauge keeps its value meanwhile.
+        if let Ok(ids) = stored.ids(Some(RunStatus::Blocked), "", COUNTED_MAX).await {
+            counters.blocked.store(ids.len() as u64, Relaxed);
+        }
+    }
+}
+
+impl Admin for Stored {
+    async fn list(&self, status: Option<RunStatus>, after: Option<String>) -> Result<Vec<Listed>, Status> {
+        self.runs(status, after.unwrap_or_default(), LISTED_MAX).await
+    }
+
+    async fn status(&self, id: String) -> Result<RunInfo, Status> {
+        Ok(self.head(&id).await?.info)
+    }
+
+    async fn export(&self, id: String) -> Result<Receiver<String>, Status> {
+        let line = serde_json::to_string(&self.snapshot(&id).await?).map_err(unavailable)?;
+        let (mut rest, mut pieces) = (&*line, Vec::new());
+        while !rest.is_empty() {
+            let (piece, after) = rest.split_at(rest.floor_char_boundary(EXPORT_PIECE_BYTES));
+            pieces.push(piece.to_owned());
+            rest = after;
+        }
+        Ok(Receiver::of(pieces))
+    }
+
+    async fn signal(
+        &self,
+        cx: &Context,
+        id: String,
+        name: String,
+        value: Option<Value>,
+    ) -> Result<String, Status> {
+        reply(self.client(cx, &id)?.signal(name, value).await)
+    }
+
+    async fn cancel(&self, cx: &Context, id: String) -> Result<String, Status> {
+        reply(self.client(cx, &id)?.cancel().await)
+    }
+
+    async fn terminate(&self, cx: &Context, id: String) -> Result<String, Status> {
+        reply(self.client(cx, &id)?.terminate().await)
+    }
+
+    async fn retry(&self, cx: &Context, id: String) -> Result<String, Status> {
+        reply(self.client(cx, &id)?.retry().await)
+    }
+
+    async fn inspect(&self, cx: &Context, request: Request) -> Result<View, Status> {
+        let status = match request.segments()[..] {
+            ["run", id] => {
+                cx.admit(cx.service(), "export")?;
+                return views::run(self, &request, id, value::unix_ms(cx.node_ref().now())).await;
+            }
+            ["status", status] => {
+                Some(value::from_json(&status.into()).map_err(|_unknown| request.not_found())?)
+            }
+            [] => None,
+            _ => return Err(request.not_found()),
+        };
+        cx.admit(cx.service(), "list")?;
+        views::list(self, &request, status).await
+    }
+
+    async fn findings(&self, cx: &Context) -> Result<Vec<Finding>, Status> {
+        let (workflow, now, mut found) = (self.workflow, value::unix_ms(cx.node_ref().now()), Vec::new());
+        for (kind, status, age) in [
+            ("workflow_blocked", RunStatus::Blocked, Duration::ZERO),
+            ("workflow_retrying", RunStatus::Retrying, RETRYING_REPORTED),
+        ] {
+            let mut runs = self.runs(Some(status), String::new(), LISTED_MAX).await?;
+            let at_least = if runs.len() == LISTED_MAX { "at least " } else { "" };
+            runs.retain(|it| age.is_zero() || value::later(it.run.since_ms, age) <= now);
+            let Some(Listed { id, run }) = runs.first() else { continue };
+            let count =
+                format!("{at_least}{} {status} run{}", runs.len(), if runs.len() == 1 { "" } else { "s" });
+            let what = format!("{workflow} has {count}; for {id:?}, {}", run.detail);
+            let advice =
+                format!("`qmesh workflow list {workflow} --status {status}` lists them with their causes");
+            let finding = Finding::warning(kind, workflow, what, advice);
+            found.push(if status == RunStatus::Blocked { finding.error() } else { finding });
+        }
+        Ok(found)
+    }
+}
+
+impl Stored {
+    /// A client with the operator's rights. A node would get those of this one.
+    fn client(&self, cx: &Context, id: &str) -> Result<RunsClient, Status> {
+        if cx.original_caller().role() == qmesh::identity::Role::Node {
+            return Err(Status::new(
+                Code::PermissionDenied,
+                format!("a node calls {} itself", self.workflow),
+            ));
+        }
+        Ok(cx.client_named::<RunsClient>(self.workflow).by_key(id).on_behalf_of(cx.original_caller()))
+    }
+}
+
+fn reply(result: Result<RunInfo, CallError<Status>>) -> Result<String, Status> {
+    match result {
+        Ok(RunInfo { status: RunStatus::Blocked, detail, .. }) => {
+            Ok(format!("the run is still blocked: {detail}"))
+        }
+        Ok(_) => Ok("accepted".to_owned()),
+        Err(CallError::Service(status)) => Err(status),
+        Err(CallError::Failed(failure)) if failure.reason() == qmesh::Reason::Refused => {
+            Err(Status::new(Code::PermissionDenied, failure.to_string()))
+        }
+        Err(CallError::Failed(failure)) => Err(unavailable(failure)),
+    }
+}

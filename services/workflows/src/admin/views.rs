@@ -1,0 +1,168 @@
+//! The pages of a workflow: its runs, and the timeline of one.
+
+use std::{ops::Range, time::Duration};
+
+use qmesh::{
+    Status,
+    durable::StoredResponse,
+    inspect::{Action, Cell, InputKind, PAGE_ROWS, Request, Row, Table, Tone, View},
+};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::{
+    COUNTED_MAX,
+    stored::{Listed, Stored},
+};
+use crate::{
+    contract::{RunInfo, RunStatus},
+    head::INPUT_ROW,
+    inbox::{self, Message, Source},
+    journal::{self, Entry, Kind, Outcome},
+    value,
+};
+
+pub(super) async fn list(
+    stored: &Stored,
+    request: &Request,
+    status: Option<RunStatus>,
+) -> Result<View, Status> {
+    let title = status.map_or_else(|| stored.workflow.to_owned(), |status| format!("Runs that are {status}"));
+    let mut view = View::new(title).lookup("Open the run with the id", &["run"]);
+    for status in RunStatus::ALL.into_iter().filter(|_| status.is_none()) {
+        let (name, count) = (status.to_string(), stored.ids(Some(status), "", COUNTED_MAX).await?.len());
+        let mut cell = Cell::from(count).tone(tone(status)).link(&["status", &name]);
+        cell.text.extend((count == COUNTED_MAX).then_some('+'));
+        view = view.field(&name, cell);
+    }
+    let after = request.after.get("Runs").cloned().unwrap_or_default();
+    let rows = stored.runs(status, after, PAGE_ROWS + 1).await?.into_iter().map(|Listed { id, run }| {
+        let row = Row::new(Cell::from(&id).link(&["run", &id])).cell(status_cell(run.status));
+        (id, row.cell(Cell::time(run.started_ms)).cell(run.version).cell(run.detail))
+    });
+    Ok(view.table(Table::new("Runs", &["Id", "Status", "Started", "Version", "Detail"]).page(rows)))
+}
+
+pub(super) async fn run(stored: &Stored, request: &Request, id: &str, now: u64) -> Result<View, Status> {
+    let head = stored.head(id).await?;
+    let RunInfo { status, detail, version, restarts, started_ms, since_ms, progress, output } = &head.info;
+    let mut view = View::new(id)
+        .field("status", status_cell(*status))
+        .field("started", Cell::time(*started_ms))
+        .field(if status.has_ended() { "ended" } else { "since" }, Cell::time(*since_ms))
+        .field("version", version.to_string());
+    view.notes.extend((!detail.is_empty()).then(|| Cell::from(detail).tone(tone(*status))));
+    let optional = [
+        ("restarts", (*restarts > 0).then(|| restarts.to_string())),
+        ("parent", head.parent.as_ref().map(|it| format!("{} {}", it.workflow, it.id))),
+        ("stopped by", head.stop.as_ref().filter(|_| !status.has_ended()).map(|it| it.message().to_owned())),
+        ("trace", head.trace().trace_id()),
+    ];
+    view.fields.extend(optional.into_iter().filter_map(|(label, it)| Some((label.to_owned(), it?.into()))));
+    if let Some((_, input)) = stored.rows(id, &INPUT_ROW[..1], 1).await?.first() {
+        view = view.block("Input", &preview(input));
+    }
+    for (title, value) in
+        [("Progress", progress), ("Output", output)].into_iter().filter(|(_, it)| !it.is_null())
+    {
+        view = view.block(title, &value.to_string());
+    }
+    let whole = *started_ms..if status.has_ended() { *since_ms } else { now };
+    let timeline =
+        Table::new("Timeline", &["#", "Branch", "Operation", "Started", "Took", "Failures", "Result"]);
+    let row = |number, entry| entry_row(number, &entry, &whole, *status);
+    view = view.table(page(stored, request, id, timeline, journal::ROWS, row).await?);
+    if head.messages > 0 {
+        let table = Table::new("Signals not taken", &["Name", "Arrived", "Value"]);
+        let row = |_, Message { source: Source::Signal(name) | Source::Child(name), at, value }| {
+            Row::new(name).cell(Cell::time(at)).cell(preview(&value))
+        };
+        view = view.table(page(stored, request, id, table, inbox::ROWS, row).await?);
+    }
+    view.actions = actions(id, *status);
+    Ok(view)
+}
+
+fn actions(id: &str, status: RunStatus) -> Vec<Action> {
+    let action = |label: &str| Action::new(label, &label.to_lowercase()).argument("id", id);
+    let retry = matches!(status, RunStatus::Blocked | RunStatus::Retrying).then(|| action("Retry"));
+    let always = [
+        action("Cancel").confirm(format!("Stop and compensate {id:?}?")),
+        action("Terminate").confirm(format!("End {id:?} without compensation?")),
+        action("Signal").input("name", InputKind::Line).input("value", InputKind::Json),
+    ];
+    retry.into_iter().chain(always).filter(|_| !status.has_ended()).collect()
+}
+
+/// Fills a table from the run's rows with this prefix.
+async fn page<T: DeserializeOwned>(
+    stored: &Stored,
+    request: &Request,
+    id: &str,
+    table: Table,
+    prefix: &str,
+    row: impl Fn(u64, T) -> Row,
+) -> Result<Table, Status> {
+    let after = request.after.get(&table.title).map_or(prefix, String::as_str);
+    Ok(table.page(stored.rows(id, after, PAGE_ROWS + 1).await?.into_iter().map_while(|(id, content)| {
+        let number = id.strip_prefix(prefix)?.parse().ok()?;
+        let unreadable = |why| Row::new(Cell::from(why).tone(Tone::Bad));
+        Some((id, value::decode(&content).map_or_else(unreadable, |it| row(number, it))))
+    })))
+}
+
+fn entry_row(number: u64, entry: &Entry, whole: &Range<u64>, status: RunStatus) -> Row {
+    let Entry { kind, name, started, ended, outcome, error, until, .. } = entry;
+    let is_unused =
+        *kind == Kind::Undo && outcome.is_none() && error.is_none() && entry.unknown_since.is_none();
+    let result = match (outcome, error, until) {
+        (Some(Outcome::Stopped(stop)), ..) if stop.is_cancelled() => {
+            Cell::from("cancelled").tone(Tone::Muted)
+        }
+        (Some(Outcome::Value(body) | Outcome::Response(StoredResponse { body, error: None, .. })), ..) => {
+            preview(body).into()
+        }
+        (Some(Outcome::Done), ..) => {
+            entry.first.map_or_else(|| "done".to_owned(), |it| format!("branch {number}.{it} won")).into()
+        }
+        (Some(outcome), ..) => Cell::from(outcome.error()).tone(Tone::Bad),
+        (None, Some(error), _) => {
+            Cell::from(error).tone(if entry.is_blocked { Tone::Bad } else { Tone::Warn })
+        }
+        _ if is_unused => Cell::from("registered").tone(Tone::Muted),
+        _ if status.has_ended() => Cell::from("abandoned").tone(Tone::Muted),
+        (None, _, Some(until)) => format!("{} left", duration(until.saturating_sub(whole.end)).text).into(),
+        (None, None, None) => "open".into(),
+    };
+    let end = ended.unwrap_or(whole.end);
+    let took = duration(end.saturating_sub(*started)).bar(*started..end, whole.clone()).tone(result.tone);
+    let child = entry.child.as_ref().map(|it| format!(" ({} {})", it.workflow, it.id)).unwrap_or_default();
+    Row::new(number)
+        .cell(entry.branch.map(|(fork, index)| format!("{fork}.{index}")))
+        .cell(format!("{kind} {name}{child}"))
+        .cell(Cell::time(*started))
+        .cell((!is_unused).then_some(took))
+        .cell(Cell::from(entry.failures).tone(Tone::Warn))
+        .cell(result)
+}
+
+fn duration(ms: u64) -> Cell {
+    Duration::from_millis(ms).into()
+}
+
+fn preview(encoded: &[u8]) -> String {
+    value::decode::<Value>(encoded)
+        .map_or_else(|_no_json| format!("{} bytes", encoded.len()), |it| it.to_string())
+}
+
+fn status_cell(status: RunStatus) -> Cell {
+    Cell::from(status.to_string()).tone(tone(status))
+}
+
+const fn tone(status: RunStatus) -> Tone {
+    match status {
+        RunStatus::Blocked => Tone::Bad,
+        RunStatus::Retrying | RunStatus::Failed | RunStatus::Terminated => Tone::Warn,
+        _ => Tone::Plain,
+    }
+}

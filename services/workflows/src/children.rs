@@ -1,0 +1,52 @@
+//! Starts a child with a call, and waits for the report that the child sends through its outbox.
+
+use crate::{
+    attempts::Policy,
+    contract::{RunInfo, RunStatus},
+    inbox::Source,
+    journal::Outcome,
+    operation::{Operation, Resumed, Scope},
+    value,
+    waits::Expected,
+};
+
+impl Operation<'_> {
+    pub(crate) async fn child(self, scope: &Scope) -> Outcome {
+        if self.read(|entry| entry.call.is_some()) {
+            let started = Box::pin(self.call(scope, &Policy::DEFAULT)).await;
+            if let Some(why) = started.error() {
+                return self.child_failed(scope, "did not start", why);
+            }
+            self.update(|entry| {
+                (entry.call, entry.unknown_since, entry.failures, entry.error) = Default::default()
+            });
+            self.execution.inner.lock().failing.remove(&self.number);
+        }
+        let (expected, uncancelled) =
+            (Expected { source: Source::Child(self.id()), fits: |_| Ok(()) }, Scope::default());
+        let report = loop {
+            let is_cancelled = self.read(|entry| entry.child.as_ref().is_none_or(|it| it.is_cancelled));
+            if let Resumed::Message(report) =
+                self.wait(Some(&expected), if is_cancelled { &uncancelled } else { scope }).await
+            {
+                break report;
+            }
+            self.update(|entry| entry.child.iter_mut().for_each(|child| child.is_cancelled = true));
+            self.execution.inner.lock().cancelled_children.push(self.number);
+        };
+        match value::decode(&report) {
+            Ok(RunInfo { status: RunStatus::Completed, output, .. }) => {
+                Outcome::Value(value::encode_own(&output))
+            }
+            Ok(RunInfo { detail, .. }) => self.child_failed(scope, "did not complete", &detail),
+            Err(why) => self.child_failed(scope, "sent an unreadable result", &why),
+        }
+    }
+
+    fn child_failed(self, scope: &Scope, what: &str, why: &str) -> Outcome {
+        if scope.cancelled.is_cancelled() {
+            return Outcome::cancelled();
+        }
+        Outcome::Stopped(self.read(|entry| format!("{entry} {what}: {why}")).into())
+    }
+}

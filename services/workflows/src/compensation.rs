@@ -1,0 +1,84 @@
+//! Undoes the work of a run, or of the losers of a race. It follows the journal, so a blocked run can be cancelled.
+
+use crate::{
+    attempts::Policy,
+    execution::{End, Execution, mismatch},
+    journal::{Kind, Outcome},
+    operation::{Operation, Scope},
+    stop::Stop,
+};
+
+/// The number of attempts after which a receiver's own error blocks a compensation.
+const REJECTED_ATTEMPTS_MAX: u32 = 5;
+
+impl Execution {
+    /// Ends all open operations, so that none takes effect after its compensation, and then compensates.
+    pub(crate) async fn compensate(&self, stop: Stop) -> End {
+        let (open, scope) = (self.inner.lock().history.journal.open(), Scope::default());
+        scope.cancelled.cancel();
+        if self.head.stop.is_none() {
+            for &number in &open {
+                Operation { execution: self, number }.update(|entry| entry.is_blocked = false);
+            }
+        }
+        self.inner.lock().stop = Some(stop.clone());
+        for number in open.into_iter().rev() {
+            let operation = Operation { execution: self, number };
+            let settling = async {
+                match operation.read(|entry| entry.kind) {
+                    Kind::Call => drop(operation.call(&scope, &Policy::DEFAULT).await),
+                    Kind::Child => drop(operation.child(&scope).await),
+                    _ => {}
+                }
+                Outcome::cancelled()
+            };
+            operation.run(Box::pin(settling)).await;
+        }
+        self.undo(None).await;
+        End::Stopped(stop)
+    }
+
+    /// Runs the compensations of the run, or of the branches that have lost a race.
+    pub(crate) async fn undo(&self, race: Option<usize>) {
+        let undos = self.inner.lock().history.journal.undos(race);
+        for number in undos {
+            let operation = Operation { execution: self, number };
+            operation.run(Box::pin(operation.undo())).await;
+        }
+    }
+}
+
+impl Operation<'_> {
+    async fn undo(self) -> Outcome {
+        self.replayed().await;
+        if self.read(|entry| entry.failures == 0) {
+            self.update(|entry| entry.started = self.execution.now());
+        }
+        if self.read(|entry| entry.call.is_some()) {
+            return self.undo_by_call().await;
+        }
+        let step = self.execution.inner.lock().undo_steps.remove(&self.number);
+        let Some(step) = step else {
+            let what = self.read(|entry| format!("the code no longer reaches {entry}"));
+            return self.execution.block(mismatch(what)).await;
+        };
+        match step(self.execution).await {
+            Ok(()) => Outcome::Done,
+            Err(stop) => self.block(format!("it failed ({}); repair the cause", stop.message())).await,
+        }
+    }
+
+    async fn undo_by_call(self) -> Outcome {
+        loop {
+            let outcome = self.call(&Scope::default(), &Policy::DEFAULT).await;
+            let Some(error) = outcome.error() else { return Outcome::Done };
+            self.update(|entry| entry.unknown_since = None);
+            if self.read(|entry| entry.failures).saturating_add(1) >= REJECTED_ATTEMPTS_MAX {
+                // A durable receiver repeats its error for the same idempotency key.
+                self.update(|entry| entry.rejections += 1);
+                return self.block(format!("it failed ({error}); repair the cause")).await;
+            }
+            self.back_off(&Policy::DEFAULT, error);
+        }
+    }
+}

@@ -1,0 +1,223 @@
+//! Polls a run's function, checks it after each poll, and stages its changes.
+
+use std::{
+    future::poll_fn,
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicBool, Ordering::SeqCst},
+    },
+    task::{Context, Poll, Wake, Waker},
+};
+
+use futures_util::future::BoxFuture;
+use serde::{Serialize, de::DeserializeOwned};
+use serde_json::Value;
+
+use crate::{
+    execution::{End, Execution, mismatch},
+    flow::{Flow, branches::Function},
+    operation::panic_message,
+    stop::{Cause, Stop},
+    value::{self, Fits},
+};
+
+/// Maximum polls of a function before its changes are staged, and other tasks run.
+const POLLS_MAX: usize = 64;
+
+/// A workflow's function, without its types.
+pub(crate) struct Program {
+    run: Box<dyn Fn(Flow, Value) -> BoxFuture<'static, End> + Send + Sync>,
+    pub(crate) fits_input: Fits,
+}
+
+pub(crate) struct Driver {
+    execution: Arc<Execution>,
+    /// `None` once it has ended or is blocked.
+    work: Option<BoxFuture<'static, End>>,
+    wakeup: Arc<Wakeup>,
+}
+
+/// Records that the function wants another poll, so that the run is not stored as waiting meanwhile.
+struct Wakeup(AtomicBool, Weak<Execution>);
+
+// === impl Program ===
+
+impl Program {
+    pub(crate) fn new<I, O>(function: impl for<'f> Function<'f, I, O> + Clone + Sync + 'static) -> Self
+    where
+        I: DeserializeOwned + Send + 'static,
+        O: Serialize + DeserializeOwned + 'static,
+    {
+        let run = Box::new(move |mut flow: Flow, input: Value| -> BoxFuture<'static, End> {
+            let function = function.clone();
+            Box::pin(async move {
+                let input = match value::from_json(&input) {
+                    Ok(input) => input,
+                    Err(why) => {
+                        flow.execution.block(format!("the stored input does not fit its type: {why}")).await
+                    }
+                };
+                let result = function.run(&mut flow, input).await.map(|output| value::to_json(&output));
+                conclude(&flow, result, value::fits::<I>).await
+            })
+        });
+        Self { run, fits_input: value::fits::<I> }
+    }
+}
+
+/// Decides the end of a run whose function has returned. The inner error is that of the output's encoding.
+async fn conclude(flow: &Flow, result: Result<Result<Value, String>, Stop>, fits_input: Fits) -> End {
+    let execution = &*flow.execution;
+    flow.leave().await;
+    execution.replayed.cancelled().await;
+    let restart = execution.inner.lock().restart.take();
+    let end = match (result, restart) {
+        (Ok(output), _) => {
+            output.map(End::Completed).map_err(|why| format!("the output cannot be stored: {why}"))
+        }
+        (Err(stop), Some(input)) if stop.cause == Cause::Restart => fits_input(&input)
+            .map(|()| End::Restarted(input))
+            .map_err(|why| format!("the input of the restart does not fit the workflow: {why}")),
+        (Err(stop), _) => Ok(End::Stopped(stop)),
+    };
+    let end = {
+        let mut inner = execution.inner.lock();
+        let end = if execution.cancelled.is_cancelled() { Ok(End::Stopped(Stop::cancelled())) } else { end };
+        inner.has_completed = matches!(end, Ok(End::Completed(_)));
+        end
+    };
+    match end {
+        Ok(End::Stopped(stop)) => Box::pin(execution.compensate(stop)).await,
+        Ok(end) => end,
+        Err(why) => execution.block(why).await,
+    }
+}
+
+// === impl Driver ===
+
+impl Driver {
+    /// Runs the function to the end of its journal, which has no effects. It blocks the run unless all matches.
+    pub(crate) fn replay(execution: &Arc<Execution>, program: &Program) -> Self {
+        let wakeup = Arc::new(Wakeup(AtomicBool::new(false), Arc::downgrade(execution)));
+        let mut driver = Self { execution: Arc::clone(execution), work: None, wakeup };
+        let (version, own) = (execution.head.info.version, execution.settings.version);
+        let mut inner = execution.inner.lock();
+        inner.history.journal.rewind();
+        if version > own {
+            inner.block(format!("the run has version {version}, and waits for a program newer than {own}"));
+            drop(inner);
+            return driver;
+        }
+        let input = inner.history.input.clone();
+        drop(inner);
+        driver.work = Some((program.run)(Flow::new(Arc::clone(execution)), input));
+        driver.poll();
+        let mut inner = execution.inner.lock();
+        if let Some(next) = inner.history.journal.first_ahead() {
+            let what = format!("the code does not reach {}", inner.history.journal[next]);
+            inner.block(mismatch(what));
+        }
+        drop(inner);
+        driver
+    }
+
+    /// Continues after the replay, up to the first effects, and stages the changes.
+    pub(crate) fn resume(&mut self) {
+        let execution = Arc::clone(&self.execution);
+        let (head, is_blocked) = (&execution.head, execution.inner.lock().blocked.is_some());
+        let stop = head.stop.clone().or_else(|| (is_blocked && head.is_cancelled).then(Stop::cancelled));
+        if is_blocked || stop.is_some() {
+            self.drop_work();
+            let mut inner = execution.inner.lock();
+            inner.history.journal.truncate(head.entries);
+            (inner.last, inner.progress) = (None, None);
+            inner.blocked.take_if(|_| stop.is_some());
+        }
+        execution.replayed.cancel();
+        if let Some(stop) = stop {
+            self.work = Some(Box::pin(async move { execution.compensate(stop).await }));
+        }
+        self.advance();
+    }
+
+    /// Polls the function until it has ended or is blocked.
+    pub(crate) async fn run(mut self) {
+        poll_fn(|cx| {
+            self.execution.driver.register(cx.waker());
+            if self.work.is_some() && self.advance() {
+                self.execution.staged.notify_one();
+            }
+            if self.work.is_some() { Poll::Pending } else { Poll::Ready(()) }
+        })
+        .await;
+    }
+
+    /// Returns whether it has staged changes.
+    fn advance(&mut self) -> bool {
+        let (events, mut end) = (self.execution.inner.lock().events, None);
+        for poll in 1..=POLLS_MAX {
+            end = self.poll();
+            // A step that keeps waking itself must not hold up the timers of other branches.
+            if !self.is_woken() || poll == POLLS_MAX {
+                self.execution.inner.lock().waits.choose(self.execution.now());
+            }
+            if self.work.is_none() || !self.is_woken() {
+                break;
+            }
+        }
+        self.execution.inner.lock().stage(events, self.is_woken(), end)
+    }
+
+    fn is_woken(&self) -> bool {
+        self.wakeup.0.load(SeqCst)
+    }
+
+    fn poll(&mut self) -> Option<End> {
+        let (work, waker) = (self.work.as_mut()?, Waker::from(Arc::clone(&self.wakeup)));
+        self.wakeup.0.store(false, SeqCst);
+        let polled = catch_unwind(AssertUnwindSafe(|| work.as_mut().poll(&mut Context::from_waker(&waker))));
+        let mut inner = self.execution.inner.lock();
+        let problem = match &polled {
+            Err(panic) => {
+                Some(format!("the function panicked {}: {}", inner.place(), panic_message(&**panic)))
+            }
+            Ok(Poll::Pending) if inner.open.len() < inner.branches => Some(format!(
+                "the function awaits a future that is no operation, {}; move it into `flow.step`",
+                inner.place()
+            )),
+            Ok(_) => None,
+        };
+        problem.into_iter().for_each(|why| inner.block(why));
+        let end = if let Ok(Poll::Ready(end)) = polled { Some(end) } else { None };
+        let is_over = end.is_some() || inner.blocked.is_some();
+        drop(inner);
+        if is_over {
+            self.drop_work();
+        }
+        end
+    }
+
+    /// Closes the operations first, so that they do not count as dropped by the function.
+    fn drop_work(&mut self) {
+        {
+            let inner = &mut *self.execution.inner.lock();
+            (inner.open, inner.failing, inner.waits, inner.branches, inner.running_attempts) =
+                Default::default();
+        }
+        self.work = None;
+    }
+}
+
+impl Drop for Driver {
+    fn drop(&mut self) {
+        self.drop_work();
+    }
+}
+
+impl Wake for Wakeup {
+    fn wake(self: Arc<Self>) {
+        self.0.store(true, SeqCst);
+        self.1.upgrade().inspect(|execution| execution.driver.wake());
+    }
+}

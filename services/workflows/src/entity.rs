@@ -1,0 +1,250 @@
+//! A run as a durable entity: it starts the function in a task, and stores what that stages.
+
+mod handlers;
+mod jobs;
+
+use std::{
+    fmt,
+    mem::take,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use qmesh::{outside::RateLimit, prelude::*};
+use serde_json::Value;
+use tokio::time::{Instant, sleep, timeout};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use crate::{
+    contract::{RunStatus, RunsClient},
+    driver::{Driver, Program},
+    execution::{End, Execution},
+    head::{Head, History, INPUT_ROW},
+    journal::{self, Journal},
+    metrics::Counters,
+    settings::Settings,
+    value,
+    watchers::Watchers,
+};
+
+/// The only reminder of a run.
+pub(crate) const REMINDER: &str = "resume";
+/// A working run keeps its reminder up to this far ahead, so that it resumes after a crash.
+const LEASE: Duration = Duration::from_secs(8);
+/// It renews the lease when less is left. Instances activate an entity 2 s before its reminder.
+const LEASE_LEFT_MIN: Duration = Duration::from_secs(5);
+/// How often a working run takes a turn, which keeps it active.
+const HEARTBEAT: Duration = Duration::from_secs(2);
+/// The pause after a turn that the entity has not accepted.
+const TURN_RETRY: Duration = Duration::from_millis(100);
+/// A blocked run is replayed after a quarter of the time for which it has been blocked, but at least this.
+const RECHECK_MIN: Duration = Duration::from_secs(5);
+/// See `RECHECK_MIN`.
+const RECHECK_MAX: Duration = Duration::from_mins(5);
+
+/// The dependency of a workflow's server.
+pub(crate) struct Shared {
+    pub(crate) program: Program,
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) watchers: Arc<Watchers>,
+    pub(crate) log: RateLimit,
+}
+
+/// The state of a run's entity. It only appears in the type of a workflow's server.
+#[derive(Default, Serialize, Deserialize, Describe)]
+pub struct RunState {
+    /// `None` until the run starts.
+    pub(crate) run: Option<Head>,
+    /// `None` if the run has ended, or its rows are damaged.
+    #[serde(skip)]
+    execution: Option<Arc<Execution>>,
+    #[serde(skip)]
+    task: Option<DropGuard>,
+    /// The end of the lease, in Unix milliseconds.
+    #[serde(skip)]
+    lease: u64,
+}
+
+impl RunState {
+    /// Replays the function within this turn, and continues it in a task.
+    fn launch(&mut self, cx: &Context, history: History) {
+        let (Shared { program, settings, .. }, Some(head)) = (cx.dependency(), self.run.clone()) else {
+            return;
+        };
+        let execution =
+            Execution::new(Arc::clone(settings), cx.node_ref(), cx.service(), cx.key(), head, history);
+        let execution = Arc::new(Execution { activation: Some(cx.activation()), ..execution });
+        let (mut driver, task) = (Driver::replay(&execution, program), CancellationToken::new());
+        driver.resume();
+        (self.execution, self.task) = (Some(Arc::clone(&execution)), Some(task.clone().drop_guard()));
+        self.write(cx);
+        let activation = cx.activation();
+        cx.spawn(async move {
+            let saving = async {
+                loop {
+                    let is_staged = timeout(HEARTBEAT, execution.staged.notified()).await.is_ok();
+                    if is_staged || execution.inner.lock().is_working() {
+                        while activation.turn(Self::save).await.is_err() {
+                            sleep(TURN_RETRY).await;
+                        }
+                    }
+                }
+            };
+            // A failed commit ends the activation, and the next one resumes the run.
+            let confirming = async {
+                loop {
+                    execution.written.notified().await;
+                    let revision = execution.inner.lock().written_revision;
+                    let Ok(()) = activation.stored().await else { return };
+                    execution.stored.send_replace(revision);
+                    if execution.inner.lock().staged.end.is_some() {
+                        execution.staged.notify_one();
+                    }
+                }
+            };
+            tokio::select! {
+                biased;
+                () = task.cancelled() => {}
+                () = confirming => {}
+                _ = futures_util::future::join(driver.run(), saving) => {}
+            }
+        });
+    }
+
+    /// Replays a blocked run again, with a change to its journal.
+    fn relaunch(&mut self, cx: &Context, change: impl FnOnce(&mut Journal)) {
+        if let Some(execution) = self.execution.take() {
+            let mut history = take(&mut execution.inner.lock().history);
+            change(&mut history.journal);
+            self.launch(cx, history);
+        }
+    }
+
+    /// Stores what the function has staged, and restarts it if it has asked for that.
+    fn save(&mut self, cx: &Context) {
+        self.write(cx);
+        let (Some(head), Some(execution)) = (&mut self.run, &self.execution) else { return };
+        let mut inner = execution.inner.lock();
+        // The function may have staged more since.
+        let is_written = inner.written_revision == inner.staged.summary.revision;
+        let restart = inner.staged.end.take_if(|end| is_written && matches!(end, End::Restarted(_)));
+        let Some(End::Restarted(input)) = restart else { return };
+        // The run must not lose its compensations to a restart after it has accepted a cancellation.
+        if head.is_cancelled {
+            drop(inner);
+            return self.relaunch(cx, |_| ());
+        }
+        let inbox = take(&mut inner.history.inbox);
+        drop(inner);
+        (0..take(&mut head.entries)).for_each(|number| cx.delete_row(&journal::row(number)));
+        cx.put_row(INPUT_ROW, &value::encode_own(&input));
+        (head.info.version, head.info.restarts) =
+            (execution.settings.version, head.info.restarts.wrapping_add(1));
+        head.revision += 1;
+        self.launch(cx, History { input, inbox, journal: Journal::default() });
+    }
+
+    fn write(&mut self, cx: &Context) {
+        let (Some(head), Some(execution)) = (&mut self.run, self.execution.clone()) else { return };
+        let mut guard = execution.inner.lock();
+        let (is_working, inner, now) = (guard.is_working(), &mut *guard, execution.now());
+        let staged = &mut inner.staged;
+        head.revision += u64::from(!staged.rows.is_empty());
+        head.messages -= staged.taken_messages.len();
+        (head.entries, head.stop) = (staged.summary.entries, staged.summary.stop.clone());
+        take(&mut staged.rows).iter().for_each(|(id, row)| cx.put_row(id, row));
+        staged.taken_messages.drain(..).for_each(|id| cx.delete_row(&id));
+        cancel_children(cx, &execution, &inner.history.journal, take(&mut staged.cancelled_children));
+        inner.written_revision = staged.summary.revision;
+        execution.written.notify_one();
+        let (status, detail) = match staged.end.take_if(|end| !matches!(end, End::Restarted(_))) {
+            Some(End::Completed(output)) => {
+                head.info.output = output;
+                (RunStatus::Completed, String::new())
+            }
+            Some(End::Stopped(stop)) if stop.is_cancelled() => {
+                (RunStatus::Cancelled, stop.message().to_owned())
+            }
+            Some(End::Stopped(stop)) => (RunStatus::Failed, stop.message().to_owned()),
+            Some(End::Restarted(_)) | None => (staged.summary.status, staged.summary.detail.clone()),
+        };
+        if !(value::later(now, LEASE_LEFT_MIN)..=value::later(now, LEASE)).contains(&self.lease) {
+            self.lease = value::later(now, LEASE);
+        }
+        let lease = is_working.then_some(if inner.is_stopping { now } else { self.lease });
+        let (due, progress) = (lease.into_iter().chain(staged.summary.next_at).min(), staged.progress.take());
+        drop(guard);
+        match due {
+            Some(due) => cx.remind_at(REMINDER, value::system_time(due)),
+            None => cx.cancel_reminder(REMINDER),
+        }
+        self.set_status(cx, status, detail, progress);
+    }
+
+    fn set_status(&mut self, cx: &Context, status: RunStatus, detail: String, progress: Option<Value>) {
+        let (Shared { settings, watchers, log, .. }, Some(head)) = (cx.dependency(), &mut self.run) else {
+            return;
+        };
+        let (now, is_new) = (value::unix_ms(cx.node_ref().now()), head.info.status != status);
+        let progress = progress.filter(|progress| *progress != head.info.progress);
+        let has_progress = progress.map(|progress| head.info.progress = progress).is_some();
+        (head.info.status, head.info.detail) = (status, detail);
+        if is_new {
+            head.info.since_ms = now;
+        }
+        if is_new || has_progress {
+            head.revision += 1;
+            watchers.publish(cx, head);
+        }
+        if status == RunStatus::Blocked {
+            let age = Duration::from_millis(now.saturating_sub(head.info.since_ms));
+            cx.remind(REMINDER, (age / 4).clamp(RECHECK_MIN, RECHECK_MAX));
+            self.task = None;
+            if is_new && log.pass(Instant::now()).is_some() {
+                let (workflow, id, why) = (cx.service(), cx.key(), &*head.info.detail);
+                tracing::warn!(target: "qmesh::workflow", workflow, id, why, "a run is blocked");
+            }
+        } else if status.has_ended() {
+            cx.remind(REMINDER, settings.retention);
+            (self.execution, self.task) = (None, None);
+            Counters::of(&cx.node_ref(), cx.service()).ended[status as usize].fetch_add(1, Relaxed);
+            report_to_parent(cx, head);
+        }
+    }
+
+    /// Ends a run without compensation. Its children are cancelled.
+    fn terminate_now(&mut self, cx: &Context, why: &str) {
+        if let Some(execution) = &self.execution {
+            let journal = &execution.inner.lock().history.journal;
+            cancel_children(cx, execution, journal, journal.open());
+        }
+        self.set_status(cx, RunStatus::Terminated, why.to_owned(), None);
+    }
+}
+
+fn cancel_children(cx: &Context, execution: &Execution, journal: &Journal, numbers: Vec<usize>) {
+    for number in numbers {
+        // A call to a workflow that no node has ever served would stay in the outbox.
+        let entry = &journal[number];
+        if let Some(child) = entry.child.as_ref().filter(|_| entry.call.is_none() || entry.failures == 0) {
+            let child = cx.client_named::<RunsClient>(&child.workflow).by_key(&child.id);
+            child
+                .cancel_child(execution.operation_id(number))
+                .traceparent(execution.trace.clone())
+                .after_commit(cx);
+        }
+    }
+}
+
+fn report_to_parent(cx: &Context, head: &Head) {
+    if let Some(parent) = &head.parent {
+        let run = cx.client_named::<RunsClient>(&parent.workflow).by_key(&parent.id);
+        run.child_ended(&parent.operation, head.info.clone()).traceparent(head.trace()).after_commit(cx);
+    }
+}
+
+impl fmt::Debug for RunState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RunState").finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,77 @@
+//! The jobs of a run's entity: activation, its reminder, passivation and deletion.
+
+use std::time::Duration;
+
+use qmesh::{Context, Failure};
+use tokio::time::{Instant, sleep};
+
+use super::{REMINDER, RunState, Shared, report_to_parent};
+use crate::{contract::RunStatus, head::History, value};
+
+/// How long a move or a shutdown waits for running attempts. Calls for the run wait too.
+const STOP_GRACE: Duration = Duration::from_secs(5);
+/// How often it looks whether they have ended.
+const STOP_POLL: Duration = Duration::from_millis(10);
+
+impl RunState {
+    pub(crate) async fn load(&mut self, cx: &Context) -> Result<(), Failure> {
+        let Some(head) = self.run.as_ref().filter(|head| !head.info.status.has_ended()) else {
+            return Ok(());
+        };
+        match History::read(head, &cx.rows().await?) {
+            Ok(history) => self.launch(cx, history),
+            Err(why) => self.set_status(cx, RunStatus::Blocked, format!("{why}; import a backup"), None),
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn remind(&mut self, cx: &Context) -> Result<(), Failure> {
+        match (&self.run, &self.execution) {
+            (Some(head), _) if head.info.status.has_ended() => {
+                // The retention may have been raised since.
+                let expiry = value::later(head.info.since_ms, cx.dependency::<Shared>().settings.retention);
+                if expiry <= value::unix_ms(cx.node_ref().now()) {
+                    cx.delete_entity();
+                } else {
+                    cx.remind_at(REMINDER, value::system_time(expiry));
+                }
+            }
+            (Some(head), Some(_)) if head.info.status == RunStatus::Blocked => self.relaunch(cx, |_| ()),
+            (_, Some(execution)) => {
+                execution.notify();
+                self.save(cx);
+            }
+            (_, None) => self.load(cx).await?,
+        }
+        Ok(())
+    }
+
+    /// Lets running attempts finish, so that the next owner need not repeat them.
+    pub(crate) async fn stop(&mut self, cx: &Context) {
+        let Some(execution) = self.execution.as_ref().filter(|_| self.task.is_some()) else { return };
+        let deadline = Instant::now() + STOP_GRACE.min(cx.node_ref().time_to_stop() / 2);
+        execution.inner.lock().is_stopping = true;
+        let is_running = || {
+            let inner = execution.inner.lock();
+            inner.running_attempts + inner.staged.running_attempts > 0
+        };
+        while is_running() && Instant::now() < deadline {
+            sleep(STOP_POLL).await;
+        }
+        self.write(cx);
+    }
+
+    /// Runs for `qmesh state delete`, which has emptied the outbox. The parent must not wait forever.
+    pub(crate) async fn delete(&mut self, cx: &Context) {
+        match &self.run {
+            Some(head) if head.info.status.has_ended() => report_to_parent(cx, head),
+            _ => {
+                if let Err(why) = self.load(cx).await {
+                    tracing::warn!(target: "qmesh::workflow", %why, "the children of a deleted run are not cancelled");
+                }
+                self.terminate_now(cx, "an operator has deleted the run");
+            }
+        }
+        cx.delete_entity();
+    }
+}

@@ -1,0 +1,277 @@
+//! One execution of a run's function, from its replay until the run ends, blocks or is passivated.
+//!
+//! The function changes the history in memory. Between two polls, the driver *stages* those changes, and a turn of
+//! the entity then stores them. So in a stored journal, each unfinished branch ends in an open operation.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Display,
+    future::pending,
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use futures_util::{future::BoxFuture, task::AtomicWaker};
+use parking_lot::Mutex;
+use qmesh::{NodeRef, durable::Activation, trace::TraceParent};
+use serde_json::Value;
+use tokio::sync::{Notify, watch};
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    contract::RunStatus,
+    head::{Head, History},
+    journal::{BranchId, Entry, Kind},
+    metrics::Counters,
+    settings::Settings,
+    stop::{Stop, shortened},
+    value::{self, NAME_BYTES_MAX},
+    waits::Waits,
+};
+
+/// Runs a compensation that is not a call.
+pub(crate) type UndoStep = Box<dyn for<'a> FnOnce(&'a Execution) -> BoxFuture<'a, Result<(), Stop>> + Send>;
+
+pub(crate) struct Execution {
+    pub(crate) settings: Arc<Settings>,
+    pub(crate) node: NodeRef,
+    /// `None` in a replay test.
+    pub(crate) activation: Option<Activation>,
+    pub(crate) counters: Arc<Counters>,
+    pub(crate) workflow: String,
+    pub(crate) id: String,
+    /// As of the start of this execution.
+    pub(crate) head: Head,
+    pub(crate) trace: TraceParent,
+    /// Set once the whole journal has matched. Until then, no open operation proceeds.
+    pub(crate) replayed: CancellationToken,
+    pub(crate) cancelled: CancellationToken,
+    /// The revision of the journal that is stored.
+    pub(crate) stored: watch::Sender<u64>,
+    /// Notified when changes are staged, and when a turn has taken them.
+    pub(crate) staged: Notify,
+    pub(crate) written: Notify,
+    pub(crate) driver: AtomicWaker,
+    pub(crate) inner: Mutex<Inner>,
+}
+
+#[derive(Default)]
+pub(crate) struct Inner {
+    pub(crate) history: History,
+    pub(crate) waits: Waits,
+    pub(crate) undo_steps: BTreeMap<usize, UndoStep>,
+    /// The branches without branches of their own. Between two polls, each must be in an open operation.
+    pub(crate) branches: usize,
+    pub(crate) open: BTreeSet<usize>,
+    /// The open operations whose last attempt has failed.
+    pub(crate) failing: BTreeSet<usize>,
+    /// The operation that has last begun or ended.
+    pub(crate) last: Option<usize>,
+    pub(crate) running_attempts: usize,
+    pub(crate) is_stopping: bool,
+    /// Counts the calls and reminders that the function may have to react to.
+    pub(crate) events: u64,
+    pub(crate) blocked: Option<String>,
+    pub(crate) stop: Option<Stop>,
+    pub(crate) restart: Option<Value>,
+    /// Whether the result is decided, so that a cancellation comes too late.
+    pub(crate) has_completed: bool,
+    pub(crate) progress: Option<Value>,
+    pub(crate) cancelled_children: Vec<usize>,
+    pub(crate) staged: Staged,
+    pub(crate) written_revision: u64,
+}
+
+/// What the next turn stores.
+#[derive(Default)]
+pub(crate) struct Staged {
+    pub(crate) summary: Summary,
+    pub(crate) rows: BTreeMap<String, Bytes>,
+    pub(crate) taken_messages: Vec<String>,
+    pub(crate) cancelled_children: Vec<usize>,
+    pub(crate) progress: Option<Value>,
+    pub(crate) end: Option<End>,
+    pub(crate) running_attempts: usize,
+}
+
+/// An execution between two polls.
+#[derive(Default, PartialEq, Eq)]
+pub(crate) struct Summary {
+    pub(crate) status: RunStatus,
+    pub(crate) detail: String,
+    pub(crate) stop: Option<Stop>,
+    pub(crate) revision: u64,
+    pub(crate) entries: usize,
+    pub(crate) next_at: Option<u64>,
+    pub(crate) is_working: bool,
+    /// The events that the function has seen.
+    pub(crate) events: u64,
+}
+
+pub(crate) enum End {
+    Completed(Value),
+    Stopped(Stop),
+    Restarted(Value),
+}
+
+// === impl Execution ===
+
+impl Execution {
+    pub(crate) fn new(
+        settings: Arc<Settings>,
+        node: NodeRef,
+        workflow: &str,
+        id: &str,
+        head: Head,
+        history: History,
+    ) -> Self {
+        let cancelled = CancellationToken::new();
+        if head.is_cancelled {
+            cancelled.cancel();
+        }
+        Self {
+            settings,
+            activation: None,
+            counters: Counters::of(&node, workflow),
+            node,
+            workflow: workflow.to_owned(),
+            id: id.to_owned(),
+            trace: head.trace(),
+            head,
+            replayed: CancellationToken::new(),
+            cancelled,
+            stored: watch::Sender::new(0),
+            staged: Notify::new(),
+            written: Notify::new(),
+            driver: AtomicWaker::new(),
+            inner: Mutex::new(Inner { history, branches: 1, ..Inner::default() }),
+        }
+    }
+
+    pub(crate) fn now(&self) -> u64 {
+        value::unix_ms(self.node.now())
+    }
+
+    /// An id that no other operation of any run has.
+    pub(crate) fn operation_id(&self, number: usize) -> String {
+        format!("{}-{}-{number}", self.head.nonce, self.head.info.restarts)
+    }
+
+    /// Matches an operation with the journal, or adds it. Returns its number, or `None` if the run is blocked.
+    pub(crate) fn enter(&self, branch: BranchId, entry: Entry) -> Option<usize> {
+        let inner = &mut *self.inner.lock();
+        inner.blocked.is_none().then_some(())?;
+        let entered = self.match_or_add(inner, Entry { branch, started: self.now(), ..entry });
+        entered.map(|number| *inner.last.insert(number)).map_err(|why| inner.block(why)).ok()
+    }
+
+    fn match_or_add(&self, inner: &mut Inner, entry: Entry) -> Result<usize, String> {
+        let (journal, Settings { entries_max, bytes_max, .. }) =
+            (&mut inner.history.journal, &*self.settings);
+        if let Some(number) = journal.ahead(entry.branch) {
+            let recorded = &journal[number];
+            if (recorded.kind, &recorded.name) != (entry.kind, &entry.name) {
+                return Err(mismatch(format_args!("the code has {entry} where the journal has {recorded}")));
+            }
+            if recorded.fingerprint != entry.fingerprint {
+                return Err(mismatch(format_args!("{entry} has other arguments than in the journal")));
+            }
+            journal.pass(number);
+            return Ok(number);
+        }
+        let has_ended = match entry.branch {
+            Some((fork, index)) => journal[fork].outcome.is_some() || journal[fork].first == Some(index),
+            None => matches!(self.head.info.status, RunStatus::Completed | RunStatus::Failed),
+        };
+        if has_ended {
+            return Err(mismatch(format_args!("the code has {entry} where the journal ends")));
+        }
+        if !(1..=NAME_BYTES_MAX).contains(&entry.name.len()) {
+            return Err(format!("a name must have 1 to {NAME_BYTES_MAX} bytes: {entry}"));
+        }
+        let is_full = journal.len() >= *entries_max || journal.bytes + entry.bytes() > *bytes_max;
+        // A mark precedes the restart that empties the journal.
+        if is_full && entry.kind != Kind::Mark {
+            return Err(format!("{entry}: {}", self.journal_is_full()));
+        }
+        Ok(journal.push(entry))
+    }
+
+    pub(crate) fn journal_is_full(&self) -> String {
+        let Settings { entries_max, bytes_max, .. } = &*self.settings;
+        format!(
+            "the journal is full ({entries_max} operations or {bytes_max} bytes); raise `.journal_max(…)`, and \
+             return `flow.restart(…)` when `flow.is_long()`"
+        )
+    }
+
+    /// Blocks the run until a replay gets past this point.
+    pub(crate) async fn block<T>(&self, why: String) -> T {
+        self.inner.lock().block(why);
+        pending().await
+    }
+
+    /// Makes the driver poll the function. The run counts as working until it has.
+    pub(crate) fn notify(&self) {
+        self.inner.lock().events += 1;
+        self.driver.wake();
+    }
+}
+
+/// The message for code that does not fit a journal.
+pub(crate) fn mismatch(what: impl Display) -> String {
+    format!("{what}; restore the earlier code for this run, behind `flow.version()`")
+}
+
+// === impl Inner ===
+
+impl Inner {
+    pub(crate) fn block(&mut self, why: impl Display) {
+        self.blocked.get_or_insert_with(|| shortened(why));
+    }
+
+    /// Where the function is, for a message.
+    pub(crate) fn place(&self) -> String {
+        self.last
+            .map_or_else(|| "at its start".to_owned(), |it| format!("after {}", self.history.journal[it]))
+    }
+
+    /// Whether the run has to be resumed after a crash, without waiting for anything.
+    pub(crate) const fn is_working(&self) -> bool {
+        self.staged.summary.is_working || self.staged.summary.events != self.events
+    }
+
+    /// Stages the changes of the last polls, and returns whether a turn is needed.
+    pub(crate) fn stage(&mut self, events: u64, is_woken: bool, end: Option<End>) -> bool {
+        let Self { history: History { journal, inbox, .. }, staged, .. } = self;
+        let is_working = is_woken || end.is_some() || self.open.len() > self.waits.len();
+        let current = || self.open.first().map(|it| journal[*it].to_string()).unwrap_or_default();
+        let (status, detail) = match (&self.blocked, self.failing.first().map(|it| &journal[*it])) {
+            (Some(why), _) => (RunStatus::Blocked, why.clone()),
+            (_, Some(entry @ Entry { failures, error, .. })) => {
+                let error = error.as_deref().unwrap_or_default();
+                (RunStatus::Retrying, format!("attempt {failures} of {entry} failed: {error}"))
+            }
+            _ if self.stop.is_some() => (RunStatus::Compensating, current()),
+            _ => (if is_working { RunStatus::Running } else { RunStatus::Waiting }, current()),
+        };
+        let (stop, revision, entries) = (self.stop.clone(), journal.revision, journal.len());
+        let summary = Summary {
+            status,
+            detail,
+            stop,
+            revision,
+            entries,
+            next_at: self.waits.next_at(),
+            is_working,
+            events,
+        };
+        let is_changed = summary != staged.summary || end.is_some();
+        staged.rows.extend(journal.take_changed_rows());
+        staged.taken_messages.append(&mut inbox.taken);
+        staged.cancelled_children.append(&mut self.cancelled_children);
+        staged.progress = self.progress.take().or_else(|| staged.progress.take());
+        (staged.summary, staged.end, staged.running_attempts) = (summary, end, self.running_attempts);
+        is_changed
+    }
+}

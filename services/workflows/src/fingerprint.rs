@@ -1,0 +1,114 @@
+//! Hashes of arguments, by which a replay notices that they have changed. They are stored. Pure.
+//!
+//! They ignore the order within lists and maps, which differs between two equal `HashSet`s, and fields and
+//! parameters that are null, so that optional ones can be added.
+
+use std::fmt;
+
+use qmesh::{Codec, durable::StoredCall};
+use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
+use serde_json::Value;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+const NULL: u64 = 0;
+
+struct Hash(u64);
+
+struct Hasher;
+
+pub(crate) fn of_call(call: &StoredCall) -> u64 {
+    field(xxh3_64(call.to_string().as_bytes()), of_arguments(call.codec(), call.arguments()) | 1)
+}
+
+pub(crate) fn of_json(json: &Value) -> u64 {
+    Hash::deserialize(json).expect("the visitor accepts all JSON").0
+}
+
+pub(crate) fn of_arguments(codec: Codec, arguments: &[u8]) -> u64 {
+    match (codec == Codec::Exact).then(|| codec.decode::<Vec<Hash>>(arguments)) {
+        Some(Ok(hashes)) => (0..).zip(hashes).map(|(at, it)| field(at, it.0)).fold(0, u64::wrapping_add),
+        // Protobuf has no structure without its schema.
+        _ => arguments.iter().map(|byte| xxh3_64(&[*byte])).fold(0, u64::wrapping_add),
+    }
+}
+
+pub(crate) fn field(name: u64, value: u64) -> u64 {
+    if value == NULL { 0 } else { xxh3_64_with_seed(&value.to_le_bytes(), name) }
+}
+
+impl<'de> Deserialize<'de> for Hash {
+    fn deserialize<D: Deserializer<'de>>(value: D) -> Result<Self, D::Error> {
+        value.deserialize_any(Hasher).map(Self)
+    }
+}
+
+macro_rules! by_text {
+    ($($method:ident: $type:ty),*) => {$(
+        fn $method<E>(self, value: $type) -> Result<u64, E> {
+            Ok(xxh3_64_with_seed(value.to_string().as_bytes(), 1))
+        }
+    )*};
+}
+
+impl<'de> Visitor<'de> for Hasher {
+    type Value = u64;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("any value")
+    }
+
+    by_text!(visit_bool: bool, visit_i64: i64, visit_u64: u64, visit_i128: i128, visit_u128: u128, visit_f64: f64);
+
+    fn visit_str<E>(self, text: &str) -> Result<u64, E> {
+        Ok(xxh3_64(text.as_bytes()))
+    }
+
+    fn visit_bytes<E>(self, bytes: &[u8]) -> Result<u64, E> {
+        Ok(xxh3_64(bytes))
+    }
+
+    fn visit_unit<E>(self) -> Result<u64, E> {
+        Ok(NULL)
+    }
+
+    fn visit_none<E>(self) -> Result<u64, E> {
+        Ok(NULL)
+    }
+
+    fn visit_some<D: Deserializer<'de>>(self, value: D) -> Result<u64, D::Error> {
+        value.deserialize_any(self)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<u64, A::Error> {
+        let mut sum = 1_u64;
+        while let Some(Hash(item)) = items.next_element()? {
+            sum = sum.wrapping_add(xxh3_64(&item.to_le_bytes()));
+        }
+        Ok(sum)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<u64, A::Error> {
+        let mut sum = 2_u64;
+        while let Some((Hash(name), Hash(value))) = entries.next_entry()? {
+            sum = sum.wrapping_add(field(name, value));
+        }
+        Ok(sum)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn values_and_their_parameters_count_but_not_nulls_or_the_order_of_items() {
+        let of = |arguments: Value| of_arguments(Codec::Exact, &Codec::Exact.encode(&arguments).unwrap());
+        let first = of(json!(["ada", "bob", {"cents": 5, "tags": ["a", "b"]}]));
+        assert_eq!(first, of(json!(["ada", "bob", {"tags": ["b", "a"], "cents": 5, "note": null}, null])));
+        assert_ne!(first, of(json!(["bob", "ada", {"cents": 5, "tags": ["a", "b"]}])));
+        assert_ne!(first, of(json!(["ada", "bob", {"cents": 6, "tags": ["a", "b"]}])));
+        assert_ne!(first, of(json!(["ada", "bob", {"cents": 5, "tags": ["a", "b", "b"]}])));
+    }
+}

@@ -1,0 +1,176 @@
+//! The handle through which a workflow's function acts.
+
+pub(crate) mod branches;
+pub(crate) mod call;
+pub(crate) mod child;
+pub(crate) mod step;
+pub(crate) mod wait;
+
+use std::{
+    any::{TypeId, type_name},
+    fmt,
+    future::pending,
+    sync::Arc,
+    time::SystemTime,
+};
+
+use qmesh::ServiceClient;
+use serde::{Serialize, de::DeserializeOwned};
+
+use crate::{
+    execution::{Execution, mismatch},
+    journal::{BranchId, Entry, Journal, Kind, Outcome},
+    operation::{Operation, Scope},
+    stop::{Cause, Stop},
+    value,
+};
+
+/// Maximum size of a run's progress, which is written with each commit.
+const PROGRESS_BYTES_MAX: usize = 16 << 10;
+
+/// A run, or one of its branches. Its *operations* are recorded in the run's journal.
+///
+/// The function is replayed from that journal, so it must make the same operations, in the same order, from the
+/// same results. Read clocks, random numbers and anything else from outside in a [`step`](Self::step), and await
+/// only operations. Code that departs from the journal, panics, awaits another future or drops an operation
+/// *blocks* the run.
+pub struct Flow {
+    pub(crate) execution: Arc<Execution>,
+    branch: BranchId,
+    scope: Scope,
+}
+
+impl Flow {
+    pub(crate) fn new(execution: Arc<Execution>) -> Self {
+        let scope = Scope { cancelled: execution.cancelled.clone(), ..Scope::default() };
+        Self { execution, branch: None, scope }
+    }
+
+    /// The id of the run.
+    #[must_use]
+    pub fn id(&self) -> String {
+        self.execution.id.clone()
+    }
+
+    /// The [version](crate::WorkflowServer::version) of the program that has started or restarted the run.
+    #[must_use]
+    pub fn version(&self) -> u32 {
+        self.execution.head.info.version
+    }
+
+    /// Returns a client, whose calls go to [`call`](Self::call) and [`undo`](Self::undo).
+    #[must_use]
+    pub fn client<T: ServiceClient>(&self) -> T {
+        self.execution.node.client()
+    }
+
+    /// Like [`client`](Self::client), for a service that is served under another name.
+    #[must_use]
+    pub fn client_named<T: ServiceClient>(&self, name: &str) -> T {
+        self.execution.node.client_named(name)
+    }
+
+    /// The value of this type that the server got from [`dependency`](crate::WorkflowServer::dependency).
+    ///
+    /// # Panics
+    /// The server has no such value.
+    #[must_use]
+    pub fn dependency<T: Send + Sync + 'static>(&self) -> Arc<T> {
+        let value = self.execution.settings.dependencies.get(&TypeId::of::<T>()).cloned();
+        let missing = || panic!("the server needs `.dependency(…)` with a `{}`", type_name::<T>());
+        value.and_then(|value| value.downcast().ok()).unwrap_or_else(missing)
+    }
+
+    /// Records the time of the node, and returns the same time in each replay.
+    pub async fn now(&mut self, name: &str) -> SystemTime {
+        value::system_time(self.begin(self.ended(Kind::Clock, name)).await.read(|entry| entry.started))
+    }
+
+    /// Shows a value of up to 16 KiB to [callers](crate::Run::progress) and operators. This is no operation, so
+    /// new code can add it anywhere.
+    pub fn set_progress<T: Serialize + DeserializeOwned>(&self, progress: &T) {
+        let json =
+            value::to_json(progress).and_then(|it| value::check_json(&it, PROGRESS_BYTES_MAX).map(|()| it));
+        let mut inner = self.execution.inner.lock();
+        match json {
+            // Branches replay one after another, so the stored progress may be more recent.
+            Ok(_)
+                if !self.is_past(&inner.history.journal) && !self.execution.head.info.progress.is_null() => {}
+            Ok(json) => inner.progress = Some(json),
+            Err(why) => inner.block(format!("the progress cannot be stored: {why}")),
+        }
+    }
+
+    /// Whether the journal is half full, so that a loop should [`restart`](Self::restart). New code can add this
+    /// check anywhere, because it is recorded only when it is true.
+    pub fn is_long(&mut self) -> bool {
+        let is_long = {
+            let (journal, settings) =
+                (&self.execution.inner.lock().history.journal, &self.execution.settings);
+            let is_half_full =
+                journal.len() > settings.entries_max / 2 || journal.bytes > settings.bytes_max / 2;
+            journal.ahead(self.branch).map_or_else(
+                || is_half_full && self.is_past(journal),
+                |next| journal[next].kind == Kind::Mark,
+            )
+        };
+        if is_long {
+            self.execution.enter(self.branch, self.ended(Kind::Mark, "long"));
+        }
+        is_long
+    }
+
+    /// Return this from the function to start it again, with an empty journal and the current version. The run
+    /// keeps its id and its waiting signals, and forgets its compensations.
+    ///
+    /// # Errors
+    /// Always.
+    pub fn restart<I: Serialize + DeserializeOwned, T>(&self, input: &I) -> Result<T, Stop> {
+        let (json, mut inner) = (value::to_json(input), self.execution.inner.lock());
+        match json {
+            Ok(json) => inner.restart = Some(json),
+            Err(why) => inner.block(format!("the input of the restart cannot be stored: {why}")),
+        }
+        Err(Stop::new(Cause::Restart, "restarted"))
+    }
+
+    /// Whether the function is beyond what its stored journal records.
+    fn is_past(&self, journal: &Journal) -> bool {
+        self.execution.replayed.is_cancelled()
+            || journal.len() > self.execution.head.entries
+            || (self.branch.is_none() && journal.first_ahead().is_none())
+    }
+
+    fn ended(&self, kind: Kind, name: &str) -> Entry {
+        Entry { outcome: Some(Outcome::Done), ended: Some(self.execution.now()), ..Entry::new(kind, name) }
+    }
+
+    async fn begin(&self, entry: Entry) -> Operation<'_> {
+        match self.execution.enter(self.branch, entry) {
+            Some(number) => Operation { execution: &self.execution, number },
+            None => pending().await,
+        }
+    }
+
+    /// Ends the branch, unless its journal goes on or the run is blocked.
+    pub(crate) async fn leave(&self) {
+        let is_blocked = {
+            let mut inner = self.execution.inner.lock();
+            if let Some(next) = inner.history.journal.ahead(self.branch) {
+                let what = format!("the code ends where the journal has {}", inner.history.journal[next]);
+                inner.block(mismatch(what));
+            }
+            inner.branches -= 1;
+            inner.blocked.is_some()
+        };
+        if is_blocked {
+            pending::<()>().await;
+        }
+    }
+}
+
+impl fmt::Debug for Flow {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Flow").field("id", &self.execution.id).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,137 @@
+//! Steps: any code with effects, retried until it has a result.
+
+use std::{fmt, marker::PhantomData, time::Duration};
+
+use futures_util::{FutureExt as _, future::BoxFuture};
+use qmesh::Backoff;
+use serde::{Serialize, de::DeserializeOwned};
+
+use super::Flow;
+use crate::{
+    attempts::{Attempt, Body, Policy},
+    execution::UndoStep,
+    journal::{Entry, Kind, Outcome},
+    operation::{Operation, Scope},
+    stop::Stop,
+    value,
+};
+
+/// A [step](Flow::step). Set its policy, then await it.
+#[must_use = "a step does nothing until it is awaited"]
+pub struct Step<'a, T> {
+    flow: &'a Flow,
+    name: String,
+    policy: Policy,
+    body: Body<'a>,
+    result: PhantomData<fn() -> T>,
+}
+
+impl Flow {
+    /// Runs `body` until it succeeds, and records its result. Any error but a [permanent](Stop::permanent) one is
+    /// retried.
+    ///
+    /// The body runs **at least once**: it is repeated if its node crashes before the result is stored. Pass
+    /// [`Attempt::id`] to the system that it changes.
+    pub fn step<'a, T, E, F>(
+        &'a mut self,
+        name: &str,
+        body: impl FnMut(Attempt) -> F + Send + 'a,
+    ) -> Step<'a, T>
+    where
+        T: Serialize + DeserializeOwned,
+        E: Into<Stop>,
+        F: Future<Output = Result<T, E>> + Send + 'a,
+    {
+        Step {
+            flow: self,
+            name: name.to_owned(),
+            policy: Policy::DEFAULT,
+            body: erase(body),
+            result: PhantomData,
+        }
+    }
+
+    /// Like [`undo`](Self::undo), with the body of a step. It outlives the function, so it must own its values.
+    pub fn undo_step<E, F>(&mut self, name: &str, body: impl FnMut(Attempt) -> F + Send + 'static)
+    where
+        E: Into<Stop>,
+        F: Future<Output = Result<(), E>> + Send + 'static,
+    {
+        self.add_undo_step(name, erase(body));
+    }
+
+    fn add_undo_step(&self, name: &str, body: Body<'static>) {
+        let Some(number) = self.execution.enter(self.branch, Entry::new(Kind::Undo, name)) else { return };
+        let step: UndoStep = Box::new(move |execution| {
+            Box::pin(async move {
+                let operation = Operation { execution, number };
+                let outcome = operation.step(&Scope::default(), &Policy::DEFAULT, body).await;
+                if let Outcome::Stopped(stop) = outcome { Err(stop) } else { Ok(()) }
+            })
+        });
+        self.execution.inner.lock().undo_steps.insert(number, step);
+    }
+}
+
+fn erase<'a, T: Serialize, E: Into<Stop>, F: Future<Output = Result<T, E>> + Send + 'a>(
+    mut body: impl FnMut(Attempt) -> F + Send + 'a,
+) -> Body<'a> {
+    Box::new(move |attempt| {
+        let running = body(attempt);
+        Box::pin(async move { running.await.map(|value| value::encode(&value)).map_err(Into::into) })
+    })
+}
+
+impl<T> Step<'_, T> {
+    /// Returns the error of the last of this many attempts (default: no limit).
+    ///
+    /// # Panics
+    /// If `count` is 0.
+    pub const fn attempts(mut self, count: u32) -> Self {
+        assert!(count > 0, "a step needs at least one attempt");
+        self.policy.attempts = count;
+        self
+    }
+
+    /// Sets the delays between attempts (default: from 1 s to 1 min).
+    pub const fn backoff(mut self, backoff: Backoff) -> Self {
+        self.policy.backoff = backoff;
+        self
+    }
+
+    /// Drops an attempt after this time, and counts it as failed (default 5 min).
+    pub const fn timeout(mut self, time: Duration) -> Self {
+        self.policy.timeout = time;
+        self
+    }
+
+    /// Limits how many steps with this name run at once, among all runs of the workflow on one instance.
+    ///
+    /// # Panics
+    /// If `limit` is 0.
+    pub const fn concurrency(mut self, limit: usize) -> Self {
+        assert!(limit > 0, "the concurrency of a step is at least 1");
+        self.policy.concurrency = Some(limit);
+        self
+    }
+}
+
+impl<'a, T: DeserializeOwned + 'a> IntoFuture for Step<'a, T> {
+    type Output = Result<T, Stop>;
+    type IntoFuture = BoxFuture<'a, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        let Self { flow, name, policy, body, .. } = self;
+        Box::pin(async move {
+            let operation = flow.begin(Entry::new(Kind::Step, &name)).await;
+            let step = async { operation.check_size(operation.step(&flow.scope, &policy, body).await).await };
+            operation.result(operation.run(step.boxed()).await, value::decode).await
+        })
+    }
+}
+
+impl<T> fmt::Debug for Step<'_, T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Step").field(&self.name).finish()
+    }
+}

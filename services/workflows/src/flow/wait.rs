@@ -1,0 +1,89 @@
+//! Sleeps and signals.
+
+use std::{
+    marker::PhantomData,
+    time::{Duration, SystemTime},
+};
+
+use futures_util::{FutureExt as _, future::BoxFuture};
+use serde::de::DeserializeOwned;
+
+use super::Flow;
+use crate::{
+    inbox::Source,
+    journal::{Entry, Kind, Outcome},
+    operation::Resumed,
+    stop::{Cause, Stop},
+    value,
+    waits::Expected,
+};
+
+/// The wait for a [signal](Flow::signal).
+#[derive(Debug)]
+#[must_use = "it does nothing until it is awaited"]
+pub struct Signal<'a, T> {
+    flow: &'a Flow,
+    name: String,
+    timeout: Option<Duration>,
+    value: PhantomData<fn() -> T>,
+}
+
+impl Flow {
+    /// Waits for this long. A sleep that has begun keeps its end, even if the code changes.
+    ///
+    /// # Errors
+    /// The run or the branch was cancelled.
+    pub async fn sleep(&mut self, name: &str, time: Duration) -> Result<(), Stop> {
+        self.sleep_until(name, value::system_time(value::later(self.execution.now(), time))).await
+    }
+
+    /// Like [`sleep`](Self::sleep), until a time on the node's clock.
+    ///
+    /// # Errors
+    /// The run or the branch was cancelled.
+    pub async fn sleep_until(&mut self, name: &str, time: SystemTime) -> Result<(), Stop> {
+        let operation =
+            self.begin(Entry { until: Some(value::unix_ms(time)), ..Entry::new(Kind::Sleep, name) }).await;
+        let sleeping = operation.wait(None, &self.scope).map(|resumed| match resumed {
+            Resumed::Cancelled => Outcome::cancelled(),
+            Resumed::Due | Resumed::Message(_) => Outcome::Done,
+        });
+        if let Outcome::Stopped(stop) = operation.run(sleeping.boxed()).await { Err(stop) } else { Ok(()) }
+    }
+
+    /// Takes the oldest [signal](crate::Run::signal) with this name whose value is a `T`, and waits if there is none.
+    pub fn signal<T: DeserializeOwned>(&mut self, name: &str) -> Signal<'_, T> {
+        Signal { flow: self, name: name.to_owned(), timeout: None, value: PhantomData }
+    }
+}
+
+impl<T> Signal<'_, T> {
+    /// Fails with a [timeout](Stop::is_timeout) if no signal arrives within this time.
+    pub fn within(self, time: Duration) -> Self {
+        Self { timeout: Some(time), ..self }
+    }
+}
+
+impl<'a, T: DeserializeOwned + 'a> IntoFuture for Signal<'a, T> {
+    type Output = Result<T, Stop>;
+    type IntoFuture = BoxFuture<'a, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        let Self { flow, name, timeout, .. } = self;
+        Box::pin(async move {
+            let until = timeout.map(|time| value::later(flow.execution.now(), time));
+            let operation = flow.begin(Entry { until, ..Entry::new(Kind::Signal, &name) }).await;
+            let expected = Expected { source: Source::Signal(name.clone()), fits: value::fits::<T> };
+            let waiting = operation.wait(Some(&expected), &flow.scope).map(|resumed| match resumed {
+                Resumed::Message(value) => Outcome::Value(value),
+                Resumed::Cancelled => Outcome::cancelled(),
+                Resumed::Due => {
+                    Outcome::Stopped(Stop::new(Cause::Timeout, format!("signal `{name}` timed out")))
+                }
+            });
+            operation
+                .result(operation.run(waiting.boxed()).await, |it| value::from_json(&value::decode(it)?))
+                .await
+        })
+    }
+}

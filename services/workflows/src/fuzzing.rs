@@ -1,0 +1,36 @@
+//! Fuzz targets. The module exists only in tests and with the feature `__fuzzing`, which is for `fuzz/` alone.
+
+use bytes::Bytes;
+use qmesh::Codec;
+
+use crate::{
+    export::Export,
+    fingerprint,
+    head::{Head, History, INPUT_ROW},
+    journal,
+};
+
+/// Reads the input as an export, as the row of an entry, and as the arguments of a call.
+///
+/// # Panics
+/// If an entry that was read cannot be stored and read again.
+pub fn workflows_journal(bytes: &[u8]) {
+    fingerprint::of_arguments(Codec::Exact, bytes);
+    let text = String::from_utf8_lossy(bytes);
+    let exported = Export::parse(&text).map_while(Result::ok).map(|export| export.history());
+    let rows =
+        [(INPUT_ROW.to_owned(), Bytes::from_static(b"\xc0")), (journal::row(0), bytes.to_vec().into())];
+    let single = History::read(&Head { entries: 1, ..Head::default() }, &rows.into());
+    for History { mut journal, .. } in exported.chain([single]).flatten() {
+        (0..journal.len()).for_each(|number| journal.update(number, |_| ()));
+        for (_, row) in journal.take_changed_rows() {
+            crate::value::decode::<journal::Entry>(&row).expect("a stored entry can be read");
+        }
+    }
+}
+
+#[cfg(test)]
+qmesh_test_support::fuzz_test! {
+    "workflows_";
+    workflows_journal: 4 << 20,
+}

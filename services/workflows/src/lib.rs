@@ -1,0 +1,76 @@
+//! Workflows: async functions that survive crashes, moves and upgrades.
+//!
+//! ```
+//! # use std::time::Duration;
+//! use qmesh::testing::{MemoryStore, Mesh};
+//! use qmesh_workflows::{Flow, Stop, Workflow};
+//!
+//! const TRIAL: Workflow<String, bool> = Workflow::new("docs.Trial");
+//! const MONTH: Duration = Duration::from_hours(30 * 24);
+//!
+//! async fn trial(flow: &mut Flow, address: String) -> Result<bool, Stop> {
+//!     flow.step("welcome", |_| send_mail(&address)).await?;
+//!     Ok(flow.signal::<()>("subscribed").within(MONTH).await.is_ok())
+//! }
+//! # async fn send_mail(_: &str) -> std::io::Result<()> { Ok(()) }
+//!
+//! # qmesh::testing::simulate(async {
+//! let store = MemoryStore::new();
+//! let shared = store.clone();
+//! let mesh = Mesh::builder().furnish(move |_, node| node.serve(TRIAL.server(trial).durable(shared.clone())));
+//! let mesh = mesh.build().await;
+//!
+//! let run = TRIAL.start(&mesh.node(0), "ada", &"ada@example.com".to_owned()).await.unwrap();
+//! mesh.fast_forward(&store, MONTH).await;
+//! assert!(!run.result().await.unwrap());
+//! # });
+//! ```
+//!
+//! Each *run* is a [durable entity](qmesh::durable) with a *journal* of its operations. Whenever the entity is
+//! activated, the function runs from its start, and finished operations return their recorded results. The code
+//! between operations must therefore be deterministic: see [`Flow`].
+
+mod admin;
+mod attempts;
+mod children;
+mod client;
+mod compensation;
+mod contract;
+mod driver;
+mod entity;
+mod execution;
+mod export;
+mod fingerprint;
+mod flow;
+#[cfg(any(test, feature = "__fuzzing"))]
+#[doc(hidden)]
+pub mod fuzzing;
+mod head;
+mod inbox;
+mod journal;
+mod metrics;
+mod operation;
+mod server;
+mod settings;
+mod stop;
+pub mod testing;
+mod value;
+mod waits;
+mod watchers;
+
+pub use self::{
+    attempts::Attempt,
+    client::{Run, Workflow, WorkflowError},
+    contract::{RunInfo, RunStatus, RunsClient, RunsContract},
+    entity::RunState,
+    flow::{
+        Flow,
+        branches::{Branch, Function},
+        call::FlowCall,
+        child::Child,
+        step::Step,
+        wait::Signal,
+    },
+    server::WorkflowServer,
+    stop::Stop,
+};

@@ -1,0 +1,185 @@
+//! What all kinds of operations share: their journal entry, waits, and the commit before an effect.
+
+use std::{
+    any::Any,
+    fmt::Display,
+    future::{pending, poll_fn},
+    pin::pin,
+    task::{Context, Poll},
+    thread,
+};
+
+use bytes::Bytes;
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    execution::{Execution, Inner, mismatch},
+    journal::{Entry, Outcome},
+    stop::{Stop, shortened},
+    waits::Expected,
+};
+
+/// An entry of a running function's journal.
+#[derive(Clone, Copy)]
+pub(crate) struct Operation<'a> {
+    pub(crate) execution: &'a Execution,
+    pub(crate) number: usize,
+}
+
+/// How a branch can be stopped.
+#[derive(Clone, Default)]
+pub(crate) struct Scope {
+    /// No further attempt begins.
+    pub(crate) cancelled: CancellationToken,
+    /// The branch has lost a race, so running steps are dropped too.
+    pub(crate) lost: CancellationToken,
+}
+
+/// Why a wait has ended.
+pub(crate) enum Resumed {
+    Due,
+    Message(Bytes),
+    Cancelled,
+}
+
+/// Blocks the run if the function drops an open operation, because a replay could not do the same.
+struct Open<'a>(Operation<'a>);
+
+impl Operation<'_> {
+    pub(crate) fn read<T>(self, read: impl FnOnce(&Entry) -> T) -> T {
+        read(&self.execution.inner.lock().history.journal[self.number])
+    }
+
+    pub(crate) fn update<T>(self, change: impl FnOnce(&mut Entry) -> T) -> T {
+        self.execution.inner.lock().history.journal.update(self.number, change)
+    }
+
+    pub(crate) fn id(self) -> String {
+        self.execution.operation_id(self.number)
+    }
+
+    /// Returns the recorded outcome, or else records that of `work`.
+    pub(crate) async fn run(self, work: impl Future<Output = Outcome>) -> Outcome {
+        if let Some(outcome) = self.read(|entry| entry.outcome.clone()) {
+            return outcome;
+        }
+        if let Some(why) = self.read(|entry| entry.is_blocked.then(|| needs_operator(entry))) {
+            return self.execution.block(why).await;
+        }
+        let _open = Open::new(self);
+        let outcome = work.await;
+        self.end(outcome.clone());
+        outcome
+    }
+
+    pub(crate) fn end(self, outcome: Outcome) {
+        let Inner { history, open, failing, last, .. } = &mut *self.execution.inner.lock();
+        history.journal.update(self.number, |entry| entry.end(outcome, self.execution.now()));
+        open.remove(&self.number);
+        failing.remove(&self.number);
+        *last = Some(self.number);
+    }
+
+    /// Decodes the outcome of a step, signal or child.
+    pub(crate) async fn result<T>(
+        self,
+        outcome: Outcome,
+        decode: fn(&[u8]) -> Result<T, String>,
+    ) -> Result<T, Stop> {
+        let why = match outcome {
+            Outcome::Stopped(stop) => return Err(stop),
+            Outcome::Value(bytes) => match decode(&bytes) {
+                Ok(value) => return Ok(value),
+                Err(why) => why,
+            },
+            Outcome::Done | Outcome::Response(_) | Outcome::Failure(_) => "it has no value".to_owned(),
+        };
+        self.unreadable(why).await
+    }
+
+    pub(crate) async fn unreadable<T>(self, why: String) -> T {
+        let what = self.read(|entry| format!("the recorded result of {entry} does not fit its type ({why})"));
+        self.execution.block(mismatch(what)).await
+    }
+
+    /// Blocks the run until an operator retries it.
+    pub(crate) async fn block<T>(self, why: String) -> T {
+        self.mark_blocked(why);
+        pending().await
+    }
+
+    fn mark_blocked(self, why: impl Display) {
+        self.update(|entry| (entry.is_blocked, entry.error) = (true, Some(shortened(why))));
+        let why = self.read(needs_operator);
+        self.execution.inner.lock().block(why);
+    }
+
+    pub(crate) async fn replayed(self) {
+        self.execution.replayed.cancelled().await;
+    }
+
+    /// Waits until the journal so far is stored.
+    pub(crate) async fn stored(self) {
+        let revision = self.execution.inner.lock().history.journal.revision;
+        let mut stored = self.execution.stored.subscribe();
+        stored.wait_for(|stored| *stored >= revision).await.expect("the execution has the sender");
+    }
+
+    /// Waits for the entry's `until`, or for a message. The run needs no memory meanwhile.
+    pub(crate) async fn wait(self, expected: Option<&Expected>, scope: &Scope) -> Resumed {
+        let mut cancelled = pin!(scope.cancelled.cancelled());
+        let resumed = poll_fn(|cx| {
+            let is_cancelled = cancelled.as_mut().poll(cx).is_ready();
+            self.poll_wait(cx, expected, is_cancelled)
+        });
+        let resumed = resumed.await;
+        self.replayed().await;
+        resumed
+    }
+
+    fn poll_wait(self, cx: &Context<'_>, expected: Option<&Expected>, is_cancelled: bool) -> Poll<Resumed> {
+        let (Inner { history, waits, .. }, now) = (&mut *self.execution.inner.lock(), self.execution.now());
+        let (is_chosen, until) = (waits.remove(self.number), history.journal[self.number].until);
+        if is_cancelled {
+            return Poll::Ready(Resumed::Cancelled);
+        }
+        let message = expected.and_then(|it| history.inbox.first(&it.source, it.fits));
+        let message = message.map(|(number, message)| (number, message.at.min(now)));
+        let message = message.filter(|(_, at)| until.is_none_or(|until| *at <= until));
+        let ready_at = message.map(|(_, at)| at).or(until);
+        if is_chosen && ready_at.is_some_and(|at| at <= waits.next_at().unwrap_or(now).min(now)) {
+            let taken =
+                expected.zip(message).and_then(|(it, (number, _))| history.inbox.take(&it.source, number));
+            return Poll::Ready(taken.map_or(Resumed::Due, Resumed::Message));
+        }
+        waits.insert(self.number, ready_at, expected, cx.waker());
+        Poll::Pending
+    }
+}
+
+fn needs_operator(entry: &Entry) -> String {
+    format!("{entry}: {}; then run `qmesh workflow retry`", entry.error.as_deref().unwrap_or_default())
+}
+
+pub(crate) fn panic_message(panic: &(dyn Any + Send)) -> &str {
+    let text = panic.downcast_ref::<String>().map(String::as_str);
+    text.or_else(|| panic.downcast_ref().copied()).unwrap_or("no message")
+}
+
+impl<'a> Open<'a> {
+    fn new(operation: Operation<'a>) -> Self {
+        let Inner { history, open, failing, .. } = &mut *operation.execution.inner.lock();
+        open.insert(operation.number);
+        failing.extend((history.journal[operation.number].failures > 0).then_some(operation.number));
+        Self(operation)
+    }
+}
+
+impl Drop for Open<'_> {
+    fn drop(&mut self) {
+        let is_open = self.0.execution.inner.lock().open.remove(&self.0.number);
+        if is_open && !thread::panicking() {
+            self.0.mark_blocked("the function dropped it; replace `select!` and `timeout` with `flow.race`");
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! Builds the server of a workflow.
+
+use std::{any::TypeId, fmt, sync::Arc, time::Duration};
+
+use qmesh::{Server, durable::Store, outside::RateLimit};
+use serde::{Serialize, de::DeserializeOwned};
+
+use crate::{
+    admin::{self, STATUS_INDEX},
+    client::Workflow,
+    contract::{RunsContract, RunsServer},
+    driver::Program,
+    entity::{REMINDER, RunState, Shared},
+    flow::{Flow, branches::Function},
+    settings::Settings,
+    stop::Stop,
+    watchers::Watchers,
+};
+
+/// A run that waits or has ended leaves memory after this time.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// The minimum retention, in which callers can still get a result, and repeat a start.
+const RETENTION_MIN: Duration = Duration::from_mins(1);
+
+/// A workflow's function and settings. [`durable`](Self::durable) turns it into a server.
+#[must_use = "pass it a store with `durable`"]
+pub struct WorkflowServer {
+    pub(crate) name: &'static str,
+    pub(crate) program: Program,
+    pub(crate) settings: Settings,
+}
+
+impl<I: DeserializeOwned + Send + 'static, O: Serialize + DeserializeOwned + 'static> Workflow<I, O> {
+    /// Implements the workflow with a function.
+    pub fn server(
+        self,
+        function: impl AsyncFnOnce(&mut Flow, I) -> Result<O, Stop>
+        + for<'f> Function<'f, I, O>
+        + Clone
+        + Sync
+        + 'static,
+    ) -> WorkflowServer {
+        WorkflowServer { name: self.name(), program: Program::new(function), settings: Settings::default() }
+    }
+}
+
+impl WorkflowServer {
+    /// Sets the [version](Flow::version) of new runs (default 1). Raise it when the function's operations change.
+    /// A run with a higher version is blocked until a newer program has it.
+    pub const fn version(mut self, version: u32) -> Self {
+        self.settings.version = version;
+        self
+    }
+
+    /// Shares a value, such as an HTTP client, with all runs. They get it from [`Flow::dependency`].
+    pub fn dependency<T: Send + Sync + 'static>(mut self, value: T) -> Self {
+        self.settings.dependencies.insert(TypeId::of::<T>(), Arc::new(value));
+        self
+    }
+
+    /// Sets how long a run stays after its end (default seven days). Its id can then start a new run.
+    ///
+    /// # Panics
+    /// If it is less than a minute.
+    pub fn retention(mut self, time: Duration) -> Self {
+        assert!(time >= RETENTION_MIN, "keep runs for at least a minute, so that callers get their results");
+        self.settings.retention = time;
+        self
+    }
+
+    /// Limits the operations in a journal, and the size of their values (default 10,000 and 16 MiB). Each
+    /// activation loads all of them. A run is blocked at the limit, and continues under a higher one.
+    pub const fn journal_max(mut self, operations: usize, bytes: usize) -> Self {
+        (self.settings.entries_max, self.settings.bytes_max) = (operations, bytes);
+        self
+    }
+
+    /// Keeps the runs in a store, as [`Server::durable`] does. Leave the returned server's name, jobs and idle
+    /// timeout as they are.
+    #[must_use]
+    pub fn durable(self, store: impl Store) -> Server<RunsContract, RunState> {
+        self.furnish(RunsServer::per_key(|_| RunState::default()).durable(store))
+    }
+
+    fn furnish(self, mut server: Server<RunsContract, RunState>) -> Server<RunsContract, RunState> {
+        let (Self { name, program, settings }, catalog) = (self, Arc::new(server.catalog()));
+        let admin = admin::server(name, Arc::clone(&catalog));
+        let watchers = Arc::new(Watchers::new(Box::new(move |id| {
+            let catalog = Arc::clone(&catalog);
+            Box::pin(async move { Ok(catalog.state(&id).await?.and_then(|state| state.run)) })
+        })));
+        let (settings, log) = (Arc::new(settings), RateLimit::new(4, Duration::from_secs(1)));
+        server
+            .named(name)
+            .dependency(Shared { program, settings, watchers, log })
+            .idle_timeout(IDLE_TIMEOUT)
+            .index_each(STATUS_INDEX, |state| state.run.as_ref().map(|head| head.info.status))
+            .started(RunState::load)
+            .reminder(REMINDER, RunState::remind)
+            .stopping(RunState::stop)
+            .deleted_by(RunState::delete)
+            .companion(admin)
+    }
+}
+
+impl fmt::Debug for WorkflowServer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("WorkflowServer").field(&self.name).finish()
+    }
+}

@@ -1,0 +1,73 @@
+//! The error of a workflow and of its operations.
+
+use std::fmt::Display;
+
+use qmesh::prelude::*;
+
+/// Maximum length of a stored error message. The rest is cut off.
+const MESSAGE_BYTES_MAX: usize = 1024;
+
+/// Why an operation, a branch or a run has no result. A run that returns it is compensated.
+///
+/// `?` converts any error or string into it. For that reason it has a [`message`](Self::message) instead of
+/// `Display`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, Describe)]
+pub struct Stop {
+    pub(crate) cause: Cause,
+    message: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, Describe)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Cause {
+    Error,
+    Permanent,
+    Timeout,
+    Cancelled,
+    Restart,
+}
+
+impl Stop {
+    /// An error after which a [step](crate::Flow::step) is not retried.
+    pub fn permanent(message: impl Display) -> Self {
+        Self::new(Cause::Permanent, message)
+    }
+
+    /// What has happened.
+    #[must_use]
+    pub fn message(&self) -> &str {
+        &self.message
+    }
+
+    /// Whether a signal or the last attempt of a step has timed out.
+    #[must_use]
+    pub fn is_timeout(&self) -> bool {
+        self.cause == Cause::Timeout
+    }
+
+    /// Whether the run or the branch was cancelled. All its further operations fail in the same way.
+    #[must_use]
+    pub fn is_cancelled(&self) -> bool {
+        self.cause == Cause::Cancelled
+    }
+
+    pub(crate) fn new(cause: Cause, message: impl Display) -> Self {
+        Self { cause, message: shortened(message) }
+    }
+
+    pub(crate) fn cancelled() -> Self {
+        Self::new(Cause::Cancelled, "cancelled")
+    }
+}
+
+impl<E: Display> From<E> for Stop {
+    fn from(error: E) -> Self {
+        Self::new(Cause::Error, error)
+    }
+}
+
+pub(crate) fn shortened(message: impl Display) -> String {
+    let mut text = format!("{message:#}");
+    text.truncate(text.floor_char_boundary(MESSAGE_BYTES_MAX));
+    text
+}

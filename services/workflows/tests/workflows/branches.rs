@@ -1,0 +1,111 @@
+//! Parallel branches, races and children.
+
+use std::future::pending;
+
+use qmesh::testing::Fault;
+use qmesh_workflows::{Flow, RunStatus, Stop};
+
+use crate::fixture::{CHILD, DAY, MAIN, SECOND, Site, end, ledger, note, simulate, until};
+
+#[test]
+fn thousands_of_branches_return_in_the_order_of_their_items() {
+    async fn many(flow: &mut Flow, count: u32) -> Result<String, Stop> {
+        let names = Vec::from_iter((0..count).map(|it| it.to_string()));
+        let values = flow.all("each", &names, async |flow, name| {
+            flow.sleep("wait", DAY - name.parse::<u32>()? * SECOND / 1000).await?;
+            note(flow, name).await.map(|()| name.clone())
+        });
+        Ok((values.await? == names).to_string())
+    }
+    simulate(async || {
+        let site = Site::of(|| MAIN.server(many)).await;
+        let run = site.start("a", 4000).await;
+        site.crash().await;
+        site.fast_forward(DAY).await;
+        assert_eq!((&*end(&run).await, site.notes.lock().len()), ("true", 4000));
+        assert_eq!(end(&site.start("none", 0).await).await, "true");
+    });
+}
+
+#[test]
+fn the_earlier_timer_wins_after_an_outage_and_the_loser_replays_too() {
+    async fn race(flow: &mut Flow, _: u32) -> Result<String, Stop> {
+        let mut rounds = 0;
+        let late = async |flow: &mut Flow| loop {
+            note(flow, "remind").await?;
+            rounds += 1;
+            flow.sleep("late", 2 * DAY).await?;
+        };
+        flow.race("race", late, async |flow| flow.sleep("early", DAY).await).await?;
+        flow.signal::<()>("go").await?;
+        Ok(rounds.to_string())
+    }
+    simulate(async || {
+        let site = Site::of(|| MAIN.server(race)).await;
+        let run = site.start("a", 0).await;
+        until(&run, RunStatus::Waiting).await;
+        site.mesh.inject(Fault::ClockJump(0, 3 * 86_400_000)).await;
+        site.crash().await;
+        assert_eq!(until(&run, RunStatus::Waiting).await.detail, "signal `go`");
+        site.crash().await;
+        run.signal("go", &()).await.unwrap();
+        assert_eq!(end(&run).await, "1");
+    });
+}
+
+#[test]
+fn a_loser_drops_its_step_settles_its_call_and_takes_no_signal() {
+    async fn races(flow: &mut Flow, _: u32) -> Result<String, Stop> {
+        let deadline = async |flow: &mut Flow| flow.sleep("deadline", SECOND).await;
+        flow.race("step", async |flow| flow.step("hangs", |_| pending::<Result<(), Stop>>()).await, deadline)
+            .await?;
+        let booking = async |flow: &mut Flow| {
+            flow.call("book", ledger(flow).add("slow")).await?;
+            flow.undo("unbook", ledger(flow).add("unbook"));
+            Ok(())
+        };
+        flow.race("call", booking, deadline).await?;
+        let first: u8 =
+            flow.race("signals", async |it| it.signal("a").await, async |it| it.signal("b").await).await?;
+        Ok(format!("{first} {}", flow.signal::<u8>("a").await?))
+    }
+    simulate(async || {
+        let site = Site::of(|| MAIN.server(races)).await;
+        let run = site.start("a", 0).await;
+        run.signal("b", &1).await.unwrap();
+        run.signal("a", &2).await.unwrap();
+        assert_eq!(end(&run).await, "1 2");
+        assert_eq!(site.lines("a").await, ["slow", "unbook"]);
+        assert!(site.mesh.elapsed() < 20 * SECOND);
+    });
+}
+
+#[test]
+fn a_child_that_is_deleted_or_cannot_start_fails_its_parent_and_cancels_its_siblings() {
+    simulate(async || {
+        let parent = async |flow: &mut Flow, count| {
+            Ok(flow
+                .all("all", 0..count, async |flow, it| flow.child("part", CHILD, &it).await)
+                .await?
+                .concat())
+        };
+        let site = Site::new(2, 0, move || {
+            vec![MAIN.server(parent), CHILD.server(async |it, _| it.signal("go").await)]
+        })
+        .await;
+        let child = |id| CHILD.run(site.caller(), id);
+        let run = site.start("a", 2).await;
+        until(&run, RunStatus::Waiting).await;
+        site.admin("state.test.Child", "delete", r#"{"key":"a/part/2"}"#).await;
+        assert_eq!(end(&run).await, "error: child `part` did not complete: an operator has deleted the run");
+        assert_eq!(child("a/part").status().await.unwrap().status, RunStatus::Cancelled);
+
+        CHILD.start(site.caller(), "b/part", &0).await.unwrap();
+        assert!(end(&site.start("b", 1).await).await.contains("exists with another parent"));
+
+        let run = site.start("c", 1).await;
+        until(&run, RunStatus::Waiting).await;
+        run.client().terminate().await.unwrap();
+        assert_eq!(end(&child("c/part")).await, "error: the run was cancelled");
+    });
+}

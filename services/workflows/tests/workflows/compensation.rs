@@ -1,0 +1,77 @@
+//! Cancellation, and compensations that fail or meet changed code.
+
+use std::future::ready;
+
+use qmesh_workflows::{Flow, RunStatus, Stop};
+use tokio::time::sleep;
+
+use crate::fixture::{MAIN, Notes, SECOND, Site, blocked, end, ledger, note, simulate, until};
+
+async fn strict(flow: &mut Flow, fails: bool) -> Result<String, Stop> {
+    for line in ["first", "strict", "last"] {
+        flow.undo(line, ledger(flow).add(line));
+    }
+    if fails { Err("out of stock".into()) } else { note(flow, "forward").await.map(|()| String::new()) }
+}
+
+#[test]
+fn a_cancellation_waits_for_the_running_step_and_cannot_be_ignored() {
+    async fn pay(flow: &mut Flow, _: u32) -> Result<String, Stop> {
+        let (notes, own) = (flow.dependency::<Notes>(), flow.dependency::<Notes>());
+        flow.undo_step("refund", move |attempt| {
+            own.lock().push(format!("refund {}", attempt.number));
+            ready(if attempt.number == 1 { Err("busy") } else { Ok(()) })
+        });
+        let charge = flow.step("charge", async |_| {
+            sleep(3 * SECOND).await;
+            notes.lock().push("charge".to_owned());
+            Ok::<_, Stop>(())
+        });
+        charge.await?;
+        Ok(format!("{:?}", note(flow, "ship").await))
+    }
+    simulate(async || {
+        let site = Site::of(|| MAIN.server(pay)).await;
+        let run = site.start("a", 0).await;
+        sleep(SECOND).await;
+        run.cancel().await.unwrap();
+        until(&run, RunStatus::Retrying).await;
+        site.crash().await;
+        assert_eq!(end(&run).await, "error: the run was cancelled");
+        assert_eq!(*site.notes.lock(), ["charge", "refund 1", "refund 2"]);
+    });
+}
+
+#[test]
+fn a_rejected_compensation_blocks_its_run_which_then_never_goes_forward() {
+    simulate(async || {
+        let site = Site::of(|| MAIN.server(async |flow, _| strict(flow, true).await)).await;
+        let (run, other) = (site.start("a", 0).await, site.start("b", 0).await);
+        blocked(&run, "undo `strict`: it failed").await;
+        site.deploy(|| MAIN.server(async |flow, _| strict(flow, false).await)).await;
+        site.ledger("a").add("allowed").await.unwrap();
+        run.client().retry().await.unwrap();
+        assert_eq!(end(&run).await, "error: out of stock");
+        assert_eq!(site.lines("a").await, ["last", "allowed", "strict", "first"]);
+        other.client().terminate().await.unwrap();
+        assert_eq!(end(&other).await, "error: the run was terminated");
+        assert_eq!((site.lines("b").await.len(), site.notes.lock().len()), (1, 0));
+    });
+}
+
+#[test]
+fn a_blocked_run_settles_its_open_call_and_compensates_without_its_code() {
+    async fn book(flow: &mut Flow, _: u32) -> Result<String, Stop> {
+        flow.undo("unbook", ledger(flow).add("unbook"));
+        Ok(flow.call("book", ledger(flow).add("slow")).await?.to_string())
+    }
+    simulate(async || {
+        let site = Site::of(|| MAIN.server(book)).await;
+        let run = site.start("a", 0).await;
+        site.deploy(|| MAIN.server(async |flow, _| flow.signal("other").await)).await;
+        blocked(&run, "undo `unbook`").await;
+        run.cancel().await.unwrap();
+        assert_eq!(end(&run).await, "error: the run was cancelled");
+        assert_eq!(site.lines("a").await, ["slow", "unbook"]);
+    });
+}

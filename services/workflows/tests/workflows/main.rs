@@ -1,0 +1,12 @@
+//! Workflows in simulated meshes.
+
+#![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
+
+mod branches;
+mod changes;
+mod compensation;
+mod faults;
+mod fixture;
+mod operations;
+mod order;
+mod trigger;
