@@ -63,7 +63,7 @@ use qmesh::{Context, Receiver};
 
 pub use self::{
     access::{Acting, Settings},
-    client::{Deliveries, Delivery, Mailboxes},
+    client::{Deliveries, Delivery, EntityCall, Mailboxes},
     error::MailboxError,
     lease::{Ending, Lease, Receive, Settlement},
     limits::Limits,

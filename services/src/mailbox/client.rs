@@ -2,6 +2,7 @@
 
 mod deliveries;
 mod delivery;
+mod entities;
 mod outbox;
 
 use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
@@ -14,7 +15,7 @@ use qmesh::{
 };
 use tokio::time::{Instant, sleep, timeout_at};
 
-pub use self::{deliveries::Deliveries, delivery::Delivery};
+pub use self::{deliveries::Deliveries, delivery::Delivery, entities::EntityCall};
 use self::{
     delivery::Leases,
     outbox::{BatchResult, Dispatch, Outbox},

@@ -9,6 +9,7 @@ mod dead_letters;
 mod deliveries;
 mod disk_faults;
 mod drains;
+mod entities;
 mod hand_over;
 mod inspection;
 mod instances;

@@ -88,6 +88,10 @@ impl Deliveries {
         leases.report_dropped().await;
     }
 
+    pub(super) fn node(&self) -> &NodeRef {
+        self.leases.node()
+    }
+
     fn poll(&self, cx: &Context<'_>) -> Poll<Result<Delivery, MailboxError>> {
         let mut buffer = self.buffer.lock();
         if let Some(mut next) =

@@ -10,7 +10,7 @@ use std::{
 
 use parking_lot::Mutex;
 use qmesh::{
-    PeerIdentity, Receiver,
+    NodeRef, PeerIdentity, Receiver,
     trace::{MessageSpan, OperationType, TraceParent, Within, within},
 };
 use tokio::{
@@ -147,7 +147,7 @@ impl Delivery {
     }
 
     /// Settles the lease. `ending` is the action: acknowledge, release, fail or reject.
-    async fn settle(mut self, ending: Ending) -> Result<(), MailboxError> {
+    pub(super) async fn settle(mut self, ending: Ending) -> Result<(), MailboxError> {
         // If this future is cancelled, the lease expires.
         self.mark_settled(&ending);
         let Shared { mailboxes, mailbox, .. } = &*self.leases.0.0;
@@ -182,6 +182,10 @@ impl Leases {
         let handle = Arc::new(Handle(Arc::clone(&shared)));
         drop(node.spawn(shared.run(Arc::downgrade(&handle), request.renewal_period())));
         Ok(Self(handle))
+    }
+
+    pub(super) fn node(&self) -> &NodeRef {
+        &self.0.0.mailboxes.node
     }
 
     /// Calls `fetch` if a wait time is given, and `receive` otherwise.
