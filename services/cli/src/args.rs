@@ -71,6 +71,8 @@ pub(crate) enum Command {
     Host(commands::host::Args),
     /// Inspect and change the entities, reminders and outboxes of a durable service.
     State(commands::state::Args),
+    /// List, show, signal, cancel, retry and export the runs of workflows.
+    Workflow(commands::workflow::Args),
     /// Write one consistent backup of the durable services, the mailboxes and the policy.
     Backup(commands::backup::export::Args),
     /// Restore a backup. Calls, reminders and outboxes wait until it is complete.
@@ -245,6 +247,7 @@ impl Command {
             | Self::Inspect(_)
             | Self::Health(_)
             | Self::State(_)
+            | Self::Workflow(_)
             | Self::Backup(_)
             | Self::Restore(_)
             | Self::Trace(_)

@@ -36,3 +36,4 @@ pub(crate) mod trace;
 pub(crate) mod tree;
 mod verify;
 pub(crate) mod why;
+pub(crate) mod workflow;

@@ -9,7 +9,7 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Run a mesh", &["dev", "serve", "config", "demo"]),
     ("Call services", &["call", "services", "contract", "load"]),
     ("Connect other programs", &["gateway", "import", "expose", "forward", "host"]),
-    ("Work with messages and data", &["mailbox", "topic", "map", "state", "backup", "restore"]),
+    ("Work with messages and data", &["mailbox", "topic", "map", "state", "workflow", "backup", "restore"]),
     (
         "Find problems",
         &["doctor", "inspect", "health", "nodes", "tree", "events", "top", "tap", "trace", "why"],
@@ -18,6 +18,11 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Manage identities", &["ca", "join", "subject"]),
     ("Get help in the shell", &["completions", "man"]),
 ];
+
+/// Ends the heading of the flags that are flattened before it. clap would put all later arguments under it.
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = None::<&str>)]
+pub(crate) struct EndOfHeading;
 
 /// Changes only the layout of the help, so that parsing and suggestions still see ordinary subcommands.
 pub(crate) fn grouped(command: Command) -> Command {

@@ -115,6 +115,7 @@ async fn dispatch(args: Args, process: Process) -> anyhow::Result<ExitCode> {
         Command::Backup(args) => interruptible(commands::backup::export::run(args, output)).await,
         Command::Restore(args) => interruptible(commands::backup::restore::run(args, output)).await,
         Command::State(args) => interruptible(commands::state::run(args, output)).await,
+        Command::Workflow(args) => interruptible(commands::workflow::run(args, output)).await,
         Command::Health(args) => interruptible(commands::health::run(args, output)).await,
         Command::Nodes(args) => interruptible(commands::nodes::run(args, output)).await,
         Command::Services(args) => interruptible(commands::services::run(args, output)).await,

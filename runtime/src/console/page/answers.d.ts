@@ -281,6 +281,7 @@ export interface Cell {
   order: number | null;
   tone: string;
   link: string[] | null;
+  bar?: [start: number, end: number];
 }
 
 export interface Action {

@@ -2,7 +2,7 @@
 
 import { actionForm } from "./action.js";
 import { filter, narrow } from "./address.js";
-import { cached, Figures, fill, h, Keyed, panel, text } from "./dom.js";
+import { cached, Figures, fill, h, Keyed, panel, s, text } from "./dom.js";
 import { isJson, pretty } from "./json.js";
 import { Table } from "./table.js";
 
@@ -59,7 +59,8 @@ export class ViewParts {
   /** @param {Cell | undefined} cell */
   #cell(cell) {
     if (!cell) return h("span");
-    return h(cell.link ? "a" : "span", { class: toneOf(cell), href: cell.link && this.host.href(cell.link) }, formatted(cell));
+    const value = h(cell.link ? "a" : "span", { class: toneOf(cell), href: cell.link && this.host.href(cell.link) }, formatted(cell));
+    return cell.bar ? h("span", {}, value, bar(cell.bar, toneOf(cell))) : value;
   }
 
   /** @param {Action[]} actions */
@@ -123,6 +124,16 @@ function keyed(rows) {
     const key = JSON.stringify([row.cells[0]?.text, row.actions.map((action) => action.arguments)]);
     return { ...row, key: key + seen.set(key, (seen.get(key) ?? 0) + 1).get(key) };
   });
+}
+
+/**
+ * The round ends of the line keep an instant visible.
+ * @param {[start: number, end: number]} thousandths
+ * @param {string | null} tone
+ */
+function bar([start, end], tone) {
+  const part = s("line", { class: tone, x1: `${start / 10}%`, x2: `${end / 10}%`, y1: 4, y2: 4 });
+  return s("svg", { class: "timeline", "aria-hidden": "true" }, s("rect", { y: 3, width: "100%", height: 2 }), part);
 }
 
 /** @param {Cell} cell */

@@ -10,10 +10,13 @@ use crate::parse::paths;
 /// change its value.
 const DATA: &[&str] = &[
     "COMMAND",
+    "INDEX_VALUE",
     "KEY",
     "MESSAGE_ID",
     "NAME=VALUE",
     "PREFIX",
+    "RUN_ID",
+    "SIGNAL_NAME",
     "SUBJECT",
     "TABLE=CURSOR",
     "TEXT",

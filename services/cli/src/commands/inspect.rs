@@ -1,7 +1,7 @@
 //! `qmesh inspect`: shows the views of any service, and runs their actions.
 
 mod action;
-mod print;
+pub(super) mod print;
 
 use std::{process::ExitCode, time::Duration};
 

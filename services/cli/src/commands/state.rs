@@ -2,6 +2,7 @@
 
 pub(super) mod backup;
 pub(super) mod connection;
+mod find;
 pub(super) mod instances;
 pub(super) mod print;
 mod stuck;
@@ -34,6 +35,7 @@ use crate::{commands::verify, parse::paths, pretty};
 #[command(after_help = "Examples:
   qmesh state list shop.Customer
   qmesh state show shop.Customer ada
+  qmesh state find shop.Customer city Oslo
   qmesh state stuck shop.Customer
   qmesh state export shop.Customer customers.jsonl
 These commands call the service state.SERVICE, so a node's rules decide who may use them.")]
@@ -71,6 +73,13 @@ enum NodeAction {
         /// The maximum number of entities.
         #[arg(long, value_name = "NUMBER", default_value = "1000")]
         limit: usize,
+    },
+    /// List the keys of the entities that have a value in an index.
+    Find {
+        #[command(flatten)]
+        service: Service,
+        #[command(flatten)]
+        query: find::Query,
     },
     /// Show an entity's state, rows, reminders and outbox, without activating it.
     Show {
@@ -153,6 +162,7 @@ pub(crate) async fn run(Args { action }: Args, output: OutputFormat) -> anyhow::
 
 async fn at_one_node(action: NodeAction, output: OutputFormat) -> anyhow::Result<()> {
     let (NodeAction::List { service, .. }
+    | NodeAction::Find { service, .. }
     | NodeAction::Stuck { service, .. }
     | NodeAction::Show { service, .. }
     | NodeAction::Delete { service, .. }
@@ -161,6 +171,7 @@ async fn at_one_node(action: NodeAction, output: OutputFormat) -> anyhow::Result
     let mut node = Box::pin(Connection::open(service)).await?;
     let result = match action {
         NodeAction::List { after, limit, .. } => list(&mut node, after, limit, output).await,
+        NodeAction::Find { query, .. } => find::run(&mut node, query, output).await,
         NodeAction::Stuck { limit, .. } => stuck::list(&mut node, limit, output).await,
         NodeAction::Show { key, .. } => show(&node.call("show", json!({ "key": key })).await?, output),
         NodeAction::Delete { key, .. } => {

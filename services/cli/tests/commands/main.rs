@@ -55,3 +55,4 @@ mod traces;
 mod traffic;
 mod tunnels;
 mod usage;
+mod workflows;

@@ -120,7 +120,8 @@ fn entry_row(number: u64, entry: &Entry, whole: &Range<u64>, status: RunStatus) 
             Cell::from("cancelled").tone(Tone::Muted)
         }
         (Some(Outcome::Value(body) | Outcome::Response(StoredResponse { body, error: None, .. })), ..) => {
-            preview(body).into()
+            // Most null values are `()`.
+            Some(preview(body)).filter(|it| it != "null").map_or_else(|| "done".into(), Cell::from)
         }
         (Some(Outcome::Done), ..) => {
             entry.first.map_or_else(|| "done".to_owned(), |it| format!("branch {number}.{it} won")).into()

@@ -14,6 +14,9 @@ use qmesh_terminal::{
 
 use crate::pretty::pretty;
 
+/// The width of a cell's bar, in characters.
+const BAR_WIDTH: u64 = 16;
+
 pub(super) fn services(services: &[Inspected]) -> io::Result<()> {
     if services.is_empty() {
         return line("no service has views");
@@ -28,7 +31,7 @@ pub(super) fn services(services: &[Inspected]) -> io::Result<()> {
     table.print()
 }
 
-pub(super) fn view(view: &View) -> io::Result<()> {
+pub(crate) fn view(view: &View) -> io::Result<()> {
     line(bold(&escaped(&view.title)))?;
     for note in &view.notes {
         prose(with_link(note))?;
@@ -74,10 +77,18 @@ fn table(inspect::Table { title, columns, rows, next, .. }: &inspect::Table) -> 
 }
 
 fn text(cell: &Cell) -> String {
-    match cell.text.parse() {
+    let text = match cell.text.parse() {
         Ok(unix_ms) if cell.kind == CellKind::Time => local_time::date_and_time(unix_ms),
         _ => escaped(&cell.text),
-    }
+    };
+    cell.bar.map(|it| bar(it) + " ").unwrap_or_default() + &text
+}
+
+/// Fills at least one character. The track has no spaces, at which a table would wrap it.
+fn bar(thousandths: [u64; 2]) -> String {
+    let [start, end] = thousandths.map(|it| (it.min(1000) * BAR_WIDTH + 500) / 1000);
+    let start = start.min(BAR_WIDTH - 1);
+    (0..BAR_WIDTH).map(|at| if at == start || (start..end).contains(&at) { '█' } else { '·' }).collect()
 }
 
 const fn shade(cell: &Cell) -> Shade {
@@ -114,5 +125,17 @@ fn word(text: &str) -> String {
         format!("$'{}'", text.as_bytes().escape_ascii().to_string().replace(r"\'", r"\x27"))
     } else {
         format!("'{}'", text.replace('\'', r"'\''"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bar_is_visible_and_stays_on_its_track() {
+        assert_eq!(bar([250, 500]), "····████········");
+        assert_eq!(bar([0, 0]), "█···············");
+        assert_eq!(bar([u64::MAX, 0]), "···············█");
     }
 }

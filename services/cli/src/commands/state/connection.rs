@@ -8,6 +8,7 @@ use serde_json::Value;
 use crate::{
     commands::services,
     connect::{Target, identity::client_identity},
+    help::EndOfHeading,
     stock_calls::{TIMEOUTS, connect_to_server},
 };
 
@@ -21,6 +22,8 @@ pub(super) struct Service {
     pub(super) name: String,
     #[command(flatten)]
     pub(super) target: Target,
+    #[command(flatten)]
+    _end: EndOfHeading,
 }
 
 /// A connection to a node with the service's store.
@@ -31,7 +34,7 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    pub(super) async fn open(Service { name, target }: &Service) -> anyhow::Result<Self> {
+    pub(super) async fn open(Service { name, target, .. }: &Service) -> anyhow::Result<Self> {
         let (caller, admin) = (client_identity(&target.identity)?, format!("{ADMIN_PREFIX}{name}"));
         let error = match Box::pin(connect_to_server(target, &caller, &admin, ".durable(store)")).await {
             Ok(client) => return Ok(Self { client, admin }),
@@ -78,7 +81,7 @@ pub(super) async fn explain_missing(
     })
 }
 
-pub(super) fn problem(error: CallError<ServiceError<impl ToString>>) -> Problem {
+pub(crate) fn problem(error: CallError<ServiceError<impl ToString>>) -> Problem {
     let text = match error {
         CallError::Failed(failure) => return failure.into(),
         CallError::Service(ServiceError(status)) => status.to_string(),

@@ -1,0 +1,143 @@
+//! `qmesh workflow`: lists, shows, steers and exports the runs of workflows.
+
+mod bulk;
+mod connection;
+mod list;
+mod show;
+
+use std::process::ExitCode;
+
+use clap::{Subcommand, builder::NonEmptyStringValueParser};
+use qmesh_terminal::{
+    exit::{Exit, Problem},
+    output::{self, OutputFormat},
+    text::escaped,
+};
+use serde_json::{Value, json};
+
+use self::connection::{Connection, Workflow};
+use crate::parse::one_of::OneOf;
+
+const STATUSES: OneOf = OneOf(&[
+    "running",
+    "waiting",
+    "retrying",
+    "compensating",
+    "blocked",
+    "completed",
+    "failed",
+    "cancelled",
+    "terminated",
+]);
+
+/// Arguments of `qmesh workflow`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  qmesh workflow list --status blocked
+  qmesh workflow show shop.Order o-17
+  qmesh workflow signal shop.Order o-17 approved true
+  qmesh workflow export shop.Order --status waiting > runs.jsonl
+To start a run: qmesh call shop.Order/start '{\"input\":…}' --by-key o-17")]
+pub(crate) struct Args {
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// List runs by id, with what each is doing.
+    List(list::Args),
+    /// Show a run's input, result and timeline, without activating it.
+    Show(RunArgs),
+    /// Send a signal to a run. It is stored until the run waits for it.
+    Signal(SignalArgs),
+    /// Make a run stop and compensate.
+    Cancel {
+        #[command(flatten)]
+        run: RunArgs,
+        /// Terminate it: end it at once, without compensation.
+        #[arg(long)]
+        force: bool,
+    },
+    /// Try blocked runs again, or failing operations without their backoff.
+    #[command(mut_arg("status", |status| status.value_parser(OneOf(&["blocked", "retrying"]))))]
+    Retry(bulk::Args),
+    /// Print runs with their journals, one line of JSON each, for replay tests.
+    Export(bulk::Args),
+}
+
+#[derive(Debug, clap::Args)]
+struct RunArgs {
+    #[command(flatten)]
+    workflow: Workflow,
+    /// The id of the run.
+    #[arg(value_name = "RUN_ID", value_parser = NonEmptyStringValueParser::new())]
+    id: String,
+}
+
+#[derive(Debug, clap::Args)]
+struct SignalArgs {
+    #[command(flatten)]
+    run: RunArgs,
+    /// The name of the signal.
+    #[arg(value_name = "SIGNAL_NAME")]
+    signal: String,
+    /// Its value.
+    #[arg(value_name = "JSON", default_value = "null")]
+    value: String,
+    /// Stores the signal once, however often it is sent with this key (default: a random one).
+    #[arg(long, value_name = "KEY")]
+    idempotency_key: Option<String>,
+}
+
+/// Runs the command.
+///
+/// # Errors
+/// No node serves the workflow, the run does not exist, or it rejects the request.
+pub(crate) async fn run(Args { action }: Args, output: OutputFormat) -> anyhow::Result<ExitCode> {
+    match action {
+        Action::List(args) => Box::pin(list::run(args, output)).await,
+        Action::Show(run) => Box::pin(show::run(run, output)).await,
+        Action::Signal(args) => Box::pin(signal(args, output)).await,
+        Action::Cancel { run, force } => Box::pin(cancel(run, force, output)).await,
+        Action::Retry(args) => Box::pin(bulk::retry(args, output)).await,
+        Action::Export(args) => Box::pin(bulk::export(args, output)).await,
+    }?;
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn signal(args: SignalArgs, output: OutputFormat) -> anyhow::Result<()> {
+    let SignalArgs { run: RunArgs { workflow, id }, signal, value, idempotency_key } = args;
+    let value: Value = serde_json::from_str(&value).map_err(|why| {
+        Problem::usage(format!("the value of the signal is not JSON: {why}"))
+            .hint(r#"a string needs both kinds of quotes: '"text"'"#)
+    })?;
+    let key = idempotency_key.unwrap_or_else(|| format!("{:016x}", rand::random::<u64>()));
+    let mut node = Connection::open(&workflow).await?;
+    node.client.set_idempotency_key(Some(key.clone()));
+    let sent = node.call_run(&id, "signal", json!({ "name": signal, "value": value })).await;
+    node.client.close().await;
+    let repeat = format!("it may have arrived: repeat it safely with --idempotency-key {key:?}");
+    let run = sent.map_err(|problem| if problem.may_have_run() { problem.hint(repeat) } else { problem })?;
+    Ok(match output {
+        OutputFormat::Json => output::json(&run),
+        OutputFormat::Table => output::line(format!("sent {signal:?} to {id:?}")),
+    }?)
+}
+
+async fn cancel(RunArgs { workflow, id }: RunArgs, force: bool, output: OutputFormat) -> anyhow::Result<()> {
+    let mut node = Connection::open(&workflow).await?;
+    let run = node.call_run(&id, if force { "terminate" } else { "cancel" }, json!({})).await?;
+    node.client.close().await;
+    if run.info.status == "blocked" {
+        let what = format!("{id:?} is cancelled, but still blocked: {}", escaped(&run.info.detail));
+        return Err(Problem::new(Exit::Failed, what).hint("--force ends it without compensation").into());
+    }
+    Ok(match (output, &*run.info.status) {
+        (OutputFormat::Json, _) => output::json(&run),
+        (_, status @ ("cancelled" | "terminated" | "failed")) => {
+            output::line(format!("{id:?} has ended as {status}"))
+        }
+        _ => output::line(format!("cancelling {id:?}; it ends once it is compensated")),
+    }?)
+}
