@@ -256,6 +256,46 @@ def entities_open(browser: Browser, mesh: Mesh, url: str) -> None:
     tab.close()
 
 
+def a_run_has_a_timeline(browser: Browser, mesh: Mesh, url: str) -> None:
+    start_program(mesh, "examples/orders", "orders")
+    tab = open_tab(browser, url, "Workflows")
+    follow(tab, "orders.Order")
+    order = json.dumps({"input": {"articles": ["desk", "lamp"], "cents": 25000, "city": "Atlantis"}})
+    for run in (MARKUP, "disputed-17"):
+        mesh.run("call", "orders.Order/start", order, "--by-key", run)
+    follow(tab, "disputed-17")
+    tab.page.get_by_label("name", exact=True).fill("approved")
+    enter(tab, "value", "true")
+    tab.says("Signal: done")
+    tab.page.reload()
+    # The payment succeeds at its second attempt. Then shipping fails, and so does the refund.
+    expect(tab.page.locator("main .facts")).to_contain_text("blocked")
+    tab.shows_row("Timeline", {"Operation": "call reserve", "Branch": "0.1"})
+    tab.shows_row("Timeline", {"Operation": "step charge", "Failures": "1"})
+    bars = "rows => Object.fromEntries(rows.map((row) => [row.cells[2].textContent, row.querySelector('line')?.getBoundingClientRect().toJSON()]))"
+    drawn = tab.page.get_by_role("table", name="Timeline").locator("tbody tr").evaluate_all(bars)
+    check(drawn["call reserve"]["x"] < drawn["step charge"]["x"] < drawn["call ship"]["x"], f"the bars are out of order: {drawn}")
+    tab.looks_right("workflow")
+    tab.says("orders.Order has 1 blocked run")
+    press(tab, "Retry")
+    tab.says("Retry: done")
+    press(tab, "Terminate", confirms=True)
+    expect(tab.page.locator("main .facts")).to_contain_text("terminated")
+
+    follow(tab, "orders.Order")
+    tab.shows_row("Runs", {"Id": MARKUP, "Status": "waiting"})
+    tab.looks_right("workflows")
+    follow(tab, MARKUP)
+    press(tab, "Cancel", confirms=True)
+    expect(tab.page.locator("main .facts")).to_contain_text("ended")
+    tab.open("inspect/state.orders.Order")
+    enter(tab, "Find entities by status", "cancelled")
+    expect(column(tab, "Entities", "Key")).to_have_text([MARKUP])
+    tab.looks_right("found")
+    stop(mesh, "orders")
+    tab.close()
+
+
 def maps_and_rooms_open(browser: Browser, mesh: Mesh, url: str) -> None:
     mesh.start(["map", "serve"], "replicas", "--write", "*=*")
     mesh.run("map", "set", "<b>flags</b>", MARKUP, '{"limit":18446744073709551615}')
@@ -312,7 +352,7 @@ def main() -> None:
         try:
             url = mesh.serve("clock.Clock", "asked", "--console", str(free_port())) or ""
             for shows in (a_users_service_has_its_page, says_why_a_page_is_empty, mailboxes_open, topics_reach_the_terminal_and_back,
-                          entities_open, maps_and_rooms_open, a_canary_is_charted):
+                          entities_open, a_run_has_a_timeline, maps_and_rooms_open, a_canary_is_charted):
                 began = time.monotonic()
                 shows(browser, mesh, url)
                 print(f"console: {shows.__name__} in {time.monotonic() - began:.1f} s", flush=True)

@@ -42,6 +42,7 @@ NODES = {
     "gateway": "qmesh mailbox serve --gateway {gateway} --tokens tokens --gateway-allow client/app=*",
     "bank": "durable-node --authorize counters.toml",
     "maps": "qmesh map serve",
+    "orders": "examples/orders",
     # The probes of another node stand in for an HTTP server.
     "web": "qmesh expose http://127.0.0.1:{probes} --as test.Web",
     "web-port": "qmesh forward test.Web --port {web}",
@@ -90,6 +91,11 @@ class Mesh:
         self.run(f"map set flags {name} true --node maps")
         self.run(f"mailbox send inbox {name} --node gateway")
         self.run(f"topic pub news {name} --node gateway")
+        # The card is declined. The first order's refund fails too, which blocks its run.
+        order = '{"input":{"articles":[],"cents":2000000,"city":"Oslo"}}'
+        run = "disputed" if name == "first" else name
+        self.run(f"call orders.Order/start {order} --by-key {run} --node orders")
+        self.run(f"workflow signal orders.Order {run} approved true --node orders")
 
     def start_traffic(self) -> None:
         # The gateway keeps the last valid tokens.
