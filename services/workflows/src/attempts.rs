@@ -106,6 +106,10 @@ impl Operation<'_> {
                 Outcome::Stopped(stop) if stop.cause != Cause::Permanent && number < policy.attempts => {
                     self.back_off(policy, stop.message());
                 }
+                Outcome::Stopped(stop) => {
+                    self.update(|entry| entry.failures = number);
+                    return Outcome::Stopped(stop);
+                }
                 outcome => return outcome,
             }
         }
@@ -122,6 +126,7 @@ impl Operation<'_> {
                 return Outcome::cancelled();
             }
             let since = self.update(|entry| *entry.unknown_since.get_or_insert_with(|| self.execution.now()));
+            self.execution.inner.lock().unsent.extend(unknown_since.is_none().then_some(self.number));
             self.stored().await;
             if value::later(since, UNKNOWN_MAX) < self.execution.now() {
                 let why = "its outcome has been unknown for 23 hours, so the receiver may no longer recognize a \
@@ -143,6 +148,7 @@ impl Operation<'_> {
     }
 
     async fn send(self) -> Outcome {
+        self.execution.inner.lock().unsent.remove(&self.number);
         let (call, failures, rejections) = self.read(|it| (it.call.clone(), it.failures, it.rejections));
         let activation = self.execution.activation.as_ref().expect("a replay test stores nothing");
         let (call, id) =
@@ -152,12 +158,12 @@ impl Operation<'_> {
 
     /// Blocks the run if the journal has no room for the outcome.
     pub(crate) async fn check_size(self, outcome: Outcome) -> Outcome {
-        if let Err(why) = value::check_size(outcome.bytes(), VALUE_BYTES_MAX) {
+        if let Err(why) = value::check_size(outcome.bytes(), VALUE_BYTES_MAX * self.execution.room()) {
             return self.block(format!("its result cannot be stored: {why}")).await;
         }
         // The result that crosses the limit is kept, so that its step need not run again.
         let bytes = self.execution.inner.lock().history.journal.bytes;
-        if outcome.bytes() > 0 && bytes > self.execution.settings.bytes_max {
+        if outcome.bytes() > 0 && bytes / self.execution.room() > self.execution.settings.bytes_max {
             return self.block(self.execution.journal_is_full()).await;
         }
         outcome

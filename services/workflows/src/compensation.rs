@@ -12,30 +12,36 @@ use crate::{
 const REJECTED_ATTEMPTS_MAX: u32 = 5;
 
 impl Execution {
-    /// Ends all open operations, so that none takes effect after its compensation, and then compensates.
     pub(crate) async fn compensate(&self, stop: Stop) -> End {
+        self.inner.lock().stop = Some(stop.clone());
+        self.undo(None).await;
+        End::Stopped(stop)
+    }
+
+    /// Ends the open operations of a run whose function is `blocked`, so that none takes effect later, and compensates.
+    pub(crate) async fn cancel_blocked(&self, blocked: &str, is_retried: bool) -> End {
         let (open, scope) = (self.inner.lock().history.journal.open(), Scope::default());
         scope.cancelled.cancel();
-        if self.head.stop.is_none() {
-            for &number in &open {
-                Operation { execution: self, number }.update(|entry| entry.is_blocked = false);
-            }
-        }
-        self.inner.lock().stop = Some(stop.clone());
-        for number in open.into_iter().rev() {
+        for number in open {
             let operation = Operation { execution: self, number };
             let settling = async {
                 match operation.read(|entry| entry.kind) {
-                    Kind::Call => drop(operation.call(&scope, &Policy::DEFAULT).await),
-                    Kind::Child => drop(operation.child(&scope).await),
-                    _ => {}
+                    Kind::Call => operation.check_size(operation.call(&scope, &Policy::DEFAULT).await).await,
+                    Kind::Child => operation.child(&scope).await,
+                    _ => Outcome::cancelled(),
                 }
-                Outcome::cancelled()
             };
             operation.run(Box::pin(settling)).await;
         }
-        self.undo(None).await;
-        End::Stopped(stop)
+        let effect = self.inner.lock().history.journal.trailing_effect().map(ToString::to_string);
+        if let Some(effect) = effect.filter(|_| !is_retried) {
+            let why = format!(
+                "{effect} has taken effect, and its compensation may be missing; `qmesh workflow retry` runs \
+                 the others, or repair this first: {blocked}"
+            );
+            return self.block(why).await;
+        }
+        self.compensate(Stop::cancelled()).await
     }
 
     /// Runs the compensations of the run, or of the branches that have lost a race.

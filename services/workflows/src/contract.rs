@@ -21,6 +21,8 @@ pub trait Runs {
     async fn terminate(&mut self, cx: &Context) -> Result<RunInfo, Status>;
     /// Tries a blocked run again, or the failing operations of a run without their backoff.
     async fn retry(&mut self, cx: &Context) -> Result<RunInfo, Status>;
+    /// Gives up the compensation that blocks the run, so that the others can follow.
+    async fn skip(&mut self, cx: &Context) -> Result<RunInfo, Status>;
     /// Describes the run.
     #[idempotent]
     async fn status(&self, cx: &Context) -> Result<RunInfo, Status>;
@@ -45,7 +47,7 @@ pub trait Runs {
 pub struct RunInfo {
     /// What the run is doing, or how it has ended.
     pub status: RunStatus,
-    /// The current operation, or why the run is retrying, is blocked or has failed.
+    /// The current operations, or why the run is retrying, is blocked or has failed.
     pub detail: String,
     /// The version of the program that has started or restarted the run.
     pub version: u32,
@@ -93,6 +95,14 @@ pub struct Parent {
     pub(crate) workflow: String,
     pub(crate) id: String,
     pub(crate) operation: String,
+}
+
+impl Parent {
+    /// Whether this is an earlier run with the same id. The id of an operation starts with its run's time.
+    pub(crate) fn precedes(&self, other: &Self) -> bool {
+        (&self.workflow, &self.id) == (&other.workflow, &other.id)
+            && self.operation.split('-').next() < other.operation.split('-').next()
+    }
 }
 
 impl RunStatus {

@@ -18,7 +18,7 @@ use crate::{
     execution::{End, Execution, mismatch},
     flow::{Flow, branches::Function},
     operation::panic_message,
-    stop::{Cause, Stop},
+    stop::Stop,
     value::{self, Fits},
 };
 
@@ -71,21 +71,13 @@ async fn conclude(flow: &Flow, result: Result<Result<Value, String>, Stop>, fits
     let execution = &*flow.execution;
     flow.leave().await;
     execution.replayed.cancelled().await;
-    let restart = execution.inner.lock().restart.take();
-    let end = match (result, restart) {
-        (Ok(output), _) => {
-            output.map(End::Completed).map_err(|why| format!("the output cannot be stored: {why}"))
-        }
-        (Err(stop), Some(input)) if stop.cause == Cause::Restart => fits_input(&input)
-            .map(|()| End::Restarted(input))
+    let end = match result {
+        _ if execution.cancelled.is_cancelled() => Ok(End::Stopped(Stop::cancelled())),
+        Ok(output) => output.map(End::Completed).map_err(|why| format!("the output cannot be stored: {why}")),
+        Err(Stop { restart: Some(input), .. }) => fits_input(&input)
+            .map(|()| End::Restarted(*input))
             .map_err(|why| format!("the input of the restart does not fit the workflow: {why}")),
-        (Err(stop), _) => Ok(End::Stopped(stop)),
-    };
-    let end = {
-        let mut inner = execution.inner.lock();
-        let end = if execution.cancelled.is_cancelled() { Ok(End::Stopped(Stop::cancelled())) } else { end };
-        inner.has_completed = matches!(end, Ok(End::Completed(_)));
-        end
+        Err(stop) => Ok(End::Stopped(stop)),
     };
     match end {
         Ok(End::Stopped(stop)) => Box::pin(execution.compensate(stop)).await,
@@ -125,18 +117,20 @@ impl Driver {
     /// Continues after the replay, up to the first effects, and stages the changes.
     pub(crate) fn resume(&mut self) {
         let execution = Arc::clone(&self.execution);
-        let (head, is_blocked) = (&execution.head, execution.inner.lock().blocked.is_some());
-        let stop = head.stop.clone().or_else(|| (is_blocked && head.is_cancelled).then(Stop::cancelled));
-        if is_blocked || stop.is_some() {
+        let (head, blocked) = (&execution.head, execution.inner.lock().blocked.clone());
+        let is_retried = std::mem::take(&mut execution.inner.lock().history.journal.is_retried);
+        if blocked.is_some() || head.stop.is_some() {
             self.drop_work();
             let mut inner = execution.inner.lock();
             inner.history.journal.truncate(head.entries);
             (inner.last, inner.progress) = (None, None);
-            inner.blocked.take_if(|_| stop.is_some());
+            inner.blocked.take_if(|_| head.stop.is_some() || head.is_cancelled);
         }
         execution.replayed.cancel();
-        if let Some(stop) = stop {
+        if let Some(stop) = head.stop.clone() {
             self.work = Some(Box::pin(async move { execution.compensate(stop).await }));
+        } else if let Some(why) = blocked.filter(|_| head.is_cancelled) {
+            self.work = Some(Box::pin(async move { execution.cancel_blocked(&why, is_retried).await }));
         }
         self.advance();
     }
@@ -202,6 +196,9 @@ impl Driver {
     fn drop_work(&mut self) {
         {
             let inner = &mut *self.execution.inner.lock();
+            for number in std::mem::take(&mut inner.unsent) {
+                inner.history.journal.update(number, |entry| entry.unknown_since = None);
+            }
             (inner.open, inner.failing, inner.waits, inner.branches, inner.running_attempts) =
                 Default::default();
         }

@@ -111,7 +111,7 @@ impl RunState {
         });
     }
 
-    /// Replays a blocked run again, with a change to its journal.
+    /// Replays a function that has stopped, with a change to its journal.
     fn relaunch(&mut self, cx: &Context, change: impl FnOnce(&mut Journal)) {
         if let Some(execution) = self.execution.take() {
             let mut history = take(&mut execution.inner.lock().history);
@@ -125,15 +125,20 @@ impl RunState {
         self.write(cx);
         let (Some(head), Some(execution)) = (&mut self.run, &self.execution) else { return };
         let mut inner = execution.inner.lock();
+        if inner.is_stopping {
+            // Its passivation was abandoned. The reminder activates the run again.
+            return cx.discard_entity();
+        }
         // The function may have staged more since.
         let is_written = inner.written_revision == inner.staged.summary.revision;
-        let restart = inner.staged.end.take_if(|end| is_written && matches!(end, End::Restarted(_)));
-        let Some(End::Restarted(input)) = restart else { return };
-        // The run must not lose its compensations to a restart after it has accepted a cancellation.
-        if head.is_cancelled {
-            drop(inner);
-            return self.relaunch(cx, |_| ());
-        }
+        let input = match inner.staged.end.take_if(|end| is_written && needs_launch(end, head)) {
+            None => return,
+            Some(End::Restarted(input)) if !head.is_cancelled => input,
+            Some(_) => {
+                drop(inner);
+                return self.relaunch(cx, |_| ());
+            }
+        };
         let inbox = take(&mut inner.history.inbox);
         drop(inner);
         (0..take(&mut head.entries)).for_each(|number| cx.delete_row(&journal::row(number)));
@@ -157,7 +162,7 @@ impl RunState {
         cancel_children(cx, &execution, &inner.history.journal, take(&mut staged.cancelled_children));
         inner.written_revision = staged.summary.revision;
         execution.written.notify_one();
-        let (status, detail) = match staged.end.take_if(|end| !matches!(end, End::Restarted(_))) {
+        let (status, detail) = match staged.end.take_if(|end| !needs_launch(end, head)) {
             Some(End::Completed(output)) => {
                 head.info.output = output;
                 (RunStatus::Completed, String::new())
@@ -222,11 +227,17 @@ impl RunState {
     }
 }
 
+/// Whether the function runs again: it has restarted, or has completed just as the run accepted a cancellation.
+const fn needs_launch(end: &End, head: &Head) -> bool {
+    matches!(end, End::Restarted(_)) || (head.is_cancelled && matches!(end, End::Completed(_)))
+}
+
 fn cancel_children(cx: &Context, execution: &Execution, journal: &Journal, numbers: Vec<usize>) {
     for number in numbers {
-        // A call to a workflow that no node has ever served would stay in the outbox.
         let entry = &journal[number];
-        if let Some(child) = entry.child.as_ref().filter(|_| entry.call.is_none() || entry.failures == 0) {
+        if let Some(child) =
+            entry.child.as_ref().filter(|_| entry.call.is_none() || entry.unknown_since.is_some())
+        {
             let child = cx.client_named::<RunsClient>(&child.workflow).by_key(&child.id);
             child
                 .cancel_child(execution.operation_id(number))

@@ -29,6 +29,9 @@ use crate::{
     waits::Waits,
 };
 
+/// A cancelled run may exceed its limits by this factor, so that its function can register its compensations.
+const CANCELLED_ROOM: usize = 7;
+
 /// Runs a compensation that is not a call.
 pub(crate) type UndoStep = Box<dyn for<'a> FnOnce(&'a Execution) -> BoxFuture<'a, Result<(), Stop>> + Send>;
 
@@ -65,6 +68,8 @@ pub(crate) struct Inner {
     pub(crate) open: BTreeSet<usize>,
     /// The open operations whose last attempt has failed.
     pub(crate) failing: BTreeSet<usize>,
+    /// The calls that are recorded as unknown, although they have not left yet.
+    pub(crate) unsent: BTreeSet<usize>,
     /// The operation that has last begun or ended.
     pub(crate) last: Option<usize>,
     pub(crate) running_attempts: usize,
@@ -73,9 +78,6 @@ pub(crate) struct Inner {
     pub(crate) events: u64,
     pub(crate) blocked: Option<String>,
     pub(crate) stop: Option<Stop>,
-    pub(crate) restart: Option<Value>,
-    /// Whether the result is decided, so that a cancellation comes too late.
-    pub(crate) has_completed: bool,
     pub(crate) progress: Option<Value>,
     pub(crate) cancelled_children: Vec<usize>,
     pub(crate) staged: Staged,
@@ -189,12 +191,19 @@ impl Execution {
         if !(1..=NAME_BYTES_MAX).contains(&entry.name.len()) {
             return Err(format!("a name must have 1 to {NAME_BYTES_MAX} bytes: {entry}"));
         }
-        let is_full = journal.len() >= *entries_max || journal.bytes + entry.bytes() > *bytes_max;
+        let room = self.room();
+        let is_full =
+            journal.len() / room >= *entries_max || (journal.bytes + entry.bytes()) / room > *bytes_max;
         // A mark precedes the restart that empties the journal.
         if is_full && entry.kind != Kind::Mark {
             return Err(format!("{entry}: {}", self.journal_is_full()));
         }
         Ok(journal.push(entry))
+    }
+
+    /// The factor on the limits of the journal.
+    pub(crate) fn room(&self) -> usize {
+        if self.cancelled.is_cancelled() { CANCELLED_ROOM } else { 1 }
     }
 
     pub(crate) fn journal_is_full(&self) -> String {
@@ -245,7 +254,8 @@ impl Inner {
     pub(crate) fn stage(&mut self, events: u64, is_woken: bool, end: Option<End>) -> bool {
         let Self { history: History { journal, inbox, .. }, staged, .. } = self;
         let is_working = is_woken || end.is_some() || self.open.len() > self.waits.len();
-        let current = || self.open.first().map(|it| journal[*it].to_string()).unwrap_or_default();
+        let current =
+            || Vec::from_iter(self.open.iter().take(3).map(|it| journal[*it].to_string())).join(", ");
         let (status, detail) = match (&self.blocked, self.failing.first().map(|it| &journal[*it])) {
             (Some(why), _) => (RunStatus::Blocked, why.clone()),
             (_, Some(entry @ Entry { failures, error, .. })) => {

@@ -5,6 +5,7 @@
 
 use std::fmt;
 
+use prost::encoding::{DecodeContext, decode_key, skip_field};
 use qmesh::{Codec, durable::StoredCall};
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::Value;
@@ -20,19 +21,46 @@ pub(crate) fn of_call(call: &StoredCall) -> u64 {
     field(xxh3_64(call.to_string().as_bytes()), of_arguments(call.codec(), call.arguments()) | 1)
 }
 
-pub(crate) fn of_json(json: &Value) -> u64 {
-    Hash::deserialize(json).expect("the visitor accepts all JSON").0
+/// The members of a tuple count as parameters.
+pub(crate) fn of_child(workflow: &str, id: Option<&str>, input: &Value) -> u64 {
+    let parameters = input.as_array().map_or_else(|| std::slice::from_ref(input), Vec::as_slice);
+    let hashes = parameters.iter().map(|it| Hash::deserialize(it).expect("the visitor accepts all JSON"));
+    field(xxh3_64(format!("{workflow}/{}", id.unwrap_or_default()).as_bytes()), in_order(hashes) | 1)
+}
+
+/// Compares the inputs of two starts. Here the order of a list counts, because a false difference blocks nothing.
+pub(crate) fn of_input(input: &Value) -> u64 {
+    let mut sorted = input.clone();
+    sorted.sort_all_objects();
+    xxh3_64(sorted.to_string().as_bytes())
 }
 
 pub(crate) fn of_arguments(codec: Codec, arguments: &[u8]) -> u64 {
-    match (codec == Codec::Exact).then(|| codec.decode::<Vec<Hash>>(arguments)) {
-        Some(Ok(hashes)) => (0..).zip(hashes).map(|(at, it)| field(at, it.0)).fold(0, u64::wrapping_add),
-        // Protobuf has no structure without its schema.
-        _ => arguments.iter().map(|byte| xxh3_64(&[*byte])).fold(0, u64::wrapping_add),
-    }
+    let hash = match codec {
+        Codec::Protobuf => of_protobuf(arguments),
+        _ => codec.decode::<Vec<Hash>>(arguments).ok().map(in_order),
+    };
+    hash.unwrap_or_else(|| xxh3_64(arguments))
 }
 
-pub(crate) fn field(name: u64, value: u64) -> u64 {
+/// Without the schema, any field may contain a map, so the order of its bytes cannot count.
+fn of_protobuf(mut rest: &[u8]) -> Option<u64> {
+    let mut sum = 0_u64;
+    while !rest.is_empty() {
+        let ((tag, wire_type), start) = (decode_key(&mut rest).ok()?, rest);
+        skip_field(wire_type, tag, &mut rest, DecodeContext::default()).ok()?;
+        let mut content = start[..start.len() - rest.len()].to_vec();
+        content.sort_unstable();
+        sum = sum.wrapping_add(xxh3_64_with_seed(&content, tag.into()));
+    }
+    Some(sum)
+}
+
+fn in_order(parameters: impl IntoIterator<Item = Hash>) -> u64 {
+    (0..).zip(parameters).map(|(at, it)| field(at, it.0)).fold(0, u64::wrapping_add)
+}
+
+fn field(name: u64, value: u64) -> u64 {
     if value == NULL { 0 } else { xxh3_64_with_seed(&value.to_le_bytes(), name) }
 }
 
@@ -101,6 +129,13 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn swapped_fields_of_protobuf_and_members_of_a_tuple_count() {
+        assert_ne!(of_protobuf(b"\x0a\x01a\x12\x01b").unwrap(), of_protobuf(b"\x0a\x01b\x12\x01a").unwrap());
+        assert_eq!(of_protobuf(b"\x0a\x01a\x0a\x01b"), of_protobuf(b"\x0a\x01b\x0a\x01a"));
+        assert_ne!(of_child("a.B", None, &json!([1, 2])), of_child("a.B", None, &json!([2, 1])));
+    }
 
     #[test]
     fn values_and_their_parameters_count_but_not_nulls_or_the_order_of_items() {

@@ -21,7 +21,7 @@ use crate::{
     execution::{Execution, mismatch},
     journal::{BranchId, Entry, Journal, Kind, Outcome},
     operation::{Operation, Scope},
-    stop::{Cause, Stop},
+    stop::Stop,
     value,
 };
 
@@ -126,19 +126,21 @@ impl Flow {
     /// # Errors
     /// Always.
     pub fn restart<I: Serialize + DeserializeOwned, T>(&self, input: &I) -> Result<T, Stop> {
-        let (json, mut inner) = (value::to_json(input), self.execution.inner.lock());
-        match json {
-            Ok(json) => inner.restart = Some(json),
-            Err(why) => inner.block(format!("the input of the restart cannot be stored: {why}")),
+        let mut stop = Stop::from("restarted");
+        match value::to_json(input) {
+            Ok(json) => stop.restart = Some(json.into()),
+            Err(why) => {
+                self.execution.inner.lock().block(format!("the input of the restart cannot be stored: {why}"))
+            }
         }
-        Err(Stop::new(Cause::Restart, "restarted"))
+        Err(stop)
     }
 
     /// Whether the function is beyond what its stored journal records.
     fn is_past(&self, journal: &Journal) -> bool {
         self.execution.replayed.is_cancelled()
             || journal.len() > self.execution.head.entries
-            || (self.branch.is_none() && journal.first_ahead().is_none())
+            || (self.branch.is_none() && journal.ahead(None).is_none())
     }
 
     fn ended(&self, kind: Kind, name: &str) -> Entry {

@@ -15,7 +15,9 @@ use crate::{
 /// # Panics
 /// If an entry that was read cannot be stored and read again.
 pub fn workflows_journal(bytes: &[u8]) {
-    fingerprint::of_arguments(Codec::Exact, bytes);
+    for codec in [Codec::Exact, Codec::Protobuf] {
+        fingerprint::of_arguments(codec, bytes);
+    }
     let text = String::from_utf8_lossy(bytes);
     let exported = Export::parse(&text).map_while(Result::ok).map(|export| export.history());
     let rows =

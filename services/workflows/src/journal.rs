@@ -111,6 +111,8 @@ pub(crate) struct Journal {
     pub(crate) bytes: usize,
     /// Counts the changes.
     pub(crate) revision: u64,
+    /// Whether an operator has asked for the next replay.
+    pub(crate) is_retried: bool,
 }
 
 // === impl Journal ===
@@ -183,9 +185,21 @@ impl Journal {
         self.children.get(name).copied().unwrap_or(0)
     }
 
-    /// The operations that have begun and not ended.
+    /// The operations that have begun and not ended, without forks.
     pub(crate) fn open(&self) -> Vec<usize> {
-        (0..self.len()).filter(|it| self[*it].outcome.is_none() && self[*it].kind != Kind::Undo).collect()
+        let is_open =
+            |it: &Entry| it.outcome.is_none() && !matches!(it.kind, Kind::Undo | Kind::All | Kind::Race);
+        (0..self.len()).filter(|number| is_open(&self[*number])).collect()
+    }
+
+    /// A call or child that has succeeded, and after which its unfinished branch has recorded nothing.
+    pub(crate) fn trailing_effect(&self) -> Option<&Entry> {
+        let last = BTreeMap::from_iter(self.entries.iter().map(|entry| (entry.branch, entry)));
+        last.into_values().find(|entry| {
+            matches!(entry.kind, Kind::Call | Kind::Child)
+                && entry.outcome.as_ref().is_some_and(|it| it.error().is_none())
+                && entry.branch.is_none_or(|(fork, _)| self[fork].outcome.is_none())
+        })
     }
 
     /// The compensations of the run, or of the branches that have lost a race, latest first.
@@ -198,8 +212,13 @@ impl Journal {
         later.filter(|number| race.is_none_or(|race| has_lost(*number, race))).collect()
     }
 
+    pub(crate) fn blocked_undo(&self) -> Option<usize> {
+        self.undos.iter().copied().rfind(|number| self[*number].is_blocked)
+    }
+
     /// Allows another attempt of the operations that need an operator.
     pub(crate) fn unblock(&mut self, now: u64) {
+        self.is_retried = true;
         for number in 0..self.len() {
             if self[number].is_blocked {
                 self.update(number, |it| {

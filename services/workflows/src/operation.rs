@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     execution::{Execution, Inner, mismatch},
-    journal::{Entry, Outcome},
+    journal::{Entry, Kind, Outcome},
     stop::{Stop, shortened},
     waits::Expected,
 };
@@ -63,7 +63,10 @@ impl Operation<'_> {
         if let Some(outcome) = self.read(|entry| entry.outcome.clone()) {
             return outcome;
         }
-        if let Some(why) = self.read(|entry| entry.is_blocked.then(|| needs_operator(entry))) {
+        // In a cancelled run, the operation only has to end.
+        let is_blocked =
+            |it: &Entry| it.is_blocked && (it.kind == Kind::Undo || !self.execution.cancelled.is_cancelled());
+        if let Some(why) = self.read(|entry| is_blocked(entry).then(|| needs_operator(entry))) {
             return self.execution.block(why).await;
         }
         let _open = Open::new(self);

@@ -3,6 +3,7 @@
 use std::fmt::Display;
 
 use qmesh::prelude::*;
+use serde_json::Value;
 
 /// Maximum length of a stored error message. The rest is cut off.
 const MESSAGE_BYTES_MAX: usize = 1024;
@@ -15,6 +16,9 @@ const MESSAGE_BYTES_MAX: usize = 1024;
 pub struct Stop {
     pub(crate) cause: Cause,
     message: String,
+    /// The input of a restart.
+    #[serde(skip)]
+    pub(crate) restart: Option<Box<Value>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, Describe)]
@@ -24,7 +28,6 @@ pub(crate) enum Cause {
     Permanent,
     Timeout,
     Cancelled,
-    Restart,
 }
 
 impl Stop {
@@ -52,7 +55,7 @@ impl Stop {
     }
 
     pub(crate) fn new(cause: Cause, message: impl Display) -> Self {
-        Self { cause, message: shortened(message) }
+        Self { cause, message: shortened(message), restart: None }
     }
 
     pub(crate) fn cancelled() -> Self {

@@ -90,7 +90,7 @@ impl Waits {
         result
     }
 
-    fn expecting(&self, source: &Source) -> impl Iterator<Item = (usize, Fits)> {
+    pub(crate) fn expecting(&self, source: &Source) -> impl Iterator<Item = (usize, Fits)> {
         let range = (source.clone(), 0)..=(source.clone(), usize::MAX);
         self.by_source.range(range).map(|((_, number), fits)| (*number, *fits))
     }

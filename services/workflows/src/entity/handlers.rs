@@ -13,6 +13,7 @@ use crate::{
     fingerprint,
     head::{Head, History, INPUT_ROW},
     inbox::{Message, Source},
+    journal::Outcome,
     metrics::Counters,
     stop::shortened,
     value::{self, NAME_BYTES_MAX, VALUE_BYTES_MAX},
@@ -36,7 +37,10 @@ impl Runs for RunState {
         value::check_json(&value, VALUE_BYTES_MAX)
             .and_then(|()| execution.inner.lock().waits.check(&source, &value))
             .map_err(|why| invalid("the value of the signal", &why))?;
-        if execution.inner.lock().history.inbox.is_full() {
+        let has_room = |Inner { history: History { inbox, .. }, waits, .. }: &Inner| {
+            !inbox.is_full() || waits.expecting(&source).any(|(_, fits)| inbox.first(&source, fits).is_none())
+        };
+        if !has_room(&execution.inner.lock()) {
             let why = "the run has too many signals that it has not taken; send this one later, with a new idempotency key";
             return Err(Status::new(Code::ResourceExhausted, why));
         }
@@ -49,13 +53,7 @@ impl Runs for RunState {
             return self.info(cx);
         }
         let execution = self.unfinished(cx)?;
-        {
-            let inner = execution.inner.lock();
-            if inner.has_completed {
-                return Err(ended(cx, RunStatus::Completed));
-            }
-            execution.cancelled.cancel();
-        }
+        execution.cancelled.cancel();
         self.run.iter_mut().for_each(|head| head.is_cancelled = true);
         execution.notify();
         self.save(cx);
@@ -93,6 +91,17 @@ impl Runs for RunState {
         self.info(cx)
     }
 
+    async fn skip(&mut self, cx: &Context) -> Result<RunInfo, Status> {
+        let (execution, is_blocked) =
+            (self.unfinished(cx)?, self.head(cx)?.info.status == RunStatus::Blocked);
+        let undo = execution.inner.lock().history.journal.blocked_undo().filter(|_| is_blocked);
+        let why = "only a compensation that has failed and blocks its run can be skipped";
+        let undo = undo.ok_or_else(|| Status::new(Code::FailedPrecondition, why))?;
+        let skipped = Outcome::Stopped(format!("skipped by {}", cx.original_caller()).into());
+        self.relaunch(cx, |journal| journal.update(undo, |entry| entry.end(skipped, execution.now())));
+        self.info(cx)
+    }
+
     async fn status(&self, cx: &Context) -> Result<RunInfo, Status> {
         self.info(cx)
     }
@@ -107,6 +116,13 @@ impl Runs for RunState {
 
     async fn start_child(&mut self, cx: &Context, input: Value, parent: Parent) -> Result<(), Status> {
         require_node(cx)?;
+        // A child may outlast its parent, whose id then starts another run.
+        let has_earlier_parent = |head: &Head| head.parent.as_ref().is_some_and(|it| it.precedes(&parent));
+        if self.run.as_ref().is_some_and(|head| head.info.status.has_ended() && has_earlier_parent(head)) {
+            let rows = cx.rows().await.map_err(|failure| Status::new(Code::Unavailable, failure.detail()))?;
+            rows.keys().for_each(|id| cx.delete_row(id));
+            self.run = None;
+        }
         self.begin(cx, input, Some(parent))
     }
 
@@ -145,7 +161,7 @@ impl RunState {
     fn begin(&mut self, cx: &Context, input: Value, parent: Option<Parent>) -> Result<(), Status> {
         let (Shared { program, settings, .. }, node) = (cx.dependency(), cx.node_ref());
         value::check_json(&input, VALUE_BYTES_MAX).map_err(|why| invalid("the input", &why))?;
-        let fingerprint = format!("{:016x}", fingerprint::of_json(&input));
+        let fingerprint = format!("{:016x}", fingerprint::of_input(&input));
         if let Some(head) = &self.run {
             let other = if head.parent == parent { "input" } else { "parent" };
             let why = || format!("the run {:?} exists with another {other}; choose a new id", cx.key());

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use qmesh::{Context, Failure};
+use qmesh::{Context, Failure, Reason};
 use tokio::time::{Instant, sleep};
 
 use super::{REMINDER, RunState, Shared, report_to_parent};
@@ -18,9 +18,14 @@ impl RunState {
         let Some(head) = self.run.as_ref().filter(|head| !head.info.status.has_ended()) else {
             return Ok(());
         };
-        match History::read(head, &cx.rows().await?) {
+        let history = match cx.rows().await {
+            Ok(rows) => History::read(head, &rows).map_err(|why| format!("{why}; import a backup")),
+            Err(damage) if damage.reason() == Reason::Incompatible => Err(damage.detail().to_owned()),
+            Err(failure) => return Err(failure),
+        };
+        match history {
             Ok(history) => self.launch(cx, history),
-            Err(why) => self.set_status(cx, RunStatus::Blocked, format!("{why}; import a backup"), None),
+            Err(why) => self.set_status(cx, RunStatus::Blocked, why, None),
         }
         Ok(())
     }

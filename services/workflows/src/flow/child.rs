@@ -5,7 +5,7 @@ use std::marker::PhantomData;
 use futures_util::{FutureExt as _, future::BoxFuture};
 use qmesh::{ServiceClient as _, durable::Storable as _};
 use serde::{Serialize, de::DeserializeOwned};
-use serde_json::{Value, json};
+use serde_json::Value;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::Flow;
@@ -54,7 +54,7 @@ impl Flow {
         input: Value,
     ) -> Result<Entry, String> {
         let execution = &*self.execution;
-        let fingerprint = fingerprint::of_json(&json!({ "workflow": workflow, "id": id, "input": input }));
+        let fingerprint = fingerprint::of_child(workflow, id.as_deref(), &input);
         let (id, number) =
             (id.unwrap_or_else(|| self.child_id(name)), execution.inner.lock().history.journal.len());
         let operation = execution.operation_id(number);

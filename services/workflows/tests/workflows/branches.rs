@@ -109,3 +109,39 @@ fn a_child_that_is_deleted_or_cannot_start_fails_its_parent_and_cancels_its_sibl
         assert_eq!(end(&child("c/part")).await, "error: the run was cancelled");
     });
 }
+
+#[test]
+fn a_run_restarts_with_the_input_of_the_winner() {
+    async fn race(flow: &mut Flow, input: u32) -> Result<String, Stop> {
+        if input > 0 {
+            return Ok(input.to_string());
+        }
+        let loser = async |flow: &mut Flow| {
+            flow.call("slow", ledger(flow).add("slow")).await?;
+            flow.restart(&2)
+        };
+        flow.race(
+            "race",
+            async |flow| flow.sleep("wait", SECOND).await.and_then(|()| flow.restart(&1)),
+            loser,
+        )
+        .await
+    }
+    simulate(async || {
+        let site = Site::of(|| MAIN.server(race)).await;
+        assert_eq!(end(&site.start("a", 0).await).await, "1");
+    });
+}
+
+#[test]
+fn the_id_of_an_expired_parent_starts_new_children() {
+    simulate(async || {
+        let parent = || MAIN.server(async |flow, it| flow.child("part", CHILD, &it).await).retention(DAY);
+        let child = || CHILD.server(async |flow, it| note(flow, "work").await.map(|()| it.to_string()));
+        let site = Site::new(1, 0, move || vec![parent(), child()]).await;
+        for input in [1, 2] {
+            assert_eq!(end(&site.start("a", input).await).await, input.to_string());
+            site.fast_forward(2 * DAY).await;
+        }
+    });
+}

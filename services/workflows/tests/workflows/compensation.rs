@@ -47,6 +47,12 @@ fn a_rejected_compensation_blocks_its_run_which_then_never_goes_forward() {
     simulate(async || {
         let site = Site::of(|| MAIN.server(async |flow, _| strict(flow, true).await)).await;
         let (run, other) = (site.start("a", 0).await, site.start("b", 0).await);
+        let skipped = site.start("c", 0).await;
+        assert!(skipped.client().skip().await.is_err());
+        blocked(&skipped, "undo `strict`: it failed").await;
+        skipped.client().skip().await.unwrap();
+        assert_eq!(end(&skipped).await, "error: out of stock");
+        assert_eq!(site.lines("c").await, ["last", "first"]);
         blocked(&run, "undo `strict`: it failed").await;
         site.deploy(|| MAIN.server(async |flow, _| strict(flow, false).await)).await;
         site.ledger("a").add("allowed").await.unwrap();
@@ -71,7 +77,39 @@ fn a_blocked_run_settles_its_open_call_and_compensates_without_its_code() {
         site.deploy(|| MAIN.server(async |flow, _| flow.signal("other").await)).await;
         blocked(&run, "undo `unbook`").await;
         run.cancel().await.unwrap();
+        blocked(&run, "call `book` has taken effect").await;
+        run.client().retry().await.unwrap();
         assert_eq!(end(&run).await, "error: the run was cancelled");
         assert_eq!(site.lines("a").await, ["slow", "unbook"]);
+    });
+}
+
+#[test]
+fn a_cancellation_after_a_panic_or_a_full_journal_compensates_each_call() {
+    async fn book(flow: &mut Flow, count: u32) -> Result<String, Stop> {
+        note(flow, "first").await?;
+        let all = flow.all("all", 0..count, async |flow, number| {
+            if number == 0 {
+                let defect = async |_| -> Result<(), Stop> {
+                    sleep(SECOND).await;
+                    panic!("a defect")
+                };
+                return flow.step("panics", defect).await;
+            }
+            flow.call("book", ledger(flow).add("slow")).await?;
+            flow.undo("unbook", ledger(flow).add("unbook"));
+            Ok(())
+        });
+        all.await.map(|_| String::new())
+    }
+    simulate(async || {
+        let site = Site::of(|| MAIN.server(book).journal_max(5, 1000)).await;
+        for (id, count, lines) in [("panicked", 2, "slow unbook"), ("is full", 9, "")] {
+            let run = site.start(id, count).await;
+            blocked(&run, id).await;
+            run.cancel().await.unwrap();
+            assert_eq!(end(&run).await, "error: the run was cancelled");
+            assert_eq!(site.lines(id).await.join(" "), lines);
+        }
     });
 }

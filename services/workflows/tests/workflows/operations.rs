@@ -7,7 +7,7 @@ use std::{
 
 use futures_util::future::join_all;
 use qmesh::{Backoff, Code, Status, durable::Find as _, prelude::*};
-use qmesh_workflows::{Flow, RunStatus, Stop, WorkflowError};
+use qmesh_workflows::{Flow, RunStatus, Stop, Workflow, WorkflowError};
 use tokio::time::{Instant, sleep};
 
 use crate::fixture::{
@@ -204,5 +204,31 @@ fn a_call_is_not_repeated_after_its_receiver_may_have_forgotten_it() {
         blocked(&run, "call `late`: its outcome has been unknown").await;
         run.client().retry().await.unwrap();
         assert_eq!(end(&run).await, "1");
+    });
+}
+
+#[test]
+fn a_start_with_swapped_values_is_another_input() {
+    const TRANSFER: Workflow<(u8, u8), ()> = Workflow::new("test.Transfer");
+    simulate(async || {
+        let site = Site::of(|| TRANSFER.server(async |_, _| Ok(()))).await;
+        TRANSFER.start(site.caller(), "a", &(1, 2)).await.unwrap();
+        assert_eq!(code(TRANSFER.start(site.caller(), "a", &(2, 1)).await), Some(Code::AlreadyExists));
+    });
+}
+
+#[test]
+fn a_run_with_too_many_signals_still_accepts_the_one_that_it_awaits() {
+    simulate(async || {
+        let site = Site::of(|| MAIN.server(async |flow, _| flow.signal("go").await)).await;
+        let (run, large) = (site.start("a", 0).await, "x".repeat(500_000));
+        for count in 0..35 {
+            assert_eq!(
+                code(run.signal("typo", &large).await),
+                (count == 34).then_some(Code::ResourceExhausted)
+            );
+        }
+        run.signal("go", &"done".to_owned()).await.unwrap();
+        assert_eq!(end(&run).await, "done");
     });
 }
