@@ -3,5 +3,6 @@
 #[path = "../../../examples/examples/bank/account.rs"]
 pub mod account;
 pub mod broken;
+pub mod orders;
 pub mod services;
 pub mod teller;

@@ -1,4 +1,5 @@
 //! Serves lists, accounts, tellers and counters from the store in its settings. `DEFECT` breaks the store of the lists.
+//! With `ORDERS`, it also serves the order process.
 
 use std::{env, process::ExitCode};
 
@@ -6,6 +7,7 @@ use qmesh::Context;
 use qmesh_durable_tests::{
     account,
     broken::{Broken, Defect},
+    orders,
     services::{Count, CounterServer, ListServer, Values},
     teller,
 };
@@ -16,6 +18,7 @@ fn main() -> ExitCode {
     let defect = [Defect::NoGate, Defect::NoFence].into_iter().find(|defect| format!("{defect:?}") == name);
     qmesh::run(move |node| {
         let counters = CounterServer::per_key(|_| Count::default()).durable(Configured);
+        let node = if env::var_os("ORDERS").is_some() { orders::serve(node) } else { node };
         node.serve(ListServer::per_key(|_| Values::default()).durable(Broken(Configured, defect)))
             .serve(account::server(Configured))
             .serve(teller::server(Configured))

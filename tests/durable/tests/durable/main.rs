@@ -8,6 +8,7 @@ mod evolution;
 mod histories;
 mod loading;
 mod once;
+mod orders;
 mod processes;
 mod raw;
 mod reminders;

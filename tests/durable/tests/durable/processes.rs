@@ -13,9 +13,13 @@ use qmesh::prelude::*;
 use qmesh_durable_tests::{broken::Defect, services::CounterClient};
 use qmesh_test_support::{postgres::Server, process::Subprocess, small_disk::SmallDisk};
 use tempfile::TempDir;
-use tokio::{process::Command, task::spawn_blocking, time::sleep};
+use tokio::{
+    process::Command,
+    task::spawn_blocking,
+    time::{sleep, timeout},
+};
 
-use crate::{histories::Callers, transfers};
+use crate::{histories::Callers, orders, transfers};
 
 /// The side of each server. The two sides share the database but never meet, so each owns all keys.
 const SIDES: [usize; 3] = [0, 0, 1];
@@ -27,6 +31,7 @@ struct Cluster {
     /// Whether callers use the second side.
     is_partitioned: Arc<AtomicBool>,
     defect: Option<Defect>,
+    has_orders: bool,
     disk: SmallDisk,
     database: Arc<Server>,
     directories: [TempDir; 2],
@@ -34,13 +39,20 @@ struct Cluster {
 
 impl Cluster {
     async fn start(defect: Option<Defect>) -> Self {
+        Self::start_with(defect, false).await
+    }
+
+    async fn start_with(defect: Option<Defect>, has_orders: bool) -> Self {
         let database = Server::start();
         let disk = SmallDisk::mount(database.file("disk"));
         let tables = disk.path().join("tables").display().to_string();
         database.sql(&format!("COPY (SELECT WHERE false) TO PROGRAM 'mkdir {tables}'"));
         database.sql(&format!("CREATE TABLESPACE small LOCATION '{tables}'"));
         // With these settings, a crash loses the last ten seconds unless the store insists on a sync.
-        database.configure("default_tablespace = small\nsynchronous_commit = off\nwal_writer_delay = 10s");
+        let lossy = "synchronous_commit = off\nwal_writer_delay = 10s";
+        // The journals of 10,000 orders need more than the small disk.
+        let tablespace = if has_orders { "''" } else { "small" };
+        database.configure(&format!("default_tablespace = {tablespace}\n{lossy}"));
         database.restart();
         let (database, directories) = (Arc::new(database), [(); 2].map(|()| tempfile::tempdir().unwrap()));
         let (servers, mut callers, is_partitioned) = (Vec::new(), Vec::new(), Arc::default());
@@ -52,7 +64,8 @@ impl Cluster {
             let node = Node::builder("caller").identity(Identity::dev(directory.path()).unwrap());
             callers.push(node.start().await.unwrap());
         }
-        let mut cluster = Self { servers, callers, is_partitioned, defect, disk, database, directories };
+        let mut cluster =
+            Self { servers, callers, is_partitioned, defect, has_orders, disk, database, directories };
         cluster.servers = (0..SIDES.len()).map(|number| cluster.spawn(number)).collect();
         for caller in &cluster.callers {
             caller
@@ -70,6 +83,7 @@ impl Cluster {
         let mut command = Command::new(env!("CARGO_BIN_EXE_durable-node"));
         command.args(["--name", &format!("server-{number}"), "--state-store", &self.database.url()]);
         command.env("RUST_LOG", "error").arg("--data-dir").arg(self.directories[SIDES[number]].path());
+        command.envs(self.has_orders.then_some(("ORDERS", "1")));
         Subprocess::start(command.env("DEFECT", self.defect.map(|it| format!("{it:?}")).unwrap_or_default()))
     }
 
@@ -134,4 +148,22 @@ async fn each_transfer_on_postgres_takes_effect_once() {
         cluster.inject_faults().await;
     }
     transfers::check(&cluster.callers[0], &making.await.unwrap()).await;
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL and root; .ci/run runs it"]
+async fn order_workflows_on_postgres_end_with_stock_and_money_balanced() {
+    let count = env::var("QMESH_RUNS").map_or(300, |count| count.parse().unwrap());
+    let mut cluster = Cluster::start_with(None, true).await;
+    orders::open_accounts(&cluster.callers[0]).await;
+    let mut placing = tokio::spawn(orders::place(cluster.callers.clone(), count));
+    let ends = loop {
+        cluster.inject_faults().await;
+        // The last runs of the short form end in this time, which saves another round.
+        if let Ok(ends) = timeout(Duration::from_secs(10), &mut placing).await {
+            break ends.unwrap();
+        }
+    };
+    let identity = Identity::dev(cluster.directories[0].path()).unwrap();
+    orders::check(&cluster.callers[0], &identity, ends).await;
 }

@@ -46,8 +46,18 @@ async fn start(directory: &Path, store: &str, has_lists: bool) -> (Node, SampleC
 
 async fn administer(node: &Node, directory: &Path, method: &str, lines: &str) -> Vec<Value> {
     let identity = Identity::dev(directory).unwrap();
-    let mut client = ControlClient::connect(&node.addresses()[0], &identity, "test").await.unwrap();
-    let methods = client.methods("state.test.Sample", TIMES.answer).await.unwrap().unwrap();
+    administer_service(&node.addresses()[0], &identity, "test.Sample", method, lines).await
+}
+
+pub(crate) async fn administer_service(
+    address: &Address,
+    identity: &Identity,
+    service: &str,
+    method: &str,
+    lines: &str,
+) -> Vec<Value> {
+    let mut client = ControlClient::connect(address, identity, "test").await.unwrap();
+    let methods = client.methods(&format!("state.{service}"), TIMES.answer).await.unwrap().unwrap();
     let (method, (sender, upload)) =
         (methods.iter().find(|it| it.name == method).unwrap(), qmesh::stream(100));
     for line in lines.lines() {
