@@ -186,6 +186,20 @@ class Customers:
             one.result()
 
 
+def check_statuses(shop: Shop) -> None:
+    """Checks requests for the orders that the page has placed, and for one that does not exist."""
+    for method, path, status in [
+        ("PUT", "/ada/orders/1/payment", "200"),
+        ("GET", "/ada/orders/2", "404"),
+        ("PUT", "/ada/orders/2/payment", "404"),
+        ("PUT", "/ada/orders/2", "409"),
+        ("GET", "/bob/orders/1", "409"),
+        ("PUT", "/bob/orders/1/payment", "409"),
+    ]:
+        response = shop.run(f"curl -s -w ' %{{http_code}}' -X {method} {GATEWAYS[0]}{path}")
+        check(response.endswith(status), f"{method} {path}: expected {status}, got {response}")
+
+
 def every_part_fails(shop: Shop, customers: Customers) -> None:
     """Each program is killed once, and stopped gracefully once."""
     for how in (signal.SIGKILL, signal.SIGTERM):
@@ -211,6 +225,7 @@ def main() -> None:
             shop.ask("GET", "/articles")
             for command, output in shown_commands(page):
                 compare(command, output, shop.run(command))
+            check_statuses(shop)
             shop.run(f"""qmesh call shop.Stock/Count '{{"article":{{"name":"lamp","cents":4900,"pieces":{PIECES}}}}}'""")
             customers = Customers(shop)
             customers.go_on()

@@ -15,7 +15,7 @@ pub struct Article {
     pub pieces: u32,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, Describe)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Order {
     /// The customer's name and their order number, such as `ada/1`.
     pub id: String,
@@ -23,6 +23,11 @@ pub struct Order {
     pub cents: u32,
     pub paid: bool,
 }
+
+/// Orders the basket of the customer with this name, and waits for the signal `payment`.
+#[cfg(feature = "workflows")]
+pub const CHECKOUT: qmesh_workflows::Workflow<String, Order> =
+    qmesh_workflows::Workflow::new("shop.Checkout");
 
 #[qmesh::service(name = "shop.Stock")]
 pub trait Stock {
@@ -33,12 +38,12 @@ pub trait Stock {
     /// Reserves the whole basket atomically, and returns the price in cents.
     #[idempotent]
     async fn reserve(&mut self, order: String, basket: Basket) -> Result<u32, ShopError>;
-    /// Makes an order's reservation permanent once the order is paid.
+    /// Returns an order's articles to the shelves.
     #[idempotent]
-    async fn sell(&mut self, order: String) -> Result<(), ShopError>;
+    async fn release(&mut self, order: String) -> Result<(), ShopError>;
 }
 
-/// One customer's basket and orders. The key is the customer's name.
+/// One customer's basket. The key is the customer's name.
 #[qmesh::service(name = "shop.Customer")]
 pub trait Customer {
     #[idempotent]
@@ -46,14 +51,10 @@ pub trait Customer {
     /// Sets the quantity of an article in the basket.
     #[idempotent]
     async fn put(&mut self, article: String, pieces: u32) -> Basket;
-    /// Places an order for the contents of the basket.
-    #[idempotent]
-    async fn order(&mut self, cx: &Context, number: u32) -> Result<Order, CallError<ShopError>>;
-    #[idempotent]
-    async fn pay(&mut self, cx: &Context, number: u32) -> Result<Order, CallError<ShopError>>;
-
-    #[idempotent]
-    async fn find(&self, cx: &Context, number: u32) -> Result<Order, ShopError>;
+    /// Empties the basket, and returns its contents.
+    async fn take(&mut self) -> Basket;
+    /// Undoes `take`. A quantity that the customer has set since then stays.
+    async fn put_back(&mut self, basket: Basket);
 }
 
 #[derive(Debug, PartialEq, Serialize, Deserialize, thiserror::Error)]
@@ -62,12 +63,6 @@ pub enum ShopError {
     NoArticle(String),
     #[error("only {left} of {article} are left")]
     TooFew { article: String, left: u32 },
-    #[error("there is no order {0}")]
-    NoOrder(String),
-    #[error("order {0} has other articles: choose a new number")]
-    Taken(String),
-    #[error("nothing is reserved for order {0}: fill the basket and order again")]
-    Expired(String),
     #[error("the database failed: {0}")]
     Database(String),
 }

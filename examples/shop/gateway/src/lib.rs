@@ -1,4 +1,4 @@
-//! The shop's public HTTP API, which forwards requests to the customer entities.
+//! The shop's public HTTP API, which forwards requests to the customers and their checkouts.
 
 use axum::{
     Json, Router,
@@ -7,8 +7,9 @@ use axum::{
     response::{IntoResponse, Response},
     routing::{get, put},
 };
-use contracts::{Article, Basket, CustomerClient, Order, ShopError, StockClient};
-use qmesh::prelude::*;
+use contracts::{Article, Basket, CHECKOUT, CustomerClient, Order, ShopError, StockClient};
+use qmesh::{Code, prelude::*};
+use qmesh_workflows::WorkflowError;
 
 pub fn routes(node: Node) -> Router {
     Router::new()
@@ -42,18 +43,24 @@ async fn order(
     State(node): State<Node>,
     Path((name, number)): Path<(String, u32)>,
 ) -> Answer<Order> {
-    Ok(Json(customer(&node, &name).order(number).await?))
+    let run = CHECKOUT.start(&node, &format!("{name}/{number}"), &name).await?;
+    Ok(Json(run.progress().await?))
 }
 
 async fn pay(State(node): State<Node>, Path((name, number)): Path<(String, u32)>) -> Answer<Order> {
-    Ok(Json(customer(&node, &name).pay(number).await?))
+    let run = CHECKOUT.run(&node, &format!("{name}/{number}"));
+    match run.signal("payment", &()).await {
+        // A run that has ended rejects signals. Its result tells whether the order is paid.
+        Ok(()) | Err(WorkflowError::Rejected(_)) => Ok(Json(run.result().await?)),
+        Err(error) => Err(error.into()),
+    }
 }
 
 async fn find(
     State(node): State<Node>,
     Path((name, number)): Path<(String, u32)>,
 ) -> Answer<Order> {
-    Ok(Json(customer(&node, &name).find(number).await?))
+    Ok(Json(CHECKOUT.run(&node, &format!("{name}/{number}")).progress().await?))
 }
 
 /// Returns a client for this customer's entity.
@@ -62,37 +69,36 @@ fn customer(node: &Node, name: &str) -> CustomerClient {
 }
 
 /// Converts a failed call into an HTTP response.
-pub struct Problem(CallError<ShopError>);
+pub struct Problem(StatusCode, String);
 
 impl From<Failure> for Problem {
     fn from(failure: Failure) -> Self {
-        Self(failure.into())
+        Self(StatusCode::SERVICE_UNAVAILABLE, failure.to_string())
     }
 }
 
 impl From<CallError<ShopError>> for Problem {
     fn from(error: CallError<ShopError>) -> Self {
-        Self(error)
+        match error {
+            CallError::Service(error) => Self(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
+            CallError::Failed(failure) => failure.into(),
+        }
     }
 }
 
-/// A customer entity forwards the errors of downstream services, so flatten the two layers.
-impl From<CallError<CallError<ShopError>>> for Problem {
-    fn from(error: CallError<CallError<ShopError>>) -> Self {
-        Self(error.flatten())
+impl From<WorkflowError> for Problem {
+    fn from(error: WorkflowError) -> Self {
+        let status = match &error {
+            WorkflowError::Rejected(it) if it.code == Code::NotFound => StatusCode::NOT_FOUND,
+            WorkflowError::Call(_) => StatusCode::SERVICE_UNAVAILABLE,
+            _ => StatusCode::CONFLICT,
+        };
+        Self(status, error.to_string())
     }
 }
 
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
-        let status = match &self.0 {
-            CallError::Service(ShopError::NoArticle(_) | ShopError::NoOrder(_)) => {
-                StatusCode::NOT_FOUND
-            }
-            CallError::Service(ShopError::Database(_)) => StatusCode::INTERNAL_SERVER_ERROR,
-            CallError::Service(_) => StatusCode::CONFLICT,
-            CallError::Failed(_) => StatusCode::SERVICE_UNAVAILABLE,
-        };
-        (status, format!("{}\n", self.0)).into_response()
+        (self.0, self.1 + "\n").into_response()
     }
 }

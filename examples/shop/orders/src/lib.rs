@@ -1,20 +1,42 @@
-//! The customers. Each is a durable entity that holds a basket and orders, and calls the stock.
+//! The checkout, which is a workflow, and the customers' baskets, which are durable entities.
 
-use std::collections::BTreeMap;
+use std::time::Duration;
 
-use contracts::{
-    Basket, Customer, CustomerContract, CustomerServer, Order, ShopError, StockClient,
-};
-use qmesh::{Server, durable::Store, prelude::*};
+use contracts::{Basket, CHECKOUT, Customer, CustomerClient, CustomerServer, Order, StockClient};
+use qmesh::{NodeBuilder, durable::Store, prelude::*};
+use qmesh_workflows::{Flow, Stop};
+
+/// How long the articles of an unpaid order stay reserved.
+pub const RESERVATION: Duration = Duration::from_mins(15);
+/// A run is also the record of its order.
+const RETENTION: Duration = Duration::from_hours(10 * 365 * 24);
 
 #[derive(Default, Serialize, Deserialize, Describe)]
-pub struct Buyer {
+struct Buyer {
     basket: Basket,
-    orders: BTreeMap<u32, Order>,
 }
 
-pub fn server(store: impl Store) -> Server<CustomerContract, Buyer> {
-    CustomerServer::per_key(|_name| Buyer::default()).durable(store)
+pub fn serve(node: NodeBuilder, store: impl Store + Clone) -> NodeBuilder {
+    node.serve(CustomerServer::per_key(|_name| Buyer::default()).durable(store.clone()))
+        .serve(CHECKOUT.server(checkout).retention(RETENTION).durable(store))
+}
+
+async fn checkout(flow: &mut Flow, name: String) -> Result<Order, Stop> {
+    let customer = flow.client::<CustomerClient>().by_key(&name);
+    let (id, stock) = (flow.id(), flow.client::<StockClient>());
+    let basket = flow.call("take", customer.take()).await?;
+    if basket.is_empty() {
+        return Err("the basket is empty".into());
+    }
+    flow.undo("put back", customer.put_back(basket.clone()));
+    let cents = flow.call("reserve", stock.reserve(&id, basket.clone())).await?;
+    flow.undo("release", stock.release(&id));
+    let mut order = Order { id, basket, cents, paid: false };
+    flow.set_progress(&order);
+    flow.signal::<()>("payment").within(RESERVATION).await?;
+    order.paid = true;
+    flow.set_progress(&order);
+    Ok(order)
 }
 
 impl Customer for Buyer {
@@ -28,31 +50,11 @@ impl Customer for Buyer {
         self.basket.clone()
     }
 
-    async fn order(&mut self, cx: &Context, number: u32) -> Result<Order, CallError<ShopError>> {
-        // After an order the basket is empty, so a repeated call returns that order.
-        if !self.basket.is_empty() {
-            let id = order_id(cx, number);
-            let cents = cx.client::<StockClient>().reserve(&id, self.basket.clone()).await?;
-            let paid = self.orders.get(&number).is_some_and(|order| order.paid);
-            let basket = std::mem::take(&mut self.basket);
-            self.orders.insert(number, Order { id, basket, cents, paid });
-        }
-        self.find(cx, number).await.map_err(CallError::Service)
+    async fn take(&mut self) -> Basket {
+        std::mem::take(&mut self.basket)
     }
 
-    async fn pay(&mut self, cx: &Context, number: u32) -> Result<Order, CallError<ShopError>> {
-        let order = self.find(cx, number).await.map_err(CallError::Service)?;
-        cx.client::<StockClient>().sell(&order.id).await?;
-        self.orders.insert(number, Order { paid: true, ..order });
-        Ok(self.orders[&number].clone())
+    async fn put_back(&mut self, basket: Basket) {
+        self.basket = basket.into_iter().chain(self.take().await).collect();
     }
-
-    async fn find(&self, cx: &Context, number: u32) -> Result<Order, ShopError> {
-        self.orders.get(&number).cloned().ok_or_else(|| ShopError::NoOrder(order_id(cx, number)))
-    }
-}
-
-/// Order numbers are unique only per customer, so the id includes the customer's name.
-fn order_id(cx: &Context, number: u32) -> String {
-    format!("{}/{number}", cx.key())
 }

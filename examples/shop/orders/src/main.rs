@@ -5,5 +5,5 @@ use std::process::ExitCode;
 use qmesh_store::Configured;
 
 fn main() -> ExitCode {
-    qmesh::run(|node| node.serve(orders::server(Configured)))
+    qmesh::run(|node| orders::serve(node, Configured))
 }

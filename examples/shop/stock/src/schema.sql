@@ -6,13 +6,11 @@ CREATE TABLE IF NOT EXISTS articles (
     pieces INTEGER NOT NULL
 ) STRICT;
 
--- The reservation of a paid order never expires.
 CREATE TABLE IF NOT EXISTS reserved (
     id TEXT NOT NULL,
     article TEXT NOT NULL,
     pieces INTEGER NOT NULL,
     cents INTEGER NOT NULL,
-    until REAL,
     PRIMARY KEY (id, article)
 ) STRICT;
 
