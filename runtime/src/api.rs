@@ -35,12 +35,14 @@ pub mod net {
     pub use qmesh_transport::{HttpProxy, ParseProxyError, WebCertificate, WebConfig};
 }
 
-/// Supporting types for callers: dynamic calls, streams, instance selection and monitors.
+/// Supporting types for callers: dynamic calls, streams, instance selection, monitors, and the type parameters of a
+/// [`Call`](crate::Call).
 pub mod calls {
     pub use crate::{
         call::stream::TrySendError,
         client::{Candidate, DynamicCall, DynamicError, FromNode, Monitor, ServiceError, StreamAnswer},
         report::{EndReason, Ended, Monitored},
+        service::{Contract, Fallible, Plain},
     };
 }
 

@@ -21,6 +21,9 @@ mod inspection {}
 #[doc = include_str!("../../docs/guides/mailboxes.md")]
 mod mailboxes {}
 
+#[doc = include_str!("../../docs/guides/indexes.md")]
+mod indexes {}
+
 #[doc = include_str!("../../docs/guides/once.md")]
 mod once {}
 

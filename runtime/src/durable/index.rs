@@ -130,8 +130,10 @@ async fn backfill_own_keys(service: &Service, table: &dyn Table) -> Result<(), S
 /// Rewrites a record without activating its entity, so that no job runs. An activation completes its own record.
 async fn backfill_one(service: &Service, key: Arc<str>) -> Result<(), StoreError> {
     let claim = service.active.unless_active(&key, || {
+        let claim = service.queue.run(&key, Action::Claim);
+        // A load whose claim is ahead of this one then checks its token.
         service.edits.fetch_add(1, Relaxed);
-        service.queue.run(&key, Action::Claim)
+        claim
     });
     let Some(claim) = claim else { return Ok(()) };
     let Applied::Claimed(token, stored) = claim.await? else { return Ok(()) };

@@ -48,7 +48,7 @@ pub(crate) trait Admin {
     async fn status(&self, id: String) -> Result<RunInfo, Status>;
     /// Streams a run with its journal, as the pieces of one line of JSON.
     async fn export(&self, id: String) -> Result<Receiver<String>, Status>;
-    /// Calls the run's method of this name, if the caller may. So do the next three.
+    /// Calls the run's method of this name, if the caller may. So do the next four.
     async fn signal(
         &self,
         cx: &Context,
@@ -59,6 +59,7 @@ pub(crate) trait Admin {
     async fn cancel(&self, cx: &Context, id: String) -> Result<String, Status>;
     async fn terminate(&self, cx: &Context, id: String) -> Result<String, Status>;
     async fn retry(&self, cx: &Context, id: String) -> Result<String, Status>;
+    async fn skip(&self, cx: &Context, id: String) -> Result<String, Status>;
     /// Shows what `list` and `export` return, to a caller that may call them.
     #[idempotent]
     async fn inspect(&self, cx: &Context, request: Request) -> Result<View, Status>;
@@ -125,6 +126,10 @@ impl Admin for Stored {
 
     async fn terminate(&self, cx: &Context, id: String) -> Result<String, Status> {
         reply(self.client(cx, &id)?.terminate().await)
+    }
+
+    async fn skip(&self, cx: &Context, id: String) -> Result<String, Status> {
+        reply(self.client(cx, &id)?.skip().await)
     }
 
     async fn retry(&self, cx: &Context, id: String) -> Result<String, Status> {

@@ -62,6 +62,8 @@ enum Action {
     /// Try blocked runs again, or failing operations without their backoff.
     #[command(mut_arg("status", |status| status.value_parser(OneOf(&["blocked", "retrying"]))))]
     Retry(bulk::Args),
+    /// Give up the failed compensation that blocks a run, so that the others can follow.
+    Skip(RunArgs),
     /// Print runs with their journals, one line of JSON each, for replay tests.
     Export(bulk::Args),
 }
@@ -101,6 +103,7 @@ pub(crate) async fn run(Args { action }: Args, output: OutputFormat) -> anyhow::
         Action::Signal(args) => Box::pin(signal(args, output)).await,
         Action::Cancel { run, force } => Box::pin(cancel(run, force, output)).await,
         Action::Retry(args) => Box::pin(bulk::retry(args, output)).await,
+        Action::Skip(run) => Box::pin(skip(run, output)).await,
         Action::Export(args) => Box::pin(bulk::export(args, output)).await,
     }?;
     Ok(ExitCode::SUCCESS)
@@ -122,6 +125,16 @@ async fn signal(args: SignalArgs, output: OutputFormat) -> anyhow::Result<()> {
     Ok(match output {
         OutputFormat::Json => output::json(&run),
         OutputFormat::Table => output::line(format!("sent {signal:?} to {id:?}")),
+    }?)
+}
+
+async fn skip(RunArgs { workflow, id }: RunArgs, output: OutputFormat) -> anyhow::Result<()> {
+    let mut node = Connection::open(&workflow).await?;
+    let run = node.call_run(&id, "skip", json!({})).await?;
+    node.client.close().await;
+    Ok(match output {
+        OutputFormat::Json => output::json(&run),
+        OutputFormat::Table => output::line(format!("skipped a compensation of {id:?}")),
     }?)
 }
 

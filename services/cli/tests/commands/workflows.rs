@@ -186,6 +186,7 @@ async fn a_blocked_run_is_reported_until_its_code_is_back() {
     reaches(&changed, "new", RunStatus::Retrying).await;
     expect(&host, "retry tests.Trip --status blocked,retrying", 1, "\"old\" is still blocked").await;
     reaches(&changed, "new", RunStatus::Waiting).await;
+    expect(&host, "skip tests.Trip old", 4, "only a compensation").await;
     expect(&host, "cancel tests.Trip new", 0, "").await;
     for (name, label, value) in [
         ("runs_started_total", "tests.Trip", " 1"),

@@ -9,8 +9,8 @@ use std::{
 
 use futures_util::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use qmesh::{
-    __private::{Contract, Fallible, Plain},
     Call, CallError, Failure, Metadata, Outcome, Reason,
+    calls::{Contract, Fallible, Plain},
     outside::DrainHold,
 };
 use tokio::time::{Instant, timeout};

@@ -70,7 +70,14 @@ pub(super) async fn run(stored: &Stored, request: &Request, id: &str, now: u64) 
     let whole = *started_ms..if status.has_ended() { *since_ms } else { now };
     let timeline =
         Table::new("Timeline", &["#", "Branch", "Operation", "Started", "Took", "Failures", "Result"]);
-    let row = |number, entry| entry_row(number, &entry, &whole, *status);
+    let row = |number, entry| {
+        let mut row = entry_row(number, &entry, &whole, *status);
+        if entry.kind == Kind::Undo && entry.is_blocked && !status.has_ended() {
+            row.actions
+                .push(Action::new("Skip", "skip").argument("id", id).confirm(format!("Give up {entry}?")));
+        }
+        row
+    };
     view = view.table(page(stored, request, id, timeline, journal::ROWS, row).await?);
     if head.messages > 0 {
         let table = Table::new("Signals not taken", &["Name", "Arrived", "Value"]);
