@@ -170,6 +170,12 @@ async fn a_file_answers_completely_after_an_upgrade_a_rollback_and_an_import() {
 async fn postgres_answers_completely_after_an_upgrade_a_rollback_and_an_import() {
     let (directory, database) = (tempfile::tempdir().unwrap(), postgres::Server::start());
     Box::pin(upgrade_roll_back_and_import(directory.path(), &database.url(), 2400)).await;
+    let node = start(directory.path(), &database.url(), true).await;
+    database.sql("TRUNCATE qmesh_terms");
+    assert_eq!(check(&node).await, 22);
+    // pg_dump's scripts have no search path.
+    database.sql("SET search_path = ''; DELETE FROM public.qmesh_entities");
+    assert_eq!(check(&node).await, 0);
 }
 
 #[tokio::test]

@@ -8,7 +8,7 @@ use futures_util::{
     future::{BoxFuture, OptionFuture},
 };
 use qmesh::{Backoff, HumanDuration};
-use tokio::time::timeout;
+use tokio::{sync::OwnedSemaphorePermit, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -70,21 +70,19 @@ impl fmt::Display for Attempt {
 
 impl Operation<'_> {
     pub(crate) async fn step(self, scope: &Scope, policy: &Policy, mut body: Body<'_>) -> Outcome {
+        if self.read(|entry| entry.unknown_since.is_some()) {
+            self.replayed().await;
+            self.update(|entry| entry.resumptions = entry.resumptions.saturating_add(1));
+        }
         loop {
-            self.await_backoff(scope).await;
-            let admitted = scope.cancelled.run_until_cancelled(async {
-                self.stored().await;
-                let permits = |limit| self.execution.settings.permits(self.read(|it| it.name.clone()), limit);
-                OptionFuture::from(policy.concurrency.map(|limit| permits(limit).acquire_owned())).await
-            });
-            let Some(_permit) = admitted.await.filter(|_| !scope.cancelled.is_cancelled()) else {
-                return Outcome::cancelled();
-            };
+            let Some(_permit) = self.admit(scope, policy).await else { return Outcome::cancelled() };
             let number = self.read(|entry| entry.failures).saturating_add(1);
             let attempt = Attempt { id: self.id(), number, cancelled: scope.cancelled.clone() };
             let running = AssertUnwindSafe(async { body(attempt).await }).catch_unwind();
             let running = async {
-                match scope.lost.run_until_cancelled(timeout(policy.timeout, running)).await {
+                let ended = scope.lost.run_until_cancelled(timeout(policy.timeout, running)).await;
+                self.update(|entry| entry.unknown_since = None);
+                match ended {
                     Some(Ok(Ok(Ok(Ok(value))))) => Outcome::Value(value),
                     Some(Ok(Ok(Ok(Err(why))))) => {
                         self.block(format!("its result cannot be stored: {why}")).await
@@ -117,18 +115,10 @@ impl Operation<'_> {
 
     /// Makes the entry's call. Once it may have taken effect, only a response ends it.
     pub(crate) async fn call(self, scope: &Scope, policy: &Policy) -> Outcome {
-        let uncancelled = Scope::default();
         loop {
             let unknown_since = self.read(|entry| entry.unknown_since);
-            let scope = if unknown_since.is_none() { scope } else { &uncancelled };
-            self.await_backoff(scope).await;
-            if scope.cancelled.is_cancelled() {
-                return Outcome::cancelled();
-            }
-            let since = self.update(|entry| *entry.unknown_since.get_or_insert_with(|| self.execution.now()));
-            self.execution.inner.lock().unsent.extend(unknown_since.is_none().then_some(self.number));
-            self.stored().await;
-            if value::later(since, UNKNOWN_MAX) < self.execution.now() {
+            let Some(_permit) = self.admit(scope, policy).await else { return Outcome::cancelled() };
+            if unknown_since.is_some_and(|since| value::later(since, UNKNOWN_MAX) < self.execution.now()) {
                 let why = "its outcome has been unknown for 23 hours, so the receiver may no longer recognize a \
                            repeat; check that a repeat is harmless";
                 return self.block(why.to_owned()).await;
@@ -148,7 +138,6 @@ impl Operation<'_> {
     }
 
     async fn send(self) -> Outcome {
-        self.execution.inner.lock().unsent.remove(&self.number);
         let (call, failures, rejections) = self.read(|it| (it.call.clone(), it.failures, it.rejections));
         let activation = self.execution.activation.as_ref().expect("a replay test stores nothing");
         let (call, id) =
@@ -178,12 +167,25 @@ impl Operation<'_> {
         self.execution.inner.lock().failing.insert(self.number);
     }
 
-    async fn await_backoff(self, scope: &Scope) {
+    /// Waits for the backoff and a permit, and stores that an attempt begins. Returns `None` after a cancellation,
+    /// unless an earlier attempt has no outcome: that one could take effect after its compensation.
+    async fn admit(self, scope: &Scope, policy: &Policy) -> Option<Option<OwnedSemaphorePermit>> {
+        let uncancelled = self.read(|entry| entry.unknown_since.map(|_| Scope::default()));
+        let scope = uncancelled.as_ref().unwrap_or(scope);
         if self.read(|entry| entry.until.is_some()) {
             self.wait(None, scope).await;
             self.update(|entry| entry.until = None);
         }
         self.replayed().await;
+        let permits = |limit| self.execution.settings.permits(self.read(ToString::to_string), limit);
+        let acquiring = OptionFuture::from(policy.concurrency.map(|limit| permits(limit).acquire_owned()));
+        let permit = scope.cancelled.run_until_cancelled(acquiring).await?;
+        if uncancelled.is_none() {
+            self.update(|entry| entry.unknown_since = Some(self.execution.now()));
+            self.execution.inner.lock().unsent.insert(self.number);
+        }
+        self.stored().await;
+        (!scope.cancelled.is_cancelled()).then(|| permit.map(|it| it.expect("the semaphore is never closed")))
     }
 
     /// Runs an attempt in a span of the run's trace, unless the execution is ending.
@@ -192,7 +194,10 @@ impl Operation<'_> {
         let may_begin = {
             let mut inner = execution.inner.lock();
             let may_begin = !inner.is_stopping && inner.blocked.is_none();
-            inner.running_attempts += usize::from(may_begin);
+            if may_begin {
+                inner.running_attempts += 1;
+                inner.unsent.remove(&self.number);
+            }
             may_begin
         };
         if !may_begin {

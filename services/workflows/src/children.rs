@@ -10,10 +10,14 @@ use crate::{
     waits::Expected,
 };
 
+/// Maximum children of one name that an instance starts at once, so that a large fan-out does not time out.
+const STARTS_MAX: usize = 256;
+
 impl Operation<'_> {
     pub(crate) async fn child(self, scope: &Scope) -> Outcome {
         if self.read(|entry| entry.call.is_some()) {
-            let started = Box::pin(self.call(scope, &Policy::DEFAULT)).await;
+            let policy = Policy { concurrency: Some(STARTS_MAX), ..Policy::DEFAULT };
+            let started = Box::pin(self.call(scope, &policy)).await;
             if let Some(why) = started.error() {
                 return self.child_failed(scope, "did not start", why);
             }

@@ -199,7 +199,7 @@ impl RunState {
         }
         if is_new || has_progress {
             head.revision += 1;
-            watchers.publish(cx, head);
+            watchers.publish::<Self>(cx, head);
         }
         if status == RunStatus::Blocked {
             let age = Duration::from_millis(now.saturating_sub(head.info.since_ms));

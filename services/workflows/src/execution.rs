@@ -68,7 +68,7 @@ pub(crate) struct Inner {
     pub(crate) open: BTreeSet<usize>,
     /// The open operations whose last attempt has failed.
     pub(crate) failing: BTreeSet<usize>,
-    /// The calls that are recorded as unknown, although they have not left yet.
+    /// The operations whose attempt is recorded, but has not begun.
     pub(crate) unsent: BTreeSet<usize>,
     /// The operation that has last begun or ended.
     pub(crate) last: Option<usize>,

@@ -68,7 +68,10 @@ pub(crate) struct Entry {
     /// The call, until it has a response.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) call: Option<Box<StoredCall>>,
-    /// Since when the call may have taken effect.
+    /// How often a crash or a move has interrupted the step.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) resumptions: u32,
+    /// Since when an attempt without an outcome may have taken effect.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) unknown_since: Option<u64>,
     /// How often the call has got a new idempotency key, after a rejection.

@@ -76,10 +76,11 @@ impl Operation<'_> {
     }
 
     pub(crate) fn end(self, outcome: Outcome) {
-        let Inner { history, open, failing, last, .. } = &mut *self.execution.inner.lock();
+        let Inner { history, open, failing, unsent, last, .. } = &mut *self.execution.inner.lock();
         history.journal.update(self.number, |entry| entry.end(outcome, self.execution.now()));
         open.remove(&self.number);
         failing.remove(&self.number);
+        unsent.remove(&self.number);
         *last = Some(self.number);
     }
 

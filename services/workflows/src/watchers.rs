@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::{FutureExt as _, future::BoxFuture, stream};
 use parking_lot::Mutex;
-use qmesh::{Code, Context, Failure, Outcome, Reason, Receiver, Status};
+use qmesh::{Code, Context, Failure, Reason, Receiver, Status, durable::State};
 use tokio::{sync::watch, time::sleep};
 
 use crate::{contract::RunInfo, head::Head};
@@ -39,12 +39,18 @@ impl Watchers {
     }
 
     /// Passes a head to its watchers, once the running turn is stored.
-    pub(crate) fn publish(&self, cx: &Context, head: &Head) {
+    pub(crate) fn publish<S: State>(&self, cx: &Context, head: &Head) {
         let Some(changes) = self.runs.lock().get(&head.nonce).cloned() else { return };
         let (activation, head) = (cx.activation(), head.clone());
+        // A child still has its report in the outbox.
+        let is_done = head.info.status.has_ended() && head.parent.is_none();
         cx.spawn(async move {
-            if activation.stored().await.is_ok() {
-                changes.send_if_modified(|it| (it.revision < head.revision).then(|| *it = head).is_some());
+            let Ok(()) = activation.stored().await else { return };
+            changes.send_if_modified(|it| (it.revision < head.revision).then(|| *it = head).is_some());
+            // Its callers have the result, so the run need not stay until its idle timeout.
+            if is_done && activation.turn(|_: &mut S, cx| cx.discard_entity()).await.is_ok() {
+                // This fails, and thereby ends the discarded activation without a further call.
+                drop(activation.stored().await);
             }
         });
     }
@@ -83,7 +89,7 @@ impl Watcher {
             biased;
             Ok(()) = changes.changed() => changes.borrow_and_update().clone(),
             () = draining => {
-                return Err(Failure::new(Outcome::Unknown, Reason::Unavailable, "the node is stopping; call again"));
+                return Err(Status::new(Code::Unavailable, "the node is stopping; call again").into());
             }
             stored = stored => match stored {
                 Ok(Some(head)) if head.nonce == latest.nonce => head,

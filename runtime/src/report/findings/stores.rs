@@ -12,7 +12,11 @@ pub(super) fn find(mesh_reports: &MeshReports) -> Vec<Finding> {
     let stores =
         mesh_reports.by_node.iter().flat_map(|(node, about)| about.stores.iter().map(move |it| (node, it)));
     let findings = stores.flat_map(|(node, (service, store))| {
-        of_store(node, service, store).into_iter().map(Finding::error).chain(of_work(service, store))
+        of_store(node, service, store)
+            .into_iter()
+            .map(Finding::error)
+            .chain(of_work(service, store))
+            .chain(of_backfill(node, service, store))
     });
     findings.collect()
 }
@@ -39,17 +43,12 @@ fn of_store(node: &str, service: &str, store: &StoreReport) -> Vec<Finding> {
         let advice = format!("run a program that can read it; `qmesh state show {service} KEY` shows it");
         found.push(warning("state_unreadable", service, what, advice));
     }
-    if !store.incomplete_indexes.is_empty() {
-        let indexes = list(store.incomplete_indexes.iter().map(String::as_str));
-        let what = format!("{node} cannot find entities of {service} by {indexes} until a backfill ends");
-        let advice = "wait; all instances need the index, and all entities must be readable";
-        found.push(warning("index_incomplete", service, what, advice));
-    }
+
     if let Some((index, key)) = store.changed_indexes.first_key_value() {
         let what = format!(
             "the index {index} of {service} on {node} gives other values than it has stored for {key}"
         );
-        found.push(warning("index_changed", service, what, "rename the index to rebuild it").error());
+        found.push(warning("index_changed", service, what, "rename the index to rebuild it"));
     }
     if store.is_paused {
         let what = format!("{service} is paused on {node}, so it runs no calls, reminders or outboxes");
@@ -57,6 +56,14 @@ fn of_store(node: &str, service: &str, store: &StoreReport) -> Vec<Finding> {
         found.push(warning("state_paused", service, what, advice));
     }
     found
+}
+
+fn of_backfill(node: &str, service: &str, store: &StoreReport) -> Option<Finding> {
+    store.incomplete_indexes.first()?;
+    let indexes = list(store.incomplete_indexes.iter().map(String::as_str));
+    let what = format!("{node} cannot find entities of {service} by {indexes} until a backfill ends");
+    let advice = "wait; all instances need the index, and all entities must be readable";
+    Some(warning("index_incomplete", service, what, advice))
 }
 
 fn of_work(service: &str, store: &StoreReport) -> impl Iterator<Item = Finding> {

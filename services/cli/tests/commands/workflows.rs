@@ -93,7 +93,7 @@ async fn an_operator_lists_shows_exports_signals_and_cancels_runs() {
     }
     let ids = async |line| names(&host.json(&words(line)).await, "id");
     assert_eq!(ids("list").await, [ODD_ID, "long", "short"]);
-    assert_eq!(ids("list tests.Trip --status waiting --after ODD --limit 1").await, ["long"]);
+    assert_eq!(ids("list tests.Trip --status blocked,waiting --after ODD --limit 1").await, ["long"]);
     expect(&host, "list --limit 2", 0, "tests.Trip has more runs").await;
     expect(&host, "show tests.Trip ODD", 0, "█").await;
 

@@ -56,6 +56,7 @@ pub(super) async fn run(stored: &Stored, request: &Request, id: &str, now: u64) 
         ("restarts", (*restarts > 0).then(|| restarts.to_string())),
         ("parent", head.parent.as_ref().map(|it| format!("{} {}", it.workflow, it.id))),
         ("stopped by", head.stop.as_ref().filter(|_| !status.has_ended()).map(|it| it.message().to_owned())),
+        ("cancellation", (head.is_cancelled && !status.has_ended()).then(|| "requested".to_owned())),
         ("trace", head.trace().trace_id()),
     ];
     view.fields.extend(optional.into_iter().filter_map(|(label, it)| Some((label.to_owned(), it?.into()))));
@@ -145,9 +146,10 @@ fn entry_row(number: u64, entry: &Entry, whole: &Range<u64>, status: RunStatus) 
     let end = ended.unwrap_or(whole.end);
     let took = duration(end.saturating_sub(*started)).bar(*started..end, whole.clone()).tone(result.tone);
     let child = entry.child.as_ref().map(|it| format!(" ({} {})", it.workflow, it.id)).unwrap_or_default();
+    let resumed = (entry.resumptions > 0).then(|| format!(" (interrupted {}×)", entry.resumptions));
     Row::new(number)
         .cell(entry.branch.map(|(fork, index)| format!("{fork}.{index}")))
-        .cell(format!("{kind} {name}{child}"))
+        .cell(format!("{kind} {name}{child}{}", resumed.unwrap_or_default()))
         .cell(Cell::time(*started))
         .cell((!is_unused).then_some(took))
         .cell(Cell::from(entry.failures).tone(Tone::Warn))

@@ -72,6 +72,16 @@ impl<C> FlowCall<'_, C> {
         self.policy.backoff = backoff;
         self
     }
+
+    /// Limits how many calls with this name run at once, among all runs of the workflow on one instance.
+    ///
+    /// # Panics
+    /// If `limit` is 0.
+    pub const fn concurrency(mut self, limit: usize) -> Self {
+        assert!(limit > 0, "the concurrency of a call is at least 1");
+        self.policy.concurrency = Some(limit);
+        self
+    }
 }
 
 impl<'a, C: Storable + 'a> IntoFuture for FlowCall<'a, C> {

@@ -83,7 +83,7 @@ fn erase<'a, T: Serialize, E: Into<Stop>, F: Future<Output = Result<T, E>> + Sen
 }
 
 impl<T> Step<'_, T> {
-    /// Returns the error of the last of this many attempts (default: no limit).
+    /// Returns the error once this many attempts have failed (default: no limit). An interrupted one does not count.
     ///
     /// # Panics
     /// If `count` is 0.

@@ -35,6 +35,8 @@ fn a_cancellation_waits_for_the_running_step_and_cannot_be_ignored() {
         let run = site.start("a", 0).await;
         sleep(SECOND).await;
         run.cancel().await.unwrap();
+        // The interrupted request may still be running, so only its repeat shows that it has ended.
+        site.crash().await;
         until(&run, RunStatus::Retrying).await;
         site.crash().await;
         assert_eq!(end(&run).await, "error: the run was cancelled");

@@ -16,9 +16,9 @@ use crate::connect::Target;
 pub(super) struct Args {
     /// The workflow, for example shop.Order (default: all).
     workflow: Option<String>,
-    /// List only the runs with this status.
-    #[arg(long, value_parser = STATUSES)]
-    status: Option<String>,
+    /// List only the runs with one of these statuses, separated by commas.
+    #[arg(long, value_delimiter = ',', value_parser = STATUSES)]
+    status: Vec<String>,
     /// Start after this id.
     #[arg(long, value_name = "RUN_ID", requires = "workflow")]
     after: Option<String>,
@@ -40,14 +40,19 @@ pub(super) async fn run(
     let mut all = Vec::new();
     for workflow in &workflows {
         let (mut node, mut runs) = (Connection::to(workflow, &target).await?, Vec::<Run>::new());
-        while runs.len() <= limit {
-            let page =
-                node.page(status.as_deref(), runs.last().map(|run| &*run.id).or(after.as_deref())).await?;
-            if page.is_empty() {
-                break;
+        for status in status.iter().map(|it| Some(&**it)).chain(status.is_empty().then_some(None)) {
+            let first = runs.len();
+            while runs.len() - first <= limit {
+                let page =
+                    node.page(status, runs[first..].last().map(|run| &*run.id).or(after.as_deref())).await?;
+                if page.is_empty() {
+                    break;
+                }
+                runs.extend(page);
             }
-            runs.extend(page);
         }
+        runs.sort_by(|one, other| one.id.cmp(&other.id));
+        runs.dedup_by(|one, other| one.id == other.id);
         node.client.close().await;
         if runs.len() > limit {
             output::notice(&format!("{workflow} has more runs; use --after or --limit"), output);
@@ -57,7 +62,8 @@ pub(super) async fn run(
     Ok(match output {
         OutputFormat::Json => output::json(&all),
         OutputFormat::Table if all.is_empty() => {
-            output::line(format!("found no runs of {}", workflows.join(", ")))
+            let runs = format!("{} runs", status.join(" or "));
+            output::line(format!("found no {} of {}", runs.trim_start(),, workflows.join(", ")))
         }
         OutputFormat::Table => table(&all).print(),
     }?)

@@ -29,8 +29,8 @@ use crate::postgres::{
     link::{Lane, Link, Options},
 };
 
-/// A commit with this many operations uses both connections. A transaction costs the server as much as 16 rows.
-const SPLIT_OPERATIONS_MIN: usize = 64;
+/// A commit with this many rows uses both connections. A transaction costs the server as much as 16 rows.
+const SPLIT_ROWS_MIN: usize = 64;
 
 const RECORDS: &str = "
     SELECT (SELECT record FROM qmesh_entities WHERE store = $1 AND key = claim.key AND token = claim.token)
@@ -79,7 +79,11 @@ impl Committer {
                 }
             }
         }
-        let splits = operations.len() >= SPLIT_OPERATIONS_MIN && link.is_idle(Lane::Second);
+        let rows =
+            |it: &Operation| if let Action::Write(_, write) = &it.action { 1 + write.rows.len() } else { 1 };
+        let splits = operations.len() > 1
+            && operations.iter().map(rows).sum::<usize>() >= SPLIT_ROWS_MIN
+            && link.is_idle(Lane::Second);
         let (first, second) = operations.split_at(operations.len() / if splits { 2 } else { 1 });
         let token = self.next_token.fetch_add(1, Relaxed);
         let (mut results, rest) = tokio::try_join!(

@@ -1,7 +1,7 @@
 -- The index of durable entities. Triggers maintain it, so it also follows the writes of programs without indexes.
+-- A store with an index has the term `~`, whose key is the last one that the first build has added, or 0xff at its end.
+-- So nodes build the index again if this table is emptied.
 CREATE TABLE qmesh_terms (store bigint, term text COLLATE "C", key bytea, PRIMARY KEY (store, term, key));
--- The stores that have an index. Records that follow the key `after` may still be missing from it.
-CREATE TABLE qmesh_indexed (store bigint PRIMARY KEY, after bytea);
 
 CREATE OR REPLACE FUNCTION qmesh_terms_of(record bytea) RETURNS text LANGUAGE plpgsql IMMUTABLE AS $$
 BEGIN
@@ -10,7 +10,8 @@ BEGIN
         E'\\\\', E'\\') END;
 END $$;
 
-CREATE OR REPLACE FUNCTION qmesh_update_terms() RETURNS trigger LANGUAGE plpgsql SET enable_seqscan = off AS $$
+CREATE OR REPLACE FUNCTION qmesh_update_terms() RETURNS trigger LANGUAGE plpgsql
+SET enable_seqscan = off SET search_path FROM CURRENT AS $$
 DECLARE
     old_terms text[] := string_to_array(qmesh_terms_of(OLD.record), E'\n');
     new_terms text[] := string_to_array(qmesh_terms_of(NEW.record), E'\n');
@@ -20,8 +21,9 @@ BEGIN
         CONTINUE WHEN one = ANY (new_terms);
         DELETE FROM qmesh_terms WHERE store = OLD.store AND term = one AND key = OLD.key;
     END LOOP;
-    INSERT INTO qmesh_terms SELECT store, term, NEW.key FROM qmesh_indexed, unnest(new_terms) AS term
-    WHERE store = NEW.store AND NEW.key <> '' AND term <> ALL (old_terms) ON CONFLICT DO NOTHING;
+    INSERT INTO qmesh_terms SELECT NEW.store, added, NEW.key FROM unnest(new_terms) AS added
+    WHERE NEW.key <> '' AND added <> ALL (old_terms) AND EXISTS (SELECT FROM qmesh_terms WHERE store = NEW.store AND term = '~')
+    ON CONFLICT DO NOTHING;
     RETURN NULL;
 END $$;
 
