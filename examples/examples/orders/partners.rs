@@ -35,7 +35,7 @@ impl Stock for u32 {
         *self += 1;
     }
 
-    async fn left(&self) -> u32 {
+    async fn left(&self) -> Self {
         *self
     }
 }

@@ -80,7 +80,8 @@ impl Activation {
     pub async fn stored(&self) -> Result<(), Failure> {
         let gate = Arc::clone(&self.current()?.gate);
         let turn = gate.begun();
-        poll_fn(|cx| gate.poll_stored(turn, cx)).await.and(self.current().map(drop))
+        poll_fn(|cx| gate.poll_stored(turn, cx)).await?;
+        self.current().map(drop)
     }
 
     /// Makes a stored call, with the idempotency key `id` unless it has its own. The key belongs to the entity. The

@@ -27,7 +27,7 @@ trait Hotel {
 }
 
 impl Hotel for u32 {
-    async fn book(&mut self) -> u32 {
+    async fn book(&mut self) -> Self {
         *self += 1;
         *self
     }

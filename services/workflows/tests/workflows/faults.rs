@@ -54,7 +54,7 @@ fn at_every_commit(mode: u32, pauses: bool) {
     });
     assert!(moments.get() > 30, "{moments:?}");
     for moment in 0..moments.get() {
-        println!("moment {moment} of {moments:?}");
+        eprintln!("moment {moment} of {moments:?}");
         simulate(async || {
             let site = Site::new(2, 0, order::servers).await;
             let fault = async {

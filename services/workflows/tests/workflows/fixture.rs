@@ -39,7 +39,7 @@ impl Ledger for Vec<String> {
         Ok(self.len())
     }
 
-    async fn lines(&self) -> Vec<String> {
+    async fn lines(&self) -> Self {
         self.clone()
     }
 }

@@ -63,7 +63,7 @@ pub(super) async fn run(
         OutputFormat::Json => output::json(&all),
         OutputFormat::Table if all.is_empty() => {
             let runs = format!("{} runs", status.join(" or "));
-            output::line(format!("found no {} of {}", runs.trim_start(),, workflows.join(", ")))
+            output::line(format!("found no {} of {}", runs.trim_start(), workflows.join(", ")))
         }
         OutputFormat::Table => table(&all).print(),
     }?)
