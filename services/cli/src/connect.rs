@@ -38,6 +38,11 @@ pub(crate) struct Target {
     pub(crate) identity: IdentityArgs,
 }
 
+/// Ends the heading of the flags that are flattened before it. clap would put all later arguments under it.
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = None::<&str>)]
+pub(crate) struct EndOfHeading;
+
 /// Connection timeout for an explicitly named node.
 const NAMED_NODE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Connection timeout for a node on this host or in the local network.

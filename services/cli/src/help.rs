@@ -19,11 +19,6 @@ const GROUPS: &[(&str, &[&str])] = &[
     ("Get help in the shell", &["completions", "man"]),
 ];
 
-/// Ends the heading of the flags that are flattened before it. clap would put all later arguments under it.
-#[derive(Debug, clap::Args)]
-#[command(next_help_heading = None::<&str>)]
-pub(crate) struct EndOfHeading;
-
 /// Changes only the layout of the help, so that parsing and suggestions still see ordinary subcommands.
 pub(crate) fn grouped(command: Command) -> Command {
     let (header, literal) = (*command.get_styles().get_header(), *command.get_styles().get_literal());

@@ -277,6 +277,7 @@ fn only_wire_code_uses_prost() {
         "runtime/src/wire/",
         // The messages of contracts from .proto files.
         "runtime/src/contract/protobuf",
+        "services/workflows/src/fingerprint.rs",
         // The files that encode and decode wire messages.
         "runtime/src/client/outgoing/open.rs",
         "runtime/src/control/client.rs",

@@ -7,8 +7,7 @@ use serde_json::Value;
 
 use crate::{
     commands::services,
-    connect::{Target, identity::client_identity},
-    help::EndOfHeading,
+    connect::{EndOfHeading, Target, identity::client_identity},
     stock_calls::{TIMEOUTS, connect_to_server},
 };
 

@@ -9,8 +9,7 @@ use serde_json::{Map, Value, json};
 
 use crate::{
     commands::state,
-    connect::{Target, identity::client_identity},
-    help::EndOfHeading,
+    connect::{EndOfHeading, Target, identity::client_identity},
     stock_calls::{TIMEOUTS, connect_to_server},
 };
 
