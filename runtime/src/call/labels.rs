@@ -120,10 +120,7 @@ impl Labels {
             && !has(Metadata::IDEMPOTENCY_SCOPE)
             && let Some(Waiter { entity_id, .. }) = Waiter::current()
         {
-            self.add_metadata(
-                Metadata::IDEMPOTENCY_SCOPE.to_owned(),
-                format!("{}{entity_id:016x}", Metadata::ENTITY_SCOPE),
-            );
+            self.add_metadata(Metadata::IDEMPOTENCY_SCOPE.to_owned(), Metadata::entity_scope(entity_id));
         }
     }
 

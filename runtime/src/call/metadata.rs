@@ -27,6 +27,11 @@ impl Metadata {
     /// The start of that entry if the owner is an entity.
     pub const ENTITY_SCOPE: &str = "entity/";
 
+    /// The idempotency scope of an entity's calls.
+    pub(crate) fn entity_scope(entity_id: u64) -> String {
+        format!("{}{entity_id:016x}", Self::ENTITY_SCOPE)
+    }
+
     /// The value of a key.
     #[must_use]
     pub fn get(&self, key: &str) -> Option<&str> {

@@ -70,7 +70,7 @@ impl DeferredCalls {
         id: &str,
         failures: u32,
     ) -> Result<StoredResponse, Failure> {
-        let scope = format!("{}{owner:016x}", Metadata::ENTITY_SCOPE);
+        let scope = Metadata::entity_scope(owner);
         let mut added = vec![(Metadata::IDEMPOTENCY_SCOPE, &*scope), (Metadata::IDEMPOTENCY_KEY, id)];
         added.retain(|(key, _)| !call.metadata.contains_key(*key));
         self.call(node, call, &added, failures).await

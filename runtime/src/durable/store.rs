@@ -73,9 +73,11 @@ pub trait Table: Send + Sync + 'static {
     /// Returns up to `limit` entities whose keys follow `after`, in byte order.
     async fn list(&self, after: &str, limit: usize) -> Result<Vec<Listed>, StoreError>;
 
-    /// Starts to index the [`terms`](super::terms) of every record but that of the empty key, and adds a batch of
-    /// the existing ones. Returns whether none is left. From then on, the index changes atomically with each
-    /// write and import, also those of other programs. Only a service with an index calls this.
+    /// Enables the index of [`terms`](super::terms), and adds one batch of existing records to it. Returns `true`
+    /// when all are indexed. The record with the empty key is never indexed.
+    ///
+    /// After the first call, every write and import must update the index atomically, even if another program
+    /// makes it. Only a service with an index calls this.
     async fn build_index(&self) -> Result<bool, StoreError> {
         Err(StoreError::new(NO_INDEXES))
     }

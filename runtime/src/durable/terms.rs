@@ -1,7 +1,7 @@
 //! The index entries in a record, from which a store derives its index. Pure.
 //!
 //! A program that lacks an index leaves it out of the record's *coverage*, and earlier versions of qmesh drop all
-//! terms. A store therefore knows whether an index is complete, whoever has written to it.
+//! terms. A store therefore detects that a write by such a program has made an index incomplete.
 
 use std::collections::BTreeSet;
 

@@ -111,10 +111,11 @@ impl<'a> Turn<'a> {
         }
         let turn = entity.gate.end();
         self.is_finished = true;
-        if effects.deletes || stores_state(&inner, &effects, &state) {
+        let new_state = stores_state(&inner, &effects, &state).then_some((entity.service.version, state));
+        if effects.deletes || new_state.is_some() {
             inner.record.terms = terms::join(&entity.service.indexes, values);
         }
-        apply(&mut inner, effects, (entity.service.version, state), turn);
+        apply(&mut inner, effects, new_state, turn);
         entity.set_timer(&mut inner);
         let has_output = reply.is_some() || !stored.is_empty();
         for stored in stored {
@@ -190,8 +191,7 @@ fn stores_state(Inner { record, baseline, .. }: &Inner, effects: &Effects, state
     !effects.deletes && (baseline != state || (record.state.is_none() && !effects.rows.is_empty()))
 }
 
-fn apply(inner: &mut Inner, effects: Effects, (version, state): (u32, Bytes), turn: u64) {
-    let stores_state = stores_state(inner, &effects, &state);
+fn apply(inner: &mut Inner, effects: Effects, new_state: Option<(u32, Bytes)>, turn: u64) {
     let Effects { reminders, deliveries, rows, deletes, .. } = effects;
     let Inner { record, baseline, next, row_ids, .. } = inner;
     next.is_changed |= deletes || !deliveries.is_empty() || !rows.is_empty();
@@ -207,7 +207,7 @@ fn apply(inner: &mut Inner, effects: Effects, (version, state): (u32, Bytes), tu
         (next.rows, next.clears_rows) = (BTreeMap::new(), true);
         return;
     }
-    if stores_state {
+    if let Some((version, state)) = new_state {
         (record.version, record.state, next.is_changed) = (version, Some(state.clone()), true);
         *baseline = state;
     }

@@ -259,3 +259,44 @@ fn an_index_is_refused_if_it_is_unknown_invalid_or_has_another_function() {
         }
     });
 }
+
+async fn doctor_reports(node: &Node, kind: &str) -> bool {
+    node.diagnose().await.findings.iter().any(|finding| finding.kind == kind)
+}
+
+#[test]
+fn doctor_reports_an_incomplete_index_until_the_backfill_ends() {
+    each_seed([0], |seed| async move {
+        let store = MemoryStore::new();
+        let mesh = Mesh::builder().nodes(2).seed(seed);
+        let mesh = mesh
+            .furnish(move |site, node| node.serve(server(store.clone(), site.number() > 0)))
+            .build()
+            .await;
+        let node = &mesh.node(1);
+        set_all(node, 0..24, 0).await;
+        sleep(60 * SECOND).await;
+        assert!(doctor_reports(node, "index_incomplete").await);
+        mesh.crash(0);
+        sleep(120 * SECOND).await;
+        assert!(!doctor_reports(node, "index_incomplete").await);
+    });
+}
+
+#[test]
+fn doctor_reports_a_changed_index_function() {
+    each_seed([0], |seed| async move {
+        let store = MemoryStore::new();
+        for plus in [0, 1] {
+            let store = store.clone();
+            let mesh = Mesh::builder().nodes(1).seed(seed).furnish(move |_, node| {
+                node.serve(server(store.clone(), false).index("count", move |tags| tags.len() + plus))
+            });
+            let mesh = mesh.build().await;
+            set_all(&mesh.node(0), 0..1, 0).await;
+            sleep(5 * SECOND).await;
+            assert_eq!(doctor_reports(&mesh.node(0), "index_changed").await, plus == 1);
+            mesh.crash(0);
+        }
+    });
+}

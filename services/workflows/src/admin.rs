@@ -175,7 +175,7 @@ impl Admin for Stored {
 }
 
 impl Stored {
-    /// A client with the operator's rights. A node would get those of this one.
+    /// Returns a client with the operator's rights. It rejects a calling node, which would gain this node's rights.
     fn client(&self, cx: &Context, id: &str) -> Result<RunsClient, Status> {
         if cx.original_caller().role() == qmesh::identity::Role::Node {
             return Err(Status::new(

@@ -57,7 +57,7 @@ pub enum WorkflowError {
 // === impl Workflow ===
 
 impl<I, O> Workflow<I, O> {
-    /// Declares a workflow. The name is that of its service, such as `shop.Checkout`.
+    /// Declares a workflow. `name` is its service name, such as `shop.Checkout`.
     #[must_use]
     pub const fn new(name: &'static str) -> Self {
         Self { name, types: PhantomData }

@@ -66,7 +66,9 @@ impl Program {
     }
 }
 
-/// Decides the end of a run whose function has returned. The inner error is that of the output's encoding.
+/// Decides the end of a run whose function has returned.
+///
+/// The inner error means that the output could not be encoded.
 async fn conclude(flow: &Flow, result: Result<Result<Value, String>, Stop>, fits_input: Fits) -> End {
     let execution = &*flow.execution;
     flow.leave().await;

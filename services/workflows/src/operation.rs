@@ -58,7 +58,7 @@ impl Operation<'_> {
         self.execution.operation_id(self.number)
     }
 
-    /// Returns the recorded outcome, or else records that of `work`.
+    /// Returns the recorded outcome. If there is none, runs `work` and records its outcome.
     pub(crate) async fn run(self, work: impl Future<Output = Outcome>) -> Outcome {
         if let Some(outcome) = self.read(|entry| entry.outcome.clone()) {
             return outcome;

@@ -11,7 +11,7 @@ use futures_util::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::Fu
 use qmesh::{
     Call, CallError, Failure, Metadata, Outcome, Reason,
     calls::{Contract, Fallible, Plain},
-    outside::DrainHold,
+    outside::{DrainHold, RateLimit},
 };
 use tokio::time::{Instant, timeout};
 use xxhash_rust::xxh3::xxh3_64;
@@ -91,12 +91,12 @@ impl Deliveries {
     async fn call_until_drain(mut self, make: &mut MakeCall<'_>) -> Result<(), MailboxError> {
         let node = self.node().clone();
         let drain = node.hold_drain();
-        let (mut running, mut warn_at) = (FuturesUnordered::new(), Instant::now());
+        let (mut running, warnings) = (FuturesUnordered::new(), RateLimit::new(1, WARNING_PERIOD));
         let ended = loop {
             tokio::select! {
                 biased;
                 () = drain.begun() => break Ok(()),
-                Some(outage) = running.next() => warn_of_outage(outage, &mut warn_at),
+                Some(outage) = running.next() => warn_of_outage(outage, &warnings),
                 // The mailbox enforces the prefetch and the order, but calls can outlast their leases.
                 delivery = Self::next(&mut self), if running.len() < PREFETCH_MAX as usize => match delivery {
                     Ok(delivery) => {
@@ -194,9 +194,8 @@ fn is_outage(failure: &Failure) -> bool {
     )
 }
 
-fn warn_of_outage(outage: Option<Failure>, warn_at: &mut Instant) {
-    if let Some(error) = outage.filter(|_| Instant::now() >= *warn_at) {
-        *warn_at = Instant::now() + WARNING_PERIOD;
+fn warn_of_outage(outage: Option<Failure>, warnings: &RateLimit) {
+    if let Some(error) = outage.filter(|_| warnings.pass(Instant::now()).is_some()) {
         tracing::warn!(target: "qmesh::mailbox", %error, "messages are waiting for an unavailable entity");
     }
 }

@@ -107,7 +107,9 @@ impl Flow {
         let (mut result, mut ends) = (Ok(None), self.start(fork, &scope, branches));
         while let Some((index, ended)) = ends.next().await {
             let decides = kind == Kind::Race || ended.is_err();
-            if if decides { has_ended && first.is_none() } else { first == Some(index) } {
+            let contradicts_journal =
+                if decides { has_ended && first.is_none() } else { first == Some(index) };
+            if contradicts_journal {
                 let what = format!("branch {index} of {kind} `{name}` ends differently than in the journal");
                 return self.execution.block(mismatch(what)).await;
             }
