@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use crate::mailbox::{
     Applied, Batch, Change, Limits, MailboxError, Row, RowKey, Seq, Settings, Standing, StoreError,
     entry::seal,
-    mailbox_state::{Counts, MailboxState, NewMessage, SETTINGS, StepContext},
+    mailbox_state::{Counts, IDS_PER_MESSAGE, MailboxState, NewMessage, SETTINGS, StepContext},
     members::{Location, Members, StoredMembers, rank},
     partial::Marks,
 };
@@ -53,8 +53,8 @@ pub(super) struct InstanceState {
     timers: BTreeSet<(u64, Arc<str>)>,
     /// Each mailbox's deadline in `timers`.
     scheduled: BTreeMap<Arc<str>, u64>,
-    /// The total number of rows in all mailboxes.
-    rows: usize,
+    /// The total [weight](MailboxState::weight) of all mailboxes.
+    weight: usize,
     /// The highest [`Seq::at`] assigned or loaded so far.
     last_at: u64,
     pub(super) counts: Counts,
@@ -116,7 +116,7 @@ impl InstanceState {
             mailboxes: BTreeMap::new(),
             timers: BTreeSet::new(),
             scheduled: BTreeMap::new(),
-            rows: 0,
+            weight: 0,
             last_at: 0,
             counts: Counts::default(),
             free_bytes: None,
@@ -201,7 +201,7 @@ impl InstanceState {
             self.mailboxes.insert(Arc::clone(&name), MailboxState::new(name));
         }
         let queues = self.mailboxes.get_mut(mailbox).expect("the mailbox was just inserted");
-        let (rows, changes) = (queues.rows(), self.pending.batch.changes.len());
+        let (weight, changes) = (queues.weight(), self.pending.batch.changes.len());
         let mut ctx = StepContext {
             now,
             limits: &self.limits,
@@ -209,7 +209,7 @@ impl InstanceState {
             counts: &mut self.counts,
         };
         let result = step(queues, &mut ctx);
-        self.rows = self.rows + queues.rows() - rows;
+        self.weight = self.weight + queues.weight() - weight;
         if let Some(at) = queues.next_timer()
             && self.scheduled.get(mailbox).is_none_or(|scheduled_at| at < *scheduled_at)
         {
@@ -238,7 +238,7 @@ impl InstanceState {
         let [origin @ .., _, _, _, _] = rank("", &self.name).to_be_bytes();
         let seqs = (first..).map(|at| Seq { at, origin: u32::from_be_bytes(origin) });
         let mut capacity = self.check_mailbox(mailbox).and_then(|()| self.check_capacity(bytes));
-        let mut rows_left = self.limits.rows.saturating_sub(self.rows);
+        let mut rows_left = self.limits.rows.saturating_sub(self.weight);
         let row_limit_error = (rows_left < count).then(|| self.row_limit_error());
         let results = match &capacity {
             Err(full) if !self.mailboxes.contains_key(mailbox) => vec![Err(full.clone()); count],
@@ -264,20 +264,25 @@ impl InstanceState {
 
     /// Checks that the instance and its disk have capacity for a message of this size.
     pub(super) fn check_capacity(&self, bytes: u64) -> Result<(), MailboxError> {
-        if self.rows >= self.limits.rows { Err(self.row_limit_error()) } else { self.check_disk(bytes) }
+        if self.weight >= self.limits.rows { Err(self.row_limit_error()) } else { self.check_disk(bytes) }
     }
 
-    /// Whether the row limit is reached, and more than half of the rows are kept only for deduplication.
+    /// Whether the row limit is reached, and the ids of deleted messages take more than half of it.
     pub(super) fn is_full_of_ids(&self) -> bool {
-        self.rows >= self.limits.rows
-            && self.mailboxes.values().map(|queues| queues.tombstones).sum::<usize>() > self.rows / 2
+        self.weight >= self.limits.rows
+            && self
+                .mailboxes
+                .values()
+                .map(|queues| queues.tombstones.div_ceil(IDS_PER_MESSAGE))
+                .sum::<usize>()
+                > self.weight / 2
     }
 
     fn row_limit_error(&self) -> MailboxError {
         MailboxError::Full(format!(
-            "{} has {} messages and recent ids",
+            "{} has {} messages and recent ids, where {IDS_PER_MESSAGE} ids count as one",
             self.name,
-            self.rows.max(self.limits.rows)
+            self.weight.max(self.limits.rows)
         ))
     }
 
@@ -332,7 +337,7 @@ impl InstanceState {
 
     /// Drops a mailbox from memory.
     pub(super) fn unload(&mut self, mailbox: &str) {
-        self.rows -= self.mailboxes.remove(mailbox).map_or(0, |queues| queues.rows());
+        self.weight -= self.mailboxes.remove(mailbox).map_or(0, |queues| queues.weight());
         if let Some(is_owned) = self.loading.get_mut(mailbox) {
             *is_owned = false;
         }

@@ -39,6 +39,9 @@ use crate::{
 
 /// The row that has the settings of a mailbox.
 pub(super) const SETTINGS: Seq = Seq { at: 0, origin: 0 };
+/// How many ids of deleted messages count as one message against [`Limits::rows`]. An id takes 46 bytes of
+/// memory, and a message several hundred.
+pub(super) const IDS_PER_MESSAGE: usize = 10;
 /// The longest reason of a dead letter in bytes.
 const DETAIL_BYTES_MAX: usize = 1024;
 /// Maximum timers of a mailbox handled in one step.
@@ -130,6 +133,11 @@ impl MailboxState {
             + self.dead.items.len()
             + self.tombstones
             + usize::from(self.settings != Settings::default())
+    }
+
+    /// What the rows count against [`Limits::rows`].
+    pub(super) fn weight(&self) -> usize {
+        self.rows() - self.tombstones + self.tombstones.div_ceil(IDS_PER_MESSAGE)
     }
 
     /// Wakes the receivers if a message is ready for delivery.
@@ -357,7 +365,9 @@ impl MailboxState {
             return self.write(seq, Change::Delete, ctx);
         }
         self.tombstones += 1;
-        let entry = seal(&Entry { fate: MessageState::Done, key: None, ..entry });
+        // Only the sender, the id and the time still matter, and zeros take less space.
+        let entry = Entry { key: None, ttl: 0, ends: 0, attempts: 0, unchecked: false, sum: 0, ..entry };
+        let entry = seal(&Entry { fate: MessageState::Done, ..entry });
         self.write(seq, Change::Set { entry, body: Some(Bytes::new()) }, ctx);
     }
 

@@ -1,7 +1,7 @@
 //! The connection of one NATS client.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io,
     net::IpAddr,
     pin::pin,
@@ -90,6 +90,8 @@ struct Client {
     authenticated: Option<Named>,
     may_publish: bool,
     subscriptions: BTreeMap<String, ClientSubscription>,
+    /// The [`filter_key`] and sid of each subscription, since a client may have an inbox for each request.
+    by_filter: BTreeSet<(Option<u64>, String)>,
     calls: JoinSet<Reply>,
     connected_at: Instant,
     checked_at: Instant,
@@ -160,6 +162,7 @@ async fn run_session(
         authenticated: None,
         may_publish: false,
         subscriptions: BTreeMap::new(),
+        by_filter: BTreeSet::new(),
         calls: JoinSet::new(),
         connected_at: now,
         checked_at: now,
@@ -240,6 +243,7 @@ impl Client {
         }
         self.check_proof()?;
         if !(self.subscriptions.is_empty() || self.is_allowed("subscribe")) {
+            self.by_filter.clear();
             for ClientSubscription { filter, group, .. } in std::mem::take(&mut self.subscriptions).values() {
                 self.output.refuse(&subscription_to(filter, group.as_deref()), NOT_ALLOWED);
             }
@@ -255,7 +259,7 @@ impl Client {
     fn drop_exhausted(&mut self) {
         for sid in self.output.take_exhausted() {
             if self.subscriptions.get(&sid).is_some_and(|subscribed| subscribed.sink.is_exhausted()) {
-                self.subscriptions.remove(&sid);
+                self.remove(&sid);
             }
         }
     }
@@ -404,7 +408,11 @@ impl Client {
 
     /// Sends a message to this client only.
     fn reply(&self, parts: Parts<'_>) {
-        for subscribed in self.subscriptions.values().filter(|one| matches(&one.filter, parts.topic)) {
+        let with_key =
+            |key: Option<u64>| self.by_filter.range((key, String::new())..).take_while(move |it| it.0 == key);
+        let candidates = with_key(None).chain(with_key(Some(xxh3_64(parts.topic.as_bytes()))));
+        let candidates = candidates.map(|(_, sid)| &self.subscriptions[sid]);
+        for subscribed in candidates.filter(|one| matches(&one.filter, parts.topic)) {
             subscribed.sink.send(parts);
         }
     }
@@ -437,6 +445,7 @@ impl Client {
         );
         let subscription = subscribed.await.map_err(|error| error.to_string())?;
         self.unconfirmed = Some(subscription.id());
+        self.by_filter.insert((filter_key(filter), sid.to_owned()));
         let (filter, group) = (filter.to_owned(), group.map(str::to_owned));
         self.subscriptions.insert(
             sid.to_owned(),
@@ -447,9 +456,20 @@ impl Client {
 
     fn unsubscribe(&mut self, sid: &str, after: u64) {
         if self.subscriptions.get(sid).is_some_and(|subscribed| subscribed.sink.limit(after)) {
-            self.subscriptions.remove(sid);
+            self.remove(sid);
         }
     }
+
+    fn remove(&mut self, sid: &str) {
+        if let Some((sid, removed)) = self.subscriptions.remove_entry(sid) {
+            self.by_filter.remove(&(filter_key(&removed.filter), sid));
+        }
+    }
+}
+
+/// The hash of a filter without wildcards.
+fn filter_key(filter: &str) -> Option<u64> {
+    (!filter.contains(['*', '>'])).then(|| xxh3_64(filter.as_bytes()))
 }
 
 /// Describes a subscription in the wording that clients parse to match an error to it.

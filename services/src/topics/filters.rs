@@ -19,10 +19,10 @@ const ANY_LEVEL: &str = "*";
 /// Matches one or more remaining levels.
 const REMAINING_LEVELS: &str = ">";
 
-/// A trie of values, keyed by filter.
+/// A trie of values, keyed by filter and id.
 #[derive(Debug)]
 pub(super) struct FilterTree<T> {
-    values: Vec<T>,
+    values: BTreeMap<u64, T>,
     children: BTreeMap<Box<str>, Self>,
 }
 
@@ -90,18 +90,17 @@ pub(crate) fn matches(filter: &str, topic: &str) -> bool {
 }
 
 impl<T> FilterTree<T> {
-    pub(super) fn insert(&mut self, filter: &str, value: T) {
+    pub(super) fn insert(&mut self, filter: &str, id: u64, value: T) {
         let node = filter.split('.').fold(self, |node, level| node.children.entry(level.into()).or_default());
-        node.values.push(value);
+        node.values.insert(id, value);
     }
 
-    /// Removes the values of a filter for which `should_remove` returns `true`.
-    pub(super) fn remove(&mut self, filter: &str, should_remove: &impl Fn(&T) -> bool) {
+    pub(super) fn remove(&mut self, filter: &str, id: u64) {
         let (level, rest) = first_level(filter);
         let Some(child) = self.children.get_mut(level) else { return };
         match rest {
-            Some(rest) => child.remove(rest, should_remove),
-            None => child.values.retain(|value| !should_remove(value)),
+            Some(rest) => child.remove(rest, id),
+            None => drop(child.values.remove(&id)),
         }
         if child.values.is_empty() && child.children.is_empty() {
             self.children.remove(level);
@@ -111,11 +110,15 @@ impl<T> FilterTree<T> {
     /// Passes the values of all filters that match a valid topic to `found`.
     pub(super) fn find(&self, topic: &str, found: &mut impl FnMut(&T)) {
         let (level, rest) = first_level(topic);
-        self.children.get(REMAINING_LEVELS).into_iter().flat_map(|all| &all.values).for_each(&mut *found);
+        self.children
+            .get(REMAINING_LEVELS)
+            .into_iter()
+            .flat_map(|all| all.values.values())
+            .for_each(&mut *found);
         for child in [level, ANY_LEVEL].into_iter().filter_map(|level| self.children.get(level)) {
             match rest {
                 Some(rest) => child.find(rest, found),
-                None => child.values.iter().for_each(&mut *found),
+                None => child.values.values().for_each(&mut *found),
             }
         }
     }
@@ -129,7 +132,7 @@ fn first_level(name: &str) -> (&str, Option<&str>) {
 
 impl<T> Default for FilterTree<T> {
     fn default() -> Self {
-        Self { values: Vec::new(), children: BTreeMap::new() }
+        Self { values: BTreeMap::new(), children: BTreeMap::new() }
     }
 }
 
@@ -162,14 +165,17 @@ mod tests {
         let names = (vec("([ab*]\\.){0,2}[ab*>]", 0..12), "([ab]\\.){0,3}[ab]");
         qmesh_test_support::seeded::run(&names, |(filters, topic)| {
             let mut tree = FilterTree::default();
-            filters.iter().enumerate().for_each(|(number, filter)| tree.insert(filter, number));
+            filters
+                .iter()
+                .enumerate()
+                .for_each(|(number, filter)| tree.insert(filter, number as u64, number));
             let mut found = Vec::new();
             tree.find(&topic, &mut |number| found.push(*number));
             found.sort_unstable();
             let wanted: Vec<_> = (0..filters.len()).filter(|at| matches(&filters[*at], &topic)).collect();
             assert_eq!(found, wanted);
             for (number, filter) in filters.iter().enumerate() {
-                tree.remove(filter, &|value| *value == number);
+                tree.remove(filter, number as u64);
             }
             assert!(tree.children.is_empty());
         });

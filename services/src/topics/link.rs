@@ -315,7 +315,7 @@ impl Reader {
                 feed.subscriber.update_queue(|queue| queue.record_missed(missed));
             }
             if is_new_on_stream && feed.subscriber.request.group.is_none() {
-                self.tree.insert(&feed.subscriber.request.filter, Arc::clone(&feed));
+                self.tree.insert(&feed.subscriber.request.filter, id, Arc::clone(&feed));
                 self.routes.clear();
             }
         }
@@ -374,8 +374,8 @@ impl Reader {
             return;
         }
         self.ended_at_last_prune = ended;
-        for (_, feed) in self.feeds.extract_if(.., |_, feed| feed.subscriber.has_ended()) {
-            self.tree.remove(&feed.subscriber.request.filter, &|other| other.subscriber.has_ended());
+        for (id, feed) in self.feeds.extract_if(.., |_, feed| feed.subscriber.has_ended()) {
+            self.tree.remove(&feed.subscriber.request.filter, id);
         }
         self.routes.clear();
     }

@@ -239,7 +239,8 @@ impl Table {
     }
 
     fn add(&mut self, id: u64, request: Subscribe, location: Location) -> usize {
-        self.tree.insert(&request.filter, self.targets.vacant_key());
+        let key = self.targets.vacant_key();
+        self.tree.insert(&request.filter, key as u64, key);
         self.routes.clear();
         self.targets.insert(Target {
             id,
@@ -256,7 +257,7 @@ impl Table {
 
     fn remove(&mut self, key: usize) {
         let target = self.targets.remove(key);
-        self.tree.remove(&target.request.filter, &|other| *other == key);
+        self.tree.remove(&target.request.filter, key as u64);
         self.routes.clear();
     }
 

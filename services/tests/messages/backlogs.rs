@@ -84,15 +84,18 @@ async fn reports_distinguish_a_full_mailbox_from_an_instance_full_of_deduplicati
     let scene = Scene::new();
     let window = Duration::from_secs(30);
     let post = scene
-        .instance("post", |limits| (limits.messages, limits.rows, limits.deduplication) = (2, 4, window));
+        .instance("post", |limits| (limits.messages, limits.rows, limits.deduplication) = (2, 3, window));
     let (_post, bob) = (post.await, scene.user("bob").await);
     bob.send(&["1", "2"]).await;
     bob.mail.send(Message::to("bob", "3")).await.unwrap_err();
     assert!(row(&bob).await.full.is_some());
     bob.mail.purge("bob").await.unwrap();
     assert_eq!(row(&bob).await.full, None);
-    bob.send(&["3", "4"]).await;
-    bob.mail.purge("bob").await.unwrap();
+    // Ten ids count as one message, so the 21st id takes the third row.
+    for _ in 2..21 {
+        bob.send(&["more"]).await;
+        bob.mail.purge("bob").await.unwrap();
+    }
     bob.mail.send(Message::to("bob", "5")).await.unwrap_err();
     assert!(bob.mail.overview().await.unwrap()[0].is_full_of_ids);
     sleep(window + secs(2)).await;

@@ -1,6 +1,6 @@
 //! The signals and results of children that a run has not taken yet. Pure.
 
-use std::collections::BTreeMap;
+use std::{cell::RefCell, collections::BTreeMap};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -34,6 +34,8 @@ pub(crate) struct Message {
 pub(crate) struct Inbox {
     /// By source and number.
     messages: BTreeMap<(Source, u64), Message>,
+    /// By source and the address of a type's check: the number below which no message fits.
+    misfits: RefCell<BTreeMap<(Source, usize), u64>>,
     next: u64,
     bytes: usize,
     /// The rows of the messages that were taken, until their deletion is staged.
@@ -63,9 +65,15 @@ impl Inbox {
 
     /// The oldest message that fits, by its number. Others stay, since a sender's mistake must not end the run.
     pub(crate) fn first(&self, source: &Source, fits: Fits) -> Option<(u64, &Message)> {
-        let all = self.messages.range((source.clone(), 0)..).take_while(|((of, _), _)| of == source);
-        all.map(|((_, number), message)| (*number, message))
-            .find(|(_, message)| value::decode(&message.value).and_then(|json| fits(&json)).is_ok())
+        let (mut misfits, key) = (self.misfits.borrow_mut(), (source.clone(), fits as usize));
+        let unchecked = self.messages.range((source.clone(), misfits.get(&key).copied().unwrap_or(0))..);
+        for ((_, number), message) in unchecked.take_while(|((of, _), _)| of == source) {
+            if value::decode(&message.value).and_then(|json| fits(&json)).is_ok() {
+                return Some((*number, message));
+            }
+            misfits.insert(key.clone(), number.saturating_add(1));
+        }
+        None
     }
 
     pub(crate) fn take(&mut self, source: &Source, number: u64) -> Option<Bytes> {
@@ -78,4 +86,24 @@ impl Inbox {
 
 fn row(number: u64) -> String {
     format!("{ROWS}{number:020}")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+    use super::*;
+
+    #[test]
+    fn a_signal_that_does_not_fit_is_checked_once_and_stays_for_another_type() {
+        static CHECKS: AtomicUsize = AtomicUsize::new(0);
+        let fits: Fits = |json| value::fits::<String>(json).inspect_err(|_| _ = CHECKS.fetch_add(1, Relaxed));
+        let (mut inbox, source) = (Inbox::default(), Source::Signal("paid".to_owned()));
+        for _ in 0..100 {
+            inbox.push(Message { source: source.clone(), at: 0, value: value::encode_own(&true) });
+            assert!(inbox.first(&source, fits).is_none());
+        }
+        assert_eq!(CHECKS.load(Relaxed), 100);
+        assert_eq!(inbox.first(&source, value::fits::<bool>).unwrap().0, 0);
+    }
 }

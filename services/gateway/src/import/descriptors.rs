@@ -286,11 +286,10 @@ fn file_of_service<'a>(files: &'a BTreeMap<String, File>, service: &str) -> Opti
 /// Gives map entries the names that `protoc` requires. Node calls the entry of the field `tags` `Tags`.
 fn name_map_entries(file: &mut File) {
     file.edit_messages(&mut |message| {
+        let fields = message.fields.iter_mut().filter(|it| it.name.eq_ignore_ascii_case(&it.type_name));
+        let mut fields: BTreeMap<_, _> = fields.map(|it| (it.type_name.clone(), it)).collect();
         for entry in message.messages.iter_mut().filter(|nested| nested.is_map_entry()) {
-            let mut fields = message.fields.iter_mut();
-            if let Some(field) =
-                fields.find(|it| it.type_name == entry.name && it.name.eq_ignore_ascii_case(&entry.name))
-            {
+            if let Some(field) = fields.remove(&entry.name) {
                 let words = field.name.split('_').map(|word| word.split_at_checked(1).unwrap_or_default());
                 entry.name = words.map(|(first, rest)| first.to_ascii_uppercase() + rest).collect::<String>()
                     + "Entry";

@@ -12,6 +12,9 @@ use crate::{
     types::{self, Integer, Record, Shape, Tagging, Types, Variant},
 };
 
+/// Maximum objects within the smallest value of a non-null input field.
+const REQUIRED_OBJECTS_MAX: usize = 128;
+
 const SERVICES_DOCS: &str = "The names of the services that the caller may use.";
 const LIVE_DOCS: &str = "Sends the answer to a query now, and again whenever the answer has changed.";
 const KEY_DOCS: &str = "The key of the entity. Without it, the header `qmesh-key` names the entity.";
@@ -78,22 +81,29 @@ fn field(name: String, docs: &str, ty: Type, source: Source) -> Field {
 }
 
 /// Makes the fields of cyclic input types nullable. GraphQL rejects a schema with an input type that must
-/// contain itself. Such a type has no values, so nothing is lost.
+/// contain itself. Such a type has no values, so nothing is lost. A type that requires very many objects is
+/// treated alike, because async-graphql visits each of them, which can take exponential time.
 fn break_input_cycles(definitions: &mut [Definition]) {
-    let mut is_inhabited: Vec<_> = definitions.iter().map(|it| it.kind != Kind::Input).collect();
-    let is_valid =
-        |field: &Field, is_inhabited: &[bool]| !matches!(field.ty, Type::Named(it) if !is_inhabited[it]);
-    let mut has_changed = true;
-    while std::mem::take(&mut has_changed) {
-        // Iterate in reverse to converge faster, because inner types come after outer ones.
-        for (index, definition) in definitions.iter().enumerate().rev() {
-            if !is_inhabited[index] && definition.fields.iter().all(|field| is_valid(field, &is_inhabited)) {
-                (is_inhabited[index], has_changed) = (true, true);
+    let required_input = |field: &Field| match field.ty {
+        Type::Named(index) if definitions[index].kind == Kind::Input => Some(index),
+        _ => None,
+    };
+    let required: Vec<Vec<_>> =
+        definitions.iter().map(|it| it.fields.iter().filter_map(required_input).collect()).collect();
+    let requires_too_many = |index: usize| {
+        let (mut unvisited, mut count) = (vec![index], 0);
+        while let Some(next) = unvisited.pop() {
+            count += required[next].len();
+            if count > REQUIRED_OBJECTS_MAX {
+                return true;
             }
+            unvisited.extend(&required[next]);
         }
-    }
+        false
+    };
+    let is_too_large = Vec::from_iter((0..definitions.len()).map(requires_too_many));
     for field in definitions.iter_mut().flat_map(|definition| &mut definition.fields) {
-        if !is_valid(field, &is_inhabited) {
+        if matches!(field.ty, Type::Named(index) if is_too_large[index]) {
             field.ty = field.ty.clone().omissible();
         }
     }

@@ -30,6 +30,11 @@ const INTROSPECTION_ALIASES_MAX: usize = 16;
 /// Maximum nesting, in an introspection, of list fields such as `fields` and `interfaces`, which lead from a
 /// type to other types. Each such list multiplies the response size. Deeper introspections are rejected.
 const TYPE_LISTS_MAX: usize = 2;
+/// Maximum length of an operation's name, which validation copies into an error for each variable.
+const OPERATION_NAME_BYTES_MAX: usize = 256;
+/// Maximum comparisons of arguments in a document. Validation compares all pairs of arguments of a repeated field,
+/// once for each enclosing selection set.
+const COMPARISONS_MAX: usize = 100_000;
 
 /// A document that is within the limits.
 pub(super) struct CostedDocument {
@@ -47,6 +52,10 @@ struct CostCounter<'a> {
     selections: usize,
     /// Number of argument values counted so far.
     values: usize,
+    /// Number of comparisons of arguments counted so far.
+    comparisons: usize,
+    /// The first field with each parent and response key, in this operation.
+    merged: BTreeMap<(usize, &'a Name), MergedField<'a>>,
     used_fragments: BTreeSet<&'a Name>,
     /// The fragments that enclose the current selection.
     enclosing_fragments: Vec<&'a Name>,
@@ -58,9 +67,17 @@ struct CostCounter<'a> {
     introspection_aliases: usize,
 }
 
+#[derive(Clone, Copy)]
+struct MergedField<'a> {
+    number: usize,
+    first: &'a Positioned<Field>,
+}
+
 /// A selection's position in the document.
 #[derive(Clone, Copy, Default)]
 struct Location {
+    /// The number of the enclosing [`MergedField`], or 0.
+    parent: usize,
     /// Number of enclosing fields and fragments.
     nesting: usize,
     /// Number of enclosing fields.
@@ -149,13 +166,20 @@ impl<'a> CostCounter<'a> {
             limits,
             selections: 0,
             values: 0,
+            comparisons: 0,
+            merged: BTreeMap::new(),
             used_fragments,
             enclosing_fragments: Vec::new(),
             calls,
             aliases,
             introspection_aliases: 0,
         };
-        for (_, operation) in document.operations.iter() {
+        for (name, operation) in document.operations.iter() {
+            if name.is_some_and(|name| name.len() > OPERATION_NAME_BYTES_MAX) {
+                let text = format!("the name of an operation has more than {OPERATION_NAME_BYTES_MAX} bytes");
+                return Err(Error::limit_exceeded(text).at(operation.pos));
+            }
+            count.merged.clear();
             count.calls.clear();
             count.aliases.clear();
             count.introspection_aliases = 0;
@@ -181,7 +205,8 @@ impl<'a> CostCounter<'a> {
             if location.nesting > NESTING_MAX {
                 return Err(too_nested().at(selection.pos));
             }
-            self.selection(selection.node.directives(), selection.pos)?;
+            self.selections += 1;
+            self.directives(selection.node.directives(), selection.pos)?;
             match &selection.node {
                 Selection::Field(field) => self.field(field, location)?,
                 Selection::FragmentSpread(spread) => self.spread(spread, location)?,
@@ -193,8 +218,8 @@ impl<'a> CostCounter<'a> {
         Ok(())
     }
 
-    fn selection(&mut self, directives: &[Positioned<Directive>], at: Pos) -> Result<(), Error> {
-        self.selections += 1 + directives.len();
+    fn directives(&mut self, directives: &[Positioned<Directive>], at: Pos) -> Result<(), Error> {
+        self.selections += directives.len();
         if self.selections > self.limits.graphql_selections {
             let limit = self.limits.graphql_selections;
             let text = format!("the document has more than {limit} fields once its fragments are expanded");
@@ -211,6 +236,7 @@ impl<'a> CostCounter<'a> {
         if self.enclosing_fragments.contains(&name) {
             return Err(Error::invalid(format!("the fragment `{name}` contains itself")).at(spread.pos));
         }
+        self.directives(&fragment.node.directives, fragment.pos)?;
         self.used_fragments.insert(name);
         self.enclosing_fragments.push(name);
         self.count_selection_set(&fragment.node.selection_set.node, location)?;
@@ -232,7 +258,9 @@ impl<'a> CostCounter<'a> {
                 return limit_exceeded(format!("the field `{name}` has more than {ALIASES_MAX} aliases"));
             }
         }
-        let mut child_location = Location { depth: location.depth + 1, may_be_live: false, ..location };
+        let parent = self.merge(field, location)?;
+        let mut child_location =
+            Location { parent, depth: location.depth + 1, may_be_live: false, ..location };
         match (name.as_str(), &mut child_location.type_lists) {
             ("live", _) if location.may_be_live => child_location.depth = 0,
             ("__schema" | "__type", lists @ None) => *lists = Some(0),
@@ -262,6 +290,28 @@ impl<'a> CostCounter<'a> {
         }
     }
 
+    /// Checks that a field agrees with earlier ones of its response key, and returns their number. async-graphql
+    /// misses conflicts across fragments and merged objects, and makes an error for each argument of all others.
+    fn merge(&mut self, field: &'a Positioned<Field>, location: Location) -> Result<usize, Error> {
+        let (key, new) =
+            (&field.node.response_key().node, MergedField { number: self.selections, first: field });
+        let MergedField { number, first } = *self.merged.entry((location.parent, key)).or_insert(new);
+        if number == new.number {
+            return Ok(number);
+        }
+        let pairs = field.node.arguments.len().saturating_pow(2);
+        self.comparisons = self.comparisons.saturating_add(pairs.saturating_mul(location.nesting));
+        if self.comparisons > COMPARISONS_MAX {
+            let text = format!("the document repeats too many arguments: select `{key}` once");
+            return Err(Error::limit_exceeded(text).at(field.pos));
+        }
+        if !can_merge(&first.node, &field.node) {
+            let text = format!("`{key}` refers to different fields or arguments: give one of them an alias");
+            return Err(Error::invalid(text).at(first.pos).at(field.pos));
+        }
+        Ok(number)
+    }
+
     /// Counts the values in arguments. A document without fragments has fewer values than bytes, so the
     /// document size limit also serves as the limit on values after fragment expansion.
     fn arguments(&mut self, arguments: &[(Positioned<Name>, Positioned<Value>)]) -> Result<(), Error> {
@@ -284,4 +334,12 @@ pub(super) fn values_in(value: &Value) -> usize {
         Value::Object(fields) => fields.values().map(values_in).sum(),
         _ => 0,
     }
+}
+
+fn can_merge(one: &Field, other: &Field) -> bool {
+    let is_in_other =
+        |(name, value): &(Positioned<Name>, Positioned<Value>)| other.get_argument(&name.node) == Some(value);
+    one.name == other.name
+        && one.arguments.len() == other.arguments.len()
+        && one.arguments.iter().all(is_in_other)
 }

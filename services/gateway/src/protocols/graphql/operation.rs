@@ -39,6 +39,8 @@ use crate::dispatch::{
 const OPERATION_OVERHEAD_BYTES: usize = 4 << 10;
 /// Memory reserved for each value in the arguments of an operation's document.
 const LITERAL_BYTES: usize = 320;
+/// More than the length of any name of a type.
+const TYPE_NAME_BYTES_MAX: usize = 512;
 /// The error for a live query that would trigger itself without end. Only a `get` route makes such a method a
 /// query.
 const LIVE_EXCLUSIVE: &str = "this field cannot be in a live query, because its method takes `&mut self`, so \
@@ -316,8 +318,14 @@ fn report_denied(shared: &Shared, caller: &Caller, document: &str) {
 }
 
 async fn introspect(view: &View, prepared: &Prepared, values: &Values) -> Result<Value, Refusal> {
+    // async-graphql copies a variable for each use in the document, so it gets only those that can be a
+    // condition or the name of a type.
+    let is_needed = |value: &Value| match value {
+        Value::String(name) => name.len() <= TYPE_NAME_BYTES_MAX,
+        other => matches!(other, Value::Boolean(_) | Value::Null),
+    };
+    let all = values.iter().filter_map(|(name, value)| Some((name.clone(), value.clone().into_const()?)));
     let mut variables = Variables::default();
-    variables
-        .extend(values.iter().filter_map(|(name, value)| Some((name.clone(), value.clone().into_const()?))));
+    variables.extend(all.filter(|(_, value)| is_needed(value)));
     view.checker.introspect(&prepared.document, prepared.name.as_deref(), variables).await
 }

@@ -121,11 +121,6 @@ impl<'a> Planner<'a> {
     fn merge(&mut self, parent: usize, group: &[&'a Positioned<Field>]) -> Result<PlannedField, Error> {
         let Positioned { node: first, pos: at } = group[0];
         let (key, name) = (first.response_key().node.clone(), first.name.node.as_str());
-        // Check for conflicts here, because async-graphql does not check across fragments or merged objects.
-        if let Some(other) = group[1..].iter().find(|other| !can_merge(first, &other.node)) {
-            let text = format!("`{key}` refers to different fields or arguments: give one of them an alias");
-            return Err(Error::invalid(text).at(*at).at(other.pos));
-        }
         let schema = self.schema;
         let definition = &schema.definitions[parent];
         let sets: Vec<_> = group.iter().map(|field| &field.node.selection_set.node).collect();
@@ -147,12 +142,4 @@ impl<'a> Planner<'a> {
         };
         Ok(PlannedField { key, at: *at, parent, target, arguments: first.arguments.clone(), children })
     }
-}
-
-fn can_merge(one: &Field, other: &Field) -> bool {
-    let is_in_other =
-        |(name, value): &(Positioned<Name>, Positioned<Value>)| other.get_argument(&name.node) == Some(value);
-    one.name == other.name
-        && one.arguments.len() == other.arguments.len()
-        && one.arguments.iter().all(is_in_other)
 }

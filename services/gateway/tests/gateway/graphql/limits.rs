@@ -68,6 +68,12 @@ async fn a_request_past_a_limit_runs_nothing() {
         (format!("{{ testBoard_total ...F0 }} {chain}"), "more than 48 levels"),
         (format!("{{ testBoard_tree(texts: [], bytes: 0) {{ ...F0 }} }} {nested}"), "more than 12 levels"),
         (format!("{{ {} }} {values}", "...F ".repeat(8)), "65536 values"),
+        (
+            format!("{{ {} }} fragment F on Query {} {{ services }}", "...F ".repeat(10), "@a".repeat(100)),
+            "more than 1000 fields",
+        ),
+        (format!("{{ {} }}", format!("a({})", "b: 0 ".repeat(400)).repeat(2)), "repeats too many"),
+        (format!("query {} {{ services }}", "a".repeat(257)), "more than 256 bytes"),
         (format!("{{ testBoard_total }}{}", " ".repeat(64 << 10)), "the limit is 65536"),
         (
             "{ testBoard_total __schema { types { fields { type { fields { name } } } } } }".to_owned(),
