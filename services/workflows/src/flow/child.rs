@@ -27,6 +27,7 @@ pub struct Child<'a, O> {
     workflow: &'static str,
     id: Option<String>,
     input: Result<Value, String>,
+    is_tuple: bool,
     output: PhantomData<fn() -> O>,
 }
 
@@ -43,7 +44,8 @@ impl Flow {
         input: &I,
     ) -> Child<'_, O> {
         let (name, workflow, input) = (name.to_owned(), workflow.name(), value::to_json(input));
-        Child { flow: self, name, workflow, id: None, input, output: PhantomData }
+        let is_tuple = input.as_ref().is_ok_and(fingerprint::is_tuple::<I>);
+        Child { flow: self, name, workflow, id: None, input, is_tuple, output: PhantomData }
     }
 
     fn child_entry(
@@ -52,9 +54,10 @@ impl Flow {
         workflow: &str,
         id: Option<String>,
         input: Value,
+        is_tuple: bool,
     ) -> Result<Entry, String> {
         let execution = &*self.execution;
-        let fingerprint = fingerprint::of_child(workflow, id.as_deref(), &input);
+        let fingerprint = fingerprint::of_child(workflow, id.as_deref(), &input, is_tuple);
         let (id, number) =
             (id.unwrap_or_else(|| self.child_id(name)), execution.inner.lock().history.journal.len());
         let operation = execution.operation_id(number);
@@ -88,12 +91,13 @@ impl<'a, O: DeserializeOwned + 'a> IntoFuture for Child<'a, O> {
     type IntoFuture = BoxFuture<'a, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let Self { flow, name, workflow, id, input, .. } = self;
+        let Self { flow, name, workflow, id, input, is_tuple, .. } = self;
         Box::pin(async move {
-            let operation = match input.and_then(|input| flow.child_entry(&name, workflow, id, input)) {
-                Ok(entry) => flow.begin(entry).await,
-                Err(why) => flow.execution.block(format!("child `{name}` cannot be stored: {why}")).await,
-            };
+            let operation =
+                match input.and_then(|input| flow.child_entry(&name, workflow, id, input, is_tuple)) {
+                    Ok(entry) => flow.begin(entry).await,
+                    Err(why) => flow.execution.block(format!("child `{name}` cannot be stored: {why}")).await,
+                };
             let outcome = operation.run(operation.child(&flow.scope).boxed()).await;
             operation.result(outcome, |it| value::from_json(&value::decode(it)?)).await
         })

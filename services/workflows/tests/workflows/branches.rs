@@ -1,11 +1,11 @@
 //! Parallel branches, races and children.
 
-use std::future::pending;
+use std::{collections::HashSet, future::pending};
 
 use qmesh::testing::Fault;
-use qmesh_workflows::{Flow, RunStatus, Stop};
+use qmesh_workflows::{Flow, RunStatus, Stop, Workflow};
 
-use crate::fixture::{CHILD, DAY, MAIN, SECOND, Site, end, ledger, note, simulate, until};
+use crate::fixture::{CHILD, DAY, MAIN, Notes, SECOND, Site, end, ledger, note, simulate, until};
 
 #[test]
 fn thousands_of_branches_return_in_the_order_of_their_items() {
@@ -143,5 +143,29 @@ fn the_id_of_an_expired_parent_starts_new_children() {
             assert_eq!(end(&site.start("a", input).await).await, input.to_string());
             site.fast_forward(2 * DAY).await;
         }
+    });
+}
+
+#[test]
+fn a_child_replays_with_a_set_in_another_order_but_not_with_a_swapped_tuple() {
+    const SET: Workflow<HashSet<u32>, ()> = Workflow::new("test.Set");
+    const PAIR: Workflow<(usize, usize), ()> = Workflow::new("test.Pair");
+    async fn parent(flow: &mut Flow, _: u32) -> Result<String, Stop> {
+        let notes = flow.dependency::<Notes>().lock().len();
+        flow.child("set", SET, &(0..50).collect()).await?;
+        flow.child("pair", PAIR, &(notes, 1 - notes)).await?;
+        note(flow, "swaps the pair").await?;
+        flow.signal("go").await
+    }
+    simulate(async || {
+        let program =
+            || vec![MAIN.server(parent), SET.server(async |_, _| Ok(())), PAIR.server(async |_, _| Ok(()))];
+        let site = Site::new(1, 0, program).await;
+        let run = site.start("a", 0).await;
+        tokio::time::sleep(5 * SECOND).await;
+        site.crash().await;
+        run.signal("go", &String::new()).await.unwrap();
+        let why = until(&run, RunStatus::Blocked).await.detail;
+        assert!(why.contains("`pair`"), "{why}");
     });
 }
