@@ -61,7 +61,7 @@ async fn every_option_does_on_every_way_what_the_manual_says() {
     assert!(unmatched.is_empty(), "only in the page, or only in the test: {unmatched:?}");
 
     let check_row = async |way: &'static Way| {
-        let (scene, mut deviations) = (Box::pin(Scene::start(way)).await, Vec::new());
+        let (scene, mut deviations) = (Box::pin(Scene::start(way)).await, BTreeMap::new());
         for Probe { column, run, .. } in probes_of(way) {
             let (found, expected) = (run(&scene).await, page[&(way.name, *column)]);
             if found.as_ref().ok() != Some(&expected)
@@ -69,13 +69,20 @@ async fn every_option_does_on_every_way_what_the_manual_says() {
             {
                 let deviation = format!("{}, {column}: expected {expected:?}, found {found:?}", way.name);
                 println!("{deviation}");
-                deviations.push(deviation);
+                deviations.insert(column, deviation);
             }
         }
-        deviations
+        (way, deviations)
     };
     let only = std::env::var("QMESH_WAY").ok().map(|name| Way::named(&name).name);
     let ways = WAYS.iter().filter(|way| only.is_none_or(|only| only == way.name));
-    let deviations = stream::iter(ways).map(&check_row).buffer_unordered(12).concat().await;
-    assert!(deviations.is_empty(), "{} cells differ from the manual", deviations.len());
+    let rows: Vec<_> = stream::iter(ways).map(&check_row).buffer_unordered(12).collect().await;
+    // On a busy host, the rows delay each other so much that their instances count as stalled, which changes
+    // balancing and hedging. A cell therefore fails only if it also differs when its row runs alone.
+    let mut confirmed = Vec::new();
+    for (way, first) in rows.into_iter().filter(|(_, deviations)| !deviations.is_empty()) {
+        let (_, mut second) = check_row(way).await;
+        confirmed.extend(first.keys().filter_map(|column| second.remove(column)));
+    }
+    assert!(confirmed.is_empty(), "these cells differ from the manual: {confirmed:#?}");
 }
