@@ -23,6 +23,13 @@ use crate::codec::{
 /// The markers of arrays of 0 and of 15 elements.
 const FIXARRAY: u8 = 0x90;
 const FIXARRAY_LAST: u8 = 0x9f;
+/// The markers of strings of 0 and of 31 bytes.
+const FIXSTR: u8 = 0xa0;
+const FIXSTR_LAST: u8 = 0xbf;
+const STR_8: u8 = Marker::Str8.to_u8();
+const UINT_8: u8 = Marker::U8.to_u8();
+const UINT_16: u8 = Marker::U16.to_u8();
+const UINT_32: u8 = Marker::U32.to_u8();
 
 /// Reads one value.
 #[derive(Debug)]
@@ -179,7 +186,9 @@ impl<'de> Decoder<'de> {
 
     #[inline]
     fn text(&mut self, length: usize) -> DecodeResult<Token<'de>> {
-        let text = std::str::from_utf8(self.bytes(length)?);
+        let bytes = self.bytes(length)?;
+        // Only the standard library reports where a string is invalid.
+        let text = smoothutf8::from_utf8(bytes).map_or_else(|| std::str::from_utf8(bytes), Ok);
         text.map(Token::Text).map_err(|error| DecodeFailed::custom(format!("a string is not UTF-8: {error}")))
     }
 
@@ -369,7 +378,49 @@ impl<'de> Decoder<'de> {
         }
     }
 
+    /// Consumes the next value if it is a valid string shorter than 256 bytes, such as a field's name.
     #[inline]
+    fn short_text(&mut self) -> Option<&'de str> {
+        let (length, rest) = match self.rest {
+            [marker @ FIXSTR..=FIXSTR_LAST, rest @ ..] => (marker - FIXSTR, rest),
+            [STR_8, length, rest @ ..] => (*length, rest),
+            _ => return None,
+        };
+        let (bytes, rest) = rest.split_at_checked(length.into())?;
+        smoothutf8::from_utf8(bytes).inspect(|_| self.rest = rest)
+    }
+
+    #[inline]
+    fn next_text<V: Visitor<'de>>(&mut self, visitor: V) -> DecodeResult<V::Value> {
+        match self.short_text() {
+            Some(text) => visitor.visit_borrowed_str(text),
+            None => self.next_scalar(visitor),
+        }
+    }
+
+    /// Consumes the next value if it is an unsigned integer of at most 32 bits.
+    #[inline]
+    fn short_integer(&mut self) -> Option<u32> {
+        let value;
+        (value, self.rest) = match *self.rest {
+            [small @ ..0x80, ref rest @ ..] | [UINT_8, small, ref rest @ ..] => (small.into(), rest),
+            [UINT_16, a, b, ref rest @ ..] => (u16::from_be_bytes([a, b]).into(), rest),
+            [UINT_32, a, b, c, d, ref rest @ ..] => (u32::from_be_bytes([a, b, c, d]), rest),
+            _ => return None,
+        };
+        Some(value)
+    }
+
+    #[inline]
+    fn next_integer<V: Visitor<'de>>(&mut self, visitor: V) -> DecodeResult<V::Value> {
+        match self.short_integer() {
+            Some(value) => visitor.visit_u64(value.into()),
+            None => self.next_scalar(visitor),
+        }
+    }
+
+    /// Not inlined, so that the common cases above fit into their callers.
+    #[inline(never)]
     fn next_scalar<V: Visitor<'de>>(&mut self, visitor: V) -> DecodeResult<V::Value> {
         scalar(self.token()?, visitor)
     }
@@ -484,10 +535,11 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     forward_to!(sequence: deserialize_seq deserialize_tuple(usize) deserialize_tuple_struct(&'static str, usize));
     forward_to!(deserialize_bytes: deserialize_byte_buf);
     forward_to!(deserialize_any: deserialize_ignored_any);
-    forward_to! { next_scalar:
-        deserialize_bool deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64 deserialize_u8 deserialize_u16
-        deserialize_u32 deserialize_u64 deserialize_f32 deserialize_f64 deserialize_char deserialize_str
-        deserialize_string deserialize_unit deserialize_identifier
+    forward_to!(next_scalar: deserialize_bool deserialize_f32 deserialize_f64 deserialize_unit);
+    forward_to!(next_text: deserialize_char deserialize_str deserialize_string deserialize_identifier);
+    forward_to! { next_integer:
+        deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64 deserialize_u8 deserialize_u16 deserialize_u32
+        deserialize_u64
     }
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> DecodeResult<V::Value> {

@@ -109,8 +109,11 @@ impl Encoder {
 
     #[inline]
     fn text(&mut self, text: &str) -> WriteResult {
-        let length = length(text.len())?;
-        let Ok(_) = encode::write_str_len(&mut self.out, length);
+        if let Ok(short_length @ ..32) = u8::try_from(text.len()) {
+            self.out.as_mut_vec().push(Marker::FixStr(short_length).to_u8());
+        } else {
+            let Ok(_) = encode::write_str_len(&mut self.out, length(text.len())?);
+        }
         self.out.as_mut_vec().extend_from_slice(text.as_bytes());
         Ok(())
     }
@@ -128,6 +131,10 @@ impl Encoder {
 
     #[inline]
     fn map(&mut self, entries: usize) -> WriteResult {
+        if let Ok(short_length @ ..16) = u8::try_from(entries) {
+            self.out.as_mut_vec().push(Marker::FixMap(short_length).to_u8());
+            return Ok(());
+        }
         let entries = length(entries)?;
         let Ok(_) = encode::write_map_len(&mut self.out, entries);
         Ok(())

@@ -124,6 +124,20 @@ enum Choice {
 }
 
 #[test]
+fn strings_of_every_length_are_validated() {
+    for length in 1..300 {
+        let text = "é".repeat(length / 3) + &"x".repeat(length - length / 3 * 2);
+        let bytes = Codec::Exact.encode(&text).unwrap();
+        assert_eq!(bytes, rmp_serde::to_vec(&text).unwrap());
+        assert_eq!(Codec::Exact.decode::<String>(&bytes).unwrap(), text);
+        for at in bytes.len() - length..bytes.len() {
+            let damaged = [&bytes[..at], &[0xff], &bytes[at + 1..]].concat();
+            assert!(Codec::Exact.decode::<String>(&damaged).unwrap_err().to_string().contains("not UTF-8"));
+        }
+    }
+}
+
+#[test]
 fn garbage_is_rejected_with_a_reason() {
     for codec in Codec::ALL {
         assert!(codec.decode::<OldVersion>(b"\xc1garbage").is_err());
@@ -229,6 +243,7 @@ fn untagged_tagged_and_flattened_values_round_trip() {
 fn unsigned_integers_have_their_shortest_form() {
     let numbers: Vec<u64> = (0..64).flat_map(|bits| [(1 << bits) - 1, 1 << bits]).collect();
     assert_eq!(Codec::MessagePack.encode(&numbers).unwrap(), rmp_serde::to_vec(&numbers).unwrap());
+    assert_round_trip(numbers);
 }
 
 #[test]
