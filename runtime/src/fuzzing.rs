@@ -67,8 +67,8 @@ pub(crate) struct Peer {
 
 /// A fake writer that records the bytes sent to the peer.
 #[derive(Debug, Default)]
-struct Sink {
-    sent_bytes: Arc<Mutex<BytesMut>>,
+pub(crate) struct Sink {
+    pub(crate) sent_bytes: Arc<Mutex<BytesMut>>,
     finished: bool,
 }
 

@@ -410,9 +410,11 @@ impl ChannelCaller {
     /// Runs the channel until it closes. Returns the cause, as the failure for calls that may have run.
     pub(crate) async fn run(self: Arc<Self>, mut frames: Frames, mut writer: ChannelWriter) -> Failure {
         let why = {
-            // Callers that were just given their results are likely to call again.
-            let expected =
-                |pending: &PendingCalls| pending.has_unfetched_results().then_some(MoreFrames::Ready);
+            // Callers that were just given their results are likely to call again. During a pause, however, the
+            // queued calls are the previous turn's, and the service should have them while this turn's callers run.
+            let expected = |pending: &PendingCalls| {
+                (pending.has_unfetched_results() && !self.turns.is_pausing()).then_some(MoreFrames::Ready)
+            };
             let mut reading = pin!(self.read(&mut frames));
             let (writing, watching) =
                 (pin!(self.outbox.write_to(&mut writer, expected)), pin!(self.watch_deadlines()));

@@ -6,7 +6,11 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 
 use super::*;
-use crate::{call::Outcome, fuzzing::Peer, wire::messages::OpenedMethod};
+use crate::{
+    call::Outcome,
+    fuzzing::{Peer, Sink},
+    wire::messages::OpenedMethod,
+};
 
 impl ChannelCaller {
     /// Takes the frames that were queued.
@@ -82,6 +86,25 @@ fn first_turn(caller: &Arc<ChannelCaller>, count: u64) -> usize {
 #[tokio::test(start_paused = true)]
 async fn a_turn_takes_half_of_the_calls_within_its_limits() {
     assert_eq!([10, 20, 64, 400].map(|count| first_turn(&caller_for(400), count)), [10, 16, 32, 128]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn the_calls_of_one_turn_are_written_before_the_callers_of_the_next_run() {
+    let (caller, sink) = (caller_for(400), Sink::default());
+    let mut callers = tokio::task::JoinSet::new();
+    for _ in 0..64 {
+        let (first, caller, sent) =
+            (start(&caller).unwrap(), Arc::clone(&caller), Arc::clone(&sink.sent_bytes));
+        callers.spawn(async move {
+            first.await.result.unwrap();
+            (sent.lock().is_empty(), start(&caller))
+        });
+    }
+    caller.written().await;
+    let frames = Peer::frames(&replies(0..64).bytes, 4096);
+    qmesh_transport::schedule(Box::pin(caller.run(frames, ChannelWriter::new(sink)))).await;
+    let early = callers.join_all().await.iter().filter(|(is_early, _)| *is_early).count();
+    assert!(early <= 32, "{early} callers ran before the first write");
 }
 
 #[tokio::test(start_paused = true)]
