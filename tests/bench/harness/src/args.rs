@@ -1,12 +1,12 @@
 //! The command line: one user-facing command, and two hidden commands for the binary's child processes.
 
 use std::{
-    env,
+    env, fs,
     num::NonZero,
     path::{Path, PathBuf},
 };
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use clap::{Parser, Subcommand, ValueEnum};
 
 /// The environment variable that holds a child process's arguments, as JSON. The command line stays empty,
@@ -43,6 +43,9 @@ pub(crate) struct Compare {
     /// The scenarios to measure, separated by commas; `bulk` includes `bulk-6400` [default: all]
     #[arg(long, value_delimiter = ',')]
     pub(crate) scenarios: Vec<String>,
+    /// Also measure a system of another build in every chosen scenario, such as `qmesh@before=old/qmesh-bench`
+    #[arg(long, value_name = "SYSTEM[@LABEL]=BINARY", value_parser = other_build)]
+    pub(crate) with: Vec<(&'static str, PathBuf)>,
     /// Seconds per cell (one system in one scenario) in each round; the systems alternate every second
     #[arg(long, default_value = "3")]
     pub(crate) secs: NonZero<u32>,
@@ -98,6 +101,11 @@ pub(crate) fn child(program: &Path, arguments: &[&str]) -> Result<tokio::process
     let mut command = tokio::process::Command::new(program);
     command.env(CHILD_ARGUMENTS, serde_json::to_string(arguments)?).kill_on_drop(true);
     Ok(command)
+}
+
+fn other_build(text: &str) -> Result<(&'static str, PathBuf)> {
+    let (name, binary) = text.split_once('=').context("expected `=` and the path of a binary")?;
+    Ok((name.to_owned().leak(), fs::canonicalize(binary)?))
 }
 
 // === impl Args ===

@@ -52,7 +52,8 @@ pub(crate) fn run(systems: &'static [Entry], options: &Compare) -> Result<()> {
 /// One system in one scenario, with its samples so far.
 struct Contender {
     scenario: &'static Scenario,
-    system: &'static Entry,
+    /// The system's name, followed by `@` and a label if it has one.
+    system: &'static str,
     program: PathBuf,
     /// The samples of the current round.
     round_samples: Vec<Sample>,
@@ -70,7 +71,9 @@ fn contenders(systems: &'static [Entry], options: &Compare) -> Result<Vec<Conten
     let programs = systems.map(|system| Ok((system, program::of(system)?))).collect::<Result<Vec<_>>>()?;
     let mut contenders = Vec::new();
     for scenario in scenarios {
-        for (system, program) in programs.iter().filter(|(system, _)| system.supports(scenario)) {
+        let own = programs.iter().filter(|(system, _)| system.supports(scenario));
+        let others = options.with.iter().map(|(name, program)| (*name, program));
+        for (system, program) in own.map(|(system, program)| (system.name, program)).chain(others) {
             contenders.push(Contender {
                 scenario,
                 system,
@@ -170,7 +173,7 @@ impl Contender {
         match self.drive().await {
             Ok(sample) => self.round_samples.push(sample),
             Err(error) => {
-                eprintln!("{} {} failed: {error:#}", self.scenario.id, self.system.name);
+                eprintln!("{} {} failed: {error:#}", self.scenario.id, self.system);
                 self.failed = true;
             }
         }
@@ -187,7 +190,8 @@ impl Contender {
     }
 
     async fn drive_with_log(&self, log: fs::File) -> Result<Sample> {
-        let driver = args::child(&self.program, &["drive", self.system.name, self.scenario.id])?
+        let name = self.system.split_once('@').map_or(self.system, |(name, _label)| name);
+        let driver = args::child(&self.program, &["drive", name, self.scenario.id])?
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(log)
@@ -200,7 +204,7 @@ impl Contender {
 
     fn cell(&self) -> Cell {
         Cell {
-            system: self.system.name,
+            system: self.system,
             scenario: self.scenario.id,
             figures: Figures::median(&self.samples),
             delivery: Delivery::sum(&self.samples),

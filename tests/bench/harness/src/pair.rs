@@ -179,12 +179,11 @@ impl Pair {
     fn figures(&self, work: &Work, latencies: Option<&Histogram<u64>>) -> Result<Figures> {
         let quantile_us = |q| latencies.map(|latencies| latencies.value_at_quantile(q) as f64 / 1e3);
         let figures = work.figures()?;
-        let payload_bytes = Some(self.scenario.payload_bytes as f64).filter(|bytes| *bytes > 0.0);
         Ok(Figures {
             p50_us: quantile_us(0.5),
             p99_us: quantile_us(0.99),
             p999_us: quantile_us(0.999),
-            mb_per_s: figures.ops_per_s.zip(payload_bytes).map(|(rate, bytes)| rate * bytes / 1e6),
+            mb_per_s: figures.ops_per_s.map(|rate| rate * self.scenario.payload_bytes as f64 / 1e6),
             rss_mb: Some(megabytes(self.peak_resident_bytes()?)),
             ..figures
         })

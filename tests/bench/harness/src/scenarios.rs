@@ -54,7 +54,7 @@ pub struct Scenario {
     pub shape: Shape,
     /// The number of callers or senders. Each one-way sender has its own service.
     pub callers: usize,
-    /// The size of a message. A response has the same size. With 0, the system builds its own messages.
+    /// The size of a message. A response has the same size.
     pub payload_bytes: usize,
     /// Where the processes run.
     pub placement: Placement,
@@ -90,7 +90,8 @@ const ONE_WAY: Scenario = Scenario { shape: Shape::OneWay, callers: 1, ..UNARY }
 const ITEMS: Scenario = Scenario { shape: Shape::Items, callers: 1, ..UNARY };
 const IN_ONE_NODE: Scenario = Scenario { callers: 1, placement: Placement::OneProcess, ..UNARY };
 const IDLE: Scenario = Scenario { callers: 1, ..UNARY };
-const ORDERS: Scenario = Scenario { payload_bytes: 0, ..UNARY };
+/// A system without a codec sends as many bytes as an order has in MessagePack.
+const ORDERS: Scenario = Scenario { payload_bytes: 214, ..UNARY };
 const PACED: Scenario = Scenario { callers: 256, ..ORDERS };
 
 /// Every scenario, in the order of measurement.
@@ -202,7 +203,20 @@ pub static SCENARIOS: &[Scenario] = &[
     },
     Scenario { id: "orders-1", title: "calls with an order, 1 caller", callers: 1, ..ORDERS },
     Scenario { id: "orders-64", title: "calls with an order, 64 callers on one connection", ..ORDERS },
-    Scenario { id: "orders-oneway", title: "one-way orders flat out", payload_bytes: 0, ..ONE_WAY },
+    Scenario {
+        id: "orders-oneway",
+        title: "one-way orders flat out",
+        shape: Shape::OneWay,
+        callers: 1,
+        ..ORDERS
+    },
+    Scenario {
+        id: "orders-stream",
+        title: "server stream of orders",
+        shape: Shape::Items,
+        callers: 1,
+        ..ORDERS
+    },
     Scenario {
         id: "paced-10",
         title: "calls with an order, at 10% of the system's own rate with 256 callers",

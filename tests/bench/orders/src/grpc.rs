@@ -12,12 +12,15 @@ use std::{
 
 use anyhow::Result;
 use bytes::Bytes;
-use futures_util::{future::BoxFuture, stream};
+use futures_util::{
+    future::BoxFuture,
+    stream::{self, BoxStream},
+};
 use http::uri::PathAndQuery;
 use qmesh_bench_harness::{
     certificates::{Certificates, HOST_NAME, Side},
     host::Host,
-    load::Flow,
+    load::{Counter, Flow, ItemsRequest},
     system::{Client, System, Target, Threads},
 };
 use tonic::{
@@ -36,6 +39,7 @@ use crate::order::Order;
 
 const PLACE: &str = "/bench.Shop/Place";
 const RECORD: &str = "/bench.Shop/Record";
+const FOLLOW: &str = "/bench.Shop/Follow";
 /// The limit on concurrent streams. It exceeds the number of callers in any scenario.
 const STREAMS_MAX: u32 = 4096;
 
@@ -58,6 +62,9 @@ struct Place;
 
 /// Counts the orders of a client-streaming call, and returns the last one.
 struct Record(&'static Host);
+
+/// Streams orders. The id of the request is the duration in milliseconds.
+struct Follow;
 
 // === impl Tonic ===
 
@@ -94,13 +101,13 @@ fn credentials(certificates: &Certificates, side: Side) -> Result<(Identity, Cer
 // === impl Caller ===
 
 impl Client for Caller {
-    async fn call(&mut self, empty: Bytes) -> Result<Bytes> {
+    async fn call(&mut self, payload: Bytes) -> Result<Bytes> {
         self.id += 1;
         self.grpc.ready().await?;
         let request = Request::new(Order::new(self.id));
         let response = self.grpc.unary(request, PathAndQuery::from_static(PLACE), Protobuf).await?;
         response.get_ref().check(self.id)?;
-        Ok(empty)
+        Ok(payload)
     }
 
     /// Sends the flow as one client-streaming call, since gRPC has no one-way messages.
@@ -108,6 +115,17 @@ impl Client for Caller {
         self.grpc.ready().await?;
         let orders = Request::new(stream::iter(Order::for_each_of(flow)));
         self.grpc.client_streaming(orders, PathAndQuery::from_static(RECORD), Protobuf).await?;
+        Ok(())
+    }
+
+    async fn receive_all(&mut self, request: ItemsRequest, counter: &mut Counter) -> Result<()> {
+        self.grpc.ready().await?;
+        let (request, path) =
+            (Request::new(Order::new(request.length_ms.into())), PathAndQuery::from_static(FOLLOW));
+        let mut orders = self.grpc.server_streaming(request, path, Protobuf).await?.into_inner();
+        while let Some(order) = orders.message().await? {
+            counter.count(&order.id.to_le_bytes());
+        }
         Ok(())
     }
 }
@@ -128,6 +146,7 @@ impl Service<http::Request<Body>> for Shop {
         match request.uri().path() {
             PLACE => Box::pin(async move { Ok(grpc.unary(Place, request).await) }),
             RECORD => Box::pin(async move { Ok(grpc.client_streaming(Record(host), request).await) }),
+            FOLLOW => Box::pin(async move { Ok(grpc.server_streaming(Follow, request).await) }),
             path => Box::pin(ready(Ok(Status::unimplemented(path).into_http()))),
         }
     }
@@ -159,6 +178,22 @@ impl server::ClientStreamingService<Order> for Record {
                 last = order;
             }
             Ok(Response::new(last))
+        })
+    }
+}
+
+// === impl Follow ===
+
+impl server::ServerStreamingService<Order> for Follow {
+    type Response = Order;
+    type ResponseStream = BoxStream<'static, Result<Order, Status>>;
+    type Future = Ready<Result<Response<Self::ResponseStream>, Status>>;
+
+    fn call(&mut self, request: Request<Order>) -> Self::Future {
+        let flow = || ItemsRequest { item_bytes: 8, length_ms: request.get_ref().id.try_into()? }.flow();
+        ready(match flow() {
+            Ok(flow) => Ok(Response::new(Box::pin(stream::iter(Order::for_each_of(flow).map(Ok))))),
+            Err(error) => Err(Status::invalid_argument(error.to_string())),
         })
     }
 }

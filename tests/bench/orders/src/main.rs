@@ -16,7 +16,8 @@ static SYSTEMS: &[Entry] = &[
 ];
 
 /// The scenarios of every system in this package.
-const SCENARIOS: &[&str] = &["orders-1", "orders-64", "orders-oneway", "paced-10", "paced-50", "paced-80"];
+const SCENARIOS: &[&str] =
+    &["orders-1", "orders-64", "orders-oneway", "orders-stream", "paced-10", "paced-50", "paced-80"];
 
 fn main() -> Result<()> {
     qmesh_bench_harness::run(SYSTEMS)

@@ -3,13 +3,13 @@
 
 use std::{env, future::pending, net::Ipv4Addr, time::Duration};
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, anyhow};
 use bytes::Bytes;
-use qmesh::{Address, Config, Identity, Node, NodeBuilder, Program, ServiceClient as _};
+use qmesh::{Address, Config, Identity, Node, NodeBuilder, Program, Receiver, ServiceClient as _};
 use qmesh_bench_harness::{
     certificates::Certificates,
     host::Host,
-    load::{Counter, Flow},
+    load::{Counter, Flow, ItemsRequest},
     scenarios::Scenario,
     system::{Client, System, Target, Threads},
 };
@@ -37,6 +37,8 @@ pub(crate) trait Shop {
     /// Counts the order.
     #[oneway]
     async fn record(&mut self, order: Order);
+    /// Streams orders for this long.
+    async fn follow(&self, item_bytes: u32, length_ms: u32) -> Result<Receiver<Order>, String>;
 }
 
 struct Orders(Counter);
@@ -131,15 +133,20 @@ impl Shop for Orders {
     async fn record(&mut self, order: Order) {
         self.0.count(&order.id.to_le_bytes());
     }
+
+    async fn follow(&self, item_bytes: u32, length_ms: u32) -> Result<Receiver<Order>, String> {
+        let flow = ItemsRequest { item_bytes, length_ms }.flow().map_err(|error| error.to_string())?;
+        Ok(Receiver::of(Order::for_each_of(flow)))
+    }
 }
 
 // === impl Caller ===
 
 impl Client for Caller {
-    async fn call(&mut self, empty: Bytes) -> Result<Bytes> {
+    async fn call(&mut self, payload: Bytes) -> Result<Bytes> {
         self.id += 1;
         self.shop.place(Order::new(self.id)).await?.check(self.id)?;
-        Ok(empty)
+        Ok(payload)
     }
 
     async fn send_all(&mut self, _: usize, flow: Flow) -> Result<()> {
@@ -147,6 +154,15 @@ impl Client for Caller {
         let shop = self.shop.pinned();
         for order in Order::for_each_of(flow) {
             shop.record(order).await?;
+        }
+        Ok(())
+    }
+
+    async fn receive_all(&mut self, request: ItemsRequest, counter: &mut Counter) -> Result<()> {
+        let orders = self.shop.follow(request.item_bytes, request.length_ms).await;
+        let mut orders = orders.map_err(|error| anyhow!("{error}"))?;
+        while let Some(order) = orders.recv().await? {
+            counter.count(&order.id.to_le_bytes());
         }
         Ok(())
     }

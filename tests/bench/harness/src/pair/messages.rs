@@ -45,7 +45,7 @@ async fn send(client: &impl Client, scenario: &Scenario, end: End) -> Result<u64
     let mut sent_counts: Vec<Arc<AtomicU64>> = Vec::new();
     for service in 0..scenario.callers {
         // A system that builds its own messages needs only their sequence numbers.
-        let (flow, count) = Flow::new(scenario.payload_bytes.max(size_of::<u64>()), end)?;
+        let (flow, count) = Flow::new(scenario.payload_bytes, end)?;
         sent_counts.push(count);
         let mut client = client.clone();
         let task_runtime = client.task_runtime();
