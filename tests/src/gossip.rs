@@ -2,6 +2,7 @@
 //! do nothing but gossip, in memory and in virtual time, so hundreds of them can run on one thread.
 
 mod chart;
+mod churn;
 mod mesh;
 mod network;
 mod processor;
@@ -14,7 +15,7 @@ use qmesh_discovery::{Config, Protocol};
 use serde::{Deserialize, Serialize};
 use tokio::{runtime::Builder, time::sleep};
 
-pub use self::{chart::chart, table::table};
+pub use self::{chart::chart, churn::Churn, table::table};
 use self::{mesh::GossipMesh, processor::cpu_time};
 
 /// Number of gossip rounds that a new mesh needs to reach a steady state.
@@ -72,6 +73,8 @@ pub struct Figures {
     pub join_s: f64,
     /// Seconds from killing a node until all directories converge without it. The longest of three runs.
     pub kill_s: f64,
+    /// The figures under churn.
+    pub churn: Churn,
 }
 
 /// Builds a mesh, and measures it.
@@ -106,7 +109,9 @@ async fn run_measurement(shape: Shape) -> anyhow::Result<Figures> {
     for _ in 0..REPETITIONS {
         // Wait a non-integer number of intervals, so that the kill does not coincide with a round.
         sleep(interval.mul_f64(5.37)).await;
-        mesh.kill_one();
+        // The ids are hashes, so this is a random node.
+        let lowest = mesh.live().min().context("no node is left")?;
+        mesh.kill(lowest);
         kill = kill.max(mesh.wait_for_convergence().await.context("after a kill")?);
     }
     Ok(Figures {
@@ -118,6 +123,7 @@ async fn run_measurement(shape: Shape) -> anyhow::Result<Figures> {
         changes_at_rest: after.changes - before.changes,
         join_s: join.as_secs_f64(),
         kill_s: kill.as_secs_f64(),
+        churn: churn::measure(&mut mesh).await.context("under churn")?,
     })
 }
 

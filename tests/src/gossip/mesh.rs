@@ -17,7 +17,7 @@ use super::network::{Link, Network};
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Timeout for the directories to converge.
-const CONVERGENCE_TIMEOUT: Duration = Duration::from_mins(2);
+pub(super) const CONVERGENCE_TIMEOUT: Duration = Duration::from_mins(2);
 
 /// The seed for the nodes' keys, which determine their ids.
 const SEED: u64 = 4;
@@ -31,6 +31,8 @@ pub(super) struct GossipMesh {
     /// The ids of all nodes that were ever started, in order.
     ids: Vec<NodeId>,
     tasks: JoinSet<()>,
+    /// The bytes that killed nodes have sent.
+    bytes_of_killed: u64,
 }
 
 struct Node {
@@ -38,7 +40,7 @@ struct Node {
     supervisor: AbortHandle,
 }
 
-/// Counters summed over all live nodes.
+/// Counters summed over all live nodes. The bytes include those of killed nodes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Totals {
     pub(super) bytes: u64,
@@ -53,8 +55,17 @@ impl GossipMesh {
         let identity = Identity::seeded(&Authority::ephemeral("scale")?, SEED);
         let (network, mut tasks) = (Arc::new(Network::default()), JoinSet::new());
         tasks.spawn(Arc::clone(&network).deliver());
+        tasks.spawn(Arc::clone(&network).maintain_sessions());
         let start_interval = config.interval * 2 / u32::try_from(nodes).context("too many nodes")?;
-        let mut mesh = Self { config, identity, network, nodes: BTreeMap::new(), ids: Vec::new(), tasks };
+        let mut mesh = Self {
+            config,
+            identity,
+            network,
+            nodes: BTreeMap::new(),
+            ids: Vec::new(),
+            tasks,
+            bytes_of_killed: 0,
+        };
         for _ in 0..nodes {
             mesh.join().await?;
             sleep(start_interval).await;
@@ -63,32 +74,41 @@ impl GossipMesh {
         Ok(mesh)
     }
 
-    /// Starts another node, with a session to the node in the middle of the list. All sessions
-    /// together form a tree.
-    pub(super) async fn join(&mut self) -> anyhow::Result<()> {
+    /// Starts another node, whose seed is the node in the middle of the list. The seeds form a tree.
+    pub(super) async fn join(&mut self) -> anyhow::Result<NodeId> {
         let name = format!("node-{}", self.ids.len());
         let credentials = self.identity.credentials(&name)?;
         let id = credentials.id();
         let carrier = Arc::new(Link { from: id, network: Arc::clone(&self.network) });
         let map = GopherMap::start(self.config.clone(), credentials, 1, announcement(&name), carrier).await?;
-        self.network.attach(id, map.clone());
+        let seed = self.ids[self.ids.len() / 2..].iter().find(|id| self.nodes.contains_key(id));
+        self.network.attach(id, map.clone(), seed.copied());
         let supervisor = self.tasks.spawn(supervise(map.clone()));
-        if let Some((parent, node)) =
-            self.ids.get(self.ids.len() / 2).and_then(|parent| self.nodes.get_key_value(parent))
-        {
-            // `greet` starts gossip with a peer, as a node does when a session opens.
-            map.greet(*parent);
-            node.map.greet(id);
-        }
         self.nodes.insert(id, Node { map, supervisor });
         self.ids.push(id);
-        Ok(())
+        Ok(id)
+    }
+
+    /// The live nodes, in the order of their starts.
+    pub(super) fn live(&self) -> impl Iterator<Item = NodeId> {
+        self.ids.iter().copied().filter(|id| self.nodes.contains_key(id))
+    }
+
+    /// Whether the directory of `observer` has `node`.
+    pub(super) fn lists(&self, observer: NodeId, node: NodeId) -> bool {
+        self.nodes[&observer].map.directory().snapshot().node(node).is_some()
+    }
+
+    /// The number of live nodes that a live node has ever declared dead.
+    pub(super) fn false_alarms(&self) -> usize {
+        let was_dead = |id| self.nodes.values().any(|node| node.map.directory().last_departure(id).is_some());
+        self.live().filter(|id| was_dead(*id)).count()
     }
 
     /// Stops a node without notifying its peers, as if its process were killed.
-    pub(super) fn kill_one(&mut self) {
-        // Kill the node with the lowest id. The ids are hashes, so this is a random node.
-        if let Some((id, node)) = self.nodes.pop_first() {
+    pub(super) fn kill(&mut self, id: NodeId) {
+        if let Some(node) = self.nodes.remove(&id) {
+            self.bytes_of_killed += node.map.stats().bytes_out;
             node.supervisor.abort();
             self.network.detach(id);
         }
@@ -107,14 +127,17 @@ impl GossipMesh {
     }
 
     pub(super) fn totals(&self) -> Totals {
-        self.nodes.values().fold(Totals::default(), |totals, node| {
-            let stats = node.map.stats();
-            Totals {
-                bytes: totals.bytes + stats.bytes_out,
-                messages: totals.messages + stats.messages_out,
-                changes: totals.changes + node.map.directory().version(),
-            }
-        })
+        self.nodes.values().fold(
+            Totals { bytes: self.bytes_of_killed, ..Totals::default() },
+            |totals, node| {
+                let stats = node.map.stats();
+                Totals {
+                    bytes: totals.bytes + stats.bytes_out,
+                    messages: totals.messages + stats.messages_out,
+                    changes: totals.changes + node.map.directory().version(),
+                }
+            },
+        )
     }
 
     fn has_converged(&self) -> bool {

@@ -1,4 +1,7 @@
-//! Carries gossip between nodes on one thread. Every message to a live node arrives after a fixed delay.
+//! Carries gossip between nodes on one thread. Every message on a session arrives after a fixed delay.
+//!
+//! Sessions follow the runtime's rules: a node keeps them with its seed and its neighbours, or with all nodes of a
+//! small mesh. A session with a killed node stays open until it is idle, so it does not help to detect the failure.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -8,15 +11,21 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use qmesh_discovery::{Carrier, GopherMap};
+use qmesh_discovery::{Carrier, GopherMap, neighbours};
 use qmesh_transport::NodeId;
 use tokio::{
     sync::Notify,
-    time::{Instant, sleep_until},
+    time::{Instant, sleep, sleep_until},
 };
 
 /// The delay of each message.
 const DELAY: Duration = Duration::from_millis(1);
+/// The time within which a requested session opens.
+const DIAL_TIME: Duration = Duration::from_millis(10);
+/// The time after which a session that no node needs is closed.
+const IDLE_TIME: Duration = Duration::from_secs(30);
+/// The size up to which every pair of nodes has a session.
+const FULL_MESH_MAX: usize = 16;
 
 /// The messages in flight, and the [`GopherMap`] (gossip layer) of each live node.
 #[derive(Default)]
@@ -25,6 +34,10 @@ pub(super) struct Network {
     /// Notified when a message is added to `queue`.
     queued: Notify,
     live_nodes: Mutex<BTreeMap<NodeId, GopherMap>>,
+    /// Each session in both directions, and when a node last needed it.
+    sessions: Mutex<BTreeMap<NodeId, BTreeMap<NodeId, Instant>>>,
+    seeds: Mutex<Vec<(NodeId, NodeId)>>,
+    dials: Mutex<Vec<(NodeId, NodeId)>>,
 }
 
 struct Message {
@@ -41,12 +54,57 @@ pub(super) struct Link {
 }
 
 impl Network {
-    pub(super) fn attach(&self, id: NodeId, map: GopherMap) {
+    pub(super) fn attach(&self, id: NodeId, map: GopherMap, seed: Option<NodeId>) {
         self.live_nodes.lock().insert(id, map);
+        if let Some(seed) = seed {
+            self.seeds.lock().push((id, seed));
+            self.connect(id, seed);
+        }
     }
 
     pub(super) fn detach(&self, id: NodeId) {
         self.live_nodes.lock().remove(&id);
+    }
+
+    /// Opens a session, or keeps it open.
+    fn connect(&self, one: NodeId, other: NodeId) {
+        let [Some(first), Some(second)] = [one, other].map(|id| self.live_nodes.lock().get(&id).cloned())
+        else {
+            return;
+        };
+        let renew = |from, to| self.sessions.lock().entry(from).or_default().insert(to, Instant::now());
+        if [renew(one, other), renew(other, one)] == [None; 2] {
+            first.greet(other);
+            second.greet(one);
+        }
+    }
+
+    /// Opens and closes sessions forever.
+    pub(super) async fn maintain_sessions(self: Arc<Self>) {
+        let (mut versions, mut swept_at) = (BTreeMap::new(), Instant::now());
+        loop {
+            sleep(DIAL_TIME).await;
+            let mut needed = std::mem::take(&mut *self.dials.lock());
+            if swept_at.elapsed() >= IDLE_TIME / 4 {
+                (versions, swept_at) = (BTreeMap::new(), Instant::now());
+                needed.extend(&*self.seeds.lock());
+                self.sessions
+                    .lock()
+                    .values_mut()
+                    .for_each(|peers| peers.retain(|_, at| at.elapsed() < IDLE_TIME));
+            }
+            for (id, map) in &*self.live_nodes.lock() {
+                let version = map.directory().version();
+                if versions.insert(*id, version) != Some(version) {
+                    let snapshot = map.directory().snapshot();
+                    let others = snapshot.nodes().map(|record| record.id).filter(|other| other != id);
+                    let is_small = snapshot.nodes().len() <= FULL_MESH_MAX;
+                    let peers = if is_small { others.collect() } else { neighbours(*id, others) };
+                    needed.extend(peers.into_iter().map(|peer| (*id, peer)));
+                }
+            }
+            needed.into_iter().for_each(|(one, other)| self.connect(one, other));
+        }
     }
 
     /// Delivers messages forever.
@@ -70,8 +128,29 @@ impl Network {
 
 impl Carrier for Link {
     fn send(&self, to: NodeId, bytes: Bytes) {
+        if !self.reaches(to) {
+            return;
+        }
         let arrives_at = Instant::now() + DELAY;
         self.network.queue.lock().push_back(Message { arrives_at, from: self.from, to, bytes });
         self.network.queued.notify_one();
+    }
+
+    fn send_to_any(&self, preferred: NodeId, bytes: Bytes) {
+        let nearest = self
+            .network
+            .sessions
+            .lock()
+            .get(&self.from)
+            .and_then(|peers| peers.range(preferred..).chain(peers).next().map(|(peer, _)| *peer));
+        self.send(nearest.unwrap_or(preferred), bytes);
+    }
+
+    fn reaches(&self, peer: NodeId) -> bool {
+        self.network.sessions.lock().get(&self.from).is_some_and(|peers| peers.contains_key(&peer))
+    }
+
+    fn dial(&self, peer: NodeId) {
+        self.network.dials.lock().push((self.from, peer));
     }
 }

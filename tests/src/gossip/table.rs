@@ -18,6 +18,10 @@ pub fn table(all: &[Figures]) -> String {
         "join s",
         "kill s",
         "false alarms",
+        "churn: KB/s",
+        "join s, p50 / max",
+        "kill s, p50 / max",
+        "false alarms",
     ]);
     for column in table.column_iter_mut() {
         column.set_cell_alignment(CellAlignment::Right);
@@ -33,6 +37,10 @@ pub fn table(all: &[Figures]) -> String {
             format!("{:.2}", figures.join_s),
             format!("{:.2}", figures.kill_s),
             figures.changes_at_rest.to_string(),
+            format!("{:.2}", figures.churn.bytes_per_node_s / 1e3),
+            figures.churn.join_s.map(|seconds| format!("{seconds:.2}")).join(" / "),
+            figures.churn.kill_s.map(|seconds| format!("{seconds:.2}")).join(" / "),
+            figures.churn.false_alarms.to_string(),
         ]);
     }
     table.to_string()
