@@ -41,8 +41,9 @@ pub(super) struct SyntaxError<'a> {
 
 /// Returns the entries of the root table.
 pub(super) fn parse(text: &str) -> Result<BTreeMap<String, Entry>, SyntaxError<'_>> {
+    let breaks = &Vec::from_iter(text.match_indices('\n').map(|(offset, _)| offset));
     let root = DeTable::parse(text).map_err(|error| {
-        let line = line(text, &error.span().unwrap_or_default());
+        let line = line(breaks, &error.span().unwrap_or_default());
         let source_line = text.lines().nth(line - 1).unwrap_or_default().trim();
         let hint = match source_line.chars().find(|c| TYPOGRAPHIC.contains(c)) {
             Some(pasted) => {
@@ -52,19 +53,19 @@ pub(super) fn parse(text: &str) -> Result<BTreeMap<String, Entry>, SyntaxError<'
         };
         SyntaxError { line, message: error.message().to_owned(), source_line, hint }
     })?;
-    Ok(entries(text, root.into_inner()))
+    Ok(entries(breaks, root.into_inner()))
 }
 
 /// The entries of a table, each with the line of its key.
-fn entries(text: &str, table: DeTable<'_>) -> BTreeMap<String, Entry> {
+fn entries(breaks: &[usize], table: DeTable<'_>) -> BTreeMap<String, Entry> {
     let entry = |(key, value): (Spanned<_>, Spanned<_>)| {
-        let line = line(text, &key.span());
-        (String::from(key.into_inner()), Entry { line, value: convert(text, value.into_inner()) })
+        let line = line(breaks, &key.span());
+        (String::from(key.into_inner()), Entry { line, value: convert(breaks, value.into_inner()) })
     };
     table.into_iter().map(entry).collect()
 }
 
-fn convert(text: &str, value: DeValue<'_>) -> Value {
+fn convert(breaks: &[usize], value: DeValue<'_>) -> Value {
     match value {
         DeValue::String(value) => Value::Text(value.into_owned()),
         DeValue::Integer(number) => {
@@ -81,19 +82,18 @@ fn convert(text: &str, value: DeValue<'_>) -> Value {
         DeValue::Datetime(moment) => Value::Datetime(moment.to_string()),
         DeValue::Array(items) => {
             let item = |item: Spanned<DeValue<'_>>| Entry {
-                line: line(text, &item.span()),
-                value: convert(text, item.into_inner()),
+                line: line(breaks, &item.span()),
+                value: convert(breaks, item.into_inner()),
             };
             Value::List(items.into_iter().map(item).collect())
         }
-        DeValue::Table(table) => Value::Table(entries(text, table)),
+        DeValue::Table(table) => Value::Table(entries(breaks, table)),
     }
 }
 
-/// The 1-based line number at which a range of the text starts.
-fn line(text: &str, part: &Range<usize>) -> usize {
-    let before = text.as_bytes().get(..part.start).unwrap_or(text.as_bytes());
-    before.iter().filter(|byte| **byte == b'\n').count() + 1
+/// The 1-based line number at which a range of the text starts. `breaks` has the offsets of its line feeds.
+fn line(breaks: &[usize], part: &Range<usize>) -> usize {
+    breaks.partition_point(|offset| *offset < part.start) + 1
 }
 
 // === impl Value ===
