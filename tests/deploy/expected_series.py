@@ -69,7 +69,7 @@ MESH: dict[str, list[Series]] = {
     "Restarts": [only(echoes(ZERO))],
     "Sessions, by path": [{f"{node} unix": (1, len(MEMBERS) - 1) for node in MEMBERS}],
     "Rejected, replaced and aborted sessions": [nodes(ZERO)] * 3,
-    "Channels": [nodes((1, 50), lost=ZERO), nodes(ZERO)],
+    "Channels and tasks": [nodes((1, 50), lost=ZERO), nodes(ZERO), nodes(POSITIVE)],
     "Orphaned handlers": [nodes(ZERO)],
     "Gossip: traffic": [{"* lost": ZERO, "receive *": (1, 1e5), "transmit *": (1, 1e5)}],
     "Gossip: messages": [{"* lost": ZERO, "receive *": (0.01, 100), "transmit *": (0.01, 100)}],

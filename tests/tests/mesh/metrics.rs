@@ -183,6 +183,15 @@ async fn make_calls(node: &Node) {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_task_that_never_ends_is_counted() {
+    let mesh = TestMesh::new();
+    let (serving, _calling, nodes) = measured_nodes(&mesh).await;
+    let before = serving.read()["qmesh.tasks"].sum();
+    let _task = nodes[0].spawn(std::future::pending::<()>());
+    assert_eq!(serving.read()["qmesh.tasks"].sum(), before + 1.0);
+}
+
+#[tokio::test(start_paused = true)]
 async fn calls_are_measured_on_both_sides_and_the_counts_match() {
     let mesh = TestMesh::new();
     let (serving, calling, nodes) = measured_nodes(&mesh).await;
