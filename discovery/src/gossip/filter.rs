@@ -434,6 +434,12 @@ impl Filter {
         if self.evicted.get(&id).is_some_and(|evicted| evicted.generation >= generation) {
             return Ok(None);
         }
+        // Peers repeat a superseded run until they evict it, even if its certificate is no longer valid.
+        if (is_ours && generation < self.own_generation)
+            || self.nodes.get(&id).is_some_and(|known| known.is_superseded(generation))
+        {
+            return Ok(None);
+        }
         if let Some(newest) = self.nodes.get(&id).and_then(|known| known.newest.as_ref())
             && newest.text == entry.value
             && newest.record.order() == (generation, entry.version)

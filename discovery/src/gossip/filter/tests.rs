@@ -165,6 +165,19 @@ fn replayed_old_state_is_ignored_but_not_rejected() {
 }
 
 #[test]
+fn superseded_runs_under_a_retired_root_are_ignored_but_not_rejected() {
+    let mut fixture = fixture();
+    let (me, peer) = (fixture.credentials("me"), fixture.credentials("peer"));
+    fixture.ack(delta_for(&seal(&peer, 5, 3)));
+    let retired = Identity::issued_by(&Authority::ephemeral("test").unwrap()).credentials("peer").unwrap();
+    for id in [me.id(), peer.id()] {
+        let earlier = NodeDelta { member: MemberId::new(id, 4), ..delta_for(&seal(&retired, 4, 1)) };
+        let filtered = fixture.ack(earlier);
+        assert!(is_empty(&filtered) && filtered.rejected.is_empty(), "{filtered:?}");
+    }
+}
+
+#[test]
 fn the_same_record_is_verified_once() {
     let mut fixture = fixture();
     let delta = delta_for(&seal(&fixture.credentials("peer"), 5, 3));
