@@ -24,10 +24,7 @@ use tokio_postgres::{
     types::{ToSql, Type},
 };
 
-use super::{
-    failure::{Failure, describe},
-    pooler,
-};
+use super::failure::{Failure, describe};
 
 /// Timeout for closing a connection gracefully. After it, the connection is dropped.
 const CLOSE_MAX: Duration = Duration::from_secs(1);
@@ -79,9 +76,9 @@ impl Connection {
         Self { client, host, is_in_transaction: false.into(), is_unreplicated, prepared: None, driver }
     }
 
-    /// Turns on prepared statements, if each transaction will run in the process `backend`.
-    pub(super) async fn prepare_unless_pooled(&mut self, backend: i32) {
-        self.prepared = pooler::is_absent(&self.client, backend).await.then(Mutex::default);
+    /// Turns on prepared statements. Each transaction must run in the same backend.
+    pub(super) fn prepare_statements(&mut self) {
+        self.prepared = Some(Mutex::default());
     }
 
     pub(super) async fn begin(&self, statements: &str) -> Result<(), Failure> {

@@ -24,6 +24,7 @@ use super::{
     connection::{Connection, Parameter},
     dialer,
     failure::Failure,
+    pooler,
     settings::Settings,
 };
 
@@ -55,6 +56,11 @@ const SYNCED: &str = "CASE WHEN current_setting('synchronous_commit') <> 'remote
 const BUFFERED: &str = "set_config('synchronous_commit', 'off', true)";
 const IDENTIFY: &str = "SELECT pg_backend_pid(), extract(epoch FROM pg_postmaster_start_time())::text,
     current_setting('data_checksums') = 'on'";
+/// Makes the server close a connection that the node has given up during a partition. By default, its idle
+/// backend would count against `max_connections` for two hours.
+const KEEPALIVES: &str = "
+    SELECT set_config(name, '5', false) FROM pg_settings
+    WHERE name IN ('tcp_keepalives_idle', 'tcp_keepalives_interval') AND source = 'default'";
 const TERMINATE: &str = "
     SELECT pg_terminate_backend(pid) FROM pg_locks
     WHERE locktype = 'advisory' AND objsubid = 1 AND (classid::bigint << 32 | objid::bigint) = $1";
@@ -291,8 +297,10 @@ impl Link {
         let row = timeout(FIRST_TIMEOUT, identify).await.map_err(|_late| self.no_answer(&connection))??;
         slot.server = Server { started_at: row.try_get(1)?, has_checksums: row.try_get(2)? };
         self.server.lock().clone_from(&slot.server);
-        if self.settings.prepares {
-            connection.prepare_unless_pooled(row.try_get(0)?).await;
+        if self.settings.prepares && pooler::is_absent(client, row.try_get(0)?).await {
+            let enabled = timeout(FIRST_TIMEOUT, client.batch_execute(KEEPALIVES)).await;
+            enabled.map_err(|_late| self.no_answer(&connection))??;
+            connection.prepare_statements();
         }
         Ok(connection)
     }

@@ -19,6 +19,7 @@ use tokio::{
     time::{self, timeout},
 };
 
+use super::Options;
 use crate::{
     Postgres,
     mailbox::{Batch, Change, RowKey, Seq, Store as _},
@@ -79,6 +80,17 @@ async fn relay(server: &Server, listener: &UnixListener, bytes: [u64; 2], paused
             });
         }
     }
+}
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL; .ci/run runs it"]
+async fn the_server_probes_idle_connections_unless_it_has_its_own_setting() {
+    let server = Server::start_with_tls("host all all 127.0.0.1/32 trust");
+    server.sql("ALTER ROLE ada SET tcp_keepalives_interval = 7");
+    let store = Postgres::at(&format!("postgres://ada@127.0.0.1:{}/postgres", server.port())).unwrap();
+    let show = "SELECT current_setting('tcp_keepalives_idle'), current_setting('tcp_keepalives_interval')";
+    let rows = store.link.query(Options::READ, show, &[]).await.unwrap();
+    assert_eq!([0, 1].map(|column| rows[0].get::<_, &str>(column)), ["5", "7"]);
 }
 
 #[tokio::test]
