@@ -6,7 +6,7 @@ use std::{
 };
 
 use qmesh_discovery::Rejection;
-use tokio::{runtime::Handle, time::Instant};
+use tokio::time::Instant;
 
 use crate::{
     node::{NodeInner, peers::gossip},
@@ -243,14 +243,14 @@ const OBSERVED: &[Observed] = &[
         "When the node's certificate expires, in seconds since 1970.",
         |node| unlabelled(unix_secs(node.current_credentials().expires_at())),
     ),
+    observed(
+        "qmesh.tasks",
+        "{task}",
+        Gauge,
+        "Live tasks of the tokio runtime that started the node.",
+        |node| unlabelled(node.runtime_metrics.num_alive_tasks() as u64),
+    ),
 ];
-
-const TASKS: Metric = Metric {
-    name: "qmesh.tasks",
-    unit: "{task}",
-    kind: Gauge,
-    description: "Live tasks of the tokio runtime that started the node.",
-};
 
 pub(crate) fn unlabelled(count: u64) -> Vec<Reading> {
     vec![Reading::alone(count)]
@@ -288,17 +288,10 @@ pub(crate) fn observe(node: &Arc<NodeInner>, more: &'static [Observed]) {
     let Some(meter) = node.telemetry().meter() else { return };
     meter.observe_totals();
     for Observed { metric, read } in OBSERVED.iter().chain(more) {
-        meter.observe(metric, while_running(node, read));
+        let node = Arc::downgrade(node);
+        meter.observe(metric, move || {
+            let node = node.upgrade().filter(|node| !node.has_ended());
+            node.map(|node| read(&node)).unwrap_or_default()
+        });
     }
-    // An exporter may read from a thread outside the runtime.
-    let runtime = Handle::current().metrics();
-    meter.observe(&TASKS, while_running(node, move |_| unlabelled(runtime.num_alive_tasks() as u64)));
-}
-
-fn while_running<F: Fn(&NodeInner) -> Vec<Reading>>(
-    node: &Arc<NodeInner>,
-    read: F,
-) -> impl Fn() -> Vec<Reading> + use<F> {
-    let node = Arc::downgrade(node);
-    move || node.upgrade().filter(|node| !node.has_ended()).map(|node| read(&node)).unwrap_or_default()
 }

@@ -11,7 +11,12 @@ use std::{
 use parking_lot::Mutex;
 use qmesh_discovery::{Directory, GopherMap, Snapshot};
 use qmesh_transport::{Address, Credentials, Issuer, NodeId};
-use tokio::{sync::mpsc, task::JoinHandle, time::Instant};
+use tokio::{
+    runtime::{Handle, RuntimeMetrics},
+    sync::mpsc,
+    task::JoinHandle,
+    time::Instant,
+};
 
 use crate::{
     call::Caller,
@@ -138,6 +143,8 @@ pub(crate) struct NodeInner {
     /// Wakes the calls that wait for a session, a service or the directory.
     pub(super) changes: Arc<Changes>,
     counters: Counters,
+    /// Kept here, because an exporter may read them from a thread outside the runtime.
+    pub(super) runtime_metrics: RuntimeMetrics,
     drain: Arc<Drain>,
     /// How far the node's shutdown has progressed.
     pub(super) end: ShutdownProgress,
@@ -204,6 +211,7 @@ impl NodeInner {
             attachments: Attachments::default(),
             changes: Arc::default(),
             counters: Counters::default(),
+            runtime_metrics: Handle::current().metrics(),
             drain,
             end: ShutdownProgress::default(),
             admissions: Admissions::default(),

@@ -427,7 +427,7 @@ impl Client {
             return Ok(());
         }
         // The filter is copied into the tables of this node, and into the updates for other nodes.
-        let bytes = SUBSCRIPTION_BYTES + 4 * (filter.len() + group.map_or(0, str::len));
+        let bytes = SUBSCRIPTION_BYTES + 4 * (filter.len() + group.map_or(0, str::len)) + sid.len();
         let _reservation = self.account.clone().lasting().reserve(bytes).map_err(|why| why.to_string())?;
         let sink = Arc::new(SubscriptionSink {
             output: Arc::clone(&self.output),

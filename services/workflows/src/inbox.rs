@@ -80,6 +80,10 @@ impl Inbox {
         let Message { value, .. } = self.messages.remove(&(source.clone(), number))?;
         self.bytes -= value.len();
         self.taken.push(row(number));
+        if self.messages.range((source.clone(), 0)..).next().is_none_or(|((of, _), _)| of != source) {
+            let checks = (source.clone(), 0)..=(source.clone(), usize::MAX);
+            self.misfits.get_mut().extract_if(checks, |_, _| true).for_each(drop);
+        }
         Some(value)
     }
 }
@@ -105,5 +109,7 @@ mod tests {
         }
         assert_eq!(CHECKS.load(Relaxed), 100);
         assert_eq!(inbox.first(&source, value::fits::<bool>).unwrap().0, 0);
+        assert!((0..100).all(|number| inbox.take(&source, number).is_some()));
+        assert!(inbox.misfits.get_mut().is_empty());
     }
 }

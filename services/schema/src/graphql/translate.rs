@@ -13,7 +13,7 @@ use crate::{
 };
 
 /// Maximum objects within the smallest value of a non-null input field.
-const REQUIRED_OBJECTS_MAX: usize = 128;
+const REQUIRED_OBJECTS_MAX: usize = 1024;
 
 const SERVICES_DOCS: &str = "The names of the services that the caller may use.";
 const LIVE_DOCS: &str = "Sends the answer to a query now, and again whenever the answer has changed.";

@@ -30,11 +30,11 @@ const INTROSPECTION_ALIASES_MAX: usize = 16;
 /// Maximum nesting, in an introspection, of list fields such as `fields` and `interfaces`, which lead from a
 /// type to other types. Each such list multiplies the response size. Deeper introspections are rejected.
 const TYPE_LISTS_MAX: usize = 2;
-/// Maximum length of an operation's name, which validation copies into an error for each variable.
-const OPERATION_NAME_BYTES_MAX: usize = 256;
-/// Maximum comparisons of arguments in a document. Validation compares all pairs of arguments of a repeated field,
-/// once for each enclosing selection set.
-const COMPARISONS_MAX: usize = 100_000;
+/// Maximum steps in those parts of async-graphql's validation that are not linear. A step compares two arguments,
+/// or copies 16 bytes.
+const VALIDATION_STEPS_MAX: usize = 4_000_000;
+/// The steps that one validation error counts as.
+const STEPS_PER_ERROR: usize = 1000;
 
 /// A document that is within the limits.
 pub(super) struct CostedDocument {
@@ -52,9 +52,8 @@ struct CostCounter<'a> {
     selections: usize,
     /// Number of argument values counted so far.
     values: usize,
-    /// Number of comparisons of arguments counted so far.
-    comparisons: usize,
-    /// The first field with each parent and response key, in this operation.
+    validation_steps: usize,
+    /// The fields with each parent and response key, in this operation.
     merged: BTreeMap<(usize, &'a Name), MergedField<'a>>,
     used_fragments: BTreeSet<&'a Name>,
     /// The fragments that enclose the current selection.
@@ -70,7 +69,8 @@ struct CostCounter<'a> {
 #[derive(Clone, Copy)]
 struct MergedField<'a> {
     number: usize,
-    first: &'a Positioned<Field>,
+    /// The field with the most arguments.
+    widest: &'a Field,
 }
 
 /// A selection's position in the document.
@@ -166,7 +166,7 @@ impl<'a> CostCounter<'a> {
             limits,
             selections: 0,
             values: 0,
-            comparisons: 0,
+            validation_steps: 0,
             merged: BTreeMap::new(),
             used_fragments,
             enclosing_fragments: Vec::new(),
@@ -175,10 +175,7 @@ impl<'a> CostCounter<'a> {
             introspection_aliases: 0,
         };
         for (name, operation) in document.operations.iter() {
-            if name.is_some_and(|name| name.len() > OPERATION_NAME_BYTES_MAX) {
-                let text = format!("the name of an operation has more than {OPERATION_NAME_BYTES_MAX} bytes");
-                return Err(Error::limit_exceeded(text).at(operation.pos));
-            }
+            let values_before = count.values;
             count.merged.clear();
             count.calls.clear();
             count.aliases.clear();
@@ -188,6 +185,10 @@ impl<'a> CostCounter<'a> {
                 &operation.node.selection_set.node,
                 Location { may_be_live, ..Location::default() },
             )?;
+            // The error for each undefined or unused variable has a copy of the name.
+            let variables = count.values - values_before + operation.node.variable_definitions.len();
+            let steps = variables.saturating_mul(name.map_or(0, |name| name.len() / 16));
+            count.count_steps(steps, "shorten the operation's name", operation.pos)?;
         }
         // Reject unused fragments: they have not been counted, so they must not reach validation.
         let unused = document.fragments.iter().filter(|(name, _)| !count.used_fragments.contains(name));
@@ -290,26 +291,35 @@ impl<'a> CostCounter<'a> {
         }
     }
 
-    /// Checks that a field agrees with earlier ones of its response key, and returns their number. async-graphql
-    /// misses conflicts across fragments and merged objects, and makes an error for each argument of all others.
+    /// Counts the validation of a repeated field, and returns the number of its response key. For each enclosing
+    /// selection set, async-graphql compares all pairs of arguments, and makes an error for each one that differs.
     fn merge(&mut self, field: &'a Positioned<Field>, location: Location) -> Result<usize, Error> {
         let (key, new) =
-            (&field.node.response_key().node, MergedField { number: self.selections, first: field });
-        let MergedField { number, first } = *self.merged.entry((location.parent, key)).or_insert(new);
-        if number == new.number {
-            return Ok(number);
+            (&field.node.response_key().node, MergedField { number: self.selections, widest: &field.node });
+        let merged = self.merged.entry((location.parent, key)).or_insert(new);
+        let MergedField { number, widest } = *merged;
+        let (earlier, own) = (widest.arguments.len(), field.node.arguments.len());
+        if own > earlier {
+            merged.widest = &field.node;
         }
-        let pairs = field.node.arguments.len().saturating_pow(2);
-        self.comparisons = self.comparisons.saturating_add(pairs.saturating_mul(location.nesting));
-        if self.comparisons > COMPARISONS_MAX {
-            let text = format!("the document repeats too many arguments: select `{key}` once");
-            return Err(Error::limit_exceeded(text).at(field.pos));
-        }
-        if !can_merge(&first.node, &field.node) {
-            let text = format!("`{key}` refers to different fields or arguments: give one of them an alias");
-            return Err(Error::invalid(text).at(first.pos).at(field.pos));
+        if number != new.number {
+            let (compared, advice) = (earlier * location.nesting, "repeat fewer fields with arguments");
+            self.count_steps(compared.saturating_mul(own), advice, field.pos)?;
+            if !can_merge(widest, &field.node) {
+                self.count_steps(compared.saturating_mul(STEPS_PER_ERROR), advice, field.pos)?;
+            }
         }
         Ok(number)
+    }
+
+    fn count_steps(&mut self, steps: usize, advice: &str, at: Pos) -> Result<(), Error> {
+        self.validation_steps = self.validation_steps.saturating_add(steps);
+        if self.validation_steps > VALIDATION_STEPS_MAX {
+            return Err(
+                Error::limit_exceeded(format!("the document takes too long to validate: {advice}")).at(at)
+            );
+        }
+        Ok(())
     }
 
     /// Counts the values in arguments. A document without fragments has fewer values than bytes, so the
@@ -336,7 +346,7 @@ pub(super) fn values_in(value: &Value) -> usize {
     }
 }
 
-fn can_merge(one: &Field, other: &Field) -> bool {
+pub(super) fn can_merge(one: &Field, other: &Field) -> bool {
     let is_in_other =
         |(name, value): &(Positioned<Name>, Positioned<Value>)| other.get_argument(&name.node) == Some(value);
     one.name == other.name

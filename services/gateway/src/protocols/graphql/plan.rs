@@ -8,7 +8,7 @@ use async_graphql::{
 use async_graphql_value::Value;
 use qmesh_schema::graphql::{self, Kind, Schema, Source};
 
-use super::error::Error;
+use super::{cost::can_merge, error::Error};
 
 pub(super) type Arguments = Vec<(Positioned<Name>, Positioned<Value>)>;
 
@@ -121,6 +121,11 @@ impl<'a> Planner<'a> {
     fn merge(&mut self, parent: usize, group: &[&'a Positioned<Field>]) -> Result<PlannedField, Error> {
         let Positioned { node: first, pos: at } = group[0];
         let (key, name) = (first.response_key().node.clone(), first.name.node.as_str());
+        // Check for conflicts here, because async-graphql does not check across fragments or merged objects.
+        if let Some(other) = group[1..].iter().find(|other| !can_merge(first, &other.node)) {
+            let text = format!("`{key}` refers to different fields or arguments: give one of them an alias");
+            return Err(Error::invalid(text).at(*at).at(other.pos));
+        }
         let schema = self.schema;
         let definition = &schema.definitions[parent];
         let sets: Vec<_> = group.iter().map(|field| &field.node.selection_set.node).collect();

@@ -72,8 +72,8 @@ async fn a_request_past_a_limit_runs_nothing() {
             format!("{{ {} }} fragment F on Query {} {{ services }}", "...F ".repeat(10), "@a".repeat(100)),
             "more than 1000 fields",
         ),
-        (format!("{{ {} }}", format!("a({})", "b: 0 ".repeat(400)).repeat(2)), "repeats too many"),
-        (format!("query {} {{ services }}", "a".repeat(257)), "more than 256 bytes"),
+        (format!("{{ {} }}", format!("a({})", "b: 0 ".repeat(2100)).repeat(2)), "repeat fewer fields"),
+        (format!("query {} {{ a(b: [{}]) }}", "a".repeat(20_000), "$v".repeat(4000)), "shorten the"),
         (format!("{{ testBoard_total }}{}", " ".repeat(64 << 10)), "the limit is 65536"),
         (
             "{ testBoard_total __schema { types { fields { type { fields { name } } } } } }".to_owned(),
@@ -179,4 +179,12 @@ async fn the_limits_are_configurable_and_introspection_is_exempt_from_the_depth_
     let response =
         harness.ask("{ __schema { types { fields { args { type { ofType { name } } } } } } }").await;
     assert_eq!(response.get("errors"), None);
+}
+
+#[tokio::test]
+async fn a_long_name_and_a_skipped_conflict_are_within_the_limits() {
+    let fragment = "fragment F on Query { a: services }";
+    let query =
+        format!("query {} {{ a: testBoard_total ...F @skip(if: true) }} {fragment}", "q".repeat(1000));
+    assert_eq!(Harness::new().await.ask(&query).await.get("errors"), None);
 }
