@@ -49,11 +49,11 @@ pub struct Order {
     pub is_undeliverable: bool,
 }
 
-/// Serves the stocks and both workflows.
-pub fn serve(node: NodeBuilder) -> NodeBuilder {
+/// Serves the stocks and both workflows, whose runs stay for `retention` after their end.
+pub fn serve(node: NodeBuilder, retention: Duration) -> NodeBuilder {
     node.serve(StockServer::per_key(|_| Shelf::default()).durable(Configured))
-        .serve(ORDER.server(order).durable(Configured))
-        .serve(SHIPMENT.server(shipment).durable(Configured))
+        .serve(ORDER.server(order).retention(retention).durable(Configured))
+        .serve(SHIPMENT.server(shipment).retention(retention).durable(Configured))
 }
 
 async fn order(flow: &mut Flow, order: Order) -> Result<u64, Stop> {

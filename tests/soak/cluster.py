@@ -1,0 +1,120 @@
+"""Five hosts with their nodes, and PostgreSQL on the router between them."""
+
+import ctypes
+import itertools
+import json
+import os
+import shutil
+import subprocess
+import sys
+import urllib.request
+from pathlib import Path
+from typing import Any
+
+import links
+from ledger import output
+from namespaces import FOLDER, Host, check, run, wait
+
+HERE = Path(__file__).resolve().parent
+DATABASE = f"postgres://mail@db.example/mail?sslmode=verify-full&sslrootcert={FOLDER}/ca.pem"
+GATEWAY_PORT, FORWARDED_PORT = 8080, 8081
+# How long the mesh remembers ended runs, replies and message ids. Their defaults would outlast the soak.
+RETENTION_MINUTES = 3
+# The hosts and the command of each kind of node. `released` is the old binary until the upgrade.
+NODES = {
+    "front": ("ac", f"released gateway {GATEWAY_PORT} --without-proof soak --gateway-allow *"),
+    "orders": ("bc", f"env ORDERS=1 RETENTION_MINUTES={RETENTION_MINUTES} durable-node"),
+    "post": ("be", f"released mailbox serve --postgres {DATABASE} --owner *=* --trust-gateway node/front-* --deduplication {RETENTION_MINUTES}m"),
+    "maps": ("ad", "released map serve"),
+    "echo": ("de", "released serve echo.Echo"),
+    "web": ("bd", f"qmesh expose http://127.0.0.1:8000 --as web -- {sys.executable} {HERE}/web_server.py"),
+    "forward": ("a", f"qmesh forward web --port {FORWARDED_PORT}"),
+    "worker": ("de", f"{sys.executable} {HERE}/python_worker.py"),
+}
+PORTS = itertools.count(4000)
+# The gateways start first.
+SEEDS = "10.0.1.2:4000,10.0.3.2:4001"
+
+
+class Node:
+    """A program with a node. Its `folder` has its certificate files, unless its host has the CA."""
+
+    def __init__(self, name: str, host: Host, command: str) -> None:
+        self.name, self.host, self.command, self.port = name, host, command, next(PORTS)
+        self.folder, self.metrics_addr = FOLDER / host.name / name, f"{host.ip}:{self.port + 1000}"
+        self.start()
+
+    def start(self) -> None:
+        settings = {"NAME": self.name, "LISTEN": f"{self.host.ip}:{self.port}", "METRICS": self.metrics_addr, "SEED": SEEDS, "STATE_STORE": DATABASE}
+        if self.folder.exists():
+            settings["CERT"] = f"{self.name}/{self.name}.pem"
+        environment = os.environ | {f"QMESH_{name}": value for name, value in settings.items()}
+        with open(output() / f"{self.name}.log", "ab") as log:
+            self.process = subprocess.Popen(self.host.command(self.command), env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        wait(f"{self.name} joins", lambda: self.metrics().get("qmesh_directory_nodes"))
+
+    def stop(self) -> None:
+        self.process.terminate()
+        try:
+            check(self.process.wait(60) == 0, f"{self.name} stops with the code {self.process.returncode}")
+        finally:
+            self.process.kill()
+
+    def metrics(self, timeout: float = 2) -> dict[str, float]:
+        """Returns each metric, summed over its labels, or nothing if the node does not answer."""
+        try:
+            with urllib.request.urlopen(f"http://{self.metrics_addr}/metrics", timeout=timeout) as response:
+                lines = response.read().decode().splitlines()
+        except OSError:
+            return {}
+        sums: dict[str, float] = {}
+        for line in lines:
+            if line.startswith("qmesh_"):
+                name = line.partition("{")[0]
+                sums[name] = sums.get(name, 0) + float(line.split()[-1])
+        return sums
+
+
+class Cluster:
+    """Host `a` has the root CA. Host `e` is 10 ms away."""
+
+    def __init__(self) -> None:
+        self.hosts = {name: Host(name, f"10.0.{number}") for number, name in enumerate("abcde", 1)}
+        self.nodes: dict[str, Node] = {}
+        links.delay(self.hosts["e"], 0.01)
+        run("sysctl -qw net.ipv4.conf.delay.accept_local=1")  # For the packets of the database.
+        with open(output() / "postgres.log", "wb") as log:
+            subprocess.run(["bash", HERE.parent / "manual/postgres.sh", "10.0.1.1"], stdout=log, stderr=log, check=True)
+        (FOLDER / "released").symlink_to(os.environ["SOAK_RELEASED"])
+        os.environ.update(PATH=f"{os.environ['PATH']}:{FOLDER}", PGPASSWORD="change me", QMESH_BINARY=str(shutil.which("qmesh")), no_proxy="*")
+        self.hosts["a"].run("released ca init --mesh soak")
+        for kind, (hosts, command) in NODES.items():
+            for host in hosts:
+                self.add(f"{kind}-{host}", host, command)
+        self.add("clock-blue", "b", "qmesh serve clock.Clock --service-version 0")
+
+    def add(self, name: str, host: str, command: str) -> None:
+        if host != "a" and not (FOLDER / host / name).exists():
+            self.hosts["a"].ask(f"ca issue {name} --out {FOLDER / host / name}")
+        self.nodes[name] = Node(name, self.hosts[host], command)
+
+    def attempt(self, line: str) -> subprocess.CompletedProcess[str]:
+        """Runs a `qmesh` command that may fail."""
+        return subprocess.run(self.hosts["a"].command(f"qmesh {line} -o json"), capture_output=True, text=True, timeout=120)
+
+    def doctor(self) -> Any:
+        return json.loads(self.attempt("doctor").stdout)["findings"]
+
+
+def sql(statement: str) -> list[list[str]]:
+    return [row.split("|") for row in run(["psql", "-XAt", "-h", f"{FOLDER}/database", "-U", "mail", "-c", statement]).splitlines()]
+
+
+def process_ids(host: Host) -> list[int]:
+    return [int(word) for word in run(f"ip netns pids {host.name}").split()]
+
+
+def enter(host: str) -> None:
+    """Moves the calling thread into the network of a host."""
+    with open(f"/run/netns/{host}") as namespace:
+        check(ctypes.CDLL(None).setns(namespace.fileno(), 0) == 0, f"cannot enter {host}")

@@ -1,0 +1,78 @@
+"""Gray faults and partitions. Each afflicts one host for the duration of a block."""
+
+import os
+import signal
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager, suppress
+
+import links
+from cluster import process_ids
+from namespaces import FOLDER, Host, run
+
+Fault = AbstractContextManager[None]
+
+
+def packet_loss(host: Host, peer: Host) -> Fault:
+    return dropping(*(f"ip {side} {host.ip} numgen random mod 100 lt 10" for side in ("saddr", "daddr")))
+
+
+def one_way_link(host: Host, peer: Host) -> Fault:
+    return dropping(f"ip saddr {host.ip} ip daddr {peer.ip}")
+
+
+def partition(host: Host, peer: Host) -> Fault:
+    """Both sides still reach the database."""
+    return dropping(*(f"ip {side} {host.ip} fib daddr type != local" for side in ("saddr", "daddr")))
+
+
+def blocked_udp(host: Host, peer: Host) -> Fault:
+    return dropping(*(f"ip {side} {host.ip} ip protocol udp" for side in ("saddr", "daddr")))
+
+
+def silent_database(host: Host, peer: Host) -> Fault:
+    return dropping(f"ip saddr {host.ip} tcp dport 5432")
+
+
+@contextmanager
+def slow_link(host: Host, peer: Host) -> Iterator[None]:
+    links.limit(host, 0.2)
+    yield
+    run(f"tc qdisc del dev {host.device} root")
+
+
+@contextmanager
+def paused_host(host: Host, peer: Host) -> Iterator[None]:
+    signal_all(host, signal.SIGSTOP)
+    yield
+    signal_all(host, signal.SIGCONT)
+
+
+@contextmanager
+def failing_server(host: Host, peer: Host) -> Iterator[None]:
+    """Only `b` and `d` have an HTTP server."""
+    flag = FOLDER / ("b" if host.name in "abc" else "d") / "failing"
+    flag.touch()
+    yield
+    flag.unlink()
+
+
+@contextmanager
+def dropping(*matches: str) -> Iterator[None]:
+    run("nft add table ip fault")
+    run("nft add chain ip fault packets { type filter hook prerouting priority 0 ; }")
+    for match in matches:
+        run(f"nft add rule ip fault packets iifname != delay {match} drop")
+    try:
+        yield
+    finally:
+        run("nft delete table ip fault")
+
+
+def signal_all(host: Host, number: int) -> None:
+    for process in process_ids(host):
+        with suppress(ProcessLookupError):
+            os.kill(process, number)
+
+
+# Their number is coprime to that of the hosts, so each fault comes to each host in turn.
+FAULTS = (packet_loss, partition, slow_link, paused_host, one_way_link, failing_server, silent_database, blocked_udp)

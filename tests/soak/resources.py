@@ -1,0 +1,52 @@
+"""Samples what the processes, the data directories and the database hold."""
+
+import contextlib
+import os
+import re
+from collections import Counter, defaultdict
+from pathlib import Path
+
+from cluster import RETENTION_MINUTES, Cluster, process_ids, sql
+from ledger import record
+from namespaces import FOLDER
+
+Amounts = dict[str, Counter[str]]
+
+
+def sample(cluster: Cluster) -> None:
+    amounts: Amounts = defaultdict(Counter)
+    for host in cluster.hosts.values():
+        for process in process_ids(host):
+            with contextlib.suppress(OSError, KeyError):  # The process has ended.
+                measure(Path(f"/proc/{process}"), amounts)
+        for file in (FOLDER / host.name).rglob("*"):
+            with contextlib.suppress(FileNotFoundError):
+                amounts["file bytes"][host.name] += file.lstat().st_size
+                amounts["files"][host.name] += 1
+    for node in list(cluster.nodes.values()):
+        if tasks := node.metrics().get("qmesh_tasks"):
+            amounts["tasks"][node.name] = int(tasks)
+    tables = [table for (table,) in sql("SELECT relname FROM pg_stat_user_tables")]
+    for table, rows, size in sql(" UNION ".join(f"SELECT '{table}', count(*), pg_total_relation_size('{table}') FROM {table}" for table in tables)):
+        amounts["rows"][table], amounts["table bytes"][table] = int(rows), int(size)
+    amounts["connections"]["postgres"] = int(sql("SELECT count(*) FROM pg_stat_activity WHERE usename = 'mail'")[0][0])
+    for resource, by_owner in amounts.items():
+        record("sample", resource, by_owner)
+
+
+def measure(process: Path, amounts: Amounts) -> None:
+    if name := re.search("QMESH_NAME=([^\0]+)", (process / "environ").read_text()):
+        status = dict(re.findall(r"(\w+):\s+(\S+)", (process / "status").read_text()))
+        owner = f"python-{name[1]}" if status["Name"].startswith("python") else name[1]
+        amounts["memory"][owner] += (int(status["RssAnon"]) + int(status["VmSwap"])) * 1024
+        amounts["threads"][owner] += int(status["Threads"])
+        amounts["descriptors"][owner] += len(os.listdir(process / "fd"))
+
+
+def age_replies() -> None:
+    """Backdates the replies that are older than the soak's retention, which the nodes must then delete.
+
+    They expire after one day or after seven, and no setting changes that.
+    """
+    ages = (f"extract(epoch FROM now()) / 60 + {days * 1440} - expires / 60000.0" for days in (1, 7))
+    sql("UPDATE qmesh_replies SET expires = 1 WHERE " + " OR ".join(f"{age} BETWEEN {RETENTION_MINUTES} AND 60" for age in ages))

@@ -1,0 +1,153 @@
+"""Runs all features together on five hosts, under faults and operations: soak.py QMESH
+
+`tests/long soak` runs this, and sets PYTHONPATH. `durable-node` must be beside QMESH.
+
+    SOAK_RELEASED  the binary from which the mesh is upgraded
+    SOAK_OUTPUT    a new directory for the ledger, the logs and the charts
+    SOAK_MINUTES   the duration of the load, 60 by default; at least the time to do each operation once
+"""
+
+import contextlib
+import itertools
+import os
+import random
+import threading
+import time
+from collections.abc import Callable, Iterator
+
+import operations
+import resources
+from cluster import Cluster, enter, sql
+from faults import FAULTS, packet_loss
+from ledger import output, record, reporting
+from namespaces import check, main, wait
+from verdict import judge
+from workloads import WORKLOADS, Workload
+
+SECONDS = float(os.environ.get("SOAK_MINUTES", 60)) * 60
+# Findings and leases outlast their fault by 30 s.
+RECOVERY_SECONDS, CALM_SECONDS, SAMPLE_SECONDS = 45, 30, 15
+STOPPING = threading.Event()
+
+
+def soak() -> None:
+    output().mkdir(parents=True)
+    cluster = Cluster()
+    wait("the released nodes share a table with index triggers", lambda: sql("SELECT 1 FROM pg_trigger WHERE tgname = 'qmesh_terms_updated'"))
+    workloads: list[Workload] = [kind(name, host) for name, kind in WORKLOADS.items() for host in kind.hosts]
+    record("phase", "upgrade", list(WORKLOADS))
+    threads = [spawn(watch, cluster), *(spawn(drive, workload) for workload in workloads)]
+    for workload in workloads:
+        if workload.host == "c":
+            spawn(receive, workload)
+    disturb(cluster)
+    time.sleep(RECOVERY_SECONDS)
+    record("phase", "calm")
+    time.sleep(CALM_SECONDS)
+    with reporting("doctor"):
+        check(not (findings := cluster.doctor()), str(findings))
+    record("phase", "end")
+    STOPPING.set()
+    for thread in threads:
+        thread.join()
+    audit(cluster, workloads)
+    judge(output())
+
+
+def disturb(cluster: Cluster) -> None:
+    """All restarts come first, because a leak shows only in a process that lives long."""
+    end, faults, promotions = time.monotonic() + SECONDS - RECOVERY_SECONDS - CALM_SECONDS, inject_faults(cluster), 0
+    released = sorted((node for node in cluster.nodes.values() if node.command.startswith("released")), key=lambda node: node.host.name)
+    next(faults)
+    with action("renewal"):
+        operations.renewal(cluster)
+    for node in released:
+        next(faults)
+        with action("upgrade", node.name):
+            operations.upgrade(node)
+    for name in ("orders-b", "post-e", "maps-d", "worker-d"):
+        next(faults)
+        with action("crash", name):
+            operations.crash(cluster.nodes[name])
+    with action("rotation"):
+        operations.rotation(cluster)
+    record("phase", "steady")
+    for turn in itertools.count():
+        if turn % 5 == 0:
+            with action("rollout"), packet_loss(cluster.hosts["c"], cluster.hosts["b"]):
+                promotions += operations.rollout(cluster)
+            with action("renewal"):
+                operations.renewal(cluster)
+        if time.monotonic() > end:
+            break
+        next(faults)
+    with reporting("rollout"):
+        check(promotions, "no canary was promoted")
+
+
+def inject_faults(cluster: Cluster) -> Iterator[None]:
+    """Each item is one fault, with the pause after it. Both are shorter in a short run."""
+    hosts, rng, scale = list(cluster.hosts.values()), random.Random(1), min(1, SECONDS / 1200)
+    for fault, host in zip(itertools.cycle(FAULTS), itertools.cycle(hosts)):
+        with action(fault.__name__, host.name), fault(host, rng.choice([peer for peer in hosts if peer is not host])):
+            time.sleep(rng.uniform(5, 25) * scale)
+        time.sleep(max(8, 25 * scale))
+        yield
+
+
+@contextlib.contextmanager
+def action(name: str, target: str = "") -> Iterator[None]:
+    print(time.strftime("%T", time.gmtime()), name, target, flush=True)
+    start = time.monotonic()
+    with reporting(name):
+        yield
+    record("action", name, round(time.monotonic() - start, 1))
+
+
+def audit(cluster: Cluster, workloads: list[Workload]) -> None:
+    time.sleep(10)  # Messages and outbox calls are still on their way, as a late duplicate would be.
+    enter("a")
+    for workload in workloads:
+        with reporting(workload.workload):
+            workload.audit()
+    for node in cluster.nodes.values():
+        with reporting(node.name):
+            check(node.process.poll() is None, "the process has exited")
+    for log in output().glob("*.log"):
+        with reporting(log.name):
+            check("panicked at" not in log.read_text(), "a thread has panicked")
+
+
+def drive(workload: Workload) -> None:
+    enter(workload.host)
+    for number in itertools.count(1):
+        due = time.monotonic() + workload.interval
+        with reporting(workload.workload), workload.attempt():
+            workload.step(number, f"{workload.host}{number}")
+        if STOPPING.wait(due - time.monotonic()):
+            return
+
+
+def receive(workload: Workload) -> None:
+    enter(workload.host)
+    with reporting(workload.workload):
+        while True:
+            with workload.attempt():
+                workload.receive()
+
+
+def watch(cluster: Cluster) -> None:
+    while not STOPPING.wait(SAMPLE_SECONDS):
+        with reporting("sample"):
+            resources.sample(cluster)
+            resources.age_replies()
+
+
+def spawn(work: Callable[..., None], argument: object) -> threading.Thread:
+    thread = threading.Thread(target=work, args=[argument], daemon=True)
+    thread.start()
+    return thread
+
+
+if __name__ == "__main__":
+    main(soak)

@@ -1,0 +1,83 @@
+"""Judges the ledger of a soak, and draws its charts: verdict.py OUTPUT"""
+
+import itertools
+import sys
+from collections import Counter
+from collections.abc import Iterator
+from pathlib import Path
+from statistics import median
+
+import charts
+from ledger import Ledger
+
+# The longest time without a confirmation, in seconds. It covers a fault and an expiring lease.
+STALL_MAX = 90
+# The seconds between the loss of a publication and the notice of the gap.
+NOTICE_MAX = 30
+# In a shorter steady phase, buffers and retention windows are still filling.
+STEADY_MIN = 30 * 60
+# A resource may grow by this fraction, plus its noise. That of the files covers the last 16 rollouts, which each node stores.
+GROWTH_MAX = 0.05
+NOISE = {"memory": 2**19, "descriptors": 2, "threads": 2, "tasks": 5, "files": 1, "file bytes": 2**14, "rows": 30, "table bytes": 2**16, "connections": 1}
+
+
+def judge(folder: Path) -> None:
+    ledger = Ledger(folder)
+    charts.draw(ledger, folder)
+    print(", ".join(f"{count} {name}" for name, count in Counter(entry.subject for entry in ledger.select("action")).items()))
+    findings = [f"{entry.subject} at {entry.time:.0f} s: {entry.value}" for entry in ledger.select("finding")]
+    for workload in ledger.workloads:
+        findings += [f"{workload}: {finding}" for finding in (*exactly_once(ledger, workload), *progress(ledger, workload))]
+    if ledger.phases["calm"] - ledger.phases["steady"] < STEADY_MIN:
+        print("The run is too short to judge the growth of resources.")
+    else:
+        findings += [f"{resource}: {finding}" for resource in NOISE for finding in growth(ledger, resource)]
+    if findings:
+        sys.exit("\n".join(["soak: failed", *findings]))
+    print("soak: passed")
+
+
+def exactly_once(ledger: Ledger, workload: str) -> Iterator[str]:
+    confirmed, unknown, effects = (Counter(entry.value for entry in ledger.select(kind, workload)) for kind in ("confirmed", "unknown", "effect"))
+    missing, gaps = confirmed - effects, ledger.select("gap", workload)
+    print(f"{workload}: {confirmed.total()} confirmed, {missing.total()} missing, {len(ledger.select('failure', workload))} failed attempts", end=", ")
+    absent = [entry for entry in ledger.select("confirmed", workload) if entry.value in missing]
+    if lost := [entry.value for entry in absent if not any(abs(gap.time - entry.time) < NOTICE_MAX for gap in gaps)]:
+        yield f"{len(lost)} lost, such as {lost[:5]}"
+    if extra := list(effects - confirmed - unknown):
+        yield f"{len(extra)} doubled or never confirmed, such as {extra[:5]}"
+
+
+def progress(ledger: Ledger, workload: str) -> Iterator[str]:
+    times = [entry.time for entry in ledger.select("confirmed", workload)]
+    stall, start = max((after - before, before) for before, after in itertools.pairwise([0, *times, ledger.phases["end"]]))
+    print(f"longest stall {stall:.0f} s")
+    if stall > STALL_MAX or not times:
+        yield f"no progress for {stall:.0f} s, from {start:.0f} s"
+    if late := [entry.value for entry in ledger.select("failure", workload) if entry.time > ledger.phases["calm"]]:
+        yield f"{len(late)} failures without a fault, such as {late[0]}"
+
+
+def growth(ledger: Ledger, resource: str) -> Iterator[str]:
+    """Compares the medians of the middle and the last third of the steady phase."""
+    end = ledger.phases["calm"]
+    third, totals = (end - ledger.phases["steady"]) / 3, [0.0, 0.0]
+    for owner, samples in ledger.series(resource).items():
+        # Rollouts replace the clocks.
+        if owner.startswith("clock"):
+            continue
+        windows = [[amount for time, amount in samples if start <= time < start + third] for start in (end - 2 * third, end - third)]
+        if not all(windows):
+            yield f"{owner} has no samples"
+            continue
+        before, after = map(median, windows)
+        totals = [totals[0] + before, totals[1] + after]
+        if after > before * (1 + GROWTH_MAX) + NOISE[resource]:
+            yield f"{owner} grows from {before:,.0f} to {after:,.0f}"
+    print(f"{resource}: {totals[0]:,.0f}, then {totals[1]:,.0f}")
+    if not all(totals):
+        yield "no samples"
+
+
+if __name__ == "__main__":
+    judge(Path(sys.argv[1]))
