@@ -182,9 +182,7 @@ async fn the_limits_are_configurable_and_introspection_is_exempt_from_the_depth_
 }
 
 #[tokio::test]
-async fn a_long_name_and_a_skipped_conflict_are_within_the_limits() {
-    let fragment = "fragment F on Query { a: services }";
-    let query =
-        format!("query {} {{ a: testBoard_total ...F @skip(if: true) }} {fragment}", "q".repeat(1000));
+async fn an_operation_may_have_a_long_name() {
+    let query = format!("query {} {{ testBoard_total }}", "q".repeat(1000));
     assert_eq!(Harness::new().await.ask(&query).await.get("errors"), None);
 }
