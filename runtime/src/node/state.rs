@@ -11,12 +11,7 @@ use std::{
 use parking_lot::Mutex;
 use qmesh_discovery::{Directory, GopherMap, Snapshot};
 use qmesh_transport::{Address, Credentials, Issuer, NodeId};
-use tokio::{
-    runtime::{Handle, RuntimeMetrics},
-    sync::mpsc,
-    task::JoinHandle,
-    time::Instant,
-};
+use tokio::{sync::mpsc, task::JoinHandle, time::Instant};
 
 use crate::{
     call::Caller,
@@ -144,7 +139,8 @@ pub(crate) struct NodeInner {
     pub(super) changes: Arc<Changes>,
     counters: Counters,
     /// Kept here, because an exporter may read them from a thread outside the runtime.
-    pub(super) runtime_metrics: RuntimeMetrics,
+    #[cfg(feature = "opentelemetry")]
+    pub(super) runtime_metrics: tokio::runtime::RuntimeMetrics,
     drain: Arc<Drain>,
     /// How far the node's shutdown has progressed.
     pub(super) end: ShutdownProgress,
@@ -211,7 +207,8 @@ impl NodeInner {
             attachments: Attachments::default(),
             changes: Arc::default(),
             counters: Counters::default(),
-            runtime_metrics: Handle::current().metrics(),
+            #[cfg(feature = "opentelemetry")]
+            runtime_metrics: tokio::runtime::Handle::current().metrics(),
             drain,
             end: ShutdownProgress::default(),
             admissions: Admissions::default(),
