@@ -34,7 +34,7 @@ pub(crate) struct Message {
 pub(crate) struct Inbox {
     /// By source and number.
     messages: BTreeMap<(Source, u64), Message>,
-    /// By source and the address of a type's check: the number below which no message fits.
+    /// The message number at which the next search starts, keyed by source and the address of the type check.
     misfits: RefCell<BTreeMap<(Source, usize), u64>>,
     next: u64,
     bytes: usize,

@@ -40,7 +40,7 @@ struct Node {
     supervisor: AbortHandle,
 }
 
-/// Counters summed over all live nodes. The bytes include those of killed nodes.
+/// Counters summed over all live nodes. `bytes` also counts what killed nodes sent.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Totals {
     pub(super) bytes: u64,

@@ -39,7 +39,7 @@ use crate::dispatch::{
 const OPERATION_OVERHEAD_BYTES: usize = 4 << 10;
 /// Memory reserved for each value in the arguments of an operation's document.
 const LITERAL_BYTES: usize = 320;
-/// More than the length of any name of a type.
+/// Maximum length of a string variable that an introspection receives. Type names are shorter.
 const TYPE_NAME_BYTES_MAX: usize = 512;
 /// The error for a live query that would trigger itself without end. Only a `get` route makes such a method a
 /// query.
