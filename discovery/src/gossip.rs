@@ -185,6 +185,7 @@ impl Membership for Gossip {
     async fn start(&self, own: Sealed) {
         let generation = own.record.generation;
         self.shared.filter.lock().start_run(generation);
+        self.shared.detector.lock().start_run(generation);
         self.shared.set_own_record(own);
         let (inbox, messages) = mpsc::channel(self.shared.config.inbox_messages_max);
         let (driver_sender, driver_receiver) = oneshot::channel();

@@ -183,6 +183,11 @@ impl Detector {
         self.strangers.remove(&id);
     }
 
+    /// Handles the start of this node's gossip.
+    pub(super) const fn start_run(&mut self, generation: u64) {
+        self.members.joins.own_generation = generation;
+    }
+
     /// Handles the number of nodes that the seeds list when this node starts.
     pub(super) fn expect_nodes(&mut self, count: usize, now: Instant) {
         let until = now + self.configured.forming_time(count);
@@ -302,11 +307,11 @@ impl Detector {
         self.lacking.insert(peer);
     }
 
-    fn join_roll_call(&mut self, number: u64, now: Instant) {
-        self.roll_call = Some(RollCall::new(number, self.own, now));
+    fn join_roll_call(&mut self, number: u64, now: Instant) -> &mut RollCall {
         self.roll_calls += 1;
         (self.wants_roll_call, self.audit_at) = (false, now + self.timing.audit_period);
         self.members.await_answers(now);
+        self.roll_call.insert(RollCall::new(number, self.own, now))
     }
 
     fn merge_roll_call(&mut self, from: NodeId, message: &Liveness, now: Instant) {
@@ -335,16 +340,17 @@ impl Detector {
     /// that their answers never merge.
     fn adopt_number(&mut self, number: u64, now: Instant) {
         let awaits_answers = self.awaits_answers();
-        if let Some(roll_call) = &mut self.roll_call
-            && now < roll_call.replaceable_at(&self.timing, awaits_answers)
-        {
+        let unfinished =
+            self.roll_call.as_mut().filter(|it| now < it.replaceable_at(&self.timing, awaits_answers));
+        let is_early = unfinished.is_some();
+        if let Some(roll_call) = unfinished.filter(|it| !it.yields_early_to(number)) {
             roll_call.renumber(number, now);
             // The answers may be older than the failure that the peer has noticed.
             self.wants_roll_call = true;
         } else {
             // The new roll call would postpone the verdicts that are due.
             self.declare_deaths(now);
-            self.join_roll_call(number, now);
+            self.join_roll_call(number, now).started_early = is_early;
         }
     }
 

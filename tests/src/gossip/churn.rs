@@ -19,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The measurements while one node is killed and another joins every second.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Churn {
-    /// Bytes that a node sends per second.
+    /// Bytes that a node sends per second, until one period after the last replacement.
     pub bytes_per_node_s: f64,
     /// Seconds until a new node and all established nodes list each other: the median and the maximum.
     pub join_s: [f64; 2],
@@ -43,7 +43,7 @@ pub(super) async fn measure(mesh: &mut GossipMesh) -> anyhow::Result<Churn> {
     let mut victims: Vec<_> = mesh.live().take((nodes * REPLACED_PERCENT).div_ceil(100)).collect();
     let (mut joins, mut kills) = (Spreading::default(), Spreading::default());
     let (began, bytes_before) = (Instant::now(), mesh.totals().bytes);
-    let mut due = began;
+    let (mut due, mut bytes_per_node_s) = (began, 0.0);
     while !(victims.is_empty() && joins.pending.is_empty() && kills.pending.is_empty()) {
         let now = Instant::now();
         ensure!(now < due + CONVERGENCE_TIMEOUT, "directories differ after {CONVERGENCE_TIMEOUT:?}");
@@ -55,13 +55,15 @@ pub(super) async fn measure(mesh: &mut GossipMesh) -> anyhow::Result<Churn> {
             due += PERIOD;
         }
         sleep(POLL_INTERVAL).await;
+        if victims.is_empty() && now < due {
+            let bytes = (mesh.totals().bytes - bytes_before) as f64;
+            bytes_per_node_s = bytes / nodes as f64 / began.elapsed().as_secs_f64();
+        }
         kills.complete(|dead| established.iter().all(|node| !mesh.lists(*node, dead)));
         let joined = joins
             .complete(|new| established.iter().all(|node| mesh.lists(*node, new) && mesh.lists(new, *node)));
         established.extend(joined);
     }
-    let bytes = (mesh.totals().bytes - bytes_before) as f64;
-    let bytes_per_node_s = bytes / nodes as f64 / began.elapsed().as_secs_f64();
     mesh.wait_for_convergence().await.context("at the end")?;
     Ok(Churn {
         bytes_per_node_s,

@@ -33,6 +33,7 @@ pub(super) struct GossipMesh {
     tasks: JoinSet<()>,
     /// The bytes that killed nodes have sent.
     bytes_of_killed: u64,
+    created_at: Instant,
 }
 
 struct Node {
@@ -65,6 +66,7 @@ impl GossipMesh {
             ids: Vec::new(),
             tasks,
             bytes_of_killed: 0,
+            created_at: Instant::now(),
         };
         for _ in 0..nodes {
             mesh.join().await?;
@@ -80,7 +82,11 @@ impl GossipMesh {
         let credentials = self.identity.credentials(&name)?;
         let id = credentials.id();
         let carrier = Arc::new(Link { from: id, network: Arc::clone(&self.network) });
-        let map = GopherMap::start(self.config.clone(), credentials, 1, announcement(&name), carrier).await?;
+        // As in the runtime, the incarnation is the time of the start in milliseconds.
+        let incarnation = u64::try_from(self.created_at.elapsed().as_millis())? + 1;
+        let map =
+            GopherMap::start(self.config.clone(), credentials, incarnation, announcement(&name), carrier)
+                .await?;
         let seed = self.ids[self.ids.len() / 2..].iter().find(|id| self.nodes.contains_key(id));
         self.network.attach(id, map.clone(), seed.copied());
         let supervisor = self.tasks.spawn(supervise(map.clone()));

@@ -120,7 +120,7 @@ impl Members {
         member.silence.restart(now);
         self.awaited.remove(&id);
         if member.state == State::Unconfirmed {
-            self.joins.record(&self.timing, self.config.nodes_max, now);
+            self.joins.record(member.generation, &self.timing, self.config.nodes_max, now);
         }
         let is_new = std::mem::replace(&mut member.state, State::Alive) != State::Alive;
         self.has_changed |= is_new;

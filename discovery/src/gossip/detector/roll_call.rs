@@ -25,6 +25,8 @@ pub(super) struct RollCall {
     in_sync: BTreeSet<NodeId>,
     /// Whether `present` has grown since it was last forwarded.
     pub(super) has_grown: bool,
+    /// Whether it replaced its predecessor before `replaceable_at`.
+    pub(super) started_early: bool,
 }
 
 impl RollCall {
@@ -39,6 +41,7 @@ impl RollCall {
             present: BTreeSet::from([own]),
             in_sync: BTreeSet::new(),
             has_grown: true,
+            started_early: false,
         }
     }
 
@@ -84,6 +87,13 @@ impl RollCall {
     pub(super) fn replaceable_at(&self, timing: &Timing, awaits_answers: bool) -> Instant {
         let since = if awaits_answers { self.progress_at } else { self.started_at };
         since + timing.quiet()
+    }
+
+    /// Whether `number` replaces this roll call even before `replaceable_at`. For a node that joined it late, such
+    /// as a new one, the next number always comes early. Renumbering would pass old answers off as new ones, and
+    /// keep dead nodes alive while nodes keep joining.
+    pub(super) fn yields_early_to(&self, number: u64) -> bool {
+        !self.started_early && self.number.checked_add(1) == Some(number)
     }
 
     pub(super) fn is_over(&self, timing: &Timing, now: Instant) -> bool {

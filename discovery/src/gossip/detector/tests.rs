@@ -207,6 +207,68 @@ fn a_rolling_restart_delays_no_verdict() {
 }
 
 #[test]
+fn steady_joins_delay_no_verdict() {
+    let mut mesh = Mesh::new(&Config::lan(), 5);
+    for second in 0..36 {
+        if second == 30 {
+            mesh.stop([1]);
+        }
+        mesh.record_joins([1]);
+        mesh.run(SECOND);
+    }
+    mesh.assert_dead([1]);
+}
+
+#[test]
+fn nodes_that_join_roll_calls_late_keep_no_dead_node_alive() {
+    let mut mesh = Mesh::new(&Config::lan(), 20);
+    for node in 2..16 {
+        if node == 6 {
+            mesh.stop([1]);
+        }
+        // Under churn, one roll call follows another, and new nodes learn of each in its middle.
+        mesh.input(0, |detector, _| detector.wants_roll_call = true);
+        mesh.input(node, |detector, _| detector.roll_call = None);
+        for peer in mesh.peers(node) {
+            mesh.input(peer, |detector, now| {
+                detector.roll_call.iter_mut().for_each(|roll_call| roll_call.set_in_sync(id(node), false));
+                detector.greet(id(node), now);
+            });
+        }
+        mesh.run(SECOND);
+    }
+    assert!(!mesh.alive(0).contains(&id(1)));
+    mesh.run(4 * SECOND);
+    mesh.assert_dead([1]);
+}
+
+#[test]
+fn a_late_node_of_a_mass_start_delays_verdicts_again() {
+    let mut mesh = Mesh::new(&Config::lan(), 5);
+    mesh.record_joins([1; 200]);
+    mesh.stop([1]);
+    mesh.run(9 * SECOND);
+    mesh.record_joins([1]);
+    mesh.run(9 * SECOND);
+    mesh.assert_dead([]);
+    mesh.run(2 * SECOND);
+    mesh.assert_dead([1]);
+}
+
+#[test]
+fn established_nodes_count_as_joins_in_a_merge_but_not_for_a_new_node() {
+    for (uptime, dead) in [(SECOND, &[1][..]), (60 * SECOND, &[][..])] {
+        let mut mesh = Mesh::new(&Config::lan(), 5);
+        (0..5).for_each(|node| mesh.input(node, |detector, _| detector.start_run(3_600_000)));
+        mesh.run(uptime);
+        mesh.record_joins([1; 500]);
+        mesh.stop([1]);
+        mesh.run(6 * SECOND);
+        mesh.assert_dead(dead.iter().copied());
+    }
+}
+
+#[test]
 fn a_node_that_resumes_returns_and_revives_no_other_node() {
     let mut mesh = Mesh::new(&Config::local(), 20);
     mesh.stop([1]);
@@ -370,7 +432,8 @@ fn a_short_pause_after_a_flood_of_roll_calls_is_no_death() {
         mesh.run(10 * SECOND);
         mesh.assert_dead([2]);
         let roll_calls = mesh.roll_calls(3);
-        assert!((3..30).all(|node| mesh.roll_calls(node) <= 25));
+        // The 600 numbers start at most two roll calls per `Timing::quiet`.
+        assert!((3..30).all(|node| mesh.roll_calls(node) <= 45));
         mesh.run(10 * SECOND);
         assert_eq!(mesh.roll_calls(3), roll_calls, "the roll calls have stopped");
     }

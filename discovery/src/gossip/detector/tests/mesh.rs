@@ -55,6 +55,17 @@ impl Mesh {
         mesh
     }
 
+    /// Makes every node count one join for each of these generations, without adding members.
+    pub(super) fn record_joins(&mut self, generations: impl IntoIterator<Item = u64>) {
+        for generation in generations {
+            for node in 0..self.nodes.len() {
+                self.input(node, |detector, now| {
+                    detector.members.joins.record(generation, &detector.timing, detector.nodes_max, now);
+                });
+            }
+        }
+    }
+
     /// Creates a mesh whose nodes have all joined at this moment.
     pub(super) fn just_joined(config: &Config, count: usize) -> Self {
         let now = Instant::now();
