@@ -24,6 +24,7 @@ mod plan;
 mod prepared;
 mod protocol;
 mod socket;
+mod unknown_fields;
 mod variables;
 mod view;
 mod watches;

@@ -1,10 +1,11 @@
 //! A validated operation, and the calls that execute it.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use async_graphql::{Value, Variables, parser::types::OperationType};
+use async_graphql_value::Value as Variable;
 use bytes::Bytes;
-use futures_util::future::join_all;
+use futures_util::future::{join_all, try_join_all};
 use parking_lot::Mutex;
 use qmesh::{Caller, Code, Receiver, raw::RawBody};
 use qmesh_ingress::{
@@ -25,6 +26,7 @@ use super::{
     parameters::Parameters,
     plan::{PlannedField, Target},
     prepared::{self, Prepared},
+    unknown_fields,
     variables::Values,
     view::View,
 };
@@ -127,13 +129,13 @@ impl Operation {
         parameters: Parameters,
     ) -> Result<Self, Refusal> {
         let Parameters { query, operation_name, variables, reservation, .. } = parameters;
-        let view = cache.lock().view(&context.shared, &context.authenticated.caller)?;
+        let mut view = cache.lock().view(&context.shared, &context.authenticated.caller)?;
         let document = Document { view: view.number, text: query, operation_name };
         let cached = cache.lock().prepared(&document);
         let prepared = match cached {
             Some(prepared) => prepared,
             None => {
-                Box::pin(prepare(cache, document, &view, &context.shared, &context.authenticated.caller))
+                Box::pin(prepare(cache, document, &mut view, &context.shared, &context.authenticated.caller))
                     .await?
             }
         };
@@ -285,47 +287,46 @@ fn operation_bytes(selected: &[PlannedField], parts: &[Part]) -> usize {
     OPERATION_OVERHEAD_BYTES + literals * LITERAL_BYTES + parts.iter().map(part_bytes).sum::<usize>()
 }
 
+/// Validates and plans a document. Replaces `view` if it lacks a contract that was still loading.
 async fn prepare(
     cache: &Mutex<Cache>,
-    document: Document,
-    view: &View,
+    mut document: Document,
+    view: &mut Arc<View>,
     shared: &Shared,
     caller: &Caller,
 ) -> Result<Arc<Prepared>, Refusal> {
-    let costed = cost::parse(&document.text, &shared.limits)?;
-    let (selections, name) = (costed.selections + costed.values, document.operation_name.as_deref());
-    let prepared = Prepared::new(costed, name, &view.schema, &view.checker).await;
-    let prepared = Arc::new(prepared.inspect_err(|_| report_denied(shared, caller, &document.text))?);
-    cache.lock().insert_prepared(document, Arc::clone(&prepared), selections);
-    Ok(prepared)
-}
-
-/// Reports the denied methods that an invalid document names. They are not in the caller's schema, so validation
-/// takes them for unknown fields.
-fn report_denied(shared: &Shared, caller: &Caller, document: &str) {
-    let fold = |name: &str| name.replace(|it: char| !it.is_ascii_alphanumeric(), "").to_ascii_lowercase();
-    let words = document.split(|it: char| !it.is_ascii_alphanumeric() && it != '_');
-    let fields: BTreeSet<_> = words.filter(|word| word.contains('_')).map(fold).collect();
-    for service in shared.catalog.snapshot().iter() {
-        let name = service.contract.name();
-        for method in service.contract.methods() {
-            if fields.contains(&(fold(name) + &fold(&method.name))) && !shared.allows(caller, service, method)
-            {
-                shared.node.report_refusal(caller, name, &method.name);
+    let mut has_waited = false;
+    loop {
+        let costed = cost::parse(&document.text, &shared.limits)?;
+        let (selections, name) = (costed.selections + costed.values, document.operation_name.as_deref());
+        let refusal = match Prepared::new(costed, name, &view.schema, &view.checker).await.map(Arc::new) {
+            Ok(prepared) => {
+                cache.lock().insert_prepared(document, Arc::clone(&prepared), selections);
+                return Ok(prepared);
             }
+            Err(refusal) => refusal,
+        };
+        let loading = unknown_fields::loading_services(shared, caller, view, &document.text);
+        if loading.is_empty() || std::mem::replace(&mut has_waited, true) {
+            unknown_fields::report_denied(shared, caller, &document.text);
+            return Err(refusal);
         }
+        let loaded = try_join_all(loading.iter().map(|name| shared.catalog.service(name))).await;
+        loaded.map_err(|status| Error::from(&status))?;
+        *view = cache.lock().view(shared, caller)?;
+        document.view = view.number;
     }
 }
 
 async fn introspect(view: &View, prepared: &Prepared, values: &Values) -> Result<Value, Refusal> {
     // async-graphql copies a variable for each use in the document, so it gets only those that can be a
     // condition or the name of a type.
-    let is_needed = |value: &Value| match value {
-        Value::String(name) => name.len() <= TYPE_NAME_BYTES_MAX,
-        other => matches!(other, Value::Boolean(_) | Value::Null),
+    let is_needed = |value: &Variable| match value {
+        Variable::String(name) => name.len() <= TYPE_NAME_BYTES_MAX,
+        other => matches!(other, Variable::Boolean(_) | Variable::Null),
     };
-    let all = values.iter().filter_map(|(name, value)| Some((name.clone(), value.clone().into_const()?)));
+    let needed = values.iter().filter(|(_, value)| is_needed(value));
     let mut variables = Variables::default();
-    variables.extend(all.filter(|(_, value)| is_needed(value)));
+    variables.extend(needed.filter_map(|(name, value)| Some((name.clone(), value.clone().into_const()?))));
     view.checker.introspect(&prepared.document, prepared.name.as_deref(), variables).await
 }

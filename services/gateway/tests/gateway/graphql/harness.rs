@@ -11,7 +11,7 @@ use http_body_util::Full;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use jsonwebtoken::{EncodingKey, Header};
-use qmesh::{Node, NodeBuilder, Rules};
+use qmesh::{Node, NodeBuilder, Rules, Server};
 use qmesh_gateway::{Callers, Gateway};
 use serde_json::{Value, json};
 use tokio::{
@@ -19,7 +19,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::board::{BoardServer, Instance, Internals};
+use super::board::{BoardContract, BoardServer, Instance, Internals};
 use crate::fixture::{Fixture, FullResponse, STEP_TIMEOUT, eventually};
 
 /// The token of `client/reader`, who may call two methods. `client/anonymous` may call all.
@@ -52,15 +52,13 @@ pub(crate) fn gateway() -> Gateway {
     Gateway::new(callers).trust_loopback().authorize_by(rules)
 }
 
-fn with_board(node: NodeBuilder, name: &str, internals: &Arc<Internals>) -> NodeBuilder {
+pub(super) fn board(name: &str, internals: &Arc<Internals>) -> Server<BoardContract, Instance> {
     let internals = Arc::clone(internals);
-    node.serve(
-        BoardServer::new(move || Instance { internals: Arc::clone(&internals), total: 0.into() }).named(name),
-    )
+    BoardServer::new(move || Instance { internals: Arc::clone(&internals), total: 0.into() }).named(name)
 }
 
 fn with_boards(node: NodeBuilder, internals: &Arc<Internals>) -> NodeBuilder {
-    with_board(with_board(node, "test.Board", internals), "test.Other", internals)
+    node.serve(board("test.Board", internals)).serve(board("test.Other", internals))
 }
 
 // === impl Harness ===
@@ -92,7 +90,7 @@ impl Harness {
 
     /// Starts another node, which serves a board under the name `service`.
     pub(super) async fn serve(&self, service: &str) -> Node {
-        let node = self.fixture.join("further", |node| with_board(node, service, &self.internals)).await;
+        let node = self.fixture.join("further", |node| node.serve(board(service, &self.internals))).await;
         self.wait_for(service).await;
         node
     }

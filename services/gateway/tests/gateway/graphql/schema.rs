@@ -1,13 +1,15 @@
 //! The schema: its SDL, its names, and its visibility per caller.
 
-use qmesh::{Describe, Rules, description::Description};
+use std::time::Duration;
+
+use qmesh::{Describe, NodeRef, Rules, description::Description, testing::Link};
 use qmesh_schema::{Contract, Lock};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::{
     board::BoardContract,
-    harness::{Harness, TOKEN},
+    harness::{Harness, TOKEN, board},
 };
 use crate::fixture::eventually;
 
@@ -101,6 +103,33 @@ async fn a_service_that_appears_is_in_the_schema() {
     harness.assert_rejected("{ testLate_total }", json!({}), "INVALID_ARGUMENT", "Unknown field").await;
     let _late = harness.serve("test.Late").await;
     assert_eq!(harness.ask("{ testLate_total }").await, json!({"data": {"testLate_total": 0}}));
+}
+
+#[tokio::test]
+async fn a_query_waits_for_a_contract_that_is_loading_unless_the_rules_hide_it() {
+    let harness = Harness::new().await;
+    let (network, query) = (&harness.fixture.network, "{ testLate_total }");
+    network.set_link("front", "back", Link::with_delay(Duration::from_millis(100)));
+    let back = NodeRef::from(&harness.fixture.back);
+    let mut changes = harness.fixture.front.directory().watch();
+    let listed = async {
+        while harness.fixture.front.directory().snapshot().endpoints("test.Late").is_empty() {
+            changes.next().await;
+        }
+    };
+    let (served, ()) = tokio::join!(back.serve(board("test.Late", &harness.internals)), listed);
+    let _served = served.unwrap();
+    let (bearer, body) = (format!("Bearer {TOKEN}"), json!({"query": query}).to_string());
+    let hidden = harness.post(&[("authorization", &bearer)], &body).await.json();
+    assert_eq!(hidden["errors"][0]["extensions"]["code"], "INVALID_ARGUMENT");
+    // The wait is limited, so on a busy machine the client has to retry.
+    eventually("the contract is loaded", async || {
+        let response = harness.ask(query).await;
+        let is_loaded = response["data"]["testLate_total"] == 0;
+        assert!(is_loaded || response["errors"][0]["extensions"]["code"] == "UNAVAILABLE", "{response}");
+        is_loaded
+    })
+    .await;
 }
 
 #[tokio::test]
