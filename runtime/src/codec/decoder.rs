@@ -88,7 +88,8 @@ pub(super) fn elements(
     form: MessagePackForm,
     count: usize,
 ) -> Result<Vec<&[u8]>, BadArguments> {
-    let mut decoder = Decoder::new(bytes, form, Stack::Normal);
+    // Skipping does not recurse, so any stack is large enough.
+    let mut decoder = Decoder::new(bytes, form, Stack::Large);
     let mut split = || {
         if !matches!(decoder.token()?, Token::Array(length) if length == count) {
             return Err(DecodeFailed::custom(format!("expected an array of {count} values")));
