@@ -342,7 +342,7 @@ impl Detector {
         let awaits_answers = self.awaits_answers();
         let unfinished =
             self.roll_call.as_mut().filter(|it| now < it.replaceable_at(&self.timing, awaits_answers));
-        let is_early = unfinished.is_some();
+        let unfinished_since = unfinished.as_ref().map(|it| it.started_at);
         if let Some(roll_call) = unfinished.filter(|it| !it.yields_early_to(number)) {
             roll_call.renumber(number, now);
             // The answers may be older than the failure that the peer has noticed.
@@ -350,7 +350,11 @@ impl Detector {
         } else {
             // The new roll call would postpone the verdicts that are due.
             self.declare_deaths(now);
-            self.join_roll_call(number, now).started_early = is_early;
+            if let Some(since) = unfinished_since {
+                // The answers that are still in flight no longer count.
+                self.members.stop_awaiting(since);
+            }
+            self.join_roll_call(number, now).started_early = unfinished_since.is_some();
         }
     }
 

@@ -57,7 +57,8 @@ impl Joins {
     }
 
     /// Whether this node is new, and meets a member that had joined long before. A generation is usually the
-    /// node's start in Unix milliseconds. Clock skew only makes a join count, or not.
+    /// node's start in Unix milliseconds. A node whose clock is ahead by more than the window therefore counts no
+    /// joins at first.
     fn is_established(&self, generation: u64, timing: &Timing, now: Instant) -> bool {
         let older_by = Duration::from_millis(self.own_generation.saturating_sub(generation));
         now < self.started_at + timing.join_window() && older_by > timing.join_window()

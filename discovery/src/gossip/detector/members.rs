@@ -201,6 +201,11 @@ impl Members {
         }
     }
 
+    /// Cancels the timeouts that began at `since` or later.
+    pub(super) fn stop_awaiting(&mut self, since: Instant) {
+        self.awaited.retain(|_, began| *began < since);
+    }
+
     /// In a mixed mesh, the next time at which the heartbeat of a node that is not awaited yet is overdue.
     pub(super) fn next_overdue_at(&self, now: Instant) -> Option<Instant> {
         if !self.is_mixed {

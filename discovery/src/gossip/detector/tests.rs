@@ -420,6 +420,21 @@ fn rising_numbers_suspend_no_verdict_and_start_few_roll_calls() {
 }
 
 #[test]
+fn an_early_roll_call_leaves_the_full_time_to_answer_it() {
+    let mut mesh = Mesh::new(&Config::lan(), 5);
+    mesh.stop([1]);
+    for roll_call in [1, 2] {
+        let message = Liveness { roll_call, present: [id(0)].into(), ..Liveness::default() };
+        mesh.input(2, |detector, now| detector.received(id(0), message, now));
+        mesh.run(SECOND * 7 / 5);
+    }
+    mesh.run(SECOND);
+    mesh.assert_dead([]);
+    mesh.run(3 * SECOND);
+    mesh.assert_dead([1]);
+}
+
+#[test]
 fn a_short_pause_after_a_flood_of_roll_calls_is_no_death() {
     for targets in [vec![3], Vec::from_iter(1..30)] {
         let mut mesh = Mesh::new(&Config::lan(), 30);
