@@ -41,7 +41,8 @@ pub(super) struct SyntaxError<'a> {
 
 /// Returns the entries of the root table.
 pub(super) fn parse(text: &str) -> Result<BTreeMap<String, Entry>, SyntaxError<'_>> {
-    let breaks = &Vec::from_iter(text.match_indices('\n').map(|(offset, _)| offset));
+    // An error at the end of the file belongs to its last line.
+    let breaks = &Vec::from_iter(text.trim_end_matches('\n').match_indices('\n').map(|(offset, _)| offset));
     let root = DeTable::parse(text).map_err(|error| {
         let line = line(breaks, &error.span().unwrap_or_default());
         let source_line = text.lines().nth(line - 1).unwrap_or_default().trim();
