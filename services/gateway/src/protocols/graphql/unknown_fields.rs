@@ -25,12 +25,18 @@ pub(super) fn report_denied(shared: &Shared, caller: &Caller, document: &str) {
 
 /// Returns the services that are in the directory, but whose contracts `view` lacks. Omits those that the rules hide.
 pub(super) fn loading_services(shared: &Shared, caller: &Caller, view: &View, document: &str) -> Vec<String> {
-    let methods: BTreeMap<_, _> = fields(document).map(|(service, method)| (fold(service), method)).collect();
+    let mut methods = BTreeMap::<_, BTreeSet<_>>::new();
+    for (service, rest) in fields(document) {
+        // Services with similar names have a hash before the method.
+        methods.entry(fold(service)).or_default().extend(rest.rsplit('_').next());
+    }
     let known: BTreeSet<_> = view.services.iter().map(|service| service.contract.name()).collect();
     let is_requested = |name: &str| {
         methods
             .get(&fold(name))
-            .is_some_and(|method| shared.allows_named(caller, name, &method.to_snake_case()))
+            .into_iter()
+            .flatten()
+            .any(|method| shared.allows_named(caller, name, &method.to_snake_case()))
     };
     let directory = shared.node.directory().snapshot();
     directory
@@ -44,7 +50,7 @@ pub(super) fn loading_services(shared: &Shared, caller: &Caller, view: &View, do
 fn fields(document: &str) -> impl Iterator<Item = (&str, &str)> {
     document
         .split(|it: char| !it.is_ascii_alphanumeric() && it != '_')
-        .filter_map(|word| word.split_once('_'))
+        .filter_map(|word| word.trim_start_matches('_').split_once('_'))
 }
 
 fn fold(name: &str) -> String {
