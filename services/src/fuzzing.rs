@@ -9,7 +9,7 @@ pub use crate::{
     mailbox::messages::services_lease,
     nats::fuzzing::services_nats,
     qight::fuzzing::services_qight,
-    topics::fuzzing::services_topic_frames,
+    topics::fuzzing::{services_topic_frames, services_topic_names},
     tunnel::fuzzing::{services_postgres, services_socks},
 };
 
@@ -21,6 +21,7 @@ qmesh_test_support::fuzz_test! {
     services_nats: 1 << 10,
     services_qight: 16 << 10,
     services_topic_frames: 4 << 10,
+    services_topic_names: 1 << 20,
     services_postgres: 4 << 10,
     services_socks: 2 << 10,
 }

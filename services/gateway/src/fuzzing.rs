@@ -9,7 +9,10 @@ pub use crate::protocols::{
     qtalk::publish::fuzzing::gateway_publish,
     yjs::message::gateway_yjs,
 };
-pub use crate::{http::items::fuzzing::gateway_upload, import::fuzzing::gateway_descriptors};
+pub use crate::{
+    http::{items::fuzzing::gateway_upload, origins::gateway_origins},
+    import::fuzzing::gateway_descriptors,
+};
 
 #[cfg(test)]
 qmesh_test_support::fuzz_test! {
@@ -19,6 +22,7 @@ qmesh_test_support::fuzz_test! {
     gateway_graphql_document: 1 << 20,
     gateway_graphql_request: 64 << 10,
     gateway_graphql_socket: 64 << 10,
+    gateway_origins: 16 << 10,
     gateway_publish: 64 << 10,
     gateway_socket: 16 << 10,
     gateway_unary: 16 << 10,

@@ -1,6 +1,10 @@
-//! The frames between the nodes of topics, as a fuzz target.
+//! The frames, names and headers of topics, as fuzz targets.
 
-use crate::topics::frames::Frame;
+use crate::topics::{
+    filters::{FilterTree, check_filter, check_topic, matches},
+    frames::Frame,
+    message::Parts,
+};
 
 /// Parses the bytes as one stream item from a publishing node.
 ///
@@ -12,4 +16,25 @@ pub fn services_topic_frames(mut bytes: &[u8]) {
         frame.put(&mut written);
         assert_eq!(Frame::take(&mut &written[..]), Some(frame));
     }
+}
+
+/// Parses the bytes as a message's headers, and as words that are a topic and filters.
+///
+/// # Panics
+/// If a header spans lines, or the tree of filters disagrees with `matches`.
+pub fn services_topic_names(bytes: &[u8]) {
+    let mut fields = Parts { topic: "", reply_to: "", headers: bytes, payload: &[] }.fields();
+    assert!(fields.all(|(name, value)| !name.contains([':', '\n']) && !value.contains('\n')));
+    let text = String::from_utf8_lossy(bytes);
+    let Some((topic, filters)) = text.split_once(' ').filter(|(topic, _)| check_topic(topic).is_ok()) else {
+        return;
+    };
+    let filters = Vec::from_iter((0..8).zip(filters.split(' ').filter(|it| check_filter(it).is_ok())));
+    let (mut tree, mut found) = (FilterTree::default(), Vec::new());
+    filters.iter().for_each(|(id, filter)| tree.insert(filter, *id, *id));
+    tree.find(topic, &mut |id| found.push(*id));
+    found.sort_unstable();
+    assert!(filters.iter().filter(|(_, filter)| matches(filter, topic)).map(|(id, _)| id).eq(&found));
+    filters.iter().for_each(|(id, filter)| tree.remove(filter, *id));
+    tree.find(topic, &mut |id| panic!("filter {id} was removed"));
 }

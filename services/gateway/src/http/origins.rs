@@ -200,3 +200,24 @@ pub(crate) fn add_cors_headers(origin: HeaderValue, headers: &mut HeaderMap) {
     headers.append(ACCESS_CONTROL_EXPOSE_HEADERS, HeaderValue::from_static(EXPOSED_HEADERS));
     headers.append(VARY, HeaderValue::from_static("origin"));
 }
+
+/// Reads three words: an origin to allow, and the `Host` and `Origin` of a plaintext request.
+///
+/// # Panics
+/// If the request is admitted with an origin that is neither allowed nor its own.
+#[cfg(any(test, feature = "__fuzzing"))]
+pub fn gateway_origins(bytes: &[u8]) {
+    let text = String::from_utf8_lossy(bytes);
+    let mut words = text.split(' ');
+    let [allowed, host, origin] = [(); 3].map(|()| words.next().unwrap_or_default());
+    let origins =
+        Origins::new(&[allowed.to_owned()], &[]).or_else(|_| Origins::new(&[], &[allowed.to_owned()]));
+    let request = Request::get("/").header(HOST, host).header(ORIGIN, origin).body(());
+    let (Ok(origins), Ok(request)) = (origins, request) else { return };
+    let Ok(cross_origin) = origins.check(&request, true) else { return };
+    let (scheme, _) = origin.split_once("://").expect("an admitted origin has a scheme");
+    let expected = if cross_origin.is_some() { allowed.to_owned() } else { format!("{scheme}://{host}") };
+    let (expected, origin) = (expected.to_ascii_lowercase(), origin.to_ascii_lowercase());
+    let rest = expected.strip_prefix(origin.trim_end_matches('/')).map(|rest| rest.trim_matches('/'));
+    assert!(matches!(rest, Some("" | ":80" | ":443")), "{text}");
+}
