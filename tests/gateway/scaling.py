@@ -237,11 +237,13 @@ INPUTS: dict[str, tuple[int, bytes, Callable[[Mesh, int], bytes]]] = {
 
 
 def main() -> None:
-    failed = []
+    failed, wanted = [], "".join(sys.argv[2:])
+    if not any(wanted in name for name in INPUTS):
+        sys.exit(f"no input matches {wanted!r}; there are: {', '.join(INPUTS)}")
     with servers() as here:
         mesh = Mesh(here)
         for name, (n, expected, send) in INPUTS.items():
-            if "".join(sys.argv[2:]) in name:
+            if wanted in name:
                 small, large = min(mesh.measure(send, n, expected) for _ in range(2)), mesh.measure(send, 10 * n, expected)
                 print(f"{name:28} n = {n:6}: {small * 1000:6.0f} ms; 10n: {large * 1000:6.0f} ms", flush=True)
                 if large > GROWTH_MAX * max(small, SECONDS_MIN):

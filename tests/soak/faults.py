@@ -1,12 +1,14 @@
 """Gray faults and partitions. Each afflicts one host for the duration of a block."""
 
 import os
+import re
 import signal
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 
 import links
 from cluster import process_ids
+from ledger import record
 from namespaces import FOLDER, Host, run
 
 Fault = AbstractContextManager[None]
@@ -61,10 +63,11 @@ def dropping(*matches: str) -> Iterator[None]:
     run("nft add table ip fault")
     run("nft add chain ip fault packets { type filter hook prerouting priority 0 ; }")
     for match in matches:
-        run(f"nft add rule ip fault packets iifname != delay {match} drop")
+        run(f"nft add rule ip fault packets iifname != delay {match} counter drop")
     try:
         yield
     finally:
+        record("dropped", "packets", sum(map(int, re.findall(r"packets (\d+)", run("nft list table ip fault")))))
         run("nft delete table ip fault")
 
 

@@ -8,6 +8,7 @@
 | `gap` | a workload | a notice that messages may be missing |
 | `sample` | a resource | its amount, by owner |
 | `action` | a fault or an operator's task | its duration in seconds |
+| `dropped` | `packets` | their number, during the action that is recorded next |
 | `phase` | `upgrade`, `steady`, `calm` or `end` | the workloads, in the first |
 | `finding` | anything | why the soak fails |
 """

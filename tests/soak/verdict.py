@@ -12,8 +12,8 @@ from ledger import Ledger
 
 # The longest time without a confirmation, in seconds. It covers a fault and an expiring lease.
 STALL_MAX = 90
-# The seconds between the loss of a publication and the notice of the gap.
-NOTICE_MAX = 30
+# The seconds from a lost publication's confirmation to the notice of the gap, which may overtake it.
+NOTICE_MIN, NOTICE_MAX = -2, 30
 # In a shorter steady phase, buffers and retention windows are still filling.
 STEADY_MIN = 30 * 60
 # A resource may grow by this fraction, plus its noise. That of the files covers the last 16 rollouts, which each node stores.
@@ -26,10 +26,13 @@ def judge(folder: Path) -> None:
     charts.draw(ledger, folder)
     print(", ".join(f"{count} {name}" for name, count in Counter(entry.subject for entry in ledger.select("action")).items()))
     findings = [f"{entry.subject} at {entry.time:.0f} s: {entry.value}" for entry in ledger.select("finding")]
+    findings += ineffective_faults(ledger)
     for workload in ledger.workloads:
         findings += [f"{workload}: {finding}" for finding in (*exactly_once(ledger, workload), *progress(ledger, workload))]
     if ledger.phases["calm"] - ledger.phases["steady"] < STEADY_MIN:
         print("The run is too short to judge the growth of resources.")
+        if ledger.phases["end"] > 2 * STEADY_MIN - 60:
+            findings.append("the restarts have taken more than half of the hour")
     else:
         findings += [f"{resource}: {finding}" for resource in NOISE for finding in growth(ledger, resource)]
     if findings:
@@ -37,12 +40,20 @@ def judge(folder: Path) -> None:
     print("soak: passed")
 
 
+def ineffective_faults(ledger: Ledger) -> list[str]:
+    dropped: Counter[str] = Counter()
+    for entry, action in itertools.pairwise(entry for entry in ledger.entries if entry.kind in ("dropped", "action")):
+        if entry.kind == "dropped":
+            dropped[action.subject] += entry.value
+    return [f"{fault} has never dropped a packet" for fault, packets in dropped.items() if not packets]
+
+
 def exactly_once(ledger: Ledger, workload: str) -> Iterator[str]:
     confirmed, unknown, effects = (Counter(entry.value for entry in ledger.select(kind, workload)) for kind in ("confirmed", "unknown", "effect"))
     missing, gaps = confirmed - effects, ledger.select("gap", workload)
     print(f"{workload}: {confirmed.total()} confirmed, {missing.total()} missing, {len(ledger.select('failure', workload))} failed attempts", end=", ")
     absent = [entry for entry in ledger.select("confirmed", workload) if entry.value in missing]
-    if lost := [entry.value for entry in absent if not any(abs(gap.time - entry.time) < NOTICE_MAX for gap in gaps)]:
+    if lost := [entry.value for entry in absent if not any(NOTICE_MIN < gap.time - entry.time < NOTICE_MAX for gap in gaps)]:
         yield f"{len(lost)} lost, such as {lost[:5]}"
     if extra := list(effects - confirmed - unknown):
         yield f"{len(extra)} doubled or never confirmed, such as {extra[:5]}"
