@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import links
-from ledger import output
+from ledger import output, reporting
 from namespaces import FOLDER, Host, check, run, wait
 
 HERE = Path(__file__).resolve().parent
@@ -59,6 +59,10 @@ class Node:
             check(self.process.wait(60) == 0, f"{self.name} stops with the code {self.process.returncode}")
         finally:
             self.process.kill()
+
+    def report_if_exited(self) -> None:
+        with reporting(self.name):
+            check(self.process.poll() is None, "the process has exited")
 
     def metrics(self, timeout: float = 2) -> dict[str, float]:
         """Returns each metric, summed over its labels, or nothing if the node does not answer."""

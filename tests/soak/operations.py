@@ -20,8 +20,7 @@ def upgrade(node: Node) -> None:
 
 
 def crash(node: Node) -> None:
-    with reporting(node.name):
-        check(node.process.poll() is None, "the process has exited")
+    node.report_if_exited()
     node.process.kill()
     node.process.wait()
     time.sleep(5)

@@ -111,8 +111,7 @@ def audit(cluster: Cluster, workloads: list[Workload]) -> None:
         with reporting(workload.workload):
             workload.audit()
     for node in cluster.nodes.values():
-        with reporting(node.name):
-            check(node.process.poll() is None, "the process has exited")
+        node.report_if_exited()
     for log in output().glob("*.log"):
         with reporting(log.name):
             check("panicked at" not in log.read_text(), "a thread has panicked")
