@@ -23,6 +23,8 @@ use std::{
 
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+#[cfg(any(test, feature = "__fuzzing"))]
+pub(crate) use self::guard::fuzz as fuzz_guard;
 use crate::{
     console::{findings::Findings, guard::Guard, rates::Rates, server::Server},
     handle::Node,

@@ -93,6 +93,11 @@ pub fn runtime_backup(bytes: &[u8]) {
     crate::durable::fuzz_backup(bytes);
 }
 
+/// The headers of a request to the console.
+pub fn runtime_console(bytes: &[u8]) {
+    crate::console::fuzz_guard(bytes);
+}
+
 /// The stored record of a durable entity.
 pub fn runtime_record(bytes: &[u8]) {
     crate::durable::fuzz_record(bytes);
@@ -504,6 +509,7 @@ qmesh_test_support::fuzz_test! {
     runtime_backup: 64 << 10,
     runtime_caller: 16 << 10,
     runtime_claim: 8 << 10,
+    runtime_console: 16 << 10,
     runtime_control: 8 << 10,
     // The same allocation limit as for `runtime_msgpack`.
     runtime_exact: 2 << 20,

@@ -334,7 +334,8 @@ impl Detector {
         }
     }
 
-    /// Joins a peer's roll call. If it comes too early, the running one continues under its number instead.
+    /// Joins a peer's roll call. If it comes too early, the running one continues under its number instead,
+    /// unless it yields early.
     ///
     /// Ignoring the number would be unsafe: a malicious member could keep neighbours at different numbers, so
     /// that their answers never merge.

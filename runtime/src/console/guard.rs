@@ -109,6 +109,25 @@ fn is_json(content_type: &str) -> bool {
     essence.eq_ignore_ascii_case("application/json")
 }
 
+/// Checks lines as the headers of an API request, with and without a token.
+#[cfg(any(test, feature = "__fuzzing"))]
+pub(crate) fn fuzz(bytes: &[u8]) {
+    let lines = [HOST, CONTENT_TYPE, AUTHORIZATION, ORIGIN, FETCH_SITE]
+        .into_iter()
+        .zip(bytes.split(|it| *it == b'\n'));
+    let headers: HeaderMap = lines.filter_map(|(name, line)| Some((name, line.try_into().ok()?))).collect();
+    let admits =
+        |token| Guard { address: ([127, 0, 0, 1], 1).into(), token }.check_api_request(&headers).is_ok();
+    if admits(None) {
+        let host = headers[HOST].to_str().expect("an admitted host is text").to_ascii_lowercase();
+        let port = LOOPBACK.into_iter().find_map(|own| host.strip_prefix(own));
+        assert!(port.is_some_and(|port| port.is_empty() || port.starts_with(':')), "{host}");
+    }
+    if admits(Some(Token("secret".into()))) {
+        assert!(headers[AUTHORIZATION].as_bytes().ends_with(b" secret"));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use hyper::header::HeaderValue;

@@ -2,20 +2,27 @@
 
 use crate::{
     lib0::Decoder,
-    owner::document::{
-        checked::{CheckedDoc, Rejection},
-        content,
-        tombstone::Tombstone,
+    owner::{
+        document::{
+            checked::{CheckedDoc, Rejection},
+            content,
+            tombstone::Tombstone,
+        },
+        map,
     },
 };
 
-/// Applies updates to one document, each preceded by its length. Also decodes the input as a tombstone.
+/// Applies updates to one document, each preceded by its length. Also decodes the input as a tombstone and as
+/// the row of a map.
 ///
 /// # Panics
 /// If yrs fails on an update that passed the checks, or if the document cannot be loaded from its log or snapshot.
 pub fn replicas_update(bytes: &[u8]) {
     if let Ok(tombstone) = Tombstone::decode(bytes) {
         assert_eq!(Tombstone::decode(&tombstone.encode()), Ok(tombstone));
+    }
+    if let Some(record) = map::decode("key", bytes) {
+        assert_eq!(map::encode(&record), bytes);
     }
     let none = Tombstone::default();
     let (mut input, mut doc, mut log) = (Decoder(bytes), CheckedDoc::new(), Vec::new());

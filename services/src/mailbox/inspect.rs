@@ -3,7 +3,7 @@
 //! Any instance lists all mailboxes. It forwards a client's request about one mailbox to the instance that has it,
 //! on that client's behalf, so the rules of both apply.
 
-mod detail;
+pub(super) mod detail;
 mod findings;
 mod list;
 

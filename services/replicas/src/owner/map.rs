@@ -60,12 +60,12 @@ fn now_ms(cx: &Context) -> u64 {
 }
 
 /// A row is the revision and the expiry (0 for none) in 8 little-endian bytes each, and then the value.
-fn encode(record: &Record) -> Vec<u8> {
+pub(crate) fn encode(record: &Record) -> Vec<u8> {
     let (revision, expires) = (record.revision.to_le_bytes(), record.expires.unwrap_or(0).to_le_bytes());
     [&revision, &expires, record.value.as_bytes()].concat()
 }
 
-fn decode(key: &str, row: &[u8]) -> Option<Record> {
+pub(crate) fn decode(key: &str, row: &[u8]) -> Option<Record> {
     let (revision, rest) = row.split_first_chunk()?;
     let (expires, value) = rest.split_first_chunk()?;
     let (revision, expires) = (u64::from_le_bytes(*revision), u64::from_le_bytes(*expires));

@@ -112,7 +112,7 @@ pub(super) async fn dead_letter(
 }
 
 /// Reads the position of a dead letter from a path or a cursor.
-pub(super) fn parse_seq(text: &str) -> Option<Seq> {
+pub(in crate::mailbox) fn parse_seq(text: &str) -> Option<Seq> {
     let (at, origin) = text.split_once('-')?;
     Some(Seq { at: at.parse().ok()?, origin: origin.parse().ok()? })
 }

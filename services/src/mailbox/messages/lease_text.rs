@@ -22,12 +22,17 @@ pub(super) fn read(text: &str) -> Option<(String, Lease)> {
     Some((mailbox.to_owned(), Lease { seq, token: u64::from_be_bytes(*token) }))
 }
 
-/// The fuzz target for lease strings.
+/// The fuzz target for lease strings and the positions of dead letters.
 ///
 /// # Panics
-/// If a lease does not round-trip.
+/// If either does not round-trip.
 #[cfg(any(test, feature = "__fuzzing"))]
 pub fn services_lease(bytes: &[u8]) {
+    use crate::mailbox::inspect::detail::parse_seq;
+
+    if let Some(seq) = str::from_utf8(bytes).ok().and_then(parse_seq) {
+        assert_eq!(parse_seq(&format!("{}-{}", seq.at, seq.origin)), Some(seq));
+    }
     if let Some((mailbox, lease)) = str::from_utf8(bytes).ok().and_then(read) {
         assert_eq!(write(&mailbox, lease).as_bytes(), bytes);
     }

@@ -83,8 +83,11 @@ impl ParsedHead {
         if disk.len()? == 0 {
             return Ok(Self::Damaged("the file is empty"));
         }
-        let bytes = disk.bytes(0..HEAD_BYTES)?;
-        Ok(match (Head::from_bytes(&bytes), bytes.strip_prefix(MAGIC).and_then(|rest| u32_at(rest, 0))) {
+        Self::parse(&disk.bytes(0..HEAD_BYTES)?)
+    }
+
+    pub(super) fn parse(bytes: &[u8]) -> io::Result<Self> {
+        Ok(match (Head::from_bytes(bytes), bytes.strip_prefix(MAGIC).and_then(|rest| u32_at(rest, 0))) {
             (Some(head), Some(FORMAT)) => Self::Present(head),
             (Some(_), _) | (None, Some(FORMAT)) => Self::Damaged("the head has a wrong checksum"),
             (None, None | Some(0)) => Self::Damaged("the head is lost, or this is not the file of a store"),

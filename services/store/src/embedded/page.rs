@@ -86,12 +86,13 @@ impl<'a> Key<'a> {
     }
 }
 
-/// Reads any bytes as a page.
+/// Reads any bytes as a page, and as the head of the file.
 ///
 /// # Panics
 /// If a parsed range is outside the page.
 #[cfg(any(test, feature = "__fuzzing"))]
 pub fn store_page(bytes: &[u8]) {
+    drop(super::head::ParsedHead::parse(bytes));
     for width in [None, Some(8)] {
         let pairs = pairs(bytes, width).unwrap_or_default();
         assert!(
