@@ -61,6 +61,7 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
     let mut drained = args.instances.selected(output);
     let mut editor = Editor::connect(&args.instances.mesh).await?;
     let services = if args.force { Vec::new() } else { check(&mut editor.node, &mut drained).await? };
+    let was_running = !args.force || is_live(&editor.node.policy_status().await?, &drained.node);
     let (has_changed, mut status) = editor.change(Change::Drain(drained.clone())).await?;
     // A concurrent drain may have taken the other instances since the check.
     if let Some(service) =
@@ -69,31 +70,66 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
         editor.change(Change::Undrain(drained.clone())).await?;
         return Err(last_instance(&drained, service).into());
     }
-    let started = Instant::now();
-    let is_done = |status: &PolicyStatus| {
-        !status.lagging.contains_key(&drained.node) && remaining(status, &drained).is_empty()
-    };
-    while !is_done(&status) && started.elapsed() < args.timeout {
-        sleep(STATUS_INTERVAL).await;
-        status = editor.node.policy_status().await?;
-    }
+    let is_done = wait_until_idle(&mut editor.node, &mut status, &drained, was_running, args.timeout).await?;
     editor.node.close().await;
     report(has_changed, &status, output)?;
     if let Some(why) = status.too_old.get(&drained.node) {
         let what = format!("{} keeps its keys, and only newer callers avoid it: {why}", drained.node);
         return Err(Problem::new(Exit::Failed, what).into());
     }
-    if !is_done(&status) {
-        let problem =
+    if !is_done {
+        let mut problem =
             Problem::new(Exit::InProgress, format!("{drained} is draining, but is not known to be idle"));
+        if !status.in_force.contains(&drained.node) {
+            let why =
+                status.lagging.get(&drained.node).map_or("it has stopped or is unreachable", String::as_str);
+            problem = problem
+                .hint(format!("{}: {why}", drained.node))
+                .add_hint("keep its data, bring it back, and repeat this command");
+        }
         return Err(remaining(&status, &drained).into_iter().fold(problem, Problem::add_hint).into());
     }
     if output == OutputFormat::Table {
         let service = drained.service.as_ref().map(|service| format!(" {service}")).unwrap_or_default();
         let undrain = format!("{} undrain {}{service}", text::program(), drained.node);
-        output::line(format!("{drained} is drained and idle; to put it back: {undrain}"))?;
+        let state = if is_live(&status, &drained.node) {
+            "idle"
+        } else {
+            "not running, so its stored data stays there"
+        };
+        output::line(format!("{drained} is drained and {state}; to put it back: {undrain}"))?;
     }
     Ok(exit_code(!status.is_minority()))
+}
+
+/// Updates `status` until the instances are idle. Returns false after `timeout`.
+///
+/// A node that disappears takes its calls with it, but only its own report ends a handover.
+async fn wait_until_idle(
+    node: &mut ControlClient,
+    status: &mut PolicyStatus,
+    drained: &Drained,
+    mut may_hold_data: bool,
+    timeout: Duration,
+) -> anyhow::Result<bool> {
+    let started = Instant::now();
+    loop {
+        let is_lagging = status.lagging.contains_key(&drained.node);
+        if is_live(status, &drained.node) && !is_lagging {
+            may_hold_data =
+                status.busy.iter().any(|it| drained.covers(&it.node, &it.service) && it.hand_over.is_some());
+        }
+        let is_idle = !is_lagging && !may_hold_data && remaining(status, drained).is_empty();
+        if is_idle || started.elapsed() >= timeout {
+            return Ok(is_idle);
+        }
+        sleep(STATUS_INTERVAL).await;
+        *status = node.policy_status().await?;
+    }
+}
+
+fn is_live(status: &PolicyStatus, node: &str) -> bool {
+    status.in_force.iter().chain(status.lagging.keys()).chain(status.too_old.keys()).any(|it| it == node)
 }
 
 /// Ends a drain.

@@ -83,6 +83,40 @@ async fn the_last_instance_keeps_serving_its_mailboxes_and_the_drain_says_so() {
     host.json(&["mailbox", "send", "bob", "again"]).await;
 }
 
+/// Sends `signal` to a node whose drain waits for a mailbox.
+async fn lose_the_node_midway(signal: &str) {
+    let host = Host::new();
+    let north = host.start(&["mailbox", "serve", "--name", "north"]).await;
+    host.json(&["mailbox", "send", "bob", "hello"]).await;
+    let _south = host.start(&["serve", "echo.Echo", "--name", "south"]).await;
+    let _west = host.start(&["serve", "echo.Echo", "--name", "west"]).await;
+    let status = ["policy", "status", "--node", "south"];
+    host.eventually(&status, |it| {
+        it["in_use"]["mailbox.Mailbox"][0] == "north" && it["in_use"]["echo.Echo"][1].is_string()
+    })
+    .await;
+    let drain = ["drain", "north", "--force", "--timeout", "6s", "--node", "south"];
+    let (run, ()) = tokio::join!(host.run(&drain), async {
+        host.eventually(&status, |it| it["busy"][0].is_object()).await;
+        north.signal(signal);
+    });
+    assert!(run.code == 9 && run.stderr.contains("keep its data"), "{signal}: {run:?}");
+
+    if signal == "KILL" {
+        host.eventually(&status, |it| it["absent"][0] == "north").await;
+        let run = host.run(&drain).await;
+        assert!(
+            run.code == 0 && run.stdout.contains("not running") && !run.stdout.contains("idle"),
+            "{run:?}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_drain_does_not_succeed_if_the_node_is_lost_with_its_mailboxes() {
+    futures_util::future::join_all(["KILL", "STOP", "TERM"].map(lose_the_node_midway)).await;
+}
+
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/run runs it"]
 async fn replicas_of_maps_in_postgres_do_not_block_a_drain() {
