@@ -61,7 +61,9 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
     let mut drained = args.instances.selected(output);
     let mut editor = Editor::connect(&args.instances.mesh).await?;
     let services = if args.force { Vec::new() } else { check(&mut editor.node, &mut drained).await? };
-    let was_running = !args.force || is_live(&editor.node.policy_status().await?, &drained.node);
+    // The node may fail before its first report, so assume that its mailboxes have to move.
+    let mut handing_over = served(&mut editor.node, &drained).await?;
+    handing_over.retain(|service| service == mailbox::SERVICE);
     let (has_changed, mut status) = editor.change(Change::Drain(drained.clone())).await?;
     // A concurrent drain may have taken the other instances since the check.
     if let Some(service) =
@@ -70,7 +72,8 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
         editor.change(Change::Undrain(drained.clone())).await?;
         return Err(last_instance(&drained, service).into());
     }
-    let is_done = wait_until_idle(&mut editor.node, &mut status, &drained, was_running, args.timeout).await?;
+    let is_done =
+        wait_until_idle(&mut editor.node, &mut status, &drained, handing_over, args.timeout).await?;
     editor.node.close().await;
     report(has_changed, &status, output)?;
     if let Some(why) = status.too_old.get(&drained.node) {
@@ -80,9 +83,11 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
     if !is_done {
         let mut problem =
             Problem::new(Exit::InProgress, format!("{drained} is draining, but is not known to be idle"));
-        if !status.in_force.contains(&drained.node) {
-            let why =
-                status.lagging.get(&drained.node).map_or("it has stopped or is unreachable", String::as_str);
+        if remaining(&status, &drained).is_empty() {
+            let why = status
+                .lagging
+                .get(&drained.node)
+                .map_or("the node or its service has stopped, or is unreachable", String::as_str);
             problem = problem
                 .hint(format!("{}: {why}", drained.node))
                 .add_hint("keep its data, bring it back, and repeat this command");
@@ -104,28 +109,40 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
 
 /// Updates `status` until the instances are idle. Returns false after `timeout`.
 ///
-/// A node that disappears takes its calls with it, but only its own report ends a handover.
+/// An instance that disappears takes its calls with it, but only its own report ends a handover.
 async fn wait_until_idle(
     node: &mut ControlClient,
     status: &mut PolicyStatus,
     drained: &Drained,
-    mut may_hold_data: bool,
+    mut handing_over: BTreeSet<String>,
     timeout: Duration,
 ) -> anyhow::Result<bool> {
     let started = Instant::now();
     loop {
         let is_lagging = status.lagging.contains_key(&drained.node);
         if is_live(status, &drained.node) && !is_lagging {
-            may_hold_data =
-                status.busy.iter().any(|it| drained.covers(&it.node, &it.service) && it.hand_over.is_some());
+            if !handing_over.is_empty() {
+                handing_over = &handing_over - &served(node, drained).await?;
+            }
+            let busy = status.busy.iter().filter(|it| drained.covers(&it.node, &it.service));
+            handing_over.extend(busy.filter(|it| it.hand_over.is_some()).map(|it| it.service.clone()));
         }
-        let is_idle = !is_lagging && !may_hold_data && remaining(status, drained).is_empty();
+        let is_idle = !is_lagging && handing_over.is_empty() && remaining(status, drained).is_empty();
         if is_idle || started.elapsed() >= timeout {
             return Ok(is_idle);
         }
         sleep(STATUS_INTERVAL).await;
         *status = node.policy_status().await?;
     }
+}
+
+/// The services of the drained instances that are in the directory.
+async fn served(node: &mut ControlClient, drained: &Drained) -> anyhow::Result<BTreeSet<String>> {
+    let services = node.services().await?.into_iter();
+    Ok(services
+        .filter(|it| it.nodes.iter().any(|node| drained.covers(node, &it.name)))
+        .map(|it| it.name)
+        .collect())
 }
 
 fn is_live(status: &PolicyStatus, node: &str) -> bool {

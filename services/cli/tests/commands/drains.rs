@@ -96,9 +96,15 @@ async fn lose_the_node_midway(signal: &str) {
     })
     .await;
     let drain = ["drain", "north", "--force", "--timeout", "6s", "--node", "south"];
-    let (run, ()) = tokio::join!(host.run(&drain), async {
+    let (run, _north) = tokio::join!(host.run(&drain), async {
         host.eventually(&status, |it| it["busy"][0].is_object()).await;
         north.signal(signal);
+        if signal != "TERM" {
+            return north;
+        }
+        // The node returns without its mailboxes.
+        north.exited().await;
+        host.start(&["serve", "echo.Echo", "--name", "north"]).await
     });
     assert!(run.code == 9 && run.stderr.contains("keep its data"), "{signal}: {run:?}");
 
