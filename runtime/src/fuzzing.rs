@@ -98,9 +98,10 @@ pub fn runtime_console(bytes: &[u8]) {
     crate::console::fuzz_guard(bytes);
 }
 
-/// The stored record of a durable entity.
+/// The stored record or row of a durable entity.
 pub fn runtime_record(bytes: &[u8]) {
     crate::durable::fuzz_record(bytes);
+    drop(crate::durable::preview_row("id", bytes));
 }
 
 /// Reads a channel's frames twice: once in chunks, and once in one piece. The results must match. The first

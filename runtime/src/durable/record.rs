@@ -147,10 +147,9 @@ impl Delivery {
     }
 }
 
-/// Parses arbitrary bytes as a record, as a record's body, as a stored reply, and as a row.
+/// Parses arbitrary bytes as a record, as a record's body, and as a stored reply.
 #[cfg(any(test, feature = "__fuzzing"))]
 pub(crate) fn fuzz(bytes: &[u8]) {
-    drop(super::rows::preview("id", bytes));
     drop(super::stored_reply::Reply::decode("key", "id", &Bytes::copy_from_slice(bytes)));
     for bytes in [bytes, &[&[FORMAT][..], &xxh3_64(bytes).to_le_bytes(), bytes].concat()] {
         if let Ok(record) = Record::decode(bytes)

@@ -114,7 +114,7 @@ pub(super) fn content<'a>(id: &str, stored: &'a [u8]) -> Option<&'a [u8]> {
 }
 
 /// Describes a stored row for operators: its size, and its start with all but printable ASCII escaped.
-pub(super) fn preview(id: &str, stored: &[u8]) -> String {
+pub(crate) fn preview(id: &str, stored: &[u8]) -> String {
     let Some(content) = content(id, stored) else { return "damaged".to_owned() };
     format!("{} bytes: {}", content.len(), content[..content.len().min(PREVIEW_BYTES)].escape_ascii())
 }
