@@ -87,7 +87,9 @@ pub use self::{
     terms::{COVERAGE, terms},
 };
 #[cfg(any(test, feature = "__fuzzing"))]
-pub(crate) use self::{backup::fuzz as fuzz_backup, record::fuzz as fuzz_record, rows::preview as preview_row};
+pub(crate) use self::{
+    backup::fuzz as fuzz_backup, record::fuzz as fuzz_record, rows::preview as preview_row,
+};
 #[doc(hidden)]
 pub use self::{
     guard::{Owned, StoreGuard, StoreId, StoreRecord},
