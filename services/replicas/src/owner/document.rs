@@ -2,6 +2,7 @@
 
 pub(crate) mod checked;
 pub(crate) mod content;
+mod cost;
 mod json;
 mod structure;
 pub(crate) mod tombstone;
@@ -20,6 +21,7 @@ use tokio::{
 
 use self::{
     checked::{Applied, CheckedDoc, Rejection},
+    cost::{Cost, timed},
     tombstone::Tombstone,
 };
 use super::{LOADED, Load, Loading, OWNER_IDLE_TIMEOUT, Owner, Settings};
@@ -68,6 +70,7 @@ struct Open {
     weight: usize,
     /// The weight after the last compaction, or attempt at one.
     compacted_weight: usize,
+    cost: Cost,
 }
 
 pub(crate) fn server(store: impl Store, settings: Settings) -> Server<DocumentOwnerContract, DocumentState> {
@@ -105,10 +108,13 @@ impl Load for DocumentState {
         let tombstone = rows.get(TOMBSTONE_ID).map(|row| Tombstone::decode(row)).transpose();
         let tombstone = Arc::new(tombstone.map_err(|why| unreadable(&why.to_string()))?.unwrap_or_default());
         let loading = blocking(move || {
-            let compacted = CheckedDoc::load((!snapshot.is_empty()).then_some(&snapshot[..]))?;
-            Ok((compacted.weight, compacted.replay(log.iter().map(|update| &update[..]))?))
+            let (compacted, snapshot) =
+                timed(|| CheckedDoc::load((!snapshot.is_empty()).then_some(&snapshot[..])));
+            let (weight, compacted) = compacted.map(|it| (it.weight, it))?;
+            let (doc, log) = timed(|| compacted.replay(log.iter().map(|update| &update[..])));
+            Ok((weight, doc?, Cost { snapshot, log, last_update: Duration::ZERO }))
         });
-        let (compacted_weight, doc) = loading.await?.map_err(|why: String| unreadable(&why))?;
+        let (compacted_weight, doc, cost) = loading.await?.map_err(|why: String| unreadable(&why))?;
         owner.tracked.resize(self.logged().count(), doc.weight);
         self.open = Some(Open {
             owner,
@@ -116,6 +122,7 @@ impl Load for DocumentState {
             weight: doc.weight,
             doc: Arc::new(Some(doc).into()),
             compacted_weight,
+            cost,
         });
         Ok(())
     }
@@ -178,11 +185,13 @@ impl DocumentState {
             return Ok(is_complete);
         }
         (self.revision, self.bytes) = (self.revision + 1, open.weight);
+        open.cost.log += open.cost.last_update;
         cx.put_row(&update_id(self.revision), &bytes);
         open.owner.publish(Item::Update { bytes, revision: self.revision });
         open.owner.tracked.resize(usize::try_from(self.revision - self.compacted).unwrap_or(0), open.weight);
         let is_full = (open.compacted_weight..open.weight).contains(&DOCUMENT_WEIGHT_MAX);
         if (is_full
+            || open.cost.is_log_slow()
             || open.weight.saturating_sub(open.compacted_weight) > open.compacted_weight.max(LOG_WEIGHT_MIN))
             && let Err(why) = self.compact(cx, self.revision).await
         {
@@ -195,14 +204,16 @@ impl DocumentState {
     async fn compact(&mut self, cx: &Context, revision: u64) -> Result<(), Error> {
         let (logged, open) = (self.logged(), self.open.as_mut().expect(LOADED));
         let shared = Arc::clone(&open.doc);
-        open.compacted_weight = open.weight;
-        let compacted = blocking(move || {
+        (open.compacted_weight, open.cost.log) = (open.weight, Duration::ZERO);
+        let compact = move || {
             let mut doc = shared.lock();
             let snapshot = doc.as_ref().ok_or_else(reloading)?.snapshot()?;
             let weight = doc.insert(CheckedDoc::load([&snapshot[..]]).map_err(Error::Invalid)?).weight;
             Ok::<_, Error>((snapshot, weight))
-        });
-        let (snapshot, weight) = compacted.await??;
+        };
+        let (compacted, time) = blocking(|| timed(compact)).await?;
+        open.cost.snapshot = time;
+        let (snapshot, weight) = compacted?;
         (0..self.pieces).for_each(|number| cx.delete_row(&piece_id(number)));
         logged.for_each(|revision| cx.delete_row(&update_id(revision)));
         let pieces = snapshot.chunks(PIECE_BYTES);
@@ -228,21 +239,21 @@ impl Open {
         let (shared, tombstone) = (Arc::clone(&self.doc), Arc::clone(&self.tombstone));
         // An update of a nearly full document is tried on a copy.
         let is_small = update.len() * self.weight.div_ceil(INLINE_WEIGHT).max(1) <= INLINE_BYTES_MAX
-            && self.weight + LOG_WEIGHT_MIN < DOCUMENT_WEIGHT_MAX;
+            && self.weight + LOG_WEIGHT_MIN < DOCUMENT_WEIGHT_MAX
+            && !self.cost.was_update_slow();
         let no_memory = self.owner.check_memory(0).err();
         let apply = move || {
             let mut slot = shared.lock();
             let Some(mut doc) = slot.take() else { return Err(Rejection::Clean(reloading())) };
-            let applied = doc
-                .apply(&update, &tombstone, DOCUMENT_WEIGHT_MAX, no_memory)
-                .map(|applied| (applied, doc.weight));
+            let (applied, time) = timed(|| doc.apply(&update, &tombstone, DOCUMENT_WEIGHT_MAX, no_memory));
+            let applied = applied.map(|applied| (applied, doc.weight, time));
             *slot = (!matches!(applied, Err(Rejection::Damaging(_)))).then_some(doc);
             applied
         };
         let applied = if is_small { Ok(apply()) } else { blocking(apply).await };
         match applied.unwrap_or_else(|error| Err(Rejection::Damaging(error.to_string()))) {
-            Ok((applied, weight)) => {
-                self.weight = weight;
+            Ok((applied, weight, time)) => {
+                (self.weight, self.cost.last_update) = (weight, time);
                 Ok(applied)
             }
             Err(Rejection::Clean(error)) => Err(error),

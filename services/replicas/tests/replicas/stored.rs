@@ -1,13 +1,13 @@
 //! Maps and documents on real stores: restarts, backups, deletion, and the sample of their format.
 
-use std::{env, fs, path::Path};
+use std::{env, fs, ops::Range, path::Path};
 
 use futures_util::future::try_join_all;
 use qmesh::{Caller, ControlClient, StreamAnswer, StreamTimes, prelude::*};
 use qmesh_replicas::{
     ReplicaService, Replicas,
     relay::Relay,
-    yrs::{Text as _, Transact as _},
+    yrs::{Text as _, Transact as _, encoding::write::Write as _},
 };
 use qmesh_store::Configured;
 use qmesh_test_support::postgres::Server;
@@ -103,6 +103,43 @@ async fn replicas_in_a_file_survive_restarts_and_backups() {
 async fn replicas_in_postgres_survive_restarts_and_backups() {
     let (directory, database) = (tempfile::tempdir().unwrap(), Server::start());
     Box::pin(survive_restarts_and_backups(directory.path(), &database.url())).await;
+}
+
+/// An update in which each client inserts one character into an empty text.
+fn concurrent_insertions(clients: Range<u32>) -> Vec<u8> {
+    let mut update = Vec::new();
+    update.write_var(clients.len());
+    for client in clients.rev() {
+        update.push(1);
+        update.write_var(client);
+        update.extend(b"\0\x04\x01\x04text\x01x");
+    }
+    update.push(0);
+    update
+}
+
+#[tokio::test]
+async fn a_short_log_is_compacted_if_it_is_slow_to_replay() {
+    let directory = tempfile::tempdir().unwrap();
+    let (node, replicas) = start(directory.path(), "").await;
+    // The log never outweighs this snapshot.
+    let document = replicas.document("d").await.unwrap();
+    insert(&document, 0, &"x".repeat(1 << 20));
+    document.saved().await.unwrap();
+    drop(document);
+    let stored_rows =
+        async || rows(&administer(&node, directory.path(), [SERVICES[1], "export"], json!({}), &[]).await);
+    let snapshot_rows = stored_rows().await;
+    let (relay, ..) = Relay::open(&(&node).into(), "d", &Caller::outside("ada").unwrap()).await.unwrap();
+    // Each insertion passes all those of lower clients.
+    for first in (1..15_000).step_by(250) {
+        assert_eq!(relay.send(vec![concurrent_insertions(first..first + 250).into()]).await.unwrap(), [true]);
+        if stored_rows().await == snapshot_rows {
+            let characters = text(&replicas.document("d").await.unwrap()).len();
+            return assert_eq!(characters, (1 << 20) + first as usize + 249);
+        }
+    }
+    panic!("each load would repeat 100 million comparisons");
 }
 
 #[tokio::test]
