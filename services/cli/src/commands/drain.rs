@@ -72,6 +72,12 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
         editor.change(Change::Undrain(drained.clone())).await?;
         return Err(last_instance(&drained, service).into());
     }
+    if handing_over.is_empty()
+        && is_live(&status, &drained.node)
+        && has_unserved_mailboxes(&mut editor.node, &drained, output).await?
+    {
+        handing_over.insert(mailbox::SERVICE.to_owned());
+    }
     let is_done =
         wait_until_idle(&mut editor.node, &mut status, &drained, handing_over, args.timeout).await?;
     editor.node.close().await;
@@ -145,6 +151,38 @@ async fn served(node: &mut ControlClient, drained: &Drained) -> anyhow::Result<B
         .collect())
 }
 
+/// Whether other instances report that the node's file has mailboxes, although it does not serve them.
+async fn has_unserved_mailboxes(
+    node: &mut ControlClient,
+    drained: &Drained,
+    output: OutputFormat,
+) -> anyhow::Result<bool> {
+    if !drained.covers(&drained.node, mailbox::SERVICE)
+        || node.services().await?.iter().all(|it| it.name != mailbox::SERVICE)
+    {
+        return Ok(false);
+    }
+    // To drain a node without the service needs neither rights to it nor a working instance.
+    let reports = mailbox_reports(node).await?.unwrap_or_else(|why| {
+        output::notice(
+            &format!("warning: cannot check whether {} has mailboxes: {why}", drained.node),
+            output,
+        );
+        Vec::new()
+    });
+    Ok(reports.iter().any(|it| it.is_shared != Some(true) && it.away.contains(&drained.node)))
+}
+
+/// The reports of all mailbox instances, or why the call has failed.
+async fn mailbox_reports(
+    node: &mut ControlClient,
+) -> anyhow::Result<Result<Vec<mailbox::NodeReport>, String>> {
+    Ok(match node.call(mailbox::SERVICE, "overview", serde_json::json!({}), OVERVIEW_TIMEOUT).await? {
+        Ok(overview) => Ok(serde_json::from_value(overview)?),
+        Err(why) => Err(why.to_string()),
+    })
+}
+
 fn is_live(status: &PolicyStatus, node: &str) -> bool {
     status.in_force.iter().chain(status.lagging.keys()).chain(status.too_old.keys()).any(|it| it == node)
 }
@@ -192,14 +230,12 @@ async fn check(node: &mut ControlClient, drained: &mut Drained) -> anyhow::Resul
 
 /// Checks that the instances whose cooperation a handover needs respond, and are new enough.
 async fn check_mailboxes(node: &mut ControlClient, drained: &str) -> anyhow::Result<()> {
-    let overview = node.call(mailbox::SERVICE, "overview", serde_json::json!({}), OVERVIEW_TIMEOUT).await?;
     let unchecked = |why: &str| {
         Problem::new(Exit::Failed, format!("cannot check that the mailboxes of {drained} can move: {why}"))
             .hint("the rules must let this client call mailbox.Mailbox/overview, and those nodes call mailbox.Mailbox/*")
             .add_hint("--force skips all checks")
     };
-    let overview = overview.map_err(|why| unchecked(&why.to_string()))?;
-    let reports: Vec<mailbox::NodeReport> = serde_json::from_value(overview)?;
+    let reports = mailbox_reports(node).await?.map_err(|why| unchecked(&why))?;
     let has_successor = reports.iter().any(|it| it.node != drained && it.silent.is_none());
     if let Some(why) =
         reports.iter().filter(|it| it.node == drained || !has_successor).find_map(|it| it.silent.as_ref())

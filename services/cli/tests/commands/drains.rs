@@ -124,6 +124,28 @@ async fn a_drain_does_not_succeed_if_the_node_is_lost_with_its_mailboxes() {
 }
 
 #[tokio::test]
+async fn a_node_that_runs_without_its_mailboxes_is_not_idle() {
+    let host = Host::new();
+    let serve = async |name| host.start(&["mailbox", "serve", "--name", name]).await;
+    let (north, _south) = (serve("north").await, serve("south").await);
+    let overview = ["call", "mailbox.Mailbox/overview", "--node", "south"];
+    host.eventually(&overview, |it| [0, 1].iter().all(|n| it[n]["members"]["north"].is_object())).await;
+    north.signal("KILL");
+    north.exited().await;
+    let _north = host.start(&["serve", "echo.Echo", "--name", "north"]).await;
+    let _west = host.start(&["serve", "echo.Echo", "--name", "west"]).await;
+    host.eventually(&["policy", "status", "--node", "south"], |it| it["in_use"]["echo.Echo"][1].is_string())
+        .await;
+    host.eventually(&overview, |it| it[0]["away"][0] == "north").await;
+
+    host.json(&["drain", "north", "echo.Echo", "--node", "south"]).await;
+    let run = host.run(&["drain", "north", "--timeout", "1s", "--node", "south"]).await;
+    assert!(run.code == 9 && run.stderr.contains("keep its data"), "{run:?}");
+    assert_eq!(host.run(&["mailbox", "forget", "north", "--node", "south"]).await.code, 0);
+    host.json(&["drain", "north", "--node", "south"]).await;
+}
+
+#[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/run runs it"]
 async fn replicas_of_maps_in_postgres_do_not_block_a_drain() {
     let (host, database) = (Host::new(), qmesh_test_support::postgres::Server::start());
