@@ -51,7 +51,7 @@ pub(super) async fn mailbox(
     let small = Vec::from_iter(small.map(|(seq, _)| *seq));
     let messages = read(instance, mailbox, small).await?;
     let rows = letters.iter().map(|(seq, entry)| {
-        let position = format!("{}-{}", seq.at, seq.origin);
+        let position = format_seq(*seq);
         let payload = match messages.get(seq) {
             Some(Ok(message)) => preview(message),
             Some(Err(why)) => damage(why),
@@ -115,6 +115,10 @@ pub(super) async fn dead_letter(
 pub(in crate::mailbox) fn parse_seq(text: &str) -> Option<Seq> {
     let (at, origin) = text.split_once('-')?;
     Some(Seq { at: at.parse().ok()?, origin: origin.parse().ok()? })
+}
+
+pub(in crate::mailbox) fn format_seq(seq: Seq) -> String {
+    format!("{}-{}", seq.at, seq.origin)
 }
 
 /// Looks at a mailbox that is on this instance, if the operator may read it.

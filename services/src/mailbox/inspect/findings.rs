@@ -73,7 +73,8 @@ fn instance_findings(report: &NodeReport) -> Vec<Finding> {
             "most rows are ids of finished messages, which expire by themselves; to keep this rate, raise \
              --rows-max or shorten --deduplication"
         } else {
-            "receive or purge messages, or free disk space; if the file is deleted or replaced, export now"
+            "receive or purge messages, raise --rows-max, or free disk space; if the file is deleted or replaced, \
+             export now"
         };
         let what = format!("the mailboxes of {node} refuse all messages ({why})");
         found.push(Finding::warning("mailboxes_full", node, what, advice));

@@ -28,10 +28,10 @@ pub(super) fn read(text: &str) -> Option<(String, Lease)> {
 /// If either does not round-trip.
 #[cfg(any(test, feature = "__fuzzing"))]
 pub fn services_lease(bytes: &[u8]) {
-    use crate::mailbox::inspect::detail::parse_seq;
+    use crate::mailbox::inspect::detail::{format_seq, parse_seq};
 
     if let Some(seq) = str::from_utf8(bytes).ok().and_then(parse_seq) {
-        assert_eq!(parse_seq(&format!("{}-{}", seq.at, seq.origin)), Some(seq));
+        assert_eq!(parse_seq(&format_seq(seq)), Some(seq));
     }
     if let Some((mailbox, lease)) = str::from_utf8(bytes).ok().and_then(read) {
         assert_eq!(write(&mailbox, lease).as_bytes(), bytes);
