@@ -25,12 +25,12 @@ fn account(node: &Node, number: usize) -> AccountClient {
 /// third transfer is made by an entity.
 pub(crate) async fn make(nodes: Vec<Node>, seed: u64, count: usize, pause: Duration) -> Vec<Ledger> {
     for number in 0..ACCOUNTS {
-        account(&nodes[0], number)
-            .deposit(OPENING.cents)
-            .idempotency_key("open")
-            .timeout(TIMEOUT)
-            .await
-            .unwrap();
+        // The faults have already begun.
+        let (account, deadline) = (account(&nodes[0], number), Instant::now() + TIMEOUT);
+        while let Err(error) = account.deposit(OPENING.cents).idempotency_key("open").await {
+            assert!(Instant::now() < deadline, "{error}");
+            sleep(Duration::from_millis(100)).await;
+        }
     }
     let (mut rng, mut expected) = (StdRng::seed_from_u64(seed), vec![OPENING; ACCOUNTS]);
     let mut running = JoinSet::new();
