@@ -53,6 +53,8 @@ struct CostCounter<'a> {
     /// Number of argument values counted so far.
     values: usize,
     validation_steps: usize,
+    /// The steps to copy the document's longest name into an error.
+    steps_per_name: usize,
     /// The fields with each parent and response key, in this operation.
     merged: BTreeMap<(usize, &'a Name), MergedField<'a>>,
     used_fragments: BTreeSet<&'a Name>,
@@ -71,6 +73,8 @@ struct MergedField<'a> {
     number: usize,
     /// The field with the most arguments.
     widest: &'a Field,
+    /// Whether two of the fields differ, so that each further one differs from one of them.
+    has_conflict: bool,
 }
 
 /// A selection's position in the document.
@@ -98,19 +102,25 @@ pub(super) fn parse(text: &str, limits: &Limits) -> Result<CostedDocument, Error
             "the document has {length} bytes, and the limit is {limit}: send large values as variables"
         )));
     }
-    check_brackets(text.as_bytes())?;
+    let longest_name = scan(text.as_bytes())?;
     let document = parse_query(text).map_err(ServerError::from)?;
-    let (selections, values) = CostCounter::count_document(&document, limits)?;
+    let (selections, values) = CostCounter::count_document(&document, limits, longest_name)?;
     Ok(CostedDocument { document, selections, values })
 }
 
 /// Rejects input that would make the parser recurse too deeply. Strings and comments are delimited as in the
-/// parser, which stops at an unterminated string.
-fn check_brackets(mut text: &[u8]) -> Result<(), Error> {
-    let mut open_brackets = 0_usize;
+/// parser, which stops at an unterminated string. Returns the length of the longest name.
+fn scan(mut text: &[u8]) -> Result<usize, Error> {
+    let (mut open_brackets, mut longest_name) = (0_usize, 0);
+    let is_in_name = |byte: &u8| byte.is_ascii_alphanumeric() || *byte == b'_';
     loop {
         text = match text {
-            [] => return Ok(()),
+            [] => return Ok(longest_name),
+            [first, ..] if is_in_name(first) => {
+                let length = text.iter().take_while(|byte| is_in_name(byte)).count();
+                longest_name = longest_name.max(length);
+                &text[length..]
+            }
             [b'#', rest @ ..] => {
                 &rest[rest.iter().position(|byte| b"\r\n".contains(byte)).unwrap_or(rest.len())..]
             }
@@ -159,7 +169,11 @@ fn too_nested() -> Error {
 
 impl<'a> CostCounter<'a> {
     /// Counts every operation, since validation walks them all. Returns the numbers of selections and values.
-    fn count_document(document: &'a ExecutableDocument, limits: &'a Limits) -> Result<(usize, usize), Error> {
+    fn count_document(
+        document: &'a ExecutableDocument,
+        limits: &'a Limits,
+        longest_name: usize,
+    ) -> Result<(usize, usize), Error> {
         let (used_fragments, calls, aliases) = Default::default();
         let mut count = Self {
             document,
@@ -167,6 +181,7 @@ impl<'a> CostCounter<'a> {
             selections: 0,
             values: 0,
             validation_steps: 0,
+            steps_per_name: longest_name / 16,
             merged: BTreeMap::new(),
             used_fragments,
             enclosing_fragments: Vec::new(),
@@ -174,7 +189,7 @@ impl<'a> CostCounter<'a> {
             aliases,
             introspection_aliases: 0,
         };
-        for (name, operation) in document.operations.iter() {
+        for (_, operation) in document.operations.iter() {
             let values_before = count.values;
             count.merged.clear();
             count.calls.clear();
@@ -185,10 +200,10 @@ impl<'a> CostCounter<'a> {
                 &operation.node.selection_set.node,
                 Location { may_be_live, ..Location::default() },
             )?;
-            // The error for each undefined or unused variable has a copy of the name.
+            // The error for each undefined, unused or mistyped variable has copies of names.
             let variables = count.values - values_before + operation.node.variable_definitions.len();
-            let steps = variables.saturating_mul(name.map_or(0, |name| name.len() / 16));
-            count.count_steps(steps, "shorten the operation's name", operation.pos)?;
+            let steps = variables.saturating_mul(count.steps_per_name);
+            count.count_steps(steps, "shorten the longest name", operation.pos)?;
         }
         // Reject unused fragments: they have not been counted, so they must not reach validation.
         let unused = document.fragments.iter().filter(|(name, _)| !count.used_fragments.contains(name));
@@ -292,21 +307,29 @@ impl<'a> CostCounter<'a> {
     }
 
     /// Counts the validation of a repeated field, and returns the number of its response key. For each enclosing
-    /// selection set, async-graphql compares all pairs of arguments, and makes an error for each one that differs.
+    /// selection set, async-graphql compares the names and all pairs of arguments, and makes an error per difference.
     fn merge(&mut self, field: &'a Positioned<Field>, location: Location) -> Result<usize, Error> {
-        let (key, new) =
-            (&field.node.response_key().node, MergedField { number: self.selections, widest: &field.node });
+        let (key, new) = (
+            &field.node.response_key().node,
+            MergedField { number: self.selections, widest: &field.node, has_conflict: false },
+        );
         let merged = self.merged.entry((location.parent, key)).or_insert(new);
-        let MergedField { number, widest } = *merged;
+        let MergedField { number, widest, has_conflict } = *merged;
         let (earlier, own) = (widest.arguments.len(), field.node.arguments.len());
         if own > earlier {
             merged.widest = &field.node;
         }
         if number != new.number {
-            let (compared, advice) = (earlier * location.nesting, "repeat fewer fields with arguments");
+            let (compared, advice) = (earlier * location.nesting, "repeat fewer fields");
             self.count_steps(compared.saturating_mul(own), advice, field.pos)?;
-            if !can_merge(widest, &field.node) {
-                self.count_steps(compared.saturating_mul(STEPS_PER_ERROR), advice, field.pos)?;
+            if has_conflict || !can_merge(widest, &field.node) {
+                self.merged.entry((location.parent, key)).and_modify(|it| it.has_conflict = true);
+                let errors = (earlier + 1) * location.nesting;
+                self.count_steps(
+                    errors.saturating_mul(STEPS_PER_ERROR + self.steps_per_name),
+                    advice,
+                    field.pos,
+                )?;
             }
         }
         Ok(number)

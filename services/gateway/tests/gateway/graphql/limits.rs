@@ -74,6 +74,19 @@ async fn a_request_past_a_limit_runs_nothing() {
         ),
         (format!("{{ {} }}", format!("a({})", "b: 0 ".repeat(2100)).repeat(2)), "repeat fewer fields"),
         (format!("query {} {{ a(b: [{}]) }}", "a".repeat(20_000), "$v".repeat(4000)), "shorten the"),
+        (
+            format!(
+                "query($v: {}) {{ testBoard_tree(bytes: 0, texts: [{}]) {{ text }} }}",
+                "A".repeat(20_000),
+                "$v".repeat(4000)
+            ),
+            "shorten the",
+        ),
+        (format!("{{ ... {{ a: {} {} }} }}", "x".repeat(60_000), "a ".repeat(950)), "repeat fewer fields"),
+        (
+            format!("{{ {} a {} {} }}", "... {".repeat(40), "a(b: 0)".repeat(900), "}".repeat(40)),
+            "repeat fewer fields",
+        ),
         (format!("{{ testBoard_total }}{}", " ".repeat(64 << 10)), "the limit is 65536"),
         (
             "{ testBoard_total __schema { types { fields { type { fields { name } } } } } }".to_owned(),
