@@ -1,5 +1,7 @@
 //! `qmesh drain` and `qmesh undrain`: take a node, or one service on it, out of use and back.
 
+mod mailboxes;
+
 use std::{collections::BTreeSet, process::ExitCode, time::Duration};
 
 use qmesh::{
@@ -14,14 +16,12 @@ use qmesh_terminal::{
 };
 use tokio::time::{Instant, sleep};
 
+use self::mailboxes::Location;
 use super::policy::change::{Editor, STATUS_INTERVAL, exit_code, is_everywhere, report};
 use crate::{
     connect::operator::OperatorArgs,
     parse::{durations, names},
 };
-
-/// Timeout for the reports of the mailbox instances.
-const OVERVIEW_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Arguments of `qmesh drain`.
 #[derive(Debug, clap::Args)]
@@ -72,11 +72,17 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
         editor.change(Change::Undrain(drained.clone())).await?;
         return Err(last_instance(&drained, service).into());
     }
-    if handing_over.is_empty()
-        && is_live(&status, &drained.node)
-        && has_unserved_mailboxes(&mut editor.node, &drained, output).await?
-    {
-        handing_over.insert(mailbox::SERVICE.to_owned());
+    let mut warning = None;
+    // A node may have mailboxes that it does not serve.
+    if handing_over.is_empty() && drained.covers(&drained.node, mailbox::SERVICE) {
+        match mailboxes::locate(&mut editor.node, &drained.node).await? {
+            Location::OnNode if is_live(&status, &drained.node) => {
+                handing_over.extend([mailbox::SERVICE.to_owned()])
+            }
+            Location::OnNode => warning = Some("its mailboxes have not moved".to_owned()),
+            Location::Unknown(why) => warning = Some(format!("it may have mailboxes ({why})")),
+            Location::Elsewhere | Location::Unlisted => {}
+        }
     }
     let is_done =
         wait_until_idle(&mut editor.node, &mut status, &drained, handing_over, args.timeout).await?;
@@ -100,11 +106,14 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
         }
         return Err(remaining(&status, &drained).into_iter().fold(problem, Problem::add_hint).into());
     }
+    if let Some(why) = &warning {
+        output::notice(&format!("warning: {}: keep its data, because {why}", drained.node), output);
+    }
     if output == OutputFormat::Table {
         let service = drained.service.as_ref().map(|service| format!(" {service}")).unwrap_or_default();
         let undrain = format!("{} undrain {}{service}", text::program(), drained.node);
         let state = if is_live(&status, &drained.node) {
-            "idle"
+            if warning.is_some() { "has no calls" } else { "idle" }
         } else {
             "not running, so its stored data stays there"
         };
@@ -115,7 +124,7 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
 
 /// Updates `status` until the instances are idle. Returns false after `timeout`.
 ///
-/// An instance that disappears takes its calls with it, but only its own report ends a handover.
+/// An instance that disappears takes its calls with it, but only a report ends a handover: its own, or its peers'.
 async fn wait_until_idle(
     node: &mut ControlClient,
     status: &mut PolicyStatus,
@@ -133,6 +142,12 @@ async fn wait_until_idle(
             let busy = status.busy.iter().filter(|it| drained.covers(&it.node, &it.service));
             handing_over.extend(busy.filter(|it| it.hand_over.is_some()).map(|it| it.service.clone()));
         }
+        if !is_live(status, &drained.node)
+            && handing_over.contains(mailbox::SERVICE)
+            && mailboxes::locate(node, &drained.node).await? == Location::Elsewhere
+        {
+            handing_over.remove(mailbox::SERVICE);
+        }
         let is_idle = !is_lagging && handing_over.is_empty() && remaining(status, drained).is_empty();
         if is_idle || started.elapsed() >= timeout {
             return Ok(is_idle);
@@ -149,38 +164,6 @@ async fn served(node: &mut ControlClient, drained: &Drained) -> anyhow::Result<B
         .filter(|it| it.nodes.iter().any(|node| drained.covers(node, &it.name)))
         .map(|it| it.name)
         .collect())
-}
-
-/// Whether other instances report that the node's file has mailboxes, although it does not serve them.
-async fn has_unserved_mailboxes(
-    node: &mut ControlClient,
-    drained: &Drained,
-    output: OutputFormat,
-) -> anyhow::Result<bool> {
-    if !drained.covers(&drained.node, mailbox::SERVICE)
-        || node.services().await?.iter().all(|it| it.name != mailbox::SERVICE)
-    {
-        return Ok(false);
-    }
-    // To drain a node without the service needs neither rights to it nor a working instance.
-    let reports = mailbox_reports(node).await?.unwrap_or_else(|why| {
-        output::notice(
-            &format!("warning: cannot check whether {} has mailboxes: {why}", drained.node),
-            output,
-        );
-        Vec::new()
-    });
-    Ok(reports.iter().any(|it| it.is_shared != Some(true) && it.away.contains(&drained.node)))
-}
-
-/// The reports of all mailbox instances, or why the call has failed.
-async fn mailbox_reports(
-    node: &mut ControlClient,
-) -> anyhow::Result<Result<Vec<mailbox::NodeReport>, String>> {
-    Ok(match node.call(mailbox::SERVICE, "overview", serde_json::json!({}), OVERVIEW_TIMEOUT).await? {
-        Ok(overview) => Ok(serde_json::from_value(overview)?),
-        Err(why) => Err(why.to_string()),
-    })
 }
 
 fn is_live(status: &PolicyStatus, node: &str) -> bool {
@@ -215,7 +198,7 @@ async fn check(node: &mut ControlClient, drained: &mut Drained) -> anyhow::Resul
         drained.service = Some(names::resolve("service", typed, &served)?);
     }
     if services.iter().any(|it| it.name == mailbox::SERVICE && drained.covers(&drained.node, &it.name)) {
-        check_mailboxes(node, &drained.node).await?;
+        mailboxes::check(node, &drained.node).await?;
     }
     let mut affected = Vec::new();
     for (service, nodes) in in_use {
@@ -226,27 +209,6 @@ async fn check(node: &mut ControlClient, drained: &mut Drained) -> anyhow::Resul
         }
     }
     Ok(affected)
-}
-
-/// Checks that the instances whose cooperation a handover needs respond, and are new enough.
-async fn check_mailboxes(node: &mut ControlClient, drained: &str) -> anyhow::Result<()> {
-    let unchecked = |why: &str| {
-        Problem::new(Exit::Failed, format!("cannot check that the mailboxes of {drained} can move: {why}"))
-            .hint("the rules must let this client call mailbox.Mailbox/overview, and those nodes call mailbox.Mailbox/*")
-            .add_hint("--force skips all checks")
-    };
-    let reports = mailbox_reports(node).await?.map_err(|why| unchecked(&why))?;
-    let has_successor = reports.iter().any(|it| it.node != drained && it.silent.is_none());
-    if let Some(why) =
-        reports.iter().filter(|it| it.node == drained || !has_successor).find_map(|it| it.silent.as_ref())
-    {
-        return Err(unchecked(why).into());
-    }
-    let mut needed = reports.iter().filter(|it| it.node == drained || it.is_shared == Some(true));
-    let Some(old) = needed.find(|it| it.silent.is_none() && !it.follows_drains) else { return Ok(()) };
-    let what = format!("the version of qmesh on {} does not move mailboxes in a drain", old.node);
-    let hint = format!("upgrade it, or stop {drained} instead, which hands them over");
-    Err(Problem::new(Exit::Failed, what).hint(hint).into())
 }
 
 fn last_instance(drained: &Drained, service: &str) -> Problem {

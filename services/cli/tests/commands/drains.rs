@@ -124,6 +124,23 @@ async fn a_drain_does_not_succeed_if_the_node_is_lost_with_its_mailboxes() {
 }
 
 #[tokio::test]
+#[ignore = "needs PostgreSQL; .ci/run runs it"]
+async fn a_drain_succeeds_if_a_node_with_mailboxes_in_postgres_is_lost() {
+    let (host, database) = (Host::new(), qmesh_test_support::postgres::Server::start());
+    let serve =
+        async |name| host.start(&["mailbox", "serve", "--name", name, "--postgres", &database.url()]).await;
+    let (north, _south) = (serve("north").await, serve("south").await);
+    let _west = host.start(&["serve", "echo.Echo", "--name", "west"]).await;
+    let status = ["policy", "status", "--node", "south"];
+    host.eventually(&status, |it| {
+        it["in_use"]["mailbox.Mailbox"][1].is_string() && it["in_use"]["echo.Echo"].is_array()
+    })
+    .await;
+    north.signal("STOP");
+    host.json(&["drain", "north", "--force", "--timeout", "25s", "--node", "south"]).await;
+}
+
+#[tokio::test]
 async fn a_node_that_runs_without_its_mailboxes_is_not_idle() {
     let host = Host::new();
     let serve = async |name| host.start(&["mailbox", "serve", "--name", name]).await;
@@ -132,11 +149,16 @@ async fn a_node_that_runs_without_its_mailboxes_is_not_idle() {
     host.eventually(&overview, |it| [0, 1].iter().all(|n| it[n]["members"]["north"].is_object())).await;
     north.signal("KILL");
     north.exited().await;
+    host.eventually(&["policy", "status", "--node", "south"], |it| it["absent"][0] == "north").await;
+    host.eventually(&overview, |it| it[0]["away"][0] == "north").await;
+    let run = host.run(&["drain", "north", "--force", "-o", "json", "--node", "south"]).await;
+    assert!(run.code == 0 && run.stderr.contains("keep its data"), "{run:?}");
+    host.json(&["undrain", "north", "--node", "south"]).await;
+
     let _north = host.start(&["serve", "echo.Echo", "--name", "north"]).await;
     let _west = host.start(&["serve", "echo.Echo", "--name", "west"]).await;
     host.eventually(&["policy", "status", "--node", "south"], |it| it["in_use"]["echo.Echo"][1].is_string())
         .await;
-    host.eventually(&overview, |it| it[0]["away"][0] == "north").await;
 
     host.json(&["drain", "north", "echo.Echo", "--node", "south"]).await;
     let run = host.run(&["drain", "north", "--timeout", "1s", "--node", "south"]).await;
