@@ -8,12 +8,12 @@ from pathlib import Path
 from statistics import median
 
 import charts
-from ledger import Ledger
+from ledger import Entry, Ledger
 
 # The longest time without a confirmation, in seconds. It covers a fault and an expiring lease.
 STALL_MAX = 90
-# The seconds from a lost publication's confirmation to the notice of the gap, which may overtake it.
-NOTICE_MIN, NOTICE_MAX = -2, 30
+# The longest time from a lost publication's confirmation to the notice of the gap, in seconds.
+NOTICE_MAX = 30
 # In a shorter steady phase, buffers and retention windows are still filling.
 STEADY_MIN = 30 * 60
 # A resource may grow by this fraction, plus its noise. That of the files covers the last 16 rollouts, which each node stores.
@@ -50,18 +50,37 @@ def ineffective_faults(ledger: Ledger) -> list[str]:
 
 def exactly_once(ledger: Ledger, workload: str) -> Iterator[str]:
     confirmed, unknown, effects = (Counter(entry.value for entry in ledger.select(kind, workload)) for kind in ("confirmed", "unknown", "effect"))
-    missing, gaps = confirmed - effects, ledger.select("gap", workload)
+    missing = confirmed - effects
     print(f"{workload}: {confirmed.total()} confirmed, {missing.total()} missing, {len(ledger.select('failure', workload))} failed attempts", end=", ")
     absent = [entry for entry in ledger.select("confirmed", workload) if entry.value in missing]
-    if lost := [entry.value for entry in absent if not any(NOTICE_MIN < gap.time - entry.time < NOTICE_MAX for gap in gaps)]:
+    if lost := [entry.value for entry in absent if not is_announced(ledger, entry)]:
         yield f"{len(lost)} lost, such as {lost[:5]}"
     if extra := list(effects - confirmed - unknown):
         yield f"{len(extra)} doubled or never confirmed, such as {extra[:5]}"
 
 
+def is_announced(ledger: Ledger, lost: Entry) -> bool:
+    """Whether a timely notice stands where the publication is missing: between the nearest ones of its host that arrived."""
+    if not ledger.select("gap", lost.subject):
+        return False
+    has_notice = False
+    for entry in (entry for entry in ledger.entries if entry.subject == lost.subject):
+        if entry.kind == "gap":
+            has_notice |= entry.time - lost.time < NOTICE_MAX
+        elif entry.kind == "effect" and entry.value[0] == lost.value[0]:
+            if int(entry.value[1:]) > int(lost.value[1:]):
+                break
+            has_notice = False
+    return has_notice
+
+
 def progress(ledger: Ledger, workload: str) -> Iterator[str]:
-    times = [entry.time for entry in ledger.select("confirmed", workload)]
-    stall, start = max((after - before, before) for before, after in itertools.pairwise([0, *times, ledger.phases["end"]]))
+    # An effect starts with its host, or with the key of its counter.
+    times: dict[str, list[float]] = {}
+    for entry in ledger.select("confirmed", workload):
+        times.setdefault(entry.value[0], []).append(entry.time)
+    pauses = (pair for own in times.values() or [[]] for pair in itertools.pairwise([0, *own, ledger.phases["end"]]))
+    stall, start = max((after - before, before) for before, after in pauses)
     print(f"longest stall {stall:.0f} s")
     if stall > STALL_MAX or not times:
         yield f"no progress for {stall:.0f} s, from {start:.0f} s"

@@ -64,7 +64,10 @@ fn main() -> anyhow::Result<()> {
     if options.json {
         writeln!(out, "{}", serde_json::to_string(&all)?)?;
     }
-    Ok(())
+    match all.iter().find(|figures| figures.changes_at_rest > 0 || figures.churn.false_alarms > 0) {
+        Some(figures) => bail!("{}: a directory changed at rest, or lost a live node", figures.shape),
+        None => Ok(()),
+    }
 }
 
 /// Measures the largest meshes first, since they take longest. Returns the figures in the order of
