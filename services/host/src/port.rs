@@ -9,10 +9,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::{
-    StreamExt as _,
-    stream::{self, BoxStream},
-};
+use futures_util::{StreamExt as _, stream::BoxStream};
 use qmesh::files::{self, Access};
 use qmesh_ingress::accept;
 use serde::{Deserialize, Serialize};
@@ -202,8 +199,10 @@ impl Listener {
                 listener.set_nonblocking(true)?;
                 let listener = tokio::net::UnixListener::from_std(listener)?;
                 let warn = |error: io::Error| tracing::warn!(target: "qmesh::host", %error, "cannot accept a worker");
-                let accepted =
-                    accept::with_backoff(stream::poll_fn(move |cx| listener.poll_accept(cx).map(Some)), warn);
+                let accepted = accept::with_backoff(
+                    futures_util::stream::poll_fn(move |cx| listener.poll_accept(cx).map(Some)),
+                    warn,
+                );
                 Ok(accepted.map(|(stream, _)| boxed(stream.into_split())).boxed())
             }
             Self::Tcp(listener) => {

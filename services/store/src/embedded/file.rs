@@ -38,7 +38,6 @@ pub(crate) struct Disk {
 
 /// An open file, and the path at which the next start looks for it.
 #[derive(Debug)]
-#[cfg_attr(not(unix), expect(dead_code, reason = "only Unix identifies an open file"))]
 struct NamedFile {
     file: File,
     path: PathBuf,
