@@ -12,8 +12,8 @@ from ledger import Entry, Ledger
 
 # The longest time without a confirmation, in seconds. It covers a fault and an expiring lease.
 STALL_MAX = 90
-# The longest time from a lost publication's confirmation to the notice of the gap, in seconds.
-NOTICE_MAX = 30
+# The seconds from a lost publication's confirmation to the notice of the gap, which may overtake it.
+NOTICE_MIN, NOTICE_MAX = -2, 30
 # In a shorter steady phase, buffers and retention windows are still filling.
 STEADY_MIN = 30 * 60
 # A resource may grow by this fraction, plus its noise. That of the files covers the last 16 rollouts, which each node stores.
@@ -66,7 +66,7 @@ def is_announced(ledger: Ledger, lost: Entry) -> bool:
     has_notice = False
     for entry in (entry for entry in ledger.entries if entry.subject == lost.subject):
         if entry.kind == "gap":
-            has_notice |= entry.time - lost.time < NOTICE_MAX
+            has_notice |= NOTICE_MIN < entry.time - lost.time < NOTICE_MAX
         elif entry.kind == "effect" and entry.value[0] == lost.value[0]:
             if int(entry.value[1:]) > int(lost.value[1:]):
                 break
