@@ -185,7 +185,7 @@ impl DocumentState {
             return Ok(is_complete);
         }
         (self.revision, self.bytes) = (self.revision + 1, open.weight);
-        open.cost.log += open.cost.last_update;
+        open.cost.log_last_update();
         cx.put_row(&update_id(self.revision), &bytes);
         open.owner.publish(Item::Update { bytes, revision: self.revision });
         open.owner.tracked.resize(usize::try_from(self.revision - self.compacted).unwrap_or(0), open.weight);

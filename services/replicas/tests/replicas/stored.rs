@@ -131,7 +131,7 @@ async fn a_short_log_is_compacted_if_it_is_slow_to_replay() {
         async || rows(&administer(&node, directory.path(), [SERVICES[1], "export"], json!({}), &[]).await);
     let snapshot_rows = stored_rows().await;
     let (relay, ..) = Relay::open(&(&node).into(), "d", &Caller::outside("ada").unwrap()).await.unwrap();
-    // Each insertion passes all those of lower clients.
+    // yrs compares each insertion with all insertions that have a lower client id.
     for first in (1..15_000).step_by(250) {
         assert_eq!(relay.send(vec![concurrent_insertions(first..first + 250).into()]).await.unwrap(), [true]);
         if stored_rows().await == snapshot_rows {

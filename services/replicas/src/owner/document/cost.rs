@@ -9,18 +9,24 @@ use tokio::time::Instant;
 const REPLAY_MAX: Duration = Duration::from_millis(500);
 /// Bounds the share of time that such compactions take.
 const REPLAY_PER_SNAPSHOT: u32 = 4;
+/// The time per update that does not count, so that the log of ordinary typing is compacted by its weight alone.
+const UPDATE_ALLOWANCE: Duration = Duration::from_millis(2);
 /// After an update that took longer, the next one is applied on a blocking thread.
 const INLINE_TIME_MAX: Duration = Duration::from_millis(5);
 
 pub(super) struct Cost {
     /// The time to load the snapshot, or to make it.
     pub(super) snapshot: Duration,
-    /// The time of all updates since then.
+    /// The time of all updates since then, less their allowance.
     pub(super) log: Duration,
     pub(super) last_update: Duration,
 }
 
 impl Cost {
+    pub(super) fn log_last_update(&mut self) {
+        self.log = (self.log + self.last_update).saturating_sub(UPDATE_ALLOWANCE);
+    }
+
     pub(super) fn is_log_slow(&self) -> bool {
         self.log > REPLAY_MAX + self.snapshot * REPLAY_PER_SNAPSHOT
     }
