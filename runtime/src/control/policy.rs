@@ -13,7 +13,7 @@ use crate::{
         edit::{Instance, MeshView},
         entry::Entry,
         in_force::InForce,
-        state::{Rejection, Transfer},
+        state::{PolicySnapshot, Rejection, Transfer},
     },
     report::policy::{
         CanaryState, CanaryStatus, ChangeRecord, ConflictingFile, DrainedLoad, NodePolicy, NodeStatus,
@@ -55,7 +55,7 @@ pub(super) fn set(node: &NodeInner, policy: &str, replaces: u64, texts: Option<u
 
 /// Which policy this node has, and what `doctor` should know about it.
 pub(super) fn of_node(node: &NodeInner) -> NodePolicy {
-    let (in_force, snapshot) = (node.policy(), node.snapshot());
+    let ((policy, in_force), snapshot) = (known_policy(node), node.snapshot());
     let needs_attention = |it: &CanaryStatus| match it.state {
         CanaryState::Aborted => in_force.policy.sets_share(&it.service, &it.version),
         state => state == CanaryState::Waiting,
@@ -74,17 +74,19 @@ pub(super) fn of_node(node: &NodeInner) -> NodePolicy {
         conflicts: conflicts(&in_force).map(|it| (it.number, it.by)).collect(),
         unused: versions::unused(node, &in_force),
         unmatched_splits: versions::unmatched_splits(&snapshot, &in_force),
-        ..known_policy(node, &in_force)
+        ..policy
     }
 }
 
-fn known_policy(node: &NodeInner, in_force: &InForce) -> NodePolicy {
-    let beyond_older_nodes = match node.policy_state().of_older_nodes(node.clock().now_ms()) {
+fn known_policy(node: &NodeInner) -> (NodePolicy, Arc<InForce>) {
+    let PolicySnapshot { report, in_force, of_older_nodes } =
+        node.policy_state().snapshot(node.clock().now_ms());
+    let beyond_older_nodes = match of_older_nodes {
         None => Some(format!("{NO_OPERATORS}: upgrade it, or run `qmesh policy renew` with the root key")),
-        Some(older) => versions::difference(&node.snapshot(), in_force, &older)
+        Some(older) => versions::difference(&node.snapshot(), &in_force, &older)
             .map(|what| format!("its version of qmesh does not follow {what}: upgrade it")),
     };
-    NodePolicy { beyond_older_nodes, ..node.policy_state().report() }
+    (NodePolicy { beyond_older_nodes, ..report }, in_force)
 }
 
 fn conflicts(in_force: &InForce) -> impl Iterator<Item = ConflictingFile> {
@@ -96,7 +98,7 @@ fn conflicts(in_force: &InForce) -> impl Iterator<Item = ConflictingFile> {
 
 /// Handles `Query::PolicyOfNode`.
 pub(super) fn node_status(node: &NodeInner) -> NodeStatus {
-    let in_force = node.policy();
+    let (policy, in_force) = known_policy(node);
     let load = |endpoint: &Arc<Endpoint>| DrainedLoad {
         node: node.name().to_owned(),
         service: endpoint.name().to_owned(),
@@ -110,7 +112,7 @@ pub(super) fn node_status(node: &NodeInner) -> NodeStatus {
     let is_busy = |it: &DrainedLoad| it.calls + it.streams + it.entities > 0 || it.hand_over.is_some();
     let busy = drained.map(load).filter(is_busy).collect();
     let judged = canaries::statuses(node, &in_force).filter(|it| it.judge.as_deref() == Some(node.name()));
-    NodeStatus { policy: known_policy(node, &in_force), busy, judged: judged.collect() }
+    NodeStatus { policy, busy, judged: judged.collect() }
 }
 
 /// Combines all nodes' answers to `Query::PolicyOfNode`.
@@ -182,7 +184,11 @@ fn add_node(status: &mut PolicyStatus, name: String, own: NodeStatus, newest: &N
             let ended = Some(it.state).filter(|state| *state > CanaryState::Waiting);
             (ended, it.percent, it.judge.is_some(), it.stable.calls, it.samples.len())
         };
-        let shown = status.canaries.iter_mut().find(|it| it.service == judged.service);
+        // Another canary may have started since the judge has answered.
+        let shown = status
+            .canaries
+            .iter_mut()
+            .find(|it| (&it.service, &it.version) == (&judged.service, &judged.version));
         if let Some(shown) = shown.filter(|shown| rank(shown) <= rank(&judged)) {
             *shown = judged;
         }

@@ -48,6 +48,15 @@ pub(crate) struct PolicyState {
     pub(crate) changed: Arc<Changes>,
 }
 
+/// The policy of a node at one instant.
+pub(crate) struct PolicySnapshot {
+    /// Which policy it is. What it means for services is left empty.
+    pub(crate) report: NodePolicy,
+    pub(crate) in_force: Arc<InForce>,
+    /// The policy as version a7e3c939 obeys it. `None` if it has a change that only an operator has signed.
+    pub(crate) of_older_nodes: Option<Arc<InForce>>,
+}
+
 /// The node, as its policy sees it.
 pub(crate) trait Host {
     fn credentials(&self) -> Credentials;
@@ -101,26 +110,22 @@ impl PolicyState {
         }
     }
 
-    /// Which policy this node has. What it means for services is left empty.
-    pub(crate) fn report(&self) -> NodePolicy {
-        let Known { announced: Stamp { number, digest, .. }, texts, unreadable, unstored, .. } =
-            &*self.known.lock();
-        let (unreadable, unstored, texts) =
-            (unreadable.clone(), unstored.clone(), Some((texts.number(), texts.id())));
-        NodePolicy { number: *number, digest: *digest, texts, unreadable, unstored, ..NodePolicy::default() }
-    }
-
-    /// The policy as version a7e3c939 obeys it. `None` if it has a change that only an operator has signed.
-    pub(crate) fn of_older_nodes(&self, now_ms: u64) -> Option<Arc<InForce>> {
-        let Known { texts, verdicts, of_older_nodes: cached, .. } = &mut *self.known.lock();
-        if texts.iter().any(|it| it.signed.grant().is_some()) {
-            return None;
+    /// Reads the policy's number and its rules atomically, so that a status never mixes two policies.
+    pub(crate) fn snapshot(&self, now_ms: u64) -> PolicySnapshot {
+        let mut known = self.known.lock();
+        let report = NodePolicy {
+            number: known.announced.number,
+            digest: known.announced.digest,
+            texts: Some((known.texts.number(), known.texts.id())),
+            unreadable: known.unreadable.clone(),
+            unstored: known.unstored.clone(),
+            ..NodePolicy::default()
+        };
+        PolicySnapshot {
+            report,
+            in_force: self.in_force(),
+            of_older_nodes: of_older_nodes(&mut known, now_ms),
         }
-        cached.take_if(|it| it.has_overdue_canary(now_ms));
-        Some(Arc::clone(cached.get_or_insert_with(|| {
-            let entries = texts.root().and_then(|it| it.document_entries().ok()).unwrap_or_default();
-            Arc::new(InForce::new(0, &entries, verdicts, now_ms).unwrap_or_default())
-        })))
     }
 
     /// Adopts a client's change, provided that it was made from this node's policy.
@@ -293,6 +298,18 @@ impl PolicyState {
         self.update(host, |known| known.add(unreadable));
         Ok(())
     }
+}
+
+fn of_older_nodes(known: &mut Known, now_ms: u64) -> Option<Arc<InForce>> {
+    let Known { texts, verdicts, of_older_nodes: cached, .. } = known;
+    if texts.iter().any(|it| it.signed.grant().is_some()) {
+        return None;
+    }
+    cached.take_if(|it| it.has_overdue_canary(now_ms));
+    Some(Arc::clone(cached.get_or_insert_with(|| {
+        let entries = texts.root().and_then(|it| it.document_entries().ok()).unwrap_or_default();
+        Arc::new(InForce::new(0, &entries, verdicts, now_ms).unwrap_or_default())
+    })))
 }
 
 fn verify(host: &dyn Host, text: &str) -> Result<Arc<Text>, Rejection> {

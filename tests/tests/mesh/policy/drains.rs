@@ -8,7 +8,7 @@ use qmesh::{
 };
 use qmesh_tests::{
     accounts::{self, AccountClient, Store},
-    millis, secs,
+    millis, secs, spawn,
 };
 use tokio::time::sleep;
 
@@ -69,4 +69,23 @@ async fn keys_leave_a_drained_node_and_return_without_overlap_or_loss() {
     let (counts, ()) = tokio::join!(pay, steer);
     assert!(counts.unwrap().iter().all(|count| *count as u64 == PAYMENTS));
     assert_eq!((store.overlaps(), store.rejected_writes()), (vec![], 0));
+}
+
+/// Commands wait for their policy's number, and then trust the rest of the status.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_status_during_a_change_describes_the_policy_whose_number_it_has() {
+    let always_busy = || qmesh_services::echo::server().hands_over(|| Some("everything".to_owned()));
+    let mesh = Mesh::builder().nodes(1).furnish(move |_, node| node.serve(always_busy())).build().await;
+    let node = mesh.node(0);
+    let changes = spawn(async move {
+        for change in [Change::Drain, Change::Undrain].repeat(100) {
+            mesh.node(0).change_policy(mesh.authority(), &change(Drained::node("node-0"))).await.unwrap();
+        }
+        mesh
+    });
+    while !changes.is_finished() {
+        let status = node.policy_status().await;
+        assert_eq!(status.busy.len() as u64, status.number % 2, "{status:?}");
+    }
+    assert_eq!(changes.await.unwrap().node(0).policy_status().await.number, 200);
 }
