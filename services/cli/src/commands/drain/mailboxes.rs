@@ -35,7 +35,8 @@ pub(super) async fn locate(node: &mut ControlClient, drained: &str) -> anyhow::R
         Some(mailbox::Standing::Left) => Location::Elsewhere,
         Some(_) => Location::OnNode,
         None if reports.iter().any(|it| it.is_shared == Some(true)) => Location::Elsewhere,
-        None => Location::Unlisted,
+        None if reports.iter().any(|it| it.silent.is_none()) => Location::Unlisted,
+        None => Location::Unknown("no mailbox instance has responded".to_owned()),
     })
 }
 
