@@ -99,6 +99,10 @@ fn conflicts(in_force: &InForce) -> impl Iterator<Item = ConflictingFile> {
 /// Handles `Query::PolicyOfNode`.
 pub(super) fn node_status(node: &NodeInner) -> NodeStatus {
     let (policy, in_force) = known_policy(node);
+    status_under(node, policy, &in_force)
+}
+
+fn status_under(node: &NodeInner, policy: NodePolicy, in_force: &InForce) -> NodeStatus {
     let load = |endpoint: &Arc<Endpoint>| DrainedLoad {
         node: node.name().to_owned(),
         service: endpoint.name().to_owned(),
@@ -111,13 +115,17 @@ pub(super) fn node_status(node: &NodeInner) -> NodeStatus {
     let drained = endpoints.iter().filter(|endpoint| in_force.is_drained(node.name(), endpoint.name()));
     let is_busy = |it: &DrainedLoad| it.calls + it.streams + it.entities > 0 || it.hand_over.is_some();
     let busy = drained.map(load).filter(is_busy).collect();
-    let judged = canaries::statuses(node, &in_force).filter(|it| it.judge.as_deref() == Some(node.name()));
+    let judged = canaries::statuses(node, in_force).filter(|it| it.judge.as_deref() == Some(node.name()));
     NodeStatus { policy, busy, judged: judged.collect() }
 }
 
 /// Combines all nodes' answers to `Query::PolicyOfNode`.
-pub(crate) fn status(node: &NodeInner, answers: BTreeMap<String, Answer>) -> PolicyStatus {
-    let (in_force, now) = (node.policy(), Instant::now());
+pub(crate) fn status(node: &NodeInner, mut answers: BTreeMap<String, Answer>) -> PolicyStatus {
+    let ((policy, in_force), now) = (known_policy(node), Instant::now());
+    // The policy may have changed while the peers responded.
+    if let Some(Answer::PolicyOfNode(own)) = answers.get_mut(node.name()) {
+        **own = status_under(node, policy, &in_force);
+    }
     let policies = answers.values().filter_map(|answer| match answer {
         Answer::PolicyOfNode(status) => Some(&status.policy),
         _ => None,
@@ -184,7 +192,7 @@ fn add_node(status: &mut PolicyStatus, name: String, own: NodeStatus, newest: &N
             let ended = Some(it.state).filter(|state| *state > CanaryState::Waiting);
             (ended, it.percent, it.judge.is_some(), it.stable.calls, it.samples.len())
         };
-        // Another canary may have started since the judge has answered.
+        // A judge of version a7e3c939 may report the previous canary under the new policy's number.
         let shown = status
             .canaries
             .iter_mut()

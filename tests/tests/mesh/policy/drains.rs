@@ -85,7 +85,11 @@ async fn a_status_during_a_change_describes_the_policy_whose_number_it_has() {
     });
     while !changes.is_finished() {
         let status = node.policy_status().await;
-        assert_eq!(status.busy.len() as u64, status.number % 2, "{status:?}");
+        assert_eq!(
+            [status.drained.len() as u64, status.busy.len() as u64],
+            [status.number % 2; 2],
+            "{status:?}"
+        );
     }
     assert_eq!(changes.await.unwrap().node(0).policy_status().await.number, 200);
 }
