@@ -105,8 +105,8 @@ pub struct Config {
     /// this long, unless they are evicted for a new node. The time is halved while the mesh has a chitchat
     /// node of a version without roll calls.
     pub dead_grace: Duration,
-    /// Maximum nodes in the mesh. At the limit, dead nodes and earlier generations are evicted for a new
-    /// node. If there are none, the new node is rejected and counted. The default and maximum is 1,100,
+    /// Maximum nodes in the mesh. Near the limit, dead nodes and earlier generations are evicted for new
+    /// nodes. If there are none, a node beyond it is rejected and counted. The default and maximum is 1,100,
     /// because a larger digest leaves no space for a record in a message.
     pub nodes_max: usize,
     /// Maximum received messages queued for the gossip loop. Further messages are dropped and counted.

@@ -278,6 +278,13 @@ impl Detector {
         self.members.is_mixed()
     }
 
+    /// The time from the record of a live node to the first report that it is alive. `None` if some nodes
+    /// depend on heartbeats for that.
+    pub(super) fn confirmation_time(&self, now: Instant) -> Option<Duration> {
+        let grace = self.verdicts_suspended_until(now).saturating_duration_since(now);
+        self.members.all_answer_roll_calls().then(|| self.timing.probe_period * 2 + grace)
+    }
+
     /// Whether answers to a roll call are missing.
     pub(super) fn awaits_answers(&self) -> bool {
         !self.members.awaited().is_empty()
@@ -465,11 +472,15 @@ impl Detector {
         self.members.joins.busy_until.clamp(since + stall, since + self.timing.answer_timeout)
     }
 
+    fn verdicts_suspended_until(&self, now: Instant) -> Instant {
+        let forming_until = if self.is_forming(now) { self.expected.1 } else { self.grace_until };
+        self.grace_until.max(self.members.joins.settled_at).max(forming_until)
+    }
+
     /// When each awaited node will be declared dead.
     fn verdicts(&self, now: Instant) -> impl Iterator<Item = (NodeId, Instant)> {
         let quiet_at = self.roll_call.as_ref().map_or(now, |last| last.progress_at + self.timing.quiet());
-        let forming_until = if self.is_forming(now) { self.expected.1 } else { self.grace_until };
-        let grace_until = self.grace_until.max(self.members.joins.settled_at).max(forming_until);
+        let grace_until = self.verdicts_suspended_until(now);
         self.members.awaited().iter().map(move |(id, since)| {
             let is_suspected = self.members.suspicions.is_suspected(*id, now);
             let timeout = if is_suspected { self.timing.suspect_timeout } else { self.timing.answer_timeout };
@@ -600,9 +611,11 @@ impl Detector {
             effects.request(self.neighbours(cx), Request::Compare);
             effects.request(self.rotate(EXTRA_VIEW_PEERS, cx), Request::Compare);
         }
-        // Views differ briefly while nodes reach their verdicts.
+        // Views differ briefly while nodes reach their verdicts. Under steady churn, some verdict is always pending.
         if self.awaits_answers() {
-            return self.views.discard_reports();
+            self.views.postpone_repair(self.timing.lifetime(), cx.now);
+        } else if self.running(cx.now).is_none() {
+            self.views.stop_postponing();
         }
         effects.exchange = self.views.take_repair(spacing, cx.now);
         self.lists.peers.extend(effects.exchange.filter(|peer| self.members.answers_roll_calls(*peer)));

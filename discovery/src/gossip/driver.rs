@@ -175,7 +175,8 @@ impl Driver {
                 version: state.max_version(),
             })
         };
-        let digest = self.chitchat.lock().await.node_states().iter().filter_map(entry).collect();
+        let mut digest: Vec<_> = self.chitchat.lock().await.node_states().iter().filter_map(entry).collect();
+        digest.extend(self.shared.filter.lock().unwanted(Instant::now()));
         let syn = Bytes::from(Message::Syn { digest, mesh: self.shared.mesh.clone() }.encode());
         let peers = std::mem::take(&mut *self.shared.exchanges.lock());
         peers.into_iter().for_each(|peer| self.shared.send_to_any(peer, syn.clone()));
@@ -240,7 +241,8 @@ impl Driver {
         let config = &self.shared.config;
         self.evict_at = now + config.interval * CLEANING_INTERVALS;
         let silence = config.silence().max(config.silence_min) * 2;
-        let limits = SilenceLimits { silence, retention: self.retention() };
+        let unconfirmed = self.shared.detector.lock().confirmation_time(now).unwrap_or(silence);
+        let limits = SilenceLimits { unconfirmed, silence, retention: self.retention() };
         // Lock chitchat before evicting from the filter: this future may be dropped while it waits for the
         // lock, and the filter and chitchat must drop the same nodes.
         let mut chitchat = self.chitchat.lock().await;

@@ -18,12 +18,16 @@
 //! node sees that value in the next digests, and raises its own heartbeat above it. Only members can lie like
 //! this, and each has a certificate from the CA.
 
+mod eviction;
+
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use qmesh_transport::{Credentials, NodeId};
 use rustls_pki_types::UnixTime;
 use tokio::time::Instant;
 
+use self::eviction::EvictedNode;
+pub(super) use self::eviction::SilenceLimits;
 use super::{
     member::{NAME, node_of},
     wire::{DigestEntry, Entry, MemberId, Message, NodeDelta, Status},
@@ -40,9 +44,6 @@ pub(super) const KEY: &str = "r";
 
 /// Maximum runs (generations) to track per node. Beyond it, earlier runs are [evicted](Filter::evict).
 const RUNS_PER_NODE_MAX: usize = 64;
-
-/// An eviction frees `nodes_max / EVICTION_DIVISOR` slots, if enough nodes are dead.
-const EVICTION_DIVISOR: usize = 10;
 
 /// Maximum heartbeats per millisecond of a node's age. Higher values are dropped and counted. This is far
 /// above any real rate, and would not overflow in a thousand years.
@@ -80,28 +81,13 @@ pub(super) struct Filter {
     nodes: BTreeMap<NodeId, KnownNode>,
     /// The total number of runs across all `nodes`.
     runs: usize,
-    /// Whether a run was rejected for lack of capacity since the last eviction.
+    /// Whether a new run has found little or no capacity since the last eviction.
     needs_eviction: bool,
+    /// The size of the digest that the last eviction has left.
+    size_after_eviction: usize,
     /// Evicted dead nodes. Other nodes still report them, and those reports are ignored until they contain a
     /// new heartbeat.
     evicted: BTreeMap<NodeId, EvictedNode>,
-}
-
-/// An evicted dead node.
-struct EvictedNode {
-    generation: u64,
-    heartbeat: u64,
-    /// When the node was evicted.
-    at: Instant,
-}
-
-/// How long a node must be silent before it can be evicted.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct SilenceLimits {
-    /// After this time, the node is certainly dead.
-    pub(super) silence: Duration,
-    /// After this time, the node may be evicted even if there is spare capacity.
-    pub(super) retention: Duration,
 }
 
 /// The filter's state for one node.
@@ -146,6 +132,7 @@ impl Filter {
             nodes: BTreeMap::new(),
             runs: 0,
             needs_eviction: false,
+            size_after_eviction: 0,
             evicted: BTreeMap::new(),
         }
     }
@@ -231,89 +218,6 @@ impl Filter {
         filtered
     }
 
-    /// Protects live nodes from eviction. Their heartbeats may be rare.
-    pub(super) fn mark_alive(&mut self, ids: impl Iterator<Item = NodeId>, now: Instant) {
-        for id in ids {
-            self.nodes.entry(id).and_modify(|known| known.alive_at = Some(now));
-        }
-    }
-
-    /// Accepts the records of evicted nodes again, because these nodes are reported alive.
-    pub(super) fn readmit<'a>(&mut self, ids: impl Iterator<Item = &'a NodeId>) {
-        for id in ids {
-            self.evicted.remove(id);
-        }
-    }
-
-    /// Whether a node or a superseded run has been silent for longer than `retention`.
-    pub(super) fn has_expired(&self, retention: Duration, now: Instant) -> bool {
-        let is_old = |at: Instant| now.saturating_duration_since(at) > retention;
-        self.nodes.values().any(|known| {
-            let current = known.current_generations();
-            let mut superseded =
-                known.runs.iter().filter(|(generation, _)| !current.contains(&Some(**generation)));
-            is_old(known.last_seen_at()) || superseded.any(|(_, run)| is_old(run.last_seen_at()))
-        })
-    }
-
-    /// Whether a node was rejected for lack of capacity since the last eviction.
-    pub(super) const fn needs_eviction(&self) -> bool {
-        self.needs_eviction
-    }
-
-    /// Evicts superseded runs and long-dead nodes. If capacity is still short, also evicts the nodes that
-    /// have been dead longest. Returns the nodes that lost all their runs, or `None` if no run was evicted.
-    pub(super) fn evict(&mut self, limits: SilenceLimits, now: Instant) -> Option<Vec<NodeId>> {
-        self.needs_eviction = false;
-        let before = self.runs;
-        self.nodes.values_mut().for_each(KnownNode::forget_superseded);
-        let mut dead: Vec<_> = self
-            .nodes
-            .iter()
-            .map(|(id, known)| (now.saturating_duration_since(known.last_seen_at()), *id))
-            .collect();
-        dead.retain(|(silence, _)| *silence > limits.silence);
-        dead.sort_unstable_by(|one, other| other.cmp(one));
-        self.count_runs();
-        let target_size = self.nodes_max - self.nodes_max / EVICTION_DIVISOR;
-        let mut evicted_nodes = Vec::new();
-        for (silence, id) in dead {
-            if silence > limits.retention || self.digest_nodes() >= target_size {
-                self.remove(id, now);
-                evicted_nodes.push(id);
-            }
-        }
-        self.evicted.retain(|_, evicted| now.saturating_duration_since(evicted.at) < limits.retention * 2);
-        (self.runs < before).then_some(evicted_nodes)
-    }
-
-    /// Whether this generation of the node can be admitted only after earlier runs are evicted. If so,
-    /// requests an eviction.
-    fn needs_eviction_first(&mut self, id: NodeId, generation: u64) -> bool {
-        let known = self.nodes.get(&id);
-        if known.is_some_and(|known| known.runs.contains_key(&generation)) {
-            return false;
-        }
-        let is_at_run_limit = known.is_some_and(KnownNode::has_too_many_runs);
-        let needs_eviction_first =
-            is_at_run_limit || (self.digest_nodes() >= self.nodes_max && self.runs > self.nodes.len());
-        self.needs_eviction |= needs_eviction_first;
-        needs_eviction_first
-    }
-
-    fn remove(&mut self, id: NodeId, now: Instant) {
-        let Some(known) = self.nodes.remove(&id) else { return };
-        self.runs -= known.runs.len();
-        if let Some((generation, run)) = known.runs.last_key_value() {
-            let (generation, heartbeat) = (*generation, run.heartbeat);
-            self.evicted.insert(id, EvictedNode { generation, heartbeat, at: now });
-        }
-    }
-
-    fn count_runs(&mut self) {
-        self.runs = self.nodes.values().map(|known| known.runs.len()).sum();
-    }
-
     fn filter_digest(
         &mut self,
         from: NodeId,
@@ -383,6 +287,9 @@ impl Filter {
         }
         if self.nodes.get(&id).is_some_and(|known| known.is_superseded(generation)) {
             return Ok(DigestVerdict::Superseded);
+        }
+        if let Some(evicted) = self.evicted.get_mut(&id).filter(|evicted| evicted.heartbeat == 0) {
+            evicted.heartbeat = entry.heartbeat;
         }
         if self.evicted.get(&id).is_some_and(|evicted| id == from || entry.heartbeat > evicted.heartbeat) {
             self.evicted.remove(&id);
@@ -501,6 +408,7 @@ impl Filter {
                 return Err(Rejection::Full);
             }
             self.runs += 1;
+            self.keep_headroom();
         }
         Ok(self.nodes.entry(id).or_default().runs.entry(generation).or_insert_with(|| Run::new(now)))
     }

@@ -8,6 +8,7 @@
 #![expect(clippy::print_stdout, reason = "prints measured times, to compare the protocols")]
 
 mod attacks;
+mod churn;
 mod costs;
 mod forge;
 mod lifecycle;
@@ -18,7 +19,7 @@ mod partition;
 macro_rules! suite {
     ($name:ident, $protocol:expr) => {
         mod $name {
-            use super::{lifecycle, partition};
+            use super::{churn, lifecycle, partition};
 
             suite!(@each $protocol, lifecycle: {
                 fifty_nodes_detect_a_killed_node_within_two_seconds,
@@ -47,6 +48,10 @@ macro_rules! suite {
                 records_that_fill_many_messages_reach_a_new_node,
                 failure_detection_tolerates_five_percent_loss,
                 failure_detection_tolerates_high_latency,
+            });
+            suite!(@each $protocol, churn: {
+                a_lost_update_is_repaired_while_nodes_keep_failing,
+                no_join_is_rejected_while_dead_nodes_can_be_evicted,
             });
             suite!(@each $protocol, partition: {
                 a_short_partition_heals,

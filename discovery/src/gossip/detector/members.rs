@@ -275,6 +275,10 @@ impl Members {
         self.known.get(&id).is_some_and(|member| member.answers_roll_calls)
     }
 
+    pub(super) fn all_answer_roll_calls(&self) -> bool {
+        self.known.values().all(|member| member.answers_roll_calls)
+    }
+
     /// Whether the node is alive, and no answer is missing from it.
     pub(super) fn is_trusted(&self, id: NodeId) -> bool {
         self.is_alive(id) && !self.awaited.contains_key(&id)

@@ -16,6 +16,8 @@ pub(super) struct Views {
     announce_at: Option<Instant>,
     reported: BTreeMap<NodeId, u64>,
     last_repair: Option<Repair>,
+    /// Since when roll calls have postponed the repair of a difference.
+    postponed_since: Option<Instant>,
 }
 
 struct Repair {
@@ -48,8 +50,16 @@ impl Views {
         self.reported.insert(peer, view);
     }
 
-    pub(super) fn discard_reports(&mut self) {
-        self.reported.clear();
+    /// Discards the reports, unless a repair has already been postponed for `limit`.
+    pub(super) fn postpone_repair(&mut self, limit: Duration, now: Instant) {
+        let differs = self.reported.values().any(|theirs| *theirs != self.own);
+        if !differs || now < *self.postponed_since.get_or_insert(now) + limit {
+            self.reported.clear();
+        }
+    }
+
+    pub(super) const fn stop_postponing(&mut self) {
+        self.postponed_since = None;
     }
 
     /// A peer whose view differs, if a repair is allowed now. Discards the other reports, since probes repeat
@@ -67,6 +77,7 @@ impl Views {
             last.is_none_or(|last| last.at + backoff.without_jitter(repair.doublings) <= now)
         })?;
         self.last_repair = Some(repair);
+        self.stop_postponing();
         Some(peer)
     }
 }

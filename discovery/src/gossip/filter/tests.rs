@@ -331,8 +331,11 @@ fn a_digest_acknowledges_our_record_version() {
     assert_eq!(acknowledged_version(vec![ours(OWN_GENERATION, 6)]), 6);
 }
 
-const LIMITS: SilenceLimits =
-    SilenceLimits { silence: Duration::from_secs(3), retention: Duration::from_mins(2) };
+const LIMITS: SilenceLimits = SilenceLimits {
+    unconfirmed: Duration::from_secs(1),
+    silence: Duration::from_secs(3),
+    retention: Duration::from_mins(2),
+};
 
 #[test]
 fn dead_nodes_and_superseded_runs_expire_but_live_nodes_do_not() {
@@ -376,4 +379,40 @@ fn the_number_of_nodes_is_limited() {
     assert_eq!(fixture.filter.digest_nodes(), 10);
     let late = seal(&fixture.credentials("late"), 5, 1);
     check_rejected(&fixture.ack(delta_for(&late)), Rejection::Full);
+}
+
+#[tokio::test(start_paused = true)]
+async fn nodes_that_were_never_seen_alive_are_evicted_early_but_only_for_lack_of_space() {
+    let mut fixture = fixture();
+    let peers: Vec<_> = (0..9).map(|number| fixture.credentials(&format!("peer-{number}"))).collect();
+    let started = Instant::now();
+    for (batch, evictions) in [(&peers[..5], None), (&peers[5..], Some(7))] {
+        for peer in batch {
+            fixture.ack(delta_for(&seal(peer, 5, 1)));
+        }
+        fixture.filter.mark_alive(peers[..2].iter().map(Credentials::id), Instant::now());
+        assert_eq!(fixture.filter.evict(LIMITS, started), None, "the reports may still arrive");
+        let evicted = fixture.filter.evict(LIMITS, started + LIMITS.silence);
+        assert_eq!(evicted.as_ref().map(Vec::len), evictions);
+    }
+    assert!(peers[..2].iter().all(|peer| fixture.filter.newest(peer.id()).is_some()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_evicted_record_stays_in_the_digest_until_it_expires_or_its_heartbeat_rises() {
+    let mut fixture = fixture();
+    let peers: Vec<_> = (0..9).map(|number| fixture.credentials(&format!("peer-{number}"))).collect();
+    for peer in &peers {
+        fixture.ack(delta_for(&seal(peer, 5, 1)));
+    }
+    let (later, id) = (Instant::now() + LIMITS.silence, peers[0].id());
+    fixture.filter.evict(LIMITS, later).unwrap();
+    for (heartbeat, is_unwanted) in [(7, true), (7, true), (8, false)] {
+        fixture.check_message(syn(vec![entry(id, 5, heartbeat)]));
+        assert_eq!(fixture.filter.unwanted(later).contains(&entry(id, 5, 0)), is_unwanted);
+        assert_eq!(is_empty(&fixture.ack(delta_for(&seal(&peers[0], 5, 1)))), is_unwanted);
+    }
+    fixture.ack(delta_for(&seal(&fixture.credentials("new"), 5, 1)));
+    assert_eq!(fixture.filter.digest_nodes() + fixture.filter.unwanted(later).len(), 10);
+    assert_eq!(fixture.filter.unwanted(later + LIMITS.retention), []);
 }
