@@ -116,7 +116,7 @@ const DISCOVERY: Crate = Crate {
         "lib",
     ],
     exceptions: &[],
-    cycles: &[("gossip", SUBMODULES), ("seeds", SUBMODULES)],
+    cycles: &[("gossip", SUBMODULES), ("gossip/filter", SUBMODULES), ("seeds", SUBMODULES)],
 };
 
 const MACROS: Crate = Crate {
