@@ -163,16 +163,20 @@ async fn probe_paused_at(host: &Host, node: SocketAddr, number: u32) -> ProcessO
     let health = host.spawn(&["health", "--node", &format!("quic://{}", relay.local_addr().unwrap())]);
     let id = health.id();
     let forward = async {
-        let (mut datagram, mut command, mut count) = (vec![0; 65_536], None, 0);
+        let (mut datagram, mut sockets, mut count) = (vec![0; 65_536], Vec::new(), 0);
         loop {
             match relay.recv_from(&mut datagram).await.unwrap() {
                 // The command's probe for a closed port.
                 (0, _) => {}
                 (length, from) if from == node => {
-                    relay.send_to(&datagram[..length], command.unwrap()).await.unwrap();
+                    relay.send_to(&datagram[..length], sockets.last().unwrap()).await.unwrap();
                 }
                 (length, from) => {
-                    (command, count) = (Some(from), count + 1);
+                    // Each dial has its own socket. A late close from an earlier one must not divert the replies.
+                    if !sockets.contains(&from) {
+                        sockets.push(from);
+                    }
+                    count += 1;
                     if count == number {
                         signal(id, "STOP");
                         // Longer than the timeouts of the dial, the handshake and an idle session.
