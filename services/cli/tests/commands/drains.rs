@@ -74,6 +74,20 @@ async fn a_drain_is_refused_if_the_policy_would_block_the_handover() {
 }
 
 #[tokio::test]
+async fn a_node_is_not_called_idle_if_the_mailbox_instances_cannot_be_asked() {
+    let host = Host::new();
+    let _north = host.start(&["mailbox", "serve", "--name", "north"]).await;
+    let _west = host.start(&["serve", "echo.Echo", "--name", "west"]).await;
+    host.eventually(&["policy", "status", "--node", "north"], |it| it["in_use"]["echo.Echo"].is_array())
+        .await;
+    let only_echo = "[[allow]]\ncallers = \"client/*\"\ncalls = \"echo.Echo/*\"";
+    std::fs::write(host.path().join("policy.toml"), only_echo).unwrap();
+    host.json(&["policy", "apply", "policy.toml", "--node", "north"]).await;
+    let run = host.run(&["drain", "west", "--force", "--node", "north"]).await;
+    assert!(run.stderr.contains("it may have mailboxes") && run.stdout.contains("has no calls"), "{run:?}");
+}
+
+#[tokio::test]
 async fn the_last_instance_keeps_serving_its_mailboxes_and_the_drain_says_so() {
     let host = Host::new();
     let _north = host.start(&["mailbox", "serve", "--name", "north"]).await;
