@@ -1,6 +1,6 @@
 # A mesh of three nodes under load, with dashboards and traces:
 #
-#   docker compose up --build                         # the first build takes some minutes
+#   docker compose up --build                         # the first time, this compiles a release build
 #   docker compose run --rm client nodes              # any qmesh command
 #   docker compose run --rm client call echo.Echo/WhoAmI
 #   docker compose stop hall                          # it drains: no call fails
