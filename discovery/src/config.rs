@@ -125,7 +125,7 @@ pub struct ConfigError {
 }
 
 impl Config {
-    /// The preset for one host or one rack. Up to 50 nodes, a death is detected in under two seconds.
+    /// The preset for one host or one rack. Up to 50 nodes, a death is detected in about two seconds.
     #[must_use]
     pub const fn local() -> Self {
         Self {

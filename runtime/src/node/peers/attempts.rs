@@ -95,7 +95,7 @@ fn is_same_host(refusing: &Address, other: &Address) -> bool {
 }
 
 impl<T, E: MaybeRefusal> Dialled<T, E> {
-    /// Returns the session, or the most informative error: a refusal, or else the first address's error. The
+    /// Returns the session, or the most informative error: a refusal, or else the earliest error. The
     /// error is `None` if there was no address.
     pub(crate) fn into_result(self) -> Result<T, Option<E>> {
         let Some(session) = self.session else {
