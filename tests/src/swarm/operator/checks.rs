@@ -16,9 +16,8 @@ use super::{
 const CALLS: u32 = 100;
 /// Number of calls by key in a check.
 const KEYS: u32 = 8;
-/// A version may get this many standard deviations more calls than its share. At a share of 10%, chance alone
-/// exceeds that in 3 of 10^10 checks.
-const DEVIATIONS: f64 = 7.0;
+/// A version may get this many standard deviations more calls than its share.
+const DEVIATIONS: f64 = 6.0;
 const TIMEOUT: Duration = Duration::from_millis(200);
 
 impl World {
