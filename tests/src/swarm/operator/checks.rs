@@ -13,11 +13,12 @@ use super::{
 };
 
 /// Number of balanced calls in a check.
-const CALLS: u32 = 100;
+const CALLS: u32 = 200;
 /// Number of calls by key in a check.
 const KEYS: u32 = 8;
-/// A version may get this many standard deviations more calls than its share.
-const DEVIATIONS: f64 = 6.0;
+/// A version may get this many standard deviations more calls than its share. At a share of 10%, chance
+/// exceeds that in one of 10^9 checks, and a version that gets 25% does in half of them.
+const DEVIATIONS: f64 = 6.5;
 const TIMEOUT: Duration = Duration::from_millis(200);
 
 impl World {
