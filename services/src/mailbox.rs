@@ -79,6 +79,8 @@ pub use crate::store::{Applied, Batch, Change, Embedded, Postgres, Row, RowKey, 
 
 /// The name of the service in the mesh.
 pub const SERVICE: &str = "mailbox.Mailbox";
+/// The file in a node's folder that records its mailbox store.
+pub const STORE_RECORD: &str = "mailboxes.json";
 
 /// The service behind [`Mailboxes`]. One instance owns each mailbox, and the other instances reply with
 /// [`MailboxError::Elsewhere`].

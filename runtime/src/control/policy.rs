@@ -8,6 +8,7 @@ use crate::{
     call::{Failure, Reason},
     client::balance::Placement,
     control::{canaries, query::Answer, versions},
+    durable::StoreRecord,
     node::NodeInner,
     policy::{
         edit::{Instance, MeshView},
@@ -116,7 +117,9 @@ fn status_under(node: &NodeInner, policy: NodePolicy, in_force: &InForce) -> Nod
     let is_busy = |it: &DrainedLoad| it.calls + it.streams + it.entities > 0 || it.hand_over.is_some();
     let busy = drained.map(load).filter(is_busy).collect();
     let judged = canaries::statuses(node, in_force).filter(|it| it.judge.as_deref() == Some(node.name()));
-    NodeStatus { policy, busy, judged: judged.collect() }
+    let folder = node.folder().filter(|_| in_force.drained.iter().any(|it| it.node == node.name()));
+    let store_records = folder.map(StoreRecord::files_in).unwrap_or_default();
+    NodeStatus { policy, busy, store_records, judged: judged.collect() }
 }
 
 /// Combines all nodes' answers to `Query::PolicyOfNode`.
@@ -180,6 +183,9 @@ fn in_use(node: &NodeInner, in_force: &InForce) -> BTreeMap<String, Vec<String>>
 fn add_node(status: &mut PolicyStatus, name: String, own: NodeStatus, newest: &NodePolicy) {
     let is_current = (own.policy.latest(), own.policy.digest) == (newest.latest(), newest.digest)
         && !own.policy.is_too_old(newest);
+    if !own.store_records.is_empty() {
+        status.store_records.insert(name.clone(), own.store_records);
+    }
     match own.policy.problem(newest) {
         None => status.in_force.push(name),
         Some(why) if own.policy.is_too_old(newest) => drop(status.too_old.insert(name, why)),

@@ -24,6 +24,9 @@ pub struct PolicyStatus {
     pub drained: Vec<Drained>,
     /// The work that drained instances still have.
     pub busy: Vec<DrainedLoad>,
+    /// By drained node, the files in its folder that record a store. They outlast the store's service.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub store_records: BTreeMap<String, Vec<String>>,
     /// By service, the nodes that can take its balanced calls. An unfinished canary is not among them.
     pub in_use: BTreeMap<String, Vec<String>>,
     /// The canaries, by service.
@@ -226,6 +229,8 @@ pub(crate) struct NodePolicy {
 pub(crate) struct NodeStatus {
     pub(crate) policy: NodePolicy,
     pub(crate) busy: Vec<DrainedLoad>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) store_records: Vec<String>,
     /// The canaries for which this node has evidence.
     pub(crate) judged: Vec<CanaryStatus>,
 }

@@ -17,8 +17,8 @@ use tokio::{
 use crate::{
     mailbox::{
         Acting, Lease, Limits, Mailbox, MailboxContract, MailboxError, MailboxServer, Meeting, Message,
-        NodeReport, PAYLOAD_BYTES_MAX, Part, Receipt, Receive, Settings, Settlement, Standing, Store,
-        StoreError,
+        NodeReport, PAYLOAD_BYTES_MAX, Part, Receipt, Receive, STORE_RECORD, Settings, Settlement, Standing,
+        Store, StoreError,
         access::{Gateways, Instances, Operators, Owners, Rights, check_may_send, check_operator},
         backup,
         cluster::POLL_DELAY,
@@ -260,7 +260,7 @@ impl Handler {
                 Arc::clone(&service.store),
                 service.limits.clone(),
                 service.instances.clone(),
-                Arc::clone(store_guard.get_or_init(|| Arc::new(StoreGuard::of(cx, "mailboxes.json")))),
+                Arc::clone(store_guard.get_or_init(|| Arc::new(StoreGuard::of(cx, STORE_RECORD)))),
             )
             .await
             .inspect_err(|why| _ = service.open_error.get_or_init(|| why.clone()))?,

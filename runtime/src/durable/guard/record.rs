@@ -8,6 +8,8 @@ use crate::durable::store::StoreError;
 
 /// The version of the record.
 const FORMAT: u32 = 1;
+/// A record has one path, so a larger file is none.
+const RECORD_BYTES_MAX: u64 = 8 << 10;
 
 /// The identity of a store. Serialized as a string, since JavaScript would round the number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,6 +45,23 @@ impl StoreRecord {
         }
         let inside = folder.and_then(|folder| Path::new(location).strip_prefix(folder).ok()?.to_str());
         Self::new(id, inside.unwrap_or(location).to_owned())
+    }
+
+    /// The sorted names of the records in a node's folder.
+    pub(crate) fn files_in(folder: &Path) -> Vec<String> {
+        let entries = fs::read_dir(folder).and_then(Iterator::collect).unwrap_or_else(|error| {
+            tracing::warn!(target: "qmesh::store", %error, "{} cannot be listed", folder.display());
+            Vec::new()
+        });
+        let is_record = |entry: &&fs::DirEntry| {
+            entry.path().extension().is_some_and(|it| it == "json")
+                && entry.metadata().is_ok_and(|it| it.len() <= RECORD_BYTES_MAX)
+                && matches!(Self::read(&entry.path()), Ok(Some(_)))
+        };
+        let mut names =
+            Vec::from_iter(entries.iter().filter(is_record).map(|it| it.file_name().display().to_string()));
+        names.sort_unstable();
+        names
     }
 
     pub(super) fn read(path: &Path) -> Result<Option<Self>, StoreError> {

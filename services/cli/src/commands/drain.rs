@@ -72,7 +72,7 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
         editor.change(Change::Undrain(drained.clone())).await?;
         return Err(last_instance(&drained, service).into());
     }
-    let mut warning = None;
+    let (mut warning, mut is_unlisted) = (None, false);
     // A node may have mailboxes that it does not serve.
     if handing_over.is_empty() && drained.covers(&drained.node, mailbox::SERVICE) {
         match mailboxes::locate(&mut editor.node, &drained.node).await? {
@@ -81,7 +81,8 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
             }
             Location::OnNode => warning = Some("its mailboxes have not moved".to_owned()),
             Location::Unknown(why) => warning = Some(format!("it may have mailboxes ({why})")),
-            Location::Elsewhere | Location::Unlisted => {}
+            Location::Unlisted => is_unlisted = true,
+            Location::Elsewhere => {}
         }
     }
     let is_done =
@@ -105,6 +106,10 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
                 .add_hint("keep its data, bring it back, and repeat this command");
         }
         return Err(remaining(&status, &drained).into_iter().fold(problem, Problem::add_hint).into());
+    }
+    let mut records = status.store_records.get(&drained.node).into_iter().flatten();
+    if is_unlisted && records.any(|it| it == mailbox::STORE_RECORD) {
+        warning = Some("it has served mailboxes, and no running instance confirms their move".to_owned());
     }
     if let Some(why) = &warning {
         output::notice(&format!("warning: {}: keep its data, because {why}", drained.node), output);

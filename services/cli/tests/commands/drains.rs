@@ -97,6 +97,23 @@ async fn the_last_instance_keeps_serving_its_mailboxes_and_the_drain_says_so() {
     host.json(&["mailbox", "send", "bob", "again"]).await;
 }
 
+#[tokio::test]
+async fn the_only_instance_is_not_idle_after_a_restart_without_its_mailboxes() {
+    let host = Host::new();
+    let north = host.start(&["mailbox", "serve", "--name", "north"]).await;
+    host.json(&["mailbox", "send", "bob", "hello"]).await;
+    north.signal("TERM");
+    north.exited().await;
+    for (name, had_mailboxes) in [("north", true), ("south", false)] {
+        let node = host.start(&["serve", "echo.Echo", "--name", name]).await;
+        let run = host.run(&["drain", name, "--force", "--node", name]).await;
+        assert_eq!(run.stderr.contains("keep its data"), had_mailboxes, "{run:?}");
+        assert_eq!(run.stdout.contains("idle"), !had_mailboxes, "{run:?}");
+        node.signal("TERM");
+        node.exited().await;
+    }
+}
+
 /// Sends `signal` to a node whose drain waits for a mailbox.
 async fn lose_the_node_midway(signal: &str) {
     let host = Host::new();
