@@ -22,7 +22,7 @@ pub struct Limits {
     pub dead_bytes: u64,
     /// Maximum mailboxes per instance. Default 100,000.
     pub mailboxes: usize,
-    /// Maximum messages per instance. Ten deduplication ids of deleted messages count as one message. Default
+    /// Maximum messages per instance. Twenty deduplication ids of deleted messages count as one message. Default
     /// 10,000,000.
     pub rows: usize,
     /// The deduplication window, within which a repeated send of the same id stores nothing. At least 30 s.

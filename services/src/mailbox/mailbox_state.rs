@@ -41,7 +41,7 @@ use crate::{
 pub(super) const SETTINGS: Seq = Seq { at: 0, origin: 0 };
 /// How many ids of deleted messages count as one message against [`Limits::rows`]. An id takes 46 bytes of
 /// memory, and a message several hundred.
-pub(super) const IDS_PER_MESSAGE: usize = 10;
+pub(super) const IDS_PER_MESSAGE: usize = 20;
 /// The longest reason of a dead letter in bytes.
 const DETAIL_BYTES_MAX: usize = 1024;
 /// Maximum timers of a mailbox handled in one step.

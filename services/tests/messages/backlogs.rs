@@ -91,8 +91,8 @@ async fn reports_distinguish_a_full_mailbox_from_an_instance_full_of_deduplicati
     assert!(row(&bob).await.full.is_some());
     bob.mail.purge("bob").await.unwrap();
     assert_eq!(row(&bob).await.full, None);
-    // Ten ids count as one message, so the 21st id takes the third row.
-    for _ in 2..21 {
+    // Twenty ids count as one message, so the 41st id takes the third row.
+    for _ in 2..41 {
         bob.send(&["more"]).await;
         bob.mail.purge("bob").await.unwrap();
     }
