@@ -119,16 +119,15 @@ class Mesh:
             connection.sendall(clients.websocket_frame(b"".join(map(cbor2.dumps, frame)), binary=True))
             return read_until(connection, b"\x0b\x01", b"\x0c\x01")
 
-    def yjs(self, writers: list[list[bytes]]) -> bytes:
-        """Sends the items of each writer in one update, and waits until another connection gets them."""
-        writers = [*writers, [b"\x04\x01\x01z\x04done"]]
-        update = varint(len(writers)) + b"".join(varint(len(it)) + varint(at) + b"\0" + b"".join(it) for at, it in enumerate(writers, 1)) + b"\0"
+    def yjs(self, *updates: bytes) -> bytes:
+        """Sends updates to a new document, and waits until another connection gets a later one."""
         path = f"/qmesh/yjs/d{next(UNIQUE)}"
         with clients.connect(self.port) as reader, clients.connect(self.port) as writer:
             for connection in (reader, writer):
                 clients.upgrade(connection, path, "yjs")
                 connection.sendall(clients.websocket_frame(b"\0\0\1\0", binary=True))
-            writer.sendall(clients.websocket_frame(b"\0\2" + varint(len(update)) + update, binary=True))
+            for update in (*updates, insertions([[b"\x04\x01\x01z\x04done"]], 0)):
+                writer.sendall(clients.websocket_frame(b"\0\2" + varint(len(update)) + update, binary=True))
             return read_until(reader, b"done")
 
     def worker(self, operation: str, then: Callable[[], object] = list, **arguments: object) -> bytes:
@@ -166,6 +165,16 @@ class Mesh:
         response = send(self, n)
         assert expected in response, f"expected {expected!r} for {n}, found {response[:1000]!r}"
         return self.idle_cpu_seconds() - started
+
+
+def insertions(writers: list[list[bytes]], first: int = 1) -> bytes:
+    """A Yjs update with the items of consecutive clients."""
+    return varint(len(writers)) + b"".join(varint(len(it)) + varint(at) + b"\0" + b"".join(it) for at, it in enumerate(writers, first)) + b"\0"
+
+
+def paste(length: int) -> bytes:
+    """A Yjs item in an empty text."""
+    return b"\x04\x01\x01t" + varint(length) + b"x" * length
 
 
 def hpub(subject: str, headers: str) -> str:
@@ -223,8 +232,15 @@ INPUTS: dict[str, tuple[int, bytes, Callable[[Mesh, int], bytes]]] = {
     "nats request headers": (100, b"MSG reply", lambda m, n: m.nats("SUB reply 1\r\n" + hpub("echo.Echo.who_am_i reply", each(n, "a#:b\r\n")), 1)),
     "nats subscriptions": (2000, b"PONG", lambda m, n: m.nats(each(n, "SUB a #\r\n") + each(n, "UNSUB #\r\n"))),
     "nats inboxes": (300, b"503", lambda m, n: m.nats(each(n, "SUB in.# #\r\n") + each(n, "PUB none in.# 0\r\n\r\n"))),
-    "yjs keys": (6000, b"done", lambda m, n: m.yjs([[b"\x28\x01\x01m\x06%06d\x01\x7e" % at for at in range(n)]])),
-    "yjs clients": (4500, b"done", lambda m, n: m.yjs([[b"\x28\x01\x01m\x06%06d\x01\x7e" % at] for at in range(n)])),
+    "yjs keys": (6000, b"done", lambda m, n: m.yjs(insertions([[b"\x28\x01\x01m\x06%06d\x01\x7e" % at for at in range(n)]]))),
+    "yjs clients": (4500, b"done", lambda m, n: m.yjs(insertions([[b"\x28\x01\x01m\x06%06d\x01\x7e" % at] for at in range(n)]))),
+    "yjs concurrent insertions": (300, b"done", lambda m, n: m.yjs(*(insertions([[paste(1)]] * n, first) for first in (1, n + 1)))),
+    "yjs successive clients": (4500, b"done", lambda m, n: m.yjs(
+        insertions([[paste(1)], *([b"\x84" + varint(at) + b"\0\1x"] for at in range(1, n))]))),
+    "yjs insertions in a paste": (1000, b"done", lambda m, n: m.yjs(insertions([[paste(250 * n)]]), insertions(
+        [[b"\xc4\1" + varint(at) + b"\1" + varint(at + 1) + b"\1y" for at in range(0, 250 * n, 250)]], 2))),
+    "yjs deletions in a paste": (3000, b"done", lambda m, n: m.yjs(
+        insertions([[paste(80 * n)]]), b"\0\1\1" + varint(n) + b"".join(varint(80 * at) + b"\1" for at in range(n)))),
     "worker headers": (5000, b"done", lambda m, n: m.worker("publish", topic="a", payload=b"", headers=keys(n))),
     "policy rules": (3200, b"unknown", lambda m, n: m.command(b"unknown=[" + b"0," * n + b"]", "policy", "check")),
     "descriptor messages": (1000, b"Unknown", lambda m, n: m.descriptors(*({"name": f"M{at}"} for at in range(n)))),

@@ -18,7 +18,7 @@ use yrs::{
 use crate::{
     error::Error,
     limits::PIECE_BYTES,
-    owner::document::{checked::new_doc, content},
+    owner::document::{checked::new_doc, content, steps},
     relay::{Difference, Incoming, Relay, Updates},
 };
 
@@ -217,9 +217,10 @@ impl Exchange {
     }
 
     async fn apply(&self, update: &[u8]) -> Result<(), Error> {
-        let update = content::for_yrs(update)?;
+        let converted = content::for_yrs(update)?;
         let mut transaction = lock(|| self.doc.try_transact_mut_with(REMOTE)).await;
-        transaction.apply_update(Update::decode_v1(&update).map_err(unreadable)?).map_err(unreadable)
+        steps::prepare(&mut transaction, update)?;
+        transaction.apply_update(Update::decode_v1(&converted).map_err(unreadable)?).map_err(unreadable)
     }
 }
 

@@ -4,7 +4,7 @@ use crate::{
     lib0::Decoder,
     owner::{
         document::{
-            checked::{CheckedDoc, Rejection},
+            checked::{Change, CheckedDoc, Rejection},
             content,
             tombstone::Tombstone,
         },
@@ -28,9 +28,10 @@ pub fn replicas_update(bytes: &[u8]) {
     let (mut input, mut doc, mut log) = (Decoder(bytes), CheckedDoc::new(), Vec::new());
     while let Ok(update) = input.bytes() {
         drop(doc.difference(update, &none));
-        match doc.apply(update, &none, 1 << 20, None) {
-            Ok(applied) => log.extend(applied.change),
-            Err(Rejection::Clean(_)) => {}
+        match doc.apply(update, &none, 1 << 20, None).map(|it| it.change) {
+            Ok(Change::Update(change)) => log.push(change),
+            Ok(Change::Rebuilt) => log = vec![doc.snapshot().expect("its values are sealed")],
+            Ok(Change::None) | Err(Rejection::Clean(_)) => {}
             Err(Rejection::Damaging(why)) => panic!("{why}"),
         }
     }

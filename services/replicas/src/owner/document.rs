@@ -4,6 +4,7 @@ pub(crate) mod checked;
 pub(crate) mod content;
 mod cost;
 mod json;
+pub(crate) mod steps;
 mod structure;
 pub(crate) mod tombstone;
 mod update;
@@ -20,8 +21,8 @@ use tokio::{
 };
 
 use self::{
-    checked::{Applied, CheckedDoc, Rejection},
-    cost::{Cost, timed},
+    checked::{Applied, Change, CheckedDoc, Rejection},
+    cost::{Cost, INLINE_BYTES_MAX, timed},
     tombstone::Tombstone,
 };
 use super::{LOADED, Load, Loading, OWNER_IDLE_TIMEOUT, Owner, Settings};
@@ -41,9 +42,7 @@ use crate::{
 const DOCUMENT_WEIGHT_MAX: usize = 128 << 20;
 /// A log is compacted when it outweighs both the snapshot and this: about 2,000 keystrokes.
 const LOG_WEIGHT_MIN: usize = 1 << 20;
-/// Updates of more bytes are applied on a blocking thread.
-const INLINE_BYTES_MAX: usize = 1 << 10;
-/// Each block of an update may scan the whole document, so that limit shrinks for a document beyond this weight.
+/// Each block of an update may scan the whole document, so [`INLINE_BYTES_MAX`] shrinks for a document beyond this weight.
 const INLINE_WEIGHT: usize = 8 << 20;
 /// Timeout for each piece of an upload, during which the document's other calls wait.
 const UPLOAD_STALL_MAX: Duration = Duration::from_secs(5);
@@ -112,7 +111,7 @@ impl Load for DocumentState {
                 timed(|| CheckedDoc::load((!snapshot.is_empty()).then_some(&snapshot[..])));
             let (weight, compacted) = compacted.map(|it| (it.weight, it))?;
             let (doc, log) = timed(|| compacted.replay(log.iter().map(|update| &update[..])));
-            Ok((weight, doc?, Cost { snapshot, log, last_update: Duration::ZERO }))
+            Ok((weight, doc?, Cost { snapshot, log, ..Cost::default() }))
         });
         let (compacted_weight, doc, cost) = loading.await?.map_err(|why: String| unreadable(&why))?;
         owner.tracked.resize(self.logged().count(), doc.weight);
@@ -177,13 +176,16 @@ impl DocumentState {
     async fn apply(&mut self, cx: &Context, update: Bytes) -> Result<bool, Error> {
         let open = self.open.as_mut().expect(LOADED);
         let Applied { change, is_complete } = open.apply(cx, update).await?;
-        let Some(bytes) = change else { return Ok(is_complete) };
-        if bytes.len() > WHOLE_UPDATE_BYTES_MAX {
-            // Only a snapshot can store it.
-            self.compact(cx, self.revision + 1).await.inspect_err(|_| cx.discard_entity())?;
-            self.open.as_mut().expect(LOADED).owner.publish_gap();
-            return Ok(is_complete);
-        }
+        let bytes = match change {
+            Change::None => return Ok(is_complete),
+            Change::Update(bytes) if bytes.len() <= WHOLE_UPDATE_BYTES_MAX => bytes,
+            Change::Update(_) | Change::Rebuilt => {
+                // Only a snapshot can store it.
+                self.compact(cx, self.revision + 1).await.inspect_err(|_| cx.discard_entity())?;
+                self.open.as_mut().expect(LOADED).owner.publish_gap();
+                return Ok(is_complete);
+            }
+        };
         (self.revision, self.bytes) = (self.revision + 1, open.weight);
         open.cost.log_last_update();
         cx.put_row(&update_id(self.revision), &bytes);
@@ -204,12 +206,12 @@ impl DocumentState {
     async fn compact(&mut self, cx: &Context, revision: u64) -> Result<(), Error> {
         let (logged, open) = (self.logged(), self.open.as_mut().expect(LOADED));
         let shared = Arc::clone(&open.doc);
-        (open.compacted_weight, open.cost.log) = (open.weight, Duration::ZERO);
+        (open.compacted_weight, open.cost.log, open.cost.allowed) =
+            (open.weight, Duration::ZERO, Duration::ZERO);
         let compact = move || {
             let mut doc = shared.lock();
-            let snapshot = doc.as_ref().ok_or_else(reloading)?.snapshot()?;
-            let weight = doc.insert(CheckedDoc::load([&snapshot[..]]).map_err(Error::Invalid)?).weight;
-            Ok::<_, Error>((snapshot, weight))
+            let (snapshot, compacted) = doc.as_ref().ok_or_else(reloading)?.compacted()?;
+            Ok::<_, Error>((snapshot, doc.insert(compacted).weight))
         };
         let (compacted, time) = blocking(|| timed(compact)).await?;
         open.cost.snapshot = time;
@@ -251,16 +253,16 @@ impl Open {
             applied
         };
         let applied = if is_small { Ok(apply()) } else { blocking(apply).await };
-        match applied.unwrap_or_else(|error| Err(Rejection::Damaging(error.to_string()))) {
+        match applied.unwrap_or_else(|error| Err(Rejection::Damaging(steps::unapplied(error)))) {
             Ok((applied, weight, time)) => {
                 (self.weight, self.cost.last_update) = (weight, time);
                 Ok(applied)
             }
             Err(Rejection::Clean(error)) => Err(error),
             Err(Rejection::Damaging(why)) => {
-                tracing::warn!(target: "qmesh::replicas", name = cx.key(), why, "reloading a document after an update");
+                tracing::warn!(target: "qmesh::replicas", name = cx.key(), %why, "reloading a document after an update");
                 cx.discard_entity();
-                Err(Error::Invalid(format!("the update cannot be applied: {why}")))
+                Err(why)
             }
         }
     }

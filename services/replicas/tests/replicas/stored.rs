@@ -133,13 +133,27 @@ async fn a_short_log_is_compacted_if_it_is_slow_to_replay() {
     let (relay, ..) = Relay::open(&(&node).into(), "d", &Caller::outside("ada").unwrap()).await.unwrap();
     // yrs compares each insertion with all insertions that have a lower client id.
     for first in (1..15_000).step_by(250) {
-        assert_eq!(relay.send(vec![concurrent_insertions(first..first + 250).into()]).await.unwrap(), [true]);
+        // Each update is too small for a rebuild.
+        let updates = (first..first + 250).step_by(50).map(|at| concurrent_insertions(at..at + 50).into());
+        assert_eq!(relay.send(updates.collect()).await.unwrap(), [true; 5]);
         if stored_rows().await == snapshot_rows {
             let characters = text(&replicas.document("d").await.unwrap()).len();
             return assert_eq!(characters, (1 << 20) + first as usize + 249);
         }
     }
     panic!("each load would repeat 100 million comparisons");
+}
+
+#[tokio::test]
+async fn an_update_with_millions_of_conflicts_is_accepted() {
+    let directory = tempfile::tempdir().unwrap();
+    let (node, replicas) = start(directory.path(), "").await;
+    let (relay, ..) = Relay::open(&(&node).into(), "d", &Caller::outside("ada").unwrap()).await.unwrap();
+    // The second update would exceed its budget in place.
+    for clients in [1..25_001, 25_001..50_000] {
+        assert_eq!(relay.send(vec![concurrent_insertions(clients).into()]).await.unwrap(), [true]);
+    }
+    assert_eq!(text(&replicas.document("d").await.unwrap()).len(), 49_999);
 }
 
 #[tokio::test]

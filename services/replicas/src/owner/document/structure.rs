@@ -5,11 +5,11 @@
 //! is reduced to the part whose dependencies are present.
 //!
 //! At a commit, yrs merges the pieces of a run from right to left, and frees them only at the end. That takes
-//! quadratic memory, so an update may split runs only in a few places where nothing keeps the pieces apart.
+//! quadratic memory, so a run may be split only in a few places where nothing keeps the pieces apart.
 
 use std::{
     cmp::Reverse,
-    collections::{BTreeMap, BinaryHeap, HashMap, HashSet},
+    collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap, HashSet},
     ops::Range,
 };
 
@@ -35,6 +35,8 @@ pub(super) struct Structure {
     lists: HashMap<Place, List>,
     /// The clocks within runs before which an item has been inserted.
     separated: HashSet<Id>,
+    /// The other clocks at which items split a run. Each load of a snapshot makes and undoes all these splits.
+    referenced: BTreeSet<Id>,
 }
 
 type Place = (Parent<Box<str>>, Option<Box<str>>);
@@ -60,6 +62,8 @@ struct List {
 /// The part of an update that can be applied.
 pub(super) struct Admitted {
     pub(super) update: Vec<u8>,
+    /// The client of each block, in an order in which they can be applied.
+    pub(super) order: Vec<u64>,
     /// Whether nothing was left out for a missing dependency.
     pub(super) is_complete: bool,
 }
@@ -70,6 +74,8 @@ struct Splits {
     all: HashSet<Id>,
     /// Those where it inserts an item.
     separated: HashSet<Id>,
+    /// Those that do not come from the run's own continuation.
+    referenced: Vec<Id>,
 }
 
 /// The new blocks of each client, as indices.
@@ -81,14 +87,16 @@ impl Structure {
     pub(super) fn admit(&mut self, update: &Update<'_>, is_stored: bool) -> Result<Admitted, Error> {
         let before = Vec::from_iter(update.blocks.keys().map(|client| (*client, self.clock(*client))));
         let lists = self.lists.len();
-        let mut splits = Splits::default();
-        let added = self.add_all(update, &mut splits);
+        let (mut splits, mut order) = (Splits::default(), Vec::new());
+        let added = self.add_all(update, &mut splits, &mut order);
         match added
             .and_then(|it| if is_stored { Ok(it) } else { self.check_merges(update, &splits).map(|()| it) })
         {
             Ok(selection) => {
                 self.separated.extend(splits.separated);
-                Ok(self.encode(update, &selection))
+                splits.referenced.retain(|id| !self.separated.contains(id) && self.may_split(*id));
+                self.referenced.extend(splits.referenced);
+                Ok(self.encode(update, &selection, order))
             }
             Err(error) => {
                 before.into_iter().for_each(|(client, clock)| self.truncate(client, clock));
@@ -116,6 +124,18 @@ impl Structure {
         spans[spans.partition_point(|span| span.end <= id.clock)]
     }
 
+    /// The clocks of the run that has the clock before `id`.
+    fn run_before(&self, id: Id) -> Range<Id> {
+        let spans = &self.clients[&id.client];
+        let index = spans.partition_point(|span| span.end < id.clock);
+        Id { clock: spans[..index].last().map_or(0, |it| it.end), ..id }..Id { clock: spans[index].end, ..id }
+    }
+
+    /// Whether a clock is within a run, or will be if its client continues.
+    fn may_split(&self, id: Id) -> bool {
+        id.clock > 0 && (id < self.run_before(id).end || id.clock == self.clock(id.client))
+    }
+
     fn truncate(&mut self, client: u64, clock: u32) {
         match self.clients.get_mut(&client) {
             Some(spans) if clock > 0 => {
@@ -127,28 +147,35 @@ impl Structure {
         }
     }
 
-    /// Adds blocks in the order of their dependencies.
-    fn add_all(&mut self, update: &Update<'_>, splits: &mut Splits) -> Result<Selection, Error> {
+    /// Adds blocks in the order of their dependencies, and otherwise from the highest client down. yrs compares an
+    /// item with the concurrent ones of lower clients only.
+    fn add_all(
+        &mut self,
+        update: &Update<'_>,
+        splits: &mut Splits,
+        order: &mut Vec<u64>,
+    ) -> Result<Selection, Error> {
         let known =
             |client, blocks: &[Block<'_>]| blocks.partition_point(|it| it.clocks.end <= self.clock(client));
         let starts = update.blocks.iter().map(|(client, blocks)| (*client, known(*client, blocks)));
         let mut selection: Selection = starts.map(|(client, start)| (client, start..start)).collect();
-        let mut ready = Vec::from_iter(update.blocks.keys().copied());
+        let mut ready = BinaryHeap::from_iter(update.blocks.keys().copied());
         // The clients that wait for a clock of another.
         let mut waiting = HashMap::<u64, BinaryHeap<(Reverse<u32>, u64)>>::new();
         while let Some(client) = ready.pop() {
             let selected = selection.entry(client).or_default();
-            for block in &update.blocks[&client][selected.end..] {
-                if block.content == Content::Gap || block.clocks.start > self.clock(client) {
-                    break;
-                }
-                if let Some(missing) = block.dependencies().find(|id| id.clock >= self.clock(id.client)) {
-                    waiting.entry(missing.client).or_default().push((Reverse(missing.clock), client));
-                    break;
-                }
-                self.add(client, block, splits)?;
-                selected.end += 1;
+            let Some(block) = update.blocks[&client].get(selected.end) else { continue };
+            if block.content == Content::Gap || block.clocks.start > self.clock(client) {
+                continue;
             }
+            if let Some(missing) = block.dependencies().find(|id| id.clock >= self.clock(id.client)) {
+                waiting.entry(missing.client).or_default().push((Reverse(missing.clock), client));
+                continue;
+            }
+            self.add(client, block, splits)?;
+            selected.end += 1;
+            order.push(client);
+            ready.push(client);
             let waiters = waiting.entry(client).or_default();
             while waiters.peek().is_some_and(|(Reverse(clock), _)| *clock < self.clock(client)) {
                 ready.extend(waiters.pop().map(|(_, waiter)| waiter));
@@ -185,12 +212,17 @@ impl Structure {
         let list = list.filter(|_| !touches_garbage);
         let Block { content, merge_bytes, origins: [origin, right_origin], .. } = *block;
         let after_origin = known_start.or(origin).map(|id| Id { clock: id.clock + 1, ..id });
+        let continues = after_origin == Some(Id { client, clock });
         if list.is_some() {
             splits.all.extend(after_origin.into_iter().chain(right_origin));
-            splits.separated.extend(right_origin.filter(|id| after_origin == Some(*id)));
+            splits.referenced.extend(after_origin.filter(|_| !continues).into_iter().chain(right_origin));
+            // Of two concurrent items with the same origins, that of the lower client comes first.
+            let precedes = |id: Id| {
+                client < id.client && self.span(Id { clock: id.clock - 1, ..id }).right_origin == right_origin
+            };
+            splits.separated.extend(after_origin.filter(|id| right_origin == Some(*id) || precedes(*id)));
         }
-        let (spans, continues) =
-            (self.clients.entry(client).or_default(), after_origin == Some(Id { client, clock }));
+        let spans = self.clients.entry(client).or_default();
         let span = Span { end: block.clocks.end, right_origin, merge_bytes, list, content };
         match spans.last_mut() {
             Some(last) if continues && *last == (Span { end: clock, ..span }) => *last = span,
@@ -212,7 +244,11 @@ impl Structure {
             let is_undone = !self.separated.contains(&id) && !touches_deletion(id);
             is_undone.then(|| u64::from(run.end - id.clock) * u64::from(run.merge_bytes))
         };
-        if splits.all.difference(&splits.separated).filter_map(copied).sum::<u64>() > MERGE_BYTES_MAX {
+        let new = Vec::from_iter(splits.all.difference(&splits.separated).filter(|id| copied(id) > Some(0)));
+        let runs = HashSet::<_>::from_iter(new.iter().map(|id| self.run_before(**id)));
+        let earlier = runs.into_iter().flat_map(|run| self.referenced.range(run));
+        let earlier = earlier.filter(|id| !splits.all.contains(id));
+        if new.into_iter().chain(earlier).filter_map(copied).sum::<u64>() > MERGE_BYTES_MAX {
             let advice = "apply it to a Y.Doc, and send `encodeStateAsUpdate` of that";
             return Err(Error::Limit(format!("the update has too many adjacent pieces; {advice}")));
         }
@@ -238,7 +274,7 @@ impl Structure {
         Ok(Some(*self.lists.entry((parent, key.map(Box::from))).or_insert(new)))
     }
 
-    fn encode(&self, update: &Update<'_>, selection: &Selection) -> Admitted {
+    fn encode(&self, update: &Update<'_>, selection: &Selection, order: Vec<u64>) -> Admitted {
         let mut is_complete = selection.iter().all(|(client, new)| new.end == update.blocks[client].len());
         let (mut output, inserting) = (Vec::new(), selection.iter().filter(|(_, new)| !new.is_empty()));
         put_number(&mut output, inserting.clone().count() as u64);
@@ -273,7 +309,7 @@ impl Structure {
                 .chain(numbers)
                 .for_each(|it| put_number(&mut output, it));
         }
-        Admitted { update: output, is_complete }
+        Admitted { update: output, order, is_complete }
     }
 }
 

@@ -47,7 +47,7 @@ pub(super) const ARRAY_TAG: u8 = 117;
 pub(super) const OBJECT_TAG: u8 = 118;
 
 /// A client, and a position in its insertions.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Id {
     pub(super) client: u64,
     pub(super) clock: u32,
@@ -210,6 +210,24 @@ fn id(input: &mut Decoder<'_>) -> Result<Id, Error> {
 fn advance(clock: u32, length: u64) -> Result<u32, Error> {
     let end = u32::try_from(u64::from(clock) + length).ok().filter(|end| *end <= CLOCK_MAX);
     end.ok_or_else(|| malformed("a clock is too large"))
+}
+
+impl Update<'_> {
+    /// Appends to a snapshot the blocks that follow it. `encoded_deletions` and `weight` stay as they are.
+    pub(super) fn append(&mut self, later: Self) -> Result<(), Error> {
+        for (client, blocks) in later.blocks {
+            let own = self.blocks.entry(client).or_default();
+            let known = own.last().map_or(0, |it| it.clocks.end);
+            if blocks.first().is_some_and(|it| it.clocks.start != known) {
+                return Err(malformed("its blocks do not follow the document's"));
+            }
+            own.extend(blocks);
+        }
+        for (client, ranges) in later.deletions {
+            self.deletions.entry(client).or_default().extend(ranges);
+        }
+        Ok(())
+    }
 }
 
 impl Block<'_> {
