@@ -6,6 +6,7 @@ use crate::{
         document::{
             checked::{Change, CheckedDoc, Rejection},
             content,
+            rejections::Rejections,
             tombstone::Tombstone,
         },
         map,
@@ -28,7 +29,7 @@ pub fn replicas_update(bytes: &[u8]) {
     let (mut input, mut doc, mut log) = (Decoder(bytes), CheckedDoc::new(), Vec::new());
     while let Ok(update) = input.bytes() {
         drop(doc.difference(update, &none));
-        match doc.apply(update, &none, 1 << 20, None).map(|it| it.change) {
+        match doc.apply(update, &none, &Rejections::default(), 1 << 20, None).map(|it| it.change) {
             Ok(Change::Update(change)) => log.push(change),
             Ok(Change::Rebuilt) => log = vec![doc.snapshot().expect("its values are sealed")],
             Ok(Change::None) | Err(Rejection::Clean(_)) => {}

@@ -33,12 +33,8 @@ pub const SERVICE: &str = "replica.Documents";
 pub const METHOD: &str = "connect";
 /// The method that rules must allow for [`read`].
 pub const READ_METHOD: &str = "read";
-/// Timeout for storing updates that are larger than a piece. It exceeds the owner's budget for their conflicts.
-const UPLOAD_TIMEOUT: Duration = Duration::from_secs(90);
-/// The same for smaller updates, so that a client gets a rejection instead of repeating them.
-const BATCH_TIMEOUT: Duration = Duration::from_secs(35);
-/// Updates of no more bytes have too few blocks to spend that budget, and get the default timeout.
-const SMALL_BATCH_BYTES_MAX: usize = 4 << 10;
+/// Timeout for storing updates that are larger than a piece.
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Adds what the owner must know about a relay's client to a call.
 macro_rules! for_client {
@@ -225,8 +221,7 @@ impl Relay {
                 batch.push(Blob(update));
             }
             let call = for_client!(self, self.owner.update(batch));
-            let timeout = if bytes > PIECE_BYTES { UPLOAD_TIMEOUT } else { BATCH_TIMEOUT };
-            results.extend(if bytes > SMALL_BATCH_BYTES_MAX { call.timeout(timeout) } else { call }.await?);
+            results.extend(if bytes > PIECE_BYTES { call.timeout(UPLOAD_TIMEOUT) } else { call }.await?);
         }
         Ok(results)
     }

@@ -4,6 +4,7 @@ pub(crate) mod checked;
 pub(crate) mod content;
 mod cost;
 mod json;
+pub(crate) mod rejections;
 pub(crate) mod steps;
 mod structure;
 pub(crate) mod tombstone;
@@ -23,6 +24,7 @@ use tokio::{
 use self::{
     checked::{Applied, Change, CheckedDoc, Rejection},
     cost::{Cost, INLINE_BYTES_MAX, timed},
+    rejections::{NodeRejections, Rejections},
     tombstone::Tombstone,
 };
 use super::{LOADED, Load, Loading, OWNER_IDLE_TIMEOUT, Owner, Settings};
@@ -66,6 +68,7 @@ struct Open {
     /// Shared only with blocking threads. `None` after yrs has failed.
     doc: Arc<Mutex<Option<CheckedDoc>>>,
     tombstone: Arc<Tombstone>,
+    rejections: Rejections,
     weight: usize,
     /// The weight after the last compaction, or attempt at one.
     compacted_weight: usize,
@@ -115,7 +118,9 @@ impl Load for DocumentState {
         });
         let (compacted_weight, doc, cost) = loading.await?.map_err(|why: String| unreadable(&why))?;
         owner.tracked.resize(self.logged().count(), doc.weight);
+        let of_node = cx.node_ref().extension(NodeRejections::default);
         self.open = Some(Open {
+            rejections: Rejections { of_node, name: Arc::clone(&owner.name) },
             owner,
             tombstone,
             weight: doc.weight,
@@ -243,11 +248,12 @@ impl Open {
         let is_small = update.len() * self.weight.div_ceil(INLINE_WEIGHT).max(1) <= INLINE_BYTES_MAX
             && self.weight + LOG_WEIGHT_MIN < DOCUMENT_WEIGHT_MAX
             && !self.cost.was_update_slow();
-        let no_memory = self.owner.check_memory(0).err();
+        let (no_memory, rejections) = (self.owner.check_memory(0).err(), self.rejections.clone());
         let apply = move || {
             let mut slot = shared.lock();
             let Some(mut doc) = slot.take() else { return Err(Rejection::Clean(reloading())) };
-            let (applied, time) = timed(|| doc.apply(&update, &tombstone, DOCUMENT_WEIGHT_MAX, no_memory));
+            let (applied, time) =
+                timed(|| doc.apply(&update, &tombstone, &rejections, DOCUMENT_WEIGHT_MAX, no_memory));
             let applied = applied.map(|applied| (applied, doc.weight, time));
             *slot = (!matches!(applied, Err(Rejection::Damaging(_)))).then_some(doc);
             applied

@@ -144,6 +144,42 @@ async fn a_short_log_is_compacted_if_it_is_slow_to_replay() {
     panic!("each load would repeat 100 million comparisons");
 }
 
+async fn send_with_retries(relay: &Relay, update: &[u8]) -> Result<Vec<bool>, qmesh_replicas::Error> {
+    for _ in 0..8 {
+        match relay.send(vec![update.to_vec().into()]).await {
+            Err(error) if error.is_transient() => {}
+            result => return result,
+        }
+    }
+    panic!("each attempt times out");
+}
+
+#[tokio::test]
+async fn an_update_that_is_quadratic_in_every_order_is_rejected_at_its_retry() {
+    const ITEMS: usize = 40_000;
+    let directory = tempfile::tempdir().unwrap();
+    let (node, replicas) = start(directory.path(), "").await;
+    let document = replicas.document("d").await.unwrap();
+    insert(&document, 0, "kept");
+    document.saved().await.unwrap();
+    // Client 1 has no origins. Client 2 starts after it, and then has none either, so each item passes all of client 1.
+    let (mut update, items) = (vec![2], b"\x04\x01\x01t\x01x".repeat(ITEMS));
+    update.write_var(ITEMS + 1);
+    update.extend([2, 0, 0x84, 1]);
+    update.write_var(ITEMS - 1);
+    update.extend([b"\x01x", &items[..]].concat());
+    update.write_var(ITEMS);
+    update.extend([&[1, 0], &items[..], &[0]].concat());
+    let (relay, ..) = Relay::open(&(&node).into(), "d", &Caller::outside("ada").unwrap()).await.unwrap();
+    let error = send_with_retries(&relay, &update).await.unwrap_err();
+    assert!(error.to_string().contains("too many concurrent edits conflict"), "{error}");
+    assert_eq!(relay.send(vec![concurrent_insertions(2..3).into()]).await.unwrap(), [true]);
+    insert(&document, 0, "still ");
+    document.saved().await.unwrap();
+    drop(document);
+    assert_eq!(text(&replicas.document("d").await.unwrap()).replace('x', ""), "still kept");
+}
+
 #[tokio::test]
 async fn an_update_with_millions_of_conflicts_is_accepted() {
     let directory = tempfile::tempdir().unwrap();
@@ -151,7 +187,7 @@ async fn an_update_with_millions_of_conflicts_is_accepted() {
     let (relay, ..) = Relay::open(&(&node).into(), "d", &Caller::outside("ada").unwrap()).await.unwrap();
     // The second update would exceed its budget in place.
     for clients in [1..25_001, 25_001..50_000] {
-        assert_eq!(relay.send(vec![concurrent_insertions(clients).into()]).await.unwrap(), [true]);
+        assert_eq!(send_with_retries(&relay, &concurrent_insertions(clients)).await.unwrap(), [true]);
     }
     assert_eq!(text(&replicas.document("d").await.unwrap()).len(), 49_999);
 }

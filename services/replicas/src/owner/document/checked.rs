@@ -15,14 +15,15 @@ use super::{
     content,
     cost::{Budget, INLINE_BYTES_MAX},
     json,
-    steps::{self, unapplied},
+    rejections::Rejections,
+    steps::{self, too_slow, unapplied},
     structure::{Admitted, Structure},
     tombstone::Tombstone,
     update::{self, Update},
 };
 use crate::{error::Error, limits::PIECE_BYTES};
 
-/// The budget for the conflicts of an update. Released callers wait no longer.
+/// The budget for the conflicts of an update. Its caller waits no longer.
 const CONFLICT_TIME_MAX: Duration = Duration::from_secs(10);
 /// The same for an update that is larger than a piece, and for a new snapshot.
 const LARGE_CONFLICT_TIME_MAX: Duration = Duration::from_secs(60);
@@ -133,6 +134,7 @@ impl CheckedDoc {
         &mut self,
         bytes: &[u8],
         tombstone: &Tombstone,
+        rejections: &Rejections,
         weight_max: usize,
         no_memory: Option<Error>,
     ) -> Result<Applied, Rejection> {
@@ -144,21 +146,33 @@ impl CheckedDoc {
             parsed = update::parse(&reduced, weight_max)?;
         }
         let limit = if bytes.len() > PIECE_BYTES { LARGE_CONFLICT_TIME_MAX } else { CONFLICT_TIME_MAX };
-        let growth = self.structure.growth(&parsed);
+        let (clients, growth) = (self.structure.inserting(&parsed), self.structure.growth(&parsed));
+        if rejections.is_retry(&clients, growth) {
+            return Err(too_slow().into());
+        }
+        let remember = |error: &Error| {
+            if let Some(client) = clients.last().filter(|_| *error == too_slow()) {
+                rejections.add(*client, growth);
+            }
+        };
         if growth > 0 {
             no_memory.map_or(Ok(()), Err)?;
             if self.weight + growth > weight_max
-                && (growth > weight_max || self.weight_with(&parsed, limit)? > weight_max)
+                && (growth > weight_max
+                    || self.weight_with(&parsed, limit).inspect_err(remember)? > weight_max)
             {
                 let advice = "undo the edit or delete content, and connect again";
                 return Err(Error::Limit(format!("the document would be too large; {advice}")).into());
             }
         }
         // A small update may be on a thread of the runtime, and an empty document has the best order already.
-        if bytes.len() <= INLINE_BYTES_MAX || self.weight == 0 {
-            return self.merge(&parsed, false, Budget::new(limit), IfSlow::Reject);
-        }
-        self.merge(&parsed, false, Budget::new(self.rebuild_time()), IfSlow::Rebuild { limit })
+        let (time, if_slow) = if bytes.len() <= INLINE_BYTES_MAX || self.weight == 0 {
+            (limit, IfSlow::Reject)
+        } else {
+            (self.rebuild_time(), IfSlow::Rebuild { limit })
+        };
+        self.merge(&parsed, false, Budget::new(time), if_slow)
+            .inspect_err(|(Rejection::Clean(error) | Rejection::Damaging(error))| remember(error))
     }
 
     /// An estimate of the time that a rebuild takes.

@@ -16,6 +16,12 @@ const UNORDERED_EDITS_MAX: usize = 4;
 /// For each client, the sorted clocks before which a run has to be split.
 type Splits = BTreeMap<u64, Vec<u32>>;
 
+pub(super) fn too_slow() -> Error {
+    Error::Limit(
+        "too many concurrent edits conflict; open the document anew, and repeat the edit there".to_owned(),
+    )
+}
+
 pub(super) fn unapplied(why: impl Display) -> Error {
     Error::Invalid(format!("the update cannot be applied: {why}"))
 }
@@ -26,7 +32,7 @@ struct Steps<'a, 'doc> {
 }
 
 /// Applies one block or deletion at a time. `order` has the client of each block, with dependencies first.
-/// Stops with [`Error::Limit`] when the budget is spent.
+/// Stops with [`too_slow`] when the budget is spent.
 pub(super) fn apply(
     transaction: &mut TransactionMut<'_>,
     update: &Update<'_>,
@@ -108,8 +114,7 @@ fn numbers<const N: usize>(numbers: [u64; N]) -> Vec<u8> {
 impl Steps<'_, '_> {
     fn run(&mut self, update: &[u8]) -> Result<(), Error> {
         if self.budget.is_spent() {
-            let advice = "open the document anew, and repeat the edit there";
-            return Err(Error::Limit(format!("too many concurrent edits conflict; {advice}")));
+            return Err(too_slow());
         }
         let update = yrs::Update::decode_v1(update).map_err(unapplied)?;
         let (applied, time) = timed(|| self.transaction.apply_update(update));

@@ -26,6 +26,9 @@ const CLIENTS_MAX: usize = 50_000;
 /// Maximum memory that yrs may need to merge the blocks of one update. Only `mergeUpdates` of over 13,000
 /// consecutive keystrokes reaches it.
 const MERGE_BYTES_MAX: u64 = 256 << 20;
+/// The same for the splits that earlier updates have made in the same runs. A client that appends without ever
+/// receiving accumulates them.
+const EARLIER_MERGE_BYTES_MAX: u64 = 4 << 30;
 
 #[derive(Default)]
 pub(super) struct Structure {
@@ -112,6 +115,13 @@ impl Structure {
             &blocks[blocks.partition_point(|it| it.clocks.end <= self.clock(*client))..]
         });
         blocks.map(|block| block.weight).sum()
+    }
+
+    /// The sorted clients of those blocks.
+    pub(super) fn inserting(&self, update: &Update<'_>) -> Vec<u64> {
+        let is_new =
+            |client: &u64| update.blocks[client].last().is_some_and(|it| it.clocks.end > self.clock(*client));
+        update.blocks.keys().copied().filter(is_new).collect()
     }
 
     /// The first clock that the document lacks.
@@ -248,7 +258,11 @@ impl Structure {
         let runs = HashSet::<_>::from_iter(new.iter().map(|id| self.run_before(**id)));
         let earlier = runs.into_iter().flat_map(|run| self.referenced.range(run));
         let earlier = earlier.filter(|id| !splits.all.contains(id));
-        if new.into_iter().chain(earlier).filter_map(copied).sum::<u64>() > MERGE_BYTES_MAX {
+        if earlier.filter_map(copied).sum::<u64>() > EARLIER_MERGE_BYTES_MAX {
+            return Err(Error::Limit(
+                "too many concurrent edits split one insertion; open the document anew, and repeat the edit there".to_owned()));
+        }
+        if new.into_iter().filter_map(copied).sum::<u64>() > MERGE_BYTES_MAX {
             let advice = "apply it to a Y.Doc, and send `encodeStateAsUpdate` of that";
             return Err(Error::Limit(format!("the update has too many adjacent pieces; {advice}")));
         }

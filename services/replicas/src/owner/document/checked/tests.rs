@@ -126,15 +126,21 @@ fn a_rebuild_does_not_repeat_the_known_start_of_a_block() {
 #[test]
 fn splits_that_yrs_would_undo_add_up_over_updates() {
     let send = |doc: &mut CheckedDoc, update: &[u8]| merge(doc, update, Budget::unlimited(), IfSlow::Reject);
-    // Each item has its origin in the run, and lands after it.
+    // Each item has its origin in the run, and lands after it. Returns how many are accepted.
     let split = |doc: &mut CheckedDoc| {
-        (0..100).try_for_each(|at| send(doc, &[1, 1, at + 2, 0, 0x84, 1, at, 1, b'y', 0]).map(drop))
+        let updates = (0..400_u32).map(|at| {
+            let mut update = vec![1, 1];
+            update.write_var(at + 2);
+            update.extend([0, 0x84, 1]);
+            update.write_var(at);
+            [&update[..], b"\x01y\0"].concat()
+        });
+        updates.take_while(|update| send(doc, update).is_ok()).count()
     };
-    let [mut long, mut short] = [1 << 20, 101].map(|it| CheckedDoc::load([&paste(it, 0)[..]]).unwrap());
-    assert!(matches!(split(&mut long), Err(Error::Limit(_))));
-    split(&mut short).unwrap();
+    let [mut long, mut short] = [4 << 20, 401].map(|it| CheckedDoc::load([&paste(it, 0)[..]]).unwrap());
+    assert_eq!([split(&mut long), split(&mut short)], [342, 400]);
     let (_, mut short) = short.compacted().unwrap();
-    assert!(matches!(send(&mut short, &paste(1 << 20, 0)), Err(Error::Limit(_))));
+    assert!(matches!(send(&mut short, &paste(4 << 20, 0)), Err(Error::Limit(_))));
 }
 
 #[test]
