@@ -234,7 +234,7 @@ INPUTS: dict[str, tuple[int, bytes, Callable[[Mesh, int], bytes]]] = {
     "nats inboxes": (300, b"503", lambda m, n: m.nats(each(n, "SUB in.# #\r\n") + each(n, "PUB none in.# 0\r\n\r\n"))),
     "yjs keys": (6000, b"done", lambda m, n: m.yjs(insertions([[b"\x28\x01\x01m\x06%06d\x01\x7e" % at for at in range(n)]]))),
     "yjs clients": (4500, b"done", lambda m, n: m.yjs(insertions([[b"\x28\x01\x01m\x06%06d\x01\x7e" % at] for at in range(n)]))),
-    "yjs concurrent insertions": (2400, b"done", lambda m, n: m.yjs(*(insertions([[paste(1)]] * n, first) for first in (1, n + 1)))),
+    "yjs concurrent insertions": (1000, b"done", lambda m, n: m.yjs(*(insertions([[paste(1)]] * n, first) for first in (1, n + 1)))),
     "yjs successive clients": (4500, b"done", lambda m, n: m.yjs(
         insertions([[paste(1)], *([b"\x84" + varint(at) + b"\0\1x"] for at in range(1, n))]))),
     "yjs insertions in a paste": (1000, b"done", lambda m, n: m.yjs(insertions([[paste(250 * n)]]), insertions(

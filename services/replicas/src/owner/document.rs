@@ -180,13 +180,17 @@ impl DocumentState {
 
     async fn apply(&mut self, cx: &Context, update: Bytes) -> Result<bool, Error> {
         let open = self.open.as_mut().expect(LOADED);
-        let Applied { change, is_complete } = open.apply(cx, update).await?;
+        let Applied { change, is_complete, attempt } = open.apply(cx, update).await?;
         let bytes = match change {
             Change::None => return Ok(is_complete),
             Change::Update(bytes) if bytes.len() <= WHOLE_UPDATE_BYTES_MAX => bytes,
             Change::Update(_) | Change::Rebuilt => {
                 // Only a snapshot can store it.
-                self.compact(cx, self.revision + 1).await.inspect_err(|_| cx.discard_entity())?;
+                let rejections = open.rejections.clone();
+                self.compact(cx, self.revision + 1).await.inspect_err(|error| {
+                    rejections.add_if_slow(attempt, error);
+                    cx.discard_entity();
+                })?;
                 self.open.as_mut().expect(LOADED).owner.publish_gap();
                 return Ok(is_complete);
             }

@@ -15,7 +15,7 @@ use super::{
     content,
     cost::{Budget, INLINE_BYTES_MAX},
     json,
-    rejections::Rejections,
+    rejections::{Attempt, Rejections},
     steps::{self, too_slow, unapplied},
     structure::{Admitted, Structure},
     tombstone::Tombstone,
@@ -47,6 +47,7 @@ pub(crate) struct Applied {
     pub(crate) change: Change,
     /// Whether the document had all that the update depends on.
     pub(crate) is_complete: bool,
+    pub(super) attempt: Option<Attempt>,
 }
 
 /// The effect of an update.
@@ -150,11 +151,8 @@ impl CheckedDoc {
         if rejections.is_retry(&clients, growth) {
             return Err(too_slow().into());
         }
-        let remember = |error: &Error| {
-            if let Some(client) = clients.last().filter(|_| *error == too_slow()) {
-                rejections.add(*client, growth);
-            }
-        };
+        let attempt = clients.last().map(|&client| Attempt { client, growth });
+        let remember = |error: &Error| rejections.add_if_slow(attempt, error);
         if growth > 0 {
             no_memory.map_or(Ok(()), Err)?;
             if self.weight + growth > weight_max
@@ -172,6 +170,7 @@ impl CheckedDoc {
             (self.rebuild_time(), IfSlow::Rebuild { limit })
         };
         self.merge(&parsed, false, Budget::new(time), if_slow)
+            .map(|it| Applied { attempt, ..it })
             .inspect_err(|(Rejection::Clean(error) | Rejection::Damaging(error))| remember(error))
     }
 
@@ -212,7 +211,7 @@ impl CheckedDoc {
     ) -> Result<Applied, Rejection> {
         let admitted = self.structure.admit(update, is_stored)?;
         let change = self.merge_admitted(&admitted, &mut budget, if_slow).map_err(Rejection::Damaging)?;
-        Ok(Applied { change, is_complete: admitted.is_complete })
+        Ok(Applied { change, is_complete: admitted.is_complete, attempt: None })
     }
 
     fn merge_admitted(

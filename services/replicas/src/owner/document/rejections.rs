@@ -6,7 +6,12 @@ use std::{collections::VecDeque, sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::steps::too_slow;
+use crate::error::Error;
+
+/// Maximum rejections that a node remembers. It forgets the oldest.
 const REJECTIONS_MAX: usize = 256;
+/// How long the retries of an update are rejected without an attempt.
 const REJECTION_LIFETIME: Duration = Duration::from_mins(10);
 
 #[derive(Default)]
@@ -19,19 +24,26 @@ pub(crate) struct Rejections {
     pub(super) name: Arc<str>,
 }
 
+/// Identifies an update that inserts.
+#[derive(Clone, Copy)]
+pub(super) struct Attempt {
+    /// One of the clients whose blocks it adds.
+    pub(super) client: u64,
+    pub(super) growth: usize,
+}
+
 struct Rejected {
     name: Arc<str>,
-    /// One of the clients whose blocks it would have added.
-    client: u64,
-    growth: usize,
+    attempt: Attempt,
     at: Instant,
 }
 
 impl Rejections {
-    pub(super) fn add(&self, client: u64, growth: usize) {
+    pub(super) fn add_if_slow(&self, attempt: Option<Attempt>, error: &Error) {
+        let Some(attempt) = attempt.filter(|_| *error == too_slow()) else { return };
         let mut all = self.of_node.0.lock();
         all.truncate(REJECTIONS_MAX - 1);
-        all.push_front(Rejected { name: Arc::clone(&self.name), client, growth, at: Instant::now() });
+        all.push_front(Rejected { name: Arc::clone(&self.name), attempt, at: Instant::now() });
     }
 
     /// Whether an update with new blocks of these sorted clients is a retry. A retry has another encoding, and may have
@@ -40,7 +52,9 @@ impl Rejections {
         let all = self.of_node.0.lock();
         let mut recent = all.iter().take_while(|it| it.at.elapsed() < REJECTION_LIFETIME);
         recent.any(|it| {
-            it.name == self.name && growth > it.growth / 2 && clients.binary_search(&it.client).is_ok()
+            it.name == self.name
+                && growth > it.attempt.growth / 2
+                && clients.binary_search(&it.attempt.client).is_ok()
         })
     }
 }

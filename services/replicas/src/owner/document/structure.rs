@@ -226,11 +226,10 @@ impl Structure {
         if list.is_some() {
             splits.all.extend(after_origin.into_iter().chain(right_origin));
             splits.referenced.extend(after_origin.filter(|_| !continues).into_iter().chain(right_origin));
-            // Of two concurrent items with the same origins, that of the lower client comes first.
-            let precedes = |id: Id| {
-                client < id.client && self.span(Id { clock: id.clock - 1, ..id }).right_origin == right_origin
-            };
-            splits.separated.extend(after_origin.filter(|id| right_origin == Some(*id) || precedes(*id)));
+            // Of two concurrent items with the same origin, that of the lower client comes first.
+            splits
+                .separated
+                .extend(after_origin.filter(|id| right_origin == Some(*id) || client < id.client));
         }
         let spans = self.clients.entry(client).or_default();
         let span = Span { end: block.clocks.end, right_origin, merge_bytes, list, content };

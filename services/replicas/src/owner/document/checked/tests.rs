@@ -163,3 +163,13 @@ fn concurrent_appends_are_accepted_one_by_one_and_as_a_whole() {
         merge(&mut CheckedDoc::new(), &snapshot, Budget::unlimited(), IfSlow::Reject).unwrap();
     }
 }
+
+#[test]
+fn items_of_a_lower_client_separate_a_run_whatever_their_right_origin() {
+    let trailing = b"\x01\x01\x02\x00\x04\x01\x01t\x01z\x00";
+    let mut doc = CheckedDoc::load([&paste(1 << 20, 0)[..], trailing]).unwrap();
+    let items = (0..100).flat_map(|at| [0xc4, 1, at, 2, 0, 1, b'y']);
+    let update = Vec::from_iter([1, 100, 0, 0].into_iter().chain(items).chain([0]));
+    merge(&mut doc, &update, Budget::unlimited(), IfSlow::Reject).unwrap();
+    assert!(content(&doc.doc).0.starts_with(&"xy".repeat(100)));
+}
