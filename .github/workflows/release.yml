@@ -32,8 +32,6 @@ jobs:
       # The Windows runner has no NASM.
       AWS_LC_SYS_PREBUILT_NASM: "1"
     steps:
-      # Scripts with Windows line endings would not run.
-      - run: git config --global core.autocrlf false
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
