@@ -30,6 +30,13 @@ pub fn transport_node_id(bytes: &[u8]) {
     assert_eq!(id.to_string(), text.to_ascii_lowercase());
 }
 
+/// Fuzzes the reader of the kernel's table of UDP sockets.
+pub fn transport_udp_table(bytes: &[u8]) {
+    let Ok(text) = str::from_utf8(bytes) else { return };
+    let Some(drops) = crate::quic::drops::drops_in(text, 4711) else { return };
+    assert!(text.contains("4711") && text.contains(&drops.to_string()));
+}
+
 #[cfg(test)]
 qmesh_test_support::fuzz_test! {
     "transport_";
@@ -49,5 +56,6 @@ qmesh_test_support::fuzz_test! {
     transport_proxy_answer: 32 << 10,
     transport_revocations: 64 << 10,
     transport_spiffe: 4 << 10,
+    transport_udp_table: 4 << 10,
     transport_websocket: 512 << 10,
 }

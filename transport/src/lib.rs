@@ -152,7 +152,7 @@ pub use self::{
     memory::{Link, MemoryConfig, MemoryEndpoint, MemoryNetwork},
     node_id::{NodeId, ParseNodeIdError},
     process_exit::is_deserted,
-    quic::{CongestionControl, QuicConfig, QuicEndpoint},
+    quic::{BufferDrops, CongestionControl, QuicConfig, QuicEndpoint},
     session::{CloseCode, Session, SessionClosed, SessionStats},
     sniff::{Protocol, ProtocolError, Protocols, Visitor, VisitorStream, Visitors},
     stream::{RelayedChannel, StreamConfig, StreamEndpoint},

@@ -24,6 +24,7 @@ mod congestion;
 mod connection;
 mod crypto;
 mod dial;
+pub(crate) mod drops;
 mod endpoint;
 mod heap;
 mod join;
@@ -41,7 +42,9 @@ mod session;
 mod socket;
 
 pub(crate) use self::join_client::{JoinReply, ask_for_certificate};
-pub use self::{config::QuicConfig, congestion::CongestionControl, endpoint::QuicEndpoint};
+pub use self::{
+    config::QuicConfig, congestion::CongestionControl, drops::BufferDrops, endpoint::QuicEndpoint,
+};
 
 /// The byte that an acceptor sends to confirm that it has accepted the dialer.
 const CONFIRMED: u8 = 1;

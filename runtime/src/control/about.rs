@@ -15,7 +15,7 @@ use crate::{
             peer::{DialFailure, DialFailureKind},
         },
     },
-    report::{About, Inspected, RestartLoop, UnreachableInfo, UnsavedEntities},
+    report::{About, Inspected, RestartLoop, UnreachableInfo, UnsavedEntities, Warning},
     service::{Endpoint, Unsaved},
     supervisor::{ActorInfo, ActorState},
     time::{duration::millis, wall_clock::unix_secs},
@@ -101,6 +101,7 @@ impl NodeInner {
             unusable_stores: self.unusable_stores(),
             policy: Some(policy::of_node(self)),
             lockout: self.lockout_warning(),
+            dropped_packets: self.dropped_packets_warning(),
         }
     }
 
@@ -114,6 +115,11 @@ impl NodeInner {
     pub(super) fn inspected(&self) -> Vec<Inspected> {
         let announced = self.endpoints().into_iter().filter_map(|endpoint| endpoint.inspected.clone());
         announced.filter(|it| self.service(&it.service).is_some()).collect()
+    }
+
+    fn dropped_packets_warning(&self) -> Option<Warning> {
+        let drops = self.sockets().buffer_drops();
+        self.diagnostics().dropped_packets.lock().warning(self.name(), &drops, self.config().quic.udp_buffer)
     }
 
     fn trusts_replaced_root(&self) -> bool {

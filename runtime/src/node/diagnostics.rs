@@ -1,8 +1,9 @@
 //! Problems that a node tracks for `qmesh doctor`: dead nodes, refused peers, failing reloads, an exhausted
-//! memory budget, and called services that no node offers.
+//! memory budget, dropped packets, and called services that no node offers.
 
 pub(crate) mod budget_alarm;
 pub(crate) mod dead_nodes;
+mod dropped_packets;
 mod failed_calls;
 mod refused_peers;
 pub(crate) mod reloads;
@@ -12,8 +13,9 @@ mod warnings;
 use parking_lot::Mutex;
 
 use self::{
-    budget_alarm::BudgetAlarm, dead_nodes::DeadNodes, failed_calls::FailedCalls, refused_peers::RefusedPeers,
-    reloads::Reloads, unserved::UnservedCalls, warnings::Warnings,
+    budget_alarm::BudgetAlarm, dead_nodes::DeadNodes, dropped_packets::DroppedPackets,
+    failed_calls::FailedCalls, refused_peers::RefusedPeers, reloads::Reloads, unserved::UnservedCalls,
+    warnings::Warnings,
 };
 
 /// Whether a problem was known before.
@@ -48,6 +50,7 @@ impl Novelty {
 #[derive(Debug, Default)]
 pub(crate) struct Diagnostics {
     pub(crate) dead_nodes: Mutex<DeadNodes>,
+    pub(crate) dropped_packets: Mutex<DroppedPackets>,
     pub(crate) refused_peers: RefusedPeers,
     pub(crate) unserved: UnservedCalls,
     pub(crate) failed_calls: FailedCalls,

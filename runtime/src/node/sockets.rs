@@ -7,8 +7,8 @@ use futures_util::future::join_all;
 #[cfg(all(unix, feature = "stdio"))]
 use qmesh_transport::StdioEndpoint;
 use qmesh_transport::{
-    Address, BindError, Credentials, DialError, Dialer, IdentityError, Listener, MemoryEndpoint, NodeId,
-    Protocols, QuicEndpoint, Session, StreamEndpoint,
+    Address, BindError, BufferDrops, Credentials, DialError, Dialer, IdentityError, Listener, MemoryEndpoint,
+    NodeId, Protocols, QuicEndpoint, Session, StreamEndpoint,
 };
 
 use crate::config::Config;
@@ -97,6 +97,15 @@ impl Sockets {
                 tracing::debug!(target: "qmesh::runtime", %peer, %error, "a socket cannot punch a hole");
             }
         }
+    }
+
+    /// The drops of each UDP socket whose buffer is smaller than requested.
+    pub(crate) fn buffer_drops(&self) -> Vec<BufferDrops> {
+        let drops = self.bound.iter().filter_map(|socket| match socket {
+            Socket::Quic(endpoint) => endpoint.buffer_drops(),
+            _ => None,
+        });
+        drops.collect()
     }
 
     /// A socket that can dial byte streams.

@@ -148,6 +148,9 @@ pub struct About {
     /// Why the node refuses all calls, if it lacks its policy or revocations.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lockout: Option<Warning>,
+    /// Recent packet loss in UDP buffers that are smaller than requested.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) dropped_packets: Option<Warning>,
 }
 
 impl About {

@@ -260,3 +260,27 @@ async fn calls_that_fail_or_time_out_at_all_instances_are_found() {
     sleep(secs(30)).await;
     assert_no_findings(&mesh.node(0)).await;
 }
+
+#[tokio::test]
+#[cfg(target_os = "linux")]
+async fn small_udp_buffers_are_reported_only_once_packets_are_dropped() {
+    const DATAGRAM_BYTES: usize = 30_000;
+    let limit = std::fs::read_to_string("/proc/sys/net/core/rmem_max").unwrap();
+    let limit: usize = limit.trim().parse().unwrap();
+    let mut config = Config::default();
+    config.quic.udp_buffer = limit + 1;
+    let node = qmesh_tests::TestMesh::new().quic_node("cellar", None).config(config).start().await.unwrap();
+    assert_no_findings(&node).await;
+
+    // The node runs on this thread, so it reads nothing during the burst.
+    let Address::Quic { port, .. } = node.addresses()[0] else { panic!("{:?}", node.addresses()) };
+    let sender = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    for _ in 0..2 * limit / DATAGRAM_BYTES + 100 {
+        sender.send_to(&[0; DATAGRAM_BYTES], ("127.0.0.1", port)).unwrap();
+    }
+    let found = findings_of_kind(&node, "dropped_packets").await;
+    let [finding] = &found[..] else { panic!("{found:?}") };
+    assert_eq!(finding.about, "cellar");
+    assert!(finding.advice.contains(&format!("net.core.rmem_max={}", limit + 1)), "{finding:?}");
+    node.shutdown().await;
+}

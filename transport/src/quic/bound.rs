@@ -9,7 +9,7 @@ use std::{
 use quinn::{Endpoint, ServerConfig, TransportConfig};
 use tokio_util::sync::CancellationToken;
 
-use super::{QuicConfig, punch::Puncher};
+use super::{QuicConfig, drops::SmallBuffer, punch::Puncher};
 use crate::{Address, tls::Tls};
 
 /// A bound UDP socket with its settings.
@@ -17,6 +17,7 @@ pub(super) struct BoundSocket {
     pub(super) endpoint: Endpoint,
     /// Sends the packets for NAT hole punching.
     pub(super) puncher: Puncher,
+    pub(super) small_buffer: Option<SmallBuffer>,
     pub(super) tls: Tls,
     pub(super) config: QuicConfig,
     /// The local address of the socket.

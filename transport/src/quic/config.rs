@@ -73,7 +73,7 @@ pub struct QuicConfig {
     /// Cost of a large value: a new session, whose initial window is ten packets, can stall once for 5 ms.
     pub unacknowledged_packets: u8,
     /// The size of the UDP socket's buffer in each direction, in bytes. Default 4 MiB. If the OS grants less
-    /// (Linux: `net.core.rmem_max` and `wmem_max`), a warning is logged and bursts may lose packets.
+    /// (Linux: `net.core.rmem_max` and `wmem_max`), bursts may lose packets, which `qmesh doctor` reports.
     pub udp_buffer: usize,
     /// Whether the kernel splits one large write into packets (GSO). Default true. If the kernel or
     /// device does not support it, the first failure switches to sending one packet at a time.

@@ -22,6 +22,7 @@ use super::{
     bound::{BoundSocket, address},
     crypto,
     dial::QuicDialer,
+    drops::{BufferDrops, SmallBuffer},
     heap,
     listen::QuicListener,
     punch::Puncher,
@@ -92,6 +93,7 @@ impl QuicEndpoint {
         heap::retain_memory_for_bursts();
         let bound = socket.local_addr()?;
         let puncher = Puncher::of(&socket)?;
+        let small_buffer = SmallBuffer::of(&socket, config.udp_buffer)?;
         let quinn_config = endpoint_config(&tls, &config)?;
         #[cfg(target_os = "linux")]
         let socket = Arc::new(super::packets::PacketSocket::new(socket)?);
@@ -103,6 +105,7 @@ impl QuicEndpoint {
         let bound_socket = BoundSocket {
             endpoint,
             puncher,
+            small_buffer,
             tls,
             config,
             bound,
@@ -131,6 +134,13 @@ impl QuicEndpoint {
     #[must_use]
     pub fn local_address(&self) -> Address {
         address(self.0.bound)
+    }
+
+    /// The packets that the OS has dropped, if it has granted a smaller receive buffer than requested. Only
+    /// Linux reports them.
+    #[must_use]
+    pub fn buffer_drops(&self) -> Option<BufferDrops> {
+        self.0.small_buffer.as_ref()?.drops()
     }
 
     /// Punches a hole in the nearest NAT or firewall for packets from `peer`, by sending a packet whose hop

@@ -6,25 +6,15 @@ use std::{
 };
 
 use socket2::{Domain, Protocol, Socket, Type};
-use tracing::warn;
-
-/// The ratio of the reported buffer size to the usable size. Linux allocates twice the requested size, half
-/// of it for its own bookkeeping, and reports the doubled size: socket(7).
-const REPORTED_PER_BYTE: usize = if cfg!(any(target_os = "linux", target_os = "android")) { 2 } else { 1 };
 
 /// Binds a socket to `address`, and requests buffers of `buffer` bytes. A socket on `[::]` serves IPv6 and
 /// IPv4.
 pub(super) fn bind(address: SocketAddr, buffer: usize) -> io::Result<UdpSocket> {
     let socket = open(address)?;
-    let given = request_buffers(&socket, buffer)?;
-    if given < buffer {
-        warn!(
-            target: "qmesh::transport",
-            wanted = buffer, given,
-            "the system granted smaller UDP buffers than requested, and bursts may lose packets; \
-             on Linux raise net.core.rmem_max and net.core.wmem_max"
-        );
-    }
+    // Ignore errors. An OS with a lower limit either returns an error or grants less, and the node works in
+    // both cases. `drops` finds out whether a smaller buffer does harm.
+    drop(socket.set_recv_buffer_size(buffer));
+    drop(socket.set_send_buffer_size(buffer));
     socket.bind(&address.into())?;
     Ok(socket.into())
 }
@@ -68,30 +58,9 @@ fn open(address: SocketAddr) -> io::Result<Socket> {
     Ok(socket)
 }
 
-/// Requests send and receive buffers of `wanted` bytes, and returns the smaller of the granted sizes.
-fn request_buffers(socket: &Socket, wanted: usize) -> io::Result<usize> {
-    // Ignore errors. An OS with a lower limit either returns an error or grants less, and the node works in
-    // both cases.
-    drop(socket.set_recv_buffer_size(wanted));
-    drop(socket.set_send_buffer_size(wanted));
-    Ok(socket.recv_buffer_size()?.min(socket.send_buffer_size()?) / REPORTED_PER_BYTE)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    #[cfg(target_os = "linux")]
-    fn the_reported_buffer_size_excludes_kernel_bookkeeping() {
-        let limit = |file: &str| -> usize {
-            std::fs::read_to_string(format!("/proc/sys/net/core/{file}")).unwrap().trim().parse().unwrap()
-        };
-        let system_limit = limit("rmem_max").min(limit("wmem_max"));
-        let socket = open((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
-        assert_eq!(request_buffers(&socket, system_limit * 2).unwrap(), system_limit);
-        assert_eq!(request_buffers(&socket, system_limit / 2).unwrap(), system_limit / 2);
-    }
 
     fn check(local: &str, remote: &str) -> bool {
         check_route(local.parse().unwrap(), remote.parse().unwrap()).is_ok()

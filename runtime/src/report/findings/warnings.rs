@@ -9,6 +9,9 @@ pub(super) fn find(mesh_reports: &MeshReports) -> Vec<Finding> {
         found.extend(
             about.lockout.clone().map(|lockout| Finding::new(Severity::Error, "locked_out", lockout)),
         );
+        if let Some(dropped) = about.dropped_packets.clone() {
+            found.push(Finding::new(Severity::Warning, "dropped_packets", dropped));
+        }
         for Warning { about, what, advice } in &about.warnings {
             found.push(warning("reported", about, format!("on {node}, {what}"), advice));
         }
