@@ -165,9 +165,9 @@ impl Command {
         self.node_args()?.log.as_deref()
     }
 
-    /// The log format.
-    pub(crate) fn log_format(&self) -> LogFormat {
-        self.node_args().map_or_else(LogFormat::default, |node| node.log_format)
+    /// The log format in the settings, if the command has any.
+    pub(crate) fn log_format(&self) -> Option<LogFormat> {
+        Some(self.node_args()?.log_format)
     }
 
     /// The progress bars that the command draws on standard error.

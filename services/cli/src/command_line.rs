@@ -10,7 +10,7 @@ use clap::{
     error::{ContextKind, ContextValue, Error},
 };
 use qmesh_terminal::{
-    exit::{self, Problem},
+    exit,
     output::{self, OutputFormat, has_colours},
 };
 
@@ -44,11 +44,7 @@ pub(crate) fn parse() -> Result<Parsed, ExitCode> {
         // The arguments are invalid, or request help.
         Refused::Words(error) => print_error(*error, command, &words),
         // The environment or the settings file is invalid.
-        Refused::Settings(error) => {
-            let words: Vec<_> = words.iter().filter_map(|word| word.to_str()).collect();
-            let output = if wants_json(&words) { OutputFormat::Json } else { OutputFormat::Table };
-            exit::report(&error.into(), output)
-        }
+        Refused::Settings(error) => exit::report(&error.into(), OutputFormat::requested_by(&words)),
     })
 }
 
@@ -91,17 +87,15 @@ fn print_error(mut error: Error, command: Command, words: &[OsString]) -> ExitCo
             error.insert(ContextKind::Suggested, ContextValue::StyledStrs(tips));
         }
     }
+    let output = OutputFormat::requested_by(words);
     let words: Vec<_> = words.iter().skip(1).filter_map(|word| word.to_str()).collect();
     if error.get(ContextKind::Usage).is_some() {
         // Replace clap's usage line, which shows values from environment variables as if they had to be
         // typed.
         error.insert(ContextKind::Usage, ContextValue::StyledStr(usage(command, &words)));
     }
-    if wants_json(&words) {
-        let text = error.render().to_string();
-        let (message, hint) = text.split_once("\n\n").unwrap_or((&text, ""));
-        let message = message.trim_start_matches("error: ").trim();
-        return exit::report(&Problem::usage(message).hint(hint.trim()).into(), OutputFormat::Json);
+    if output == OutputFormat::Json {
+        return exit::report_usage_as_json(&error);
     }
     match output::error_width() {
         None => drop(error.print()),
@@ -112,15 +106,6 @@ fn print_error(mut error: Error, command: Command, words: &[OsString]) -> ExitCo
         }
     }
     ExitCode::from(exit::Exit::Usage as u8)
-}
-
-/// Whether the command line requests JSON output, even if it is otherwise invalid.
-fn wants_json(words: &[&str]) -> bool {
-    let is_json = |value: &str| value.trim_start_matches('=').eq_ignore_ascii_case("json");
-    let separate = words.windows(2).any(|pair| matches!(pair[0], "-o" | "--output") && is_json(pair[1]));
-    let joined =
-        |word: &&str| word.strip_prefix("--output=").or_else(|| word.strip_prefix("-o")).is_some_and(is_json);
-    separate || words.iter().any(joined)
 }
 
 /// Renders the usage of the subcommand named in `words`.
@@ -201,6 +186,10 @@ mod tests {
 
     #[test]
     fn usage_errors_are_json_when_json_output_is_requested() {
+        let wants_json = |words: &[&str]| {
+            let words: Vec<_> = words.iter().map(OsString::from).collect();
+            OutputFormat::requested_by(&words) == OutputFormat::Json
+        };
         for words in
             [&["-o", "JSON"] as &[&str], &["--output=json", "x"], &["x", "-ojson"], &["--output", "json"]]
         {

@@ -1,14 +1,21 @@
 //! Writes the log of the command line to standard error.
 
-use qmesh::__cli::logs::{self, OF_A_NODE};
+use qmesh::__cli::{
+    logs::{self, OF_A_NODE},
+    settings::{Origin, Settings},
+};
 use qmesh_demo::AboveBars;
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
 
-use crate::{args::Command, buffered_log::BufferedLog, process::Log};
+use crate::{args::Args, buffered_log::BufferedLog, process::Log};
 
 /// Installs the logger. The filter comes from `RUST_LOG` or the settings of `qmesh serve`. The default is
-/// warnings, plus mesh events for commands that run a node.
-pub(crate) fn install(command: &Command) -> Log {
+/// warnings, plus mesh events for commands that run a node. The format is that of the output, unless a setting
+/// names one.
+pub(crate) fn install(args: &Args, settings: Option<&Settings>) -> Log {
+    let command = &args.command;
+    let chosen_format = command.log_format().filter(|_| settings.is_some_and(names_log_format));
+    let format = chosen_format.unwrap_or_else(|| args.output.into());
     let buffer = BufferedLog::of(command.runs_a_node());
     let bars = command.bars();
     // `OF_A_NODE` is the default log filter of a node.
@@ -27,6 +34,14 @@ pub(crate) fn install(command: &Command) -> Log {
         },
         |bars| BoxMakeWriter::new(move || AboveBars(bars.clone())),
     );
-    let filter = logs::install(filter.as_deref().unwrap_or(default), command.log_format(), writer);
+    let filter = logs::install(filter.as_deref().unwrap_or(default), format, writer);
+    qmesh_terminal::exit::report_panics(format);
     Log { filter, buffer }
+}
+
+fn names_log_format(settings: &Settings) -> bool {
+    settings
+        .applied
+        .iter()
+        .any(|applied| applied.setting.key == "log_format" && applied.origin != Origin::Default)
 }

@@ -60,7 +60,7 @@ fn main() -> ExitCode {
         Err(code) => return code,
     };
     let output = args.output;
-    let log = logs::install(&args.command);
+    let log = logs::install(&args, settings.as_ref());
     let buffer = log.buffer.clone();
     let outcome = run(args, settings, log);
     // Flush the log first, so that an error is printed last.

@@ -143,17 +143,23 @@ pub async fn run(
         .tempdir()
         .context("cannot create a temporary directory")?;
     let CountedRun { finished, expected } = tokio::select! {
-        finished = Box::pin(run_mesh(&args, data.path(), telemetry)) => finished?,
+        finished = Box::pin(run_mesh(&args, data.path(), telemetry, output)) => finished?,
         // The processes and their directory are removed when this function returns.
         signal = signals.next() => {
-            output::error_line(format!("{signal}: the demo has ended, and its processes and files are removed"));
+            let farewell = format!("{signal}: the demo has ended, and its processes and files are removed");
+            output::notice(&farewell, output);
             return Ok(ExitCode::from(INTERRUPTED));
         }
     };
     let report = Report::new(&finished.outcome, expected, data.path(), &worker_names())?;
     report.print(output)?;
     if let Some(console) = &finished.console {
-        output::error_line(format!("\n{}", describe_mesh(console, data.path(), program)));
+        let instructions = describe_mesh(console, data.path(), program);
+        match output {
+            // A notice would wrap the commands.
+            OutputFormat::Table => output::error_line(format!("\n{instructions}")),
+            OutputFormat::Json => output::notice(&instructions, output),
+        }
         tokio::select! {
             never = background_load::call_forever(&finished.setup.node, &finished.sample) => match never {},
             _signal = signals.next() => {}
@@ -170,11 +176,16 @@ pub async fn run(
 }
 
 /// Starts the mesh, and runs it until the last response. Also counts the words locally, to verify the result.
-async fn run_mesh(args: &Args, data: &Path, telemetry: Telemetry) -> anyhow::Result<CountedRun> {
+async fn run_mesh(
+    args: &Args,
+    data: &Path,
+    telemetry: Telemetry,
+    output: OutputFormat,
+) -> anyhow::Result<CountedRun> {
     let input = Input::read(args.file.as_deref(), args.batch.map(|lines| lines as usize))?;
     let (expected, calls) = (input.count(), input.batches.len());
     let sample = input.batches.iter().take(background_load::SAMPLE_BATCHES).cloned().collect();
-    let mut progress = Progress::new(calls, args.bars.clone());
+    let mut progress = Progress::new(calls, args.bars.clone(), output);
     let lines = number(expected.lines);
     progress.event(Tone::Plain, "text", "read", &format!("{lines} lines of {}", input.title));
     let lines = with_noun(input.batches[0].len(), "line");

@@ -1,13 +1,10 @@
 //! The demo as a program of its own. It equals `qmesh demo`, except that it exports no telemetry.
 
-use std::process::ExitCode;
+use std::{env, process::ExitCode};
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use qmesh::{
-    __cli::{
-        args::lenient,
-        logs::{self, LogFormat},
-    },
+    __cli::{args::lenient, logs},
     Telemetry,
 };
 use qmesh_demo::{AboveBars, LOG_FILTER, Program, WorkerArgs};
@@ -34,12 +31,20 @@ enum Worker {
 }
 
 fn main() -> ExitCode {
-    let args = CommandLine::from_arg_matches(&lenient(CommandLine::command()).get_matches())
-        .unwrap_or_else(|error| error.exit());
+    let words: Vec<_> = env::args_os().collect();
+    let matches = lenient(CommandLine::command()).try_get_matches_from(&words);
+    let args = match matches.and_then(|matches| CommandLine::from_arg_matches(&matches)) {
+        Ok(args) => args,
+        Err(error) if error.use_stderr() && OutputFormat::requested_by(&words) == OutputFormat::Json => {
+            return exit::report_usage_as_json(&error);
+        }
+        Err(error) => error.exit(),
+    };
     let (bars, output) = (args.demo.bars.clone(), args.output);
     let filter = logs::filter_from_env();
     let writer = BoxMakeWriter::new(move || AboveBars(bars.clone()));
-    let _logs = logs::install(filter.as_deref().unwrap_or(LOG_FILTER), LogFormat::default(), writer);
+    let _logs = logs::install(filter.as_deref().unwrap_or(LOG_FILTER), output.into(), writer);
+    exit::report_panics(output.into());
     run(args).unwrap_or_else(|error| exit::report(&error, output))
 }
 

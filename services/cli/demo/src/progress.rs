@@ -5,7 +5,10 @@ use std::{collections::BTreeMap, io, time::Duration};
 
 use clap::builder::styling::{AnsiColor, Style};
 use indicatif::{HumanCount, MultiProgress, ProgressBar, ProgressState, ProgressStyle};
-use qmesh_terminal::{output, text};
+use qmesh_terminal::{
+    output::{self, OutputFormat},
+    text,
+};
 use tokio::time::Instant;
 
 /// Minimum terminal width for a label after the bars.
@@ -30,7 +33,7 @@ pub(crate) struct Progress {
 #[derive(Debug)]
 enum View {
     Bars(Bars),
-    Lines,
+    Lines(OutputFormat),
 }
 
 /// A bar for all calls, and one for each worker.
@@ -55,13 +58,13 @@ pub(crate) enum Tone {
 
 impl Progress {
     /// A display for `total` calls.
-    pub(crate) fn new(total: usize, bars: MultiProgress) -> Self {
+    pub(crate) fn new(total: usize, bars: MultiProgress, format: OutputFormat) -> Self {
         let total = total as u64;
-        let view = if output::is_drawn_on(&io::stderr()) {
+        let view = if format == OutputFormat::Table && output::is_drawn_on(&io::stderr()) {
             let columns = output::terminal_width().unwrap_or(WIDE_TERMINAL_MIN);
             View::Bars(Bars::new(bars, total, columns, output::has_colours(&io::stderr())))
         } else {
-            View::Lines
+            View::Lines(format)
         };
         Self { started_at: Instant::now(), total, answered: BTreeMap::new(), view }
     }
@@ -82,13 +85,13 @@ impl Progress {
         let (count, sum) = (*count, self.answered.values().sum::<u64>());
         match &mut self.view {
             View::Bars(bars) => bars.answered(by, count, sum),
-            View::Lines if sum * PROGRESS_LINES / self.total > (sum - 1) * PROGRESS_LINES / self.total => {
+            View::Lines(_) if sum * PROGRESS_LINES / self.total > (sum - 1) * PROGRESS_LINES / self.total => {
                 let each: Vec<_> =
                     self.answered.iter().map(|(who, count)| format!("{who} {count}")).collect();
                 let (sum, total) = (number(sum), number(self.total));
                 self.line(&format!("{sum} of {total} calls answered: {}", each.join(", ")));
             }
-            View::Lines => {}
+            View::Lines(_) => {}
         }
     }
 
@@ -118,7 +121,7 @@ impl Progress {
         let line = format!("{:>8}  {line}", text::duration_ms(ms));
         match &self.view {
             View::Bars(bars) => drop(bars.all.println(output::wrap(&line, 10, output::error_width()))),
-            View::Lines => output::error_line(line),
+            View::Lines(format) => output::notice(&line, *format),
         }
     }
 
@@ -130,7 +133,7 @@ impl Progress {
         };
         match self.view {
             View::Bars(Bars { colours: true, .. }) => format!("{style}{text}{style:#}"),
-            View::Bars(_) | View::Lines => text.to_owned(),
+            View::Bars(_) | View::Lines(_) => text.to_owned(),
         }
     }
 }

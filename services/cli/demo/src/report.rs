@@ -130,7 +130,7 @@ impl Report {
             OutputFormat::Json => {
                 self.problems
                     .iter()
-                    .for_each(|problem| output::error_line(format!("not verified: {problem}")));
+                    .for_each(|problem| output::notice(&format!("not verified: {problem}"), output));
                 output::json(&self.statistics)?;
             }
         }

@@ -1,8 +1,17 @@
 //! Error reporting: an exit code, a message, and a hint on what to try next.
 
-use std::{collections::BTreeMap, error::Error, fmt, process::ExitCode};
+use std::{
+    backtrace::{Backtrace, BacktraceStatus},
+    collections::BTreeMap,
+    error::Error,
+    fmt, panic,
+    process::ExitCode,
+};
 
-use qmesh::{__cli::with_causes, Failure, Json, Outcome, ProgramError, Reason, StartError};
+use qmesh::{
+    __cli::{logs::LogFormat, with_causes},
+    Failure, Json, Outcome, ProgramError, Reason, StartError,
+};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -81,6 +90,25 @@ struct ErrorJson<'a> {
     facts: Value,
     #[serde(skip_serializing_if = "Option::is_none")]
     service_error: Option<&'a Json>,
+}
+
+/// Makes each panic one line of JSON, if that is the format of the log.
+pub fn report_panics(format: LogFormat) {
+    if format == LogFormat::Json {
+        panic::set_hook(Box::new(|panic| {
+            let backtrace = Backtrace::capture();
+            let backtrace = (backtrace.status() == BacktraceStatus::Captured).then(|| backtrace.to_string());
+            output::error_line(json!({ "panic": { "message": panic.to_string(), "backtrace": backtrace } }));
+        }));
+    }
+}
+
+/// Writes an error in the arguments to standard error as JSON, and returns its exit code.
+pub fn report_usage_as_json(error: &clap::Error) -> ExitCode {
+    let text = error.render().to_string();
+    let (message, hint) = text.split_once("\n\n").unwrap_or((&text, ""));
+    let message = message.trim_start_matches("error: ").trim();
+    report(&Problem::usage(message).hint(hint.trim()).into(), OutputFormat::Json)
 }
 
 /// Writes the error to standard error in the requested format, and returns its exit code.

@@ -5,6 +5,7 @@ mod table;
 
 use std::{
     borrow::Cow,
+    ffi::OsString,
     io::{self, IsTerminal, Write},
 };
 
@@ -12,7 +13,7 @@ use clap::ValueEnum;
 use serde::Serialize;
 use tokio::io::AsyncWriteExt as _;
 
-use qmesh::__cli::wrap::indent;
+use qmesh::__cli::{logs::LogFormat, wrap::indent};
 pub use qmesh::__cli::{
     terminal::{alarm, error_width, has_colours, is_drawn_on},
     wrap::wrap,
@@ -176,6 +177,30 @@ pub fn coloured(text: &str, shade: Shade, colours: bool) -> String {
 
 fn styled(text: &str, code: &str, is_enabled: bool) -> String {
     if is_enabled { format!("\u{1b}[{code}m{text}\u{1b}[0m") } else { text.to_owned() }
+}
+
+// === impl OutputFormat ===
+
+impl OutputFormat {
+    /// The format that a command line requests, even if it is otherwise invalid.
+    pub fn requested_by(words: &[OsString]) -> Self {
+        let words: Vec<_> = words.iter().filter_map(|word| word.to_str()).collect();
+        let is_json = |value: &str| value.trim_start_matches('=').eq_ignore_ascii_case("json");
+        let separate = words.windows(2).any(|pair| matches!(pair[0], "-o" | "--output") && is_json(pair[1]));
+        let joined = |word: &&str| {
+            word.strip_prefix("--output=").or_else(|| word.strip_prefix("-o")).is_some_and(is_json)
+        };
+        if separate || words.iter().any(joined) { Self::Json } else { Self::Table }
+    }
+}
+
+impl From<OutputFormat> for LogFormat {
+    fn from(output: OutputFormat) -> Self {
+        match output {
+            OutputFormat::Table => Self::Text,
+            OutputFormat::Json => Self::Json,
+        }
+    }
 }
 
 // === impl Printer ===

@@ -29,6 +29,7 @@ fn no_call_fails_despite_a_killed_and_an_unhealthy_worker() {
     let output = demo(directory.path(), &["text", "--batch", "2", "--pace", "60", "-o", "json"]);
     let (out, err) = (text(&output.stdout), text(&output.stderr));
     assert!(output.status.success(), "{out}{err}");
+    crate::host::json_lines(err);
     let statistics: Value = serde_json::from_str(out.lines().last().unwrap()).unwrap();
     for (key, expected) in
         [("lines", Value::from(402)), ("calls", 201.into()), ("failed", 0.into()), ("verified", true.into())]

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::host::{Host, ProcessOutput};
+use crate::host::{Host, ProcessOutput, json_lines};
 
 fn assert_error(run: &ProcessOutput, code: i32, fragments: &[&str]) {
     assert_eq!(run.code, code, "{run:?}");
@@ -154,4 +154,24 @@ async fn a_node_whose_console_is_refused_does_not_start() {
             assert!(!host.path().join(".qmesh/nodes").exists(), "{command:?}");
         }
     }
+}
+
+#[tokio::test]
+async fn with_json_output_the_log_is_json_unless_a_setting_says_otherwise() {
+    let host = Host::new();
+    let serve = ["serve", "echo.Echo", "--log=debug", "-o", "json"];
+    let mut json_node = host.spawn(&[&serve[..], &["--name=json"]].concat());
+    let line = json_node.wait_for_stderr("DEBUG").await;
+    assert_eq!(json_lines(&line)[0]["level"], "DEBUG");
+    json_node.wait_for_stdout("addresses").await;
+
+    let call = ["call", "echo.Echo/Fail", r#"{"reason":"a test"}"#, "-o", "json"];
+    let run = host.run_with(&call, &[("RUST_LOG", "debug")]).await;
+    let lines = json_lines(&run.stderr);
+    assert!(lines.iter().any(|line| line["level"] == "DEBUG"), "{run:?}");
+    assert_eq!(lines.last().unwrap()["error"]["exit"], 4, "{run:?}");
+
+    let mut text_node = host.spawn(&[&serve[..], &["--name=text", "--log-format=text"]].concat());
+    let line = text_node.wait_for_stderr("DEBUG").await;
+    assert!(!line.starts_with('{'), "{line}");
 }

@@ -49,8 +49,13 @@ impl Host {
         self.run_with_bytes(args, input.as_bytes()).await
     }
 
+    /// Also checks that a command with JSON output writes only JSON to standard error.
     pub(crate) async fn run_with_bytes(&self, args: &[&str], input: &[u8]) -> ProcessOutput {
-        process::run(self.command(args), input).await
+        let run = process::run(self.command(args), input).await;
+        if args.ends_with(&["-o", "json"]) {
+            json_lines(&run.stderr);
+        }
+        run
     }
 
     /// Runs a command to completion, with environment variables.
@@ -222,4 +227,11 @@ impl NodeProcess {
 /// Returns the value of `field` for each object in a JSON array.
 pub(crate) fn names(list: &Value, field: &str) -> Vec<String> {
     list.as_array().unwrap().iter().map(|item| item[field].as_str().unwrap().to_owned()).collect()
+}
+
+/// Parses each line, and fails the test if one is not JSON.
+pub(crate) fn json_lines(text: &str) -> Vec<Value> {
+    let parse =
+        |line| serde_json::from_str(line).unwrap_or_else(|_| panic!("`{line}` is not JSON, in: {text}"));
+    text.lines().map(parse).collect()
 }

@@ -10,7 +10,7 @@ use std::{
 };
 
 use qmesh::{Failure, Json, MethodInfo, Outcome, Reason, Sender};
-use qmesh_terminal::{exit::Problem, output, text};
+use qmesh_terminal::{exit::Problem, text};
 use serde::de::IgnoredAny;
 use tokio::{io::AsyncReadExt as _, sync::mpsc, time::timeout};
 
@@ -268,9 +268,6 @@ fn read_values() -> mpsc::Receiver<Result<String, NotJson>> {
 /// # Errors
 /// The input is not JSON or cannot be read. The stream is then aborted, and the service receives the reason.
 pub(super) async fn send(items: Sender<Json>, first_is_array: &Cell<bool>) -> anyhow::Result<()> {
-    if stdin().is_terminal() {
-        output::error_line("Type JSON values, such as \"hello\". Ctrl-D ends the stream, Ctrl-C the call.");
-    }
     let (mut values, mut is_first) = (read_values(), true);
     while let Some(value) = values.recv().await {
         match value

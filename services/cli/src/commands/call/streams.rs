@@ -1,13 +1,17 @@
 //! Makes a streaming call: sends the values on standard input, and prints the items received.
 
-use std::{cell::Cell, time::Duration};
+use std::{
+    cell::Cell,
+    io::{IsTerminal as _, stdin},
+    time::Duration,
+};
 
 use qmesh::{
     CallError, ControlClient, Failure, Json, MethodInfo, Reason, Receiver, StreamAnswer, StreamTimes, stream,
 };
 use qmesh_terminal::{
     exit::Problem,
-    output::{OutputFormat, Printer},
+    output::{self, OutputFormat, Printer},
 };
 use tokio::time::timeout;
 
@@ -16,6 +20,9 @@ use super::{input, print_answer, problem};
 /// How long to wait for the service's reply after reading standard input has failed. When this time is up,
 /// the call is cancelled.
 const REPLY_GRACE_PERIOD: Duration = Duration::from_secs(1);
+
+/// Tells a user at a terminal that the command waits for items.
+const PROMPT: &str = "Type JSON values, such as \"hello\". Ctrl-D ends the stream, Ctrl-C the call.";
 
 /// Hint for items that were passed as one array.
 const ARRAY_HINT: &str = "an array is a single item; `jq -c '.[]'` turns each element into an item";
@@ -37,6 +44,9 @@ pub(super) async fn run(
     let first_is_array = Cell::new(false);
     let reading = async {
         if method.upload {
+            if stdin().is_terminal() {
+                output::notice(PROMPT, output);
+            }
             return input::send(items, &first_is_array).await;
         }
         items.finish();
