@@ -41,8 +41,7 @@ async fn responders(client: &WhereClient, time: Duration) -> Result<BTreeSet<Str
 async fn main() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let identity = Identity::dev(directory.path())?;
-    // With the single-host preset, an unresponsive peer is declared dead after a second.
-    let builder = |name: &str| Node::builder(name).identity(identity.clone()).config(Config::local());
+    let builder = |name: &str| Node::builder(name).identity(identity.clone());
     let serve = async |name: &str| builder(name).serve(WhereServer::new(|| NodeName)).start().await;
 
     let [red, green, blue] = [serve("red").await?, serve("green").await?, serve("blue").await?];

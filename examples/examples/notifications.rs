@@ -11,7 +11,7 @@ use qmesh_services::mailbox::{Durability, Embedded, MailboxService, Mailboxes, M
 async fn main() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let identity = Identity::dev(directory.path())?;
-    let builder = |name: &str| Node::builder(name).identity(identity.clone()).config(Config::local());
+    let builder = |name: &str| Node::builder(name).identity(identity.clone());
     let start_post = async || {
         let store = Embedded::file(directory.path().join("mailboxes.redb"));
         builder("post").serve(MailboxService::new(store).server()).start().await

@@ -48,9 +48,8 @@ async fn main() -> Result<()> {
     let directory = tempfile::tempdir()?;
     let identity = Identity::dev(directory.path())?;
     // Every node that publishes or subscribes runs its own topics service.
-    let builder = |name: &str, topics: &Topics| {
-        Node::builder(name).identity(identity.clone()).config(Config::local()).serve(topics.server())
-    };
+    let builder =
+        |name: &str, topics: &Topics| Node::builder(name).identity(identity.clone()).serve(topics.server());
     let [at_archive, at_ada, at_grace, at_edsger] = [(); 4].map(|()| Topics::new());
 
     let store = Embedded::file(directory.path().join("history.redb"));

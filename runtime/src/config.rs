@@ -177,13 +177,14 @@ impl Config {
         violated.map_or(Ok(()), |(_, setting, allowed)| Err(ConfigError { setting, allowed }))
     }
 
-    /// The preset for nodes on one host, and for tests. A killed peer is detected in just over a second.
+    /// The preset for simulations, and for nodes on one idle host. A peer that is silent for a second loses its
+    /// sessions, so a pause of a process looks like a crash.
     #[must_use]
     pub fn local() -> Self {
         Self::with(QuicConfig::local(), qmesh_discovery::Config::local(), Duration::from_secs(2))
     }
 
-    /// The preset for nodes in one data centre. This is the default.
+    /// The preset for nodes on one host or in one data centre. This is the default.
     #[must_use]
     pub fn lan() -> Self {
         Self::with(QuicConfig::lan(), qmesh_discovery::Config::lan(), Duration::from_secs(5))

@@ -95,8 +95,7 @@ class Mesh:
 
     def start(self, words: list[str], name: str, *more: str) -> str | None:
         """Like `serve`, with any command that runs a node."""
-        patient = ["--preset", "lan"]
-        command = [self.qmesh, *words, "--name", name, "--data-dir", self.data, "-o", "json", *patient, *more]
+        command = [self.qmesh, *words, "--name", name, "--data-dir", self.data, "-o", "json", *more]
         node = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
         self.nodes[name] = node
         line = node.stdout.readline() if node.stdout else ""

@@ -54,7 +54,7 @@ def column(tab: Tab, table: str, label: str) -> Locator:
 
 
 def start_program(mesh: Mesh, path: str, name: str) -> None:
-    command = [os.path.join(os.path.dirname(mesh.qmesh), path), "--name", name, "--data-dir", mesh.data, "--preset", "lan"]
+    command = [os.path.join(os.path.dirname(mesh.qmesh), path), "--name", name, "--data-dir", mesh.data]
     mesh.nodes[name] = subprocess.Popen(command, stderr=subprocess.DEVNULL, text=True)
 
 

@@ -103,7 +103,7 @@ class Node:
     def __init__(self, mesh: Mesh, qmesh: str, volume: Volume, *words: str) -> None:
         self.address, name = f"127.0.0.1:{free_port()}", f"node-{next(NUMBERS)}"
         self.log = Path(mesh.folder, f"{name}.log")
-        command = [*words, *volume.flags, "--listen", self.address, "--preset", "lan", "--log", "info", "-o", "json"]
+        command = [*words, *volume.flags, "--listen", self.address, "--log", "info", "-o", "json"]
         output = mesh.start(name, qmesh, *command).stdout
         assert output and output.readline(), "the node starts"
 

@@ -62,7 +62,7 @@ class Mesh:
                 file.write(text)
         for name, command in NODES.items():
             program, *arguments = command.format(gateway=self.gateway, probes=self.ports["stable"], web=self.web).split()
-            arguments += ["--name", name, "--metrics", str(self.ports[name]), "--preset", "lan"]
+            arguments += ["--name", name, "--metrics", str(self.ports[name])]
             path = os.path.join(os.path.dirname(qmesh), program)
             self.keep(subprocess.Popen([path, *arguments], cwd=folder, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL))
 

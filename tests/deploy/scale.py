@@ -198,7 +198,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("qmesh", help="the binary to measure")
     parser.add_argument("--nodes", default=[10, 30, 60, 70, 100, 200], type=lambda text: [int(size) for size in text.split(",")], help="the sizes")
-    parser.add_argument("--preset", help="passed to the nodes (default: theirs, which is `local` on one host)")
+    parser.add_argument("--preset", help="passed to the nodes (default: theirs, which is `lan`)")
     parser.add_argument("--gossip", help="passed to the nodes")
     parser.add_argument("--overload", type=float, default=4, help="seconds of each kind of overload")
     parser.add_argument("--settle", type=float, default=0, help="seconds before the silent death and the CPU measurement; idle sessions close after 45")

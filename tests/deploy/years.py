@@ -83,8 +83,7 @@ class Mesh:
 
     def start(self, name: str, *words: str) -> None:
         self.ports.setdefault(name, free_port())
-        # On a busy machine, a faster preset would declare a slow node dead.
-        command = [self.qmesh, *words, "--listen", self.address(name), "--preset", "wan", "-o", "json"]
+        command = [self.qmesh, *words, "--listen", self.address(name), "-o", "json"]
         with open(self.folder / f"{name}.log", "ab") as log:
             node = subprocess.Popen(command, cwd=self.host(name), env=self.environment, stdout=subprocess.PIPE, stderr=log)
         self.nodes[name] = node

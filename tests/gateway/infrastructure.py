@@ -106,7 +106,7 @@ def proxy_variables(here: Servers) -> None:
     def start(name: str, *words: str, variables: tuple[str, ...] = ()) -> subprocess.Popen[bytes]:
         # With a common data directory, the nodes would use their Unix sockets.
         run(qmesh, "ca", "issue", name, "--out", f"{here.folder}/{name}", "--data-dir", here.data_dir)
-        return here.start("env", *variables, qmesh, "serve", "echo.Echo", f"--cert={name}/{name}.pem", f"--data-dir={name}/data", "--preset=lan", *words)
+        return here.start("env", *variables, qmesh, "serve", "echo.Echo", f"--cert={name}/{name}.pem", f"--data-dir={name}/data", *words)
 
     def has_met(name: str) -> bool:
         return name in run(qmesh, "nodes", f"--node=tcp://{POD}:{port}", "--data-dir", here.data_dir)

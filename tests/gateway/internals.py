@@ -46,7 +46,7 @@ def store_errors(mesh: Servers) -> None:
         ("map serve", "replica.Maps/Set", {"name": "flags", "key": "a", "value": 1}, request, nats),
     ):
         # Without the signal, a write beyond the size limit fails. That limit does not apply to a pipe.
-        line = f"trap '' XFSZ; exec {mesh.built}/qmesh {command} --data-dir {mesh.data_dir} --preset lan &> >(cat)"
+        line = f"trap '' XFSZ; exec {mesh.built}/qmesh {command} --data-dir {mesh.data_dir} &> >(cat)"
         owner, service = mesh.start("bash", "-c", line), path.split("/")[0]
         wait_for_service(gateway, service)
         wait_for_responder(nats, service)

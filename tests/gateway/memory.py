@@ -78,7 +78,7 @@ def start(here: Servers, *words: str, protocols: tuple[str, ...] = (), files: st
     special = {"qtalk": "--qtalk=tcp://127.0.0.1:{}", "peer": "--qtalk=tcp://127.0.0.1:{}?as=peer", "quic": "--qtalk=quic://127.0.0.1:{}?as=peer"}
     flags = [special.get(name, f"--{name}={{}}").format(port) for name, port in ports.items()]
     limits = ("prlimit", f"--data={MEMORY_LIMIT}", f"--nofile={files}")
-    process = here.start(*limits, f"{here.built}/qmesh", *words, *flags, *OPEN, "--gateway-allow", "*", "--data-dir", here.data_dir, "--preset", "wan")
+    process = here.start(*limits, f"{here.built}/qmesh", *words, *flags, *OPEN, "--gateway-allow", "*", "--data-dir", here.data_dir)
     wait_for_service(here.listening(process, ports["gateway"]), "echo.Echo")
     for protocol in {"nats", "port"} & ports.keys():
         here.listening(process, ports[protocol])

@@ -26,6 +26,9 @@ from servers import PATIENCE, Servers, free_port, servers, wait, wait_for_servic
 
 # Linear work grows 10 times, and quadratic work 100 times.
 GROWTH_MAX = 20
+# Conflicts at one position cost quadratic time until they make the owner rebuild the document, which is linear.
+# From 300 to 3,000 clients, the time therefore grows about 24 times.
+GROWTH_MAX_OF = {"yjs concurrent insertions": 35}
 # A shorter time is mostly the noise of idle nodes, and counts as this.
 SECONDS_MIN = 0.005
 UNIQUE = itertools.count(1)
@@ -177,6 +180,10 @@ def paste(length: int) -> bytes:
     return b"\x04\x01\x01t" + varint(length) + b"x" * length
 
 
+def concurrent_insertions(mesh: Mesh, n: int) -> bytes:
+    return mesh.yjs(*(insertions([[paste(1)]] * n, first) for first in (1, n + 1)))
+
+
 def hpub(subject: str, headers: str) -> str:
     block = f"NATS/1.0\r\n{headers}\r\n"
     return f"HPUB {subject} {len(block)} {len(block)}\r\n{block}\r\n"
@@ -234,7 +241,8 @@ INPUTS: dict[str, tuple[int, bytes, Callable[[Mesh, int], bytes]]] = {
     "nats inboxes": (300, b"503", lambda m, n: m.nats(each(n, "SUB in.# #\r\n") + each(n, "PUB none in.# 0\r\n\r\n"))),
     "yjs keys": (6000, b"done", lambda m, n: m.yjs(insertions([[b"\x28\x01\x01m\x06%06d\x01\x7e" % at for at in range(n)]]))),
     "yjs clients": (4500, b"done", lambda m, n: m.yjs(insertions([[b"\x28\x01\x01m\x06%06d\x01\x7e" % at] for at in range(n)]))),
-    "yjs concurrent insertions": (1000, b"done", lambda m, n: m.yjs(*(insertions([[paste(1)]] * n, first) for first in (1, n + 1)))),
+    "yjs concurrent insertions": (300, b"done", concurrent_insertions),
+    "yjs rebuilt insertions": (2400, b"done", concurrent_insertions),
     "yjs successive clients": (4500, b"done", lambda m, n: m.yjs(
         insertions([[paste(1)], *([b"\x84" + varint(at) + b"\0\1x"] for at in range(1, n))]))),
     "yjs insertions in a paste": (1000, b"done", lambda m, n: m.yjs(insertions([[paste(250 * n)]]), insertions(
@@ -262,9 +270,9 @@ def main() -> None:
             if wanted in name:
                 small, large = min(mesh.measure(send, n, expected) for _ in range(2)), mesh.measure(send, 10 * n, expected)
                 print(f"{name:28} n = {n:6}: {small * 1000:6.0f} ms; 10n: {large * 1000:6.0f} ms", flush=True)
-                if large > GROWTH_MAX * max(small, SECONDS_MIN):
+                if large > GROWTH_MAX_OF.get(name, GROWTH_MAX) * max(small, SECONDS_MIN):
                     failed.append(name)
-    sys.exit(f"more than {GROWTH_MAX} times the CPU time: {', '.join(failed)}" if failed else 0)
+    sys.exit(f"the CPU time grows too fast: {', '.join(failed)}" if failed else 0)
 
 
 if __name__ == "__main__":

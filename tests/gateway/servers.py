@@ -60,8 +60,7 @@ class Servers:
 
     def node(self, program: str, *words: str) -> subprocess.Popen[bytes]:
         """Starts `qmesh`, or a program such as `examples/gateway`, as a node of the mesh."""
-        # On a busy machine, the default preset would declare a slow node dead.
-        return self.start(f"{self.built}/{program}", *words, "--data-dir", self.data_dir, "--preset", "lan")
+        return self.start(f"{self.built}/{program}", *words, "--data-dir", self.data_dir)
 
     def gateway(self, *words: str, port: int = 0) -> Server:
         """Starts `qmesh gateway` in the mesh. Without extra arguments, all calls are allowed."""

@@ -2,7 +2,6 @@
 
 import contextlib
 import json
-import os
 import subprocess
 import sys
 from collections.abc import Iterator, Mapping
@@ -141,8 +140,6 @@ class Web(Stage):
 
 @contextlib.contextmanager
 def web(qmesh: str | None = None) -> Iterator[Web]:
-    # The preset for one host takes a busy machine for a failure.
-    os.environ.setdefault("QMESH_PRESET", "lan")
     with stage(Web, qmesh) as here:
         yield here
         check(not here.failures, f"{here.failures} of {here.checks} checks have failed")

@@ -76,7 +76,7 @@ def check_nats(here: Mesh) -> None:
 def check_gateway(here: Mesh) -> None:
     """The gateway closes the connection, so that the client reconnects with a renewed certificate."""
     port = free_port()
-    here.start("gateway", *here.command("gateway", str(port), "--gateway-allow", "*", "--preset", "lan"))
+    here.start("gateway", *here.command("gateway", str(port), "--gateway-allow", "*"))
     wait("the gateway", lambda: accepts(port))
     certificate, key, end = issue(here, "bea")
     context = ssl.create_default_context(cafile=f"{here.folder}/bea/authority.pem")

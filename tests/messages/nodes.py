@@ -33,8 +33,7 @@ class Mesh(Stage):
 
     def serve(self, *words: str) -> Node:
         """Starts a node, and waits until its ports are open."""
-        # On a busy machine, the default preset would declare a slow node dead.
-        said = self.node(*words, "--preset", "lan")
+        said = self.node(*words)
         output = self.running[-1].stdout
         assert output
         ports = [json.loads(output.readline()) for word in words if word in ("--nats", "--qight")]

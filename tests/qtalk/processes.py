@@ -80,8 +80,7 @@ class Node:
 async def node(qmesh: str, command: str, *words: str | Path) -> AsyncIterator[Node]:
     """A node on loopback, in a mesh of its own."""
     with tempfile.TemporaryDirectory() as folder:
-        # On a busy machine, the default preset would declare a slow node dead.
-        async with running(qmesh, command, "--listen", "127.0.0.1:0", "--preset", "lan", "-o", "json", *words, folder=folder, errors=PIPE) as process:
+        async with running(qmesh, command, "--listen", "127.0.0.1:0", "-o", "json", *words, folder=folder, errors=PIPE) as process:
             assert process.stdout
             async with asyncio.timeout(PATIENCE):
                 lines = [json.loads(await process.stdout.readline()) for _ in range(1 + words.count("--qtalk"))]

@@ -22,22 +22,12 @@ mod world;
 use std::{os::unix::process::CommandExt as _, process::Command, time::Duration};
 
 use anyhow::{Context as _, Error, Result};
-use tokio::time::{sleep, timeout};
-
-use crate::{Stalls, millis};
+use tokio::time::timeout;
 
 /// The argument that indicates that the program is running inside its namespaces.
 pub const INSIDE: &str = "--inside";
 /// Timeout for all scenarios together.
-const RUN_TIMEOUT: Duration = Duration::from_secs(150);
-/// The shortest machine pause that makes a failed check inconclusive. Such a pause can close sessions, whose
-/// idle timeout is one second, and it skews all timings.
-const DISTURBING_PAUSE_MIN: Duration = Duration::from_millis(300);
-
-/// A check failed while the machine was paused, so the failure is inconclusive.
-#[derive(Debug, thiserror::Error)]
-#[error("the machine paused for {0:?}: {1:#}")]
-pub struct Disturbed(Duration, Error);
+const RUN_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// Re-executes this program inside new namespaces. Returns only if that fails.
 #[must_use]
@@ -54,8 +44,8 @@ pub fn enter() -> Error {
 /// Runs all scenarios, and prints their figures.
 ///
 /// # Errors
-/// Fails if the network cannot be set up or a check fails. The error is [`Disturbed`] if the machine paused
-/// during the check. In any case, the namespaces are destroyed when the process exits.
+/// Fails if the network cannot be set up or a check fails. In any case, the namespaces are destroyed when the
+/// process exits.
 pub async fn run() -> Result<()> {
     tokio::select! {
         biased;
@@ -64,16 +54,4 @@ pub async fn run() -> Result<()> {
             result.with_context(|| format!("the scenarios did not finish within {RUN_TIMEOUT:?}")).flatten()
         }
     }
-}
-
-/// Runs a scenario. Converts its error to [`Disturbed`] if the machine paused while it ran.
-async fn unless_disturbed(what: &'static str, scenario: impl Future<Output = Result<()>>) -> Result<()> {
-    let stalls = Stalls::watch();
-    let result = scenario.await.context(what);
-    // Sleep briefly first: after a pause, this task may wake before the task that measures pauses.
-    sleep(millis(30)).await;
-    let longest = stalls.longest();
-    result.map_err(
-        |error| if longest < DISTURBING_PAUSE_MIN { error } else { Disturbed(longest, error).into() },
-    )
 }

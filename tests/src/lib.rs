@@ -37,7 +37,7 @@ use std::{panic, sync::Once, time::Duration};
 
 pub use self::{
     background::Background,
-    process::{LONG_TIMEOUTS, Over, Process, ROLE, resident_bytes},
+    process::{Over, Process, ROLE, resident_bytes},
     stalls::Stalls,
     tally::Tally,
     test_mesh::TestMesh,

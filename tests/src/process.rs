@@ -1,6 +1,6 @@
 //! A node in a separate process.
 
-use std::{path::Path, process::Stdio, time::Duration};
+use std::{path::Path, process::Stdio};
 
 use anyhow::{Context, Result, ensure};
 use qmesh_test_support::process::Subprocess;
@@ -11,9 +11,6 @@ const READY: &str = "ready";
 
 /// The environment variable that selects what `qmesh-tests-node` does.
 pub const ROLE: &str = "TEST_ROLE";
-
-/// The argument that selects long timeouts, so that the process's sessions survive pauses of the machine.
-pub const LONG_TIMEOUTS: &str = "long-timeouts";
 
 /// A process that serves [`work`](crate::work) and [`shapes`](crate::shapes), or calls
 /// [`shapes`](crate::shapes). The process exits when this value is dropped or its standard input is closed.
@@ -34,9 +31,6 @@ pub enum Over {
 }
 
 impl Over {
-    /// All transports.
-    pub const ALL: [Self; 3] = [Self::Quic, Self::Tcp, Self::Unix];
-
     /// An address of this kind for the node `name` to listen on.
     #[must_use]
     pub fn address(self, data_dir: &Path, name: &str) -> String {
@@ -65,15 +59,6 @@ impl Process {
         Self::run(Command::new(binary).arg(data_dir).args([name, &over.address(data_dir, name)]), name).await
     }
 
-    /// Like [`start`](Self::start), with the settings of
-    /// [`TestMesh::quic_config`](crate::TestMesh::quic_config).
-    ///
-    /// # Errors
-    /// See [`start`](Self::start).
-    pub async fn start_with_long_timeouts(binary: &str, data_dir: &Path, name: &str) -> Result<Self> {
-        Self::run(Command::new(binary).arg(data_dir).args([name, LONG_TIMEOUTS]), name).await
-    }
-
     /// Starts `binary` as the node `name`, which makes an endless call to a method of
     /// [`shapes`](crate::shapes). `shape` is the name of that method.
     ///
@@ -98,16 +83,6 @@ impl Process {
     /// Fails if the process has exited, or the operating system does not report its memory.
     pub fn resident_bytes(&self) -> Result<u64> {
         resident_bytes_of(&self.child.id().to_string())
-    }
-
-    /// The longest pause of the process since this method was last called. See [`Stalls`](crate::Stalls).
-    ///
-    /// # Errors
-    /// Fails if the process has exited.
-    pub async fn longest_pause(&mut self) -> Result<Duration> {
-        self.child.write_line("").await;
-        let micros = self.child.read_line().await.context("the process has exited")?;
-        Ok(Duration::from_micros(micros.parse()?))
     }
 
     /// Kills the process (SIGKILL) and waits for its exit.

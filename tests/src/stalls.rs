@@ -24,22 +24,16 @@ const TOLERANCE: Duration = millis(5);
 /// A task that repeatedly sleeps briefly and records how late it wakes.
 #[derive(Debug)]
 pub struct Stalls {
-    pauses: Arc<Pauses>,
+    /// The sum of all pauses, in microseconds.
+    pauses: Arc<AtomicU64>,
     task: JoinHandle<()>,
-}
-
-/// The total and the longest pause, in microseconds.
-#[derive(Debug, Default)]
-struct Pauses {
-    total: AtomicU64,
-    longest: AtomicU64,
 }
 
 impl Stalls {
     /// Measures until the value is dropped.
     #[must_use]
     pub fn watch() -> Self {
-        let pauses = Arc::<Pauses>::default();
+        let pauses = Arc::<AtomicU64>::default();
         let task_pauses = Arc::clone(&pauses);
         let task = spawn(async move {
             loop {
@@ -48,8 +42,7 @@ impl Stalls {
                 let late = start.elapsed().saturating_sub(SAMPLE_INTERVAL);
                 if late > TOLERANCE {
                     let micros = u64::try_from(late.as_micros()).unwrap_or(u64::MAX);
-                    task_pauses.total.fetch_add(micros, Relaxed);
-                    task_pauses.longest.fetch_max(micros, Relaxed);
+                    task_pauses.fetch_add(micros, Relaxed);
                 }
             }
         });
@@ -59,13 +52,7 @@ impl Stalls {
     /// The sum of all pauses so far.
     #[must_use]
     pub fn total(&self) -> Duration {
-        Duration::from_micros(self.pauses.total.load(Relaxed))
-    }
-
-    /// The longest pause so far.
-    #[must_use]
-    pub fn longest(&self) -> Duration {
-        Duration::from_micros(self.pauses.longest.load(Relaxed))
+        Duration::from_micros(self.pauses.load(Relaxed))
     }
 }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result, bail, ensure};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use qmesh::{Address, Identity, MemoryNetwork, NodeId};
-use qmesh_transport::{Channel, Dialer, QuicEndpoint, Session};
+use qmesh_transport::{Channel, Dialer, QuicConfig, QuicEndpoint, Session};
 
 use crate::TestMesh;
 
@@ -83,8 +83,7 @@ impl Stranger {
     /// Fails if no socket can be opened.
     pub fn over_quic(identity: &Identity, target: Address) -> Result<Self> {
         let here = "quic://127.0.0.1:0".parse()?;
-        let endpoint =
-            QuicEndpoint::bind(&here, identity.credentials("stranger")?, TestMesh::quic_config().quic)?;
+        let endpoint = QuicEndpoint::bind(&here, identity.credentials("stranger")?, QuicConfig::default())?;
         Ok(Self { dialer: endpoint.dialer(), target, _socket: Some(endpoint) })
     }
 
@@ -93,8 +92,7 @@ impl Stranger {
     /// # Errors
     /// Fails if no socket can be opened.
     pub fn cli_client_over_quic(identity: &Identity, target: Address) -> Result<Self> {
-        let endpoint =
-            QuicEndpoint::client(identity.client_credentials("stranger")?, TestMesh::quic_config().quic)?;
+        let endpoint = QuicEndpoint::client(identity.client_credentials("stranger")?, QuicConfig::default())?;
         Ok(Self { dialer: endpoint.dialer(), target, _socket: Some(endpoint) })
     }
 

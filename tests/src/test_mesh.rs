@@ -73,25 +73,14 @@ impl TestMesh {
         join_all(nodes.iter().map(Node::shutdown)).await;
     }
 
-    /// Returns a builder for a node that listens on QUIC on this host, with [`TestMesh::quic_config`]. Its
+    /// Returns a builder for a node that listens on QUIC on this host, with default settings. Its
     /// seeds are the addresses of `seed`.
     pub fn quic_node(&self, name: &str, seed: Option<&Node>) -> NodeBuilder {
-        let mut builder = Node::builder(name).identity(self.identity.clone()).config(Self::quic_config());
+        let mut builder = Node::builder(name).identity(self.identity.clone());
         for address in seed.iter().flat_map(|seed| seed.addresses()) {
             builder = builder.seed(address);
         }
         builder
-    }
-
-    /// [`Config::local`], except that sessions and nodes do not time out when the machine pauses for a few
-    /// seconds. Failure detection is tested elsewhere: in memory, and by killing processes.
-    #[must_use]
-    pub fn quic_config() -> Config {
-        let mut config = Config::local();
-        config.quic.idle_timeout = secs(20);
-        config.gossip.silence_min = secs(10);
-        config.gossip.phi_threshold = 50.0;
-        config
     }
 }
 

@@ -90,7 +90,7 @@ def run(qmesh: str, data: str, *arguments: str, **variables: str) -> subprocess.
 
 
 def serve(qmesh: str, data: str, service: str, name: str, **variables: str) -> subprocess.Popen[str]:
-    command = [qmesh, "serve", service, "--name", name, "--data-dir", data, "--preset", "lan", "-o", "json"]
+    command = [qmesh, "serve", service, "--name", name, "--data-dir", data, "-o", "json"]
     process = subprocess.Popen(
         command, env={**os.environ, **variables}, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
     )

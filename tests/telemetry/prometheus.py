@@ -74,8 +74,7 @@ def lint(at: int) -> None:
 
 
 def serve(qmesh: str, data: str, service: str, name: str, at: int, *more: str) -> subprocess.Popen[bytes]:
-    patient = ["--preset", "lan"]
-    command = [qmesh, "serve", service, "--name", name, "--data-dir", data, "--metrics", str(at), *patient, *more]
+    command = [qmesh, "serve", service, "--name", name, "--data-dir", data, "--metrics", str(at), *more]
     process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
     wait(f"metrics of {name}", lambda: get(f"http://127.0.0.1:{at}/metrics"))
     return process

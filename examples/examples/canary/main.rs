@@ -46,11 +46,7 @@ async fn main() -> Result<()> {
         return prices::serve(version, directory).await;
     }
     let directory = tempfile::tempdir()?;
-    let node = Node::builder("shop")
-        .identity(Identity::dev(directory.path())?)
-        .config(Config::lan())
-        .start()
-        .await?;
+    let node = Node::builder("shop").identity(Identity::dev(directory.path())?).start().await?;
     let authority = Authority::open(&directory.path().join("authority"))?;
     let _stable = prices::start(&node, "1.0", directory.path()).await?;
 

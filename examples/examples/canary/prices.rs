@@ -44,7 +44,7 @@ pub(crate) async fn serve(version: &str, directory: &str) -> Result<()> {
     let is_bad = version == BAD_VERSION;
     let server = PricesServer::new(move || PriceList { is_bad, calls: AtomicU32::new(0) }).version(version);
     let node = Node::builder(format!("prices-{version}")).identity(Identity::dev(Path::new(directory))?);
-    let node = node.config(Config::lan()).serve(server).start().await?;
+    let node = node.serve(server).start().await?;
     tokio::io::stdin().read_to_end(&mut Vec::new()).await?;
     node.shutdown().await;
     Ok(())

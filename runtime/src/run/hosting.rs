@@ -48,8 +48,7 @@ pub struct Hosting {
     /// A label for the location of the node, such as a rack or a region.
     #[arg(long)]
     zone: Option<String>,
-    /// Timeouts and failure detection for the mesh's network (default: `local` if all addresses are on this
-    /// host, else `lan`).
+    /// Timeouts and failure detection for the mesh's network (default: `lan`).
     #[arg(long, value_enum, ignore_case = true)]
     preset: Option<Preset>,
     #[command(flatten)]
@@ -147,9 +146,9 @@ enum Controller {
 /// The presets of [`Config`].
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Preset {
-    /// On one host. A session is lost after a second of silence.
+    /// On one idle host. A session is lost after a second of silence.
     Local,
-    /// In one local network. A session is lost after five seconds of silence.
+    /// On one host, or in one local network. A session is lost after five seconds of silence.
     Lan,
     /// Far apart. A session is lost after half a minute of silence.
     Wan,
@@ -271,13 +270,11 @@ impl GossipArgs {
 // === impl Hosting ===
 
 impl Hosting {
-    /// Builds the configuration. If all nodes are on this host, it detects failures faster.
+    /// Builds the configuration.
     fn config(&self) -> Config {
-        let mut addresses = self.listen.iter().chain(&self.advertise).chain(&self.seed).flatten();
         let mut config = match self.preset {
             Some(Preset::Local) => Config::local(),
             Some(Preset::Wan) => Config::wan(),
-            None if self.dns.is_empty() && addresses.all(Address::is_loopback) => Config::local(),
             Some(Preset::Lan) | None => Config::lan(),
         };
         config.gossip.protocol = self.gossip.protocol();
@@ -397,7 +394,7 @@ mod tests {
     fn the_session_idle_timeout_follows_the_preset() {
         let elsewhere = "--listen=quic://10.0.0.1:4433";
         for (args, secs) in [
-            (vec![], 1),
+            (vec![], 5),
             (vec![elsewhere], 5),
             (vec![elsewhere, "--preset=local"], 1),
             (vec!["--preset=lan"], 5),

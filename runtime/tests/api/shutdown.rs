@@ -10,24 +10,18 @@ use tokio::{
 
 #[tokio::test]
 async fn an_unresponsive_peer_does_not_delay_shutdown() {
+    qmesh_test_support::clock::run_while_idle(1);
     // A socket that accepts every packet and never responds, like the port of a killed process that another
     // program has reused.
     let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
     let seed = Address::Quic { host: "127.0.0.1".to_owned(), port: silent.local_addr().unwrap().port() };
     let identity = Identity::issued_by(&Authority::ephemeral("test").unwrap());
-    // Measure three times and use the shortest. A shutdown that waits for the peer takes three seconds every
-    // time, whereas a busy machine is slow only occasionally.
-    let mut shortest = Duration::MAX;
-    for _ in 0..3 {
-        let node =
-            Node::builder("lobby").identity(identity.clone()).seed(seed.clone()).config(Config::local());
-        let node = node.start().await.unwrap();
-        sleep(Duration::from_millis(300)).await;
-        let start = Instant::now();
-        node.shutdown().await;
-        shortest = shortest.min(start.elapsed());
-    }
-    assert!(shortest < Duration::from_millis(2500), "{shortest:?}");
+    let node = Node::builder("lobby").identity(identity).seed(seed).start().await.unwrap();
+    sleep(Duration::from_millis(300)).await;
+    let start = Instant::now();
+    node.shutdown().await;
+    // A shutdown that waits for the peer takes three seconds.
+    assert!(start.elapsed() < Duration::from_millis(2500), "{:?}", start.elapsed());
 }
 
 #[qmesh::service(name = "tests.Echo")]
@@ -68,7 +62,7 @@ fn calls_fail_immediately_once_the_runtime_of_their_node_is_gone() {
         let (network, identity) =
             (MemoryNetwork::new(7), Identity::issued_by(&Authority::ephemeral("test").unwrap()));
         let node = |name: &str| {
-            let mut config = Config::local();
+            let mut config = Config::default();
             config.shards = shards;
             let node = Node::builder(name).identity(identity.clone()).memory(&network).config(config);
             node.seed(Address::memory("far"))
@@ -119,7 +113,7 @@ fn calls_fail_immediately_once_the_runtime_of_their_node_is_gone() {
 async fn spawned_tasks_are_cancelled_when_their_node_stops() {
     let identity = Identity::issued_by(&Authority::ephemeral("test").unwrap());
     for (shards, graceful) in [(0, true), (0, false), (1, true), (1, false)] {
-        let mut config = Config::local();
+        let mut config = Config::default();
         config.shards = shards;
         let network = MemoryNetwork::new(7);
         let node = Node::builder("lobby").identity(identity.clone()).memory(&network).config(config);

@@ -126,7 +126,7 @@ impl Pair {
         let (runtimes, log) = ([runtime(), runtime()], Arc::<Log>::default());
         let identity = Identity::issued_by(&Authority::ephemeral("test").unwrap());
         let node = |name| {
-            let mut config = Config::wan();
+            let mut config = Config::default();
             config.call_timeout = 3 * STALLED;
             Node::builder(name)
                 .identity(identity.clone())

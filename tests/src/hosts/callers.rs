@@ -43,8 +43,8 @@ const CALLERS: usize = 4;
 const WORK_MS: u64 = 50;
 /// The delay between a caller's calls.
 const CALL_INTERVAL: Duration = millis(10);
-/// The timeout of a call.
-const CALL_TIMEOUT: Duration = secs(2);
+/// The timeout of a call, which is the default of a node.
+pub(super) const CALL_TIMEOUT: Duration = secs(10);
 /// The time by which a call may overrun its timeout, since the machine may be busy.
 const OVERRUN_MAX: Duration = millis(500);
 /// A call that takes longer than this was disturbed by a fault.

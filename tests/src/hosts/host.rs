@@ -96,7 +96,7 @@ impl ServeArgs {
         let mut serve = Command::new("ip");
         serve.args(["netns", "exec", name, "unshare", "--mount", "sh", "-c", &mount_and_exec, "sh"]);
         serve.arg(&self.qmesh).args(["serve", self.service]);
-        serve.args(["-o", "json", "--preset", "local", "--listen", &url]);
+        serve.args(["-o", "json", "--listen", &url]);
         for seed in &self.seeds {
             serve.args(["--seed", seed]);
         }

@@ -6,28 +6,28 @@ use anyhow::{Context as _, Result, ensure};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    unless_disturbed,
+    callers::CALL_TIMEOUT,
     world::{A, B, C, World},
 };
 use crate::{millis, secs};
 
 /// How long a killed node may stay in the directories.
-const KILL_DETECTION_MAX: Duration = secs(2);
+const KILL_DETECTION_MAX: Duration = secs(6);
 /// How long a partitioned host may stay in the directories. Detection is slower than for a kill: no session
 /// closes, so the failure detector has to time out.
-const PARTITION_DETECTION_MAX: Duration = secs(3);
+const PARTITION_DETECTION_MAX: Duration = secs(8);
 /// How long a revoked host, and its streams, may stay in the mesh.
 const REVOCATION_DELAY_MAX: Duration = secs(5);
-/// Maximum time to fall back to TCP after UDP is blocked: one second to time out, and one to try the next
-/// path.
-const TCP_FALLBACK_MAX: Duration = secs(3);
+/// Maximum time to fall back to TCP after UDP is blocked: up to 6.5 s to time out, and a second to try the
+/// next path.
+const TCP_FALLBACK_MAX: Duration = secs(9);
 /// How long a fault lasts after the hosts noticed it.
 const FAULT_DURATION: Duration = secs(3);
 /// How long the mesh is watched after a repair.
 const OBSERVATION_PERIOD: Duration = secs(2);
 /// The time that the failure detector needs to learn its peers' heartbeat intervals. Until then it is slow to
 /// detect failures.
-const DETECTOR_WARM_UP: Duration = secs(4);
+const DETECTOR_WARM_UP: Duration = secs(10);
 /// The second address of `c`.
 const NEW_ADDRESS: Ipv4Addr = Ipv4Addr::new(10, 0, 0, 33);
 
@@ -48,18 +48,17 @@ async fn all(world: &mut World, started_at: Instant) -> Result<()> {
     let starts = async {
         print("three hosts start", &[("all know each other", world.until_converged(started_at).await?)])
     };
-    // `unless_disturbed` runs a scenario, and marks its failure as inconclusive if the machine paused.
-    unless_disturbed("the hosts discover each other", starts).await?;
+    starts.await.context("the hosts discover each other")?;
     sleep(OBSERVATION_PERIOD).await;
-    unless_disturbed("a host is cut off", isolate_a(world)).await?;
+    isolate_a(world).await.context("a host is cut off")?;
     let one_way = cut_link_between_a_and_b(world, "what b sends to a is lost", &[(B, A)]);
-    unless_disturbed("a path is cut one way", one_way).await?;
+    one_way.await.context("a path is cut one way")?;
     let both_ways = cut_link_between_a_and_b(world, "a and b reach only c", &[(A, B), (B, A)]);
-    unless_disturbed("a path is cut both ways", both_ways).await?;
-    unless_disturbed("UDP is blocked", block_udp(world)).await?;
-    unless_disturbed("an address changes", change_address(world)).await?;
-    unless_disturbed("a certificate is revoked", revoke(world)).await?;
-    unless_disturbed("a process is killed", kill(world)).await?;
+    both_ways.await.context("a path is cut both ways")?;
+    block_udp(world).await.context("UDP is blocked")?;
+    change_address(world).await.context("an address changes")?;
+    revoke(world).await.context("a certificate is revoked")?;
+    kill(world).await.context("a process is killed")?;
     print("done", &[("all scenarios", started_at.elapsed())])
 }
 
@@ -73,7 +72,7 @@ async fn isolate_a(world: &World) -> Result<()> {
         world.sees_exactly(A, &[A]) && [B, C].iter().all(|observer| world.sees_exactly(*observer, &[B, C]))
     };
     let all_detected = world.until(cut, "each side sees itself alone", is_partitioned).await?;
-    sleep(FAULT_DURATION).await;
+    sleep(CALL_TIMEOUT).await;
     ensure!(is_partitioned(world), "a host reappeared during the partition");
     let calls = world.callers.since(cut)?;
     calls.check_deadlines()?;

@@ -4,6 +4,7 @@
 //! - [`fuzz`]: runs the fuzz targets of `fuzz/` as ordinary tests
 //! - [`seeded`]: tests properties of parsers with random inputs
 //! - [`process`]: runs a program, reads its output and sends it signals
+//! - [`clock`]: virtual time beside real I/O
 //! - [`wait`]: polls a condition until it holds
 //! - `postgres`: runs a PostgreSQL server for one test
 //! - `service_manager`: reads the notifications that a program sends to systemd
@@ -11,6 +12,7 @@
 //! This crate depends on no qmesh crate. The unit tests of the qmesh crates use these fixtures, so such a
 //! dependency would make cargo build the crate under test twice.
 
+pub mod clock;
 pub mod fuzz;
 pub mod golden;
 #[cfg(unix)]

@@ -35,7 +35,7 @@ impl Target {
     async fn start() -> Result<Self> {
         let machine = MACHINE.read().await;
         let data_dir = tempfile::tempdir()?;
-        let process = Process::start_with_long_timeouts(BINARY, data_dir.path(), "target").await?;
+        let process = Process::start(BINARY, data_dir.path(), "target").await?;
         let identity = Identity::dev(data_dir.path())?;
         let address = address(data_dir.path())?;
         let target = Self { process, address, identity, _data_dir: data_dir, _machine: machine };
@@ -113,7 +113,7 @@ async fn a_peer_without_a_certificate_uses_less_than_a_megabyte() -> Result<()> 
 /// maximum-size call on each, finishes none, and reads nothing.
 #[tokio::test]
 async fn a_member_uses_no_more_memory_than_its_limit() -> Result<()> {
-    // The limits of `QuicConfig::local`, and the allowance per channel from docs/reference/limits.md.
+    // The limits of `QuicConfig::lan`, and the allowance per channel from docs/reference/limits.md.
     const CHANNELS: u64 = 4096;
     const SESSION_WINDOW: u64 = 16 * MIB;
     const SEND_WINDOW: u64 = 8 * MIB;
@@ -163,7 +163,7 @@ async fn a_member_uses_no_more_memory_than_its_limit() -> Result<()> {
 async fn unread_responses_stay_within_their_memory_limit() -> Result<()> {
     const CHANNELS: usize = 4;
     const CALLS: u8 = 64;
-    // `Limits::unread_answers_bytes_max`, plus the data in flight: the send window of `QuicConfig::local`.
+    // `Limits::unread_answers_bytes_max`, plus the data in flight: the send window of `QuicConfig::lan`.
     const LIMIT: u64 = (64 + 8) * MIB;
     // One response under construction, as a value and encoded, plus memory that the allocator retains.
     const SLACK: u64 = 32 * MIB;

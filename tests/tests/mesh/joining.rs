@@ -35,7 +35,7 @@ fn create_ca() -> (TempDir, Issuer) {
 
 /// A node over QUIC with the identity stored on its host.
 fn node(name: &str, dir: &Path) -> NodeBuilder {
-    Node::builder(name).identity(Identity::open(dir).unwrap()).config(TestMesh::quic_config())
+    Node::builder(name).identity(Identity::open(dir).unwrap())
 }
 
 /// Waits for an event of this kind, and returns it.
@@ -84,7 +84,7 @@ async fn a_join_without_an_issuer_fails_with_advice_and_the_token_works_later() 
     let issued = issuer.authority().issue("attic", Role::Node).unwrap();
     let [certificate, key, authority] = issued.write(attic.path()).unwrap();
     let identity = Identity::pem_files(certificate, key, authority).unwrap();
-    let attic = Node::builder("attic").identity(identity).config(TestMesh::quic_config());
+    let attic = Node::builder("attic").identity(identity);
     let attic = attic.start().await.unwrap();
     let token = issuer.invite("loft", Role::Node, attic.addresses()).unwrap().token();
     let refused = Identity::join(&token, loft.path()).await.unwrap_err();
@@ -103,7 +103,7 @@ async fn a_join_without_an_issuer_fails_with_advice_and_the_token_works_later() 
 #[tokio::test]
 async fn a_node_with_invitations_disabled_rejects_a_join() {
     let ((ca_dir, issuer), attic) = (create_ca(), tempfile::tempdir().unwrap());
-    let mut config = TestMesh::quic_config();
+    let mut config = Config::default();
     config.invitations = false;
     let cellar = node("cellar", ca_dir.path()).config(config).start().await.unwrap();
     let token = issuer.invite("attic", Role::Node, cellar.addresses()).unwrap().token();
@@ -123,7 +123,7 @@ async fn a_host_joins_although_one_ca_node_rejects_it_permanently() {
     let seed = cellar.addresses().remove(0);
     let loft = node("loft", copy.path()).seed(seed.clone()).start().await.unwrap();
     let attic = Identity::issued_by(issuer.authority());
-    let attic = Node::builder("attic").identity(attic).config(TestMesh::quic_config()).seed(seed);
+    let attic = Node::builder("attic").identity(attic).seed(seed);
     let attic = attic.start().await.unwrap();
     let token = issuer.invite("hall", Role::Node, attic.addresses()).unwrap().token();
     // Give both CA nodes the invitation. On the CA node with the lower id, mark the invitation as already
@@ -287,7 +287,7 @@ async fn a_node_with_an_expired_certificate_renews_it_and_rejoins() {
     let [certificate, key, trusted] = expired.write(attic.path()).unwrap();
     let identity = Identity::pem_files(certificate, key, trusted).unwrap();
     let cellar = node("cellar", ca_dir.path()).start().await.unwrap();
-    let attic = Node::builder("attic").identity(identity).config(TestMesh::quic_config());
+    let attic = Node::builder("attic").identity(identity);
     let attic = attic.seed(cellar.addresses().remove(0)).start().await.unwrap();
     wait_for_event(&attic, "certificate_renewed").await;
     let nodes = [cellar, attic];
@@ -309,7 +309,7 @@ async fn an_expired_node_without_seeds_is_renewed_through_a_stored_peer() {
     fs::create_dir_all(data.path().join("nodes/attic")).unwrap();
     fs::write(data.path().join("nodes/attic/peers.json"), stored.to_string()).unwrap();
     let attic = Node::builder("attic").identity(Identity::pem_files(certificate, key, trusted).unwrap());
-    let attic = attic.config(TestMesh::quic_config()).data_dir(data.path()).start().await.unwrap();
+    let attic = attic.data_dir(data.path()).start().await.unwrap();
     let nodes = [cellar, attic];
     watch::converged(&nodes, secs(60)).await;
     TestMesh::shut_down(nodes).await;

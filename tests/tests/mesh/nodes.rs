@@ -87,7 +87,7 @@ async fn two_nodes_with_one_data_directory_and_name_are_refused_with_a_reason() 
     let directory = tempfile::tempdir().unwrap();
     let builder = |name: &str| {
         let identity = Identity::dev(directory.path()).unwrap();
-        Node::builder(name).identity(identity).config(Config::local())
+        Node::builder(name).identity(identity)
     };
     let first = builder("twin").start().await.unwrap();
     let other = builder("other").start().await.unwrap();

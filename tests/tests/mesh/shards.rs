@@ -77,7 +77,7 @@ impl Thread for ThreadService {
 }
 
 fn sharded(builder: NodeBuilder, shards: usize) -> NodeBuilder {
-    let mut config = TestMesh::quic_config();
+    let mut config = Config::default();
     config.shards = shards;
     builder.config(config)
 }

@@ -57,7 +57,7 @@ async fn a_child_may_print_freely_and_exits_with_its_parent() {
     let mut child = data_dir.command().spawn().unwrap();
     let (input, output) = (child.stdin.take().unwrap(), child.stdout.take().unwrap());
     let endpoint =
-        StdioEndpoint::of_streams(output, input, data_dir.parent(), StreamConfig::local()).unwrap();
+        StdioEndpoint::of_streams(output, input, data_dir.parent(), StreamConfig::default()).unwrap();
     let session = dial(&endpoint).await.unwrap();
     assert_eq!(session.peer().name(), "child");
     assert_eq!(ask(&session, "hello").await, "hello from parent");
@@ -70,7 +70,7 @@ async fn a_child_may_print_freely_and_exits_with_its_parent() {
 async fn the_session_closes_when_the_child_exits() {
     let data_dir = DataDir::new();
     let child = data_dir.command().spawn().unwrap();
-    let endpoint = StdioEndpoint::of_child(child, data_dir.parent(), StreamConfig::wan()).unwrap();
+    let endpoint = StdioEndpoint::of_child(child, data_dir.parent(), StreamConfig::default()).unwrap();
     let session = dial(&endpoint).await.unwrap();
     assert_eq!(ask(&session, "exit").await, "");
     assert_eq!(session.closed().await, SessionClosed::Cut);
@@ -82,7 +82,7 @@ async fn the_session_closes_when_the_child_exits() {
 async fn each_dial_of_a_command_starts_a_new_child() {
     let data_dir = DataDir::new();
     let endpoint =
-        StdioEndpoint::of_command(data_dir.command(), data_dir.parent(), StreamConfig::local()).unwrap();
+        StdioEndpoint::of_command(data_dir.command(), data_dir.parent(), StreamConfig::default()).unwrap();
     for word in ["one", "two"] {
         let session = dial(&endpoint).await.unwrap();
         assert_eq!(ask(&session, word).await, format!("{word} from parent"));
@@ -98,7 +98,8 @@ async fn the_error_for_a_child_that_is_not_a_node_quotes_its_output() {
     ] {
         let mut command = Command::new(program);
         command.arg("Usage: worker [OPTIONS]");
-        let endpoint = StdioEndpoint::of_command(command, data_dir.parent(), StreamConfig::local()).unwrap();
+        let endpoint =
+            StdioEndpoint::of_command(command, data_dir.parent(), StreamConfig::default()).unwrap();
         let error = dial(&endpoint).await.unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
     }

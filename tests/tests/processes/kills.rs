@@ -1,5 +1,5 @@
-//! Kills a process (SIGKILL) in the middle of a call of each shape, over QUIC, TCP and a Unix socket. Within
-//! two seconds, the surviving side must report the most precise outcome that it can know.
+//! Kills a process (SIGKILL) in the middle of a call of each shape, over QUIC, TCP and a Unix socket. The
+//! surviving side must soon report the most precise outcome that it can know.
 
 use anyhow::{Context, Result};
 use qmesh::{Certainty, EndReason, Outcome, Reason, prelude::*, stream};
@@ -12,8 +12,15 @@ use tokio::time::{Instant, timeout};
 
 use crate::BINARY;
 
-/// How long the surviving side may take to report the outcome.
-const OUTCOME_MAX: std::time::Duration = secs(2);
+/// How long the surviving side may take to report the outcome. The OS closes the byte streams of a killed
+/// process, whereas a QUIC session has to time out.
+fn outcome_max(over: Over) -> std::time::Duration {
+    let quic = Config::default().quic;
+    match over {
+        Over::Quic => quic.idle_timeout + quic.keep_alive + millis(700),
+        Over::Tcp | Over::Unix => secs(2),
+    }
+}
 
 /// The result of a call whose server was killed.
 type OutcomeAndReason = (Outcome, Reason);
@@ -22,6 +29,7 @@ const LOST: OutcomeAndReason = (Outcome::Unknown, Reason::ConnectionLost);
 
 /// A process that serves, and a client of it.
 struct Server {
+    over: Over,
     process: Process,
     client: Node,
     shapes: ShapesClient,
@@ -34,7 +42,7 @@ impl Server {
         let data_dir = tempfile::tempdir()?;
         let process = Process::start_over(BINARY, data_dir.path(), "server", over).await?;
         let identity = Identity::dev(data_dir.path())?;
-        let client = Node::builder("client").identity(identity).config(Config::local());
+        let client = Node::builder("client").identity(identity);
         let client = client.listen(over.address(data_dir.path(), "client").parse()?).start().await?;
         watch::endpoints(&client, "tests.Shapes", 1).await;
         watch::session_settled(&client, "server").await;
@@ -45,18 +53,18 @@ impl Server {
             .context("the server is not in the directory")?;
         assert_eq!(session.path, Some(format!("{over:?}").to_lowercase()));
         let shapes = client.client();
-        Ok(Self { process, client, shapes, _data_dir: data_dir })
+        Ok(Self { over, process, client, shapes, _data_dir: data_dir })
     }
 
     /// Kills the server, and waits for `outcome`, the result of the call named `what`. Time during which the
-    /// machine was paused, as measured by `Stalls`, does not count towards `OUTCOME_MAX`.
+    /// machine was paused, as measured by `Stalls`, does not count towards `outcome_max`.
     async fn kill<T>(self, what: &str, outcome: impl Future<Output = T>) -> Result<T> {
         let (stalls, killed_at) = (Stalls::watch(), Instant::now());
         self.process.kill().await;
         let outcome = timeout(secs(20), outcome).await.with_context(|| format!("{what}: no outcome"))?;
         let (took, paused) = (killed_at.elapsed(), stalls.total());
         assert!(
-            took < OUTCOME_MAX + paused,
+            took < outcome_max(self.over) + paused,
             "{what}: the outcome was reported after {took:?}, of which the machine paused for {paused:?}"
         );
 
@@ -74,18 +82,24 @@ fn outcome_and_reason(failure: &Failure) -> OutcomeAndReason {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_server_leaves_every_call_with_an_outcome() -> Result<()> {
-    for over in Over::ALL {
-        let calls = async {
-            tokio::try_join!(
-                kill_during_unary(over),
-                kill_during_one_way(over),
-                kill_during_upload(over),
-                kill_during_download(over),
-                kill_during_bidirectional(over)
-            )
-        };
-        Box::pin(calls).await.with_context(|| format!("over {over:?}"))?;
-    }
+    Box::pin(kill_each_server(Over::Unix)).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn slow_a_killed_server_leaves_every_call_with_an_outcome_over_the_network() -> Result<()> {
+    Box::pin(kill_each_server(Over::Quic)).await.context("over QUIC")?;
+    Box::pin(kill_each_server(Over::Tcp)).await.context("over TCP")
+}
+
+async fn kill_each_server(over: Over) -> Result<()> {
+    tokio::try_join!(
+        kill_during_unary(over),
+        kill_during_one_way(over),
+        kill_during_upload(over),
+        kill_during_download(over),
+        kill_during_bidirectional(over)
+    )?;
     Ok(())
 }
 
@@ -109,7 +123,7 @@ async fn kill_during_one_way(over: Over) -> Result<()> {
         sent += 1;
     }
     assert!(sent > 8000, "only {sent} sends were accepted");
-    let waiting = shapes.tell(sent).timeout(millis(1500));
+    let waiting = shapes.tell(sent).timeout(outcome_max(over) - millis(500));
     let failure = server.kill("tell", waiting).await?.expect_err("its server was killed");
     assert_eq!(failure.outcome(), Outcome::NotSent, "{failure}");
     Ok(())
@@ -176,15 +190,19 @@ async fn kill_during_bidirectional(over: Over) -> Result<()> {
 }
 
 /// How long a monitor may take to detect an unresponsive node. A monitor relies on gossip, which detects the
-/// failure later than a call does.
-const DETECTION_MAX: std::time::Duration = secs(6);
+/// failure later than a call does, and not during the first 8 s of a node.
+const DETECTION_MAX: std::time::Duration = secs(15);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_monitor_reports_that_its_process_is_presumed_dead() -> Result<()> {
-    for over in Over::ALL {
-        kill_monitored(over).await.with_context(|| format!("over {over:?}"))?;
-    }
-    Ok(())
+    Box::pin(kill_monitored(Over::Unix)).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn slow_a_monitor_reports_that_its_process_is_presumed_dead_over_the_network() -> Result<()> {
+    Box::pin(kill_monitored(Over::Quic)).await.context("over QUIC")?;
+    Box::pin(kill_monitored(Over::Tcp)).await.context("over TCP")
 }
 
 async fn kill_monitored(over: Over) -> Result<()> {
@@ -215,7 +233,7 @@ async fn kill_caller(
     let data_dir = tempfile::tempdir()?;
     // The `Witness` records the events that the handlers observe.
     let (identity, witness) = (Identity::dev(data_dir.path())?, Witness::default());
-    let server = Node::builder("server").identity(identity).config(Config::local());
+    let server = Node::builder("server").identity(identity);
     let server = server.listen(over.address(data_dir.path(), "server").parse()?);
     let server = server.serve(shapes::server(witness.clone())).start().await?;
     let caller = Process::call(BINARY, data_dir.path(), "caller", shape, over).await?;
@@ -231,7 +249,7 @@ async fn kill_caller(
     })?;
     let (took, paused) = (killed_at.elapsed(), stalls.total());
     assert!(
-        took < OUTCOME_MAX + paused,
+        took < outcome_max(over) + paused,
         "{shape}: the handlers noticed the kill after {took:?}, of which the machine paused for {paused:?}"
     );
     // Give any remaining events time to reach the handlers.
@@ -250,10 +268,14 @@ fn last_events(witness: &Witness) -> Vec<HandlerEvent> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_handler_notices_a_killed_caller() -> Result<()> {
-    for over in Over::ALL {
-        Box::pin(kill_each_caller(over)).await.with_context(|| format!("over {over:?}"))?;
-    }
-    Ok(())
+    Box::pin(kill_each_caller(Over::Unix)).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
+async fn slow_every_handler_notices_a_killed_caller_over_the_network() -> Result<()> {
+    Box::pin(kill_each_caller(Over::Quic)).await.context("over QUIC")?;
+    Box::pin(kill_each_caller(Over::Tcp)).await.context("over TCP")
 }
 
 async fn kill_each_caller(over: Over) -> Result<()> {

@@ -2,7 +2,7 @@
 
 use std::{path::Path, time::Duration};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result};
 use qmesh::{MeshEvent, prelude::*};
 use qmesh_tests::{Background, Over, Process, Stalls, millis, secs, watch, work::WorkClient};
 use tokio::time::{Instant, sleep, timeout};
@@ -12,12 +12,17 @@ use crate::BINARY;
 /// How long a client may still pick an endpoint after its last session to it has closed.
 const PICK_DELAY_MAX: Duration = millis(100);
 
-/// Maximum number of attempts for one kill. An attempt is repeated if the machine pauses during it.
-const KILL_ATTEMPTS: usize = 3;
-
 /// How long a new node waits before it declares unresponsive peers dead: twice the failure detector's
 /// timeout.
-const STARTUP_GRACE: Duration = millis(3200);
+const STARTUP_GRACE: Duration = secs(8);
+
+/// How long a killed node may stay in the directory. Only a Unix socket proves the exit.
+const fn removal_max(over: Over) -> Duration {
+    match over {
+        Over::Unix => secs(2),
+        Over::Quic | Over::Tcp => secs(6),
+    }
+}
 
 /// A client with callers in the background, and an endpoint that is never killed.
 struct Fixture {
@@ -26,7 +31,7 @@ struct Fixture {
     client: Node,
     load: Background,
     data_dir: tempfile::TempDir,
-    survivor: Process,
+    _survivor: Process,
 }
 
 /// Measurements of the removal of a killed node from the client's directory.
@@ -43,7 +48,7 @@ impl Fixture {
         let data_dir = tempfile::tempdir()?;
         let survivor = Process::start_over(BINARY, data_dir.path(), "stays", over).await?;
         let identity = Identity::dev(data_dir.path())?;
-        let client = Node::builder("client").identity(identity).config(Config::local());
+        let client = Node::builder("client").identity(identity);
         let client = client.listen(over.address(data_dir.path(), "client").parse()?).start().await?;
         let work = client.client::<WorkClient>();
         let load = Background::start(4, millis(2), move || {
@@ -52,48 +57,37 @@ impl Fixture {
         });
         load.wait_until_served_by("stays").await;
         // Wait until the client may declare unresponsive peers dead.
-        sleep(STARTUP_GRACE).await;
-        Ok(Self { over, client, load, data_dir, survivor })
+        if !matches!(over, Over::Unix) {
+            sleep(STARTUP_GRACE).await;
+        }
+        Ok(Self { over, client, load, data_dir, _survivor: survivor })
     }
 
     /// Starts an endpoint, calls it, kills it, and keeps calling. Returns how long the dead endpoint stayed
     /// in the directory.
-    async fn kill_one(&mut self, name: &str) -> Result<Duration> {
-        for _ in 0..KILL_ATTEMPTS {
-            let victim = Process::start_over(BINARY, self.path(), name, self.over).await?;
-            self.load.wait_until_served_by(name).await;
-            watch::session_settled(&self.client, name).await;
+    async fn kill_one(&self, name: &str) -> Result<Duration> {
+        let victim = Process::start_over(BINARY, self.path(), name, self.over).await?;
+        self.load.wait_until_served_by(name).await;
+        watch::session_settled(&self.client, name).await;
 
-            // Read the survivor's longest pause, which resets that measurement.
-            self.survivor.longest_pause().await?;
-            let stalls = Stalls::watch();
-            let killed_at = Instant::now();
-            victim.kill().await;
-            let gone = timeout(secs(10), self.wait_for_removal(name, &stalls)).await;
-            let Removal { after, retries } =
-                gone.with_context(|| format!("{name} was not removed within ten seconds"))?;
-            let paused = stalls.total();
-            assert!(
-                after < secs(2) + paused,
-                "{name} stayed for {after:?}, of which the machine paused for {paused:?}"
-            );
-            self.load.wait_for_answers(50).await;
-            let retries_since = self.client.counts().retries - retries;
-            let session_survived =
-                watch::session_age(&self.client, "stays").is_some_and(|age| age > killed_at.elapsed());
-            if session_survived {
-                assert_eq!(retries_since, 0, "{name} was picked after {PICK_DELAY_MAX:?} without a session");
-                return Ok(after);
-            }
-            // A long pause of the client or the survivor also ends the session between them, and the calls on
-            // that session are retried.
-            let longest = stalls.longest().max(self.survivor.longest_pause().await?);
-            ensure!(
-                longest > millis(300),
-                "the session with a living node was lost, though the machine paused for only {longest:?}"
-            );
-        }
-        bail!("the machine paused in every attempt")
+        let stalls = Stalls::watch();
+        let killed_at = Instant::now();
+        victim.kill().await;
+        let gone = timeout(secs(20), self.wait_for_removal(name, &stalls)).await;
+        let Removal { after, retries } =
+            gone.with_context(|| format!("{name} was not removed within 20 seconds"))?;
+        let paused = stalls.total();
+        assert!(
+            after < removal_max(self.over) + paused,
+            "{name} stayed for {after:?}, of which the machine paused for {paused:?}"
+        );
+        self.load.wait_for_answers(50).await;
+        let retries_since = self.client.counts().retries - retries;
+        let session_survived =
+            watch::session_age(&self.client, "stays").is_some_and(|age| age > killed_at.elapsed());
+        assert!(session_survived, "the session with a living node was lost");
+        assert_eq!(retries_since, 0, "{name} was picked after {PICK_DELAY_MAX:?} without a session");
+        Ok(after)
     }
 
     /// Waits until a killed node is neither in the directory nor has a session.
@@ -144,13 +138,19 @@ impl Fixture {
 // callers. `Stalls` would miss a pause of another worker thread, and a delayed retry would then look as if
 // the client had picked the dead node too late.
 #[tokio::test]
-async fn twenty_kills_fail_no_idempotent_call() -> Result<()> {
+#[ignore = "slow"]
+async fn slow_twenty_kills_fail_no_idempotent_call() -> Result<()> {
     Box::pin(kill_repeatedly(Over::Quic, 10)).await
 }
 
 #[tokio::test]
-async fn kills_over_byte_streams_fail_no_idempotent_call() -> Result<()> {
-    Box::pin(kill_repeatedly(Over::Tcp, 3)).await?;
+#[ignore = "slow"]
+async fn slow_kills_over_tcp_fail_no_idempotent_call() -> Result<()> {
+    Box::pin(kill_repeatedly(Over::Tcp, 3)).await
+}
+
+#[tokio::test]
+async fn kills_over_unix_sockets_fail_no_idempotent_call() -> Result<()> {
     Box::pin(kill_repeatedly(Over::Unix, 3)).await
 }
 
@@ -159,7 +159,7 @@ async fn kill_repeatedly(over: Over, kills: u32) -> Result<()> {
     // Run two meshes at the same time. In one, the killed node restarts under the same name. In the other,
     // each new node has a new name.
     let run_mesh = async |names: fn(u32) -> String| -> Result<(u64, Duration)> {
-        let mut fixture = Fixture::start(over).await?;
+        let fixture = Fixture::start(over).await?;
         let mut slowest = millis(0);
         for number in 0..kills {
             slowest = slowest.max(fixture.kill_one(&names(number)).await?);
@@ -181,7 +181,7 @@ async fn a_process_whose_input_closes_shuts_down_gracefully() -> Result<()> {
     let data_dir = tempfile::tempdir()?;
     let process = Process::start(BINARY, data_dir.path(), "brief").await?;
     let identity = Identity::dev(data_dir.path())?;
-    let client = Node::builder("client").identity(identity).config(Config::local()).start().await?;
+    let client = Node::builder("client").identity(identity).start().await?;
     let mut events = client.events();
     watch::endpoints(&client, "tests.Work", 1).await;
     process.shut_down().await?;

@@ -27,9 +27,7 @@ struct CaHost {
 }
 
 fn endpoint(credentials: Credentials) -> QuicEndpoint {
-    let mut config = QuicConfig::local();
-    config.idle_timeout = Duration::from_secs(20);
-    QuicEndpoint::bind(&"quic://127.0.0.1:0".parse().unwrap(), credentials, config).unwrap()
+    QuicEndpoint::bind(&"quic://127.0.0.1:0".parse().unwrap(), credentials, QuicConfig::default()).unwrap()
 }
 
 impl CaHost {

@@ -20,15 +20,8 @@ fn identity() -> Identity {
     Identity::issued_by(&Authority::ephemeral("test").unwrap())
 }
 
-/// Timeouts long enough that no session is lost if the machine pauses for seconds.
-fn config() -> QuicConfig {
-    let mut config = QuicConfig::local();
-    config.idle_timeout = Duration::from_secs(20);
-    config
-}
-
 fn bind(address: &str, credentials: Credentials) -> QuicEndpoint {
-    QuicEndpoint::bind(&address.parse().unwrap(), credentials, config()).unwrap()
+    QuicEndpoint::bind(&address.parse().unwrap(), credentials, QuicConfig::default()).unwrap()
 }
 
 fn node(identity: &Identity, name: &str) -> QuicEndpoint {
@@ -74,7 +67,8 @@ async fn a_peer_of_another_protocol_is_refused() {
 async fn a_host_name_is_dialled_at_the_address_that_answers() {
     let identity = identity();
     let b = node(&identity, "b");
-    let client = QuicEndpoint::client(identity.client_credentials("cli").unwrap(), config()).unwrap();
+    let client =
+        QuicEndpoint::client(identity.client_credentials("cli").unwrap(), QuicConfig::default()).unwrap();
     let port = b.local_address().socket().unwrap().port();
     let (dialed, accepted) =
         connect_pair(&client, &b, &format!("quic://localhost:{port}").parse().unwrap()).await;
@@ -83,7 +77,7 @@ async fn a_host_name_is_dialled_at_the_address_that_answers() {
 
 #[tokio::test]
 async fn a_dial_only_endpoint_accepts_no_peer() {
-    let client = QuicEndpoint::client(identity().credentials("a").unwrap(), config()).unwrap();
+    let client = QuicEndpoint::client(identity().credentials("a").unwrap(), QuicConfig::default()).unwrap();
     assert!(client.local_address().is_unspecified());
     client.close();
     assert!(client.listener().accept().await.is_none());
@@ -94,7 +88,8 @@ async fn a_dial_only_endpoint_accepts_no_peer() {
 async fn an_unspecified_ipv6_address_serves_both_families_and_shows_real_addresses() {
     let identity = identity();
     let credentials = identity.credentials("b").unwrap();
-    let b = QuicEndpoint::bind(&"quic://[::]:0".parse().unwrap(), credentials, config()).unwrap();
+    let b =
+        QuicEndpoint::bind(&"quic://[::]:0".parse().unwrap(), credentials, QuicConfig::default()).unwrap();
     let port = b.local_address().socket().unwrap().port();
     let a = node(&identity, "a");
     let address = Address::quic((Ipv4Addr::LOCALHOST, port).into());
@@ -156,14 +151,14 @@ async fn a_failed_bind_reports_the_reason() {
     };
     let holder = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let taken = Address::quic(holder.local_addr().unwrap()).to_string();
-    let mut invalid = config();
+    let mut invalid = QuicConfig::default();
     invalid.mtu_max = 9000;
-    assert!(matches!(bind("memory://a", config()), BindError::Scheme(_)));
-    assert!(matches!(bind("quic://mesh.example:0", config()), BindError::HostName(_)));
+    assert!(matches!(bind("memory://a", QuicConfig::default()), BindError::Scheme(_)));
+    assert!(matches!(bind("quic://mesh.example:0", QuicConfig::default()), BindError::HostName(_)));
     assert!(
         matches!(bind("quic://127.0.0.1:0", invalid), BindError::Config(error) if error.field == "mtu_max")
     );
-    assert!(matches!(bind(&taken, config()), BindError::Socket { .. }));
+    assert!(matches!(bind(&taken, QuicConfig::default()), BindError::Socket { .. }));
 }
 
 // === a QUIC client from outside the mesh ===
@@ -193,13 +188,14 @@ fn alert(error: &ConnectionError) -> Option<AlertDescription> {
 async fn a_dial_between_ipv4_and_ipv6_fails_at_once() {
     let identity = identity();
     let credentials = identity.credentials("a").unwrap();
-    let v6 = QuicEndpoint::bind(&"quic://[::1]:0".parse().unwrap(), credentials, config()).unwrap();
+    let v6 =
+        QuicEndpoint::bind(&"quic://[::1]:0".parse().unwrap(), credentials, QuicConfig::default()).unwrap();
     let v4 = node(&identity, "b");
     for (own, target) in [(&v6, &v4), (&v4, &v6)] {
         let start = tokio::time::Instant::now();
         let refused = own.dialer().dial(&target.local_address(), None).await.unwrap_err();
         assert!(matches!(refused, DialError::NoRoute { .. }), "{refused}");
-        assert!(start.elapsed() < config().handshake_timeout, "{refused}");
+        assert!(start.elapsed() < QuicConfig::default().handshake_timeout, "{refused}");
     }
 }
 

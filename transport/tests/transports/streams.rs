@@ -26,15 +26,8 @@ fn identity() -> Identity {
     Identity::issued_by(&Authority::ephemeral("test").unwrap())
 }
 
-/// Timeouts long enough that no session is lost if the machine pauses for seconds.
-fn config() -> StreamConfig {
-    let mut config = StreamConfig::local();
-    config.idle_timeout = Duration::from_secs(20);
-    config
-}
-
 fn bind(address: &str, credentials: Credentials) -> StreamEndpoint {
-    StreamEndpoint::bind(&address.parse().unwrap(), credentials, config()).unwrap()
+    StreamEndpoint::bind(&address.parse().unwrap(), credentials, StreamConfig::default()).unwrap()
 }
 
 fn node(identity: &Identity, name: &str) -> StreamEndpoint {
@@ -152,7 +145,8 @@ async fn closing_an_endpoint_closes_its_sessions_gracefully() {
     assert_eq!(dialed.closed().await, SessionClosed::Peer { code, reason });
     b.wait_idle().await;
     assert!(b.listener().accept().await.is_none());
-    let again = StreamEndpoint::bind(&b.local_address(), identity.credentials("b").unwrap(), config());
+    let again =
+        StreamEndpoint::bind(&b.local_address(), identity.credentials("b").unwrap(), StreamConfig::default());
     assert!(again.is_ok(), "the port was released: {again:?}");
 }
 
@@ -224,7 +218,7 @@ async fn a_new_host_gets_its_certificate_and_renews_it_over_a_stream() {
         let (joined, ()) = tokio::join!(Identity::join(&token, attic.path()), answering);
         let joined = joined.unwrap().credentials("attic").unwrap();
 
-        let attic = StreamEndpoint::client(joined, config()).unwrap();
+        let attic = StreamEndpoint::client(joined, StreamConfig::default()).unwrap();
         let answering = async {
             let Arrival::Newcomer(newcomer) = arrival(&cellar).await else { panic!("expected a renewal") };
             // `Again` is a request to renew a certificate.
@@ -279,7 +273,8 @@ async fn dial_anonymously(endpoint: &StreamEndpoint, protocol: &[u8]) -> AlertDe
 
 #[tokio::test]
 async fn a_dial_only_endpoint_accepts_no_peer() {
-    let client = StreamEndpoint::client(identity().credentials("a").unwrap(), config()).unwrap();
+    let client =
+        StreamEndpoint::client(identity().credentials("a").unwrap(), StreamConfig::default()).unwrap();
     assert!(client.local_address().is_unspecified());
     client.close();
     assert!(client.listener().accept().await.is_none());
@@ -293,15 +288,15 @@ async fn a_failed_bind_reports_the_reason() {
     };
     let holder = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let taken = Address::tcp(holder.local_addr().unwrap()).to_string();
-    let mut invalid = config();
+    let mut invalid = StreamConfig::default();
     invalid.send_window = 0;
-    assert!(matches!(bind("memory://a", config()), BindError::Scheme(_)));
-    assert!(matches!(bind("tcp://mesh.example:0", config()), BindError::HostName(_)));
+    assert!(matches!(bind("memory://a", StreamConfig::default()), BindError::Scheme(_)));
+    assert!(matches!(bind("tcp://mesh.example:0", StreamConfig::default()), BindError::HostName(_)));
     assert!(
         matches!(bind("tcp://127.0.0.1:0", invalid), BindError::Config(error) if error.field == "send_window")
     );
     assert!(
-        matches!(bind(&taken, config()), BindError::Socket { source, .. } if source.kind() == ErrorKind::AddrInUse)
+        matches!(bind(&taken, StreamConfig::default()), BindError::Socket { source, .. } if source.kind() == ErrorKind::AddrInUse)
     );
 }
 
@@ -311,7 +306,7 @@ async fn a_unix_socket_belongs_to_one_endpoint_until_it_is_closed() {
     let (dir, identity) = (tempfile::tempdir().unwrap(), identity());
     let path = dir.path().join("a.sock");
     let address = Address::unix(path.to_str().unwrap());
-    let bind = || StreamEndpoint::bind(&address, identity.credentials("a").unwrap(), config());
+    let bind = || StreamEndpoint::bind(&address, identity.credentials("a").unwrap(), StreamConfig::default());
     let first = bind().unwrap();
     assert!(matches!(bind(), Err(BindError::Taken(taken)) if taken == address));
     first.close();

@@ -93,7 +93,7 @@ pub async fn work(args: WorkerArgs, telemetry: Telemetry) -> anyhow::Result<Exit
 /// A node of the demo. Each has a data directory of its own, so that nodes find each other only
 /// through the seed.
 pub(crate) fn node(name: &str, data: &Path, gossip: GossipArgs) -> anyhow::Result<qmesh::NodeBuilder> {
-    let mut config = Config::local();
+    let mut config = Config::default();
     config.gossip.protocol = gossip.protocol();
     config.drain_timeout = Duration::from_secs(2);
     let identity = Identity::dev(data)?;

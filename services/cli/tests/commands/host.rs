@@ -13,9 +13,6 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-/// The `lan` preset, with which sessions survive a short pause of the machine. A killed node is noticed after
-/// 5 to 6.5 seconds.
-const LAN_PRESET: [&str; 2] = ["--preset", "lan"];
 /// The exit code when no node responds in time.
 const NO_NODE: i32 = 3;
 
@@ -77,14 +74,14 @@ impl Host {
         serde_json::from_str(&run.stdout).unwrap()
     }
 
-    /// Starts a node with the preset `LAN_PRESET`, and waits until it runs.
+    /// Starts a node, and waits until it runs.
     pub(crate) async fn start(&self, args: &[&str]) -> NodeProcess {
         self.start_with(args, &[]).await
     }
 
     /// Starts a node as `start` does, with environment variables.
     pub(crate) async fn start_with(&self, args: &[&str], variables: &[(&str, &str)]) -> NodeProcess {
-        let mut command = self.command(&[args, &LAN_PRESET, &["-o", "json"]].concat());
+        let mut command = self.command(&[args, &["-o", "json"]].concat());
         command.envs(variables.iter().copied());
         Self::start_node(command).await
     }
@@ -96,7 +93,7 @@ impl Host {
         // With `-D`, the child process is the node instead of strace, so signals and the final kill reach the
         // node.
         command.arg("-D").args(options).arg(env!("CARGO_BIN_EXE_qmesh"));
-        command.args(args).args(LAN_PRESET).args(["-o", "json"]);
+        command.args(args).args(["-o", "json"]);
         Self::start_node(command).await
     }
 

@@ -114,7 +114,7 @@ async fn a_file_that_is_not_a_mailbox_store_is_rejected_and_left_unchanged() {
 async fn mixing_file_and_postgres_stores_is_reported_by_the_log_and_by_doctor() {
     let (host, database) = (Host::new(), qmesh_test_support::postgres::Server::start());
     let _other = start_mailbox_node(&host, &["--postgres", &database.url()]).await;
-    let file = host.spawn(&["mailbox", "serve", "--name", "file", "--preset", "lan"]);
+    let file = host.spawn(&["mailbox", "serve", "--name", "file"]);
     let (code, _) = host
         .eventually_with_code(&["doctor"], |status| status.to_string().contains("mailbox_stores_differ"))
         .await;

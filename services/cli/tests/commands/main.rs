@@ -33,6 +33,7 @@ mod mailboxes;
 mod maps;
 mod names;
 mod options;
+mod pauses;
 mod policy;
 mod probes;
 mod qtalk_listeners;

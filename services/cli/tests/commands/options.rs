@@ -1,7 +1,7 @@
 //! Checks each cell of `docs/reference/options.md`: every option and rule, against every way to make a call.
 //!
 //! A new way needs a driver, an entry in [`WAYS`], and a row in each table of the page. A new option or policy
-//! key needs a probe, an entry in [`PROBES`], and a column. `QMESH_WAY=NAME` runs one row.
+//! key needs a probe, an entry in [`PROBES`], and a column. Each row is a test.
 
 mod details;
 mod external;
@@ -13,7 +13,7 @@ mod worker;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures_util::{StreamExt as _, stream};
+use qmesh_test_support::clock;
 
 use self::{
     probes::{Cell, PROBES, Probe},
@@ -52,37 +52,31 @@ fn probes_of(way: &Way) -> impl Iterator<Item = &'static Probe> {
     PROBES.iter().filter(|probe| probe.is_access || way.stands_for.is_none())
 }
 
-#[tokio::test]
-async fn every_option_does_on_every_way_what_the_manual_says() {
+#[test]
+fn each_cell_of_the_page_has_a_way_and_a_probe() {
     let page = documented();
     let probed: BTreeSet<_> =
         WAYS.iter().flat_map(|way| probes_of(way).map(|probe| (way.name, probe.column))).collect();
     let unmatched = &probed ^ &page.keys().copied().collect();
     assert!(unmatched.is_empty(), "only in the page, or only in the test: {unmatched:?}");
+}
 
-    let check_row = async |way: &'static Way| {
-        let (scene, mut deviations) = (Box::pin(Scene::start(way)).await, BTreeMap::new());
-        for Probe { column, run, .. } in probes_of(way) {
-            let (found, expected) = (run(&scene).await, page[&(way.name, *column)]);
-            if found.as_ref().ok() != Some(&expected)
-                && !(found == Err(scene::Stop::NoMeans) && expected == Cell::NoMeans)
-            {
-                let deviation = format!("{}, {column}: expected {expected:?}, found {found:?}", way.name);
-                println!("{deviation}");
-                deviations.insert(column, deviation);
-            }
+/// Checks that every option does on this way what the page says.
+async fn check_row(way: &'static Way) {
+    // In real time, a busy host would make instances count as stalled, which changes balancing and hedging.
+    clock::run_while_idle(1);
+    let page = documented();
+    let scene = Box::pin(Scene::start(way)).await;
+    let mut deviations = Vec::new();
+    for Probe { column, run, .. } in probes_of(way) {
+        let expected = page[&(way.name, *column)];
+        let found = match run(&scene).await {
+            Err(scene::Stop::NoMeans) => Ok(Cell::NoMeans),
+            found => found,
+        };
+        if found != Ok(expected) {
+            deviations.push(format!("{column}: expected {expected:?}, found {found:?}"));
         }
-        (way, deviations)
-    };
-    let only = std::env::var("QMESH_WAY").ok().map(|name| Way::named(&name).name);
-    let ways = WAYS.iter().filter(|way| only.is_none_or(|only| only == way.name));
-    let rows: Vec<_> = stream::iter(ways).map(&check_row).buffer_unordered(12).collect().await;
-    // On a busy host, the rows delay each other so much that their instances count as stalled, which changes
-    // balancing and hedging. A cell therefore fails only if it also differs when its row runs alone.
-    let mut confirmed = Vec::new();
-    for (way, first) in rows.into_iter().filter(|(_, deviations)| !deviations.is_empty()) {
-        let (_, mut second) = check_row(way).await;
-        confirmed.extend(first.keys().filter_map(|column| second.remove(column)));
     }
-    assert!(confirmed.is_empty(), "these cells differ from the manual: {confirmed:#?}");
+    assert!(deviations.is_empty(), "these cells of `{}` differ from the manual: {deviations:#?}", way.name);
 }

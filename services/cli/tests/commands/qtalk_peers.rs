@@ -174,8 +174,7 @@ async fn an_imported_child_is_started_again_after_it_was_killed() {
     let host = Host::new();
     // The child is a node of another mesh, which serves qtalk on its standard input and output.
     let child = r#"echo $$ > pid; exec "$0" dev --no-mdns --data-dir other --qtalk stdio:"#;
-    let import_args =
-        ["import", "--as", "child.Echo", "--method", "echo.Echo.Say", "--preset", "lan", "-o", "json"];
+    let import_args = ["import", "--as", "child.Echo", "--method", "echo.Echo.Say", "-o", "json"];
     let mut import =
         host.spawn(&[&import_args[..], &["--", "sh", "-c", child, env!("CARGO_BIN_EXE_qmesh")]].concat());
     import.read_line().await.unwrap();

@@ -54,7 +54,7 @@ async fn a_program_with_an_ephemeral_ca_opens_its_store_again() {
     let host = Host::new();
     for revision in 1..=2 {
         let identity = Identity::issued_by(&Authority::ephemeral("test").unwrap());
-        let node = Node::builder("maps").identity(identity).config(Config::local());
+        let node = Node::builder("maps").identity(identity);
         let node = ReplicaService::new(Configured).serve(node.state_store(host.path().to_str().unwrap()));
         let node = node.start().await.unwrap();
         let map = Replicas::new(&node).map::<u64>("flags").await.unwrap();

@@ -21,8 +21,7 @@ const STUBBORN: &str = "trap '' TERM; sleep 300 & echo $$ $! >> pids; wait";
 /// Starts the node as a terminal would: as the leader of a process group.
 async fn expose(host: &Host, scheme: &str, socket: &TcpSocket, script: &str) -> Subprocess {
     let url = format!("{scheme}://{}", socket.local_addr().unwrap());
-    let mut command =
-        host.command(&["expose", &url, "--as=web", "--preset=lan", "-ojson", "--", "sh", "-c", script]);
+    let mut command = host.command(&["expose", &url, "--as=web", "-ojson", "--", "sh", "-c", script]);
     command
         .env("RUST_LOG", "warn,qmesh::run=info,qmesh::cli=info")
         .env("QMESH_POSTGRES", "secret")

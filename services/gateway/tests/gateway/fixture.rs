@@ -165,7 +165,7 @@ pub(crate) fn post<B>(path: &str, headers: &[(&str, &str)], body: B) -> Request<
 }
 
 fn builder(name: &str, identity: &Identity, network: &MemoryNetwork) -> NodeBuilder {
-    let mut config = Config::local();
+    let mut config = Config::default();
     config.drain_timeout = Duration::from_secs(2);
     Node::builder(name).identity(identity.clone()).config(config).memory(network)
 }

@@ -59,7 +59,7 @@ impl Scene {
 
     pub(crate) fn node(&self, name: &str) -> NodeBuilder {
         let identity = Identity::issued_by(&self.authority);
-        let node = Node::builder(name).identity(identity).memory(&self.network).config(Config::local());
+        let node = Node::builder(name).identity(identity).memory(&self.network);
         node.seed(Address::memory("app"))
     }
 

@@ -114,7 +114,7 @@ impl<const QUIC: bool> Qmesh<QUIC> {
     }
 }
 
-/// Returns a builder with the settings that take effect between two hosts: no Unix socket, the `lan` preset,
+/// Returns a builder with the settings that take effect between two hosts: no Unix socket,
 /// and packets that fit an Ethernet frame.
 fn as_on_its_own_host(name: &str, scenario: &Scenario) -> Result<NodeBuilder> {
     let mut config = Config::lan();

@@ -1,33 +1,30 @@
 //! A node in a process of its own. Its arguments are
-//! `<data directory> <name> [<shape>] [long-timeouts] [<address>]`.
+//! `<data directory> <name> [<shape>] [<address>]`.
 //!
 //! The node serves `tests.Work` and `tests.Shapes`. If `<shape>` names a method of `tests.Shapes`, the node
-//! serves nothing and makes an endless call to that method. It uses the local preset; with `long-timeouts`,
-//! its sessions survive pauses of the machine. With an address, it listens only there. The process prints
-//! `ready` when the node is up, and shuts down when its standard input is closed. For each line of input, it
-//! prints its longest pause since the previous line, in microseconds.
+//! serves nothing and makes an endless call to that method. With an address, it listens only there. The process
+//! prints `ready` when the node is up, and shuts down when its standard input is closed.
 
 use anyhow::{Context, Result, bail};
 use qmesh::{prelude::*, stream};
 use qmesh_tests::{
-    LONG_TIMEOUTS, Stalls, TestMesh,
     shapes::{self, ShapesClient, Witness},
     work,
 };
-use tokio::io::{AsyncBufReadExt as _, BufReader, stdin};
+use tokio::io::{copy, sink, stdin};
 
 #[tokio::main(flavor = "current_thread")]
 pub(crate) async fn main() -> Result<()> {
     let mut arguments = std::env::args().skip(1);
     let (data_dir, name) =
         arguments.next().zip(arguments.next()).context("expected a data directory and a name")?;
-    let mut builder = Node::builder(name).identity(Identity::dev(data_dir)?).config(Config::local());
+    let mut builder = Node::builder(name).identity(Identity::dev(data_dir)?);
     let mut shape = None;
     for word in arguments {
-        match word.as_str() {
-            LONG_TIMEOUTS => builder = builder.config(TestMesh::quic_config()),
-            address if address.contains(':') => builder = builder.listen(address.parse()?),
-            _ => shape = Some(word),
+        if word.contains(':') {
+            builder = builder.listen(word.parse()?);
+        } else {
+            shape = Some(word);
         }
     }
     if shape.is_none() {
@@ -44,20 +41,14 @@ pub(crate) async fn main() -> Result<()> {
     };
     tokio::select! {
         ended = calls => ended?,
-        ended = report_pauses() => ended?,
+        ended = end_of_input() => ended?,
     }
     node.shutdown().await;
     Ok(())
 }
 
-/// Prints the longest pause for each line of input, and returns when the input ends.
-#[expect(clippy::print_stdout, reason = "the test waits for these lines")]
-async fn report_pauses() -> Result<()> {
-    let (mut lines, mut stalls) = (BufReader::new(stdin()).lines(), Stalls::watch());
-    while lines.next_line().await?.is_some() {
-        println!("{}", stalls.longest().as_micros());
-        stalls = Stalls::watch();
-    }
+async fn end_of_input() -> Result<()> {
+    copy(&mut stdin(), &mut sink()).await?;
     Ok(())
 }
 

@@ -108,7 +108,7 @@ impl Scene {
 }
 
 pub(crate) fn config(time_limits: TimeLimits) -> Config {
-    let mut config = TestMesh::quic_config();
+    let mut config = Config::default();
     config.limits.opening_timeout = time_limits.opening;
     config.limits.one_way_window = ONE_WAY_WINDOW;
     // The smallest limit: capacity for two maximum-size responses.

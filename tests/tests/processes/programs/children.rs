@@ -12,7 +12,7 @@ async fn a_child_serves_its_parent_over_its_standard_streams() {
     let host = Host::new("");
     let identity = Identity::dev(host.path().join(".qmesh")).unwrap();
     let parent = Node::builder("parent").identity(identity).start().await.unwrap();
-    let command = host.command(WORKER, &["--name=helper", "--listen=stdio:", "--preset=lan"], &[]);
+    let command = host.command(WORKER, &["--name=helper", "--listen=stdio:"], &[]);
     assert_eq!(parent.start_child(command).await.unwrap(), "helper");
     // By now the child has also found its parent in the data directory, but the session still uses the pipes.
     sleep(secs(2)).await;

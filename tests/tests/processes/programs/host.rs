@@ -71,7 +71,7 @@ impl Host {
     /// Starts a node in the test's own process, which joins the mesh of the programs.
     pub(crate) async fn client(&self, name: &str) -> Node {
         let identity = Identity::dev(self.path().join(".qmesh")).unwrap();
-        Node::builder(name).identity(identity).config(Config::local()).start().await.unwrap()
+        Node::builder(name).identity(identity).start().await.unwrap()
     }
 }
 

@@ -332,7 +332,6 @@ async fn split(scene: &Scene) -> Found {
     moves_calls(scene, "split = { 1 = 1, 2 = 1000000 }", "split = { 1 = 1000000, 2 = 1 }").await
 }
 
-/// Allows one stray call, since a call avoids an instance that a busy host has stalled.
 async fn moves_calls(scene: &Scene, to_c: &str, away_from_c: &str) -> Found {
     // Another instance takes a `try_send` while the channel to the chosen one opens.
     let open_channel = async |is_to_c: bool| {
@@ -348,7 +347,7 @@ async fn moves_calls(scene: &Scene, to_c: &str, away_from_c: &str) -> Found {
     let at_c = scene.count_at("c", 6, Setting::None).await?;
     scene.set(away_from_c).await;
     open_channel(false).await?;
-    Ok(cell(at_c >= 5 && scene.count_at("c", 4, Setting::None).await? <= 1))
+    Ok(cell(at_c == 6 && scene.count_at("c", 4, Setting::None).await? == 0))
 }
 
 async fn canary(scene: &Scene) -> Found {
@@ -396,21 +395,16 @@ async fn hedge(scene: &Scene) -> Found {
         return or_refused(scene.check(&keys).await.map(|_| Cell::No), "cannot be hedged");
     }
     scene.set(&keys).await;
-    for _ in 0..3 {
-        // The node learns the method's latency, and earns a hedge.
-        for _ in 0..50 {
-            match scene.way.method {
-                "get" => scene.drive(Setting::None).await?,
-                _ => _ = scene.caller().client::<TargetClient>().run().await?,
-            }
-        }
-        // A hedge of those calls may still be on its way.
-        sleep(SHORT).await;
-        scene.script.lock().pause = 2 * SHORT;
-        scene.call(Setting::None).await?;
-        if scene.script.lock().seen.len() > 1 {
-            return Ok(Cell::Yes);
+    // The node learns the method's latency, and earns a hedge.
+    for _ in 0..50 {
+        match scene.way.method {
+            "get" => scene.drive(Setting::None).await?,
+            _ => _ = scene.caller().client::<TargetClient>().run().await?,
         }
     }
-    Ok(Cell::No)
+    // A hedge of those calls may still be on its way.
+    sleep(SHORT).await;
+    scene.script.lock().pause = 2 * SHORT;
+    scene.call(Setting::None).await?;
+    Ok(cell(scene.script.lock().seen.len() > 1))
 }

@@ -173,10 +173,7 @@ impl Scene {
         // Over real sockets, a busy host would make some instances seem far.
         let (network, caller) = (MemoryNetwork::new(1), if way.is_local { "a" } else { "front" });
         let builder = |name| {
-            let node = Node::builder(name)
-                .identity(Identity::issued_by(&authority))
-                .config(Config::lan())
-                .memory(&network);
+            let node = Node::builder(name).identity(Identity::issued_by(&authority)).memory(&network);
             if name == caller { node.listen("quic://127.0.0.1:0".parse().unwrap()) } else { node }
         };
         let outbox = OutboxServer::per_key(|_| Handler(false)).durable(MemoryStore::new());

@@ -42,55 +42,103 @@ const PLAIN: Way = Way {
     covers: "",
 };
 
+/// Defines [`WAYS`], and a test for each.
 macro_rules! ways {
-    ($($name:literal: $drive:path { $($field:ident: $value:expr),* })*) => {
-        &[$(Way { name: $name, drive: |scene, setting| Box::pin($drive(scene, setting)), $($field: $value,)* ..PLAIN }),*]
+    ($($(#[$attribute:meta])* $test:ident, $name:literal: $drive:path { $($field:ident: $value:expr),* })*) => {
+        pub(super) static WAYS: &[Way] =
+            &[$(Way { name: $name, drive: |scene, setting| Box::pin($drive(scene, setting)), $($field: $value,)* ..PLAIN }),*];
+
+        mod row {
+            $(
+                #[tokio::test]
+                $(#[$attribute])*
+                async fn $test() {
+                    crate::options::check_row(super::Way::named($name)).await;
+                }
+            )*
+        }
     };
 }
 
-/// The slowest come first.
-pub(super) static WAYS: &[Way] = ways! {
-    "Outbox": outbox { covers: "after_commit after_commit_until_ok" }
-    "qmesh call": external::command { is_external: true }
-    "qmesh call, stream": external::command { is_external: true, method: "follow" }
-    "Typed": typed { covers: "Call" }
-    "Typed, local": typed { is_local: true }
-    "Pinned": pinned { covers: "pinned" }
-    "By key": by_key {}
-    "At a node": at_node {}
-    "On behalf": on_behalf { is_external: true, covers: "on_behalf_of" }
-    "Stream": typed { method: "follow", covers: "StreamCall" }
-    "One-way": typed { method: "note", covers: "OneWay" }
-    "One-way, local": typed { method: "note", is_local: true }
-    "One-way, pinned": pinned { method: "note" }
-    "try_send": try_send { method: "note", covers: "try_send" }
-    "Dynamic": dynamic { covers: "DynamicCall items upload" }
-    "Raw": raw { is_external: true }
-    "Worker": worker::call {}
-    "HTTP": external::http { is_external: true, covers: "json" }
-    "HTTP, stream": external::http { is_external: true, method: "follow" }
-    "HTTP, one-way": external::http { is_external: true, method: "note" }
-    "gRPC": external::grpc { is_external: true, covers: "grpc" }
-    "gRPC-Web": external::grpc_web { is_external: true }
-    "Connect": external::connect { is_external: true }
-    "GraphQL": external::graphql { is_external: true, covers: "graphql" }
-    "Browser": external::browser { is_external: true, covers: "browser" }
-    "qtalk": external::qtalk { is_external: true, covers: "qtalk" }
-    "GopherPipe": external::gopherpipe { is_external: true, covers: "gopherpipe" }
-    "NATS request": external::nats_request { is_external: true, covers: "nats" }
-    "Tunnel": external::tunnel { method: "connect", covers: "tunnel" }
-    "HTTP service, forwarded": external::forwarded { method: "get" }
-    "HTTP service, upload": external::forwarded { method: "post" }
-    "HTTP service, Rust": http_client { method: "get" }
-    "HTTP service, gateway": external::published { is_external: true, method: "get", covers: "proxy" }
-    "NATS publish": external::nats_publish { is_external: true, stands_for: Some("topics.Topics/publish") }
-    "NATS subscribe": external::nats_subscribe { is_external: true, stands_for: Some("topics.Topics/subscribe") }
-    "Qight": external::qight { is_external: true, stands_for: Some("mailbox.Mailbox/send"), covers: "qight" }
-    "mailbox.Messages": external::messages { is_external: true, stands_for: Some("mailbox.Mailbox/send") }
-    "Batch of messages": batch { stands_for: Some("mailbox.Mailbox/send") }
-    "Yjs": external::yjs { is_external: true, stands_for: Some("replica.Documents/connect"), covers: "yjs" }
-    "Document over HTTP": external::document { is_external: true, stands_for: Some("replica.Documents/read") }
-};
+ways! {
+    #[ignore = "slow"]
+    slow_outbox, "Outbox": outbox { covers: "after_commit after_commit_until_ok" }
+    #[ignore = "slow"]
+    slow_qmesh_call, "qmesh call": external::command { is_external: true }
+    #[ignore = "slow"]
+    slow_qmesh_call_stream, "qmesh call, stream": external::command { is_external: true, method: "follow" }
+    typed, "Typed": typed { covers: "Call" }
+    #[ignore = "slow"]
+    slow_typed_local, "Typed, local": typed { is_local: true }
+    #[ignore = "slow"]
+    slow_pinned, "Pinned": pinned { covers: "pinned" }
+    #[ignore = "slow"]
+    slow_by_key, "By key": by_key {}
+    #[ignore = "slow"]
+    slow_at_a_node, "At a node": at_node {}
+    #[ignore = "slow"]
+    slow_on_behalf, "On behalf": on_behalf { is_external: true, covers: "on_behalf_of" }
+    #[ignore = "slow"]
+    slow_stream, "Stream": typed { method: "follow", covers: "StreamCall" }
+    #[ignore = "slow"]
+    slow_one_way, "One-way": typed { method: "note", covers: "OneWay" }
+    #[ignore = "slow"]
+    slow_one_way_local, "One-way, local": typed { method: "note", is_local: true }
+    #[ignore = "slow"]
+    slow_one_way_pinned, "One-way, pinned": pinned { method: "note" }
+    #[ignore = "slow"]
+    slow_try_send, "try_send": try_send { method: "note", covers: "try_send" }
+    #[ignore = "slow"]
+    slow_dynamic, "Dynamic": dynamic { covers: "DynamicCall items upload" }
+    #[ignore = "slow"]
+    slow_raw, "Raw": raw { is_external: true }
+    #[ignore = "slow"]
+    slow_worker, "Worker": worker::call {}
+    http, "HTTP": external::http { is_external: true, covers: "json" }
+    #[ignore = "slow"]
+    slow_http_stream, "HTTP, stream": external::http { is_external: true, method: "follow" }
+    #[ignore = "slow"]
+    slow_http_one_way, "HTTP, one-way": external::http { is_external: true, method: "note" }
+    #[ignore = "slow"]
+    slow_grpc, "gRPC": external::grpc { is_external: true, covers: "grpc" }
+    #[ignore = "slow"]
+    slow_grpc_web, "gRPC-Web": external::grpc_web { is_external: true }
+    #[ignore = "slow"]
+    slow_connect, "Connect": external::connect { is_external: true }
+    #[ignore = "slow"]
+    slow_graphql, "GraphQL": external::graphql { is_external: true, covers: "graphql" }
+    #[ignore = "slow"]
+    slow_browser, "Browser": external::browser { is_external: true, covers: "browser" }
+    #[ignore = "slow"]
+    slow_qtalk, "qtalk": external::qtalk { is_external: true, covers: "qtalk" }
+    #[ignore = "slow"]
+    slow_gopherpipe, "GopherPipe": external::gopherpipe { is_external: true, covers: "gopherpipe" }
+    #[ignore = "slow"]
+    slow_nats_request, "NATS request": external::nats_request { is_external: true, covers: "nats" }
+    #[ignore = "slow"]
+    slow_tunnel, "Tunnel": external::tunnel { method: "connect", covers: "tunnel" }
+    #[ignore = "slow"]
+    slow_http_service_forwarded, "HTTP service, forwarded": external::forwarded { method: "get" }
+    #[ignore = "slow"]
+    slow_http_service_upload, "HTTP service, upload": external::forwarded { method: "post" }
+    #[ignore = "slow"]
+    slow_http_service_rust, "HTTP service, Rust": http_client { method: "get" }
+    #[ignore = "slow"]
+    slow_http_service_gateway, "HTTP service, gateway": external::published { is_external: true, method: "get", covers: "proxy" }
+    nats_publish, "NATS publish": external::nats_publish { is_external: true, stands_for: Some("topics.Topics/publish") }
+    #[ignore = "slow"]
+    slow_nats_subscribe, "NATS subscribe": external::nats_subscribe { is_external: true, stands_for: Some("topics.Topics/subscribe") }
+    #[ignore = "slow"]
+    slow_qight, "Qight": external::qight { is_external: true, stands_for: Some("mailbox.Mailbox/send"), covers: "qight" }
+    #[ignore = "slow"]
+    slow_mailbox_messages, "mailbox.Messages": external::messages { is_external: true, stands_for: Some("mailbox.Mailbox/send") }
+    #[ignore = "slow"]
+    slow_batch_of_messages, "Batch of messages": batch { stands_for: Some("mailbox.Mailbox/send") }
+    #[ignore = "slow"]
+    slow_yjs, "Yjs": external::yjs { is_external: true, stands_for: Some("replica.Documents/connect"), covers: "yjs" }
+    #[ignore = "slow"]
+    slow_document_over_http, "Document over HTTP": external::document { is_external: true, stands_for: Some("replica.Documents/read") }
+}
 
 impl Way {
     pub(super) fn named(name: &str) -> &'static Self {

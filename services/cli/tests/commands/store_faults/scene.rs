@@ -63,8 +63,8 @@ impl Scene {
         let mut counters = Command::new(env::current_exe().unwrap());
         counters.args(["--ignored", "--exact", "store_faults::users::serve_counters"]).stdout(Stdio::null());
         counters.current_dir(self.host.path()).env("COUNTERS_STORE", self.url.as_deref().unwrap_or_default());
-        let mut post = self.host.command(&["mailbox", "serve", "--name", "post", "--preset", "lan"]);
-        let mut replicas = self.host.command(&["map", "serve", "--name", "replicas", "--preset", "lan"]);
+        let mut post = self.host.command(&["mailbox", "serve", "--name", "post"]);
+        let mut replicas = self.host.command(&["map", "serve", "--name", "replicas"]);
         if let Some(url) = &self.url {
             post.args(["--postgres", url]);
             replicas.args(["--state-store", url]);
@@ -85,7 +85,7 @@ impl Scene {
 
     pub(super) async fn caller(&self) -> Node {
         let identity = Identity::dev(self.host.path().join(".qmesh")).unwrap();
-        Node::builder("caller").identity(identity).config(Config::lan()).start().await.unwrap()
+        Node::builder("caller").identity(identity).start().await.unwrap()
     }
 
     /// Starts the nodes, and waits until each user has written.

@@ -67,7 +67,7 @@ impl Counter for Sums {
 #[ignore = "is a node that the tests of store faults start, and checks nothing"]
 async fn serve_counters() {
     let node = Node::builder("counters").identity(Identity::dev(".qmesh").unwrap()).data_dir(".qmesh");
-    let node = node.config(Config::lan()).state_store(env::var("COUNTERS_STORE").unwrap());
+    let node = node.state_store(env::var("COUNTERS_STORE").unwrap());
     let accepted = env::var("QMESH_ACCEPT_STORE").unwrap();
     let ids = accepted.split_terminator(',').map(|id| u64::from_str_radix(id, 16).unwrap());
     let node = ids.fold(node, qmesh::NodeBuilder::accept_store);

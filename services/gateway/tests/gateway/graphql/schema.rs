@@ -107,6 +107,7 @@ async fn a_service_that_appears_is_in_the_schema() {
 
 #[tokio::test]
 async fn a_query_waits_for_a_contract_that_is_loading_unless_the_rules_hide_it() {
+    qmesh_test_support::clock::run_while_idle(1);
     let harness = Harness::new().await;
     let (network, query) = (&harness.fixture.network, "{ testLate_total }");
     network.set_link("front", "back", Link::with_delay(Duration::from_millis(100)));
@@ -122,14 +123,8 @@ async fn a_query_waits_for_a_contract_that_is_loading_unless_the_rules_hide_it()
     let (bearer, body) = (format!("Bearer {TOKEN}"), json!({"query": query}).to_string());
     let hidden = harness.post(&[("authorization", &bearer)], &body).await.json();
     assert_eq!(hidden["errors"][0]["extensions"]["code"], "INVALID_ARGUMENT");
-    // The wait is limited, so on a busy machine the client has to retry.
-    eventually("the contract is loaded", async || {
-        let response = harness.ask(query).await;
-        let is_loaded = response["data"]["testLate_total"] == 0;
-        assert!(is_loaded || response["errors"][0]["extensions"]["code"] == "UNAVAILABLE", "{response}");
-        is_loaded
-    })
-    .await;
+    let response = harness.ask(query).await;
+    assert_eq!(response["data"]["testLate_total"], 0, "{response}");
 }
 
 #[tokio::test]

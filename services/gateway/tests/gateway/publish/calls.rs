@@ -258,6 +258,7 @@ async fn streams_are_frames_after_continue_and_an_aborted_stream_is_never_comple
 
 #[tokio::test]
 async fn a_deadline_and_a_cancel_close_the_channel() {
+    qmesh_test_support::clock::run_while_idle(1);
     let (harness, begun, closed) =
         (Harness::start().await, Arc::new(Semaphore::new(0)), Arc::new(Semaphore::new(0)));
     let signals = (Arc::clone(&begun), Arc::clone(&closed));
@@ -279,13 +280,9 @@ async fn a_deadline_and_a_cancel_close_the_channel() {
             answer = tools.wait().timeout(2 * STEP_TIMEOUT) => panic!("{answer:?}"),
             () = next(&begun) => next(&closed).await,
         }
-        // Retry, because on a busy machine the deadline may pass before the call reaches the peer.
-        eventually("a call times out at the peer", async || {
-            let late = tools.wait().timeout(Duration::from_millis(200)).await.unwrap_err();
-            assert_eq!(late.reason(), Reason::DeadlineExceeded);
-            begun.forget_permits(1) == 1 && late.outcome() == Outcome::Unknown
-        })
-        .await;
+        let late = tools.wait().timeout(Duration::from_millis(200)).await.unwrap_err();
+        assert_eq!((late.reason(), late.outcome()), (Reason::DeadlineExceeded, Outcome::Unknown));
+        next(&begun).await;
         next(&closed).await;
         assert_eq!(tools.upper("on").await.unwrap(), "ON");
     }
