@@ -31,7 +31,7 @@ pub enum SeedSource {
     /// All A and AAAA records of a host name. The name is looked up again each time.
     ///
     /// Without the feature `dns`, the system's resolver is used: `server` must be `None`, and a name without
-    /// addresses is an error.
+    /// addresses is an error. macOS and Windows also use that resolver, unless `server` is set.
     Dns {
         /// The host name. Search domains are not applied to a name that ends in a dot.
         host: String,

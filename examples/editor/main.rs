@@ -49,7 +49,8 @@ fn bundle(directory: &Path) -> Result<()> {
         ["exec", "--", "esbuild", "editor.js", "--bundle", "--format=esm", "--outfile=bundle.js", &client];
     for arguments in [&["ci", "--prefer-offline", "--no-audit", "--no-fund", "--ignore-scripts"][..], &build]
     {
-        let status = Command::new("npm").args(arguments).current_dir(directory).status();
+        let npm = if cfg!(windows) { "npm.cmd" } else { "npm" };
+        let status = Command::new(npm).args(arguments).current_dir(directory).status();
         ensure!(
             status.context("cannot run npm; install Node.js")?.success(),
             "npm {} has failed",

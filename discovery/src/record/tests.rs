@@ -102,6 +102,7 @@ fn the_golden_record_is_read() {
     assert!(credentials.peer_identity().verify_signature(&message, &signature));
 }
 
+#[cfg(unix)]
 #[test]
 fn a_unix_socket_is_announced_to_its_own_host() {
     let credentials = credentials();

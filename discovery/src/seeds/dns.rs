@@ -27,12 +27,11 @@ pub(super) async fn resolve(
 }
 
 /// Whether the name exists, with or without addresses. Returns false only if DNS answers NXDOMAIN for all
-/// forms of the name, including those completed with the system's search domains. If no server answers, the
-/// name counts as existing.
+/// forms of the name, including those completed with the system's search domains. If no server answers, or
+/// the system's resolver is used, the name counts as existing.
 pub(super) async fn exists(host: &str, server: Option<SocketAddr>) -> bool {
-    let config =
-        server.map_or_else(|| read_system_conf().map(|(config, _)| config), |server| Ok(config_for(server)));
-    let (Ok(name), Ok(resolver), Ok(config)) = (Name::from_str(host), resolver(server), config) else {
+    let config = server.map(config_for).or_else(system_config);
+    let (Ok(name), Ok(resolver), Some(config)) = (Name::from_str(host), resolver(server), config) else {
         return true;
     };
     let domains = if name.is_fqdn() { &[] } else { config.search() };
@@ -50,7 +49,7 @@ pub(super) async fn exists(host: &str, server: Option<SocketAddr>) -> bool {
 }
 
 async fn lookup(host: &str, port: u16, server: Option<SocketAddr>) -> Result<Vec<Address>, NetError> {
-    if server.is_none() && has_link_local_server(&read_system_conf()?.0) {
+    if server.is_none() && system_config().is_none() {
         return Ok(tokio::net::lookup_host((host, port)).await?.map(Address::quic).collect());
     }
     match resolver(server)?.lookup_ip(host).await {
@@ -72,6 +71,16 @@ fn resolver(server: Option<SocketAddr>) -> Result<TokioResolver, NetError> {
     };
     builder.options_mut().ip_strategy = LookupIpStrategy::Ipv4AndIpv6;
     builder.build()
+}
+
+/// Returns the system's configuration, or `None` if only the system's own resolver can apply it.
+fn system_config() -> Option<ResolverConfig> {
+    // These systems choose name servers by domain, such as those of a VPN. hickory does not read those rules.
+    if cfg!(any(target_vendor = "apple", windows)) {
+        return None;
+    }
+    let (config, _options) = read_system_conf().ok()?;
+    (!has_link_local_server(&config)).then_some(config)
 }
 
 /// Whether a name server has a link-local address, such as `fe80::1%eth0`. hickory drops the

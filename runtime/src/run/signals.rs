@@ -27,8 +27,8 @@ pub const INTERRUPTED: u8 = 130;
 /// and then its whole group.
 const DUPLICATE_WINDOW: Duration = Duration::from_millis(500);
 
-/// Listens for SIGINT, SIGTERM and optionally SIGHUP. On Windows, listens for Ctrl-C, a closed console and
-/// system shutdown.
+/// Listens for SIGINT, SIGTERM and optionally SIGHUP. On Windows, listens for Ctrl-C, Ctrl-Break, a closed
+/// console and system shutdown.
 #[derive(Debug)]
 pub struct Signals {
     /// The most recent shutdown signal, for detecting duplicates.
@@ -45,6 +45,9 @@ pub struct Signals {
     hangup: Option<tokio::signal::unix::Signal>,
     #[cfg(windows)]
     interrupt: windows::CtrlC,
+    /// The only event that a supervisor can send to a single process group.
+    #[cfg(windows)]
+    terminate: windows::CtrlBreak,
     #[cfg(windows)]
     close: windows::CtrlClose,
     #[cfg(windows)]
@@ -238,6 +241,7 @@ impl Signals {
             can_hang_up: false,
             stops_at_hangup: false,
             interrupt: windows::ctrl_c().map_err(failed)?,
+            terminate: windows::ctrl_break().map_err(failed)?,
             close: windows::ctrl_close().map_err(failed)?,
             shutdown: windows::ctrl_shutdown().map_err(failed)?,
         })
@@ -255,6 +259,7 @@ impl Signals {
         tokio::select! {
             biased;
             _ = self.interrupt.recv() => "Ctrl-C",
+            _ = self.terminate.recv() => "Ctrl-Break",
             _ = self.close.recv() => "CTRL_CLOSE_EVENT",
             _ = self.shutdown.recv() => "CTRL_SHUTDOWN_EVENT",
         }

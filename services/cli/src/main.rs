@@ -21,6 +21,7 @@ mod buffered_log;
 mod command_line;
 mod commands;
 mod connect;
+mod executable;
 mod health;
 mod help;
 mod hosted_node;

@@ -23,6 +23,9 @@ const KILLED_WAIT_MAX: Duration = Duration::from_secs(1);
 #[cfg(unix)]
 const GUARD: &str =
     "trap '' HUP INT TERM; read end; kill -s TERM -- -$1 || exit; sleep 1; kill -s KILL -- -$1";
+/// The creation flag that keeps Ctrl-C from a child.
+#[cfg(windows)]
+pub(crate) const CREATE_NEW_PROCESS_GROUP: u32 = 0x200;
 
 /// A program and its descendants. Ctrl-C in a terminal does not reach them.
 pub(crate) struct ProcessGroup {
@@ -96,7 +99,6 @@ impl ProcessGroup {
 #[cfg(windows)]
 impl ProcessGroup {
     pub(crate) fn spawn(command: &mut Command) -> io::Result<Self> {
-        const CREATE_NEW_PROCESS_GROUP: u32 = 0x200;
         Ok(Self { leader: command.creation_flags(CREATE_NEW_PROCESS_GROUP).kill_on_drop(true).spawn()? })
     }
 

@@ -62,7 +62,7 @@ impl Postgres {
 
     /// Like [`at`](Self::at), with environment variables such as the process's. As in libpq, `PGHOST`,
     /// `PGPASSWORD` and the other `PG*` variables supply what the URL omits, and `HOME` locates `.pgpass` and
-    /// `.postgresql`.
+    /// `.postgresql`. On Windows, `%APPDATA%\postgresql` is searched next.
     ///
     /// ```
     /// use qmesh_store::Postgres;

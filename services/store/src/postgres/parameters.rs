@@ -75,7 +75,9 @@ pub(super) struct Parameters {
     /// In the order of the text, followed by the environment variables.
     pairs: Vec<Pair>,
     /// The home directory.
-    pub(super) home: Option<PathBuf>,
+    home: Option<PathBuf>,
+    /// libpq's directory on Windows.
+    app_data: Option<PathBuf>,
     /// The user of the operating system.
     pub(super) login: Option<String>,
 }
@@ -194,8 +196,29 @@ impl Parameters {
                 pairs.push((name.to_owned(), value.as_encoded_bytes().to_vec()));
             }
         }
-        let login = get("USER").and_then(|login| login.to_str()).map(str::to_owned);
-        Ok(Self { pairs, home: get("HOME").map(PathBuf::from), login })
+        let on_windows = |name: &str| get(name).filter(|_| cfg!(windows));
+        let login = get("USER").or_else(|| on_windows("USERNAME"));
+        Ok(Self {
+            pairs,
+            home: get("HOME").map(PathBuf::from),
+            app_data: on_windows("APPDATA").map(|directory| PathBuf::from(directory).join("postgresql")),
+            login: login.and_then(|login| login.to_str()).map(str::to_owned),
+        })
+    }
+
+    /// The directories in which to look for certificates and keys that are not configured, in order.
+    pub(super) fn default_directories(&self) -> Vec<PathBuf> {
+        let in_home = self.home.iter().map(|home| home.join(".postgresql"));
+        in_home.chain(self.app_data.clone()).collect()
+    }
+
+    /// The places in which to look for the password file, in order.
+    pub(super) fn passfiles(&self) -> Result<Vec<PathBuf>, String> {
+        if let Some(path) = self.text("passfile")? {
+            return Ok(vec![path.into()]);
+        }
+        let in_home = self.home.iter().map(|home| home.join(".pgpass"));
+        Ok(in_home.chain(self.app_data.iter().map(|directory| directory.join("pgpass.conf"))).collect())
     }
 
     /// The last value of a parameter.

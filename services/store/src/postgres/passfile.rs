@@ -7,11 +7,9 @@ use super::settings::{DEFAULT_HOST, Host, Settings};
 /// Looks up the password for a host. As in libpq, an unusable file is skipped, since the server may not need
 /// a password.
 pub(super) fn password(settings: &Settings, host: &Host) -> Option<Vec<u8>> {
-    let path = settings.passfile.as_ref()?;
+    let path = settings.passfiles.iter().find(|path| path.try_exists().unwrap_or(true))?;
     let file = read_secret(path).inspect_err(|why| {
-        if why.kind() != io::ErrorKind::NotFound {
-            tracing::warn!(file = %path.display(), %why, "the password file of PostgreSQL is not used");
-        }
+        tracing::warn!(file = %path.display(), %why, "the password file of PostgreSQL is not used");
     });
     let name = if host.name == DEFAULT_HOST { "localhost" } else { &host.name };
     let user = settings.user.as_deref().unwrap_or_default();

@@ -41,7 +41,8 @@ pub(super) struct Settings {
     /// The settings common to all hosts.
     pub(super) config: Config,
     pub(super) tls: Tls,
-    pub(super) passfile: Option<PathBuf>,
+    /// The first of these that exists is the password file.
+    pub(super) passfiles: Vec<PathBuf>,
     /// The user to look for in the password file.
     pub(super) user: Option<String>,
 }
@@ -171,7 +172,6 @@ impl Settings {
         }
         let connect_timeout =
             parse_duration(parameters, "connect_timeout", Duration::from_secs(1), CONNECT_TIMEOUT)?;
-        let passfile = parameters.text("passfile")?.map(PathBuf::from);
         Ok(Self {
             hosts,
             shuffles_hosts: parameters
@@ -182,7 +182,7 @@ impl Settings {
             prepares: parameters.choice("prepared_statements", &[("auto", true), ("disable", false)])?
                 != Some(false),
             user: config.get_user().map(str::to_owned).or_else(|| parameters.login.clone()),
-            passfile: passfile.or_else(|| parameters.home.as_ref().map(|home| home.join(".pgpass"))),
+            passfiles: parameters.passfiles()?,
             config,
             tls,
         })

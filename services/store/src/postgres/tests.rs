@@ -1,6 +1,6 @@
 //! Connection strings, variables and password files. Nothing here connects.
 
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
 use super::{tls::Mode, *};
 
@@ -29,6 +29,17 @@ fn urls_and_keyword_strings_both_accept_host_lists() {
         assert_eq!(hosts(text, &[]), expected, "{text}");
     }
     assert_eq!(hosts("postgres:///mail", &[]), format!("{} 5432", settings::DEFAULT_HOST));
+}
+
+#[test]
+fn default_files_are_in_the_home_directory_and_on_windows_in_the_application_data() {
+    let variables = [("HOME", "home"), ("APPDATA", "data")].map(|(name, value)| (name.into(), value.into()));
+    let parameters = Parameters::read("host=db", &variables.into()).unwrap();
+    let places = if cfg!(windows) { 2 } else { 1 };
+    let directories = ["home/.postgresql", "data/postgresql"].map(Path::new);
+    assert_eq!(parameters.default_directories(), directories[..places]);
+    let passfiles = ["home/.pgpass", "data/postgresql/pgpass.conf"].map(Path::new);
+    assert_eq!(parameters.passfiles().unwrap(), passfiles[..places]);
 }
 
 #[test]

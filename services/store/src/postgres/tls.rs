@@ -45,8 +45,8 @@ pub(super) struct Tls {
     authorities: Option<PathBuf>,
     certificate: Option<PathBuf>,
     key: Option<PathBuf>,
-    /// `~/.postgresql`, the default location of files that are not configured.
-    default_directory: Option<PathBuf>,
+    /// The locations of files that are not configured, such as `~/.postgresql`.
+    default_directories: Vec<PathBuf>,
     sends_sni: bool,
     allows_tls12: bool,
 }
@@ -133,7 +133,7 @@ impl Tls {
             authorities: path("sslrootcert")?,
             certificate: path("sslcert")?,
             key: path("sslkey")?,
-            default_directory: parameters.home.as_ref().map(|home| home.join(".postgresql")),
+            default_directories: parameters.default_directories(),
             sends_sni: parameters.choice("sslsni", &[("0", false), ("1", true)])?.unwrap_or(true),
             allows_tls12: parameters.choice("ssl_min_protocol_version", &versions)?.unwrap_or(true),
         })
@@ -167,10 +167,7 @@ impl Tls {
     }
 
     fn default_file(&self, name: &str) -> Option<PathBuf> {
-        self.default_directory
-            .as_ref()
-            .map(|default_directory| default_directory.join(name))
-            .filter(|path| path.exists())
+        self.default_directories.iter().map(|directory| directory.join(name)).find(|path| path.exists())
     }
 
     fn authorities(&self) -> Result<Option<Authorities>, String> {

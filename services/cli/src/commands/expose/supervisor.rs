@@ -20,6 +20,7 @@ use tokio::{
 };
 
 use crate::{
+    executable,
     hosted_node::HostedNode,
     parse::plain::Server,
     process_group::ProcessGroup,
@@ -53,7 +54,7 @@ impl Supervisor {
     pub(super) async fn of(words: &[OsString], server: Server) -> Result<Option<Self>, Problem> {
         let Some((program, arguments)) = words.split_first() else { return Ok(None) };
         check_vacant(&server).await?;
-        let mut command = Command::new(program);
+        let mut command = executable::command(program);
         command.args(arguments).stdin(Stdio::null()).stdout(io::stderr());
         for (name, _) in env::vars_os() {
             if OWN_VARIABLES.iter().any(|own| name.to_string_lossy().starts_with(own)) {

@@ -9,13 +9,11 @@ use qmesh_terminal::{
     exit::{Exit, Problem},
     output::OutputFormat,
 };
-use tokio::{
-    process::Command,
-    time::{Instant, sleep},
-};
+use tokio::time::{Instant, sleep};
 
 use super::Args;
 use crate::{
+    executable,
     hosted_node::{HostedNode, NodeSpec},
     peer::{self, PeerFormat},
     process::Process,
@@ -112,12 +110,14 @@ impl ImportedProgram {
         let session = match &self.program {
             QtalkProgram::Listening(address) => self.dialer.dial(address).await?,
             QtalkProgram::Child(program, arguments) => {
-                let mut command = Command::new(program);
+                let mut command = executable::command(program);
                 command.args(arguments);
                 // Use a separate process group, so that Ctrl-C does not kill the child before its calls in
                 // flight have finished.
                 #[cfg(unix)]
                 command.process_group(0);
+                #[cfg(windows)]
+                command.creation_flags(crate::process_group::CREATE_NEW_PROCESS_GROUP);
                 self.dialer.spawn(command)?
             }
         };
