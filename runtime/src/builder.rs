@@ -65,6 +65,8 @@ pub struct NodeBuilder {
     listen: Vec<Address>,
     /// Whether to also listen on a Unix socket and on TCP when explicit addresses are given.
     adds_tcp_and_unix: bool,
+    /// The listen address that was chosen as the host's private address, and moves with it.
+    pub(crate) private_address: Option<Address>,
     advertise: Vec<Address>,
     seeds: Vec<SeedSource>,
     #[cfg(feature = "mdns")]
@@ -152,6 +154,7 @@ impl NodeBuilder {
             identity: None,
             listen: Vec::new(),
             adds_tcp_and_unix: false,
+            private_address: None,
             advertise: Vec::new(),
             seeds: Vec::new(),
             #[cfg(feature = "mdns")]
@@ -363,12 +366,12 @@ impl NodeBuilder {
         let (incarnation, data_dir) = DataDir::begin(data_dir, now).await?;
         let shards = Shards::start("qmesh-shard", self.config.shards).map_err(StartError::Shards)?;
         let bound = self.bind(&credentials, &shards, data_dir.as_ref())?;
-        let initial_addresses = self.addresses(&bound)?;
+        let initial_addresses = self.addresses(&credentials, &bound)?;
         let issuer = root.as_deref().and_then(|root| issuer(root, &credentials));
         let mut seeds = std::mem::take(&mut self.seeds);
         seeds.extend(root.clone().map(SeedSource::Files));
         #[cfg(feature = "mdns")]
-        seeds.extend(self.local_network(&credentials, &initial_addresses.announced, &bound)?);
+        seeds.extend(initial_addresses.mdns.clone().map(SeedSource::Mdns));
         let gossip_carrier = Arc::new(GossipCarrier::default());
         let announcement = self.startup_announcement(initial_addresses.announced.clone());
         // GopherMap keeps the directory of nodes up to date by gossip.

@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeMap, fmt, net::IpAddr, net::SocketAddr, sync::Arc};
 
-use mdns_sd::{Receiver, ResolvedService, ServiceDaemon, ServiceEvent, ServiceInfo};
+use mdns_sd::{DaemonEvent, Receiver, ResolvedService, ServiceDaemon, ServiceEvent, ServiceInfo};
 use parking_lot::Mutex;
 use qmesh_transport::{Address, Credentials, NodeId};
 
@@ -27,6 +27,8 @@ pub struct Mdns {
 
 struct Inner {
     daemon: ServiceDaemon,
+    /// Reports new addresses of this host, among other events.
+    monitor: Receiver<DaemonEvent>,
     /// The hashes that identify our mesh. There are several during a CA rotation.
     meshes: Mutex<Vec<String>>,
     /// The addresses that were announced last.
@@ -57,6 +59,7 @@ impl Mdns {
         let found = Mutex::new(Discovered { events, nodes: BTreeMap::new() });
         Ok(Self {
             inner: Arc::new(Inner {
+                monitor: daemon.monitor().map_err(seed_error)?,
                 daemon,
                 meshes: Mutex::new(hashes(realms)),
                 addresses: Mutex::default(),
@@ -75,6 +78,12 @@ impl Mdns {
     /// valid.
     pub fn announce(&self, addresses: &[Address]) -> Result<(), SeedError> {
         *self.inner.addresses.lock() = addresses.to_vec();
+        self.register()
+    }
+
+    /// Sends the current announcement.
+    fn register(&self) -> Result<(), SeedError> {
+        let addresses = self.inner.addresses.lock();
         // Announce only the QUIC addresses. A peer that finds the node also tries the same port over TCP.
         let quic = addresses.iter().filter(|address| matches!(address, Address::Quic { .. }));
         let sockets: Vec<_> = quic.filter_map(Address::socket).collect();
@@ -104,12 +113,15 @@ impl Mdns {
         }
         // Subscribe again, to receive the announcements that were ignored so far.
         self.inner.found.lock().events = self.inner.daemon.browse(SERVICE).map_err(seed_error)?;
-        let addresses = self.inner.addresses.lock().clone();
-        self.announce(&addresses)
+        self.register()
     }
 
     /// The addresses of the other nodes that are announced now.
     pub(super) fn found(&self) -> Result<Vec<Address>, SeedError> {
+        // The daemon does not announce fixed addresses on a network that it joins later.
+        if self.inner.may_have_joined_a_network() {
+            self.register()?;
+        }
         let mut found = self.inner.found.lock();
         while let Ok(event) = found.events.try_recv() {
             self.inner.handle(&mut found.nodes, event);
@@ -125,6 +137,12 @@ impl Mdns {
 // === impl Inner ===
 
 impl Inner {
+    /// Whether the daemon may have found a new address of this host since the last call.
+    fn may_have_joined_a_network(&self) -> bool {
+        let has_lost_events = self.monitor.is_full();
+        self.monitor.drain().any(|event| matches!(event, DaemonEvent::IpAdd(_))) || has_lost_events
+    }
+
     fn handle(&self, nodes: &mut BTreeMap<String, Vec<Address>>, event: ServiceEvent) {
         match event {
             ServiceEvent::ServiceResolved(service) if self.is_peer(&service) && nodes.len() < NODES_MAX => {

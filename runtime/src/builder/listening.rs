@@ -74,19 +74,32 @@ impl NodeBuilder {
         Ok(bound)
     }
 
-    /// Returns the addresses to announce for the bound sockets.
-    pub(super) fn addresses(&mut self, bound: &Sockets) -> Result<InitialAddresses, StartError> {
+    /// Returns the addresses to announce for the bound sockets, and announces them in the local network.
+    #[cfg_attr(not(feature = "mdns"), expect(unused_variables, reason = "only mDNS needs the credentials"))]
+    pub(super) fn addresses(
+        &mut self,
+        credentials: &Credentials,
+        bound: &Sockets,
+    ) -> Result<InitialAddresses, StartError> {
         let listening = bound.listeners.iter().map(|listener| listener.local_address());
         let mut listening: Vec<_> = listening.filter(|address| *address != Address::Stdio).collect();
         let has_wildcard = listening.iter().any(Address::is_unspecified);
-        let interfaces = if has_wildcard { list_interfaces() } else { Interfaces::default() };
+        // Addresses that the program has added stay where they are.
+        let follows_private_address = self.advertise.is_empty()
+            && self.private_address.take().is_some_and(|address| self.listen == [address]);
+        let interfaces =
+            if has_wildcard || follows_private_address { list_interfaces() } else { Interfaces::default() };
         if self.advertise.is_empty() {
             listening =
                 listening.into_iter().flat_map(|local| without_wildcard(local, &interfaces)).collect();
         }
+        let announced = announced(&listening, std::mem::take(&mut self.advertise))?;
         Ok(InitialAddresses {
-            announced: announced(&listening, std::mem::take(&mut self.advertise))?,
+            #[cfg(feature = "mdns")]
+            mdns: self.local_network(credentials, &announced, bound)?,
+            announced,
             interfaces,
+            follows_private_address,
         })
     }
 }

@@ -1,6 +1,6 @@
 //! Peer discovery on the local network with multicast DNS.
 
-use qmesh_discovery::{Mdns, SeedSource};
+use qmesh_discovery::Mdns;
 use qmesh_transport::{Address, Credentials};
 
 use crate::{
@@ -19,13 +19,13 @@ impl NodeBuilder {
         self
     }
 
-    /// If mDNS is enabled, announces the node and returns the seed source that discovers its peers.
+    /// If mDNS is enabled, announces the node and starts to discover its peers.
     pub(super) fn local_network(
         &self,
         credentials: &Credentials,
         addresses: &[Address],
         bound: &Sockets,
-    ) -> Result<Option<SeedSource>, StartError> {
+    ) -> Result<Option<Mdns>, StartError> {
         if !self.mdns {
             return Ok(None);
         }
@@ -38,6 +38,6 @@ impl NodeBuilder {
             let listening = bound.listeners.iter().map(|listener| listener.local_address());
             mdns.announce(&listening.collect::<Vec<_>>())?;
         }
-        Ok(Some(SeedSource::Mdns(mdns)))
+        Ok(Some(mdns))
     }
 }

@@ -15,6 +15,8 @@ pub(crate) struct Interfaces(Vec<InterfaceAddress>);
 struct InterfaceAddress {
     interface: String,
     ip: IpAddr,
+    /// Whether the interface is a tunnel or another link without a local network.
+    is_point_to_point: bool,
 }
 
 impl Interfaces {
@@ -22,7 +24,30 @@ impl Interfaces {
     pub(crate) fn list() -> io::Result<Self> {
         let all = if_addrs::get_if_addrs()?.into_iter();
         let usable = all.filter(|one| one.is_oper_up() && !one.is_loopback() && !one.is_link_local());
-        Ok(Self(usable.map(|one| InterfaceAddress { ip: one.ip(), interface: one.name }).collect()))
+        let addresses = usable.map(|one| InterfaceAddress {
+            ip: one.ip(),
+            is_point_to_point: one.is_p2p(),
+            interface: one.name,
+        });
+        Ok(Self(addresses.collect()))
+    }
+
+    /// Returns the address of this host in its local network, which is never a public one. Prefers IPv4, then
+    /// the interface `preferred`, then the first interface. On that interface, prefers the `current` address.
+    pub(crate) fn private_address(&self, preferred: Option<&str>, current: Option<IpAddr>) -> Option<IpAddr> {
+        let mut private = self.0.iter().filter(|one| !one.is_point_to_point && is_private(one.ip));
+        let best = private
+            .clone()
+            .min_by_key(|one| (one.ip.is_ipv6(), Some(one.interface.as_str()) != preferred))?;
+        let current = private.find(|one| Some(one.ip) == current);
+        let kept =
+            current.filter(|one| one.interface == best.interface && one.ip.is_ipv4() == best.ip.is_ipv4());
+        Some(kept.unwrap_or(best).ip)
+    }
+
+    /// Returns the name of the interface that has the IP address of this address.
+    pub(crate) fn name_of(&self, address: &Address) -> Option<&str> {
+        self.find(address).map(|one| one.interface.as_str())
     }
 
     /// Returns the addresses at which other hosts reach a wildcard socket, one per IP family that it serves.
@@ -63,6 +88,13 @@ impl Interfaces {
     }
 }
 
+const fn is_private(ip: IpAddr) -> bool {
+    match ip {
+        IpAddr::V4(ip) => ip.is_private(),
+        IpAddr::V6(ip) => ip.is_unique_local(),
+    }
+}
+
 fn with_ip(address: &Address, ip: IpAddr) -> Address {
     at(address, &ip.to_string(), address.socket().as_ref().map_or(0, SocketAddr::port))
 }
@@ -87,7 +119,11 @@ mod tests {
         let pairs = addresses.split_whitespace().map(|pair| pair.split_once('=').unwrap());
         Interfaces(
             pairs
-                .map(|(name, ip)| InterfaceAddress { interface: name.into(), ip: ip.parse().unwrap() })
+                .map(|(name, ip)| InterfaceAddress {
+                    interface: name.into(),
+                    ip: ip.parse().unwrap(),
+                    is_point_to_point: name == "vpn",
+                })
                 .collect(),
         )
     }
@@ -102,6 +138,22 @@ mod tests {
             ("", "quic://0.0.0.0:1", "[]"),
         ] {
             assert_eq!(format!("{:?}", host(interfaces).for_wildcard(&wildcard.parse().unwrap())), expected);
+        }
+    }
+
+    #[test]
+    fn the_private_address_follows_the_local_network() {
+        for (interfaces, current, expected) in [
+            ("wan=203.0.113.7 vpn=10.8.0.5", "10.0.0.5", None),
+            ("wan=203.0.113.7 eth=fd00::5 eth=10.0.0.5 bridge=172.17.0.1", "127.0.0.1", Some("10.0.0.5")),
+            ("eth=10.1.0.9 wlan=10.0.0.9", "10.0.0.5", Some("10.0.0.9")),
+            ("wlan=10.0.0.9 wlan=10.0.0.5", "10.0.0.5", Some("10.0.0.5")),
+            ("wlan=fd00::5", "10.0.0.5", Some("fd00::5")),
+            ("wlan=fd00::5 wlan=10.0.0.9", "fd00::5", Some("10.0.0.9")),
+            ("eth=10.1.0.9 bridge=172.17.0.1", "172.17.0.1", Some("10.1.0.9")),
+        ] {
+            let chosen = host(interfaces).private_address(Some("wlan"), Some(current.parse().unwrap()));
+            assert_eq!(chosen, expected.map(|text| text.parse().unwrap()), "{interfaces}");
         }
     }
 

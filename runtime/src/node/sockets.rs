@@ -1,7 +1,11 @@
 //! A node's listening and dialling sockets. The node releases them when it stops, even if its handles or
 //! clients still exist, so that another node can reuse the addresses.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{
+    io,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+};
 
 use futures_util::future::join_all;
 #[cfg(all(unix, feature = "stdio"))]
@@ -108,6 +112,11 @@ impl Sockets {
         drops.collect()
     }
 
+    /// Moves each socket that is bound to a single IP address to `ip`.
+    pub(crate) fn move_to(&self, ip: IpAddr) -> io::Result<()> {
+        self.bound.iter().try_for_each(|socket| socket.move_to(ip))
+    }
+
     /// A socket that can dial byte streams.
     pub(crate) fn streams(&self) -> Option<&StreamEndpoint> {
         self.bound.iter().find_map(|socket| match socket {
@@ -182,6 +191,22 @@ impl Socket {
             Self::Stream(endpoint) => endpoint.listener(),
             #[cfg(all(unix, feature = "stdio"))]
             Self::Parent(endpoint) => endpoint.listener(),
+        }
+    }
+
+    /// Keeps the port if it is free at the new address.
+    fn move_to(&self, ip: IpAddr) -> io::Result<()> {
+        let rebind = |port: u16| match self {
+            Self::Quic(endpoint) => endpoint.rebind((ip, port).into()),
+            Self::Stream(endpoint) => endpoint.rebind((ip, port).into()),
+            #[cfg(all(unix, feature = "stdio"))]
+            Self::Parent(_) => Ok(()),
+        };
+        match self.listener().local_address().socket() {
+            Some(old) if old.ip() != ip && !old.ip().is_unspecified() => {
+                rebind(old.port()).or_else(|_taken| rebind(0))
+            }
+            _ => Ok(()),
         }
     }
 

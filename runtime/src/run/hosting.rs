@@ -1,9 +1,8 @@
 //! A node's network settings, and starting a node with them.
 
-use std::{convert::Infallible, net::IpAddr, path::Path, time::Duration};
+use std::{convert::Infallible, env, ffi::OsString, net::Ipv4Addr, path::Path, time::Duration};
 
 use clap::{ArgAction, Args, ValueEnum};
-use if_addrs::Interface;
 use qmesh_discovery::{Protocol, SeedSource};
 use qmesh_transport::{Address, CongestionControl, Identity, IdentityError};
 
@@ -13,6 +12,7 @@ use crate::{
     builder::{NodeBuilder, StartError},
     config::Config,
     handle::Node,
+    node::interfaces::Interfaces,
     run::{
         Probes, identity,
         parse::{
@@ -34,6 +34,9 @@ pub struct Hosting {
     /// repeated, or take several values, separated by commas.
     #[arg(long, value_name = "ADDRESS", value_parser = addresses::parse_nodes)]
     listen: Vec<List<Address>>,
+    /// The address that [`Self::listen_in_the_network`] has chosen.
+    #[arg(skip)]
+    private_address: Option<Address>,
     /// The address at which other nodes reach this node (default: where it listens). Needed if it
     /// listens on 0.0.0.0 and the host has several network interfaces.
     #[arg(long, value_name = "ADDRESS", value_parser = addresses::parse_nodes)]
@@ -220,7 +223,8 @@ impl Plan<'_> {
         if self.is_numbered {
             node = node.numbered();
         }
-        for address in hosting.listen.iter().flatten() {
+        node.private_address.clone_from(&hosting.private_address);
+        for address in hosting.listen.iter().flatten().chain(&hosting.private_address) {
             node = node.listen(address.clone());
         }
         for address in hosting.advertise.iter().flatten() {
@@ -237,7 +241,7 @@ impl Plan<'_> {
         }
         if let Some(Secret(location)) = &hosting.state_store {
             node = node.state_store(location.trim());
-            node.state_store.variables = std::env::vars_os().collect();
+            node.state_store.variables = store_variables().collect();
         }
         node = node.await_restore(hosting.await_restore);
         if hosting.require_policy {
@@ -300,16 +304,22 @@ impl Hosting {
         config
     }
 
-    /// Listens on this host's private address, unless `--listen` is set. Logs a warning if other hosts will
-    /// not be able to reach the node.
+    /// Listens on this host's private address and follows its changes, unless `--listen` is set. Logs a
+    /// warning if other hosts will not be able to reach the node.
     pub fn listen_in_the_network(&mut self) {
         if !self.listen.iter().flatten().all(Address::is_loopback) {
             return;
         }
-        let found = if_addrs::get_if_addrs().map(|interfaces| network_address(&interfaces));
-        match found {
-            Ok(Some(ip)) if self.listen.iter().flatten().next().is_none() => {
-                self.listen.push(List::one(Address::quic((ip, 0).into())))
+        let may_choose = self.listen.iter().flatten().next().is_none();
+        match Interfaces::list().map(|interfaces| interfaces.private_address(None, None)) {
+            Ok(Some(ip)) if may_choose => self.private_address = Some(Address::quic((ip, 0).into())),
+            Ok(None) if may_choose => {
+                self.private_address = Some(Address::quic((Ipv4Addr::LOCALHOST, 0).into()));
+                tracing::warn!(
+                    target: "qmesh::run",
+                    "this host has no private address, so other nodes cannot reach this node until it gets \
+                     one; or name an address to listen on: --listen quic://ADDRESS:4433"
+                );
             }
             Ok(Some(ip)) => tracing::warn!(
                 target: "qmesh::run",
@@ -334,31 +344,16 @@ impl Hosting {
     }
 }
 
-/// The address of this host in its local network: the first private address, IPv4 before IPv6. A public
-/// address is never chosen automatically.
-fn network_address(interfaces: &[Interface]) -> Option<IpAddr> {
-    let is_on_local_network = |interface: &&Interface| {
-        interface.is_oper_up()
-            && !interface.is_p2p()
-            && !interface.is_loopback()
-            && !interface.is_link_local()
-    };
-    let is_private = |ip: &IpAddr| match ip {
-        IpAddr::V4(ip) => ip.is_private(),
-        IpAddr::V6(ip) => ip.is_unique_local(),
-    };
-    interfaces
-        .iter()
-        .filter(is_on_local_network)
-        .map(Interface::ip)
-        .filter(is_private)
-        .min_by_key(IpAddr::is_ipv6)
+/// The environment from which a store reads its settings. As in libpq, `HOME` defaults to the account's home
+/// directory, so that a service without that variable still verifies its database with `root.crt`.
+pub fn store_variables() -> impl Iterator<Item = (OsString, OsString)> {
+    let home = env::var_os("HOME").filter(|home| !home.is_empty());
+    let home = home.or_else(|| env::home_dir().map(OsString::from));
+    env::vars_os().filter(|(name, _)| name != "HOME").chain(home.map(|home| ("HOME".into(), home)))
 }
 
 #[cfg(test)]
 mod tests {
-    use if_addrs::{IfAddr, IfOperStatus, Ifv4Addr};
-
     use clap::Parser;
 
     use super::*;
@@ -403,31 +398,5 @@ mod tests {
             let hosting = TestArgs::parse_from([&["serve"], &args[..]].concat()).hosting;
             assert_eq!(hosting.config().quic.idle_timeout, Duration::from_secs(secs), "{args:?}");
         }
-    }
-
-    #[test]
-    fn the_network_address_is_the_first_private_address_of_an_active_interface() {
-        let interface = |ip: [u8; 4], is_up: bool| Interface {
-            name: "eth".to_owned(),
-            addr: IfAddr::V4(Ifv4Addr {
-                ip: ip.into(),
-                netmask: [0; 4].into(),
-                prefixlen: 0,
-                broadcast: None,
-            }),
-            index: None,
-            oper_status: if is_up { IfOperStatus::Up } else { IfOperStatus::Down },
-            is_p2p: false,
-        };
-        let interfaces = [
-            interface([127, 0, 0, 1], true),
-            interface([10, 0, 0, 4], false),
-            interface([169, 254, 0, 4], true),
-            interface([203, 0, 113, 7], true),
-            interface([10, 0, 0, 5], true),
-            interface([172, 17, 0, 1], true),
-        ];
-        assert_eq!(network_address(&interfaces), Some([10, 0, 0, 5].into()));
-        assert_eq!(network_address(&interfaces[..4]), None);
     }
 }

@@ -6,6 +6,7 @@ use std::{
     sync::{Arc, atomic::AtomicBool},
 };
 
+use parking_lot::Mutex;
 use quinn::{Endpoint, ServerConfig, TransportConfig};
 use tokio_util::sync::CancellationToken;
 
@@ -16,12 +17,12 @@ use crate::{Address, tls::Tls};
 pub(super) struct BoundSocket {
     pub(super) endpoint: Endpoint,
     /// Sends the packets for NAT hole punching.
-    pub(super) puncher: Puncher,
-    pub(super) small_buffer: Option<SmallBuffer>,
+    pub(super) puncher: Mutex<Puncher>,
+    pub(super) small_buffer: Mutex<Option<SmallBuffer>>,
     pub(super) tls: Tls,
     pub(super) config: QuicConfig,
     /// The local address of the socket.
-    pub(super) bound: SocketAddr,
+    pub(super) bound: Mutex<SocketAddr>,
     /// The transport settings of sessions that we dial.
     pub(super) dialing: Arc<TransportConfig>,
     /// The settings of sessions that we accept, if we listen.
@@ -41,8 +42,14 @@ pub(super) fn address(mut socket: SocketAddr) -> Address {
 
 // === impl BoundSocket ===
 
+impl BoundSocket {
+    pub(super) fn local_addr(&self) -> SocketAddr {
+        *self.bound.lock()
+    }
+}
+
 impl fmt::Debug for BoundSocket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "BoundSocket({} {:?})", self.bound, self.tls.credentials())
+        write!(f, "BoundSocket({} {:?})", self.local_addr(), self.tls.credentials())
     }
 }

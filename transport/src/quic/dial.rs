@@ -43,14 +43,14 @@ impl QuicDialer {
         let found = resolve(address, self.0.config.handshake_timeout).await?;
         let (mut reachable, mut route_error) = (Vec::new(), None);
         for socket in found {
-            match socket::check_route(self.0.bound, socket) {
+            match socket::check_route(self.0.local_addr(), socket) {
                 Ok(()) => reachable.push(socket),
                 Err(source) => route_error = Some(source),
             }
         }
         match route_error {
             Some(source) if reachable.is_empty() => {
-                Err(DialError::NoRoute { address: address.clone(), own: self.0.bound, source })
+                Err(DialError::NoRoute { address: address.clone(), own: self.0.local_addr(), source })
             }
             _ => Ok(reachable),
         }

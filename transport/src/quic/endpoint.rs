@@ -10,9 +10,10 @@ use std::{
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use quinn::{
-    ConnectionId, ConnectionIdGenerator, Endpoint, EndpointConfig, NoneTokenLog, ServerConfig,
-    ValidationTokenConfig,
+    AsyncUdpSocket, ConnectionId, ConnectionIdGenerator, Endpoint, EndpointConfig, NoneTokenLog,
+    ServerConfig, ValidationTokenConfig,
     crypto::{CryptoError, HmacKey},
 };
 use tokio_util::sync::CancellationToken;
@@ -86,19 +87,13 @@ impl QuicEndpoint {
         config: QuicConfig,
         accepting: Option<ServerConfig>,
     ) -> io::Result<Self> {
-        if tokio::runtime::Handle::try_current().is_err() {
-            return Err(io::Error::other("bind needs a running tokio runtime"));
-        }
         let runtime: Arc<dyn quinn::Runtime> = Arc::new(super::runtime::ScheduledRuntime);
         heap::retain_memory_for_bursts();
-        let bound = socket.local_addr()?;
-        let puncher = Puncher::of(&socket)?;
-        let small_buffer = SmallBuffer::of(&socket, config.udp_buffer)?;
+        let bound = Mutex::new(socket.local_addr()?);
+        let puncher = Mutex::new(Puncher::of(&socket)?);
+        let small_buffer = Mutex::new(SmallBuffer::of(&socket, config.udp_buffer)?);
         let quinn_config = endpoint_config(&tls, &config)?;
-        #[cfg(target_os = "linux")]
-        let socket = Arc::new(super::packets::PacketSocket::new(socket)?);
-        #[cfg(not(target_os = "linux"))]
-        let socket = runtime.wrap_udp_socket(socket)?;
+        let socket = register(socket)?;
         let endpoint = Endpoint::new_with_abstract_socket(quinn_config, accepting.clone(), socket, runtime)?;
         let (dialing, listening) = (config.dialing(), CancellationToken::new());
         let admits_newcomers = AtomicBool::new(false);
@@ -133,14 +128,34 @@ impl QuicEndpoint {
     /// The bound address, including the port that the OS assigned.
     #[must_use]
     pub fn local_address(&self) -> Address {
-        address(self.0.bound)
+        address(self.0.local_addr())
     }
 
     /// The packets that the OS has dropped, if it has granted a smaller receive buffer than requested. Only
     /// Linux reports them.
     #[must_use]
     pub fn buffer_drops(&self) -> Option<BufferDrops> {
-        self.0.small_buffer.as_ref()?.drops()
+        self.0.small_buffer.lock().as_ref()?.drops()
+    }
+
+    /// Replaces the socket with one that is bound to `to`, after the host's address has changed. Dialled
+    /// sessions migrate. Accepted sessions time out, because a QUIC server cannot migrate.
+    ///
+    /// # Errors
+    /// The OS cannot bind that address. The old socket stays in use.
+    pub fn rebind(&self, to: SocketAddr) -> io::Result<()> {
+        let socket = socket::bind(to, self.0.config.udp_buffer)?;
+        let bound = socket.local_addr()?;
+        let puncher = Puncher::of(&socket)?;
+        let small_buffer = SmallBuffer::of(&socket, self.0.config.udp_buffer)?;
+        let socket = register(socket)?;
+        self.0.endpoint.rebind_abstract(Arc::clone(&socket))?;
+        // quinn keeps the previous socket until a packet arrives. The second call releases its port now.
+        self.0.endpoint.rebind_abstract(socket)?;
+        *self.0.puncher.lock() = puncher;
+        *self.0.small_buffer.lock() = small_buffer;
+        *self.0.bound.lock() = bound;
+        Ok(())
     }
 
     /// Punches a hole in the nearest NAT or firewall for packets from `peer`, by sending a packet whose hop
@@ -149,7 +164,7 @@ impl QuicEndpoint {
     /// # Errors
     /// The OS cannot send to that address from this socket.
     pub fn punch(&self, peer: SocketAddr) -> io::Result<()> {
-        self.0.puncher.punch(peer)
+        self.0.puncher.lock().punch(peer)
     }
 
     /// Sets whether joining hosts may request a certificate from this endpoint (default `false`). They arrive
@@ -201,6 +216,18 @@ impl QuicEndpoint {
     pub async fn wait_idle(&self) {
         self.0.endpoint.wait_idle().await;
     }
+}
+
+/// Registers a socket with the current tokio runtime.
+fn register(socket: UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+    if tokio::runtime::Handle::try_current().is_err() {
+        return Err(io::Error::other("bind needs a running tokio runtime"));
+    }
+    #[cfg(target_os = "linux")]
+    let socket = Arc::new(super::packets::PacketSocket::new(socket)?);
+    #[cfg(not(target_os = "linux"))]
+    let socket = quinn::Runtime::wrap_udp_socket(&super::runtime::ScheduledRuntime, socket)?;
+    Ok(socket)
 }
 
 // === settings of the socket's two roles ===

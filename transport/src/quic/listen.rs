@@ -34,7 +34,7 @@ impl Listener for QuicListener {
     }
 
     fn local_address(&self) -> Address {
-        address(self.0.bound)
+        address(self.0.local_addr())
     }
 
     fn close(&self) {

@@ -21,7 +21,7 @@ use crate::{
 pub(super) struct QuicSession {
     shared: Arc<SharedConnection>,
     peer: PeerIdentity,
-    /// The address to which the local socket is bound.
+    /// The address to which the local socket was bound when the session began.
     bound: SocketAddr,
     /// The peer's channel limit, and the number of channels that the peer has open.
     allowance: Arc<Allowance>,
@@ -34,7 +34,7 @@ impl QuicSession {
     pub(super) fn new(connection: Connection, peer: PeerIdentity, local_socket: &BoundSocket) -> Self {
         let allowance = Arc::new(Allowance::new(local_socket.config.channels_max));
         let shared = Arc::new(SharedConnection::new(connection, local_socket.config.send_window));
-        Self { shared, peer, bound: local_socket.bound, allowance }
+        Self { shared, peer, bound: local_socket.local_addr(), allowance }
     }
 
     fn channel(&self, send: SendStream, recv: RecvStream, accepted: Option<Arc<AcceptedChannel>>) -> Channel {

@@ -45,9 +45,17 @@ pub(super) fn check_route(local: SocketAddr, remote: SocketAddr) -> io::Result<(
     };
     let mut probe_address = local;
     probe_address.set_port(0);
-    // If no second socket can be opened, assume that the address can be reached.
     let probe = open(local).and_then(|probe| probe.bind(&probe_address.into()).map(|()| probe));
-    probe.map_or(Ok(()), |probe| probe.connect(&remote.into()))
+    match probe {
+        Ok(probe) => probe.connect(&remote.into()),
+        Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => {
+            let why =
+                "the host no longer has that address; a node that listens on 0.0.0.0 follows such a change";
+            Err(io::Error::new(error.kind(), why))
+        }
+        // If no second socket can be opened, assume that the address can be reached.
+        Err(_) => Ok(()),
+    }
 }
 
 fn open(address: SocketAddr) -> io::Result<Socket> {

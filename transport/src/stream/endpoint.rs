@@ -1,6 +1,10 @@
 //! An endpoint that accepts and dials sessions over byte streams.
 
-use std::sync::{Arc, atomic::Ordering::Relaxed};
+use std::{
+    io,
+    net::SocketAddr,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
 
 use super::{
     StreamConfig,
@@ -94,7 +98,16 @@ impl StreamEndpoint {
     /// The bound address, including the port that the OS assigned.
     #[must_use]
     pub fn local_address(&self) -> Address {
-        self.listening.local.clone()
+        self.listening.local_address()
+    }
+
+    /// Listens on `to` instead, after the host's address has changed. Existing sessions are not affected.
+    ///
+    /// # Errors
+    /// The endpoint does not listen on a `tcp` address, or the OS cannot bind the new one. The old socket
+    /// stays in use.
+    pub fn rebind(&self, to: SocketAddr) -> io::Result<()> {
+        self.listening.rebind(to, self.sessions.config.incoming_max)
     }
 
     /// Sets whether joining hosts may request a certificate from this endpoint (default `false`). They arrive

@@ -1,6 +1,6 @@
 //! Accepting sessions over byte streams.
 
-use std::{future::ready, io, sync::Arc, time::Duration};
+use std::{future::ready, io, net::SocketAddr, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use parking_lot::Mutex;
@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::net::UnixListener;
 use tokio::{
     net::TcpListener,
-    sync::Mutex as AsyncMutex,
+    sync::{Mutex as AsyncMutex, Notify},
     time::{Instant, sleep},
 };
 use tokio_util::sync::CancellationToken;
@@ -37,7 +37,9 @@ pub(super) struct Listening {
     socket: Mutex<Option<Arc<Socket>>>,
     /// The connections whose protocol has not been detected yet.
     acceptor: AsyncMutex<Acceptor>,
-    pub(super) local: Address,
+    local: Mutex<Address>,
+    /// Notified when `socket` is replaced.
+    rebound: Notify,
     closed: CancellationToken,
 }
 
@@ -108,9 +110,27 @@ impl Listening {
         Self {
             socket: Mutex::new(socket.map(Arc::new)),
             acceptor: AsyncMutex::new(Acceptor::new(dispatcher)),
-            local,
+            local: Mutex::new(local),
+            rebound: Notify::new(),
             closed: CancellationToken::new(),
         }
+    }
+
+    pub(super) fn local_address(&self) -> Address {
+        self.local.lock().clone()
+    }
+
+    pub(super) fn rebind(&self, to: SocketAddr, backlog: usize) -> io::Result<()> {
+        tokio::runtime::Handle::try_current().map_err(io::Error::other)?;
+        let mut socket = self.socket.lock();
+        if socket.is_none() || !matches!(self.local_address(), Address::Tcp { .. }) {
+            return Err(io::Error::other("the endpoint does not listen on a tcp address"));
+        }
+        let listener = tcp::listen(to, backlog)?;
+        *self.local.lock() = tcp::address(listener.local_addr()?);
+        *socket = Some(Arc::new(Socket::Tcp(listener)));
+        self.rebound.notify_one();
+        Ok(())
     }
 
     pub(super) fn close(&self) {
@@ -125,24 +145,27 @@ impl Listening {
 
     /// Waits for the next peer. `None` after the socket was closed.
     async fn accept(&self) -> Option<Accepted> {
-        let socket = self.socket.lock().clone();
-        let Some(socket) = socket else {
-            self.closed.cancelled().await;
-            return None;
-        };
         let mut acceptor = self.acceptor.lock().await;
         let mut warned_at: Option<Instant> = None;
         loop {
+            let socket = self.socket.lock().clone();
+            let Some(socket) = socket else {
+                self.closed.cancelled().await;
+                acceptor.close();
+                return None;
+            };
+            let local = self.local_address();
             let accepted = tokio::select! {
                 biased;
                 () = self.closed.cancelled() => {
                     acceptor.close();
                     return None;
                 }
+                () = self.rebound.notified() => continue,
                 SessionRequest { stream, ends } = acceptor.next() => {
                     return Some(Accepted { remote: ends.remote.clone(), connected: Ok(Connected { stream, ends }) });
                 }
-                accepted = socket.accept(&self.local) => accepted,
+                accepted = socket.accept(&local) => accepted,
             };
             match accepted {
                 Ok(Accepted { connected: Ok(Connected { stream, ends }), .. }) => {
@@ -153,7 +176,7 @@ impl Listening {
                 Err(error) => {
                     if warned_at.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
                         warned_at = Some(Instant::now());
-                        warn!(target: "qmesh::transport", address = %self.local, %error, "cannot accept a connection");
+                        warn!(target: "qmesh::transport", address = %local, %error, "cannot accept a connection");
                     }
                     sleep(ACCEPT_BACKOFF).await;
                 }
@@ -213,7 +236,7 @@ impl Listener for StreamListener {
     }
 
     fn local_address(&self) -> Address {
-        self.listening.local.clone()
+        self.listening.local_address()
     }
 
     fn close(&self) {

@@ -44,6 +44,24 @@ async fn connect_pair(
 }
 
 #[tokio::test]
+async fn a_waiting_listener_accepts_at_its_new_address_after_a_rebind() {
+    let identity = identity();
+    let fixed = node(&identity, "fixed");
+    let moving = node(&identity, "moving");
+    let before = moving.local_address();
+    moving.rebind(fixed.local_address().socket().unwrap()).unwrap_err();
+    assert_eq!(moving.local_address(), before, "a failed rebind changes nothing");
+
+    let move_and_dial = async {
+        moving.rebind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
+        fixed.dialer().dial(&moving.local_address(), None).await.unwrap()
+    };
+    let (accepted, dialed) = tokio::join!(accept(&moving), move_and_dial);
+    assert_ne!(dialed.remote_address(), before);
+    assert_eq!(accepted.unwrap().local_address(), dialed.remote_address());
+}
+
+#[tokio::test]
 async fn a_missing_certificate_is_reported_on_both_sides() {
     let endpoint = node(&identity(), "b");
     let (dialed, accepted) = tokio::join!(dial_anonymously(&endpoint, b"qmesh/1"), accept(&endpoint));

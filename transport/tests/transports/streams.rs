@@ -51,6 +51,24 @@ async fn connect_pair(
 
 // === sessions ===
 
+#[tokio::test]
+async fn a_waiting_listener_accepts_at_its_new_address_after_a_rebind() {
+    let identity = identity();
+    let fixed = node(&identity, "fixed");
+    let moving = node(&identity, "moving");
+    let before = moving.local_address();
+    moving.rebind(fixed.local_address().socket().unwrap()).unwrap_err();
+    assert_eq!(moving.local_address(), before, "a failed rebind changes nothing");
+
+    let move_and_dial = async {
+        moving.rebind((Ipv4Addr::LOCALHOST, 0).into()).unwrap();
+        fixed.dialer().dial(&moving.local_address(), None).await.unwrap()
+    };
+    let (accepted, dialed) = tokio::join!(accept(&moving), move_and_dial);
+    assert_ne!(dialed.remote_address(), before);
+    assert_eq!(accepted.unwrap().local_address(), dialed.remote_address());
+}
+
 /// Forwards all bytes until `silence` is cancelled. The connections then stay open.
 async fn relay(listener: TcpListener, target: Address, silence: CancellationToken) {
     let (mut near, _) = listener.accept().await.unwrap();

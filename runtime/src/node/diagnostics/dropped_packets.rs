@@ -43,7 +43,9 @@ impl DroppedPackets {
     }
 
     fn is_recent(&mut self, packets: u64, now: Instant) -> bool {
-        if packets.saturating_sub(self.reported) >= DROPS_MIN {
+        // The count starts again when a socket moves to a new address.
+        self.reported = self.reported.min(packets);
+        if packets - self.reported >= DROPS_MIN {
             self.reported = packets;
             self.until = Some(now + REPORTED_FOR);
         }

@@ -59,13 +59,6 @@ fn parse_list<T, E: Display>(text: &str, parse: impl Fn(&str) -> Result<T, E>) -
 
 // === impl List ===
 
-impl<T> List<T> {
-    /// A list of one item.
-    pub fn one(item: T) -> Self {
-        Self(vec![item])
-    }
-}
-
 impl<'a, T> IntoIterator for &'a List<T> {
     type Item = &'a T;
     type IntoIter = std::slice::Iter<'a, T>;

@@ -152,7 +152,7 @@ impl Args {
     fn service(&self) -> Result<MailboxService, Problem> {
         let service = match (&self.postgres, &self.file) {
             (Some(url), _) => {
-                let store = Postgres::with_variables(url, std::env::vars_os());
+                let store = Postgres::with_variables(url, qmesh::__cli::hosting::store_variables());
                 MailboxService::new(store.map_err(|why| Problem::usage(why.to_string()))?)
             }
             (None, Some(file)) => MailboxService::new(Embedded::file(file)),
