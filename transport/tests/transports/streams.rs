@@ -214,8 +214,8 @@ async fn a_new_host_gets_its_certificate_and_renews_it_over_a_stream() {
     let home = dir.path().join("authority");
     Authority::init(&home, "home").unwrap();
     let issuer = Issuer::open(&home).unwrap();
-    let socket = dir.path().join("cellar.sock");
-    for address in ["tcp://127.0.0.1:0", &format!("unix://{}", socket.display())] {
+    let socket = format!("unix://{}", dir.path().join("cellar.sock").display());
+    for address in ["tcp://127.0.0.1:0"].into_iter().chain(cfg!(unix).then_some(socket.as_str())) {
         let cellar = bind(address, Identity::open(dir.path()).unwrap().credentials("cellar").unwrap());
         let attic = tempfile::tempdir().unwrap();
         let token = issuer.invite("attic", Role::Node, vec![cellar.local_address()]).unwrap().token();

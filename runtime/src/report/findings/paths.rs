@@ -133,7 +133,8 @@ pub(super) fn blocked_paths(mesh_reports: &MeshReports) -> Vec<Finding> {
                 let what =
                     format!("{node} talks to {peer} over {}, as {path} does not work: {why}", session.path);
                 let advice = match path.as_str() {
-                    "quic" => {
+                    // Without a route, no packet has left the host. Reports carry only the text of the reason.
+                    "quic" if !why.contains("cannot be reached from") => {
                         "calls work, but one lost packet delays all of them: to use QUIC, let UDP pass both ways"
                     }
                     _ => "fix the reason above, and the session moves by itself",

@@ -71,7 +71,7 @@ async fn every_carrier_opens_channels_both_ways_and_closes() {
     let dir = tempfile::tempdir().unwrap();
     let unix = format!("unix://{}", dir.path().join("peer").display());
     let with_ports = ["tcp", "tls", "ws", "wss", "quic"].map(|scheme| format!("{scheme}://127.0.0.1:0"));
-    for address in with_ports.iter().chain([&unix]) {
+    for address in with_ports.iter().chain(cfg!(unix).then_some(&unix)) {
         let (options, pem) = certificate();
         let mut listener = listen(address, options).await;
         let (dialer, address) = (Dialer::new().authorities(pem).token("sesame"), listener.address().clone());
