@@ -38,8 +38,8 @@ FILES = [
 ]
 
 
-def run(*command: str) -> str:
-    ended = subprocess.run(command, capture_output=True, text=True, timeout=120)
+def run(*command: str, umask: int = 0o022) -> str:
+    ended = subprocess.run(command, capture_output=True, text=True, timeout=120, umask=umask)
     check(ended.returncode == 0, f"{' '.join(command)}: exit code {ended.returncode}\n{ended.stdout}{ended.stderr}")
     return ended.stdout
 
@@ -70,8 +70,8 @@ def serve(host: str) -> None:
 
 
 def make(qmesh: str, folder: str) -> None:
-    """Builds the release files, and checks that they are complete."""
-    run(sys.executable, f"{ROOT}/services/cli/release/release.py", "--binary", qmesh, "--out", f"{folder}/out")
+    """Builds the release files under a strict umask, and checks that they are complete."""
+    run(sys.executable, f"{ROOT}/services/cli/release/release.py", "--binary", qmesh, "--out", f"{folder}/out", umask=0o077)
     (archive,) = glob.glob(f"{folder}/out/*.tar.gz")
     run("sh", "-c", f"cd {folder}/out && sha256sum --check SHA256SUMS")
     packed = run("tar", "--list", "--file", archive)

@@ -177,6 +177,8 @@ def main() -> None:
     parser.add_argument("--binary", type=Path, help="a binary that was built already")
     parser.add_argument("--out", type=Path, default=ROOT / "target/release-files")
     given = parser.parse_args()
+    # The packages keep the modes of the files, and every user of the target host has to read them.
+    os.umask(0o022)
     binary, out = (given.binary or build()).resolve(), given.out.resolve()
     shutil.rmtree(out, ignore_errors=True)
     out.mkdir(parents=True)
