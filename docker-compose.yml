@@ -25,9 +25,7 @@ x-hardened: &hardened
 x-qmesh: &qmesh
   <<: *hardened
   image: qmesh:dev
-  build:
-    context: .
-    dockerfile: examples/deploy/Dockerfile
+  pull_policy: never
   networks: [mesh]
   # A stopping node drains for at most 25 s, and flushes its traces.
   stop_grace_period: 35s
@@ -38,6 +36,14 @@ x-qmesh: &qmesh
     timeout: 5s
     retries: 3
     start_period: 10s
+
+x-setup: &setup
+  <<: *hardened
+  image: qmesh:dev
+  pull_policy: never
+  restart: "no"
+  user: "0:0"
+  network_mode: none
 
 x-environment: &environment
   RUST_LOG: info
@@ -52,21 +58,17 @@ services:
   # Issues the certificates. It runs before the nodes, generates missing keys, renews certificates and exits.
   # Only this container sees the CA key, and it has no network.
   secrets:
-    image: qmesh:dev
+    <<: *setup
+    # The only service that builds the image, because concurrent builds of one tag can fail.
     build:
       context: .
       dockerfile: examples/deploy/Dockerfile
-    user: "0:0"
-    network_mode: none
-    read_only: true
-    cap_drop: [ALL]
     # Needed to chown each volume to the nodes' user, and to renew the certificates in it.
     cap_add: [CHOWN, DAC_OVERRIDE, FOWNER]
-    security_opt: ["no-new-privileges:true"]
     entrypoint: [/bin/sh, /secrets.sh]
     command: [demo, lobby, hall, attic, load, "client:client"]
     volumes:
-      - ./examples/deploy/secrets.sh:/secrets.sh:ro
+      - ./examples/deploy/secrets.sh:/secrets.sh:ro,z
       - authority:/secrets/authority
       - lobby:/secrets/lobby
       - hall:/secrets/hall
@@ -155,13 +157,26 @@ services:
       QMESH_NODE: quic://lobby:4433
     volumes: ["client:/secrets:ro"]
 
+  # Copies the files of the services below into a volume, and exits. Those services run as other users, who
+  # may not be allowed to read the checkout. After you edit a file, run `up` again and restart its service.
+  configuration:
+    <<: *setup
+    # That service builds the image.
+    depends_on: *with-secrets
+    cap_add: [DAC_OVERRIDE]
+    entrypoint: [/bin/sh, /deploy/configuration.sh]
+    # With `z`, SELinux lets containers read the files.
+    volumes: ["./examples/deploy:/deploy:ro,z", "configuration:/configuration"]
+
   collector:
     <<: *hardened
     image: otel/opentelemetry-collector-contrib:0.156.0@sha256:125bdbeb7590cc1952c5b3430ecf14063568980c2c93d5b38676cc0446ed8108
     networks: [mesh, view]
-    depends_on: [jaeger]
-    command: ["--config=/etc/collector.yaml"]
-    volumes: ["./examples/deploy/collector.yaml:/etc/collector.yaml:ro"]
+    depends_on:
+      configuration: { condition: service_completed_successfully }
+      jaeger: { condition: service_started }
+    command: ["--config=/configuration/collector.yaml"]
+    volumes: ["configuration:/configuration:ro"]
 
   # Keeps the last traces in memory.
   jaeger:
@@ -174,21 +189,22 @@ services:
     <<: *hardened
     image: prom/prometheus:v3.13.3@sha256:6976aa8a60fec930796ce5772b8d12da7a318a5daa8d40d69c5c7819a05eeed7
     networks: [mesh, view]
+    depends_on:
+      configuration: { condition: service_completed_successfully }
     ports: ["127.0.0.1:9090:9090"]
     command:
-      - --config.file=/etc/prometheus.yml
+      - --config.file=/configuration/prometheus.yml
       - --storage.tsdb.path=/prometheus
       - --storage.tsdb.retention.time=1d
-    volumes:
-      - ./examples/deploy/prometheus.yml:/etc/prometheus.yml:ro
-      - ./examples/deploy/alerts.yml:/etc/alerts.yml:ro
-      - prometheus:/prometheus
+    volumes: ["configuration:/configuration:ro", "prometheus:/prometheus"]
 
   grafana:
     <<: *hardened
     image: grafana/grafana:13.2.3@sha256:b28bae15e219c998fb0e0424ed724930cc61b1f61fb404d47c862f9a23f9e572
     networks: [view]
-    depends_on: [prometheus, jaeger]
+    depends_on:
+      configuration: { condition: service_completed_successfully }
+      prometheus: { condition: service_started }
     ports: ["127.0.0.1:3000:3000"]
     # Anonymous read-only access, so there is no password to manage.
     environment:
@@ -196,16 +212,13 @@ services:
       GF_AUTH_ANONYMOUS_ORG_ROLE: Viewer
       GF_AUTH_DISABLE_LOGIN_FORM: "true"
       GF_SECURITY_DISABLE_INITIAL_ADMIN_CREATION: "true"
-      GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: /etc/grafana/dashboards/mesh.json
+      GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: /configuration/dashboards/mesh.json
+      GF_PATHS_PROVISIONING: /configuration/provisioning
       GF_ANALYTICS_REPORTING_ENABLED: "false"
       GF_ANALYTICS_CHECK_FOR_UPDATES: "false"
       GF_PLUGINS_PREINSTALL_DISABLED: "true"
     tmpfs: [/tmp]
-    volumes:
-      - ./examples/deploy/grafana/sources.yaml:/etc/grafana/provisioning/datasources/sources.yaml:ro
-      - ./examples/deploy/grafana/folders.yaml:/etc/grafana/provisioning/dashboards/folders.yaml:ro
-      - ./examples/deploy/grafana/dashboards:/etc/grafana/dashboards:ro
-      - grafana:/var/lib/grafana
+    volumes: ["configuration:/configuration:ro", "grafana:/var/lib/grafana"]
 
 networks:
   mesh:
@@ -224,5 +237,6 @@ volumes:
   hall-data: {}
   attic-data: {}
   load-data: {}
+  configuration: {}
   prometheus: {}
   grafana: {}

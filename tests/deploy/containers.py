@@ -25,6 +25,19 @@ Found = TypeVar("Found")
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 INSIDE = "--inside"
 NODES = ["lobby", "hall", "attic", "load"]
+# For each third-party service, its files in examples/deploy and their paths in its container.
+MONITORING = {
+    "collector": {"collector.yaml": "/configuration/collector.yaml"},
+    "prometheus": {
+        "prometheus.yml": "/configuration/prometheus.yml",
+        "alerts.yml": "/configuration/alerts.yml",
+    },
+    "grafana": {
+        "grafana/sources.yaml": "$GF_PATHS_PROVISIONING/datasources/sources.yaml",
+        "grafana/folders.yaml": "$GF_PATHS_PROVISIONING/dashboards/folders.yaml",
+        "grafana/dashboards/mesh.json": "$GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH",
+    },
+}
 PATIENCE = 60
 
 
@@ -127,6 +140,28 @@ def the_workspace_is_whole(docker: Docker, folder: str) -> None:
     run("cp", f"{ROOT}/examples/deploy/Dockerfile.dockerignore", folder)
     docker("build", "--file", f"{folder}/Dockerfile", "--output", f"{folder}/sources", ".")
     run("cargo", "metadata", "--no-deps", "--offline", "--format-version=1", cwd=f"{folder}/sources")
+
+
+def use_a_private_checkout(folder: str) -> None:
+    """Points Compose at files that only another user may read, as after a clone with umask 077."""
+    checkout = f"{folder}/checkout"
+    os.mkdir(checkout)
+    run("cp", "--recursive", "--parents", "docker-compose.yml", "examples/deploy", checkout, cwd=ROOT)
+    run("chmod", "--recursive", "go=", checkout)
+    run("chown", "--recursive", "1000:1000", checkout)
+    substitutes = {service: {"image": "qmesh-base", "user": "nobody"} for service in MONITORING}
+    with open(f"{folder}/substitutes.json", "w") as file:
+        json.dump({"services": substitutes}, file)
+    os.environ["COMPOSE_FILE"] = f"{checkout}/docker-compose.yml:{folder}/substitutes.json"
+
+
+def monitoring_reads_its_files(docker: Docker) -> None:
+    """The third-party containers, which do not run as root, can read their configuration."""
+    docker.compose("run", "--rm", "--no-deps", "-T", "configuration")
+    for service, files in MONITORING.items():
+        script = f"cat {' '.join(files.values())}"
+        seen = docker.compose("run", "--rm", "--no-deps", "-T", service, "sh", "-c", script)
+        check(seen == run("cat", *files, cwd=f"{ROOT}/examples/deploy"), f"{service} reads other files")
 
 
 def they_are_locked_in(docker: Docker) -> None:
@@ -265,6 +300,7 @@ def main() -> None:
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as folder:
         run("ip", "link", "set", "lo", "up")
         began = time.monotonic()
+        use_a_private_checkout(folder)
         docker = Docker(folder)
         try:
             docker.compose("config", "--quiet")
@@ -273,6 +309,7 @@ def main() -> None:
             docker.compose("up", "--detach", "--no-build", *NODES)
             wait("healthy containers", docker.all_healthy)
             figures: dict[str, Any] = {"up_s": round(time.monotonic() - began, 1)}
+            monitoring_reads_its_files(docker)
             they_are_locked_in(docker)
             they_find_each_other(docker)
             they_are_renewed(docker)

@@ -56,6 +56,31 @@ def compose() -> None:
             check(not source.startswith(".") or os.path.exists(os.path.join(ROOT, source)), f"{name}: there is no {source}")
 
 
+def one_service_builds() -> None:
+    """Concurrent builds of one tag collide, and a pull of it would fetch somebody else's image."""
+    services = yaml.safe_load(read("docker-compose.yml"))["services"]
+    builders = [name for name, service in services.items() if "build" in service]
+    check(len(builders) == 1, f"{builders} all build the image")
+    for name, service in services.items():
+        if service["image"] == "qmesh:dev":
+            check(service.get("pull_policy") == "never", f"{name} may pull the image")
+            is_built = builders[0] in [name, *service.get("depends_on", [])]
+            check(is_built or "profiles" in service, f"{name} may start before the image is built")
+
+
+def any_checkout_is_readable() -> None:
+    """No container depends on the owner, the mode or the SELinux label of a file in the checkout."""
+    for name, service in yaml.safe_load(read("docker-compose.yml"))["services"].items():
+        reads_any_file = service.get("user") == "0:0" and "DAC_OVERRIDE" in service.get("cap_add", [])
+        for volume in service.get("volumes", []):
+            if volume.startswith("."):
+                check(reads_any_file, f"{name} cannot read {volume} after a checkout with umask 077")
+                check(volume.endswith(":ro,z"), f"{name}: {volume} needs the options ro and z")
+            elif volume == "configuration:/configuration:ro":
+                condition = service["depends_on"]["configuration"]["condition"]
+                check(condition == "service_completed_successfully", f"{name} does not wait for its files")
+
+
 def dockerfile() -> None:
     """Base images are pinned, and nothing runs as root."""
     text = read("examples/deploy/Dockerfile")
@@ -73,20 +98,19 @@ def collector() -> None:
 
 
 def grafana() -> None:
-    """The dashboards query only provisioned data sources."""
+    """The dashboards query exactly the provisioned data sources."""
     sources = {source["uid"] for source in yaml.safe_load(read("examples/deploy/grafana/sources.yaml"))["datasources"]}
     for path in glob.glob(f"{DEPLOY}/grafana/dashboards/*.json"):
         asked = set(re.findall(r'"type": "prometheus",\s*"uid": "([^"]*)"', read(path)))
-        check(asked and asked <= sources, f"{path} asks {asked} of {sources}")
+        check(asked == sources, f"{path} asks {asked} of {sources}")
     yaml.safe_load(read("examples/deploy/grafana/folders.yaml"))
 
 
 def alerts() -> None:
-    """Prometheus loads the rules, also in its container, and each has a test in which it fires and one in which it does not."""
+    """Prometheus loads the rules, and each has a test in which it fires and one in which it does not."""
     run("promtool", "check", "config", "examples/deploy/prometheus.yml")
     run("promtool", "test", "rules", "tests/deploy/alerts.yml")
     (file,) = yaml.safe_load(read(DEPLOY, "prometheus.yml"))["rule_files"]
-    check(f"./examples/deploy/{file}:/etc/{file}:ro" in read("docker-compose.yml"), f"the container lacks {file}")
     tests = yaml.safe_load(read("tests/deploy/alerts.yml"))["tests"]
     tested = {(case["alertname"], "exp_alerts" in case) for test in tests for case in test["alert_rule_test"]}
     for name in re.findall(r"- alert: (\w+)", read(DEPLOY, file)):
@@ -107,15 +131,27 @@ def kubernetes(manifest: str) -> None:
     check(ports == {(port["port"], port["protocol"]) for port in service["ports"]}, "ports differ")
     probed = {(probe["httpGet"]["path"], probe["httpGet"]["port"]) for probe in probes(container)}
     check(probed == {("/livez", "metrics"), ("/readyz", "metrics")}, f"the probes ask for {probed}")
-    mounted = {mount["name"] for mount in container["volumeMounts"]}
+    budget = {"maxUnavailable": 1, "selector": stateful["selector"]}
+    check(documents.get("PodDisruptionBudget") == budget, f"{manifest} lets its pods be evicted together")
+    containers = [container, *pod["spec"].get("initContainers", [])]
+    mounts = [mount for member in containers for mount in member["volumeMounts"]]
+    mounted = {mount["name"] for mount in mounts}
     claimed = {claim["metadata"]["name"] for claim in stateful.get("volumeClaimTemplates", [])}
     check(mounted == {volume["name"] for volume in pod["spec"]["volumes"]} | claimed, "volumes differ")
-    (secret,) = (volume["secret"] for volume in pod["spec"]["volumes"] if "secret" in volume)
-    seen = {item["path"] for item in secret["items"]}
-    for number in range(stateful["replicas"]):
-        node = f"{stateful['serviceName']}-{number}"
-        files = [f"{node}.pem", f"{node}.key.pem", "authority.pem"]
-        check({f"{node}/{file}" for file in files} <= seen, f"{node} lacks a file of {files}")
+    for mount in mounts:
+        check(not mount.keys() & {"subPath", "subPathExpr"}, f"{mount} empties when its source changes")
+    (secret,) = (volume for volume in pod["spec"]["volumes"] if "secret" in volume)
+    check("items" not in secret["secret"], f"{manifest} omits the files of further pods, and revocations")
+    sees_all_keys = any(mount["name"] == secret["name"] for mount in container["volumeMounts"])
+    check(not sees_all_keys, f"{manifest} shows a node the keys of the others")
+
+
+def recipes_name_their_objects(manifest: str) -> None:
+    """kubectl applies a command without a name to all objects of the kind."""
+    for line in read(manifest).splitlines():
+        if "kubectl" in line:
+            check(line.startswith("#   "), f"recipes.py runs only indented commands, unlike: {line}")
+            check(not re.search(r" (statefulset|pod)s?( |$)", line), f"write KIND/NAME in: {line}")
 
 
 def systemd(qmesh: str) -> None:
@@ -182,12 +218,15 @@ def main() -> None:
     qmesh = os.path.abspath(sys.argv[1])
     state_lasts()
     compose()
+    one_service_builds()
+    any_checkout_is_readable()
     dockerfile()
     collector()
     grafana()
     alerts()
     for manifest in MANIFESTS:
         kubernetes(manifest)
+        recipes_name_their_objects(manifest)
     systemd(qmesh)
     commands(qmesh)
     print(f"manifests: docker-compose, promtool, systemd-analyze and the schemas of Kubernetes {KUBERNETES} have nothing to say")

@@ -5,4 +5,4 @@ providers:
     folder: qmesh
     type: file
     allowUiUpdates: false
-    options: { path: /etc/grafana/dashboards }
+    options: { path: /configuration/dashboards }

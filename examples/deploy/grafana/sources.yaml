@@ -1,4 +1,4 @@
-# Grafana's data sources for metrics and traces.
+# Grafana's data source. The dashboards link to Jaeger's own interface for traces.
 apiVersion: 1
 datasources:
   - name: Prometheus
@@ -8,8 +8,3 @@ datasources:
     url: http://prometheus:9090
     isDefault: true
     jsonData: { timeInterval: 5s, httpMethod: POST }
-  - name: Jaeger
-    uid: jaeger
-    type: jaeger
-    access: proxy
-    url: http://jaeger:16686

@@ -1,12 +1,39 @@
 # Two nodes that store mailboxes, each in a file on its own volume. They join the mesh of qmesh.yaml, whose
-# comments also apply here:
+# comments also apply here. If messages must survive the loss of a volume, use `--postgres` instead of claims.
 #
-#   for node in mail-0 mail-1; do qmesh ca issue "$node" --out secrets; done
-#   kubectl create secret generic mail-certificates --from-file=secrets
+# Install the nodes. Their own directory keeps the other nodes' keys out of their Secret:
+#
+#   for node in mail-0 mail-1; do qmesh ca issue "$node" --out mail-secrets; done
+#   kubectl create secret generic mail-certificates --from-file=mail-secrets
 #   kubectl apply -f mailboxes.yaml
 #
-# Before you lower `replicas`, apply `--on-stop=hand-over`. Delete a claim only when `qmesh doctor` reports no
-# node as away. If messages must survive the loss of a volume, use `--postgres` instead of claims.
+# Renew the certificates:
+#
+#   for key in mail-secrets/mail-*.key.pem; do
+#     qmesh ca issue "$(basename "$key" .key.pem)" --renew --out mail-secrets
+#   done
+#   kubectl create secret generic mail-certificates --from-file=mail-secrets --dry-run=client -o yaml |
+#     kubectl replace -f -
+#   kubectl rollout restart statefulset/mail
+#   kubectl rollout status statefulset/mail
+#
+# Add a node:
+#
+#   qmesh ca issue mail-2 --out mail-secrets
+#   kubectl create secret generic mail-certificates --from-file=mail-secrets --dry-run=client -o yaml |
+#     kubectl replace -f -
+#   sed -i.bak 's/^  replicas: .*/  replicas: 3/' mailboxes.yaml
+#   kubectl apply -f mailboxes.yaml
+#
+# Remove one node at a time, after a restart that makes it hand over its mailboxes when it stops. Delete its
+# claim only when `qmesh doctor` reports no node as away; otherwise raise `replicas` again, and repeat:
+#
+#   kubectl set env statefulset/mail --containers=node ON_STOP=hand-over
+#   kubectl rollout status statefulset/mail
+#   kubectl scale statefulset/mail --replicas=2
+#   kubectl wait --for=delete pod/mail-2 --timeout=2m
+#   sed -i.bak 's/^  replicas: .*/  replicas: 2/' mailboxes.yaml
+#   kubectl apply -f mailboxes.yaml
 
 apiVersion: v1
 kind: Service
@@ -54,14 +81,41 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels: { app: mail }
+      initContainers:
+        - name: credentials
+          image: qmesh:dev
+          command:
+            - /bin/sh
+            - -ec
+            - |
+              cd /certificates
+              if [ ! -e "$POD.pem" ]; then
+                echo "add a certificate for $POD to the Secret mail-certificates" >&2
+                exit 1
+              fi
+              cp -f "$POD.pem" "$POD.key.pem" authority.pem /secrets
+              for list in revoked-*.txt; do [ ! -e "$list" ] || cp -f "$list" /secrets; done
+          terminationMessagePolicy: FallbackToLogsOnError
+          env:
+            - name: POD
+              valueFrom: { fieldRef: { fieldPath: metadata.name } }
+          resources:
+            requests: { cpu: 10m, memory: 16Mi }
+            limits: { memory: 64Mi }
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
+          volumeMounts:
+            - { name: certificates, mountPath: /certificates, readOnly: true }
+            - { name: credentials, mountPath: /secrets }
       containers:
         - name: node
           image: qmesh:dev
           args:
             - mailbox
             - serve
-            # A rolling update moves no messages. A pod's mailboxes are unavailable while it restarts.
-            - --on-stop=keep
+            - --on-stop=$(ON_STOP)
             - --instance=node/mail-*
             - --cert=/secrets/$(POD).pem
             # In an IPv6 cluster: --listen=quic://[::]:4433 and --advertise=quic://[$(ADDRESS)]:4433.
@@ -78,6 +132,8 @@ spec:
             - name: ADDRESS
               valueFrom: { fieldRef: { fieldPath: status.podIP } }
             - { name: OTEL_SERVICE_NAME, value: mail }
+            # A rolling update moves no messages. A pod's mailboxes are unavailable while it restarts.
+            - { name: ON_STOP, value: keep }
           ports:
             - { name: mesh, containerPort: 4433, protocol: UDP }
             - { name: metrics, containerPort: 9464, protocol: TCP }
@@ -104,22 +160,27 @@ spec:
             readOnlyRootFilesystem: true
             capabilities: { drop: [ALL] }
           volumeMounts:
-            - { name: certificates, mountPath: /secrets, subPathExpr: $(POD), readOnly: true }
+            - { name: credentials, mountPath: /secrets, readOnly: true }
             - { name: data, mountPath: /data }
       volumes:
         - name: certificates
           secret:
             secretName: mail-certificates
             defaultMode: 0440
-            items:
-              - { key: mail-0.pem, path: mail-0/mail-0.pem }
-              - { key: mail-0.key.pem, path: mail-0/mail-0.key.pem }
-              - { key: authority.pem, path: mail-0/authority.pem }
-              - { key: mail-1.pem, path: mail-1/mail-1.pem }
-              - { key: mail-1.key.pem, path: mail-1/mail-1.key.pem }
-              - { key: authority.pem, path: mail-1/authority.pem }
+        - name: credentials
+          emptyDir: { medium: Memory, sizeLimit: 4Mi }
   volumeClaimTemplates:
     - metadata: { name: data }
       spec:
         accessModes: [ReadWriteOnce]
         resources: { requests: { storage: 10Gi } }
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: mail
+  labels: { app: mail }
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: { app: mail }

@@ -1,14 +1,32 @@
-# Three nodes of one mesh in Kubernetes. Issue their certificates outside the cluster, where the CA key is:
+# Three nodes of one mesh in Kubernetes. Build the image from examples/deploy/Dockerfile, push it to a
+# registry that the cluster can reach, and name it in both `image` fields.
+#
+# Install the nodes. Run all commands in one directory outside the cluster, which keeps the CA key:
 #
 #   qmesh ca init --mesh demo
 #   for node in qmesh-0 qmesh-1 qmesh-2; do qmesh ca issue "$node" --out secrets; done
 #   kubectl create secret generic qmesh-certificates --from-file=secrets
 #   kubectl apply -f qmesh.yaml
 #
-# No pod has the CA key, so renew the certificates within 90 days: repeat the loop with `--renew`, replace the
-# Secret, and run `kubectl rollout restart statefulset`. The probes need no certificate.
+# Renew the certificates within 90 days, because no pod has the CA key. This also adds the current revocations
+# to the Secret, so that a pod with an empty volume knows them from its start:
 #
-# Build the image from examples/deploy/Dockerfile, and push it to a registry that the cluster can reach.
+#   for key in secrets/qmesh-*.key.pem; do
+#     qmesh ca issue "$(basename "$key" .key.pem)" --renew --out secrets
+#   done
+#   kubectl create secret generic qmesh-certificates --from-file=secrets --dry-run=client -o yaml |
+#     kubectl replace -f -
+#   kubectl rollout restart statefulset/qmesh
+#   kubectl rollout status statefulset/qmesh
+#
+# Add a node. It needs its own certificate, and stays in the state Init until the Secret has one. Change
+# `replicas` in this file, or the next `apply` removes the node again:
+#
+#   qmesh ca issue qmesh-3 --out secrets
+#   kubectl create secret generic qmesh-certificates --from-file=secrets --dry-run=client -o yaml |
+#     kubectl replace -f -
+#   sed -i.bak 's/^  replicas: .*/  replicas: 4/' qmesh.yaml
+#   kubectl apply -f qmesh.yaml
 
 apiVersion: v1
 kind: Service
@@ -62,6 +80,36 @@ spec:
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
             matchLabels: { app: qmesh }
+      initContainers:
+        # Copies this pod's files from the Secret, so that the node cannot read the keys of the others.
+        # A `subPath` mount of a directory would become empty when the Secret changes.
+        - name: credentials
+          image: qmesh:dev
+          command:
+            - /bin/sh
+            - -ec
+            - |
+              cd /certificates
+              if [ ! -e "$POD.pem" ]; then
+                echo "add a certificate for $POD to the Secret qmesh-certificates" >&2
+                exit 1
+              fi
+              cp -f "$POD.pem" "$POD.key.pem" authority.pem /secrets
+              for list in revoked-*.txt; do [ ! -e "$list" ] || cp -f "$list" /secrets; done
+          terminationMessagePolicy: FallbackToLogsOnError
+          env:
+            - name: POD
+              valueFrom: { fieldRef: { fieldPath: metadata.name } }
+          resources:
+            requests: { cpu: 10m, memory: 16Mi }
+            limits: { memory: 64Mi }
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: { drop: [ALL] }
+          volumeMounts:
+            - { name: certificates, mountPath: /certificates, readOnly: true }
+            - { name: credentials, mountPath: /secrets }
       containers:
         - name: node
           image: qmesh:dev
@@ -112,28 +160,15 @@ spec:
             readOnlyRootFilesystem: true
             capabilities: { drop: [ALL] }
           volumeMounts:
-            # Each node mounts only the directory with its own certificate.
-            - { name: certificates, mountPath: /secrets, subPathExpr: $(POD), readOnly: true }
+            - { name: credentials, mountPath: /secrets, readOnly: true }
             - { name: data, mountPath: /data }
       volumes:
         - name: certificates
           secret:
             secretName: qmesh-certificates
             defaultMode: 0440
-            # After the first revocation, `ca issue` also writes revoked-ID.txt, where ID is that of your CA. A key
-            # that the Secret lacks fails the mount, so add it only then, for each pod:
-            #   - { key: revoked-ID.txt, path: qmesh-0/revoked-ID.txt }
-            # Without it, a pod with an empty volume knows no revocations until it reaches a peer that has them.
-            items:
-              - { key: qmesh-0.pem, path: qmesh-0/qmesh-0.pem }
-              - { key: qmesh-0.key.pem, path: qmesh-0/qmesh-0.key.pem }
-              - { key: authority.pem, path: qmesh-0/authority.pem }
-              - { key: qmesh-1.pem, path: qmesh-1/qmesh-1.pem }
-              - { key: qmesh-1.key.pem, path: qmesh-1/qmesh-1.key.pem }
-              - { key: authority.pem, path: qmesh-1/authority.pem }
-              - { key: qmesh-2.pem, path: qmesh-2/qmesh-2.pem }
-              - { key: qmesh-2.key.pem, path: qmesh-2/qmesh-2.key.pem }
-              - { key: authority.pem, path: qmesh-2/authority.pem }
+        - name: credentials
+          emptyDir: { medium: Memory, sizeLimit: 4Mi }
   # The revocations, the policy and the stores of each node. They have to outlast a restart of all pods.
   volumeClaimTemplates:
     - metadata: { name: data }

@@ -1,0 +1,212 @@
+#!/usr/bin/env python3
+"""Runs the commands in the headers of the Kubernetes manifests against a real API server.
+
+    recipes.py QMESH
+
+QMESH is the binary, which the pods run. Requires root, etcd, kube-apiserver, kube-controller-manager,
+kubectl, dnsmasq, openssl and iproute2. Everything runs in private network, mount and PID namespaces.
+"""
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+import control_plane
+from control_plane import attempt, kubectl, objects, run
+from failures import LOG_DIRECTORIES, check
+from kubelet import Kubelet
+
+ROOT = Path(__file__).resolve().parents[2]
+EXAMPLES = "examples/deploy/kubernetes"
+INSIDE = "--inside"
+# By StatefulSet.
+MANIFESTS = {"qmesh": "qmesh.yaml", "mail": "mailboxes.yaml"}
+SECRETS = {"qmesh": Path("secrets"), "mail": Path("mail-secrets")}
+# A paragraph, whose first word names the recipe, and its indented commands.
+RECIPE = re.compile(r"^# (\w+).*\n(?:# \S.*\n)*#\n((?:#   .*\n)+)", re.MULTILINE)
+# Enough that every instance owns some.
+MAILBOXES = [f"box-{number}" for number in range(20)]
+
+
+class Operator:
+    """Follows the recipes in the current directory."""
+
+    def __init__(self, folder: Path) -> None:
+        self.kubelet = Kubelet(folder)
+        self.log = folder / "recipe.log"
+        self.remaining = {
+            (workload, name): re.sub(r"(?m)^#   ", "", commands)
+            for workload, manifest in MANIFESTS.items()
+            for name, commands in RECIPE.findall(Path(manifest).read_text())
+        }
+
+    def follow(self, workload: str, name: str) -> None:
+        """Runs a recipe, which must change no other StatefulSet, and waits until all pods are members."""
+        what = f"the recipe '{name}' of {MANIFESTS[workload]}"
+        check((workload, name) in self.remaining, f"{what} is missing")
+        before = objects("statefulsets")
+        with open(self.log, "w") as log:
+            script = self.remaining.pop((workload, name))
+            shell = subprocess.Popen(["bash", "-exo", "pipefail", "-c", script], stdout=log, stderr=log)
+        self.wait(what, lambda: shell.poll() is not None)
+        for other, after in objects("statefulsets").items():
+            check(other == workload or after["spec"] == before[other]["spec"], f"{what} changes {other}")
+        check(shell.returncode == 0 and "Warning" not in self.log.read_text(), f"{what} fails or warns")
+        self.wait(f"the pods after {what}", is_rolled_out)
+        self.wait(f"one mesh after {what}", lambda: self.members() == set(self.kubelet.pods))
+        print(f"recipes: {what} has run", flush=True)
+
+    def wait(self, what: str, is_done: Callable[[], object]) -> None:
+        def step() -> object:
+            self.kubelet.sync()
+            return is_done()
+
+        control_plane.wait(what, step)
+
+    def members(self) -> set[str]:
+        return {node["name"] for node in self.qmesh("nodes") if node["state"] == "ready"}
+
+    def qmesh(self, *arguments: str) -> Any:
+        node = f"--node=quic://{self.kubelet.pods['qmesh-0'].address}:4433"
+        return json.loads(run("qmesh", *arguments, node, "--output=json"))
+
+
+def main() -> None:
+    if sys.argv[1] != INSIDE:
+        with tempfile.TemporaryDirectory() as temporary:
+            unshare = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
+            ended = subprocess.run([*unshare, sys.executable, "-B", __file__, INSIDE, sys.argv[1], temporary])
+        sys.exit(ended.returncode)
+    qmesh, folder = map(Path, sys.argv[2:4])
+    prepare(qmesh, folder)
+    operator = Operator(folder)
+    they_are_installed(operator)
+    for workload in MANIFESTS:
+        one_is_evicted_at_a_time(operator, workload)
+    for workload in MANIFESTS:
+        one_is_added(operator, workload)
+    they_are_renewed(operator)
+    operator.follow("mail", "Remove")
+    check("mail-2" not in operator.kubelet.pods, "mail-2 still runs")
+    no_message_is_lost(operator)
+    check(not operator.remaining, f"no test runs {list(operator.remaining)}")
+    # The recipes leave nothing that the next `apply` would undo.
+    kubectl("diff", "--filename=.")
+    releases_are_upgraded()
+
+
+def prepare(qmesh: Path, folder: Path) -> None:
+    """Starts a cluster with the strictest Pod Security level, and with somebody else's StatefulSet."""
+    os.umask(0o022)
+    LOG_DIRECTORIES.append(folder)
+    (folder / "image").mkdir()
+    run("install", str(qmesh), f"{folder}/image/qmesh")
+    os.environ["PATH"] = f"{folder}/image:{os.environ['PATH']}"
+    os.chdir(shutil.copytree(ROOT / EXAMPLES, folder / "operator"))
+    run("ip", "link", "set", "lo", "up")
+    control_plane.start(folder)
+    labels = {"app": "database"}
+    pod = {"metadata": {"labels": labels}, "spec": {"containers": [{"name": "server", "image": "database"}]}}
+    spec = {"replicas": 0, "selector": {"matchLabels": labels}, "template": pod}
+    database = {"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": "database"}}
+    kubectl("create", "--filename=-", stdin=json.dumps({**database, "spec": spec}))
+    kubectl("label", "namespace", "default", "pod-security.kubernetes.io/enforce=restricted")
+
+
+def they_are_installed(operator: Operator) -> None:
+    kubectl("apply", "--dry-run=server", "--validate=strict", "--warnings-as-errors", "--filename=.")
+    for workload in MANIFESTS:
+        operator.follow(workload, "Install")
+    for mailbox in MAILBOXES:
+        operator.qmesh("mailbox", "send", mailbox, "hello")
+    no_message_is_lost(operator)
+
+
+def one_is_evicted_at_a_time(operator: Operator, workload: str) -> None:
+    def evict(pod: str) -> subprocess.CompletedProcess[str]:
+        eviction = json.dumps({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}})
+        path = f"/api/v1/namespaces/default/pods/{pod}/eviction"
+        return attempt("kubectl", "create", "--raw", path, "--filename=-", stdin=eviction)
+
+    operator.wait("the first eviction", lambda: evict(f"{workload}-0").returncode == 0)
+    refusal = evict(f"{workload}-1").stderr
+    check("disruption budget" in refusal, f"two pods of {workload} are evicted together: {refusal}")
+    operator.wait("the evicted pod", is_rolled_out)
+
+
+def one_is_added(operator: Operator, workload: str) -> None:
+    """A pod without a certificate says what it needs, and starts after the recipe."""
+    pods = operator.kubelet.pods
+    replicas = objects("statefulsets")[workload]["spec"]["replicas"]
+    added = f"{workload}-{replicas}"
+    kubectl("scale", f"statefulset/{workload}", f"--replicas={replicas + 1}")
+    advice = f"add a certificate for {added} to the Secret {workload}-certificates"
+    operator.wait(f"the advice of {added}", lambda: added in pods and advice in pods[added].log.read_text())
+    before = dict(pods)
+    operator.follow(workload, "Add")
+    check(pods == before, f"adding {added} restarts or removes pods")
+    no_message_is_lost(operator)
+
+
+def they_are_renewed(operator: Operator) -> None:
+    """Each pod, also an added one, gets a new certificate and the revocations, and no other pod's key."""
+    pods = operator.kubelet.pods
+    run("qmesh", "ca", "issue", "stolen")
+    operator.qmesh("ca", "revoke", "stolen")
+    before = {name: pod.files("/secrets") for name, pod in pods.items()}
+    for workload in MANIFESTS:
+        operator.follow(workload, "Renew")
+        for key in objects("secrets")[f"{workload}-certificates"]["data"]:
+            check(key.startswith(workload) or ".key." not in key, f"the Secret of {workload} has {key}")
+    for name, pod in pods.items():
+        issued = SECRETS[pod.labels["app"]]
+        (revocations,) = issued.glob("revoked-*.txt")
+        own = [f"{name}.pem", f"{name}.key.pem", "authority.pem", revocations.name]
+        seen = pod.files("/secrets")
+        check(seen == {file: (issued / file).read_bytes() for file in own}, f"{name} has {list(seen)}")
+        check(seen[f"{name}.pem"] != before[name][f"{name}.pem"], f"{name} has its old certificate")
+    no_message_is_lost(operator)
+
+
+def releases_are_upgraded() -> None:
+    """The API server accepts the manifests over released ones, although most fields are immutable."""
+    for release in ["a7e3c939", "cc31c7e8"]:
+        kubectl("create", "namespace", release)
+        kubectl("config", "set-context", "--current", f"--namespace={release}")
+        for manifest in MANIFESTS.values():
+            released = run("git", "-C", str(ROOT), "show", f"{release}:{EXAMPLES}/{manifest}")
+            kubectl("apply", "--filename=-", stdin=released)
+        if release == "a7e3c939":
+            (command,) = re.findall(r"`(kubectl delete .*?)`", (ROOT / "CHANGELOG.md").read_text())
+            run("sh", "-c", command)
+        kubectl("apply", "--warnings-as-errors", f"--filename={ROOT / EXAMPLES}")
+
+
+def no_message_is_lost(operator: Operator) -> None:
+    for mailbox in MAILBOXES:
+        message = operator.qmesh("mailbox", "peek", mailbox, f"--as={mailbox}")
+        check(message["payload"]["text"] == "hello", f"{mailbox} has {message}")
+
+
+def is_rolled_out() -> bool:
+    if any("deletionTimestamp" in pod["metadata"] for pod in objects("pods").values()):
+        return False
+    for workload in objects("statefulsets").values():
+        status = workload["status"]
+        counts = {status.get(field, 0) for field in ["replicas", "readyReplicas", "updatedReplicas"]}
+        is_current = status.get("observedGeneration") == workload["metadata"]["generation"]
+        if not is_current or counts != {workload["spec"]["replicas"]}:
+            return False
+    return True
+
+
+if __name__ == "__main__":
+    main()
