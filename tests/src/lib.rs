@@ -11,7 +11,6 @@
 //! - [`Process`]: a node in a separate process, which a test can kill
 //! - [`swarm`]: a mesh with random load and random faults, all derived from one seed
 //! - [`gossip`]: measures the cost of gossip by mesh size
-//! - [`hosts`]: three hosts in network namespaces, which can be partitioned
 //! - [`spans`]: the spans that nodes recorded, as a tree
 //! - [`stranger`]: a peer with valid credentials that can send any bytes
 
@@ -25,7 +24,6 @@ mod test_mesh;
 
 pub mod accounts;
 pub mod gossip;
-pub mod hosts;
 pub mod shapes;
 pub mod spans;
 pub mod stranger;

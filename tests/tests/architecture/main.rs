@@ -154,6 +154,17 @@ const ALLOWED: &[(&str, &[&str])] = &[
         "qmesh-durable-tests",
         &["qmesh", "qmesh-gateway", "qmesh-services", "qmesh-store", "qmesh-workflows", "qmesh-test-support"],
     ),
+    (
+        "qmesh-test-programs",
+        &[
+            "qmesh",
+            "qmesh-discovery",
+            "qmesh-gateway",
+            "qmesh-services",
+            "qmesh-tests",
+            "qmesh-durable-tests",
+        ],
+    ),
     ("qmesh-interop", &["qmesh", "qmesh-gateway", "qmesh-build"]),
     ("qmesh-test-languages", &["qmesh", "qmesh-store"]),
     ("qmesh-features", &[]),

@@ -4,13 +4,13 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use qmesh::{Address, ControlClient, Identity, NodeInfo};
+use qmesh_tests::{millis, secs, spawn};
 use tokio::{
     task::JoinHandle,
     time::{Instant, sleep, timeout},
 };
 
 use super::world::CLIENT_NAME;
-use crate::{millis, secs, spawn};
 
 /// Reads a host's directory every few milliseconds until it is dropped.
 #[derive(Debug)]

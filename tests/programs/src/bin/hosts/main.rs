@@ -19,19 +19,39 @@ mod network;
 mod scenarios;
 mod world;
 
-use std::{os::unix::process::CommandExt as _, process::Command, time::Duration};
+use std::time::Duration;
 
-use anyhow::{Context as _, Error, Result};
+use anyhow::{Context as _, Error, Result, bail};
 use tokio::time::timeout;
 
 /// The argument that indicates that the program is running inside its namespaces.
-pub const INSIDE: &str = "--inside";
+const INSIDE: &str = "--inside";
 /// Timeout for all scenarios together.
 const RUN_TIMEOUT: Duration = Duration::from_secs(240);
 
+const USAGE: &str = "\
+Runs three hosts of a mesh in network namespaces, and prints how long they take to notice and to recover.
+
+    hosts
+
+It needs root, `ip` (iproute2), `nft` (nftables), `unshare` and `mount` (util-linux), and the binary `qmesh` in its own
+folder: cargo build, then target/debug/hosts.";
+
+#[tokio::main]
+async fn main() -> Result<()> {
+    let arguments: Vec<_> = std::env::args().skip(1).collect();
+    match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+        [] => Err(enter()),
+        [INSIDE] => run().await,
+        _ => bail!("{USAGE}"),
+    }
+}
+
 /// Re-executes this program inside new namespaces. Returns only if that fails.
-#[must_use]
-pub fn enter() -> Error {
+#[cfg(target_os = "linux")]
+fn enter() -> Error {
+    use std::{os::unix::process::CommandExt as _, process::Command};
+
     let program = match std::env::current_exe() {
         Ok(program) => program,
         Err(error) => return error.into(),
@@ -41,12 +61,17 @@ pub fn enter() -> Error {
     Error::new(unshare.arg(program).arg(INSIDE).exec()).context("unshare (util-linux) failed to start")
 }
 
+#[cfg(not(target_os = "linux"))]
+fn enter() -> Error {
+    Error::msg("network namespaces need Linux")
+}
+
 /// Runs all scenarios, and prints their figures.
 ///
 /// # Errors
 /// Fails if the network cannot be set up or a check fails. In any case, the namespaces are destroyed when the
 /// process exits.
-pub async fn run() -> Result<()> {
+async fn run() -> Result<()> {
     tokio::select! {
         biased;
         stopped = tokio::signal::ctrl_c() => Err(stopped.err().map_or_else(|| Error::msg("interrupted"), Error::new)),

@@ -4,6 +4,7 @@ use std::{net::Ipv4Addr, path::Path, time::Duration};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use qmesh::{Address, ControlClient, Identity, StreamAnswer, StreamTimes};
+use qmesh_tests::{millis, secs, spawn};
 use serde_json::json;
 use tokio::{
     task::JoinHandle,
@@ -16,7 +17,6 @@ use super::{
     host::{Host, PORT, ServeArgs, certificate},
     network::{self, Network, run_tool},
 };
-use crate::{millis, secs, spawn};
 
 /// The name in the certificate of the watchers and callers.
 pub(super) const CLIENT_NAME: &str = "guest";

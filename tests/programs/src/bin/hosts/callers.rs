@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 use anyhow::{Result, ensure};
 use parking_lot::Mutex;
 use qmesh::{Address, CallError, ControlClient, Failure, Identity};
+use qmesh_tests::{Tally, millis, secs, spawn};
 use serde_json::json;
 use tokio::{
     task::JoinHandle,
@@ -12,7 +13,6 @@ use tokio::{
 };
 
 use super::world::CLIENT_NAME;
-use crate::{Tally, millis, secs, spawn};
 
 /// Callers that each call an idempotent method in a loop. They stop when this value is dropped.
 #[derive(Debug)]

@@ -3,13 +3,13 @@
 use std::{io::Write as _, net::Ipv4Addr, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
+use qmesh_tests::{millis, secs};
 use tokio::time::{Instant, sleep};
 
 use super::{
     callers::CALL_TIMEOUT,
     world::{A, B, C, World},
 };
-use crate::{millis, secs};
 
 /// How long a killed node may stay in the directories.
 const KILL_DETECTION_MAX: Duration = secs(6);
