@@ -46,7 +46,7 @@ pub mod calls {
     };
 }
 
-/// Supporting types for services: lifecycle hooks, readiness, authorization and change notification.
+/// Supporting types for services: lifecycle hooks, readiness, authorization, change notification and the clock.
 pub mod server {
     pub use crate::{
         call::{notes::AnswerMetadataError, pattern::RuleError},
@@ -55,6 +55,7 @@ pub mod server {
             ChangeSignal, Job, JobResult, Readiness, WarmUp,
             access::authorize::{Decision, Verdict},
         },
+        time::clock_watch::{ClockReading, ClockWatch},
     };
 }
 

@@ -46,7 +46,7 @@ struct Running<'a> {
     step: usize,
 }
 
-/// Reports and judges for as long as the node runs. Costs nothing while there is no canary.
+/// Reports, judges and checks deadlines for as long as the node runs. Costs nothing without a canary or a fault.
 pub(crate) async fn run(node: &Arc<NodeInner>) -> Infallible {
     // The judges to skip, each until a time.
     let (skipped, waiting_in) = (&Mutex::new(BTreeMap::new()), &mut BTreeMap::new());
@@ -72,9 +72,9 @@ async fn every_tick<F: Future>(node: &NodeInner, mut work: impl FnMut(Arc<InForc
         let mut ticks = interval(CANARY_TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         ticks.reset();
-        while running(&node.policy()).next().is_some() {
+        while running(&node.policy()).next().is_some() || node.policy().faults().next().is_some() {
             ticks.tick().await;
-            node.policy_state().check_canary_deadlines(node);
+            node.policy_state().check_deadlines(node);
             work(node.policy()).await;
         }
         changes.changed().await;

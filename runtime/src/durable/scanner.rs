@@ -11,6 +11,7 @@ use super::{
     store::{StoreError, Table},
     stuck::OVERDUE_MS,
 };
+use crate::time::{ClockWatch, clock_watch::ClockReading};
 
 /// How often each instance looks for due reminders and undelivered outboxes.
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
@@ -29,6 +30,16 @@ const QUEUE_CHECK: Duration = Duration::from_millis(2);
 /// No reply expires for this long after a start or a pause. Senders then repeat their calls, however long the
 /// outage has lasted and however old a restored backup is.
 const EXPIRY_GRACE: Duration = Duration::from_mins(10);
+
+/// Applies each forward step of the clock only after [`EXPIRY_GRACE`], because a suspend is an outage too. Replies
+/// keep expiring meanwhile, so a clock that steps often does not fill the store.
+#[derive(Default)]
+struct ExpiryClock {
+    /// The sum of the steps that apply.
+    applied_ms: i64,
+    /// The next such sum, and when it was read.
+    pending: Option<(i64, Instant)>,
+}
 
 pub(super) async fn wake_due_entities(service: &Service, table: &dyn Table) -> Infallible {
     loop {
@@ -81,14 +92,33 @@ async fn wait_for_start(service: &Service, mut keys: Vec<String>) {
 
 pub(super) async fn expire_replies(service: &Service, table: &dyn Table) -> Infallible {
     let started = Instant::now();
+    let mut clock = ClockWatch::new(service.node.clock());
+    let mut expiry_clock = ExpiryClock::default();
     loop {
+        let cutoff_ms = expiry_clock.cutoff_ms(clock.read(), Instant::now());
         if service.pause.last_seen().map_or(started, |seen| seen.max(started)).elapsed() >= EXPIRY_GRACE {
-            match table.expire(service.now(), PAGE_ROWS).await {
+            match table.expire(cutoff_ms, PAGE_ROWS).await {
                 Ok(PAGE_ROWS) => continue,
                 Ok(_) => {}
                 Err(error) => service.status.fail(&error),
             }
         }
         sleep(EXPIRY_INTERVAL).await;
+    }
+}
+
+// === impl ExpiryClock ===
+
+impl ExpiryClock {
+    /// Returns the time up to which replies have expired.
+    fn cutoff_ms(&mut self, reading: ClockReading, now: Instant) -> u64 {
+        if let Some((stepped_ms, _)) = self.pending.take_if(|(_, since)| now >= *since + EXPIRY_GRACE) {
+            self.applied_ms = stepped_ms;
+        }
+        self.applied_ms = self.applied_ms.min(reading.stepped_ms);
+        if reading.stepped_ms > self.applied_ms {
+            self.pending.get_or_insert((reading.stepped_ms, now));
+        }
+        reading.unix_ms.saturating_sub(reading.stepped_ms.abs_diff(self.applied_ms))
     }
 }

@@ -29,6 +29,7 @@ use crate::{
         },
     },
     telemetry::{MessageOperation, MessageSpan, Trace, TraceParent},
+    time::ClockWatch,
     wire::messages::OpenMethod,
 };
 
@@ -116,6 +117,12 @@ impl NodeRef {
     #[must_use]
     pub fn now(&self) -> SystemTime {
         UNIX_EPOCH + Duration::from_millis(self.0.clock().now_ms())
+    }
+
+    /// Starts to watch the node's wall clock for steps, such as after a suspend.
+    #[must_use]
+    pub fn watch_clock(&self) -> ClockWatch {
+        ClockWatch::new(self.0.clock())
     }
 
     /// Returns a random number, derived from the seed in a simulation. Do not use it for secrets.

@@ -17,7 +17,7 @@ use crate::{
     events::{self, MeshEvent},
     node::NodeInner,
     report::expiry::CERTIFICATE,
-    time::wall_clock::unix_secs,
+    time::{ClockWatch, wall_clock::unix_secs},
 };
 
 /// Maximum interval between checks for a newer certificate. A CA on this host or in the mesh issues one after
@@ -43,7 +43,18 @@ pub(crate) async fn run(node: Arc<NodeInner>, identity: Identity) -> Result<(), 
         biased;
         never = files::follow(&node, &identity) => match never {},
         never = roots::follow(&node, &identity) => match never {},
+        never = follow_clock(&node) => match never {},
         never = keep_renewed(&node, &identity) => match never {},
+    }
+}
+
+/// Has all certificates checked after a step of the clock, which the timers of the regular checks do not see.
+async fn follow_clock(node: &NodeInner) -> Infallible {
+    let mut clock = ClockWatch::new(node.clock());
+    loop {
+        clock.stepped().await;
+        node.renewal_checks.bump();
+        node.clock_stepped.bump();
     }
 }
 

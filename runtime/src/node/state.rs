@@ -177,6 +177,8 @@ pub(crate) struct NodeInner {
     pub(crate) credentials_changed: Arc<Changes>,
     /// Makes the renewal loop check the certificate now.
     pub(crate) renewal_checks: Arc<Changes>,
+    /// Notified after a step of the wall clock.
+    pub(super) clock_stepped: Arc<Changes>,
     /// Notified when a revocation list is replaced.
     pub(super) lists_replaced: Arc<Changes>,
     /// Notified when a peer announces a newer revocation list.
@@ -230,6 +232,7 @@ impl NodeInner {
             renewing: Mutex::default(),
             credentials_changed: Arc::default(),
             renewal_checks: Arc::default(),
+            clock_stepped: Arc::default(),
             lists_replaced: Arc::default(),
             lists_announced: Arc::default(),
             policy_announced: Arc::default(),

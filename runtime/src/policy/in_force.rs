@@ -21,7 +21,7 @@ use crate::{
         versions::{Exclusion, Versions},
     },
     report::policy::Drained,
-    time::duration::HumanDuration,
+    time::{clock_watch::STEP_MIN, duration::HumanDuration},
 };
 
 /// The policy that a node obeys. The default is the state before any policy.
@@ -123,7 +123,9 @@ impl InForce {
             }
         }
         if (self.unix_ms, &self.policy.faults) == (before.unix_ms, &before.policy.faults) {
-            self.fault_ends.clone_from(&before.fault_ends);
+            for (end, earlier) in self.fault_ends.iter_mut().zip(&before.fault_ends) {
+                *end = (*end).min(*earlier);
+            }
         }
         for (limit, limiter) in self.policy.limits.iter().zip(&mut self.limiters) {
             let moved =
@@ -169,6 +171,16 @@ impl InForce {
             .get(service)
             .and_then(Versions::running)
             .is_some_and(|it| it.version() == version && it.plan.is_capped)
+    }
+
+    /// Whether the policy has to be derived again, because of the time.
+    pub(crate) fn is_outdated(&self, now_ms: u64) -> bool {
+        // A forward step of the clock brings the end of a fault closer.
+        let age = Duration::from_millis(now_ms.saturating_sub(self.unix_ms));
+        let ends_late = |(fault, end): (&Fault, Instant)| {
+            (end - Instant::now()).saturating_sub(STEP_MIN) > fault.lasts.saturating_sub(age)
+        };
+        self.has_overdue_canary(now_ms) || self.faults().any(ends_late)
     }
 
     /// Whether the deadline of a running canary has passed.

@@ -184,9 +184,9 @@ impl PolicyState {
         })
     }
 
-    /// Aborts the canaries whose deadline has passed.
-    pub(crate) fn check_canary_deadlines(&self, host: &dyn Host) {
-        if self.in_force().has_overdue_canary(host.now_ms()) {
+    /// Aborts the canaries whose deadline has passed, and shortens faults after a step of the clock.
+    pub(crate) fn check_deadlines(&self, host: &dyn Host) {
+        if self.in_force().is_outdated(host.now_ms()) {
             self.update(host, |_| ());
         }
     }
@@ -203,7 +203,7 @@ impl PolicyState {
             known.verdicts.retain(|rollout, _| rollouts.contains(rollout));
             (known.announced, known.of_older_nodes) = (known.stamp(), None);
         }
-        if known.announced == stamp && !before.has_overdue_canary(host.now_ms()) {
+        if known.announced == stamp && !before.is_outdated(host.now_ms()) {
             return result;
         }
         let has_new_texts = known.announced.texts != stamp.texts;

@@ -100,7 +100,7 @@ impl<'a> MessageOperation<'a> {
             }
         });
         let Some((tracer, span_parent, is_exported)) = recorded else {
-            return Some(MessageSpan { span: Span::new(span_parent, false, None), failed: None });
+            return Some(MessageSpan { span: Span::new(span_parent, None, None), failed: None });
         };
         let (operation_type, kind) = match self.kind {
             OperationType::Send if links[0].is_none() => ("send", SpanKind::Producer),
@@ -149,7 +149,7 @@ impl MessageSpan {
                 is_exported,
             )
         } else {
-            Span::new(trace.span_parent.clone(), false, None)
+            Span::new(trace.span_parent.clone(), None, None)
         };
         Some(Self { span, failed: None })
     }

@@ -1,7 +1,10 @@
 //! An open span, which goes to the program's tracer (it is *exported*), to the node's recorder (it is
 //! *retained*), or to both.
 
-use std::sync::Arc;
+use std::{
+    sync::Arc,
+    time::{SystemTime, UNIX_EPOCH},
+};
 
 use crate::{
     call::Failure,
@@ -33,6 +36,8 @@ pub(crate) struct Span {
     as_parent: SpanParent,
     /// Whether this span is exported, and is therefore the context's span.
     pub(crate) is_exported: bool,
+    /// The start of an exported span. It ends no earlier, even if the clock is set back.
+    started: SystemTime,
     /// The recorder's copy of the span, if the trace is retained and the span has not ended.
     retained: Option<RecorderSpan>,
 }
@@ -78,12 +83,14 @@ impl SpanParent {
 }
 
 impl Span {
-    pub(crate) const fn new(
+    /// `exported_since` is the start of the span, if it is exported.
+    pub(crate) fn new(
         as_parent: SpanParent,
-        is_exported: bool,
+        exported_since: Option<SystemTime>,
         retained: Option<RecorderSpan>,
     ) -> Self {
-        Self { as_parent, is_exported, retained }
+        let started = exported_since.unwrap_or(UNIX_EPOCH);
+        Self { as_parent, is_exported: exported_since.is_some(), started, retained }
     }
 
     pub(crate) const fn as_parent(&self) -> &SpanParent {
@@ -116,7 +123,7 @@ impl Span {
                 span.set_attribute(KeyValue::new(names::ERROR_TYPE, status.code()));
                 span.set_status(SpanStatus::error(status.code()));
             }
-            span.end_with_timestamp(at.wall);
+            span.end_with_timestamp(at.wall.max(self.started));
         }
         self.store_in_recorder(Some(status), at);
     }
@@ -125,6 +132,7 @@ impl Span {
     pub(crate) fn end_failed(&mut self, failure: &Failure) {
         let status = Status::Failed(failure.reason());
         let outcome = names::outcome_code(failure.outcome());
+        let at = Moment::now();
         if self.is_exported {
             let span = self.as_parent.context.span();
             for key in names::RPC_STATUS {
@@ -133,13 +141,13 @@ impl Span {
             span.set_attribute(KeyValue::new(names::ERROR_TYPE, status.code()));
             span.set_attribute(KeyValue::new(names::OUTCOME, outcome));
             span.set_status(SpanStatus::error(failure.detail().to_owned()));
-            span.end();
+            span.end_with_timestamp(at.wall.max(self.started));
         }
         if let Some(RecorderSpan { open, .. }) = &mut self.retained {
             open.span.attributes.push(KeyValue::new(names::OUTCOME, outcome));
             failure.detail().clone_into(&mut open.span.detail);
         }
-        self.store_in_recorder(Some(status), Moment::now());
+        self.store_in_recorder(Some(status), at);
     }
 
     /// Ends a span that is not itself a call, such as the queue or handler span, at the given time.
@@ -149,7 +157,7 @@ impl Span {
             if let Some(status) = failed {
                 span.set_status(SpanStatus::error(status.code()));
             }
-            span.end_with_timestamp(at.wall);
+            span.end_with_timestamp(at.wall.max(self.started));
         }
         self.store_in_recorder(failed, at);
     }

@@ -119,8 +119,9 @@ impl Tracer {
         );
         let NewSpan { name, kind, since, .. } = new;
         let is_exported = exported.is_some();
+        let exported_since = is_exported.then_some(since.wall);
         let Some(recorder) = &self.recorder else {
-            return Span::new(SpanParent { context, retained: span_parent.retained }, is_exported, None);
+            return Span::new(SpanParent { context, retained: span_parent.retained }, exported_since, None);
         };
         let parent_position = span_parent.position();
         // The recorder reuses the ids of the exported span, with one exception. A trace that another node
@@ -148,7 +149,7 @@ impl Tracer {
         };
         let retained =
             Some(RecorderSpan { recorder: Arc::clone(recorder), open: OpenSpan { position, span } });
-        Span::new(SpanParent { context, retained: Some(position) }, is_exported, retained)
+        Span::new(SpanParent { context, retained: Some(position) }, exported_since, retained)
     }
 
     /// Starts the span of a call on either side, or of an attempt.

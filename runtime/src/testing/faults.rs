@@ -34,6 +34,7 @@ pub enum Fault {
     /// Adds a delay to the node's handlers that [opt in](super::Site::be_slow).
     Slow(usize, Duration),
     /// Shifts a node's clock by this many milliseconds. Its next incarnation number comes from that clock.
+    /// Timers do not see the shift, so a positive one imitates a suspend.
     ClockJump(usize, i64),
     /// [Pauses](Mesh::pause) a node.
     Pause(usize),

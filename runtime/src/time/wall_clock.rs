@@ -9,18 +9,35 @@ use std::{
 
 use crate::time::duration::millis;
 
-/// A clock that returns milliseconds since the Unix epoch.
-#[derive(Clone)]
-pub(crate) struct WallClock(Arc<dyn Fn() -> u64 + Send + Sync>);
+/// A clock that returns milliseconds since the Unix epoch. The default is the system clock.
+#[derive(Clone, Default)]
+pub(crate) struct WallClock {
+    /// Replaces the system clock.
+    simulated: Option<Arc<dyn Fn() -> u64 + Send + Sync>>,
+}
 
 impl WallClock {
     #[cfg(feature = "testing")]
     pub(crate) fn of(now_ms: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
-        Self(Arc::new(now_ms))
+        Self { simulated: Some(Arc::new(now_ms)) }
     }
 
     pub(crate) fn now_ms(&self) -> u64 {
-        (self.0)()
+        match &self.simulated {
+            Some(now_ms) => now_ms(),
+            None => millis(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()),
+        }
+    }
+
+    /// Whether this is the system clock, and a test has paused tokio's.
+    #[expect(clippy::disallowed_methods, clippy::disallowed_types, reason = "compares with the real clock")]
+    pub(super) fn ignores_virtual_time(&self) -> bool {
+        if self.simulated.is_some() {
+            return false;
+        }
+        let before = std::time::Instant::now();
+        let of_tokio = tokio::time::Instant::now().into_std();
+        !(before..=std::time::Instant::now()).contains(&of_tokio)
     }
 }
 
@@ -35,12 +52,5 @@ pub(crate) fn unix_secs(date: SystemTime) -> u64 {
 }
 
 // === impl WallClock ===
-
-impl Default for WallClock {
-    /// The system clock.
-    fn default() -> Self {
-        Self(Arc::new(|| millis(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())))
-    }
-}
 
 impl_debug!(WallClock, it => it.now_ms());

@@ -3,6 +3,7 @@
 use std::{slice, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use qmesh::server::ClockReading;
 use qmesh_store::encoding::append;
 
 use crate::mailbox::{
@@ -113,7 +114,7 @@ impl Submission<'_> {
     fn store(
         &mut self,
         state: &mut InstanceState,
-        now: u64,
+        now: ClockReading,
         is_on_second_node: bool,
     ) -> Result<Admission, MailboxError> {
         let Self { mailbox, messages, rights, .. } = *self;
@@ -127,15 +128,15 @@ impl Submission<'_> {
         // In an entry, `at` is the time of acceptance, `ends` is the expiry time, and `fate` is the state.
         let entry = |(message, body): (&Message, &Bytes)| {
             let ttl = message.ttl_ms.unwrap_or(default_ttl);
-            let due = message.delay_ms.map_or(0, |delay| now.saturating_add(delay));
+            let due = message.delay_ms.map_or(0, |delay| now.unix_ms.saturating_add(delay));
             Entry {
                 sender: Arc::clone(&sender),
                 id: message.id.as_str().into(),
                 key: message.key.as_deref().map(Arc::from),
-                at: now,
+                at: now.unix_ms,
                 bytes: body.len() as u64,
                 ttl,
-                ends: now.max(due).saturating_add(ttl),
+                ends: now.unix_ms.max(due).saturating_add(ttl),
                 due,
                 attempts: 0,
                 fate: MessageState::Live,

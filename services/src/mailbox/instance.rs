@@ -9,7 +9,11 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use qmesh::{NodeRef, ServiceClient as _, durable::StoreGuard};
+use qmesh::{
+    NodeRef, ServiceClient as _,
+    durable::StoreGuard,
+    server::{ClockReading, ClockWatch},
+};
 use tokio::{
     sync::Notify,
     task::yield_now,
@@ -46,9 +50,7 @@ pub(super) struct Instance {
     pub(super) store: SharedStore,
     pub(super) guard: Arc<StoreGuard>,
     store_busy_since: Mutex<Option<Instant>>,
-    /// The wall-clock time at `started`. Later jumps of the system clock do not affect a running instance.
-    started_ms: u64,
-    started: Instant,
+    clock: Mutex<ClockWatch>,
     /// Wakes the write loop.
     work_pending: Notify,
     /// Notified when the phase, the members or the directory have changed, or a mailbox has arrived.
@@ -75,8 +77,7 @@ impl Instance {
             state: Mutex::new(InstanceState::new(node.name(), limits, store.is_shared())),
             store: Arc::clone(&shared),
             store_busy_since: Mutex::default(),
-            started_ms: unix_ms(&node),
-            started: Instant::now(),
+            clock: Mutex::new(node.watch_clock()),
             work_pending: Notify::new(),
             changed: Notify::new(),
             store_mismatch_warning: Once::new(),
@@ -88,9 +89,9 @@ impl Instance {
         Ok(instance)
     }
 
-    /// Returns Unix milliseconds, advanced by a monotonic clock.
-    pub(super) fn now(&self) -> u64 {
-        self.started_ms + millis(self.started.elapsed())
+    /// Reads the clock. Call it while the state is locked, so that the state gets the readings in order.
+    pub(super) fn now(&self) -> ClockReading {
+        self.clock.lock().read()
     }
 
     /// Runs `work` on the state, and wakes the write loop if there is new work for it.
@@ -118,6 +119,7 @@ impl Instance {
                     _ => {}
                 }
                 let now = self.now();
+                state.follow_clock(now);
                 (0..64).for_each(|_| state.run_timer(now));
                 (state.has_work(), state.next_timer())
             };
@@ -128,7 +130,8 @@ impl Instance {
                 self.flush(&mut **self.store.lock().await, is_tick).await?;
                 continue;
             }
-            let wait = timer.map_or(RATE_PERIOD, |at| Duration::from_millis(at.saturating_sub(self.now())));
+            let wait =
+                timer.map_or(RATE_PERIOD, |at| Duration::from_millis(at.saturating_sub(self.now().unix_ms)));
             tokio::select! {
                 biased;
                 () = self.work_pending.notified() => yield_now().await,

@@ -7,7 +7,7 @@ use std::{
     sync::Arc,
 };
 
-use qmesh::durable::StoreRecord;
+use qmesh::{durable::StoreRecord, server::ClockReading};
 use tokio::sync::oneshot;
 
 use crate::mailbox::{
@@ -53,6 +53,8 @@ pub(super) struct InstanceState {
     timers: BTreeSet<(u64, Arc<str>)>,
     /// Each mailbox's deadline in `timers`.
     scheduled: BTreeMap<Arc<str>, u64>,
+    /// The sum of the clock steps that the mailboxes have followed.
+    stepped_ms: i64,
     /// The total [weight](MailboxState::weight) of all mailboxes.
     weight: usize,
     /// The highest [`Seq::at`] assigned or loaded so far.
@@ -116,6 +118,7 @@ impl InstanceState {
             mailboxes: BTreeMap::new(),
             timers: BTreeSet::new(),
             scheduled: BTreeMap::new(),
+            stepped_ms: 0,
             weight: 0,
             last_at: 0,
             counts: Counts::default(),
@@ -178,7 +181,7 @@ impl InstanceState {
     pub(super) fn step<T>(
         &mut self,
         mailbox: &str,
-        now: u64,
+        now: ClockReading,
         step: impl FnOnce(&mut MailboxState, &mut StepContext<'_>) -> T,
     ) -> T {
         self.step_quietly(mailbox, now, |queues, ctx| {
@@ -193,9 +196,10 @@ impl InstanceState {
     pub(super) fn step_quietly<T>(
         &mut self,
         mailbox: &str,
-        now: u64,
+        now: ClockReading,
         step: impl FnOnce(&mut MailboxState, &mut StepContext<'_>) -> T,
     ) -> T {
+        self.follow_clock(now);
         if !self.mailboxes.contains_key(mailbox) {
             let name = Arc::<str>::from(mailbox);
             self.mailboxes.insert(Arc::clone(&name), MailboxState::new(name));
@@ -203,7 +207,7 @@ impl InstanceState {
         let queues = self.mailboxes.get_mut(mailbox).expect("the mailbox was just inserted");
         let (weight, changes) = (queues.weight(), self.pending.batch.changes.len());
         let mut ctx = StepContext {
-            now,
+            now: now.unix_ms,
             limits: &self.limits,
             changes: &mut self.pending.batch.changes,
             counts: &mut self.counts,
@@ -230,10 +234,10 @@ impl InstanceState {
         &mut self,
         mailbox: &str,
         messages: Vec<NewMessage>,
-        now: u64,
+        now: ClockReading,
     ) -> Vec<Result<bool, MailboxError>> {
         let (count, bytes) = (messages.len(), messages.iter().map(|message| message.entry.bytes).sum());
-        let first = (self.last_at + 1).max(now * 1000);
+        let first = (self.last_at + 1).max(now.unix_ms * 1000);
         self.last_at = first + count as u64 - 1;
         let [origin @ .., _, _, _, _] = rank("", &self.name).to_be_bytes();
         let seqs = (first..).map(|at| Seq { at, origin: u32::from_be_bytes(origin) });
@@ -309,7 +313,7 @@ impl InstanceState {
     }
 
     /// Loads a page of a mailbox from the store. The last page is empty.
-    pub(super) fn restore(&mut self, mailbox: &str, rows: &[Row], now: u64) {
+    pub(super) fn restore(&mut self, mailbox: &str, rows: &[Row], now: ClockReading) {
         self.order_after(rows);
         self.step(mailbox, now, |queues, ctx| {
             rows.iter().for_each(|row| queues.restore(row, ctx));
@@ -320,7 +324,12 @@ impl InstanceState {
     }
 
     /// Imports rows of a mailbox from another instance.
-    pub(super) fn import(&mut self, mailbox: &str, rows: Vec<Row>, now: u64) -> Result<(), MailboxError> {
+    pub(super) fn import(
+        &mut self,
+        mailbox: &str,
+        rows: Vec<Row>,
+        now: ClockReading,
+    ) -> Result<(), MailboxError> {
         let bytes = rows.iter().map(|row| row.body.len() as u64).sum();
         self.check_disk(bytes)?;
         self.count_unstored_bytes(bytes);
@@ -384,9 +393,21 @@ impl InstanceState {
         self.timers.first().map(|(at, _)| *at)
     }
 
+    /// Adjusts the timers of all mailboxes if the clock has stepped.
+    pub(super) fn follow_clock(&mut self, now: ClockReading) {
+        let by_ms = now.stepped_ms - self.stepped_ms;
+        if by_ms == 0 {
+            return;
+        }
+        self.stepped_ms = now.stepped_ms;
+        for mailbox in Vec::from_iter(self.mailboxes.keys().cloned()) {
+            self.step(&mailbox, now, |queues, ctx| queues.follow_clock_step(by_ms, ctx));
+        }
+    }
+
     /// Runs the timers of one mailbox that is due.
-    pub(super) fn run_timer(&mut self, now: u64) {
-        if self.next_timer().is_some_and(|at| at <= now)
+    pub(super) fn run_timer(&mut self, now: ClockReading) {
+        if self.next_timer().is_some_and(|at| at <= now.unix_ms)
             && self.pending.batch.changes.len() < TIMED_CHANGES
             && let Some((_, mailbox)) = self.timers.pop_first()
         {

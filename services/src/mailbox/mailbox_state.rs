@@ -87,7 +87,7 @@ pub(super) struct NewMessage {
 
 /// The context of a mailbox state transition.
 pub(super) struct StepContext<'a> {
-    /// Unix milliseconds, advanced by a monotonic clock.
+    /// The wall-clock time in Unix milliseconds.
     pub(super) now: u64,
     pub(super) limits: &'a Limits,
     pub(super) changes: &'a mut Vec<(RowKey, Change)>,
@@ -281,6 +281,25 @@ impl MailboxState {
         }
     }
 
+    /// Leases and deduplication windows give a client time to act, so they keep their remaining time across a
+    /// step of the clock. A backoff does not grow. Delays and times to live end at their dates.
+    pub(super) fn follow_clock_step(&mut self, by_ms: i64, ctx: &mut StepContext<'_>) {
+        self.recent.shift(by_ms);
+        for seq in self.receivers.values().flat_map(|receiver| &receiver.leased) {
+            self.live.shift_timer(*seq, by_ms);
+            self.dead.shift_timer(*seq, by_ms);
+        }
+        if by_ms > 0 {
+            return;
+        }
+        for side in [Side::Live, Side::Dead] {
+            for seq in Vec::from_iter(self.queue(side).backing_off()) {
+                self.change(side, seq, ctx, |entry| entry.due = entry.due.saturating_add_signed(by_ms));
+                self.schedule(side, seq, ctx);
+            }
+        }
+    }
+
     fn on_timer(&mut self, side: Side, seq: Seq, ctx: &mut StepContext<'_>) {
         match self.queue(side).items[seq].phase {
             Phase::Leased(holder) => self.expire_lease(side, seq, holder, ctx),
@@ -431,7 +450,7 @@ impl MailboxState {
         let due = leased
             .chain(self.stuck.first().copied())
             .chain(self.live.first_ready())
-            .chain(self.live.first_backing_off());
+            .chain(self.live.backing_off().next());
         // The time to live started when the message first became due, or was requeued.
         let due_at = |item: &queue::Item| item.entry.at.max(item.entry.ends.saturating_sub(item.entry.ttl));
         let oldest_ms = due

@@ -112,7 +112,9 @@ impl Instance {
     }
 
     pub(super) fn rows(&self) -> Vec<MailboxRow> {
-        self.with(|state| state.mailboxes.values().map(|queues| queues.report_row(self.now())).collect())
+        self.with(|state| {
+            state.mailboxes.values().map(|queues| queues.report_row(self.now().unix_ms)).collect()
+        })
     }
 
     pub(super) fn report(&self) -> NodeReport {

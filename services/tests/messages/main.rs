@@ -5,6 +5,7 @@
 mod access;
 mod backlogs;
 mod backups;
+mod clock_steps;
 mod dead_letters;
 mod deliveries;
 mod disk_faults;

@@ -144,8 +144,10 @@ async fn a_clock_that_jumps_loses_and_reorders_nothing() {
     sleep(secs(5)).await;
     assert!(send("1").await.is_repeat);
     leased.ack().await.unwrap();
+    assert_eq!(peek("node-1.dead").await, ["2"], "its time to live has passed");
 
     mesh.inject(Fault::ClockJump(0, -YEAR_MS - 3_600_000)).await;
+    assert_eq!(mail.retry("node-1", None).await, Ok(1));
     mesh.restart(0).await;
     sleep(secs(10)).await;
     send("3").await;

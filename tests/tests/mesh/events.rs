@@ -4,6 +4,7 @@ use futures_util::StreamExt as _;
 use qmesh::{
     About, Address, Authority, Context, Decision, Events, Happened, Identity, MeshEvent, Node, Outcome,
     RestartPolicy,
+    testing::{Fault, Mesh},
 };
 use qmesh_tests::{
     EXPECTED_PANIC, TestMesh, expect_panics, millis, secs, spawn,
@@ -302,6 +303,18 @@ async fn query_as_cli(mesh: &TestMesh, node: &str, question: Value) -> Value {
     let cli_client = Stranger::cli_client_in_memory(&mesh.network, &mesh.identity, node).unwrap();
     let (_session, mut control) = cli_client.introduce("tests").await.unwrap();
     stranger::query(&mut control, &question).await.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_checks_its_certificate_at_once_after_a_suspend() {
+    let mesh = Mesh::builder().nodes(1).build().await;
+    let node = qmesh::NodeRef::from(&mesh.node(0));
+    let mut events = mesh.node(0).events();
+    sleep(secs(5)).await;
+    let left = node.credentials().expires_at().duration_since(node.now()).unwrap();
+    mesh.inject(Fault::ClockJump(0, left.as_millis().try_into().unwrap())).await;
+    let warned = events_until(&mut events, &["certificate_expires"], of_kind("certificate_expires"));
+    timeout(secs(2), warned).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]

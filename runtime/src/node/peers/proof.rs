@@ -23,8 +23,7 @@ use crate::{
 
 /// The prefix of the message that a proof signs.
 const CONTEXT: &[u8] = b"qmesh session proof v1\0";
-/// Maximum time between checks of a peer's certificate. Timers do not notice that the wall clock has jumped,
-/// for example after a suspend.
+/// Maximum time between checks of a peer's certificate.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_mins(1);
 
 /// The close reason for sessions of a peer whose certificate was revoked.
@@ -36,6 +35,7 @@ impl NodeInner {
     pub(super) async fn close_when_invalid(&self, link: &Link) -> String {
         let (mut revocations, mut own_changes) =
             (self.lists_replaced.follow(), self.credentials_changed.follow());
+        let mut clock_steps = self.clock_stepped.follow();
         let refused = loop {
             send_own(self, link);
             let peer = match check(self, link) {
@@ -49,6 +49,7 @@ impl NodeInner {
                 biased;
                 () = revocations.changed() => {}
                 () = own_changes.changed() => reverify(self, link),
+                () = clock_steps.changed() => {}
                 () = link.proofs.received() => {}
                 () = sleep(left.clamp(Duration::from_secs(1), CHECK_INTERVAL_MAX)) => {}
             }

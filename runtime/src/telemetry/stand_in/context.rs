@@ -79,8 +79,6 @@ impl SpanRef<'_> {
 
     pub(crate) const fn set_status(&self, _status: Status) {}
 
-    pub(crate) const fn end(&self) {}
-
     pub(crate) const fn end_with_timestamp(&self, _at: SystemTime) {}
 }
 

@@ -177,7 +177,9 @@ async fn serve_http(
                 last_used_at = if is_idle { last_used_at } else { Some(Instant::now()) };
                 let is_kept =
                     last_used_at.is_some_and(|at| is_http1 || at.elapsed() < shared.limits.keep_alive());
-                let is_stale = stale_at.is_some_and(|stale_at| stale_at <= Instant::now());
+                let is_stale = stale_at.is_some_and(|stale_at| stale_at <= Instant::now())
+                    // The timer does not see a suspend, during which a certificate may expire.
+                    || age_max(shared, &state.peer) == Some(Duration::ZERO);
                 is_stale || (is_idle && (!is_kept || is_crowded(shared)))
             }
         };

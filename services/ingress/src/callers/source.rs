@@ -20,7 +20,7 @@ use qmesh::{
 };
 use tokio::{
     sync::{Mutex, Notify, Semaphore, watch},
-    time::{Instant, sleep, timeout, timeout_at},
+    time::{Instant, sleep, timeout_at},
 };
 
 use super::{
@@ -166,13 +166,20 @@ impl<T: Content> Source<T> {
         if let Some(stored) = stored.as_ref().filter(|_| self.state.borrow().digest.is_none()) {
             self.restore(stored).await;
         }
+        let mut clock = node.watch_clock();
         loop {
             let number = self.started.fetch_add(1, SeqCst) + 1;
             let error = Box::pin(self.load(origin, stored.as_ref())).await.err().map(|why| why.to_string());
             let interval = origin.interval(error.is_some());
             self.finish(origin, number, error);
             sleep(origin.gap()).await;
-            let _wanted_or_due = timeout(interval.saturating_sub(origin.gap()), self.wanted.notified()).await;
+            tokio::select! {
+                biased;
+                () = self.wanted.notified() => {}
+                () = sleep(interval.saturating_sub(origin.gap())) => {}
+                // A key may have been withdrawn during a suspend.
+                () = clock.stepped() => {}
+            }
         }
     }
 

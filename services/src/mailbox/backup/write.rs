@@ -10,6 +10,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use qmesh::server::ClockReading;
 use tokio::time::Instant;
 
 use crate::mailbox::{
@@ -46,7 +47,7 @@ struct MailboxImport<'a> {
     mailbox: &'a str,
     checkpoint: Option<Seq>,
     is_rollback: bool,
-    now: u64,
+    now: ClockReading,
     written: Written,
 }
 
@@ -144,7 +145,9 @@ impl MailboxImport<'_> {
             return Ok(Imported { present: 1, ..Imported::default() });
         }
         if checkpoint >= Some(row.seq)
-            || queues.is_some_and(|queues| queues.was_recently_accepted(row.seq, entry, now, &state.limits))
+            || queues.is_some_and(|queues| {
+                queues.was_recently_accepted(row.seq, entry, now.unix_ms, &state.limits)
+            })
         {
             return Ok(Imported { handled: 1, ..Imported::default() });
         }

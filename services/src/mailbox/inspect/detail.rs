@@ -45,7 +45,7 @@ pub(super) async fn mailbox(
         .ok_or_else(|| MailboxError::Invalid("the cursor is not valid; open the first page".to_owned()))?;
     let (row, settings, letters) = look(instance, mailbox, rights, |queues| {
         let letters = queues.dead_letters(after).take(PAGE_ROWS + 1).map(|(seq, entry)| (seq, entry.clone()));
-        (queues.report_row(instance.now()), queues.settings.clone(), Vec::from_iter(letters))
+        (queues.report_row(instance.now().unix_ms), queues.settings.clone(), Vec::from_iter(letters))
     })?;
     let small = letters.iter().filter(|(_, entry)| !entry.damaged && entry.bytes <= PREVIEWED_BYTES_MAX);
     let small = Vec::from_iter(small.map(|(seq, _)| *seq));

@@ -122,12 +122,19 @@ impl Queue {
         }
     }
 
+    /// Moves the end of a message's phase, if this queue has the message.
+    pub(super) fn shift_timer(&mut self, seq: Seq, by_ms: i64) {
+        if let Some(&Item { phase, timer: Some(at), .. }) = self.items.get(seq) {
+            self.set_phase(seq, phase, Some(at.saturating_add_signed(by_ms)));
+        }
+    }
+
     pub(super) fn first_ready(&self) -> Option<Seq> {
         self.ready.first().map(|(seq, ())| seq)
     }
 
-    pub(super) fn first_backing_off(&self) -> Option<Seq> {
-        self.backing_off.first().map(|(seq, ())| seq)
+    pub(super) fn backing_off(&self) -> impl Iterator<Item = Seq> {
+        self.backing_off.keys()
     }
 
     pub(super) fn next_timer(&self) -> Option<u64> {

@@ -109,8 +109,11 @@ impl MailboxState {
         self.run_timers(ctx);
         let (mut leases, mut read_bytes) = (Vec::new(), 0);
         loop {
-            let next = self.queue(side).first_ready().map(|seq| {
-                (seq, self.queue(side).items[seq].entry.bytes, self.queue(side).items[seq].entry.alone)
+            let next = self.queue(side).first_ready().and_then(|seq| {
+                let entry = &self.queue(side).items[seq].entry;
+                // After a suspend, more messages may have expired than one run of the timers handles.
+                let has_expired = side == Side::Live && entry.ends <= ctx.now;
+                (!has_expired).then_some((seq, entry.bytes, entry.alone))
             });
             let receiver_state =
                 self.receivers.get_mut(&receiver).filter(|receiver_state| receiver_state.is_open)?;

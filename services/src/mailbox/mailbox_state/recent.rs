@@ -23,6 +23,8 @@ pub(super) struct RecentIds {
     /// instance whenever it doubles, and never shrink.
     buckets: Vec<Vec<IdHash>>,
     rows: Sorted<PackedSeq, Id>,
+    /// Added to the expiry times in `rows`, so that a step of the clock need not rewrite them.
+    shift_ms: i64,
 }
 
 /// The sender and id of a message, and the end of their deduplication window.
@@ -66,7 +68,9 @@ impl RecentIds {
             return false;
         }
         // Setting the clock back must not extend the window.
-        let expires_at_secs = id.expires_at_secs.min(window_end_secs(now, limits));
+        let end_secs = id.expires_at_secs.min(window_end_secs(now, limits));
+        let unshifted_secs = u64::from(end_secs).saturating_add_signed(-self.shift_ms.div_euclid(1000));
+        let expires_at_secs = u32::try_from(unshifted_secs).unwrap_or(u32::MAX);
         self.rows.insert(pack(seq), Id { expires_at_secs, ..id });
         if self.rows.len() > self.buckets.len() * BUCKET_HASHES {
             self.buckets.push(Vec::new());
@@ -94,13 +98,18 @@ impl RecentIds {
         self.rows.keys().map(unpack)
     }
 
+    /// Moves the ends of all current windows.
+    pub(super) const fn shift(&mut self, by_ms: i64) {
+        self.shift_ms += by_ms;
+    }
+
     /// When the first id expires.
     pub(super) fn next_timer(&self) -> Option<u64> {
-        self.rows.first().map(|(_, first)| first.expires_at())
+        self.rows.first().map(|(_, first)| first.expires_at().saturating_add_signed(self.shift_ms))
     }
 
     pub(super) fn first_due(&self, now: u64) -> Option<Seq> {
-        self.rows.first().filter(|(_, first)| first.expires_at() <= now).map(|(seq, _)| unpack(seq))
+        if self.next_timer()? <= now { self.rows.first().map(|(seq, _)| unpack(seq)) } else { None }
     }
 
     fn add_hash(&mut self, hash: IdHash) {

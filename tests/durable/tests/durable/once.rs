@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use qmesh::{
     prelude::*,
-    testing::{MemoryStore, Mesh},
+    testing::{Fault, MemoryStore, Mesh},
 };
 use qmesh_durable_tests::services::{Count, CounterClient, CounterServer};
 use qmesh_services::mailbox::{MailboxService, Mailboxes, Message, Outbox as _};
@@ -129,5 +129,24 @@ async fn a_mailbox_recognizes_the_message_of_an_entity_that_has_moved() {
             stored.len() == messages && !stored[0].message.headers.contains_key("qmesh-entity"),
             "{stored:?}"
         );
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stored_reply_outlasts_a_suspend_by_ten_minutes() {
+    let store = MemoryStore::new();
+    let mesh = Mesh::builder().nodes(1).furnish(move |_, node| {
+        node.serve(CounterServer::per_key(|_| Count::default()).durable(store.clone()))
+    });
+    let mesh = mesh.build().await;
+    let stock = mesh.client::<CounterClient>(0).by_key("stock");
+    // No reply expires soon after a start.
+    sleep(Duration::from_mins(11)).await;
+    assert_eq!(stock.add().idempotency_key("k").await, Ok(1));
+    // The second step does not postpone the expiry again.
+    for (minutes, count) in [(9, 1), (2, 2)] {
+        mesh.inject(Fault::ClockJump(0, 48 * 3_600_000)).await;
+        sleep(Duration::from_mins(minutes)).await;
+        assert_eq!(stock.add().idempotency_key("k").await, Ok(count));
     }
 }

@@ -1,6 +1,6 @@
 //! The rules of a policy: access, rate limits, defaults, faults, shares, hedging and ejection.
 
-use qmesh::{Decision, Outcome, Reason, ServiceClient as _, policy::VERSION_KEY};
+use qmesh::{Decision, Outcome, Reason, ServiceClient as _, policy::VERSION_KEY, testing::Fault};
 use qmesh_tests::{
     TestMesh, millis, secs,
     work::{self, WorkClient},
@@ -113,6 +113,23 @@ async fn injected_faults_hit_their_share_and_expire() {
     assert_eq!(fleet.mesh.node(CALLER).policy_status().await.in_force.len(), 4);
     for caller in [0, CALLER] {
         assert!(fleet.load(caller, 8, 200).await.latencies.p99() < millis(100));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_suspend_counts_towards_a_fault_and_a_backward_step_does_not_extend_it() {
+    for (step_ms, left) in [(40_000, secs(20)), (-3_600_000, secs(60))] {
+        let fleet = Fleet::start().await;
+        fleet
+            .apply("[[fault]]\ncalls = \"tests.Shelf/*\"\npercent = 100\nfor = \"1m\"\noutcome = \"unknown\"")
+            .await;
+        let client = fleet.client(CALLER);
+        client.write().await.unwrap_err();
+        fleet.mesh.inject(Fault::ClockJump(CALLER, step_ms)).await;
+        sleep(left / 2).await;
+        client.write().await.unwrap_err();
+        sleep(left / 2).await;
+        client.write().await.unwrap();
     }
 }
 

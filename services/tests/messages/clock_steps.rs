@@ -1,0 +1,153 @@
+//! Mailboxes across a suspend, which is a forward step of the clock, and across a backward step.
+
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use qmesh::testing::{Fault, Mesh};
+use qmesh_services::mailbox::{Delivery, Embedded, MailboxService, Mailboxes, Message};
+use tempfile::TempDir;
+use tokio::time::{Instant, sleep};
+
+use crate::scene::{secs, text};
+
+const HOUR: Duration = Duration::from_hours(1);
+const MAILBOX: &str = "node-1";
+
+/// Two nodes with one clock. Node 0 serves the mailbox of node 1.
+struct Laptop {
+    mesh: Mesh,
+    mail: Mailboxes,
+    _directory: TempDir,
+}
+
+impl Laptop {
+    async fn start() -> Self {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("file");
+        let mesh = Mesh::builder().nodes(2).furnish(move |site, node| match site.number() {
+            0 => node.serve(MailboxService::new(Embedded::file(&file)).server()),
+            _ => node,
+        });
+        let mesh = mesh.build().await;
+        let mail = Mailboxes::new(&mesh.node(1));
+        Self { mesh, mail, _directory: directory }
+    }
+
+    async fn step(&self, hours: i64) {
+        for node in 0..2 {
+            self.mesh.inject(Fault::ClockJump(node, hours * 3_600_000)).await;
+        }
+    }
+
+    async fn restart(&self) {
+        self.mesh.restart(0).await;
+        sleep(secs(10)).await;
+    }
+
+    /// Returns whether the message was a duplicate.
+    async fn send(&self, message: Message) -> bool {
+        self.mail.send(message).await.unwrap().is_repeat
+    }
+
+    async fn lease(&self) -> Delivery {
+        self.mail.fetch(MAILBOX, secs(60)).await.unwrap().pop().expect("a message is delivered")
+    }
+
+    async fn take(&self) -> Vec<String> {
+        let mut texts = Vec::new();
+        for delivery in self.mail.fetch(MAILBOX, secs(2)).await.unwrap() {
+            texts.push(text(&delivery).to_owned());
+            delivery.ack().await.unwrap();
+        }
+        texts
+    }
+}
+
+fn message(id: &'static str) -> Message {
+    Message::to(MAILBOX, id).id(id)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_message_sent_after_a_step_keeps_its_times_through_a_restart() {
+    for hours in [8, 15 * 24, -8] {
+        let laptop = Laptop::start().await;
+        laptop.send(message("before")).await;
+        assert_eq!(laptop.take().await, ["before"]);
+        laptop.step(hours).await;
+        laptop.send(message("plain")).await;
+        laptop.send(message("fresh").ttl(HOUR)).await;
+        laptop.send(message("later").delay(4 * HOUR)).await;
+        laptop.restart().await;
+        assert_eq!(laptop.take().await, ["plain", "fresh"], "{hours}");
+        assert!(laptop.send(message("fresh")).await, "{hours}");
+        laptop.step(4).await;
+        assert_eq!(laptop.take().await, ["later"], "{hours}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_suspend_counts_towards_delays_and_times_to_live() {
+    let laptop = Laptop::start().await;
+    laptop.send(message("stale").ttl(HOUR)).await;
+    laptop.send(message("due").delay(HOUR)).await;
+    laptop.send(message("later").delay(9 * HOUR)).await;
+    laptop.step(8).await;
+    sleep(secs(5)).await;
+    assert_eq!(laptop.mail.peek("node-1.dead", 9).await.unwrap().len(), 1);
+    assert_eq!(laptop.take().await, ["due"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_message_of_a_backlog_that_expired_during_a_suspend_is_delivered() {
+    let laptop = Laptop::start().await;
+    // One run of the timers handles 4,096 messages.
+    for _ in 0..42 {
+        let sends = (0..100).map(|_| laptop.mail.send(Message::to(MAILBOX, "stale").ttl(HOUR)));
+        try_join_all(sends).await.unwrap();
+    }
+    laptop.send(message("plain")).await;
+    laptop.step(8).await;
+    assert_eq!(laptop.take().await, ["plain"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lease_keeps_its_remaining_time() {
+    for hours in [8, -8] {
+        let mut laptop = Laptop::start().await;
+        laptop.send(message("held")).await;
+        let _held = laptop.lease().await;
+        let leased_at = Instant::now();
+        laptop.mesh.crash(1);
+        laptop.mesh.restart(1).await;
+        laptop.mail = Mailboxes::new(&laptop.mesh.node(1));
+        sleep(secs(10)).await;
+        laptop.step(hours).await;
+        assert_eq!(laptop.lease().await.attempts, 2);
+        assert!((secs(30)..secs(32)).contains(&leased_at.elapsed()), "{hours}: {:?}", leased_at.elapsed());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backward_step_does_not_extend_a_backoff() {
+    let laptop = Laptop::start().await;
+    laptop.send(message("failed")).await;
+    laptop.lease().await.fail("not now").await.unwrap();
+    laptop.step(-8).await;
+    assert_eq!(laptop.take().await, ["failed"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_deduplication_window_keeps_its_remaining_time() {
+    for hours in [8, -8] {
+        let laptop = Laptop::start().await;
+        laptop.send(message("before")).await;
+        laptop.step(hours).await;
+        laptop.send(message("after")).await;
+        for (wait, is_duplicate) in [(secs(595), true), (secs(10), false)] {
+            sleep(wait).await;
+            for id in ["before", "after"] {
+                assert_eq!(laptop.send(message(id)).await, is_duplicate, "{hours}: {id}");
+            }
+        }
+    }
+}
