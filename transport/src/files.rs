@@ -1,10 +1,13 @@
-//! Replaces files atomically and durably.
+//! Creates files, and replaces them atomically and durably.
 //!
 //! A reader sees the old content or the new one. Once a synced write has returned, a power failure does not undo it,
 //! provided that the system can sync a directory, which Windows cannot. All functions block.
 
+#[cfg(unix)]
+pub(crate) mod owner;
+
 use std::{
-    fs::{self, File},
+    fs::{self, DirBuilder, File},
     io::{self, ErrorKind, Write as _},
     path::{Path, PathBuf},
     time::Duration,
@@ -20,8 +23,10 @@ const ABANDONED_AFTER: Duration = Duration::from_hours(1);
 pub enum Access {
     /// Only its owner: mode 0600.
     Private,
-    /// The umask sets the permissions.
+    /// The umask sets the permissions. If root creates the file, it belongs to the owner of its directory.
     Default,
+    /// Mode 0600. If root creates the file, it belongs to the owner of its directory.
+    DirectoryOwner,
 }
 
 /// A temporary file beside its destination, for content that is streamed. It is removed unless it is committed.
@@ -51,6 +56,47 @@ pub fn write_unsynced(path: &Path, content: impl AsRef<[u8]>, access: Access) ->
     let draft = Draft::create(path, access)?;
     draft.as_file().write_all(content.as_ref())?;
     fs::rename(&draft.path, path)
+}
+
+/// Opens a file for reading and writing, and creates it if it is missing, but never through a symlink.
+///
+/// # Errors
+/// The file cannot be opened or created.
+pub fn open_or_create(path: &Path, access: Access) -> io::Result<File> {
+    match create_new(path, access) {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => {
+            File::options().read(true).write(true).open(path)
+        }
+        created => created,
+    }
+}
+
+/// Creates a directory and its missing parents. Their mode is 0700 where a file's would be 0600.
+///
+/// # Errors
+/// A directory cannot be created.
+pub fn create_dir_all(directory: &Path, access: Access) -> io::Result<()> {
+    if directory.as_os_str().is_empty() || directory.is_dir() {
+        return Ok(());
+    }
+    if let Some(parent) = directory.parent().filter(|parent| !parent.exists()) {
+        create_dir_all(parent, access)?;
+    }
+    let builder = &mut DirBuilder::new();
+    if access != Access::Default {
+        #[cfg(unix)]
+        std::os::unix::fs::DirBuilderExt::mode(builder, 0o700);
+    }
+    match builder.create(directory) {
+        // Another process created it first.
+        Err(error) if error.kind() == ErrorKind::AlreadyExists && directory.is_dir() => return Ok(()),
+        created => created?,
+    }
+    #[cfg(unix)]
+    if access != Access::Private {
+        owner::chown_path(directory);
+    }
+    Ok(())
 }
 
 /// Renames a file or a directory within its parent. The caller has synced the content of the files.
@@ -89,12 +135,7 @@ impl Draft {
     /// No file can be created in the destination's directory.
     pub fn create(destination: &Path, access: Access) -> io::Result<Self> {
         let path = parent(destination).join(format!("{DRAFT_PREFIX}{:016x}", rand::random::<u64>()));
-        let mut options = File::options();
-        if access == Access::Private {
-            #[cfg(unix)]
-            std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-        }
-        let file = options.write(true).create_new(true).open(&path)?;
+        let file = create_new(&path, access)?;
         Ok(Self { file, path, destination: destination.to_owned() })
     }
 
@@ -133,6 +174,20 @@ impl Drop for Draft {
         // A committed draft is gone already. For any other, the caller has an error to report.
         drop(fs::remove_file(&self.path));
     }
+}
+
+fn create_new(path: &Path, access: Access) -> io::Result<File> {
+    let mut options = File::options();
+    if access != Access::Default {
+        #[cfg(unix)]
+        std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    }
+    let file = options.read(true).write(true).create_new(true).open(path)?;
+    #[cfg(unix)]
+    if access != Access::Private {
+        owner::chown_file(&file, path);
+    }
+    Ok(file)
 }
 
 fn parent(path: &Path) -> &Path {

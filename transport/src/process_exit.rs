@@ -7,6 +7,8 @@ use std::time::Duration;
 use tokio::{io::AsyncReadExt as _, net::UnixStream, time::timeout};
 
 use crate::Address;
+#[cfg(unix)]
+use crate::stream::unix;
 
 /// How long an exiting process may take to close its sockets on a busy host.
 #[cfg(unix)]
@@ -31,11 +33,12 @@ pub async fn is_deserted(address: &Address) -> bool {
 async fn is_socket_deserted(path: &str) -> bool {
     // Wait briefly for this probe connection to close, which happens when the listener does. The OS closes a
     // killed process's sockets one by one, so its listener may outlive its sessions.
-    let stays_open = match UnixStream::connect(path).await {
+    let probe = unix::open(path.as_ref()).and_then(|socket| UnixStream::from_std(socket.into()));
+    let stays_open = match probe {
         Ok(mut stream) => timeout(EXIT_GRACE, stream.read_u8()).await.is_err(),
         Err(_) => false,
     };
-    !stays_open && crate::stream::unix::is_unbound(path.as_ref())
+    !stays_open && unix::is_unbound(path.as_ref())
 }
 
 #[cfg(test)]
@@ -76,5 +79,18 @@ mod tests {
         let listener = tokio::net::UnixListener::bind(&path).unwrap();
         let (is_deserted, ()) = tokio::join!(biased; is_deserted(&address), async { drop(listener) });
         assert!(is_deserted, "the listener closed during the probe");
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn a_socket_with_a_long_path_proves_an_exit() {
+        let dir = tempfile::Builder::new().prefix(&"long".repeat(40)).tempdir().unwrap();
+        let path = dir.path().join("node.sock");
+        let address = Address::unix(path.to_str().unwrap());
+        let socket = unix::listen(&path, 8).unwrap();
+        assert!(!is_deserted(&address).await);
+        let listener = socket.listener;
+        let (is_deserted, ()) = tokio::join!(biased; is_deserted(&address), async { drop(listener) });
+        assert!(path.exists() && is_deserted);
     }
 }

@@ -32,7 +32,7 @@ pub enum DataDirError {
         folder: PathBuf,
     },
     /// A file cannot be read or written.
-    #[error("{}: {source}", path.display())]
+    #[error("{}: {source}{}", path.display(), remedy(.source))]
     Io {
         /// The file.
         path: PathBuf,
@@ -44,11 +44,12 @@ pub enum DataDirError {
 impl DataDir {
     pub(crate) fn open(root: &Path, name: &str) -> Result<Self, DataDirError> {
         let folder = root.join("nodes").join(name);
-        fs::create_dir_all(&folder).map_err(|source| DataDirError::Io { path: folder.clone(), source })?;
+        files::create_dir_all(&folder, Access::Default)
+            .map_err(|source| DataDirError::Io { path: folder.clone(), source })?;
         // Lock a file named `running`. The name `lock` is already in use: the identity code locks that file
         // while it reads or generates the node's key.
         let path = folder.join("running");
-        let lock = File::options().create(true).truncate(false).write(true).open(&path);
+        let lock = files::open_or_create(&path, Access::Default);
         let lock = lock.map_err(|source| DataDirError::Io { path: path.clone(), source })?;
         match lock.try_lock() {
             Ok(()) => {
@@ -122,6 +123,14 @@ impl DataDir {
     pub(super) fn write(&self, file: &str, content: &str) -> Result<(), DataDirError> {
         let path = self.folder.join(file);
         files::write(&path, content, Access::Default).map_err(|source| DataDirError::Io { path, source })
+    }
+}
+
+fn remedy(error: &io::Error) -> &'static str {
+    if cfg!(unix) && error.kind() == io::ErrorKind::PermissionDenied {
+        "; start the node as the owner of the data directory, or give all its files to this user with `chown -R`"
+    } else {
+        ""
     }
 }
 

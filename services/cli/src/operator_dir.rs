@@ -53,7 +53,7 @@ impl OperatorDir {
             return Ok(());
         }
         let file = self.path.join(format!("{}{}.toml", self.prefix, status.number));
-        files::write(&file, &status.source, Access::Private)?;
+        files::write(&file, &status.source, Access::DirectoryOwner)?;
         earlier.remove(&status.number);
         // A concurrent command may have removed a file already.
         let mut errors = earlier.values().filter_map(|path| fs::remove_file(path).err());

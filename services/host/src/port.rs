@@ -99,9 +99,9 @@ impl Port {
     }
 
     fn try_claim(folder: &Path, prefers_tcp: bool, settings: &str) -> io::Result<Option<Claim>> {
-        fs::create_dir_all(folder)?;
+        files::create_dir_all(folder, Access::Default)?;
         let (folder, mut waited) = (&std::path::absolute(folder)?, Duration::ZERO);
-        let lock = File::options().create(true).truncate(false).write(true).open(folder.join("host.lock"))?;
+        let lock = files::open_or_create(&folder.join("host.lock"), Access::Default)?;
         let file = folder.join("host.json");
         while waited < CLAIM_WAIT_MAX {
             match lock.try_lock() {

@@ -1,12 +1,8 @@
 //! Reads and writes files that contain secrets. The files are private to their owner, written atomically, and
 //! protected by an inter-process lock.
-//!
-//! When root writes a file, the file's owner is changed to the owner of its directory. An administrator's
-//! command therefore never leaves files that a node running as another user cannot read. New files are never
-//! opened through a symlink, so the directory's owner cannot redirect root's writes.
 
 use std::{
-    fs::{self, DirBuilder, File, OpenOptions},
+    fs::{self, File},
     io::{self, Write},
     path::Path,
 };
@@ -23,7 +19,8 @@ pub(super) struct Lock(#[expect(dead_code, reason = "closing the file releases t
 pub(super) fn lock(dir: &Path) -> Result<Lock, IdentityError> {
     ensure_dir(dir)?;
     let path = dir.join("lock");
-    let file = open_lock(&path).map_err(|source| file_error(&path, source))?;
+    let file =
+        files::open_or_create(&path, Access::DirectoryOwner).map_err(|source| file_error(&path, source))?;
     file.lock().map_err(|source| file_error(&path, source))?;
     Ok(Lock(file))
 }
@@ -70,8 +67,7 @@ pub(super) fn write_public(path: &Path, text: &str) -> Result<(), IdentityError>
 }
 
 fn write_then(path: &Path, text: &str, before_commit: impl FnOnce(&File)) -> Result<(), IdentityError> {
-    let written = Draft::create(path, Access::Private).and_then(|draft| {
-        warn_if_chown_failed(path, owner::chown_file(draft.as_file(), path));
+    let written = Draft::create(path, Access::DirectoryOwner).and_then(|draft| {
         draft.as_file().write_all(text.as_bytes())?;
         before_commit(draft.as_file());
         draft.commit()
@@ -100,116 +96,10 @@ pub(super) fn is_replaceable(path: &Path) -> bool {
 
 /// Creates a directory and any missing parents with mode 0700.
 pub(super) fn ensure_dir(dir: &Path) -> Result<(), IdentityError> {
-    if dir.as_os_str().is_empty() || dir.is_dir() {
-        return Ok(());
-    }
-    if let Some(ancestor) = dir.parent() {
-        ensure_dir(ancestor)?;
-    }
-    let builder = &mut DirBuilder::new();
-    #[cfg(unix)]
-    std::os::unix::fs::DirBuilderExt::mode(builder, 0o700);
-    match builder.create(dir) {
-        Ok(()) => warn_if_chown_failed(dir, owner::chown_dir(dir)),
-        // Another process created it first.
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists && dir.is_dir() => {}
-        Err(source) => return Err(file_error(dir, source)),
-    }
-    Ok(())
+    files::create_dir_all(dir, Access::DirectoryOwner).map_err(|source| file_error(dir, source))
 }
 
 // === helpers ===
-
-/// Logs a warning if changing the owner failed. A container may forbid `chown` even for root, but the file is
-/// still usable.
-fn warn_if_chown_failed(path: &Path, chown_result: io::Result<()>) {
-    if let Err(error) = chown_result {
-        let path = path.display();
-        tracing::warn!(target: "qmesh::transport", %error, "{path} belongs to root, and a node that runs as another user cannot read it");
-    }
-}
-
-/// Creates a file, which must not exist.
-fn create_new(path: &Path) -> io::Result<File> {
-    let file = with_private_mode(OpenOptions::new().create_new(true).write(true)).open(path)?;
-    warn_if_chown_failed(path, owner::chown_file(&file, path));
-    Ok(file)
-}
-
-/// Opens or creates a lock file.
-fn open_lock(path: &Path) -> io::Result<File> {
-    match OpenOptions::new().write(true).open(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => match create_new(path) {
-            // Another process created it first.
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-                OpenOptions::new().write(true).open(path)
-            }
-            created => created,
-        },
-        opened => opened,
-    }
-}
-
-fn with_private_mode(options: &mut OpenOptions) -> &mut OpenOptions {
-    #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::mode(options, 0o600);
-    options
-}
-
-/// Changes the owner of files created by root to the owner of their directory.
-#[cfg(unix)]
-mod owner {
-    use std::{
-        fs::{self, File},
-        io,
-        os::unix::fs::{MetadataExt as _, fchown, lchown},
-        path::Path,
-    };
-
-    const ROOT: u32 = 0;
-
-    /// The ids of the user and the group that own a file.
-    struct FileOwner {
-        user: u32,
-        group: u32,
-    }
-
-    pub(super) fn chown_file(file: &File, path: &Path) -> io::Result<()> {
-        match intended_owner(file.metadata()?.uid(), path)? {
-            Some(FileOwner { user, group }) => fchown(file, Some(user), Some(group)),
-            None => Ok(()),
-        }
-    }
-
-    pub(super) fn chown_dir(dir: &Path) -> io::Result<()> {
-        match intended_owner(fs::symlink_metadata(dir)?.uid(), dir)? {
-            Some(FileOwner { user, group }) => lchown(dir, Some(user), Some(group)),
-            None => Ok(()),
-        }
-    }
-
-    /// Returns the user and group of the parent directory, if root created `path` in another user's
-    /// directory.
-    fn intended_owner(creator: u32, path: &Path) -> io::Result<Option<FileOwner>> {
-        let parent_dir = path.parent().filter(|parent_dir| !parent_dir.as_os_str().is_empty());
-        let parent_dir = fs::metadata(parent_dir.unwrap_or_else(|| Path::new(".")))?;
-        Ok((creator == ROOT && parent_dir.uid() != ROOT)
-            .then(|| FileOwner { user: parent_dir.uid(), group: parent_dir.gid() }))
-    }
-}
-
-#[cfg(not(unix))]
-mod owner {
-    use std::{fs::File, io, path::Path};
-
-    pub(super) fn chown_file(_: &File, _: &Path) -> io::Result<()> {
-        Ok(())
-    }
-
-    pub(super) fn chown_dir(_: &Path) -> io::Result<()> {
-        Ok(())
-    }
-}
 
 fn file_error(path: &Path, source: io::Error) -> IdentityError {
     IdentityError::File { path: path.to_owned(), source }

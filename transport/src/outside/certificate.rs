@@ -65,7 +65,7 @@ impl PortCertificate {
     pub fn self_signed(certificate: &Path, key: &Path) -> io::Result<Self> {
         if !certificate.try_exists()? {
             let generated = rcgen::generate_simple_self_signed(["localhost".to_owned()]).map_err(invalid)?;
-            files::write(&follow_links(key)?, generated.signing_key.serialize_der(), Access::Private)?;
+            files::write(&follow_links(key)?, generated.signing_key.serialize_der(), Access::DirectoryOwner)?;
             files::write(&follow_links(certificate)?, generated.cert.der(), Access::Default)?;
         }
         let key = PrivateKeyDer::try_from(fs::read(key)?).map_err(invalid)?;

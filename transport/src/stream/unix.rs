@@ -14,7 +14,7 @@ use socket2::{Domain, SockAddr, Socket, Type};
 use tokio::net::{UnixListener, UnixStream};
 
 use super::{connect::Connected, sessions::Ends, unix_stream::QuietStream};
-use crate::{Address, DialError, mux::SideRole};
+use crate::{Address, DialError, files::owner, mux::SideRole};
 
 /// The mode of a socket file: accessible only to our own user.
 const MODE: u32 = 0o600;
@@ -60,6 +60,8 @@ pub(crate) fn listen(path: &Path, backlog: usize) -> io::Result<ListeningSocket>
     // Restrict access before `listen`. Until then no connection is possible, so other users never have
     // access.
     fs::set_permissions(path, Permissions::from_mode(MODE))?;
+    // Otherwise, the directory's owner could not replace the socket of a killed process of root.
+    owner::chown_path(path);
     socket.listen(i32::try_from(backlog).unwrap_or(i32::MAX))?;
     Ok(ListeningSocket { listener: UnixListener::from_std(StdListener::from(socket))?, file })
 }
@@ -121,7 +123,8 @@ impl Drop for SocketFile {
 
 // === files ===
 
-fn open(path: &Path) -> io::Result<Socket> {
+/// Connects a non-blocking socket to `path`.
+pub(crate) fn open(path: &Path) -> io::Result<Socket> {
     let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
     socket.set_nonblocking(true)?;
     ShortPath::new(path)?.with_path(|path| match socket.connect(&SockAddr::unix(path)?) {
@@ -140,8 +143,8 @@ fn open(path: &Path) -> io::Result<Socket> {
 /// is full. So the probe is a datagram socket, which never reaches the backlog: if a stream socket is bound
 /// to `path`, connecting fails with `EPROTOTYPE`.
 pub(crate) fn is_unbound(path: &Path) -> bool {
-    UnixDatagram::unbound()
-        .and_then(|probe| probe.connect(path))
+    ShortPath::new(path)
+        .and_then(|short| short.with_path(|path| UnixDatagram::unbound()?.connect(path)))
         .is_err_and(|error| matches!(error.kind(), ErrorKind::ConnectionRefused | ErrorKind::NotFound))
 }
 
@@ -215,8 +218,10 @@ impl ShortPath {
         if let (Some(parent), Some(name)) = (path.parent(), path.file_name()) {
             use std::os::fd::AsRawFd as _;
             let directory = fs::File::open(parent)?;
-            let short = Path::new("/proc/self/fd").join(directory.as_raw_fd().to_string()).join(name);
-            if short.as_os_str().len() <= PATH_BYTES_MAX {
+            let link = Path::new("/proc/self/fd").join(directory.as_raw_fd().to_string());
+            let short = link.join(name);
+            // Without `/proc`, a live socket would seem to be missing.
+            if short.as_os_str().len() <= PATH_BYTES_MAX && link.exists() {
                 return Ok(Self { path: short, _directory: Some(directory) });
             }
         }

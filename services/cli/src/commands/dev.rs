@@ -117,8 +117,9 @@ pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> a
 /// Returns a lock, unless another development node has it. An embedded store serves one instance only.
 fn claim_replicas(data_dir: &Path) -> anyhow::Result<Option<File>> {
     let path = data_dir.join("dev.lock");
-    let locked =
-        File::create(&path).map_err(TryLockError::Error).and_then(|file| file.try_lock().map(|()| file));
+    let locked = qmesh::files::open_or_create(&path, qmesh::files::Access::Default)
+        .map_err(TryLockError::Error)
+        .and_then(|file| file.try_lock().map(|()| file));
     match locked {
         Ok(file) => Ok(Some(file)),
         Err(TryLockError::WouldBlock) => Ok(None),

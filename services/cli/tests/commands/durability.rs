@@ -323,3 +323,28 @@ async fn strace_shows_a_sync_before_and_after_the_policy_is_renamed() {
         |it: &[&str]| syncs(it[0], "draft") && it[1].contains("/policy.json") && syncs(it[2], "/nodes/a>");
     assert!(calls.windows(3).any(is_durable), "{trace}");
 }
+
+#[cfg(unix)]
+#[tokio::test]
+#[ignore = "needs root"]
+async fn a_node_of_root_leaves_its_files_to_the_owner_of_the_directory() {
+    use std::os::unix::fs::{MetadataExt as _, chown};
+
+    const USER: u32 = 61_234;
+    let host = Host::new();
+    chown(host.path(), Some(USER), Some(USER)).unwrap();
+    for node in [host.start(&SERVE).await, host.dev().await] {
+        node.signal("KILL");
+        node.exited().await;
+    }
+    let mut paths = vec![host.path().to_owned()];
+    let mut lock_files = 0;
+    while let Some(path) = paths.pop() {
+        assert_eq!(path.metadata().unwrap().uid(), USER, "{}", path.display());
+        lock_files += usize::from(path.ends_with("running"));
+        if path.is_dir() {
+            paths.extend(path.read_dir().unwrap().map(|entry| entry.unwrap().path()));
+        }
+    }
+    assert_eq!(lock_files, 2);
+}

@@ -1,7 +1,7 @@
 //! The file layout: a head, the journal, and redb's pages.
 
 use std::{
-    fs::{self, File, OpenOptions},
+    fs::{self, File},
     io,
     ops::{Bound::Unbounded, Range},
     path::{Path, PathBuf},
@@ -13,6 +13,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use qmesh::files::{self, Access};
 use redb::{BackendError, StorageBackend, backends::FileBackend};
 
 #[cfg(target_os = "linux")]
@@ -192,7 +193,7 @@ pub(super) fn damage(why: impl Into<Box<dyn std::error::Error + Send + Sync>>) -
 
 /// Opens and locks a file. The lock lasts until all its handles are dropped.
 pub(super) fn open(path: &Path) -> Result<Disk, redb::Error> {
-    lock_for_writing(path, &options(), path)
+    lock_for_writing(path, File::options().read(true).write(true).open(path)?, path)
 }
 
 /// Opens a file for reading, with a lock that excludes writers.
@@ -216,7 +217,8 @@ pub(super) fn create<T>(
     }
     let mut temp_path = path.as_os_str().to_owned();
     temp_path.push(".qmesh-partial");
-    let disk = lock_for_writing(temp_path.as_ref(), options().create(true).truncate(false), path)?;
+    let file = files::open_or_create(temp_path.as_ref(), Access::DirectoryOwner)?;
+    let disk = lock_for_writing(temp_path.as_ref(), file, path)?;
     // Check again: another process may have created the file before this process acquired the lock.
     let filled = path.try_exists().map_err(redb::Error::from).and_then(|exists| {
         if exists {
@@ -226,23 +228,15 @@ pub(super) fn create<T>(
         fill(disk.clone()).map(Some)
     });
     if matches!(filled, Ok(Some(_))) {
-        qmesh::files::rename(temp_path.as_ref(), path)?;
+        files::rename(temp_path.as_ref(), path)?;
     } else if Path::new(&temp_path).exists() {
         fs::remove_file(&temp_path)?;
     }
     filled
 }
 
-fn options() -> OpenOptions {
-    let mut options = OpenOptions::new();
-    #[cfg(unix)]
-    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
-    options.read(true).write(true);
-    options
-}
-
-fn lock_for_writing(path: &Path, options: &OpenOptions, final_path: &Path) -> Result<Disk, redb::Error> {
-    let file = options.open(path)?;
+#[cfg_attr(not(target_os = "linux"), expect(unused_variables, reason = "only direct I/O needs `path`"))]
+fn lock_for_writing(path: &Path, file: File, final_path: &Path) -> Result<Disk, redb::Error> {
     let backend = FileBackend::new(file.try_clone()?);
     check_lock(backend.try_lock_range(Unbounded, Unbounded))?;
     let disk = Disk::new(backend);
