@@ -1,8 +1,7 @@
 //! Starts and stops the demo's workers, which are child processes of this program.
 
 use std::{
-    collections::BTreeMap,
-    fs::{self, File},
+    collections::{BTreeMap, VecDeque},
     path::{Path, PathBuf},
     process::Stdio,
     time::Duration,
@@ -13,8 +12,8 @@ use qmesh::__cli::hosting::GossipArgs;
 use qmesh::Address;
 use tokio::{
     io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader},
-    process::{Child, ChildStdout, Command},
-    sync::mpsc,
+    process::{Child, ChildStderr, ChildStdout, Command},
+    sync::{mpsc, watch},
     task::JoinSet,
     time::timeout,
 };
@@ -23,6 +22,9 @@ use crate::worker::Message;
 
 /// Capacity of the message queue. Workers block when it is full.
 const MESSAGES_MAX: usize = 1024;
+
+/// How many lines of a worker's log are kept for an error message.
+const LOG_LINES: usize = 3;
 
 /// Timeout for a worker to start or shut down.
 const START_STOP_TIMEOUT: Duration = Duration::from_secs(15);
@@ -40,6 +42,8 @@ pub(crate) struct WorkerEvent {
 #[derive(Debug)]
 pub(crate) struct Processes {
     children: BTreeMap<String, Child>,
+    /// The last lines of each worker's log. A file would stay empty when the disk is full.
+    logs: BTreeMap<String, watch::Receiver<VecDeque<String>>>,
     /// The demo's temporary data directory.
     data: PathBuf,
     /// The average duration of a call, in milliseconds.
@@ -49,7 +53,7 @@ pub(crate) struct Processes {
     seed: Option<Address>,
     messages: mpsc::Receiver<WorkerEvent>,
     message_sender: mpsc::Sender<WorkerEvent>,
-    /// One task per worker, which forwards the messages on its standard output to `messages`.
+    /// One task per worker, which reads its messages and its log, and then reports its exit.
     readers: JoinSet<()>,
 }
 
@@ -57,7 +61,17 @@ impl Processes {
     pub(crate) fn new(data: &Path, pace: u64, gossip: GossipArgs) -> Self {
         let (message_sender, messages) = mpsc::channel(MESSAGES_MAX);
         let (children, readers) = (BTreeMap::new(), JoinSet::new());
-        Self { children, data: data.to_owned(), pace, gossip, seed: None, messages, message_sender, readers }
+        Self {
+            children,
+            logs: BTreeMap::new(),
+            data: data.to_owned(),
+            pace,
+            gossip,
+            seed: None,
+            messages,
+            message_sender,
+            readers,
+        }
     }
 
     /// Starts the worker that is the seed of all others, and waits until it listens.
@@ -77,8 +91,6 @@ impl Processes {
     /// Starts another worker.
     pub(crate) fn start(&mut self, name: &str) -> anyhow::Result<()> {
         let program = std::env::current_exe().context("cannot find the path of this executable")?;
-        let log =
-            File::create(log_path(&self.data, name)).context("cannot write into the demo's directory")?;
         let mut command = Command::new(&program);
         command
             .args(["demo-worker", "--name", name, "--pace", &self.pace.to_string(), "--data"])
@@ -87,14 +99,22 @@ impl Processes {
         if let Some(seed) = &self.seed {
             command.args(["--seed", &seed.to_string()]);
         }
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log).kill_on_drop(true);
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).kill_on_drop(true);
         // Use a separate process group, so that Ctrl-C reaches only this process, which then stops the
         // workers.
         #[cfg(unix)]
         command.process_group(0);
         let mut child = command.spawn().with_context(|| format!("cannot start {}", program.display()))?;
         let stdout = child.stdout.take().context("a worker has no standard output")?;
-        self.readers.spawn(forward_messages(name.to_owned(), stdout, self.message_sender.clone()));
+        let stderr = child.stderr.take().context("a worker has no standard error")?;
+        let (log_tx, log_rx) = watch::channel(VecDeque::new());
+        let from = name.to_owned();
+        let events = self.message_sender.clone();
+        self.readers.spawn(async move {
+            tokio::join!(forward_messages(&from, stdout, &events), keep_last_lines(stderr, &log_tx));
+            drop(events.send(WorkerEvent { from, message: None }).await);
+        });
+        self.logs.insert(name.to_owned(), log_rx);
         self.children.insert(name.to_owned(), child);
         Ok(())
     }
@@ -146,28 +166,29 @@ impl Processes {
 
     /// The last lines of a worker's log.
     fn last_log_lines(&self, name: &str) -> String {
-        let log = fs::read_to_string(log_path(&self.data, name)).unwrap_or_default();
-        let lines: Vec<_> = log.lines().collect();
-        if lines.is_empty() {
-            "nothing".to_owned()
-        } else {
-            lines[lines.len().saturating_sub(3)..].join(" / ")
-        }
+        let lines = Vec::from_iter(self.logs.get(name).into_iter().flat_map(|log| log.borrow().clone()));
+        if lines.is_empty() { "nothing".to_owned() } else { lines.join(" / ") }
     }
 }
 
-/// Forwards a worker's messages, and finally reports its exit.
-async fn forward_messages(from: String, stdout: ChildStdout, to: mpsc::Sender<WorkerEvent>) {
+async fn forward_messages(from: &str, stdout: ChildStdout, to: &mpsc::Sender<WorkerEvent>) {
     let mut lines = BufReader::new(stdout).lines();
     while let Ok(Some(line)) = lines.next_line().await {
         let Ok(message) = line.parse() else { continue };
-        if to.send(WorkerEvent { from: from.clone(), message: Some(message) }).await.is_err() {
+        if to.send(WorkerEvent { from: from.to_owned(), message: Some(message) }).await.is_err() {
             return;
         }
     }
-    drop(to.send(WorkerEvent { from, message: None }).await);
 }
 
-fn log_path(data: &Path, name: &str) -> PathBuf {
-    data.join(format!("{name}.log"))
+async fn keep_last_lines(stderr: ChildStderr, log: &watch::Sender<VecDeque<String>>) {
+    let mut lines = BufReader::new(stderr).lines();
+    while let Ok(Some(line)) = lines.next_line().await {
+        log.send_modify(|last| {
+            if last.len() == LOG_LINES {
+                last.pop_front();
+            }
+            last.push_back(line);
+        });
+    }
 }
