@@ -10,6 +10,9 @@ export CARGO_PROFILE_DEV_DEBUG=false CARGO_PROFILE_BENCH_DEBUG=false
 export RUSTC_WORKSPACE_WRAPPER=$PWD/.ci/optimise
 # All workspaces share one target directory, and therefore their common dependencies.
 export CARGO_TARGET_DIR=$PWD/target
+# Steps share the machine, so they do not take the number in .cargo/config.toml.
+RUST_TEST_THREADS=$(nproc)
+export RUST_TEST_THREADS
 export PYTHONDONTWRITEBYTECODE=1
 
 built=$CARGO_TARGET_DIR/debug
@@ -21,6 +24,7 @@ linters=$CARGO_TARGET_DIR/node
 nats=$CARGO_TARGET_DIR/nats
 clients=$CARGO_TARGET_DIR/clients
 base=$CARGO_TARGET_DIR/base
+times=$CARGO_TARGET_DIR/ci/times
 # Tools and compiled dependencies from earlier runs on this machine. Safe to delete between runs.
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/qmesh-ci
 workspaces=(. examples/shop fuzz tests/bench tests/instructions)
@@ -48,6 +52,18 @@ check() {
     echo "ci: failed with exit code $code after $((SECONDS - started)) s (limit $1 s): ${*:2}" >&2
     failed=1
     [ -n "${CI_KEEP_GOING:-}" ] || exit 1
+}
+
+# timed_tests NAME COMMAND…: runs a `cargo test`, and records the seconds of each test in $times/NAME.txt, the slowest first.
+timed_tests() {
+    local runner
+    runner=CARGO_TARGET_$(rustc --print host-tuple | tr 'a-z-' 'A-Z_')_RUNNER
+    mkdir -p "$times"
+    env "$runner=.ci/timed" "${@:2}" | tee "$times/$1.log"
+    sed -En 's/^test (.*) \.\.\. ok <(.*)s>$/\2 \1/p' "$times/$1.log" | sort --reverse --numeric-sort >"$times/$1.txt"
+    [ -s "$times/$1.txt" ] || fail 'no test has run'
+    echo "ci: the slowest tests, from $times/$1.txt:"
+    head --lines 20 "$times/$1.txt"
 }
 
 # copy_builds FROM TO: copies compiled dependencies between two profile directories.

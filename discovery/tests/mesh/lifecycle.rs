@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use qmesh_discovery::{AnnounceError, Change, Config, NodeState, Protocol, RECORD_BYTES_MAX, StartError};
+use qmesh_test_support::size;
 use qmesh_transport::NodeId;
 use tokio::time::{Instant, timeout};
 
@@ -20,7 +21,7 @@ pub(crate) async fn fifty_nodes_detect_a_killed_node_within_two_seconds(protocol
     // `throughout` asserts that a condition stays true for the given time, and `until` waits for a condition
     // to become true.
     mesh.throughout("all nodes stay alive", 3 * SECOND, |mesh| mesh.all_see_exactly(&ids)).await;
-    for _ in 0..5 {
+    for _ in size::cases(0..5) {
         let dead = ids.swap_remove(ids.len() / 2);
         mesh.kill(dead);
         mesh.until("the dead node is removed", 2 * SECOND, |mesh| mesh.all_see_exactly(&ids)).await;
@@ -350,9 +351,10 @@ pub(crate) async fn records_that_fill_many_messages_reach_a_new_node(protocol: P
 }
 
 pub(crate) async fn failure_detection_tolerates_five_percent_loss(protocol: Protocol) {
-    let (mut mesh, mut ids) = Mesh::of(protocol, 50).await;
+    let (mut mesh, mut ids) = Mesh::of(protocol, size::of(21, 50)).await;
     mesh.drop_one_in(20);
-    mesh.throughout("all nodes stay alive", 30 * SECOND, |mesh| mesh.all_see_exactly(&ids)).await;
+    mesh.throughout("all nodes stay alive", size::of(5, 30) * SECOND, |mesh| mesh.all_see_exactly(&ids))
+        .await;
     let dead = ids.swap_remove(20);
     mesh.kill(dead);
     let took = mesh.until("the dead node is removed", 2 * SECOND, |mesh| mesh.all_see_exactly(&ids)).await;

@@ -61,6 +61,10 @@ macro_rules! suite {
                 a_partition_heals_just_before_the_halves_forget_each_other,
                 a_node_keeps_its_generation_across_a_ten_minute_partition,
             });
+            qmesh_test_support::also_in_full!(
+                fifty_nodes_detect_a_killed_node_within_two_seconds,
+                failure_detection_tolerates_five_percent_loss,
+            );
         }
     };
     (@each $protocol:expr, $module:ident: { $($test:ident,)* }) => { $(

@@ -15,7 +15,7 @@ use qmesh::{
     testing::{FaultPlan, MemoryStore, Mesh, each_seed},
 };
 use qmesh_store::Configured;
-use qmesh_test_support::postgres;
+use qmesh_test_support::{postgres, size};
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
@@ -162,7 +162,12 @@ async fn upgrade_roll_back_and_import(directory: &Path, store: &str, count: usiz
 #[tokio::test]
 async fn a_file_answers_completely_after_an_upgrade_a_rollback_and_an_import() {
     let directory = tempfile::tempdir().unwrap();
-    Box::pin(upgrade_roll_back_and_import(directory.path(), directory.path().to_str().unwrap(), 4800)).await;
+    Box::pin(upgrade_roll_back_and_import(
+        directory.path(),
+        directory.path().to_str().unwrap(),
+        size::of(240, 4800),
+    ))
+    .await;
 }
 
 #[tokio::test]
@@ -213,7 +218,7 @@ async fn start_ephemeral(store: &str) -> Node {
 
 #[test]
 fn find_equals_a_filtered_export_after_faults_beside_a_program_without_the_index() {
-    each_seed(0..3, |seed| async move {
+    each_seed(size::cases(0..3), |seed| async move {
         let store = MemoryStore::new();
         let mesh = Mesh::builder().nodes(4).seed(seed).furnish(move |site, node| match site.number() {
             3 => node,
@@ -300,3 +305,8 @@ fn doctor_reports_a_changed_index_function() {
         }
     });
 }
+
+size::also_in_full!(
+    find_equals_a_filtered_export_after_faults_beside_a_program_without_the_index,
+    a_file_answers_completely_after_an_upgrade_a_rollback_and_an_import
+);

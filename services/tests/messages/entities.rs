@@ -8,6 +8,7 @@ use qmesh::{
     trace::within,
 };
 use qmesh_services::mailbox::{Embedded, MailboxError, MailboxService, Mailboxes, Message, Receive};
+use qmesh_test_support::size;
 use tempfile::TempDir;
 use tokio::{task::JoinHandle, time::sleep};
 
@@ -230,7 +231,7 @@ async fn a_redelivery_with_other_arguments_becomes_a_dead_letter() {
 
 #[tokio::test(start_paused = true)]
 async fn messages_outlast_an_outage_of_the_entities_or_their_store_unless_they_expire() {
-    for is_store in [true, false] {
+    for is_store in size::cases([true, false]) {
         let shop = Shop::new().await;
         shop.send("a", &["1", "2", "3"]).await;
         shop.receive(2).await;
@@ -302,3 +303,5 @@ async fn a_shutdown_acknowledges_running_calls_and_starts_no_others() {
         shop.mesh.shutdown().await;
     }
 }
+
+size::also_in_full!(messages_outlast_an_outage_of_the_entities_or_their_store_unless_they_expire);

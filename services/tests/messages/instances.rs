@@ -7,6 +7,7 @@ use qmesh::{Node, ServiceClient as _, testing::Link};
 use qmesh_services::mailbox::{
     DeadReason, MailboxClient, MailboxError, MailboxService, Message, Postgres, Receive, Settings,
 };
+use qmesh_test_support::size;
 use tokio::time::{Instant, sleep, timeout};
 
 // `Scene` is the test fixture: an in-memory mesh. Its `instance` method starts a node that serves mailboxes,
@@ -69,7 +70,7 @@ async fn under_load(ada: &User, bob: &User, changes: impl Future<Output = ()>) -
 
 #[tokio::test(start_paused = true)]
 async fn messages_stay_in_order_when_nodes_join_leave_and_crash_under_load() {
-    for crash_after_ms in [0, 230, 260, 420] {
+    for crash_after_ms in size::cases([0, 230, 260, 420]) {
         let scene = Scene::new();
         scene.network.set_default_link(Link { delay: Duration::from_millis(3), ..Default::default() });
         let (first, ada, bob) =
@@ -262,3 +263,5 @@ async fn with_postgres_any_node_serves_any_mailbox_also_after_crashes() {
     };
     assert_eq!(Box::pin(under_load(&ada, &bob, changes)).await.len(), 2);
 }
+
+size::also_in_full!(messages_stay_in_order_when_nodes_join_leave_and_crash_under_load);

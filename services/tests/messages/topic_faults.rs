@@ -6,6 +6,7 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use qmesh::testing::{Fault, FaultPlan, Mesh, each_seed, seeds};
 use qmesh_services::topics::{Item, Subscribe, Subscription, Topics, WhenSlow};
+use qmesh_test_support::size;
 use tokio::time::{sleep, timeout};
 
 // `Scene` is the test fixture: an in-memory mesh on which a test starts nodes.
@@ -49,8 +50,9 @@ async fn read(mut subscription: Subscription, read_delay: Duration) -> Tally {
 fn every_message_is_delivered_or_counted_as_dropped() {
     // The number of messages that the first reader, which has no read delay, missed over all seeds.
     let missed_by_fast = std::cell::Cell::new(0);
-    let replay = std::env::var("QMESH_SEED").ok();
-    each_seed(seeds(0..8, replay.clone()), |seed| {
+    let seeds = seeds(size::cases(0..8), std::env::var("QMESH_SEED").ok());
+    let seed_count = seeds.len();
+    each_seed(seeds, |seed| {
         let missed_by_fast = &missed_by_fast;
         async move {
             let topics_by_node = Arc::<Mutex<BTreeMap<usize, Topics>>>::default();
@@ -112,7 +114,7 @@ fn every_message_is_delivered_or_counted_as_dropped() {
         }
     });
     assert!(
-        missed_by_fast.get() > 0 || replay.is_some(),
+        missed_by_fast.get() > 0 || seed_count == 1,
         "no fault caused a missed message, so the test proves nothing"
     );
 }
@@ -138,3 +140,5 @@ async fn a_stalled_node_does_not_block_publishers_and_a_dead_publisher_is_report
     drop(ada);
     assert!(matches!(remote.next().await, Ok(Item::Interrupted(node)) if node == "ada"));
 }
+
+size::also_in_full!(every_message_is_delivered_or_counted_as_dropped);

@@ -14,6 +14,8 @@ use proptest::{
     test_runner::{Config, RngAlgorithm, TestCaseError, TestError, TestRng, TestRunner},
 };
 
+use crate::size;
+
 /// Defines the test of a crate's fuzz targets. The arguments are the prefix of the targets' names, an
 /// optional `setup` whose allocations are not counted, and each target with its [memory
 /// limit](Target::peak_bytes_max).
@@ -32,6 +34,8 @@ macro_rules! fuzz_test {
                 peak_bytes_max: $peak_bytes_max,
             }),+]);
         }
+
+        $crate::also_in_full!(no_bytes_break_a_decoder);
     };
 }
 
@@ -85,12 +89,13 @@ impl Target {
     fn run_inputs(&self) {
         let (corpus, peak) = (corpus(self.name), Cell::new(0));
         for (file, bytes) in &corpus {
-            for cut in (0..bytes.len().min(PREFIXES_MAX)).chain([bytes.len()]) {
+            for cut in (0..bytes.len().min(size::of(PREFIXES_MAX / 20, PREFIXES_MAX))).chain([bytes.len()]) {
                 self.check(&bytes[..cut], &peak)
                     .unwrap_or_else(|why| panic!("{}: {file}, cut at {cut}: {why}", self.name));
             }
         }
-        let config = Config { cases: CASES, failure_persistence: None, ..Config::default() };
+        let config =
+            Config { cases: size::of(CASES / 20, CASES), failure_persistence: None, ..Config::default() };
         // A fixed seed, so that this test gives the same result everywhere. libFuzzer looks for new
         // inputs.
         let rng = TestRng::from_seed(RngAlgorithm::ChaCha, &[7; 32]);

@@ -5,6 +5,7 @@
 //! - [`seeded`]: tests properties of parsers with random inputs
 //! - [`process`]: runs a program, reads its output and sends it signals
 //! - [`clock`]: virtual time beside real I/O
+//! - [`size`]: a short and a full size of one test
 //! - [`wait`]: polls a condition until it holds
 //! - `postgres`: runs a PostgreSQL server for one test
 //! - `service_manager`: reads the notifications that a program sends to systemd
@@ -21,5 +22,6 @@ pub mod process;
 pub mod seeded;
 #[cfg(unix)]
 pub mod service_manager;
+pub mod size;
 pub mod small_disk;
 pub mod wait;

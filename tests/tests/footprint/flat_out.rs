@@ -58,9 +58,11 @@ impl Belt for SlowService {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn sends_at_full_speed_are_handled_in_order_in_bounded_memory() -> Result<()> {
+#[ignore = "slow"]
+async fn slow_sends_at_full_speed_are_handled_in_order_in_bounded_memory() -> Result<()> {
     if !is_isolated() {
-        return run_isolated("flat_out::sends_at_full_speed_are_handled_in_order_in_bounded_memory").await;
+        return run_isolated("flat_out::slow_sends_at_full_speed_are_handled_in_order_in_bounded_memory")
+            .await;
     }
     let mesh = TestMesh::new();
     let slow_service = SlowService::default();

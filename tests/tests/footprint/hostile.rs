@@ -112,7 +112,8 @@ async fn a_peer_without_a_certificate_uses_less_than_a_megabyte() -> Result<()> 
 /// A member of the mesh (a peer with a valid certificate) opens as many channels as allowed, starts a
 /// maximum-size call on each, finishes none, and reads nothing.
 #[tokio::test]
-async fn a_member_uses_no_more_memory_than_its_limit() -> Result<()> {
+#[ignore = "slow"]
+async fn slow_a_member_uses_no_more_memory_than_its_limit() -> Result<()> {
     // The limits of `QuicConfig::lan`, and the allowance per channel from docs/reference/limits.md.
     const CHANNELS: u64 = 4096;
     const SESSION_WINDOW: u64 = 16 * MIB;

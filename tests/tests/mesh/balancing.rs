@@ -7,6 +7,7 @@ use qmesh::{
     Code, Outcome, ServiceClient as _,
     testing::{Fault, Link},
 };
+use qmesh_test_support::size;
 use qmesh_tests::{millis, secs};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -19,12 +20,12 @@ const FAILED_MAX: usize = 60;
 
 /// Puts node 0 into `condition`, calls from the node `caller_node`, and checks that few calls fail.
 #[expect(clippy::print_stdout, reason = "the figures of a test")]
-async fn few_calls_fail(condition: Condition, caller_node: usize, method: Method) {
+async fn few_calls_fail(condition: Condition, caller_node: usize, method: Method, calls: usize) {
     for callers in [1, 8, 64] {
         let cluster = Cluster::of_three().await;
         cluster.load(caller_node, method, callers, 200).await;
         cluster.set(0, condition);
-        let tally = cluster.load(caller_node, method, callers, CALLS).await;
+        let tally = cluster.load(caller_node, method, callers, calls).await;
         println!(
             "{condition:?}, {method:?}, {callers} callers on node {caller_node}: {} failed",
             tally.failed
@@ -35,22 +36,23 @@ async fn few_calls_fail(condition: Condition, caller_node: usize, method: Method
 
 #[tokio::test(start_paused = true)]
 async fn few_calls_fail_if_an_instance_fails_fast() {
-    few_calls_fail(Condition::Fails(Code::Unavailable), CALLER, Method::Read).await;
+    few_calls_fail(Condition::Fails(Code::Unavailable), CALLER, Method::Read, size::of(CALLS / 40, CALLS))
+        .await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn few_calls_fail_if_an_instance_refuses() {
-    few_calls_fail(Condition::Refuses, CALLER, Method::Write).await;
+    few_calls_fail(Condition::Refuses, CALLER, Method::Write, size::of(CALLS / 40, CALLS)).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn few_calls_fail_if_an_instance_hangs() {
-    few_calls_fail(Condition::Hangs, CALLER, Method::Read).await;
+    few_calls_fail(Condition::Hangs, CALLER, Method::Read, size::of(CALLS / 40, CALLS)).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn few_calls_fail_if_an_instance_is_paused() {
-    few_calls_fail(Condition::Paused, CALLER, Method::Read).await;
+    few_calls_fail(Condition::Paused, CALLER, Method::Read, size::of(CALLS / 40, CALLS)).await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -58,18 +60,20 @@ async fn few_calls_fail_if_an_instance_is_paused() {
 async fn few_calls_fail_even_if_not_idempotent_or_made_on_the_unhealthy_node() {
     let fails = Condition::Fails(Code::Unavailable);
     for condition in [fails, Condition::Hangs, Condition::Paused] {
-        few_calls_fail(condition, CALLER, Method::Write).await;
+        few_calls_fail(condition, CALLER, Method::Write, CALLS).await;
     }
     for condition in [fails, Condition::Hangs, Condition::Refuses] {
-        few_calls_fail(condition, 0, Method::Read).await;
+        few_calls_fail(condition, 0, Method::Read, CALLS).await;
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn each_kind_of_call_ejects_an_instance_and_a_probe_restores_it() {
-    for caller_node in [CALLER, 0] {
+    for caller_node in size::cases([CALLER, 0]) {
         for method in [Method::Read, Method::Write, Method::Stream, Method::ByName] {
-            for condition in [Condition::Fails(Code::Internal), Condition::Hangs, Condition::Refuses] {
+            for condition in
+                size::cases([Condition::Fails(Code::Internal), Condition::Hangs, Condition::Refuses])
+            {
                 let (cluster, case) =
                     (Cluster::of_three().await, format!("{caller_node}, {method:?}, {condition:?}"));
                 cluster.load(caller_node, method, 2, 20).await;
@@ -104,7 +108,7 @@ async fn failures_that_all_instances_share_eject_none() {
     let shared =
         [Condition::Fails(Code::Unavailable), Condition::Flaky, Condition::Hangs, Condition::Refuses];
     for (caller_node, condition) in
-        [CALLER, 0].into_iter().flat_map(|caller_node| shared.map(|one| (caller_node, one)))
+        size::cases([CALLER, 0].into_iter().flat_map(|caller_node| shared.map(|one| (caller_node, one))))
     {
         let cluster = Cluster::of_three().await;
         let events = cluster.instance_events(caller_node);
@@ -186,7 +190,7 @@ async fn a_first_call_does_not_wait_for_a_channel_to_a_paused_node() {
 async fn calls_are_distributed_by_weight_at_every_load() {
     let remote = [1, 4, 16, 64].map(|callers| (CALLER, Method::Read, callers));
     let more = [(CALLER, Method::Exclusive, 32), (0, Method::Read, 8), (1, Method::Read, 8)];
-    for (caller_node, method, callers) in remote.into_iter().chain(more) {
+    for (caller_node, method, callers) in size::cases(remote.into_iter().chain(more)) {
         let cluster = Cluster::start([19, 1, 0], [""; 4]).await;
         let tally = cluster.load(caller_node, method, callers, 3000).await;
         // The range is 5 % plus or minus three standard deviations.
@@ -197,7 +201,7 @@ async fn calls_are_distributed_by_weight_at_every_load() {
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_instance_gets_few_calls_until_it_is_quick_again() {
-    for (caller_node, callers) in [(CALLER, 1), (CALLER, 16), (0, 4)] {
+    for (caller_node, callers) in size::cases([(CALLER, 1), (CALLER, 16), (0, 4)]) {
         let cluster = Cluster::of_three().await;
         cluster.set(0, Condition::Takes(millis(500)));
         let tally = cluster.load(caller_node, Method::Write, callers, 3000).await;
@@ -253,3 +257,14 @@ async fn an_instance_that_seemed_far_is_used_again_even_with_few_calls() {
     let tally = cluster.load(CALLER, Method::Read, 1, 30).await;
     assert!(tally.answers[0] > 0, "{tally:?}");
 }
+
+size::also_in_full!(
+    a_slow_instance_gets_few_calls_until_it_is_quick_again,
+    calls_are_distributed_by_weight_at_every_load,
+    failures_that_all_instances_share_eject_none,
+    each_kind_of_call_ejects_an_instance_and_a_probe_restores_it,
+    few_calls_fail_if_an_instance_fails_fast,
+    few_calls_fail_if_an_instance_refuses,
+    few_calls_fail_if_an_instance_hangs,
+    few_calls_fail_if_an_instance_is_paused
+);

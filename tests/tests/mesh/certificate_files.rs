@@ -236,7 +236,8 @@ async fn a_root_that_is_missing_for_a_moment_closes_no_session() {
 
 /// Handshakes read the real clock, so this test takes as long as its certificates last.
 #[tokio::test]
-async fn on_every_path_a_stream_survives_renewals_and_breaks_when_the_last_certificate_expires() {
+#[ignore = "slow"]
+async fn slow_on_every_path_a_stream_survives_renewals_and_breaks_when_the_last_certificate_expires() {
     const LIFETIME: Duration = Duration::from_secs(12);
     let sockets = tempfile::tempdir().unwrap();
     let on_path = async |scheme: &str| {

@@ -8,6 +8,7 @@ use qmesh::{
     CallError, Failure, ServiceClient,
     testing::{Mesh, each_seed, seeds},
 };
+use qmesh_test_support::size;
 use qmesh_tests::{
     Background,
     accounts::{self, AccountClient, Store},
@@ -104,7 +105,7 @@ fn assert_all_saved(store: &Store, acknowledged: &[BTreeSet<u64>]) {
 
 #[test]
 fn rolling_restarts_lose_no_state_and_fail_no_call() {
-    each_seed(seeds(0..2, std::env::var("QMESH_SEED").ok()), async |seed| {
+    each_seed(seeds(size::cases(0..2), std::env::var("QMESH_SEED").ok()), async |seed| {
         let store = Store::default();
         let acknowledged = Box::pin(run_with_faults(seed, &store, &[Stop::Graceful; 6], false)).await;
         assert_all_saved(&store, &acknowledged);
@@ -113,10 +114,15 @@ fn rolling_restarts_lose_no_state_and_fail_no_call() {
 
 #[test]
 fn killed_nodes_lose_nothing_that_was_saved_and_fail_no_call() {
-    each_seed(seeds(100..102, std::env::var("QMESH_SEED").ok()), async |seed| {
+    each_seed(seeds(size::cases(100..102), std::env::var("QMESH_SEED").ok()), async |seed| {
         let store = Store::default();
         let stops = [Stop::Killed, Stop::Graceful, Stop::Killed, Stop::Killed];
         let acknowledged = Box::pin(run_with_faults(seed, &store, &stops, true)).await;
         assert_all_saved(&store, &acknowledged);
     });
 }
+
+size::also_in_full!(
+    killed_nodes_lose_nothing_that_was_saved_and_fail_no_call,
+    rolling_restarts_lose_no_state_and_fail_no_call
+);

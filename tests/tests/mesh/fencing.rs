@@ -12,6 +12,7 @@ use qmesh::{
     Outcome, ServiceClient,
     testing::{Fault, FaultPlan, Link, Mesh, MeshBuilder, each_seed, seeds},
 };
+use qmesh_test_support::size;
 use qmesh_tests::{millis, secs, spawn};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::time::{Instant, sleep};
@@ -224,7 +225,7 @@ async fn add_items(mesh: &Mesh, node: usize, time: Duration) -> Vec<(String, Str
 
 #[test]
 fn random_faults_lose_no_acknowledged_write_and_leave_no_stale_cart() {
-    each_seed(seeds(0..6, std::env::var("QMESH_SEED").ok()), async |seed| {
+    each_seed(seeds(size::cases(0..6), std::env::var("QMESH_SEED").ok()), async |seed| {
         let (mesh, database) = start_mesh(Mesh::builder().seed_and_gossip(seed)).await;
         let (mut plan, mut rng) = (FaultPlan::draw(seed, 4, 10, secs(20)), StdRng::seed_from_u64(seed));
         let pause: [fn(usize) -> Fault; 2] = [Fault::Pause, Fault::Resume];
@@ -251,3 +252,5 @@ fn random_faults_lose_no_acknowledged_write_and_leave_no_stale_cart() {
         mesh.shutdown().await;
     });
 }
+
+size::also_in_full!(random_faults_lose_no_acknowledged_write_and_leave_no_stale_cart);

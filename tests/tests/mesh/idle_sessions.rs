@@ -54,7 +54,8 @@ async fn an_idle_mesh_keeps_few_sessions_and_complete_directories() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_call_fails_while_idle_sessions_close() {
+#[ignore = "slow"]
+async fn slow_no_call_fails_while_idle_sessions_close() {
     let nodes = mesh(pulse_config()).await;
     let client: work::WorkClient = nodes[0].client();
     // This call outlasts the idle timeout, on an otherwise unused session.
@@ -85,7 +86,8 @@ async fn a_departure_promptly_reaches_nodes_without_a_session() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_session_stays_if_the_peer_cannot_be_dialled() {
+#[ignore = "slow"]
+async fn slow_a_session_stays_if_the_peer_cannot_be_dialled() {
     let (mesh, mut nodes) = (TestMesh::new(), Vec::new());
     for number in 0..NODES {
         nodes.push(mesh.node(&format!("node-{number}")).config(pulse_config()).start().await.unwrap());

@@ -179,7 +179,8 @@ async fn a_certificate_is_renewed_by_the_mesh_and_the_next_start_finds_the_new_o
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_certificate_is_renewed_by_its_issuer_unless_that_issuer_stays_unreachable() {
+#[ignore = "slow"]
+async fn slow_a_certificate_is_renewed_by_its_issuer_unless_that_issuer_stays_unreachable() {
     let ((ca_dir, issuer), attic, mesh) = (create_ca(), tempfile::tempdir().unwrap(), TestMesh::new());
     issuer.authority().delegate("node-0", &attic.path().join("authority")).unwrap();
     let attic =
@@ -296,7 +297,8 @@ async fn a_node_with_an_expired_certificate_renews_it_and_rejoins() {
 }
 
 #[tokio::test]
-async fn an_expired_node_without_seeds_is_renewed_through_a_stored_peer() {
+#[ignore = "slow"]
+async fn slow_an_expired_node_without_seeds_is_renewed_through_a_stored_peer() {
     let ((ca_dir, issuer), data) = (create_ca(), tempfile::tempdir().unwrap());
     let mut options = IssueOptions::new("attic", Role::Node);
     let now = SystemTime::now();
@@ -316,7 +318,8 @@ async fn an_expired_node_without_seeds_is_renewed_through_a_stored_peer() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn externally_managed_certificate_files_are_not_renewed() {
+#[ignore = "slow"]
+async fn slow_externally_managed_certificate_files_are_not_renewed() {
     let ((ca_dir, issuer), attic, mesh) = (create_ca(), tempfile::tempdir().unwrap(), TestMesh::new());
     old_certificate(issuer.authority(), "attic", attic.path());
     // The file names that cert-manager uses.

@@ -7,6 +7,7 @@ use qmesh::{
     Context, Node, RestartPolicy, ServiceClient,
     testing::{Mesh, each_seed, seeds},
 };
+use qmesh_test_support::size;
 use qmesh_tests::{
     Background, EXPECTED_PANIC, TestMesh, expect_panics, millis, secs, spawn, watch,
     work::{self, WorkClient},
@@ -130,7 +131,7 @@ impl Drop for HandlerGuard {
 
 #[test]
 fn a_new_instance_serves_a_key_only_after_its_calls_at_the_old_instance_finish() {
-    each_seed(seeds(0..2, std::env::var("QMESH_SEED").ok()), async |seed| {
+    each_seed(seeds(size::cases(0..2), std::env::var("QMESH_SEED").ok()), async |seed| {
         let desk_service = DeskService::default();
         let served = desk_service.clone();
         let mesh =
@@ -352,3 +353,5 @@ async fn a_slow_call_blocks_only_its_own_key() {
     }
     TestMesh::shut_down([old, new, guest]).await;
 }
+
+size::also_in_full!(a_new_instance_serves_a_key_only_after_its_calls_at_the_old_instance_finish);

@@ -7,6 +7,7 @@ use qmesh::{
     MeshEvent, Node,
     testing::{Mesh, MeshBuilder, each_seed, seeds},
 };
+use qmesh_test_support::size;
 use qmesh_tests::{TestMesh, secs, watch};
 use tokio::time::sleep;
 
@@ -30,7 +31,7 @@ fn a_partition_of_any_length_heals() {
         let builder = Mesh::builder().nodes(7).seed_and_gossip(seed);
         let mesh = without_seeds(builder).await;
         // Gossip forgets a dead node after five minutes.
-        for length in [20, 330] {
+        for length in size::cases([20, 330]) {
             mesh.network().isolate(&[&["node-3", "node-4"], &["node-5", "node-6"]]);
             sleep(secs(length)).await;
             assert_eq!(watch::node_names(&mesh.node(3)), ["node-3", "node-4"]);
@@ -107,3 +108,5 @@ async fn stored_peers_of_format_1_are_dialled_and_a_damaged_file_is_ignored() {
         TestMesh::shut_down(nodes).await;
     }
 }
+
+size::also_in_full!(a_partition_of_any_length_heals);

@@ -22,7 +22,8 @@ async fn fifty_nodes(mesh: &TestMesh) -> Vec<Node> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn fifty_nodes_that_join_through_one_seed_agree_and_notice_deaths_departures_and_restarts() {
+#[ignore = "slow"]
+async fn slow_fifty_nodes_that_join_through_one_seed_agree_and_notice_deaths_departures_and_restarts() {
     let mesh = TestMesh::new();
     let mut nodes = fifty_nodes(&mesh).await;
 

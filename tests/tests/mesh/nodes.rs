@@ -1,6 +1,6 @@
 //! Several nodes in one process, and their shutdown.
 
-use qmesh::{Address, Identity, Node, Outcome, StartError, prelude::Config};
+use qmesh::{Address, Identity, Node, Outcome, StartError};
 use qmesh_tests::{
     TestMesh, millis, secs, spawn, watch,
     work::{self, WorkClient},

@@ -6,6 +6,7 @@ use qmesh::{
     prelude::*,
     testing::{MemoryStore, Mesh},
 };
+use qmesh_test_support::size;
 use qmesh_tests::{millis, secs};
 use tokio::time::sleep;
 
@@ -191,12 +192,13 @@ async fn a_reference_an_outbox_call_and_a_deadlock_are_refused() {
 async fn more_clients_than_a_session_has_channels_lose_no_send() {
     let mesh = start().await;
     let desk = mesh.client::<DeskClient>(1);
-    for number in 0..4200 {
+    let clients = size::of(100, 4200);
+    for number in 0..clients {
         desk.on_behalf_of(&client(&format!("c{number}"))).knock().await.unwrap();
         sleep(millis(1)).await;
     }
     sleep(secs(1)).await;
-    assert_eq!(desk.take_visits().await.unwrap().len(), 4200);
+    assert_eq!(desk.take_visits().await.unwrap().len(), clients);
 }
 
 #[tokio::test(start_paused = true)]
@@ -205,3 +207,5 @@ async fn a_contract_keeps_its_own_method_of_that_name() {
     assert!(!deputy.on_behalf_of().await.unwrap());
     assert!(ServiceClient::on_behalf_of(&deputy, &client("ada")).on_behalf_of().await.unwrap());
 }
+
+size::also_in_full!(more_clients_than_a_session_has_channels_lose_no_send);

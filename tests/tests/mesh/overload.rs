@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use qmesh::{Failure, Node, Outcome, Reason};
+use qmesh_test_support::size;
 use qmesh_tests::{TestMesh, millis, secs};
 use tokio::{
     task::JoinSet,
@@ -111,10 +112,10 @@ async fn curve(queue: usize, is_local: bool) -> Vec<(u32, LoadResult)> {
 
 #[tokio::test(start_paused = true)]
 async fn fourfold_overload_does_not_reduce_throughput() {
-    for is_local in [true, false] {
+    for is_local in size::cases([true, false]) {
         // The short queue limits the wait to 200 ms; a few refused calls are retried within the
         // budget. The long queue holds ten seconds of work, five times the timeout of the callers.
-        for (queue, longest) in [(20, millis(700)), (1024, TIMEOUT)] {
+        for (queue, longest) in size::cases([(20, millis(700)), (1024, TIMEOUT)]) {
             for (percent, point) in curve(queue, is_local).await {
                 println!(
                     "queue {queue:4}, load {percent:3} %: {} per s, {:?} to {:?}, {} refused after {:?}, {} late",
@@ -135,3 +136,5 @@ async fn fourfold_overload_does_not_reduce_throughput() {
         }
     }
 }
+
+size::also_in_full!(fourfold_overload_does_not_reduce_throughput);

@@ -8,7 +8,7 @@ use qmesh::{
     Address, Authority, Identity, Node,
     testing::{Mesh, MeshBuilder, each_seed, seeds},
 };
-use qmesh_test_support::wait::poll;
+use qmesh_test_support::{size, wait::poll};
 use qmesh_tests::{TestMesh, millis, secs, spawn, work};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -36,7 +36,7 @@ async fn wait_for_path(node: &Node, peer: &str, wanted: &str) -> Duration {
 
 #[test]
 fn a_session_leaves_a_blocked_path_and_comes_back_without_a_failed_call() {
-    each_seed(seeds(0..2, std::env::var("QMESH_SEED").ok()), async |seed| {
+    each_seed(seeds(size::cases(0..2), std::env::var("QMESH_SEED").ok()), async |seed| {
         let mesh = mesh(seed).build().await;
         let (caller, server) = (mesh.node(0), mesh.node(2));
         wait_for_path(&caller, "node-2", "memory").await;
@@ -113,3 +113,5 @@ async fn failed_dials_back_off_with_jitter() {
     assert!(longest > shortest + millis(100), "the delays differ: {delays:?}");
     TestMesh::shut_down(nodes).await;
 }
+
+size::also_in_full!(a_session_leaves_a_blocked_path_and_comes_back_without_a_failed_call);

@@ -14,6 +14,7 @@ use qmesh::{
     Config, Context, Outcome, Reason, RestartPolicy, Server,
     testing::{Link, Mesh},
 };
+use qmesh_test_support::size;
 use qmesh_tests::{EXPECTED_PANIC, expect_panics, millis, secs};
 use tokio::time::{Instant, sleep};
 
@@ -89,7 +90,8 @@ async fn a_panic_is_retried_once_and_only_on_another_instance() {
 #[tokio::test(start_paused = true)]
 async fn good_calls_are_served_while_a_bad_one_is_repeated() {
     let all: [Settings; 2] = [|server| server, |server| server.started(CakeService::start)];
-    for (instances, settings) in [1, 3].into_iter().flat_map(|count| all.map(|one| (count, one))) {
+    for (instances, settings) in size::cases([1, 3].into_iter().flat_map(|count| all.map(|one| (count, one))))
+    {
         let mesh = start(instances, &CakeService::default(), settings).await;
         let bad = mesh.client::<CakeClient>(0);
         let repeat = join_all((0..4).map(async |number| {
@@ -145,3 +147,5 @@ async fn a_custom_restart_policy_keeps_its_backoff_and_its_limit() {
     sleep(secs(30)).await;
     assert_eq!(client.eat(1).await.unwrap_err().reason(), Reason::NoEndpoint);
 }
+
+size::also_in_full!(good_calls_are_served_while_a_bad_one_is_repeated);

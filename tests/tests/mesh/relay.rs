@@ -102,7 +102,8 @@ fn a_full_relay_refuses_until_a_session_has_ended() {
 }
 
 #[test]
-fn in_a_large_mesh_every_node_finds_the_relay_and_unused_sessions_end() {
+#[ignore = "slow"]
+fn slow_in_a_large_mesh_every_node_finds_the_relay_and_unused_sessions_end() {
     each_seed(seeds(0..1, None), async |seed| {
         let mesh = with_relays(&[19], 64).nodes(20).seed_and_gossip(seed).build().await;
         sleep(secs(70)).await;

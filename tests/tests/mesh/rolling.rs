@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use qmesh::{Failure, Node, NodeBuilder};
+use qmesh_test_support::size;
 use qmesh_tests::{Background, TestMesh, millis, watch};
 
 /// The old version, N.
@@ -183,7 +184,7 @@ async fn a_rolling_restart_fails_no_call_in_either_direction() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolling_restart_over_quic_fails_no_call() {
-    for versions in BOTH_WAYS {
+    for versions in size::cases(BOTH_WAYS) {
         let mesh = TestMesh::new();
         let seed_node = mesh.quic_node("lobby", None).start().await.unwrap();
         let answered =
@@ -192,3 +193,5 @@ async fn a_rolling_restart_over_quic_fails_no_call() {
         seed_node.shutdown().await;
     }
 }
+
+size::also_in_full!(a_rolling_restart_over_quic_fails_no_call);

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use qmesh::{Context, Node, NodeBuilder, Receiver, ServiceClient};
+use qmesh::{Config, Context, Node, NodeBuilder, Receiver, ServiceClient};
 use qmesh_tests::{EXPECTED_PANIC, TestMesh, expect_panics, millis, watch};
 use tokio::time::{Instant, sleep, timeout};
 

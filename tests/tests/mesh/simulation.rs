@@ -7,6 +7,7 @@ use std::{
 
 use parking_lot::Mutex;
 use qmesh::testing::{CallKind, Fault, Link, LogEntry, Mesh, MeshBuilder, each_seed, seeds, simulate};
+use qmesh_test_support::size;
 use qmesh_tests::{EXPECTED_PANIC, expect_panics, millis, secs, spawn, swarm, work};
 
 fn mesh(seed: u64) -> MeshBuilder {
@@ -31,7 +32,7 @@ async fn a_mesh_heals_after_a_crash_and_a_ten_minute_partition_with_either_gossi
         for (one, other) in [(0, 2), (0, 3), (1, 2), (1, 3)] {
             mesh.cut(one, other);
         }
-        tokio::time::sleep(Duration::from_mins(10)).await;
+        tokio::time::sleep(Duration::from_mins(size::of(1, 10))).await;
         assert_eq!(mesh.node(0).directory().snapshot().nodes().len(), 2);
         assert_eq!(mesh.node(3).directory().snapshot().nodes().len(), 2);
         mesh.heal();
@@ -47,7 +48,7 @@ async fn a_mesh_heals_after_a_crash_and_a_ten_minute_partition_with_either_gossi
 /// record.
 #[test]
 fn nodes_that_start_together_keep_the_same_sessions() {
-    let failing_seeds = (0..64_u64).filter(|seed| {
+    let failing_seeds = (0..size::of(4, 64_u64)).filter(|seed| {
         let (built, log) = simulate(async {
             let jittery = Link { delay: millis(2), jitter: millis(10), loss: 0.0 };
             let link = if seed.is_multiple_of(2) { Link::default() } else { jittery };
@@ -72,7 +73,7 @@ fn nodes_that_start_together_keep_the_same_sessions() {
 fn a_seed_replays_exactly_with_either_gossip_protocol() {
     expect_panics();
     let run = |seed| swarm::run(seed, seed % 2 == 1);
-    for seed in 100..104 {
+    for seed in size::cases(100..104) {
         let ((one, first), (other, second)) = (run(seed), run(seed));
         assert_eq!(one.violations, Vec::<String>::new(), "seed {seed}");
         let (first, second) = (first.entries(), second.entries());
@@ -97,7 +98,8 @@ fn events_around(entries: &[LogEntry], at: usize) -> String {
 }
 
 #[test]
-fn different_seeds_give_different_runs() {
+#[ignore = "slow"]
+fn slow_different_seeds_give_different_runs() {
     let [one, other] = [100, 101].map(|seed| swarm::run(seed, false).0);
     assert_ne!(one.fingerprint, other.fingerprint);
 }
@@ -153,7 +155,14 @@ async fn a_node_rejoins_after_its_wall_clock_jumps_back() {
 /// In these seeds, two instances fail at once, and calls are too rare to make either one a suspect.
 #[test]
 fn a_hedge_avoids_the_second_failing_instance() {
-    for seed in [1_090_532_353, 1_090_532_692] {
+    for seed in size::cases([1_090_532_353, 1_090_532_692]) {
         assert_eq!(swarm::run(seed, false).0.violations, [""; 0], "seed {seed}");
     }
 }
+
+size::also_in_full!(
+    a_hedge_avoids_the_second_failing_instance,
+    a_seed_replays_exactly_with_either_gossip_protocol,
+    a_mesh_heals_after_a_crash_and_a_ten_minute_partition_with_either_gossip_protocol,
+    nodes_that_start_together_keep_the_same_sessions
+);

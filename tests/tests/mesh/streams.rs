@@ -255,7 +255,8 @@ async fn a_sender_is_notified_when_the_receiver_is_dropped() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_slow_receiver_stops_its_sender() {
+#[ignore = "slow"]
+async fn slow_a_slow_receiver_stops_its_sender() {
     let mesh = TestMesh::new();
     let nodes = host_and_guest(&mesh).await;
     let client = nodes[1].client::<StreamsClient>();

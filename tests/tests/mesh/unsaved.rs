@@ -44,7 +44,8 @@ async fn entities_that_cannot_be_saved_block_no_others() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_key_whose_entity_cannot_be_saved_eventually_moves() {
+#[ignore = "slow"]
+async fn slow_a_key_whose_entity_cannot_be_saved_eventually_moves() {
     let (mesh, store) = (TestMesh::new(), Store::default());
     store.fail_writes_for_prefix(Some("bad"));
     let old = mesh.node("node-0").serve(accounts::server(&store)).start().await.unwrap();

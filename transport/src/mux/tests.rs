@@ -3,6 +3,7 @@
 use std::task::{Context, Poll, Waker};
 
 use bytes::{Bytes, BytesMut};
+use qmesh_test_support::size;
 
 use super::{frame::Header, *};
 use crate::{ReadError, ResetCode, WriteError};
@@ -373,7 +374,7 @@ fn a_million_hostile_opens_stay_within_the_bounds() {
     let limits = Limits { channels_max: 100, ..LARGE };
     let mut responsive = pair(limits).acceptor;
     let (mut largest, mut sink) = (0, Batch::default());
-    for channel in (0..2_000_000).step_by(2) {
+    for channel in (0..size::of(20_000, 2_000_000)).step_by(2) {
         let code = ResetCode(0);
         responsive.receive(&bytes_of(&[Header::Reset { channel, code }, Header::Stop { channel, code }]));
         largest = largest.max(responsive.channels.len());
@@ -387,7 +388,7 @@ fn a_million_hostile_opens_stay_within_the_bounds() {
     }
     assert!(responsive.ended().is_none() && largest <= 100, "{largest}");
     let mut stalled_acceptor = pair(limits).acceptor;
-    for channel in (0..2_000_000).step_by(2) {
+    for channel in (0..size::of(20_000, 2_000_000)).step_by(2) {
         stalled_acceptor.receive(&bytes_of(&[Header::Reset { channel, code: ResetCode(0) }]));
     }
     let ended = stalled_acceptor.ended().unwrap().to_string();
@@ -457,3 +458,5 @@ proptest::proptest! {
         assert!(ids.iter().all(|id| read(&mut acceptor, *id, 1) == Poll::Ready(Ok(Vec::new()))));
     }
 }
+
+size::also_in_full!(a_million_hostile_opens_stay_within_the_bounds);

@@ -2,6 +2,8 @@
 
 mod mesh;
 
+use qmesh_test_support::size;
+
 use self::mesh::{LostBatch, Mesh, id};
 use super::*;
 
@@ -344,7 +346,7 @@ fn a_dead_node_that_a_stale_answer_revives_is_declared_dead_again() {
 
 #[test]
 fn departures_cause_roll_calls_only_if_a_node_is_not_probed_and_then_few() {
-    for (has_firewall, roll_calls) in [(false, 0), (true, 2)] {
+    for (has_firewall, roll_calls) in size::cases([(false, 0), (true, 2)]) {
         let mut mesh = Mesh::new(&Config::lan(), 200);
         if has_firewall {
             mesh.firewall(1, 0);
@@ -478,3 +480,5 @@ fn a_mixed_mesh_trusts_heartbeats_and_sends_older_nodes_nothing() {
     assert_eq!(run(7 * SECOND, Some(&[id(1)])), (vec![1], true));
     assert_eq!(run(8 * SECOND, None), (vec![0], false));
 }
+
+size::also_in_full!(departures_cause_roll_calls_only_if_a_node_is_not_probed_and_then_few);

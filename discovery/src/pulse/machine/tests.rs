@@ -5,6 +5,7 @@ mod links;
 
 use std::collections::{BTreeMap, VecDeque};
 
+use qmesh_test_support::size;
 use qmesh_transport::{Authority, Identity};
 use rustls_pki_types::UnixTime;
 use xxhash_rust::xxh3::xxh3_64;
@@ -235,7 +236,7 @@ fn survivors_converge_when_half_of_the_nodes_die_at_once() {
 
 #[test]
 fn a_pause_below_the_minimum_timeout_is_tolerated() {
-    let mut world = World::of(100);
+    let mut world = World::of(size::of(20, 100));
     let paused = world.ids[11];
     world.make_scripted(paused);
     world.run(world.config.silence_min);
@@ -315,3 +316,5 @@ fn a_superseded_generation_stops_and_reports_the_newer_one() {
     let stop_reason = world.nodes[&id].machine.stop_reason();
     assert_eq!(stop_reason, Some(GossipStopped::Superseded { generation: 500 }));
 }
+
+size::also_in_full!(a_pause_below_the_minimum_timeout_is_tolerated);

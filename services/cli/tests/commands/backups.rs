@@ -138,7 +138,8 @@ async fn back_up_under_load_and_restore(old_store: &str, new_store: &str) {
 }
 
 #[tokio::test]
-async fn transfers_stay_exact_across_a_backup_and_the_loss_of_all_nodes() {
+#[ignore = "slow"]
+async fn slow_transfers_stay_exact_across_a_backup_and_the_loss_of_all_nodes() {
     Box::pin(back_up_under_load_and_restore("", "")).await;
 }
 
@@ -256,7 +257,8 @@ async fn damage_in_postgres_is_reported_without_a_call_and_fails_a_backup() {
 }
 
 #[tokio::test]
-async fn a_backup_fails_without_a_service_whose_store_is_lost() {
+#[ignore = "slow"]
+async fn slow_a_backup_fails_without_a_service_whose_store_is_lost() {
     let host = Host::new();
     stop(start(&host, "").await).await;
     fs::remove_file(host.path().join(".qmesh/nodes/first/state-bank.Account.db")).unwrap();

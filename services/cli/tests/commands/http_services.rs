@@ -96,14 +96,25 @@ async fn every_kind_of_port_reaches_a_service_that_appears_after_the_connection(
 
 #[tokio::test]
 async fn idle_connections_delay_neither_new_clients_nor_the_shutdown() {
+    serve_beside_idle_connections(1).await;
+}
+
+/// These are more connections than a tunnel admits.
+#[tokio::test]
+#[ignore = "slow, and needs 4,096 descriptors"]
+async fn slow_idle_connections_delay_nothing_even_by_the_thousand() {
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: limit.current.map(|it| it.max(4096)), ..limit }).unwrap();
+    serve_beside_idle_connections(12).await;
+}
+
+async fn serve_beside_idle_connections(hundreds: usize) {
     let host = Host::new();
     let (server, _exposer) = expose(&host, &[]).await;
     let mut forwarder = host.start(&["forward", "web", "--drain-timeout=1h"]).await;
     let (port, mut idle) = (port_of(&mut forwarder).await, Vec::new());
-    // More than a tunnel admits. The requests keep the listener's backlog from overflowing.
-    for _ in 0..12 {
+    // The requests keep the listener's backlog from overflowing.
+    for _ in 0..hundreds {
         let mut client = get(&port, "/").await;
         answer(&server, &mut client).await;
         idle.push(client);

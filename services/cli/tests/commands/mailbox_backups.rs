@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use qmesh_test_support::size;
 use serde_json::{Value, json};
 
 use crate::host::{Host, NodeProcess};
@@ -39,7 +40,10 @@ async fn a_backup_of_two_nodes_restores_another_mesh_from_a_file_or_a_pipe() {
     let mut nodes = start_mailbox_nodes(&old, &["a", "b"]).await;
     send(&old).await;
     old.json(&["mailbox", "set", "box1", "--topic", "orders.>"]).await;
-    assert_eq!(old.run_with_bytes(&["mailbox", "send", "large"], &vec![0xff; 4 << 20]).await.code, 0);
+    assert_eq!(
+        old.run_with_bytes(&["mailbox", "send", "large"], &vec![0xff; size::of(4 << 10, 4 << 20)]).await.code,
+        0
+    );
     let contents = json!({ "mailboxes": 5, "settings": 1, "messages": 5, "dead_letters": 0, "damaged": 0 });
     assert_eq!(old.json(&["mailbox", "export", "mail.jsonl"]).await, contents);
     let file = old.path().join("mail.jsonl");
@@ -119,3 +123,5 @@ async fn an_export_shows_its_progress_on_a_terminal() {
     let shown = host.on_a_terminal("$qmesh mailbox export mail.jsonl").await;
     assert!(String::from_utf8_lossy(&shown).contains(" of 5 messages"));
 }
+
+size::also_in_full!(a_backup_of_two_nodes_restores_another_mesh_from_a_file_or_a_pipe);

@@ -47,7 +47,8 @@ async fn a_message_survives_a_restart_and_only_its_owner_reads_it() {
 }
 
 #[tokio::test]
-async fn a_payload_of_four_mebibytes_arrives_whole_and_a_larger_one_is_refused() {
+#[ignore = "slow"]
+async fn slow_a_payload_of_four_mebibytes_arrives_whole_and_a_larger_one_is_refused() {
     let host = Host::new();
     let _node = start_mailbox_node(&host, &[]).await;
     let payload = "0123456789abcdef".repeat(1 << 18);

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use qmesh::{Authority, Config, Identity, Node};
+use qmesh::{Authority, Identity, Node};
 use qmesh_replicas::{ReplicaService, Replicas};
 use qmesh_services::store::Configured;
 use serde_json::Value;

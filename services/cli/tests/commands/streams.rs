@@ -236,7 +236,8 @@ async fn a_broken_stream_prints_its_items_and_the_error() {
 }
 
 #[tokio::test]
-async fn backpressure_works_in_both_directions() {
+#[ignore = "slow"]
+async fn slow_backpressure_works_in_both_directions() {
     let mut fixture = Fixture::new().await;
     // If the service does not read, the command stops reading its input.
     let mut child = fixture.host.spawn(&["call", "tests.Flow/hold", "--node", "dev"]);

@@ -148,6 +148,7 @@ async fn the_last_line_of_a_stream_reports_a_node_failure() {
 
 #[tokio::test]
 async fn an_idle_stream_sends_keepalives() {
+    qmesh_test_support::clock::run_while_idle(20);
     let mesh = Fixture::cart().await;
     let open = async |accept| {
         let request =

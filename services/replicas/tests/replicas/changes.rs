@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use qmesh::testing::{MemoryStore, simulate};
 use qmesh_replicas::{DataKind, Error, ReplicaService, front::ChangesClient};
+use qmesh_test_support::size;
 use tokio::time::{Instant, sleep};
 
 use crate::scene::{at, mesh, secs};
@@ -36,7 +37,7 @@ fn an_indexer_misses_no_change_of_any_instance_even_if_that_crashes() {
         };
         at(&mesh, 2).map("other").await.unwrap().set("k", &1).await.unwrap();
         // More than a page, first from the scan and then from hints.
-        for count in [600, 550, 3, 0] {
+        for count in [size::of(30, 600), size::of(25, 550), 3, 0] {
             assert_eq!(write(count).await, drain(&changes, &mut cursor).await);
         }
         for instance in [0, 1] {
@@ -56,3 +57,5 @@ fn an_indexer_misses_no_change_of_any_instance_even_if_that_crashes() {
         }
     });
 }
+
+size::also_in_full!(an_indexer_misses_no_change_of_any_instance_even_if_that_crashes);

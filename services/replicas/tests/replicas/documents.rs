@@ -152,7 +152,8 @@ fn an_update_for_which_yrs_needs_quadratic_memory_is_refused() {
 }
 
 #[test]
-fn a_full_document_takes_deletions_and_then_edits_again() {
+#[ignore = "slow"]
+fn slow_a_full_document_takes_deletions_and_then_edits_again() {
     simulate(async {
         let mesh = small_mesh().await;
         let (document, large) = (at(&mesh, 1).document("d").await.unwrap(), "x".repeat(1 << 20));
@@ -178,7 +179,8 @@ fn a_full_document_takes_deletions_and_then_edits_again() {
 }
 
 #[test]
-fn one_update_replaces_most_of_a_full_document() {
+#[ignore = "slow"]
+fn slow_one_update_replaces_most_of_a_full_document() {
     simulate(async {
         let mesh = small_mesh().await;
         let (writer, reader) =

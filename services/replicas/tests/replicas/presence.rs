@@ -3,6 +3,7 @@
 use futures_util::FutureExt as _;
 use qmesh::testing::{Fault, MemoryStore, each_seed, simulate};
 use qmesh_replicas::{Event, Presence, ReplicaService};
+use qmesh_test_support::size;
 use tokio::time::sleep;
 
 use crate::scene::{at, mesh, secs, small_mesh, within};
@@ -74,7 +75,7 @@ fn refused_members_do_not_hold_up_the_others_of_their_node() {
 
 #[test]
 fn nobody_flickers_when_the_owner_moves() {
-    each_seed(0..3, |seed| async move {
+    each_seed(size::cases(0..3), |seed| async move {
         let mesh = mesh(seed, 2, 2, ReplicaService::new(MemoryStore::new())).await;
         let (room, far) =
             (at(&mesh, 2).presence("r").await.unwrap(), at(&mesh, 3).presence("r").await.unwrap());
@@ -101,3 +102,5 @@ fn nobody_flickers_when_the_owner_moves() {
         within(30, "the ghost is gone", || members(&room) == [("ada".to_owned(), 1)]).await;
     });
 }
+
+size::also_in_full!(nobody_flickers_when_the_owner_moves);

@@ -119,7 +119,8 @@ fn concurrent_insertions(clients: Range<u32>) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn a_short_log_is_compacted_if_it_is_slow_to_replay() {
+#[ignore = "slow"]
+async fn slow_a_short_log_is_compacted_if_it_is_slow_to_replay() {
     let directory = tempfile::tempdir().unwrap();
     let (node, replicas) = start(directory.path(), "").await;
     // The log never outweighs this snapshot.
@@ -155,7 +156,8 @@ async fn send_with_retries(relay: &Relay, update: &[u8]) -> Result<Vec<bool>, qm
 }
 
 #[tokio::test]
-async fn an_update_that_is_quadratic_in_every_order_is_rejected_at_its_retry() {
+#[ignore = "slow"]
+async fn slow_an_update_that_is_quadratic_in_every_order_is_rejected_at_its_retry() {
     const ITEMS: usize = 40_000;
     let directory = tempfile::tempdir().unwrap();
     let (node, replicas) = start(directory.path(), "").await;
@@ -181,7 +183,8 @@ async fn an_update_that_is_quadratic_in_every_order_is_rejected_at_its_retry() {
 }
 
 #[tokio::test]
-async fn an_update_with_millions_of_conflicts_is_accepted() {
+#[ignore = "slow"]
+async fn slow_an_update_with_millions_of_conflicts_is_accepted() {
     let directory = tempfile::tempdir().unwrap();
     let (node, replicas) = start(directory.path(), "").await;
     let (relay, ..) = Relay::open(&(&node).into(), "d", &Caller::outside("ada").unwrap()).await.unwrap();

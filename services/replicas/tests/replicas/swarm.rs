@@ -11,6 +11,7 @@ use std::{
 use futures_util::future::{join, join_all};
 use qmesh::testing::{Fault, FaultPlan, MemoryStore, Mesh, each_seed, seeds};
 use qmesh_replicas::{Document, Event, Map, ReplicaService};
+use qmesh_test_support::size;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use tokio::time::{sleep, timeout};
 
@@ -149,6 +150,8 @@ async fn run(seed: u64) {
 
 #[test]
 fn replicas_converge_and_lose_no_confirmed_write() {
-    let count = env::var("QMESH_SEEDS").map_or(3, |count| count.parse().unwrap());
+    let count = env::var("QMESH_SEEDS").map_or(size::of(1, 3), |count| count.parse().unwrap());
     each_seed(seeds(0..count, env::var("QMESH_SEED").ok()), |seed| Box::pin(run(seed)));
 }
+
+size::also_in_full!(replicas_converge_and_lose_no_confirmed_write);

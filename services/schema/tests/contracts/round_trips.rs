@@ -10,7 +10,7 @@ use proptest::{
 };
 use qmesh::{Codec, description::Description};
 use qmesh_schema::{Contract, Form, Format, Lock, Part};
-use qmesh_test_support::seeded;
+use qmesh_test_support::{seeded, size};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
@@ -47,20 +47,23 @@ fn the_binary_codec_agrees_with_serde_and_with_json_in_each_format() {
     let json = contract.converter(&contract.methods()[0]);
     let binary = json.prefer_binary();
     assert_eq!(binary.codec(), Codec::Exact);
-    seeded::run(&(animals(), lists(), events(), (floats(), doubles())), |(animal, lists, event, floats)| {
-        let Animal { id: Id(at), cage, sound, label, nothing, .. } = animal;
-        let kept = Kept { cage, sound, label, logged: Logged { at, event }, lists, floats, nothing };
-        for format in [Format::Json, Format::Protobuf, Format::ProtoJson, Format::Cbor, Format::GoJson] {
-            let [from_json, from_binary] = [json, binary].map(|converter| {
-                converter
-                    .to_client(Part::Answer, format, converter.codec().encode(&kept).unwrap().into())
-                    .unwrap()
-            });
-            assert_eq!(from_binary, from_json, "{format:?}");
-            let back = binary.to_mesh(Part::Answer, format, from_binary).unwrap();
-            assert_eq!(Codec::Exact.decode::<Kept>(&back).unwrap(), kept, "{format:?}");
-        }
-    });
+    seeded::run_sized(
+        &(animals(), lists(), events(), (floats(), doubles())),
+        |(animal, lists, event, floats)| {
+            let Animal { id: Id(at), cage, sound, label, nothing, .. } = animal;
+            let kept = Kept { cage, sound, label, logged: Logged { at, event }, lists, floats, nothing };
+            for format in [Format::Json, Format::Protobuf, Format::ProtoJson, Format::Cbor, Format::GoJson] {
+                let [from_json, from_binary] = [json, binary].map(|converter| {
+                    converter
+                        .to_client(Part::Answer, format, converter.codec().encode(&kept).unwrap().into())
+                        .unwrap()
+                });
+                assert_eq!(from_binary, from_json, "{format:?}");
+                let back = binary.to_mesh(Part::Answer, format, from_binary).unwrap();
+                assert_eq!(Codec::Exact.decode::<Kept>(&back).unwrap(), kept, "{format:?}");
+            }
+        },
+    );
 }
 
 #[test]
@@ -75,7 +78,7 @@ fn methods_with_untyped_or_128_bit_values_stay_in_json() {
 #[test]
 fn animals_round_trip_in_each_form() {
     let contract = contract();
-    seeded::run(&animals(), |animal| assert_round_trips(&contract, "admit", Part::Answer, &animal));
+    seeded::run_sized(&animals(), |animal| assert_round_trips(&contract, "admit", Part::Answer, &animal));
 }
 
 #[test]
@@ -83,21 +86,24 @@ fn numbers_and_collections_round_trip_in_each_form() {
     let contract = contract();
     let trees = Just(Tree { children: Vec::new() })
         .prop_recursive(4, 8, 3, |tree| vec(tree, 0..3).prop_map(|children| Tree { children }));
-    seeded::run(&(numbers(), lists(), trees, any::<u64>(), events()), |(numbers, lists, tree, at, event)| {
-        assert_round_trips(
-            &contract,
-            "count",
-            Part::Arguments,
-            &CountArguments { numbers, lists, tree, logged: Logged { at, event } },
-        );
-    });
+    seeded::run_sized(
+        &(numbers(), lists(), trees, any::<u64>(), events()),
+        |(numbers, lists, tree, at, event)| {
+            assert_round_trips(
+                &contract,
+                "count",
+                Part::Arguments,
+                &CountArguments { numbers, lists, tree, logged: Logged { at, event } },
+            );
+        },
+    );
 }
 
 #[test]
 fn non_message_values_round_trip_in_each_form() {
     let contract = contract();
     let values = (option::of(vec(doubles(), 0..20)), vec(any::<u32>(), 0..40), diets(), sounds());
-    seeded::run(&values, |(weights, portion, diet, sound)| {
+    seeded::run_sized(&values, |(weights, portion, diet, sound)| {
         assert_round_trips(&contract, "weigh", Part::Answer, &weights);
         assert_round_trips(&contract, "feed", Part::UploadItem, &portion);
         assert_round_trips(&contract, "admit", Part::Error, &diet);
@@ -247,3 +253,10 @@ fn floats() -> impl Strategy<Value = f32> {
 fn doubles() -> impl Strategy<Value = f64> {
     num::f64::NORMAL | num::f64::SUBNORMAL | num::f64::ZERO | num::f64::POSITIVE | num::f64::NEGATIVE
 }
+
+size::also_in_full!(
+    numbers_and_collections_round_trip_in_each_form,
+    the_binary_codec_agrees_with_serde_and_with_json_in_each_format,
+    animals_round_trip_in_each_form,
+    non_message_values_round_trip_in_each_form
+);

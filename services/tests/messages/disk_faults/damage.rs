@@ -15,6 +15,7 @@ use qmesh_store::{
     mailbox::{Batch, Row, RowKey, Store as _, StoreError},
     testing::{Corruption, Disk, DiskState, PAGE, TABLES, apply, bytes_of, disk_with, key, set, used_pages},
 };
+use qmesh_test_support::size;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use super::node_on;
@@ -133,7 +134,8 @@ impl Sample {
 async fn after_any_damage_each_message_is_unchanged_or_its_loss_is_reported() {
     let (samples, mut rng) = (samples().await, StdRng::seed_from_u64(6));
     let (mut refused, mut quarantined) = (0, 0);
-    for number in 0..1000 {
+    let count = size::of(60, 1000);
+    for number in 0..count {
         let sample = &samples[number % samples.len()];
         let corruption = Corruption::random(sample.bytes.len(), &sample.used, &mut rng);
         let (case, disk) =
@@ -168,7 +170,10 @@ async fn after_any_damage_each_message_is_unchanged_or_its_loss_is_reported() {
             }
         }
     }
-    assert!(refused > 150 && quarantined > 150, "{refused} refused, {quarantined} with quarantined rows");
+    assert!(
+        usize::min(refused, quarantined) > count * 15 / 100,
+        "{refused} refused, {quarantined} with quarantined rows"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -322,3 +327,5 @@ async fn files_of_earlier_formats_are_verified_and_refused_if_damaged() {
         assert_eq!((after.len(), after.values().filter(|row| !is_sound(row)).count()), (rows.len(), 1));
     }
 }
+
+size::also_in_full!(after_any_damage_each_message_is_unchanged_or_its_loss_is_reported);

@@ -2,7 +2,7 @@
 
 use std::{future::Future, time::Duration};
 
-use qmesh::{Address, Authority, Config, Identity, MemoryNetwork, Node, NodeBuilder};
+use qmesh::{Address, Authority, Identity, MemoryNetwork, Node, NodeBuilder};
 use qmesh_services::tunnel::{Exposure, Forwarder, Forwarding};
 use qmesh_test_support::wait::until;
 use tokio::{

@@ -4,6 +4,7 @@ use std::{cell::Cell, collections::BTreeSet, env};
 
 use futures_util::future::join_all;
 use qmesh::testing::{FaultPlan, each_seed, seeds};
+use qmesh_test_support::size;
 use qmesh_workflows::WorkflowError;
 use tokio::time::{sleep, timeout};
 
@@ -53,7 +54,7 @@ fn at_every_commit(mode: u32, pauses: bool) {
         moments.set(site.trigger.moments());
     });
     assert!(moments.get() > 30, "{moments:?}");
-    for moment in 0..moments.get() {
+    for moment in (0..moments.get()).step_by(size::of(13, 1)) {
         eprintln!("moment {moment} of {moments:?}");
         simulate(async || {
             let site = Site::new(2, 0, order::servers).await;
@@ -89,7 +90,7 @@ fn a_pause_at_any_commit_changes_neither_result_nor_effects() {
 
 #[test]
 fn all_runs_end_correctly_in_a_swarm_of_faults() {
-    let count = env::var("QMESH_SEEDS").map_or(2, |count| count.parse().unwrap());
+    let count = env::var("QMESH_SEEDS").map_or(size::of(1, 2), |count| count.parse().unwrap());
     each_seed(seeds(0..count, env::var("QMESH_SEED").ok()), |seed| async move {
         let site = &Site::new(3, seed, order::servers).await;
         let faults = async {
@@ -116,3 +117,9 @@ fn all_runs_end_correctly_in_a_swarm_of_faults() {
         assert_eq!(BTreeSet::from_iter(&*site.notes.lock()).len(), 60);
     });
 }
+
+size::also_in_full!(
+    all_runs_end_correctly_in_a_swarm_of_faults,
+    a_crash_at_any_commit_changes_neither_result_nor_effects,
+    a_pause_at_any_commit_changes_neither_result_nor_effects
+);

@@ -16,6 +16,7 @@ use qmesh_durable_tests::{
     services::{ListServer, Values},
     teller,
 };
+use qmesh_test_support::size;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use tokio::time::sleep;
 
@@ -25,7 +26,7 @@ use crate::{histories::Callers, transfers};
 const SERVERS: usize = 4;
 
 fn seed_range() -> std::ops::Range<u64> {
-    0..env::var("QMESH_SEEDS").map_or(4, |count| count.parse().unwrap())
+    0..env::var("QMESH_SEEDS").map_or(size::of(1, 4), |count| count.parse().unwrap())
 }
 
 async fn start(seed: u64, defect: Option<Defect>) -> (Arc<Mesh>, MemoryStore) {
@@ -87,7 +88,7 @@ fn histories_are_linearizable() {
 
 #[test]
 fn the_checker_rejects_histories_without_the_gate_or_the_fence() {
-    for defect in [Defect::NoGate, Defect::NoFence] {
+    for defect in size::cases([Defect::NoGate, Defect::NoFence]) {
         let rejected = Arc::new(AtomicUsize::new(0));
         each_seed(seeds(0..1, None), |seed| {
             let rejected = Arc::clone(&rejected);
@@ -113,3 +114,9 @@ fn each_transfer_takes_effect_once() {
         Arc::into_inner(mesh).unwrap().shutdown().await;
     });
 }
+
+size::also_in_full!(
+    the_checker_rejects_histories_without_the_gate_or_the_fence,
+    histories_are_linearizable,
+    each_transfer_takes_effect_once
+);

@@ -4,6 +4,7 @@ use qmesh::{
     Code,
     policy::{CanaryState, Change, Policy},
 };
+use qmesh_test_support::size;
 use qmesh_tests::{millis, secs};
 use tokio::time::sleep;
 
@@ -15,7 +16,7 @@ async fn findings(cluster: &Cluster) -> Vec<&'static str> {
 
 #[tokio::test(start_paused = true)]
 async fn an_instance_that_fails_every_third_call_is_ejected_until_it_recovers() {
-    for (from, callers) in [(CALLER, 1), (CALLER, 16), (0, 4)] {
+    for (from, callers) in size::cases([(CALLER, 1), (CALLER, 16), (0, 4)]) {
         let cluster = Cluster::of_three().await;
         let events = cluster.instance_events(from);
         cluster.set(0, Condition::FailsEveryThird);
@@ -31,7 +32,7 @@ async fn an_instance_that_fails_every_third_call_is_ejected_until_it_recovers() 
 #[tokio::test(start_paused = true)]
 async fn broken_streams_and_unknown_errors_eject_an_instance_and_are_diagnosed() {
     let [unknown, dropped] = [Code::Unknown, Code::Cancelled].map(Condition::Fails);
-    for (from, method, condition) in [
+    for (from, method, condition) in size::cases([
         (CALLER, Method::Write, unknown),
         (CALLER, Method::ByName, unknown),
         (CALLER, Method::Feed, dropped),
@@ -39,7 +40,7 @@ async fn broken_streams_and_unknown_errors_eject_an_instance_and_are_diagnosed()
         (CALLER, Method::FeedByName, unknown),
         (0, Method::Feed, Condition::FailsEveryThird),
         (0, Method::FeedByName, dropped),
-    ] {
+    ]) {
         let (cluster, case) = (Cluster::of_three().await, format!("{from}, {method:?}, {condition:?}"));
         let events = cluster.instance_events(from);
         cluster.set(0, condition);
@@ -96,3 +97,8 @@ async fn broken_streams_and_unknown_errors_abort_a_canary() {
         assert_eq!((it.state, it.canary.failures, it.stable.failures), expected, "{method:?}: {it:?}");
     }
 }
+
+size::also_in_full!(
+    an_instance_that_fails_every_third_call_is_ejected_until_it_recovers,
+    broken_streams_and_unknown_errors_eject_an_instance_and_are_diagnosed
+);

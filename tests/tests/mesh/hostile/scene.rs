@@ -110,6 +110,8 @@ impl Scene {
 pub(crate) fn config(time_limits: TimeLimits) -> Config {
     let mut config = Config::default();
     config.limits.opening_timeout = time_limits.opening;
+    // A stranger never finishes its calls, so the shutdown at the end of a test waits for this long.
+    config.drain_timeout = secs(1);
     config.limits.one_way_window = ONE_WAY_WINDOW;
     // The smallest limit: capacity for two maximum-size responses.
     config.limits.unread_answers_bytes_max = 0;

@@ -4,6 +4,7 @@ use qmesh::{
     policy::{CanaryState, CanaryStatus, Change, Drained},
     testing::Fault,
 };
+use qmesh_test_support::size;
 use qmesh_tests::{millis, secs};
 use tokio::time::sleep;
 
@@ -57,7 +58,9 @@ async fn a_good_canary_waits_for_traffic_and_then_gets_all_calls() {
 async fn a_canary_that_fails_is_slow_or_hangs_is_aborted_before_its_last_step() {
     let [slow, hung] = [millis(60), secs(3600)].map(|latency| Behavior { latency, ..FLAKY });
     let broken = Behavior { failures: 1.0, ..HEALTHY };
-    for (canary, from) in [(BAD, CALLER), (slow, CALLER), (slow, 0), (hung, CALLER), (broken, CALLER)] {
+    for (canary, from) in
+        size::cases([(BAD, CALLER), (slow, CALLER), (slow, 0), (hung, CALLER), (broken, CALLER)])
+    {
         let fleet = start_rollout(FLAKY, canary).await;
         let ended = finish(&fleet, from).await;
         let node = fleet.mesh.node(from);
@@ -77,7 +80,7 @@ async fn a_canary_that_fails_is_slow_or_hangs_is_aborted_before_its_last_step() 
 async fn a_dead_or_partitioned_judge_never_promotes_a_bad_canary() {
     let faults: [fn(usize) -> Fault; 4] =
         [Fault::Crash, Fault::Pause, Fault::Isolate, |judge| Fault::Cut(judge, CALLER)];
-    for fault in faults {
+    for fault in size::cases(faults) {
         let fleet = start_rollout(FLAKY, BAD).await;
         fleet.load(CALLER, 8, 600).await;
         let judge = status(&fleet).await.judge.unwrap().replace("node-", "").parse().unwrap();
@@ -91,7 +94,8 @@ async fn a_dead_or_partitioned_judge_never_promotes_a_bad_canary() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_canary_that_callers_cannot_reach_is_not_promoted() {
+#[ignore = "slow"]
+async fn slow_a_canary_that_callers_cannot_reach_is_not_promoted() {
     let fleet = start_rollout(HEALTHY, BAD).await;
     fleet.mesh.inject(Fault::Isolate(NEW)).await;
     sleep(secs(30)).await;
@@ -129,3 +133,8 @@ async fn a_canary_that_fails_now_and_then_keeps_its_share_until_it_is_judged() {
     let status = status(&fleet).await;
     assert_eq!(status.state, CanaryState::Aborted, "{} against {}", status.canary, status.stable);
 }
+
+size::also_in_full!(
+    a_canary_that_fails_is_slow_or_hangs_is_aborted_before_its_last_step,
+    a_dead_or_partitioned_judge_never_promotes_a_bad_canary
+);

@@ -1,6 +1,7 @@
 //! The rules of a policy: access, rate limits, defaults, faults, shares, hedging and ejection.
 
 use qmesh::{Decision, Outcome, Reason, ServiceClient as _, policy::VERSION_KEY, testing::Fault};
+use qmesh_test_support::size;
 use qmesh_tests::{
     TestMesh, millis, secs,
     work::{self, WorkClient},
@@ -137,10 +138,10 @@ async fn a_suspend_counts_towards_a_fault_and_a_backward_step_does_not_extend_it
 async fn a_share_of_5_percent_holds_at_every_load_and_on_nodes_that_serve() {
     let fleet = Fleet::start().await;
     let canary = "canary = { version = \"2\", hold = \"24h\" }";
-    for rule in [canary, "split = { 1 = 95, 2 = 5 }", "weights = { node-0 = 10, node-1 = 9 }"] {
+    for rule in size::cases([canary, "split = { 1 = 95, 2 = 5 }", "weights = { node-0 = 10, node-1 = 9 }"]) {
         fleet.apply(&format!("{SERVICE}\n{rule}")).await;
         let loads = [(CALLER, 1), (CALLER, 8), (CALLER, 64), (0, 1), (0, 8), (0, 64), (NEW, 8)];
-        for (from, callers) in loads.into_iter().step_by(if rule == canary { 1 } else { 2 }) {
+        for (from, callers) in size::cases(loads).step_by(if rule == canary { 1 } else { 2 }) {
             let tally = fleet.load(from, callers, 2000).await;
             // 3.7 standard deviations.
             let is_fair = (0.032..0.068).contains(&tally.share(NEW));
@@ -192,3 +193,5 @@ async fn ejection_follows_its_settings() {
         assert_eq!(!events(&fleet.mesh.node(CALLER), "instance_ejected").is_empty(), is_ejected, "{tally:?}");
     }
 }
+
+size::also_in_full!(a_share_of_5_percent_holds_at_every_load_and_on_nodes_that_serve);

@@ -1,5 +1,7 @@
 //! Tests of the protocol on bad networks: partitions, lost messages and long delays.
 
+use qmesh_test_support::size;
+
 use super::*;
 
 #[test]
@@ -36,7 +38,7 @@ fn a_node_stays_alive_while_one_peer_receives_its_messages() {
 fn five_percent_loss_causes_no_false_deaths_and_does_not_delay_detection() {
     let mut world = World::of(60);
     world.loss = 5;
-    for _ in 0..600 {
+    for _ in 0..size::of(40, 600) {
         world.run(MILLIS * 50);
         world.assert_all_see(60);
     }
@@ -78,7 +80,9 @@ fn a_node_that_cannot_send_is_declared_dead_until_it_recovers() {
 
 #[test]
 fn latency_above_an_eighth_of_an_interval_delays_failure_detection() {
-    for (delay, detection_limit_ms) in [(10, 1_450), (25, 1_450), (50, 2_500), (100, 4_000), (200, 6_000)] {
+    for (delay, detection_limit_ms) in
+        size::cases([(10, 1_450), (25, 1_450), (50, 2_500), (100, 4_000), (200, 6_000)])
+    {
         let mut world = World::of(60);
         world.delay = MILLIS * delay;
         world.run(MILLIS * 2_000);
@@ -87,3 +91,8 @@ fn latency_above_an_eighth_of_an_interval_delays_failure_detection() {
         world.run_until_views_match(MILLIS * detection_limit_ms, &ids, &ids);
     }
 }
+
+size::also_in_full!(
+    latency_above_an_eighth_of_an_interval_delays_failure_detection,
+    five_percent_loss_causes_no_false_deaths_and_does_not_delay_detection
+);

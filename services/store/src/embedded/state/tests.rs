@@ -6,6 +6,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use qmesh::durable::{Action, Applied, Operation, StoredReply, Write};
+use qmesh_test_support::size;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use super::open_file::OpenFile;
@@ -20,7 +21,7 @@ fn a_power_cut_loses_no_confirmed_write_and_tears_none() {
     let (mut rng, mut disk) = (StdRng::seed_from_u64(1), FakeDisk::default());
     let mut file = OpenFile::create(Disk::new(disk.clone()), "s").unwrap();
     let (mut confirmed, mut number) = (BTreeMap::new(), 0_u64);
-    for _ in 0..40 {
+    for _ in 0..size::of(4, 40) {
         disk.fail_sync(rng.random_range(1..40));
         let (key, unknown, old_token) = loop {
             let key = rng.random_range(0..8);
@@ -67,3 +68,5 @@ fn the_file_of_another_service_is_rejected() {
     let error = OpenFile::open(Disk::new(disk), "b").err().unwrap().to_string();
     assert!(error.contains("another service"), "{error}");
 }
+
+size::also_in_full!(a_power_cut_loses_no_confirmed_write_and_tears_none);

@@ -1,7 +1,7 @@
 //! Tests the session against a model client with random disconnects, and each protocol rule separately.
 
 use proptest::{collection::vec, prelude::*};
-use qmesh_test_support::seeded;
+use qmesh_test_support::{seeded, size};
 
 use super::*;
 use crate::protocols::cbor::Reader;
@@ -214,7 +214,7 @@ fn calls_and_items_are_delivered_once_and_in_order_despite_disconnects() {
         1 => any::<bool>().prop_map(|is_noticed| Step::Disconnected { is_noticed }),
         4 => any::<bool>().prop_map(|is_welcomed| Step::Reconnect { is_welcomed }),
     ];
-    seeded::run(&vec(step, 0..200), |steps| {
+    seeded::run_sized(&vec(step, 0..200), |steps| {
         let mut world = World::new();
         steps.into_iter().for_each(|step| world.step(step));
         world.step(Step::Reconnect { is_welcomed: true });
@@ -363,3 +363,5 @@ fn a_deadline_passes_while_the_session_is_parked() {
     assert_eq!(session.wake_at(), now + Duration::from_secs(1) + DEADLINE_GRACE);
     assert_eq!(session.tick(session.wake_at()), Some(TimerEvent::Deadline(2)));
 }
+
+size::also_in_full!(calls_and_items_are_delivered_once_and_in_order_despite_disconnects);

@@ -4,6 +4,7 @@ use std::{fs, time::UNIX_EPOCH};
 
 use bytes::Bytes;
 use qmesh::durable::{Action, Applied, Row, StoredReply, Write};
+use qmesh_test_support::size;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use super::apply;
@@ -113,11 +114,12 @@ fn check(sample: &Sample, corruption: &Corruption, verifies: bool) -> bool {
 #[test]
 fn after_any_damage_each_write_is_unchanged_or_a_loss_is_reported() {
     let (samples, mut rng, mut refused) = (samples(), StdRng::seed_from_u64(6), 0);
-    for (number, sample) in (0..1000).zip(samples.iter().cycle()) {
+    let count = size::of(50, 1000);
+    for (number, sample) in (0..count).zip(samples.iter().cycle()) {
         let corruption = Corruption::random(sample.bytes.len(), &sample.used, &mut rng);
         refused += usize::from(check(sample, &corruption, number % 25 == 0));
     }
-    assert!((300..900).contains(&refused), "{refused} refused");
+    assert!((30..90).contains(&(100 * refused / count)), "{refused} refused");
     // These flags select the commit.
     for (sample, bit) in samples.iter().flat_map(|sample| [1, 2, 4].map(|bit| (sample, bit))) {
         check(sample, &Corruption::Flip(TABLES + 9, bit), false);
@@ -193,3 +195,5 @@ async fn no_write_is_confirmed_after_an_older_copy_has_overwritten_the_open_file
     paths.iter().for_each(touch);
     assert_eq!(confirmations().await, [false; 2]);
 }
+
+size::also_in_full!(after_any_damage_each_write_is_unchanged_or_a_loss_is_reported);
