@@ -32,6 +32,11 @@ jobs:
         with:
           persist-credentials: false
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --no-self-update
+      - name: Use OpenSSL instead of the system's LibreSSL, for Ed25519 certificates
+        if: runner.os == 'macOS'
+        run: |
+          brew install openssl@3
+          echo "$(brew --prefix openssl@3)/bin" >>"$GITHUB_PATH"
       - name: Run the demo and the tests
         run: |
           status=0

@@ -84,8 +84,10 @@ fn portable(message: &str, case: &Path) -> String {
         let code = line.trim_start_matches(|character: char| character == ' ' || character.is_ascii_digit());
         let (number, spaces) = (line[..line.len() - code.len()].trim(), line.len() - code.len());
         if let Some(location) = code.strip_prefix("--> ") {
-            let location =
-                location.strip_prefix(PACKAGE).map_or(location, |location| location.trim_start_matches('/'));
+            let location = location.replace('\\', "/");
+            let location = location
+                .strip_prefix(PACKAGE)
+                .map_or(location.as_str(), |location| location.trim_start_matches('/'));
             is_case = Path::new(location.split(':').next().unwrap_or(location)) == case;
             let location = if is_case { location } else { location.split(':').next().unwrap_or(location) };
             margin = spaces;

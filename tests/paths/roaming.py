@@ -45,7 +45,7 @@ def sees(observer: Host, other: Host) -> bool:
 def meet(a: Host, b: Host, when: str) -> None:
     seconds = wait(f"the nodes find each other {when}", lambda: sees(a, b) and sees(b, a))
     check(a.ask('call clock.Clock/Wait {"millis":1}')["node"] == "b", "b does not answer")
-    check(b.ask('call echo.Echo/Say {"text":"hello"}')["node"] == "a", "a does not answer")
+    check(b.ask('call echo.Echo/Say {"text":"hello"}') == "hello", "a does not answer")
     for address in a.nodes()["b"]["addresses"]:
         a.run(f"qmesh nodes --node {address}")
     print(f"nodes find each other {seconds:.1f} s {when}")

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 use crate::{
-    Embedded, Postgres,
+    Embedded,
     mailbox::{Batch, Change, RowKey, Store},
     testing::{Disk, DiskState, apply, key, set},
 };
@@ -224,9 +224,12 @@ async fn bodies_a_little_above_a_power_of_two_waste_no_pages() {
     assert!((200 * body.len()..220 * body.len()).contains(&used), "{used} bytes");
 }
 
+#[cfg(unix)]
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/run runs it"]
 async fn postgres_passes_the_suite() {
+    use crate::Postgres;
+
     let server = qmesh_test_support::postgres::Server::start();
     suite(|| Postgres::at(&server.url()).unwrap()).await;
 }

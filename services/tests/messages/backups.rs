@@ -10,7 +10,7 @@ use futures_util::future::{join_all, try_join_all};
 use qmesh::{Node, Rules, testing::Link};
 use qmesh_services::mailbox::{
     DeadReason, Delivery, Envelope, Limits, MailboxClient, MailboxError, MailboxService, Message,
-    PAYLOAD_BYTES_MAX, Postgres, Receive, Settings,
+    PAYLOAD_BYTES_MAX, Receive, Settings,
     backup::{BackupError, Backups, Imported, verify},
 };
 use serde_json::{Value, json};
@@ -435,9 +435,12 @@ async fn export_and_import_need_an_operator_that_the_rules_allow() {
     }
 }
 
+#[cfg(unix)]
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/run runs it"]
 async fn a_backup_goes_from_a_file_to_postgres_and_back() {
+    use qmesh_services::mailbox::Postgres;
+
     let (_scene, _nodes, bob) = mesh(&["post"]).await;
     fill(&bob).await;
     bob.import(&old_backup(300, 5)).await.unwrap();

@@ -6,10 +6,10 @@ use qmesh::{
     policy::{Change, Drained},
 };
 use qmesh_services::{
-    mailbox::{Delivery, MailboxService, Message, Postgres, Settings},
+    mailbox::{Delivery, MailboxService, Message, Settings},
     topics::Topics,
 };
-use qmesh_test_support::{postgres::Server, wait::eventually};
+use qmesh_test_support::wait::eventually;
 use tokio::time::{sleep, timeout};
 
 use crate::scene::{Scene, User, secs, text};
@@ -83,9 +83,13 @@ async fn no_send_fails_and_no_message_is_lost_with_files() {
     Box::pin(sends_survive_drains(&scene, |name| scene.service(name))).await;
 }
 
+#[cfg(unix)]
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/run runs it"]
 async fn no_send_fails_and_no_message_is_lost_with_postgres() {
+    use qmesh_services::mailbox::Postgres;
+    use qmesh_test_support::postgres::Server;
+
     let database = Server::start();
     let service = |_: &str| MailboxService::new(Postgres::at(&database.url()).unwrap());
     Box::pin(sends_survive_drains(&Scene::new(), service)).await;

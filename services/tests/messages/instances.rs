@@ -5,7 +5,7 @@ use std::{cell::Cell, collections::BTreeSet, time::Duration};
 use futures_util::future::join_all;
 use qmesh::{Node, ServiceClient as _, testing::Link};
 use qmesh_services::mailbox::{
-    DeadReason, MailboxClient, MailboxError, MailboxService, Message, Postgres, Receive, Settings,
+    DeadReason, MailboxClient, MailboxError, MailboxService, Message, Receive, Settings,
 };
 use qmesh_test_support::size;
 use tokio::time::{Instant, sleep, timeout};
@@ -242,9 +242,12 @@ async fn a_merge_sets_aside_what_was_accepted_without_the_list_of_senders() {
     }
 }
 
+#[cfg(unix)]
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/run runs it"]
 async fn with_postgres_any_node_serves_any_mailbox_also_after_crashes() {
+    use qmesh_services::mailbox::Postgres;
+
     let (scene, database) = (Scene::new(), qmesh_test_support::postgres::Server::start());
     let post = async |name| {
         let service = MailboxService::new(Postgres::at(&database.url()).unwrap()).owners("node/bob", "*");

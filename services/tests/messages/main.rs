@@ -21,6 +21,7 @@ mod overlapping;
 mod postgres;
 mod queue_groups;
 mod scene;
+#[cfg(unix)]
 mod shared_store;
 mod stock;
 mod stored;

@@ -71,7 +71,7 @@ fn read_all() -> Vec<Source> {
                 let content =
                     fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
                 let relative = path.strip_prefix(root()).expect("the file is in the workspace");
-                files.push(Source::new(&relative.to_string_lossy(), content));
+                files.push(Source::new(&relative.to_string_lossy().replace('\\', "/"), content));
             }
         }
     }

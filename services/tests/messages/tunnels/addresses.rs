@@ -1,13 +1,8 @@
 //! The PROXY protocol header, which passes the client's identity to the server, and addresses other than TCP.
 
-use std::io::ErrorKind;
-
 use qmesh::{Address, StartError};
 use qmesh_services::tunnel::{Exposure, Forwarding};
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    net::{TcpStream, UnixListener, UnixStream},
-};
+use tokio::{io::AsyncReadExt as _, net::TcpStream};
 
 // `Scene` is the test fixture: an in-memory mesh. `in_time` awaits a future, and panics on a timeout.
 use super::scene::{Scene, any_port, in_time, listener, socket, wait_for_exposers};
@@ -39,8 +34,16 @@ async fn the_proxy_header_has_the_clients_address_and_identity() {
     assert_eq!(rest[12..], [&[0xD0, 0, 22][..], b"spiffe://test/node/app"].concat());
 }
 
+#[cfg(unix)]
 #[tokio::test]
 async fn both_ends_may_be_unix_sockets() {
+    use std::io::ErrorKind;
+
+    use tokio::{
+        io::AsyncWriteExt as _,
+        net::{UnixListener, UnixStream},
+    };
+
     let scene = Scene::new();
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
