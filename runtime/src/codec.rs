@@ -5,6 +5,7 @@ mod custom;
 mod decoder;
 mod depth;
 mod encoder;
+mod erased;
 mod extension;
 pub(crate) mod forward;
 mod json;
@@ -83,6 +84,10 @@ pub(crate) enum Role {
 pub(crate) const OFFLOAD_BYTES: usize = 256 * 1024;
 /// Maximum size of the encoding buffer that each thread retains.
 const SCRATCH_BYTES_MAX: usize = 64 * 1024;
+
+/// Whether the JSON codec uses the type-erased code of custom codecs. That spares a debug build much of the code
+/// of each type, but makes JSON slower.
+const ERASES_JSON: bool = cfg!(debug_assertions);
 
 /// The error for arguments that the service cannot decode. The call was not executed.
 #[derive(Debug, thiserror::Error)]
@@ -243,6 +248,7 @@ impl Codec {
         match self {
             Self::Protobuf => value.serialize(protobuf::Writer(bytes)).map_err(ser::Error::custom),
             Self::Custom(codec) => codec.encode(value, bytes),
+            _ if ERASES_JSON => encode_erased_json(&value, bytes),
             _ => encode_json(value, bytes),
         }
     }
@@ -256,7 +262,8 @@ impl Codec {
         bytes: &[u8],
         enclosing_type: &'static str,
     ) -> Result<(), EncodeError> {
-        let Err(error) = self.decode::<T>(bytes) else { return Ok(()) };
+        let Some(form) = self.form() else { return Ok(()) };
+        let Err(error) = decoder::decode::<T>(bytes, form) else { return Ok(()) };
         let enclosing_type = if enclosing_type.is_empty() { type_name::<T>() } else { enclosing_type };
         let detail = format!(
             "`{enclosing_type}` could not be decoded ({error}): serde cannot read 128-bit integers below \
@@ -345,6 +352,10 @@ impl Codec {
             Self::Json | Self::TypedJson | Self::Protobuf | Self::Custom(_) => None,
         }
     }
+}
+
+fn encode_erased_json(value: &dyn erased_serde::Serialize, bytes: &mut Vec<u8>) -> Result<(), EncodeError> {
+    encode_json(value, bytes)
 }
 
 fn encode_json<T: Serialize + ?Sized>(value: &T, bytes: &mut Vec<u8>) -> Result<(), EncodeError> {

@@ -13,7 +13,7 @@ use serde::{
     forward_to_deserialize_any, ser,
 };
 
-use crate::codec::{BadArguments, Codec, EncodeError, Role};
+use crate::codec::{BadArguments, Codec, EncodeError, Role, erased};
 
 /// Maximum length of a custom codec's name. A longer name does not compile.
 const CODEC_NAME_BYTES_MAX: usize = 32;
@@ -77,15 +77,14 @@ pub struct AddedCodec(&'static Functions);
 struct Functions {
     name: &'static str,
     encode: fn(&dyn erased_serde::Serialize, &mut Vec<u8>) -> Result<(), CodecError>,
-    decode: fn(&[u8], ReadCallback<'_>) -> Result<(), CodecError>,
+    decode: for<'de> fn(&'de [u8], Seed<'_, 'de>) -> Result<(), CodecError>,
 }
 
-/// A callback that reads a value from a deserializer and stores it.
-type ReadCallback<'a> =
-    &'a mut dyn FnMut(&mut dyn erased_serde::Deserializer<'_>) -> erased_serde::Result<()>;
-
-/// The `DeserializeSeed` passed to a codec. It runs the callback with the codec's deserializer.
-struct Seed<'a>(ReadCallback<'a>);
+/// The `DeserializeSeed` passed to a codec. It reads a value with the codec's deserializer.
+struct Seed<'a, 'de> {
+    value: &'a mut dyn erased::Seed<'de>,
+    role: Role,
+}
 
 /// Holds the functions of a codec as a constant.
 struct FunctionsOf<C>(PhantomData<C>);
@@ -98,7 +97,7 @@ impl<C: CustomCodec> FunctionsOf<C> {
     const ALL: &'static Functions = &Functions {
         name: validate_name(C::NAME),
         encode: |value, bytes| C::encode(&value, bytes),
-        decode: |bytes, read| C::decode(bytes, Seed(read)),
+        decode: |bytes, seed| C::decode(bytes, seed),
     };
 }
 
@@ -125,17 +124,13 @@ impl AddedCodec {
     }
 
     pub(super) fn decode<T: DeserializeOwned>(self, bytes: &[u8], role: Role) -> Result<T, BadArguments> {
-        let mut value = None;
-        let decoded = (self.0.decode)(bytes, &mut |deserializer| {
-            value = Some(if role == Role::Arguments && !deserializer.is_human_readable() {
-                T::deserialize(Positional(deserializer))?
-            } else {
-                T::deserialize(deserializer)?
-            });
-            Ok(())
-        });
-        decoded.map_err(<BadArguments as de::Error>::custom)?;
-        Ok(value.expect("`CustomCodec::decode` can only succeed by running the seed"))
+        erased::decode((self, bytes, role), |(codec, bytes, role), value| {
+            codec.read(bytes, Seed { value, role })
+        })
+    }
+
+    fn read<'de>(self, bytes: &'de [u8], seed: Seed<'_, 'de>) -> Result<(), BadArguments> {
+        (self.0.decode)(bytes, seed).map_err(de::Error::custom)
     }
 }
 
@@ -183,12 +178,16 @@ impl fmt::Debug for AddedCodec {
 
 // === impl Seed ===
 
-impl<'de> DeserializeSeed<'de> for Seed<'_> {
+impl<'de> DeserializeSeed<'de> for Seed<'_, 'de> {
     type Value = ();
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
         let stack_growing = serde_stacker::Deserializer::new(deserializer);
-        (self.0)(&mut <dyn erased_serde::Deserializer<'de>>::erase(stack_growing)).map_err(de::Error::custom)
+        if self.role == Role::Arguments && !stack_growing.is_human_readable() {
+            self.value.deserialize(Positional(stack_growing))
+        } else {
+            self.value.deserialize(stack_growing)
+        }
     }
 }
 

@@ -9,6 +9,7 @@ use std::{
     borrow::Cow,
     cell::{Cell, RefCell},
     fmt,
+    marker::PhantomData,
 };
 
 use serde::de::{
@@ -17,15 +18,24 @@ use serde::de::{
 };
 
 use super::{
-    BadArguments, FieldNames, Role,
+    BadArguments, ERASES_JSON, FieldNames, Role,
     buffered_keys::{Entry, Object, Pass},
     depth::with_enough_stack,
+    erased::{self, Seed},
     probe::{Observed, Probe},
     spelling::{self, letters},
 };
 
 /// The fields of a struct, with their aliases, or the variants of an enum.
 type Names = &'static [&'static str];
+
+/// The input of one decoding.
+#[derive(Clone, Copy)]
+pub(super) struct Input<'a, 'de> {
+    pub(super) bytes: &'de [u8],
+    pub(super) role: Role,
+    pub(super) pass: Option<&'a Pass<'a>>,
+}
 
 /// A deserializer, visitor or seed that passes its scope on to nested values.
 struct Scoped<'a, 'de, T> {
@@ -104,11 +114,8 @@ fn decode_once<T: DeserializeOwned>(
     role: Role,
     pass: Option<&Pass<'_>>,
 ) -> Result<T, BadArguments> {
-    let (mut json, path) = (serde_json::Deserializer::from_slice(bytes), RefCell::default());
-    let scope =
-        Scope { path: (role != Role::Value).then_some(&path), pass, names: &[], position: Position::Root };
-    let decoded = T::deserialize(scope.wrap(&mut json)).map_err(|error| error.0);
-    decoded.and_then(|value| json.end().map(|()| value)).map_err(|error| with_path(&path.take(), &error))
+    let input = Input { bytes, role, pass };
+    if ERASES_JSON { erased::decode(input, Input::read_erased) } else { input.read(PhantomData) }
 }
 
 #[cold]
@@ -119,6 +126,29 @@ fn with_path(path: &str, error: &serde_json::Error) -> BadArguments {
 
 const fn name_bit(index: usize) -> NameSet {
     1 << (index % NameSet::BITS as usize)
+}
+
+// === impl Input ===
+
+impl<'de> Input<'_, 'de> {
+    pub(super) fn read_erased(self, seed: &mut dyn Seed<'de>) -> Result<(), BadArguments> {
+        self.read(seed)
+    }
+
+    #[inline]
+    pub(super) fn read<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, BadArguments> {
+        let Self { bytes, role, pass } = self;
+        let mut json = serde_json::Deserializer::from_slice(bytes);
+        let path = RefCell::default();
+        let scope = Scope {
+            path: (role != Role::Value).then_some(&path),
+            pass,
+            names: &[],
+            position: Position::Root,
+        };
+        let decoded = seed.deserialize(scope.wrap(&mut json)).map_err(|error| error.0);
+        decoded.and_then(|value| json.end().map(|()| value)).map_err(|error| with_path(&path.take(), &error))
+    }
 }
 
 // === impl Scope ===

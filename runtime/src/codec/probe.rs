@@ -35,6 +35,13 @@ pub(super) fn observe(decode: impl FnOnce() -> bool) -> Outcome {
     Outcome { is_decoded: decode(), is_read: IS_READ.get() }
 }
 
+/// Records that a type has rejected a value, which may be the probe.
+pub(super) fn record_rejection(found: Unexpected<'_>) {
+    if found == Unexpected::NewtypeStruct {
+        IS_READ.set(true);
+    }
+}
+
 impl<E> Probe<E> {
     pub(super) const fn new() -> Self {
         Self(PROBE_DEPTH, PhantomData)
@@ -63,9 +70,7 @@ impl<E: de::Error> de::Error for Observed<E> {
     }
 
     fn invalid_type(found: Unexpected<'_>, expected: &dyn Expected) -> Self {
-        if found == Unexpected::NewtypeStruct {
-            IS_READ.set(true);
-        }
+        record_rejection(found);
         Self(E::invalid_type(found, expected))
     }
 

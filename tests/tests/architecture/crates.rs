@@ -191,6 +191,7 @@ const RUNTIME: Crate = Crate {
     cycles: &[
         ("node/state", "the peer and service loops run on the node's state, which owns their data"),
         ("node/diagnostics", SUBMODULES),
+        ("codec/erased", SUBMODULES),
         ("client/invocation", "`ServiceClient::local` starts a node, whose control server makes calls"),
         ("telemetry/span", "the recorder stores a span, and samples by the span's trace"),
         ("telemetry/export", "exporters are configured by variables, whose errors are export errors"),
