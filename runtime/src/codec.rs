@@ -85,8 +85,8 @@ pub(crate) const OFFLOAD_BYTES: usize = 256 * 1024;
 /// Maximum size of the encoding buffer that each thread retains.
 const SCRATCH_BYTES_MAX: usize = 64 * 1024;
 
-/// Whether the JSON codec uses the type-erased code of custom codecs. That spares a debug build much of the code
-/// of each type, but makes JSON slower.
+/// Whether the JSON codec uses the type-erased code of custom codecs. That spares a debug build much of the
+/// code of each type, but makes JSON slower.
 const ERASES_JSON: bool = cfg!(debug_assertions);
 
 /// The error for arguments that the service cannot decode. The call was not executed.

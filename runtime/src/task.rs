@@ -3,6 +3,7 @@
 
 mod changes;
 mod executor;
+mod join;
 #[cfg(feature = "testing")]
 mod process;
 #[cfg(not(feature = "testing"))]
@@ -10,6 +11,7 @@ mod real_process;
 mod woken;
 
 use std::{
+    any::Any,
     future::{pending, poll_fn},
     panic::{AssertUnwindSafe, resume_unwind},
     pin::Pin,
@@ -27,6 +29,7 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use changes::{ChangeSubscription, Changes, until};
 pub(crate) use executor::{Executor, Shards};
+pub(crate) use join::join_all;
 #[cfg(feature = "testing")]
 pub(crate) use process::Process;
 #[cfg(not(feature = "testing"))]
@@ -69,10 +72,12 @@ struct TaskList {
 /// Runs `work` in its own task, until it is done or the returned owner is dropped.
 #[must_use]
 pub(crate) fn spawn(work: impl Future<Output = ()> + Send + 'static) -> Owned {
+    let work: BoxFuture<'static, ()> = Box::pin(work);
     spawn_at(&Executor::Ambient, work)
 }
 
-/// Runs `work` on `executor`, until it is done or the returned owner is dropped.
+/// Runs `work` on `executor`, until it is done or the returned owner is dropped. Unlike [`spawn`], it
+/// compiles tokio's task code for each type of future.
 #[must_use]
 pub(crate) fn spawn_at(executor: &Executor, work: impl Future<Output = ()> + Send + 'static) -> Owned {
     Owned(executor.start(Process::current().run(work)))
@@ -146,6 +151,12 @@ pub(crate) fn or_never<F: Future>(future: Option<F>) -> impl Future<Output = F::
 /// Runs CPU-intensive work without delaying other tasks. Once started, the work runs to completion.
 #[must_use]
 pub(crate) fn offload<R: Send + 'static>(work: impl FnOnce() -> R + Send + 'static) -> Offloaded<R> {
+    let result = offload_erased(Box::new(move || Box::new(work())));
+    Box::pin(async move { Some(*result.await?.downcast().expect("the work returns an `R`")) })
+}
+
+/// Has no type parameters, so that tokio's task code is instantiated only once.
+fn offload_erased(work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>) -> Offloaded<Box<dyn Any + Send>> {
     Box::pin(async move {
         let permit = BLOCKING_PERMITS.acquire().await.ok()?;
         let result = spawn_blocking(move || {
@@ -170,8 +181,7 @@ pub(crate) fn offload<R: Send + 'static>(work: impl FnOnce() -> R + Send + 'stat
 #[must_use]
 pub(crate) fn spawn_offloaded<R: Send + 'static>(work: impl FnOnce() -> R + Send + 'static) -> Offloaded<R> {
     let (to_owner, result) = oneshot::channel();
-    let work: BoxFuture<'static, ()> = Box::pin(offload(work).map(|result| drop(to_owner.send(result))));
-    let task = spawn_at(&Executor::Ambient, work);
+    let task = spawn(offload(work).map(|result| drop(to_owner.send(result))));
     Box::pin(async move {
         let _task = task;
         result.await.ok().flatten()

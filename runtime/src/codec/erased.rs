@@ -1,9 +1,9 @@
 //! One `Deserializer` type in front of any format, so that a type's `Deserialize` is compiled once for all.
 //!
 //! `erased_serde` compiles all methods of each visitor, and a wrapper for each of them. Here a visitor
-//! receives one [`Token`], and only the methods that fit its [`Hint`] are compiled. This file and [`token`] are
-//! instantiated for each type, so they avoid `?`, closures and combinators. [`mod@format`] is instantiated for each
-//! format.
+//! receives one [`Token`], and only the methods that fit its [`Hint`] are compiled. This file and [`token`]
+//! are instantiated for each type, so they avoid `?`, closures and combinators. [`mod@format`] is
+//! instantiated for each format.
 
 mod error;
 mod format;
@@ -141,7 +141,8 @@ impl<'de, V: Visitor<'de>> Sink<'de> for VisitorSlot<'de, V> {
 
 // === impl Erased ===
 
-/// Lists the methods of `Deserializer`, each with its hint, and the function that passes tokens to its visitor.
+/// Lists the methods of `Deserializer`, each with its hint, and the function that passes tokens to its
+/// visitor.
 macro_rules! hints {
     ($($method:ident $(($($argument:ident: $ty:ty),+))? => $hint:ident, $visit:ident;)+) => {
         /// A method of `Deserializer`, with its arguments.
@@ -151,7 +152,11 @@ macro_rules! hints {
         }
 
         impl Hint {
-            fn call<'de, D: Deserializer<'de>>(self, format: D, sink: &mut dyn Sink<'de>) -> Result<(), D::Error> {
+            fn call<'de, D: Deserializer<'de>>(
+                self,
+                format: D,
+                sink: &mut dyn Sink<'de>,
+            ) -> Result<(), D::Error> {
                 match self {
                     $(Self::$hint $(($($argument),+))? => format.$method($($($argument,)+)? sink),)+
                 }
@@ -165,7 +170,11 @@ macro_rules! hints {
                 self.is_human_readable
             }
 
-            $(fn $method<V: Visitor<'de>>(self, $($($argument: $ty,)+)? visitor: V) -> Result<V::Value, Error> {
+            $(fn $method<V: Visitor<'de>>(
+                self,
+                $($($argument: $ty,)+)?
+                visitor: V,
+            ) -> Result<V::Value, Error> {
                 drive(self.source, Hint::$hint $(($($argument),+))?, visitor, token::$visit)
             })+
         }

@@ -11,6 +11,7 @@ use tokio::{
 
 use crate::{
     call::{Failure, Reason},
+    collections::CollectByInsert,
     console::texts::with_texts,
     control::{
         query::{Answer, Query},
@@ -50,7 +51,7 @@ impl Rates {
             return Ok(rates.clone());
         }
         let answers = questions::everywhere(node, &Query::Traffic).await;
-        let traffic = answers.into_iter().map(|(name, answer)| (name, traffic(answer))).collect();
+        let traffic = answers.into_iter().map(|(name, answer)| (name, traffic(answer))).collect_by_insert();
         // `asked` names the node through which the mesh was queried.
         let answers = Answers { asked: node.name().to_owned(), nodes: node.node_infos(), traffic };
         let rates = with_texts(&cache.window.add(answers))?;

@@ -3,6 +3,7 @@
 use qmesh_transport::{PolicySignatureError, RevocationList, Right};
 
 use crate::{
+    collections::CollectByInsert,
     control::{
         diagnosis::Source,
         policy::{NO_OPERATORS, TOO_OLD},
@@ -102,7 +103,8 @@ fn sign(
     older_status: Option<&PolicyStatus>,
     now_ms: u64,
 ) -> Result<Option<(u64, String)>, ChangeError> {
-    let verdicts = known.verdicts.iter().map(|it| ((it.service.clone(), it.rollout), it.clone())).collect();
+    let verdicts =
+        known.verdicts.iter().map(|it| ((it.service.clone(), it.rollout), it.clone())).collect_by_insert();
     let mesh = older_status.map_or_else(|| known.mesh.clone(), view_of_older_node);
     let force = request.force || older_status.is_some();
     // That version does not tell the number of its file.

@@ -5,7 +5,11 @@ use std::collections::BTreeMap;
 use qmesh_discovery::{NodeRecord, Snapshot};
 
 use crate::{
-    client::balance::Placement, events, node::NodeInner, policy::in_force::InForce,
+    client::balance::Placement,
+    collections::{CollectByInsert, SortErased},
+    events,
+    node::NodeInner,
+    policy::in_force::InForce,
     report::policy::ExcludedVersion,
 };
 
@@ -40,7 +44,7 @@ pub(super) fn unused(node: &NodeInner, in_force: &InForce) -> BTreeMap<String, S
         {
             return None;
         }
-        reasons.sort();
+        reasons.sort_erased_by(Ord::cmp);
         let why = if reasons.is_empty() {
             "the policy names it, but none is ready".to_owned()
         } else {
@@ -48,7 +52,7 @@ pub(super) fn unused(node: &NodeInner, in_force: &InForce) -> BTreeMap<String, S
         };
         Some((service, events::why(why)))
     });
-    unused.collect()
+    unused.collect_by_insert()
 }
 
 fn why_unused(in_force: &InForce, record: &NodeRecord, service: &str) -> Option<String> {

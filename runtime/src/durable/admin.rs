@@ -32,6 +32,7 @@ use crate::{
     },
     client::{JsonCall, call_json},
     codec::{Codec, Json},
+    collections::CollectByInsert,
     contract::{Code, Status},
     inspect::{Inspection, Request, View},
     service::{AnyServer, Context},
@@ -209,7 +210,7 @@ impl StateAdmin for Admin {
             key,
             version: state.is_some().then_some(version),
             state,
-            reminders: reminders.into_iter().map(|(name, reminder)| (name, reminder.due)).collect(),
+            reminders: reminders.into_iter().map(|(name, reminder)| (name, reminder.due)).collect_by_insert(),
             outbox: outbox.iter().map(|delivery| delivery.call.to_string()).collect(),
             work,
             has_more_rows: rows.len() > SHOWN_ROWS_MAX,
@@ -217,7 +218,7 @@ impl StateAdmin for Admin {
                 .iter()
                 .take(SHOWN_ROWS_MAX)
                 .map(|(id, row)| (id.clone(), rows::preview(id, row)))
-                .collect(),
+                .collect_by_insert(),
         })
     }
 

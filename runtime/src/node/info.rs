@@ -6,6 +6,7 @@ use qmesh_discovery::{NodeRecord, NodeState};
 use qmesh_transport::{Address, NodeId};
 
 use crate::{
+    collections::{CollectByInsert, SortErased},
     node::{NodeInner, ROOT},
     report::{NodeInfo, ServiceInfo},
     supervisor::ActorInfo,
@@ -25,7 +26,7 @@ impl NodeInner {
     pub(crate) fn node_infos(&self) -> Vec<NodeInfo> {
         let snapshot = self.snapshot();
         let mut infos: Vec<_> = snapshot.nodes().map(|record| self.node_info(record)).collect();
-        infos.sort_by(|one, other| (&one.name, &one.id).cmp(&(&other.name, &other.id)));
+        infos.sort_erased_by(|one, other| (&one.name, &one.id).cmp(&(&other.name, &other.id)));
         infos
     }
 
@@ -66,12 +67,13 @@ impl NodeInner {
             let mut nodes: Vec<_> = records.iter().map(|record| record.name.clone()).collect();
             nodes.sort_unstable();
             let versions = records.iter().filter_map(|record| Some(record.service(name)?.version.clone()));
-            let versions = Vec::from_iter(versions.filter(|it| !it.is_empty()).collect::<BTreeSet<_>>());
+            let versions =
+                Vec::from_iter(versions.filter(|it| !it.is_empty()).collect_by_insert::<BTreeSet<_>>());
             let warming = if self.is_warming(name) { vec![self.name().to_owned()] } else { Vec::new() };
             ServiceInfo { name: name.to_owned(), nodes, versions, warming }
         };
         let own = self.own_service_names();
-        let mut names: BTreeSet<_> = snapshot.service_names().collect();
+        let mut names: BTreeSet<_> = snapshot.service_names().collect_by_insert();
         names.extend(own.iter().map(String::as_str).filter(|name| self.is_warming(name)));
         names.into_iter().map(info).collect()
     }

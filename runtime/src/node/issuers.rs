@@ -7,12 +7,11 @@ pub(crate) mod known;
 
 use std::{sync::Arc, time::Duration};
 
-use futures_util::future::join_all;
 use qmesh_transport::NodeId;
 use tokio::time::Instant;
 
 use self::known::IssuerInfo;
-use crate::{node::NodeInner, wire::link::Link};
+use crate::{node::NodeInner, task::join_all, wire::link::Link};
 
 /// Timeout for establishing a session with a member.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -60,7 +59,7 @@ impl NodeInner {
         let peers: Vec<_> = members.map(|id| self.peer(id)).collect();
         // Ignore errors: an unreachable member is not counted as an issuer for now, and its connection loop
         // reports the cause.
-        drop(join_all(peers.iter().map(|peer| peer.link(self, end))).await);
+        join_all(peers.iter().map(|peer| async move { drop(peer.link(self, end).await) })).await;
     }
 
     /// The sessions with members that issue certificates.

@@ -13,6 +13,7 @@ use tokio::time::{sleep, timeout};
 pub(super) use self::questions::{answer, answer_claim};
 use crate::{
     call::key::{Candidate, Owners},
+    collections::CollectByInsert,
     node::NodeInner,
     service::{Answered, EntityWaits, Instance, Instances, KeyHost, Member},
     task::{self, ChangeSubscription},
@@ -85,7 +86,7 @@ impl KeyHost for NodeInner {
             let is_instance = record.service(service).is_some();
             (record.id, Member { incarnation: record.incarnation, is_instance })
         };
-        self.snapshot().nodes().filter(|record| record.id != self.id()).map(member).collect()
+        self.snapshot().nodes().filter(|record| record.id != self.id()).map(member).collect_by_insert()
     }
 
     fn has_left(&self, node: NodeId, incarnation: u64) -> bool {

@@ -1,14 +1,12 @@
 //! The metrics that are read from a node: its sessions, queues, directory, gossip and counters.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Arc, atomic::Ordering::Relaxed},
-};
+use std::sync::{Arc, atomic::Ordering::Relaxed};
 
 use qmesh_discovery::Rejection;
 use tokio::time::Instant;
 
 use crate::{
+    collections::VecMap,
     node::{NodeInner, peers::gossip},
     report::StoreReport,
     service::Endpoint,
@@ -257,7 +255,7 @@ pub(crate) fn unlabelled(count: u64) -> Vec<Reading> {
 }
 
 fn count_by_label(key: &'static str, values: impl Iterator<Item = String>) -> Vec<Reading> {
-    let mut counts = BTreeMap::new();
+    let mut counts = VecMap::new();
     for value in values {
         *counts.entry(value).or_insert(0) += 1;
     }

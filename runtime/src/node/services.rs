@@ -18,6 +18,7 @@ use qmesh_discovery::{AnnounceError, NodeState, ServiceRecord};
 
 use crate::{
     call::{Caller, Failure, Reason},
+    collections::{CollectByInsert, SortErased},
     description::ProtobufOrigin,
     events::{EventLog, MeshEvent},
     node::{NodeInner, Parts},
@@ -136,7 +137,7 @@ impl NodeInner {
         };
         let mut records: Vec<_> = self.services.offers.iter().map(|offer| record(&offer)).collect();
         records.retain(|record| self.service(&record.name).is_some());
-        records.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+        records.sort_erased_by(|one, other| one.name.cmp(&other.name));
         records
     }
 
@@ -310,7 +311,7 @@ impl NodeInner {
             let active = endpoint.entities()?.entities() as u64;
             Some((endpoint.name().to_owned(), StoreReport { active, ..endpoint.store()?.report() }))
         };
-        self.endpoints().iter().filter_map(report).collect()
+        self.endpoints().iter().filter_map(report).collect_by_insert()
     }
 
     /// Makes the node's readiness depend on the store of a running service.
@@ -320,14 +321,18 @@ impl NodeInner {
 
     /// The stores that keep the node from being ready, by service.
     pub(crate) fn unusable_stores(&self) -> BTreeMap<String, UnusableStore> {
-        self.services.stores.iter().filter_map(|store| Some((store.key().clone(), store.report()?))).collect()
+        self.services
+            .stores
+            .iter()
+            .filter_map(|store| Some((store.key().clone(), store.report()?)))
+            .collect_by_insert()
     }
 
     /// The endpoints of the services on this node, by name.
     pub(crate) fn endpoints(&self) -> Vec<Arc<Endpoint>> {
         let mut endpoints: Vec<_> =
             self.services.offers.iter().map(|entry| Arc::clone(&entry.endpoint)).collect();
-        endpoints.sort_unstable_by(|one, other| one.name().cmp(other.name()));
+        endpoints.sort_erased_by(|one, other| one.name().cmp(other.name()));
         endpoints
     }
 }

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use crate::{
     call::{Caller, Failure, Reason},
+    collections::CollectByInsert,
     config::deadline_after,
     policy::{
         canary::{Progress, Rollout, Verdicts},
@@ -87,7 +88,10 @@ impl InForce {
         let (age, now) = (Duration::from_millis(now_ms.saturating_sub(unix_ms)), Instant::now());
         let hedgers = policy.services.iter().filter_map(|(name, service)| {
             let methods = service.hedge.as_ref()?.value.iter();
-            Some((name.clone(), methods.map(|method| (method.clone(), Arc::new(Hedger::new()))).collect()))
+            Some((
+                name.clone(),
+                methods.map(|method| (method.clone(), Arc::new(Hedger::new()))).collect_by_insert(),
+            ))
         });
         let rollouts = versions.iter().filter_map(|(service, versions)| {
             let current = versions.current()?;
@@ -100,9 +104,9 @@ impl InForce {
             drained: entries.drained(),
             entries: entries.clone(),
             conflicts,
-            rollouts: rollouts.collect(),
+            rollouts: rollouts.collect_by_insert(),
             versions,
-            hedgers: hedgers.collect(),
+            hedgers: hedgers.collect_by_insert(),
             limiters: policy.limits.iter().map(|_| Arc::default()).collect(),
             fault_ends: policy
                 .faults

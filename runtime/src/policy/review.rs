@@ -7,6 +7,7 @@ use serde::Serialize;
 
 use crate::{
     call::pattern::CallerPattern,
+    collections::SortErased,
     description::Description,
     policy::model::{Policy, Scope, ServicePolicy, Setting},
     report::{
@@ -62,7 +63,7 @@ impl Policy {
                 "no [[allow]] names a node, so calls between services are refused".to_owned(),
             );
         }
-        review.remarks.sort();
+        review.remarks.sort_erased_by(Ord::cmp);
         review.remarks
     }
 

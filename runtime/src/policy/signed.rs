@@ -11,6 +11,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::{
     call::pattern::CallPattern,
+    collections::{CollectByInsert, SortErased},
     policy::{
         change::{ChangeError, author},
         document::{Document, File},
@@ -133,8 +134,13 @@ impl Checkpoint {
 
 impl Texts {
     pub(crate) fn of(texts: impl IntoIterator<Item = Arc<Text>>) -> Self {
-        let mut texts: Vec<_> = texts.into_iter().collect();
-        texts.sort_by_key(|it| Reverse((it.signed.grant().is_none(), it.signed.number(), it.digest, it.id)));
+        Self::of_list(texts.into_iter().collect())
+    }
+
+    fn of_list(mut texts: Vec<Arc<Text>>) -> Self {
+        texts.sort_erased_by_key(|it| {
+            Reverse((it.signed.grant().is_none(), it.signed.number(), it.digest, it.id))
+        });
         texts.dedup_by_key(|it| it.id);
         let mut merged = Self { texts, entries: Entries::default() };
         let document_number = merged.document_number();
@@ -152,7 +158,7 @@ impl Texts {
     /// Keeps the root CA's newest text, and those with an entry that holds. Also keeps the end of a drain for as
     /// long as one of these has the drain.
     fn drop_unneeded(&mut self) {
-        let holding: BTreeSet<_> = self.entries.iter().map(Arc::as_ptr).collect();
+        let holding: BTreeSet<_> = self.entries.iter().map(Arc::as_ptr).collect_by_insert();
         let newest = self.root().map(|it| it.id);
         let is_needed = |text: &Text| {
             Some(text.id) == newest || text.entries().iter().any(|it| holding.contains(&Arc::as_ptr(it)))
@@ -220,8 +226,10 @@ impl Texts {
         let revisions =
             checkpoint.files().next().map(|it| std::mem::take(&mut it.revisions)).unwrap_or_default();
         checkpoint.files().for_each(|conflicting| conflicting.revisions.truncate(1));
-        let document =
-            Document { revisions, drained: entries.drained().into_iter().chain(excluded).collect() };
+        let document = Document {
+            revisions,
+            drained: entries.drained().into_iter().chain(excluded).collect_by_insert(),
+        };
         // Those versions obey only the highest number. It follows the clock only for a new file, so that a drain
         // through a node that has missed a file does not bring the older one back.
         let file_number = entries.files().next().map_or(0, |(entry, _)| entry.number);

@@ -16,7 +16,7 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use qmesh_transport::{Credentials, PolicySignatureError, RevocationList, files};
 
 pub(crate) use self::known::{ORPHANED, Rejection, Stamp, Transfer};
@@ -194,8 +194,20 @@ impl PolicyState {
     /// Runs a change. If it has an effect, applies the result, announces it and stores it.
     fn update<T>(&self, host: &dyn Host, change: impl FnOnce(&mut Known) -> T) -> T {
         let mut known = self.known.lock();
-        let (stamp, before) = (known.announced, self.in_force());
+        let stamp = known.announced;
+        let before = self.in_force();
         let result = change(&mut known);
+        self.finish_update(host, known, stamp, &before);
+        result
+    }
+
+    fn finish_update(
+        &self,
+        host: &dyn Host,
+        mut known: MutexGuard<'_, Known>,
+        stamp: Stamp,
+        before: &InForce,
+    ) {
         // Finding the rollouts parses the history of the file.
         if known.stamp() != stamp {
             let mut rollouts = known.entries().rollouts();
@@ -204,7 +216,7 @@ impl PolicyState {
             (known.announced, known.of_older_nodes) = (known.stamp(), None);
         }
         if known.announced == stamp && !before.is_outdated(host.now_ms()) {
-            return result;
+            return;
         }
         let has_new_texts = known.announced.texts != stamp.texts;
         self.install(host, &mut known, has_new_texts);
@@ -215,9 +227,8 @@ impl PolicyState {
         known.unstored = self.store(host, &known).err().or(orphaned);
         drop(known);
         if has_new_texts {
-            host.enforce(&before, &in_force);
+            host.enforce(before, &in_force);
         }
-        result
     }
 
     fn install(&self, host: &dyn Host, known: &mut Known, has_new_texts: bool) {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
+    collections::{CollectByInsert, SortErased, VecMap},
     policy::{
         canary::{Progress, Verdict, Verdicts},
         entry::{Control, Entries, Entry, Plan, ROOT, Value},
@@ -64,7 +65,7 @@ impl Versions {
         now_ms: u64,
     ) -> BTreeMap<String, Self> {
         let with_lines = files.iter().flat_map(|file| file.canaries());
-        let mut services: BTreeMap<&str, Vec<&Entry>> =
+        let mut services: VecMap<&str, Vec<&Entry>> =
             with_lines.map(|(service, _)| (&**service, Vec::new())).collect();
         for (service, entry) in entries.iter().filter_map(|it| Some((it.value.service()?, it))) {
             services.entry(service).or_default().push(entry);
@@ -74,7 +75,7 @@ impl Versions {
             let split = files.first().and_then(|file| file.split(service));
             ((*service).to_owned(), Self::of(&Facts { service, entries, split, lines, verdicts, now_ms }))
         });
-        all.collect()
+        all.collect_by_insert()
     }
 
     fn of(facts: &Facts<'_>) -> Self {
@@ -83,10 +84,11 @@ impl Versions {
             let verdict = it.verdict.as_ref().filter(|verdict| verdict.progress == Progress::Aborted)?;
             Some((&it.plan.canary.version, &verdict.why))
         });
-        versions.recorded_aborts = facts.aborts().map(|(version, _)| version.clone()).collect();
+        versions.recorded_aborts = facts.aborts().map(|(version, _)| version.clone()).collect_by_insert();
         let aborted = facts.aborts().chain(aborted);
-        versions.excluded =
-            aborted.map(|(version, why)| (version.clone(), Exclusion::Aborted(why.clone()))).collect();
+        versions.excluded = aborted
+            .map(|(version, why)| (version.clone(), Exclusion::Aborted(why.clone())))
+            .collect_by_insert();
         let (split, mut later) = (facts.split, BTreeSet::new());
         for rollout in &mut versions.rollouts {
             let Canary { version, rollout: id, .. } = rollout.plan.canary.clone();
@@ -141,7 +143,7 @@ impl Facts<'_> {
                 plans.push((Plan { canary, is_in_file: true, replaces, is_capped: false, control }, ROOT));
             }
         }
-        plans.sort_by_key(|(plan, _)| std::cmp::Reverse(plan.canary.rollout));
+        plans.sort_erased_by_key(|(plan, _)| std::cmp::Reverse(plan.canary.rollout));
         let current = self.current(&plans);
         let all = plans
             .into_iter()

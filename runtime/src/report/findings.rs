@@ -22,6 +22,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::{
+    collections::SortErased,
     events::Severity,
     report::{About, Warning},
     time::duration::HumanDuration,
@@ -136,7 +137,7 @@ pub(crate) fn find(mesh_reports: &MeshReports) -> Vec<Finding> {
         members::rejections,
     ];
     let mut found: Vec<_> = checks.iter().flat_map(|check| check(mesh_reports)).collect();
-    found.sort_by_key(|finding| finding.severity != Severity::Error);
+    found.sort_erased_by_key(|finding| finding.severity != Severity::Error);
     found
 }
 
@@ -179,8 +180,8 @@ fn intern<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Kind, D::Error> 
 
 /// Joins names with commas. A long list is truncated, and ends with a count.
 pub(crate) fn list<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
-    let mut names = names.into_iter();
-    let first = names.by_ref().take(NAMED_MAX).collect::<Vec<_>>().join(", ");
+    let names: &mut dyn Iterator<Item = &str> = &mut names.into_iter();
+    let first = names.take(NAMED_MAX).collect::<Vec<_>>().join(", ");
     match names.count() {
         0 => first,
         more => format!("{first} and {more} more"),

@@ -30,7 +30,10 @@ pub fn similar_name<'a>(typed: &str, known: impl IntoIterator<Item = &'a str>) -
 
 /// Matches a typed name against the known names.
 pub fn find<'a>(typed: &str, known: impl IntoIterator<Item = &'a str>) -> Match<'a> {
-    let known: Vec<_> = known.into_iter().collect();
+    find_in(typed, &Vec::from_iter(known))
+}
+
+fn find_in<'a>(typed: &str, known: &[&'a str]) -> Match<'a> {
     if let Some(same) = known.iter().find(|name| **name == typed) {
         return Match::Same(same);
     }

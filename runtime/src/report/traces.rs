@@ -5,6 +5,8 @@ use std::{cmp::Reverse, collections::BTreeMap};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::collections::SortErased;
+
 /// A retained call: the first call of its trace on the reporting node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -132,7 +134,7 @@ impl TraceRow {
             }
         }
         let mut rows: Vec<_> = traces.into_values().filter_map(Self::of).collect();
-        rows.sort_by_key(|row| Reverse(row.call.unix_us));
+        rows.sort_erased_by_key(|row| Reverse(row.call.unix_us));
         rows
     }
 
@@ -140,7 +142,9 @@ impl TraceRow {
     fn of(mut reports: Vec<TraceInfo>) -> Option<Self> {
         // A program can make several calls in one trace. Prefer the caller's report, then a failed call, then
         // the slowest.
-        reports.sort_by_key(|call| (!call.is_from_caller(), !call.has_failed(), Reverse(call.duration_us)));
+        reports.sort_erased_by_key(|call| {
+            (!call.is_from_caller(), !call.has_failed(), Reverse(call.duration_us))
+        });
         let mut nodes: Vec<String> = Vec::new();
         for name in reports.iter().flat_map(|call| [Some(&call.node), call.peer.as_ref()]).flatten() {
             if !nodes.contains(name) {

@@ -6,6 +6,7 @@ use qmesh_discovery::{NodeState, Snapshot};
 use tokio::time::{Instant, sleep};
 
 use crate::{
+    collections::CollectByInsert,
     handle::Node,
     task,
     telemetry::counters::OneWayCounts,
@@ -67,7 +68,7 @@ impl Mesh {
         let start = Instant::now();
         let agree = || {
             let nodes = self.nodes();
-            let expected: View = nodes.iter().flat_map(own_view).collect();
+            let expected: View = nodes.iter().flat_map(own_view).collect_by_insert();
             nodes.iter().all(|node| view(&node.directory().snapshot()) == expected)
         };
         let has_converged = wait_until(limit, agree).await;
@@ -154,7 +155,7 @@ fn view(snapshot: &Snapshot) -> View {
             let services = record.services.iter().map(|service| service.name.clone()).collect();
             (record.name.clone(), (record.incarnation, services))
         })
-        .collect()
+        .collect_by_insert()
 }
 
 /// One node's entry in a view, according to the node itself.

@@ -150,6 +150,7 @@ const RUNTIME: Crate = Crate {
         "contract",
         // Settings and shared utilities.
         "debug",
+        "collections",
         "config",
         "random",
         "time",

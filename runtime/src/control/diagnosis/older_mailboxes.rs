@@ -7,6 +7,7 @@ use serde::Deserialize;
 
 use crate::{
     codec::Json,
+    collections::CollectByInsert,
     control::query::Query,
     report::findings::{Finding, MeshReports, count, warning},
     time::duration::HumanDuration,
@@ -71,7 +72,7 @@ pub(super) fn find(reports: &[MailboxReport]) -> Vec<Finding> {
     found.extend(store_mismatch(reports));
     let has_lost_store =
         |node: &str| reports.iter().any(|report| report.node == node && report.has_lost_store);
-    let away: BTreeSet<_> = reports.iter().flat_map(|report| &report.away).collect();
+    let away: BTreeSet<_> = reports.iter().flat_map(|report| &report.away).collect_by_insert();
     found.extend(away.into_iter().filter(|node| !has_lost_store(node)).map(|node| {
         let advice = format!("start it again; if it is lost for good: `qmesh mailbox forget {node}`");
         warning("mailboxes_away", node, format!("{node} has mailboxes, and is unavailable"), advice)

@@ -8,6 +8,8 @@ use std::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::collections::{CollectByInsert, VecMap};
+
 /// How long a service is listed after a call has found no endpoint.
 const LISTED_FOR: Duration = Duration::from_mins(1);
 /// Maximum services without endpoints to track. The rest are omitted.
@@ -15,7 +17,7 @@ const SERVICES_MAX: usize = 64;
 
 /// The services for which calls have found no endpoint.
 #[derive(Debug, Default)]
-pub(crate) struct UnservedCalls(Mutex<BTreeMap<String, MissedService>>);
+pub(crate) struct UnservedCalls(Mutex<VecMap<String, MissedService>>);
 
 /// A service for which calls have found no endpoint.
 #[derive(Debug)]
@@ -37,7 +39,7 @@ impl UnservedCalls {
         }
         missed.retain(|_, known| now.duration_since(known.last) < LISTED_FOR);
         if missed.len() < SERVICES_MAX {
-            let callers = caller.into_iter().collect();
+            let callers = caller.into_iter().collect_by_insert();
             missed.insert(service.to_owned(), MissedService { last: now, callers });
         }
     }
@@ -47,6 +49,8 @@ impl UnservedCalls {
     pub(crate) fn list(&self) -> BTreeMap<String, Vec<String>> {
         let missed = self.0.lock();
         let recent = missed.iter().filter(|(_, known)| known.last.elapsed() < LISTED_FOR);
-        recent.map(|(service, known)| (service.clone(), known.callers.iter().cloned().collect())).collect()
+        recent
+            .map(|(service, known)| (service.clone(), known.callers.iter().cloned().collect()))
+            .collect_by_insert()
     }
 }

@@ -8,6 +8,7 @@ use qmesh_transport::NodeId;
 use tokio::time::{Instant, sleep};
 
 use crate::{
+    collections::CollectByInsert,
     node::{NodeInner, Peer},
     wire::{control, link::Link, messages::control::Kind, path_kind::PathKind},
 };
@@ -30,9 +31,9 @@ impl NodeInner {
         let snapshot = self.snapshot();
         let members = || snapshot.nodes().map(|record| record.id).filter(|id| *id != self.id());
         let persistent: BTreeSet<_> = if snapshot.nodes().len() <= FULL_MESH_MAX {
-            members().collect()
+            members().collect_by_insert()
         } else {
-            neighbours(self.id(), members()).into_iter().chain(self.persistent_relays()).collect()
+            neighbours(self.id(), members()).into_iter().chain(self.persistent_relays()).collect_by_insert()
         };
         for id in members() {
             // Create a `Peer` only for persistent peers. Most members of a large mesh need none.

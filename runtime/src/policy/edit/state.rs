@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    collections::CollectByInsert,
     policy::{
         canary::{Progress, Verdicts},
         change::{ChangeError, ChangeRequest},
@@ -168,11 +169,16 @@ impl<'a> Edit<'a> {
     }
 
     fn other_versions(&self, service: &str, version: &str) -> BTreeSet<String> {
-        self.running_versions(service).into_iter().filter(|it| it != version).collect()
+        self.running_versions(service).into_iter().filter(|it| it != version).collect_by_insert()
     }
 
     pub(super) fn running_versions(&self, service: &str) -> BTreeSet<String> {
-        self.mesh.instances.iter().filter(|it| it.service == service).map(|it| it.version.clone()).collect()
+        self.mesh
+            .instances
+            .iter()
+            .filter(|it| it.service == service)
+            .map(|it| it.version.clone())
+            .collect_by_insert()
     }
 
     /// Whether it is certain that no other version of the service runs.
@@ -201,7 +207,7 @@ impl<'a> Edit<'a> {
     pub(super) fn check_versions_remain(&self) -> Result<(), ChangeError> {
         let after = self.after();
         for service in after.versions.keys() {
-            let in_use: BTreeSet<_> = self.usable(&self.before, service).collect();
+            let in_use: BTreeSet<_> = self.usable(&self.before, service).collect_by_insert();
             let is_out = |it: &str| after.exclusion(service, it).is_some() || after.is_capped(service, it);
             if !in_use.is_empty()
                 && in_use.into_iter().all(is_out)

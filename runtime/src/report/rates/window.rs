@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 
 use crate::{
     call::Failure,
+    collections::VecMap,
     report::{
         Flow, NodeInfo, Traffic,
         rates::{
@@ -29,7 +30,7 @@ const MISSED_MAX: u32 = 3;
 /// seconds, so query about once per second. An unresponsive node keeps its rates for three queries.
 #[derive(Debug, Default)]
 pub struct Window {
-    nodes: BTreeMap<String, Samples>,
+    nodes: VecMap<String, Samples>,
 }
 
 /// The responses of all nodes to one query.

@@ -109,7 +109,11 @@ impl<'a> Field<'a> {
 
     /// Reads a table whose keys are names.
     pub(super) fn map<T>(self, read: impl Fn(Self) -> Result<T>) -> Result<BTreeMap<String, T>> {
-        self.entries()?.iter().map(|(key, entry)| Ok((key.clone(), read(Self { key, entry })?))).collect()
+        let mut map = BTreeMap::new();
+        for (key, entry) in self.entries()? {
+            map.insert(key.clone(), read(Self { key, entry })?);
+        }
+        Ok(map)
     }
 
     /// Reads a list that is not empty. A single value counts as a list.

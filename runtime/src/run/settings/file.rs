@@ -7,13 +7,16 @@ use std::{
 };
 
 use super::setting::{Origin, Setting, read_variable, variable};
-use crate::run::{
-    parse::{
-        encoding,
-        names::{self, Match},
+use crate::{
+    collections::SortErased,
+    run::{
+        parse::{
+            encoding,
+            names::{self, Match},
+        },
+        problem::ProgramError,
+        toml_file::{self, Entry, SyntaxError, Value},
     },
-    problem::ProgramError,
-    toml_file::{self, Entry, SyntaxError, Value},
 };
 
 /// The default settings file.
@@ -78,7 +81,7 @@ impl SettingsFile {
             })?;
         let mut file = Self { path: path.to_owned(), settings: BTreeMap::new(), tables: BTreeMap::new() };
         let mut entries: Vec<_> = entries.into_iter().collect();
-        entries.sort_by_key(|(_, entry)| entry.line);
+        entries.sort_erased_by_key(|(_, entry)| entry.line);
         for (key, entry) in entries {
             file.add(key, entry)?;
         }

@@ -1,12 +1,12 @@
 //! Detects when other instances may have declared this instance dead and taken over its keys. A *review*
 //! compares the directory and the sessions with their previous state.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use qmesh_transport::NodeId;
 use tokio::time::Instant;
 
-use crate::{service::keys::KeyHost, wire::link::SessionId};
+use crate::{collections::VecMap, service::keys::KeyHost, wire::link::SessionId};
 
 /// Maximum unresponsive nodes that an instance tracks. The oldest is evicted.
 const UNRESPONSIVE_MAX: usize = 1024;
@@ -28,7 +28,7 @@ pub(super) enum Staleness {
 
 /// The state of the other nodes as of the last review.
 #[derive(Debug, Default)]
-pub(super) struct Absences(BTreeMap<NodeId, KnownNode>);
+pub(super) struct Absences(VecMap<NodeId, KnownNode>);
 
 #[derive(Clone, Copy, Debug)]
 struct KnownNode {
@@ -112,7 +112,7 @@ impl Absences {
             self.0.entry(*node).or_insert(new);
         }
         let was_partitioned = self.has_replaced_lost_session(host);
-        for (node, known) in &mut self.0 {
+        for (node, known) in self.0.iter_mut() {
             let (before, member) = (*known, members.get(node));
             known.session = host.session_with(*node).or(before.session);
             known.is_instance |= member.is_some_and(|member| member.is_instance);

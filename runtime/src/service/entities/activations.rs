@@ -14,6 +14,7 @@ use qmesh_transport::NodeId;
 
 use crate::{
     call::Cancel,
+    collections::CollectByInsert,
     service::entities::{entity::Activity, history::History},
     wire::key_messages::Takeovers,
 };
@@ -132,7 +133,7 @@ impl Activations {
     ) -> Takeovers {
         let active =
             foreign_keys.into_iter().filter_map(|key| self.last_epoch(&key, now).map(|last| (key, last)));
-        let active = active.collect();
+        let active = active.collect_by_insert();
         self.history().takeovers(requester, &active, now, is_requesters_key)
     }
 

@@ -4,6 +4,7 @@
 use crate::{
     call::{Failure, Method, Reason},
     codec::Codec,
+    collections::CollectByInsert,
     config::Limits,
     service::{
         ArgumentOrder, ArgumentOrders, Endpoint,
@@ -152,7 +153,7 @@ fn orders(requested: &[OpenMethod], endpoint: &Endpoint) -> ArgumentOrders {
         }
         Some((number, ArgumentOrder::of(&requested.signature, method)?))
     };
-    endpoint.methods().iter().enumerate().filter_map(order).collect()
+    endpoint.methods().iter().enumerate().filter_map(order).collect_by_insert()
 }
 
 /// Like [`find`], but also accepts a method whose arguments `orders` rearranges.

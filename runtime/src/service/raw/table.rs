@@ -3,13 +3,14 @@
 //! Handlers, layers and telemetry refer to methods by `'static` references, so a table is never freed. Equal
 //! descriptions share one table, and the total size of all tables is limited.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use parking_lot::Mutex;
 
 use super::RawServerError;
 use crate::{
     call::{Method, Parameter},
+    collections::VecMap,
     description::MethodDescription,
     service::incoming::negotiate::METHODS_MAX,
 };
@@ -20,7 +21,7 @@ const TABLES_BYTES_MAX: usize = 4 << 20;
 
 /// The tables that this process has created, by their signatures and flags. Tables are immutable, so sharing
 /// them does not let nodes affect each other.
-static TABLES: Mutex<BTreeMap<String, &'static [Method]>> = Mutex::new(BTreeMap::new());
+static TABLES: Mutex<VecMap<String, &'static [Method]>> = Mutex::new(VecMap::new());
 
 /// The parts of a signature.
 struct Signature<'a> {

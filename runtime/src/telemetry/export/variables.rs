@@ -7,7 +7,10 @@ use std::{collections::BTreeMap, net::IpAddr, ops::RangeInclusive, time::Duratio
 
 use hyper::Uri;
 
-use crate::telemetry::{Sampling, export::ExportError};
+use crate::{
+    collections::CollectByInsert,
+    telemetry::{Sampling, export::ExportError},
+};
 
 /// The variables, and a list of the ignored ones.
 #[derive(Debug)]
@@ -53,7 +56,7 @@ impl Variables {
     pub(super) fn new(variables: impl IntoIterator<Item = (String, String)>, are_scraped: bool) -> Self {
         let given = variables.into_iter().map(|(name, value)| (name, value.trim().to_owned()));
         let given = given.filter(|(name, value)| name.starts_with("OTEL_") && !value.is_empty());
-        Self { given: given.collect(), are_scraped, ignored: Vec::new() }
+        Self { given: given.collect_by_insert(), are_scraped, ignored: Vec::new() }
     }
 
     pub(super) const fn are_scraped(&self) -> bool {

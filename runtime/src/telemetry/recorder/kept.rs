@@ -9,6 +9,7 @@ use std::{
 use serde_json::Value as Json;
 
 use crate::{
+    collections::CollectByInsert,
     report::{SpanInfo, TraceInfo},
     telemetry::{
         moment::Moment,
@@ -73,8 +74,9 @@ impl RetainedSpan {
 
     pub(crate) fn info(&self, trace: TraceId, node: &str) -> SpanInfo {
         let attributes = self.attributes.iter();
-        let attributes: BTreeMap<_, _> =
-            attributes.map(|attribute| (attribute.key.to_string(), json(&attribute.value))).collect();
+        let attributes: BTreeMap<_, _> = attributes
+            .map(|attribute| (attribute.key.to_string(), json(&attribute.value)))
+            .collect_by_insert();
         SpanInfo {
             trace: trace.to_string(),
             span: self.id.to_string(),

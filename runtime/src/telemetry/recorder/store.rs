@@ -3,7 +3,10 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use crate::telemetry::{open_telemetry::trace::TraceId, recorder::kept::RetainedSpan};
+use crate::{
+    collections::SortErased,
+    telemetry::{open_telemetry::trace::TraceId, recorder::kept::RetainedSpan},
+};
 
 /// Maximum total number of spans in the recent traces. The notable traces have a separate limit of the same
 /// size. When a group exceeds its limit, its least recently updated trace is evicted.
@@ -75,7 +78,7 @@ impl TraceStore {
     /// All retained traces, newest first.
     pub(crate) fn traces(&self) -> impl Iterator<Item = (TraceId, &RetainedTrace)> {
         let mut order: Vec<_> = self.recent.order.iter().chain(&self.notable.order).collect();
-        order.sort_unstable_by(|(one, _), (other, _)| other.cmp(one));
+        order.sort_erased_by(|(one, _), (other, _)| other.cmp(one));
         order.into_iter().filter_map(|(_, trace)| Some((*trace, self.traces.get(trace)?)))
     }
 }

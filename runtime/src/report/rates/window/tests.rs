@@ -147,7 +147,11 @@ fn frequent_queries_change_no_rate_and_retain_few_responses() {
     let rates = (0..800).map(|at| window.add(caller(10_000_000 + at * 25_000, at / 4)).calls.rate);
     let rates: Vec<_> = rates.skip(200).collect();
     assert!(rates.iter().all(|rate| (9.5..10.5).contains(rate)), "{rates:?}");
-    assert!(window.nodes["a"].answers.len() <= 12, "{}", window.nodes["a"].answers.len());
+    assert!(
+        window.nodes.get("a").unwrap().answers.len() <= 12,
+        "{}",
+        window.nodes.get("a").unwrap().answers.len()
+    );
 }
 
 #[test]

@@ -15,7 +15,7 @@ use crate::{
         entities::{cycles, entity::Entity},
         entity_waits::Wait,
     },
-    task::{self, Executor},
+    task::{self},
 };
 
 /// Maximum chain of `stopping` hooks that activate further entities during shutdown. Beyond it, calls are
@@ -55,7 +55,7 @@ impl EntityManager {
         let search = entity.is_busy().then(|| {
             let watch =
                 cycles::watch(Arc::clone(&core.host), Arc::clone(&entity.inbox), address, wait.clone());
-            task::spawn_at(&Executor::Ambient, watch)
+            task::spawn(watch)
         });
         Box::new((search, core.host.entity_waits().add(address, wait), entity.begin_use()))
     }

@@ -4,20 +4,21 @@
 //! instances to query. Entities run no calls until those instances have replied: they wait at a *gate*, which
 //! is open only while its lease is valid (see `gate.rs`).
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use qmesh_transport::NodeId;
 use tokio::time::Instant;
 
 use super::EntityManager;
 use crate::{
+    collections::VecMap,
     events::MeshEvent,
     service::entities::{
         Event,
         absences::{Absences, Query, Review, Staleness},
         gate::GateLease,
     },
-    task::{self, Executor},
+    task::{self},
     wire::key_messages::{KeyQuestionBody, TakeoverQuestion, Takeovers},
 };
 
@@ -31,7 +32,7 @@ pub(super) struct Reloads {
     /// When the manager reviews next. Regular reviews ensure that the lease expires only after a process
     /// pause.
     next_at: Option<Instant>,
-    pending: BTreeMap<NodeId, PendingQuery>,
+    pending: VecMap<NodeId, PendingQuery>,
     /// The number of queries so far, used to assign sequence numbers.
     queries_sent: u64,
 }
@@ -137,7 +138,7 @@ impl EntityManager {
             KeyQuestionBody::Takeovers(TakeoverQuestion { service, epoch, was_absent: query.has_arrived });
         let (request, sender, number) =
             (Arc::clone(&core.host).ask(node, body), self.signals.events.clone(), self.reloads.queries_sent);
-        let task = task::spawn_at(&Executor::Ambient, async move {
+        let task = task::spawn(async move {
             let takeovers = request.await.answer.takeovers;
             // Ignore a send error, which means that the service has stopped.
             drop(sender.send(Event::Answered { node, number, takeovers }).await);
