@@ -1,0 +1,44 @@
+"""Checks the number of functions that the runtime compiles to, on which the time of every build depends.
+
+    functions.py DIRECTORY
+
+DIRECTORY is the profile directory of `cargo demo`. Each instance of a generic function counts.
+"""
+
+import subprocess
+import sys
+from collections import Counter
+from pathlib import Path
+
+# About 5 % above the count with Rust 1.95 on x86-64 Linux.
+FUNCTIONS_MAX = 108_000
+LISTED_MAX = 30
+
+
+def functions(library: Path) -> Counter[str]:
+    """Counts the instances of each function."""
+    command = ["nm", "--quiet", "--defined-only", "--demangle", str(library)]
+    listing = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout
+    symbols = (line.split(maxsplit=2) for line in listing.splitlines())
+    return Counter(symbol[2] for symbol in symbols if len(symbol) == 3 and symbol[1] in ("t", "T"))
+
+
+def main() -> None:
+    if len(sys.argv) != 2:
+        sys.exit(__doc__)
+    libraries = list(Path(sys.argv[1]).glob("deps/libqmesh-*.rlib"))
+    if not libraries:
+        sys.exit(f"{sys.argv[1]} has no build of the runtime; run `cargo demo --version`")
+    library = max(libraries, key=lambda path: path.stat().st_mtime)
+    instances = functions(library)
+    if not instances:
+        sys.exit(f"nm found no functions in {library}")
+    print(f"the runtime has {instances.total():,} functions, and a budget of {FUNCTIONS_MAX:,}")
+    if instances.total() > FUNCTIONS_MAX:
+        for name, count in instances.most_common(LISTED_MAX):
+            print(f"{count:6} {name}")
+        sys.exit('the budget is exceeded; see "Code size" in CONTRIBUTING.md')
+
+
+if __name__ == "__main__":
+    main()
