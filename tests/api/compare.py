@@ -8,6 +8,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+from exports import exported_names
 from listing import Api
 
 RELEASED = Path(__file__).resolve().parent / "released"
@@ -23,7 +24,7 @@ def listing(workspace: Path, documents: Path, *, is_release: bool) -> list[str]:
         files += [documents / f"{target['name']}.json" for target in package["targets"] if target["kind"][0] in ("lib", "proc-macro")]
         features += [f"{package['name']}: feature {name}" for name in package["features"] if not name.startswith("__")]
         features += [f"{package['name']}: default feature {name}" for name in package["features"].get("default", [])]
-    return sorted(features) + Api(files).lines(every_path=not is_release)
+    return sorted(features) + exported_names(workspace) + Api(files, is_release=is_release).lines()
 
 
 def main() -> None:

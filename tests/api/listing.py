@@ -20,6 +20,10 @@ def tagged(value: Json | str) -> tuple[str, Any]:
     return (value, None) if isinstance(value, str) else next(iter(value.items()))
 
 
+def is_hidden(item: Json) -> bool:
+    return {"other": "#[doc(hidden)]"} in item.get("attrs", [])
+
+
 def path_of(path: Json) -> str:
     name = str(path["path"]).rsplit("::", 1)[-1]
     kind, arguments = tagged(path["args"] or "none")
@@ -85,9 +89,13 @@ def generics_of(generics: Json) -> str:
 
 
 class Api:
-    """The crates of one workspace, whose re-exports are followed from crate to crate."""
+    """The crates of one workspace, whose re-exports are followed from crate to crate.
 
-    def __init__(self, files: list[Path]) -> None:
+    A release promises only what it documents, but a later version may keep a promise by a hidden path.
+    """
+
+    def __init__(self, files: list[Path], *, is_release: bool) -> None:
+        self.is_release = is_release
         self.crates: dict[str, Json] = {file.stem: json.loads(file.read_text()) for file in files}
         self.defined = {
             (name, summary["kind"], *summary["path"]): int(number)
@@ -96,13 +104,13 @@ class Api:
             if number in crate["index"]
         }
 
-    def lines(self, *, every_path: bool) -> list[str]:
-        """Members are listed under each path of their type, or only under the shortest."""
+    def lines(self) -> list[str]:
+        """Members are listed under each path of their type, or for a release only under the shortest."""
         named = [found for name, crate in self.crates.items() for found in self.children(name, name, self.item(name, crate["root"]))]
         lines, seen = set(), set()
         for path, crate, item in sorted(named, key=lambda found: (not found[0].startswith("qmesh::"), found[0].count("::"), found[0])):
             lines.add(f"{path}: {tagged(item['inner'])[0]}")
-            if every_path or (crate, item["id"]) not in seen:
+            if not self.is_release or (crate, item["id"]) not in seen:
                 lines.update(self.describe(path, crate, item))
             seen.add((crate, item["id"]))
         return sorted(lines)
@@ -110,6 +118,9 @@ class Api:
     def item(self, crate: str, number: int) -> Json:
         item: Json = self.crates[crate]["index"][str(number)]
         return item
+
+    def omits(self, item: Json) -> bool:
+        return self.is_release and is_hidden(item)
 
     def resolve(self, crate: str, use: Json) -> tuple[str, Json]:
         """The target of a re-export. An item of a foreign crate has only its name."""
@@ -127,6 +138,8 @@ class Api:
             name, use = item["name"], item["inner"].get("use")
             if use:
                 name, (owner, item) = use["name"], self.resolve(crate, use)
+            if self.omits(self.item(crate, number)) or self.omits(item):
+                continue
             if use and use["is_glob"]:
                 yield from self.children(path, owner, item)
                 continue
@@ -135,6 +148,8 @@ class Api:
                 yield from self.children(f"{path}::{name}", owner, item)
 
     def describe(self, path: str, crate: str, item: Json) -> Iterator[str]:
+        if self.omits(item):
+            return
         kind, inner = tagged(item["inner"])
         match kind:
             case "function":
