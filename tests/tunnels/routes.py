@@ -100,7 +100,7 @@ def nodes(here: Stage, label: str, path: str, servers: dict[str, int], scheme: s
 
 
 def uses_path(log: Path, path: str) -> bool:
-    return re.findall(r'session_up .*path="(\w+)"', log.read_text())[-1:] == [path]
+    return re.findall(r'"session_up".*"path":"(\w+)"', log.read_text())[-1:] == [path]
 
 
 def compare(name: str, workload: Workload, routes: list[Route], rounds: int, seconds: int) -> None:

@@ -37,7 +37,6 @@ impl Shop {
             let cable = cables.add().await?;
             let builder = Node::builder(name)
                 .identity(identity.clone())
-                .config(Config::local())
                 .listen(Address::quic(cable.node))
                 .advertise(Address::quic(cable.advertised))
                 .seeds(SeedSource::Addresses(seeds.clone()));

@@ -27,7 +27,7 @@ fn is_isolated() -> bool {
 async fn run_isolated(test: &str) -> Result<()> {
     let _machine = MACHINE.write().await;
     let mut command = Command::new(env::current_exe()?);
-    command.args(["--exact", test, "--nocapture"]).env(ISOLATED, "1").kill_on_drop(true);
+    command.args(["--exact", test, "--include-ignored", "--nocapture"]).env(ISOLATED, "1").kill_on_drop(true);
     let output = command.output().await?;
     let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     println!("{stdout}{stderr}");
