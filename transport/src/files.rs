@@ -58,14 +58,20 @@ pub fn write_unsynced(path: &Path, content: impl AsRef<[u8]>, access: Access) ->
     fs::rename(&draft.path, path)
 }
 
-/// Opens a file for reading and writing, and creates it if it is missing, but never through a symlink.
+/// Opens a file for reading and writing, and creates it if it is missing. On Unix, it must not be a symlink.
 ///
 /// # Errors
 /// The file cannot be opened or created.
 pub fn open_or_create(path: &Path, access: Access) -> io::Result<File> {
     match create_new(path, access) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-            File::options().read(true).write(true).open(path)
+            let mut options = File::options();
+            #[cfg(unix)]
+            std::os::unix::fs::OpenOptionsExt::custom_flags(
+                &mut options,
+                rustix::fs::OFlags::NOFOLLOW.bits().cast_signed(),
+            );
+            options.read(true).write(true).open(path)
         }
         created => created,
     }
@@ -185,7 +191,7 @@ fn create_new(path: &Path, access: Access) -> io::Result<File> {
     let file = options.read(true).write(true).create_new(true).open(path)?;
     #[cfg(unix)]
     if access != Access::Private {
-        owner::chown_file(&file, path);
+        owner::chown_path(path);
     }
     Ok(file)
 }
@@ -233,6 +239,17 @@ mod tests {
         assert_eq!(dir.path().read_dir().unwrap().count(), 1);
         #[cfg(unix)]
         assert_eq!(std::os::unix::fs::MetadataExt::mode(&path.metadata().unwrap()) & 0o777, 0o600);
+    }
+
+    #[test]
+    #[cfg(unix)]
+    fn a_planted_symlink_is_not_opened() {
+        let dir = tempfile::tempdir().unwrap();
+        let [target, link] = ["target", "link"].map(|name| dir.path().join(name));
+        open_or_create(&target, Access::Default).unwrap();
+        std::os::unix::fs::symlink(&target, &link).unwrap();
+        open_or_create(&link, Access::Default).unwrap_err();
+        open_or_create(&target, Access::Default).unwrap();
     }
 
     #[test]

@@ -1,38 +1,37 @@
 //! Gives what root creates in another user's directory to that user.
 //!
-//! An administrator's command therefore leaves no files that a node running as that user cannot open. No symlink is
-//! followed, so the directory's owner cannot obtain other files.
+//! An administrator's command therefore leaves no files that a node running as that user cannot open.
 
 use std::{
-    fs::{self, File, Metadata},
+    fs::{self, File},
     io,
-    os::unix::fs::{MetadataExt as _, fchown, lchown},
+    os::unix::fs::MetadataExt as _,
     path::Path,
 };
 
+use rustix::fs::{AtFlags, Gid, Uid, chownat};
+
 const ROOT: u32 = 0;
 
-/// Changes the owner of a file that was just created at `path`.
-pub(super) fn chown_file(file: &File, path: &Path) {
-    chown_with(path, file.metadata(), |user, group| fchown(file, Some(user), Some(group)));
-}
-
-/// Changes the owner of a directory or a socket that was just created.
+/// Changes the owner of a file, a directory or a socket that was just created.
 pub(crate) fn chown_path(path: &Path) {
-    chown_with(path, fs::symlink_metadata(path), |user, group| lchown(path, Some(user), Some(group)));
-}
-
-fn chown_with(path: &Path, created: io::Result<Metadata>, chown: impl FnOnce(u32, u32) -> io::Result<()>) {
-    let changed = created.and_then(|created| {
-        if created.uid() != ROOT {
-            return Ok(());
-        }
-        let directory = fs::metadata(super::parent(path))?;
-        if directory.uid() == ROOT { Ok(()) } else { chown(directory.uid(), directory.gid()) }
-    });
     // A container may forbid `chown` even for root, but the file is still usable.
-    if let Err(error) = changed {
+    if let Err(error) = try_chown(path) {
         let path = path.display();
         tracing::warn!(target: "qmesh::transport", %error, "{path} belongs to root, and a node that runs as another user cannot read it");
     }
+}
+
+fn try_chown(path: &Path) -> io::Result<()> {
+    if fs::symlink_metadata(path)?.uid() != ROOT {
+        return Ok(());
+    }
+    // One descriptor gives both the new owner and the place of the entry. A user who replaces a part of the
+    // path with a symlink meanwhile therefore obtains nothing outside their own directories.
+    let directory = File::open(super::parent(path))?;
+    let owner = directory.metadata()?;
+    let Some(name) = path.file_name().filter(|_| owner.uid() != ROOT) else { return Ok(()) };
+    let user = Uid::from_raw(owner.uid());
+    let group = Gid::from_raw(owner.gid());
+    Ok(chownat(&directory, name, Some(user), Some(group), AtFlags::SYMLINK_NOFOLLOW)?)
 }
