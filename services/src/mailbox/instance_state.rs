@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use crate::mailbox::{
     Applied, Batch, Change, Limits, MailboxError, Row, RowKey, Seq, Settings, Standing, StoreError,
     entry::seal,
-    mailbox_state::{Counts, IDS_PER_MESSAGE, MailboxState, NewMessage, SETTINGS, StepContext},
+    mailbox_state::{Counts, ForwardStep, IDS_PER_MESSAGE, MailboxState, NewMessage, SETTINGS, StepContext},
     members::{Location, Members, StoredMembers, rank},
     partial::Marks,
 };
@@ -55,6 +55,7 @@ pub(super) struct InstanceState {
     scheduled: BTreeMap<Arc<str>, u64>,
     /// The sum of the clock steps that the mailboxes have followed.
     stepped_ms: i64,
+    forward_step: ForwardStep,
     /// The total [weight](MailboxState::weight) of all mailboxes.
     weight: usize,
     /// The highest [`Seq::at`] assigned or loaded so far.
@@ -119,6 +120,7 @@ impl InstanceState {
             timers: BTreeSet::new(),
             scheduled: BTreeMap::new(),
             stepped_ms: 0,
+            forward_step: ForwardStep::default(),
             weight: 0,
             last_at: 0,
             counts: Counts::default(),
@@ -208,6 +210,7 @@ impl InstanceState {
         let (weight, changes) = (queues.weight(), self.pending.batch.changes.len());
         let mut ctx = StepContext {
             now: now.unix_ms,
+            forward_step: self.forward_step,
             limits: &self.limits,
             changes: &mut self.pending.batch.changes,
             counts: &mut self.counts,
@@ -400,6 +403,9 @@ impl InstanceState {
             return;
         }
         self.stepped_ms = now.stepped_ms;
+        if let Ok(length_ms) = u64::try_from(by_ms) {
+            self.forward_step.record(length_ms, now.unix_ms, &self.limits);
+        }
         for mailbox in Vec::from_iter(self.mailboxes.keys().cloned()) {
             self.step(&mailbox, now, |queues, ctx| queues.follow_clock_step(by_ms, ctx));
         }

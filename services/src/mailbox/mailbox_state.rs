@@ -20,13 +20,13 @@ use bytes::Bytes;
 use qmesh_store::mailbox::SMALL_BODY_BYTES;
 use tokio::sync::Notify;
 
-pub(super) use self::receiving::ReceiveParams;
 use self::{
     queue::{Phase, Queue, Usage},
     receiving::ReceiverState,
     recent::RecentIds,
     settings::Origin,
 };
+pub(super) use self::{receiving::ReceiveParams, recent::ForwardStep};
 use crate::{
     mailbox::{
         Change, Dead, DeadReason, Limits, MailboxError, MailboxRow, PAYLOAD_BYTES_MAX, RowKey, Seq, Settings,
@@ -89,6 +89,7 @@ pub(super) struct NewMessage {
 pub(super) struct StepContext<'a> {
     /// The wall-clock time in Unix milliseconds.
     pub(super) now: u64,
+    pub(super) forward_step: ForwardStep,
     pub(super) limits: &'a Limits,
     pub(super) changes: &'a mut Vec<(RowKey, Change)>,
     pub(super) counts: &'a mut Counts,

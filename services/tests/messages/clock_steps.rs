@@ -151,3 +151,26 @@ async fn a_deduplication_window_keeps_its_remaining_time() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn ids_from_before_a_suspend_are_still_known_after_a_handover() {
+    let directory = tempfile::tempdir().unwrap();
+    let files = directory.path().to_owned();
+    let mesh = Mesh::builder().nodes(3).furnish(move |site, node| match site.number() {
+        1 => node,
+        number => node.serve(MailboxService::new(Embedded::file(files.join(number.to_string()))).server()),
+    });
+    let mesh = mesh.build().await;
+    sleep(secs(10)).await;
+    let mail = Mailboxes::new(&mesh.node(1));
+    let messages = || (0..10).map(|number| Message::to(format!("box-{number}"), "once").id("once"));
+    try_join_all(messages().map(|message| mail.send(message))).await.unwrap();
+    for node in 0..3 {
+        mesh.inject(Fault::ClockJump(node, 8 * 3_600_000)).await;
+    }
+    mesh.stop(2).await;
+    sleep(secs(10)).await;
+    for message in messages() {
+        assert!(mail.send(message).await.unwrap().is_repeat);
+    }
+}

@@ -37,8 +37,8 @@ impl MailboxState {
         // If the node stopped during a delivery attempt, the message may have caused the crash. Set `alone`,
         // so that its next receiver holds no other message at the same time.
         entry.alone |= entry.attempts > 0 && entry.due == 0;
-        let is_remembered =
-            self.recent.insert(seq, self.recent.id_of(&entry, ctx.limits), ctx.now, ctx.limits);
+        let id = self.recent.id_of_loaded(&entry, ctx.forward_step, ctx.limits);
+        let is_remembered = self.recent.insert(seq, id, ctx.now, ctx.limits);
         match entry.fate {
             MessageState::Done if is_remembered => self.tombstones += 1,
             MessageState::Done => self.write(seq, Change::Delete, ctx),
@@ -72,7 +72,8 @@ impl MailboxState {
             }
             return;
         }
-        if self.recent.has_row(seq) || self.recent.has_id(self.recent.id_of(&entry, ctx.limits), ctx.now) {
+        let id = self.recent.id_of_loaded(&entry, ctx.forward_step, ctx.limits);
+        if self.recent.has_row(seq) || self.recent.has_id(id, ctx.now) {
             return;
         }
         self.write(seq, Change::Set { entry: row.entry, body: Some(row.body) }, ctx);
