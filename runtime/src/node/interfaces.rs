@@ -33,12 +33,13 @@ impl Interfaces {
     }
 
     /// Returns the address of this host in its local network, which is never a public one. Prefers IPv4, then
-    /// the interface `preferred`, then the first interface. On that interface, prefers the `current` address.
+    /// any interface but a host-only bridge, then the interface `preferred`, then the first interface. On that
+    /// interface, prefers the `current` address.
     pub(crate) fn private_address(&self, preferred: Option<&str>, current: Option<IpAddr>) -> Option<IpAddr> {
         let mut private = self.0.iter().filter(|one| !one.is_point_to_point && is_private(one.ip));
-        let best = private
-            .clone()
-            .min_by_key(|one| (one.ip.is_ipv6(), Some(one.interface.as_str()) != preferred))?;
+        let best = private.clone().min_by_key(|one| {
+            (one.ip.is_ipv6(), is_host_only(&one.interface), Some(one.interface.as_str()) != preferred)
+        })?;
         let current = private.find(|one| Some(one.ip) == current);
         let kept =
             current.filter(|one| one.interface == best.interface && one.ip.is_ipv4() == best.ip.is_ipv4());
@@ -86,6 +87,13 @@ impl Interfaces {
         let ip = address.socket()?.ip();
         self.0.iter().find(|one| one.ip == ip)
     }
+}
+
+/// Whether this is the usual name of a bridge to the containers or virtual machines of this host.
+fn is_host_only(interface: &str) -> bool {
+    // Docker names the bridge of a network after the 12 digits of its id.
+    interface.strip_prefix("br-").is_some_and(|id| id.len() == 12)
+        || ["docker", "podman", "virbr", "vmnet", "vboxnet"].iter().any(|name| interface.starts_with(name))
 }
 
 const fn is_private(ip: IpAddr) -> bool {
@@ -155,6 +163,13 @@ mod tests {
             let chosen = host(interfaces).private_address(Some("wlan"), Some(current.parse().unwrap()));
             assert_eq!(chosen, expected.map(|text| text.parse().unwrap()), "{interfaces}");
         }
+    }
+
+    #[test]
+    fn a_node_that_started_offline_leaves_the_bridge_of_containers() {
+        let online = host("docker0=172.17.0.1 br-0123456789ab=172.18.0.1 wlan=10.0.0.9");
+        let chosen = online.private_address(Some("docker0"), Some([172, 17, 0, 1].into()));
+        assert_eq!(chosen, Some([10, 0, 0, 9].into()));
     }
 
     #[test]
