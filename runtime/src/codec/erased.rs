@@ -1,9 +1,8 @@
 //! One `Deserializer` type in front of any format, so that a type's `Deserialize` is compiled once for all.
 //!
-//! `erased_serde` compiles all methods of each visitor, and a wrapper for each of them. Here a visitor
-//! receives one [`Token`], and only the methods that fit its [`Hint`] are compiled. This file and [`token`]
-//! are instantiated for each type, so they avoid `?`, closures and combinators. [`mod@format`] is
-//! instantiated for each format.
+//! `erased_serde` compiles a wrapper for each method of each visitor. Here a visitor receives one [`Token`],
+//! which need not fit its [`Hint`], since a format may ignore hints. This file and [`token`] are instantiated
+//! for each type, so they avoid `?`, closures and combinators. [`mod@format`] is instantiated for each format.
 
 mod error;
 mod format;
@@ -206,13 +205,13 @@ hints! {
     deserialize_unit_struct(name: &'static str) => UnitStruct, any;
     deserialize_newtype_struct(name: &'static str) => NewtypeStruct, any;
     deserialize_identifier => Identifier, identifier;
-    deserialize_option => Option, option;
-    deserialize_seq => Seq, sequence;
-    deserialize_tuple(length: usize) => Tuple, sequence;
-    deserialize_tuple_struct(name: &'static str, length: usize) => TupleStruct, sequence;
-    deserialize_map => Map, fields;
-    deserialize_struct(name: &'static str, fields: Names) => Struct, fields;
-    deserialize_enum(name: &'static str, variants: Names) => Enum, variant;
+    deserialize_option => Option, any;
+    deserialize_seq => Seq, any;
+    deserialize_tuple(length: usize) => Tuple, any;
+    deserialize_tuple_struct(name: &'static str, length: usize) => TupleStruct, any;
+    deserialize_map => Map, any;
+    deserialize_struct(name: &'static str, fields: Names) => Struct, any;
+    deserialize_enum(name: &'static str, variants: Names) => Enum, any;
 }
 
 // === impl Elements, Entries, Variant ===
@@ -280,10 +279,10 @@ impl<'de> VariantAccess<'de> for &mut (dyn Variant<'de> + '_) {
     }
 
     fn tuple_variant<V: Visitor<'de>>(self, length: usize, visitor: V) -> Result<V::Value, Error> {
-        drive(self, Hint::Tuple(length), visitor, token::sequence)
+        drive(self, Hint::Tuple(length), visitor, token::any)
     }
 
     fn struct_variant<V: Visitor<'de>>(self, fields: Names, visitor: V) -> Result<V::Value, Error> {
-        drive(self, Hint::Struct("", fields), visitor, token::fields)
+        drive(self, Hint::Struct("", fields), visitor, token::any)
     }
 }

@@ -1,8 +1,16 @@
 //! Tests that erasure changes neither values nor errors.
 
-use std::{collections::BTreeMap, fmt::Display, marker::PhantomData, num::NonZeroU8};
+use std::{
+    collections::BTreeMap,
+    fmt::{self, Display},
+    marker::PhantomData,
+    num::NonZeroU8,
+};
 
-use serde::{Deserialize, Serialize, de::DeserializeSeed};
+use serde::{
+    Deserialize, Deserializer, Serialize,
+    de::{DeserializeSeed, Visitor},
+};
 
 use crate::codec::{Codec, Json, Role, json_decoder};
 
@@ -93,4 +101,35 @@ fn a_binary_format_decodes_structs_by_name_and_by_position() {
         let decoded = super::decode(format, |format, seed| seed.deserialize(format));
         assert_eq!(outcome(decoded), Ok(format!("{order:?}")));
     }
+}
+
+/// Asks for a struct, but also accepts a string.
+struct Name(String);
+
+struct NameVisitor;
+
+impl<'de> Deserialize<'de> for Name {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_struct("Name", &["first", "last"], NameVisitor)
+    }
+}
+
+impl Visitor<'_> for NameVisitor {
+    type Value = Name;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a name")
+    }
+
+    fn visit_str<E>(self, text: &str) -> Result<Name, E> {
+        Ok(Name(text.to_owned()))
+    }
+}
+
+#[test]
+fn a_format_may_ignore_the_hint() {
+    let bytes = rmp_serde::to_vec("ada").unwrap();
+    let format = &mut rmp_serde::Deserializer::new(bytes.as_slice());
+    let name: Name = super::decode(format, |format, seed| seed.deserialize(format)).unwrap();
+    assert_eq!(name.0, "ada");
 }

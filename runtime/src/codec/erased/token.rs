@@ -77,6 +77,7 @@ pub(super) fn identifier<'de, V: Visitor<'de>>(token: Token<'_, 'de>, visitor: V
     match token.widened() {
         Token::Bool(value) => visitor.visit_bool(value),
         Token::I64(value) => visitor.visit_i64(value),
+        Token::U32(value) => visitor.visit_u32(value),
         Token::U64(value) => visitor.visit_u64(value),
         Token::F64(value) => visitor.visit_f64(value),
         Token::Unit => visitor.visit_unit(),
@@ -85,40 +86,6 @@ pub(super) fn identifier<'de, V: Visitor<'de>>(token: Token<'_, 'de>, visitor: V
         Token::BorrowedStr(value) => visitor.visit_borrowed_str(value),
         Token::Bytes(value) | Token::BorrowedBytes(value) => visitor.visit_bytes(value),
         Token::ByteBuf(value) => visitor.visit_bytes(&value),
-        other => Err(other.unexpected(&visitor)),
-    }
-}
-
-pub(super) fn option<'de, V: Visitor<'de>>(token: Token<'_, 'de>, visitor: V) -> Result<V::Value, Error> {
-    match token {
-        Token::None => visitor.visit_none(),
-        Token::Unit => visitor.visit_unit(),
-        Token::Some(value) => visitor.visit_some(value),
-        other => Err(other.unexpected(&visitor)),
-    }
-}
-
-/// Some formats store a sequence of `u8` as bytes.
-pub(super) fn sequence<'de, V: Visitor<'de>>(token: Token<'_, 'de>, visitor: V) -> Result<V::Value, Error> {
-    match token {
-        Token::Seq(value) => visitor.visit_seq(value),
-        Token::Bytes(value) | Token::BorrowedBytes(value) => visitor.visit_bytes(value),
-        Token::ByteBuf(value) => visitor.visit_bytes(&value),
-        other => Err(other.unexpected(&visitor)),
-    }
-}
-
-pub(super) fn fields<'de, V: Visitor<'de>>(token: Token<'_, 'de>, visitor: V) -> Result<V::Value, Error> {
-    match token {
-        Token::Seq(value) => visitor.visit_seq(value),
-        Token::Map(value) => visitor.visit_map(value),
-        other => Err(other.unexpected(&visitor)),
-    }
-}
-
-pub(super) fn variant<'de, V: Visitor<'de>>(token: Token<'_, 'de>, visitor: V) -> Result<V::Value, Error> {
-    match token {
-        Token::Enum(value) => visitor.visit_enum(value),
         other => Err(other.unexpected(&visitor)),
     }
 }
@@ -134,7 +101,6 @@ impl Token<'_, '_> {
             Self::I32(value) => Self::I64(value.into()),
             Self::U8(value) => Self::U64(value.into()),
             Self::U16(value) => Self::U64(value.into()),
-            Self::U32(value) => Self::U64(value.into()),
             Self::F32(value) => Self::F64(value.into()),
             Self::Char(value) => Self::String(value.into()),
             other => other,
