@@ -5,7 +5,7 @@ use qmesh_services::tunnel::{Exposure, Forwarding};
 use tokio::{io::AsyncReadExt as _, net::TcpStream};
 
 // `Scene` is the test fixture: an in-memory mesh. `in_time` awaits a future, and panics on a timeout.
-use super::scene::{Scene, any_port, in_time, listener, socket, wait_for_exposers};
+use super::scene::{Scene, any_port, in_time, listener, socket};
 
 #[tokio::test]
 async fn the_proxy_header_has_the_clients_address_and_identity() {
@@ -50,7 +50,7 @@ async fn both_ends_may_be_unix_sockets() {
     let server = UnixListener::bind(path("server")).unwrap();
     let _host = scene.exposer("host", Exposure::of(Address::unix(path("server")))).await;
     let app = scene.node("app").start().await.unwrap();
-    wait_for_exposers(&app, 1).await;
+    super::scene::wait_for_exposers(&app, 1).await;
     // A stale socket file of an exited process does not prevent listening.
     drop(UnixListener::bind(path("port")).unwrap());
     let port = Forwarding::to("db").listen(&app, &Address::unix(path("port"))).await.unwrap();
