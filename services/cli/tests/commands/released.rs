@@ -1,25 +1,52 @@
-//! Samples that the binary of a release has written. `tests/long released` covers what needs the mesh's keys.
+//! Samples that the binary of a release has written. `tests/long released` runs the releases themselves.
 //!
 //! The nodes were stopped once and then killed, so half of the data is in the tables, and half in the journals.
+//!
+//! No test depends on the date. cc31c7e8 ran under faketime, ten minutes before the time at which the clock of a
+//! test mesh starts. The certificate of its CA was extended to 100 years with openssl, and its key is no secret.
 
-use std::{fs, path::Path};
+mod orders;
+mod workflows;
+
+use std::{fs, os::unix::fs::PermissionsExt as _, path::Path};
 
 use serde_json::{Value, json};
 
 use crate::host::{Host, NodeProcess};
 
-const SAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/commands/released/a7e3c939");
+const A7E3C939: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/commands/released/a7e3c939");
+const CC31C7E8: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/commands/released/cc31c7e8");
 
-/// Copies samples into the directory of a node.
+fn host_of_cc31c7e8() -> Host {
+    let host = Host::new();
+    unpack(&Path::new(CC31C7E8).join("data"), &host.path().join(".qmesh"));
+    host
+}
+
+/// Copies samples of a7e3c939 into the directory of a node.
 fn install(host: &Host, node: &str, files: &[&str]) {
     let directory = host.path().join(".qmesh/nodes").join(node);
     fs::create_dir_all(&directory).unwrap();
     for file in files {
-        let sample = fs::read(Path::new(SAMPLES).join(file)).unwrap();
-        match file.strip_suffix(".zst") {
-            Some(name) => fs::write(directory.join(name), zstd::decode_all(&sample[..]).unwrap()).unwrap(),
-            None => fs::write(directory.join(file), sample).unwrap(),
+        unpack(&Path::new(A7E3C939).join(file), &directory.join(file));
+    }
+}
+
+/// Copies a file or a directory, and decompresses each `.zst`.
+fn unpack(sample: &Path, copy: &Path) {
+    if sample.is_dir() {
+        fs::create_dir(copy).unwrap();
+        fs::set_permissions(copy, fs::Permissions::from_mode(0o700)).unwrap();
+        for entry in fs::read_dir(sample).unwrap() {
+            let name = entry.unwrap().file_name();
+            unpack(&sample.join(&name), &copy.join(&name));
         }
+    } else if sample.extension().is_some_and(|extension| extension == "zst") {
+        let content = zstd::decode_all(fs::File::open(sample).unwrap()).unwrap();
+        fs::write(copy.with_extension(""), content).unwrap();
+    } else {
+        fs::copy(sample, copy).unwrap();
+        fs::set_permissions(copy, fs::Permissions::from_mode(0o600)).unwrap();
     }
 }
 
@@ -64,7 +91,37 @@ async fn the_files_of_a7e3c939_open_whole() {
 async fn the_backups_of_a7e3c939_are_imported_whole() {
     let host = Host::new();
     let _nodes = serve(&host).await;
-    host.json(&["mailbox", "import", &format!("{SAMPLES}/mailboxes.jsonl")]).await;
-    host.json(&["state", "import", "replica.MapOwner", &format!("{SAMPLES}/maps.jsonl")]).await;
+    host.json(&["mailbox", "import", &format!("{A7E3C939}/mailboxes.jsonl")]).await;
+    host.json(&["state", "import", "replica.MapOwner", &format!("{A7E3C939}/maps.jsonl")]).await;
     check_contents(&host).await;
+}
+
+#[tokio::test]
+async fn the_files_of_cc31c7e8_open_whole_in_their_own_mesh() {
+    let host = host_of_cc31c7e8();
+    let _nodes = serve(&host).await;
+    check_contents(&host).await;
+}
+
+#[tokio::test]
+async fn another_mesh_refuses_the_files_of_cc31c7e8() {
+    let host = host_of_cc31c7e8();
+    let owner = "root CA figdxiydkcazlmum";
+    fs::remove_dir_all(host.path().join(".qmesh/authority")).unwrap();
+    for node in ["post", "maps"] {
+        fs::remove_file(host.path().join(format!(".qmesh/nodes/{node}/policy.json"))).unwrap();
+    }
+    let post = host.run(&["mailbox", "serve", "--name", "post", "-o", "json"]).await;
+    assert!(post.code != 0 && post.stderr.contains(owner), "{post:?}");
+    let _maps = host.start(&["map", "serve", "--name", "maps"]).await;
+    host.eventually_with_code(&["doctor"], |findings| findings.to_string().contains(owner)).await;
+}
+
+#[tokio::test]
+async fn a_change_under_a_grant_of_cc31c7e8_stays_in_force() {
+    let host = host_of_cc31c7e8();
+    let _node = host.start(&["serve", "echo.Echo", "--name", "maps"]).await;
+    assert_eq!(host.json(&["policy", "status"]).await["applied"]["by"], "client/team");
+    let call = host.run(&["call", "echo.Echo/say", r#"{"text":"hi"}"#, "-o", "json"]).await;
+    assert!(call.code == 6 && call.stderr.contains("denies it"), "{call:?}");
 }
