@@ -543,6 +543,7 @@ const CLI: Crate = Crate {
         "parse",
         "payload",
         "signals",
+        "executable",
         "process_group",
         "health",
         "operator_dir",
