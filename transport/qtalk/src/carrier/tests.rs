@@ -9,7 +9,6 @@ use qmesh_transport::outside::{QuicConnection, QuicEnd, WebSocket, WebSocketMess
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _, ReadBuf},
     net::TcpStream,
-    process::Command,
 };
 
 use super::*;
@@ -227,6 +226,8 @@ async fn the_handshake_with_an_unresponsive_peer_times_out() {
 #[cfg(unix)]
 #[tokio::test]
 async fn a_session_over_the_stdio_of_a_child_lasts_until_the_child_exits() {
+    use tokio::process::Command;
+
     // `cat` sends each message back, so the session is its own peer.
     let session = Dialer::new().spawn(Command::new("cat")).unwrap();
     echo(&session, &session).await;
