@@ -9,8 +9,6 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use qmesh::{Address, Identity, MemoryNetwork, NodeId};
 use qmesh_transport::{Channel, Dialer, QuicConfig, QuicEndpoint, Session};
 
-use crate::TestMesh;
-
 /// The kinds of frames.
 pub mod kind {
     /// Introduces a node, on the first channel of a session.

@@ -9,8 +9,8 @@ use std::{
 use futures_util::future::{join_all, try_join_all};
 use qmesh::{Node, Rules, testing::Link};
 use qmesh_services::mailbox::{
-    DeadReason, Delivery, Envelope, Limits, MailboxClient, MailboxError, MailboxService, Message,
-    PAYLOAD_BYTES_MAX, Receive, Settings,
+    DeadReason, Delivery, Envelope, Limits, MailboxClient, MailboxError, Message, PAYLOAD_BYTES_MAX, Receive,
+    Settings,
     backup::{BackupError, Backups, Imported, verify},
 };
 use serde_json::{Value, json};
@@ -439,7 +439,7 @@ async fn export_and_import_need_an_operator_that_the_rules_allow() {
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/run runs it"]
 async fn a_backup_goes_from_a_file_to_postgres_and_back() {
-    use qmesh_services::mailbox::Postgres;
+    use qmesh_services::mailbox::{MailboxService, Postgres};
 
     let (_scene, _nodes, bob) = mesh(&["post"]).await;
     fill(&bob).await;

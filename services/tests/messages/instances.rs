@@ -4,9 +4,7 @@ use std::{cell::Cell, collections::BTreeSet, time::Duration};
 
 use futures_util::future::join_all;
 use qmesh::{Node, ServiceClient as _, testing::Link};
-use qmesh_services::mailbox::{
-    DeadReason, MailboxClient, MailboxError, MailboxService, Message, Receive, Settings,
-};
+use qmesh_services::mailbox::{DeadReason, MailboxClient, MailboxError, Message, Receive, Settings};
 use qmesh_test_support::size;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -246,7 +244,7 @@ async fn a_merge_sets_aside_what_was_accepted_without_the_list_of_senders() {
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/run runs it"]
 async fn with_postgres_any_node_serves_any_mailbox_also_after_crashes() {
-    use qmesh_services::mailbox::Postgres;
+    use qmesh_services::mailbox::{MailboxService, Postgres};
 
     let (scene, database) = (Scene::new(), qmesh_test_support::postgres::Server::start());
     let post = async |name| {

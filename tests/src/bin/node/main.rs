@@ -1,6 +1,7 @@
 //! `qmesh-tests-node`, the program that tests start and kill. The environment variable [`ROLE`] selects
 //! what it does, because `qmesh::run` reads the whole command line.
 
+#[cfg(unix)]
 mod child;
 mod endpoint;
 mod gateway;
@@ -12,6 +13,7 @@ use qmesh_tests::{ROLE, work};
 
 fn main() -> Result<ExitCode> {
     match env::var(ROLE).as_deref() {
+        #[cfg(unix)]
         Ok("child") => child::main().map(|()| ExitCode::SUCCESS),
         Ok("endpoint") => endpoint::main().map(|()| ExitCode::SUCCESS),
         Ok("gateway") => Ok(gateway::main()),
