@@ -116,8 +116,11 @@ async fn doctor_notices_a_forgotten_or_older_policy_and_forgotten_revocations() 
     let found = findings(&laptop, &node, &["--dir", dir.to_str().unwrap()]).await;
     assert_eq!(names(&found, "kind"), ["forgotten_policy", "forgotten_revocations"]);
 
-    let advised = found[0]["advice"].as_str().unwrap().split('`').nth(1).unwrap().split(' ').skip(1);
-    ca.json(&advised.chain(["--node", node.url()]).collect::<Vec<_>>()).await;
+    let advised = found[0]["advice"].as_str().unwrap().split('`').nth(1).unwrap();
+    let file = advised.split_once(" policy apply ").unwrap().1;
+    // A path with spaces is quoted for the shell.
+    assert!(!file.contains(' ') || file.starts_with('\''), "{advised}");
+    ca.json(&["policy", "apply", file.trim_matches('\''), "--node", node.url()]).await;
     assert!(findings(&ca, &node, &[]).await[0].is_null());
     for (certificate, code) in [("ops.pem", 0), ("intern.pem", 6), ("thief.pem", 3)] {
         assert_eq!(call_as(&laptop, certificate, &node).await, code, "{certificate}");
