@@ -43,9 +43,20 @@ fn check_example(source: &Path) -> Result<()> {
 }
 
 #[test]
-fn every_example_is_short_and_succeeds() -> Result<()> {
-    let sources = files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("examples"))?;
+fn every_example_of_one_file_is_short_and_succeeds() -> Result<()> {
+    check_examples(Path::is_file)
+}
+
+#[test]
+#[ignore = "slow"]
+fn slow_every_example_of_several_files_is_short_and_succeeds() -> Result<()> {
+    check_examples(Path::is_dir)
+}
+
+fn check_examples(is_selected: fn(&Path) -> bool) -> Result<()> {
+    let mut sources = files(&Path::new(env!("CARGO_MANIFEST_DIR")).join("examples"))?;
     ensure!(sources.len() >= 10, "only {} examples", sources.len());
+    sources.retain(|source| is_selected(source));
     let next = AtomicUsize::new(0);
     let check_remaining = || -> Result<()> {
         while let Some(source) = sources.get(next.fetch_add(1, Relaxed)) {

@@ -52,7 +52,8 @@ async function editUnderFaults(t, seed) {
   const faults = (async () => {
     for (const node of [owner, gateways[0], owner, gateways[1]]) await sleep(1000 + below(1000)).then(() => node.restart());
     owner.program.signal("SIGSTOP");
-    await sleep(4000);
+    // Long enough for the owner to be declared dead.
+    await sleep(7000);
     owner.program.signal("SIGCONT");
     await sleep(1000);
   })().finally(() => (isEditing = false));

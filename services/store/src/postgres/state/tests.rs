@@ -268,7 +268,7 @@ async fn large_commits_are_split_and_prepared_only_without_a_pooler() {
 
 #[tokio::test]
 #[ignore = "needs PostgreSQL; .ci/run runs it"]
-async fn slow_backups_outlast_the_timeouts_of_the_server_and_an_export_blocks_no_commit() {
+async fn long_backups_outlast_the_timeouts_of_the_server_and_an_export_blocks_no_commit() {
     let server = Server::start();
     let pooler = Pooler::start(&server, 4);
     for timeout in ["statement", "idle_in_transaction_session", "idle_session"] {

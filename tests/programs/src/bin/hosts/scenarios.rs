@@ -18,9 +18,9 @@ const KILL_DETECTION_MAX: Duration = secs(6);
 const PARTITION_DETECTION_MAX: Duration = secs(8);
 /// How long a revoked host, and its streams, may stay in the mesh.
 const REVOCATION_DELAY_MAX: Duration = secs(5);
-/// Maximum time to fall back to TCP after UDP is blocked: up to 6.5 s to time out, and a second to try the
-/// next path.
-const TCP_FALLBACK_MAX: Duration = secs(9);
+/// Maximum time to fall back to TCP after UDP is blocked: up to 6.5 s to time out, 3 s until an idle
+/// peer is dialled again, and a second to try the next path.
+const TCP_FALLBACK_MAX: Duration = secs(12);
 /// How long a fault lasts after the hosts noticed it.
 const FAULT_DURATION: Duration = secs(3);
 /// How long the mesh is watched after a repair.
@@ -156,7 +156,8 @@ async fn change_address(world: &mut World) -> Result<()> {
         world.hosts[observer].network.count_packets_to(old)?;
     }
     let started_at = Instant::now();
-    sleep(millis(500)).await;
+    // Long enough for a keep-alive of an idle session.
+    sleep(secs(3)).await;
     let packets_before = packets_to_old_address(world)?;
     ensure!(packets_before.iter().all(|packets| *packets > 0), "no packets to {old} were counted");
     let moved = Instant::now();
