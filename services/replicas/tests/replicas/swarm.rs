@@ -150,7 +150,7 @@ async fn run(seed: u64) {
 
 #[test]
 fn replicas_converge_and_lose_no_confirmed_write() {
-    let count = env::var("QMESH_SEEDS").map_or(size::of(1, 3), |count| count.parse().unwrap());
+    let count = env::var("QMESH_SEEDS").map_or_else(|_unset| size::of(1, 3), |count| count.parse().unwrap());
     each_seed(seeds(0..count, env::var("QMESH_SEED").ok()), |seed| Box::pin(run(seed)));
 }
 

@@ -90,7 +90,7 @@ fn a_pause_at_any_commit_changes_neither_result_nor_effects() {
 
 #[test]
 fn all_runs_end_correctly_in_a_swarm_of_faults() {
-    let count = env::var("QMESH_SEEDS").map_or(size::of(1, 2), |count| count.parse().unwrap());
+    let count = env::var("QMESH_SEEDS").map_or_else(|_unset| size::of(1, 2), |count| count.parse().unwrap());
     each_seed(seeds(0..count, env::var("QMESH_SEED").ok()), |seed| async move {
         let site = &Site::new(3, seed, order::servers).await;
         let faults = async {

@@ -26,7 +26,7 @@ use crate::{histories::Callers, transfers};
 const SERVERS: usize = 4;
 
 fn seed_range() -> std::ops::Range<u64> {
-    0..env::var("QMESH_SEEDS").map_or(size::of(1, 4), |count| count.parse().unwrap())
+    0..env::var("QMESH_SEEDS").map_or_else(|_unset| size::of(1, 4), |count| count.parse().unwrap())
 }
 
 async fn start(seed: u64, defect: Option<Defect>) -> (Arc<Mesh>, MemoryStore) {
