@@ -45,7 +45,7 @@ def features(packages: dict[str, Any], *command: str) -> dict[Library, list[str]
         if (index, is_for_build) in seen:
             continue
         seen.add((index, is_for_build))
-        if unit["mode"] == "build" and kind != "custom-build" and unit["pkg_id"] not in selected:
+        if unit["mode"] == "build" and kind not in ("custom-build", "bin") and unit["pkg_id"] not in selected:
             found[Library(package["name"], package["version"], is_for_build, package["source"] is None)] = unit["features"]
         queue += [(dependency["index"], is_for_build) for dependency in unit["dependencies"]]
     return found

@@ -1,6 +1,6 @@
 """Checks the number of functions that the runtime compiles to, on which the time of every build depends.
 
-    functions.py DIRECTORY
+    code_size.py DIRECTORY
 
 DIRECTORY is the profile directory of `cargo demo`. Each instance of a generic function counts.
 """
