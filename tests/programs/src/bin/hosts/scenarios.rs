@@ -110,13 +110,21 @@ async fn heal(world: &World, what: &str) -> Result<()> {
     let converged_after = world.until_converged(healed).await?;
     sleep(millis(100)).await;
     let settled = Instant::now();
+    // A host that was ejected before its session timed out gets calls again after the backoff of its probes.
+    let both_serve = |world: &World| {
+        world
+            .callers
+            .since(settled)
+            .is_ok_and(|calls| calls.served_after(Duration::ZERO).into_keys().eq(["b", "c"]))
+    };
+    let served_after = world.until(healed, "b and c serve calls", both_serve).await?;
     sleep(OBSERVATION_PERIOD).await;
     let disturbed = world.callers.since(healed)?.disturbed_for();
-    print(what, &[("all agree", converged_after), ("calls are as before", disturbed)])?;
-    let calls = world.callers.since(settled)?;
-    calls.check_all_succeeded()?;
-    let served: Vec<_> = calls.served_after(Duration::ZERO).into_keys().collect();
-    ensure!(served == ["b", "c"], "calls are served only by {served:?}");
+    print(
+        what,
+        &[("all agree", converged_after), ("both serve", served_after), ("calls are as before", disturbed)],
+    )?;
+    world.callers.since(settled)?.check_all_succeeded()?;
     world.check_no_host_missing(settled)
 }
 
