@@ -27,7 +27,7 @@ from servers import PATIENCE, Servers, free_port, servers, wait, wait_for_servic
 # Linear work grows 10 times, and quadratic work 100 times.
 GROWTH_MAX = 20
 # Conflicts at one position cost quadratic time until they make the owner rebuild the document, which is linear.
-# From 300 to 3,000 clients, the time therefore grows about 24 times.
+# From 300 to 3,000 clients, the time therefore grows up to about 24 times.
 GROWTH_MAX_OF = {"yjs concurrent insertions": 35}
 # A shorter time is mostly the noise of idle nodes, and counts as this.
 SECONDS_MIN = 0.005
