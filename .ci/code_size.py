@@ -10,7 +10,7 @@ import sys
 from collections import Counter
 from pathlib import Path
 
-# About 5 % above the count with Rust 1.95 on x86-64 Linux.
+# About 3 % above the count with Rust 1.95 on x86-64 Linux.
 FUNCTIONS_MAX = 108_000
 LISTED_MAX = 30
 

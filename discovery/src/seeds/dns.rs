@@ -75,7 +75,7 @@ fn resolver(server: Option<SocketAddr>) -> Result<TokioResolver, NetError> {
 
 /// Returns the system's configuration, or `None` if only the system's own resolver can apply it.
 fn system_config() -> Option<ResolverConfig> {
-    // These systems choose name servers by domain, such as those of a VPN. hickory does not read those rules.
+    // macOS and Windows support split DNS, which VPNs use. hickory does not read its rules.
     if cfg!(any(target_vendor = "apple", windows)) {
         return None;
     }

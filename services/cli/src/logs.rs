@@ -10,8 +10,8 @@ use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use crate::{args::Args, buffered_log::BufferedLog, process::Log};
 
 /// Installs the logger. The filter comes from `RUST_LOG` or the settings of `qmesh serve`. The default is
-/// warnings, plus mesh events for commands that run a node. The format is that of the output, unless a setting
-/// names one.
+/// warnings, plus mesh events for commands that run a node. With `-o json` the log is JSON, unless
+/// `log_format` is set.
 pub(crate) fn install(args: &Args, settings: Option<&Settings>) -> Log {
     let command = &args.command;
     let chosen_format = command.log_format().filter(|_| settings.is_some_and(names_log_format));
