@@ -57,6 +57,7 @@ mod index;
 mod jobs;
 mod outbox;
 mod pause;
+mod postponed;
 mod raw;
 mod record;
 mod row_ids;

@@ -34,6 +34,7 @@ mod cluster;
 mod deliver;
 mod entry;
 mod error;
+mod forward_step;
 mod hand_over;
 mod inspect;
 mod instance;

@@ -58,20 +58,23 @@ pub fn write_unsynced(path: &Path, content: impl AsRef<[u8]>, access: Access) ->
     fs::rename(&draft.path, path)
 }
 
-/// Opens a file for reading and writing, and creates it if it is missing. On Unix, it must not be a symlink.
+/// Opens a file for reading and writing, and creates it if it is missing.
+///
+/// Root does not follow a symlink in another user's directory, since that user could point it at any file.
 ///
 /// # Errors
 /// The file cannot be opened or created.
 pub fn open_or_create(path: &Path, access: Access) -> io::Result<File> {
     match create_new(path, access) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-            let mut options = File::options();
+            let options = &mut open_options(access);
             #[cfg(unix)]
-            std::os::unix::fs::OpenOptionsExt::custom_flags(
-                &mut options,
-                rustix::fs::OFlags::NOFOLLOW.bits().cast_signed(),
-            );
-            options.read(true).write(true).open(path)
+            if owner::is_root_in_foreign_directory(path)? {
+                let flags = rustix::fs::OFlags::NOFOLLOW.bits().cast_signed();
+                std::os::unix::fs::OpenOptionsExt::custom_flags(options, flags);
+            }
+            // The target of a symlink may be missing.
+            options.create(true).truncate(false).open(path)
         }
         created => created,
     }
@@ -182,13 +185,18 @@ impl Drop for Draft {
     }
 }
 
-fn create_new(path: &Path, access: Access) -> io::Result<File> {
+fn open_options(access: Access) -> fs::OpenOptions {
     let mut options = File::options();
     if access != Access::Default {
         #[cfg(unix)]
         std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
     }
-    let file = options.read(true).write(true).create_new(true).open(path)?;
+    options.read(true).write(true);
+    options
+}
+
+fn create_new(path: &Path, access: Access) -> io::Result<File> {
+    let file = open_options(access).create_new(true).open(path)?;
     #[cfg(unix)]
     if access != Access::Private {
         owner::chown_path(path);
@@ -243,13 +251,15 @@ mod tests {
 
     #[test]
     #[cfg(unix)]
-    fn a_planted_symlink_is_not_opened() {
+    fn a_users_own_symlink_is_followed() {
         let dir = tempfile::tempdir().unwrap();
         let [target, link] = ["target", "link"].map(|name| dir.path().join(name));
-        open_or_create(&target, Access::Default).unwrap();
         std::os::unix::fs::symlink(&target, &link).unwrap();
-        open_or_create(&link, Access::Default).unwrap_err();
-        open_or_create(&target, Access::Default).unwrap();
+        let locked = open_or_create(&link, Access::Default).unwrap();
+        locked.lock().unwrap();
+        for path in [target, link] {
+            open_or_create(&path, Access::Default).unwrap().try_lock().unwrap_err();
+        }
     }
 
     #[test]

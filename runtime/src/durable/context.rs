@@ -10,7 +10,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::{
     definition::{Mistake, SCHEDULE_MARK, job_name},
     entity::{Effects, Entity},
-    record::Delivery,
+    record::{Delivery, Reminder},
     service::Service,
 };
 use crate::{
@@ -34,7 +34,7 @@ impl Context {
     /// Outside a `&mut self` method or job of a [durable](crate::Server::durable) entity.
     #[track_caller]
     pub fn remind(&self, name: &str, delay: Duration) {
-        self.set_reminder(name, |now| now.saturating_add(millis(delay)));
+        self.set_reminder(name, |now| not_before(now.saturating_add(millis(delay))));
     }
 
     /// Like [`remind`](Self::remind), for a time on the node's clock.
@@ -43,7 +43,17 @@ impl Context {
     /// See [`remind`](Self::remind).
     #[track_caller]
     pub fn remind_at(&self, name: &str, time: SystemTime) {
-        self.set_reminder(name, |now| millis(time.duration_since(UNIX_EPOCH).unwrap_or_default()).max(now));
+        self.set_reminder(name, |now| not_before(unix_ms(time).max(now)));
+    }
+
+    /// Like [`remind_at`](Self::remind_at), for the end of a lease or a backoff, which may come early but must
+    /// not come late: if the clock is set back by more than ten seconds, the job runs at once.
+    ///
+    /// # Panics
+    /// See [`remind`](Self::remind).
+    #[track_caller]
+    pub fn remind_by(&self, name: &str, time: SystemTime) {
+        self.set_reminder(name, |now| Reminder { began: Some(now), ..not_before(unix_ms(time).max(now)) });
     }
 
     /// Cancels a reminder, if it is set.
@@ -72,7 +82,7 @@ impl Context {
     }
 
     #[track_caller]
-    fn set_reminder(&self, name: &str, due: impl FnOnce(u64) -> u64) {
+    fn set_reminder(&self, name: &str, reminder: impl FnOnce(u64) -> Reminder) {
         self.with_effects(|effects, service| {
             let has_job =
                 !name.starts_with(SCHEDULE_MARK) && service.reminders.iter().any(|it| it == job_name(name));
@@ -84,8 +94,7 @@ impl Context {
                 let why = format!("the reminder has no job; add `.reminder({:?}, …)`", job_name(name));
                 effects.mistake = Some(Mistake::invalid(why));
             }
-            // Round up, because the clock and the delay are truncated to milliseconds.
-            effects.reminders.insert(name.to_owned(), Some(due(service.now()).saturating_add(2)));
+            effects.reminders.insert(name.to_owned(), Some(reminder(service.now())));
         });
     }
 
@@ -159,4 +168,13 @@ fn defer(cx: &Context, call: Result<DeferredCall, Failure>, retries_errors: bool
                 Some(if is_too_large { Mistake::too_large(why) } else { Mistake::invalid(why) });
         }
     });
+}
+
+/// Rounds up, because the clock and the delay are truncated to milliseconds.
+fn not_before(due: u64) -> Reminder {
+    Reminder::at(due.saturating_add(2))
+}
+
+fn unix_ms(time: SystemTime) -> u64 {
+    millis(time.duration_since(UNIX_EPOCH).unwrap_or_default())
 }

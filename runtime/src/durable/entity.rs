@@ -16,7 +16,7 @@ use super::{
     definition::Mistake,
     held::HeldReply,
     outbox,
-    record::{Delivery, Record},
+    record::{Delivery, Record, Reminder},
     row_ids::RowIds,
     service::Service,
     store::{Action, Applied, StoreError, StoredReply, Write},
@@ -81,7 +81,7 @@ pub(super) struct Effects {
     /// The reminder that is being handled.
     pub(super) reminder: Option<String>,
     /// The new due times. `None` cancels a reminder.
-    pub(super) reminders: BTreeMap<String, Option<u64>>,
+    pub(super) reminders: BTreeMap<String, Option<Reminder>>,
     pub(super) deliveries: Vec<Delivery>,
     /// The new rows. `None` deletes a row.
     pub(super) rows: BTreeMap<String, Option<Bytes>>,

@@ -89,6 +89,7 @@ async fn run_as_turn<S: Stored>(job: &NamedJob<S>, state: &mut S, cx: &Context) 
 pub(super) async fn run_reminders<S: Stored>(entity: &Arc<Entity>, state: &mut S, cx: &Context) {
     let (definition, until) = (definition_of::<S>(&entity.service), entity.service.now());
     entity.inner.lock().timer = None;
+    entity.inner.lock().record.end_postponed_waits(until);
     // The store has work that this activation does not know of, so it may be fenced. A commit finds out.
     if entity.inner.lock().record.due().is_none_or(|due| due > until + LOOKAHEAD_MS) {
         return entity.commit(entity.inner.lock(), None);
@@ -126,6 +127,7 @@ fn take_due(entity: &Entity, until: u64) -> Option<(String, CancellationToken)> 
     let reminder = record.reminders.get_mut(&name)?;
     let backoff = REMINDER_BACKOFF.without_jitter(reminder.failures);
     reminder.since.get_or_insert(reminder.due);
+    reminder.began = Some(until);
     (reminder.due, reminder.failures) = (until + millis(backoff), reminder.failures.saturating_add(1));
     let cancel = CancellationToken::new();
     *job = Some((name.clone(), cancel.clone().drop_guard()));

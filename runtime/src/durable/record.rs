@@ -19,6 +19,8 @@ const HEAD_BYTES: usize = 9;
 pub const DUE_NOW: u64 = 1;
 /// The latest due time, at the end of the year 9999.
 pub(super) const DUE_MAX: u64 = 253_402_300_799_999;
+/// A stored time may be this far ahead because another node's clock is.
+pub(super) const SKEW_MS: u64 = 10_000;
 
 /// Everything that commits with an entity, except replies.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,6 +56,9 @@ pub(super) struct Reminder {
     /// Why the last run failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) error: Option<String>,
+    /// When a backoff or a lease began. A reminder for a date has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) began: Option<u64>,
 }
 
 /// A call in the outbox.
@@ -124,6 +129,13 @@ impl Record {
         self.reminders.iter().map(|(name, reminder)| (&**name, reminder.due)).min_by_key(|(_, due)| *due)
     }
 
+    /// Makes the [postponed](Reminder::is_postponed) reminders due.
+    pub(super) fn end_postponed_waits(&mut self, now: u64) {
+        for reminder in self.reminders.values_mut().filter(|reminder| reminder.is_postponed(now)) {
+            reminder.due = now;
+        }
+    }
+
     pub(super) fn outbox_bytes(&self) -> usize {
         self.outbox.iter().map(|delivery| delivery.call.bytes()).sum()
     }
@@ -131,7 +143,17 @@ impl Record {
 
 impl Reminder {
     pub(super) fn at(due: u64) -> Self {
-        Self { due: due.clamp(DUE_NOW, DUE_MAX), failures: 0, since: None, error: None }
+        Self { due: due.clamp(DUE_NOW, DUE_MAX), failures: 0, since: None, error: None, began: None }
+    }
+
+    /// Whether this is a backoff or a lease that a backward step of the clock has extended.
+    pub(super) fn is_postponed(&self, now: u64) -> bool {
+        self.due > now && self.began.is_some_and(|began| began > now + SKEW_MS)
+    }
+
+    /// Whether `new` would run just as this one, so that it needs no write.
+    pub(super) fn stands_for(&self, new: &Self) -> bool {
+        self.due == new.due && self.failures == 0 && self.began.is_some() == new.began.is_some()
     }
 }
 

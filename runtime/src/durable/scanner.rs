@@ -78,7 +78,8 @@ async fn scan(service: &Service, table: &dyn Table) -> Result<(), StoreError> {
     Ok(())
 }
 
-async fn wait_for_start(service: &Service, mut keys: Vec<String>) {
+/// Waits until these woken entities have started, so that a backlog leaves room for callers.
+pub(super) async fn wait_for_start(service: &Service, mut keys: Vec<String>) {
     let deadline = Instant::now() + WAKE_BATCH_WAIT;
     let mut must_wait = || {
         let waking = service.waking.lock();

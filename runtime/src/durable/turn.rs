@@ -44,7 +44,7 @@ impl<'a> Turn<'a> {
     /// Sets or cancels a reminder, unless the handler has done so.
     pub(super) fn remind_by_default(&self, name: &str, due: Option<u64>) {
         if let Some(effects) = &mut self.entity.inner.lock().effects {
-            effects.reminders.entry(name.to_owned()).or_insert(due);
+            effects.reminders.entry(name.to_owned()).or_insert_with(|| due.map(Reminder::at));
         }
     }
 
@@ -195,9 +195,13 @@ fn apply(inner: &mut Inner, effects: Effects, new_state: Option<(u32, Bytes)>, t
     let Effects { reminders, deliveries, rows, deletes, .. } = effects;
     let Inner { record, baseline, next, row_ids, .. } = inner;
     next.is_changed |= deletes || !deliveries.is_empty() || !rows.is_empty();
-    for (name, due) in reminders {
-        next.is_changed |= match due {
-            Some(due) => record.reminders.insert(name, Reminder::at(due)) != Some(Reminder::at(due)),
+    for (name, reminder) in reminders {
+        next.is_changed |= match reminder {
+            Some(new) if record.reminders.get(&name).is_some_and(|old| old.stands_for(&new)) => false,
+            Some(new) => {
+                record.reminders.insert(name, new);
+                true
+            }
             None => record.reminders.remove(&name).is_some(),
         };
     }

@@ -24,6 +24,7 @@ use crate::{
     mailbox::{
         Limits, MailboxClient, MailboxError, Store, StoreError,
         access::Instances,
+        forward_step::ForwardStep,
         instance_state::{InstancePhase, InstanceState, MEMBERS},
         limits::millis,
         members::Location,
@@ -85,8 +86,29 @@ impl Instance {
             guard,
         };
         drop(store);
+        instance.load_forward_step().await;
         Box::pin(instance.recover()).await?;
         Ok(instance)
+    }
+
+    async fn load_forward_step(&self) {
+        let Some(folder) = self.node.folder() else { return };
+        match ForwardStep::load(folder, unix_ms(&self.node)).await {
+            Ok(step) => self.state.lock().forward_step = step,
+            Err(error) => {
+                tracing::warn!(target: "qmesh::mailbox", %error, "cannot read the last step of the clock, so it counts as downtime")
+            }
+        }
+    }
+
+    /// Saves the step if it has changed.
+    async fn save_forward_step(&self) {
+        let step = self.state.lock().take_unsaved_step();
+        if let Some((step, folder)) = step.zip(self.node.folder())
+            && let Err(error) = step.save(folder).await
+        {
+            tracing::warn!(target: "qmesh::mailbox", %error, "cannot save a step of the clock, so a restart would count it as downtime");
+        }
     }
 
     /// Reads the clock. Call it while the state is locked, so that the state gets the readings in order.
@@ -142,6 +164,7 @@ impl Instance {
 
     /// Writes all pending changes to the store.
     pub(super) async fn flush(&self, store: &mut dyn Store, is_synced: bool) -> Result<(), StoreError> {
+        self.save_forward_step().await;
         let mut work = {
             let mut state = self.state.lock();
             if matches!(state.phase, InstancePhase::Ended(_)) {

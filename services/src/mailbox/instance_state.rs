@@ -13,7 +13,8 @@ use tokio::sync::oneshot;
 use crate::mailbox::{
     Applied, Batch, Change, Limits, MailboxError, Row, RowKey, Seq, Settings, Standing, StoreError,
     entry::seal,
-    mailbox_state::{Counts, ForwardStep, IDS_PER_MESSAGE, MailboxState, NewMessage, SETTINGS, StepContext},
+    forward_step::ForwardStep,
+    mailbox_state::{Counts, IDS_PER_MESSAGE, MailboxState, NewMessage, SETTINGS, StepContext},
     members::{Location, Members, StoredMembers, rank},
     partial::Marks,
 };
@@ -55,7 +56,8 @@ pub(super) struct InstanceState {
     scheduled: BTreeMap<Arc<str>, u64>,
     /// The sum of the clock steps that the mailboxes have followed.
     stepped_ms: i64,
-    forward_step: ForwardStep,
+    pub(super) forward_step: ForwardStep,
+    is_step_unsaved: bool,
     /// The total [weight](MailboxState::weight) of all mailboxes.
     weight: usize,
     /// The highest [`Seq::at`] assigned or loaded so far.
@@ -121,6 +123,7 @@ impl InstanceState {
             scheduled: BTreeMap::new(),
             stepped_ms: 0,
             forward_step: ForwardStep::default(),
+            is_step_unsaved: false,
             weight: 0,
             last_at: 0,
             counts: Counts::default(),
@@ -403,12 +406,15 @@ impl InstanceState {
             return;
         }
         self.stepped_ms = now.stepped_ms;
-        if let Ok(length_ms) = u64::try_from(by_ms) {
-            self.forward_step.record(length_ms, now.unix_ms, &self.limits);
-        }
+        self.forward_step.record(by_ms, now.unix_ms, &self.limits);
+        self.is_step_unsaved = true;
         for mailbox in Vec::from_iter(self.mailboxes.keys().cloned()) {
             self.step(&mailbox, now, |queues, ctx| queues.follow_clock_step(by_ms, ctx));
         }
+    }
+
+    pub(super) fn take_unsaved_step(&mut self) -> Option<ForwardStep> {
+        std::mem::take(&mut self.is_step_unsaved).then_some(self.forward_step)
     }
 
     /// Runs the timers of one mailbox that is due.

@@ -20,17 +20,18 @@ use bytes::Bytes;
 use qmesh_store::mailbox::SMALL_BODY_BYTES;
 use tokio::sync::Notify;
 
+pub(super) use self::receiving::ReceiveParams;
 use self::{
     queue::{Phase, Queue, Usage},
     receiving::ReceiverState,
     recent::RecentIds,
     settings::Origin,
 };
-pub(super) use self::{receiving::ReceiveParams, recent::ForwardStep};
 use crate::{
     mailbox::{
         Change, Dead, DeadReason, Limits, MailboxError, MailboxRow, PAYLOAD_BYTES_MAX, RowKey, Seq, Settings,
         entry::{Entry, MessageState, seal},
+        forward_step::ForwardStep,
         limits::millis,
         names::Side,
     },

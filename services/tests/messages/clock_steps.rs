@@ -23,9 +23,10 @@ struct Laptop {
 impl Laptop {
     async fn start() -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let file = directory.path().join("file");
+        let data_dir = directory.path().to_owned();
+        let file = data_dir.join("file");
         let mesh = Mesh::builder().nodes(2).furnish(move |site, node| match site.number() {
-            0 => node.serve(MailboxService::new(Embedded::file(&file)).server()),
+            0 => node.data_dir(&data_dir).serve(MailboxService::new(Embedded::file(&file)).server()),
             _ => node,
         });
         let mesh = mesh.build().await;
@@ -150,6 +151,35 @@ async fn a_deduplication_window_keeps_its_remaining_time() {
             }
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn ids_from_before_a_suspend_are_known_after_a_crash_until_their_window_ends() {
+    let laptop = Laptop::start().await;
+    laptop.send(message("handled")).await;
+    assert_eq!(laptop.take().await, ["handled"]);
+    laptop.send(message("waiting")).await;
+    laptop.step(8).await;
+    for (wait, is_duplicate) in [(secs(2), true), (secs(600), false)] {
+        sleep(wait).await;
+        laptop.mesh.crash(0);
+        laptop.restart().await;
+        for id in ["handled", "waiting"] {
+            assert_eq!(laptop.send(message(id)).await, is_duplicate, "{id}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_step_that_was_corrected_revives_no_id_at_a_restart() {
+    let laptop = Laptop::start().await;
+    laptop.send(message("old")).await;
+    for hours in [8, -8] {
+        laptop.step(hours).await;
+        sleep(secs(310)).await;
+    }
+    laptop.restart().await;
+    assert!(!laptop.send(message("old")).await);
 }
 
 #[tokio::test(start_paused = true)]

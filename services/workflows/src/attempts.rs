@@ -24,6 +24,8 @@ const ATTEMPT_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::
 const STEP_TIMEOUT: Duration = Duration::from_mins(5);
 /// How long a call is repeated while its outcome is unknown. A receiver recognizes a repeat for 24 hours.
 const UNKNOWN_MAX: Duration = Duration::from_hours(23);
+/// A stored time may be this far ahead because another node's clock is.
+const SKEW_MAX: Duration = Duration::from_secs(10);
 
 /// One attempt of a [step](crate::Flow::step). It displays as its [`id`](Self::id).
 #[derive(Clone, Debug)]
@@ -172,7 +174,13 @@ impl Operation<'_> {
     async fn admit(self, scope: &Scope, policy: &Policy) -> Option<Option<OwnedSemaphorePermit>> {
         let uncancelled = self.read(|entry| entry.unknown_since.map(|_| Scope::default()));
         let scope = uncancelled.as_ref().unwrap_or(scope);
-        if self.read(|entry| entry.until.is_some()) {
+        if let Some(until) = self.read(|entry| entry.until) {
+            // The clock may have been set back since the backoff was stored.
+            let now = self.execution.now();
+            let longest = policy.backoff.without_jitter(self.read(|entry| entry.failures));
+            if until > value::later(now, longest.saturating_add(SKEW_MAX)) {
+                self.update(|entry| entry.until = Some(now));
+            }
             self.wait(None, scope).await;
             self.update(|entry| entry.until = None);
         }

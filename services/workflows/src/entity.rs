@@ -151,6 +151,10 @@ impl RunState {
 
     fn write(&mut self, cx: &Context) {
         let (Some(head), Some(execution)) = (&mut self.run, self.execution.clone()) else { return };
+        // The lease was at most `LEASE` ahead at the last write, so the clock has been set back since.
+        if self.lease > value::later(execution.now(), 2 * LEASE) {
+            execution.end_backoffs();
+        }
         let mut guard = execution.inner.lock();
         let (is_working, inner, now) = (guard.is_working(), &mut *guard, execution.now());
         let staged = &mut inner.staged;
@@ -178,8 +182,10 @@ impl RunState {
         }
         let lease = is_working.then_some(if inner.is_stopping { now } else { self.lease });
         let (due, progress) = (lease.into_iter().chain(staged.summary.next_at).min(), staged.progress.take());
+        let may_resume_early = is_working || !inner.failing.is_empty();
         drop(guard);
         match due {
+            Some(due) if may_resume_early => cx.remind_by(REMINDER, value::system_time(due)),
             Some(due) => cx.remind_at(REMINDER, value::system_time(due)),
             None => cx.cancel_reminder(REMINDER),
         }

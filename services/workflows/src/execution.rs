@@ -154,6 +154,18 @@ impl Execution {
         value::unix_ms(self.node.now())
     }
 
+    /// Lets the failing operations try again at once.
+    pub(crate) fn end_backoffs(&self) {
+        {
+            let Inner { history, waits, failing, .. } = &mut *self.inner.lock();
+            for &number in &*failing {
+                history.journal.update(number, |entry| entry.until = entry.until.min(Some(self.now())));
+                waits.wake(number);
+            }
+        }
+        self.notify();
+    }
+
     /// An id that no other operation of any run has.
     pub(crate) fn operation_id(&self, number: usize) -> String {
         format!("{}-{}-{number}", self.head.nonce, self.head.info.restarts)

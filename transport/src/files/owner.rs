@@ -22,6 +22,11 @@ pub(crate) fn chown_path(path: &Path) {
     }
 }
 
+/// Whether this process is root, and the directory of `path` belongs to another user.
+pub(super) fn is_root_in_foreign_directory(path: &Path) -> io::Result<bool> {
+    Ok(rustix::process::geteuid().is_root() && fs::metadata(super::parent(path))?.uid() != ROOT)
+}
+
 fn try_chown(path: &Path) -> io::Result<()> {
     if fs::symlink_metadata(path)?.uid() != ROOT {
         return Ok(());

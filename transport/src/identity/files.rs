@@ -132,6 +132,11 @@ mod tests {
             assert_eq!((created_file.uid(), created_file.gid()), (user, group), "{path}");
             assert_eq!(created_file.permissions().mode() & 0o777, mode, "{path}");
         }
+
+        let of_root = dir.path().join("of root");
+        fs::write(&of_root, "").unwrap();
+        std::os::unix::fs::symlink(&of_root, data.join("lock")).unwrap();
+        assert!(lock(&data).is_err(), "root follows the user's symlink");
     }
 
     #[test]

@@ -183,3 +183,20 @@ fn entries_expire_in_a_replica_that_is_cut_off() {
         within(20, "it has expired", || map.get("lock") == Ok(None) && map.entries().is_empty()).await;
     });
 }
+
+#[test]
+fn entries_expire_at_their_date_across_steps_of_the_clock() {
+    simulate(async {
+        let mesh = small_mesh().await;
+        let map = at(&mesh, 1).map::<i64>("m").await.unwrap();
+        map.set("short", &1).ttl(secs(3600)).await.unwrap();
+        map.set("long", &1).ttl(secs(9 * 3600)).await.unwrap();
+        for (hours, entries) in [(-24, 2), (24, 2), (8, 1), (1, 0)] {
+            for node in 0..mesh.len() {
+                mesh.inject(Fault::ClockJump(node, hours * 3_600_000)).await;
+            }
+            sleep(secs(3)).await;
+            assert_eq!(map.entries().len(), entries, "{hours}");
+        }
+    });
+}

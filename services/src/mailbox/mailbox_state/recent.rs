@@ -6,7 +6,7 @@ use std::hash::{BuildHasher as _, Hash as _, Hasher as _, RandomState};
 
 use qmesh_store::sorted::Sorted;
 
-use crate::mailbox::{Limits, Seq, entry::Entry, limits::millis};
+use crate::mailbox::{Limits, Seq, entry::Entry, forward_step::ForwardStep, limits::millis};
 
 /// The average number of hashes in a bucket at which one is split.
 const BUCKET_HASHES: usize = 32;
@@ -35,33 +35,11 @@ pub(super) struct Id {
     expires_at_secs: u32,
 }
 
-/// The latest forward step of the clock, which does not count towards the windows of rows that are loaded later.
-#[derive(Clone, Copy, Debug, Default)]
-pub(in crate::mailbox) struct ForwardStep {
-    /// The time just after the step.
-    ended_at: u64,
-    length_ms: u64,
-}
-
 /// Among 100,000,000 ids, a new one collides with a probability of about 10⁻²¹.
 type IdHash = [u32; 3];
 
 /// A [`Seq`] in 12 bytes, with the same order.
 type PackedSeq = (u32, u32, u32);
-
-impl ForwardStep {
-    /// Records a step that has just ended. Steps within one window add up.
-    pub(in crate::mailbox) fn record(&mut self, length_ms: u64, now: u64, limits: &Limits) {
-        let since_last_ms = now.saturating_sub(length_ms).saturating_sub(self.ended_at);
-        let earlier_ms = if since_last_ms < millis(limits.deduplication) { self.length_ms } else { 0 };
-        *self = Self { ended_at: now, length_ms: earlier_ms + length_ms };
-    }
-
-    /// When the window of a message starts that was accepted at this time.
-    fn window_start(self, accepted_at: u64) -> u64 {
-        accepted_at.saturating_add(self.length_ms).min(self.ended_at).max(accepted_at)
-    }
-}
 
 impl RecentIds {
     /// As [`id_of`](Self::id_of), for a row from the store or from another instance.

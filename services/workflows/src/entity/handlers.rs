@@ -79,14 +79,7 @@ impl Runs for RunState {
             self.relaunch(cx, |journal| journal.unblock(execution.now()));
             return self.info(cx);
         }
-        {
-            let Inner { history, waits, failing, .. } = &mut *execution.inner.lock();
-            for &number in &*failing {
-                history.journal.update(number, |entry| entry.until = entry.until.min(Some(execution.now())));
-                waits.wake(number);
-            }
-        }
-        execution.notify();
+        execution.end_backoffs();
         self.save(cx);
         self.info(cx)
     }

@@ -4,6 +4,7 @@
 
 mod branches;
 mod changes;
+mod clock_steps;
 mod compensation;
 mod faults;
 mod fixture;

@@ -5,7 +5,7 @@ use std::{future::ready, sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use qmesh::{
     prelude::*,
-    testing::{MemoryStore, Mesh},
+    testing::{Fault, MemoryStore, Mesh},
 };
 use qmesh_store::Cron;
 use tokio::{
@@ -189,4 +189,65 @@ async fn doctor_reports_failing_and_hanging_jobs_until_they_end() {
     assert_eq!(found_after(MINUTE / 2, "reminder_failing").await, "");
     assert!(found_after(MINUTE, "reminder_overdue").await.contains("slow"));
     assert_eq!(found_after(2 * MINUTE, "reminder_overdue").await, "");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_backward_step_of_the_clock_postpones_a_reminder_but_not_its_retry() {
+    // More than one page of the search for them.
+    const ENTITIES: usize = 150;
+    for restarts in [false, true] {
+        let store = MemoryStore::new();
+        let runs = Arc::new(Mutex::new(0));
+        let counted = Arc::clone(&runs);
+        let mesh = Mesh::builder().nodes(1).furnish(move |_, node| {
+            let runs = Arc::clone(&counted);
+            let fails_once = move |clock: &mut Clock, _: &Context| {
+                clock.0 += 1;
+                *runs.lock() += 1;
+                ready(if clock.0 == 1 { Err("not now") } else { Ok(()) })
+            };
+            let server = AlarmServer::per_key(|_| Clock::default()).durable(store.clone());
+            node.serve(server.reminder("ring", fails_once))
+        });
+        let mesh = mesh.build().await;
+        let mut calls = JoinSet::new();
+        for key in 0..ENTITIES {
+            let alarm = mesh.client::<AlarmClient>(0).by_key(&key.to_string());
+            calls.spawn(async move {
+                alarm.set("ring/later", Some(10)).await.unwrap();
+                alarm.set("ring", Some(0)).await.unwrap();
+            });
+        }
+        calls.join_all().await;
+        sleep(Duration::from_millis(500)).await;
+        assert_eq!(*runs.lock(), ENTITIES);
+
+        mesh.inject(Fault::ClockJump(0, -8 * 3_600_000)).await;
+        if restarts {
+            mesh.crash(0);
+            mesh.restart(0).await;
+        }
+        sleep(MINUTE).await;
+        assert_eq!(*runs.lock(), 2 * ENTITIES, "restarts: {restarts}");
+        mesh.inject(Fault::ClockJump(0, 8 * 3_600_000)).await;
+        sleep(Duration::from_secs(5)).await;
+        assert_eq!(*runs.lock(), 3 * ENTITIES);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_schedule_runs_once_after_a_suspend_and_never_twice_for_one_time() {
+    let mesh = Mesh::builder().nodes(1).furnish(|_, node| {
+        let hourly = Cron::new("0 * * * *", "UTC").unwrap();
+        let server = AlarmServer::singleton(Clock::default).durable(MemoryStore::new());
+        node.serve(server.schedule(hourly, async |clock: &mut Clock, _: &Context| clock.0 += 1))
+    });
+    let mesh = mesh.build().await;
+    let alarm = mesh.client::<AlarmClient>(0);
+    let before = alarm.set("none", None).await.unwrap();
+    for (hours, runs) in [(8, 1), (-3, 1), (3, 1), (1, 2)] {
+        mesh.inject(Fault::ClockJump(0, hours * 3_600_000)).await;
+        sleep(Duration::from_secs(3)).await;
+        assert_eq!(alarm.set("none", None).await, Ok(before + runs), "{hours}");
+    }
 }
