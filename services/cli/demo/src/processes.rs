@@ -18,7 +18,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::worker::Message;
+use crate::worker::{Fault, Message};
 
 /// Capacity of the message queue. Workers block when it is full.
 const MESSAGES_MAX: usize = 1024;
@@ -138,11 +138,11 @@ impl Processes {
         child.start_kill().with_context(|| format!("cannot kill {name}"))
     }
 
-    /// Makes a worker fail each call from now on.
-    pub(crate) async fn make_unhealthy(&mut self, name: &str) -> anyhow::Result<()> {
+    /// Gives a worker a fault from now on.
+    pub(crate) async fn inject(&mut self, name: &str, fault: Fault) -> anyhow::Result<()> {
         let input = self.children.get_mut(name).and_then(|child| child.stdin.as_mut());
-        let input = input.with_context(|| format!("no process {name} to make unhealthy"))?;
-        input.write_all(b"\n").await.with_context(|| format!("cannot write to {name}"))
+        let input = input.with_context(|| format!("no process {name} for the fault"))?;
+        input.write_all(&[fault as u8]).await.with_context(|| format!("cannot write to {name}"))
     }
 
     /// Describes a worker's unexpected exit.

@@ -2,7 +2,7 @@
 //! starts a replacement. Once the replacement has answered a call, the loop makes another worker unhealthy.
 //!
 //! ```text
-//! Joining --all three serve--> Working --kill--> Replacing --the new worker serves--> Finishing
+//! Joining --all three serve--> Working --> Killing --a call is held--> Replacing --the new worker serves--> Finishing
 //! ```
 
 use std::{collections::VecDeque, time::Duration};
@@ -21,7 +21,7 @@ use crate::{
     processes::{Processes, WorkerEvent},
     progress::{Progress, Tone, with_noun},
     words::{CountError, Counted, CounterClient},
-    worker::Message,
+    worker::{Fault, Message},
 };
 
 /// Maximum number of calls in flight. A run with few calls uses a lower limit.
@@ -82,6 +82,8 @@ enum Phase {
     Joining,
     /// Calls are running, and no worker has been killed yet.
     Working,
+    /// A worker was asked to hold a call, and is killed as soon as it does.
+    Killing,
     /// A worker was killed, and its replacement is not serving yet.
     Replacing,
     /// The replacement is serving.
@@ -171,7 +173,7 @@ impl<'a> Run<'a> {
                 }
                 Event::Stuck => bail!("the run is stuck: {}", self.describe_stall()),
             }
-            self.advance()?;
+            self.advance().await?;
             self.make_unhealthy().await?;
             self.send();
         }
@@ -234,7 +236,8 @@ impl<'a> Run<'a> {
     fn receive(&mut self, received: WorkerEvent) -> anyhow::Result<()> {
         match (received.message, &mut self.kill) {
             (Some(Message::Started(batch)), _) => self.ledger.record_start(received.from, batch),
-            (Some(Message::Listening(_)), _) => {}
+            (Some(Message::Holding), None) => self.kill(received.from)?,
+            (Some(Message::Listening(_) | Message::Holding), _) => {}
             (None, Some(kill)) if kill.name == received.from => kill.has_exited = true,
             (None, _) => bail!(self.setup.processes.describe_exit(&received.from)),
         }
@@ -268,21 +271,25 @@ impl<'a> Run<'a> {
     // === what follows ===
 
     /// Moves on to the next phase if it is time.
-    fn advance(&mut self) -> anyhow::Result<()> {
+    async fn advance(&mut self) -> anyhow::Result<()> {
         match self.phase {
             Phase::Joining if self.setup.workers.iter().all(|name| self.serves(name)) => {
                 self.phase = Phase::Working;
                 self.started_at = Instant::now();
             }
-            Phase::Working => match self.find_process_to_kill() {
-                Some(name) => self.kill(name)?,
-                None => ensure!(
-                    !self.calls.is_empty() || self.ledger.finished_calls() == 0,
-                    "the calls ended too fast to kill a process during one: try a larger --pace",
-                ),
-            },
+            Phase::Working | Phase::Killing
+                if self.calls.is_empty() && self.unsent.len() <= self.held_back() =>
+            {
+                bail!("the calls ended too fast to kill a process during one: try a larger --pace");
+            }
+            Phase::Working => {
+                if let Some(name) = self.find_process_to_kill() {
+                    self.setup.processes.inject(&name, Fault::Hold).await?;
+                    self.phase = Phase::Killing;
+                }
+            }
             Phase::Replacing if self.serves(&self.setup.replacement) => self.phase = Phase::Finishing,
-            Phase::Joining | Phase::Replacing | Phase::Finishing => {}
+            Phase::Joining | Phase::Killing | Phase::Replacing | Phase::Finishing => {}
         }
         Ok(())
     }
@@ -317,29 +324,33 @@ impl<'a> Run<'a> {
             && self.ledger.answered_by(&self.setup.replacement).len() > 0
             && let Some(name) = self.setup.workers.iter().rfind(|name| **name != kill.name)
         {
-            self.setup.processes.make_unhealthy(name).await?;
+            self.setup.processes.inject(name, Fault::Fail).await?;
             self.progress.event(Tone::Bad, name, "failing", "and answers each call with Unavailable");
             self.gray_failure = Some(GrayFailure::new(name.clone()));
         }
         Ok(())
     }
 
-    /// Sends batches up to the in-flight limit. However fast the workers are, some batches are held back
-    /// until after the kill, and some until the replacement is serving.
-    fn send(&mut self) {
-        let held_back = match self.phase {
+    /// However fast the workers are, some batches are held back until after the kill, and some until the
+    /// replacement is serving.
+    const fn held_back(&self) -> usize {
+        match self.phase {
             Phase::Joining => self.total,
-            Phase::Working => self.total * 2 / 5,
+            Phase::Working | Phase::Killing => self.total * 2 / 5,
             Phase::Replacing => self.total / 5,
             Phase::Finishing => 0,
-        };
+        }
+    }
+
+    /// Sends batches up to the in-flight limit.
+    fn send(&mut self) {
         let mut in_flight_max = IN_FLIGHT_MAX.min(self.total / 8);
         if self.phase == Phase::Finishing && !self.has_started_a_call(&self.setup.replacement) {
             // Slow down until the replacement gets its first call. It needs a session first, and the
             // remaining batches must not run out before then.
             in_flight_max = in_flight_max.min(self.setup.workers.len());
         }
-        while self.unsent.len() > held_back && self.calls.len() < in_flight_max {
+        while self.unsent.len() > self.held_back() && self.calls.len() < in_flight_max {
             let Some((batch, lines)) = self.unsent.pop_front() else { return };
             let call = self.client.count(batch, lines.clone());
             self.calls.spawn(async move { BatchResult { batch, lines, result: call.await } });
@@ -349,11 +360,7 @@ impl<'a> Run<'a> {
     fn outcome(self) -> anyhow::Result<RunOutcome> {
         let Some(mut kill) = self.kill else { bail!("no process was killed") };
         kill.in_flight = self.ledger.in_flight_at(&kill.name);
-        ensure!(
-            kill.in_flight > 0,
-            "no call to {} was in flight when it was killed: try a larger --pace",
-            kill.name
-        );
+        ensure!(kill.in_flight > 0, "no call to {} was in flight when it was killed", kill.name);
         let replacement = &self.setup.replacement;
         ensure!(self.ledger.answered_by(replacement).len() > 0, "{replacement} joined, but got no call");
         let Some(gray_failure) = self.gray_failure else { bail!("no process was made unhealthy") };

@@ -11,7 +11,7 @@ use std::{
     str::FromStr,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
+        atomic::{AtomicU8, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -52,6 +52,18 @@ pub(crate) enum Message {
     Listening(Address),
     /// The worker has started this batch.
     Started(u64),
+    /// The worker holds a call, and will never answer it.
+    Holding,
+}
+
+/// A byte on a worker's standard input.
+#[derive(Clone, Copy, Debug)]
+#[repr(u8)]
+pub(crate) enum Fault {
+    /// Answer no further call. The kill that follows then hits a call, however long the signal takes.
+    Hold = b'h',
+    /// Stay in the mesh, and fail every call immediately.
+    Fail = b'\n',
 }
 
 /// The implementation of the `Counter` service.
@@ -61,8 +73,8 @@ struct Worker {
     record: Arc<Record>,
     /// The average duration of a call.
     pace: Duration,
-    /// An unhealthy worker stays in the mesh, and fails every call immediately.
-    is_unhealthy: Arc<AtomicBool>,
+    /// The last [`Fault`] that the demo has sent, or 0.
+    fault: Arc<AtomicU8>,
 }
 
 /// Runs a worker until its standard input ends, which also happens when the demo is gone.
@@ -72,8 +84,8 @@ struct Worker {
 pub async fn work(args: WorkerArgs, telemetry: Telemetry) -> anyhow::Result<ExitCode> {
     let record = Arc::new(Record::create(&args.data, &args.name)?);
     let (name, pace) = (args.name.clone(), Duration::from_millis(args.pace));
-    let is_unhealthy = Arc::new(AtomicBool::new(false));
-    let worker = Worker { name, record, pace, is_unhealthy: Arc::clone(&is_unhealthy) };
+    let fault = Arc::new(AtomicU8::new(0));
+    let worker = Worker { name, record, pace, fault: Arc::clone(&fault) };
     let server = CounterServer::new(move || worker.clone());
     let mut builder = node(&args.name, &args.data, args.gossip)?.telemetry(telemetry).serve(server);
     if let Some(seed) = args.seed {
@@ -83,8 +95,8 @@ pub async fn work(args: WorkerArgs, telemetry: Telemetry) -> anyhow::Result<Exit
     let address = node.addresses().into_iter().next().context("the node has no listen address")?;
     send(&Message::Listening(address));
     let mut input = tokio::io::stdin();
-    while input.read_u8().await.is_ok() {
-        is_unhealthy.store(true, Relaxed);
+    while let Ok(byte) = input.read_u8().await {
+        fault.store(byte, Relaxed);
     }
     node.shutdown().await;
     Ok(ExitCode::SUCCESS)
@@ -114,11 +126,17 @@ fn send(message: &Message) {
 
 // === impl Worker ===
 
+impl Worker {
+    fn has(&self, fault: Fault) -> bool {
+        self.fault.load(Relaxed) == fault as u8
+    }
+}
+
 impl Counter for Worker {
     /// Sleeps for half of the call's duration before recording the batch and for half afterwards, so that a
     /// kill can come before or after the batch is recorded.
     async fn count(&self, batch: u64, lines: Vec<String>) -> Result<Counted, CountError> {
-        if self.is_unhealthy.load(Relaxed) {
+        if self.has(Fault::Fail) {
             return Err(CountError::Unavailable { by: self.name.clone() });
         }
         if lines.is_empty() {
@@ -134,6 +152,10 @@ impl Counter for Worker {
             problem: error.to_string(),
         })?;
         sleep(time / 2).await;
+        if self.has(Fault::Hold) {
+            send(&Message::Holding);
+            std::future::pending::<()>().await;
+        }
         Ok(Counted { by: self.name.clone(), counts })
     }
 }
@@ -145,6 +167,7 @@ impl fmt::Display for Message {
         match self {
             Self::Listening(address) => write!(f, "listens {address}"),
             Self::Started(batch) => write!(f, "begins {batch}"),
+            Self::Holding => f.write_str("holds"),
         }
     }
 }
@@ -156,6 +179,7 @@ impl FromStr for Message {
         match line.split_once(' ') {
             Some(("listens", address)) => Ok(Self::Listening(address.parse()?)),
             Some(("begins", batch)) => Ok(Self::Started(batch.parse()?)),
+            None if line == "holds" => Ok(Self::Holding),
             _ => anyhow::bail!("`{line}` is not a message of a worker"),
         }
     }
@@ -175,7 +199,11 @@ mod tests {
 
     #[test]
     fn worker_messages_round_trip() {
-        for message in [Message::Listening("quic://127.0.0.1:4433".parse().unwrap()), Message::Started(7)] {
+        for message in [
+            Message::Listening("quic://127.0.0.1:4433".parse().unwrap()),
+            Message::Started(7),
+            Message::Holding,
+        ] {
             assert_eq!(message.to_string().parse::<Message>().unwrap(), message);
         }
         assert!("begins soon".parse::<Message>().is_err());
