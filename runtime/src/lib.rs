@@ -140,6 +140,8 @@ pub mod layer;
 #[cfg(feature = "node")]
 mod node;
 #[cfg(feature = "node")]
+mod opaque;
+#[cfg(feature = "node")]
 pub mod policy;
 #[cfg(feature = "node")]
 mod random;

@@ -34,6 +34,7 @@ use crate::{
         shutdown::ShutdownProgress,
         sockets::Sockets,
     },
+    opaque::Opaque,
     policy::state::PolicyState,
     random::Random,
     report::Ejection,
@@ -127,7 +128,9 @@ pub(crate) trait ClientRoutes: Send + Sync {
 }
 
 /// The state that all components of a node share.
-pub(crate) struct NodeInner {
+pub(crate) type NodeInner = Opaque<NodeFields>;
+
+pub(crate) struct NodeFields {
     pub(super) parts: Parts,
     /// Empty after the node has stopped.
     pub(super) sockets: Mutex<Sockets>,
@@ -200,7 +203,7 @@ impl NodeInner {
         let sockets = Mutex::new(std::mem::take(&mut parts.sockets));
         let epochs = Mutex::new(Epochs::new(parts.credentials.id()));
         let drain = Arc::new(Drain::new(parts.credentials.name()));
-        Self {
+        Self::from(NodeFields {
             parts,
             sockets,
             peers: Peers::default(),
@@ -240,7 +243,7 @@ impl NodeInner {
             entrusted: AwaitedTasks::default(),
             extensions: Mutex::default(),
             process: Process::current(),
-        }
+        })
     }
 
     pub(crate) fn id(&self) -> NodeId {
@@ -262,7 +265,7 @@ impl NodeInner {
     }
 
     #[inline]
-    pub(crate) const fn config(&self) -> &Config {
+    pub(crate) fn config(&self) -> &Config {
         &self.parts.config
     }
 
@@ -271,7 +274,7 @@ impl NodeInner {
     }
 
     /// The discovery component, which gossips this node's record and maintains the directory.
-    pub(crate) const fn gopher_map(&self) -> &GopherMap {
+    pub(crate) fn gopher_map(&self) -> &GopherMap {
         &self.parts.gopher_map
     }
 
@@ -283,15 +286,15 @@ impl NodeInner {
         self.directory().snapshot()
     }
 
-    pub(crate) const fn supervisor(&self) -> &SupervisorRef {
+    pub(crate) fn supervisor(&self) -> &SupervisorRef {
         &self.parts.supervisor
     }
 
-    pub(crate) const fn events(&self) -> &Arc<EventLog> {
+    pub(crate) fn events(&self) -> &Arc<EventLog> {
         &self.parts.events
     }
 
-    pub(crate) const fn incarnation(&self) -> u64 {
+    pub(crate) fn incarnation(&self) -> u64 {
         self.parts.incarnation
     }
 
@@ -299,33 +302,33 @@ impl NodeInner {
         &self.parts.tree
     }
 
-    pub(crate) const fn random(&self) -> &Arc<Random> {
+    pub(crate) fn random(&self) -> &Arc<Random> {
         &self.parts.random
     }
 
-    pub(crate) const fn clock(&self) -> &WallClock {
+    pub(crate) fn clock(&self) -> &WallClock {
         &self.parts.clock
     }
 
     #[inline]
-    pub(crate) const fn telemetry(&self) -> &Telemetry {
+    pub(crate) fn telemetry(&self) -> &Telemetry {
         &self.parts.telemetry
     }
 
-    pub(crate) const fn counters(&self) -> &Counters {
+    pub(crate) fn counters(&self) -> &Counters {
         &self.counters
     }
 
-    pub(crate) const fn shards(&self) -> &Shards {
+    pub(crate) fn shards(&self) -> &Shards {
         &self.parts.shards
     }
 
-    pub(crate) const fn tasks(&self) -> &Arc<Tasks> {
+    pub(crate) fn tasks(&self) -> &Arc<Tasks> {
         &self.tasks
     }
 
     /// The application tasks that stop with the node.
-    pub(crate) const fn entrusted(&self) -> &AwaitedTasks {
+    pub(crate) fn entrusted(&self) -> &AwaitedTasks {
         &self.entrusted
     }
 
@@ -340,19 +343,19 @@ impl NodeInner {
     }
 
     /// When the node started.
-    pub(crate) const fn since(&self) -> Instant {
+    pub(crate) fn since(&self) -> Instant {
         self.since
     }
 
-    pub(crate) const fn unresponsive_seeds(&self) -> &UnresponsiveSeeds {
+    pub(crate) fn unresponsive_seeds(&self) -> &UnresponsiveSeeds {
         &self.unresponsive_seeds
     }
 
-    pub(crate) const fn diagnostics(&self) -> &Diagnostics {
+    pub(crate) fn diagnostics(&self) -> &Diagnostics {
         &self.diagnostics
     }
 
-    pub(crate) const fn drain(&self) -> &Arc<Drain> {
+    pub(crate) fn drain(&self) -> &Arc<Drain> {
         &self.drain
     }
 
@@ -393,12 +396,12 @@ impl NodeInner {
     }
 
     /// Whether another tool renews the certificate.
-    pub(crate) const fn is_renewed_externally(&self) -> bool {
+    pub(crate) fn is_renewed_externally(&self) -> bool {
         self.parts.is_renewed_externally
     }
 
     /// The credentials with which the node started. See [`current_credentials`](Self::current_credentials).
-    pub(crate) const fn credentials(&self) -> &Credentials {
+    pub(crate) fn credentials(&self) -> &Credentials {
         &self.parts.credentials
     }
 
@@ -427,7 +430,7 @@ impl NodeInner {
     }
 
     /// The CA with which this node issues certificates, if it has one.
-    pub(crate) const fn issuer(&self) -> Option<&Issuer> {
+    pub(crate) fn issuer(&self) -> Option<&Issuer> {
         self.parts.issuer.as_ref()
     }
 
@@ -436,4 +439,4 @@ impl NodeInner {
     }
 }
 
-impl_debug!(NodeInner, it => it.name());
+impl_debug!(NodeFields, it => it.parts.credentials.name());

@@ -25,6 +25,7 @@ use crate::{
     codec::{BadArguments, FieldNames},
     contract::{CallbackId, Code, Status},
     events::{self, MeshEvent},
+    opaque::Opaque,
     service::{
         AnyContract, ChangeSignal, Described, Host, Mailbox, OneWays, Replies, StateChanges,
         access::authorize::{self, Decision, Policy},
@@ -79,7 +80,9 @@ pub(crate) struct CallScope {
 }
 
 /// State shared by all calls of one service.
-pub(crate) struct ServiceCore {
+pub(crate) type ServiceCore = Opaque<ServiceFields>;
+
+pub(crate) struct ServiceFields {
     /// The name of the service in the mesh.
     pub(crate) name: Arc<str>,
     pub(crate) contract: &'static AnyContract,
@@ -550,7 +553,7 @@ impl ServiceCore {
             (xxh3_64_with_seed(key.as_bytes(), xxh3_64(self.name.as_bytes())), OnceLock::new());
         let activation =
             EntityActivation { key, epoch, address, service, id, is_discarded, uses_epoch, attachment };
-        Self {
+        Self::from(ServiceFields {
             name: Arc::clone(&self.name),
             contract: self.contract,
             methods: self.methods,
@@ -574,7 +577,7 @@ impl ServiceCore {
             keys: OnceLock::new(),
             activation: Some(activation),
             changes: Arc::new(self.changes.of_entity()),
-        }
+        })
     }
 
     /// The entity's key, if this is an entity.
@@ -642,4 +645,4 @@ impl Drop for BlockingGuard<'_> {
     }
 }
 
-impl_debug!(ServiceCore, it => it.name);
+impl_debug!(ServiceFields, it => it.name);

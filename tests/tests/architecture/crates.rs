@@ -151,6 +151,7 @@ const RUNTIME: Crate = Crate {
         // Settings and shared utilities.
         "debug",
         "collections",
+        "opaque",
         "config",
         "random",
         "time",

@@ -135,7 +135,7 @@ mod tests {
 
         let of_root = dir.path().join("of root");
         fs::write(&of_root, "").unwrap();
-        std::os::unix::fs::symlink(&of_root, data.join("lock")).unwrap();
+        symlink(&of_root, data.join("lock")).unwrap();
         assert!(lock(&data).is_err(), "root follows the user's symlink");
     }
 

@@ -35,6 +35,7 @@ use crate::{
     },
     codec::Codec,
     node::{NodeInner, Target, offers},
+    opaque::Opaque,
     policy::in_force::{Callers, InForce},
     service::Endpoint,
     telemetry::CallMetrics,
@@ -64,7 +65,9 @@ pub(crate) struct RouteSpec {
 
 /// The endpoints of one service. All clients of the service on a node share one route. A client that selects
 /// only some endpoints uses a [subset](Route::subset) of that route.
-pub(crate) struct Route {
+pub(crate) type Route = Opaque<RouteFields>;
+
+pub(crate) struct RouteFields {
     pub(crate) spec: Arc<RouteSpec>,
     /// For each method, the index of its latency statistics in the balancer.
     slots: Arc<[MethodSlot]>,
@@ -87,7 +90,7 @@ pub(crate) struct Route {
     last_use: Mutex<LastUse>,
     /// The full route, if this is a subset. The full route owns the endpoints, whose channels all clients
     /// share.
-    full_route: Option<Arc<Self>>,
+    full_route: Option<Arc<Route>>,
 }
 
 /// A route's call count when `was_used_within` last ran, and when that count last changed.
@@ -99,7 +102,7 @@ struct LastUse {
 
 impl Route {
     pub(crate) fn new(spec: RouteSpec, budget: Arc<RetryBudget>) -> Self {
-        Self {
+        Self::from(RouteFields {
             slots: spec.methods.iter().map(|method| MethodSlot::of(&method.name)).collect(),
             spec: Arc::new(spec),
             table: ArcSwap::default(),
@@ -113,14 +116,14 @@ impl Route {
             selection: Selection::Any,
             last_use: Mutex::new(LastUse { calls: 0, at: Instant::now() }),
             full_route: None,
-        }
+        })
     }
 
     /// Returns a route to the selected endpoints. It shares their channels, the metrics and the retry budget
     /// with this route.
     pub(crate) fn subset(self: &Arc<Self>, selection: Selection) -> Self {
         let full_route = self.full_route.as_ref().unwrap_or(self);
-        Self {
+        Self::from(RouteFields {
             spec: Arc::clone(&full_route.spec),
             slots: Arc::clone(&full_route.slots),
             table: ArcSwap::default(),
@@ -134,7 +137,7 @@ impl Route {
             selection,
             last_use: Mutex::new(LastUse { calls: 0, at: Instant::now() }),
             full_route: Some(Arc::clone(full_route)),
-        }
+        })
     }
 
     /// Whether any call with this retry budget has started since the last check, or within `time`.
@@ -444,4 +447,4 @@ impl Route {
     }
 }
 
-impl_debug!(Route, it => it.spec.service);
+impl_debug!(RouteFields, it => it.spec.service);

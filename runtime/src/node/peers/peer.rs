@@ -26,6 +26,7 @@ use crate::{
         diagnostics::is_same_reason,
         peers::{PeerEvent, dial::DialProblem, hello::GreetedSession, nat::PeerNat, paths::Paths},
     },
+    opaque::Opaque,
     supervisor::{ActorKind, ActorReport, ChildSpec, SupervisorRef, Work},
     task::{self, Executor},
     wire::{
@@ -44,8 +45,10 @@ const ADOPTIONS: usize = 4;
 
 /// The state that this node keeps for a peer. It outlives both the sessions with the peer and the connection
 /// actor that owns those sessions.
+pub(crate) type Peer = Opaque<PeerFields>;
+
 #[derive(Debug)]
-pub(crate) struct Peer {
+pub(crate) struct PeerFields {
     id: NodeId,
     link: ArcSwapOption<Link>,
     /// Replaced sessions with calls in flight, oldest first.
@@ -131,7 +134,7 @@ struct NotifyOnDrop(Arc<Notify>);
 impl Peer {
     pub(crate) fn new(id: NodeId) -> Self {
         let (adoptions, adopted) = mpsc::channel(ADOPTIONS);
-        Self {
+        Self::from(PeerFields {
             id,
             link: ArcSwapOption::empty(),
             retired: Mutex::default(),
@@ -153,10 +156,10 @@ impl Peer {
             nat: PeerNat::default(),
             addresses_changed: Notify::new(),
             lost_dials: Mutex::default(),
-        }
+        })
     }
 
-    pub(crate) const fn id(&self) -> NodeId {
+    pub(crate) fn id(&self) -> NodeId {
         self.id
     }
 

@@ -90,7 +90,8 @@ impl CallScope {
     }
 
     pub(crate) fn admission<'a>(&'a self, service: &'a str, method: &'a str) -> Admission<'a> {
-        let ServiceCore { host, refusal_log: log, .. } = &*self.core;
+        let host = &self.core.host;
+        let log = &self.core.refusal_log;
         Admission { host: &**host, log, callers: self.callers(), service, method }
     }
 

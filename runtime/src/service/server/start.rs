@@ -16,7 +16,7 @@ use crate::{
         Endpoint, StoreStatus,
         actor::{AnyState, ServiceActor, ServiceArguments},
         blocking::BlockingCalls,
-        context::ServiceCore,
+        context::{ServiceCore, ServiceFields},
         entities::{self, Activations, EntityDefinition, EntitySettings, ManagerParts},
         host::Host,
         inbox::Inbox,
@@ -69,7 +69,7 @@ impl Definition {
         let (service, node) = (Arc::clone(&name), host.name().to_owned());
         let blocking =
             BlockingCalls::new(Arc::clone(&name), self.settings.exclusive_timeout, Arc::clone(host.events()));
-        let core = Arc::new(ServiceCore {
+        let core = Arc::new(ServiceCore::from(ServiceFields {
             name,
             contract: self.settings.contract,
             methods: self.settings.methods(),
@@ -93,7 +93,7 @@ impl Definition {
             keys: OnceLock::new(),
             activation: None,
             changes: Arc::default(),
-        });
+        }));
         if *core.name != *core.contract.name
             && let Some(watch) = core.telemetry.sink.watch()
         {
