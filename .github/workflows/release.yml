@@ -1,4 +1,5 @@
-# Builds the wheel and the npm packages for each platform, tests them, and keeps them as artifacts. It publishes nothing.
+# Builds and tests the wheel and the npm packages for each platform, and builds the archives and Debian packages.
+# It keeps them as artifacts, and publishes nothing.
 name: Release
 
 on:
@@ -16,9 +17,10 @@ jobs:
       fail-fast: false
       matrix:
         include:
-          # A Linux binary needs the glibc that built it, so these are the oldest runners.
-          - { platform: linux-x64, runner: ubuntu-22.04 }
-          - { platform: linux-arm64, runner: ubuntu-22.04-arm }
+          - { platform: linux-x64, runner: ubuntu-24.04, libc: gnu }
+          - { platform: linux-x64-musl, runner: ubuntu-24.04, libc: musl }
+          - { platform: linux-arm64, runner: ubuntu-24.04-arm, libc: gnu }
+          - { platform: linux-arm64-musl, runner: ubuntu-24.04-arm, libc: musl }
           - { platform: darwin-arm64, runner: macos-15 }
           - { platform: darwin-x64, runner: macos-15-intel }
           - { platform: win32-x64, runner: windows-2025 }
@@ -42,12 +44,36 @@ jobs:
         with:
           node-version: 20
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --no-self-update
+      - name: Build the binary for Linux
+        if: matrix.libc
+        env:
+          LIBC: ${{ matrix.libc }}
+        run: |
+          rustup target add "$(uname -m)-unknown-linux-$LIBC"
+          pip install -r services/cli/release/requirements.txt
+          binary=$(services/cli/release/build-linux "$LIBC")
+          echo "BINARY=$binary" >>"$GITHUB_ENV"
       - name: Build the packages
-        run: python services/cli/release/packages.py
-      - name: Install them, and run a first service
+        run: python services/cli/release/packages.py ${BINARY:+--binary "$BINARY"}
+      - name: Build the archive, and on Linux the Debian package
+        if: runner.os != 'Windows'
+        run: python services/cli/release/release.py ${BINARY:+--binary "$BINARY"}
+      - name: Install the packages, and run a first service
+        if: matrix.libc != 'musl'
         run: python tests/languages/installed.py target/packages
+      - name: Install the packages on Alpine, and run a first service
+        if: matrix.libc == 'musl'
+        run: >-
+          docker run --rm --volume "$PWD:/qmesh:ro" --workdir /qmesh python:3.11-alpine
+          sh -c 'apk add nodejs npm && python -B tests/languages/installed.py target/packages'
       - uses: actions/upload-artifact@v4
         with:
           name: packages-${{ matrix.platform }}
           path: target/packages
+          if-no-files-found: error
+      - uses: actions/upload-artifact@v4
+        if: runner.os != 'Windows'
+        with:
+          name: release-files-${{ matrix.platform }}
+          path: target/release-files
           if-no-files-found: error

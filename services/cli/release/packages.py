@@ -127,7 +127,9 @@ def platform_tag(binary: Path) -> str:
     """Names the oldest system that runs the binary."""
     match platform.system():
         case "Linux":
-            return f"manylinux_{glibc(binary).replace('.', '_')}_{platform.machine()}"
+            version = glibc(binary)
+            system = f"manylinux_{version.replace('.', '_')}" if version else "musllinux_1_1"
+            return f"{system}_{platform.machine()}"
         case "Darwin":
             [(major, minor)] = re.findall(r"(?:\bminos|LC_VERSION_MIN_MACOSX\s+cmdsize \d+\s+version) (\d+)\.(\d+)", run("otool", "-l", binary))
             # From macOS 11, pip knows only major versions.
@@ -151,7 +153,8 @@ def npm_library(texts: dict[str, str], work: Path) -> Path:
 def npm_binary(contents: Contents, version: str, work: Path) -> Path:
     """Packs the binary without `npm pack`, which always uses the slowest compression."""
     package, architecture = contents.binary.parents[1], NPM_ARCHITECTURES[platform.machine().lower()]
-    name = f"cli-{sys.platform}-{architecture}"
+    is_musl = platform.system() == "Linux" and glibc(contents.binary) is None
+    name = f"cli-{sys.platform}-{architecture}{'-musl' if is_musl else ''}"
     manifest = {
         "name": f"@qmesh/{name}",
         "version": version,
@@ -159,7 +162,7 @@ def npm_binary(contents: Contents, version: str, work: Path) -> Path:
         "license": "MIT OR Apache-2.0",
         "os": [sys.platform],
         "cpu": [architecture],
-        **({"libc": ["glibc"]} if platform.system() == "Linux" else {}),
+        **({"libc": ["musl" if is_musl else "glibc"]} if platform.system() == "Linux" else {}),
         # Yarn cannot run a binary from its zip files.
         "preferUnplugged": True,
     }

@@ -5,7 +5,8 @@
 
 Writes an archive (binary, completions, man pages, systemd unit, licences), a Debian package with the same contents, and
 their checksums to DIR (by default `target/release-files`). Without `--binary`, the binary is built with the `dist`
-profile. The output is reproducible for a given binary. Requires `strip`, and `dpkg-deb` for the package.
+profile, for this machine's C library; build-linux makes one for others.
+The output is reproducible for a given binary. Requires `strip`, and `dpkg-deb` for the package.
 """
 
 import argparse
@@ -37,8 +38,7 @@ Version: {version}
 Architecture: {architecture}
 Maintainer: The qmesh developers
 Installed-Size: {kilobytes}
-Depends: libc6 (>= {libc}), libgcc-s1
-Section: net
+{depends}Section: net
 Priority: optional
 Description: services as actors, called by name from anywhere in a mesh
  A command line that runs nodes of a mesh, calls services, and shows what
@@ -94,12 +94,25 @@ def strip(binary: Path, to: Path) -> None:
     to.chmod(0o755)
 
 
-def glibc(binary: Path) -> str:
-    """Returns the oldest version of glibc that runs the binary, such as `2.34`."""
+def glibc(binary: Path) -> str | None:
+    """Returns the oldest version of glibc that runs the binary, such as `2.34`. None if it needs no glibc."""
     versions = [(int(major), int(minor)) for major, minor in re.findall(rb"GLIBC_(\d+)\.(\d+)", binary.read_bytes())]
-    if not versions:
-        raise SystemExit("error: the binary does not link glibc")
-    return "{}.{}".format(*max(versions))
+    return "{}.{}".format(*max(versions)) if versions else None
+
+
+def target_of(binary: Path) -> str:
+    """Returns the target triple of a binary that runs on this machine."""
+    host = run("rustc", "--print", "host-tuple").strip()
+    return host if glibc(binary) else host.replace("-linux-gnu", "-linux-musl")
+
+
+def debian_depends(binary: Path) -> str:
+    """Returns the line of the control file. A static binary has none."""
+    version = glibc(binary)
+    if version is None:
+        return ""
+    unwinder = ", libgcc-s1" if b"libgcc_s.so" in binary.read_bytes() else ""
+    return f"Depends: libc6 (>= {version}){unwinder}\n"
 
 
 def licences() -> str:
@@ -164,7 +177,7 @@ def debian(prefix: Path, version: str, out: Path, work: Path) -> None:
         write(unit, unit.read_text().replace("/usr/local/bin/", "/usr/bin/"))
     architecture = run("dpkg", "--print-architecture").strip()
     kilobytes = sum(file.stat().st_size for file in package.rglob("*") if file.is_file()) // 1024
-    facts = {"version": version, "architecture": architecture, "kilobytes": kilobytes, "libc": glibc(package / "usr/bin/qmesh")}
+    facts = {"version": version, "architecture": architecture, "kilobytes": kilobytes, "depends": debian_depends(package / "usr/bin/qmesh")}
     write(package / "DEBIAN/control", CONTROL.format(**facts))
     write(package / "DEBIAN/postinst", RELOAD, 0o755)
     write(package / "DEBIAN/postrm", RELOAD, 0o755)
@@ -188,8 +201,7 @@ def main() -> None:
         prefix = work / "qmesh"
         version = install(binary, prefix)
         write(prefix / "lib/systemd/system/qmesh.service", UNIT.read_text())
-        machine = re.search(r"host: (\S+)", run("rustc", "-vV"))
-        name = f"qmesh-{version}-{machine[1] if machine else 'unknown'}"
+        name = f"qmesh-{version}-{target_of(prefix / 'bin/qmesh')}"
         archive(prefix, name, out / f"{name}.tar.gz", date)
         if shutil.which("dpkg-deb"):
             debian(prefix, version, out, work)
