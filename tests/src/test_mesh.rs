@@ -1,7 +1,7 @@
 //! Nodes of one mesh in this process, each started by the test itself.
 
 use futures_util::future::join_all;
-use qmesh::{Address, Authority, Config, Identity, MemoryNetwork, Node, NodeBuilder};
+use qmesh::{Address, Authority, Identity, MemoryNetwork, Node, NodeBuilder};
 use tokio::time::{Instant, sleep};
 
 use crate::{millis, secs, watch};
@@ -35,7 +35,7 @@ impl TestMesh {
     /// Returns a builder for a node in the in-memory network. Its seed is `node-0`.
     pub fn node(&self, name: &str) -> NodeBuilder {
         let builder = Node::builder(name).identity(self.identity.clone()).memory(&self.network);
-        builder.config(Config::local()).seed(Address::memory("node-0"))
+        builder.seed(Address::memory("node-0"))
     }
 
     /// Starts the host, `node-0`, configured by `configure`, and a node named `guest` that serves nothing and

@@ -25,9 +25,11 @@ impl Laptop {
         let directory = tempfile::tempdir().unwrap();
         let data_dir = directory.path().to_owned();
         let file = data_dir.join("file");
-        let mesh = Mesh::builder().nodes(2).furnish(move |site, node| match site.number() {
-            0 => node.data_dir(&data_dir).serve(MailboxService::new(Embedded::file(&file)).server()),
-            _ => node,
+        let mesh = Mesh::builder().nodes(2).config(qmesh::Config::default()).furnish(move |site, node| {
+            match site.number() {
+                0 => node.data_dir(&data_dir).serve(MailboxService::new(Embedded::file(&file)).server()),
+                _ => node,
+            }
         });
         let mesh = mesh.build().await;
         let mail = Mailboxes::new(&mesh.node(1));

@@ -4,15 +4,14 @@ mod damage;
 
 use std::collections::BTreeSet;
 
-use qmesh::{Authority, Config, Identity, MemoryNetwork, Node};
+use qmesh::{Authority, Identity, MemoryNetwork, Node};
 use qmesh_services::mailbox::{MailboxService, Mailboxes, Message, Receive, SERVICE};
 use qmesh_store::testing::Disk;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 async fn node_on(disk: &Disk) -> Node {
     let identity = Identity::issued_by(&Authority::ephemeral("test").unwrap());
-    let node =
-        Node::builder("post").identity(identity).memory(&MemoryNetwork::new(1)).config(Config::local());
+    let node = Node::builder("post").identity(identity).memory(&MemoryNetwork::new(1));
     node.serve(MailboxService::new(disk.open().unwrap()).server()).start().await.unwrap()
 }
 

@@ -175,7 +175,7 @@ async fn rows_left_by_an_interrupted_handover_keep_their_settings() {
 async fn a_handover_that_outlasts_the_drain_is_reported() {
     let scene = Scene::new();
     let (_post, bob) = (start(&scene, &NODES[..1]).await, scene.user("bob").await);
-    let mut config = Config::local();
+    let mut config = Config::default();
     config.drain_timeout = secs(3);
     let north = scene.builder("north").config(config).serve(scene.service("north").server());
     let north = north.start().await.unwrap();

@@ -31,8 +31,7 @@ impl Scene {
     }
 
     pub(crate) fn builder(&self, name: &str) -> NodeBuilder {
-        let node =
-            Node::builder(name).identity(self.identity.clone()).memory(&self.network).config(Config::local());
+        let node = Node::builder(name).identity(self.identity.clone()).memory(&self.network);
         ["post", "ada", "bob"].into_iter().fold(node, |node, seed| node.seed(Address::memory(seed)))
     }
 

@@ -23,7 +23,7 @@ impl Mesh {
 
     fn node(&self, name: &str) -> qmesh::NodeBuilder {
         let identity = Identity::issued_by(&self.authority);
-        let node = Node::builder(name).identity(identity).memory(&self.network).config(Config::local());
+        let node = Node::builder(name).identity(identity).memory(&self.network);
         node.seed(Address::memory("lobby"))
     }
 

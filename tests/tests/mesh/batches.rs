@@ -142,7 +142,7 @@ async fn host_and_guest_with(
     set_up: impl FnOnce(Server<StepsContract, Recorder>) -> Server<StepsContract, Recorder>,
 ) -> ([Node; 2], StepsClient) {
     expect_panics();
-    let mut config = Config::local();
+    let mut config = Config::default();
     config.retries_per_second = 1_000_000;
     let recorder = recorder.clone();
     let server = set_up(StepsServer::new(move || recorder.clone()));

@@ -106,7 +106,7 @@ async fn pair(mesh: &TestMesh, config: Config) -> Pair {
 
 #[tokio::test(start_paused = true)]
 async fn bytes_of_all_sizes_come_back_whole_and_in_order() {
-    let Pair { nodes, client, .. } = pair(&TestMesh::new(), Config::local()).await;
+    let Pair { nodes, client, .. } = pair(&TestMesh::new(), Config::default()).await;
     let sizes = [0, 65_535, 65_536, 1, 65_537, 65_536, 1 << 20, 7, 300_000];
     let echoed = client.echo(Receiver::of(sizes.map(chunk))).await.unwrap().collect().await.unwrap();
     assert!(echoed == sizes.map(chunk), "the echoed bytes differ");
@@ -119,7 +119,7 @@ async fn bytes_of_all_sizes_come_back_whole_and_in_order() {
 
 #[tokio::test(start_paused = true)]
 async fn an_item_that_cannot_be_read_ends_the_stream_after_the_items_before_it() {
-    let Pair { nodes, client, mut stopped } = pair(&TestMesh::new(), Config::local()).await;
+    let Pair { nodes, client, mut stopped } = pair(&TestMesh::new(), Config::default()).await;
     let mut numbers = client.numbers().await.unwrap();
     for number in 0..=255 {
         assert_eq!(numbers.recv().await.unwrap(), Some(Small(number)));
@@ -134,14 +134,14 @@ async fn an_item_that_cannot_be_read_ends_the_stream_after_the_items_before_it()
 #[tokio::test(start_paused = true)]
 async fn an_item_that_makes_its_reader_panic_ends_the_stream_and_not_the_handler() {
     expect_panics();
-    let Pair { nodes, client, .. } = pair(&TestMesh::new(), Config::local()).await;
+    let Pair { nodes, client, .. } = pair(&TestMesh::new(), Config::default()).await;
     assert!(client.has_failed(Receiver::of([PanicsOnDecode(0), PanicsOnDecode(1)])).await.unwrap());
     TestMesh::shut_down(nodes).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn receivers_abandoned_while_decoding_a_large_item_block_no_other_stream() {
-    let Pair { nodes, client, .. } = pair(&TestMesh::new(), Config::local()).await;
+    let Pair { nodes, client, .. } = pair(&TestMesh::new(), Config::default()).await;
     let mut unfinished = Vec::new();
     for _ in 0..40 {
         unfinished.push(client.text().await.unwrap());
@@ -170,7 +170,7 @@ async fn call_forever(client: &BulkClient) -> ! {
 #[tokio::test(start_paused = true)]
 async fn a_short_paced_stream_does_not_wait_for_a_long_one() {
     let mesh = TestMesh::new();
-    let Pair { nodes, client, .. } = pair(&mesh, Config::local()).await;
+    let Pair { nodes, client, .. } = pair(&mesh, Config::default()).await;
     mesh.network.set_link_one_way("node-0", "guest", Link::with_delay(millis(1)));
     let long = async { client.chunks(vec![1 << 20; 8]).await.unwrap().collect().await.unwrap() };
     let short = async {
@@ -190,7 +190,7 @@ async fn a_short_paced_stream_does_not_wait_for_a_long_one() {
 
 /// How long a download of 4 MiB takes in virtual time, on a path with this round trip.
 async fn time_download(round_trip: Duration, pace_streams: bool, has_calls: bool) -> Duration {
-    let (mesh, mut config) = (TestMesh::new(), Config::local());
+    let (mesh, mut config) = (TestMesh::new(), Config::default());
     config.limits.pace_streams = pace_streams;
     let Pair { nodes, client, .. } = pair(&mesh, config).await;
     mesh.network.set_link_one_way("node-0", "guest", Link::with_delay(round_trip));

@@ -94,7 +94,7 @@ impl Tap for TapService {
 
 /// Starts a serving node with a drain timeout of two seconds (the host), and a calling node (the guest).
 async fn host_and_guest(mesh: &TestMesh) -> [Node; 2] {
-    let mut config = Config::local();
+    let mut config = Config::default();
     config.drain_timeout = secs(2);
     mesh.host_and_guest(|host| host.config(config).serve(TapServer::new(|| TapService))).await
 }

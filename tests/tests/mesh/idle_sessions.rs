@@ -23,7 +23,7 @@ async fn mesh(config: Config) -> Vec<Node> {
 }
 
 fn pulse_config() -> Config {
-    let mut config = Config::local();
+    let mut config = Config::default();
     config.gossip.protocol = GossipProtocol::Pulse;
     config
 }

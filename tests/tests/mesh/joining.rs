@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 /// A node with infrequent, cheap gossip, for tests that last hours of virtual time.
 fn quiet_node(mesh: &TestMesh, name: &str) -> NodeBuilder {
-    let mut config = Config::local();
+    let mut config = Config::default();
     config.gossip.protocol = GossipProtocol::Pulse;
     config.gossip.interval = Duration::from_secs(2);
     mesh.node(name).config(config)

@@ -112,7 +112,7 @@ async fn the_later_of_two_dials_wins_regardless_of_the_order_of_their_hellos() {
 async fn nodes_with_different_gossip_protocols_do_not_join() {
     let mesh = TestMesh::new();
     let first = mesh.node("node-0").serve(work::server()).start().await.unwrap();
-    let mut config = Config::local();
+    let mut config = Config::default();
     config.gossip.protocol = GossipProtocol::Pulse;
     let other = mesh.node("other").config(config).serve(work::server()).start().await.unwrap();
     sleep(secs(10)).await;
@@ -125,7 +125,7 @@ async fn nodes_with_different_gossip_protocols_do_not_join() {
 #[tokio::test(start_paused = true)]
 async fn a_suspended_node_declares_no_peer_dead() {
     for protocol in [GossipProtocol::Chitchat, GossipProtocol::Pulse] {
-        let (mesh, mut config, mut nodes) = (TestMesh::new(), Config::local(), Vec::new());
+        let (mesh, mut config, mut nodes) = (TestMesh::new(), Config::default(), Vec::new());
         config.gossip.protocol = protocol;
         for number in 0..4 {
             nodes.push(mesh.node(&format!("node-{number}")).config(config.clone()).start().await.unwrap());

@@ -116,7 +116,7 @@ impl Pong for Chain {
 /// Starts two nodes that call each other, and a node named `guest` that makes the first call.
 async fn start_nodes(mesh: &TestMesh, chain: &Chain) -> Vec<Node> {
     expect_panics();
-    let mut config = Config::local();
+    let mut config = Config::default();
     // Make the node's retry rate too high to matter, since these tests are about the retry limit of a call
     // tree (a call together with all of its nested calls).
     config.retries_per_second = 1_000_000;

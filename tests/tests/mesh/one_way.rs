@@ -76,7 +76,7 @@ async fn a_sender_waits_for_a_slow_service() {
     for sender in [0, 1] {
         let mesh = TestMesh::new();
         notes.received.lock().clear();
-        let mut config = Config::local();
+        let mut config = Config::default();
         config.limits.one_way_window = 64;
         let served = notes.clone();
         let server = NotesServer::new(move || served.clone()).queue(usize::try_from(QUEUE).unwrap());
@@ -204,7 +204,7 @@ async fn counts_after_a_drain(
     shut_down_one: impl AsyncFnOnce(&Node, &Node),
 ) -> [u64; 3] {
     let (mesh, notes) = (TestMesh::new(), NotesService { handler_delay, ..NotesService::default() });
-    let mut config = Config::local();
+    let mut config = Config::default();
     config.drain_timeout = secs(2);
     let served = notes.clone();
     let server = NotesServer::new(move || served.clone());

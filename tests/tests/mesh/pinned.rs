@@ -303,7 +303,7 @@ async fn a_pin_survives_the_replacement_of_its_session() {
 #[tokio::test(start_paused = true)]
 async fn try_send_never_waits() {
     let mesh = TestMesh::new();
-    let mut config = Config::local();
+    let mut config = Config::default();
     config.limits.one_way_window = 4;
     let server = DiaryServer::new(DiaryService::default).queue(4);
     let host = mesh.node("node-0").config(config).serve(server).start().await.unwrap();

@@ -38,7 +38,7 @@ async fn a_slot_is_free_as_soon_as_its_call_has_ended() {
 #[tokio::test(start_paused = true)]
 async fn calls_that_are_queued_at_the_drain_timeout_never_start() {
     let mesh = TestMesh::new();
-    let mut config = Config::local();
+    let mut config = Config::default();
     config.drain_timeout = millis(2_500);
     let [host, guest] = mesh.host_and_guest(|host| host.config(config).serve(work::server())).await;
     let client = guest.client::<WorkClient>();

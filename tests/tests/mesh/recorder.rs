@@ -53,7 +53,7 @@ impl Back for Service {
 }
 
 fn with_trace_rate(builder: NodeBuilder, per_second: u32) -> NodeBuilder {
-    let mut config = Config::local();
+    let mut config = Config::default();
     config.kept_traces_per_second = per_second;
     builder.config(config)
 }

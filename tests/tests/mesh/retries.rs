@@ -134,7 +134,7 @@ async fn a_call_that_was_not_executed_is_retried_elsewhere_for_any_method() {
 async fn a_budget_limits_the_retries() {
     let mesh = TestMesh::new();
     let bad = RiskyService { panics: true, ..RiskyService::default() };
-    let mut config = Config::local();
+    let mut config = Config::default();
     config.retry_share = 0.1;
     config.retries_per_second = 1;
     let nodes = [

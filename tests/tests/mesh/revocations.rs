@@ -70,7 +70,7 @@ async fn a_revoked_node_is_excluded_within_seconds_and_rejoins_with_a_new_certif
 async fn revoke_and_rejoin(protocol: GossipProtocol) {
     let mesh = TestMesh::new();
     let node = |name: &str| {
-        let mut config = Config::local();
+        let mut config = Config::default();
         config.gossip.protocol = protocol;
         mesh.node(name).config(config)
     };

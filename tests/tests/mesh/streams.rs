@@ -519,7 +519,7 @@ async fn many_concurrent_large_uploads_complete_over_quic() {
 #[tokio::test(start_paused = true)]
 async fn large_uploads_wait_for_memory() {
     let mesh = TestMesh::new();
-    let mut config = Config::local();
+    let mut config = Config::default();
     // The smallest limit: capacity for one maximum-size frame.
     config.limits.large_frames_bytes_max = 0;
     let server = StreamsServer::new(StreamsService::default);

@@ -86,7 +86,7 @@ impl Front for Service {
 
 /// Returns the nodes `caller`, `front` with `tests.Front`, and `node-0` with `tests.Back`.
 async fn three_nodes(mesh: &TestMesh) -> [Node; 3] {
-    let mut config = Config::local();
+    let mut config = Config::default();
     config.tap_payloads = true;
     let back = mesh.node("node-0").serve(BackServer::new(|| Service)).start().await.unwrap();
     let front = mesh.node("front").serve(FrontServer::new(|| Service)).config(config).start().await.unwrap();

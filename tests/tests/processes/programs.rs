@@ -4,5 +4,6 @@ mod children;
 mod endings;
 mod host;
 mod own_work;
+mod presets;
 mod reload;
 mod settings;

@@ -82,7 +82,7 @@ impl Impostor {
 
 /// A node that calls and also serves, and an impostor in place of the node that it calls.
 async fn caller_and_impostor(mesh: &TestMesh) -> (Node, Impostor) {
-    let mut config = Config::local();
+    let mut config = Config::default();
     config.limits.message_bytes_max = RESPONSE_BYTES_MAX;
     // The smallest limit: capacity for one maximum-size frame.
     config.limits.large_frames_bytes_max = 0;
