@@ -22,6 +22,7 @@ from failures import LOG_DIRECTORIES, check
 PATIENCE_SECONDS = 300
 NATIVE_ADDRESS = "127.0.0.1:4433"
 FOREIGN_ADDRESS = "127.0.0.1:4434"
+NO_TCP = "table inet test { chain input { type filter hook input priority 0; tcp dport 4433-4434 reject; }; }"
 
 
 @dataclass(frozen=True)
@@ -95,7 +96,20 @@ def mailbox_through_a_kill(foreign: Platform, native: Platform) -> None:
 
 
 def mixed_mesh(foreign: Platform, native: Platform) -> None:
-    with native.node("serve", "echo.Echo", "--name", "native", "--listen", NATIVE_ADDRESS):
+    """Leaves the nodes only QUIC, since a fallback would hide a broken UDP socket."""
+    subprocess.run(["nft", "--file", "-"], input=NO_TCP, text=True, check=True)
+    Path(foreign.data_dir).mkdir()
+    hiding_socket = [
+        "unshare",
+        "--mount",
+        "sh",
+        "-ec",
+        'mount -t tmpfs none "$0"; exec "$@"',
+        foreign.data_dir,
+    ]
+    host = Platform([*hiding_socket, *native.command], native.data_dir)
+    with host.node("serve", "echo.Echo", "--name", "native", "--listen", NATIVE_ADDRESS):
+        Path(native.data_dir, "nodes/native/socket").unlink()
         native.run("ca", "issue", "guest")
         native.run("ca", "issue", "ops", "--client")
         joining = ["--cert", "guest/guest.pem", "--listen", FOREIGN_ADDRESS, "--seed", NATIVE_ADDRESS]
@@ -103,14 +117,15 @@ def mixed_mesh(foreign: Platform, native: Platform) -> None:
             # Each request goes to the node without the service, so it crosses between the platforms.
             via_foreign = ["--cert", "ops/ops.pem", "--node", FOREIGN_ADDRESS]
             text = "grüße " * 2000
-            [reply] = foreign.run("call", "echo.Echo/Say", json.dumps({"text": text}, ensure_ascii=False), *via_foreign)
+            [reply] = foreign.run(
+                "call", "echo.Echo/Say", json.dumps({"text": text}, ensure_ascii=False), *via_foreign
+            )
             check(reply == text, "the echo differs")
             native.run("mailbox", "send", "ada", text)
             check(native.take("ada") == [text], "the message differs")
-    # A fallback to TCP would hide a broken UDP socket.
-    events = Path("native.log").read_text().splitlines()
-    sessions = [event for event in events if "session_up" in event and "guest" in event]
-    check(any('"quic"' in session for session in sessions), f"no session uses QUIC: {sessions}")
+    events = [json.loads(line)["fields"] for line in Path("native.log").read_text().splitlines()]
+    paths = {event["path"] for event in events if event["message"] == "session_up"}
+    check(paths == {"quic"}, f"the sessions use {paths}")
     print("it forms one mesh with a native node")
 
 
