@@ -60,7 +60,7 @@ pub fn write_unsynced(path: &Path, content: impl AsRef<[u8]>, access: Access) ->
 
 /// Opens a file for reading and writing, and creates it if it is missing.
 ///
-/// Root does not follow a symlink in another user's directory, since that user could point it at any file.
+/// Root does not follow a symlink that another user could have planted.
 ///
 /// # Errors
 /// The file cannot be opened or created.
@@ -69,7 +69,7 @@ pub fn open_or_create(path: &Path, access: Access) -> io::Result<File> {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {
             let options = &mut open_options(access);
             #[cfg(unix)]
-            if owner::is_root_in_foreign_directory(path)? {
+            if owner::is_root_in_shared_directory(path)? {
                 let flags = rustix::fs::OFlags::NOFOLLOW.bits().cast_signed();
                 std::os::unix::fs::OpenOptionsExt::custom_flags(options, flags);
             }

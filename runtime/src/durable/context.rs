@@ -47,7 +47,7 @@ impl Context {
     }
 
     /// Like [`remind_at`](Self::remind_at), for the end of a lease or a backoff, which may come early but must
-    /// not come late: if the clock is set back by more than ten seconds, the job runs at once.
+    /// not come late: if the clock is set back to over ten seconds before this call, the job runs at once.
     ///
     /// # Panics
     /// See [`remind`](Self::remind).

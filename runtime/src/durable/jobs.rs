@@ -7,7 +7,6 @@ use std::{
 };
 
 use futures_util::future::BoxFuture;
-use qmesh_transport::Backoff;
 use tokio::time::sleep_until;
 use tokio_util::sync::CancellationToken;
 
@@ -15,7 +14,7 @@ use super::{
     definition::{self, DELETION, Definition, SCHEDULE_MARK, Stored, job_name},
     entity::{Entity, Inner, LOOKAHEAD_MS, Loaded},
     index, outbox, pause,
-    record::{DUE_NOW, Record, Reminder},
+    record::{DUE_NOW, REMINDER_BACKOFF, Record, Reminder},
     service::Service,
     store::{Action, Applied},
     turn::Turn,
@@ -26,8 +25,6 @@ use crate::{
     time::duration::millis,
 };
 
-/// The delay before a failed reminder runs again.
-pub(super) const REMINDER_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_mins(5));
 /// How long the scanner leaves an entity with unreadable state alone.
 const UNREADABLE_BACKOFF: Duration = Duration::from_mins(1);
 
@@ -127,7 +124,7 @@ fn take_due(entity: &Entity, until: u64) -> Option<(String, CancellationToken)> 
     let reminder = record.reminders.get_mut(&name)?;
     let backoff = REMINDER_BACKOFF.without_jitter(reminder.failures);
     reminder.since.get_or_insert(reminder.due);
-    reminder.began = Some(until);
+    reminder.began = reminder.began.and(Some(until));
     (reminder.due, reminder.failures) = (until + millis(backoff), reminder.failures.saturating_add(1));
     let cancel = CancellationToken::new();
     *job = Some((name.clone(), cancel.clone().drop_guard()));

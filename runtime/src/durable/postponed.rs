@@ -1,85 +1,97 @@
 //! Finds the backoffs and leases that a backward step of the clock has postponed, and wakes their entities.
 //!
-//! The store orders entities by their due time alone. These waits are short, so they come first among the times
-//! that were set before the step. That also holds after a restart, when the size of the step is unknown.
+//! The store orders entities by their due time alone. These waits are short, so they usually come first among the
+//! times that were set before the step, even if its size is unknown after a restart. The scrub finds the rest.
 
 use std::{convert::Infallible, time::Duration};
 
 use tokio::time::sleep;
 
 use super::{
-    jobs::REMINDER_BACKOFF,
-    record::{DUE_MAX, Record, SKEW_MS},
+    record::{DUE_MAX, REMINDER_BACKOFF, Record, SKEW_MS},
     scanner,
     service::Service,
     store::{StoreError, Table},
 };
 use crate::time::{ClockWatch, duration::millis};
 
-/// The records per page. A search that finds nothing reads one page.
-const PAGE_RECORDS: usize = 64;
-/// The delay before a search is repeated, for entities whose owner has not woken them.
-const SEARCH_INTERVAL: Duration = Duration::from_secs(5);
+/// A search ends after this many records in a row without a postponed wait.
+const MISSES_MAX: usize = 64;
+/// It also ends after this many pages without one, since the keys may all belong to other instances.
+const MISSED_PAGES_MAX: usize = 16;
+const PAGE_KEYS: usize = 512;
+/// How often an instance looks for a reason to search.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Searches at the start, and after each backward step.
+/// Searches after each backward step, and whenever this instance may have gained keys.
 pub(super) async fn wake_entities(service: &Service, table: &dyn Table) -> Infallible {
-    let mut clock = ClockWatch::new(service.node.clock());
+    let node = &service.node;
+    let mut clock = ClockWatch::new(node.clock());
+    let mut stepped_ms = 0;
     let mut horizon = 0;
-    let mut before = clock.read();
+    let mut searched_with = None;
     loop {
-        while search(service, table, horizon)
-            .await
-            .inspect_err(|error| service.status.fail(error))
-            .unwrap_or(true)
-        {
-            sleep(SEARCH_INTERVAL).await;
+        sleep(CHECK_INTERVAL).await;
+        let reading = clock.read();
+        let back_ms = u64::try_from(stepped_ms - reading.stepped_ms).unwrap_or(0);
+        stepped_ms = reading.stepped_ms;
+        if back_ms > SKEW_MS {
+            horizon = horizon.max(reading.unix_ms + back_ms + millis(REMINDER_BACKOFF.max()));
+            searched_with = None;
         }
-        horizon = loop {
-            let reading = clock.read();
-            let back_ms = u64::try_from(before.stepped_ms - reading.stepped_ms).unwrap_or(0);
-            before = reading;
-            if back_ms > SKEW_MS {
-                break reading.unix_ms + back_ms + millis(REMINDER_BACKOFF.max());
+        let owners = Some(node.key_owners(&node.snapshot(), &service.name));
+        if !is_serving(service) {
+            searched_with = None;
+        } else if searched_with != owners {
+            match search(service, table, horizon).await {
+                Ok(()) => {
+                    searched_with = owners;
+                    horizon = 0;
+                }
+                Err(error) => service.status.fail(&error),
             }
-            clock.stepped().await;
-        };
+        }
     }
 }
 
-/// Reads the records up to the due time `horizon`, and on until a page has no postponed wait. Returns whether it
-/// has found one.
-async fn search(service: &Service, table: &dyn Table, horizon: u64) -> Result<bool, StoreError> {
+/// Reads this instance's records up to the due time `horizon`, and on while it finds postponed waits.
+async fn search(service: &Service, table: &dyn Table, horizon: u64) -> Result<(), StoreError> {
     let mut after = (service.now() + SKEW_MS, String::new());
-    let mut has_found = false;
+    let mut misses = 0;
+    let mut missed_pages = 0;
     loop {
-        let mut page = table.due((after.0, &after.1), DUE_MAX, PAGE_RECORDS).await?;
-        let mut keys = Vec::new();
-        for (_, key) in &page {
-            if is_postponed(service, key, table.read(key).await?.as_deref()) {
-                keys.push(key.clone());
+        let mut page = table.due((after.0, &after.1), DUE_MAX, PAGE_KEYS).await?;
+        let mut woken = Vec::new();
+        for (due, key) in &page {
+            if *due > horizon && (misses >= MISSES_MAX || missed_pages >= MISSED_PAGES_MAX) {
+                return Ok(());
+            }
+            if !service.owns(key) {
+                continue;
+            }
+            if table.read(key).await?.is_some_and(|stored| wake_if_postponed(service, key, &stored)) {
+                woken.push(key.clone());
+                misses = 0;
+            } else {
+                misses += 1;
             }
         }
-        let has_keys = !keys.is_empty();
-        has_found |= has_keys;
-        keys.retain(|key| may_wake(service, key) && service.wake(key));
-        scanner::wait_for_start(service, keys).await;
-
-        let is_full = page.len() == PAGE_RECORDS;
-        match page.pop() {
-            Some(last) if is_full && (has_keys || last.0 <= horizon) => after = last,
-            _ => return Ok(has_found),
-        }
+        missed_pages = if woken.is_empty() { missed_pages + 1 } else { 0 };
+        scanner::wait_for_start(service, woken).await;
+        let is_full = page.len() == PAGE_KEYS;
+        let Some(last) = page.pop().filter(|_| is_full) else { return Ok(()) };
+        after = last;
     }
 }
 
-/// A damaged record is not postponed. The scrub reports it.
-fn is_postponed(service: &Service, key: &str, stored: Option<&[u8]>) -> bool {
+/// Returns whether the entity was woken. A damaged record is left to the scrub's report.
+pub(super) fn wake_if_postponed(service: &Service, key: &str, stored: &[u8]) -> bool {
+    let Ok(record) = Record::of(key, Some(stored)) else { return false };
     let now = service.now();
-    Record::of(key, stored)
-        .is_ok_and(|record| record.reminders.values().any(|reminder| reminder.is_postponed(now)))
+    let is_postponed = record.reminders.values().any(|reminder| reminder.is_postponed(now));
+    is_postponed && is_serving(service) && service.unreadable.until(key).is_none() && service.wake(key)
 }
 
-fn may_wake(service: &Service, key: &str) -> bool {
-    let is_serving = !service.node.is_draining() && !service.pause.is_on();
-    is_serving && service.owns(key) && service.unreadable.until(key).is_none()
+fn is_serving(service: &Service) -> bool {
+    !service.node.is_draining() && !service.pause.is_on()
 }

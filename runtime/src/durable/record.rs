@@ -1,8 +1,12 @@
 //! The stored form of an entity: a format byte, a checksum, and MessagePack. Pure.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    time::Duration,
+};
 
 use bytes::Bytes;
+use qmesh_transport::Backoff;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -10,6 +14,7 @@ use super::{row_ids::RowDigest, terms};
 use crate::{
     client::DeferredCall,
     codec::{Codec, EncodeError},
+    time::duration::millis,
 };
 
 /// The format that this build writes. Later versions of qmesh must still be able to read it.
@@ -19,6 +24,8 @@ const HEAD_BYTES: usize = 9;
 pub const DUE_NOW: u64 = 1;
 /// The latest due time, at the end of the year 9999.
 pub(super) const DUE_MAX: u64 = 253_402_300_799_999;
+/// The delay before a failed reminder runs again.
+pub(super) const REMINDER_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_mins(5));
 /// A stored time may be this far ahead because another node's clock is.
 pub(super) const SKEW_MS: u64 = 10_000;
 
@@ -56,7 +63,7 @@ pub(super) struct Reminder {
     /// Why the last run failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) error: Option<String>,
-    /// When a backoff or a lease began. A reminder for a date has none.
+    /// When the wait of a reminder began that [may run early](crate::Context::remind_by).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) began: Option<u64>,
 }
@@ -148,7 +155,12 @@ impl Reminder {
 
     /// Whether this is a backoff or a lease that a backward step of the clock has extended.
     pub(super) fn is_postponed(&self, now: u64) -> bool {
-        self.due > now && self.began.is_some_and(|began| began > now + SKEW_MS)
+        if let Some(began) = self.began {
+            return self.due > now && began > now + SKEW_MS;
+        }
+        // Even a retry must not run before the reminder's date.
+        let backoff = REMINDER_BACKOFF.without_jitter(self.failures.saturating_sub(1));
+        self.since.is_some_and(|date| date <= now) && self.due > now + millis(backoff) + SKEW_MS
     }
 
     /// Whether `new` would run just as this one, so that it needs no write.

@@ -6,7 +6,7 @@ use std::{convert::Infallible, time::Duration};
 use tokio::time::sleep;
 
 use super::{
-    index,
+    index, postponed,
     record::Record,
     rows,
     service::Service,
@@ -44,6 +44,7 @@ async fn check_page(service: &Service, table: &dyn Table, after: &str) -> Result
         let before = std::mem::replace(&mut previous, key);
         if service.owns(key) && service.active.get(key).is_none() {
             let Some(record) = table.read(key).await? else { continue };
+            postponed::wake_if_postponed(service, key, &record);
             // This notices an index whose function has changed. The check below and the backfill report the errors.
             drop(Record::of(key, Some(&record)).and_then(|mut it| index::complete(service, key, &mut it)));
             // A write between the list and the read makes the due times differ too.

@@ -13,8 +13,8 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     definition::SCHEDULE_MARK,
-    jobs::{self, REMINDER_BACKOFF},
-    record::Record,
+    jobs,
+    record::{REMINDER_BACKOFF, Record},
     service::{Service, rewrite, unavailable},
     store::{StoreError, Table},
     work::{self, Remedy, STUCK_MS, Work},

@@ -6,7 +6,7 @@
 Writes an archive (binary, completions, man pages, systemd unit, licences), a Debian package with the same contents, and
 their checksums to DIR (by default `target/release-files`). Without `--binary`, the binary is built with the `dist`
 profile, for this machine's C library; build-linux makes one for others.
-The output is reproducible for a given binary. Requires `strip`, and `dpkg-deb` for the package.
+The output is reproducible for a given binary. Requires `strip`, and `dpkg-deb` and a binary for glibc for the package.
 """
 
 import argparse
@@ -38,7 +38,8 @@ Version: {version}
 Architecture: {architecture}
 Maintainer: The qmesh developers
 Installed-Size: {kilobytes}
-{depends}Section: net
+Depends: libc6 (>= {libc}), libgcc-s1
+Section: net
 Priority: optional
 Description: services as actors, called by name from anywhere in a mesh
  A command line that runs nodes of a mesh, calls services, and shows what
@@ -106,15 +107,6 @@ def target_of(binary: Path) -> str:
     return host if glibc(binary) else host.replace("-linux-gnu", "-linux-musl")
 
 
-def debian_depends(binary: Path) -> str:
-    """Returns the line of the control file. A static binary has none."""
-    version = glibc(binary)
-    if version is None:
-        return ""
-    unwinder = ", libgcc-s1" if b"libgcc_s.so" in binary.read_bytes() else ""
-    return f"Depends: libc6 (>= {version}){unwinder}\n"
-
-
 def licences() -> str:
     """Lists the binary's dependencies and their licences. Identical licence texts appear once."""
     listed = run("cargo", "tree", "--locked", "--package", "qmesh-cli", "--edges", "normal", "--prefix", "none", "--format", "{p}")
@@ -177,7 +169,7 @@ def debian(prefix: Path, version: str, out: Path, work: Path) -> None:
         write(unit, unit.read_text().replace("/usr/local/bin/", "/usr/bin/"))
     architecture = run("dpkg", "--print-architecture").strip()
     kilobytes = sum(file.stat().st_size for file in package.rglob("*") if file.is_file()) // 1024
-    facts = {"version": version, "architecture": architecture, "kilobytes": kilobytes, "depends": debian_depends(package / "usr/bin/qmesh")}
+    facts = {"version": version, "architecture": architecture, "kilobytes": kilobytes, "libc": glibc(package / "usr/bin/qmesh")}
     write(package / "DEBIAN/control", CONTROL.format(**facts))
     write(package / "DEBIAN/postinst", RELOAD, 0o755)
     write(package / "DEBIAN/postrm", RELOAD, 0o755)
@@ -203,7 +195,7 @@ def main() -> None:
         write(prefix / "lib/systemd/system/qmesh.service", UNIT.read_text())
         name = f"qmesh-{version}-{target_of(prefix / 'bin/qmesh')}"
         archive(prefix, name, out / f"{name}.tar.gz", date)
-        if shutil.which("dpkg-deb"):
+        if shutil.which("dpkg-deb") and glibc(prefix / "bin/qmesh"):
             debian(prefix, version, out, work)
     files = sorted(out.iterdir())
     write(out / "SHA256SUMS", "".join(f"{hashlib.sha256(file.read_bytes()).hexdigest()}  {file.name}\n" for file in files))

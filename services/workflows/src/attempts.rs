@@ -177,7 +177,7 @@ impl Operation<'_> {
         if let Some(until) = self.read(|entry| entry.until) {
             // The clock may have been set back since the backoff was stored.
             let now = self.execution.now();
-            let longest = policy.backoff.without_jitter(self.read(|entry| entry.failures));
+            let longest = policy.backoff.without_jitter(self.read(|entry| entry.failures.saturating_sub(1)));
             if until > value::later(now, longest.saturating_add(SKEW_MAX)) {
                 self.update(|entry| entry.until = Some(now));
             }

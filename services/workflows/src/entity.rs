@@ -209,7 +209,7 @@ impl RunState {
         }
         if status == RunStatus::Blocked {
             let age = Duration::from_millis(now.saturating_sub(head.info.since_ms));
-            cx.remind(REMINDER, (age / 4).clamp(RECHECK_MIN, RECHECK_MAX));
+            cx.remind_by(REMINDER, cx.node_ref().now() + (age / 4).clamp(RECHECK_MIN, RECHECK_MAX));
             self.task = None;
             if is_new && log.pass(Instant::now()).is_some() {
                 let (workflow, id, why) = (cx.service(), cx.key(), &*head.info.detail);

@@ -22,9 +22,11 @@ pub(crate) fn chown_path(path: &Path) {
     }
 }
 
-/// Whether this process is root, and the directory of `path` belongs to another user.
-pub(super) fn is_root_in_foreign_directory(path: &Path) -> io::Result<bool> {
-    Ok(rustix::process::geteuid().is_root() && fs::metadata(super::parent(path))?.uid() != ROOT)
+/// Whether this process is root, and another user can write to the directory of `path`.
+pub(super) fn is_root_in_shared_directory(path: &Path) -> io::Result<bool> {
+    let directory = fs::metadata(super::parent(path))?;
+    let is_shared = directory.uid() != ROOT || directory.mode() & 0o022 != 0;
+    Ok(is_shared && rustix::process::geteuid().is_root())
 }
 
 fn try_chown(path: &Path) -> io::Result<()> {

@@ -192,10 +192,10 @@ async fn doctor_reports_failing_and_hanging_jobs_until_they_end() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_backward_step_of_the_clock_postpones_a_reminder_but_not_its_retry() {
-    // More than one page of the search for them.
-    const ENTITIES: usize = 150;
-    for restarts in [false, true] {
+async fn a_backward_step_of_the_clock_ends_a_backoff_unless_it_passes_the_reminders_date() {
+    // More than the search for them reads without finding one.
+    const ENTITIES: usize = 100;
+    for (restarts, back_hours, runs_each) in [(false, 4, 2), (true, 4, 2), (false, 12, 1)] {
         let store = MemoryStore::new();
         let runs = Arc::new(Mutex::new(0));
         let counted = Arc::clone(&runs);
@@ -210,28 +210,26 @@ async fn a_backward_step_of_the_clock_postpones_a_reminder_but_not_its_retry() {
             node.serve(server.reminder("ring", fails_once))
         });
         let mesh = mesh.build().await;
-        let mut calls = JoinSet::new();
         for key in 0..ENTITIES {
-            let alarm = mesh.client::<AlarmClient>(0).by_key(&key.to_string());
-            calls.spawn(async move {
-                alarm.set("ring/later", Some(10)).await.unwrap();
-                alarm.set("ring", Some(0)).await.unwrap();
-            });
+            mesh.client::<AlarmClient>(0).by_key(&key.to_string()).set("ring", Some(60)).await.unwrap();
         }
-        calls.join_all().await;
-        sleep(Duration::from_millis(500)).await;
+        mesh.inject(Fault::ClockJump(0, 8 * 3_600_000)).await;
+        while *runs.lock() == 0 {
+            sleep(Duration::from_millis(100)).await;
+        }
+        sleep(Duration::from_millis(400)).await;
         assert_eq!(*runs.lock(), ENTITIES);
 
-        mesh.inject(Fault::ClockJump(0, -8 * 3_600_000)).await;
+        mesh.inject(Fault::ClockJump(0, -back_hours * 3_600_000)).await;
         if restarts {
             mesh.crash(0);
             mesh.restart(0).await;
         }
-        sleep(MINUTE).await;
-        assert_eq!(*runs.lock(), 2 * ENTITIES, "restarts: {restarts}");
-        mesh.inject(Fault::ClockJump(0, 8 * 3_600_000)).await;
+        sleep(Duration::from_secs(20)).await;
+        assert_eq!(*runs.lock(), runs_each * ENTITIES, "{back_hours} hours, restarts: {restarts}");
+        mesh.inject(Fault::ClockJump(0, back_hours * 3_600_000)).await;
         sleep(Duration::from_secs(5)).await;
-        assert_eq!(*runs.lock(), 3 * ENTITIES);
+        assert_eq!(*runs.lock(), 2 * ENTITIES);
     }
 }
 
