@@ -29,10 +29,13 @@ impl NodeInner {
         let loaded = identity.credentials(self.name()).map_err(|error| error.to_string())?;
         // An identity in memory may issue an equivalent certificate on every call.
         let is_stored = identity.is_in_files() || identity.data_dir().is_some();
-        let is_later = || {
-            loaded.expires_at() > self.current_credentials().expires_at() && loaded.begins_at() <= self.date()
+        let is_better = || {
+            let current = self.current_credentials();
+            let now = self.date();
+            loaded.begins_at() <= now
+                && (loaded.expires_at() > current.expires_at() || current.begins_at() > now)
         };
-        if is_stored || is_later() { self.use_credentials(&loaded) } else { Ok(false) }
+        if is_stored || is_better() { self.use_credentials(&loaded) } else { Ok(false) }
     }
 
     /// Uses these credentials from now on, and returns whether they differ from the current ones.

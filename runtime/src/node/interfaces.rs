@@ -2,10 +2,25 @@
 
 use std::{
     io,
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket},
 };
 
 use qmesh_transport::Address;
+
+const HOST_ONLY_PREFIXES: &[&str] = &[
+    "bridge10",
+    "cni",
+    "docker",
+    "incusbr",
+    "lxcbr",
+    "lxdbr",
+    "podman",
+    "vEthernet (Default Switch",
+    "vEthernet (WSL",
+    "vboxnet",
+    "virbr",
+    "vmnet",
+];
 
 /// The addresses of the interfaces that are up, without loopback and link-local ones.
 #[derive(Clone, Debug, Default)]
@@ -17,6 +32,7 @@ struct InterfaceAddress {
     ip: IpAddr,
     /// Whether the interface is a tunnel or another link without a local network.
     is_point_to_point: bool,
+    has_default_route: bool,
 }
 
 impl Interfaces {
@@ -24,21 +40,25 @@ impl Interfaces {
     pub(crate) fn list() -> io::Result<Self> {
         let all = if_addrs::get_if_addrs()?.into_iter();
         let usable = all.filter(|one| one.is_oper_up() && !one.is_loopback() && !one.is_link_local());
+        let routed = source_of_default_route().ok();
         let addresses = usable.map(|one| InterfaceAddress {
             ip: one.ip(),
             is_point_to_point: one.is_p2p(),
+            has_default_route: routed == Some(one.ip()),
             interface: one.name,
         });
         Ok(Self(addresses.collect()))
     }
 
     /// Returns the address of this host in its local network, which is never a public one. Prefers IPv4, then
-    /// any interface but a host-only bridge, then the interface `preferred`, then the first interface. On that
-    /// interface, prefers the `current` address.
+    /// any interface but a host-only bridge, then the interface `preferred` or in its place the one with the
+    /// default route, then the first interface. On that interface, prefers the `current` address.
     pub(crate) fn private_address(&self, preferred: Option<&str>, current: Option<IpAddr>) -> Option<IpAddr> {
         let mut private = self.0.iter().filter(|one| !one.is_point_to_point && is_private(one.ip));
         let best = private.clone().min_by_key(|one| {
-            (one.ip.is_ipv6(), is_host_only(&one.interface), Some(one.interface.as_str()) != preferred)
+            let is_preferred = Some(one.interface.as_str()) == preferred;
+            let is_substitute = preferred.is_some() && one.has_default_route;
+            (one.ip.is_ipv6(), is_host_only(&one.interface), !is_preferred, !is_substitute)
         })?;
         let current = private.find(|one| Some(one.ip) == current);
         let kept =
@@ -69,17 +89,21 @@ impl Interfaces {
     }
 
     /// Returns the replacement for an address that the host had in `before` but has lost: the current address
-    /// of the same interface, or else the host's only address.
+    /// of the same interface, or else a new address that has the default route or is the host's only one.
     pub(crate) fn successor(&self, address: &Address, before: &Self) -> Option<Address> {
         let lost = before.find(address).filter(|_| !self.has(address))?;
         let same_family = || self.0.iter().filter(|one| one.ip.is_ipv4() == lost.ip.is_ipv4());
         // Consider only new addresses: an interface that already existed, such as a bridge, leads to a
         // different network.
         let is_new = |one: &&InterfaceAddress| before.0.iter().all(|old| old.ip != one.ip);
-        let sole_new_address = || same_family().next().filter(is_new).filter(|_| same_family().count() == 1);
+        let outward = || same_family().filter(|one| !is_host_only(&one.interface));
+        let new_address = || {
+            let is_sole = outward().count() == 1;
+            outward().filter(is_new).find(|one| is_sole || one.has_default_route && !one.is_point_to_point)
+        };
         same_family()
             .find(|one| one.interface == lost.interface)
-            .or_else(sole_new_address)
+            .or_else(new_address)
             .map(|one| with_ip(address, one.ip))
     }
 
@@ -89,11 +113,21 @@ impl Interfaces {
     }
 }
 
+/// Asks the OS for its route to an address that is reserved for documentation. This sends no packet.
+///
+/// # Errors
+/// The host has no default route for IPv4.
+fn source_of_default_route() -> io::Result<IpAddr> {
+    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
+    socket.connect((Ipv4Addr::new(198, 51, 100, 1), 9))?;
+    Ok(socket.local_addr()?.ip())
+}
+
 /// Whether this is the usual name of a bridge to the containers or virtual machines of this host.
 fn is_host_only(interface: &str) -> bool {
     // Docker names the bridge of a network after the 12 digits of its id.
     interface.strip_prefix("br-").is_some_and(|id| id.len() == 12)
-        || ["docker", "podman", "virbr", "vmnet", "vboxnet"].iter().any(|name| interface.starts_with(name))
+        || HOST_ONLY_PREFIXES.iter().any(|name| interface.starts_with(name))
 }
 
 const fn is_private(ip: IpAddr) -> bool {
@@ -131,6 +165,7 @@ mod tests {
                     interface: name.into(),
                     ip: ip.parse().unwrap(),
                     is_point_to_point: name == "vpn",
+                    has_default_route: name == "uplink",
                 })
                 .collect(),
         )
@@ -159,6 +194,8 @@ mod tests {
             ("wlan=fd00::5", "10.0.0.5", Some("fd00::5")),
             ("wlan=fd00::5 wlan=10.0.0.9", "fd00::5", Some("10.0.0.9")),
             ("eth=10.1.0.9 bridge=172.17.0.1", "172.17.0.1", Some("10.1.0.9")),
+            ("bridge=172.17.0.1 uplink=10.1.0.9", "172.17.0.1", Some("10.1.0.9")),
+            ("uplink=10.1.0.9 wlan=10.0.0.5", "10.0.0.5", Some("10.0.0.5")),
         ] {
             let chosen = host(interfaces).private_address(Some("wlan"), Some(current.parse().unwrap()));
             assert_eq!(chosen, expected.map(|text| text.parse().unwrap()), "{interfaces}");
@@ -178,6 +215,9 @@ mod tests {
         for (now, address, expected) in [
             ("bridge=172.17.0.1 eth=10.0.0.9", "10.0.0.5:1", Some("10.0.0.9:1")),
             ("wlan=10.1.0.9", "10.0.0.5:1", Some("10.1.0.9:1")),
+            ("docker0=172.18.0.1 wlan=10.1.0.9", "10.0.0.5:1", Some("10.1.0.9:1")),
+            ("bridge=172.17.0.1 uplink=10.1.0.9", "10.0.0.5:1", Some("10.1.0.9:1")),
+            ("docker0=172.18.0.1", "10.0.0.5:1", None),
             ("eth=10.0.0.9 eth=10.0.0.5", "10.0.0.5:1", None),
             ("bridge=172.17.0.1", "10.0.0.5:1", None),
             ("eth=10.0.0.9", "203.0.113.7:1", None),

@@ -67,6 +67,17 @@ pub(crate) struct Denial {
     pub(crate) is_audited: bool,
 }
 
+/// A clock that is slightly behind counts from now, so a fault never outlasts its duration. If it was set back
+/// further, the faults may have ended already, and must not start again.
+const fn age_of_faults(applied_ms: u64, now_ms: u64) -> Duration {
+    // Twice the skew that an operator's clock may have.
+    const SKEW_MAX_MS: u64 = 600_000;
+    if applied_ms.saturating_sub(now_ms) > SKEW_MAX_MS {
+        return Duration::MAX;
+    }
+    Duration::from_millis(now_ms.saturating_sub(applied_ms))
+}
+
 impl InForce {
     /// `now_ms` is the node's wall clock.
     pub(crate) fn new(
@@ -84,8 +95,8 @@ impl InForce {
         conflicts.iter().for_each(|(_, other)| policy.tighten(other));
         let files: Vec<_> = [&policy].into_iter().chain(conflicts.iter().map(|(_, other)| other)).collect();
         let versions = Versions::of_all(entries, &files, verdicts, now_ms);
-        // A clock that is behind counts from now, so a fault never outlasts its duration.
-        let (age, now) = (Duration::from_millis(now_ms.saturating_sub(unix_ms)), Instant::now());
+        let age = age_of_faults(unix_ms, now_ms);
+        let now = Instant::now();
         let hedgers = policy.services.iter().filter_map(|(name, service)| {
             let methods = service.hedge.as_ref()?.value.iter();
             Some((

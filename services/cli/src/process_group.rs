@@ -106,7 +106,10 @@ impl ProcessGroup {
     pub(crate) async fn stop(&mut self, _grace: Duration) -> io::Result<()> {
         let Some(id) = self.leader.id() else { return Ok(()) };
         let mut kill = Command::new("taskkill");
-        kill.args(["/T", "/F", "/PID", &id.to_string()]).stdout(Stdio::null()).status().await?;
+        let status = kill.args(["/T", "/F", "/PID", &id.to_string()]).stdout(Stdio::null()).status().await?;
+        if !status.success() {
+            tracing::warn!(target: "qmesh::cli", %status, "taskkill has failed, so the program's children may still run");
+        }
         self.leader.kill().await
     }
 }

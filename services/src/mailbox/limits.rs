@@ -44,8 +44,15 @@ pub struct Limits {
 impl Limits {
     /// The backoff after this attempt in milliseconds, jittered to between 75% and 100%.
     pub(super) fn backoff_ms(&self, attempt: u32, random: u64) -> u64 {
-        let backoff = Backoff::new(self.first_pause, self.longest_pause).jitter_percent(25);
-        millis(backoff.delay(attempt.saturating_sub(1), random))
+        millis(self.backoff().delay(attempt.saturating_sub(1), random))
+    }
+
+    pub(super) fn longest_backoff_ms(&self, attempt: u32) -> u64 {
+        millis(self.backoff().without_jitter(attempt.saturating_sub(1)))
+    }
+
+    const fn backoff(&self) -> Backoff {
+        Backoff::new(self.first_pause, self.longest_pause).jitter_percent(25)
     }
 }
 

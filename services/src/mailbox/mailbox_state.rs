@@ -32,7 +32,6 @@ use crate::{
         Change, Dead, DeadReason, Limits, MailboxError, MailboxRow, PAYLOAD_BYTES_MAX, RowKey, Seq, Settings,
         entry::{Entry, MessageState, seal},
         forward_step::ForwardStep,
-        limits::millis,
         names::Side,
     },
     rate::Rate,
@@ -316,7 +315,7 @@ impl MailboxState {
         self.senders.entry(Arc::clone(&entry.sender)).or_default().add(entry.bytes);
         if entry.attempts > 0 {
             // Setting the clock back must not extend the backoff.
-            entry.due = entry.due.min(ctx.now.saturating_add(millis(ctx.limits.longest_pause)));
+            entry.due = entry.due.min(ctx.now.saturating_add(ctx.limits.longest_backoff_ms(entry.attempts)));
         }
         let is_stuck = matches!(entry.fate, MessageState::Stuck(_));
         self.live.insert(seq, entry);

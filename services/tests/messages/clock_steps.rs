@@ -140,6 +140,17 @@ async fn a_backward_step_does_not_extend_a_backoff() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_backward_step_during_downtime_does_not_extend_a_backoff() {
+    let laptop = Laptop::start().await;
+    laptop.send(message("failed")).await;
+    laptop.lease().await.fail("not now").await.unwrap();
+    laptop.mesh.stop(0).await;
+    laptop.step(-8).await;
+    laptop.restart().await;
+    assert_eq!(laptop.take().await, ["failed"]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_deduplication_window_keeps_its_remaining_time() {
     for hours in [8, -8] {
         let laptop = Laptop::start().await;

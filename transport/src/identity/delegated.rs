@@ -106,7 +106,7 @@ impl Authority {
 
     /// Installs a renewed certificate for this intermediate CA. `certificate_pem` is the result of
     /// [`extend`](Self::extend) at the root CA. It is stored in this CA's directory, unless the current
-    /// certificate has the same root and expires later.
+    /// certificate is valid, has the same root and expires later.
     ///
     /// # Errors
     /// The certificate belongs to another CA, or cannot be stored. The old certificate is then kept.
@@ -125,7 +125,8 @@ impl Authority {
         if !is_ours {
             return Err(IdentityError::Certificate(CertificateRefused::UnknownAuthority));
         }
-        if !has_moved && Validity::of(&certificate)?.not_after <= own.validity.not_after {
+        let has_begun = own.validity.not_before <= SystemTime::now();
+        if !has_moved && has_begun && Validity::of(&certificate)?.not_after <= own.validity.not_after {
             return Ok(());
         }
         let _lock = files::lock(dir)?;

@@ -353,9 +353,10 @@ fn needs_renewal(existing: &Credentials, authority: &Authority, name: &str) -> R
     Ok(is_due && can_extend(authority, existing) && !authority.has_expired(now))
 }
 
-/// Whether the CA can issue a better certificate than `existing`: a longer-lived one, or one from the new
-/// root. If not, another CA in the mesh may still be able to.
+/// Whether the CA can issue a better certificate than `existing`: a longer-lived one, one that is valid
+/// already, or one from the new root. If not, another CA in the mesh may still be able to.
 fn can_extend(authority: &Authority, existing: &Credentials) -> bool {
     let outlives = authority.intermediate_expires_at().is_none_or(|end| end > existing.expires_at());
-    !authority.is_replaced() && (outlives || existing.is_authority_replaced())
+    let is_postdated = existing.begins_at() > SystemTime::now();
+    !authority.is_replaced() && (outlives || is_postdated || existing.is_authority_replaced())
 }

@@ -217,10 +217,13 @@ impl Credentials {
             || roots.iter().filter_map(predecessor_of).any(|old| find_root(roots, old).is_some())
     }
 
-    /// Whether this certificate is better than the `stored` one: it comes from the newer root, or else
-    /// expires later.
+    /// Whether this certificate is better than the `stored` one: only it is valid yet, as after a backward step
+    /// of the clock, or it comes from the newer root, or else it expires later.
     pub(super) fn supersedes(&self, stored: &Self) -> bool {
-        let rank = |credentials: &Self| (!credentials.is_authority_replaced(), credentials.expires_at());
+        let now = SystemTime::now();
+        let rank = |credentials: &Self| {
+            (credentials.begins_at() <= now, !credentials.is_authority_replaced(), credentials.expires_at())
+        };
         rank(self) > rank(stored)
     }
 }

@@ -144,6 +144,20 @@ fn a_development_node_keeps_its_id_and_renews_its_certificate() {
 }
 
 #[test]
+fn a_valid_certificate_supersedes_one_from_before_a_backward_step_of_the_clock() {
+    let authority = Authority::ephemeral("test").unwrap();
+    let issue = |ahead| {
+        let mut options = IssueOptions::new("lobby", Role::Node);
+        options.not_before += ahead;
+        options.not_after += ahead;
+        authority.issue_with(&options).unwrap().credentials().unwrap()
+    };
+    let valid = issue(Duration::ZERO);
+    let postdated = issue(24 * HOUR);
+    assert!(valid.supersedes(&postdated) && !postdated.supersedes(&valid));
+}
+
+#[test]
 fn replaced_pem_files_are_reloaded() {
     let dir = tempfile::tempdir().unwrap();
     let authority = Authority::ephemeral("home").unwrap();

@@ -61,8 +61,14 @@ pub fn data_dir_flag(data_dir: &DataDir) -> String {
     format!(" --data-dir {}", text::path(&data_dir.path))
 }
 
-/// Returns a shell line that makes later commands use this directory.
+/// Returns a shell line that makes later commands use this directory. On Windows, it is for PowerShell.
 fn export_data_dir(data_dir: &DataDir) -> String {
+    if cfg!(windows) {
+        return format!(
+            "$env:QMESH_DATA_DIR = '{}'",
+            data_dir.path.display().to_string().replace('\'', "''")
+        );
+    }
     format!("export QMESH_DATA_DIR={}", text::path(&data_dir.path))
 }
 
@@ -86,10 +92,11 @@ mod tests {
                 "  {program} top                 # the mesh at work\n  {program} call echo.Echo/Say  # a call"
             )
         );
+        let assignment = if cfg!(windows) { "$env:QMESH_DATA_DIR = " } else { "export QMESH_DATA_DIR=" };
         assert_eq!(
             render("/srv/of a test", available),
             format!(
-                "  export QMESH_DATA_DIR='/srv/of a test'\n  \
+                "  {assignment}'/srv/of a test'\n  \
                  {program} top                 # the mesh at work\n  {program} call echo.Echo/Say  # a call"
             )
         );

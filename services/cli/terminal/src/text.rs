@@ -59,9 +59,13 @@ pub fn path(path: &Path) -> String {
 }
 
 fn quoted(word: &str) -> String {
-    let is_plain = |c: char| c.is_alphanumeric() || "/._-+:@%".contains(c);
+    let punctuation = if cfg!(windows) { r"/._-+:@\~" } else { "/._-+:@%" };
+    let is_plain = |c: char| c.is_alphanumeric() || punctuation.contains(c);
     if !word.is_empty() && word.chars().all(is_plain) {
         word.to_owned()
+    } else if cfg!(windows) {
+        // cmd knows no single quotes, and a path has no double ones.
+        format!("\"{word}\"")
     } else {
         format!("'{}'", word.replace('\'', r"'\''"))
     }
@@ -82,6 +86,14 @@ mod tests {
     }
 
     #[test]
+    #[cfg(windows)]
+    fn paths_are_quoted_for_cmd() {
+        assert_eq!(quoted(r"C:\bin\qmesh.exe"), r"C:\bin\qmesh.exe");
+        assert_eq!(quoted("my mesh"), "\"my mesh\"");
+    }
+
+    #[test]
+    #[cfg(unix)]
     fn words_are_quoted_where_a_shell_would_split_them() {
         for (word, text) in [("./.qmesh", "./.qmesh"), ("my mesh", "'my mesh'"), ("it's", r"'it'\''s'")] {
             assert_eq!(quoted(word), text);

@@ -119,7 +119,7 @@ async fn injected_faults_hit_their_share_and_expire() {
 
 #[tokio::test(start_paused = true)]
 async fn a_suspend_counts_towards_a_fault_and_a_backward_step_does_not_extend_it() {
-    for (step_ms, left) in [(40_000, secs(20)), (-3_600_000, secs(60))] {
+    for (step_ms, left) in [(40_000, secs(20)), (-300_000, secs(60))] {
         let fleet = Fleet::start().await;
         fleet
             .apply("[[fault]]\ncalls = \"tests.Shelf/*\"\npercent = 100\nfor = \"1m\"\noutcome = \"unknown\"")
@@ -132,6 +132,19 @@ async fn a_suspend_counts_towards_a_fault_and_a_backward_step_does_not_extend_it
         sleep(left / 2).await;
         client.write().await.unwrap();
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_fault_that_has_ended_does_not_return_at_a_restart_after_a_backward_step() {
+    let fleet = Fleet::start().await;
+    fleet
+        .apply("[[fault]]\ncalls = \"tests.Shelf/*\"\npercent = 100\nfor = \"20s\"\noutcome = \"unknown\"")
+        .await;
+    sleep(secs(20)).await;
+    fleet.mesh.inject(Fault::ClockJump(CALLER, -3_600_000)).await;
+    fleet.mesh.restart(CALLER).await;
+    sleep(secs(5)).await;
+    fleet.client(CALLER).write().await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]

@@ -116,7 +116,8 @@ fn shell(text: &str) -> Command {
 #[cfg(windows)]
 fn shell(text: &str) -> Command {
     let mut command = Command::new("cmd");
-    command.arg("/C").raw_arg(text);
+    // With /S, cmd removes the outer quotes, and leaves those of the text alone.
+    command.args(["/S", "/C"]).raw_arg(format!("\"{text}\""));
     command
 }
 
