@@ -1,6 +1,7 @@
 //! Callers that keep calling while a test injects faults.
 
 use std::{
+    collections::BTreeMap,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -21,8 +22,8 @@ pub struct Background {
     pub tally: Arc<Tally>,
     stop: Arc<AtomicBool>,
     callers: Vec<JoinHandle<()>>,
-    /// The name of the node that served the latest call.
-    last_server: watch::Sender<String>,
+    /// How many calls each node has served.
+    served_by: watch::Sender<BTreeMap<String, u64>>,
 }
 
 impl Background {
@@ -37,32 +38,35 @@ impl Background {
         F: Future<Output = Result<String, Failure>> + Send + 'static,
     {
         let (tally, stop) = (Arc::new(Tally::default()), Arc::new(AtomicBool::new(false)));
-        let last_server = watch::Sender::new(String::new());
+        let served_by = watch::Sender::new(BTreeMap::new());
         let run = |_| {
-            let (tally, stop, call, last_server) =
-                (Arc::clone(&tally), Arc::clone(&stop), call.clone(), last_server.clone());
+            let (tally, stop, call, served_by) =
+                (Arc::clone(&tally), Arc::clone(&stop), call.clone(), served_by.clone());
             spawn(async move {
                 while !stop.load(Relaxed) {
                     if let Ok(served) = tally.count(call().await) {
-                        last_server.send_replace(served);
+                        served_by.send_modify(|counts| *counts.entry(served).or_default() += 1);
                     }
                     sleep(interval).await;
                 }
             })
         };
         let callers = (0..callers).map(run).collect();
-        Self { tally, stop, callers, last_server }
+        Self { tally, stop, callers, served_by }
     }
 
-    /// Waits until `node` has served a call.
+    /// Waits until `node` has served a further call.
     ///
     /// # Panics
     /// Panics if that takes longer than thirty seconds.
     pub async fn wait_until_served_by(&self, node: &str) {
-        let mut last_server = self.last_server.subscribe();
-        let served =
-            tokio::time::timeout(Duration::from_secs(30), last_server.wait_for(|served| served == node))
-                .await;
+        let mut served_by = self.served_by.subscribe();
+        let before = served_by.borrow().get(node).copied();
+        let served = tokio::time::timeout(
+            Duration::from_secs(30),
+            served_by.wait_for(|counts| counts.get(node).copied() > before),
+        )
+        .await;
         assert!(served.is_ok(), "no call was served by {node} within thirty seconds: {}", self.tally);
     }
 
@@ -71,12 +75,12 @@ impl Background {
     /// # Panics
     /// Panics if that takes longer than thirty seconds.
     pub async fn wait_for_answers(&self, more: u64) {
-        let mut last_server = self.last_server.subscribe();
+        let mut served_by = self.served_by.subscribe();
         let enough = self.tally.answered() + more;
         let answered = tokio::time::timeout(Duration::from_secs(30), async {
             while self.tally.answered() < enough {
                 // Ignore the result: this cannot fail, because `self` holds the sender.
-                drop(last_server.changed().await);
+                drop(served_by.changed().await);
             }
         });
         assert!(

@@ -23,7 +23,7 @@ use self::{
 use crate::mailbox::{
     Acting, Assembler, Ending, Envelope, Lease, MailboxClient, MailboxError, Message, NodeReport, Receipt,
     Receive, SERVICE, Settings, Settlement, access::unverified_caller_error, instance::unix_ms,
-    limits::millis, members::rank, names::Name, pieces, trace,
+    members::rank, names::Name, pieces, trace,
 };
 
 /// Time that a client tries to reach the instance that owns a mailbox before the call fails.
@@ -188,8 +188,7 @@ impl Mailboxes {
             (Leases::begin(self.clone(), &request)?, Instant::now() + wait.min(Duration::from_secs(1 << 30)));
         let mut batch = Vec::new();
         loop {
-            let remaining_ms = millis(deadline.saturating_duration_since(Instant::now()));
-            let mut stream = leases.open(&request, Some(remaining_ms)).await?;
+            let mut stream = leases.open(&request, Some(deadline)).await?;
             let end_of_stream = loop {
                 match stream.next().await {
                     Ok(Some(delivery)) => batch.push(delivery),

@@ -53,6 +53,8 @@ pub(super) async fn begin(
     wait: Option<Duration>,
 ) -> Result<Receiver<Part>, MailboxError> {
     request.check()?;
+    // The wait for a mailbox that is starting or moving counts too.
+    let deadline = wait.map(|wait| Instant::now() + wait.min(WAIT_MAX));
     let Name { mailbox, side } = Name::parse(&request.mailbox)?;
     let is_new = instance.with_mailbox(mailbox, |state| {
         rights.check_receive(mailbox, state.settings(mailbox))?;
@@ -68,7 +70,7 @@ pub(super) async fn begin(
     let params = ReceiveParams { receiver, side, prefetch: request.prefetch, lease_ms: request.lease_ms };
     let guard = ReceiverGuard { instance: Arc::clone(instance), mailbox: mailbox.to_owned(), rights, params };
     let (out, parts) = qmesh::stream(BUFFERED_PARTS);
-    let (draining, deadline) = (cx.draining(), wait.map(|wait| Instant::now() + wait.min(WAIT_MAX)));
+    let draining = cx.draining();
     cx.spawn(async move {
         let delivered = guard.deliver(&out, deadline, draining).await;
         end_stream(out, delivered);

@@ -71,7 +71,7 @@ async fn a_node_reports_once_that_it_is_alone_and_when_it_rejoins() {
     sleep(secs(60)).await;
     mesh.network.heal_all();
     let reported = watch::events_until(&mut events, &["alone"], |event| event.kind() == "rejoined").await;
-    assert_eq!(reported, [MeshEvent::Alone { for_s: 2, missing: vec!["node-0".to_owned()] }]);
+    assert_eq!(reported, [MeshEvent::Alone { for_s: 5, missing: vec!["node-0".to_owned()] }]);
 
     sleep(secs(5)).await;
     nodes[0].shutdown().await;

@@ -26,8 +26,10 @@ async fn two_meshes_in_one_process_are_independent() {
 #[tokio::test(start_paused = true)]
 async fn a_node_that_is_dropped_is_like_a_killed_one() {
     let mesh = TestMesh::new();
-    let seed_node = mesh.node("node-0").start().await.unwrap();
-    let dropped = mesh.node("dropped").serve(work::server()).start().await.unwrap();
+    // The times below are those of this preset.
+    let node = |name| mesh.node(name).config(qmesh::Config::local());
+    let seed_node = node("node-0").start().await.unwrap();
+    let dropped = node("dropped").serve(work::server()).start().await.unwrap();
     let client = seed_node.client::<WorkClient>();
     assert_eq!(client.whoami().await.unwrap(), "dropped");
     let in_flight = spawn({
@@ -46,7 +48,7 @@ async fn a_node_that_is_dropped_is_like_a_killed_one() {
     assert!(start.elapsed() < secs(2), "{:?}", start.elapsed());
 
     // The name and the address of the dropped node are free again.
-    let again = mesh.node("dropped").serve(work::server()).start().await.unwrap();
+    let again = node("dropped").serve(work::server()).start().await.unwrap();
     assert_eq!(client.whoami().await.unwrap(), "dropped");
     TestMesh::shut_down([again, seed_node]).await;
 }

@@ -23,6 +23,7 @@ use crate::mailbox::{
     Settlement,
     client::RetryPolicy,
     lease::PREFETCH_MAX,
+    limits::millis,
     names::{Name, Side},
     trace,
 };
@@ -188,17 +189,18 @@ impl Leases {
         &self.0.0.mailboxes.node
     }
 
-    /// Calls `fetch` if a wait time is given, and `receive` otherwise.
+    /// Calls `fetch` if a deadline is given, and `receive` otherwise.
     pub(super) async fn open(
         &self,
         request: &Receive,
-        wait_ms: Option<u64>,
+        deadline: Option<Instant>,
     ) -> Result<LeaseStream, MailboxError> {
         let open = async |client: MailboxClient| {
             let (leases, receiver, assembler) = (self.clone(), rand::random(), Assembler::default());
             let mut stream = LeaseStream { leases, receiver, parts: None, assembler, is_complete: false };
-            let parts = match wait_ms {
-                Some(wait_ms) => {
+            let parts = match deadline {
+                Some(deadline) => {
+                    let wait_ms = millis(deadline.saturating_duration_since(Instant::now()));
                     let fetch = client.fetch(request.clone(), receiver, wait_ms).fail_fast();
                     self.0.0.mailboxes.mark_counted(fetch, qmesh::StreamCall::metadata).await
                 }
