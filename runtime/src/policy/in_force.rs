@@ -70,7 +70,7 @@ pub(crate) struct Denial {
 /// A clock that is slightly behind counts from now, so a fault never outlasts its duration. If it was set back
 /// further, the faults may have ended already, and must not start again.
 const fn age_of_faults(applied_ms: u64, now_ms: u64) -> Duration {
-    // Twice the skew that an operator's clock may have.
+    /// Twice the skew that an operator's clock may have.
     const SKEW_MAX_MS: u64 = 600_000;
     if applied_ms.saturating_sub(now_ms) > SKEW_MAX_MS {
         return Duration::MAX;
