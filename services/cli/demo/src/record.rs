@@ -8,23 +8,26 @@ use std::{
 };
 
 use anyhow::Context as _;
+use parking_lot::Mutex;
 
-/// The record file of this worker, opened for appending.
+/// The record file of this worker, opened for appending. Concurrent appends are not atomic everywhere, for
+/// example under Wine.
 #[derive(Debug)]
-pub(crate) struct Record(File);
+pub(crate) struct Record(Mutex<File>);
 
 impl Record {
     /// Creates the record of the worker `name`.
     pub(crate) fn create(data: &Path, name: &str) -> anyhow::Result<Self> {
         let path = path(data, name);
         let file = File::options().create(true).append(true).open(&path);
-        Ok(Self(file.with_context(|| format!("cannot write {}", path.display()))?))
+        let file = file.with_context(|| format!("cannot write {}", path.display()))?;
+        Ok(Self(Mutex::new(file)))
     }
 
     /// Appends a batch with a single write(2): when this returns, the line survives a SIGKILL.
     pub(crate) fn append(&self, batch: u64) -> io::Result<()> {
         let line = format!("{batch}\n");
-        let written = (&self.0).write(line.as_bytes())?;
+        let written = self.0.lock().write(line.as_bytes())?;
         if written < line.len() {
             return Err(io::Error::new(io::ErrorKind::WriteZero, "only a part of the line was written"));
         }
