@@ -16,6 +16,8 @@ use crate::{
 /// A node with peers that predate key succession keeps its old key until the lifetime of its certificate,
 /// divided by this number, is left.
 const LAST_CHANCE_DIVISOR: u32 = 30;
+/// A certificate in memory is not replaced early for one that expires at most this much later.
+const EQUIVALENT_WITHIN: Duration = Duration::from_mins(1);
 
 impl NodeInner {
     /// The certificate, key and trusted CAs that the node uses now.
@@ -32,8 +34,9 @@ impl NodeInner {
         let is_better = || {
             let current = self.current_credentials();
             let now = self.date();
+            let margin = if current.is_due_for_renewal(now) { Duration::ZERO } else { EQUIVALENT_WITHIN };
             loaded.begins_at() <= now
-                && (loaded.expires_at() > current.expires_at() || current.begins_at() > now)
+                && (loaded.expires_at() > current.expires_at() + margin || current.begins_at() > now)
         };
         if is_stored || is_better() { self.use_credentials(&loaded) } else { Ok(false) }
     }

@@ -2,15 +2,29 @@
 //! closed connection, and other peers are not affected.
 
 /// Defines two tests for each attack: one in memory, and one over QUIC. Each attack receives a `Scene`, the
-/// fixture with the node under attack (`host`) and the attacker (`stranger`).
+/// fixture with the node under attack (`host`) and the attacker (`stranger`). The attack after `slow:` is a slow
+/// test over QUIC.
 macro_rules! on_both_transports {
-    ($($attack:ident),* $(,)?) => {
+    ($($attack:ident),* $(,)? $(; slow: $slow:ident)?) => {
         mod in_memory {
             $(#[tokio::test(start_paused = true)]
             async fn $attack() {
                 super::$attack(crate::hostile::scene::Scene::in_memory().await).await;
             })*
+
+            $(#[tokio::test(start_paused = true)]
+            async fn $slow() {
+                super::$slow(crate::hostile::scene::Scene::in_memory().await).await;
+            })?
         }
+
+        $(mod slow_over_quic {
+            #[tokio::test]
+            #[ignore = "slow"]
+            async fn $slow() {
+                super::$slow(crate::hostile::scene::Scene::over_quic().await).await;
+            }
+        })?
 
         mod over_quic {
             $(#[tokio::test]

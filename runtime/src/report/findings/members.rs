@@ -17,6 +17,11 @@ const NO_ROOM: &str = "no_room_for_another_node";
 
 /// Finds nodes that are in the directory but did not respond to the query.
 pub(super) fn silent(mesh_reports: &MeshReports) -> Vec<Finding> {
+    // A node that is shut out reaches none of the nodes that it still lists.
+    let mut reports = mesh_reports.by_node.values().peekable();
+    if reports.peek().is_some() && reports.all(|about| about.reason_shut_out().is_some()) {
+        return Vec::new();
+    }
     let finding = |(node, why): (&String, &String)| {
         let what = format!("{node} is in the directory, but does not answer: {why}");
         let advice = "check that its process runs, and that the node that was asked can reach it";

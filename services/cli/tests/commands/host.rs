@@ -156,7 +156,8 @@ impl Host {
 
     pub(crate) fn command(&self, args: &[&str]) -> Command {
         let mut command = self.environment(Command::new(env!("CARGO_BIN_EXE_qmesh")));
-        command.args(args);
+        // Hints repeat the name by which the program was started, and the path of a checkout may need quotes.
+        command.arg0("qmesh").args(args);
         command
     }
 

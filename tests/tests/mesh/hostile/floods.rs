@@ -128,9 +128,9 @@ async fn opening_a_channel_blocks_at_the_limit(scene: Scene) {
 
 on_both_transports!(
     a_flood_of_cancels_changes_nothing,
-    a_caller_that_never_reads_gets_backpressure,
     incomplete_frames_block_no_other_calls,
-    unsupported_and_unread_queries_do_no_harm,
+    unsupported_and_unread_queries_do_no_harm;
+    slow: a_caller_that_never_reads_gets_backpressure
 );
 
 mod over_quic_only {

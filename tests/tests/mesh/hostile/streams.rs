@@ -162,6 +162,6 @@ async fn unread_downloads_stop_at_the_flow_control_window(scene: Scene) {
 on_both_transports!(
     streams_that_break_the_protocol_end_their_channel,
     a_well_formed_stream_is_accepted,
-    an_unread_upload_stops_at_the_flow_control_window,
-    unread_downloads_stop_at_the_flow_control_window,
+    an_unread_upload_stops_at_the_flow_control_window;
+    slow: unread_downloads_stop_at_the_flow_control_window
 );

@@ -47,9 +47,6 @@ impl Inventory {
         node: Option<&mut ControlClient>,
     ) -> anyhow::Result<Self> {
         let mut inventory = Self::default();
-        let (local, root) = (IssuerReport::of(authority)?, authority.root_id().to_string());
-        let mut signers = BTreeSet::from([local.signer.clone()]);
-        inventory.add(local, "this authority", &root);
         let reports = match node {
             Some(node) => reports(node).await,
             None => {
@@ -59,6 +56,10 @@ impl Inventory {
                 BTreeMap::new()
             }
         };
+        // Read after the reports, so that the records have every certificate that a node has reported.
+        let (local, root) = (IssuerReport::of(authority)?, authority.root_id().to_string());
+        let mut signers = BTreeSet::from([local.signer.clone()]);
+        inventory.add(local, "this authority", &root);
         for (name, report) in reports {
             match &report {
                 Ok(CertificateReport { issuer: Some(issuer), .. }) => {
