@@ -13,7 +13,8 @@ use tokio::time::{advance, sleep, timeout};
 async fn fifty_nodes(mesh: &TestMesh) -> Vec<Node> {
     let mut nodes = Vec::new();
     for number in 0..50 {
-        nodes.push(mesh.node(&format!("node-{number}")).serve(work::server()).start().await.unwrap());
+        let node = mesh.node(&format!("node-{number}")).config(Config::local());
+        nodes.push(node.serve(work::server()).start().await.unwrap());
     }
     watch::converged(&nodes, secs(10)).await;
     // Wait until the end of the startup grace period, during which a node declares no peer dead.
@@ -24,6 +25,7 @@ async fn fifty_nodes(mesh: &TestMesh) -> Vec<Node> {
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn slow_fifty_nodes_that_join_through_one_seed_agree_and_notice_deaths_departures_and_restarts() {
+    // The times below are those of the `local` preset.
     let mesh = TestMesh::new();
     let mut nodes = fifty_nodes(&mesh).await;
 
@@ -42,7 +44,7 @@ async fn slow_fifty_nodes_that_join_through_one_seed_agree_and_notice_deaths_dep
     let incarnation = crashed.directory().snapshot().node(id).unwrap().incarnation;
     mesh.network.crash(&name);
     drop(crashed);
-    let restarted = mesh.node(&name).serve(work::server()).start().await.unwrap();
+    let restarted = mesh.node(&name).config(Config::local()).serve(work::server()).start().await.unwrap();
     assert_eq!(restarted.id(), id, "a node keeps its id");
     assert!(
         restarted.directory().snapshot().node(id).unwrap().incarnation > incarnation,

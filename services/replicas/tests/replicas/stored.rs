@@ -145,6 +145,18 @@ async fn slow_a_short_log_is_compacted_if_it_is_slow_to_replay() {
     panic!("each load would repeat 100 million comparisons");
 }
 
+/// Acts as a relay's client must: it resends an update whose outcome is unknown. These updates may outlast a call's
+/// deadline, and their resend must then get the verdict.
+async fn send_with_retries(relay: &Relay, update: &[u8]) -> Result<Vec<bool>, qmesh_replicas::Error> {
+    for _ in 0..8 {
+        match relay.send(vec![update.to_vec().into()]).await {
+            Err(error) if error.is_transient() => {}
+            result => return result,
+        }
+    }
+    panic!("each attempt times out");
+}
+
 #[tokio::test]
 #[ignore = "slow"]
 async fn slow_an_update_that_is_quadratic_in_every_order_is_rejected_at_its_retry() {
@@ -163,10 +175,8 @@ async fn slow_an_update_that_is_quadratic_in_every_order_is_rejected_at_its_retr
     update.write_var(ITEMS);
     update.extend([&[1, 0], &items[..], &[0]].concat());
     let (relay, ..) = Relay::open(&(&node).into(), "d", &Caller::outside("ada").unwrap()).await.unwrap();
-    for attempt in ["first", "second"] {
-        let error = relay.send(vec![update.clone().into()]).await.unwrap_err();
-        assert!(error.to_string().contains("too many concurrent edits conflict"), "{attempt}: {error}");
-    }
+    let error = send_with_retries(&relay, &update).await.unwrap_err();
+    assert!(error.to_string().contains("too many concurrent edits conflict"), "{error}");
     assert_eq!(relay.send(vec![concurrent_insertions(2..3).into()]).await.unwrap(), [true]);
     insert(&document, 0, "still ");
     document.saved().await.unwrap();
@@ -182,7 +192,7 @@ async fn slow_an_update_with_millions_of_conflicts_is_accepted() {
     let (relay, ..) = Relay::open(&(&node).into(), "d", &Caller::outside("ada").unwrap()).await.unwrap();
     // The second update would exceed its budget in place.
     for clients in [1..25_001, 25_001..50_000] {
-        assert_eq!(relay.send(vec![concurrent_insertions(clients).into()]).await.unwrap(), [true]);
+        assert_eq!(send_with_retries(&relay, &concurrent_insertions(clients)).await.unwrap(), [true]);
     }
     assert_eq!(text(&replicas.document("d").await.unwrap()).len(), 49_999);
 }
