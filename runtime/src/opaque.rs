@@ -1,6 +1,6 @@
 //! Hides the fields of a large shared type from the compiler's checks of `Send` and `Sync`.
 //!
-//! rustc proves these traits anew for nearly every future, by visiting each type that the future can reach. A
+//! rustc checks these traits again for nearly every future, by visiting each type that the future can reach. A
 //! future that holds a client reaches the whole node. A trait object ends that walk, at the price of an
 //! allocation and of an indirect call per access, so only debug builds use it.
 

@@ -25,7 +25,7 @@ async fn fifty_nodes(mesh: &TestMesh) -> Vec<Node> {
 #[tokio::test(start_paused = true)]
 #[ignore = "slow"]
 async fn slow_fifty_nodes_that_join_through_one_seed_agree_and_notice_deaths_departures_and_restarts() {
-    // The times below are those of the `local` preset.
+    // The time limits below assume the `local` preset.
     let mesh = TestMesh::new();
     let mut nodes = fifty_nodes(&mesh).await;
 

@@ -26,7 +26,7 @@ async fn two_meshes_in_one_process_are_independent() {
 #[tokio::test(start_paused = true)]
 async fn a_node_that_is_dropped_is_like_a_killed_one() {
     let mesh = TestMesh::new();
-    // The times below are those of this preset.
+    // The time limits below assume the `local` preset.
     let node = |name| mesh.node(name).config(qmesh::Config::local());
     let seed_node = node("node-0").start().await.unwrap();
     let dropped = node("dropped").serve(work::server()).start().await.unwrap();

@@ -116,7 +116,7 @@ fn shell(text: &str) -> Command {
 #[cfg(windows)]
 fn shell(text: &str) -> Command {
     let mut command = Command::new("cmd");
-    // With /S, cmd removes the outer quotes, and leaves those of the text alone.
+    // With /S, cmd removes only the outer quotes.
     command.args(["/S", "/C"]).raw_arg(format!("\"{text}\""));
     command
 }
