@@ -139,8 +139,10 @@ impl Supervisor {
         let group = self.running.insert(ProcessGroup::spawn(&mut self.command).map_err(|error| {
             Problem::usage(format!("cannot start {}: {error}", self.command.as_std().get_program().display()))
                 .hint(if cfg!(windows) {
-r#"write .\NAME for a program in this directory; for a shell line, write -- cmd /C "LINE""#
-} else { "check the program's name and permissions; for a shell line, write -- sh -c 'LINE'" })
+                    r#"write .\NAME for a program in this directory; for a shell line, write -- cmd /C "LINE""#
+                } else {
+                    "check the program's name and permissions; for a shell line, write -- sh -c 'LINE'"
+                })
         })?);
         // Windows would need a job object, and so unsafe code.
         #[cfg(unix)]
