@@ -193,6 +193,21 @@ def live(mesh: Mesh, caller: Caller) -> None:
         check(not caller.failures, f"day {day}: calls failed: {caller.failures[:5]}")
 
 
+def correct_clock(mesh: Mesh) -> None:
+    """A node and a client join while the clock is a day ahead, and start after it was set back."""
+    mesh.set_day(1)
+    mesh.join("annex", "cellar")
+    mesh.join("audit", "cellar", "--client")
+    mesh.set_day(0)
+    mesh.start("annex", "serve", "clock.Clock")
+    mesh.run("audit", "health", "--node", mesh.address("cellar"))
+    mesh.wait(mesh.missing_nodes)
+    mesh.stop("annex")
+    for name, *flags in (("annex",), ("audit", "--client")):
+        mesh.run("cellar", "ca", "revoke", name, *flags)
+        shutil.rmtree(mesh.host(name))
+
+
 def main() -> None:
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
@@ -200,6 +215,7 @@ def main() -> None:
         mesh, caller = Mesh(os.path.abspath(sys.argv[1]), folder), Caller(free_port())
         try:
             build(mesh, caller.port)
+            correct_clock(mesh)
             old_root = (folder / "cellar/.qmesh/authority/authority.pem").read_text()
             caller.start()
             live(mesh, caller)

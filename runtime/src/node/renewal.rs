@@ -107,9 +107,10 @@ fn needs_renewal_by_mesh(node: &NodeInner, identity: &Identity) -> bool {
 async fn renew_by_mesh(node: &Arc<NodeInner>, identity: &Identity) -> Result<Credentials, String> {
     let mut changes = node.follow_changes();
     loop {
-        let has_expired = node.current_credentials().expires_at() <= node.date();
+        let own = node.current_credentials();
+        let is_valid = (own.begins_at()..own.expires_at()).contains(&node.date());
         let response = match node.parts.control.renew(node).await {
-            None if has_expired => node.ask_refusing_seeds().await,
+            None if !is_valid => node.ask_refusing_seeds().await,
             response => response,
         };
         if let Some(response) = response {
@@ -139,7 +140,7 @@ impl NodeInner {
     }
 
     /// Requests a new certificate from the seeds and known peers that refuse this node because its
-    /// certificate has expired.
+    /// certificate has expired or is not valid yet.
     async fn ask_refusing_seeds(&self) -> Option<Result<String, String>> {
         let (mut refusing, sockets) = (self.unresponsive_seeds().refusing(), self.sockets().bound);
         refusing.extend(self.parts.peer_store.known().refusing());

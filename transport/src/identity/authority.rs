@@ -10,7 +10,7 @@ use rustls_pki_types::CertificateDer;
 
 use super::{
     AUTHORITY_LIFETIME, CLOCK_SKEW, IdentityError, IssueOptions, Issued, PrivateKey, Role,
-    certificate::template,
+    certificate::{mark_valid_at_once, template},
     error::check_name,
     fields::{CertificateFields, Validity},
     files,
@@ -231,6 +231,9 @@ impl Authority {
         }
         let validity = Validity { not_before, not_after };
         let mut params = template(&options.name, &spiffe.to_string(), validity)?;
+        if not_before <= SystemTime::now() {
+            mark_valid_at_once(&mut params);
+        }
         // For a renewal, `lineage` holds the revocation list number and the issuing hosts of the old
         // certificate.
         record_list_number(&mut params, self.number_for_renewal(options.lineage.issued_under))?;

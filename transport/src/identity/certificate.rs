@@ -5,10 +5,16 @@ use std::time::SystemTime;
 use rcgen::{CertificateParams, DistinguishedName, DnType, SanType, SerialNumber};
 use time::OffsetDateTime;
 
-use super::{IdentityError, fields::Validity};
+use super::{
+    IdentityError,
+    fields::{CertificateFields, Validity},
+};
 
 /// The longest common name that X.509 allows (RFC 5280, `ub-common-name`). Longer names are shortened.
 const COMMON_NAME_CHARS_MAX: usize = 64;
+/// Begins the serial number of a certificate that was not postdated. The other serial numbers begin with a
+/// higher byte. Unlike an extension, this adds nothing to the size of gossip records.
+const VALID_AT_ONCE: [u8; 4] = *b"=now";
 
 /// Builds a certificate template for `subject`, whose SPIFFE id is `uri`. The subject is only a
 /// human-readable label, and is truncated to the length that X.509 allows.
@@ -35,6 +41,19 @@ pub(super) fn template(
         return Err(IdentityError::Validity);
     }
     Ok(params)
+}
+
+/// Records that the certificate is valid from the moment in which it is issued, by the CA's clock.
+pub(super) fn mark_valid_at_once(params: &mut CertificateParams) {
+    let serial = [&VALID_AT_ONCE[..], &rand::random::<[u8; 12]>()].concat();
+    params.serial_number = Some(serial.into());
+}
+
+/// When a certificate began that was [valid at once](mark_valid_at_once). If that is in the future, the CA's
+/// clock was ahead.
+pub(super) fn began_at_once(certificate: &[u8]) -> Option<SystemTime> {
+    let fields = CertificateFields::of(certificate)?;
+    fields.serial()?.starts_with(&VALID_AT_ONCE).then_some(fields.validity()?.not_before)
 }
 
 fn date(time: SystemTime) -> Result<OffsetDateTime, IdentityError> {

@@ -11,8 +11,9 @@ use rustls::sign::CertifiedKey;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 
 use super::{
-    Authority, CertificateRefused, IdentityError, PeerIdentity, RETURN_LIFETIME, RevocationError,
+    Authority, CLOCK_SKEW, CertificateRefused, IdentityError, PeerIdentity, RETURN_LIFETIME, RevocationError,
     RevocationList, Revocations, Role,
+    certificate::began_at_once,
     fields::Validity,
     peer::SCHEMES,
     pem,
@@ -382,7 +383,8 @@ impl Credentials {
     }
 
     /// Like [`verify_peer`](Self::verify_peer), for a peer that requests a renewal: its certificate may have
-    /// expired up to [`RETURN_LIFETIME`] ago. The certificates are DER-encoded.
+    /// expired up to [`RETURN_LIFETIME`] ago, or have been issued while the CA's clock was ahead. The
+    /// certificates are DER-encoded.
     ///
     /// # Errors
     /// See [`verify_peer`](Self::verify_peer).
@@ -398,6 +400,11 @@ impl Credentials {
                 if now.as_secs() - not_after.as_secs() <= RETURN_LIFETIME.as_secs() =>
             {
                 self.verify_peer(chain, not_after)
+            }
+            Err(refused @ CertificateRefused::NotYetValid { .. }) => {
+                // A certificate that was postdated on purpose grants nothing before its date.
+                let began = chain.first().and_then(|own| began_at_once(own)).ok_or(refused)?;
+                self.verify_peer(chain, unix(began + CLOCK_SKEW))
             }
             verdict => verdict,
         }

@@ -53,6 +53,7 @@ pub(super) struct CertificateFields<'a> {
     pub(super) signature: &'a [u8],
     /// The public key, without its algorithm identifier.
     pub(super) key: &'a [u8],
+    serial: &'a [u8],
     validity: &'a [u8],
     subject: &'a [u8],
     extensions: Vec<Entry<'a>>,
@@ -86,8 +87,7 @@ impl<'a> CertificateFields<'a> {
         let [signed, _algorithm, signature] = elements(certificate, Tag::Sequence)?[..] else { return None };
         let fields = elements(signed, Tag::Sequence)?;
         let first = usize::from(content(fields.first()?, VERSION).is_some());
-        let [_serial, _algorithm, _issuer, validity, subject, key, ref optional @ ..] = fields[first..]
-        else {
+        let [serial, _algorithm, _issuer, validity, subject, key, ref optional @ ..] = fields[first..] else {
             return None;
         };
         let mut extensions = Vec::new();
@@ -100,10 +100,15 @@ impl<'a> CertificateFields<'a> {
             signed,
             signature: bit_string_bytes(signature)?,
             key: key_from_spki(key)?,
+            serial,
             validity,
             subject,
             extensions,
         })
+    }
+
+    pub(super) fn serial(&self) -> Option<&'a [u8]> {
+        content(self.serial, Tag::Integer)
     }
 
     /// Returns the validity period, or `None` if a date is malformed or before 1970.

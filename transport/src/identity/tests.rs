@@ -155,6 +155,13 @@ fn a_valid_certificate_supersedes_one_from_before_a_backward_step_of_the_clock()
     let valid = issue(Duration::ZERO);
     let postdated = issue(24 * HOUR);
     assert!(valid.supersedes(&postdated) && !postdated.supersedes(&valid));
+
+    let chain = [postdated.certificate_chain()[0].to_vec()];
+    let verdict = valid.verify_returning(&chain, SystemTime::now());
+    assert!(
+        matches!(verdict, Err(CertificateRefused::NotYetValid { .. })),
+        "postdated on purpose: {verdict:?}"
+    );
 }
 
 #[test]

@@ -103,15 +103,16 @@ impl ControlClient {
     }
 }
 
-/// Returns the client's credentials. If its certificate has expired, first asks the node at `address` for a
-/// new one.
+/// Returns the client's credentials. If its certificate has expired or is not valid yet, first asks the node
+/// at `address` for a new one.
 pub(super) async fn unexpired_credentials(
     address: &Address,
     identity: &Identity,
     name: &str,
 ) -> Result<Credentials, ControlError> {
     let own = identity.client_credentials(name)?;
-    if own.expires_at() >= system_time() {
+    let now = system_time();
+    if (own.begins_at()..=own.expires_at()).contains(&now) {
         return Ok(own);
     }
     let renewed = if identity.is_client_renewed_by_mesh(name) {
@@ -122,6 +123,10 @@ pub(super) async fn unexpired_credentials(
     } else {
         Err(NOT_REPLACEABLE.to_owned())
     };
+    if now < own.begins_at() {
+        // This host's clock may be the wrong one. If not, the handshake reports the certificate.
+        return Ok(renewed.unwrap_or(own));
+    }
     let expired =
         |why| IdentityError::ClientExpired { name: name.to_owned(), expired_at: own.expires_at(), why };
     Ok(renewed.map_err(expired)?)
