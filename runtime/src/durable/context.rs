@@ -2,7 +2,7 @@
 
 use std::{
     sync::Arc,
-    time::{Duration, SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime},
 };
 
 use serde::{Serialize, de::DeserializeOwned};
@@ -17,7 +17,7 @@ use crate::{
     call::{Failure, Reason},
     client::{Call, DeferredCall, RawClient, RawRequest},
     service::{Context, Contract, Returns},
-    time::duration::millis,
+    time::{duration::millis, wall_clock::unix_ms},
 };
 
 /// Maximum length of a reminder's name.
@@ -173,8 +173,4 @@ fn defer(cx: &Context, call: Result<DeferredCall, Failure>, retries_errors: bool
 /// Rounds up, because the clock and the delay are truncated to milliseconds.
 fn not_before(due: u64) -> Reminder {
     Reminder::at(due.saturating_add(2))
-}
-
-fn unix_ms(time: SystemTime) -> u64 {
-    millis(time.duration_since(UNIX_EPOCH).unwrap_or_default())
 }

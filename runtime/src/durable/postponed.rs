@@ -40,7 +40,7 @@ pub(super) async fn wake_entities(service: &Service, table: &dyn Table) -> Infal
             searched_with = None;
         }
         let owners = Some(node.key_owners(&node.snapshot(), &service.name));
-        if !is_serving(service) {
+        if !service.is_serving() {
             searched_with = None;
         } else if searched_with != owners {
             match search(service, table, horizon).await {
@@ -61,12 +61,13 @@ async fn search(service: &Service, table: &dyn Table, horizon: u64) -> Result<()
     let mut missed_pages = 0;
     loop {
         let mut page = table.due((after.0, &after.1), DUE_MAX, PAGE_KEYS).await?;
+        let owners = service.node.key_owners(&service.node.snapshot(), &service.name);
         let mut woken = Vec::new();
         for (due, key) in &page {
             if *due > horizon && (misses >= MISSES_MAX || missed_pages >= MISSED_PAGES_MAX) {
                 return Ok(());
             }
-            if !service.owns(key) {
+            if owners.of(key) != Some(service.node.id()) {
                 continue;
             }
             if table.read(key).await?.is_some_and(|stored| wake_if_postponed(service, key, &stored)) {
@@ -89,9 +90,5 @@ pub(super) fn wake_if_postponed(service: &Service, key: &str, stored: &[u8]) -> 
     let Ok(record) = Record::of(key, Some(stored)) else { return false };
     let now = service.now();
     let is_postponed = record.reminders.values().any(|reminder| reminder.is_postponed(now));
-    is_postponed && is_serving(service) && service.unreadable.until(key).is_none() && service.wake(key)
-}
-
-fn is_serving(service: &Service) -> bool {
-    !service.node.is_draining() && !service.pause.is_on()
+    is_postponed && service.is_serving() && service.unreadable.until(key).is_none() && service.wake(key)
 }

@@ -56,7 +56,7 @@ async fn scan(service: &Service, table: &dyn Table) -> Result<(), StoreError> {
     let Service { node, name, .. } = service;
     let (mut after, now, mut batch) = ((0, String::new()), service.now(), Vec::new());
     service.follow_pause(table).await?;
-    while !node.is_draining() && !service.pause.is_on() {
+    while service.is_serving() {
         let mut page = table.due((after.0, &after.1), now + LOOKAHEAD_MS, PAGE_ROWS).await?;
         let owners = node.key_owners(&node.snapshot(), name);
         for (due, key) in page.iter().filter(|(_, key)| owners.of(key) == Some(node.id())) {

@@ -118,6 +118,11 @@ impl Service {
         self.node.key_owners(&self.node.snapshot(), &self.name).of(key) == Some(self.node.id())
     }
 
+    /// Whether this instance activates entities.
+    pub(super) fn is_serving(&self) -> bool {
+        !self.node.is_draining() && !self.pause.is_on()
+    }
+
     /// Changes a stored record for an operator, and fences the entity's activation.
     pub(super) async fn edit(
         &self,

@@ -25,7 +25,7 @@ impl WallClock {
     pub(crate) fn now_ms(&self) -> u64 {
         match &self.simulated {
             Some(now_ms) => now_ms(),
-            None => millis(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()),
+            None => unix_ms(SystemTime::now()),
         }
     }
 
@@ -44,6 +44,11 @@ impl WallClock {
 /// The system time, by which handshakes verify certificates even in a simulation.
 pub(crate) fn system_time() -> SystemTime {
     SystemTime::now()
+}
+
+/// Converts a time to milliseconds since the Unix epoch.
+pub(crate) fn unix_ms(date: SystemTime) -> u64 {
+    millis(date.duration_since(UNIX_EPOCH).unwrap_or_default())
 }
 
 /// Converts a time to seconds since the Unix epoch.
