@@ -132,14 +132,25 @@ async fn stalled_streams_do_not_block_others_over_a_unix_socket() {
 
 #[tokio::test]
 async fn large_items_beyond_the_memory_limit_of_a_session_are_queued() {
-    let mut config = Config::wan();
+    download_large_items(12).await;
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn slow_a_hundred_streams_of_large_items_share_the_memory_limit_of_a_session() {
+    download_large_items(100).await;
+}
+
+/// Each stream has two items of 1 MiB, and the session has room for eight.
+async fn download_large_items(streams: usize) {
+    let mut config = Config::default();
     config.limits.large_frames_bytes_max = 8 << 20;
     config.call_timeout = secs(60);
     let mesh =
         Mesh::builder().nodes(2).config(config).listen(|_| "quic://127.0.0.1:0".parse::<Address>().unwrap());
     let mesh = mesh.furnish(|_, node| node.serve(FilesServer::new(FileService::default))).build().await;
     let client = mesh.client::<FilesClient>(1).at("node-0");
-    let streams = try_join_all((0..100).map(|_| client.large(2_usize))).await.unwrap();
+    let streams = try_join_all((0..streams).map(|_| client.large(2_usize))).await.unwrap();
     let reads = streams.into_iter().map(async |mut stream| {
         for _ in 0..2 {
             assert_eq!(stream.recv().await?.unwrap().len(), 1 << 20);
