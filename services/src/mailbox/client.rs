@@ -28,6 +28,9 @@ use crate::mailbox::{
 
 /// Time that a client tries to reach the instance that owns a mailbox before the call fails.
 const RETRY_DEADLINE: Duration = Duration::from_secs(10);
+/// A send that may have been stored is not repeated later than this by the wall clock. Timers do not see a suspend,
+/// during which the message's deduplication window can end.
+const RESEND_MAX_MS: u64 = 60_000;
 /// The delay before the client retries.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Maximum mailboxes whose owner the client caches.
@@ -52,6 +55,8 @@ pub struct Mailboxes {
 enum RetryPolicy {
     Always,
     IfNotExecuted,
+    /// Until this Unix time in milliseconds.
+    Until(u64),
 }
 
 impl Mailboxes {
@@ -103,10 +108,14 @@ impl Mailboxes {
     }
 
     async fn sign_and_send(&self, mut message: Message) -> Result<Receipt, MailboxError> {
+        let now = unix_ms(&self.node);
         if self.is_signing {
-            message = message.signed_by(&self.node.credentials(), unix_ms(&self.node));
+            message = message.signed_by(&self.node.credentials(), now);
         }
         message.check()?;
+        let retry_policy = RetryPolicy::Until(now + RESEND_MAX_MS);
+        let send =
+            |message, unknown_outcome| Box::pin(self.send_unbatched(message, retry_policy, unknown_outcome));
         let outbox =
             self.cached_owners.lock().get(&message.recipient).filter(|_| self.acting.is_none()).cloned();
         let dispatch = match outbox {
@@ -114,7 +123,7 @@ impl Mailboxes {
             None => Dispatch::Unbatched(message, None),
         };
         let (message, error) = match dispatch {
-            Dispatch::Unbatched(message, _own_call) => return Box::pin(self.send_unbatched(message)).await,
+            Dispatch::Unbatched(message, _own_call) => return send(message, None).await,
             Dispatch::Batched(call) => match call.wait().await {
                 BatchResult::Completed(result) => return result,
                 BatchResult::CallFailed(message, error) => (*message, error),
@@ -124,16 +133,20 @@ impl Mailboxes {
         if matches!(&error, MailboxError::Failed(failure) if failure.reason() == Reason::DeadlineExceeded) {
             Err(error)
         } else if error.outcome() != Outcome::Unknown {
-            Box::pin(self.send_unbatched(message)).await
+            send(message, None).await
         } else if self.may_try_again(&message.recipient, &error) {
-            // The batched attempt may have stored the message, so report its error if the retry also fails.
-            Box::pin(self.send_unbatched(message)).await.map_err(|_later| error)
+            send(message, Some(error)).await
         } else {
             Err(error)
         }
     }
 
-    async fn send_unbatched(&self, message: Message) -> Result<Receipt, MailboxError> {
+    async fn send_unbatched(
+        &self,
+        message: Message,
+        retry_policy: RetryPolicy,
+        unknown_outcome: Option<MailboxError>,
+    ) -> Result<Receipt, MailboxError> {
         let send = async |client: MailboxClient| {
             let (mut message, acting) = (message.clone(), self.acting.clone());
             if pieces(message.payload.clone()).nth(1).is_none() {
@@ -146,7 +159,7 @@ impl Mailboxes {
             )
             .await
         };
-        self.at_owner(&message.recipient, RetryPolicy::Always, &send).await
+        self.at_owner_after(unknown_outcome, &message.recipient, retry_policy, &send).await
     }
 
     /// Receives messages as they arrive. The receiver reconnects automatically when the mailbox moves or is
@@ -287,8 +300,22 @@ impl Mailboxes {
     }
 
     /// Calls the instance that owns a mailbox.
-    async fn at_owner<T, F>(
+    fn at_owner<T, F>(
         &self,
+        mailbox: &str,
+        retry_policy: RetryPolicy,
+        call: impl Fn(MailboxClient) -> F,
+    ) -> impl Future<Output = Result<T, MailboxError>>
+    where
+        F: Future<Output = Result<T, CallError<MailboxError>>>,
+    {
+        self.at_owner_after(None, mailbox, retry_policy, call)
+    }
+
+    /// As [`at_owner`](Self::at_owner). `unknown_outcome` is the error of an earlier attempt that may have run.
+    async fn at_owner_after<T, F>(
+        &self,
+        mut unknown_outcome: Option<MailboxError>,
         mailbox: &str,
         retry_policy: RetryPolicy,
         call: impl Fn(MailboxClient) -> F,
@@ -297,12 +324,17 @@ impl Mailboxes {
         F: Future<Output = Result<T, CallError<MailboxError>>>,
     {
         let (mailbox, deadline) = (Name::parse(mailbox)?.mailbox, Instant::now() + RETRY_DEADLINE);
-        let (mut unknown_outcome, mut attempts) = (None, 0);
+        let mut attempts = 0;
         let last_error = loop {
             let client = match self.instance(mailbox, deadline).await {
                 Ok(client) => client,
                 Err(error) => break error,
             };
+            if let RetryPolicy::Until(end) = retry_policy
+                && let Some(error) = unknown_outcome.take_if(|_| unix_ms(&self.node) > end)
+            {
+                break error;
+            }
             let error = match call(client).await {
                 Ok(reply) => return Ok(reply),
                 Err(error) => MailboxError::from(error),

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use qmesh::testing::{Fault, Mesh};
 use qmesh_services::mailbox::{Delivery, Embedded, MailboxService, Mailboxes, Message};
 use tempfile::TempDir;
@@ -181,6 +181,28 @@ async fn ids_from_before_a_suspend_are_known_after_a_crash_until_their_window_en
             assert_eq!(laptop.send(message(id)).await, is_duplicate, "{id}");
         }
     }
+}
+
+/// The instance crashes before it notices the suspend, which therefore counts as downtime.
+#[tokio::test(start_paused = true)]
+async fn sends_without_a_reply_are_not_retried_after_a_suspend() {
+    let laptop = Laptop::start().await;
+    laptop.send(message("finds the owner")).await;
+    laptop.mesh.inject(Fault::CutOneWay(0, 1)).await;
+    let sends = join_all(["a", "b", "c"].map(|id| laptop.mail.send(message(id))));
+    let suspend = async {
+        sleep(secs(1)).await;
+        laptop.mesh.crash(0);
+        laptop.step(8).await;
+        laptop.mesh.inject(Fault::Heal(0, 1)).await;
+        laptop.restart().await;
+    };
+    let (results, ()) = tokio::join!(sends, suspend);
+    let received = laptop.take().await;
+    for id in ["a", "b", "c"] {
+        assert!(received.iter().filter(|text| *text == id).count() <= 1, "{received:?}");
+    }
+    assert_eq!(results[0].as_ref().unwrap_err().outcome(), qmesh::Outcome::Unknown);
 }
 
 #[tokio::test(start_paused = true)]
