@@ -6,7 +6,7 @@ use futures_util::future::{join_all, try_join_all};
 use qmesh::testing::{Fault, Mesh};
 use qmesh_services::mailbox::{Delivery, Embedded, MailboxService, Mailboxes, Message};
 use tempfile::TempDir;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::scene::{secs, text};
 
@@ -189,20 +189,18 @@ async fn sends_without_a_reply_are_not_retried_after_a_suspend() {
     let laptop = Laptop::start().await;
     laptop.send(message("finds the owner")).await;
     laptop.mesh.inject(Fault::CutOneWay(0, 1)).await;
-    let sends = join_all(["a", "b", "c"].map(|id| laptop.mail.send(message(id))));
-    let suspend = async {
-        sleep(secs(1)).await;
-        laptop.mesh.crash(0);
-        laptop.step(8).await;
-        laptop.mesh.inject(Fault::Heal(0, 1)).await;
-        laptop.restart().await;
-    };
-    let (results, ()) = tokio::join!(sends, suspend);
-    let received = laptop.take().await;
-    for id in ["a", "b", "c"] {
-        assert!(received.iter().filter(|text| *text == id).count() <= 1, "{received:?}");
+    let mut sends = join_all(["a", "b", "c"].map(|id| laptop.mail.send(message(id))));
+    timeout(secs(1), &mut sends).await.unwrap_err();
+    laptop.mesh.crash(0);
+    laptop.step(8).await;
+    laptop.mesh.inject(Fault::Heal(0, 1)).await;
+    laptop.mesh.restart(0).await;
+    sleep(secs(8)).await;
+    let results = sends.await;
+    assert_eq!(laptop.take().await, ["finds the owner", "a", "b", "c"]);
+    for result in results {
+        assert_eq!(result.unwrap_err().outcome(), qmesh::Outcome::Unknown);
     }
-    assert_eq!(results[0].as_ref().unwrap_err().outcome(), qmesh::Outcome::Unknown);
 }
 
 #[tokio::test(start_paused = true)]
