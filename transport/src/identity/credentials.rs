@@ -403,7 +403,8 @@ impl Credentials {
             }
             Err(refused @ CertificateRefused::NotYetValid { .. }) => {
                 // A certificate that was postdated on purpose grants nothing before its date.
-                let began = chain.first().and_then(|own| began_at_once(own)).ok_or(refused)?;
+                let began = chain.first().and_then(|own| began_at_once(own));
+                let began = began.filter(|began| unix(*began) > now).ok_or(refused)?;
                 self.verify_peer(chain, unix(began + CLOCK_SKEW))
             }
             verdict => verdict,
