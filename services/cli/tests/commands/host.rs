@@ -87,7 +87,6 @@ impl Host {
     }
 
     /// Starts a node as `start` does, under strace with these options.
-    #[cfg(target_os = "linux")]
     pub(crate) async fn start_traced(&self, args: &[&str], options: &[&str]) -> NodeProcess {
         let mut command = self.environment(Command::new("strace"));
         // With `-D`, the child process is the node instead of strace, so signals and the final kill reach the
