@@ -89,11 +89,10 @@ async fn time_download(client: &FilesClient, chunks: usize) -> Duration {
 /// Stalls downloads that fit into a channel's window, longer downloads, and uploads. Then resumes them in
 /// reverse order.
 async fn stall_and_resume(path: &str, listen: impl Fn(usize) -> String + Send + Sync + 'static) {
-    let mut config = Config::lan();
-    config.quic.idle_timeout = secs(60);
-    config.gossip = Config::wan().gossip;
-    let mesh =
-        two_nodes(config).listen(move |site| listen(site.number()).parse::<Address>().unwrap()).build().await;
+    let mesh = two_nodes(Config::default())
+        .listen(move |site| listen(site.number()).parse::<Address>().unwrap())
+        .build()
+        .await;
     assert!(mesh.node(1).nodes().iter().any(|node| node.path.as_deref() == Some(path)));
     let client: FilesClient = mesh.client(1);
     let mut stalled = Vec::new();
