@@ -52,6 +52,7 @@ mod partial;
 mod parts;
 mod recovery;
 mod report;
+mod resend;
 mod service;
 mod signature;
 mod subscriptions;

@@ -14,6 +14,7 @@ use crate::mailbox::{
     instance_state::{Commit, InstanceState},
     limits::millis,
     mailbox_state::NewMessage,
+    resend::FirstAttempt,
 };
 
 /// Maximum difference between a signature's timestamp and the instance's clock. Beyond it, the message is
@@ -37,6 +38,7 @@ struct Submission<'a> {
     /// The encoded body of each message.
     bodies: Vec<Bytes>,
     rights: &'a Rights,
+    first_attempt: Option<FirstAttempt>,
 }
 
 /// The results of offering messages to a mailbox.
@@ -54,9 +56,11 @@ impl Instance {
         self: &Arc<Self>,
         message: Message,
         rights: &Rights,
+        first_attempt: Option<FirstAttempt>,
     ) -> Result<Accepted, MailboxError> {
         let mailbox = &message.recipient;
         let mut submission = self.encode(mailbox, slice::from_ref(&message), rights)?;
+        submission.first_attempt = first_attempt;
         // `Away` means that the owner is unavailable. The message may then go to a fallback instance, which
         // is called the second node.
         let admission =
@@ -106,7 +110,13 @@ impl Instance {
             )));
         }
         let capacity = messages.iter().map(|message| message.bytes() + OVERHEAD_BYTES).sum();
-        Ok(Submission { mailbox, messages, bodies: encode_each(bodies, capacity, append), rights })
+        Ok(Submission {
+            mailbox,
+            messages,
+            bodies: encode_each(bodies, capacity, append),
+            rights,
+            first_attempt: None,
+        })
     }
 }
 
@@ -154,7 +164,7 @@ impl Submission<'_> {
             .map(|(entry, body)| Change::Set { entry, body: Some(body) });
         let new_messages =
             entries.into_iter().zip(changes).map(|(entry, change)| NewMessage { entry, change });
-        let results = state.accept(mailbox, new_messages.collect(), now);
+        let results = state.accept(mailbox, new_messages.collect(), self.first_attempt, now);
         let is_synced =
             messages.iter().zip(&results).any(|(message, result)| !message.is_buffered && result.is_ok());
         Ok(Admission { results, commit: state.confirm(mailbox, is_synced), is_on_second_node })

@@ -23,14 +23,11 @@ use self::{
 use crate::mailbox::{
     Acting, Assembler, Ending, Envelope, Lease, MailboxClient, MailboxError, Message, NodeReport, Receipt,
     Receive, SERVICE, Settings, Settlement, access::unverified_caller_error, instance::unix_ms,
-    members::rank, names::Name, pieces, trace,
+    members::rank, names::Name, pieces, resend, trace,
 };
 
 /// Time that a client tries to reach the instance that owns a mailbox before the call fails.
 const RETRY_DEADLINE: Duration = Duration::from_secs(10);
-/// A send that may have been stored is not repeated later than this by the wall clock. Timers do not see a suspend,
-/// during which the message's deduplication window can end.
-const RESEND_MAX_MS: u64 = 60_000;
 /// The delay before the client retries.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Maximum mailboxes whose owner the client caches.
@@ -55,8 +52,6 @@ pub struct Mailboxes {
 enum RetryPolicy {
     Always,
     IfNotExecuted,
-    /// Until this Unix time in milliseconds.
-    Until(u64),
 }
 
 impl Mailboxes {
@@ -113,9 +108,7 @@ impl Mailboxes {
             message = message.signed_by(&self.node.credentials(), now);
         }
         message.check()?;
-        let retry_policy = RetryPolicy::Until(now + RESEND_MAX_MS);
-        let send =
-            |message, unknown_outcome| Box::pin(self.send_unbatched(message, retry_policy, unknown_outcome));
+        let send = |message, unknown_outcome| Box::pin(self.send_unbatched(message, now, unknown_outcome));
         let outbox =
             self.cached_owners.lock().get(&message.recipient).filter(|_| self.acting.is_none()).cloned();
         let dispatch = match outbox {
@@ -144,22 +137,21 @@ impl Mailboxes {
     async fn send_unbatched(
         &self,
         message: Message,
-        retry_policy: RetryPolicy,
+        first_sent_ms: u64,
         unknown_outcome: Option<MailboxError>,
     ) -> Result<Receipt, MailboxError> {
-        let send = async |client: MailboxClient| {
+        let send = async |client: MailboxClient, may_be_stored: bool| {
             let (mut message, acting) = (message.clone(), self.acting.clone());
+            let age_ms = may_be_stored.then(|| unix_ms(&self.node).saturating_sub(first_sent_ms));
             if pieces(message.payload.clone()).nth(1).is_none() {
-                return self.mark_counted(client.send(message, acting), Call::metadata).fail_fast().await;
+                let call = self.mark_counted(client.send(message, acting), Call::metadata);
+                return resend::mark(call, age_ms, Call::metadata).fail_fast().await;
             }
             let payload = Receiver::of(pieces(std::mem::take(&mut message.payload)));
-            Box::pin(
-                self.mark_counted(client.send_large(message, acting, payload), StreamCall::metadata)
-                    .fail_fast(),
-            )
-            .await
+            let call = self.mark_counted(client.send_large(message, acting, payload), StreamCall::metadata);
+            Box::pin(resend::mark(call, age_ms, StreamCall::metadata).fail_fast()).await
         };
-        self.at_owner_after(unknown_outcome, &message.recipient, retry_policy, &send).await
+        self.at_owner_after(unknown_outcome, &message.recipient, RetryPolicy::Always, &send).await
     }
 
     /// Receives messages as they arrive. The receiver reconnects automatically when the mailbox moves or is
@@ -309,16 +301,17 @@ impl Mailboxes {
     where
         F: Future<Output = Result<T, CallError<MailboxError>>>,
     {
-        self.at_owner_after(None, mailbox, retry_policy, call)
+        self.at_owner_after(None, mailbox, retry_policy, move |client, _may_have_run| call(client))
     }
 
     /// As [`at_owner`](Self::at_owner). `unknown_outcome` is the error of an earlier attempt that may have run.
+    /// `call` is told whether there is such an attempt.
     async fn at_owner_after<T, F>(
         &self,
         mut unknown_outcome: Option<MailboxError>,
         mailbox: &str,
         retry_policy: RetryPolicy,
-        call: impl Fn(MailboxClient) -> F,
+        call: impl Fn(MailboxClient, bool) -> F,
     ) -> Result<T, MailboxError>
     where
         F: Future<Output = Result<T, CallError<MailboxError>>>,
@@ -330,12 +323,7 @@ impl Mailboxes {
                 Ok(client) => client,
                 Err(error) => break error,
             };
-            if let RetryPolicy::Until(end) = retry_policy
-                && let Some(error) = unknown_outcome.take_if(|_| unix_ms(&self.node) > end)
-            {
-                break error;
-            }
-            let error = match call(client).await {
+            let error = match call(client, unknown_outcome.is_some()).await {
                 Ok(reply) => return Ok(reply),
                 Err(error) => MailboxError::from(error),
             };

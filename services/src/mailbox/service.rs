@@ -31,6 +31,7 @@ use crate::{
         names::Name,
         parts::join,
         report::{CurrentInstance, observe},
+        resend::FirstAttempt,
         subscriptions::Subscriptions,
         trace,
     },
@@ -348,19 +349,30 @@ impl Handler {
         let (result, commit) = changed.await?;
         commit.wait().await.map(|_no_rows| result)
     }
+
+    async fn store_message(
+        &self,
+        cx: &Context,
+        mut message: Message,
+        acting: Option<Acting>,
+        first_attempt: Option<FirstAttempt>,
+    ) -> Result<Receipt, MailboxError> {
+        message.check()?;
+        let rights = self.rights(cx, &message.recipient, acting)?;
+        let span = trace::begin_send_for_caller(&self.instance().node, &mut message);
+        let stored = async { self.instance().accept(message, &rights, first_attempt).await?.receipt().await };
+        trace::end(span, stored.await)
+    }
 }
 
 impl Mailbox for Handler {
     async fn send(
         &self,
         cx: &Context,
-        mut message: Message,
+        message: Message,
         acting: Option<Acting>,
     ) -> Result<Receipt, MailboxError> {
-        message.check()?;
-        let rights = self.rights(cx, &message.recipient, acting)?;
-        let span = trace::begin_send_for_caller(&self.instance().node, &mut message);
-        trace::end(span, async { self.instance().accept(message, &rights).await?.receipt().await }.await)
+        self.store_message(cx, message, acting, FirstAttempt::of(cx, &self.instance().node)?).await
     }
 
     async fn send_many(
@@ -395,13 +407,14 @@ impl Mailbox for Handler {
     ) -> Result<Receipt, MailboxError> {
         message.check()?;
         check_may_send(cx)?;
+        let first_attempt = FirstAttempt::of(cx, &self.instance().node)?;
         let upload = async {
             let _permit = self.persistent.uploads.acquire().await;
             join(payload, PAYLOAD_BYTES_MAX).await
         };
         let timed_out = |_late| MailboxError::Full("the payload has not arrived within a minute".to_owned());
         let payload = timeout(UPLOAD_MAX, upload).await.map_err(timed_out)??;
-        self.send(cx, Message { payload, ..message }, acting).await
+        self.store_message(cx, Message { payload, ..message }, acting, first_attempt).await
     }
 
     async fn receive(

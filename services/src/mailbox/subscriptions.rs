@@ -167,7 +167,7 @@ async fn store_all(
         }
         let rights = Rights::of_publisher(&publisher);
         loop {
-            match instance.accept(message.clone(), &rights).await {
+            match instance.accept(message.clone(), &rights, None).await {
                 Err(MailboxError::Full(why)) => writer.wait_for_capacity(&why).await,
                 accepted => break receipts.push(accepted?.receipt()),
             }

@@ -3,8 +3,11 @@
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
-use qmesh::testing::{Fault, Mesh};
-use qmesh_services::mailbox::{Delivery, Embedded, MailboxService, Mailboxes, Message};
+use qmesh::{
+    Outcome,
+    testing::{Fault, Mesh},
+};
+use qmesh_services::mailbox::{Delivery, Embedded, Limits, MailboxService, Mailboxes, Message};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -22,12 +25,20 @@ struct Laptop {
 
 impl Laptop {
     async fn start() -> Self {
+        Self::with_window(Limits::default().deduplication).await
+    }
+
+    async fn with_window(window: Duration) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let data_dir = directory.path().to_owned();
         let file = data_dir.join("file");
         let mesh = Mesh::builder().nodes(2).config(qmesh::Config::default()).furnish(move |site, node| {
             match site.number() {
-                0 => node.data_dir(&data_dir).serve(MailboxService::new(Embedded::file(&file)).server()),
+                0 => {
+                    let service = MailboxService::new(Embedded::file(&file));
+                    node.data_dir(&data_dir)
+                        .serve(service.limits(|limits| limits.deduplication = window).server())
+                }
                 _ => node,
             }
         });
@@ -37,8 +48,12 @@ impl Laptop {
     }
 
     async fn step(&self, hours: i64) {
+        self.step_secs(hours * 3600).await;
+    }
+
+    async fn step_secs(&self, seconds: i64) {
         for node in 0..2 {
-            self.mesh.inject(Fault::ClockJump(node, hours * 3_600_000)).await;
+            self.mesh.inject(Fault::ClockJump(node, seconds * 1000)).await;
         }
     }
 
@@ -183,23 +198,47 @@ async fn ids_from_before_a_suspend_are_known_after_a_crash_until_their_window_en
     }
 }
 
-/// The instance crashes before it notices the suspend, which therefore counts as downtime.
-#[tokio::test(start_paused = true)]
-async fn sends_without_a_reply_are_not_retried_after_a_suspend() {
-    let laptop = Laptop::start().await;
+/// Suspends three sends that are stored and have no receipt, and checks that each is stored once. The instance
+/// crashes `notice` after the suspend. Returns whether the receipts report a duplicate.
+async fn suspend_sends(
+    laptop: Laptop,
+    suspend_secs: i64,
+    notice: Option<Duration>,
+) -> Vec<Result<bool, Outcome>> {
     laptop.send(message("finds the owner")).await;
     laptop.mesh.inject(Fault::CutOneWay(0, 1)).await;
     let mut sends = join_all(["a", "b", "c"].map(|id| laptop.mail.send(message(id))));
-    timeout(secs(1), &mut sends).await.unwrap_err();
-    laptop.mesh.crash(0);
-    laptop.step(8).await;
+    timeout(secs(1) / 10, &mut sends).await.unwrap_err();
+    if let Some(notice) = notice {
+        laptop.step_secs(suspend_secs).await;
+        sleep(notice).await;
+        laptop.mesh.crash(0);
+    } else {
+        laptop.mesh.crash(0);
+        laptop.step_secs(suspend_secs).await;
+    }
     laptop.mesh.inject(Fault::Heal(0, 1)).await;
     laptop.mesh.restart(0).await;
     sleep(secs(8)).await;
     let results = sends.await;
     assert_eq!(laptop.take().await, ["finds the owner", "a", "b", "c"]);
-    for result in results {
-        assert_eq!(result.unwrap_err().outcome(), qmesh::Outcome::Unknown);
+    let outcomes = results.into_iter().map(|result| result.map_err(|error| error.outcome()));
+    outcomes.map(|result| result.map(|receipt| receipt.is_repeat)).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_retry_after_the_deduplication_window_stores_nothing() {
+    for (laptop, suspend_secs) in
+        [(Laptop::start().await, 8 * 3600), (Laptop::with_window(secs(30)).await, 40)]
+    {
+        assert_eq!(suspend_sends(laptop, suspend_secs, None).await, [Err(Outcome::Unknown); 3]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_retry_after_a_suspend_gets_a_receipt_while_its_id_is_known() {
+    for (suspend_secs, notice) in [(300, None), (8 * 3600, Some(secs(3) / 2))] {
+        assert_eq!(suspend_sends(Laptop::start().await, suspend_secs, notice).await, [Ok(true); 3]);
     }
 }
 
