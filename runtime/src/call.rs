@@ -7,7 +7,7 @@ pub(crate) mod inherited;
 pub(crate) mod key;
 mod labels;
 mod log_span;
-mod metadata;
+pub(crate) mod metadata;
 pub(crate) mod meter;
 mod method;
 pub(crate) mod notes;

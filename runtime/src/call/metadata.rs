@@ -1,6 +1,6 @@
 //! Call metadata: short key-value strings sent along with the arguments.
 
-use std::{collections::BTreeMap, fmt};
+use std::{collections::BTreeMap, fmt, time::Duration};
 
 use crate::call::{Failure, Reason};
 
@@ -8,6 +8,8 @@ use crate::call::{Failure, Reason};
 pub(crate) const ENTRIES_MAX: usize = 64;
 /// Maximum length of a metadata key. A call with a longer key is *not sent*.
 const KEY_BYTES_MAX: usize = 64;
+/// How long the reply to a call with an idempotency key is stored.
+pub(crate) const KEY_RETENTION: Duration = Duration::from_hours(24);
 
 /// String key-value pairs sent with one call. The client sets them with `call.metadata("tenant", "blue")`,
 /// and the handler reads them with [`cx.metadata()`](crate::Context::metadata). Nested calls do not inherit

@@ -9,6 +9,7 @@ use crate::{
         Failure, Labels, Metadata,
         inherited::{self, Allowance, Terms, Traced},
         key::CallKey,
+        metadata::KEY_RETENTION,
     },
     client::{
         Choice, Route,
@@ -29,6 +30,7 @@ use crate::{
     policy::{VERSION_KEY, model::Defaults},
     service::RawReply,
     telemetry::{Attempt, Status, Trace, TracedAttempt, WatchedCall, names},
+    time::duration::millis,
     wire::head::Head,
 };
 
@@ -62,6 +64,8 @@ pub(crate) struct CallTerms {
 /// What few calls have. It is boxed, because terms above 128 bytes are moved by calls of `memcpy`.
 #[derive(Debug)]
 struct Extras {
+    /// The earliest wall-clock time at which a service forgets the idempotency key.
+    key_expiry_ms: Option<u64>,
     watched: Option<Arc<WatchedCall>>,
     /// Set if the mesh's policy names the call.
     steering: Option<Box<Steering>>,
@@ -134,8 +138,11 @@ impl CallOptions {
         }
         let mut limits = Terms::begin(config, timeout, retries, now)?;
         limits.fails_fast = self.fails_fast;
-        let has_extras = self.watched.is_some() || steering.is_some();
-        let extras = has_extras.then(|| Box::new(Extras { watched: self.watched.clone(), steering }));
+        let key = self.labels.metadata().and_then(|metadata| metadata.get(Metadata::IDEMPOTENCY_KEY));
+        let key_expiry_ms = key.map(|_| node.clock().now_ms() + millis(KEY_RETENTION));
+        let has_extras = self.watched.is_some() || steering.is_some() || key_expiry_ms.is_some();
+        let extras =
+            has_extras.then(|| Box::new(Extras { watched: self.watched.clone(), steering, key_expiry_ms }));
         let (labels, attempt) = (self.labels.for_new_call(), AttemptRecord::default());
         Ok(CallTerms { method, limits, labels, trace: self.trace(), attempt, extras })
     }
@@ -260,6 +267,12 @@ impl CallTerms {
 
     pub(crate) fn has_idempotency_key(&self) -> bool {
         self.labels.metadata().is_some_and(|metadata| metadata.get(Metadata::IDEMPOTENCY_KEY).is_some())
+    }
+
+    /// Whether a service may have forgotten the idempotency key since the first attempt.
+    pub(crate) fn has_key_expired(&self, node: &NodeInner) -> bool {
+        let expiry_ms = self.extras.as_ref().and_then(|extras| extras.key_expiry_ms);
+        expiry_ms.is_some_and(|expiry_ms| node.clock().now_ms() >= expiry_ms)
     }
 
     /// Whether this is a keyed call from the `stopping` hook of an entity that is being handed over.

@@ -98,6 +98,17 @@ impl CallAttempts {
         Ok(())
     }
 
+    /// Ends a call that may have run and whose idempotency key has expired. Its deadline does not prevent
+    /// that, because timers do not see a suspend.
+    pub(super) fn check_key_retention(&mut self) -> Result<(), Failure> {
+        let is_unprotected = self.terms.has_key_expired(&self.node) && !self.is_idempotent_for_caller();
+        let unsafe_retry =
+            self.last_failure.take_if(|last| is_unprotected && last.outcome() == Outcome::Unknown);
+        let Some(mut failure) = unsafe_retry else { return Ok(()) };
+        failure.add("not retried: its idempotency key has expired");
+        Err(failure)
+    }
+
     /// Whether a retry may succeed, after an attempt at `node` has failed for `reason`.
     fn may_succeed_later(&self, node: NodeId, reason: Reason) -> bool {
         match reason {

@@ -8,7 +8,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::{entity::Entity, outbox::DELIVERY_ID, store::StoredReply, stored_reply::Reply};
 use crate::{
-    call::{Failure, Metadata, Reason},
+    call::{Failure, Metadata, Reason, metadata::KEY_RETENTION},
     codec::Codec,
     service::{Context, RawReply},
     time::duration::millis,
@@ -19,8 +19,6 @@ use crate::{
 const IDEMPOTENCY_KEY_BYTES_MAX: usize = 256;
 /// Maximum size of an error that is returned to an outbox.
 const ERROR_BYTES_MAX: usize = 4 << 10;
-/// How long the reply to a call with an idempotency key is stored.
-const KEY_RETENTION: Duration = Duration::from_hours(24);
 /// How long a call from an outbox is deduplicated. Its sender repeats it after an outage of any length.
 const DELIVERY_RETENTION: Duration = Duration::from_hours(7 * 24);
 

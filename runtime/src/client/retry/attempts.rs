@@ -227,6 +227,7 @@ impl CallAttempts {
         arguments: &mut EncodedArguments,
         classify: Classify<'_>,
     ) -> Result<Option<RawReply>, Failure> {
+        self.check_key_retention()?;
         match endpoint {
             ReachedEndpoint::Local(local) if self.may_retry_local(&local) => {
                 let (node, method) = (Arc::clone(&self.node), self.local_method(&local));

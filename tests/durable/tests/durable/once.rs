@@ -9,7 +9,7 @@ use qmesh::{
 use qmesh_durable_tests::services::{Count, CounterClient, CounterServer};
 use qmesh_services::mailbox::{MailboxService, Mailboxes, Message, Outbox as _};
 use qmesh_store::Embedded;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 #[qmesh::service(name = "test.Order")]
 trait Order {
@@ -148,5 +148,32 @@ async fn a_stored_reply_outlasts_a_suspend_by_ten_minutes() {
         mesh.inject(Fault::ClockJump(0, 48 * 3_600_000)).await;
         sleep(Duration::from_mins(minutes)).await;
         assert_eq!(stock.add().idempotency_key("k").await, Ok(count));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_suspended_caller_retries_only_while_its_key_is_remembered() {
+    for (hours, expected) in [(8, Ok(2)), (48, Err(qmesh::Outcome::Unknown))] {
+        let store = MemoryStore::new();
+        let mesh = Mesh::builder().nodes(2).furnish(move |site, node| match site.number() {
+            0 => node.serve(CounterServer::per_key(|_| Count::default()).durable(store.clone())),
+            _ => node,
+        });
+        let mesh = mesh.build().await;
+        let stock = mesh.client::<CounterClient>(1).by_key("stock");
+        assert_eq!(stock.add().await, Ok(1));
+        mesh.inject(Fault::CutOneWay(0, 1)).await;
+        // A real suspend would stop the call's timer while the service runs on.
+        let call = stock.add().idempotency_key("k").timeout(Duration::from_hours(1));
+        let mut call = Box::pin(call.into_future());
+        timeout(Duration::from_secs(1), &mut call).await.unwrap_err();
+        for node in 0..2 {
+            mesh.inject(Fault::ClockJump(node, hours * 3_600_000)).await;
+        }
+        sleep(Duration::from_secs(40)).await;
+        mesh.inject(Fault::Heal(0, 1)).await;
+        sleep(Duration::from_mins(11)).await;
+        assert_eq!(call.await.map_err(|failure| failure.outcome()), expected);
+        assert_eq!(stock.add().await, Ok(3));
     }
 }
