@@ -23,7 +23,7 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -97,6 +97,10 @@ class Mesh:
         node.kill()
         node.communicate()
 
+    def stop_all(self) -> None:
+        for name in list(self.nodes):
+            self.stop(name)
+
     def wait(self, pending: Callable[[], object]) -> None:
         """Waits until `pending` returns nothing."""
         end = time.monotonic() + PATIENCE
@@ -137,14 +141,19 @@ class Caller(threading.Thread):
             self.calls += 1
 
 
-def build(mesh: Mesh, gateway: int) -> None:
-    mesh.run("cellar", "ca", "init", "--mesh", "home")
-    mesh.start("cellar", "serve", "clock.Clock", "--name", "cellar")
-    for name in ("attic", "porch", "garage"):
-        mesh.join(name, "cellar")
+def start_intermediate(mesh: Mesh) -> None:
+    mesh.join("attic", "cellar")
     mesh.run("cellar", "ca", "delegate", "attic", "--out", "delegated")
     shutil.copytree(mesh.host("cellar") / "delegated", mesh.host("attic") / ".qmesh/authority", dirs_exist_ok=True)
     mesh.start("attic", "serve", "echo.Echo")
+
+
+def build(mesh: Mesh, gateway: int) -> None:
+    mesh.run("cellar", "ca", "init", "--mesh", "home")
+    mesh.start("cellar", "serve", "clock.Clock", "--name", "cellar")
+    for name in ("porch", "garage"):
+        mesh.join(name, "cellar")
+    start_intermediate(mesh)
     mesh.join("loft", "attic")
     mesh.start("loft", "serve", "echo.Echo")
     mesh.run("cellar", "ca", "issue", "shed", "--out", str(mesh.host("shed")))
@@ -194,39 +203,50 @@ def live(mesh: Mesh, caller: Caller) -> None:
 
 
 def correct_clock(mesh: Mesh) -> None:
-    """A node and a client join while the clock is a day ahead, and start after it was set back."""
-    mesh.set_day(1)
+    """A mesh is created while the clock is a year ahead, and starts after the clock was set back."""
+    mesh.set_day(365)
+    mesh.run("cellar", "ca", "init", "--mesh", "home")
+    mesh.start("cellar", "serve", "clock.Clock", "--name", "cellar")
     mesh.join("annex", "cellar")
     mesh.join("audit", "cellar", "--client")
+    start_intermediate(mesh)
+    mesh.join("loft", "attic")
+    mesh.run("cellar", "ca", "rotate")
+    mesh.stop_all()
     mesh.set_day(0)
-    mesh.start("annex", "serve", "clock.Clock")
+    for name in ("cellar", "attic", "annex", "loft"):
+        mesh.start(name, "serve", "clock.Clock", "--name", name)
     mesh.run("audit", "health", "--node", mesh.address("cellar"))
     mesh.wait(mesh.missing_nodes)
-    mesh.stop("annex")
-    for name, *flags in (("annex",), ("audit", "--client")):
-        mesh.run("cellar", "ca", "revoke", name, *flags)
-        shutil.rmtree(mesh.host(name))
+    # This command's certificate comes from the intermediate CA.
+    mesh.wait(lambda: mesh.attempt("attic", "health").returncode)
+
+
+@contextlib.contextmanager
+def new_mesh() -> Iterator[Mesh]:
+    with tempfile.TemporaryDirectory() as name:
+        LOG_DIRECTORIES[:] = [Path(name)]
+        mesh = Mesh(os.path.abspath(sys.argv[1]), Path(name))
+        try:
+            yield mesh
+        finally:
+            mesh.stop_all()
 
 
 def main() -> None:
-    with tempfile.TemporaryDirectory() as name:
-        folder = Path(name)
-        LOG_DIRECTORIES.append(folder)
-        mesh, caller = Mesh(os.path.abspath(sys.argv[1]), folder), Caller(free_port())
-        try:
-            build(mesh, caller.port)
-            correct_clock(mesh)
-            old_root = (folder / "cellar/.qmesh/authority/authority.pem").read_text()
-            caller.start()
-            live(mesh, caller)
-            caller.stopping.set()
-            caller.join()
-            check(not caller.failures and not mesh.missing_nodes(), f"the mesh is incomplete, or calls failed: {caller.failures[:5]}")
-            roots = {path.read_text() for path in folder.rglob("authority.pem") if path.parent.name not in ("delegated", "thief")}
-            check(len(roots) == 1 and old_root not in min(roots), "a member still trusts the old root")
-        finally:
-            for node in list(mesh.nodes):
-                mesh.stop(node)
+    with new_mesh() as mesh:
+        correct_clock(mesh)
+    with new_mesh() as mesh:
+        caller = Caller(free_port())
+        build(mesh, caller.port)
+        old_root = (mesh.folder / "cellar/.qmesh/authority/authority.pem").read_text()
+        caller.start()
+        live(mesh, caller)
+        caller.stopping.set()
+        caller.join()
+        check(not caller.failures and not mesh.missing_nodes(), f"the mesh is incomplete, or calls failed: {caller.failures[:5]}")
+        roots = {path.read_text() for path in mesh.folder.rglob("authority.pem") if path.parent.name not in ("delegated", "thief")}
+        check(len(roots) == 1 and old_root not in min(roots), "a member still trusts the old root")
     print(f"years: {caller.calls} calls in {DAYS} days with a new root CA, and none failed")
 
 

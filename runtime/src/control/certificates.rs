@@ -4,11 +4,15 @@
 //! Any member can claim to be an issuer and return an arbitrary response. Therefore only a valid certificate
 //! is trusted, issuers are queried in random order, and a refusal never ends the search.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
 
 use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream};
 use qmesh_transport::{
-    AdmitError, CertificateRequest, Certified, Issuer, JoinRequest, NodeId, PeerIdentity, Role,
+    AdmitError, CertificateRefused, CertificateRequest, Certified, IdentityError, Issuer, JoinRequest,
+    NodeId, PeerIdentity, Role,
 };
 use tokio::time::{Instant, timeout_at};
 
@@ -148,10 +152,30 @@ pub(crate) async fn answer_renewal(node: &Arc<NodeInner>, peer: PeerIdentity) ->
 
 /// Handles a request that a node forwards for a client, or for another node whose certificate has expired.
 pub(crate) async fn answer_return(node: &Arc<NodeInner>, certificates: &[Vec<u8>]) -> Answer {
-    match node.current_credentials().verify_returning(certificates, node.date()) {
-        Ok(peer) => answer_renewal(node, peer).await,
-        Err(refused) => Refusal::permanent(format!("the mesh refused this host: {refused}")).into(),
+    let own = node.current_credentials();
+    let mut verdict = own.verify_returning(certificates, node.date());
+    if let Err(CertificateRefused::NotYetValid { .. }) = verdict {
+        match recorded_start(node, certificates).await {
+            Ok(Some(start)) if start > node.date() => verdict = own.verify_returning(certificates, start),
+            Ok(_) => {}
+            Err(error) => return Refusal::of(error).into(),
+        }
     }
+    match verdict {
+        Ok(peer) => answer_renewal(node, peer).await,
+        Err(refused) => {
+            // Another issuer may have the certificate's record.
+            let ask_others = matches!(refused, CertificateRefused::NotYetValid { .. });
+            Refusal { ask_others, ..Refusal::permanent(format!("the mesh refused this host: {refused}")) }
+                .into()
+        }
+    }
+}
+
+/// When this node's CA issued the first certificate of a chain, if it was valid at once.
+async fn recorded_start(node: &NodeInner, chain: &[Vec<u8>]) -> Result<Option<SystemTime>, IdentityError> {
+    let Some((issuer, leaf)) = node.issuer().cloned().zip(chain.first().cloned()) else { return Ok(None) };
+    task::offload(move || issuer.authority().recorded_start(&leaf)).await.unwrap_or(Ok(None))
 }
 
 /// Handles a control client's request to renew its own certificate.

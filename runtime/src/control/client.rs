@@ -145,7 +145,10 @@ impl ControlClient {
     /// See [`connect`](Self::connect).
     #[doc(hidden)]
     pub async fn dial(address: &Address, identity: &Identity, name: &str) -> Result<Self, ControlError> {
-        let credentials = Box::pin(renewal::unexpired_credentials(address, identity, name)).await?;
+        Box::pin(renewal::dial(address, identity, name)).await
+    }
+
+    async fn dial_with(address: &Address, credentials: Credentials) -> Result<Self, ControlError> {
         let mut sockets = Sockets::default();
         sockets.dial_all_schemes(&credentials, &Config::lan())?;
         let dial = |address: Address| {

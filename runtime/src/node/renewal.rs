@@ -64,7 +64,7 @@ async fn keep_renewed(node: &Arc<NodeInner>, identity: &Identity) -> Infallible 
     loop {
         let interval = node.current_credentials().lifetime() / CHECKS_PER_LIFETIME;
         let mut next_check = Instant::now() + interval.clamp(RETRY_INTERVAL, CHECK_INTERVAL);
-        node.extend_authority().await;
+        let needs_extension = !node.extend_authority().await;
         if !identity.is_in_files() {
             node.report_renewal(node.reload_credentials(identity));
         }
@@ -81,7 +81,10 @@ async fn keep_renewed(node: &Arc<NodeInner>, identity: &Identity) -> Infallible 
             node.warn_before_expiry();
         }
         // Retry with backoff, because a response can be lost, for example when its session is replaced.
-        if needs_renewal_by_mesh(node, identity) || node.current_credentials().is_authority_replaced() {
+        if needs_extension
+            || needs_renewal_by_mesh(node, identity)
+            || node.current_credentials().is_authority_replaced()
+        {
             next_check = next_check.min(Instant::now() + backoff.next_delay(node.random().next()));
         } else {
             backoff = BACKOFF;
@@ -167,16 +170,16 @@ impl NodeInner {
     }
 
     /// Renews this host's delegated (intermediate) CA, if it has one. The certificates that a delegated CA
-    /// issues expire no later than the CA itself.
-    async fn extend_authority(self: &Arc<Self>) {
-        let Some(authority) = self.issuer().map(|issuer| issuer.authority().current()) else { return };
-        let Some(certificate) = authority.due_for_extension(self.date()) else { return };
+    /// issues expire no later than the CA itself. Returns `false` if a renewal is still due.
+    async fn extend_authority(self: &Arc<Self>) -> bool {
+        let Some(authority) = self.issuer().map(|issuer| issuer.authority().current()) else { return true };
+        let Some(certificate) = authority.due_for_extension(self.date()) else { return true };
         let extended = self.parts.control.extend(self, certificate.to_owned()).await;
         let why = match extended {
             Some(Ok(certificate)) => match authority.take_extension(&certificate) {
                 Ok(()) => {
                     tracing::info!(target: "qmesh::runtime", "the authority on this host was extended");
-                    return;
+                    return true;
                 }
                 Err(error) => error.to_string(),
             },
@@ -193,6 +196,7 @@ impl NodeInner {
             );
             self.events().emit(MeshEvent::CertificateNotRenewed { why: events::why(why) });
         }
+        false
     }
 
     fn warn_before_expiry(&self) {

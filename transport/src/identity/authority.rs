@@ -303,6 +303,11 @@ impl Authority {
         self.intermediate_expires_at().is_some_and(|end| end <= now)
     }
 
+    /// Whether this is an intermediate CA that is not valid yet, so that its certificates are not either.
+    pub(super) fn is_dated_ahead(&self, now: SystemTime) -> bool {
+        self.intermediate().is_some_and(|intermediate| now < intermediate.validity.not_before)
+    }
+
     /// The error to return when this CA has expired.
     pub(super) fn expired_error(&self) -> IdentityError {
         let dir = self.dir().unwrap_or_else(|| Path::new(".")).to_owned();

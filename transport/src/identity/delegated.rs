@@ -125,8 +125,11 @@ impl Authority {
         if !is_ours {
             return Err(IdentityError::Certificate(CertificateRefused::UnknownAuthority));
         }
-        let has_begun = own.validity.not_before <= SystemTime::now();
-        if !has_moved && has_begun && Validity::of(&certificate)?.not_after <= own.validity.not_after {
+        let now = SystemTime::now();
+        if !has_moved
+            && !self.is_dated_ahead(now)
+            && Validity::of(&certificate)?.not_after <= own.validity.not_after
+        {
             return Ok(());
         }
         let _lock = files::lock(dir)?;

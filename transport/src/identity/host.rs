@@ -357,6 +357,9 @@ fn needs_renewal(existing: &Credentials, authority: &Authority, name: &str) -> R
 /// already, or one from the new root. If not, another CA in the mesh may still be able to.
 fn can_extend(authority: &Authority, existing: &Credentials) -> bool {
     let outlives = authority.intermediate_expires_at().is_none_or(|end| end > existing.expires_at());
-    let is_postdated = existing.begins_at() > SystemTime::now();
-    !authority.is_replaced() && (outlives || is_postdated || existing.is_authority_replaced())
+    let now = SystemTime::now();
+    let is_postdated = existing.begins_at() > now;
+    !authority.is_replaced()
+        && !authority.is_dated_ahead(now)
+        && (outlives || is_postdated || existing.is_authority_replaced())
 }

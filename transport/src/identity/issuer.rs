@@ -97,7 +97,10 @@ impl Issuer {
         peer.signer().is_some_and(|signer| signer == authority.signer() || Some(signer) == replaced_root)
             // Also renew if the same host issued the certificate, and has since replaced its CA key.
             || owner.is_some() && owner == peer.signing_host()
-            || Validity::of(peer.certificate()).is_ok_and(|validity| validity.is_near_end(now))
+            || Validity::of(peer.certificate()).is_ok_and(|validity| {
+                // The CA of a certificate that is dated ahead may not be valid yet either.
+                validity.is_near_end(now) || now < validity.not_before && authority.intermediate().is_none()
+            })
     }
 
     /// Creates an invitation for a new node or client, valid for [`INVITATION_LIFETIME`]. `addresses` lists

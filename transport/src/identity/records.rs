@@ -13,6 +13,7 @@ use rustls_pki_types::CertificateDer;
 
 use super::{
     Authority, IdentityError, PeerIdentity, RevocationList, Role,
+    error::check_name,
     fields::{CertificateFields, Validity},
     files,
     lineage::IssuingHost,
@@ -88,10 +89,31 @@ impl Authority {
         Ok(records)
     }
 
+    /// Returns when this CA issued a DER-encoded certificate, if its record shows that it was valid at once.
+    /// If that time is in the future, the CA's clock was ahead. Certificates of cc31c7e8 do not state this
+    /// themselves.
+    ///
+    /// # Errors
+    /// The certificate is malformed, or its record cannot be read.
+    pub fn recorded_start(&self, certificate: &[u8]) -> Result<Option<SystemTime>, IdentityError> {
+        let Some(dir) = self.dir() else { return Ok(None) };
+        let certificate = CertificateDer::from(certificate);
+        let owner = PeerIdentity::claimed_by(&certificate)?;
+        check_name(owner.name())?;
+        let path = dir.join(RECORDS_DIR).join(record_name(owner.name(), owner.id()));
+        let recorded = pem::certificates(&files::read(&path)?.unwrap_or_default());
+        if recorded.first().is_none_or(|recorded| recorded[..] != certificate[..]) {
+            return Ok(None);
+        }
+        let written = fs::metadata(&path).and_then(|file| file.modified());
+        let written = written.map_err(|source| IdentityError::File { path, source })?;
+        Ok((Validity::of(&certificate)?.not_before <= written).then_some(written))
+    }
+
     /// Records a certificate. A failure is only logged, so that a CA on read-only media can issue.
     pub(super) fn record(&self, name: &str, id: NodeId, certificate_pem: &str) {
         let Some(dir) = self.dir() else { return };
-        if let Err(error) = write_record(dir, &format!("{name}.{id}.pem"), certificate_pem) {
+        if let Err(error) = write_record(dir, &record_name(name, id), certificate_pem) {
             tracing::warn!(target: "qmesh::transport", %error, "`qmesh ca list` will not show the certificate of {name}");
         }
     }
@@ -129,6 +151,10 @@ impl Authority {
 /// Marks the records of a new CA in `dir` as complete.
 pub(super) fn begin(dir: &Path) -> Result<(), IdentityError> {
     files::write(&dir.join(SINCE_FILE), "0\n")
+}
+
+fn record_name(name: &str, id: NodeId) -> String {
+    format!("{name}.{id}.pem")
 }
 
 fn write_record(dir: &Path, file: &str, certificate_pem: &str) -> Result<(), IdentityError> {
@@ -181,6 +207,22 @@ mod tests {
             format!("{kind} {} by {host}{}", record.name, if record.is_revoked { ", revoked" } else { "" })
         };
         authority.records().unwrap().certificates.into_iter().map(line).collect()
+    }
+
+    #[test]
+    fn a_record_tells_a_fast_clock_from_a_postdated_certificate() {
+        let dir = tempfile::tempdir().unwrap();
+        let root = Authority::init(dir.path(), "home").unwrap();
+        let mut options = IssueOptions::new("annex", Role::Node);
+        options.not_before += Duration::from_hours(24);
+        let issued = root.issue_with(&options).unwrap().credentials().unwrap();
+        let certificate = &issued.certificate_chain()[0];
+        assert_eq!(root.recorded_start(certificate).unwrap(), None);
+
+        let written = issued.begins_at() + Duration::from_mins(5);
+        let path = dir.path().join(RECORDS_DIR).join(record_name("annex", issued.id()));
+        fs::File::options().write(true).open(path).unwrap().set_modified(written).unwrap();
+        assert_eq!(root.recorded_start(certificate).unwrap(), Some(written));
     }
 
     #[test]

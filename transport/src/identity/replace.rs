@@ -183,6 +183,8 @@ impl Authority {
         let key = KeyPair::generate_for(&rcgen::PKCS_ED25519)?;
         let root = template()?.self_signed(&key)?;
         let mut params = template()?;
+        // A cross certificate is never renewed, so its start must not depend on a clock that may be ahead.
+        params.not_before = time::OffsetDateTime::UNIX_EPOCH;
         mark_as_authority(&mut params, CROSS_PATH_LENGTH);
         params.use_authority_key_identifier_extension = true;
         let cross = params.signed_by(&key, self.issuer())?;

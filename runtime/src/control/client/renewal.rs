@@ -51,7 +51,9 @@ impl ControlClient {
             self.follow_replacement(identity, &own).await?;
             own = load()?;
         }
-        if !own.is_due_for_renewal(system_time()) && !own.is_authority_replaced() {
+        // The node has accepted the certificate, so it has begun even if this host's clock is behind.
+        let now = system_time().max(own.begins_at());
+        if !own.is_due_for_renewal(now) && !own.is_authority_replaced() {
             // Another process may have renewed the certificate since the handshake.
             return self.present(own).await;
         }
@@ -103,33 +105,44 @@ impl ControlClient {
     }
 }
 
-/// Returns the client's credentials. If its certificate has expired or is not valid yet, first asks the node
-/// at `address` for a new one.
-pub(super) async fn unexpired_credentials(
+/// Connects as the client `name`. If its certificate has expired, or is refused before its start date, asks the
+/// node at `address` for a new one.
+pub(super) async fn dial(
     address: &Address,
     identity: &Identity,
     name: &str,
-) -> Result<Credentials, ControlError> {
-    let own = identity.client_credentials(name)?;
+) -> Result<ControlClient, ControlError> {
+    let mut own = identity.client_credentials(name)?;
     let now = system_time();
-    if (own.begins_at()..=own.expires_at()).contains(&now) {
-        return Ok(own);
+    if now > own.expires_at() {
+        let expired_at = own.expires_at();
+        let expired = |why| IdentityError::ClientExpired { name: name.to_owned(), expired_at, why };
+        own = renew_without_session(address, identity, &own).await.map_err(expired)?;
+    } else if now < own.begins_at() {
+        // This host's clock may be the wrong one.
+        let refused = match ControlClient::dial_with(address, own.clone()).await {
+            Ok(client) => return Ok(client),
+            Err(refused) => refused,
+        };
+        own = renew_without_session(address, identity, &own).await.map_err(|why| {
+            warn(identity, name, "is not valid yet by this host's clock", &why);
+            refused
+        })?;
     }
-    let renewed = if identity.is_client_renewed_by_mesh(name) {
-        let mut sockets = Sockets::default();
-        sockets.dial_all_schemes(&own, &Config::lan())?;
-        let certificate = ask_without_session(&sockets, address).await;
-        certificate.and_then(|certificate| store(identity, &own, &certificate))
-    } else {
-        Err(NOT_REPLACEABLE.to_owned())
-    };
-    if now < own.begins_at() {
-        // This host's clock may be the wrong one. If not, the handshake reports the certificate.
-        return Ok(renewed.unwrap_or(own));
+    ControlClient::dial_with(address, own).await
+}
+
+async fn renew_without_session(
+    address: &Address,
+    identity: &Identity,
+    own: &Credentials,
+) -> Result<Credentials, String> {
+    if !identity.is_client_renewed_by_mesh(own.name()) {
+        return Err(NOT_REPLACEABLE.to_owned());
     }
-    let expired =
-        |why| IdentityError::ClientExpired { name: name.to_owned(), expired_at: own.expires_at(), why };
-    Ok(renewed.map_err(expired)?)
+    let mut sockets = Sockets::default();
+    sockets.dial_all_schemes(own, &Config::lan()).map_err(|error| error.to_string())?;
+    store(identity, own, &ask_without_session(&sockets, address).await?)
 }
 
 /// Requests a renewal with the join protocol. A `quic` address is also tried over TCP.
