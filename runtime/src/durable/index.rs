@@ -105,7 +105,7 @@ pub(super) async fn backfill(service: &Service, table: &dyn Table) -> Infallible
 }
 
 async fn backfill_own_keys(service: &Service, table: &dyn Table) -> Result<(), StoreError> {
-    let Service { indexes, node, status, pause, .. } = service;
+    let Service { indexes, status, .. } = service;
     let mut coverages = table.find(COVERAGE, "", 0).await?.coverages;
     coverages.retain(|coverage| !indexes.iter().all(|index| terms::covers(coverage, index)));
     let incomplete = indexes.iter().filter(|index| !coverages.iter().all(|it| terms::covers(it, index)));
@@ -115,7 +115,7 @@ async fn backfill_own_keys(service: &Service, table: &dyn Table) -> Result<(), S
     }
     for coverage in coverages {
         let mut next = Some(String::new());
-        while let Some(after) = next.filter(|_| !pause.is_on() && !node.is_draining()) {
+        while let Some(after) = next.filter(|_| service.is_serving()) {
             let mut keys = table.find(&coverage, &after, BACKFILL_PAGE).await?.keys;
             let own = keys.iter().filter(|key| service.owns(key));
             let rewritten = join_all(own.map(|key| backfill_one(service, Arc::from(&**key)))).await;

@@ -1,6 +1,6 @@
 //! Measures an outgoing call while a control client is watching the node's traffic.
 
-use std::{io, sync::Arc, time::UNIX_EPOCH};
+use std::{io, sync::Arc};
 
 use parking_lot::Mutex;
 use serde::Serialize;
@@ -21,7 +21,7 @@ use crate::{
             Direction, FlowGuard, FlowKey, MEASURING, Relaxed, TAPPING, Watch, taps::ServiceTap, waits::Wait,
         },
     },
-    time::duration::{micros, millis},
+    time::{duration::micros, wall_clock::unix_ms},
 };
 
 /// The maximum size of the arguments as JSON that a tap shows. Larger arguments are replaced by a notice.
@@ -163,7 +163,7 @@ impl WatchedCall {
         let payload = self.payload.clone();
         let tapped = Tapped {
             seq: 0,
-            unix_ms: Moment::now().wall.duration_since(UNIX_EPOCH).map_or(0, millis),
+            unix_ms: unix_ms(Moment::now().wall),
             service: self.service.clone(),
             method: self.method.clone(),
             caller: self.watch.node.clone(),

@@ -148,7 +148,7 @@ async fn waiting_for_a_canary_ends_with_an_exit_code() {
     expect(&with_file(&host, "apply", canary).await, 0, &[]);
     expect(&host.run(&[&wait[..], &["--timeout", "1s"]].concat()).await, 9, &["is still"]);
 
-    let _load = host.start(&["load", "echo.Echo", "--rate", "50"]).await;
+    let _load = host.start(&["load", "echo.Echo", "--rate", "200"]).await;
     expect(&host.run(&wait).await, 0, &["echo.Echo 2 is promoted, with 100% of the calls"]);
 
     // This version refuses every call.
