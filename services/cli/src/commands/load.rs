@@ -2,7 +2,7 @@
 
 mod schedule;
 
-use std::{collections::BTreeMap, convert::Infallible, process::ExitCode, time::Duration};
+use std::{collections::BTreeMap, convert::Infallible, process::ExitCode, sync::Arc, time::Duration};
 
 use heck::ToSnakeCase as _;
 use qmesh::{Failure, Node};
@@ -13,7 +13,7 @@ use qmesh_terminal::{
 };
 use serde::Serialize;
 use tokio::{
-    sync::watch,
+    sync::{Semaphore, watch},
     task::{JoinError, JoinSet, spawn_blocking},
     time::{Instant, sleep, sleep_until},
 };
@@ -54,6 +54,10 @@ pub(crate) struct Args {
 
 /// Maximum number of calls in flight. If the mesh cannot keep up, the next call waits.
 const CALLS_MAX: usize = 1024;
+
+/// Maximum number of calls that wait for their first poll. Without this backpressure, a host that is short of CPU
+/// queues the node's gossip and queries behind all overdue calls.
+const UNPOLLED_CALLS_MAX: usize = 16;
 
 /// A missed rate, and failures of one kind, are logged at most this often.
 const LOG_INTERVAL: Duration = Duration::from_mins(1);
@@ -187,6 +191,7 @@ pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> a
 
 impl LoadGenerator<'_> {
     async fn call_forever(&mut self) -> Infallible {
+        let unpolled = Arc::new(Semaphore::new(UNPOLLED_CALLS_MAX));
         loop {
             for service in self.services.clone() {
                 // Overdue calls start immediately, which preserves the average rate.
@@ -195,6 +200,7 @@ impl LoadGenerator<'_> {
                 while self.calls.len() >= CALLS_MAX {
                     self.wait_for_one().await;
                 }
+                let permit = Arc::clone(&unpolled).acquire_owned().await.expect("it is never closed");
                 while let Some(call) = self.calls.try_join_next() {
                     self.record(call);
                 }
@@ -203,6 +209,7 @@ impl LoadGenerator<'_> {
                 }
                 let (node, stopping) = (self.node.clone(), self.stopping.subscribe());
                 self.calls.spawn(async move {
+                    drop(permit);
                     let result = tokio::select! {
                         answer = service.call(&node) => Some(answer),
                         () = wait_until_unserved(&node, service, stopping) => None,

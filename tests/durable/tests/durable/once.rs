@@ -153,7 +153,7 @@ async fn a_stored_reply_outlasts_a_suspend_by_ten_minutes() {
 
 #[tokio::test(start_paused = true)]
 async fn a_suspended_caller_retries_only_while_its_key_is_remembered() {
-    for (hours, expected) in [(8, Ok(2)), (48, Err(qmesh::Outcome::Unknown))] {
+    for (hours, expected) in [(8, Ok(2)), (48, Err(Outcome::Unknown))] {
         let store = MemoryStore::new();
         let mesh = Mesh::builder().nodes(2).furnish(move |site, node| match site.number() {
             0 => node.serve(CounterServer::per_key(|_| Count::default()).durable(store.clone())),
