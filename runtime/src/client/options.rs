@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, task::Waker, time::Duration};
 
+use qmesh_transport::CLOCK_SKEW;
 use tokio::time::Instant;
 
 use crate::{
@@ -139,11 +140,12 @@ impl CallOptions {
         let mut limits = Terms::begin(config, timeout, retries, now)?;
         limits.fails_fast = self.fails_fast;
         let key = self.labels.metadata().and_then(|metadata| metadata.get(Metadata::IDEMPOTENCY_KEY));
-        let key_expiry_ms = key.map(|_| node.clock().now_ms() + millis(KEY_RETENTION));
+        let key_expiry_ms = key.map(|_| node.clock().now_ms() + millis(KEY_RETENTION) - millis(CLOCK_SKEW));
         let has_extras = self.watched.is_some() || steering.is_some() || key_expiry_ms.is_some();
         let extras =
             has_extras.then(|| Box::new(Extras { watched: self.watched.clone(), steering, key_expiry_ms }));
-        let (labels, attempt) = (self.labels.for_new_call(), AttemptRecord::default());
+        let labels = self.labels.for_new_call(&|| node.wait_graph.next_number());
+        let attempt = AttemptRecord::default();
         Ok(CallTerms { method, limits, labels, trace: self.trace(), attempt, extras })
     }
 
@@ -181,7 +183,7 @@ impl CallOptions {
     pub(crate) fn one_way_head(&self, config: &Config) -> Result<Head, Failure> {
         self.labels.check(config.limits.metadata_bytes_max)?;
         let allowance = Allowance::one_way(inherited::hops(config)?);
-        Ok(Head::new(allowance, self.labels.for_new_call()).traced(self.trace()))
+        Ok(Head::new(allowance, self.labels.for_new_send()).traced(self.trace()))
     }
 
     /// Whether a one-way send has the default head, and is neither traced nor watched.
@@ -269,10 +271,8 @@ impl CallTerms {
         self.labels.metadata().is_some_and(|metadata| metadata.get(Metadata::IDEMPOTENCY_KEY).is_some())
     }
 
-    /// Whether a service may have forgotten the idempotency key since the first attempt.
-    pub(crate) fn has_key_expired(&self, node: &NodeInner) -> bool {
-        let expiry_ms = self.extras.as_ref().and_then(|extras| extras.key_expiry_ms);
-        expiry_ms.is_some_and(|expiry_ms| node.clock().now_ms() >= expiry_ms)
+    pub(crate) fn key_expiry_ms(&self) -> Option<u64> {
+        self.extras.as_ref()?.key_expiry_ms
     }
 
     /// Whether this is a keyed call from the `stopping` hook of an entity that is being handed over.

@@ -63,9 +63,13 @@ impl CallAttempts {
         self.failed_nodes.push(at.node);
         // Only this attempt's outcome decides whether a retry is safe: the outcomes of earlier attempts were
         // already checked.
-        let is_safe = outcome != Outcome::Unknown
-            || (at.is_idempotent && self.is_idempotent_for_caller() && self.reruns_left != Some(0))
+        let is_repeatable = outcome != Outcome::Unknown
+            || (at.is_idempotent && self.is_idempotent_for_caller() && self.reruns_left != Some(0));
+        let is_safe = is_repeatable
             || (at.is_durable && self.terms.has_idempotency_key() && reason != Reason::Panicked);
+        if !is_repeatable {
+            self.key_expiry_ms = self.terms.key_expiry_ms();
+        }
         self.reruns_left =
             self.reruns_left.map(|left| left.saturating_sub((outcome == Outcome::Unknown).into()));
         // A retry at another instance would multiply a rate limit.
@@ -101,10 +105,9 @@ impl CallAttempts {
     /// Ends a call that may have run and whose idempotency key has expired. Its deadline does not prevent
     /// that, because timers do not see a suspend.
     pub(super) fn check_key_retention(&mut self) -> Result<(), Failure> {
-        let is_unprotected = self.terms.has_key_expired(&self.node) && !self.is_idempotent_for_caller();
-        let unsafe_retry =
-            self.last_failure.take_if(|last| is_unprotected && last.outcome() == Outcome::Unknown);
-        let Some(mut failure) = unsafe_retry else { return Ok(()) };
+        let is_unprotected =
+            self.key_expiry_ms.is_some_and(|expiry_ms| self.node.clock().now_ms() >= expiry_ms);
+        let Some(mut failure) = self.last_failure.take_if(|_| is_unprotected) else { return Ok(()) };
         failure.add("not retried: its idempotency key has expired");
         Err(failure)
     }

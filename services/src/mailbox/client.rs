@@ -141,17 +141,30 @@ impl Mailboxes {
         unknown_outcome: Option<MailboxError>,
     ) -> Result<Receipt, MailboxError> {
         let send = async |client: MailboxClient, may_be_stored: bool| {
-            let (mut message, acting) = (message.clone(), self.acting.clone());
-            let age_ms = may_be_stored.then(|| unix_ms(&self.node).saturating_sub(first_sent_ms));
-            if pieces(message.payload.clone()).nth(1).is_none() {
-                let call = self.mark_counted(client.send(message, acting), Call::metadata);
-                return resend::mark(call, age_ms, Call::metadata).fail_fast().await;
+            let attempt = |age_ms| self.attempt_send(&client, message.clone(), age_ms);
+            if may_be_stored {
+                Box::pin(resend::retry(&self.node, &client, first_sent_ms, attempt)).await
+            } else {
+                attempt(None).await
             }
-            let payload = Receiver::of(pieces(std::mem::take(&mut message.payload)));
-            let call = self.mark_counted(client.send_large(message, acting, payload), StreamCall::metadata);
-            Box::pin(resend::mark(call, age_ms, StreamCall::metadata).fail_fast()).await
         };
         self.at_owner_after(unknown_outcome, &message.recipient, RetryPolicy::Always, &send).await
+    }
+
+    async fn attempt_send(
+        &self,
+        client: &MailboxClient,
+        mut message: Message,
+        age_ms: Option<u64>,
+    ) -> Result<Receipt, CallError<MailboxError>> {
+        let acting = self.acting.clone();
+        if pieces(message.payload.clone()).nth(1).is_none() {
+            let call = self.mark_counted(client.send(message, acting), Call::metadata);
+            return resend::mark(call, age_ms, Call::metadata).fail_fast().await;
+        }
+        let payload = Receiver::of(pieces(std::mem::take(&mut message.payload)));
+        let call = self.mark_counted(client.send_large(message, acting, payload), StreamCall::metadata);
+        Box::pin(resend::mark(call, age_ms, StreamCall::metadata).fail_fast()).await
     }
 
     /// Receives messages as they arrive. The receiver reconnects automatically when the mailbox moves or is

@@ -55,6 +55,9 @@ pub struct NodeReport {
     /// Whether the instance hands mailboxes over and takes them when one is drained. Earlier versions do not.
     #[serde(default)]
     pub follows_drains: bool,
+    /// The deduplication window in milliseconds. Earlier versions do not report it.
+    #[serde(default)]
+    pub deduplication_ms: Option<u64>,
     /// The instances that share the mailboxes. Empty if the store is shared.
     pub members: BTreeMap<String, Member>,
     /// The members that hold mailboxes and are unavailable.
@@ -134,6 +137,7 @@ impl Instance {
         self.with(|state| NodeReport {
             node: state.name.clone(),
             silent: None,
+            deduplication_ms: Some(millis(state.limits.deduplication)),
             mailboxes,
             unlisted,
             full: state.check_capacity(0).err().map(|full| full.to_string()),

@@ -1,9 +1,14 @@
 //! Retries of a send that may have been stored. A suspended sender can retry after the deduplication window, so
 //! a retry states its age, and the instance compares that with its window.
 
-use qmesh::{Context, NodeRef};
+use std::{future::poll_fn, pin::pin, task::Poll};
 
-use crate::mailbox::{Limits, MailboxError, instance::unix_ms, limits::millis};
+use qmesh::{CallError, Context, NodeRef};
+
+use crate::mailbox::{
+    Limits, MailboxClient, MailboxError, Receipt, instance::unix_ms, limits::millis,
+    service::DEDUPLICATION_MIN,
+};
 
 /// The metadata entry with the milliseconds since the first attempt, by the sender's wall clock.
 const AGE_KEY: &str = "qmesh-resend-age-ms";
@@ -12,6 +17,40 @@ const AGE_KEY: &str = "qmesh-resend-age-ms";
 #[derive(Clone, Copy)]
 pub(super) struct FirstAttempt {
     unix_ms: u64,
+}
+
+/// Retries a send at one instance. `attempt` gets the age that it has to state.
+pub(super) async fn retry<F>(
+    node: &NodeRef,
+    instance: &MailboxClient,
+    first_sent_ms: u64,
+    attempt: impl Fn(Option<u64>) -> F,
+) -> Result<Receipt, CallError<MailboxError>>
+where
+    F: Future<Output = Result<Receipt, CallError<MailboxError>>>,
+{
+    let age_ms = || unix_ms(node).saturating_sub(first_sent_ms);
+    loop {
+        let mut clock = node.watch_clock();
+        // An earlier version neither reads the age nor states its window.
+        if age_ms() >= millis(DEDUPLICATION_MIN)
+            && instance.report().fail_fast().await?.deduplication_ms.is_none()
+        {
+            return Err(CallError::Service(too_late()));
+        }
+        let mut call = pin!(attempt(Some(age_ms())));
+        // If the sender is suspended while the call waits for a connection, its age is outdated.
+        let unless_suspended = poll_fn(|cx| {
+            if clock.read().stepped_ms > 0 { Poll::Ready(None) } else { call.as_mut().poll(cx).map(Some) }
+        });
+        if let Some(result) = unless_suspended.await {
+            return result;
+        }
+    }
+}
+
+fn too_late() -> MailboxError {
+    MailboxError::Invalid("the retry is too late to be deduplicated".to_owned())
 }
 
 /// Marks a call as a retry, if it has an age.
@@ -39,6 +78,6 @@ impl FirstAttempt {
         if now.saturating_sub(self.unix_ms) < millis(limits.deduplication) {
             return Ok(());
         }
-        Err(MailboxError::Invalid("the retry arrived after the deduplication window".to_owned()))
+        Err(too_late())
     }
 }

@@ -30,6 +30,7 @@ use crate::{
         messages,
         names::Name,
         parts::join,
+        provisional::Provisional,
         report::{CurrentInstance, observe},
         resend::FirstAttempt,
         subscriptions::Subscriptions,
@@ -51,7 +52,7 @@ const UPLOADS_MAX: usize = 64;
 const UPLOAD_MAX: Duration = Duration::from_secs(60);
 /// The shortest deduplication window. It covers the time in which a client repeats a send. With a shorter
 /// window, the node does not start.
-const DEDUPLICATION_MIN: Duration = Duration::from_secs(30);
+pub(super) const DEDUPLICATION_MIN: Duration = Duration::from_secs(30);
 /// How often the running subscriptions are reconciled with the settings of this instance's mailboxes.
 const SUBSCRIBE_EVERY: Duration = Duration::from_millis(500);
 
@@ -76,6 +77,7 @@ pub struct MailboxService {
     topics: Option<Topics>,
     /// Whether the instance keeps its mailboxes at shutdown, instead of handing them over.
     keeps_on_stop: bool,
+    provisional: Option<Provisional>,
     open_error: Arc<OnceLock<StoreError>>,
 }
 
@@ -120,6 +122,7 @@ impl MailboxService {
             consoles: Vec::new(),
             topics: None,
             keeps_on_stop: false,
+            provisional: None,
             open_error: Arc::default(),
         }
     }
@@ -173,6 +176,14 @@ impl MailboxService {
         self
     }
 
+    /// Makes the instance on `node` stay apart from all others, so that none ever depends on it. Not a stable
+    /// interface.
+    #[doc(hidden)]
+    pub fn provisional(mut self, node: &str, control: &Provisional) -> Self {
+        self.provisional = Some(control.clone());
+        self.instances(format!("node/{node}")).keep_on_stop()
+    }
+
     /// Returns the service for a node to [serve](qmesh::NodeBuilder::serve). It appears in the directory once
     /// its store is open. The node does not start if a setting is invalid.
     pub fn server(self) -> Server<MailboxContract, impl Mailbox> {
@@ -203,7 +214,9 @@ impl MailboxService {
         );
         let views = inspect::server(Arc::clone(&persistent.current_instance), operators);
         let (current, is_shared) = (Arc::clone(&persistent.current_instance), persistent.service.is_shared);
+        let is_provisional = persistent.service.provisional.is_some();
         let remaining = move || match current.lock().upgrade() {
+            Some(instance) if is_provisional && instance.is_empty() => None,
             Some(instance) => instance.with(|state| state.left_to_hand_over()),
             None => (!is_shared).then(|| "its store is not open".to_owned()),
         };
@@ -255,13 +268,14 @@ impl MailboxService {
 impl Handler {
     async fn open(&mut self, cx: &Context) -> Result<(), StoreError> {
         let Persistent { service, current_instance, register_metrics, store_guard, .. } = &*self.persistent;
+        let record = if service.provisional.is_some() { Provisional::STORE_RECORD } else { STORE_RECORD };
         let instance = Arc::new(
             Instance::open(
                 cx.node_ref(),
                 Arc::clone(&service.store),
                 service.limits.clone(),
                 service.instances.clone(),
-                Arc::clone(store_guard.get_or_init(|| Arc::new(StoreGuard::of(cx, STORE_RECORD)))),
+                Arc::clone(store_guard.get_or_init(|| Arc::new(StoreGuard::of(cx, record)))),
             )
             .await
             .inspect_err(|why| _ = service.open_error.get_or_init(|| why.clone()))?,
@@ -269,7 +283,7 @@ impl Handler {
         *current_instance.lock() = Arc::downgrade(&instance);
         register_metrics.call_once(|| observe(&instance.node, current_instance));
         let guard = StopGuard(Arc::clone(&instance));
-        cx.spawn_vital(async move {
+        cx.spawn_vital_named("writer", async move {
             tokio::select! {
                 biased;
                 written = guard.0.write() => written,
@@ -279,9 +293,14 @@ impl Handler {
         });
         let (member, draining, (left_sender, left_receiver)) =
             (Arc::clone(&instance), cx.draining(), oneshot::channel());
+        let replacement = service.provisional.clone().unwrap_or_default();
         let hands_over = !service.is_shared && !service.keeps_on_stop;
-        cx.spawn_vital(async move {
-            member.participate(draining).await?;
+        cx.spawn_vital_named("membership", async move {
+            tokio::select! {
+                biased;
+                () = replacement.replaced() => {}
+                ended = member.participate(draining) => ended?,
+            }
             if hands_over {
                 member.leave().await;
             }
@@ -291,7 +310,10 @@ impl Handler {
         let subscriptions = service.topics.clone().map(|topics| Arc::new(Subscriptions::new(topics)));
         if let Some(subscriptions) = subscriptions.clone() {
             let instance = Arc::clone(&instance);
-            cx.spawn(async move {
+            cx.supervise("subscriber", move || {
+ let instance = Arc::clone(&instance);
+ let subscriptions = Arc::clone(&subscriptions);
+ async move {
                 loop {
                     let changed = instance.changed.notified();
                     if let Err(error) = subscriptions.update(&instance, None, ready(Ok(()))).await {
@@ -300,7 +322,7 @@ impl Handler {
                     // A mailbox that arrives misses publications until it has subscribed here.
                     let _changed_or_due = timeout(SUBSCRIBE_EVERY, changed).await;
                     sleep(POLL_DELAY).await;
-                }
+                }}
             });
         }
         self.running = Some(Running { instance, subscriptions, left_receiver });
@@ -324,7 +346,15 @@ impl Handler {
 
     /// Returns the caller's permissions on a mailbox. `acting` identifies the external client on whose behalf
     /// the call is made, if any.
-    fn rights(&self, cx: &Context, mailbox: &str, acting: Option<Acting>) -> Result<Rights, MailboxError> {
+    async fn rights(
+        &self,
+        cx: &Context,
+        mailbox: &str,
+        acting: Option<Acting>,
+    ) -> Result<Rights, MailboxError> {
+        if let Some(provisional) = &self.persistent.service.provisional {
+            Box::pin(provisional.admit(self.instance().is_empty())).await?;
+        }
         Rights::of(
             cx,
             Name::parse(mailbox)?,
@@ -358,7 +388,7 @@ impl Handler {
         first_attempt: Option<FirstAttempt>,
     ) -> Result<Receipt, MailboxError> {
         message.check()?;
-        let rights = self.rights(cx, &message.recipient, acting)?;
+        let rights = self.rights(cx, &message.recipient, acting).await?;
         let span = trace::begin_send_for_caller(&self.instance().node, &mut message);
         let stored = async { self.instance().accept(message, &rights, first_attempt).await?.receipt().await };
         trace::end(span, stored.await)
@@ -386,7 +416,7 @@ impl Mailbox for Handler {
             return Err(MailboxError::Invalid(why));
         }
         messages.iter().try_for_each(Message::check)?;
-        let rights = self.rights(cx, recipient, None)?;
+        let rights = self.rights(cx, recipient, None).await?;
         check_may_send(cx)?;
         let limited = (1..messages.len())
             .find_map(|index| Some((index, cx.count_call(super::SERVICE, "send", index).err()?)));
@@ -423,7 +453,7 @@ impl Mailbox for Handler {
         mut request: Receive,
         receiver: u64,
     ) -> Result<Receiver<Part>, MailboxError> {
-        let rights = self.rights(cx, &request.mailbox, request.acting.take())?;
+        let rights = self.rights(cx, &request.mailbox, request.acting.take()).await?;
         deliver::begin(self.instance(), cx, rights, &request, receiver, None).await
     }
 
@@ -434,7 +464,7 @@ impl Mailbox for Handler {
         receiver: u64,
         wait_ms: u64,
     ) -> Result<Receiver<Part>, MailboxError> {
-        let rights = self.rights(cx, &request.mailbox, request.acting.take())?;
+        let rights = self.rights(cx, &request.mailbox, request.acting.take()).await?;
         deliver::begin(self.instance(), cx, rights, &request, receiver, Some(Duration::from_millis(wait_ms)))
             .await
     }
@@ -466,16 +496,18 @@ impl Mailbox for Handler {
     }
 
     async fn peek(&self, cx: &Context, mailbox: String, max: u32) -> Result<Receiver<Part>, MailboxError> {
-        deliver::peek(self.instance(), cx, self.rights(cx, &mailbox, None)?, mailbox, max).await
+        deliver::peek(self.instance(), cx, self.rights(cx, &mailbox, None).await?, mailbox, max).await
     }
 
     async fn purge(&self, cx: &Context, mailbox: String) -> Result<u64, MailboxError> {
-        let (rights, Name { mailbox, side }) = (self.rights(cx, &mailbox, None)?, Name::parse(&mailbox)?);
+        let rights = self.rights(cx, &mailbox, None).await?;
+        let Name { mailbox, side } = Name::parse(&mailbox)?;
         self.instance().purge(mailbox, side, &rights).await
     }
 
     async fn retry(&self, cx: &Context, mailbox: String, id: Option<String>) -> Result<u64, MailboxError> {
-        let (rights, mailbox) = (self.rights(cx, &mailbox, None)?, Name::parse(&mailbox)?.mailbox);
+        let rights = self.rights(cx, &mailbox, None).await?;
+        let mailbox = Name::parse(&mailbox)?.mailbox;
         self.instance().retry(mailbox, id.as_deref(), &rights).await
     }
 
@@ -485,7 +517,8 @@ impl Mailbox for Handler {
         mailbox: String,
         settings: Option<Settings>,
     ) -> Result<Settings, MailboxError> {
-        let (rights, mailbox) = (self.rights(cx, &mailbox, None)?, Name::parse(&mailbox)?.mailbox);
+        let rights = self.rights(cx, &mailbox, None).await?;
+        let mailbox = Name::parse(&mailbox)?.mailbox;
         rights.check_owner(mailbox)?;
         let Running { instance, subscriptions, .. } = self.running();
         let Some(settings) = settings else {

@@ -208,7 +208,7 @@ async fn suspend_sends(
     laptop.send(message("finds the owner")).await;
     laptop.mesh.inject(Fault::CutOneWay(0, 1)).await;
     let mut sends = join_all(["a", "b", "c"].map(|id| laptop.mail.send(message(id))));
-    timeout(secs(1) / 10, &mut sends).await.unwrap_err();
+    timeout(secs(1), &mut sends).await.unwrap_err();
     if let Some(notice) = notice {
         laptop.step_secs(suspend_secs).await;
         sleep(notice).await;

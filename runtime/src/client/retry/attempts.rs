@@ -63,6 +63,8 @@ pub(crate) struct CallAttempts {
     pub(crate) was_repeated: bool,
     /// How often the call may still be retried after it may have run, if that has a limit of its own.
     pub(crate) reruns_left: Option<u8>,
+    /// When the idempotency key expires, if only that key prevents a second effect.
+    pub(crate) key_expiry_ms: Option<u64>,
     /// The endpoint of the first attempt, if it was picked already.
     pub(crate) picked: Option<PickedEndpoint>,
     /// Whether the caller fetches a stream that is attached to the reply, and counts it with `stream_end`.
@@ -178,6 +180,7 @@ impl CallAttempts {
             excluded_nodes: Vec::new(),
             was_repeated: false,
             reruns_left: None,
+            key_expiry_ms: None,
             picked: None,
             takes_attachment: false,
             stream_end: None,
