@@ -203,6 +203,21 @@ def live(mesh: Mesh, caller: Caller) -> None:
 
 
 def correct_clock(mesh: Mesh) -> None:
+    """A node and a client join while the clock is a day ahead, and start after it was set back."""
+    mesh.set_day(1)
+    mesh.join("annex", "cellar")
+    mesh.join("audit", "cellar", "--client")
+    mesh.set_day(0)
+    mesh.start("annex", "serve", "clock.Clock")
+    mesh.run("audit", "health", "--node", mesh.address("cellar"))
+    mesh.wait(mesh.missing_nodes)
+    mesh.stop("annex")
+    for name, *flags in (("annex",), ("audit", "--client")):
+        mesh.run("cellar", "ca", "revoke", name, *flags)
+        shutil.rmtree(mesh.host(name))
+
+
+def create_with_fast_clock(mesh: Mesh) -> None:
     """A mesh is created while the clock is a year ahead, and starts after the clock was set back."""
     mesh.set_day(365)
     mesh.run("cellar", "ca", "init", "--mesh", "home")
@@ -235,10 +250,11 @@ def new_mesh() -> Iterator[Mesh]:
 
 def main() -> None:
     with new_mesh() as mesh:
-        correct_clock(mesh)
+        create_with_fast_clock(mesh)
     with new_mesh() as mesh:
         caller = Caller(free_port())
         build(mesh, caller.port)
+        correct_clock(mesh)
         old_root = (mesh.folder / "cellar/.qmesh/authority/authority.pem").read_text()
         caller.start()
         live(mesh, caller)

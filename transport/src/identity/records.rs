@@ -12,7 +12,7 @@ use std::{
 use rustls_pki_types::CertificateDer;
 
 use super::{
-    Authority, IdentityError, PeerIdentity, RevocationList, Role,
+    Authority, CLOCK_SKEW, IdentityError, PeerIdentity, RevocationList, Role,
     error::check_name,
     fields::{CertificateFields, Validity},
     files,
@@ -107,7 +107,9 @@ impl Authority {
         }
         let written = fs::metadata(&path).and_then(|file| file.modified());
         let written = written.map_err(|source| IdentityError::File { path, source })?;
-        Ok((Validity::of(&certificate)?.not_before <= written).then_some(written))
+        // A later time is that of a copy.
+        let start = Validity::of(&certificate)?.not_before;
+        Ok((start..start + 2 * CLOCK_SKEW).contains(&written).then_some(written))
     }
 
     /// Records a certificate. A failure is only logged, so that a CA on read-only media can issue.
@@ -219,10 +221,12 @@ mod tests {
         let certificate = &issued.certificate_chain()[0];
         assert_eq!(root.recorded_start(certificate).unwrap(), None);
 
-        let written = issued.begins_at() + Duration::from_mins(5);
         let path = dir.path().join(RECORDS_DIR).join(record_name("annex", issued.id()));
-        fs::File::options().write(true).open(path).unwrap().set_modified(written).unwrap();
-        assert_eq!(root.recorded_start(certificate).unwrap(), Some(written));
+        for (minutes, is_original) in [(5, true), (60, false)] {
+            let written = issued.begins_at() + Duration::from_mins(minutes);
+            fs::File::options().write(true).open(&path).unwrap().set_modified(written).unwrap();
+            assert_eq!(root.recorded_start(certificate).unwrap(), is_original.then_some(written));
+        }
     }
 
     #[test]

@@ -59,6 +59,27 @@ fn issued(listed: &Value) -> Vec<String> {
 }
 
 #[tokio::test]
+async fn a_future_certificate_is_renewed_only_if_its_record_shows_a_fast_clock() {
+    let (ca_host, cellar) = ca_host().await;
+    let client = Host::new();
+    let dir = ca_host.path().join(".qmesh/authority");
+    let mut options = IssueOptions::new("ops", Role::Client);
+    options.not_before += DAY;
+    options.not_after += DAY;
+    let issued = Authority::open(&dir).unwrap().issue_with(&options).unwrap();
+    issued.write(client.path()).unwrap();
+    let health = ["health", "--cert", "ops.pem", "--node", cellar.url()];
+    let run = client.run(&health).await;
+    assert!(run.code != 0 && run.stderr.contains("was not renewed"), "{run:?}");
+
+    // The CA of cc31c7e8 leaves such a record if its clock is a day ahead.
+    let record = dir.join(format!("issued/ops.{}.pem", issued.credentials().unwrap().id()));
+    fs::File::open(record).unwrap().set_modified(SystemTime::now() + DAY).unwrap();
+    let run = client.run(&health).await;
+    assert!(run.code == 0 && run.stderr.is_empty(), "{run:?}");
+}
+
+#[tokio::test]
 async fn commands_and_library_clients_renew_through_any_node_even_after_the_expiry() {
     let ((ca_host, cellar), attic) = (ca_host().await, Host::new());
     attic.json(&["join", &invite(&ca_host, &["attic"]).await]).await;
