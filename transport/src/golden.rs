@@ -20,9 +20,9 @@ fn public_key() -> Vec<u8> {
     head.into_iter().chain(0..32).collect()
 }
 
-/// The invitation used in the vectors.
-fn invitation() -> Invitation {
-    let bytes = golden::vector("transport", "invitation");
+/// An invitation of the vectors.
+fn invitation(vector: &str) -> Invitation {
+    let bytes = golden::vector("transport", vector);
     format!("qmesh_{}", BASE64URL_NOPAD.encode(&bytes)).parse().unwrap()
 }
 
@@ -80,7 +80,9 @@ fn encodings_match_the_golden_vectors() {
     ];
     let byte = |code: u32| u8::try_from(code).unwrap();
     let alerts = refusals().iter().map(|refusal| refusal.alert().into()).collect();
-    let token = invitation().token();
+    let token =
+        |vector| BASE64URL_NOPAD.decode(&invitation(vector).token().as_bytes()["qmesh_".len()..]).unwrap();
+    let program = invitation("invitation_with_programs").parts().last().unwrap();
     golden::compare(
         "transport",
         [
@@ -91,9 +93,11 @@ fn encodings_match_the_golden_vectors() {
             ("close_codes", close.map(|code| byte(code.0)).to_vec()),
             ("reset_codes", reset.map(|code| byte(code.0)).to_vec()),
             ("alerts", alerts),
-            ("invitation", BASE64URL_NOPAD.decode(&token.as_bytes()["qmesh_".len()..]).unwrap()),
-            ("join_request", invitation().request(&public_key()).encode()),
+            ("invitation", token("invitation")),
+            ("join_request", invitation("invitation").request(&public_key()).encode()),
             ("join_refused", JoinAnswer::Refused("no".to_owned()).encode()),
+            ("invitation_with_programs", token("invitation_with_programs")),
+            ("join_request_of_program", program.request(&public_key()).encode()),
             ("revocations", revocations().text().into()),
         ],
     );
@@ -103,9 +107,10 @@ fn encodings_match_the_golden_vectors() {
 fn the_golden_vectors_decode() {
     let text = String::from_utf8(golden::vector("transport", "node_id_text")).unwrap();
     assert_eq!(text.parse::<NodeId>().unwrap().as_bytes()[..], golden::vector("transport", "node_id"));
-    let invited = invitation();
+    let invited = invitation("invitation");
     assert_eq!((invited.name(), invited.mesh()), ("attic", "home"));
     assert_eq!(invited.addresses(), ["quic://10.0.0.5:4433".parse().unwrap()]);
+    assert_eq!(invitation("invitation_with_programs").programs(), ["web", "web.2"]);
     let list = String::from_utf8(golden::vector("transport", "revocations")).unwrap();
     let authority = Authority::open(golden::REVOKING_AUTHORITY.as_ref()).unwrap();
     assert_eq!(authority.read_revocations(&list).unwrap(), revocations());

@@ -219,6 +219,16 @@ impl Identity {
         }
     }
 
+    /// Returns the [programs](Issuer::invite_with_programs) of the token with which this host has joined. The
+    /// [`owner`](Self::owner) of such a host is the token's name.
+    #[must_use]
+    pub fn programs(&self) -> &[String] {
+        match &*self.0 {
+            Source::Host(host) => &host.programs,
+            _ => &[],
+        }
+    }
+
     /// The CA directory, if this identity has one. It also holds the revocation list.
     #[must_use]
     pub fn authority_dir(&self) -> Option<PathBuf> {

@@ -219,6 +219,12 @@ pub enum IdentityError {
     /// A key or certificate could not be generated.
     #[error("cannot generate a key or certificate: {0}")]
     Issue(#[source] Box<dyn std::error::Error + Send + Sync>),
+    /// An invitation names too many programs, or one twice.
+    #[error(
+        "a token can name at most {} programs and copies, each only once",
+        super::name::TOKEN_PROGRAMS_MAX
+    )]
+    Programs,
 }
 
 /// Checks the name of a node, client or mesh.

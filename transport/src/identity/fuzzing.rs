@@ -55,12 +55,11 @@ pub fn transport_pem(bytes: &[u8]) {
     drop(Credentials::from_pem(&certificate, &key, &authority));
 }
 
-/// Fuzzes invitation tokens. An input that is valid UTF-8 is parsed twice: as a token, and as the binary
-/// contents of a token.
+/// Fuzzes invitation tokens. An input is parsed twice: as a token, and as the binary contents of a token.
 pub fn transport_invitation(bytes: &[u8]) {
-    let Ok(text) = str::from_utf8(bytes) else { return };
-    for invitation in [text.parse::<Invitation>().ok(), Invitation::from_content(bytes)].into_iter().flatten()
-    {
+    let parsed = str::from_utf8(bytes).ok().and_then(|text| text.parse::<Invitation>().ok());
+    for invitation in [parsed, Invitation::from_content(bytes)].into_iter().flatten() {
+        assert!(invitation.parts().all(|part| super::is_name(part.name())));
         assert_eq!(invitation.token().parse(), Ok(invitation));
     }
 }

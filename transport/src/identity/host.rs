@@ -25,6 +25,8 @@ const CERTIFICATE_FILE: &str = "certificate.pem";
 const INVITATION_FILE: &str = "invitation";
 /// The addresses of nodes on other hosts, one per line.
 const SEEDS_FILE: &str = "seeds";
+/// The name of a host that was invited with programs, and then those programs, one per line.
+const PROGRAMS_FILE: &str = "invited-programs";
 
 /// The data directory of a host.
 pub(super) struct Host {
@@ -32,9 +34,12 @@ pub(super) struct Host {
     pub(super) mesh: String,
     /// `None` on a host that joined the mesh with an invitation.
     authority: Option<Authority>,
-    /// The name of the host's node: the only node with a certificate here, or the owner of the host's
-    /// intermediate CA. `None` if the host has the root CA, which issues certificates for any name.
+    /// The name of the host's node: the only node with a certificate here, the one that was invited with
+    /// programs, or the owner of the host's intermediate CA.
+    /// `None` if the host has the root CA, which issues certificates for any name.
     pub(super) only_node: Option<String>,
+    /// The programs of the host's latest token.
+    pub(super) programs: Vec<String>,
 }
 
 impl Host {
@@ -45,11 +50,17 @@ impl Host {
             AuthorityFiles::Complete(authority) => return Ok(Some(Self::with_authority(dir, authority))),
             AuthorityFiles::Certificate { mesh } => mesh,
         };
-        let mut host = Self { dir: dir.to_owned(), mesh, authority: None, only_node: None };
-        host.only_node = match &host.owners(Role::Node)[..] {
-            [only] => Some(only.clone()),
-            _ => None,
-        };
+        let mut host =
+            Self { dir: dir.to_owned(), mesh, authority: None, only_node: None, programs: Vec::new() };
+        let nodes = host.owners(Role::Node);
+        let listed = files::read(&dir.join(PROGRAMS_FILE))?.unwrap_or_default();
+        let mut listed = listed.lines().map(str::to_owned);
+        host.only_node = listed.next().filter(|name| nodes.contains(name));
+        if host.only_node.is_some() {
+            host.programs = listed.collect();
+        } else if let [only] = &nodes[..] {
+            host.only_node = Some(only.clone());
+        }
         Ok(Some(host))
     }
 
@@ -67,6 +78,7 @@ impl Host {
             mesh: authority.mesh().to_owned(),
             only_node: authority.owner().map(str::to_owned),
             authority: Some(authority),
+            programs: Vec::new(),
         }
     }
 
@@ -201,6 +213,18 @@ impl Host {
     pub(super) fn has_used(&self, invitation: &Invitation) -> bool {
         let used = files::read(&self.owner_dir(invitation.role, &invitation.name).join(INVITATION_FILE));
         used.is_ok_and(|used| used == Some(invitation.file_name()))
+    }
+
+    /// Records the programs of an invitation, in place of those of the host's previous one.
+    pub(super) fn store_programs(&self, invitation: &Invitation) -> Result<(), IdentityError> {
+        let is_for_host = invitation.role == Role::Node && self.only_node.as_ref() == Some(&invitation.name);
+        let replaces_programs = is_for_host && !self.programs.is_empty();
+        if invitation.programs.is_empty() && !replaces_programs {
+            return Ok(());
+        }
+        let names = [&invitation.name].into_iter().chain(&invitation.programs);
+        let lines: String = names.map(|name| format!("{name}\n")).collect();
+        files::write(&self.dir.join(PROGRAMS_FILE), &lines)
     }
 
     /// Stores the credentials obtained with an invitation.

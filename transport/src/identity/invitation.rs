@@ -2,15 +2,18 @@
 //!
 //! ```text
 //! token   = "qmesh_" base64url(content, first 4 bytes of SHA-256(content)), without padding
-//! content = version (1), role (0 node, 1 client), name, mesh, fingerprint (32), secret (16),
-//!           expiry in Unix seconds (8, big-endian), addresses
+//! content = version (1 or 2), role (0 node, 1 client), name, mesh, fingerprint (32), secret (16),
+//!           expiry in Unix seconds (8, big-endian), in version 2: count (1) and programs, addresses
 //! ```
 //!
-//! The name, the mesh and each address have a one-byte length prefix. The fingerprint is the SHA-256 of the
-//! CA certificate.
+//! The name, the mesh, each program and each address have a one-byte length prefix. The fingerprint is the
+//! SHA-256 of the CA certificate.
+//!
+//! A token with programs stands for several invitations: the host's, and one for each node `PROGRAM.NAME`,
+//! whose secret derives from the token's. Each is redeemed with a request and a key of its own.
 
 use std::{
-    fmt,
+    fmt, iter,
     str::FromStr,
     time::{Duration, SystemTime},
 };
@@ -18,7 +21,12 @@ use std::{
 use data_encoding::{BASE64URL_NOPAD, HEXLOWER};
 use rustls_pki_types::{CertificateDer, UnixTime};
 
-use super::{CertificateRefused, JoinRequest, Role, name::is_name, trust::Trust};
+use super::{
+    CertificateRefused, IdentityError, JoinRequest, Role,
+    error::check_name,
+    name::{TOKEN_PROGRAMS_MAX, is_name},
+    trust::Trust,
+};
 use crate::{
     Address,
     crypto::{
@@ -32,10 +40,13 @@ const ADDRESSES_MAX: usize = 8;
 
 const PREFIX: &str = "qmesh_";
 const VERSION: u8 = 1;
+/// The version of a token that names programs.
+const VERSION_WITH_PROGRAMS: u8 = 2;
 const CHECKSUM_BYTES: usize = 4;
 /// Domain separation prefixes, so that a value derived from the secret is valid for only one purpose.
 const ID_CONTEXT: &[u8] = b"qmesh invitation 1\0";
 const PROOF_CONTEXT: &[u8] = b"qmesh join 1\0";
+const PROGRAM_CONTEXT: &[u8] = b"qmesh program 1\0";
 
 /// An invitation for one new node or client, created by [`Issuer::invite`](super::Issuer::invite). Anyone who
 /// has its [`token`](Self::token) can claim the name, once and for a short time. `Debug` does not show the
@@ -50,6 +61,7 @@ pub struct Invitation {
     pub(super) secret: [u8; 16],
     /// The expiry time, in seconds since the Unix epoch.
     pub(super) expires: u64,
+    pub(super) programs: Vec<String>,
     pub(super) addresses: Vec<Address>,
 }
 
@@ -83,6 +95,13 @@ impl Invitation {
         self.role
     }
 
+    /// The [programs](super::Issuer::invite_with_programs) that the host may run, each as the node
+    /// `PROGRAM.NAME`.
+    #[must_use]
+    pub fn programs(&self) -> &[String] {
+        &self.programs
+    }
+
     /// The mesh to join.
     #[must_use]
     pub fn mesh(&self) -> &str {
@@ -105,18 +124,36 @@ impl Invitation {
     /// used.
     #[must_use]
     pub fn token(&self) -> String {
-        let mut bytes = vec![VERSION, u8::from(self.role == Role::Client)];
+        let version = if self.programs.is_empty() { VERSION } else { VERSION_WITH_PROGRAMS };
+        let mut bytes = vec![version, u8::from(self.role == Role::Client)];
         put_text(&mut bytes, &self.name);
         put_text(&mut bytes, &self.mesh);
         bytes.extend_from_slice(&self.fingerprint);
         bytes.extend_from_slice(&self.secret);
         bytes.extend_from_slice(&self.expires.to_be_bytes());
+        if version == VERSION_WITH_PROGRAMS {
+            bytes.push(u8::try_from(self.programs.len()).unwrap_or(u8::MAX));
+            for program in &self.programs {
+                put_text(&mut bytes, program);
+            }
+        }
         for address in &self.addresses {
             put_text(&mut bytes, &address.to_string());
         }
         let checksum = checksum(&bytes);
         bytes.extend_from_slice(&checksum);
         format!("{PREFIX}{}", BASE64URL_NOPAD.encode(&bytes))
+    }
+
+    /// Returns an invitation for each name: the host's first, and then those of its programs.
+    pub(crate) fn parts(&self) -> impl Iterator<Item = Self> {
+        let of_program = |program: &String| {
+            let derived = hmac::sign(&self.proof_key(), &[PROGRAM_CONTEXT, program.as_bytes()].concat());
+            let mut secret = [0; 16];
+            secret.copy_from_slice(&derived.as_ref()[..16]);
+            Self { name: program_node(program, &self.name), secret, programs: Vec::new(), ..self.clone() }
+        };
+        iter::once(self.clone()).chain(self.programs.iter().map(of_program))
     }
 
     /// Selects the addresses to put in a token. Older versions can only parse tokens with `quic` addresses,
@@ -192,6 +229,17 @@ pub(super) fn fingerprint(certificate: &CertificateDer<'_>) -> [u8; 32] {
     fingerprint
 }
 
+/// Checks that a token for `host` can name these programs.
+pub(super) fn check_programs(host: &str, programs: &[String]) -> Result<(), IdentityError> {
+    for (index, program) in programs.iter().enumerate() {
+        check_name(&program_node(program, host))?;
+        if index >= TOKEN_PROGRAMS_MAX || programs[..index].contains(program) {
+            return Err(IdentityError::Programs);
+        }
+    }
+    Ok(())
+}
+
 // === impl Invitation ===
 
 impl FromStr for Invitation {
@@ -207,7 +255,7 @@ impl FromStr for Invitation {
         if checksum(content) != *expected_sum {
             return Err(InvitationError::Damaged);
         }
-        if content.first().is_some_and(|version| *version != VERSION) {
+        if content.first().is_some_and(|version| ![VERSION, VERSION_WITH_PROGRAMS].contains(version)) {
             return Err(InvitationError::Newer);
         }
         decode_content(content).ok_or(InvitationError::Damaged)
@@ -223,6 +271,10 @@ impl fmt::Debug for Invitation {
 
 // === helpers ===
 
+fn program_node(program: &str, host: &str) -> String {
+    format!("{program}.{host}")
+}
+
 fn proof_message(public_key: &[u8]) -> Vec<u8> {
     [PROOF_CONTEXT, public_key].concat()
 }
@@ -234,7 +286,7 @@ fn checksum(content: &[u8]) -> [u8; CHECKSUM_BYTES] {
 }
 
 fn decode_content(content: &[u8]) -> Option<Invitation> {
-    let (&[_version, role], mut rest) = content.split_first_chunk::<2>()?;
+    let (&[version, role], mut rest) = content.split_first_chunk::<2>()?;
     let role = match role {
         0 => Role::Node,
         1 => Role::Client,
@@ -245,6 +297,11 @@ fn decode_content(content: &[u8]) -> Option<Invitation> {
     let (fingerprint, rest) = rest.split_first_chunk::<32>()?;
     let (secret, rest) = rest.split_first_chunk::<16>()?;
     let (expires, mut rest) = rest.split_first_chunk::<8>()?;
+    let programs = match (version, role) {
+        (VERSION_WITH_PROGRAMS, Role::Node) => take_programs(&mut rest, name)?,
+        (VERSION_WITH_PROGRAMS, Role::Client) => return None,
+        _ => Vec::new(),
+    };
     let mut addresses = Vec::new();
     for _ in 0..ADDRESSES_MAX {
         if rest.is_empty() {
@@ -264,8 +321,16 @@ fn decode_content(content: &[u8]) -> Option<Invitation> {
         fingerprint: *fingerprint,
         secret: *secret,
         expires,
+        programs,
         addresses,
     })
+}
+
+/// Takes a count, and that many programs of `host`, from the front of `bytes`.
+fn take_programs(bytes: &mut &[u8], host: &str) -> Option<Vec<String>> {
+    let count = *bytes.split_off_first()?;
+    let programs = (0..count).map(|_| take_text(bytes).map(str::to_owned)).collect::<Option<Vec<_>>>()?;
+    (count > 0 && check_programs(host, &programs).is_ok()).then_some(programs)
 }
 
 /// Appends a string with a one-byte length prefix. All strings in an invitation are short enough for that.

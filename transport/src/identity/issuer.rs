@@ -3,7 +3,7 @@
 //!
 //! Each invitation is stored in the CA directory as `invitations/<id>`. The file holds the token, the
 //! sequence number of the revocation list when the invitation was created, and the id of the first key that
-//! used it.
+//! used it. A token with programs has one such file for each of its names.
 
 use std::{
     fs,
@@ -19,7 +19,8 @@ use super::{
     error::check_name,
     fields::{CertifiableKey, Validity},
     files,
-    invitation::fingerprint,
+    invitation::{check_programs, fingerprint},
+    lineage::IssuerLineage,
 };
 use crate::{Address, NodeId};
 
@@ -116,7 +117,32 @@ impl Issuer {
         role: Role,
         addresses: Vec<Address>,
     ) -> Result<Invitation, IdentityError> {
+        self.create_invitation(name, role, &[], addresses)
+    }
+
+    /// Like [`invite`](Self::invite) for the node `host`, but the token also yields a certificate for the node
+    /// `PROGRAM.HOST` of each program, and for no other name. Revoking `host` revokes them all.
+    ///
+    /// # Errors
+    /// [`IdentityError::Name`] if one of these names is not valid, or [`IdentityError::Programs`].
+    pub fn invite_with_programs(
+        &self,
+        host: &str,
+        programs: &[String],
+        addresses: Vec<Address>,
+    ) -> Result<Invitation, IdentityError> {
+        self.create_invitation(host, Role::Node, programs, addresses)
+    }
+
+    fn create_invitation(
+        &self,
+        name: &str,
+        role: Role,
+        programs: &[String],
+        addresses: Vec<Address>,
+    ) -> Result<Invitation, IdentityError> {
         check_name(name)?;
+        check_programs(name, programs)?;
         let authority = self.authority.current();
         if authority.has_expired(SystemTime::now()) {
             return Err(authority.expired_error());
@@ -130,13 +156,17 @@ impl Issuer {
             fingerprint: fingerprint(root),
             secret: rand::random(),
             expires: now_secs() + INVITATION_LIFETIME.as_secs(),
+            programs: programs.to_vec(),
             addresses: Invitation::select_addresses(addresses),
         };
         let _lock = files::lock(&self.invitations)?;
         self.remove_expired();
         // Record the current revocation list number, so that `admit` can detect a later revocation.
         let line = format!("{} {}", invitation.token(), authority.number_for_certificates());
-        files::write(&self.path(invitation.id()), &line)?;
+        // Each file has the whole token. So an older node, which would not tie a program to its host, admits none.
+        for part in invitation.parts() {
+            files::write(&self.path(part.id()), &line)?;
+        }
         Ok(invitation)
     }
 
@@ -156,18 +186,21 @@ impl Issuer {
         let mut lines = contents.lines();
         let line = lines.next().unwrap_or_default();
         let (token, list_number) = line.split_once(' ').unwrap_or((line, "0"));
-        let invitation = token.parse::<Invitation>().ok();
-        let Some(invitation) = invitation.filter(|invitation| invitation.verify_request(request)) else {
-            return Err(AdmitError::Unknown);
-        };
+        let list_number = list_number.parse().unwrap_or(0);
+        let invitation = token.parse::<Invitation>().map_err(|_unreadable| AdmitError::Unknown)?;
+        // The proof must be for this file's part, since the file records that the part is used.
+        let part = invitation.parts().find(|part| part.id() == request.invitation);
+        let part = part.filter(|part| part.verify_request(request)).ok_or(AdmitError::Unknown)?;
         let (name, role) = (invitation.name(), invitation.role());
         if now_secs() >= invitation.expires {
             return Err(AdmitError::Expired(name.to_owned()));
         }
         // Check for a revocation since the invitation was created. Otherwise a revoked host could rejoin with
         // the same token.
-        if self.authority.current().has_revoked_since(role, name, list_number.parse().unwrap_or(0))? {
-            return Err(AdmitError::Revoked(name.to_owned()));
+        for owner in [name, part.name()] {
+            if self.authority.current().has_revoked_since(role, owner, list_number)? {
+                return Err(AdmitError::Revoked(owner.to_owned()));
+            }
         }
         let key = NodeId::of_public_key(&request.public_key);
         match lines.next() {
@@ -175,8 +208,12 @@ impl Issuer {
             Some(first) if first == key.to_string() => {}
             Some(_other) => return Err(AdmitError::Taken(name.to_owned())),
         }
-        let certificate = self.certify(&IssueOptions::new(name, role), &request.public_key)?;
-        Ok(Certified { name: name.to_owned(), role, certificate })
+        let mut options = IssueOptions::new(part.name(), role);
+        if part.name() != name {
+            options.lineage = IssuerLineage::of_program(name, list_number);
+        }
+        let certificate = self.certify(&options, &request.public_key)?;
+        Ok(Certified { name: options.name, role, certificate })
     }
 
     /// Renews a peer's certificate for the same name, role and key. Revoking any CA that the old certificate
@@ -262,6 +299,46 @@ mod tests {
             late.to_string(),
             "the token for `attic` has expired: create a new one with `qmesh ca invite attic`"
         );
+    }
+
+    #[test]
+    fn each_part_of_a_token_admits_one_key_until_its_host_is_revoked() {
+        let dir = tempfile::tempdir().unwrap();
+        let authority = Authority::init(dir.path(), "home").unwrap();
+        let issuer = Issuer::open(dir.path()).unwrap();
+        let key = || PrivateKey::generate().unwrap().public_key();
+        let programs = ["web", "jobs"].map(str::to_owned);
+        let mut invitation = issuer.invite_with_programs("attic", &programs, Vec::new()).unwrap();
+        invitation.programs.push("added".to_owned());
+        let [_, web, jobs, added] = <[_; 4]>::try_from(Vec::from_iter(invitation.parts())).unwrap();
+
+        assert_eq!(issuer.admit(&web.request(&key())).unwrap().name, "web.attic");
+        assert!(
+            matches!(issuer.admit(&web.request(&key())), Err(AdmitError::Taken(host)) if host == "attic")
+        );
+        assert!(matches!(issuer.admit(&added.request(&key())), Err(AdmitError::Unknown)));
+        let crossed = JoinRequest { invitation: jobs.id(), ..web.request(&key()) };
+        assert!(matches!(issuer.admit(&crossed), Err(AdmitError::Unknown)));
+        authority.revoke("attic", Role::Node).unwrap();
+        assert!(matches!(issuer.admit(&jobs.request(&key())), Err(AdmitError::Revoked(_))));
+    }
+
+    #[test]
+    fn invalid_programs_are_refused_in_an_invitation_and_in_a_token() {
+        let dir = tempfile::tempdir().unwrap();
+        Authority::init(dir.path(), "home").unwrap();
+        let issuer = Issuer::open(dir.path()).unwrap();
+        let valid = issuer.invite("attic", Role::Node, Vec::new()).unwrap();
+        for programs in [
+            vec![String::new()],
+            vec!["../web".to_owned()],
+            vec!["w".repeat(60)],
+            vec!["web".to_owned(); 2],
+            (0..33).map(|copy| format!("web.{copy}")).collect(),
+        ] {
+            issuer.invite_with_programs("attic", &programs, Vec::new()).unwrap_err();
+            Invitation { programs, ..valid.clone() }.token().parse::<Invitation>().unwrap_err();
+        }
     }
 
     #[test]

@@ -66,6 +66,9 @@ impl Identity {
     /// token, or the token has expired, this returns the host's existing identity without contacting any
     /// node, so a program may call it on every start. A new token gives the host a new key.
     ///
+    /// A token [with programs](super::Issuer::invite_with_programs) also yields a key and a certificate for each
+    /// of them.
+    ///
     /// ```no_run
     /// # async fn start(token: &str) -> Result<(), Box<dyn std::error::Error>> {
     /// use qmesh_transport::Identity;
@@ -82,23 +85,32 @@ impl Identity {
     /// # Cancel safety
     /// If cancelled, call it again.
     pub async fn join(token: &str, dir: impl AsRef<Path>) -> Result<Self, JoinError> {
-        let (invitation, dir) = (token.parse::<Invitation>()?, dir.as_ref());
-        if has_joined(&invitation, dir)? {
-            return Ok(Self::open(dir)?);
+        let invitation = token.parse::<Invitation>()?;
+        let dir = dir.as_ref();
+        for part in Vec::from_iter(invitation.parts()) {
+            redeem(&part, dir).await?;
         }
-        let key = host::join_request_key(dir, &invitation)?;
-        let IssuedPems { certificate, authority } = match request_with_retries(&invitation, &key).await {
-            // The request failed, but another process on this host has just joined with the same token.
-            Err(_refused) if has_joined(&invitation, dir)? => return Ok(Self::open(dir)?),
-            result => result?,
-        };
-        let host = host::store_root_certificate(dir, &authority)?;
-        // Store the seeds before the certificate: a host with a certificate but no seed addresses could never
-        // find the mesh.
-        host::store_seeds(dir, &invitation.addresses)?;
-        host.store_invited(&invitation, &key, &certificate)?;
         Ok(Self::open(dir)?)
     }
+}
+
+/// Obtains and stores the certificate for the invitation's own name, unless the host has it.
+async fn redeem(invitation: &Invitation, dir: &Path) -> Result<(), JoinError> {
+    if has_joined(invitation, dir)? {
+        return Ok(());
+    }
+    let key = host::join_request_key(dir, invitation)?;
+    let IssuedPems { certificate, authority } = match request_with_retries(invitation, &key).await {
+        // The request failed, but another process on this host has just joined with the same token.
+        Err(_refused) if has_joined(invitation, dir)? => return Ok(()),
+        result => result?,
+    };
+    let host = host::store_root_certificate(dir, &authority)?;
+    // Store the seeds before the certificate: a host with a certificate but no seed addresses could never
+    // find the mesh.
+    host::store_seeds(dir, &invitation.addresses)?;
+    host.store_programs(invitation)?;
+    Ok(host.store_invited(invitation, &key, &certificate)?)
 }
 
 /// Whether the host has a certificate for the invited name, or a CA that can issue one. An existing

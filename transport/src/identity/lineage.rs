@@ -8,6 +8,8 @@
 //! certificate with another CA. The new certificate then lists the hosts of the old chain in the
 //! `description` attribute of its subject (RFC 4519), for example `from attic 1766419200123`. The number
 //! identifies the revocation list under which that host's CA was issued.
+//!
+//! The certificate of a program that was invited with its host lists that host in the same way.
 
 use std::collections::BTreeMap;
 
@@ -76,6 +78,11 @@ impl IssuerLineage {
     /// The lineage of a key whose first certificate was issued under the revocation list `issued_under`.
     pub(super) fn since(issued_under: u64) -> Self {
         Self { issued_under: Some(issued_under), hosts: Vec::new() }
+    }
+
+    /// The lineage of a program whose `host` was invited under the revocation list `issued_under`.
+    pub(super) fn of_program(host: &str, issued_under: u64) -> Self {
+        Self { issued_under: None, hosts: vec![IssuingHost { name: host.to_owned(), issued_under }] }
     }
 
     /// The lineage for a certificate that replaces this peer's certificate.

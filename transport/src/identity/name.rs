@@ -4,6 +4,8 @@ use std::fmt;
 
 /// Maximum length of a node, client or mesh name, in characters. Longer names are rejected.
 pub const NAME_CHARS_MAX: usize = 63;
+/// Maximum number of programs in a token. Each takes one of the join requests that a node accepts in a burst.
+pub(super) const TOKEN_PROGRAMS_MAX: usize = 32;
 
 /// The role of a certificate's owner in the mesh.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]

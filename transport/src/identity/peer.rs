@@ -147,8 +147,9 @@ impl PeerIdentity {
         self.0.verified_chain.host.as_deref()
     }
 
-    /// The nodes whose intermediate CAs this certificate depends on. Revoking any of them also revokes the
-    /// certificate. Empty if the certificate depends only on the root CA.
+    /// The nodes whose intermediate CAs this certificate depends on, and the host with which a program was
+    /// invited. Revoking any of them also revokes the certificate.
+    /// Empty if the certificate depends only on the root CA.
     pub fn depends_on(&self) -> impl Iterator<Item = &str> {
         self.issuing_hosts().map(|host| &*host.name)
     }

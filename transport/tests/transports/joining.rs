@@ -82,6 +82,46 @@ async fn a_new_host_joins_and_stores_its_key_privately() {
 }
 
 #[tokio::test]
+async fn one_token_certifies_its_programs_and_revoking_the_host_revokes_their_renewals() {
+    let ca_host = CaHost::open();
+    let attic = tempfile::tempdir().unwrap();
+    let join = async |programs: &[String]| {
+        let addresses = vec![ca_host.cellar.local_address()];
+        let token = ca_host.issuer.invite_with_programs("attic", programs, addresses).unwrap().token();
+        let answering = async {
+            for _ in 0..=programs.len() {
+                ca_host.answer_one().await;
+            }
+        };
+        tokio::join!(Identity::join(&token, attic.path()), answering).0.unwrap();
+        // A second join contacts no node.
+        Identity::join(&token, attic.path()).await.unwrap()
+    };
+    let programs = ["web", "web.2"].map(str::to_owned);
+    let identity = join(&programs).await;
+    let peer = |name| identity.credentials(name).unwrap().peer_identity();
+    assert_eq!(identity.owner(), Some(("attic", Role::Node)));
+    assert_eq!(identity.joined_as(Role::Node), ["attic", "web.2.attic", "web.attic"]);
+    assert_eq!(std::fs::read(attic.path().join("invited-programs")).unwrap(), b"attic\nweb\nweb.2\n");
+    assert_ne!(peer("web.attic").id(), peer("web.2.attic").id());
+    identity.credentials("web.3.attic").unwrap_err();
+    identity.client_credentials("cli").unwrap_err();
+
+    let list = ca_host.issuer.authority().revoke("web.2.attic", Role::Node).unwrap();
+    assert_eq!(
+        ["attic", "web.attic", "web.2.attic"].map(|name| list.revokes(&peer(name))),
+        [false, false, true]
+    );
+    let renewed = ca_host.issuer.renew(&peer("web.attic")).unwrap();
+    std::fs::write(attic.path().join("nodes/web.attic/certificate.pem"), renewed.certificate).unwrap();
+    let list = ca_host.issuer.authority().revoke("attic", Role::Node).unwrap();
+    assert!(list.revokes(&peer("web.attic")));
+
+    assert_eq!(join(&programs[..1]).await.programs(), ["web"]);
+    assert!(!list.revokes(&peer("web.attic")));
+}
+
+#[tokio::test]
 async fn a_token_can_be_retried_only_with_the_same_key() {
     let (ca_host, attic, thief) =
         (CaHost::open(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
