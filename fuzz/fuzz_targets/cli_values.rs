@@ -4,6 +4,8 @@
 #![no_main]
 #![expect(dead_code, reason = "the included files also format what they parse")]
 
+#[path = "../../services/cli/src/parse/env_file.rs"]
+mod env_file;
 #[path = "../../services/cli/src/parse/json.rs"]
 mod json;
 #[path = "../../services/cli/src/parse/method.rs"]
@@ -12,6 +14,8 @@ mod method;
 mod moments;
 #[path = "../../services/cli/src/parse/plain.rs"]
 mod plain;
+#[path = "../../services/cli/src/parse/procfile.rs"]
+mod procfile;
 #[path = "../../services/cli/src/commands/call/signature.rs"]
 mod signature;
 
@@ -24,7 +28,8 @@ libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
     let Ok(text) = &encoding::read(bytes) else { return };
     drop((addresses::parse_nodes(text), addresses::parse_dns_names(text), addresses::parse_metrics(text)));
     drop((durations::parse_seconds(text), durations::parse_milliseconds(text), moments::parse_moment(text)));
-    drop((names::Name::parse(text), names::to_node_name(text)));
+    drop((procfile::parse(text), procfile::parse_copies(text), env_file::parse(text)));
+    drop((names::Name::parse(text), names::to_node_name(text), parse::limits::parse(text)));
     drop((text.parse::<method::Method>(), signature::parameters(text)));
     drop((plain::parse_server(text), text.parse::<qmesh_gateway::import::Target>()));
     drop((text.parse::<qmesh_qtalk::Address>(), text.parse::<qmesh_gateway::qtalk::ListenAddress>()));

@@ -4,9 +4,9 @@ confirmed may be lost.
 
     shop.py QMESH [ROUNDS]
 
-QMESH is the binary. The shop runs through its start script, with an empty data directory, in a private network namespace where its ports
+QMESH is the binary. The shop runs through `qmesh up`, with an empty data directory, in a private network namespace where its ports
 are free. This requires root, util-linux and iproute2. Before the customers start, the commands in docs/start/shop.md must print what the
-page shows, and its code must be excerpts of the shop's files.
+page shows, and its code must be excerpts of the shop's files. Finally, the page's commands start it on three hosts.
 """
 
 import contextlib
@@ -16,6 +16,7 @@ import json
 import os
 import random
 import re
+import shutil
 import signal
 import subprocess
 import sys
@@ -37,7 +38,14 @@ ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__)
 SHOP = os.path.join(ROOT, "examples/shop")
 PAGE = os.path.join(ROOT, "docs/start/shop.md")
 # The page's equivalent of what the caller of this script builds and `Shop` starts.
-START = "cd examples/shop\ncargo build\n./start.sh\n"
+UP = "qmesh up --copies gateway=2 --restart always"
+START = f"cd examples/shop\ncargo build\n{UP}\n"
+FIRST_HOST = """\
+qmesh up stock --listen 10.0.0.5:4433 &
+qmesh ca invite attic --programs orders > attic.token
+qmesh ca invite hall --programs gateway=2 > hall.token
+"""
+OTHER_HOST = "qmesh join - < attic.token\nqmesh up\n"
 INSIDE = "--inside"
 GATEWAYS = ["http://127.0.0.1:8080", "http://127.0.0.1:8081"]
 PARTS = ["stock", "orders", "gateway"]
@@ -60,11 +68,11 @@ def enter() -> None:
 
 
 def check_excerpts(page: str) -> None:
-    """Checks that each code block is `START`, a transcript or an excerpt."""
+    """Checks that each code block is a known start, a transcript or an excerpt."""
     blocks = re.findall(r"^(?:<!-- excerpt of: (\S+) -->\n)?```(\w*)\n(.*?)^```$", page, re.MULTILINE | re.DOTALL)
     check({language for _, language, _ in blocks} >= {"console", "rs"}, "the page needs both commands and excerpts")
     for path, language, code in blocks:
-        if language == "console" or (language, code) == ("sh", START):
+        if language == "console" or (language == "sh" and code in (START, FIRST_HOST, OTHER_HOST)):
             continue
         check(path.startswith("examples/shop/"), f"this block needs `<!-- excerpt of: examples/shop/… -->` above it:\n{code}")
         if fault := excerpt_fault(path, code):
@@ -85,7 +93,7 @@ def compare(what: str, shown: str, real: str) -> None:
 
 
 class Shop:
-    """The start script and its descendant processes."""
+    """`qmesh up` and its descendant processes."""
 
     def __init__(self, qmesh: str, folder: str) -> None:
         self.environment = os.environ | {
@@ -96,7 +104,7 @@ class Shop:
         self.log = f"{folder}/log"
         with open(self.log, "w") as log:
             # Use a new session, so that it can be signalled as a whole, as by Ctrl-C in a terminal.
-            self.script = subprocess.Popen([f"{SHOP}/start.sh"], env=self.environment, stdout=log, stderr=log, start_new_session=True)
+            self.up = subprocess.Popen(UP.split(), cwd=SHOP, env=self.environment, stdout=log, stderr=log, start_new_session=True)
 
     def run(self, command: str) -> str:
         done = subprocess.run(command, shell=True, cwd=SHOP, env=self.environment, capture_output=True, text=True, timeout=60)
@@ -119,17 +127,15 @@ class Shop:
         raise RuntimeError(f"{method} {path}: no gateway for {PATIENCE} s")
 
     def parts(self) -> dict[int, str]:
-        """Returns the programs by process id. Each is supervised by a shell, which is a child of the start script."""
+        """Returns the programs by process id. The PID namespace has no others."""
         names: dict[int, str] = {}
-        parents: dict[int, int] = {}
         for pid in map(int, filter(str.isdigit, os.listdir("/proc"))):
             try:
                 with open(f"/proc/{pid}/stat") as file:
-                    name, rest = file.read().split("(", 1)[1].rsplit(") ", 1)
+                    names[pid] = file.read().split("(", 1)[1].rsplit(") ", 1)[0]
             except OSError:
                 continue
-            names[pid], parents[pid] = name, int(rest.split()[1])
-        return {pid: name for pid, name in names.items() if name in PARTS and parents.get(parents[pid]) == self.script.pid}
+        return {pid: name for pid, name in names.items() if name in PARTS}
 
     def restart(self, pid: int, how: signal.Signals) -> None:
         """Stops a program, and waits until it has been replaced."""
@@ -144,9 +150,9 @@ class Shop:
     def end(self) -> None:
         """Ctrl-C."""
         parts = self.parts()
-        os.killpg(self.script.pid, signal.SIGINT)
-        self.script.wait(PATIENCE)
-        check(not any(os.path.exists(f"/proc/{pid}") for pid in parts), "the start script ends before its programs")
+        os.killpg(self.up.pid, signal.SIGINT)
+        self.up.wait(PATIENCE)
+        check(not any(os.path.exists(f"/proc/{pid}") for pid in parts), "`qmesh up` ends before its programs")
         with open(self.log) as log:
             check("exiting immediately" not in log.read(), "Ctrl-C does not let the programs end in order")
 
@@ -208,12 +214,91 @@ def every_part_fails(shop: Shop, customers: Customers) -> None:
             customers.go_on()
 
 
+class Host:
+    """A network namespace on the bridge `lan`, with its own copy of the shop's directory."""
+
+    def __init__(self, name: str, address: str, folder: str, search_path: str) -> None:
+        self.name = name
+        self.folder = f"{folder}/{name}"
+        built = os.path.join(SHOP, os.environ.get("CARGO_TARGET_DIR", "target"))
+        self.environment = os.environ | {"PATH": search_path, "CARGO_TARGET_DIR": built}
+        os.mkdir(self.folder)
+        for file in ("Procfile", "qmesh.toml"):
+            shutil.copy(f"{SHOP}/{file}", self.folder)
+        for step in (
+            f"netns add {name}",
+            f"link add name {name} up master lan type veth peer name eth0 netns {name}",
+            f"-n {name} address add {address}/24 dev eth0",
+            f"-n {name} link set eth0 up",
+            f"-n {name} link set lo up",
+        ):
+            subprocess.run(["ip", *step.split()], check=True)
+
+    def start(self, command: str) -> "subprocess.Popen[str]":
+        shell = ["ip", "netns", "exec", self.name, "sh", "-c", f"exec {command}"]
+        return subprocess.Popen(shell, cwd=self.folder, env=self.environment, stdout=subprocess.PIPE, text=True)
+
+    def run(self, command: str) -> str:
+        return self.start(command).communicate(timeout=60)[0]
+
+    def up(self, command: str) -> "subprocess.Popen[str]":
+        process = self.start(f"{command.removesuffix('&')} > log 2>&1")
+        wait(f"{self.name} starts", lambda: "has started" in self.log() or process.poll() is not None)
+        check(process.poll() is None, self.log())
+        return process
+
+    def log(self) -> str:
+        with contextlib.suppress(FileNotFoundError), open(f"{self.folder}/log") as log:
+            return log.read()
+        return ""
+
+
+def check_default_ports(host: Host) -> None:
+    """The console and the gateway close, with their connections, when a node listens beyond loopback."""
+    up = host.up("qmesh up stock --data-dir alone --gateway 0")
+    console, gateway = (re.findall(rf"{name} +(http://\S+)", host.log())[0] for name in ("console", "gateway"))
+    port = gateway.rsplit(":", 1)[1]
+    request = r"GET /qmesh/health HTTP/1.1\r\nhost: localhost\r\n\r\n"
+    connection = host.start(f"""bash -c 'exec 3<>/dev/tcp/127.0.0.1/{port}; printf "{request}" >&3; cat <&3'""")
+    check(connection.stdout is not None and "HTTP" in connection.stdout.readline(), "the gateway does not answer")
+    other = host.start("qmesh serve echo.Echo --data-dir alone --listen 10.0.0.5:0 --log error")
+    connection.wait(PATIENCE)
+    wait("both ports close", lambda: not host.run(f"curl -si {console} {gateway}"))
+    for process in (other, up):
+        process.terminate()
+        process.wait(PATIENCE)
+
+
+def on_three_hosts(shop: Shop, page: str, folder: str) -> None:
+    # The names of the namespaces stay in this mount namespace.
+    subprocess.run("mount -t tmpfs none /run && ip link add name lan up type bridge", shell=True, check=True)
+    addresses = {"cellar": "10.0.0.5", "attic": "10.0.0.6", "hall": "10.0.0.7"}
+    hosts = [Host(name, address, folder, shop.environment["PATH"]) for name, address in addresses.items()]
+    cellar, attic, hall = hosts
+    start, *invitations = FIRST_HOST.splitlines()
+    running = [cellar.up(start)]
+    for host, invitation in zip((attic, hall), invitations, strict=True):
+        cellar.run(invitation)
+        shutil.copy(f"{cellar.folder}/{host.name}.token", host.folder)
+        join, start = OTHER_HOST.replace("attic", host.name).splitlines()
+        host.run(join)
+        running.append(host.up(start))
+    wait("both gateways answer", lambda: all(hall.run(f"curl -s {url}/articles") == "[]" for url in GATEWAYS))
+    for command, output in shown_commands(page):
+        compare(command, output, (hall if command.startswith("curl") else cellar).run(command))
+    for host, process in zip(hosts, running, strict=True):
+        check("http://" not in host.log(), f"{host.name} has opened a console or a gateway:\n{host.log()}")
+        process.send_signal(signal.SIGINT)
+        check(process.wait(PATIENCE) == 0, host.log())
+    check(not shop.parts(), "a program has outlived `qmesh up`")
+    os.remove(f"{cellar.folder}/log")
+    check_default_ports(cellar)
+
+
 def main() -> None:
     if sys.argv[1] != INSIDE:
         enter()
     del sys.argv[1]
-    # A background job of a script ignores Ctrl-C. The start script would inherit that, and could not trap the signal.
-    signal.signal(signal.SIGINT, signal.default_int_handler)
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     qmesh, rounds = sys.argv[1], int(sys.argv[2]) if len(sys.argv) > 2 else 1
     with open(PAGE) as file:
@@ -242,8 +327,9 @@ def main() -> None:
             with open(shop.log) as log:
                 print(log.read()[-8000:], file=sys.stderr)
             with contextlib.suppress(ProcessLookupError):
-                os.killpg(shop.script.pid, signal.SIGKILL)
+                os.killpg(shop.up.pid, signal.SIGKILL)
             raise
+        on_three_hosts(shop, page, folder)
     print(f"shop: {json.dumps({'orders': len(customers.orders), 'failed': 0, 'slowest_s': round(customers.slowest, 1)})}")
 
 

@@ -55,6 +55,8 @@ pub(crate) struct Args {
 pub(crate) enum Command {
     /// Run a development node with the built-in services and no configuration.
     Dev(commands::dev::Args),
+    /// Run the programs of a Procfile, with a console, a gateway, mailboxes and topics.
+    Up(commands::up::Args),
     /// Run a node that serves built-in services: echo.Echo, clock.Clock.
     Serve(commands::serve::Args),
     /// Generate load on the built-in services at a steady rate, and report the outcomes.
@@ -116,6 +118,8 @@ pub(crate) enum Command {
     /// Take a node, or one service on it, out of use without ending its process.
     Drain(commands::drain::Args),
     /// Put a drained node or service back into use.
+    // Released versions accept this prefix, which `up` would make ambiguous.
+    #[command(alias = "u")]
     Undrain(commands::drain::Instances),
     /// Manage the mesh's certificate authority (CA) and certificates.
     Ca(commands::ca::Args),
@@ -147,6 +151,7 @@ impl Command {
     /// The settings of the command's node, if it has any.
     const fn node_args(&self) -> Option<&NodeArgs> {
         match self {
+            Self::Up(up) => Some(&up.node),
             Self::Serve(serve) => Some(&serve.node),
             Self::Gateway(gateway) => Some(&gateway.node),
             Self::Expose(expose) => Some(&expose.node),
@@ -179,6 +184,7 @@ impl Command {
     pub(crate) const fn set_metrics_address(&mut self, address: Option<HttpAddress>) {
         match self {
             Self::Dev(dev) => dev.hosting.metrics = address,
+            Self::Up(up) => up.node.hosting.metrics = address,
             Self::Serve(serve) => serve.node.hosting.metrics = address,
             Self::Gateway(gateway) => gateway.node.hosting.metrics = address,
             Self::Expose(expose) => expose.node.hosting.metrics = address,
@@ -207,6 +213,7 @@ impl Command {
             Self::Host(host) => host.program_name(),
             Self::Expose(expose) => expose.service.clone(),
             Self::Dev(_) => "qmesh-dev".into(),
+            Self::Up(_) => "qmesh-up".into(),
             Self::Gateway(_) => "qmesh-gateway".into(),
             Self::Forward(_) => "qmesh-forward".into(),
             Self::Load(_) => "qmesh-load".into(),
@@ -224,6 +231,7 @@ impl Command {
     pub(crate) const fn exports_telemetry(&self) -> Option<Option<HttpAddress>> {
         match self {
             Self::Dev(dev) => Some(dev.hosting.metrics),
+            Self::Up(up) => Some(up.node.hosting.metrics),
             Self::Serve(serve) => Some(serve.node.hosting.metrics),
             Self::Gateway(gateway) => Some(gateway.node.hosting.metrics),
             Self::Expose(expose) => Some(expose.node.hosting.metrics),

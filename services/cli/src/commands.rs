@@ -34,6 +34,7 @@ pub(crate) mod top;
 pub(crate) mod topic;
 pub(crate) mod trace;
 pub(crate) mod tree;
+pub(crate) mod up;
 mod verify;
 pub(crate) mod why;
 pub(crate) mod workflow;

@@ -19,6 +19,21 @@ pub(crate) fn command(program: &OsStr) -> Command {
     Command::new(found.unwrap_or_else(|| program.into()))
 }
 
+#[cfg(unix)]
+pub(crate) fn shell(text: &str) -> Command {
+    let mut command = Command::new("/bin/sh");
+    command.args(["-c", text]);
+    command
+}
+
+#[cfg(windows)]
+pub(crate) fn shell(text: &str) -> Command {
+    let mut command = Command::new("cmd");
+    // With /S, cmd removes only the outer quotes.
+    command.args(["/S", "/C"]).raw_arg(format!("\"{text}\""));
+    command
+}
+
 fn with_windows_extension(program: &Path, search_path: &OsStr) -> Option<PathBuf> {
     let complete = |path: &Path| {
         let candidates = WINDOWS_EXTENSIONS.map(|extension| path.with_added_extension(extension));

@@ -6,7 +6,7 @@ use crate::args::HELP_COLUMNS_MAX;
 
 /// The headings, each with its commands. clap adds `help` to the last group.
 const GROUPS: &[(&str, &[&str])] = &[
-    ("Run a mesh", &["dev", "serve", "config", "demo"]),
+    ("Run a mesh", &["dev", "up", "serve", "config", "demo"]),
     ("Call services", &["call", "services", "contract", "load"]),
     ("Connect other programs", &["gateway", "import", "expose", "forward", "host"]),
     ("Work with messages and data", &["mailbox", "topic", "map", "state", "workflow", "backup", "restore"]),

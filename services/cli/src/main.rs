@@ -1,6 +1,6 @@
 //! The `qmesh` command-line tool.
 //!
-//! `dev`, `serve`, `load` and `demo` run nodes. Most other commands are control clients: they query one node
+//! `dev`, `up`, `serve`, `load` and `demo` run nodes. Most other commands are control clients: they query one node
 //! over its control channel (`connect`), and never join the mesh.
 //!
 //! # Modules
@@ -10,7 +10,7 @@
 //! - Commands that dial a qtalk peer: `peer`
 //! - Commands that run a node: `process`, `hosting`, `hosted_node`, `listeners`, `rules`, `signals`, `health`. Most of their work is done by
 //!   `runtime/src/run`, which any program can use
-//! - Commands that run other programs: `process_group`
+//! - Commands that run other programs: `process_group`, `keeper`, `restarts`
 //! - Output: `output_file`, `pretty`, `branches`, `logs`, `buffered_log`, and `top` for the screen of
 //!   `qmesh top`. Tables, errors and exit codes are in the crate `qmesh-terminal`
 //! - `qmesh demo` is the crate `qmesh-demo`
@@ -26,6 +26,7 @@ mod health;
 mod help;
 mod hosted_node;
 mod hosting;
+mod keeper;
 mod listeners;
 mod logs;
 mod operator_dir;
@@ -36,7 +37,9 @@ mod peer;
 mod pretty;
 mod process;
 mod process_group;
+mod restarts;
 mod rules;
+mod service_list;
 mod session_path;
 mod signals;
 mod stock_calls;
@@ -56,6 +59,9 @@ use crate::{
 };
 
 fn main() -> ExitCode {
+    if let Some(code) = keeper::run_if_requested() {
+        return code;
+    }
     let Parsed { args, settings } = match command_line::parse() {
         Ok(parsed) => parsed,
         Err(code) => return code,
@@ -102,6 +108,7 @@ async fn dispatch(args: Args, process: Process) -> anyhow::Result<ExitCode> {
     let telemetry = process.telemetry.clone();
     match args.command {
         Command::Dev(dev) => Box::pin(commands::dev::run(dev, process, output)).await,
+        Command::Up(up) => Box::pin(commands::up::run(up, process, output)).await,
         Command::Serve(serve) => Box::pin(commands::serve::run(serve, process, output)).await,
         Command::Gateway(gateway) => Box::pin(commands::gateway::run(gateway, process, output)).await,
         Command::Expose(expose) => Box::pin(commands::expose::run(expose, process, output)).await,

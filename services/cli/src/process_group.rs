@@ -12,6 +12,10 @@ use {
     tokio::time::{sleep, timeout},
 };
 
+/// Time between SIGTERM and SIGKILL after a second signal, and for the processes that a crashed program leaves.
+pub(crate) const ABORT_GRACE: Duration = Duration::from_secs(1);
+/// The variables by which systemd addresses this process, and which a supervised program must not inherit.
+pub(crate) const SYSTEMD_VARIABLES: [&str; 3] = ["NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID"];
 /// Interval of the checks whether a group still has a process.
 #[cfg(unix)]
 const GROUP_CHECK_EVERY: Duration = Duration::from_millis(10);
@@ -54,6 +58,12 @@ impl ProcessGroup {
         shell.process_group(0).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
         self.guard = Some(shell.spawn()?);
         Ok(())
+    }
+
+    /// The children of this process that the group reaps itself.
+    #[cfg(target_os = "linux")]
+    pub(crate) fn children(&self) -> Vec<u32> {
+        self.guard.iter().chain([&self.leader]).filter_map(Child::id).collect()
     }
 
     /// Sends SIGTERM to the group, and SIGKILL to what is left of it after `grace`. Cancel safe.

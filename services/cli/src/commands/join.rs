@@ -13,7 +13,7 @@ use serde_json::json;
 
 use crate::connect::identity::DataDir;
 
-/// Maximum size of a token on standard input. A valid token has fewer than 3000 characters.
+/// Maximum size of a token on standard input. A valid token has fewer than 6000 characters.
 const TOKEN_BYTES_MAX: u64 = 64 << 10;
 
 /// Arguments of `qmesh join`.
@@ -36,13 +36,31 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
     let invitation: Invitation = token.parse().map_err(|error| Problem::usage(format!("{error}")))?;
     let identity = Identity::join(&token, dir).await.map_err(problem)?;
     let (name, role, mesh) = (invitation.name(), invitation.role(), identity.mesh());
+    let programs = invitation.programs();
+    for node in identity.joined_as(Role::Node).iter().filter(|_| !programs.is_empty()) {
+        let program = node.strip_suffix(&format!(".{name}"));
+        if program.is_some_and(|program| !programs.iter().any(|named| named == program)) {
+            output::notice(
+                &format!("{node} keeps its earlier certificate until `qmesh ca revoke {node}`"),
+                output,
+            );
+        }
+    }
     if output == OutputFormat::Json {
-        output::json(&json!({"name": name, "role": role.to_string(), "mesh": mesh, "data_dir": dir}))?;
+        let mut report = json!({"name": name, "role": role.to_string(), "mesh": mesh, "data_dir": dir});
+        if !programs.is_empty() {
+            report["programs"] = programs.into();
+        }
+        output::json(&report)?;
         return Ok(ExitCode::SUCCESS);
     }
     output::line(format!("this host is the {role} {} of mesh {}", bold(name), bold(mesh)))?;
+    if !programs.is_empty() {
+        output::line(format!("It may run {}.", programs.join(", ")))?;
+    }
     output::line(format!("Its key and certificate are in {}.\n", text::path(dir)))?;
     let command = match role {
+        Role::Node if !programs.is_empty() => "up",
         Role::Node => "serve echo.Echo --listen quic://0.0.0.0:4433",
         Role::Client => "nodes",
     };

@@ -32,18 +32,18 @@ async fn expose(host: &Host, scheme: &str, socket: &TcpSocket, script: &str) -> 
     node
 }
 
-fn signal_group(node: &Subprocess, signal: Signal) {
+pub(crate) fn signal_group(node: &Subprocess, signal: Signal) {
     kill_process_group(Pid::from_raw(node.id().cast_signed()).unwrap(), signal).unwrap();
 }
 
 /// Waits for the process ids of a run of the script, counted from 0.
-async fn pids(host: &Host, run: usize) -> Vec<u32> {
+pub(crate) async fn pids(host: &Host, run: usize) -> Vec<u32> {
     let read = || fs::read_to_string(host.path().join("pids")).unwrap_or_default();
     within(STEP_TIMEOUT, "the script runs", || read().matches('\n').count() > run).await;
     read().lines().nth(run).unwrap().split(' ').map(|id| id.parse().unwrap()).collect()
 }
 
-fn runs(pid: &u32) -> bool {
+pub(crate) fn runs(pid: &u32) -> bool {
     fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| !stat.contains(") Z "))
 }
 

@@ -13,6 +13,7 @@ use crate::{
     parse::{
         addresses::{self, List},
         names::{self, Name},
+        procfile::{self, Copies},
     },
 };
 
@@ -25,6 +26,11 @@ pub(super) struct Args {
     /// Invite a client, such as this CLI, instead of a node.
     #[arg(long)]
     client: bool,
+    /// Also let the host run these programs of a Procfile with `qmesh up`, for example orders,web=2. Revoking
+    /// the host revokes them too.
+    #[arg(long, value_name = "PROGRAM[=COPIES]", value_delimiter = ',', conflicts_with = "client")]
+    #[arg(value_parser = procfile::parse_copies)]
+    programs: Vec<Copies>,
     /// Nodes for the new host to contact, as HOST:PORT (default: the nodes on this host).
     #[arg(long, value_name = "ADDRESS", value_parser = addresses::parse_nodes)]
     node: Option<List<Address>>,
@@ -57,18 +63,35 @@ pub(super) fn run(args: &Args, output: OutputFormat) -> anyhow::Result<()> {
         );
     }
     let role = if args.client { Role::Client } else { Role::Node };
-    let invitation = issuer.invite(&name, role, addresses)?;
+    if !args.programs.is_empty() && name.split('.').next().is_some_and(|label| label.parse::<u16>().is_ok()) {
+        let what = format!("in the names of its programs, `{name}` would look like the number of a copy");
+        return Err(Problem::usage(what).hint(format!("choose a name such as host-{name}")).into());
+    }
+    let mut programs = Vec::new();
+    for Copies { program, count } in &args.programs {
+        programs.extend((1..=*count).map(|copy| procfile::copy_name(program, copy)));
+    }
+    let invitation = if args.client {
+        issuer.invite(&name, role, addresses)?
+    } else {
+        issuer.invite_with_programs(&name, &programs, addresses)?
+    };
     let token = invitation.token();
     if output == OutputFormat::Json {
         let expires = invitation.expires_at().duration_since(std::time::UNIX_EPOCH)?.as_secs();
-        let report = json!({
+        let mut report = json!({
             "name": name, "role": role.to_string(), "mesh": invitation.mesh(), "token": token, "expires": expires,
         });
+        if !programs.is_empty() {
+            report["programs"] = programs.into();
+        }
         return Ok(output::json(&report)?);
     }
+    let runs =
+        if programs.is_empty() { String::new() } else { format!(", and may run {}", programs.join(", ")) };
     notice(
         &format!(
-            "with this token, one host becomes the {role} {name} of mesh {}\n\
+            "with this token, one host becomes the {role} {name} of mesh {}{runs}\n\
              run on that host within 10 minutes: qmesh join TOKEN",
             invitation.mesh(),
         ),

@@ -47,7 +47,7 @@ struct Propagation {
 struct Revocation<'a> {
     /// The name of the revoked node or client, or `None` if the list was only resent.
     name: Option<String>,
-    /// Nodes that are revoked too, because the revoked host's intermediate CA issued their certificates.
+    /// Nodes that are revoked too, because they are the revoked host's programs, or its CA certified them.
     also_revoked: Vec<String>,
     role: Role,
     mesh: &'a str,
@@ -204,7 +204,7 @@ impl Revocation<'_> {
             output::line(format!("all certificates of {role} {name} in mesh {mesh} are revoked"))?;
             if !also_revoked.is_empty() {
                 output::line(format!(
-                    "the authority on {name} issued the certificates of {}: they are revoked as well, and each node needs a \
+                    "the certificates of {} depend on {name}: they are revoked as well, and need a \
                      new token: qmesh ca invite NAME",
                     also_revoked.join(", ")
                 ))?;

@@ -6,12 +6,11 @@ use std::{
     ffi::OsString,
     io,
     process::{ExitCode, Stdio},
-    sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 
 use anyhow::Context as _;
-use qmesh::{Backoff, NodeRef, diagnostics::Warning};
+use qmesh::NodeRef;
 use qmesh_terminal::exit::Problem;
 use tokio::{
     net::TcpStream,
@@ -23,30 +22,21 @@ use crate::{
     executable,
     hosted_node::HostedNode,
     parse::plain::Server,
-    process_group::ProcessGroup,
+    process_group::{ABORT_GRACE, ProcessGroup, SYSTEMD_VARIABLES},
+    restarts::Restarts,
     signals::{INTERRUPTED, Signals},
 };
 
-/// The delays before restarts. A server that has run for the longest of them is stable.
-const RESTART: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(30));
-/// Failures without a stable run between them that count as a crash loop.
-const CRASH_LOOP_MIN: u32 = 3;
 /// Time between SIGTERM and SIGKILL after a drain.
 const SERVER_STOP_MAX: Duration = Duration::from_secs(10);
-/// Time between SIGTERM and SIGKILL after a second signal, and for the processes that a crashed server leaves.
-const SERVER_ABORT_MAX: Duration = Duration::from_secs(1);
 /// Timeout of the check for another server. After it, the address counts as free.
 const VACANCY_CHECK_MAX: Duration = Duration::from_secs(1);
-/// Prefixes of the variables that are meant for this process: its settings, some of which are secret, and systemd's.
-const OWN_VARIABLES: [&str; 4] = ["QMESH_", "NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID"];
 
 /// A server's command, and its current process.
 pub(super) struct Supervisor {
     command: Command,
     server: Server,
     running: Option<ProcessGroup>,
-    /// The description of the current crash loop, for `qmesh doctor`.
-    crash_loop: Arc<Mutex<Option<String>>>,
 }
 
 impl Supervisor {
@@ -57,12 +47,15 @@ impl Supervisor {
         let mut command = executable::command(program);
         command.args(arguments).stdin(Stdio::null()).stdout(io::stderr());
         for (name, _) in env::vars_os() {
-            if OWN_VARIABLES.iter().any(|own| name.to_string_lossy().starts_with(own)) {
+            // The settings are meant for this process, and some of them are secret.
+            if name.to_string_lossy().starts_with("QMESH_")
+                || SYSTEMD_VARIABLES.iter().any(|own| name == *own)
+            {
                 command.env_remove(name);
             }
         }
         command.envs(host_and_port(&server).map(|(_, port)| ("PORT", port.to_string())));
-        Ok(Some(Self { command, server, running: None, crash_loop: Arc::default() }))
+        Ok(Some(Self { command, server, running: None }))
     }
 
     /// Runs the server until a signal arrives. Then drains the node, and stops the server.
@@ -78,55 +71,45 @@ impl Supervisor {
                 _ = signals.next() => code = ExitCode::from(INTERRUPTED),
             }
         }
-        self.stop(SERVER_ABORT_MAX).await?;
+        self.stop(ABORT_GRACE).await?;
         served.map(|()| code)
     }
 
     async fn serve(&mut self, node: &mut HostedNode, service: String) -> anyhow::Result<()> {
         self.start()?;
-        let (node_ref, crash_loop) = (NodeRef::from(&node.node), Arc::clone(&self.crash_loop));
-        node_ref.diagnostics().add_check(move || {
-            Vec::from_iter(crash_loop.lock().unwrap_or_else(PoisonError::into_inner).as_ref().map(|what| {
-                Warning {
-                    about: service.clone(),
-                    what: format!("the server of {service} {what}"),
-                    advice: "read its output in the node's log; it must stay in the foreground".to_owned(),
-                }
-            }))
-        });
+        let subject = format!("the server of {service}");
+        let node_ref = NodeRef::from(&node.node);
+        let restarts = Restarts::new(node_ref.clone(), service, subject);
         node.announce()?;
         tokio::select! {
             biased;
             signalled = node.wait_for_signal() => signalled,
-            Err(error) = self.keep_running(&node_ref) => Err(error),
+            failed = self.supervise(&node_ref, &restarts) => failed,
         }
     }
 
+    /// Runs [`keep_running`](Self::keep_running) in the supervision tree. Its panic does not affect the server.
+    async fn supervise(&mut self, node: &NodeRef, restarts: &Restarts) -> anyhow::Result<()> {
+        let state = tokio::sync::Mutex::new((self, Ok(())));
+        let restarting = node.task_group("expose/server").supervise(|| async {
+            let (supervisor, result) = &mut *state.lock().await;
+            let Err(error) = supervisor.keep_running(restarts).await;
+            *result = Err(error);
+        });
+        restarting.await;
+        state.into_inner().1
+    }
+
     /// Restarts the server whenever it exits. Cancel safe.
-    async fn keep_running(&mut self, node: &NodeRef) -> anyhow::Result<Infallible> {
-        let (mut backoff, mut failures, mut why) = (RESTART, 0_u32, String::new());
-        let report = {
-            let crash_loop = Arc::clone(&self.crash_loop);
-            move |what| *crash_loop.lock().unwrap_or_else(PoisonError::into_inner) = what
-        };
+    async fn keep_running(&mut self, restarts: &Restarts) -> anyhow::Result<Infallible> {
+        let mut why = String::new();
         loop {
             if let Some(ProcessGroup { leader, .. }) = &mut self.running {
-                if timeout(RESTART.max(), leader.wait()).await.is_err() {
-                    (backoff, failures) = (RESTART, 0);
-                    report(None);
-                }
-                why = leader.wait().await.context("cannot get the server's exit status")?.to_string();
+                let status = restarts.observe(leader.wait()).await;
+                why = status.context("cannot get the server's exit status")?.to_string();
             }
-            failures = failures.saturating_add(1);
-            let what = if failures < CRASH_LOOP_MIN {
-                format!("has ended ({why})")
-            } else {
-                format!("is in a crash loop: it has failed {failures} times in a row ({why})")
-            };
-            let delay = backoff.next_delay(node.random());
-            tracing::warn!(target: "qmesh::cli", "the server {what}; restarting it in {delay:.1?}");
-            report((failures >= CRASH_LOOP_MIN).then_some(what));
-            self.stop(SERVER_ABORT_MAX).await?;
+            let delay = restarts.record_failure("the server", &why);
+            self.stop(ABORT_GRACE).await?;
             sleep(delay).await;
             if let Err(problem) = check_vacant(&self.server).await.and_then(|()| self.start()) {
                 why = problem.to_string();

@@ -13,9 +13,9 @@ use std::{
 use anyhow::Context as _;
 use qmesh_services::mailbox::{Ending, Envelope};
 use qmesh_terminal::exit::Problem;
-use tokio::{io::AsyncWriteExt as _, process::Command, time::sleep};
+use tokio::{io::AsyncWriteExt as _, time::sleep};
 
-use crate::process_group::ProcessGroup;
+use crate::{executable::shell, process_group::ProcessGroup};
 
 /// The exit code that rejects a message: `EX_DATAERR` of `sysexits.h`.
 const EXIT_REJECT: i32 = 65;
@@ -104,21 +104,6 @@ impl Exec {
 /// Rejects an empty command, which would acknowledge every message.
 pub(super) fn parse_command(typed: &str) -> Result<String, &'static str> {
     if typed.trim().is_empty() { Err("write a command, for example ./worker") } else { Ok(typed.to_owned()) }
-}
-
-#[cfg(unix)]
-fn shell(text: &str) -> Command {
-    let mut command = Command::new("/bin/sh");
-    command.args(["-c", text]);
-    command
-}
-
-#[cfg(windows)]
-fn shell(text: &str) -> Command {
-    let mut command = Command::new("cmd");
-    // With /S, cmd removes only the outer quotes.
-    command.args(["/S", "/C"]).raw_arg(format!("\"{text}\""));
-    command
 }
 
 /// The environment variables for a message. A variable whose value is `None` is removed, so that the command

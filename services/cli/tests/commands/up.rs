@@ -1,0 +1,210 @@
+//! `qmesh up`, with shell lines and `qmesh serve` as programs.
+
+use std::{fs, process::Stdio};
+
+use qmesh_test_support::{
+    process::{self, STEP_TIMEOUT},
+    wait::within,
+};
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+use crate::{
+    gateway::exchange,
+    host::{Host, Subprocess, json_lines, names},
+    supervision::{pids, runs, signal_group},
+};
+
+/// Records its pid, and that of a daemon with its own session and an empty environment. Both ignore SIGTERM.
+const STUBBORN: &str =
+    r#"web: trap '' TERM; (setsid env -i /bin/sh -c "echo $$ \$\$ >> pids; exec sleep 300" &); sleep 300"#;
+/// Leaves out the stores, for a quicker start.
+const BARE: [&str; 3] = ["up", "--no-mailboxes", "--no-replicas"];
+
+fn host_with(procfile: &str) -> Host {
+    let host = Host::new();
+    write(&host, "Procfile", procfile);
+    host
+}
+
+fn write(host: &Host, file: &str, text: &str) {
+    fs::write(host.path().join(file), text).unwrap();
+}
+
+/// Starts the command as a terminal would: as the leader of a process group.
+async fn up(host: &Host, flags: &[&str]) -> Subprocess {
+    let mut command = host.command(&[&BARE, flags, &["-ojson"]].concat());
+    command.env("RUST_LOG", "warn,qmesh::run=info,qmesh::cli=info").env_remove("PORT");
+    let mut up = Subprocess::start(command.process_group(0).stderr(Stdio::piped()));
+    up.wait_for_stdout("addresses").await;
+    up
+}
+
+/// The next lines of output as `COPY: TEXT`, sorted by their copies.
+async fn lines(up: &mut Subprocess, count: usize) -> Vec<String> {
+    let mut lines = Vec::<Value>::new();
+    for _ in 0..count {
+        lines.extend(json_lines(&up.read_line().await.unwrap()));
+    }
+    let text = |line: &Value, field: &str| line[field].as_str().unwrap().to_owned();
+    lines.sort_by_key(|line| text(line, "program"));
+    lines.iter().map(|line| format!("{}: {}", text(line, "program"), text(line, "line"))).collect()
+}
+
+/// A line that serves `service` with this build, even if another `qmesh` is installed.
+fn serving(program: &str, service: &str) -> String {
+    format!("{program}: '{}' serve {service}\n", env!("CARGO_BIN_EXE_qmesh"))
+}
+
+#[tokio::test]
+async fn selected_copies_get_their_variables_and_their_output_is_merged() {
+    let host = host_with(
+        "\u{feff}skipped: echo no\r\n\
+         web: echo $PS $PORT $QMESH_NAME $QMESH_ZONE $GREETING\r\n\
+         raw: printf 'a\\r\\n'; printf '\\377\\n' >&2; printf end\r\n",
+    );
+    write(&host, ".env", "export GREETING='hi there'\r\nPORT=7000\r\nQMESH_ZONE=overridden\r\n");
+    let mut up = up(&host, &["web,raw", "-m", "web=2", "--zone=eu"]).await;
+    assert_eq!(
+        lines(&mut up, 5).await,
+        [
+            "raw: a",
+            "raw: \u{fffd}",
+            "raw: end",
+            "web: web.1 7100 web eu hi there",
+            "web.2: web.2 7101 web.2 eu hi there"
+        ]
+    );
+    let run = up.exited().await;
+    assert!(run.code == 0 && run.stdout.is_empty(), "{run:?}");
+    json_lines(&run.stderr);
+}
+
+#[tokio::test]
+async fn ctrl_c_stops_the_last_program_first() {
+    let program = |name, delay| {
+        format!("{name}: trap 'sleep {delay}; echo bye; exit' TERM; (echo hi; exec sleep 300) & wait\n")
+    };
+    let host = host_with(&(program("back", "0") + &program("front", "0.2")));
+    let mut up = up(&host, &[]).await;
+    lines(&mut up, 2).await;
+    signal_group(&up, Signal::INT);
+    let run = up.exited().await;
+    assert_eq!(run.code, 0, "{run:?}");
+    assert_eq!(names(&json_lines(&run.stdout).into(), "program"), ["front", "back"]);
+}
+
+#[tokio::test]
+async fn no_ending_leaves_a_process() {
+    let check = async |ending: &str| {
+        let host = host_with(STUBBORN);
+        let mut up = up(&host, if ending == "timeout" { &["--timeout=10ms"] } else { &[] }).await;
+        let first = pids(&host, 0).await;
+        match ending {
+            "crash" => {
+                process::signal(first[0], "KILL");
+                up.wait_for_stderr("web has ended (signal: 9").await;
+            }
+            "kill" => {
+                signal_group(&up, Signal::KILL);
+                within(STEP_TIMEOUT, "all processes end", || !first.iter().any(runs)).await;
+            }
+            "second signal" => {
+                up.signal("TERM");
+                up.wait_for_stderr("SIGTERM").await;
+                up.signal("INT");
+                assert_eq!(up.exited().await.code, 130);
+            }
+            _ => {
+                up.signal("TERM");
+                assert!(up.exited().await.stderr.contains("killing it"));
+            }
+        }
+        assert!(!first.iter().any(runs), "{ending}");
+    };
+    futures_util::future::join_all(["crash", "kill", "second signal", "timeout"].map(check)).await;
+}
+
+#[tokio::test]
+async fn a_closed_output_stops_the_programs() {
+    let host = host_with("web: echo $$ >> pids; while echo more; do sleep 0.05; done");
+    let mut up = up(&host, &[]).await;
+    let pids = pids(&host, 0).await;
+    up.close_stdout();
+    assert_eq!(up.exited().await.code, 0);
+    assert!(!pids.iter().any(runs));
+}
+
+#[tokio::test]
+async fn a_crash_loop_is_reported_and_a_change_restarts_only_its_program() {
+    let host = host_with("web: sh web.sh\nother: echo $$ >> pids; sleep 300");
+    write(&host, "web.sh", "exit 7");
+    let mut up = up(&host, &["--watch"]).await;
+    let other = pids(&host, 0).await;
+    assert!(up.wait_for_stderr("crash loop").await.contains("exit status: 7"));
+    assert!(host.run(&["doctor", "-ojson"]).await.stdout.contains("the program web is in a crash loop"));
+    let tree = host.json(&["tree"]).await.to_string();
+    assert!(tree.contains("program/web") && tree.contains("/watch"), "{tree}");
+
+    write(&host, "web.sh", "echo mended$MARK");
+    up.wait_for_stderr("web.sh has changed: restarting web").await;
+    up.wait_for_stdout("mended").await;
+    assert!(other.iter().all(runs));
+    write(&host, ".env", "MARK=!");
+    up.wait_for_stdout("mended!").await;
+}
+
+#[tokio::test]
+async fn a_host_joins_once_for_its_programs_and_is_revoked_with_them() {
+    let procfile = serving("clock", "clock.Clock") + &serving("echo", "echo.Echo");
+    let cellar = host_with(&procfile);
+    let attic = host_with(&procfile);
+    let first = cellar.start(&["up", "clock"]).await;
+    let invitation = cellar.json(&["ca", "invite", "attic", "--programs", "echo=2"]).await;
+    let joined = attic.json(&["join", invitation["token"].as_str().unwrap()]).await;
+    assert_eq!(joined["programs"], json!(["echo", "echo.2"]));
+    for (flag, expected) in
+        [("clock", "--programs clock=1"), ("--copies=echo=3", "no certificate for echo.3")]
+    {
+        let run = attic.run(&["up", flag]).await;
+        assert!(run.code == 2 && run.stderr.contains(expected), "{run:?}");
+    }
+    let second = attic.start(&["up"]).await;
+    assert!(second.summary["gateway"].is_null() && second.summary["console"].is_null());
+    let nodes = cellar.eventually(&["nodes"], |nodes| names(nodes, "name").len() == 5).await;
+    assert_eq!(names(&nodes, "name"), ["attic", "clock", "dev", "echo.2.attic", "echo.attic"]);
+
+    assert!(exchange(&first, "POST /clock.Clock/Now", "", "{}").await.starts_with("HTTP/1.1 200"));
+    let revoked = cellar.json(&["ca", "revoke", "attic"]).await;
+    assert_eq!(revoked["also_revoked"], json!(["echo.2.attic", "echo.attic"]));
+}
+
+#[tokio::test]
+async fn the_gateways_rules_apply_to_local_callers() {
+    let host = host_with("idle: sleep 300");
+    let node = host.start(&[&BARE[..], &["--gateway-allow=client/billing=*"]].concat()).await;
+    assert!(exchange(&node, "POST /clock.Clock/Now", "", "{}").await.starts_with("HTTP/1.1 401"));
+}
+
+#[tokio::test]
+async fn nothing_runs_after_a_mistake() {
+    let host = host_with("web: touch ran\njobs: touch ran");
+    write(&host, "broken", "web: touch ran\nno command");
+    write(&host, "listen.env", "QMESH_LISTEN=127.0.0.1:4433");
+    write(&host, "metrics.toml", "metrics = 0");
+    for (flags, expected) in [
+        ("-f missing", "cannot read missing"),
+        ("-f broken", "broken, line 2"),
+        ("-e listen.env", "sets QMESH_LISTEN"),
+        ("--config metrics.toml", "use --metrics"),
+        ("wbe", "it lists: jobs, web"),
+        ("web -m jobs=2", "not among"),
+        ("-m all=0", "no program to run"),
+        ("--port 65500", "the port 65600"),
+        ("--name web", "has the name"),
+    ] {
+        let run = host.run(&Vec::from_iter(["up"].into_iter().chain(flags.split(' ')))).await;
+        assert!(run.code == 2 && run.stderr.contains(expected), "{flags}: {run:?}");
+    }
+    assert!(!host.path().join("ran").exists());
+}
