@@ -55,6 +55,7 @@ pub mod server {
             ChangeSignal, Job, JobResult, Readiness, WarmUp,
             access::authorize::{Decision, Verdict},
         },
+        supervisor::TaskGroup,
         time::clock_watch::{ClockReading, ClockWatch},
     };
 }
@@ -84,7 +85,7 @@ pub mod diagnostics {
             Finding, Flow, IssuedInfo, IssuerReport, Latency, MethodInfo, NodeInfo, RefusedInfo, ServiceInfo,
             ServiceLoad, SessionLoad, SpanInfo, Tap, TapRequest, Tapped, TraceFilter, TraceInfo, TraceRow,
             Traffic, UnreachableInfo, UnsavedEntities, Waiting, Warning, Waterfall, WaterfallRow, deadlocks,
-            rates,
+            foldable_actors, foldable_services, is_internal_service, rates,
         },
         supervisor::{ActorInfo, ActorState},
         telemetry::{
@@ -104,7 +105,7 @@ pub mod raw {
         },
         client::{RawClient, RawMethod, RawRequest},
         handle::served::{ServeError, Served},
-        service::{RawCall, RawContract, RawServer, RawServerError, RawService, StreamTrailers},
+        service::{HeldPermit, RawCall, RawContract, RawServer, RawServerError, RawService, StreamTrailers},
     };
 }
 

@@ -508,9 +508,13 @@ impl NodeBuilder {
         }
         node.notify_on_full_membership();
         node.warn_of_unmatched_denials(&node.rules().list());
+        // Both outlast the loop, so that a restart neither misses nor repeats a change.
         let events = Arc::new(tokio::sync::Mutex::new(events));
-        start(node, "peers", ActorKind::Peers, move |node| Box::pin(peers::run(node, Arc::clone(&events))))
-            .await?;
+        let watch = Arc::new(tokio::sync::Mutex::new(node.directory().watch()));
+        start(node, "peers", ActorKind::Peers, move |node| {
+            Box::pin(peers::run(node, Arc::clone(&events), Arc::clone(&watch)))
+        })
+        .await?;
         start(node, "gossip", ActorKind::Gossip, |node| Box::pin(gossip::supervise(node))).await?;
         start(node, "revocations", ActorKind::Renewal, |node| Box::pin(revocations::run(node))).await?;
         start(node, "policy", ActorKind::Renewal, |node| Box::pin(follow_policy(node))).await?;
@@ -547,6 +551,10 @@ fn prepare(node: &Arc<NodeInner>, gossip_carrier: &GossipCarrier) {
     #[cfg(feature = "opentelemetry")]
     crate::node::metrics::observe(node, crate::control::metrics::OBSERVED);
     gossip_carrier.connect(node);
+    node.restrict_panic_messages();
+    if let Some(watch) = node.telemetry().watch() {
+        node.tree().adopt_group("traffic-watch", &watch.expiry);
+    }
     // Stop the node if its tokio runtime shuts down.
     runtime_guard::watch(node);
     node.restore_lists();

@@ -33,6 +33,9 @@ pub struct Happened {
     /// The number of events of this kind that rate limiting dropped before this event.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub left_out: u64,
+    /// Whether this is the regular start of an [internal service](crate::diagnostics::is_internal_service).
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub internal: bool,
     /// The event.
     #[serde(flatten)]
     pub event: MeshEvent,
@@ -123,10 +126,11 @@ macro_rules! mesh_events {
             }
 
             /// Writes the event to the log.
-            fn log(&self, node: &str, left_out: Option<u64>) {
+            fn log(&self, node: &str, left_out: Option<u64>, internal: Option<bool>) {
                 match self {
                     $(Self::$variant { $($field),* } => tracing::event!(
-                        target: TARGET, tracing::Level::$level, node, left_out, $($field = $field.as_log(),)* $name
+                        target: TARGET, tracing::Level::$level, node, left_out, internal,
+                        $($field = $field.as_log(),)* $name
                     ),)+
                     Self::Unknown => {}
                 }
@@ -656,6 +660,14 @@ mesh_events! {
         /// The reason.
         why: String,
     } => "the certificate could not be renewed: {why}";
+
+    /// A handler, a loop or a connection has panicked.
+    WARN "panicked" Panicked {
+        /// The path of its actor or task group in the supervision tree.
+        actor: String,
+        /// The panic's message, with its place under `qmesh::run`.
+        why: String,
+    } => "{actor} {why}";
 }
 
 impl MeshEvent {
@@ -719,6 +731,9 @@ impl MeshEvent {
             | Self::CanaryPromoted { service, .. }
             | Self::CanaryAborted { service, .. }
             | Self::CallRefused { service, .. } => Some(service),
+            Self::Panicked { actor, .. } | Self::ActorRestarted { actor, .. } => {
+                actor.strip_prefix("node/service/")?.split('/').next()
+            }
             _ => None,
         }
     }

@@ -10,6 +10,7 @@ mod remote;
 pub(crate) mod reporter;
 pub(crate) mod served;
 mod streams;
+mod tasks;
 
 use std::{sync::Arc, time::Duration};
 

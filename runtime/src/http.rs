@@ -21,11 +21,11 @@ use hyper::{
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::{
     net::{TcpListener, TcpStream},
-    sync::Notify,
+    sync::{Notify, mpsc},
     time::{Instant, sleep, timeout},
 };
 
-use crate::time::rate_limit::RateLimit;
+use crate::{limit::Limiter, supervisor::TaskGroup, time::rate_limit::RateLimit};
 
 /// Timeout for the head of a request. After it, the connection is closed. Each connection serves one request.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(5);
@@ -41,6 +41,21 @@ const WARN_EVERY: Duration = Duration::from_secs(10);
 /// The value of the `Allow` header for routes that accept only the methods of [`is_read`].
 pub(crate) const READS: &str = "GET, HEAD";
 
+/// The rows of a port in the supervision tree. The metrics port opens before its node exists.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct PortTasks {
+    listener: TaskGroup,
+    connections: TaskGroup,
+}
+
+impl PortTasks {
+    #[cfg(feature = "console")]
+    pub(crate) fn add_to(&self, tree: &crate::supervisor::Tree, name: &str) {
+        tree.adopt_group(&format!("listener/{name}"), &self.listener);
+        tree.adopt_group(&format!("listener/{name}/connections"), &self.connections);
+    }
+}
+
 /// Whether the method is GET or HEAD. HEAD is handled like GET, and hyper omits the response body.
 pub(crate) fn is_read(method: &Method) -> bool {
     matches!(*method, Method::GET | Method::HEAD)
@@ -53,25 +68,47 @@ pub(crate) fn is_read(method: &Method) -> bool {
 /// Cancelling drops the responses in flight.
 pub(crate) async fn serve<F>(
     listener: &TcpListener,
-    connections_max: usize,
-    respond: impl Fn(Request<Incoming>) -> F,
+    limiter: impl Fn() -> Limiter + Sync,
+    tasks: &PortTasks,
+    respond: impl Fn(Request<Incoming>) -> F + Sync,
 ) where
-    F: Future<Output = Response<Full<Bytes>>>,
+    F: Future<Output = Response<Full<Bytes>>> + Send,
 {
     let crowded = Notify::new();
-    let (mut connections, warnings) = (FuturesUnordered::new(), RateLimit::new(1, WARN_EVERY));
-    loop {
-        let stream = tokio::select! {
-            biased;
-            stream = accept(listener, &warnings) => stream,
-            Some(()) = connections.next() => continue,
-        };
-        while connections.len() >= connections_max {
-            if timeout(CROWDED_TIMEOUT, connections.next()).await.is_err() {
-                crowded.notify_waiters();
-            }
+    let warnings = RateLimit::new(1, WARN_EVERY);
+    let (sender, mut accepted) = mpsc::channel(1);
+    let accepting = tasks.listener.supervise(|| async {
+        while let Ok(permit) = sender.reserve().await {
+            permit.send(accept(listener, &warnings).await);
         }
-        connections.push(serve_connection(stream, &respond, RESPONSE_TIMEOUT, &crowded));
+    });
+    // The connections are outside the accept loop, so that they continue while it restarts.
+    let serving = async {
+        let mut connections = FuturesUnordered::new();
+        loop {
+            let stream = tokio::select! {
+                biased;
+                Some(stream) = accepted.recv() => stream,
+                Some(_ended) = connections.next() => continue,
+            };
+            while connections.len() >= limiter().max() {
+                if timeout(CROWDED_TIMEOUT, connections.next()).await.is_err() {
+                    limiter().report();
+                    crowded.notify_waiters();
+                }
+            }
+            connections.push(tasks.connections.run(serve_connection(
+                stream,
+                &respond,
+                RESPONSE_TIMEOUT,
+                &crowded,
+            )));
+        }
+    };
+    tokio::select! {
+        biased;
+        () = accepting => {}
+        () = serving => {}
     }
 }
 

@@ -9,6 +9,7 @@
 //!  |    |- session                       a loop, restarted with backoff
 //!  |    '- channel/<n>                   a loop; its calls fail with an outcome when it ends
 //!  |- client/<n>                         a loop: the session of a control client
+//!  |- <name>                             a task group: loops or connections of libraries and programs
 //!  |- callback/<name>/<n>                an actor, restarted by the policy of its server
 //!  '- service/<name>                     an actor, restarted by the policy of the service
 //! ```
@@ -28,6 +29,7 @@ mod keys;
 pub(crate) mod lockout;
 #[cfg(feature = "opentelemetry")]
 pub(crate) mod metrics;
+mod panics;
 pub(crate) mod peers;
 pub(crate) mod policy;
 pub(crate) mod renewal;

@@ -22,6 +22,8 @@ pub mod local_time;
 pub mod logs;
 #[cfg(not(feature = "telemetry"))]
 mod no_telemetry;
+mod own_runtime;
+mod panics;
 pub mod parse;
 mod policy_file;
 mod probes;
@@ -85,8 +87,8 @@ pub type ProgramResult = Result<(), Box<dyn Error + Send + Sync>>;
 /// SIGINT (Ctrl-C) and SIGTERM drain the node, so that calls in flight can finish. A second signal exits
 /// immediately. SIGHUP reloads the settings.
 ///
-/// # Panics
-/// Panics if called from within a tokio runtime. Do not put `#[tokio::main]` on `main`.
+/// The node runs in its own tokio runtime, so `main` needs no `#[tokio::main]`. With that attribute, this
+/// function blocks `main` as usual. In a single-threaded runtime, it prints an error and returns a failure.
 pub fn run(serve: impl FnOnce(NodeBuilder) -> NodeBuilder) -> ExitCode {
     run_with(async move |program| {
         program.start(serve).await?;
@@ -113,9 +115,6 @@ pub fn run(serve: impl FnOnce(NodeBuilder) -> NodeBuilder) -> ExitCode {
 /// When the work finishes, the node drains and the program exits. After a signal, work that has called
 /// [`Program::draining`] has until the drain timeout to finish. Other work is dropped once the node's calls
 /// have finished.
-///
-/// # Panics
-/// See [`run`].
 pub fn run_with(work: impl AsyncFnOnce(Program) -> ProgramResult) -> ExitCode {
     launch(|command| command, work)
 }
@@ -141,12 +140,6 @@ fn launch_boxed(add_flags: fn(Command) -> Command, work: lifetime::Work<'_>) -> 
     // `OF_A_NODE` is the default log filter of a node.
     let filter = parsed.args.log.as_deref().unwrap_or(logs::OF_A_NODE);
     let logs = logs::install(filter, parsed.args.log_format, BoxMakeWriter::new(io::stderr));
-    let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
-        Ok(runtime) => runtime,
-        Err(error) => return problem::report(&error),
-    };
-    let code = runtime.block_on(Box::pin(lifetime::run_to_exit(parsed, logs, work)));
-    // Do not wait for blocked threads, such as one that reads standard input.
-    runtime.shutdown_background();
-    code
+    own_runtime::block_on(Box::pin(lifetime::run_to_exit(parsed, logs, work)))
+        .unwrap_or_else(|error| problem::report(&error))
 }

@@ -4,7 +4,10 @@
 //! ractor, the actor library, notifies a supervisor of its children's events, but does not act on them. This
 //! module handles those events, for the node itself and for the supervisor of each connection.
 
+mod group;
+mod groups;
 mod looper;
+mod panics;
 mod policy;
 mod streak;
 mod tree;
@@ -18,8 +21,9 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use crate::task::{self, Process};
+use crate::task::{self, Panic, Process};
 
+pub use group::TaskGroup;
 pub(crate) use looper::{Work, looper};
 pub(crate) use policy::RestartHistory;
 pub use policy::RestartPolicy;
@@ -253,6 +257,8 @@ impl State {
         }
         let cell = self.process.run(async { (spec.spawn)(myself.get_cell()).await }).await.map_err(reason)?;
         self.tree.started(&path, spec.kind, spec.probe.clone());
+        #[cfg(feature = "testing")]
+        self.tree.set_cell(&path, &cell);
         self.last_generation += 1;
         let generation = self.last_generation;
         let child =
@@ -269,6 +275,8 @@ impl State {
         }
         match self.process.run(async { (child.spec.spawn)(myself.get_cell()).await }).await {
             Ok(cell) => {
+                #[cfg(feature = "testing")]
+                self.tree.set_cell(&path, &cell);
                 child.cell = Some(cell);
                 self.tree.restarted(&path);
             }
@@ -306,7 +314,10 @@ impl State {
         if let Some(child) = self.children.get_mut(&name) {
             child.cell = None;
         }
-        let reason = error.to_string();
+        let reason = match error.downcast_ref::<Panic>() {
+            Some(panic) => self.tree.panics.record(&self.path_of(&name), panic),
+            None => error.to_string(),
+        };
         self.schedule_restart(
             myself,
             &name,

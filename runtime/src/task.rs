@@ -4,6 +4,7 @@
 mod changes;
 mod executor;
 mod join;
+mod panic;
 #[cfg(feature = "testing")]
 mod process;
 #[cfg(not(feature = "testing"))]
@@ -30,6 +31,7 @@ use tokio_util::sync::CancellationToken;
 pub(crate) use changes::{ChangeSubscription, Changes, until};
 pub(crate) use executor::{Executor, Shards};
 pub(crate) use join::join_all;
+pub(crate) use panic::{OnPanic, Panic};
 #[cfg(feature = "testing")]
 pub(crate) use process::Process;
 #[cfg(not(feature = "testing"))]
@@ -54,9 +56,10 @@ const AWAITED_CAPACITY_MIN: usize = 8;
 pub(crate) type Offloaded<R> = BoxFuture<'static, Option<R>>;
 
 /// A group of tasks that are cancelled together.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(crate) struct Tasks {
     token: Mutex<CancellationToken>,
+    on_panic: Option<OnPanic>,
 }
 
 /// Tasks whose results the application awaits. They are aborted when the node stops.
@@ -92,14 +95,17 @@ pub(crate) fn spawn_in(tasks: &Tasks, work: impl Future<Output = ()> + Send + 's
 /// large task code is instantiated only once.
 pub(crate) fn spawn_boxed_in(tasks: &Tasks, work: BoxFuture<'static, ()>) {
     let token = tasks.token.lock().clone();
+    let on_panic = tasks.on_panic.clone();
     let work = Process::current().run(work);
     drop(Executor::Ambient.start(async move {
         tokio::select! {
             biased;
             () = token.cancelled() => {}
-            // Catch a panic in user code, so that it stops only this task. The panic hook has already
-            // reported it.
-            _ = AssertUnwindSafe(work).catch_unwind() => {}
+            ended = AssertUnwindSafe(work).catch_unwind() => {
+                if let (Err(payload), Some(on_panic)) = (ended, on_panic) {
+                    on_panic(&Panic::of(&*payload));
+                }
+            }
         }
     }));
 }
@@ -203,10 +209,24 @@ impl Drop for Owned {
     }
 }
 
+impl_debug!(Tasks);
+
 impl Tasks {
+    pub(crate) fn new(on_panic: OnPanic) -> Self {
+        Self { token: Mutex::default(), on_panic: Some(on_panic) }
+    }
+
+    /// Reports a panic that the owner of the group has caught itself.
+    #[cold]
+    pub(crate) fn report_panic(&self, payload: &(dyn Any + Send)) {
+        if let Some(on_panic) = &self.on_panic {
+            on_panic(&Panic::of(payload));
+        }
+    }
+
     /// Creates a child group that is cancelled with this group.
     pub(crate) fn below(&self) -> Self {
-        Self { token: Mutex::new(self.token.lock().child_token()) }
+        Self { token: Mutex::new(self.token.lock().child_token()), on_panic: self.on_panic.clone() }
     }
 
     /// Drops all tasks of the group, and all tasks that are added later.

@@ -72,7 +72,7 @@ impl Clock for ClockService {
         timer.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let (sender, ticks) = stream(1);
         let (node, draining) = (cx.node().to_owned(), cx.draining());
-        cx.spawn(async move {
+        cx.spawn_named("streams", async move {
             // With a count, the caller gets all ticks. Without one, the stream may end when the node
             // drains.
             let stop = async {

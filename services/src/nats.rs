@@ -28,7 +28,11 @@ use std::{
 
 use futures_util::StreamExt as _;
 use heck::ToSnakeCase as _;
-use qmesh::{Caller, Decision, NodeRef, Rules, outside::PortCertificate};
+use qmesh::{
+    Caller, Decision, NodeRef, Rules,
+    limit::{Limit, Limiter},
+    outside::PortCertificate,
+};
 use qmesh_ingress::{Descriptors, accept, budget::Budget, replicas};
 use tokio::net::TcpListener;
 use tokio_util::task::AbortOnDropHandle;
@@ -39,11 +43,6 @@ use crate::{
     outside::{Callers, Shares},
     topics::Topics,
 };
-
-/// Maximum clients per port, shared fairly among callers. Further clients are disconnected.
-const CLIENTS_MAX: usize = 2048;
-/// Maximum calls in flight per port, shared fairly among callers. Further calls are rejected.
-const PORT_CALLS_MAX: usize = 8192;
 
 /// The settings of a port for NATS clients.
 #[derive(Clone, Debug)]
@@ -63,9 +62,10 @@ struct Shared {
     budget: Budget,
     /// Each client's share of the connection limit. Keyed by client name, or by IP address until the client
     /// is authenticated.
-    clients: Shares<CLIENTS_MAX>,
+    clients: Shares,
     /// Each client's share of the limit on calls in flight.
-    calls: Shares<PORT_CALLS_MAX>,
+    calls: Shares,
+    calls_per_client: Limiter,
 }
 
 impl NatsListener {
@@ -124,8 +124,9 @@ impl NatsListener {
             topics: topics.clone(),
             address,
             budget: Budget::of(&node),
-            clients: Shares::default(),
-            calls: Shares::default(),
+            clients: Shares::of(node.limiter(Limit::NatsConnections)),
+            calls: Shares::of(node.limiter(Limit::NatsCalls)),
+            calls_per_client: node.limiter(Limit::NatsClientCalls),
         });
         Ok(Port { address, _accepting: AbortOnDropHandle::new(node.spawn(serve(listener, shared))) })
     }
@@ -161,18 +162,20 @@ async fn serve(listener: TcpListener, shared: Arc<Shared>) {
             .diagnostics()
             .check_reloads("the NATS listener's certificate", move || certificate.reload_error())
     });
-    let _descriptors = Descriptors::expect(&shared.node, CLIENTS_MAX);
+    let _descriptors = Descriptors::expect(&shared.node, shared.node.limiter(Limit::NatsConnections).max());
+    let node = shared.node.clone();
+    let name = format!("nats://{}", shared.address);
     let accepted = accept::tcp(listener);
     let mut last_id = 0;
     let clients = accepted.filter_map(move |(stream, from)| {
         let ip = from.ip().to_canonical();
         let Some(share) = shared.clients.take(&ip.to_string(), 1) else {
-            tracing::info!(target: "qmesh::nats", %ip, "a client is refused: too many connections");
+            tracing::debug!(target: "qmesh::nats", %ip, "a client is refused: too many connections");
             return ready(None);
         };
         last_id += 1;
         ready(Some(connection::serve(Arc::clone(&shared), stream, Accepted { id: last_id, ip, share })))
     });
-    // `CLIENTS_MAX` is never reached here, because `shared.clients` rejects excess clients first.
-    accept::serve(clients, CLIENTS_MAX, pending()).await;
+    // `shared.clients` limits the connections.
+    accept::supervise(&node, &name, clients, usize::MAX, pending()).await;
 }

@@ -21,9 +21,10 @@ mod relay;
 
 use std::{future::pending, io, net::SocketAddr, sync::Arc};
 
-use futures_util::{StreamExt as _, stream};
+use futures_util::StreamExt as _;
 use qmesh::{
     NodeRef,
+    limit::{Limit, Slots},
     outside::{PortCertificate, QuicPort},
 };
 use qmesh_ingress::accept;
@@ -34,8 +35,6 @@ use crate::{Port, outside::Callers};
 
 /// The name of the protocol in the handshake.
 const PROTOCOL: &str = "qight";
-/// Maximum concurrent clients per port. Further clients wait.
-const CLIENTS_MAX: usize = 256;
 
 /// The settings of a port for Qight clients. Its node must serve
 /// [`MailboxService`](crate::mailbox::MailboxService), because only such nodes may act on behalf of clients.
@@ -68,14 +67,17 @@ impl QightListener {
         let node = node.into();
         let port = QuicPort::bind(address, PROTOCOL, self.certificate.clone(), node.credentials())?;
         let (address, relay) = (port.address()?, Arc::new(Relay::new(self, node.clone())));
-        Ok(Port { address, _accepting: AbortOnDropHandle::new(node.spawn(serve(port, relay))) })
+        Ok(Port {
+            address,
+            _accepting: AbortOnDropHandle::new(node.spawn(serve(node.clone(), address, port, relay))),
+        })
     }
 }
 
-async fn serve(port: QuicPort, relay: Arc<Relay>) {
+async fn serve(node: NodeRef, address: SocketAddr, port: QuicPort, relay: Arc<Relay>) {
     let _following = relay.follow_callers();
-    let incoming_connections =
-        stream::unfold(port, |port| async move { port.accept().await.map(|incoming| (incoming, port)) });
+    let incoming_connections = accept::repeat(|| port.accept());
     let clients = incoming_connections.map(move |incoming| Arc::clone(&relay).serve(incoming));
-    accept::serve(clients, CLIENTS_MAX, pending()).await;
+    let (clients, accepted_max) = accept::limited(clients, Slots::new(node.limiter(Limit::QightConnections)));
+    accept::supervise(&node, &format!("qight://{address}"), clients, accepted_max, pending()).await;
 }

@@ -8,7 +8,7 @@ use hyper::{
     body::{Body as _, Bytes, Incoming},
     header::{ALLOW, CONTENT_TYPE, HeaderName, HeaderValue, WWW_AUTHENTICATE},
 };
-use tokio::{net::TcpListener, sync::Semaphore, time::timeout};
+use tokio::{net::TcpListener, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -20,14 +20,12 @@ use crate::{
         rates::Rates,
     },
     http,
+    limit::{Limiter, Slots},
     node::{NodeInner, peers::control_channel::question_bytes_max},
+    supervisor::TaskGroup,
     task::Executor,
 };
 
-/// Maximum concurrent connections. Further connections wait. A browser opens up to six.
-const CONNECTIONS_MAX: usize = 64;
-/// Maximum API requests being read or handled concurrently. Further requests wait.
-const API_REQUESTS_MAX: usize = 16;
 /// Timeout for receiving a request body. After it, the request is rejected.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -60,6 +58,9 @@ pub(super) struct Server {
     /// The node's executor. Tasks spawned for a query run there too.
     pub(super) node_executor: Executor,
     pub(super) guard: Guard,
+    pub(super) connections: Limiter,
+    /// The API requests that are being read or handled.
+    pub(super) api_slots: Slots,
     pub(super) rates: Rates,
     pub(super) findings: Findings,
 }
@@ -67,13 +68,18 @@ pub(super) struct Server {
 impl Server {
     /// Serves requests until `shutdown` is cancelled.
     pub(super) async fn run(self, listener: TcpListener, shutdown: CancellationToken) {
-        let api_slots = Semaphore::new(API_REQUESTS_MAX);
+        let tasks = http::PortTasks::default();
+        let eviction = TaskGroup::default();
+        if let Some(node) = self.node.upgrade() {
+            tasks.add_to(node.tree(), "console");
+            node.tree().adopt_group("listener/console/rates", &eviction);
+        }
         self.publish_url(Some(&super::url_of(self.guard.address)));
         tokio::select! {
             biased;
             () = shutdown.cancelled() => {}
-            () = http::serve(&listener, CONNECTIONS_MAX, |request| self.respond(request, &api_slots)) => {}
-            () = self.rates.evict_when_idle() => {}
+            () = http::serve(&listener, || self.connections.clone(), &tasks, |request| self.respond(request)) => {}
+            () = eviction.supervise(|| self.rates.evict_when_idle()) => {}
         }
         self.publish_url(None);
     }
@@ -86,10 +92,10 @@ impl Server {
         }
     }
 
-    async fn respond(&self, request: Request<Incoming>, api_slots: &Semaphore) -> HttpResponse {
+    async fn respond(&self, request: Request<Incoming>) -> HttpResponse {
         let path = request.uri().path().to_owned();
         let result = if path.starts_with("/api/") {
-            self.handle_api(&path, request, api_slots).await
+            self.handle_api(&path, request).await
         } else {
             self.page(&path, &request)
         };
@@ -121,19 +127,18 @@ impl Server {
     }
 
     /// Handles an API request, and returns the JSON response.
-    async fn handle_api(
-        &self,
-        path: &str,
-        request: Request<Incoming>,
-        api_slots: &Semaphore,
-    ) -> Result<HttpResponse, Refused> {
+    async fn handle_api(&self, path: &str, request: Request<Incoming>) -> Result<HttpResponse, Refused> {
         if request.method() != Method::POST {
             return Err(Refused(StatusCode::METHOD_NOT_ALLOWED, "only POST is allowed"));
         }
         self.guard.check_api_request(request.headers())?;
         let node_stopped = Refused(StatusCode::SERVICE_UNAVAILABLE, "the node has stopped");
         let node = self.node.upgrade().filter(|node| !node.has_ended()).ok_or(node_stopped)?;
-        let _permit = api_slots.acquire().await.map_err(|_closed| node_stopped)?;
+        let busy = Refused(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "too many queries are open; see console.requests in --limit",
+        );
+        let _slot = self.api_slots.take().await.or(Err(busy))?;
         let body = read_body(request, question_bytes_max(&node.config().limits)).await?;
         let answer = match path {
             "/api/ask" => {

@@ -1,6 +1,6 @@
 //! Builds the node's status report, which is used to diagnose a mesh.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use qmesh_discovery::NodeState;
 use qmesh_transport::Address;
@@ -22,6 +22,9 @@ use crate::{
     time::{duration::millis, wall_clock::unix_secs},
     wire::messages::PROTOCOL,
 };
+
+/// Time after a panic for which it is a finding.
+const PANIC_REPORTED_FOR: Duration = Duration::from_secs(60);
 
 impl NodeInner {
     pub(crate) fn about(&self) -> About {
@@ -95,7 +98,7 @@ impl NodeInner {
             hung: self.endpoints().iter().filter_map(|endpoint| endpoint.core.blocking.hung()).collect(),
             unsaved: self.unsaved(),
             failed_reloads: self.failed_reloads(),
-            warnings: self.diagnostics().warnings.current(),
+            warnings: self.diagnostics().warnings.current(&self.limiters),
             inspected: self.inspected(),
             trusts_replaced_root: self.trusts_replaced_root(),
             schemas: self.schemas(),
@@ -105,6 +108,7 @@ impl NodeInner {
             policy: Some(policy::of_node(self)),
             lockout: self.lockout_warning(),
             dropped_packets: self.dropped_packets_warning(),
+            panics: self.panic_warnings(),
         }
     }
 
@@ -123,6 +127,23 @@ impl NodeInner {
     fn dropped_packets_warning(&self) -> Option<Warning> {
         let drops = self.sockets().buffer_drops();
         self.diagnostics().dropped_packets.lock().warning(self.name(), &drops, self.config().quic.udp_buffer)
+    }
+
+    fn panic_warnings(&self) -> Vec<Warning> {
+        let advice = "fix the cause, or report it if it is in qmesh; `qmesh events --kind panicked` lists the panics, \
+                      and with RUST_BACKTRACE=1 the node prints their backtraces";
+        let mut warnings = Vec::new();
+        for panicked in self.tree().panics.recent() {
+            if panicked.last_at.elapsed() < PANIC_REPORTED_FOR {
+                let name = panicked.path.strip_prefix("node/").unwrap_or("a task");
+                let about = format!("{name} on {}", self.name());
+                let times =
+                    if panicked.count > 1 { format!(" ({} panics)", panicked.count) } else { String::new() };
+                let what = format!("{about} {}{times}", panicked.last);
+                warnings.push(Warning { about, what, advice: advice.to_owned() });
+            }
+        }
+        warnings
     }
 
     fn trusts_replaced_root(&self) -> bool {

@@ -55,10 +55,13 @@ pub(crate) async fn watch(node: &Arc<NodeInner>, service: &str) -> Result<Receiv
     let watch = Watch { node: Arc::clone(node), service: service.to_owned(), notifications };
     // The task stops when the receiver is dropped or the node stops.
     drop(node.spawn(async move {
+        let watch = &watch;
+        let mut startup_guard = Some(startup_guard);
+        let following = watch.node.tree().group("changes").supervise(move || watch.run(startup_guard.take()));
         tokio::select! {
             biased;
             () = watch.notifications.closed() => {}
-            () = watch.run(startup_guard) => {}
+            () = following => {}
         }
     }));
     started.recv().await;
@@ -71,11 +74,14 @@ pub(crate) async fn watch(node: &Arc<NodeInner>, service: &str) -> Result<Receiv
 
 impl Watch {
     /// Tracks the endpoints as they join and leave.
-    async fn run(&self, startup_guard: StartupGuard) {
+    async fn run(&self, mut startup_guard: Option<StartupGuard>) {
+        // After a restart, an endpoint may have left unnoticed.
+        if startup_guard.is_none() {
+            self.notify();
+        }
         let mut directory = self.node.directory().watch();
         let mut polls = FuturesUnordered::new();
         let mut abort_handles = VecMap::<NodeId, AbortHandle>::new();
-        let mut startup_guard = Some(startup_guard);
         // The first batch of changes lists all live nodes.
         let mut changes = directory.next().now_or_never().unwrap_or_default();
         loop {

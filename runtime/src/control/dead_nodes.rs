@@ -10,7 +10,7 @@ use crate::{
         questions::{QUERY_TIMEOUT, ask_on},
     },
     node::NodeInner,
-    task::{self, ChangeSubscription},
+    task,
 };
 
 /// Maximum peers to query at startup. One is not enough, because the first peers may also have just started.
@@ -19,10 +19,13 @@ const SOURCES_MAX: usize = 3;
 /// Spawns a task that fetches the list from the first peers that this node connects to. The task stops with
 /// the node.
 pub(crate) fn fetch(node: &Arc<NodeInner>) {
-    task::spawn_in(node.tasks(), ask_peers(Arc::downgrade(node), node.follow_changes()));
+    let weak = Arc::downgrade(node);
+    let asking = node.tree().group("dead-nodes").supervise(move || ask_peers(Weak::clone(&weak)));
+    task::spawn_boxed_in(node.tasks(), asking);
 }
 
-async fn ask_peers(node: Weak<NodeInner>, mut changes: ChangeSubscription) {
+async fn ask_peers(node: Weak<NodeInner>) {
+    let Some(mut changes) = node.upgrade().map(|node| node.follow_changes()) else { return };
     let mut queried = Vec::new();
     while queried.len() < SOURCES_MAX {
         let Some(links) = node.upgrade().map(|node| node.links()) else { return };

@@ -239,7 +239,7 @@ impl StateAdmin for Admin {
             return Err(Status::new(Code::FailedPrecondition, format!("{} {why}", service.name)));
         }
         let service = Arc::clone(service);
-        cx.spawn(async move {
+        cx.spawn_named("exports", async move {
             match streams::export(&*table, &service, &lines).await {
                 Ok(()) => lines.finish(),
                 Err(why) => lines.fail(Failure::unknown(Reason::Unavailable, why.to_string())),

@@ -48,10 +48,14 @@ pub(super) fn start_deliveries(entity: &Arc<Entity>, inner: &mut Inner) {
     for delivery in inner.record.outbox.iter().take_while(|delivery| delivery.turn <= stored) {
         let Delivery { id, call, .. } = delivery;
         if receivers.insert((&call.service, &call.key)) && !inner.deliveries.contains_key(id) {
-            let (cancel, delivering) =
-                (CancellationToken::new(), deliver(Arc::clone(entity), delivery.clone()));
+            let cancel = CancellationToken::new();
+            let sender = Arc::clone(entity);
+            let delivery = delivery.clone();
+            // A restart repeats the call with the same id, like any retry.
+            let delivering =
+                core.task_group("outbox").supervise(move || deliver(Arc::clone(&sender), delivery.clone()));
             inner.deliveries.insert(id.clone(), cancel.clone().drop_guard());
-            task::spawn_in(&core.tasks, cancel.run_until_cancelled_owned(Box::pin(delivering)).map(drop));
+            task::spawn_in(&core.tasks, cancel.run_until_cancelled_owned(delivering).map(drop));
         }
     }
 }

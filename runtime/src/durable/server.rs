@@ -7,10 +7,11 @@ use serde::de::DeserializeOwned;
 use super::{
     admin,
     catalog::Catalog,
-    definition::{DELETION, Definition, SCHEDULE_MARK, Schedule, State, Stored},
+    definition::{DELETION, Definition, SCHEDULE_MARK, Schedule, Stored},
+    derives::DerivesSerdeAndDescribe,
     gated::Gated,
     guard::{StoreGuard, StoreId},
-    index, jobs, pause, postponed, scanner, scrub,
+    idempotency, index, jobs, pause, postponed, scanner, scrub,
     service::Service,
     store::{Place, Store},
     stuck,
@@ -44,7 +45,7 @@ struct Durable<S> {
 /// Closes the table when the service stops or restarts.
 struct OpenTable<'a>(&'a Service);
 
-impl<C: Serve<S>, S: State> Server<C, S> {
+impl<C: Serve<S>, S: DerivesSerdeAndDescribe> Server<C, S> {
     /// Keeps the state of each [entity](Self::per_key) or of a [singleton](Self::singleton) in a store.
     ///
     /// After each `&mut self` call or job, the state commits together with the [reminders](crate::Context::remind)
@@ -198,11 +199,13 @@ fn start<C: Serve<S>, S: Stored>(server: Server<C, S>, host: Arc<dyn Host>) -> S
         definition: Arc::new(definition),
         status: Arc::clone(&status),
         table: None.into(),
-        queue: Default::default(),
+        queue: super::writer::Queue::new(&status),
         waker: OnceLock::new(),
         waking: Arc::default(),
         edits: 0.into(),
         written: Default::default(),
+        read_ahead: Arc::default(),
+        filtered_ids: Arc::default(),
         is_readable: jobs::is_readable::<S>,
         deliveries: Default::default(),
         fenced: Default::default(),
@@ -212,6 +215,7 @@ fn start<C: Serve<S>, S: Stored>(server: Server<C, S>, host: Arc<dyn Host>) -> S
         suspects: Default::default(),
     });
     slot.get_or_init(|| Arc::clone(&service));
+    server.settings.on_queued = Some(idempotency::announce_queued(&service.read_ahead));
     jobs::wrap(&service, server.lifecycle_mut());
     server.start_with_store(host, status, around_entities(service, store, store_id, waker::wrap::<C>))
 }
@@ -264,11 +268,15 @@ async fn run(
     let table = store.open(place).await.inspect_err(|error| status.fail(error));
     let table = table.map_err(|why| format!("its store cannot be opened: {why}"))?;
     status.update(|report| report.store = table.location());
+    if let Some(connections) = table.task_group() {
+        node.tree().adopt_group(&format!("service/{name}/store"), &connections);
+    }
     let record = guard.admit(&table).await.map_err(unusable)?;
     let is_empty =
         table.list("", 1).await.map_err(|why| format!("its store cannot be read: {why}"))?.is_empty();
     let (service_name, store) = (&**name, table.location());
-    tracing::info!(target: "qmesh::durable", service = service_name, store, is_empty, "the store is open");
+    let internal = crate::report::is_internal_service(name, &node.own_service_names()).then_some(true);
+    tracing::info!(target: "qmesh::durable", service = service_name, store, is_empty, internal, "the store is open");
     if node.state_store().awaits_restore && is_empty && id.get().is_none() {
         pause::set_at_start(&*table).await.map_err(unusable)?;
     }

@@ -4,9 +4,13 @@ use std::{collections::BTreeMap, ffi::OsString, fmt, path::Path, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
 
-use crate::call::stream::{Receiver, Sender};
+use crate::{
+    call::stream::{Receiver, Sender},
+    supervisor::TaskGroup,
+};
 
 const NO_INDEXES: &str = "it supports no indexes; implement `Table::build_index` and `Table::find`";
 
@@ -47,6 +51,11 @@ pub trait Table: Send + Sync + 'static {
     /// Describes the store for operators, without secrets.
     fn location(&self) -> String;
 
+    /// The tasks of the table's connections, if it has any. The node shows them below the service.
+    fn task_group(&self) -> Option<TaskGroup> {
+        None
+    }
+
     /// Replaces the store's *owner* with `new` if it is `expected`, atomically and durably, and returns the owner
     /// after that. The owner is a line of up to 1 KiB that identifies a mesh. It is empty at first, and imports
     /// do not change it.
@@ -66,6 +75,22 @@ pub trait Table: Send + Sync + 'static {
 
     /// Returns the bytes of an entity's stored reply.
     async fn reply(&self, key: &str, id: &str) -> Result<Option<Bytes>, StoreError>;
+
+    /// Returns an entity's stored replies with these `ids`. In the same round trip, it may list the ids of the
+    /// entity's next `limit` replies that follow `after`, in byte order. A shorter list ends the entity's replies.
+    ///
+    /// An entity that has the whole list skips the lookup of new idempotency keys. By default, this calls
+    /// [`reply`](Self::reply) concurrently for up to 256 ids, and lists none.
+    async fn replies(
+        &self,
+        key: &str,
+        ids: &[String],
+        _after: &str,
+        _limit: usize,
+    ) -> Result<Replies, StoreError> {
+        let lookups: Vec<_> = ids.iter().map(|id| self.reply(key, id)).collect();
+        Ok(Replies { found: try_join_all(lookups).await?, listed: None })
+    }
 
     /// Returns up to `limit` of an entity's rows whose ids follow `after`, in byte order.
     async fn rows(&self, key: &str, after: &str, limit: usize) -> Result<Vec<(String, Bytes)>, StoreError>;
@@ -153,6 +178,15 @@ pub struct StoredReply {
     pub expires: u64,
     /// The encoded reply.
     pub bytes: Bytes,
+}
+
+/// The result of [`Table::replies`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Replies {
+    /// The bytes of the reply for each requested id.
+    pub found: Vec<Option<Bytes>>,
+    /// The page of ids. `None` if the store lists none.
+    pub listed: Option<Vec<String>>,
 }
 
 /// The result of an [`Operation`].

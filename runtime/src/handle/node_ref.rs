@@ -19,6 +19,7 @@ use crate::{
     control::{changes, describe},
     description::Description,
     handle::{Node, drain_hold::DrainHold},
+    limit::{Limit, Limiter},
     node::NodeInner,
     policy::in_force::Callers,
     service::{
@@ -36,7 +37,7 @@ use crate::{
 /// A weak handle to a node. Unlike a [`Node`], it does not keep the node running, so a service can store it:
 /// see [`Context::node_ref`]. It is cheap to clone.
 #[derive(Clone)]
-pub struct NodeRef(Arc<NodeInner>);
+pub struct NodeRef(pub(super) Arc<NodeInner>);
 
 impl Context {
     /// Returns the node that is serving the call.
@@ -170,7 +171,7 @@ impl NodeRef {
     /// Evaluates the node-wide authorization policies for a call.
     #[must_use]
     pub fn decide(&self, caller: &Caller, service: &str, method: &str) -> Decision {
-        let is_admitted = authorize::admits(self.0.policies(), caller, service, method);
+        let is_admitted = authorize::admits(self.0.tree(), self.0.policies(), caller, service, method);
         if is_admitted { Decision::Allow } else { Decision::Deny }
     }
 
@@ -200,6 +201,12 @@ impl NodeRef {
     #[must_use]
     pub fn policy_retries(&self, service: &str, method: &str) -> Option<u32> {
         client::defaults_of(&self.0.policy(), service, method).retries.map(|it| it.value)
+    }
+
+    /// Returns this node's value of a named limit, through which a listener also reports that it was reached.
+    #[must_use]
+    pub fn limiter(&self, limit: Limit) -> Limiter {
+        self.0.limiters.get(limit)
     }
 
     /// Returns the node's limits.
@@ -232,6 +239,20 @@ impl NodeRef {
     /// should finish its work.
     pub fn hold_drain(&self) -> DrainHold {
         DrainHold::new(self.0.drain())
+    }
+
+    /// Resolves when the node starts to drain. Unlike a [hold](Self::hold_drain), it does not delay the shutdown.
+    ///
+    /// # Cancel safety
+    /// Cancel safe.
+    pub async fn draining(&self) {
+        self.0.drain().begun().await;
+    }
+
+    /// Returns the setting [`stream_grace`](crate::Config::stream_grace).
+    #[must_use]
+    pub fn stream_grace(&self) -> Option<Duration> {
+        self.0.config().stream_grace
     }
 
     /// Returns the time that services have from the start of a drain until their

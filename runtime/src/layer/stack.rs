@@ -35,6 +35,8 @@ pub(crate) struct Layers {
     /// A call holds this lock until the layers are ready and have accepted it. Other calls wait in arrival
     /// order.
     stack: Mutex<Next>,
+    /// Set when a service starts.
+    pub(crate) on_panic: Option<task::OnPanic>,
 }
 
 /// Wraps a `tower` service in a layer.
@@ -96,7 +98,7 @@ impl Layers {
         let mut wrappers = existing.map_or_else(Vec::new, |existing| existing.wrappers.clone());
         wrappers.push(Arc::new(move |next| layer.put_before(next)));
         let stack = Mutex::new(build_stack(&wrappers));
-        Self { side, wrappers, stack }
+        Self { side, wrappers, stack, on_panic: None }
     }
 
     /// Sends a call through the layers, which run `forward` to make the actual call. Calls reach the layers
@@ -146,7 +148,10 @@ impl Layers {
         match self.side {
             LayerSide::Client => self.respond(request).await,
             LayerSide::Service => {
-                AssertUnwindSafe(self.respond(request)).catch_unwind().await.unwrap_or_else(|_panic| {
+                AssertUnwindSafe(self.respond(request)).catch_unwind().await.unwrap_or_else(|payload| {
+                    if let Some(on_panic) = &self.on_panic {
+                        on_panic(&task::Panic::of(&*payload));
+                    }
                     Err(Failure::unknown(Reason::Panicked, "a layer of the service panicked"))
                 })
             }

@@ -81,7 +81,7 @@ impl NodeInner {
     /// The actors of this node's services, by the name of the service.
     pub(crate) fn service_actors(&self) -> impl Iterator<Item = (String, ActorInfo)> {
         let prefix = format!("{ROOT}/service/");
-        let actors = self.tree().list().into_iter();
+        let actors = self.tree().list().into_iter().filter(|actor| actor.kind == "service");
         actors.filter_map(move |actor| Some((actor.path.strip_prefix(&prefix)?.to_owned(), actor)))
     }
 }

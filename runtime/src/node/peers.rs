@@ -130,9 +130,10 @@ impl NodeInner {
 pub(crate) async fn run(
     node: Arc<NodeInner>,
     events: Arc<tokio::sync::Mutex<mpsc::Receiver<PeerEvent>>>,
+    watch: Arc<tokio::sync::Mutex<qmesh_discovery::Watch>>,
 ) -> Result<(), String> {
     let mut events = events.lock().await;
-    let mut watch = node.directory().watch();
+    let mut watch = watch.lock().await;
     let mut sweep = tokio::time::interval(SWEEP_INTERVAL);
     sweep.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {

@@ -7,7 +7,7 @@ use std::{
     sync::{
         Arc, OnceLock,
         atomic::{
-            AtomicU64,
+            AtomicBool, AtomicU64,
             Ordering::{AcqRel, Relaxed, Release},
         },
     },
@@ -21,14 +21,15 @@ use crate::{
     collections::{CollectByInsert, SortErased},
     description::ProtobufOrigin,
     events::{EventLog, MeshEvent},
+    limit::{Limit, Limiter},
     node::{NodeInner, Parts},
     policy::in_force::InForce,
-    report::{StoreReport, UnusableStore},
+    report::{StoreReport, UnusableStore, is_internal_service},
     service::{
         AnyServer, Drain, Endpoint, Host, ServiceCore, ServiceStartError, SpawnableService, StoreHealth,
         access::authorize::Policy,
     },
-    supervisor::{ActorKind, ActorProbe, ActorReport, ChildSpec},
+    supervisor::{ActorKind, ActorProbe, ActorReport, ChildSpec, Tree},
     task::Shards,
     telemetry::{Telemetry, counters::Counters},
 };
@@ -56,6 +57,7 @@ struct OfferedService {
     /// For a *companion* service, which runs alongside a main service, the name of that main service. The
     /// companion accepts calls only while the main service does.
     main: Option<Arc<str>>,
+    has_been_ready: AtomicBool,
 }
 
 impl OfferedService {
@@ -174,11 +176,18 @@ impl NodeInner {
     }
 
     fn report_ready(&self, service: &str, ready: bool) {
+        let is_first_start = self
+            .services
+            .offers
+            .get(service)
+            .is_some_and(|offer| !offer.has_been_ready.fetch_or(ready, Relaxed));
+        let is_internal = is_first_start && is_internal_service(service, &self.own_service_names());
         let service = service.to_owned();
-        self.events().emit(match ready {
+        let event = match ready {
             true => MeshEvent::ServiceReady { service },
             false => MeshEvent::ServiceWarming { service },
-        });
+        };
+        if is_internal { self.events().emit_internal(event) } else { self.events().emit(event) }
     }
 
     /// Updates this node's services in the directory. Does nothing while the node is starting, because the
@@ -238,6 +247,7 @@ impl NodeInner {
                 record,
                 late_version,
                 main,
+                has_been_ready: AtomicBool::new(false),
             })),
         }
         if !Arc::ptr_eq(&policy, &self.policy()) {
@@ -366,6 +376,10 @@ impl Host for NodeInner {
         Self::name(self)
     }
 
+    fn tree(&self) -> &Tree {
+        Self::tree(self)
+    }
+
     fn as_caller(&self) -> Caller {
         Self::as_caller(self)
     }
@@ -392,6 +406,10 @@ impl Host for NodeInner {
 
     fn events(&self) -> &Arc<EventLog> {
         Self::events(self)
+    }
+
+    fn limiter(&self, limit: Limit) -> Limiter {
+        self.limiters.get(limit)
     }
 
     fn counters(&self) -> &Counters {

@@ -17,6 +17,7 @@ use crate::{
     call::Caller,
     config::Config,
     events::EventLog,
+    limit::Limiters,
     node::{
         attachments::table::Attachments,
         callbacks::Callbacks,
@@ -39,7 +40,7 @@ use crate::{
     random::Random,
     report::Ejection,
     service::{
-        Drain, EntityWaits,
+        Drain, WaitGraph,
         access::authorize::{NodeRules, Policy},
     },
     supervisor::{SupervisorRef, Tree},
@@ -161,7 +162,7 @@ pub(crate) struct NodeFields {
     /// The generator of epochs, which are the fencing tokens of entities.
     pub(super) epochs: Mutex<Epochs>,
     /// The calls from entities that are queued or running at this node's entities.
-    pub(super) entity_waits: Arc<EntityWaits>,
+    pub(crate) wait_graph: Arc<WaitGraph>,
     /// The rendezvous messages for NAT hole punching that this node has received.
     pub(super) rendezvous: SeenMessages,
     pub(super) localities: Localities,
@@ -170,6 +171,7 @@ pub(crate) struct NodeFields {
     /// When the node became isolated.
     pub(super) isolated_since: Mutex<Option<Instant>>,
     diagnostics: Diagnostics,
+    pub(crate) limiters: Limiters,
     /// When the node started.
     since: Instant,
     /// The renewed certificate, once there is one.
@@ -203,7 +205,9 @@ impl NodeInner {
         let sockets = Mutex::new(std::mem::take(&mut parts.sockets));
         let epochs = Mutex::new(Epochs::new(parts.credentials.id()));
         let drain = Arc::new(Drain::new(parts.credentials.name()));
+        let tasks = Arc::new(Tasks::new(parts.tree.panics.recorder(parts.supervisor.path().to_owned())));
         Self::from(NodeFields {
+            limiters: Limiters::new(&parts.config.limit_settings()),
             parts,
             sockets,
             peers: Peers::default(),
@@ -223,7 +227,7 @@ impl NodeInner {
             handshakes: Handshakes::default(),
             ends: LossReports::default(),
             epochs,
-            entity_waits: Arc::default(),
+            wait_graph: Arc::default(),
             rendezvous: SeenMessages::default(),
             localities: Localities::default(),
             relay_usage: Arc::default(),
@@ -239,7 +243,7 @@ impl NodeInner {
             lists_replaced: Arc::default(),
             lists_announced: Arc::default(),
             policy_announced: Arc::default(),
-            tasks: Arc::default(),
+            tasks,
             entrusted: AwaitedTasks::default(),
             extensions: Mutex::default(),
             process: Process::current(),

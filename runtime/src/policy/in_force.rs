@@ -161,6 +161,10 @@ impl InForce {
         self.drained.iter().any(|drained| drained.covers(node, service))
     }
 
+    pub(crate) fn has_access_rules(&self) -> bool {
+        !(self.policy.allow.is_empty() && self.policy.deny.is_empty() && self.conflicts.is_empty())
+    }
+
     pub(crate) fn is_node_drained(&self, node: &str) -> bool {
         self.drained.contains(&Drained::node(node))
     }

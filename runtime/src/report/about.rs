@@ -151,6 +151,9 @@ pub struct About {
     /// Recent packet loss in UDP buffers that are smaller than requested.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) dropped_packets: Option<Warning>,
+    /// The actors and task groups that have panicked in the last minute.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) panics: Vec<Warning>,
 }
 
 impl About {

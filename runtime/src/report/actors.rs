@@ -7,7 +7,10 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::supervisor::{ActorInfo, ActorState};
+use crate::{
+    report::internal::internal_actors,
+    supervisor::{ActorInfo, ActorState},
+};
 
 /// An actor and its position in the supervision tree.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,10 +28,12 @@ pub struct ActorRow {
     pub doing: String,
 }
 
-/// The sort key of sibling actors: services first, then by name, with `2` before `10` at the end of a name.
+/// The sort key of sibling actors: the application's services, the internal ones, and the rest. Then by name,
+/// with `2` before `10` at the end of a name.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct SiblingOrder {
     is_not_service: bool,
+    is_internal: bool,
     name: String,
     path_length: usize,
 }
@@ -60,7 +65,8 @@ impl ActorRow {
     ) -> Vec<Self> {
         let path = ancestor.map(|ancestor| ancestor.actor.path.clone());
         let mut children = actors.remove(&path).unwrap_or_default();
-        children.sort_by_cached_key(|actor| Reverse(sort_key(actor)));
+        let internal = internal_actors(&children);
+        children.sort_by_cached_key(|actor| Reverse(sort_key(actor, internal.contains(&actor.path))));
         let prefix = path.map_or(0, |path| path.len() + 1);
         let row = |actor: ActorInfo| Self {
             name: actor.path.get(prefix..).unwrap_or_default().to_owned(),
@@ -70,7 +76,12 @@ impl ActorRow {
                     format!("running, entities: {count}")
                 }
                 (_, Some(name)) => format!("{}: {name}", doing(&actor)),
-                _ => doing(&actor).to_owned(),
+                _ => match actor.tasks {
+                    Some(count) if count != 1 || actor.kind == "tasks" => {
+                        format!("{}, tasks: {count}", doing(&actor))
+                    }
+                    _ => doing(&actor).to_owned(),
+                },
             },
             actor,
         };
@@ -78,9 +89,9 @@ impl ActorRow {
     }
 }
 
-fn sort_key(actor: &ActorInfo) -> SiblingOrder {
+fn sort_key(actor: &ActorInfo, is_internal: bool) -> SiblingOrder {
     let name = actor.path.trim_end_matches(|c: char| c.is_ascii_digit()).to_owned();
-    SiblingOrder { is_not_service: actor.kind != "service", name, path_length: actor.path.len() }
+    SiblingOrder { is_not_service: actor.kind != "service", is_internal, name, path_length: actor.path.len() }
 }
 
 /// Returns the path of the parent actor. A path segment may itself contain slashes, as in

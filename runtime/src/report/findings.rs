@@ -151,7 +151,8 @@ pub(crate) fn confirmed(first: &[Finding], second: Vec<Finding>) -> Vec<Finding>
         one.about == other.about && (one.kind == other.kind || (is_unreachable(one) && is_unreachable(other)))
     };
     // Findings of the following kinds count past failures, so they need not appear in both rounds.
-    let needs_no_confirmation = |finding: &Finding| matches!(finding.kind, "failing_calls" | "restart_loop");
+    let needs_no_confirmation =
+        |finding: &Finding| matches!(finding.kind, "failing_calls" | "restart_loop" | "panicked");
     let is_confirmed =
         |later: &Finding| needs_no_confirmation(later) || first.iter().any(|earlier| same(earlier, later));
     second.into_iter().filter(is_confirmed).collect()

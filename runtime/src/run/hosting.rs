@@ -12,12 +12,13 @@ use crate::{
     builder::{NodeBuilder, StartError},
     config::Config,
     handle::Node,
+    limit::Limit,
     node::interfaces::Interfaces,
     run::{
         Probes, identity,
         parse::{
             addresses::{self, HttpAddress, List},
-            durations, switches,
+            durations, limits, switches,
         },
         secrets::Secret,
     },
@@ -33,18 +34,18 @@ pub struct Hosting {
     /// node listens there on UDP, and on TCP in case UDP is blocked. Flags for addresses may be
     /// repeated, or take several values, separated by commas.
     #[arg(long, value_name = "ADDRESS", value_parser = addresses::parse_nodes)]
-    listen: Vec<List<Address>>,
+    pub listen: Vec<List<Address>>,
     /// The address that [`Self::listen_in_the_network`] has chosen.
     #[arg(skip)]
     private_address: Option<Address>,
     /// The address at which other nodes reach this node (default: where it listens). Needed if it
     /// listens on 0.0.0.0 and the host has several network interfaces.
     #[arg(long, value_name = "ADDRESS", value_parser = addresses::parse_nodes)]
-    advertise: Vec<List<Address>>,
+    pub advertise: Vec<List<Address>>,
     /// Join the mesh through the node at this address. Nodes that share a data directory find each
     /// other without a seed.
     #[arg(long, value_name = "ADDRESS", value_parser = addresses::parse_nodes)]
-    seed: Vec<List<Address>>,
+    pub seed: Vec<List<Address>>,
     /// Join the mesh through the nodes that this DNS name resolves to.
     #[arg(long, value_name = "HOST:PORT", value_parser = addresses::parse_dns_names)]
     dns: Vec<List<SeedSource>>,
@@ -63,6 +64,10 @@ pub struct Hosting {
     /// The timeout of calls that set none, including calls through this node's gateway (default: 10s).
     #[arg(long, value_name = "TIME", value_parser = durations::parse_nonzero_seconds)]
     call_timeout: Option<Duration>,
+    /// How long a shutdown waits for long polls and for streams that show no sign of ending (default: 1s for
+    /// WebSockets and event streams, else 10s).
+    #[arg(long, value_name = "TIME", value_parser = durations::parse_nonzero_seconds)]
+    stream_grace: Option<Duration>,
     /// Maximum size of a call's arguments, reply or stream item in MiB (default: 4). The calling and the
     /// serving node need the same value.
     #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u16).range(4..=1024))]
@@ -88,6 +93,10 @@ pub struct Hosting {
     /// process's memory limit).
     #[arg(long, value_name = "MIB", value_parser = clap::value_parser!(u32).range(1..))]
     memory_budget_mib: Option<u32>,
+    /// Set a limit on connections, calls or streams, such as gateway.connections=50000. The log and
+    /// `qmesh doctor` name a limit that is reached. May be repeated.
+    #[arg(long = "limit", value_name = "NAME=N", value_parser = limits::parse)]
+    named_limits: Vec<List<(Limit, usize)>>,
     /// Where durable services keep their state: a directory, or a PostgreSQL URL for several instances
     /// (default: the data directory).
     #[arg(long, value_name = "DIR|URL", value_parser = |text: &str| Ok::<_, Infallible>(Secret(text.into())))]
@@ -190,6 +199,7 @@ impl Plan<'_> {
     pub async fn start(&self, serve: impl FnOnce(NodeBuilder) -> NodeBuilder) -> Result<Node, StartError> {
         #[cfg(unix)]
         crate::run::descriptors::raise_limit();
+        crate::run::panics::note_places();
         let node = serve(self.builder()).start().await.map_err(|error| match error {
             // Name the key file in the error. Unless `--cert` is given, the node's key is in the data
             // directory.
@@ -200,6 +210,8 @@ impl Plan<'_> {
             other => other,
         })?;
         self.probes.watch(&node);
+        #[cfg(feature = "testing")]
+        crate::run::panics::inject_on_request(&node);
         if self.hosting.has_remote_seed() && node.addresses().iter().all(Address::is_loopback) {
             tracing::warn!(
                 target: "qmesh::run",
@@ -289,6 +301,7 @@ impl Hosting {
             None => config.quic.congestion_control,
         };
         config.call_timeout = self.call_timeout.unwrap_or(config.call_timeout);
+        config.stream_grace = self.stream_grace;
         if let Some(mib) = self.message_mib_max {
             config.limits.message_bytes_max = usize::from(mib) << 20;
         }
@@ -297,6 +310,9 @@ impl Hosting {
         config.relay = self.relay;
         config.limits.memory_budget_bytes =
             self.memory_budget_mib.map(|mib| (mib as usize).saturating_mul(1 << 20));
+        for (limit, max) in self.named_limits.iter().flatten() {
+            config.set_limit(*limit, *max);
+        }
         #[cfg(feature = "websocket")]
         {
             config.web = self.web.config();
@@ -337,6 +353,13 @@ impl Hosting {
                  RestrictAddressFamilies= has to allow AF_NETLINK"
             ),
         }
+    }
+
+    /// Whether these settings connect the node with other hosts.
+    #[must_use]
+    pub fn reaches_other_hosts(&self) -> bool {
+        let mut addresses = self.listen.iter().chain(&self.advertise).chain(&self.seed).flatten();
+        !self.dns.is_empty() || addresses.any(|address| !address.is_loopback())
     }
 
     fn has_remote_seed(&self) -> bool {

@@ -4,16 +4,27 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 
-use crate::{handle::Node, node::NodeInner};
+use crate::{handle::Node, http::PortTasks, node::NodeInner};
 
 /// The node that the probes of this process check. Cheap to clone; clones share the node.
 #[derive(Clone, Debug, Default)]
-pub struct Probes(Arc<Mutex<Weak<NodeInner>>>);
+pub struct Probes {
+    node: Arc<Mutex<Weak<NodeInner>>>,
+    pub(super) port: PortTasks,
+}
 
 impl Probes {
-    /// Makes the probes check this node.
+    /// Makes the probes check this node, and adds their port to its supervision tree.
     pub(super) fn watch(&self, node: &Node) {
-        *self.0.lock() = Arc::downgrade(node.inner());
+        *self.node.lock() = Arc::downgrade(node.inner());
+        self.port.add_to(node.inner().tree(), "metrics");
+    }
+
+    /// The node's limit on the port's connections, once it has started.
+    #[cfg(feature = "telemetry")]
+    pub(super) fn limiter(&self) -> Option<crate::limit::Limiter> {
+        let node = self.node.lock().upgrade()?;
+        Some(node.limiters.get(crate::limit::Limit::MetricsConnections))
     }
 
     /// Whether the probe with this URL path succeeds, or `None` if there is no such probe. All probes fail
@@ -24,7 +35,7 @@ impl Probes {
 
         use super::health;
 
-        let node = self.0.lock().upgrade();
+        let node = self.node.lock().upgrade();
         let is_ready = |node: Arc<NodeInner>| {
             node.snapshot().node(node.id()).is_some_and(|own| own.state == NodeState::Ready)
                 && !node.policy().is_node_drained(node.name())

@@ -1,6 +1,7 @@
 //! Applies changed settings to a running node on SIGHUP, and logs which ones need a restart.
 
 use clap::FromArgMatches as _;
+use futures_util::FutureExt as _;
 use qmesh_transport::Identity;
 
 use crate::{
@@ -36,7 +37,9 @@ impl Reloader {
         if notifies_manager {
             service_manager::notify(State::Reloading);
         }
-        match self.apply() {
+        let reloads = self.node.inner().tree().group("reload");
+        let applied = reloads.run(async { self.apply() }).now_or_never().flatten();
+        match applied.unwrap_or_else(|| Err(ProgramError::failed("the reload has panicked"))) {
             Ok(changes) if changes.is_empty() => {
                 tracing::info!(target: "qmesh::run", "SIGHUP: no setting has changed");
             }

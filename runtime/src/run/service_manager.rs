@@ -28,14 +28,18 @@ pub(super) enum State {
 /// # Cancel safety
 /// Cancel safe.
 pub(super) async fn keep_notified(node: &Node) -> Infallible {
-    if !is_present() {
-        return pending().await;
+    if is_present() {
+        node.inner().tree().group("systemd").supervise(|| notify_while_alive(node)).await;
     }
+    pending().await
+}
+
+async fn notify_while_alive(node: &Node) {
     while !is_ready(node) {
         sleep(POLL_INTERVAL).await;
     }
     notify(State::Ready);
-    let Some(watchdog) = watchdog_timeout() else { return pending().await };
+    let Some(watchdog) = watchdog_timeout() else { return };
     let mut ticks = interval((watchdog / NOTIFICATIONS_PER_TIMEOUT).max(Duration::from_millis(1)));
     loop {
         ticks.tick().await;

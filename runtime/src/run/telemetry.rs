@@ -43,7 +43,12 @@ impl Exporting {
             };
             let listener = TcpListener::bind(address).await.map_err(listen_error)?;
             bound = Some(HttpAddress(listener.local_addr().map_err(listen_error)?));
-            server.spawn(metrics.clone().serve_with_probes(listener, move |path| probes.check(path)));
+            let tasks = probes.port.clone();
+            let for_limit = probes.clone();
+            let limiter = move || for_limit.limiter();
+            server.spawn(
+                metrics.clone().serve_with_probes(listener, tasks, limiter, move |path| probes.check(path)),
+            );
         }
         Ok(Self { export, server, address: bound })
     }

@@ -105,7 +105,10 @@ impl Actor for ServiceActor {
             leave_directory(&core);
             reject_queued_calls(&inbox, &core);
         }
-        let service = created.unwrap_or_else(|panic| resume_unwind(panic))?;
+        let service = created.unwrap_or_else(|payload| {
+            core.calls.report_panic(&*payload);
+            resume_unwind(payload)
+        })?;
         let state = ServiceState::new(service, inbox, core, lifecycle, Mailbox::Actor(actor));
         Ok(ServiceState { warm_up, restarts_on_demand, ..state })
     }
@@ -182,7 +185,7 @@ impl ServiceState {
         let (runner, now) = (&mut self.runner, Instant::now());
         let Some(batch) = runner.inbox.take(now) else { return Ok(()) };
         let buffer = runner.run(batch.in_scope_of(&runner.core), now).await?;
-        if runner.inbox.finish(buffer, Instant::now()) {
+        if runner.inbox.finish(buffer, runner.last_method, Instant::now()) {
             // Continue in a new message, so that other messages are handled before the next batch.
             let _is_delivered = actor.cast(ServiceMessage::Work);
         }

@@ -17,6 +17,7 @@ use tokio::time::{Instant, sleep};
 use crate::{
     events::{self, EventLog, MeshEvent},
     report::HungHandler,
+    supervisor::TaskGroup,
     task::{self, Owned},
     time::{duration::millis, rate_limit::RateLimit},
 };
@@ -42,6 +43,8 @@ pub(crate) struct BlockingCalls {
     shards: OnceLock<Box<[Shard; BLOCKING_SHARDS]>>,
     /// Runs until a check finds no call.
     watchdog: Mutex<Option<Owned>>,
+    /// The watchdogs of all services of the node.
+    watchdogs: TaskGroup,
     /// Whether the watchdog is sure to check again. It changes only while `watchdog` is locked.
     is_watched: AtomicBool,
 }
@@ -68,10 +71,15 @@ pub(crate) struct BlockingCall {
 }
 
 impl BlockingCalls {
-    pub(super) fn new(service: Arc<str>, timeout: Option<Duration>, events: Arc<EventLog>) -> Self {
+    pub(super) fn new(
+        service: Arc<str>,
+        timeout: Option<Duration>,
+        events: Arc<EventLog>,
+        watchdogs: TaskGroup,
+    ) -> Self {
         let event_limit = RateLimit::new(HANG_EVENTS, HANG_CHECK_EVERY);
         let (shards, watchdog, is_watched) = Default::default();
-        Self { service, timeout, events, event_limit, shards, watchdog, is_watched }
+        Self { service, timeout, events, event_limit, shards, watchdog, watchdogs, is_watched }
     }
 
     pub(super) fn insert(self: &Arc<Self>, address: usize, key: Option<Arc<str>>, call: BlockingCall) {
@@ -81,7 +89,10 @@ impl BlockingCalls {
             .insert(address, Tracked { call, key, checks: 0 });
         if !self.is_watched.load(Relaxed) {
             let mut watchdog = self.watchdog.lock();
-            watchdog.get_or_insert_with(|| task::spawn(watch(Arc::downgrade(self))));
+            watchdog.get_or_insert_with(|| {
+                let calls = Arc::downgrade(self);
+                task::spawn(self.watchdogs.supervise(move || watch(Weak::clone(&calls))))
+            });
             self.is_watched.store(true, Relaxed);
         }
     }

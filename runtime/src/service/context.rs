@@ -31,8 +31,10 @@ use crate::{
         access::authorize::{self, Decision, Policy},
         actor::ServiceMessage,
         blocking::{BlockingCall, BlockingCalls},
+        deadlocks::graph::PermitQueue,
         dependencies::Dependencies,
         keys::Keys,
+        load::Shedder,
     },
     task::{self, Tasks},
     telemetry::{QueuedCall, ServiceTelemetry, Trace},
@@ -85,6 +87,10 @@ pub(crate) type ServiceCore = Opaque<ServiceFields>;
 pub(crate) struct ServiceFields {
     /// The name of the service in the mesh.
     pub(crate) name: Arc<str>,
+    /// See [`ServiceCore::address`].
+    pub(super) address: usize,
+    /// See [`ServiceCore::service_address`].
+    pub(super) service_address: usize,
     pub(crate) contract: &'static AnyContract,
     /// The methods. A method's number is its index here.
     pub(crate) methods: &'static [Method],
@@ -108,12 +114,16 @@ pub(crate) struct ServiceFields {
     pub(super) has_pinned_caller: AtomicBool,
     /// The `&mut self` calls that are blocking all other calls. Entities share this with their service.
     pub(crate) blocking: Arc<BlockingCalls>,
+    pub(super) shedder: Arc<Shedder>,
+    pub(super) permits: Arc<PermitQueue>,
     /// The tasks of `&self` handlers that did not finish at their first poll.
     pub(crate) calls: Tasks,
     /// Tasks spawned by handlers. They are dropped when the service stops or restarts.
     pub(crate) tasks: Tasks,
     /// The destination of messages for the current state.
     pub(crate) actor: Mutex<Option<Mailbox>>,
+    /// Whether this is an entity, or a service with entities.
+    pub(super) has_entities: bool,
     /// Whether the service has a `stopping` hook to run at shutdown.
     pub(crate) has_stopping_hook: bool,
     /// Rate-limits the events for failed jobs.
@@ -132,10 +142,6 @@ pub(super) struct EntityActivation {
     pub(super) key: Arc<str>,
     /// Increases with each activation.
     pub(super) epoch: u64,
-    /// The entity's *address*: a number that identifies it, from [`ServiceCore::address_of`].
-    address: usize,
-    /// The address of the entity's service, from [`ServiceCore::service_address`].
-    service: usize,
     /// See [`ServiceCore::entity_id`].
     id: u64,
     is_discarded: AtomicBool,
@@ -195,7 +201,8 @@ impl Context {
     pub fn decide_for(&self, service: &str, method: &str) -> Decision {
         let CallScope { caller, guest, core, .. } = &*self.scope;
         let mut callers = std::iter::once(caller).chain(guest);
-        if callers.all(|caller| authorize::admits(&core.policies, caller, service, method)) {
+        if callers.all(|caller| authorize::admits(core.host.tree(), &core.policies, caller, service, method))
+        {
             Decision::Allow
         } else {
             Decision::Deny
@@ -520,25 +527,25 @@ impl CallScope {
 }
 
 impl ServiceCore {
-    /// A number that identifies the service or entity within this process while it exists. For a service, it
-    /// is the memory address of this struct.
+    /// A number that identifies the service or entity in the mesh while it exists.
     #[inline]
     pub(crate) fn address(&self) -> usize {
-        self.activation
-            .as_ref()
-            .map_or_else(|| std::ptr::from_ref(self).addr(), |activation| activation.address)
+        self.address
     }
 
     /// The [address](Self::address) of the service; for an entity, of the service that it belongs to.
     #[inline]
     pub(crate) fn service_address(&self) -> usize {
-        self.activation
-            .as_ref()
-            .map_or_else(|| std::ptr::from_ref(self).addr(), |activation| activation.service)
+        self.service_address
     }
 
-    /// The [address](Self::address) of the entity with this key. The address is sent to other nodes, so it is
-    /// a hash instead of a pointer.
+    /// Returns the [address](Self::address) for a new service.
+    pub(super) fn new_address(host: &dyn Host) -> usize {
+        let hash = xxh3_64_with_seed(host.id().as_bytes(), host.wait_graph().next_number());
+        usize::try_from(hash & usize::MAX as u64).unwrap_or(usize::MAX)
+    }
+
+    /// The [address](Self::address) of the entity with this key.
     pub(super) fn address_of(&self, key: &str) -> usize {
         let service = xxh3_64_with_seed(self.name.as_bytes(), xxh3_64(self.host.id().as_bytes()));
         let hash = xxh3_64_with_seed(key.as_bytes(), service);
@@ -548,13 +555,16 @@ impl ServiceCore {
     /// Creates the shared state for a new activation of an entity.
     pub(super) fn of_entity(&self, key: &Arc<str>, epoch: u64) -> Self {
         let (address, [is_discarded, uses_epoch]) = (self.address_of(key), [false; 2].map(AtomicBool::new));
-        let (key, service) = (Arc::clone(key), self.service_address());
+        let key = Arc::clone(key);
         let (id, attachment) =
             (xxh3_64_with_seed(key.as_bytes(), xxh3_64(self.name.as_bytes())), OnceLock::new());
-        let activation =
-            EntityActivation { key, epoch, address, service, id, is_discarded, uses_epoch, attachment };
+        let activation = EntityActivation { key, epoch, id, is_discarded, uses_epoch, attachment };
         Self::from(ServiceFields {
             name: Arc::clone(&self.name),
+            address,
+            service_address: self.service_address,
+            shedder: Arc::clone(&self.shedder),
+            permits: Arc::clone(&self.permits),
             contract: self.contract,
             methods: self.methods,
             callback: None,
@@ -572,6 +582,7 @@ impl ServiceCore {
             calls: self.calls.below(),
             tasks: self.tasks.below(),
             actor: Mutex::default(),
+            has_entities: true,
             has_stopping_hook: false,
             job_log: Arc::clone(&self.job_log),
             keys: OnceLock::new(),

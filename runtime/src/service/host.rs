@@ -5,8 +5,10 @@ use std::{any::Any, fmt, sync::Arc};
 use crate::{
     call::{Caller, Failure},
     events::EventLog,
+    limit::{Limit, Limiter},
     policy::in_force::InForce,
     service::{Drain, KeyHost, ServiceCore, access::authorize::Policy},
+    supervisor::Tree,
     task::Shards,
     telemetry::{Telemetry, counters::Counters},
 };
@@ -28,6 +30,8 @@ pub(crate) trait Host: KeyHost + fmt::Debug + 'static {
     /// The failure of every call, while the node lacks its policy or revocations.
     fn lockout(&self) -> Option<Failure>;
     fn events(&self) -> &Arc<EventLog>;
+    fn limiter(&self, limit: Limit) -> Limiter;
+    fn tree(&self) -> &Tree;
     fn counters(&self) -> &Counters;
     fn telemetry(&self) -> &Telemetry;
     fn shards(&self) -> &Shards;

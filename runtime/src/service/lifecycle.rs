@@ -3,7 +3,7 @@
 pub(super) mod drain;
 pub(super) mod hand_over;
 pub(super) mod readiness;
-pub(super) mod vital;
+pub(super) mod tasks;
 pub(super) mod warm_up;
 
 use std::{any::type_name, fmt, sync::Arc, time::Duration};

@@ -11,7 +11,7 @@ use ractor::{Actor, ActorProcessingErr, ActorRef};
 
 use crate::{
     supervisor::Spawn,
-    task::{self, Executor, Owned},
+    task::{self, Executor, Owned, Panic},
 };
 
 /// A loop. It returns `Ok` when it is done, and `Err` when it should be restarted.
@@ -19,9 +19,14 @@ pub(crate) type Work = BoxFuture<'static, Result<(), String>>;
 
 struct Looper;
 
-/// The loop has exited.
 #[derive(Debug)]
-struct LoopEnded(Result<(), String>);
+enum Message {
+    /// The loop has exited.
+    Ended(Result<(), ActorProcessingErr>),
+    /// Replaces the loop with one that panics.
+    #[cfg(feature = "testing")]
+    InjectPanic,
+}
 
 /// A loop, and the executor that runs it.
 struct LooperArguments {
@@ -30,33 +35,54 @@ struct LooperArguments {
 }
 
 impl Actor for Looper {
-    type Msg = LoopEnded;
+    type Msg = Message;
     type State = Owned;
     type Arguments = LooperArguments;
 
     async fn pre_start(
         &self,
-        myself: ActorRef<LoopEnded>,
+        myself: ActorRef<Message>,
         LooperArguments { executor, work }: LooperArguments,
     ) -> Result<Owned, ActorProcessingErr> {
-        Ok(task::spawn_at(&executor, async move {
-            let result = AssertUnwindSafe(work).catch_unwind().await;
-            let result = result.unwrap_or_else(|_panic| Err("it panicked".to_owned()));
-            // Ignore a send error, since the actor may have been stopped.
-            drop(myself.cast(LoopEnded(result)));
-        }))
+        Ok(start(myself, &executor, work))
     }
 
+    #[cfg_attr(not(feature = "testing"), expect(unused_variables, reason = "only tests replace the task"))]
     async fn handle(
         &self,
-        myself: ActorRef<LoopEnded>,
-        LoopEnded(result): LoopEnded,
-        _: &mut Owned,
+        myself: ActorRef<Message>,
+        message: Message,
+        task: &mut Owned,
     ) -> Result<(), ActorProcessingErr> {
-        result?;
-        myself.stop(None);
+        match message {
+            Message::Ended(result) => {
+                result?;
+                myself.stop(None);
+            }
+            #[cfg(feature = "testing")]
+            Message::InjectPanic => {
+                *task = start(myself, &Executor::Ambient, Box::pin(async { panic!("injected by a test") }));
+            }
+        }
         Ok(())
     }
+}
+
+fn start(looper: ActorRef<Message>, executor: &Executor, work: Work) -> Owned {
+    task::spawn_at(executor, async move {
+        let result = match AssertUnwindSafe(work).catch_unwind().await {
+            Ok(result) => result.map_err(ActorProcessingErr::from),
+            Err(payload) => Err(Panic::of(&*payload).into()),
+        };
+        // Ignore a send error, since the actor may have been stopped.
+        drop(looper.cast(Message::Ended(result)));
+    })
+}
+
+/// Makes the loop of an actor panic. Returns `false` if the actor is not a running looper.
+#[cfg(feature = "testing")]
+pub(super) fn inject_panic(actor: &ractor::ActorCell) -> bool {
+    actor.send_message(Message::InjectPanic).is_ok()
 }
 
 /// Returns the function that starts a looper actor. On each start and restart, it calls `work` to create a

@@ -13,7 +13,7 @@ const STREAK_GAP: Duration = Duration::from_mins(5);
 const STABLE_AFTER: Duration = Duration::from_secs(30);
 
 /// A series of failures of an actor in quick succession.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct FailureStreak {
     failures: u64,
     last: Option<Instant>,

@@ -7,8 +7,9 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::{
+    collections::SortErased as _,
     events::{self, EventLog, MeshEvent},
-    supervisor::streak::FailureStreak,
+    supervisor::{group::TaskGroup, groups::Groups, panics::PanicLog, streak::FailureStreak},
     task::{ChangeSubscription, Changes},
     time::{duration::millis, rate_limit::RateLimit},
 };
@@ -56,9 +57,11 @@ pub(crate) enum ActorKind {
 const RESTART_EVENTS: u32 = 16;
 
 /// All actors of a node by path. The tree also emits the events for their failures and restarts.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Tree {
     actors: Mutex<BTreeMap<String, TreeEntry>>,
+    groups: Groups,
+    pub(crate) panics: Arc<PanicLog>,
     events: Arc<EventLog>,
     /// Wakes the tasks that are waiting for an actor to fail.
     failures: Arc<Changes>,
@@ -86,6 +89,8 @@ struct TreeEntry {
     since: Instant,
     last_failure: Option<String>,
     probe: Option<ActorProbe>,
+    #[cfg(feature = "testing")]
+    cell: Option<ractor::ActorCell>,
 }
 
 /// The status of one actor in a node's supervision tree.
@@ -95,7 +100,8 @@ pub struct ActorInfo {
     /// Its path in the supervision tree, for example `node/service/chat.Chat`.
     pub path: String,
     /// `node`, `gossip`, `seeds`, `peers`, `renewal`, `listener`, `connection`, `session`, `channel`,
-    /// `service` or `callback`.
+    /// `service` or `callback`. A [task group](crate::server::TaskGroup) is `loop` if it restarts its tasks, and
+    /// otherwise `tasks`.
     pub kind: String,
     /// Its state.
     pub state: ActorState,
@@ -120,6 +126,12 @@ pub struct ActorInfo {
     /// entities.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub running: Option<String>,
+    /// The number of loops or connections, for a [task group](crate::server::TaskGroup).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tasks: Option<usize>,
+    /// The message of its last panic within ten minutes, with the place under `qmesh::run`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_panic: Option<String>,
 }
 
 /// The state of an actor.
@@ -142,7 +154,34 @@ pub enum ActorState {
 
 impl Tree {
     pub(crate) fn new(events: Arc<EventLog>) -> Self {
-        Self { actors: Mutex::default(), events, failures: Arc::default() }
+        let panics = Arc::new(PanicLog::new(Arc::clone(&events)));
+        let groups = Groups::new(Arc::clone(&panics));
+        Self { actors: Mutex::default(), groups, panics, events, failures: Arc::default() }
+    }
+
+    /// Returns the task group at `node/NAME`, which is created on first use.
+    pub(crate) fn group(&self, name: &str) -> TaskGroup {
+        self.groups.named(name)
+    }
+
+    pub(crate) fn adopt_group(&self, name: &str, group: &TaskGroup) {
+        self.groups.adopt(name, group);
+    }
+
+    /// Remembers the current run of an actor, for [`inject_panic`](Self::inject_panic).
+    #[cfg(feature = "testing")]
+    pub(super) fn set_cell(&self, path: &str, cell: &ractor::ActorCell) {
+        if let Some(entry) = self.actors.lock().get_mut(path) {
+            entry.cell = Some(cell.clone());
+        }
+    }
+
+    /// Makes the loop at `path` panic, or one task of the group there. Returns whether there is one.
+    #[cfg(feature = "testing")]
+    pub(crate) fn inject_panic(&self, path: &str) -> bool {
+        let cell = self.actors.lock().get(path).and_then(|entry| entry.cell.clone());
+        self.groups.at(path).is_some_and(|group| group.inject_panic())
+            || cell.is_some_and(|cell| super::looper::inject_panic(&cell))
     }
 
     pub(crate) fn started(&self, path: &str, kind: ActorKind, probe: Option<ActorProbe>) {
@@ -158,6 +197,8 @@ impl Tree {
             last_failure: None,
             restart_log: None,
             probe,
+            #[cfg(feature = "testing")]
+            cell: None,
         };
         self.actors.lock().insert(path.to_owned(), entry);
     }
@@ -249,6 +290,9 @@ impl Tree {
 
     /// How often the actor at this path has failed in a row, if it is in a restart loop.
     pub(crate) fn restart_loop(&self, path: &str) -> Option<u64> {
+        if let Some(status) = self.groups.at(path).map(|group| group.status()) {
+            return status.streak.restart_loop_failures(Instant::now(), status.restarting > 0);
+        }
         let actors = self.actors.lock();
         let entry = actors.get(path).filter(|entry| entry.state != ActorState::Failed)?;
         entry.streak.restart_loop_failures(Instant::now(), entry.state == ActorState::Restarting)
@@ -257,7 +301,42 @@ impl Tree {
     /// All actors, by path.
     pub(crate) fn list(&self) -> Vec<ActorInfo> {
         let now = Instant::now();
-        self.actors.lock().iter().map(|(path, entry)| entry.info(path, now)).collect()
+        let mut actors: Vec<_> =
+            self.actors.lock().iter().map(|(path, entry)| entry.info(path, now)).collect();
+        // The node has stopped. Its groups may not have dropped their tasks yet.
+        if actors.is_empty() {
+            return actors;
+        }
+        let panics = self.panics.recent();
+        for (path, group) in self.groups.shown(&panics) {
+            actors.push(group_info(path, &group, now));
+        }
+        for panicked in panics {
+            if let Some(actor) = actors.iter_mut().find(|actor| actor.path == panicked.path) {
+                actor.last_panic = Some(panicked.last);
+            }
+        }
+        actors.sort_erased_by(|one, other| one.path.cmp(&other.path));
+        actors
+    }
+}
+
+fn group_info(path: String, group: &TaskGroup, now: Instant) -> ActorInfo {
+    let status = group.status();
+    ActorInfo {
+        path,
+        kind: if status.has_loops { "loop" } else { "tasks" }.to_owned(),
+        state: if status.restarting > 0 { ActorState::Restarting } else { ActorState::Running },
+        restarts: status.restarts,
+        since_ms: millis(now.saturating_duration_since(status.since.unwrap_or(now))),
+        last_failure: status.last_failure,
+        queue_depth: None,
+        oldest_ms: None,
+        entities: None,
+        connected: None,
+        running: None,
+        tasks: Some(status.running + status.restarting),
+        last_panic: None,
     }
 }
 
@@ -296,6 +375,8 @@ impl TreeEntry {
             entities,
             connected: session.map(|(is_up, _)| is_up),
             running: running.map(str::to_owned),
+            tasks: None,
+            last_panic: None,
         }
     }
 }

@@ -13,7 +13,10 @@ use opentelemetry_sdk::error::OTelSdkError;
 use prometheus::{Encoder as _, Registry, TextEncoder};
 use tokio::net::TcpListener;
 
-use crate::http;
+use crate::{
+    http,
+    limit::{Limit, Limiter},
+};
 
 /// The metrics of a process, for Prometheus.
 #[derive(Clone)]
@@ -23,9 +26,6 @@ pub struct Metrics(Registry);
 #[derive(Debug, thiserror::Error)]
 #[error("the metrics cannot be written: {0}")]
 pub struct Unreadable(String);
-
-/// Maximum concurrent connections. Further connections wait.
-const CONNECTIONS_MAX: usize = 16;
 
 impl Metrics {
     pub(super) fn new() -> Self {
@@ -54,14 +54,22 @@ impl Metrics {
     /// # Cancel safety
     /// Dropping the future stops the server.
     pub async fn serve(self, listener: TcpListener) {
-        self.serve_with_probes(listener, |_path| None).await;
+        self.serve_with_probes(listener, http::PortTasks::default(), || None, |_path| None).await;
     }
 
     /// Like [`serve`](Self::serve). `probe` returns whether the health probe at a path succeeds, or `None` if
-    /// the path is no probe.
-    pub(crate) async fn serve_with_probes(self, listener: TcpListener, probe: impl Fn(&str) -> Option<bool>) {
+    /// the path is no probe. `node_limiter` returns the limit on connections once a node has started.
+    pub(crate) async fn serve_with_probes(
+        self,
+        listener: TcpListener,
+        tasks: http::PortTasks,
+        node_limiter: impl Fn() -> Option<Limiter> + Sync,
+        probe: impl Fn(&str) -> Option<bool> + Sync,
+    ) {
         let respond = |request: Request<Incoming>| ready(self.respond(&request, probe(request.uri().path())));
-        http::serve(&listener, CONNECTIONS_MAX, respond).await;
+        let default = Limiter::new(Limit::MetricsConnections, None);
+        let limiter = || node_limiter().unwrap_or_else(|| default.clone());
+        http::serve(&listener, limiter, &tasks, respond).await;
     }
 
     fn respond(&self, request: &Request<Incoming>, probed: Option<bool>) -> Response<Full<Bytes>> {

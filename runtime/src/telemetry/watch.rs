@@ -39,6 +39,7 @@ use crate::{
     call::{Failure, inherited::Handler},
     random::Random,
     report::{Tap, TapQuery, Traffic},
+    supervisor::TaskGroup,
     task::{self, Tasks},
     time::duration::micros,
 };
@@ -62,6 +63,8 @@ const TAPPING: u8 = 2;
 
 /// Measures the calls of one node.
 pub(crate) struct Watch {
+    /// The loop that ends the leases.
+    pub(crate) expiry: TaskGroup,
     node: String,
     /// The active kinds of watching, as flags.
     active: AtomicU8,
@@ -109,6 +112,7 @@ impl Watch {
     pub(crate) fn new(node: &str) -> Self {
         let now = Instant::now();
         Self {
+            expiry: TaskGroup::default(),
             node: node.to_owned(),
             active: AtomicU8::new(0),
             lease: Mutex::new(Lease { since: now, until: [(MEASURING, now), (TAPPING, now)] }),
@@ -196,7 +200,7 @@ impl Watch {
         drop(lease);
         if before == 0 {
             let watch = Arc::clone(self);
-            task::spawn_in(tasks, async move { watch.expire_leases().await });
+            task::spawn_in(tasks, async move { watch.expiry.supervise(|| watch.expire_leases()).await });
         }
     }
 

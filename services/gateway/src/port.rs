@@ -5,7 +5,10 @@ mod address;
 use std::{future::pending, io, net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
 use futures_util::{FutureExt as _, StreamExt as _, future::join_all};
-use qmesh::outside::DrainHold;
+use qmesh::{
+    limit::{Limiter, Slots},
+    outside::DrainHold,
+};
 use qmesh_ingress::{Descriptors, accept};
 use qmesh_qtalk::Address;
 use tokio::{
@@ -16,7 +19,10 @@ use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 pub use self::address::PortAddress;
 use crate::{
-    dispatch::{limits::Limits, shared::Shared},
+    dispatch::{
+        limits::{CONNECTIONS_MIN, Limits},
+        shared::Shared,
+    },
     http::{
         certificate::Certificate, connection, files::Files, origins::Origins, publications::Publications,
         router::Router,
@@ -59,6 +65,21 @@ pub(crate) struct Frontend {
     pub(crate) publisher: Publisher,
 }
 
+/// A bound port.
+struct Listener {
+    connections: IncomingConnections,
+    /// The limit of its accept loop.
+    accepted_max: usize,
+}
+
+impl Listener {
+    /// For a protocol that can refuse a connection only by closing it.
+    fn limited(connections: IncomingConnections, limiter: Limiter) -> Self {
+        let (connections, accepted_max) = accept::limited(connections, Slots::patient(limiter));
+        Self { connections: connections.boxed(), accepted_max }
+    }
+}
+
 impl Port {
     pub(crate) fn new(ports: Ports) -> Self {
         let [PortAddress::Http(address)] = ports.addresses[..] else {
@@ -83,10 +104,15 @@ impl Ports {
         let mut ports = Vec::new();
         for address in &mut addresses {
             let bound = bind(address, Arc::clone(shared), &frontend).await;
-            ports.push(bound.map_err(|why| io::Error::new(why.kind(), format!("{address}: {why}")))?);
+            let incoming = bound.map_err(|why| io::Error::new(why.kind(), format!("{address}: {why}")))?;
+            ports.push((row_name(address), incoming));
         }
-        let fronts = qmesh_replicas::front::serve_when_needed(shared.node.clone());
-        drop(shared.node.spawn(shared.closed.clone().run_until_cancelled_owned(Box::pin(fronts))));
+        let node = shared.node.clone();
+        let closed = shared.closed.clone();
+        shared.node.supervise("gateway/replicas", move || {
+            let fronts = qmesh_replicas::front::serve_when_needed(node.clone());
+            closed.clone().run_until_cancelled_owned(Box::pin(fronts)).map(drop)
+        });
         let serving = serve(ports, Arc::clone(shared), shared.node.hold_drain());
         Ok(Self {
             _descriptors: Descriptors::expect(&shared.node, sockets_max(&addresses, &shared.limits)),
@@ -117,22 +143,30 @@ fn sockets_max(addresses: &[PortAddress], limits: &Limits) -> usize {
         PortAddress::Qtalk(settings) => !matches!(settings.address, Address::Quic(_) | Address::Stdio),
         PortAddress::Http(_) | PortAddress::GopherPipe { .. } => true,
     };
+    // The default adapts to the open files, so it deserves a warning only if there are very few.
+    let per_port = limits.chosen_connections().unwrap_or(CONNECTIONS_MIN);
     let has_websockets = addresses.iter().any(|address| matches!(address, PortAddress::Http(_)));
-    let connections =
-        addresses.iter().filter(has_socket_per_client).count().saturating_mul(limits.connections);
+    let connections = addresses.iter().filter(has_socket_per_client).count().saturating_mul(per_port);
     connections.saturating_add(if has_websockets { limits.websockets } else { 0 })
 }
 
+/// The name of a port in the supervision tree.
+fn row_name(address: &PortAddress) -> String {
+    match address {
+        PortAddress::Http(_) => address.to_string(),
+        PortAddress::Qtalk(_) | PortAddress::GopherPipe { .. } => format!("{}+{address}", address.protocol()),
+    }
+}
+
 /// Binds one port, and updates `address` with the bound address.
-async fn bind(
-    address: &mut PortAddress,
-    shared: Arc<Shared>,
-    frontend: &Frontend,
-) -> io::Result<IncomingConnections> {
+async fn bind(address: &mut PortAddress, shared: Arc<Shared>, frontend: &Frontend) -> io::Result<Listener> {
     let (certificate, origins) = (Arc::clone(&frontend.certificate), Arc::clone(&frontend.origins));
     match address {
         PortAddress::Qtalk(settings) => {
-            Box::pin(qtalk::bind(settings, shared, certificate, origins, frontend.publisher.clone())).await
+            let limiter = shared.connection_limiter(qtalk::SESSION_BYTES);
+            let binding =
+                Box::pin(qtalk::bind(settings, shared, certificate, origins, frontend.publisher.clone()));
+            Ok(Listener::limited(binding.await?, limiter))
         }
         PortAddress::Http(address) => {
             let router = Arc::new(Router::new(
@@ -141,12 +175,14 @@ async fn bind(
                 frontend.files.clone(),
                 frontend.publications.clone(),
             ));
+            let accepted_max = router.gate.accepted_max();
             let serve = move |stream, remote| {
                 connection::serve(Arc::clone(&router), Arc::clone(&certificate), stream, remote)
             };
-            tcp(address, serve).await
+            Ok(Listener { connections: tcp(address, serve).await?, accepted_max })
         }
         PortAddress::GopherPipe { socket, peer_name } => {
+            let limiter = shared.connection_limiter(gopherpipe::CONNECTION_BYTES);
             let default_identity =
                 shared.port_default_identity(peer_name.as_deref(), socket.ip().is_loopback())?;
             let serve = move |stream, remote| {
@@ -158,7 +194,7 @@ async fn bind(
                     remote,
                 )
             };
-            tcp(socket, serve).await
+            Ok(Listener::limited(tcp(socket, serve).await?, limiter))
         }
     }
 }
@@ -174,10 +210,10 @@ async fn tcp<F: Future<Output = ()> + Send + 'static>(
 }
 
 /// Serves all ports until the node has drained. `hold` makes the node's drain wait for this task.
-async fn serve(ports: Vec<IncomingConnections>, shared: Arc<Shared>, hold: DrainHold) {
+async fn serve(ports: Vec<(String, Listener)>, shared: Arc<Shared>, hold: DrainHold) {
     let _close_on_drop = shared.closed.clone().drop_guard();
     let mut finished = pin!(async {
-        join_all(ports.into_iter().map(|incoming| serve_port(incoming, &shared))).await;
+        join_all(ports.into_iter().map(|(name, incoming)| serve_port(name, incoming, &shared))).await;
         shared.draining().await;
         while shared.counters.websockets.current() > 0 {
             sleep(DRAIN_CHECK_EVERY).await;
@@ -187,7 +223,7 @@ async fn serve(ports: Vec<IncomingConnections>, shared: Arc<Shared>, hold: Drain
         tokio::select! {
             biased;
             () = hold.begun() => {}
-            () = Box::pin(shared.catalog.follow()) => {}
+            () = shared.node.task_group("gateway/catalog").supervise(|| shared.catalog.follow()) => {}
         }
         shared.drain_started.cancel();
         // `cut` resolves when the drain timeout has passed.
@@ -205,9 +241,7 @@ async fn serve(ports: Vec<IncomingConnections>, shared: Arc<Shared>, hold: Drain
 }
 
 /// Serves the connections of one port until the node drains and all connections have closed.
-async fn serve_port(incoming: IncomingConnections, shared: &Shared) {
-    let node = shared.node.clone();
-    // `NodeRef::spawn` spreads the connections over the node's shards.
-    let spawned = incoming.map(move |served| AbortOnDropHandle::new(node.spawn(served)).map(drop)).boxed();
-    accept::serve(spawned, shared.limits.connections, shared.draining()).await;
+async fn serve_port(name: String, listener: Listener, shared: &Shared) {
+    accept::supervise(&shared.node, &name, listener.connections, listener.accepted_max, shared.draining())
+        .await;
 }

@@ -8,11 +8,12 @@ use std::{
 use bytes::Bytes;
 use futures_util::{StreamExt, future::BoxFuture};
 use qmesh::{
-    Codec, Context, Failure, Outcome, Reason, Receiver, Status,
+    Codec, Context, Failure, HumanDuration, Outcome, Reason, Receiver, Status,
     durable::{RawEntities, RawState, output_gate},
     raw::{AnswerMetadata, OwnError, RawAnswer, RawBody, RawCall, RawError, RawService},
     trace::TraceParent,
 };
+use qmesh_ingress::open_ended::OpenEnded;
 use qmesh_schema::{Contract, ConvertError, Converter, Format, Part, untyped_from_exact};
 use tokio::{
     sync::broadcast,
@@ -25,7 +26,7 @@ use crate::{
     definition::{Definition, Entity},
     frame::{Answer, Commit, Invocation, InvocationContext, Target},
     pack::NIL,
-    pool::Pool,
+    pool::{Offer, Pool},
     worker::{CHECK_EVERY, Open, Running, Worker},
 };
 
@@ -33,6 +34,8 @@ use crate::{
 const REMINDED_MAX: usize = 1024;
 /// How long a turn waits for the contracts of its outbox's receivers.
 const CONTRACTS_WAIT_MAX: Duration = Duration::from_secs(2);
+/// How long an entity waits for the end of a handler that its exclusive timeout has cancelled.
+const CANCEL_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// One version of a service, with the workers that offer it.
 pub(crate) struct Version {
@@ -78,7 +81,8 @@ impl Version {
                 .await
                 .map_err(|why| Failure::new(Outcome::NotExecuted, why.reason(), why.detail()))?;
         }
-        let slot = self.pool.acquire(cx.deadline()).await?;
+        let (slot, _permit) =
+            cx.wait_for_permit(|| self.pool.taken(), self.pool.acquire(cx.deadline())).await?;
         let (worker, format) = (slot.worker(), slot.worker().format);
         let arguments = converter.to_handler(Part::Arguments, format, std::mem::take(&mut call.arguments));
         let invalid = |why| format!("the arguments of `{}` are invalid: {why}", method.name);
@@ -86,8 +90,14 @@ impl Version {
             .map_err(|why| Failure::new(Outcome::NotExecuted, Reason::BadArguments, invalid(why)))?;
         let loaded = state.as_deref().map(|state| self.load(state, format)).transpose()?.flatten();
 
-        let (id, mut open) = (worker.next_id(), Open::default());
-        let items = method.download.then(|| worker.incoming(id, &mut open));
+        let id = slot.id;
+        let offer = Arc::clone(&slot.offer);
+        let mut open = Open::default();
+        let items = method.download.then(|| {
+            let streams = OpenEnded::new(cx.node_ref()).or_after(offer.withdrawn.clone());
+            call.upload = call.upload.take().map(|upload| streams.upload(upload));
+            streams.download(worker.incoming(id, &mut open))
+        });
         let uploading = call.upload.take().map(|upload| {
             let (version, worker) = (Arc::clone(self), Arc::clone(worker));
             open.bind(async move {
@@ -106,10 +116,12 @@ impl Version {
             arguments: &arguments,
         };
         // This must be dropped before `items`, so that exactly one of them cancels the invocation.
-        let mut running = slot.invoke((id, open), &invocation)?;
-        uploading.into_iter().for_each(|uploading| drop(cx.node_ref().spawn(uploading)));
+        let mut running = slot.invoke(open, &invocation)?;
+        uploading
+            .into_iter()
+            .for_each(|uploading| drop(cx.node_ref().spawn_named("workers/uploads", uploading)));
 
-        let (result, commit) = match self.await_answer(cx, &mut running).await {
+        let (result, commit) = match self.await_answer(cx, &offer, &method.name, &mut running).await {
             Answer::Reply { value, commit } => {
                 let body = match items {
                     Some(items) => RawBody::Items(self.convert_items(number, codec, format, items)),
@@ -129,17 +141,22 @@ impl Version {
         result
     }
 
-    async fn await_answer(&self, cx: &Context, running: &mut Running) -> Answer {
+    async fn await_answer(&self, cx: &Context, offer: &Offer, name: &str, running: &mut Running) -> Answer {
         if self.definition.entity.is_none() {
             let answer = running.answer().await;
             running.detach_nested();
             return answer;
         }
-        let worker = Arc::clone(&running.worker);
+        let overrun = async {
+            let limit = offer.limits.exclusive_timeout?;
+            sleep(limit).await;
+            Some(limit)
+        };
         let answer = tokio::select! {
             biased;
             answer = running.answer() => answer,
-            failure = self.abandoned(cx, &worker) => Answer::Failed(failure),
+            failure = self.abandoned(cx, &offer.worker) => Answer::Failed(failure),
+            Some(limit) = overrun => Answer::Failed(stop_hung(cx, name, limit, running).await),
         };
         // The calls that the handler has not awaited would bypass its entity's output gate.
         running.cancel_nested();
@@ -172,8 +189,9 @@ impl Version {
     }
 
     async fn remind(&self, cx: &Context, state: &mut RawState, name: &str) -> Result<(), Failure> {
-        let slot = self.pool.acquire(None).await?;
-        let (id, format) = (slot.worker().next_id(), slot.worker().format);
+        let (slot, _permit) = cx.wait_for_permit(|| self.pool.taken(), self.pool.acquire(None)).await?;
+        let offer = Arc::clone(&slot.offer);
+        let format = offer.worker.format;
         let loaded = self.load(state, format)?;
         let invocation = Invocation {
             target: Target::Reminder(name),
@@ -181,7 +199,7 @@ impl Version {
             state: loaded.as_ref().map(|(version, state)| (*version, &**state)),
             arguments: &NIL,
         };
-        match self.await_answer(cx, &mut slot.invoke((id, Open::default()), &invocation)?).await {
+        match self.await_answer(cx, &offer, name, &mut slot.invoke(Open::default(), &invocation)?).await {
             Answer::Reply { commit: Some(commit), .. } => self.commit(cx, state, format, commit).await,
             Answer::Reply { commit: None, .. } => Ok(()),
             Answer::Error { status, .. } => Err(status.into()),
@@ -253,6 +271,17 @@ impl Version {
         }
         Ok(())
     }
+}
+
+/// Ends a turn as `Server::exclusive_timeout` does. That would start the next turn before the worker has stopped this one,
+/// and would count the wait for a worker.
+async fn stop_hung(cx: &Context, name: &str, limit: Duration, running: &mut Running) -> Failure {
+    let has_ended = running.stop(CANCEL_WAIT_MAX).await;
+    let why =
+        format!("`{name}` ran for longer than the service's exclusive timeout of {}", HumanDuration(limit));
+    let pid = running.worker.pid;
+    tracing::warn!(target: "qmesh::host", service = cx.service(), key = cx.key(), pid, has_ended, "{why}");
+    Failure::new(Outcome::Unknown, Reason::Panicked, why)
 }
 
 fn state_converter(contract: &Contract) -> Converter<'_> {

@@ -4,15 +4,16 @@ use std::{fmt, fs::File, io, sync::Arc};
 
 use futures_util::StreamExt as _;
 use parking_lot::Mutex;
-use qmesh::{NodeRef, outside::io_task};
+use qmesh::{
+    NodeRef,
+    limit::{Limit, Slots},
+    outside::io_task,
+};
 use qmesh_ingress::accept;
 use qmesh_services::topics::Topics;
 use tokio::io::AsyncWrite;
 
 use crate::{operations::Shared, port::Port, session};
-
-/// Maximum connections of a node's workers. Further ones wait.
-const WORKERS_MAX: usize = 1024;
 
 type SharedWriter = Arc<tokio::sync::Mutex<Box<dyn AsyncWrite + Send + Unpin>>>;
 
@@ -52,9 +53,13 @@ impl Host {
                 session::serve(shared, &token, (reader, &mut *writer.lock().await), keep_open).await;
             })
         });
-        shared.node.spawn(accept::serve(
+        let (sessions, accepted_max) =
+            accept::limited(sessions, Slots::patient(shared.node.limiter(Limit::Workers)));
+        shared.node.spawn(accept::supervise(
+            &shared.node,
+            "workers",
             sessions,
-            WORKERS_MAX,
+            accepted_max,
             shared.members.closing.clone().cancelled_owned(),
         ));
         Ok(Self { shared, _last_worker: last_worker, _lock: lock })

@@ -123,7 +123,8 @@ impl Messages {
         mailbox: String,
         lease_ms: Option<Number>,
     ) -> Result<(), Failure> {
-        let prefetch = u32::try_from(offer.concurrency).map_or(PREFETCHED_MAX, |it| it.min(PREFETCHED_MAX));
+        let prefetch =
+            u32::try_from(offer.limits.concurrency).map_or(PREFETCHED_MAX, |it| it.min(PREFETCHED_MAX));
         let (request, mailboxes) = (Receive::of(&mailbox).prefetch(prefetch), self.mailboxes.clone());
         let request =
             lease_ms.map(|it| Duration::from_millis(it.0)).into_iter().fold(request, Receive::lease);
@@ -131,16 +132,29 @@ impl Messages {
             Err(error @ (MailboxError::Refused(_) | MailboxError::Invalid(_))) => {
                 return Err(mailbox_failure(error));
             }
-            opened => opened,
+            opened => Some(opened),
         };
         let (node, in_use) = (self.node.clone(), offer.uses.token());
-        self.node.spawn(async move {
-            let (_in_use, drain, mut backoff) = (in_use, node.hold_drain(), REOPEN_BACKOFF);
+        let drain = Arc::new(self.node.hold_drain());
+        self.node.supervise("workers/consumers", move || {
+            let in_use = in_use.clone();
+ let drain = Arc::clone(&drain);
+            let node = node.clone();
+            let offer = Arc::clone(&offer);
+            let mailbox = mailbox.clone();
+            let mailboxes = mailboxes.clone();
+            let request = request.clone();
+            let mut opened = opened.take();
+            async move {
+            let _in_use = in_use;
+                        let mut backoff = REOPEN_BACKOFF;
             let stopped = || stopped(&offer, &drain);
             loop {
                 let ended = match opened {
-                    Ok(deliveries) => deliver_all(&offer, deliveries, stopped()).await,
-                    Err(error) => Err(error),
+                    Some(Ok(deliveries)) => deliver_all(&offer, deliveries, stopped()).await,
+ Some(Err(error)) => Err(error),
+ // The loop has restarted.
+ None => Ok(()),
                 };
                 let reopening = async {
                     if let Err(error) = ended {
@@ -153,7 +167,8 @@ impl Messages {
                 tokio::select! {
                     biased;
                     () = stopped() => return,
-                    reopened = reopening => opened = reopened,
+                    reopened = reopening => opened = Some(reopened),
+                }
                 }
             }
         });
@@ -169,11 +184,26 @@ impl Messages {
     ) -> Result<(), Failure> {
         let request = group.into_iter().fold(Subscribe::to(&filter), Subscribe::group);
         let subscription = self.topics().await?.subscribe(request).await.map_err(topic_failure)?;
-        let (drain, in_use) = (self.node.hold_drain(), offer.uses.token());
-        self.node.spawn(async move {
-            let _in_use = in_use;
-            if let Err(error) = notify_all(&offer, subscription, stopped(&offer, &drain)).await {
-                tracing::error!(target: "qmesh::host", filter, %error, "the subscription has ended");
+        let subscription = Arc::new(tokio::sync::Mutex::new(subscription));
+        let in_use = offer.uses.token();
+        let mut has_started = false;
+        let drain = Arc::new(self.node.hold_drain());
+        self.node.supervise("workers/subscriptions", move || {
+            let in_use = in_use.clone();
+            let drain = Arc::clone(&drain);
+            let offer = Arc::clone(&offer);
+            let filter = filter.clone();
+            let subscription = Arc::clone(&subscription);
+            // A panic may have cost the message in flight, so the next one says so.
+            let interrupted = std::mem::replace(&mut has_started, true);
+            async move {
+                let _in_use = in_use;
+                let mut subscription = subscription.lock().await;
+                if let Err(error) =
+                    notify_all(&offer, &mut subscription, interrupted, stopped(&offer, &drain)).await
+                {
+                    tracing::error!(target: "qmesh::host", filter, %error, "the subscription has ended");
+                }
             }
         });
         Ok(())
@@ -209,7 +239,7 @@ async fn deliver_all(
             () = &mut stopped => break Ok(()),
             () = &mut blocked => break Ok(()),
             Some(()) = running.next() => {}
-            delivery = deliveries.next(), if running.len() < offer.concurrency => match delivery {
+            delivery = deliveries.next(), if running.len() < offer.limits.concurrency => match delivery {
                 Ok(delivery) => running.push(deliver(offer, delivery)),
                 Err(error) => break Err(error),
             },
@@ -246,10 +276,12 @@ async fn deliver(offer: &Arc<Offer>, delivery: Delivery) {
 
 async fn notify_all(
     offer: &Arc<Offer>,
-    mut subscription: Subscription,
+    subscription: &mut Subscription,
+    mut interrupted: bool,
     stopped: impl Future<Output = ()>,
 ) -> Result<(), TopicError> {
-    let (mut stopped, mut missed, mut interrupted) = (std::pin::pin!(stopped), 0_u32, false);
+    let mut stopped = std::pin::pin!(stopped);
+    let mut missed = 0_u32;
     loop {
         let item = tokio::select! {
             biased;
@@ -287,7 +319,7 @@ async fn invoke(offer: &Arc<Offer>, sender: &str, arguments: &[u8]) -> Result<An
     let context =
         InvocationContext { caller: sender.to_owned(), traceparent, tracestate, ..Default::default() };
     let invocation = Invocation { target: Target::Method(0), context, state: None, arguments };
-    let mut running = offer.slot().invoke((offer.worker.next_id(), Open::default()), &invocation)?;
+    let mut running = offer.slot().invoke(Open::default(), &invocation)?;
     let answer = running.answer().await;
     running.detach_nested();
     Ok(answer)

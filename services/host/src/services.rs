@@ -85,7 +85,17 @@ impl Services {
             let mut services = self.offers.lock();
             let offers = services.entry(name.clone()).or_insert_with(|| {
                 let (services, awaits_worker_until) = (Arc::clone(self), Instant::now());
-                self.node.spawn(Instance { services, name, running: None, awaits_worker_until }.run());
+                // The instance outlasts its loop, so that the service keeps running during a restart.
+                let instance = Arc::new(tokio::sync::Mutex::new(Instance {
+                    services,
+                    name,
+                    running: None,
+                    awaits_worker_until,
+                }));
+                self.node.supervise("workers/services", move || {
+                    let instance = Arc::clone(&instance);
+                    async move { instance.lock().await.run().await }
+                });
                 Vec::new()
             });
             let same = offers.iter().find(|other| other.version.definition.digest == definition.digest);
@@ -145,7 +155,7 @@ fn preferred<'a>(offers: impl Iterator<Item = &'a Offered>) -> Option<&'a Offere
 // === impl Instance ===
 
 impl Instance {
-    async fn run(mut self) {
+    async fn run(&mut self) {
         let services = Arc::clone(&self.services);
         loop {
             let changed = services.changed.notified();

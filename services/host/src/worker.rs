@@ -46,6 +46,8 @@ pub(crate) struct Worker {
     last_id: Mutex<u64>,
     /// When the ping was sent that the worker has not answered yet.
     pinged_at: Mutex<Option<Instant>>,
+    /// When the last ping was sent that it has answered.
+    caught_up_to: Mutex<Option<Instant>>,
 }
 
 /// A call in either direction that has not ended. Dropping it ends its work and its streams.
@@ -54,7 +56,7 @@ pub(crate) struct Open {
     /// Set until an invocation is answered.
     handler: Option<(Arc<Handler>, Held)>,
     /// Held until the stream of an invocation has ended too.
-    _held: Option<Held>,
+    held: Option<Held>,
     /// The stream that the worker sends.
     items: Option<mpsc::Sender<Incoming>>,
     /// The credit of the stream that the host sends.
@@ -83,6 +85,8 @@ pub(crate) struct Running {
     handler: Arc<Handler>,
     /// The handler's calls that have not finished.
     nested: FuturesUnordered<Nested>,
+    /// Held until the handler makes a call.
+    pub(crate) until_nested: Option<Held>,
     is_answered: bool,
 }
 
@@ -104,6 +108,7 @@ impl Worker {
             open: Mutex::new(Some(HashMap::new())),
             last_id: Mutex::new(0),
             pinged_at: Mutex::new(None),
+            caught_up_to: Mutex::new(None),
         }
     }
 
@@ -139,7 +144,15 @@ impl Worker {
 
     /// Records the answer to a ping.
     pub(crate) fn pong(&self) {
-        *self.pinged_at.lock() = None;
+        let pinged_at = self.pinged_at.lock().take();
+        if pinged_at.is_some() {
+            *self.caught_up_to.lock() = pinged_at;
+        }
+    }
+
+    /// Whether the worker's event loop has got to all frames that were sent until `time`.
+    pub(crate) fn has_caught_up_to(&self, time: Instant) -> bool {
+        *self.caught_up_to.lock() >= Some(time)
     }
 
     /// For how long the worker's event loop has not answered.
@@ -217,7 +230,7 @@ impl Worker {
         (until_answer, until_end): (Held, Held),
     ) -> Result<Running, Failure> {
         let handler = Arc::<Handler>::default();
-        (call.handler, call._held) = (Some((Arc::clone(&handler), until_answer)), Some(until_end));
+        (call.handler, call.held) = (Some((Arc::clone(&handler), until_answer)), Some(until_end));
         self.begin(id, call)?;
         self.send(&HostFrame::Invoke { id, offer, invocation });
         Ok(Running {
@@ -225,6 +238,7 @@ impl Worker {
             id,
             handler,
             nested: FuturesUnordered::new(),
+            until_nested: None,
             is_answered: false,
         })
     }
@@ -244,7 +258,7 @@ impl Worker {
     pub(crate) fn run_within(&self, parent: Option<u64>, call: Nested) {
         let handler =
             parent.and_then(|id| self.with_call(id, |call| Some(Arc::clone(&call.handler.as_ref()?.0))));
-        let Some(handler) = handler else { return drop(self.node.spawn(call)) };
+        let Some(handler) = handler else { return drop(self.node.spawn_named("workers/calls", call)) };
         let mut inbox = handler.inbox.lock();
         if inbox.is_cancelled {
             drop(inbox);
@@ -365,6 +379,7 @@ impl Running {
             drop(inbox);
             self.nested.extend(nested);
             while !self.nested.is_empty() && self.nested.poll_next_unpin(cx).is_ready() {}
+            self.until_nested.take_if(|_| !self.nested.is_empty());
             answer.map_or(Poll::Pending, Poll::Ready)
         })
         .await;
@@ -375,26 +390,42 @@ impl Running {
     /// Lets the calls that the handler has not awaited continue on their own.
     pub(crate) fn detach_nested(&mut self) {
         if !self.nested.is_empty() {
-            self.worker.node.spawn(std::mem::take(&mut self.nested).collect::<()>());
+            self.worker.node.spawn_named("workers/calls", std::mem::take(&mut self.nested).collect::<()>());
         }
     }
 
     pub(crate) fn cancel_nested(&mut self) {
         self.nested.clear();
     }
+
+    /// Cancels the handler, and waits up to `grace` for its end. Returns whether it has ended. One that goes on holds no
+    /// slot, delays no withdrawal, and can make no call.
+    pub(crate) async fn stop(&mut self, grace: Duration) -> bool {
+        self.cancel();
+        self.cancel_nested();
+        let has_ended = tokio::time::timeout(grace, self.answer()).await.is_ok();
+        let _released = self.worker.with_call(self.id, |call| {
+            let (_, until_answer) = call.handler.as_mut()?;
+            Some((std::mem::replace(until_answer, Box::new(())), call.held.take()))
+        });
+        has_ended
+    }
+
+    fn cancel(&self) {
+        let mut inbox = self.handler.inbox.lock();
+        let is_over = std::mem::replace(&mut inbox.is_cancelled, true) || inbox.answer.is_some();
+        let _nested = std::mem::take(&mut inbox.nested);
+        drop(inbox);
+        if !is_over {
+            self.worker.send(&HostFrame::Cancel(self.id));
+        }
+    }
 }
 
 impl Drop for Running {
     fn drop(&mut self) {
-        if self.is_answered {
-            return;
-        }
-        let mut inbox = self.handler.inbox.lock();
-        inbox.is_cancelled = true;
-        let (was_answered, _nested) = (inbox.answer.is_some(), std::mem::take(&mut inbox.nested));
-        drop(inbox);
-        if !was_answered {
-            self.worker.send(&HostFrame::Cancel(self.id));
+        if !self.is_answered {
+            self.cancel();
         }
     }
 }

@@ -15,6 +15,7 @@ use tokio::sync::oneshot;
 use crate::{
     body::{Body, Start},
     client::Client,
+    ending::Ending,
     exchange::Exchange,
     headers,
     http1::{ClientStream, Control, Reset},
@@ -92,7 +93,7 @@ impl Connection {
         let (mut head, body) = request.into_parts();
         let (version, upgrade) = (head.version, head.extensions.remove::<OnUpgrade>());
         let exchange = Arc::<Exchange>::default();
-        let (body, upgraded) = match upgrade.filter(|_| headers::asks_for_upgrade(&head.headers)) {
+        let (mut body, upgraded) = match upgrade.filter(|_| headers::asks_for_upgrade(&head.headers)) {
             Some(upgrade) => {
                 let (upgraded, sent) = oneshot::channel::<Body>();
                 let body = Body::of(sent.map(|body| body.unwrap_or_default().frames()).flatten_stream());
@@ -103,7 +104,13 @@ impl Connection {
                 (exchange.upload(Body::received(body, version, Reason::BadArguments)), None)
             }
         };
-        let mut response = client.pass(head, body).await?;
+        let ending = Ending::of(client.node(), &head.method, &head.headers, &mut body);
+        let response = tokio::select! {
+            biased;
+            response = client.pass(head, body) => response?,
+            failure = ending.unanswered() => return Err(failure),
+        };
+        let mut response = ending.apply(response);
         if let Some(Interim(all)) = response.extensions_mut().remove().filter(|_| version == Version::HTTP_11)
         {
             for (status, headers) in all {
@@ -122,7 +129,7 @@ impl Connection {
         Ok(response.map(|body| match upgraded.filter(|_| has_switched) {
             Some((upgrade, upgraded)) => {
                 let drain = client.node().hold_drain();
-                client.node().spawn(async move {
+                client.node().spawn_named("http/upgrades", async move {
                     let Some((sent, writer)) = upgrade::halves(upgrade).await else { return };
                     // This fails if the service has already closed, which also ends `body`.
                     drop(upgraded.send(sent));

@@ -2,7 +2,10 @@
 
 use std::{
     convert::Infallible,
-    sync::{Arc, Once},
+    sync::{
+        Arc, Once,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::Duration,
 };
 
@@ -105,6 +108,7 @@ impl Exposure {
         Ok(HttpService::server(name, Arc::<Health>::clone(&health))?.ready_when(move |warm_up| {
             let (health, node) = (Arc::clone(&health), warm_up.node_ref());
             registration.call_once(|| {
+                node.adopt_group(&format!("service/{}/upstream", health.service), &health.upstream.tasks);
                 let health = Arc::downgrade(&health);
                 node.diagnostics()
                     .add_check(move || Vec::from_iter(health.upgrade().and_then(|it| it.warning())));
@@ -132,13 +136,24 @@ impl Backend for Health {
 
     fn start(self: Arc<Self>, cx: &Context) {
         let (readiness, node) = (cx.readiness(), cx.node_ref());
-        cx.spawn(async move {
-            let _descriptors = Descriptors::expect(&node, EXPECTED_CONNECTIONS);
-            loop {
-                self.failed().await;
-                readiness.set(false);
-                self.passed(&node).await;
-                readiness.set(true);
+        let is_withdrawn = Arc::new(AtomicBool::new(false));
+        cx.supervise("health", move || {
+            let health = Arc::clone(&self);
+            let readiness = readiness.clone();
+            let node = node.clone();
+            let is_withdrawn = Arc::clone(&is_withdrawn);
+            async move {
+                let _descriptors = Descriptors::expect(&node, EXPECTED_CONNECTIONS);
+                loop {
+                    let was_withdrawn = is_withdrawn.load(Relaxed);
+                    if was_withdrawn {
+                        health.passed(&node).await;
+                    } else {
+                        health.failed().await;
+                    }
+                    readiness.set(was_withdrawn);
+                    is_withdrawn.store(!was_withdrawn, Relaxed);
+                }
             }
         });
     }

@@ -31,7 +31,9 @@ mod channels;
 mod client;
 mod connection;
 mod contract;
+mod ending;
 mod exchange;
+mod executor;
 mod exposure;
 mod framing;
 #[cfg(any(test, feature = "__fuzzing"))]
@@ -49,6 +51,7 @@ mod sites;
 mod upgrade;
 mod upstream;
 mod url;
+mod websocket;
 mod wire;
 
 pub use body::Body;

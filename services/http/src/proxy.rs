@@ -17,14 +17,19 @@ use std::{
 use bytes::Bytes;
 use futures_util::{StreamExt as _, future::BoxFuture};
 use http::{Method, Request, Response, Version};
+use http_body_util::BodyExt as _;
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
-    rt::{TokioExecutor, TokioIo, TokioTimer},
+    rt::{TokioIo, TokioTimer},
     server::conn::auto::Builder,
 };
 use parking_lot::Mutex;
-use qmesh::{Failure, NodeRef, Reason, outside::DrainHold};
-use qmesh_ingress::{Descriptors, Linger, accept, budget::Budget};
+use qmesh::{Failure, NodeRef, Reason, limit::Limit, outside::DrainHold};
+use qmesh_ingress::{
+    Descriptors, Linger, accept,
+    admission::{Gate, OpenRequest},
+    budget::Budget,
+};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpListener, TcpStream},
@@ -36,6 +41,7 @@ use crate::{
     body::Body,
     client::Client,
     connection::Connection,
+    executor::InGroup,
     headers::HEADERS_MAX,
     http1::Reset,
     problem::{not_sent, problem},
@@ -48,8 +54,8 @@ const EXPECTED_CONNECTIONS: usize = 1024;
 const CONNECTION_BYTES: usize = 24 << 10;
 /// The size of a connection's buffers, and the receive window of an HTTP/2 stream.
 const BUFFER_BYTES: u32 = 128 << 10;
-/// Maximum concurrent requests of an HTTP/2 connection.
-const STREAMS_MAX: u32 = 256;
+/// The largest receive window that HTTP/2 allows.
+const WINDOW_BYTES_MAX: u32 = i32::MAX.unsigned_abs();
 /// Time in which a connection must send the head of its first request.
 const FIRST_HEAD_MAX: Duration = Duration::from_secs(60);
 /// Time after which an idle connection is closed; in HTTP/2, up to twice that. Common clients close theirs earlier.
@@ -69,6 +75,7 @@ pub struct Proxy {
     client: Option<Client>,
     by_host: Arc<Mutex<BTreeMap<String, Client>>>,
     sites: Arc<Sites>,
+    gate: Arc<Gate>,
     is_default_port: bool,
     closing: CancellationToken,
 }
@@ -85,7 +92,13 @@ impl Proxy {
     /// Creates a proxy for `http_proxy`: `http://orders.mesh/` is the service `orders`. Other hosts are refused.
     pub fn new(node: impl Into<NodeRef>) -> Self {
         let (by_host, sites, closing) = Default::default();
-        Self { node: node.into(), client: None, by_host, sites, is_default_port: false, closing }
+        let node = node.into();
+        // Idle connections give way before they have used up their account, which is two thirds of the budget.
+        let fitting = Budget::of(&node).limit() / 8 * 5 / CONNECTION_BYTES;
+        let default = Limit::ForwardConnections.default_max().min(fitting);
+        let connections = node.limiter(Limit::ForwardConnections).with_default(default);
+        let gate = Gate::new(&node, connections, node.limiter(Limit::ForwardRequests));
+        Self { node, gate, client: None, by_host, sites, is_default_port: false, closing }
     }
 
     /// Returns a proxy that sends every request to `service`. It [closes](Self::close) with this one.
@@ -117,7 +130,14 @@ impl Proxy {
         self.node.spawn(async move {
             let _descriptors = Descriptors::expect(&proxy.node, EXPECTED_CONNECTIONS);
             let connections = accept::tcp(listener).map(|(stream, _remote)| proxy.serve_tcp(stream));
-            accept::serve(connections, usize::MAX, proxy.closed(&drain)).await;
+            accept::supervise(
+                &proxy.node,
+                &format!("proxy+http://{address}"),
+                connections,
+                usize::MAX,
+                proxy.closed(&drain),
+            )
+            .await;
         });
         Ok(address)
     }
@@ -172,25 +192,41 @@ impl Proxy {
             (Connection::with_reset(stream, reset), self.node.hold_drain());
         stream.early = early;
         stream.account = Some(Budget::of(&self.node).account("http readers"));
-        let stream = TokioIo::new(Linger::new(stream, LINGER_MAX, self.closing.clone(), memory));
+        let ticket = self.gate.enter();
+        let hurry = self.closing.child_token();
+        let stream =
+            TokioIo::new(Linger::new(stream, LINGER_MAX, hurry.clone(), memory).holding(Arc::clone(&ticket)));
         let (shared, activity) = (Arc::new((self.clone(), connection)), Arc::<Activity>::default());
         let seen = Arc::clone(&activity);
+        let for_requests = Arc::clone(&ticket);
         let service = service_fn(move |request: Request<Incoming>| {
             seen.was_used.store(true, Relaxed);
             seen.is_http2.store(request.version() == Version::HTTP_2, Relaxed);
             let shared = Arc::clone(&shared);
+            let mut open = for_requests.begin_request();
             async move {
-                Ok::<_, Infallible>(
-                    shared.0.respond(&shared.1, request).await.unwrap_or_else(|it| problem(&it)),
-                )
+                let response = shared.0.respond(&shared.1, &mut open, request).await;
+                // The request stays open for as long as its response's body exists.
+                let holding = move |failure: Failure| {
+                    let _open = &open;
+                    failure
+                };
+                let response = response.unwrap_or_else(|failure| problem(&failure));
+                Ok::<_, Infallible>(response.map(|body| body.map_err(holding)))
             }
         });
-        let builder = builder();
+        let builder = builder(&self.node, self.gate.http2_streams());
         let mut serving = pin!(builder.serve_connection_with_upgrades(stream, service));
         tokio::select! {
             biased;
             ended = &mut serving => return log(ended),
             () = self.closed(&drain) => {}
+            () = ticket.evicted() => {
+                if !ticket.was_used() {
+                    return;
+                }
+                hurry.cancel();
+            }
             was_used = activity.idle() => if !was_used {
                 return;
             },
@@ -202,8 +238,13 @@ impl Proxy {
     async fn respond(
         &self,
         connection: &Connection,
+        open: &mut OpenRequest,
         request: Request<Incoming>,
     ) -> Result<Response<Body>, Failure> {
+        let is_http2 = request.version() == Version::HTTP_2;
+        if !open.try_admit(is_http2) {
+            Box::pin(open.admit(is_http2)).await?;
+        }
         let client = match &self.client {
             Some(client) => client.clone(),
             None if request.method() == Method::CONNECT => return self.connect(connection, request),
@@ -224,7 +265,7 @@ impl Proxy {
             ));
         }
         let reset = outer.inner_reset(request.version());
-        self.node.spawn(async move {
+        self.node.spawn_named("http/upgrades", async move {
             // The upgrade fails only if the client has disconnected.
             if let Ok(stream) = hyper::upgrade::on(request).await {
                 proxy.serve_inner(Box::new(TokioIo::new(stream)), reset).await;
@@ -284,8 +325,8 @@ fn service_name<B>(request: &Request<B>) -> Result<&str, Failure> {
     })
 }
 
-fn builder() -> Builder<TokioExecutor> {
-    let mut builder = Builder::new(TokioExecutor::new());
+fn builder(node: &NodeRef, streams_max: u32) -> Builder<InGroup> {
+    let mut builder = Builder::new(InGroup(node.task_group("http/streams")));
     builder
         .http1()
         .timer(TokioTimer::new())
@@ -298,11 +339,11 @@ fn builder() -> Builder<TokioExecutor> {
         .timer(TokioTimer::new())
         .keep_alive_interval(KEEP_ALIVE)
         .keep_alive_timeout(KEEP_ALIVE)
-        .max_concurrent_streams(STREAMS_MAX)
+        .max_concurrent_streams(streams_max)
         .max_header_list_size(BUFFER_BYTES)
         .max_send_buf_size(BUFFER_BYTES as usize)
         .initial_stream_window_size(BUFFER_BYTES)
-        .initial_connection_window_size(BUFFER_BYTES * STREAMS_MAX);
+        .initial_connection_window_size(BUFFER_BYTES.saturating_mul(streams_max).min(WINDOW_BYTES_MAX));
     builder
 }
 

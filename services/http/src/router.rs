@@ -1,6 +1,9 @@
 //! Serves a `tower::Service`, such as an axum `Router`, without a port.
 
-use std::{panic::AssertUnwindSafe, sync::Arc};
+use std::{
+    panic::{AssertUnwindSafe, resume_unwind},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use futures_util::{FutureExt as _, future::BoxFuture};
@@ -18,7 +21,11 @@ use crate::{
 /// The buffer of the in-memory connection that carries an upgrade.
 const PIPE_BYTES: usize = 64 << 10;
 
-struct Router(BoxCloneSyncService<Request<Body>, Response<Body>, Failure>);
+struct Router {
+    service: BoxCloneSyncService<Request<Body>, Response<Body>, Failure>,
+    /// The row of the supervision tree that reports panics.
+    row: String,
+}
 
 /// Creates the HTTP service `name` from a `tower::Service` of requests, such as an axum `Router`.
 ///
@@ -40,24 +47,32 @@ where
 {
     let service =
         service.map_response(|it| it.map(|body| Body::new(body, Reason::ConnectionLost))).map_err(failed);
-    HttpService::server(name, Arc::new(Router(BoxCloneSyncService::new(service))))
+    HttpService::server(
+        name,
+        Arc::new(Router {
+            service: BoxCloneSyncService::new(service),
+            row: format!("service/{name}/handlers"),
+        }),
+    )
 }
 
 impl Router {
     /// Only a hyper connection can give a handler an upgrade, so this runs one in memory.
     async fn upgrade(&self, node: &NodeRef, request: Request<Body>) -> hyper::Result<Response<Body>> {
-        let ((near, far), service) = (tokio::io::duplex(PIPE_BYTES), self.0.clone());
+        let ((near, far), service) = (tokio::io::duplex(PIPE_BYTES), self.service.clone());
         let service = service_fn(move |request: Request<Incoming>| {
             service.clone().oneshot(request.map(|_| Body::empty()))
         });
         let (mut sender, connection) = client::conn::http1::handshake(TokioIo::new(near)).await?;
         // Both tasks end with the exchange, which also gets their errors.
-        node.spawn(
+        node.spawn_named(
+            "http/upgrades",
             hyper::server::conn::http1::Builder::new()
                 .serve_connection(TokioIo::new(far), service)
-                .with_upgrades(),
+                .with_upgrades()
+                .map(drop),
         );
-        node.spawn(connection.with_upgrades());
+        node.spawn_named("http/upgrades", connection.with_upgrades().map(drop));
         Ok(sender.send_request(request).await?.map(|body| Body::new(body, Reason::ConnectionLost)))
     }
 }
@@ -74,11 +89,15 @@ impl Backend for Router {
             if request.headers().contains_key(UPGRADE) {
                 self.upgrade(node, request).await.map_err(failed)
             } else {
-                // A panic fails only its request, as under `axum::serve`. The panic hook has reported it.
-                let responding = AssertUnwindSafe(self.0.clone().oneshot(request)).catch_unwind();
-                responding.await.map_err(|_panic| {
-                    Failure::new(Outcome::Unknown, Reason::Panicked, "the handler panicked")
-                })?
+                // A panic fails only its request, as under `axum::serve`.
+                let payload =
+                    match AssertUnwindSafe(self.service.clone().oneshot(request)).catch_unwind().await {
+                        Ok(response) => return response,
+                        Err(payload) => payload,
+                    };
+                // Join the group only to report, because that takes a lock of the whole node.
+                node.task_group(&self.row).run::<()>(async move { resume_unwind(payload) }).await;
+                Err(Failure::new(Outcome::Unknown, Reason::Panicked, "the handler panicked"))
             }
         })
     }

@@ -45,7 +45,7 @@ pub(crate) async fn write(body: Body, mut writer: WriteHalf<Socket>) {
 pub(crate) fn join_server(node: NodeRef, upgrade: OnUpgrade, sent: Body) -> Body {
     let joining = async move {
         let Some((received, writer)) = halves(upgrade).await else { return Body::empty() };
-        let writing = AbortOnDropHandle::new(node.spawn(write(sent, writer)));
+        let writing = AbortOnDropHandle::new(node.spawn_named("http/upgrades", write(sent, writer)));
         Body::of(received.frames().inspect(move |_| {
             let _held = &writing;
         }))

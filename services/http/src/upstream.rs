@@ -11,15 +11,16 @@ use http::{
 use http_body::Body as _;
 use hyper_util::{
     client::legacy::{Client, Error},
-    rt::{TokioExecutor, TokioIo, TokioTimer},
+    rt::{TokioIo, TokioTimer},
 };
 use parking_lot::Mutex;
-use qmesh::{Failure, Outcome, Reason};
+use qmesh::{Failure, Outcome, Reason, server::TaskGroup};
 use tokio::{net::TcpStream, sync::Notify, time::timeout};
 use tower::{service_fn, util::BoxCloneSyncService};
 
 use crate::{
     body::{Body, cause},
+    executor::InGroup,
     headers::{self, HEAD_BYTES_MAX, HEADERS_MAX},
     url::ServerUrl,
     wire::{Interim, is_interim},
@@ -44,6 +45,8 @@ type Pool = Client<BoxCloneSyncService<Uri, TokioIo<TcpStream>, std::io::Error>,
 /// The connections to one server.
 pub(crate) struct Upstream {
     pub(crate) url: ServerUrl,
+    /// The connections, and the helper tasks of their pools.
+    pub(crate) tasks: TaskGroup,
     http1: Pool,
     http2: Pool,
 }
@@ -61,7 +64,8 @@ impl Upstream {
         let connector = BoxCloneSyncService::new(service_fn(move |_any_host| {
             connect(server.clone()).map(|stream| stream.map(TokioIo::new))
         }));
-        let mut builder = Client::builder(TokioExecutor::new());
+        let tasks = TaskGroup::default();
+        let mut builder = Client::builder(InGroup(tasks.clone()));
         builder
             .timer(TokioTimer::new())
             .pool_timer(TokioTimer::new())
@@ -75,6 +79,7 @@ impl Upstream {
             .http2_initial_connection_window_size(CONNECTION_WINDOW_BYTES);
         Self {
             url,
+            tasks,
             http1: builder.build(connector.clone()),
             http2: builder.http2_only(true).build(connector),
         }

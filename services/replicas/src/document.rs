@@ -1,6 +1,6 @@
 //! A yrs document in this process, and the task that exchanges its updates with the owner.
 
-use std::{convert::Infallible, fmt, sync::Arc, time::Duration};
+use std::{fmt, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -43,7 +43,7 @@ struct Open {
     relay: Relay,
     edits: Arc<Edits>,
     progress: watch::Receiver<Progress>,
-    _task: AbortOnDropHandle<Infallible>,
+    _task: AbortOnDropHandle<()>,
 }
 
 #[derive(Default)]
@@ -106,7 +106,10 @@ impl Document {
         let (sender, mut progress) = watch::channel(Progress::default());
         let exchange =
             Exchange { doc: doc.clone(), relay: relay.clone(), edits: Arc::clone(&edits), progress: sender };
-        let _task = AbortOnDropHandle::new(node.spawn(Box::pin(exchange.run())));
+        let exchange = Arc::new(exchange);
+        // A restart begins with a full sync, which covers the edits that were in flight.
+        let _task =
+            AbortOnDropHandle::new(node.supervise("replicas/documents", move || Arc::clone(&exchange).run()));
         let first =
             progress.wait_for(|it| it.stored.is_some() || it.error.is_some()).await.map(|it| it.clone());
         first.map_err(|_ended| Error::stopped())?.error.map_or(Ok(()), Err)?;
@@ -162,7 +165,7 @@ impl Edits {
 }
 
 impl Exchange {
-    async fn run(self) -> Infallible {
+    async fn run(self: Arc<Self>) {
         loop {
             if let Err(error) = self.exchange(self.relay.updates()).await {
                 tracing::debug!(target: "qmesh::replicas", document = ?self.relay.replica, %error, "a sync has failed");

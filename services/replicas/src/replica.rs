@@ -157,10 +157,12 @@ fn run(
     async move {
         let announcing = async {
             if remote.kind.has_members() {
-                Box::pin(announcer::run(&remote, &members, &closed)).await;
+                let announcers = remote.node.task_group("replicas/announcers");
+                announcers.supervise(|| announcer::run(&remote, &members, &closed)).await;
             }
         };
-        let following = Box::pin(follower::run(&remote, &guard.0, &members));
+        let followers = remote.node.task_group("replicas/followers");
+        let following = followers.supervise(|| follower::run(&remote, &guard.0, &members));
         tokio::join!(biased; closed.run_until_cancelled(following), announcing);
         drop(guard);
     }

@@ -71,7 +71,7 @@ pub(super) async fn begin(
     let guard = ReceiverGuard { instance: Arc::clone(instance), mailbox: mailbox.to_owned(), rights, params };
     let (out, parts) = qmesh::stream(BUFFERED_PARTS);
     let draining = cx.draining();
-    cx.spawn(async move {
+    cx.spawn_named("streams", async move {
         let delivered = guard.deliver(&out, deadline, draining).await;
         end_stream(out, delivered);
     });
@@ -216,7 +216,7 @@ pub(super) async fn peek(
 ) -> Result<Receiver<Part>, MailboxError> {
     let mut rows = peek_after(instance, &rights, &name, SETTINGS, max as usize).await?;
     let (instance, (out, parts)) = (Arc::clone(instance), qmesh::stream(BUFFERED_PARTS));
-    cx.spawn(async move {
+    cx.spawn_named("streams", async move {
         let mut remaining = max as usize;
         let streamed = async {
             while let Some(last) = rows.iter().flatten().last().map(|row| row.seq) {

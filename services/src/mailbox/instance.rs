@@ -72,6 +72,9 @@ impl Instance {
         guard.may_open().map_err(StoreError::new)?;
         let mut store = shared.lock().await;
         store.open(node.folder()).await?;
+        if let Some(connections) = store.task_group() {
+            node.adopt_group("mailboxes/store", &connections);
+        }
         let instance = Self {
             client: node.client(),
             instances,

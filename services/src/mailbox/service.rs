@@ -103,6 +103,14 @@ struct Running {
     left_receiver: oneshot::Receiver<()>,
 }
 
+/// What a caller wants of a mailbox.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Send,
+    /// Reading or configuring. In a mailbox without settings, only an owner may.
+    Manage,
+}
+
 /// Stops the running instance when the service exits for any reason.
 struct StopGuard(Arc<Instance>);
 
@@ -176,12 +184,11 @@ impl MailboxService {
         self
     }
 
-    /// Makes the instance on `node` stay apart from all others, so that none ever depends on it. Not a stable
-    /// interface.
+    /// Makes the instance withdraw if another one appears while it is unused. Not a stable interface.
     #[doc(hidden)]
-    pub fn provisional(mut self, node: &str, control: &Provisional) -> Self {
-        self.provisional = Some(control.clone());
-        self.instances(format!("node/{node}")).keep_on_stop()
+    pub fn provisional(mut self, fate: &Provisional) -> Self {
+        self.provisional = Some(fate.clone());
+        self
     }
 
     /// Returns the service for a node to [serve](qmesh::NodeBuilder::serve). It appears in the directory once
@@ -216,7 +223,7 @@ impl MailboxService {
         let (current, is_shared) = (Arc::clone(&persistent.current_instance), persistent.service.is_shared);
         let is_provisional = persistent.service.provisional.is_some();
         let remaining = move || match current.lock().upgrade() {
-            Some(instance) if is_provisional && instance.is_empty() => None,
+            Some(instance) if is_provisional && instance.with(|state| state.is_unused()) => None,
             Some(instance) => instance.with(|state| state.left_to_hand_over()),
             None => (!is_shared).then(|| "its store is not open".to_owned()),
         };
@@ -268,18 +275,18 @@ impl MailboxService {
 impl Handler {
     async fn open(&mut self, cx: &Context) -> Result<(), StoreError> {
         let Persistent { service, current_instance, register_metrics, store_guard, .. } = &*self.persistent;
-        let record = if service.provisional.is_some() { Provisional::STORE_RECORD } else { STORE_RECORD };
         let instance = Arc::new(
             Instance::open(
                 cx.node_ref(),
                 Arc::clone(&service.store),
                 service.limits.clone(),
                 service.instances.clone(),
-                Arc::clone(store_guard.get_or_init(|| Arc::new(StoreGuard::of(cx, record)))),
+                Arc::clone(store_guard.get_or_init(|| Arc::new(StoreGuard::of(cx, STORE_RECORD)))),
             )
             .await
             .inspect_err(|why| _ = service.open_error.get_or_init(|| why.clone()))?,
         );
+        instance.with(|state| state.provisional.clone_from(&service.provisional));
         *current_instance.lock() = Arc::downgrade(&instance);
         register_metrics.call_once(|| observe(&instance.node, current_instance));
         let guard = StopGuard(Arc::clone(&instance));
@@ -293,12 +300,12 @@ impl Handler {
         });
         let (member, draining, (left_sender, left_receiver)) =
             (Arc::clone(&instance), cx.draining(), oneshot::channel());
-        let replacement = service.provisional.clone().unwrap_or_default();
+        let provisional = service.provisional.clone().unwrap_or_default();
         let hands_over = !service.is_shared && !service.keeps_on_stop;
         cx.spawn_vital_named("membership", async move {
             tokio::select! {
                 biased;
-                () = replacement.replaced() => {}
+                () = provisional.withdrawn() => {}
                 ended = member.participate(draining) => ended?,
             }
             if hands_over {
@@ -351,17 +358,16 @@ impl Handler {
         cx: &Context,
         mailbox: &str,
         acting: Option<Acting>,
+        purpose: Purpose,
     ) -> Result<Rights, MailboxError> {
-        if let Some(provisional) = &self.persistent.service.provisional {
-            Box::pin(provisional.admit(self.instance().is_empty())).await?;
+        let MailboxService { owners, provisional, .. } = &self.persistent.service;
+        let rights = Rights::of(cx, Name::parse(mailbox)?, acting, owners, &self.instance().instances)?;
+        if let Some(provisional) = provisional
+            && self.instance().with(|state| state.is_unused())
+        {
+            Box::pin(provisional.admit(purpose == Purpose::Manage && !rights.is_owner())).await?;
         }
-        Rights::of(
-            cx,
-            Name::parse(mailbox)?,
-            acting,
-            &self.persistent.service.owners,
-            &self.instance().instances,
-        )
+        Ok(rights)
     }
 
     /// Runs a state transition on a mailbox, and waits until its changes are stored.
@@ -388,7 +394,7 @@ impl Handler {
         first_attempt: Option<FirstAttempt>,
     ) -> Result<Receipt, MailboxError> {
         message.check()?;
-        let rights = self.rights(cx, &message.recipient, acting).await?;
+        let rights = self.rights(cx, &message.recipient, acting, Purpose::Send).await?;
         let span = trace::begin_send_for_caller(&self.instance().node, &mut message);
         let stored = async { self.instance().accept(message, &rights, first_attempt).await?.receipt().await };
         trace::end(span, stored.await)
@@ -416,7 +422,7 @@ impl Mailbox for Handler {
             return Err(MailboxError::Invalid(why));
         }
         messages.iter().try_for_each(Message::check)?;
-        let rights = self.rights(cx, recipient, None).await?;
+        let rights = self.rights(cx, recipient, None, Purpose::Send).await?;
         check_may_send(cx)?;
         let limited = (1..messages.len())
             .find_map(|index| Some((index, cx.count_call(super::SERVICE, "send", index).err()?)));
@@ -453,7 +459,7 @@ impl Mailbox for Handler {
         mut request: Receive,
         receiver: u64,
     ) -> Result<Receiver<Part>, MailboxError> {
-        let rights = self.rights(cx, &request.mailbox, request.acting.take()).await?;
+        let rights = self.rights(cx, &request.mailbox, request.acting.take(), Purpose::Manage).await?;
         deliver::begin(self.instance(), cx, rights, &request, receiver, None).await
     }
 
@@ -464,7 +470,7 @@ impl Mailbox for Handler {
         receiver: u64,
         wait_ms: u64,
     ) -> Result<Receiver<Part>, MailboxError> {
-        let rights = self.rights(cx, &request.mailbox, request.acting.take()).await?;
+        let rights = self.rights(cx, &request.mailbox, request.acting.take(), Purpose::Manage).await?;
         deliver::begin(self.instance(), cx, rights, &request, receiver, Some(Duration::from_millis(wait_ms)))
             .await
     }
@@ -496,17 +502,24 @@ impl Mailbox for Handler {
     }
 
     async fn peek(&self, cx: &Context, mailbox: String, max: u32) -> Result<Receiver<Part>, MailboxError> {
-        deliver::peek(self.instance(), cx, self.rights(cx, &mailbox, None).await?, mailbox, max).await
+        deliver::peek(
+            self.instance(),
+            cx,
+            self.rights(cx, &mailbox, None, Purpose::Manage).await?,
+            mailbox,
+            max,
+        )
+        .await
     }
 
     async fn purge(&self, cx: &Context, mailbox: String) -> Result<u64, MailboxError> {
-        let rights = self.rights(cx, &mailbox, None).await?;
+        let rights = self.rights(cx, &mailbox, None, Purpose::Manage).await?;
         let Name { mailbox, side } = Name::parse(&mailbox)?;
         self.instance().purge(mailbox, side, &rights).await
     }
 
     async fn retry(&self, cx: &Context, mailbox: String, id: Option<String>) -> Result<u64, MailboxError> {
-        let rights = self.rights(cx, &mailbox, None).await?;
+        let rights = self.rights(cx, &mailbox, None, Purpose::Manage).await?;
         let mailbox = Name::parse(&mailbox)?.mailbox;
         self.instance().retry(mailbox, id.as_deref(), &rights).await
     }
@@ -517,7 +530,7 @@ impl Mailbox for Handler {
         mailbox: String,
         settings: Option<Settings>,
     ) -> Result<Settings, MailboxError> {
-        let rights = self.rights(cx, &mailbox, None).await?;
+        let rights = self.rights(cx, &mailbox, None, Purpose::Manage).await?;
         let mailbox = Name::parse(&mailbox)?.mailbox;
         rights.check_owner(mailbox)?;
         let Running { instance, subscriptions, .. } = self.running();

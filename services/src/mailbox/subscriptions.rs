@@ -98,7 +98,12 @@ impl Subscriptions {
                 store(Arc::clone(instance), binding.clone(), Arc::clone(&writer), subscription, has_gap);
             running.insert(
                 binding,
-                StoreTask { task: AbortOnDropHandle::new(instance.node.spawn(storing)), writer },
+                StoreTask {
+                    task: AbortOnDropHandle::new(
+                        instance.node.spawn_named("mailboxes/subscriptions", storing),
+                    ),
+                    writer,
+                },
             );
         }
         Ok(())

@@ -43,8 +43,6 @@ const FLUSH_MAX: Duration = Duration::from_secs(2);
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Idle time after which a client is pinged. After twice this time, it is disconnected.
 const IDLE_MAX: Duration = Duration::from_secs(120);
-/// Maximum calls in flight per client. Further calls are rejected.
-const CALLS_MAX: usize = 256;
 /// Maximum length of a subscription id. Longer ones are rejected.
 const SID_BYTES_MAX: usize = 256;
 /// Memory reserved for each client: its task and its input buffer.
@@ -92,7 +90,7 @@ struct Client {
     subscriptions: BTreeMap<String, ClientSubscription>,
     /// The [`filter_key`] and sid of each subscription, since a client may have an inbox for each request.
     by_filter: BTreeSet<(Option<u64>, String)>,
-    calls: JoinSet<Reply>,
+    calls: JoinSet<Option<Reply>>,
     connected_at: Instant,
     checked_at: Instant,
     last_received_at: Instant,
@@ -209,7 +207,7 @@ impl Client {
                 // Unsubscribe promptly, or other nodes keep sending messages that no subscriber accepts.
                 () = self.output.exhausted.notified() => self.drop_exhausted(),
                 Some(reply) = self.calls.join_next() => {
-                    reply.iter().for_each(|reply| self.reply(reply.parts()));
+                    reply.iter().flatten().for_each(|reply| self.reply(reply.parts()));
                 }
                 read = input.read(&mut stream) => {
                     if !read.is_ok_and(|bytes| bytes > 0) {
@@ -381,10 +379,13 @@ impl Client {
         if let Some(request) = Request::of(parts, &self.shared.node, &self.account)
             && let Some(named @ Named { caller, .. }) = &self.authenticated
         {
-            match self.shared.calls.take(&caller.to_string(), 1).filter(|_| self.calls.len() < CALLS_MAX) {
+            let share = self.shared.calls.take(&caller.to_string(), 1);
+            match share.filter(|_| self.shared.calls_per_client.admits(self.calls.len())) {
                 Some(share) => {
                     let call = request.call(Arc::clone(&self.shared), named.clone());
-                    self.calls.spawn(call.inspect(move |_| drop(share)));
+                    self.calls.spawn(
+                        self.shared.node.task_group("nats/requests").run(call.inspect(move |_| drop(share))),
+                    );
                 }
                 None => self.reply(request.refuse("this client has too many calls in flight").parts()),
             }

@@ -81,7 +81,7 @@ impl Exchange {
         hub.set_phase(Phase::Starting);
         let (stop_guard, watches) = (StopGuard(Arc::clone(&hub)), Arc::clone(&self.watches));
         let topics = self.topics.clone();
-        cx.spawn_vital(async move {
+        cx.spawn_vital_named("exchange", async move {
             let mut links = JoinSet::new();
             let work = async {
                 let ticking = async {
@@ -120,20 +120,21 @@ async fn become_ready(hub: &Hub, node: &NodeRef) {
 }
 
 /// Follows each node that serves topics. Returns only if that fails.
-async fn follow_all(hub: &Arc<Hub>, node: &NodeRef, links: &mut JoinSet<Arc<str>>) -> String {
+async fn follow_all(hub: &Arc<Hub>, node: &NodeRef, links: &mut JoinSet<Option<Arc<str>>>) -> String {
     let (mut changes, run) = (node.directory().watch(), node.random());
     loop {
         for peer in peers(node).into_iter().map(Arc::<str>::from) {
             if let Entry::Vacant(slot) = hub.subscribers.lock().links.entry(Arc::clone(&peer)) {
                 let link = Arc::clone(slot.insert(Arc::default()));
                 let following = link::follow(Arc::clone(hub), node.clone(), link, Arc::clone(&peer), run);
-                links.spawn(following.map(|()| peer));
+                links.spawn(node.task_group("topics/links").run(following.map(|()| peer)));
             }
         }
         tokio::select! {
             biased;
             Some(ended) = links.join_next() => match ended {
-                Ok(peer) => drop(hub.subscribers.lock().links.remove(&peer)),
+                Ok(None) => return "following another node panicked".to_owned(),
+                Ok(Some(peer)) => drop(hub.subscribers.lock().links.remove(&peer)),
                 Err(error) => return format!("following another node failed: {error}"),
             },
             _ = changes.next() => hub.changed.notify_waiters(),
@@ -229,7 +230,7 @@ impl TopicExchange for Exchange {
         let stream = hub.publishing.lock().table.attach(cx.caller().name(), run, cx.node_ref().random());
         let (reading, writing) =
             (FollowerGuard { hub: Arc::clone(&hub), stream }, FollowerGuard { hub, stream });
-        cx.spawn(async move {
+        cx.spawn_named("followers", async move {
             while let Ok(changes) = interest.recv().await {
                 let table = &mut reading.hub.publishing.lock().table;
                 let Some(changes) = changes else { return table.detach(stream, None) };

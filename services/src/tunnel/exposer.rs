@@ -6,22 +6,26 @@ use std::{
     future::{Ready, ready},
     io,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
 };
 
 use bytes::Bytes;
-use qmesh::{Address, Caller, Context, Receiver, Server, stream};
+use qmesh::{
+    Address, Caller, Context, NodeRef, Receiver, Server,
+    limit::{Limit, Limiter, Slots},
+    stream,
+};
 use qmesh_ingress::{Descriptors, budget::Budget};
 use tokio::{
-    sync::{Notify, Semaphore},
+    sync::Notify,
     time::{sleep, timeout},
 };
 
 use crate::tunnel::{
-    CONNECTIONS_MAX, ConnectError, Connections, Origin, Tunnel, TunnelContract, TunnelServer,
+    ConnectError, Connections, Origin, Tunnel, TunnelContract, TunnelServer,
     ledger::Ledger,
     proxy_header,
     relay::{self, CHUNKS, Side, Streams},
@@ -49,8 +53,8 @@ struct Exposer(Arc<Backend>);
 struct Backend {
     tunnel: String,
     exposure: Exposure,
-    /// One permit per connection.
-    permits: Arc<Semaphore>,
+    /// One slot per connection.
+    slots: OnceLock<Slots>,
     /// The connection statistics.
     ledger: Arc<Ledger>,
     /// Notified when the server has not accepted a connection.
@@ -64,7 +68,12 @@ impl Exposure {
     #[must_use]
     pub const fn of(address: Address) -> Self {
         let check_every = Duration::from_secs(10);
-        Self { address, sends_proxy_header: false, check_every, connections_max: CONNECTIONS_MAX }
+        Self {
+            address,
+            sends_proxy_header: false,
+            check_every,
+            connections_max: Limit::TunnelConnections.default_max(),
+        }
     }
 
     /// Sets whether each connection starts with a PROXY protocol version 2 header (default: no). The header
@@ -104,7 +113,7 @@ impl Exposure {
         let name = name.into();
         let backend = Arc::new(Backend {
             tunnel: name.clone(),
-            permits: Arc::new(Semaphore::new(self.connections_max.min(Semaphore::MAX_PERMITS))),
+            slots: OnceLock::new(),
             exposure: self,
             ledger: Arc::default(),
             connect_failed: Notify::new(),
@@ -131,14 +140,25 @@ impl Exposer {
     /// Starts the server's health checks.
     fn watch(&mut self, cx: &Context) -> Ready<()> {
         let (backend, readiness) = (Arc::clone(&self.0), cx.readiness());
-        let descriptors = Descriptors::expect(&cx.node_ref(), backend.exposure.connections_max);
-        cx.spawn(async move {
-            let _descriptors = descriptors;
-            loop {
-                backend.wait_for_failure().await;
-                readiness.set(false);
-                backend.wait_for_server().await;
-                readiness.set(true);
+        let node = cx.node_ref();
+        let is_withdrawn = Arc::new(AtomicBool::new(false));
+        cx.supervise("health", move || {
+            let descriptors = Descriptors::expect(&node, backend.limiter(&node).max());
+            let backend = Arc::clone(&backend);
+            let readiness = readiness.clone();
+            let is_withdrawn = Arc::clone(&is_withdrawn);
+            async move {
+                let _descriptors = descriptors;
+                loop {
+                    let was_withdrawn = is_withdrawn.load(Relaxed);
+                    if was_withdrawn {
+                        backend.wait_for_server().await;
+                    } else {
+                        backend.wait_for_failure().await;
+                    }
+                    readiness.set(was_withdrawn);
+                    is_withdrawn.store(!was_withdrawn, Relaxed);
+                }
             }
         });
         ready(())
@@ -153,8 +173,11 @@ impl Tunnel for Exposer {
         sent: Receiver<Bytes>,
     ) -> Result<Receiver<Bytes>, ConnectError> {
         let backend = Arc::clone(&self.0);
-        let permit = Arc::clone(&backend.permits).try_acquire_owned();
-        let permit = permit.map_err(|_full| ConnectError::Full(backend.exposure.connections_max))?;
+        let limiter = backend.limiter(&cx.node_ref());
+        let Some(slot) = backend.slots.get_or_init(|| Slots::new(limiter.clone())).try_take() else {
+            limiter.report();
+            return Err(ConnectError::Full(limiter.max()));
+        };
         let socket = backend.connect(|| proxy_header::for_client(origin, &identity(cx.caller()))).await;
         let socket = socket.map_err(|error| {
             backend.connect_failed.notify_one();
@@ -164,9 +187,9 @@ impl Tunnel for Exposer {
         let client = origin.client.map(|client| client.to_string());
         let stats = backend.ledger.begin(cx.caller().to_string(), client);
         let ((to, received), account) = (stream(CHUNKS), Budget::of(&cx.node_ref()).caller(cx.caller()));
-        cx.spawn(async move {
+        cx.spawn_named("connections", async move {
             relay::join(socket, Streams { to, from: sent }, Side::Server, stats, account).await;
-            drop(permit);
+            drop(slot);
         });
         Ok(received)
     }
@@ -183,6 +206,10 @@ fn identity(caller: &Caller) -> String {
 }
 
 impl Backend {
+    fn limiter(&self, node: &NodeRef) -> Limiter {
+        node.limiter(Limit::TunnelConnections).with_default(self.exposure.connections_max)
+    }
+
     /// Connects to the server, and sends the PROXY header if it is enabled.
     async fn connect(&self, header: impl FnOnce() -> Vec<u8>) -> io::Result<Socket> {
         let connected = timeout(CONNECT_MAX, async {

@@ -3,9 +3,12 @@
 use std::{fmt, io, sync::Arc, time::Duration};
 
 use bytes::{Bytes, BytesMut};
-use futures_util::{StreamExt as _, stream};
+use futures_util::StreamExt as _;
 use parking_lot::Mutex;
-use qmesh::{Address, CallError, Node, NodeRef, Reason};
+use qmesh::{
+    Address, CallError, Node, NodeRef, Reason,
+    limit::{Limit, Limiter, Slots},
+};
 use qmesh_ingress::{Descriptors, accept, budget::Budget};
 use tokio::{
     sync::Notify,
@@ -14,7 +17,7 @@ use tokio::{
 };
 
 use crate::tunnel::{
-    CONNECTIONS_MAX, ConnectError, Connections, DRAIN_MAX, Origin,
+    ConnectError, Connections, DRAIN_MAX, Origin,
     exposers::{ConnectFailure, Connected, Exposers},
     ledger::Ledger,
     postgres::Sessions,
@@ -35,7 +38,7 @@ pub struct Forwarding {
     /// None if each client names its tunnel.
     tunnel: Option<String>,
     protocol: Protocol,
-    connections_max: usize,
+    connections_max: Option<usize>,
 }
 
 /// The protocol that a port's clients speak.
@@ -65,6 +68,7 @@ struct Port {
     exposers: Exposers,
     takeover: Option<Arc<dyn Takeover>>,
     budget: Budget,
+    limiter: Limiter,
     _descriptors: Descriptors,
     /// The PostgreSQL sessions, tracked to route cancel requests.
     sessions: Arc<Sessions>,
@@ -100,7 +104,7 @@ impl Forwarding {
     /// port.
     #[must_use]
     pub const fn socks() -> Self {
-        Self { tunnel: None, protocol: Protocol::Any, connections_max: CONNECTIONS_MAX }
+        Self { tunnel: None, protocol: Protocol::Any, connections_max: None }
     }
 
     /// Sets the protocol of the port's clients (default: any). Has no effect with SOCKS.
@@ -110,10 +114,11 @@ impl Forwarding {
         self
     }
 
-    /// Sets the maximum number of open connections (default 1024). Further clients wait.
+    /// Sets the maximum number of open connections for a port at which further clients wait without a time limit.
+    /// By default, clients beyond 1024 [wait briefly](Slots), and are then disconnected.
     #[must_use]
     pub const fn connections_max(mut self, count: usize) -> Self {
-        self.connections_max = count;
+        self.connections_max = Some(count);
         self
     }
 
@@ -144,9 +149,13 @@ impl Forwarding {
     ) -> io::Result<Forwarder> {
         let listener = Listener::bind(address).await?;
         let address = listener.address()?;
+        let limiter = NodeRef::from(node).limiter(Limit::TunnelConnections);
+        let max = self.connections_max.unwrap_or_else(|| limiter.max());
+        let limiter = limiter.with_default(max);
         let port = Arc::new(Port {
             budget: Budget::of(&node.into()),
-            _descriptors: Descriptors::expect(&node.into(), self.connections_max),
+            _descriptors: Descriptors::expect(&node.into(), limiter.max()),
+            limiter,
             forwarding: self,
             node: node.into(),
             takeover,
@@ -156,7 +165,7 @@ impl Forwarding {
             closing: Notify::new(),
             logged_at: Mutex::default(),
         });
-        let listening = node.spawn(Arc::clone(&port).listen(listener));
+        let listening = node.spawn(Arc::clone(&port).listen(format!("forward+{address}"), listener));
         Ok(Forwarder { address, port, listening })
     }
 }
@@ -192,14 +201,19 @@ impl Forwarder {
 }
 
 impl Port {
-    async fn listen(self: Arc<Self>, listener: Listener) {
-        let attempts = stream::unfold(listener, |listener| async move {
-            let attempt = listener.accept().await;
-            Some((attempt, listener))
+    async fn listen(self: Arc<Self>, name: String, listener: Listener) {
+        let listener = Arc::new(listener);
+        let attempts = accept::repeat(move || {
+            let listener = Arc::clone(&listener);
+            async move { Some(listener.accept().await) }
         });
         let connections = accept::with_backoff(attempts, |error| self.log_failure(&error))
             .map(|AcceptedSocket { socket, origin }| Arc::clone(&self).serve(socket, origin));
-        accept::serve(connections, self.forwarding.connections_max, self.closing.notified()).await;
+        let (connections, with_waiters) = accept::limited(connections, Slots::patient(self.limiter.clone()));
+        // With a program's own limit, further clients wait in the listener's backlog.
+        let accepted_max =
+            if self.forwarding.connections_max.is_some() { self.limiter.max() } else { with_waiters };
+        accept::supervise(&self.node, &name, connections, accepted_max, self.closing.notified()).await;
     }
 
     /// Serves a client. If no server can be reached, the client's connection is reset.

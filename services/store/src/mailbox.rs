@@ -6,6 +6,7 @@ use std::{fmt, path::Path, sync::Arc};
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use qmesh::server::TaskGroup;
 use serde::{Deserialize, Serialize};
 
 /// Maximum bytes of a body that a store may keep inline with the entry. Each change of the entry rewrites
@@ -34,6 +35,11 @@ pub trait Store: Send + 'static {
     /// must not contain secrets.
     fn location(&self) -> String {
         String::new()
+    }
+
+    /// The tasks of the open store's connections, if it has any. The node adds them to its supervision tree.
+    fn task_group(&self) -> Option<TaskGroup> {
+        None
     }
 
     /// Reads or replaces the mesh that owns the store, like [`qmesh::durable::Table::swap_owner`]. `None` lets

@@ -94,6 +94,10 @@ impl Store for Postgres {
         true
     }
 
+    fn task_group(&self) -> Option<qmesh::server::TaskGroup> {
+        Some(self.link.tasks.clone())
+    }
+
     async fn open(&mut self, _folder: Option<&Path>) -> Result<(), StoreError> {
         let session = Box::pin(Session::open(Arc::clone(&self.link), self.id)).await?;
         if self.id.is_none() {

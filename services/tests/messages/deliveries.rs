@@ -166,5 +166,26 @@ async fn a_nearly_exhausted_disk_rejects_sends_but_accepts_acks() {
     sleep(secs(3)).await;
     let full = bob.mail.send(Message::to("bob", "after")).await.unwrap_err();
     assert!(matches!(&full, MailboxError::Full(why) if why.contains("disk")), "{full}");
+    assert_eq!(qmesh::Cause::of(&full.to_string()), Some(qmesh::Cause::Capacity));
     bob.fetch_ready().await.remove(0).ack().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_receiver_keeps_its_lease_and_its_order_while_its_loops_restart() {
+    let scene = Scene::new();
+    let _post = scene.instance("post", |_| {}).await;
+    let bob = scene.user("bob").await;
+    bob.send(&["1", "2", "3"]).await;
+    let mut deliveries = bob.mail.receive(Receive::of("bob").lease(secs(3))).await.unwrap();
+    for expected in ["1", "2", "3"] {
+        let delivery = deliveries.next().await.unwrap();
+        assert!(
+            bob.node.inject_panic("node/mailboxes/leases")
+                && bob.node.inject_panic("node/mailboxes/receivers")
+        );
+        sleep(secs(10)).await;
+        assert_eq!(text(&delivery), expected);
+        delivery.ack().await.unwrap();
+    }
+    assert_eq!(bob.peek("bob").await, vec![]);
 }

@@ -76,7 +76,9 @@ pub(crate) fn server(
         .inspection(Inspection::shared("Workflows"))
         .authorize(|caller, _, _| if caller.is_external() { Decision::Deny } else { Decision::Allow })
         .started(async |stored: &mut Stored, cx: &Context| {
-            cx.spawn(count_blocked(stored.clone(), Counters::of(&cx.node_ref(), stored.workflow)));
+            let stored = stored.clone();
+            let counters = Counters::of(&cx.node_ref(), stored.workflow);
+            cx.supervise("metrics", move || count_blocked(stored.clone(), Arc::clone(&counters)));
         })
 }
 

@@ -79,7 +79,7 @@ impl RunState {
         (self.execution, self.task) = (Some(Arc::clone(&execution)), Some(task.clone().drop_guard()));
         self.write(cx);
         let activation = cx.activation();
-        cx.spawn(async move {
+        cx.spawn_vital_named("runs", async move {
             let saving = async {
                 loop {
                     let is_staged = timeout(HEARTBEAT, execution.staged.notified()).await.is_ok();

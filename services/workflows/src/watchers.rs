@@ -44,7 +44,7 @@ impl Watchers {
         let (activation, head) = (cx.activation(), head.clone());
         // A child still has its report in the outbox.
         let is_done = head.info.status.has_ended() && head.parent.is_none();
-        cx.spawn(async move {
+        cx.spawn_named("watchers", async move {
             let Ok(()) = activation.stored().await else { return };
             changes.send_if_modified(|it| (it.revision < head.revision).then(|| *it = head).is_some());
             // Its callers have the result, so the run need not stay until its idle timeout.

@@ -7,6 +7,7 @@ mod imports;
 mod layers;
 mod mechanisms;
 mod source;
+mod tasks;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

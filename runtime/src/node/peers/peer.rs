@@ -478,7 +478,7 @@ mod tests {
     async fn a_stream_call_is_sent_only_after_its_actor_start_is_confirmed() {
         let identity = Identity::issued_by(&Authority::ephemeral("tests").unwrap());
         let peer = Peer::new(identity.credentials("peer").unwrap().id());
-        let supervisor = SupervisorRef::root("node", Arc::new(Tree::default())).await.unwrap();
+        let supervisor = SupervisorRef::root("node", Arc::new(Tree::new(Arc::default()))).await.unwrap();
         *peer.supervisor.lock() = Some(supervisor.clone());
         for is_awaited in [true, false] {
             let was_sent = Arc::new(AtomicBool::new(false));

@@ -12,6 +12,9 @@ pub(super) fn find(mesh_reports: &MeshReports) -> Vec<Finding> {
         if let Some(dropped) = about.dropped_packets.clone() {
             found.push(Finding::new(Severity::Warning, "dropped_packets", dropped));
         }
+        for panic in &about.panics {
+            found.push(Finding::new(Severity::Warning, "panicked", panic.clone()));
+        }
         for Warning { about, what, advice } in &about.warnings {
             found.push(warning("reported", about, format!("on {node}, {what}"), advice));
         }

@@ -36,7 +36,8 @@ impl ServiceCore {
     }
 
     fn access_to(&self, callers: Callers<'_>, method: &Method) -> Access {
-        let admits = |caller| authorize::admits(&self.policies, caller, &self.name, method.name);
+        let admits =
+            |caller| authorize::admits(self.host.tree(), &self.policies, caller, &self.name, method.name);
         if !(admits(callers.node) && callers.guest.is_none_or(admits)) {
             Access::DENIED
         } else if self.host.policy().checks_each_call(callers, &self.name, method.name) {

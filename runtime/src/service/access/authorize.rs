@@ -16,7 +16,7 @@ use arc_swap::ArcSwap;
 pub(crate) use rules::idle::ServedMethods;
 pub use rules::{Rules, Verdict};
 
-use crate::call::Caller;
+use crate::{call::Caller, supervisor::Tree, task::Panic};
 
 /// The decision of an authorization policy for one caller and method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,9 +32,12 @@ pub(crate) type Policy = Arc<dyn Fn(&Caller, &str, &str) -> Decision + Send + Sy
 
 /// Whether all policies allow the call. A policy that panics denies. Without policies, every member of the
 /// mesh may call.
-pub(crate) fn admits(policies: &[Policy], caller: &Caller, service: &str, method: &str) -> bool {
+pub(crate) fn admits(tree: &Tree, policies: &[Policy], caller: &Caller, service: &str, method: &str) -> bool {
     policies.iter().all(|policy| {
         let decided = catch_unwind(AssertUnwindSafe(|| policy(caller, service, method)));
+        if let Err(payload) = &decided {
+            tree.panics.record("node/authorization", &Panic::of(&**payload).without_data());
+        }
         decided.is_ok_and(|decision| decision == Decision::Allow)
     })
 }

@@ -16,9 +16,10 @@ use crate::{
         inherited::{self, Allowance, Inherited},
     },
     service::{
-        Conditions, Context, Serve, ServiceCore,
+        Conditions, Context, Serve,
         actor::{guards::StartedOneWays, panic::poll_caught, taken_batch::TakenBatch},
         context::BlockingGuard,
+        load::running::RunningCall,
     },
     wire::head::Head,
 };
@@ -29,10 +30,10 @@ struct ExclusiveTurn<'a, 'scope> {
     /// The batch whose calls the turn runs.
     taken: &'a mut TakenBatch,
     one_way: &'a mut StartedOneWays<'scope>,
-    core: &'a ServiceCore,
+    context: &'a Context,
     method: &'static Method,
     /// Set once the handler has waited. After that, no further handler runs in this turn.
-    blocking: Option<BlockingGuard<'a>>,
+    blocking: Option<(BlockingGuard<'a>, Option<RunningCall<'a>>)>,
 }
 
 /// A handler of a turn. Unlike a `poll_fn`, it is inlined into the loop over one-way sends.
@@ -61,7 +62,10 @@ impl ExclusiveTurn<'_, '_> {
     fn on_pending(&mut self) {
         self.taken.hand_back_all_but_current();
         self.one_way.report_handled();
-        self.blocking.get_or_insert_with(|| self.core.block(self.method.name, true));
+        if self.blocking.is_none() {
+            let running = RunningCall::of_turn(self.context, self.taken.last_method);
+            self.blocking = Some((self.context.core().block(self.method.name, true), running));
+        }
     }
 }
 
@@ -84,7 +88,7 @@ pub(super) async fn run<C: Serve<S>, S: Send>(
         let can_share_context =
             is_one_way && !inherited.observes_one_call() && !taken.batch.observes_each_call();
         let mut turn =
-            ExclusiveTurn { taken, one_way: &mut one_way, core: &scope.core, method, blocking: None };
+            ExclusiveTurn { taken, one_way: &mut one_way, context: &context, method, blocking: None };
         let (service, context) = (&mut *service, &context);
         // Consecutive one-way sends share one setup of the handler context. Sends that have not started
         // stay in the batch, so that a panic or a wait loses none of them.
@@ -103,7 +107,8 @@ pub(super) async fn run<C: Serve<S>, S: Send>(
                 inherited::reset_budget(context.head().allowance);
             }
         });
-        let result = poll_fn(|cx| inherited.poll(|| poll_caught(run.as_mut(), cx))).await;
+        let result =
+            poll_fn(|cx| inherited.poll(|| poll_caught(run.as_mut(), cx, || &scope.core.calls))).await;
         // After a panic, still signal a change to watchers, because the handler may have saved changes
         // first.
         result.inspect_err(|_panic| scope.core.changes.record_before_loss())?;

@@ -8,15 +8,22 @@ use std::{
 
 use ractor::ActorProcessingErr;
 
-/// Polls a handler, and turns a panic into an error.
+use crate::task::Tasks;
+
+/// Polls a handler, and turns a panic into an error. The panic's message goes to the owner of `tasks`, and not into
+/// the error, which callers can see.
 #[inline]
-pub(super) fn poll_caught<T>(
+pub(super) fn poll_caught<'a, T>(
     handler: Pin<&mut (impl Future<Output = T> + ?Sized)>,
     cx: &mut Context<'_>,
+    tasks: impl FnOnce() -> &'a Tasks,
 ) -> Poll<Result<T, ActorProcessingErr>> {
     match catch_unwind(AssertUnwindSafe(|| handler.poll(cx))) {
         Ok(polled) => polled.map(Ok),
-        Err(_panic) => Poll::Ready(Err(panicked())),
+        Err(payload) => {
+            tasks().report_panic(&*payload);
+            Poll::Ready(Err(panicked()))
+        }
     }
 }
 

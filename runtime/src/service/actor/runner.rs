@@ -22,7 +22,10 @@ use ractor::ActorProcessingErr;
 use tokio::{sync::Notify, time::Instant};
 
 use crate::{
-    call::LogSpan,
+    call::{
+        Failure, LogSpan, Reason,
+        waiter::{EntityWork, Waiter},
+    },
     service::{
         Batch, CallScope, Conditions, Context, Envelope, Inbox, Mailbox, ServiceCore,
         actor::{
@@ -54,6 +57,8 @@ pub(crate) struct CallRunner {
     parallel: Option<Arc<Parallel>>,
     /// The calls waiting for their keys. `None` until the first call has to wait.
     pub(super) keyed: Option<KeyedCalls>,
+    /// The method of the last call of the last batch.
+    pub(super) last_method: usize,
     /// When dropped, signals the loss of the state to watchers.
     _loss: StateLoss,
 }
@@ -77,6 +82,7 @@ impl CallRunner {
             core,
             spare_future: None,
             keyed: None,
+            last_method: 0,
             _loss: loss,
         }
     }
@@ -108,6 +114,7 @@ impl CallRunner {
             // Return the remaining calls to the queue, to run on the next state.
             taken.hand_back();
         }
+        self.last_method = taken.last_method;
         Ok(std::mem::take(&mut taken.batch.calls))
     }
 
@@ -200,8 +207,34 @@ impl CallRunner {
         let core = Arc::clone(&self.core);
         let _blocking = core.block(next, false);
         while self.must_wait_for_handlers() {
-            self.run_state.handler_ended.notified().await;
+            if let Some(call) = self.inbox.take_overtaking() {
+                self.run_overtaking(call);
+                continue;
+            }
+            tokio::select! {
+                biased;
+                () = self.run_state.handler_ended.notified() => {}
+                () = self.inbox.overtaken.notified() => {}
+            }
         }
+    }
+
+    /// Starts a `&self` call out of order, because a running handler waits for it.
+    #[cold]
+    fn run_overtaking(&mut self, mut batch: Batch) {
+        if let Some(call) = batch.calls.front_mut().filter(|call| call.waits_for_key()) {
+            let labels = &mut call.conditions.head.labels;
+            // The result of a claim is a message, which the waiting actor cannot handle.
+            let Some(Ok(Some(held))) = labels.key().map(|key| self.core.keys().enter_now(key.text())) else {
+                let detail =
+                    "calls wait for each other in a cycle, in which the service cannot claim this call's key";
+                return self.inbox.refuse(batch, &Failure::not_executed(Reason::TooManyHops, detail));
+            };
+            labels.hold_key(Box::new(held));
+        }
+        let taken = TakenBatch::new(Arc::clone(&self.inbox), batch.in_scope_of(&self.core), Instant::now());
+        // A panic ends the wait for the handlers, after which `check_intact` reports it.
+        drop(self.run_shared(taken));
     }
 
     /// Like [`run_job`](Self::run_job), but exceeding the service's time limit counts as a panic.
@@ -234,9 +267,20 @@ impl CallRunner {
         let service = exclusive_state(&mut self.service);
         // Call the job inside the future, so that a panic is also caught if a closure does work before it
         // returns its future.
-        let mut running = pin!(async { job.run(service, &context).await });
+        let mut running = pin!(async {
+            let running = job.run(service, &context);
+            let core = context.core();
+            // An activation marks the calls of its entity's jobs.
+            if core.has_entities {
+                return running.await;
+            }
+            let entity = core.address() as u64;
+            let waiter =
+                Waiter { entity, entity_id: 0, handler: 0, work: EntityWork::Exclusive, stopping_hook: None };
+            waiter.run(running).await
+        });
         let log_span = LogSpan::of_job(&self.core.name, name);
-        poll_fn(|cx| log_span.run(|| poll_caught(running.as_mut(), cx))).await
+        poll_fn(|cx| log_span.run(|| poll_caught(running.as_mut(), cx, || &context.core().calls))).await
     }
 
     /// Whether a `&self` handler is still using the state. After a panic, the service stops without waiting.

@@ -27,6 +27,8 @@ use crate::{
             panic::poll_caught,
             taken_batch::TakenBatch,
         },
+        inbox::parking::OccupiedSlot,
+        load::running::RunningCall,
     },
     task,
     wire::head::Head,
@@ -60,7 +62,7 @@ pub(super) fn run<C: Serve<S>, S>(
         let (service, run_state) = (typed(held.state()), &held.run_state);
         let scope = Arc::clone(&taken.batch.scope);
         // Declare the call's inbox slot here so that it is released last, after the handler is dropped.
-        let _slot;
+        let mut slot;
         let mut context = Context::new(Arc::clone(&scope), Conditions::one_way(Head::USUAL));
         let mut one_way = StartedOneWays::new(&scope);
         let finish_call = |is_state_intact: bool, context: &Context, one_way: &mut StartedOneWays<'_>| {
@@ -84,7 +86,9 @@ pub(super) fn run<C: Serve<S>, S>(
             taken.enter_next(&mut context, &mut inherited);
             let mut handler = pin!(C::shared(service, &context, taken.take_entered().into_typed::<C>()));
             let mut poll = |cx: &mut TaskContext<'_>| {
-                inherited.poll(|| poll_caught(handler.as_mut(), cx)).map(|result| result.is_ok())
+                inherited
+                    .poll(|| poll_caught(handler.as_mut(), cx, || &scope.core.calls))
+                    .map(|result| result.is_ok())
             };
             let first = poll(&mut TaskContext::from_waker(Waker::noop()));
             if let Poll::Ready(has_returned) = first {
@@ -93,14 +97,17 @@ pub(super) fn run<C: Serve<S>, S>(
                 continue;
             }
             one_way.report_handled();
-            _slot = taken.take_current_slot();
+            let _running = RunningCall::of_turn(&context, taken.last_method);
+            slot = taken.take_current_slot();
+            // A one-way send keeps its slot, which slows its sender.
+            let parkable = (!method.one_way).then_some(&mut slot);
             run_state.return_batch(taken);
             pending_once().await;
             return tokio::select! {
                 biased;
                 has_returned = poll_fn(poll) => finish_call(has_returned, &context, &mut one_way),
                 // The caller abandoned the call, so the handler is dropped.
-                () = wait_until_abandoned(&context) => true,
+                () = wait_until_abandoned(&context, parkable) => true,
             };
         }
         run_state.return_batch(taken);
@@ -134,10 +141,15 @@ fn pending_once() -> impl Future<Output = ()> {
     poll_fn(move |_| if std::mem::replace(&mut was_polled, true) { Poll::Ready(()) } else { Poll::Pending })
 }
 
-/// Resolves when the caller cancels the call, or [`GRACE`] after the deadline.
-fn wait_until_abandoned(context: &Context) -> BoxFuture<'_, ()> {
+/// Resolves when the caller cancels the call, or [`GRACE`] after the deadline. Meanwhile, parks the slot.
+fn wait_until_abandoned<'a>(context: &'a Context, slot: Option<&'a mut OccupiedSlot>) -> BoxFuture<'a, ()> {
     Box::pin(async move {
-        let late = task::or_never(context.deadline().map(|deadline| sleep_until(deadline + GRACE)));
+        let late = async {
+            if let Some(slot) = slot {
+                slot.park_if_crowded().await;
+            }
+            task::or_never(context.deadline().map(|deadline| sleep_until(deadline + GRACE))).await;
+        };
         tokio::select! {
             biased;
             () = late => {}

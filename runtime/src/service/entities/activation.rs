@@ -106,11 +106,6 @@ impl Activation {
         self.core.activation.as_ref().map_or(0, |activation| activation.epoch)
     }
 
-    /// Whether the activation is handling a message.
-    pub(super) fn is_running(&self) -> bool {
-        self.task_state.lock().is_running
-    }
-
     /// Whether a call made by the latest run of its `stopping` hook was permanently rejected.
     pub(super) fn is_stopping_hook_refused(&self) -> bool {
         self.task_state.lock().stopping_hook.as_ref().is_some_and(|job| job.is_refused.load(Acquire))
@@ -235,7 +230,13 @@ impl Activation {
     /// Creates the [`Waiter`] that marks a job's calls as coming from this entity, for deadlock detection.
     fn waiter(&self, stopping_hook: Option<Arc<StoppingHook>>) -> Waiter {
         let work = if stopping_hook.is_some() { EntityWork::StoppingHook } else { EntityWork::Exclusive };
-        Waiter { entity: self.core.address() as u64, entity_id: self.core.entity_id(), work, stopping_hook }
+        Waiter {
+            entity: self.core.address() as u64,
+            entity_id: self.core.entity_id(),
+            handler: 0,
+            work,
+            stopping_hook,
+        }
     }
 
     /// Runs the `stopping` hook, unless calls are using the state. Returns whether the activation has
@@ -259,8 +260,10 @@ impl Activation {
 
     fn create_state(self: &Arc<Self>) -> Result<ServiceState, ActorProcessingErr> {
         let EntityDefinition { factory, lifecycle } = &*self.definition;
-        let service_state =
-            catch_unwind(AssertUnwindSafe(|| factory(&self.key))).map_err(|_panic| panicked())??;
+        let service_state = catch_unwind(AssertUnwindSafe(|| factory(&self.key))).map_err(|payload| {
+            self.core.calls.report_panic(&*payload);
+            panicked()
+        })??;
         let (inbox, core) = (Arc::clone(&self.inbox), Arc::clone(&self.core));
         Ok(ServiceState::new(service_state, inbox, core, lifecycle.clone(), self.mailbox()))
     }

@@ -43,7 +43,8 @@ impl WarmUpHook {
     /// The warm-up failed or panicked.
     pub(crate) async fn run(&self, context: WarmUp) -> Result<(), String> {
         let warmed = AssertUnwindSafe((self.0)(context)).catch_unwind().await;
-        warmed.unwrap_or_else(|_panic| Err("it panicked".to_owned()))
+        warmed
+            .unwrap_or_else(|payload| Err(format!("it {}", crate::task::Panic::of(&*payload).without_data())))
     }
 }
 

@@ -12,14 +12,17 @@ use ractor::{Actor, ActorCell};
 
 use super::settings::{Placement, Settings, SpawnableService};
 use crate::{
+    limit::Limit,
     service::{
         Endpoint, StoreStatus,
         actor::{AnyState, ServiceActor, ServiceArguments},
         blocking::BlockingCalls,
         context::{ServiceCore, ServiceFields},
+        deadlocks::graph::PermitQueue,
         entities::{self, Activations, EntityDefinition, EntitySettings, ManagerParts},
         host::Host,
         inbox::Inbox,
+        lifecycle::tasks,
         lifecycle::{Factory, Lifecycle},
     },
     supervisor::{Work, looper},
@@ -57,20 +60,47 @@ impl Definition {
         }
     }
 
+    fn queue(&self, host: &dyn Host) -> usize {
+        self.settings.queue.unwrap_or_else(|| host.limiter(Limit::ServiceQueue).max())
+    }
+
     fn create_endpoint(&mut self, host: Arc<dyn Host>, has_entities: bool) -> Endpoint {
         let name = Arc::clone(&self.settings.name);
-        let slots = if has_entities { entities::CALLS_MAX } else { self.settings.queue };
-        let inbox = Arc::new(Inbox::new(Arc::clone(&name), slots, Arc::clone(host.events())));
+        let slots = if has_entities { entities::CALLS_MAX } else { self.queue(&*host) };
+        let waiting = host.limiter(Limit::ServiceWaiting);
+        let waiting = match (self.settings.waiting, self.settings.queue) {
+            (Some(0), _) | (None, Some(_)) => waiting.with_max(0),
+            (Some(calls), _) => waiting.with_default(calls),
+            (None, None) => waiting,
+        };
+        let inbox = Inbox::new(Arc::clone(&name), slots, Arc::clone(host.events()));
+        let inbox = Arc::new(inbox.with_limits(host.limiter(Limit::ServiceQueue), waiting));
         let caller = host.as_caller();
         let is_ready = !has_entities && self.settings.warm_up.is_none() && self.lifecycle.started.is_none();
         let sink = host.telemetry().clone();
         let version = host.service_version().unwrap_or(&self.settings.version);
         let metrics = sink.call_metrics(&name, self.settings.methods(), Some(version));
         let (service, node) = (Arc::clone(&name), host.name().to_owned());
-        let blocking =
-            BlockingCalls::new(Arc::clone(&name), self.settings.exclusive_timeout, Arc::clone(host.events()));
+        let row = tasks::row_of(&name, self.settings.callback.is_some());
+        let on_panic = host.tree().panics.recorder(format!("node/{row}"));
+        if let Some(layers) = &mut self.settings.layers {
+            layers.on_panic = Some(Arc::clone(&on_panic));
+        }
+        let watchdogs = host.tree().group("watchdogs");
+        let blocking = BlockingCalls::new(
+            Arc::clone(&name),
+            self.settings.exclusive_timeout,
+            Arc::clone(host.events()),
+            watchdogs,
+        );
+        let address = ServiceCore::new_address(&*host);
         let core = Arc::new(ServiceCore::from(ServiceFields {
             name,
+            address,
+            service_address: address,
+            shedder: Arc::clone(&inbox.shedder),
+            permits: Arc::new(PermitQueue::new(address)),
+            has_entities,
             contract: self.settings.contract,
             methods: self.settings.methods(),
             callback: self.settings.callback,
@@ -85,8 +115,8 @@ impl Definition {
             telemetry: ServiceTelemetry { service, node, sink, metrics },
             ready: AtomicBool::new(is_ready),
             blocking: Arc::new(blocking),
-            calls: Tasks::default(),
-            tasks: Tasks::default(),
+            calls: Tasks::new(Arc::clone(&on_panic)),
+            tasks: Tasks::new(on_panic),
             actor: Mutex::default(),
             has_stopping_hook: has_entities || self.lifecycle.stopping.is_some(),
             job_log: Arc::new(RateLimit::new(JOB_EVENTS, REPORT_EVERY)),
@@ -118,17 +148,28 @@ impl Definition {
         status: Option<Arc<StoreStatus>>,
         around: MakeAround,
     ) -> SpawnableService {
+        let queue = self.queue(&*host);
         let (executor, endpoint) = (self.executor(&*host), self.create_endpoint(host, true));
         let (inbox, core) = (Arc::clone(&endpoint.inbox), Arc::clone(&endpoint.core));
         let Self { factory, lifecycle, settings } = self;
-        let Settings { warm_up, queue, restart, idle_timeout, entities_max, placement, .. } = settings;
+        let Settings { warm_up, on_queued, restart, idle_timeout, entities_max, placement, .. } = settings;
         let is_singleton = placement == Placement::Singleton;
         let idle_timeout = if is_singleton { Duration::MAX } else { idle_timeout };
         let settings = EntitySettings { queue, restart, idle_timeout, entities_max, is_singleton };
         let (definition, activations) =
             (Arc::new(EntityDefinition { factory, lifecycle }), Arc::<Activations>::default());
-        let endpoint = Arc::new(endpoint.with_entities(Arc::clone(&activations), is_singleton, status));
-        let parts = Arc::new(ManagerParts { core, inbox, definition, settings, warm_up, activations });
+        let endpoint =
+            Arc::new(endpoint.with_entities(Arc::clone(&activations), is_singleton, status.clone()));
+        let parts = Arc::new(ManagerParts {
+            store: status,
+            core,
+            inbox,
+            definition,
+            settings,
+            warm_up,
+            on_queued,
+            activations,
+        });
         let around = around(&endpoint);
         let spawn = looper(executor, move || around(entities::manage(Arc::clone(&parts))));
         SpawnableService { endpoint, spawn }

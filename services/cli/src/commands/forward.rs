@@ -124,7 +124,7 @@ async fn close_tunnels(node: &Node, ports: Vec<Forwarder>, DrainArgs { drain_tim
         return drop(closing.await);
     }
     let hold = NodeRef::from(node).hold_drain();
-    node.spawn(async move {
+    node.spawn_named("forward/drain", async move {
         closing.await;
         drop(hold);
     });

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, process::ExitCode};
 
-use qmesh::{ActorInfo, ActorRow, ActorState, Failure, Reason};
+use qmesh::{ActorInfo, ActorRow, ActorState, Failure, Reason, diagnostics::foldable_actors};
 use qmesh_terminal::{
     exit::{Exit, Problem},
     output::{self, OutputFormat, Shade, Table, TableCell, faint},
@@ -27,11 +27,13 @@ use crate::{
   listener/ADDRESS  accepts connections at this address
   listener/unix-N   accepts connections from this host, on a Unix socket;
                     N is its index among the listeners, from 0
+    connections     all connections of external clients to that listener
   peers             tracks which nodes join and leave
   renewal           renews the certificate of the node
   revocations       keeps the list of revoked certificates up to date
   seeds             looks for nodes through which to join the mesh
 
+Other rows are loops or groups of tasks; `tasks: N` counts them.
 FOR is the time in the current state. OLDEST is the age of the oldest queued call.")]
 pub(crate) struct Args {
     /// The node to show, by name or id prefix (default: the connected node).
@@ -43,6 +45,9 @@ pub(crate) struct Args {
     /// Show the trees of all nodes.
     #[arg(long)]
     all: bool,
+    /// Also show qmesh's internal services while they are healthy. JSON output always does.
+    #[arg(long)]
+    internal: bool,
     #[command(flatten)]
     target: Target,
 }
@@ -63,7 +68,7 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
     if args.all {
         let trees = client.trees().await;
         client.close().await;
-        return show_all(trees?, output);
+        return show_all(trees?, args.internal, output);
     }
     let (of, actors) = match args.name.or(args.of) {
         None => (connected_node, client.tree().await.map(Ok)),
@@ -92,7 +97,7 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
         output::json(&actors)?;
         return Ok(ExitCode::SUCCESS);
     }
-    print(actors)?;
+    print(actors, args.internal)?;
     let program = text::program();
     output::prose(faint(&format!(
         "\nwhat {of} runs, and for how long; --help explains each row\n\
@@ -117,6 +122,7 @@ fn no_response_error(node: &str, failure: &Failure) -> Problem {
 
 fn show_all(
     trees: BTreeMap<String, Result<Vec<ActorInfo>, Failure>>,
+    shows_internal: bool,
     output: OutputFormat,
 ) -> anyhow::Result<ExitCode> {
     if output == OutputFormat::Json {
@@ -133,20 +139,29 @@ fn show_all(
         let gap = if index > 0 { "\n" } else { "" };
         output::line(faint(&format!("{gap}{node}")))?;
         match tree {
-            Ok(actors) => print(actors)?,
+            Ok(actors) => print(actors, shows_internal)?,
             Err(failure) => output::line(failure.to_string())?,
         }
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn print(actors: Vec<ActorInfo>) -> anyhow::Result<()> {
+fn print(mut actors: Vec<ActorInfo>, shows_internal: bool) -> anyhow::Result<()> {
+    let folded = if shows_internal { Vec::new() } else { foldable_actors(&actors) };
+    actors.retain(|actor| !folded.iter().any(|path| actor.is_within(path)));
     let headings = ["ACTOR", "STATE", "FOR", "RESTARTS", "QUEUE", "OLDEST", "LAST FAILURE"];
     let mut table = Table::new(headings).droppable(&["FOR", "OLDEST", "QUEUE", "RESTARTS", "LAST FAILURE"]);
     for TreeLine { line, actor } in lines(actors) {
         table.row(row(line, &actor));
     }
-    Ok(table.print()?)
+    table.print()?;
+    if !folded.is_empty() {
+        output::prose(faint(&format!(
+            "+ {}: see --internal",
+            text::count(folded.len(), "healthy internal service")
+        )))?;
+    }
+    Ok(())
 }
 
 /// Lays out the actors in tree order.
@@ -158,6 +173,14 @@ fn lines(actors: Vec<ActorInfo>) -> Vec<TreeLine> {
         .zip(rows)
         .map(|(branch, row)| TreeLine { line: format!("{branch}{}", row.name), actor: row })
         .collect()
+}
+
+/// A service's failure does not quote its panic, because callers can see it.
+fn last_failure(actor: &ActorInfo) -> String {
+    match (&actor.last_failure, &actor.last_panic) {
+        (Some(failure), Some(panic)) if failure != panic => format!("{failure} ({panic})"),
+        (failure, panic) => failure.as_ref().or(panic.as_ref()).cloned().unwrap_or_default(),
+    }
 }
 
 fn row(line: String, row: &ActorRow) -> [TableCell; 7] {
@@ -179,7 +202,7 @@ fn row(line: String, row: &ActorRow) -> [TableCell; 7] {
         TableCell::new(actor.restarts.to_string(), restarts),
         TableCell::new(queue.unwrap_or_default(), Shade::Plain),
         TableCell::new(oldest.map(text::duration_ms).unwrap_or_default(), Shade::Plain),
-        TableCell::new(actor.last_failure.clone().unwrap_or_default(), Shade::Warning),
+        TableCell::new(last_failure(actor), Shade::Warning),
     ]
 }
 

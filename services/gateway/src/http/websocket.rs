@@ -12,8 +12,8 @@ use http::{
 };
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
-use qmesh::Code;
 pub(crate) use qmesh::outside::{WebSocket, WebSocketMessage as Message};
+use qmesh::{Code, limit::Limit};
 use qmesh_ingress::budget::Account;
 
 use crate::{
@@ -93,14 +93,19 @@ pub(crate) fn upgrade<F: Future<Output = ()> + Send + 'static>(
             Err(error) => tracing::debug!(target: "qmesh::gateway", %error, "an upgrade has failed"),
         }
     };
-    drop(shared.node.spawn(shared.closed.clone().run_until_cancelled_owned(serve)));
+    let closed = shared.closed.clone();
+    let serve = Box::pin(serve);
+    shared.node.spawn_named("gateway/websockets", async move {
+        closed.run_until_cancelled(serve).await;
+    });
     response
 }
 
 /// Counts a WebSocket against the limit and the memory budget.
 pub(crate) fn reserve(shared: &Shared) -> Result<Slot, Status> {
-    let reserved = shared.counters.websockets.reserve(1, websockets_max(shared));
-    let reserved = reserved.ok_or_else(|| Status::overloaded("the gateway has too many WebSockets"))?;
+    let max = websockets_max(shared);
+    let reserved = shared.counters.websockets.reserve(1, max);
+    let reserved = reserved.ok_or_else(|| shared.too_many("WebSockets", Limit::GatewayWebSockets, max))?;
     Ok((reserved, shared.memory.websockets().reserve(WEBSOCKET_BYTES)?))
 }
 

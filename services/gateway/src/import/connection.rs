@@ -19,7 +19,7 @@ use h2::{
     client::{self, ResponseFuture, SendRequest},
 };
 use http::Request;
-use qmesh::outside::WebConnector;
+use qmesh::{limit::Limiter, outside::WebConnector, server::TaskGroup};
 use qmesh_ingress::budget::Budget;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
@@ -55,6 +55,9 @@ pub(super) struct Dialer {
     pub(super) tls: Option<WebConnector>,
     /// The budget of the node that serves the import. Unset during discovery.
     pub(super) budget: OnceLock<Budget>,
+    /// That node's limit on connections.
+    pub(super) limiter: OnceLock<Limiter>,
+    pub(super) connections: TaskGroup,
 }
 
 /// An open connection. Dropping it closes the socket.
@@ -79,13 +82,19 @@ pub(super) struct Slot(Arc<Connection>);
 // === impl Dialer ===
 
 impl Dialer {
-    pub(super) const fn new(target: Target, tls: Option<WebConnector>) -> Self {
-        Self { target, tls, budget: OnceLock::new() }
+    pub(super) fn new(target: Target, tls: Option<WebConnector>) -> Self {
+        Self {
+            target,
+            tls,
+            budget: OnceLock::new(),
+            limiter: OnceLock::new(),
+            connections: TaskGroup::default(),
+        }
     }
 
     /// Opens a connection for up to `streams_max` concurrent streams, without a timeout.
     pub(super) async fn open(&self, streams_max: u32, vacancy: Arc<Notify>) -> io::Result<Connection> {
-        let Self { target, tls, budget } = self;
+        let Self { target, tls, budget, connections, .. } = self;
         let share = budget.get().and_then(|budget| u32::try_from(budget.limit() / BUDGET_DIVISOR).ok());
         let unread_max = share.unwrap_or(u32::MAX).clamp(UNREAD_BYTES_MIN, UNREAD_BYTES_MAX);
         // Allow plaintext only to loopback addresses, because a resolver may return any address for
@@ -103,10 +112,11 @@ impl Dialer {
                     streams_max,
                     unread_max,
                     vacancy,
+                    connections,
                 )
                 .await
             }
-            None => Connection::handshake(stream, streams_max, unread_max, vacancy).await,
+            None => Connection::handshake(stream, streams_max, unread_max, vacancy, connections).await,
         };
         opened.map_err(|error| io::Error::other(format!("the HTTP/2 handshake failed: {error}")))
     }
@@ -121,6 +131,7 @@ impl Connection {
         streams_max: u32,
         unread_max: u32,
         vacancy: Arc<Notify>,
+        connections: &TaskGroup,
     ) -> Result<Self, h2::Error> {
         let (sender, mut running) = client::Builder::new()
             .enable_push(false)
@@ -143,7 +154,7 @@ impl Connection {
 
         let (closed, mut driver) = (CancellationToken::new(), JoinSet::new());
         let (probe, closing, waiters) = (sender.clone(), closed.clone(), Arc::clone(&vacancy));
-        driver.spawn(poll_fn(move |cx| {
+        let driving = connections.run(poll_fn(move |cx| {
             let ended = Pin::new(&mut running).poll(cx);
             if !closing.is_cancelled() && (ended.is_ready() || !accepts_calls(&probe)) {
                 closing.cancel();
@@ -155,6 +166,15 @@ impl Connection {
                 }
             })
         }));
+        let closing = closed.clone();
+        let waiters = Arc::clone(&vacancy);
+        driver.spawn(async move {
+            // After a panic, the pool has to replace this connection.
+            if driving.await.is_none() {
+                closing.cancel();
+                waiters.notify_one();
+            }
+        });
         let (streams, streams_max) = (AtomicUsize::new(0), streams_max as usize);
         Ok(Self { sender, streams, streams_max, vacancy, closed, _driver: driver })
     }

@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+        atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
 };
@@ -16,7 +16,10 @@ use bytes::Bytes;
 use connectrpc::GzipProvider;
 use http::{HeaderMap, HeaderValue, header::AUTHORIZATION};
 use prost::Message;
-use qmesh::{Backoff, Code, Failure, NodeRef, Outcome, Readiness, Reason, Receiver, outside::WebConnector};
+use qmesh::{
+    Backoff, Code, Failure, NodeRef, Outcome, Readiness, Reason, Receiver, limit::Limit,
+    outside::WebConnector,
+};
 use qmesh_ingress::budget::Budget;
 use qmesh_ingress::headers::SERVER_AUTHORIZATION;
 use tokio::{
@@ -64,8 +67,6 @@ pub(super) struct Link {
     /// Held by the service that runs the health checks for all.
     checker: Mutex<()>,
     is_healthy: watch::Sender<bool>,
-    /// The calls that found no free stream since the last health check.
-    shed_calls: AtomicU64,
     gzip: Arc<GzipProvider>,
     /// Whether the server has announced that it accepts gzip.
     accepts_gzip: AtomicBool,
@@ -88,15 +89,20 @@ impl Link {
             checks: Pool::default(),
             checker: Mutex::default(),
             is_healthy: watch::Sender::new(false),
-            shed_calls: AtomicU64::new(0),
             gzip: Arc::default(),
             accepts_gzip: AtomicBool::new(false),
         }
     }
 
-    /// Returns the node's memory budget. From the first call on, it limits the windows of new connections.
+    /// Returns the node's memory budget. From the first call on, it limits the windows of new connections, and
+    /// the connections are in the node's supervision tree.
     pub(super) fn budget(&self, node: impl FnOnce() -> NodeRef) -> &Budget {
-        self.dialer.budget.get_or_init(|| Budget::of(&node()))
+        self.dialer.budget.get_or_init(|| {
+            let node = node();
+            node.adopt_group(&format!("import/{}", self.dialer.target.authority()), &self.dialer.connections);
+            self.dialer.limiter.get_or_init(|| node.limiter(Limit::ImportConnections));
+            Budget::of(&node)
+        })
     }
 
     pub(super) fn token_file(&self) -> Option<&Path> {
@@ -224,9 +230,6 @@ impl Link {
                 let why = failure.detail();
                 tracing::warn!(target: "qmesh::import", server, why, "the endpoint is withdrawn");
             }
-            if let calls @ 1.. = self.shed_calls.swap(0, Relaxed) {
-                tracing::warn!(target: "qmesh::import", server, calls, "calls found no free stream; raise the server's limit of concurrent streams, or add replicas");
-            }
             self.calls.shrink();
             (was_healthy, had_token) = (checked.is_ok(), read.is_ok());
             match &checked {
@@ -274,8 +277,10 @@ impl Link {
 
     async fn reserve_in(&self, pool: &Pool) -> Result<Slot, Failure> {
         pool.reserve(&self.dialer).await.map_err(|error| match error {
-            ReserveError::Full => {
-                self.shed_calls.fetch_add(1, Relaxed);
+            ReserveError::Full(_) => {
+                if let Some(limiter) = self.dialer.limiter.get() {
+                    limiter.report();
+                }
                 self.not_executed(Reason::Overloaded, &format!("is overloaded: {error}"))
             }
             ReserveError::TimedOut | ReserveError::Connect(_) => self.unreachable(&error.to_string()),

@@ -7,10 +7,10 @@ use futures_util::{FutureExt as _, TryFutureExt as _, TryStreamExt as _, stream:
 use http::HeaderMap;
 use prost_reflect::{MessageDescriptor, MethodDescriptor};
 use qmesh::{
-    ChangeSignal, Code, Codec, Context, Failure, Outcome, Reason, Receiver, Status,
+    Cause, ChangeSignal, Code, Codec, Context, Failure, Outcome, Reason, Receiver, Status,
     raw::{AnswerMetadata, OwnError, RawAnswer, RawBody, RawCall, RawError, RawService, StreamTrailers},
 };
-use qmesh_ingress::budget::Account;
+use qmesh_ingress::{budget::Account, open_ended::OpenEnded};
 use tokio::time::timeout;
 
 use super::{
@@ -37,6 +37,7 @@ pub struct ImportedService {
     /// The methods, in the order of the description.
     methods: Arc<[ImportedMethod]>,
     check_every: Duration,
+    discloses_unknown: bool,
 }
 
 #[derive(Debug)]
@@ -69,27 +70,49 @@ struct Download {
 struct ChangeNotifier(Option<ChangeSignal>);
 
 impl ImportedService {
-    pub(super) fn new(link: Arc<Link>, schema: Arc<Schema>, index: usize, check_every: Duration) -> Self {
+    pub(super) fn new(
+        link: Arc<Link>,
+        schema: Arc<Schema>,
+        index: usize,
+        check_every: Duration,
+        discloses_unknown: bool,
+    ) -> Self {
         let service = &schema.services[index].first;
         let method = |descriptor: MethodDescriptor| ImportedMethod {
             path: format!("/{}/{}", service.full_name(), descriptor.name()),
             descriptor,
         };
         let methods = service.methods().map(method).collect();
-        Self { link, schema, index, methods, check_every }
+        Self { link, schema, index, methods, check_every, discloses_unknown }
     }
 
     /// Starts the checks of health and schema, which run until the service stops.
     #[expect(clippy::unused_async, reason = "a job of a service is async")]
     pub(super) async fn watch(&mut self, cx: &Context) {
-        let Self { link, schema, index, check_every, .. } = self.clone();
-        let (readiness, node, name) = (cx.readiness(), cx.node_ref(), cx.service().to_owned());
-        cx.spawn(async move {
-            tokio::join!(
-                link.watch(readiness, check_every, || schema.refresh()),
-                schema.follow(&node, &name, index)
-            );
+        let service = self.clone();
+        let readiness = cx.readiness();
+        cx.supervise("health", move || {
+            let Self { link, schema, check_every, .. } = service.clone();
+            let readiness = readiness.clone();
+            async move { link.watch(readiness, check_every, || schema.refresh()).await }
         });
+        let service = self.clone();
+        let node = cx.node_ref();
+        let name = cx.service().to_owned();
+        cx.supervise("schema", move || {
+            let Self { schema, index, .. } = service.clone();
+            let node = node.clone();
+            let name = name.clone();
+            async move { schema.follow(&node, &name, index).await }
+        });
+    }
+
+    /// Marks the status that gRPC libraries make of an uncaught error, so that it stays inside the mesh.
+    fn mark_uncaught(&self, mut status: Status) -> Status {
+        if status.code == Code::Unknown && !status.message.is_empty() && !self.discloses_unknown {
+            status.message = Cause::Other.mark(&status.message);
+        }
+        status
     }
 
     /// The current descriptor of a message that a method takes or returns.
@@ -114,7 +137,7 @@ impl Download {
     ///
     /// A server may delay its headers until its first message, which may depend on the caller's messages. The
     /// stream is therefore returned after `wait` at the latest, and later headers become trailers.
-    async fn start(self, slot: Slot, request: Box<Request>, wait: Duration) -> RawAnswer {
+    async fn start(self, slot: Slot, request: Box<Request>, wait: Duration, streams: OpenEnded) -> RawAnswer {
         let link = Arc::clone(&self.responses.service.link);
         let mut replying = async move { link.send_on(slot, request).await }.boxed();
         let mut metadata = None;
@@ -134,7 +157,7 @@ impl Download {
                 Ok(download.next(&mut reply).await?.map(|item| (item, (download, reply))))
             })
         });
-        let body = RawBody::Items(Receiver::from_stream(items.try_flatten_stream()));
+        let body = RawBody::Items(streams.download(Receiver::from_stream(items.try_flatten_stream())));
         RawAnswer { body, metadata: metadata.unwrap_or_default() }
     }
 
@@ -148,6 +171,7 @@ impl Download {
         };
         let other_bytes = self.add_trailers(reply.trailers());
         let Err(status) = end else { return Ok(None) };
+        let status = self.responses.service.mark_uncaught(status);
         let is_transient = status.code == Code::Unavailable;
         let failure = if is_transient { interrupted(&status) } else { status.into() };
         Err(failure.with_status_details(headers::error_details(reply.trailers(), other_bytes)))
@@ -207,7 +231,7 @@ impl RawService for ImportedService {
         description::may_have_side_effects(&self.methods[method].descriptor)
     }
 
-    async fn call(&self, cx: &Context, call: RawCall) -> Result<RawAnswer, RawError> {
+    async fn call(&self, cx: &Context, mut call: RawCall) -> Result<RawAnswer, RawError> {
         let (ImportedMethod { path, descriptor }, codec) = (&self.methods[call.method], call.codec);
         let has_download = descriptor.is_server_streaming();
         let slot = self.link.reserve().await?;
@@ -218,6 +242,10 @@ impl RawService for ImportedService {
         // answer.
         let holder = ("import", cx.original_caller().name());
         let account = self.link.budget(|| cx.node_ref()).account(holder).lasting();
+        let streams = has_download.then(|| OpenEnded::new(cx.node_ref()));
+        if let Some(streams) = &streams {
+            call.upload = call.upload.map(|items| streams.upload(items));
+        }
         let messages = messages(call, Converter::new(codec, &account, || self.current(descriptor.input())))?;
         let responses = Responses {
             service: self.clone(),
@@ -232,13 +260,13 @@ impl RawService for ImportedService {
             request.charge_upload_to(account.clone());
         }
         request.charge_to(account);
-        if has_download {
+        if let Some(streams) = streams {
             let changes =
                 ChangeNotifier(description::may_have_side_effects(descriptor).then(|| cx.change_signal()));
             let wait = if descriptor.is_client_streaming() { HEADERS_WAIT_MAX / 4 } else { HEADERS_WAIT_MAX };
             let wait = cx.remaining().map_or(wait, |remaining| wait.min(remaining / 2));
             let download = Download { responses, changes, trailers: cx.stream_trailers() };
-            return Ok(download.start(slot, request, wait).await);
+            return Ok(download.start(slot, request, wait, streams).await);
         }
         let unary_reply = self.link.send_on(slot, request).and_then(Reply::single).await.map_err(|failure| {
             // Report a timeout if the deadline has passed, because some servers reset an expired call without
@@ -259,7 +287,7 @@ impl RawService for ImportedService {
             Err(status) if is_interruption(status.code, descriptor) => {
                 Err(interrupted(&status).with_status_details(headers::error_details(&trailers, 0)).into())
             }
-            Err(status) => Err(service_error(status, codec, metadata)),
+            Err(status) => Err(service_error(self.mark_uncaught(status), codec, metadata)),
         }
     }
 }

@@ -163,11 +163,11 @@ impl Browser {
         self.sessions.lock().insert(id, Entry { caller, links });
         let (guard, driver) =
             (SessionGuard { browser: self.clone(), id }, Driver::new(&self.shared, id, link));
-        let run = async move {
+        let closed = self.shared.closed.clone();
+        self.shared.node.spawn_named("gateway/sessions", async move {
             let _guard = guard;
-            Box::pin(driver.run(reconnections)).await;
-        };
-        drop(self.shared.node.spawn(self.shared.closed.clone().run_until_cancelled_owned(run)));
+            closed.run_until_cancelled(Box::pin(driver.run(reconnections))).await;
+        });
     }
 }
 

@@ -20,13 +20,15 @@ mod values;
 
 use std::{io, sync::Arc, time::Duration};
 
-use futures_util::{FutureExt as _, StreamExt as _, stream};
+use futures_util::{FutureExt as _, StreamExt as _};
+use qmesh::limit::Limit;
 use qmesh_ingress::{Named, budget::Budget};
 use qmesh_qtalk::{Address, Config, ListenOptions, Listener, UpgradeCheck};
 use tokio::sync::Mutex;
 
 pub use self::address::{ListenAddress, ListenAddressError};
 use self::publish::Publisher;
+pub(crate) use self::session::SESSION_BYTES;
 #[cfg(feature = "run")]
 #[doc(hidden)]
 pub use self::values::{frame_of_json, json_of_frame};
@@ -80,8 +82,9 @@ pub(crate) async fn bind(
     };
     let listener = Listener::bind(&settings.address, options).await?;
     settings.address = listener.address().clone();
-    let (sessions, frame_budget) =
-        (Usage::default(), shared.memory.budget.part(shared.limits.bodies_bytes_max));
+    let sessions = Usage::default();
+    let frame_budget = shared.memory.budget.part(shared.limits.bodies_bytes_max);
+    let frame_budget = frame_budget.reported_as(shared.node.limiter(Limit::GatewayBodiesMib));
     let listener_state = ListenerState {
         shared,
         certificate,
@@ -91,15 +94,18 @@ pub(crate) async fn bind(
         sessions,
         frame_budget,
     };
-    let next = |(listener, listener_state): (Arc<Mutex<Listener>>, Arc<ListenerState>)| async move {
+    let next = |listener: Arc<Mutex<Listener>>, listener_state: Arc<ListenerState>| async move {
         let incoming = listener.lock().await.accept().await?;
         // QUIC sessions close with their listener, so keep it alive while they drain.
         let quic_listener =
             matches!(listener_state.settings.address, Address::Quic(_)).then(|| Arc::clone(&listener));
         let served = session::serve(Arc::clone(&listener_state), incoming).map(move |()| drop(quic_listener));
-        Some((served.boxed(), (listener, listener_state)))
+        Some(served.boxed())
     };
-    Ok(stream::unfold((Arc::new(Mutex::new(listener)), Arc::new(listener_state)), next).boxed())
+    let listener = Arc::new(Mutex::new(listener));
+    let listener_state = Arc::new(listener_state);
+    Ok(qmesh_ingress::accept::repeat(move || next(Arc::clone(&listener), Arc::clone(&listener_state)))
+        .boxed())
 }
 
 fn config(limits: &Limits) -> Config {

@@ -61,3 +61,34 @@ async fn each_error_is_reported_and_delays_the_next_attempt() {
     let accepted: Vec<_> = with_backoff(attempts, |_error| reported += 1).collect().await;
     assert_eq!((accepted, reported, start.elapsed()), (vec![1, 2], 2, 2 * ACCEPT_BACKOFF));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_listener_that_panics_keeps_its_connections_and_accepts_the_next() {
+    let mesh = qmesh::testing::Mesh::builder().nodes(1).build().await;
+    let node = mesh.node(0);
+    let served = Arc::new(Mutex::new(Vec::new()));
+    let mut number = 0;
+    let accepted = repeat(move || {
+        number += 1;
+        async move {
+            sleep(SECOND).await;
+            assert_ne!(number, 2, "the listener panics");
+            (number <= 4).then_some(number)
+        }
+    });
+    let connections = accepted.map(|number| {
+        let served = Arc::clone(&served);
+        async move {
+            sleep(10 * SECOND).await;
+            assert_ne!(number, 3, "a connection panics");
+            served.lock().await.push(number);
+        }
+    });
+    supervise(&NodeRef::from(&node), "test", connections, 2, pending()).await;
+    assert_eq!(*served.lock().await, [1, 4]);
+    let panics: Vec<_> = node.tree().into_iter().filter_map(|actor| actor.last_panic).collect();
+    assert!(
+        panics[0].contains("the listener panics") && panics[1].contains("a connection panics"),
+        "{panics:?}"
+    );
+}

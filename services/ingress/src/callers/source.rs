@@ -161,6 +161,11 @@ impl<T: Content> Source<T> {
         let _observed = self.observe(&node);
         let (what, state) = (format!("the {} from {origin}", T::KIND), self.state.subscribe());
         let _check = node.diagnostics().check_reloads(what, move || state.borrow().error.clone());
+        let group = node.task_group(&format!("callers/{}", T::KIND.replace(' ', "-")));
+        group.supervise(|| self.keep_loading(&node, origin)).await;
+    }
+
+    async fn keep_loading(&self, node: &NodeRef, origin: &Origin) {
         let stored = node.folder().and_then(|directory| origin.stored_copy(directory));
         // Restore first, so that no token waits for an issuer that hangs.
         if let Some(stored) = stored.as_ref().filter(|_| self.state.borrow().digest.is_none()) {

@@ -78,7 +78,7 @@ impl Presence for Front {
         let held = room.hold(origin.caller(), &holder, &key, &value);
         let membership = held.inspect_err(|error| status::set_for_limit(cx, error, 413))?.visible().await?;
         let ((pings, receiver), draining) = (cx.stream(1), cx.draining());
-        cx.spawn(async move {
+        cx.spawn_named("members", async move {
             let ended = tokio::select! {
                 biased;
                 // Leave the member to the node's lease, so that its holder can take it over through another node.

@@ -92,7 +92,7 @@ pub(super) async fn watch(cx: &Context, remote: Remote, origin: Origin) -> Resul
     let replica = open(remote, &origin).await?;
     let account = Budget::of(&cx.node_ref()).caller(cx.original_caller());
     let (notices, receiver) = cx.stream(BUFFERED_NOTICES);
-    cx.spawn(async move {
+    cx.spawn_named("watchers", async move {
         let ended = tokio::select! {
             biased;
             ended = send(Watch::new(replica.changes()), &notices, &account) => ended,

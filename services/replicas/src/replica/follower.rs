@@ -6,7 +6,7 @@
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use futures_util::FutureExt as _;
-use qmesh::{Backoff, Receiver};
+use qmesh::{Backoff, Cause, Receiver};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
@@ -30,6 +30,9 @@ const APPLIED_MAX: usize = 256;
 /// Tells the readers when the task ends for any reason.
 pub(super) struct StopGuard(pub(super) Arc<Shared>);
 
+/// Marks the replica as stale while its loop waits for a restart.
+struct StaleGuard<'a>(&'a Shared);
+
 fn lost(why: &str) -> Error {
     Error::Unavailable(why.to_owned())
 }
@@ -39,7 +42,8 @@ pub(super) fn lagging() -> Error {
     lost("changes take longer than two seconds to arrive")
 }
 
-pub(super) async fn run(remote: &Remote, shared: &Shared, members: &Members) -> Infallible {
+pub(super) async fn run(remote: &Remote, shared: &Shared, members: &Members) {
+    let _stale_on_drop = StaleGuard(shared);
     let mut backoff = RESUBSCRIBE_BACKOFF;
     loop {
         let started = Instant::now();
@@ -74,7 +78,8 @@ async fn follow(remote: &Remote, shared: &Shared, members: &Members) -> Result<I
 }
 
 async fn next(items: &mut Receiver<Item>) -> Result<Item, Error> {
-    let item = items.recv().await.map_err(|failure| lost(&format!("the subscription has ended: {failure}")));
+    let ended = |failure| lost(&Cause::Other.mark(format!("the subscription has ended: {failure}")));
+    let item = items.recv().await.map_err(ended);
     item?.ok_or_else(|| lost("the owner is moving or stopping"))
 }
 
@@ -119,6 +124,12 @@ async fn probe(remote: &Remote, shared: &Shared) -> Result<Infallible, Error> {
             state.set_problem(is_behind.then(lagging));
             state.remove_departed();
         });
+    }
+}
+
+impl Drop for StaleGuard<'_> {
+    fn drop(&mut self) {
+        self.0.change(|state| state.set_problem(Some(lost("its subscription was interrupted"))));
     }
 }
 

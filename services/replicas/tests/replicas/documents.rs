@@ -242,3 +242,19 @@ fn an_open_document_does_not_undo_a_deletion() {
         assert!(old.saved().await.unwrap_err().is_deleted() && old.is_stale());
     });
 }
+
+#[test]
+fn restarted_loops_neither_lose_nor_double_an_edit() {
+    simulate(async {
+        let mesh = small_mesh().await;
+        let near = at(&mesh, 1).document("d").await.unwrap();
+        let far = at(&mesh, 2).document("d").await.unwrap();
+        for (round, path) in ["node/replicas/documents", "node/replicas/followers"].into_iter().enumerate() {
+            insert(&near, 0, "x");
+            tokio::task::yield_now().await;
+            assert!(mesh.node(1).inject_panic(path));
+            insert(&far, 0, "x");
+            within(5, "both agree", || [text(&near).len(), text(&far).len()] == [2 * (round + 1); 2]).await;
+        }
+    });
+}

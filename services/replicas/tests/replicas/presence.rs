@@ -104,3 +104,19 @@ fn nobody_flickers_when_the_owner_moves() {
 }
 
 size::also_in_full!(nobody_flickers_when_the_owner_moves);
+
+#[test]
+fn a_member_stays_while_its_announcer_restarts() {
+    simulate(async {
+        let mesh = small_mesh().await;
+        let far = at(&mesh, 2).presence("r").await.unwrap();
+        let ada = at(&mesh, 1).presence("r").await.unwrap().join("ada", &1).await.unwrap();
+        assert!(mesh.node(1).inject_panic("node/replicas/announcers"));
+        for _ in 0..20 {
+            sleep(secs(1)).await;
+            assert_eq!(members(&far), [("ada".to_owned(), 1)]);
+        }
+        drop(ada);
+        within(1, "ada has left", || members(&far).is_empty()).await;
+    });
+}

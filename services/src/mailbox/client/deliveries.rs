@@ -62,8 +62,12 @@ impl Deliveries {
             }
         };
         let buffer = Arc::<Mutex<PrefetchBuffer>>::default();
-        let reading =
-            node.spawn(Reader(Arc::clone(&buffer)).read(node.clone(), leases.clone(), request, stream));
+        let reader = Arc::new(Reader(Arc::clone(&buffer)));
+        let own_leases = leases.clone();
+        let mut stream = Some(stream);
+        let reading = node.supervise("mailboxes/receivers", move || {
+            Arc::clone(&reader).read(own_leases.clone(), request.clone(), stream.take())
+        });
         Ok(Self { reading: AbortOnDropHandle::new(reading), buffer, leases, has_ended: false })
     }
 
@@ -107,9 +111,13 @@ impl Deliveries {
 }
 
 impl Reader {
-    async fn read(self, node: NodeRef, leases: Leases, request: Receive, mut stream: LeaseStream) {
+    /// After a restart there is no `stream`, as after the loss of one.
+    async fn read(self: Arc<Self>, leases: Leases, request: Receive, mut stream: Option<LeaseStream>) {
+        let node = leases.node();
         loop {
-            while let Ok(Some(delivery)) = stream.next().await {
+            while let Some(open) = &mut stream
+                && let Ok(Some(delivery)) = open.next().await
+            {
                 self.update_buffer(|buffer| {
                     // The buffer is full only if some leases have expired, since the mailbox respects the
                     // prefetch limit. Drop the oldest delivery.
@@ -128,7 +136,7 @@ impl Reader {
             stream = loop {
                 sleep(backoff.next_delay(node.random())).await;
                 match leases.open(&request, None).await {
-                    Ok(stream) => break stream,
+                    Ok(stream) => break Some(stream),
                     Err(error) if error.is_permanent() => {
                         return self.update_buffer(|buffer| buffer.final_error = Some(error));
                     }

@@ -181,7 +181,13 @@ impl Leases {
         let (state, changed, reporting) = Default::default();
         let shared = Arc::new(Shared { mailboxes, mailbox, state, changed, reporting });
         let handle = Arc::new(Handle(Arc::clone(&shared)));
-        drop(node.spawn(shared.run(Arc::downgrade(&handle), request.renewal_period())));
+        let weak_handle = Arc::downgrade(&handle);
+        let period = request.renewal_period();
+        // A restarted loop renews at once.
+        let mut first_delay = period;
+        node.supervise("mailboxes/leases", move || {
+            Arc::clone(&shared).run(Weak::clone(&weak_handle), std::mem::take(&mut first_delay), period)
+        });
         Ok(Self(handle))
     }
 
@@ -223,8 +229,8 @@ impl Leases {
 
 impl Shared {
     /// The renewal task: reports dropped deliveries, and renews the held leases every `period`.
-    async fn run(self: Arc<Self>, handle: Weak<Handle>, period: Duration) {
-        let mut renew_at = Instant::now() + period;
+    async fn run(self: Arc<Self>, handle: Weak<Handle>, first_delay: Duration, period: Duration) {
+        let mut renew_at = Instant::now() + first_delay;
         loop {
             let _notified_or_due = timeout_at(renew_at, self.changed.notified()).await;
             let is_unused = handle.strong_count() == 0;

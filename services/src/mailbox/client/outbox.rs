@@ -98,7 +98,7 @@ impl Outbox {
         let (is_first, has_task) = (state.waiting.len() == 1, state.task_runtime.replace(runtime).is_some());
         drop(state);
         if !has_task {
-            drop(own_node.spawn(BatchingTask(Some(self)).run()));
+            drop(own_node.spawn_named("mailboxes/batches", BatchingTask(Some(self)).run()));
         } else if is_first {
             self.queued.notify_one();
         }

@@ -14,6 +14,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use qmesh::server::TaskGroup;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     task::JoinSet,
@@ -43,7 +44,7 @@ pub(super) struct Connection {
     is_unreplicated: Arc<AtomicBool>,
     /// The prepared statements by their text. `None` if statements are not prepared.
     prepared: Option<Mutex<HashMap<String, Statement>>>,
-    driver: JoinSet<()>,
+    driver: JoinSet<Option<()>>,
 }
 
 // === impl Connection ===
@@ -53,10 +54,11 @@ impl Connection {
         client: Client,
         mut stream: tokio_postgres::Connection<Socket, impl AsyncRead + AsyncWrite + Unpin + Send + 'static>,
         host: usize,
+        tasks: &TaskGroup,
     ) -> Self {
         let (mut driver, is_unreplicated) = (JoinSet::new(), Arc::<AtomicBool>::default());
         let flag = Arc::clone(&is_unreplicated);
-        driver.spawn(async move {
+        driver.spawn(tasks.run(async move {
             while let Some(message) = poll_fn(|cx| stream.poll_message(cx)).await {
                 match message {
                     // This warning has no code of its own, and its text may be translated.
@@ -72,7 +74,7 @@ impl Connection {
                     }
                 }
             }
-        });
+        }));
         Self { client, host, is_in_transaction: false.into(), is_unreplicated, prepared: None, driver }
     }
 

@@ -2,6 +2,7 @@
 
 use std::{net::IpAddr, sync::Arc};
 
+use qmesh::server::TaskGroup;
 use rand::seq::SliceRandom as _;
 use tokio::{net::lookup_host, task::spawn_blocking, time::timeout};
 use tokio_postgres::{Config, NoTls, config::SslMode};
@@ -17,6 +18,7 @@ use super::{
 /// The attempts to connect to one host.
 struct Dialer<'a> {
     settings: &'a Arc<Settings>,
+    tasks: &'a TaskGroup,
     host: &'a Host,
     position: usize,
     /// The error of each failed attempt.
@@ -24,14 +26,18 @@ struct Dialer<'a> {
 }
 
 /// Tries each host once, starting at the position `first`. The error includes the reason for every host.
-pub(super) async fn connect(settings: &Arc<Settings>, first: usize) -> Result<Connection, Failure> {
+pub(super) async fn connect(
+    settings: &Arc<Settings>,
+    tasks: &TaskGroup,
+    first: usize,
+) -> Result<Connection, Failure> {
     let (mut hosts, mut failures) = (Vec::from_iter(settings.hosts.iter().enumerate()), Vec::new());
     hosts.rotate_left(first);
     if settings.shuffles_hosts {
         hosts.shuffle(&mut rand::rng());
     }
     for (position, host) in hosts {
-        let mut dialer = Dialer { settings, host, position, reasons: Vec::new() };
+        let mut dialer = Dialer { settings, tasks, host, position, reasons: Vec::new() };
         match Box::pin(dialer.dial()).await {
             Ok(Some(connection)) => {
                 if !failures.is_empty() {
@@ -123,11 +129,11 @@ impl Dialer<'_> {
                 Some(tls) => config
                     .connect(tls)
                     .await
-                    .map(|(client, stream)| Connection::new(client, stream, self.position)),
+                    .map(|(client, stream)| Connection::new(client, stream, self.position, self.tasks)),
                 None => config
                     .connect(NoTls)
                     .await
-                    .map(|(client, stream)| Connection::new(client, stream, self.position)),
+                    .map(|(client, stream)| Connection::new(client, stream, self.position, self.tasks)),
             }
         });
         self.reasons.push(match timeout(self.settings.connect_timeout, connecting).await {

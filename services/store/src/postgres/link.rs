@@ -16,7 +16,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use qmesh::Backoff;
+use qmesh::{Backoff, server::TaskGroup};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_postgres::{Row, error::SqlState, types::Type};
 
@@ -74,6 +74,8 @@ pub(super) struct Link {
     server: Mutex<Server>,
     /// The position of the host that is tried first.
     first_host: AtomicUsize,
+    /// One task for each open connection.
+    pub(super) tasks: TaskGroup,
 }
 
 /// A connection of a link, which runs one transaction at a time.
@@ -143,7 +145,13 @@ impl Options {
 impl Link {
     pub(super) fn new(settings: Arc<Settings>) -> Self {
         let slot = |()| Slot { lock: rand::random_range(0..i64::MAX), ..Slot::default() }.into();
-        Self { settings, lanes: [(); 2].map(slot), server: Mutex::default(), first_host: 0.into() }
+        Self {
+            settings,
+            lanes: [(); 2].map(slot),
+            server: Mutex::default(),
+            first_host: 0.into(),
+            tasks: TaskGroup::default(),
+        }
     }
 
     /// Runs `work` in a transaction, and commits unless `work` has. It may run several times, also after an
@@ -279,7 +287,8 @@ impl Link {
     }
 
     async fn connect(&self, slot: &mut Slot) -> Result<Connection, Failure> {
-        let mut connection = dialer::connect(&self.settings, self.first_host.load(Relaxed)).await?;
+        let mut connection =
+            dialer::connect(&self.settings, &self.tasks, self.first_host.load(Relaxed)).await?;
         let client = &connection.client;
         let identify = async {
             let ((), row) =

@@ -20,7 +20,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use qmesh::{
     Receiver, Sender,
-    durable::{Applied, Found, Listed, Operation, Place, Row, Store, StoreError, Table},
+    durable::{Applied, Found, Listed, Operation, Place, Replies, Row, Store, StoreError, Table},
 };
 use tokio_postgres::types::{ToSql, Type};
 
@@ -100,7 +100,7 @@ impl PostgresTable {
             .run(options, |connection| async move { schema::open(&connection.client, service).await })
             .await?;
         link.warn_if_unsafe();
-        Ok(Self { store, link, committer: Committer::new(store), replies: Lookups::new() })
+        Ok(Self { store, link, committer: Committer::new(store), replies: Lookups::new(store) })
     }
 
     /// Runs a statement whose first parameter is the store.
@@ -121,6 +121,10 @@ impl PostgresTable {
 impl Table for PostgresTable {
     fn id(&self) -> u64 {
         self.store.cast_unsigned()
+    }
+
+    fn task_group(&self) -> Option<qmesh::server::TaskGroup> {
+        Some(self.link.tasks.clone())
     }
 
     fn location(&self) -> String {
@@ -150,7 +154,17 @@ impl Table for PostgresTable {
     }
 
     async fn reply(&self, key: &str, id: &str) -> Result<Option<Bytes>, StoreError> {
-        Ok(self.replies.get(&self.link, self.store, key, id).await?)
+        Ok(self.replies(key, &[id.to_owned()], "", 0).await?.found.pop().flatten())
+    }
+
+    async fn replies(
+        &self,
+        key: &str,
+        ids: &[String],
+        after: &str,
+        limit: usize,
+    ) -> Result<Replies, StoreError> {
+        Ok(self.replies.get(&self.link, key, ids, after, limit).await?)
     }
 
     async fn rows(&self, key: &str, after: &str, limit: usize) -> Result<Vec<(String, Bytes)>, StoreError> {

@@ -123,3 +123,23 @@ size::also_in_full!(
     a_crash_at_any_commit_changes_neither_result_nor_effects,
     a_pause_at_any_commit_changes_neither_result_nor_effects
 );
+
+#[test]
+fn a_panic_of_the_task_of_a_run_changes_neither_result_nor_effects() {
+    simulate(async || {
+        let site = Site::new(2, 0, order::servers).await;
+        let fault = async {
+            for moment in 10.. {
+                let node = site.mesh.node(site.trigger.at(moment).await);
+                if node
+                    .tree()
+                    .iter()
+                    .any(|actor| actor.path.ends_with("/runs") && node.inject_panic(&actor.path))
+                {
+                    return;
+                }
+            }
+        };
+        tokio::join!(biased; fault, place(&site, "a", COMPLETES));
+    });
+}

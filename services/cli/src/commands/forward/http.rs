@@ -43,11 +43,16 @@ impl HttpPort {
             warning: Once::new(),
         });
         if let Some(name) = name.map(str::to_owned) {
-            let (port, mut directory) = (Arc::clone(&port), node.directory().watch());
-            node.spawn(async move {
-                loop {
-                    port.wants(&name);
-                    directory.next().await;
+            let port = Arc::clone(&port);
+            node.supervise("forward/directory", move || {
+                let port = Arc::clone(&port);
+                let name = name.clone();
+                async move {
+                    let mut directory = port.node.directory().watch();
+                    loop {
+                        port.wants(&name);
+                        directory.next().await;
+                    }
                 }
             });
         }
@@ -88,15 +93,18 @@ impl Takeover for HttpPort {
 
     fn take(&self, name: &str, stream: Stream, received: Bytes) {
         let proxy = self.proxy.to(name);
-        self.node.spawn(match stream {
-            Stream::Tcp(stream) => proxy.serve_tcp_after(received, stream),
-            #[cfg(unix)]
-            Stream::Unix(stream) => {
-                let (reader, writer) = stream.into_split();
-                let reader = tokio::io::AsyncReadExt::chain(std::io::Cursor::new(received), reader);
-                proxy.serve(tokio::io::join(reader, writer))
-            }
-        });
+        self.node.spawn_named(
+            "forward/http-connections",
+            match stream {
+                Stream::Tcp(stream) => proxy.serve_tcp_after(received, stream),
+                #[cfg(unix)]
+                Stream::Unix(stream) => {
+                    let (reader, writer) = stream.into_split();
+                    let reader = tokio::io::AsyncReadExt::chain(std::io::Cursor::new(received), reader);
+                    proxy.serve(tokio::io::join(reader, writer))
+                }
+            },
+        );
     }
 
     /// The proxy would wait for the name a second time, and keep the connection although a tunnel may still appear.

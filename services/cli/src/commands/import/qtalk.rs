@@ -99,9 +99,16 @@ pub(super) async fn run(
         }
         other => Problem::usage(other.to_string()),
     })?;
+    // The session outlasts a restart of the loop.
+    let session = tokio::sync::Mutex::new((peer, publication));
+    let group = qmesh::NodeRef::from(&hosted.node).task_group("import/qtalk");
+    let republishing = group.supervise(|| async {
+        let (peer, publication) = &mut *session.lock().await;
+        imported.republish_forever(&publisher, peer, publication).await;
+    });
     tokio::select! {
         ended = Box::pin(hosted.run()) => ended,
-        never = imported.republish_forever(&publisher, peer, publication) => match never {},
+        () = republishing => unreachable!("the loop never returns"),
     }
 }
 
@@ -129,12 +136,7 @@ impl ImportedProgram {
     }
 
     /// Reconnects and republishes the program whenever its session ends, until the node stops.
-    async fn republish_forever(
-        &self,
-        publisher: &Publisher,
-        mut peer: Peer,
-        mut publication: Publication,
-    ) -> std::convert::Infallible {
+    async fn republish_forever(&self, publisher: &Publisher, peer: &mut Peer, publication: &mut Publication) {
         let (program, mut backoff) = (&self.program, BACKOFF);
         loop {
             let connected_at = Instant::now();
@@ -142,7 +144,7 @@ impl ImportedProgram {
             let why = peer.closed().await;
             tracing::warn!(target: "qmesh::import", %program, %why, "the session has ended; reconnecting");
             backoff.reset_if_stable(connected_at.elapsed());
-            (peer, publication) = loop {
+            (*peer, *publication) = loop {
                 sleep(backoff.next_delay(rand::random())).await;
                 let why = match self.connect().await {
                     Ok(peer) => match self.publish(publisher, &peer).await {

@@ -76,7 +76,14 @@ struct QueryResponse {
 
 impl<'a> Follower<'a> {
     pub(super) fn new(catalog: &'a Catalog, node: &'a NodeRef) -> Self {
-        let (entries, queries) = (BTreeMap::new(), FuturesUnordered::new());
+        // After a restart, the known contracts stay in use until they have been fetched again.
+        let mut entries = BTreeMap::new();
+        for (name, service) in &catalog.snapshot().by_name {
+            let due = Some(Instant::now() + GONE_MAX);
+            entries
+                .insert(name.clone(), Entry { service: Some(Arc::clone(service)), due, ..Entry::default() });
+        }
+        let queries = FuturesUnordered::new();
         Self { catalog, node, entries, queries, is_discovery_done: false, is_changed: false }
     }
 

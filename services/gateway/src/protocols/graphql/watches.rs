@@ -50,7 +50,10 @@ impl Watches {
             watches.get(service).and_then(Weak::upgrade).filter(|watch| watch.state.has_changed().is_ok());
         let watch = running.unwrap_or_else(|| {
             let (tx, state) = watch::channel(State::Starting);
-            let task = node.spawn(count(node.clone(), service.to_owned(), tx));
+            let own_node = node.clone();
+            let name = service.to_owned();
+            let task = node
+                .supervise("gateway/live-queries", move || count(own_node.clone(), name.clone(), tx.clone()));
             let watch = Arc::new(Watch { state, _task: AbortOnDropHandle::new(task) });
             watches.retain(|_, watch| watch.strong_count() > 0);
             watches.insert(service.to_owned(), Arc::downgrade(&watch));
@@ -62,7 +65,9 @@ impl Watches {
 
 async fn count(node: NodeRef, service: String, state: watch::Sender<State>) {
     let counting = async {
-        let (mut changes, mut count) = (node.changes(&service).await?, 0);
+        let mut changes = node.changes(&service).await?;
+        // A restart counts as a change, since it may have missed one.
+        let mut count = if let State::Counting(count) = *state.borrow() { count + 1 } else { 0 };
         state.send_replace(State::Counting(count));
         while changes.recv().await?.is_some() {
             count += 1;

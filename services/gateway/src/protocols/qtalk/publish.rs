@@ -163,7 +163,7 @@ impl Publisher {
         let publication =
             Publication { ended: ended.clone(), _withdraw_on_drop: withdrawn.clone().drop_guard() };
         let (publisher, ended, (result_tx, joined)) = (self.clone(), ended.drop_guard(), oneshot::channel());
-        self.node.spawn(async move {
+        self.node.spawn_named("gateway/publications", async move {
             let _ended = ended;
             let joined = publisher.join(&offer).await;
             // Ignore a send failure. It means that the future of `accept` was dropped, which has already

@@ -72,20 +72,26 @@ impl Tracker {
     pub(super) fn start_all(node: &NodeRef, sources: &Sources) -> BTreeMap<Kind, Self> {
         let start = |(&kind, source)| {
             let (queries, rx) = mpsc::channel(QUERIES_MAX);
-            let (index, source) = (Index::new(node.random()), Arc::clone(source));
-            let (unread, instances, scan, scanned_at) = Default::default();
-            let task = Task {
-                node: node.clone(),
-                writes: node.client(),
-                kind,
-                source,
-                index,
-                unread,
-                instances,
-                scan,
-                scanned_at,
-            };
-            (kind, Self { queries, _task: AbortOnDropHandle::new(node.spawn(Box::pin(task.run(rx)))) })
+            let rx = Arc::new(tokio::sync::Mutex::new(rx));
+            let own_node = node.clone();
+            let source = Arc::clone(source);
+            // A restart builds a new index, which resets the cursors as a restart of the node does.
+            let tracking = node.supervise("replicas/changes", move || {
+                let (unread, instances, scan, scanned_at) = Default::default();
+                let task = Task {
+                    node: own_node.clone(),
+                    writes: own_node.client(),
+                    kind,
+                    source: Arc::clone(&source),
+                    index: Index::new(own_node.random()),
+                    unread,
+                    instances,
+                    scan,
+                    scanned_at,
+                };
+                task.run(Arc::clone(&rx))
+            });
+            (kind, Self { queries, _task: AbortOnDropHandle::new(tracking) })
         };
         sources.by_kind.iter().map(start).collect()
     }
@@ -105,7 +111,8 @@ impl Tracker {
 // === impl Task ===
 
 impl Task {
-    async fn run(mut self, mut rx: mpsc::Receiver<Query>) {
+    async fn run(mut self, rx: Arc<tokio::sync::Mutex<mpsc::Receiver<Query>>>) {
+        let mut rx = rx.lock().await;
         let mut queries = Vec::new();
         while rx.recv_many(&mut queries, QUERIES_MAX).await > 0 {
             let stepped = self.step().await;

@@ -195,3 +195,20 @@ async fn commits_leave_a_running_primary_whose_synchronous_standby_was_promoted(
     tokio::join!(stores.write_both(1), time_out);
     assert_eq!(standby.query("SELECT count(record) FROM qmesh_entities, qmesh_rows"), "1");
 }
+
+#[tokio::test]
+#[ignore = "needs PostgreSQL; .ci/run runs it"]
+async fn a_connection_that_panics_is_reported_and_replaced() {
+    let server = Server::start();
+    let mut stores = Stores::open(&server.url()).await;
+    let mesh = qmesh::testing::Mesh::builder().nodes(1).build().await;
+    let node = mesh.node(0);
+    for (name, group) in
+        [("entities", stores.table.task_group()), ("mailboxes", stores.mailboxes.task_group())]
+    {
+        qmesh::NodeRef::from(&node).adopt_group(name, &group.unwrap());
+        assert!(node.inject_panic(&format!("node/{name}")));
+    }
+    stores.write_both(1).await;
+    assert_eq!(node.tree().iter().filter(|actor| actor.last_panic.is_some()).count(), 2);
+}

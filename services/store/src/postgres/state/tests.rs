@@ -163,7 +163,7 @@ async fn commit_behind(
     operations: Vec<Operation>,
     meanwhile: &str,
 ) -> Vec<Applied> {
-    let other = Box::pin(dialer::connect(&table.link.settings, 0)).await.unwrap();
+    let other = Box::pin(dialer::connect(&table.link.settings, &table.link.tasks, 0)).await.unwrap();
     let begin =
         "BEGIN; SET LOCAL deadlock_timeout = '1min'; SELECT FROM qmesh_entities WHERE key = 'b' FOR UPDATE";
     other.client.batch_execute(begin).await.unwrap();

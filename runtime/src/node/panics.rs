@@ -1,0 +1,28 @@
+//! Keeps the data of restricted services out of the reports of panics, which every member can read.
+
+use std::sync::Arc;
+
+use crate::node::NodeInner;
+
+/// The policies that every node has: one for its lockout, and one for its rules.
+const BUILT_IN_POLICIES: usize = 2;
+
+impl NodeInner {
+    pub(crate) fn restrict_panic_messages(self: &Arc<Self>) {
+        let node = Arc::downgrade(self);
+        let is_restricted = move |path: &str| node.upgrade().is_none_or(|node| node.is_restricted(path));
+        self.tree().panics.is_restricted.get_or_init(|| Box::new(is_restricted));
+    }
+
+    /// Whether the actor belongs to a service that may refuse some member. A layer may do that too.
+    fn is_restricted(&self, path: &str) -> bool {
+        let Some(below) = path.strip_prefix("node/service/") else {
+            return path.starts_with("node/callback/");
+        };
+        let endpoint = below.split('/').next().and_then(|service| self.endpoint_with_keys(service));
+        endpoint
+            .is_none_or(|endpoint| endpoint.core.policies.len() > BUILT_IN_POLICIES || endpoint.has_layers())
+            || !self.rules().is_empty()
+            || self.policy().has_access_rules()
+    }
+}
