@@ -326,6 +326,34 @@ def maps_and_rooms_open(browser: Browser, mesh: Mesh, url: str) -> None:
     tab.close()
 
 
+def internal_services_are_folded(browser: Browser, mesh: Mesh, url: str) -> None:
+    mesh.start(["topic", "serve"], "folded")
+    tab = Tab(browser, url)
+    tab.open("services")
+    names = column(tab, "Services", "Service")
+    internal = names.filter(has_text="mailbox.Backup")
+    unfold = tab.page.get_by_role("button", name="internal services")
+    expect(unfold).to_contain_text("Show")
+    expect(internal).to_have_count(0)
+    unfolded = names.all_inner_texts()
+    tab.looks_right("services-folded")
+    unfold.click()
+    expect(internal).to_have_count(1)
+    check(names.first.inner_text() == unfolded[0], "the application is not first")
+    unfold.click()
+    tab.page.get_by_placeholder("Filter by name or node").fill("backup")
+    expect(internal).to_have_count(1)
+
+    tab.open("actors/folded")
+    actor = column(tab, "Actors", "Actor").filter(has_text="service/topics.Inspect")
+    unfold = tab.page.get_by_role("button", name="Children of internal services")
+    expect(unfold).to_be_visible()
+    expect(actor).to_have_count(0)
+    unfold.click()
+    expect(actor).to_have_count(1)
+    tab.close()
+
+
 def a_canary_is_charted(browser: Browser, mesh: Mesh, url: str) -> None:
     tab = Tab(browser, url)
     tab.open("policy")
@@ -352,7 +380,7 @@ def main() -> None:
         try:
             url = mesh.serve("clock.Clock", "asked", "--console", str(free_port())) or ""
             for shows in (a_users_service_has_its_page, says_why_a_page_is_empty, mailboxes_open, topics_reach_the_terminal_and_back,
-                          entities_open, a_run_has_a_timeline, maps_and_rooms_open, a_canary_is_charted):
+                          entities_open, a_run_has_a_timeline, maps_and_rooms_open, internal_services_are_folded, a_canary_is_charted):
                 began = time.monotonic()
                 shows(browser, mesh, url)
                 print(f"console: {shows.__name__} in {time.monotonic() - began:.1f} s", flush=True)

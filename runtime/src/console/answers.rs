@@ -18,7 +18,7 @@ use crate::{
     },
     events::Happened,
     node::NodeInner,
-    report::{ActorRow, Deadlock, SpanInfo, Traffic, Waterfall, deadlocks},
+    report::{ActorRow, Deadlock, SpanInfo, Traffic, Waterfall, deadlocks, foldable_actors},
     telemetry::{MarkedTrace, Trace},
     time::duration::millis,
 };
@@ -93,7 +93,10 @@ pub(super) async fn traffic(node: &Arc<NodeInner>) -> JsonAnswer {
 pub(super) async fn tree(node: &Arc<NodeInner>, name: String) -> JsonAnswer {
     let query = Query::Of { node: name, query: Box::new(Query::Tree) };
     match server::answer_to(node, &Caller::console(node.id()), query).await {
-        Answer::Tree(actors) => JsonAnswer::with_texts(&json!({ "tree": ActorRow::tree(actors) })),
+        Answer::Tree(actors) => {
+            let foldable = foldable_actors(&actors);
+            JsonAnswer::with_texts(&json!({ "tree": ActorRow::tree(actors), "foldable": foldable }))
+        }
         other => JsonAnswer::of(&other),
     }
 }
@@ -189,7 +192,8 @@ mod tests {
     #[test]
     fn events_get_sentences_and_other_responses_are_unchanged() {
         let event = MeshEvent::Died { peer: "b".to_owned() };
-        let happened = Happened { seq: 1, unix_ms: 2, node: "a".to_owned(), left_out: 0, event };
+        let happened =
+            Happened { seq: 1, unix_ms: 2, node: "a".to_owned(), left_out: 0, internal: false, event };
         let answers = BTreeMap::from([
             ("a".to_owned(), Answer::Events { events: vec![happened], missed: 3 }),
             ("b".to_owned(), Answer::Unknown("left out".to_owned())),

@@ -19,7 +19,7 @@ use crate::{
     },
     node::NodeInner,
     report::{
-        Traffic,
+        Traffic, foldable_services,
         rates::{Answers, Window},
     },
 };
@@ -54,7 +54,10 @@ impl Rates {
         let traffic = answers.into_iter().map(|(name, answer)| (name, traffic(answer))).collect_by_insert();
         // `asked` names the node through which the mesh was queried.
         let answers = Answers { asked: node.name().to_owned(), nodes: node.node_infos(), traffic };
-        let rates = with_texts(&cache.window.add(answers))?;
+        let measured = cache.window.add(answers);
+        let mut rates = with_texts(&measured)?;
+        // The page adds what it knows of findings.
+        rates["foldable"] = foldable_services(&measured, &[]).into();
         let rates = Bytes::from(serde_json::to_vec(&rates)?);
         cache.rates = Some((Instant::now(), rates.clone()));
         Ok(rates)

@@ -89,18 +89,23 @@ impl EventLog {
 
     /// Adds an event.
     pub(crate) fn emit(&self, event: MeshEvent) {
-        self.append(event, 0);
+        self.append(event, 0, false);
+    }
+
+    /// Adds an event with the mark [`Happened::internal`].
+    pub(crate) fn emit_internal(&self, event: MeshEvent) {
+        self.append(event, 0, true);
     }
 
     /// Adds an event unless it exceeds the rate limit.
     pub(crate) fn emit_limited(&self, limit: &RateLimit, event: impl FnOnce() -> MeshEvent) {
         if let Some(left_out) = limit.pass(Instant::now()) {
-            self.append(event(), left_out);
+            self.append(event(), left_out, false);
         }
     }
 
-    fn append(&self, event: MeshEvent, left_out: u64) {
-        event.log(&self.node, (left_out > 0).then_some(left_out));
+    fn append(&self, event: MeshEvent, left_out: u64, internal: bool) {
+        event.log(&self.node, (left_out > 0).then_some(left_out), internal.then_some(true));
         let (unix_ms, node) = (self.clock.now_ms(), self.node.clone());
         let mut buffer = self.buffer.lock();
         buffer.newest += 1;
@@ -108,7 +113,7 @@ impl EventLog {
         if buffer.ring.len() == EVENTS_MAX {
             buffer.ring.pop_front();
         }
-        buffer.ring.push_back(Happened { seq, unix_ms, node, left_out, event });
+        buffer.ring.push_back(Happened { seq, unix_ms, node, left_out, internal, event });
         drop(buffer);
         self.changes.bump();
     }

@@ -23,7 +23,8 @@ fn an_event_is_flat_json_and_displays_as_a_sentence() {
     let event =
         MeshEvent::SessionDown { peer: "attic".to_owned(), why: "the peer stopped responding".to_owned() };
     // `Happened` is an event record. `left_out` counts the events that rate limiting dropped before it.
-    let record = Happened { seq: 7, unix_ms: 5, node: "cellar".to_owned(), left_out: 0, event };
+    let record =
+        Happened { seq: 7, unix_ms: 5, node: "cellar".to_owned(), left_out: 0, internal: false, event };
     let value = serde_json::to_value(&record).unwrap();
     assert_eq!(
         value,

@@ -9,6 +9,7 @@ use clap::ValueEnum;
 use tracing::{
     Event, Level,
     field::{Field, Visit as _},
+    level_filters::LevelFilter,
 };
 use tracing_subscriber::{
     EnvFilter, Registry,
@@ -61,7 +62,8 @@ pub enum LogFormat {
 /// Prefixes each line with the time of day.
 struct TimeOfDay;
 
-/// Formats info-level mesh events for a terminal, without their [`HIDDEN_FIELDS`].
+/// Formats info-level mesh events for a terminal, without their [`HIDDEN_FIELDS`]. Omits the start of internal
+/// services, unless the filter has a debug level.
 struct BriefFormat<E> {
     /// The formatter for all other lines.
     full: E,
@@ -135,6 +137,15 @@ pub fn parse_filter(text: &str) -> Result<String, String> {
     Ok(text.trim().to_owned())
 }
 
+/// Whether qmesh has marked a line as the regular start of an internal service.
+fn is_internal(event: &Event<'_>) -> bool {
+    let mut is_marked = false;
+    if *event.metadata().level() == Level::INFO && event.metadata().target().starts_with("qmesh::") {
+        event.record(&mut |field: &Field, _value: &dyn fmt::Debug| is_marked |= field.name() == "internal");
+    }
+    is_marked
+}
+
 // === impl Logs ===
 
 impl Logs {
@@ -160,6 +171,9 @@ where
         mut writer: Writer<'_>,
         event: &Event<'_>,
     ) -> fmt::Result {
+        if is_internal(event) && LevelFilter::current() < LevelFilter::DEBUG {
+            return Ok(());
+        }
         let metadata = event.metadata();
         if !self.is_terminal || metadata.target() != events::TARGET || *metadata.level() != Level::INFO {
             return self.full.format_event(context, writer, event);

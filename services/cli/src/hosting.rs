@@ -3,7 +3,7 @@
 use std::{future::pending, io};
 
 pub(crate) use qmesh::__cli::hosting::{Hosting, Plan};
-use qmesh::{Address, Node, NodeBuilder, OpenConsole};
+use qmesh::{Address, Node, NodeBuilder, OpenConsole, diagnostics::is_internal_service};
 use qmesh_gateway::{PortAddress, Ports};
 use qmesh_services::Stock;
 use qmesh_terminal::{
@@ -12,7 +12,7 @@ use qmesh_terminal::{
 };
 use serde::Serialize;
 
-use crate::buffered_log::BufferedLog;
+use crate::{buffered_log::BufferedLog, service_list};
 
 /// The startup summary of a node.
 #[derive(Debug, Serialize)]
@@ -125,11 +125,17 @@ impl StartupSummary {
         output::line(format!("The node {} is running.\n", bold(&self.node)))?;
         let mut facts = Table::new(["", "", ""]);
         let listeners = self.listeners.iter().map(|port| (port.protocol(), port.to_string()));
+        let names = self.services.iter().map(String::as_str);
+        let (internal, own): (Vec<_>, Vec<_>) =
+            names.partition(|name| is_internal_service(name, &self.services));
+        // A node without other services was started for the internal ones.
+        let (named, folded) = if own.is_empty() { (internal, Vec::new()) } else { (own, internal) };
         let node_facts = [
             ("mesh", self.mesh.clone()),
             ("id", self.id.clone()),
             ("address", text::addresses(&self.addresses).join("\n")),
-            ("services", self.services.join(", ")),
+            ("services", named.join(", ")),
+            ("internal", service_list::packages(&folded)),
             ("data", self.data_dir.clone()),
             ("metrics", self.metrics.clone().unwrap_or_default()),
             ("console", self.console.clone().unwrap_or_default()),

@@ -45,9 +45,10 @@ export function actorsPage({ traffic, argument, signal }) {
     }
     select.value = node;
     const events = of(node, "events", { events: { after, max: RESTARTS_MAX, wait_ms: 0 } }, signal).catch(unlessUnanswered);
-    const [actors, told] = await Promise.all([treeOf(node, signal), events, traffic.refresh(signal)]);
+    const [{ actors, foldable }, told] = await Promise.all([treeOf(node, signal), events, traffic.refresh(signal)]);
     const waiting = traffic.waiting;
     const queues = new Map(traffic.endpointsOf(node).map((queue) => [queue.service, queue]));
+    tree.foldable = new Set(foldable);
     tree.show(actors, waiting.filter((wait) => wait.at === node), queues);
     const restarted = actors.reduce((sum, actor) => sum + actor.restarts, 0);
     total.textContent = `${things(actors.length, "actor")} on ${node}, ${things(restarted, "restart")}`;

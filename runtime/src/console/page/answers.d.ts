@@ -70,6 +70,7 @@ export interface Happened {
   unix_ms: number;
   node: string;
   left_out?: number;
+  internal?: boolean;
   event: string;
   text: string;
   severity: "info" | "warning" | "error";
@@ -98,6 +99,8 @@ export interface MeshRates {
   seconds: number;
   calls: Calls;
   services: ServiceRow[];
+  /** The healthy internal services. */
+  foldable: string[];
   nodes: NodeRow[];
   pairs: PairRow[];
   deadlocks: Deadlock[];
@@ -313,6 +316,8 @@ export interface Answer {
   services: ServiceInfo[];
   methods: MethodInfo[];
   tree: ActorRow[];
+  /** Accompanies a tree: the paths of its healthy internal services. */
+  foldable: string[];
   about: About;
   events: { events: Happened[]; missed: number };
   traces: TraceInfo[];

@@ -109,11 +109,11 @@ export async function waterfalls(id, signal) {
  * Fetches the supervision tree of a node, with each actor after its parent.
  * @param {string} node
  * @param {AbortSignal | null} [signal]
- * @returns {Promise<ActorRow[]>}
+ * @returns {Promise<{ actors: ActorRow[], foldable: string[] }>}
  */
 export async function tree(node, signal) {
   const { answer } = await post("/api/tree", JSON.stringify(node), signal);
-  return content("tree", answer);
+  return { actors: content("tree", answer), foldable: content("foldable", answer) };
 }
 
 /**

@@ -31,7 +31,7 @@ export function eventsPage() {
   const show = () => {
     const wanted = filter.value.trim().toLowerCase();
     const fits = (/** @type {Event} */ event) => (!node.value || event.node === node.value) && (!kind.value || event.event === kind.value)
-      && (!wanted || event.words.includes(wanted));
+      && (!wanted || event.words.includes(wanted)) && (!event.internal || Boolean(wanted || kind.value));
     const shown = [...all.values()].filter(fits).sort(newest);
     list.show(shown.slice(0, SHOWN_MAX), JSON.stringify([wanted, node.value, kind.value]));
     none.hidden = list.items.length > 0;

@@ -11,6 +11,8 @@ const PAUSE_MS = 3000;
 export class Findings {
   /** The time of the next query. */
   due = 0;
+  /** What the findings are about. @type {Set<string>} */
+  subjects = new Set();
   summary = h("summary");
   list = h("ul", { tabindex: 0, "aria-label": "Findings" });
 
@@ -37,6 +39,7 @@ export class Findings {
    * @param {Finding[]} found
    */
   #show(found) {
+    this.subjects = new Set(found.map((finding) => finding.about));
     this.element.hidden = found.length === 0;
     attr(this.element, "data-severity", found[0]?.severity);
     text(this.summary, things(found.length, "finding"));

@@ -42,7 +42,7 @@ const ROUTES = {
  */
 const ABOVE = { node: "mesh", service: "services", trace: "traces" };
 
-const traffic = new Traffic();
+const traffic = new Traffic((service) => findings.subjects.has(service));
 const [nav, status, held, theme, notices, main] = ["nav", "status", "hold", "theme", "notices", "main"]
   .map((id) => /** @type {HTMLElement} */ (document.getElementById(id)));
 const findings = new Findings(/** @type {HTMLElement} */ (document.getElementById("findings")));

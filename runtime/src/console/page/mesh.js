@@ -48,8 +48,9 @@ export function meshPage({ traffic }) {
     const arrows = traffic.pairs.map((load) => ({ from: load.from_node, to: load.node, load }));
     figures.show(summary(all, traffic));
     spark.show(traffic.history());
-    graph.show(all, arrows, lines);
-    nodes.show(all);
+    const brief = all.map((node) => ({ ...node, services: inBrief(node.services, traffic) }));
+    graph.show(brief, arrows, lines);
+    nodes.show(brief);
     if (traffic.isKnown) calls.show(arrows);
     sessions.show(lines);
     alarms(alarm, traffic);
@@ -88,14 +89,25 @@ function summary(nodes, traffic) {
   const there = nodes.filter((node) => node.state !== "gone");
   const gone = nodes.length - there.length;
   const services = new Set(there.flatMap((node) => node.services));
+  const internal = [...services].filter((name) => traffic.isFoldable(name)).length;
   return [
     ["nodes", count(there.length), gone > 0 ? `${gone} gone` : ""],
-    ["services", count(services.size)],
+    ["services", count(services.size - internal), internal > 0 ? `+ ${internal} internal` : ""],
     ["calls per second", orNone(load?.rate_text)],
     ["failed", failedText(load), "", isFailing(load) ? "bad" : null],
     ["p50 latency", orNone(load?.p50_text)],
     ["p99 latency", orNone(load?.p99_text)],
   ];
+}
+
+/**
+ * The names of a node's services, without the healthy internal ones. These are counted if there are no others.
+ * @param {string[]} services
+ * @param {Traffic} traffic
+ */
+function inBrief(services, traffic) {
+  const own = services.filter((name) => !traffic.isFoldable(name));
+  return own.length === 0 && services.length > 0 ? [`${services.length} internal`] : own;
 }
 
 function nodeTable() {

@@ -21,6 +21,7 @@ export function nodePage({ traffic, argument: name }) {
   const standing = h("span");
   const facts = new Facts();
   const queues = queueTable("Services", { byNode: false });
+  queues.isFoldable = (queue) => traffic.isFoldable(queue.service);
   const served = flowTable("Callers", [{ label: "From", cell: (flow) => [flow.from || flow.node, "muted"] }], "No incoming calls.");
   const calls = flowTable("Calls", [
     { label: "By", cell: (flow) => [flow.from || "the program itself", "muted"] },

@@ -26,6 +26,7 @@ export function servicesPage({ traffic }) {
   const alarm = h("div");
   const filter = search("Filter by name or node", () => show());
   const table = serviceTable(traffic);
+  table.isFoldable = (service) => traffic.isFoldable(service.name);
   const total = h("span", { class: "muted" });
   /** @type {Service[]} */
   let rows = [];

@@ -1,7 +1,7 @@
 // A table that can be sorted by any column, and whose cells change in place.
 
 import { attr, fill, h, text } from "./dom.js";
-import { count } from "./format.js";
+import { count, things } from "./format.js";
 import { scroller } from "./scroll.js";
 import { Rows } from "./steady.js";
 
@@ -35,6 +35,9 @@ export class Table {
   rows = [];
   choice = "";
   showsAll = false;
+  /** Selects the healthy internal services. They come last, and only on request. @type {(row: Row) => boolean} */
+  isFoldable = () => false;
+  #isUnfolded = false;
   /** The row of each `tr`. @type {WeakMap<HTMLTableRowElement, Row>} */
   #rowOf = new WeakMap();
   /** A hidden cell, used to get the text of cells for comparison. */
@@ -62,9 +65,11 @@ export class Table {
     this.none = h("p", { class: "empty" });
     this.rest = h("button", { class: "quiet", type: "button", onclick: () => this.#showAll() });
     this.more = h("div", { class: "more" }, this.rest);
+    this.unfold = h("button", { class: "quiet", type: "button", onclick: () => this.#toggleFold() });
+    this.fold = h("div", { class: "more" }, this.unfold);
     // Whether there are rows is unknown until the first response.
-    for (const part of [this.scroll, this.none, this.more]) part.hidden = true;
-    this.element = h("div", {}, this.scroll, this.none, this.more);
+    for (const part of [this.scroll, this.none, this.more, this.fold]) part.hidden = true;
+    this.element = h("div", {}, this.scroll, this.none, this.more, this.fold);
     /** @type {Rows<Row, HTMLTableRowElement>} */
     this.list = new Rows(body, key, () => this.#make(), (tr, row) => this.#update(tr, row));
   }
@@ -77,14 +82,19 @@ export class Table {
   show(rows, choice = "") {
     this.rows = rows;
     this.choice = choice;
-    const sorted = this.#sorted(rows);
-    this.list.show(this.showsAll ? sorted : sorted.slice(0, this.shown), JSON.stringify([choice, this.sort, this.showsAll]));
+    const own = this.#sorted(rows.filter((row) => !this.isFoldable(row)));
+    const internal = this.#sorted(rows.filter(this.isFoldable));
+    const canFold = !choice && own.length > 0 && internal.length > 0;
+    const sorted = canFold && !this.#isUnfolded ? own : [...own, ...internal];
+    this.fold.hidden = !canFold;
+    text(this.unfold, canFold ? `${this.#isUnfolded ? "Hide" : "Show"} ${things(internal.length, "internal service")}` : "");
+    this.list.show(this.showsAll ? sorted : sorted.slice(0, this.shown), JSON.stringify([choice, this.sort, this.showsAll, this.#isUnfolded]));
     const listed = this.list.items.length;
     this.scroll.hidden = listed === 0;
     this.none.hidden = listed > 0;
     text(this.none, this.empty);
-    this.more.hidden = this.showsAll || rows.length <= this.shown;
-    text(this.rest, `Show all ${count(rows.length)}`);
+    this.more.hidden = this.showsAll || sorted.length <= this.shown;
+    text(this.rest, `Show all ${count(sorted.length)}`);
     const [first, isDown] = this.sort[0] ?? [];
     this.heads.forEach((head, at) => attr(head, "aria-sort", at === first ? (isDown ? "descending" : "ascending") : null));
   }
@@ -107,6 +117,11 @@ export class Table {
     const cell = column.cell(row, this.#spare);
     if (cell instanceof Element) return cell.textContent;
     return Array.isArray(cell) ? cell[0] : cell;
+  }
+
+  #toggleFold() {
+    this.#isUnfolded = !this.#isUnfolded;
+    this.show(this.rows, this.choice);
   }
 
   #showAll() {

@@ -18,6 +18,11 @@ export class Traffic {
   /** By service; "" is the whole mesh. @type {Map<string, number[]>} */
   #histories = new Map();
 
+  /** @param {(service: string) => boolean} hasFinding */
+  constructor(hasFinding) {
+    this.hasFinding = hasFinding;
+  }
+
   /** @param {AbortSignal} signal */
   async refresh(signal) {
     this.#rates = await rates(signal);
@@ -74,6 +79,14 @@ export class Traffic {
   /** @param {string} name @returns {ServiceRow | undefined} */
   service(name) {
     return this.#rates?.services.find(({ service }) => service === name);
+  }
+
+  /**
+   * Whether a service is one of qmesh's own, and needs no attention.
+   * @param {string} name
+   */
+  isFoldable(name) {
+    return (this.#rates?.foldable.includes(name) ?? false) && !this.hasFinding(name);
   }
 
   /** The calls between nodes. */

@@ -36,6 +36,8 @@ const COLUMNS = [
 export class ActorTree {
   /** The branches that the user collapsed or expanded, by path. @type {Map<string, boolean>} */
   folded = new Map();
+  /** The paths of the healthy internal services. @type {Set<string>} */
+  foldable = new Set();
   /** @type {[ActorRow[], Waiting[], Map<string, EndpointRow>]} */
   #last = [[], [], new Map()];
   /** @type {WeakMap<Element, Row>} */
@@ -83,7 +85,7 @@ export class ActorTree {
       if (!isFolded) for (const child of children) walk(child, depth + 1);
     };
     for (const root of branches(actors)) {
-      const found = wanted ? matching(root, wanted) : gathered(root);
+      const found = wanted ? matching(root, wanted) : withInternalGroup(gathered(root), this.foldable);
       if (found) walk(found, 0);
     }
     return rows;
@@ -188,4 +190,17 @@ function gathered({ children, ...branch }) {
   const others = children.filter((child) => !taken.has(child)).map(gathered);
   const gathering = many.map(([kind, alike]) => ({ path: `${branch.path}/${kind}`, name: kind, children: alike }));
   return { ...branch, children: [...others, ...gathering] };
+}
+
+/**
+ * Moves the healthy internal services to a last branch of their own.
+ * @param {Branch} root
+ * @param {Set<string>} foldable
+ * @returns {Branch}
+ */
+function withInternalGroup(root, foldable) {
+  const internal = root.children.filter((child) => foldable.has(child.path));
+  if (internal.length === 0) return root;
+  const group = { path: `${root.path}/internal services`, name: "internal services", children: internal };
+  return { ...root, children: [...root.children.filter((child) => !foldable.has(child.path)), group] };
 }

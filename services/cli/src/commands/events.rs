@@ -39,6 +39,9 @@ pub(crate) struct Args {
     /// Only warnings and errors.
     #[arg(short, long)]
     warnings: bool,
+    /// Also show the start of qmesh's internal services, as --kind, --service and JSON output do.
+    #[arg(long)]
+    internal: bool,
     #[command(flatten)]
     target: Target,
 }
@@ -60,6 +63,7 @@ pub(crate) async fn run(mut args: Args, output: OutputFormat) -> anyhow::Result<
     let mut known = read_new(&mut client, &mut merge, output).await?;
     warn_of_unresponsive(&merge, output);
     args.resolve_names(&mut client, &known, output).await?;
+    args.internal |= output == OutputFormat::Json || args.service.is_some() || !args.kind.is_empty();
     known.retain(|entry| args.matches_filters(entry));
     let skipped = args.count.map_or(0, |last| known.len().saturating_sub(last));
     print(&known[skipped..], output, &mut columns)?;
@@ -229,6 +233,7 @@ impl Args {
             && of.is_none_or(|name| entry.node == name || event.peer() == Some(name))
             && self.service.as_deref().is_none_or(|service| event.service() == Some(service))
             && entry.unix_ms >= since
+            && (self.internal || !entry.internal)
             && (!self.warnings || event.severity() != Severity::Info)
     }
 }

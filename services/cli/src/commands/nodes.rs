@@ -9,7 +9,7 @@ use qmesh_terminal::{
 };
 use tokio::time::timeout;
 
-use crate::{connect::Target, health, session_path::SessionPath};
+use crate::{connect::Target, health, service_list, session_path::SessionPath};
 
 /// Timeout for asking the other nodes which peers they refuse.
 const OTHER_REPORTS_TIMEOUT: Duration = Duration::from_millis(500);
@@ -93,7 +93,7 @@ fn row(node: &NodeInfo, connected_node: &str) -> [TableCell; 8] {
         ),
         TableCell::new(node.id.chars().take(6).collect(), Shade::Faint),
         TableCell::new(addresses.join("\n"), Shade::Plain),
-        TableCell::new(node.services.join(", "), Shade::Plain),
+        TableCell::new(service_list::in_brief(&node.services), Shade::Plain),
         TableCell::new(node.zone.clone().unwrap_or_default(), Shade::Plain),
         TableCell::new(
             path.unwrap_or_else(|| "-".to_owned()),

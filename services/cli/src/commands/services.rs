@@ -1,9 +1,16 @@
 //! `qmesh services`: lists the services of the mesh with their nodes, or the methods of one
 //! service.
 
-use std::{process::ExitCode, time::Duration};
+use std::{
+    io::{self, IsTerminal as _},
+    process::ExitCode,
+    time::Duration,
+};
 
-use qmesh::{ControlClient, ControlError, MethodInfo, ServiceInfo};
+use qmesh::{
+    __cli::has_placeholder_types, ControlClient, ControlError, MethodInfo, ServiceInfo,
+    diagnostics::is_internal_service,
+};
 use qmesh_terminal::{
     exit::{Exit, Problem},
     output::{self, OutputFormat, Shade, Table, TableCell, faint},
@@ -13,6 +20,7 @@ use qmesh_terminal::{
 use crate::{
     connect::Target,
     parse::names::{self, Match},
+    service_list,
 };
 
 /// Arguments of `qmesh services`.
@@ -21,6 +29,9 @@ pub(crate) struct Args {
     /// List the methods of this service, for example echo.Echo.
     #[arg(value_name = "SERVICE")]
     service: Option<String>,
+    /// Also list qmesh's internal services. JSON output always does.
+    #[arg(long, conflicts_with = "service")]
+    internal: bool,
     #[command(flatten)]
     target: Target,
 }
@@ -38,12 +49,16 @@ pub(crate) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<Exit
     let client = args.target.connect().await?;
     match &args.service {
         Some(service) => methods(client, service, output).await?,
-        None => services(client, output).await?,
+        None => services(client, args.internal, output).await?,
     }
     Ok(ExitCode::SUCCESS)
 }
 
-async fn services(mut client: ControlClient, output: OutputFormat) -> anyhow::Result<()> {
+async fn services(
+    mut client: ControlClient,
+    shows_internal: bool,
+    output: OutputFormat,
+) -> anyhow::Result<()> {
     let services = client.services().await;
     let connected_node = client.node().to_owned();
     client.close().await;
@@ -55,7 +70,13 @@ async fn services(mut client: ControlClient, output: OutputFormat) -> anyhow::Re
         return Ok(output::line("no node serves anything; start one that does: qmesh serve echo.Echo")?);
     }
     let mut table = Table::new(["SERVICE", "NODES", "VERSION"]).droppable(&["VERSION"]);
-    for service in &services {
+    let names: Vec<_> = services.iter().map(|service| service.name.as_str()).collect();
+    let (internal, own): (Vec<_>, Vec<_>) =
+        services.iter().partition(|service| is_internal_service(&service.name, &names));
+    let (unfolded, folded): (Vec<_>, Vec<_>) = internal.into_iter().partition(|service| {
+        shows_internal || own.is_empty() || service.nodes.is_empty() || !service.warming.is_empty()
+    });
+    for service in own.into_iter().chain(unfolded) {
         table.row([
             TableCell::new(service.name.clone(), Shade::Name),
             TableCell::new(nodes(service), Shade::Plain),
@@ -63,6 +84,14 @@ async fn services(mut client: ControlClient, output: OutputFormat) -> anyhow::Re
         ]);
     }
     table.print()?;
+    if !folded.is_empty() {
+        let names: Vec<_> = folded.iter().map(|service| service.name.as_str()).collect();
+        let count = text::count(names.len(), "internal service");
+        // Scripts search this output for the name of a service.
+        let listed =
+            if io::stdout().is_terminal() { service_list::packages(&names) } else { names.join(", ") };
+        output::prose(faint(&format!("+ {count} (see --internal): {listed}")))?;
+    }
     Ok(output::line(faint(&format!("\nas seen by node {connected_node}")))?)
 }
 
@@ -91,7 +120,12 @@ pub(crate) async fn find(
         Match::Close(name) => Some(name.to_owned()),
         Match::None => None,
     };
-    Ok(Err(UnknownService { known: names::join(known()), similar }))
+    let known = if services.is_empty() {
+        "none".to_owned()
+    } else {
+        service_list::in_brief(&Vec::from_iter(known()))
+    };
+    Ok(Err(UnknownService { known, similar }))
 }
 
 async fn methods(mut client: ControlClient, typed: &str, output: OutputFormat) -> anyhow::Result<()> {
@@ -122,17 +156,12 @@ async fn methods(mut client: ControlClient, typed: &str, output: OutputFormat) -
             "\n{service} is an HTTP service\n{}",
             text::with_program_name(&http_hint(&service))
         ))?;
-    } else if methods.iter().any(|method| is_untyped(&method.signature)) {
+    } else if methods.iter().any(|method| has_placeholder_types(&method.signature, method.one_way)) {
         output::line(text::with_program_name(&format!(
             "\nFor the types, run `qmesh contract show {service}`."
         )))?;
     }
     Ok(())
-}
-
-/// Whether a signature has `_` in place of types. Python and Node.js services have such signatures.
-pub(crate) fn is_untyped(signature: &str) -> bool {
-    [": _", " -> _", "<_>"].iter().any(|placeholder| signature.contains(placeholder))
 }
 
 /// Whether these are the signatures of an HTTP service, which has one method per verb, and `other` for the rest.

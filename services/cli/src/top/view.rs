@@ -47,7 +47,7 @@ pub(crate) fn draw(frame: &mut Frame<'_>, view: &ViewState, snapshot: &MeshRates
     match &view.detail {
         Some(Detail::Findings) => findings::draw(frame, body, view),
         Some(Detail::Service(name)) => draw_service(frame, body, name, snapshot),
-        Some(Detail::Node(name)) => draw_node(frame, body, name, snapshot),
+        Some(Detail::Node(name)) => draw_node(frame, body, name, snapshot, &view.folded(snapshot)),
         None => draw_tables(frame, body, view, snapshot),
     }
     if view.last_error.is_some() {
@@ -79,7 +79,7 @@ fn draw_header(frame: &mut Frame<'_>, area: Rect, view: &ViewState, snapshot: &M
         line.extend([
             Span::from(text::count(snapshot.nodes.len(), "node")),
             dot(),
-            Span::from(text::count(snapshot.services.len(), "service")),
+            Span::from(text::count(snapshot.services.len() - view.folded(snapshot).len(), "service")),
             dot(),
             Span::from(format!("{} calls/s", HumanRate(snapshot.calls.rate))).bold(),
             dot(),
@@ -121,7 +121,8 @@ fn draw_tables(frame: &mut Frame<'_>, area: Rect, view: &ViewState, snapshot: &M
     if area.height < ALL_TABLES_HEIGHT_MIN {
         return draw_pane(frame, area, view, snapshot, view.pane, true);
     }
-    let wanted = u16::try_from(snapshot.services.len()).unwrap_or(u16::MAX).saturating_add(4);
+    let unfolded = snapshot.services.len() - view.folded(snapshot).len();
+    let wanted = u16::try_from(unfolded).unwrap_or(u16::MAX).saturating_add(4);
     let top = wanted.clamp(8, area.height / 2);
     let [services, below] = Layout::vertical([Constraint::Length(top), Constraint::Min(8)]).areas(area);
     draw_pane(frame, services, view, snapshot, Pane::Services, false);
@@ -153,8 +154,10 @@ fn draw_pane(
     let table = view.table(pane);
     match pane {
         Pane::Services => {
-            let rows = view.rows(pane, &snapshot.services);
-            let title = title("services", 1, rows.len(), snapshot.services.len());
+            let rows = view.service_rows(snapshot);
+            let folded = view.folded(snapshot).len();
+            let title =
+                title("services", 1, rows.len(), snapshot.services.len() - folded) + &folded_note(folded);
             let trend = |row: &ServiceRow| view.history.get(&row.service).map(trend);
             let shown = TableContents { title: &title, rows: &rows, table, focus, trend: Some(&trend) };
             draw_table(frame, area, &shown);
@@ -170,6 +173,11 @@ fn draw_pane(
             draw_table(frame, area, &TableContents { title: &title, rows: &rows, table, focus, trend: None });
         }
     }
+}
+
+/// The end of a title that counts the folded services, and names the key that shows them.
+fn folded_note(count: usize) -> String {
+    if count == 0 { String::new() } else { format!("+ {count} internal (i) ") }
 }
 
 /// Whether a table has the keyboard focus.
@@ -315,7 +323,7 @@ fn draw_service(frame: &mut Frame<'_>, area: Rect, name: &str, snapshot: &MeshRa
 }
 
 /// Draws the detail view of a node.
-fn draw_node(frame: &mut Frame<'_>, area: Rect, name: &str, snapshot: &MeshRates) {
+fn draw_node(frame: &mut Frame<'_>, area: Rect, name: &str, snapshot: &MeshRates, folded: &[&str]) {
     let Some(row) = snapshot.nodes.iter().find(|row| row.node == name) else {
         return draw_message(frame, area, &format!("node {name} is no longer in the mesh"));
     };
@@ -325,10 +333,18 @@ fn draw_node(frame: &mut Frame<'_>, area: Rect, name: &str, snapshot: &MeshRates
         return draw_message(frame, area, &format!("{name} sent no report: {why}"));
     }
     let served = snapshot.services.iter().flat_map(|service| &service.endpoints);
-    let served: Vec<EndpointRow> = served.filter(|endpoint| endpoint.node == name).cloned().collect();
+    let served = served.filter(|endpoint| endpoint.node == name).cloned();
+    let (internal, served): (Vec<EndpointRow>, Vec<_>) =
+        served.partition(|endpoint| folded.contains(&endpoint.load.service.as_str()));
     let lines = u16::try_from(served.len()).unwrap_or(u16::MAX).saturating_add(3).min(area.height / 2);
     let [services, below] = Layout::vertical([Constraint::Length(lines), Constraint::Min(4)]).areas(area);
-    draw_list(frame, services, &format!(" {name}: what it serves "), &served, 1);
+    draw_list(
+        frame,
+        services,
+        &format!(" {name}: what it serves {}", folded_note(internal.len())),
+        &served,
+        1,
+    );
     draw_list(frame, below, " sessions ", sessions, 0);
 }
 
@@ -370,7 +386,7 @@ fn draw_footer(frame: &mut Frame<'_>, area: Rect, view: &ViewState) {
     frame.render_widget(Line::from(line), area);
 }
 
-const HELP: [(&str, &str); 21] = [
+const HELP: [(&str, &str); 22] = [
     ("1 2 3, tab", "services, nodes, who calls whom"),
     ("↑ ↓, j k", "select a row"),
     ("enter", "methods and callers of a service, sessions of a node"),
@@ -378,6 +394,7 @@ const HELP: [(&str, &str); 21] = [
     ("s, r", "sort by the next column; reverse the order"),
     ("/", "filter the rows"),
     ("d", "the findings of qmesh doctor, with advice"),
+    ("i", "show or fold the healthy internal services"),
     ("space", "pause"),
     ("q", "quit"),
     ("", ""),

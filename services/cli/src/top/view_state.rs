@@ -5,6 +5,7 @@ use std::collections::{HashMap, VecDeque};
 
 use qmesh::{
     Finding,
+    diagnostics::foldable_services,
     rates::{EdgeRow, MeshRates, NodeRow, ServiceRow},
 };
 use ratatui::crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
@@ -51,6 +52,7 @@ pub(crate) struct ViewState {
     pub(super) is_typing: bool,
     pub(super) detail: Option<Detail>,
     pub(super) shows_help: bool,
+    shows_internal: bool,
     pub(super) is_paused: bool,
     /// The last error, cleared by the next success.
     pub(super) last_error: Option<String>,
@@ -87,6 +89,7 @@ impl ViewState {
             is_typing: false,
             detail: None,
             shows_help: false,
+            shows_internal: false,
             is_paused: false,
             last_error: None,
             findings: Err("querying the nodes".to_owned()),
@@ -141,6 +144,7 @@ impl ViewState {
             KeyCode::Char('q') => return KeyAction::Quit,
             KeyCode::Char('?' | 'h') => self.shows_help = true,
             KeyCode::Char('d') => self.detail = Some(Detail::Findings),
+            KeyCode::Char('i') => self.shows_internal = !self.shows_internal,
             KeyCode::Char('/') => self.is_typing = true,
             KeyCode::Char(' ' | 'p') => self.is_paused = !self.is_paused,
             KeyCode::Esc | KeyCode::Backspace if self.detail.is_some() => self.detail = None,
@@ -214,12 +218,28 @@ impl ViewState {
         rows
     }
 
+    /// Returns the names of the internal services that are left out. A filter searches them too.
+    pub(super) fn folded<'a>(&self, snapshot: &'a MeshRates) -> Vec<&'a str> {
+        if self.shows_internal || !self.filter.is_empty() {
+            return Vec::new();
+        }
+        foldable_services(snapshot, self.findings.as_deref().unwrap_or_default())
+    }
+
+    /// Returns the [rows](Self::rows) of the services that are not folded.
+    pub(super) fn service_rows<'a>(&self, snapshot: &'a MeshRates) -> Vec<&'a ServiceRow> {
+        let folded = self.folded(snapshot);
+        let mut rows = self.rows(Pane::Services, &snapshot.services);
+        rows.retain(|row| !folded.contains(&row.service.as_str()));
+        rows
+    }
+
     fn keys(&self, snapshot: &MeshRates) -> Vec<String> {
         fn keys<R: TableRow>(rows: &[&R]) -> Vec<String> {
             rows.iter().map(|row| row.key()).collect()
         }
         match self.pane {
-            Pane::Services => keys(&self.rows(self.pane, &snapshot.services)),
+            Pane::Services => keys(&self.service_rows(snapshot)),
             Pane::Nodes => keys(&self.rows(self.pane, &snapshot.nodes)),
             Pane::Edges => keys(&self.rows(self.pane, &snapshot.edges)),
         }

@@ -187,3 +187,25 @@ fn findings_are_above_the_tables_and_a_key_shows_their_advice() {
     view.record_findings(Err("no answer".to_owned()));
     assert!(shows(&screen(&view, &shop(), (80, 24)), "not known: no answer"));
 }
+
+#[test]
+fn a_healthy_internal_service_is_folded_until_a_key_or_a_filter_asks_for_it() {
+    use ratatui::crossterm::event::KeyCode;
+
+    let mut snapshot = shop();
+    snapshot.services[0].service = "state.shop.Cart".to_owned();
+    let after = |keys: &str, snapshot: &MeshRates| {
+        let mut view = ViewState::new();
+        for key in keys.chars() {
+            view.press(KeyCode::Char(key).into(), snapshot);
+        }
+        screen(&view, snapshot, (140, 40))
+    };
+    assert!(shows(&after("", &snapshot), "state.shop.Cart"), "it has restarted");
+    snapshot.services[0].restarts = 0;
+    let folded = after("", &snapshot);
+    assert!(shows(&folded, "services (2) + 1 internal (i)") && !shows(&folded, "state."), "{folded:#?}");
+    for keys in ["i", "/cart"] {
+        assert!(shows(&after(keys, &snapshot), "state.shop.Cart"), "{keys}");
+    }
+}
