@@ -11,7 +11,8 @@ use qmesh::{durable::StoreRecord, server::ClockReading};
 use tokio::sync::oneshot;
 
 use crate::mailbox::{
-    Applied, Batch, Change, Limits, MailboxError, Row, RowKey, Seq, Settings, Standing, StoreError,
+    Applied, Batch, Change, Limits, MailboxError, Provisional, Row, RowKey, Seq, Settings, Standing,
+    StoreError,
     entry::seal,
     forward_step::ForwardStep,
     mailbox_state::{Counts, IDS_PER_MESSAGE, MailboxState, NewMessage, SETTINGS, StepContext},
@@ -46,6 +47,7 @@ pub(super) struct InstanceState {
     pub(super) store: Option<StoreRecord>,
     /// Whether the shared store differs from the store that the node used before.
     pub(super) has_lost_database: bool,
+    pub(super) provisional: Option<Provisional>,
     /// Whether the store was [detached](crate::mailbox::Store::is_detached) after the last batch.
     pub(super) is_detached: bool,
     /// The mailboxes being loaded from a shared store, and whether the instance still owns each.
@@ -117,6 +119,7 @@ impl InstanceState {
             marks: Marks::default(),
             store: None,
             has_lost_database: false,
+            provisional: None,
             is_detached: false,
             loading: BTreeMap::new(),
             mailboxes: BTreeMap::new(),
@@ -136,6 +139,9 @@ impl InstanceState {
 
     /// Returns where a mailbox is, or the step needed before this instance can serve it.
     pub(super) fn locate(&self, mailbox: &str) -> Result<Location, MailboxError> {
+        if let Some(successor) = self.successor() {
+            return Ok(Location::Elsewhere(successor.to_owned()));
+        }
         match &self.phase {
             // Report `Moving` regardless of why the instance stopped, because the call has changed nothing.
             InstancePhase::Ended(_) => Err(MailboxError::Moving),
@@ -153,6 +159,17 @@ impl InstanceState {
         }
     }
 
+    /// Whether the instance stores nothing, and has never met another.
+    pub(super) fn is_unused(&self) -> bool {
+        self.held_mailboxes().next().is_none()
+            && self.members.stored.members.keys().all(|name| *name == self.name)
+    }
+
+    /// The node in whose favour this provisional instance has withdrawn.
+    pub(super) fn successor(&self) -> Option<&str> {
+        self.provisional.as_ref()?.successor()
+    }
+
     /// Whether the instance runs without the store that has its mailboxes.
     pub(super) fn has_lost_store(&self) -> bool {
         self.has_lost_database || self.members.has_lost_store(&self.name)
@@ -166,7 +183,7 @@ impl InstanceState {
 
     /// Checks that changes would outlast the node.
     pub(super) fn check_attached(&self) -> Result<(), MailboxError> {
-        if self.is_detached { Err(MailboxError::Full(DETACHED.to_owned())) } else { Ok(()) }
+        if self.is_detached { Err(MailboxError::node_full(DETACHED)) } else { Ok(()) }
     }
 
     pub(super) fn settings(&self, mailbox: &str) -> &Settings {
@@ -177,7 +194,11 @@ impl InstanceState {
     /// Checks that the mailbox exists here, or that there is capacity to create it.
     pub(super) fn check_mailbox(&self, mailbox: &str) -> Result<(), MailboxError> {
         if self.mailboxes.len() >= self.limits.mailboxes && !self.mailboxes.contains_key(mailbox) {
-            return Err(MailboxError::Full(format!("{} has {} mailboxes", self.name, self.mailboxes.len())));
+            return Err(MailboxError::node_full(format!(
+                "{} has {} mailboxes",
+                self.name,
+                self.mailboxes.len()
+            )));
         }
         Ok(())
     }
@@ -295,7 +316,7 @@ impl InstanceState {
     }
 
     fn row_limit_error(&self) -> MailboxError {
-        MailboxError::Full(format!(
+        MailboxError::node_full(format!(
             "{} has {} messages and recent ids, where {IDS_PER_MESSAGE} ids count as one",
             self.name,
             self.weight.max(self.limits.rows)
@@ -305,12 +326,12 @@ impl InstanceState {
     pub(super) fn check_disk(&self, bytes: u64) -> Result<(), MailboxError> {
         self.check_attached()?;
         if self.unstored_bytes >= UNSTORED_BYTES_MAX {
-            return Err(MailboxError::Full(format!("the store of {} cannot keep up", self.name)));
+            return Err(MailboxError::node_full(format!("the store of {} cannot keep up", self.name)));
         }
         // Reserve twice the size, because the store's pages may be half empty.
         let needed = self.limits.disk_reserve.saturating_add(2 * (self.unstored_bytes + bytes));
         match self.free_bytes.filter(|free| *free < needed) {
-            Some(free) => Err(MailboxError::Full(format!(
+            Some(free) => Err(MailboxError::node_full(format!(
                 "the disk of {} has only {} MiB free for new messages",
                 self.name,
                 free >> 20

@@ -27,7 +27,7 @@ use qmesh_terminal::{
 use tokio::time::timeout;
 
 use crate::{
-    commands::map,
+    commands::{mailbox::provisional, map},
     connect::identity::DataDir,
     hosting::{self, Hosting, Plan, StartupSummary},
     parse::names::{self, Name},
@@ -42,6 +42,10 @@ const NEXT_STEPS: [NextStep; 4] = [
     NextStep { command: "nodes", shows: "all nodes" },
     NextStep { command: "serve echo.Echo --name b", shows: "a second node" },
 ];
+
+/// Why two hosts with `qmesh dev` do not meet.
+const OTHER_HOSTS: &str = "\nEach data directory starts a mesh of its own. To add a host to this one, use\n\
+                           --listen and `qmesh ca invite NAME` here, and `qmesh join TOKEN` there.";
 
 /// The longest that `dev` delays its announcement for services that warm up.
 const WARM_UP_WAIT: Duration = Duration::from_secs(10);
@@ -66,6 +70,9 @@ pub(crate) struct Args {
     /// Do not store maps, presence and documents here, because another node of the mesh does.
     #[arg(long)]
     no_replicas: bool,
+    /// Do not serve mailboxes and topics. Unused mailboxes also stop when another node serves them.
+    #[arg(long)]
+    no_mailboxes: bool,
     #[command(flatten)]
     pub(crate) hosting: Hosting,
     #[command(flatten)]
@@ -101,10 +108,10 @@ pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> a
         telemetry: &process.telemetry,
         probes: &process.probes,
     };
-    let console = if args.no_console { None } else { args.console.by_default().checked()? };
+    let console = if args.no_console { None } else { args.console.clone().by_default().checked()? };
     let replicas = if args.no_replicas { None } else { claim_replicas(&args.data_dir.path)? };
     let DevNode { node, console: _console, gateway } =
-        start(plan, console, &args.gateway, &args.data_dir, replicas.is_some(), output).await?;
+        Box::pin(start(plan, console, &args, replicas.is_some(), output)).await?;
     hosting::finish_announcement(&process.log.buffer, output)?;
     tokio::select! {
         () = signals::work_until_signal(&node, &mut signals, || {}, pending()) => {}
@@ -115,7 +122,7 @@ pub(crate) async fn run(args: Args, process: Process, output: OutputFormat) -> a
 }
 
 /// Returns a lock, unless another development node has it. An embedded store serves one instance only.
-fn claim_replicas(data_dir: &Path) -> anyhow::Result<Option<File>> {
+pub(crate) fn claim_replicas(data_dir: &Path) -> anyhow::Result<Option<File>> {
     let path = data_dir.join("dev.lock");
     let locked = qmesh::files::open_or_create(&path, qmesh::files::Access::Default)
         .map_err(TryLockError::Error)
@@ -130,11 +137,11 @@ fn claim_replicas(data_dir: &Path) -> anyhow::Result<Option<File>> {
 async fn start(
     mut plan: Plan<'_>,
     console: Option<Console>,
-    gateway: &GatewayArgs,
-    data_dir: &DataDir,
+    args: &Args,
     has_replicas: bool,
     output: OutputFormat,
 ) -> anyhow::Result<DevNode> {
+    let Args { gateway, data_dir, no_mailboxes, .. } = args;
     // `Stock` enumerates the built-in services.
     let serve = |node| {
         let node = hosting::serve(&Stock::ALL, node);
@@ -151,12 +158,17 @@ async fn start(
         started = plan.start(serve).await;
     }
     let node = started.map_err(Problem::from)?;
+    if !no_mailboxes {
+        services.extend(provisional::serve(&node, &plan).await?);
+    }
     let console = console::open(console, &node)?;
     // `true`: the gateway trusts callers on the loopback interface.
     let gateway = gateway.open(&node, true).await?;
     // Scripts probe the node as soon as it is announced.
-    // A service that is late or has failed is in the log, and the others are still of use.
-    let _late_or_failed = timeout(WARM_UP_WAIT, node.ready()).await;
+    // A service that has failed is in the log, and the others are still of use.
+    if timeout(WARM_UP_WAIT, node.ready()).await.is_err() {
+        tracing::warn!(target: "qmesh::cli", "some services are still warming up: see `qmesh tree`");
+    }
     StartupSummary::new(&plan, &services, &node, console.as_ref(), gateway.as_ref()).announce(output)?;
     if output == OutputFormat::Table {
         let width = usize::from(output::terminal_width().unwrap_or(80));
@@ -170,6 +182,7 @@ async fn start(
         output::line(format!(
             "\nIn another terminal, in this directory (Ctrl-C ends a command):\n\n{commands}"
         ))?;
+        output::prose(text::with_program_name(OTHER_HOSTS))?;
     }
     Ok(DevNode { node, console, gateway })
 }

@@ -6,9 +6,10 @@ mod exec;
 mod export;
 pub(super) mod import;
 mod list;
+pub(super) mod provisional;
 mod read;
 mod send;
-mod serve;
+pub(crate) mod serve;
 
 use std::process::ExitCode;
 
