@@ -1,8 +1,10 @@
 //! The types that contracts use. This is the only module available without the `node` feature.
 
+pub(crate) mod cause;
 mod code;
 #[cfg_attr(not(feature = "node"), expect(dead_code, reason = "only a node creates call failures"))]
 mod failure;
+mod hint;
 #[cfg(not(feature = "node"))]
 mod names;
 #[cfg(feature = "protobuf")]
@@ -16,6 +18,7 @@ mod shareable;
 mod status;
 mod travels;
 
+pub use cause::Cause;
 pub use code::{Code, ErrorCode};
 pub use failure::{CallError, Failure, Outcome, Reason};
 #[cfg(not(feature = "node"))]

@@ -47,6 +47,7 @@ mod catalog;
 mod context;
 mod definition;
 mod deletion;
+mod derives;
 mod entity;
 mod find;
 mod gated;
@@ -55,11 +56,14 @@ mod held;
 mod idempotency;
 mod index;
 mod jobs;
+mod lookup;
 mod outbox;
 mod pause;
 mod postponed;
 mod raw;
+mod read_ahead;
 mod record;
+mod reply_filter;
 mod row_ids;
 mod rows;
 mod scanner;
@@ -76,6 +80,8 @@ mod work;
 mod writer;
 mod written;
 
+#[doc(hidden)]
+pub use self::derives::DerivesSerdeAndDescribe;
 pub use self::{
     activation::Activation,
     catalog::Catalog,
@@ -83,7 +89,8 @@ pub use self::{
     find::{Find, Keys},
     raw::{RawEntities, RawState},
     store::{
-        Action, Applied, Found, Listed, Operation, Place, Row, Store, StoreError, StoredReply, Table, Write,
+        Action, Applied, Found, Listed, Operation, Place, Replies, Row, Store, StoreError, StoredReply,
+        Table, Write,
     },
     terms::{COVERAGE, terms},
 };

@@ -138,6 +138,8 @@ pub mod instructions;
 #[cfg(feature = "node")]
 pub mod layer;
 #[cfg(feature = "node")]
+pub mod limit;
+#[cfg(feature = "node")]
 mod node;
 #[cfg(feature = "node")]
 mod opaque;
@@ -166,7 +168,9 @@ mod time;
 #[cfg(feature = "node")]
 mod wire;
 
-pub use contract::{CallError, Code, ErrorCode, Failure, Outcome, ParseRemoteError, Reason, Remote, Status};
+pub use contract::{
+    CallError, Cause, Code, ErrorCode, Failure, Outcome, ParseRemoteError, Reason, Remote, Status,
+};
 #[cfg(not(feature = "node"))]
 pub use contract::{Context, Receiver, Sender};
 pub use qmesh_macros::{Describe, service};
@@ -224,6 +228,7 @@ pub mod __cli {
         Exporting, Probes, args, console, health, hosting, identity, local_time, logs, parse, reload, rules,
         run_with_flags, settings, show, signals, terminal, with_causes, wrap,
     };
+    pub use crate::service::has_placeholder_types;
     pub use crate::time::own_delay;
 }
 
@@ -231,7 +236,7 @@ pub mod __cli {
 #[doc(hidden)]
 pub mod __private {
     pub use crate::{
-        __with_node as with_node, __without_node as without_node,
+        __contract_trait as contract_trait, __with_node as with_node, __without_node as without_node,
         contract::{Code, Failure, SyncUnlessAllMethodsTakeMutSelf, Travels, travels},
     };
     #[cfg(feature = "node")]
@@ -251,7 +256,7 @@ pub mod __private {
             StreamResult, Streaming, Unshared, Upload, form, misrouted, stream_form,
         },
     };
-    pub use qmesh_macros::discard;
+    pub use qmesh_macros::{discard, lifetime_hint};
     pub use serde;
 
     #[cfg(feature = "node")]

@@ -83,7 +83,7 @@ fn portable(message: &str, case: &Path) -> String {
     for line in message.lines() {
         let code = line.trim_start_matches(|character: char| character == ' ' || character.is_ascii_digit());
         let (number, spaces) = (line[..line.len() - code.len()].trim(), line.len() - code.len());
-        if let Some(location) = code.strip_prefix("--> ") {
+        if let Some((arrow @ ("-->" | ":::"), location)) = code.split_once(' ') {
             let location = location.replace('\\', "/");
             let location = location
                 .strip_prefix(PACKAGE)
@@ -91,7 +91,7 @@ fn portable(message: &str, case: &Path) -> String {
             is_case = Path::new(location.split(':').next().unwrap_or(location)) == case;
             let location = if is_case { location } else { location.split(':').next().unwrap_or(location) };
             margin = spaces;
-            lines.push(format!("{:spaces$}--> {location}", ""));
+            lines.push(format!("{:spaces$}{arrow} {location}", ""));
         } else if !is_case && code.starts_with('|') {
             lines.push(format!("{:spaces$}{code}", ""));
         } else {

@@ -108,7 +108,8 @@ impl<'a> Expansion<'a> {
     /// placeholder type takes the client's name.
     fn expand(&self) -> TokenStream {
         let Self { private, .. } = self;
-        let mut items = self.declare_trait();
+        let declaration = self.declare_trait();
+        let mut items = generate!(#private::contract_trait! { #declaration });
         items.extend(self.require_sendable_types());
         let served = self.node_items();
         items.extend(generate!(#private::with_node! { #served }));

@@ -9,6 +9,7 @@
 //! - `contract`: the model of the user's trait, and the checks that it must pass
 //! - `signature`: the canonical spelling of a type, which both sides of a call compare
 //! - `expand`: the items that are generated from a contract
+//! - `lifetime_hint`: advice for `#[async_trait]` on an implementation
 //! - `describe`: the derive for the types of a contract
 //! - `protobuf`: serde implementations for Protobuf messages
 //! - `problems`: errors, collected so that all are reported at once
@@ -16,6 +17,7 @@
 mod contract;
 mod describe;
 mod expand;
+mod lifetime_hint;
 mod marks;
 mod options;
 mod problems;
@@ -50,4 +52,11 @@ pub fn discard(_attribute: TokenStream, _item: TokenStream) -> TokenStream {
 #[proc_macro_attribute]
 pub fn protobuf_type(_: TokenStream, item: TokenStream) -> TokenStream {
     protobuf::with_serde(syn::parse_macro_input!(item)).into()
+}
+
+/// Makes the compiler quote `hint` if a method's lifetimes differ from this trait's. Only generated code uses it.
+#[doc(hidden)]
+#[proc_macro_attribute]
+pub fn lifetime_hint(hint: TokenStream, item: TokenStream) -> TokenStream {
+    lifetime_hint::add(hint.into(), item.into()).into()
 }

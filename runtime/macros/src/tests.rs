@@ -25,11 +25,15 @@ fn expand(attribute: &str, item: &str) -> String {
     prettyplease::unparse(&file)
 }
 
-/// Applies the macros `with_node` and `without_node` to an item.
+/// Applies the macros `contract_trait`, `with_node` and `without_node` to an item.
 fn with_node(item: Item) -> Vec<Item> {
     match item {
         Item::Macro(ItemMacro { mac, .. })
-            if mac.path.segments.last().is_some_and(|last| last.ident == "with_node") =>
+            if mac
+                .path
+                .segments
+                .last()
+                .is_some_and(|last| last.ident == "with_node" || last.ident == "contract_trait") =>
         {
             syn::parse2::<File>(mac.tokens).expect("`with_node` contains items").items
         }

@@ -5,8 +5,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 #[cfg(feature = "protobuf")]
 use crate::contract::protobuf::{self, RpcStatus};
 use crate::contract::{
+    cause::Cause,
     code::{Code, ErrorCode},
-    failure::{Failure, Reason},
+    failure::{CallError, Failure, Reason},
 };
 
 /// A gRPC-style error with a code and a message. Methods generated from `.proto` files return it, and any
@@ -36,6 +37,22 @@ impl Status {
     /// Creates a status with the given code and message.
     pub fn new(code: Code, message: impl Into<String>) -> Self {
         Self { code, message: message.into() }
+    }
+
+    /// Lets a handler pass on the error of a call: `stock.take(1).await.map_err(Status::from_call)?`. With the
+    /// feature `status-from-call`, `?` alone does this.
+    ///
+    /// The other service's status is kept, also if it ends a stream. But `Unavailable` and a failed call become
+    /// `Internal`, because the handler has run. A failed call is an internal [`Cause`].
+    pub fn from_call(error: impl Into<CallError<Self>>) -> Self {
+        let status = match error.into() {
+            CallError::Service(status) => status,
+            CallError::Failed(failure) => match failure.code() {
+                Some(code) => Self::new(code, failure.detail()),
+                None => Self::new(Code::Internal, Cause::Other.mark(failure)),
+            },
+        };
+        if status.code == Code::Unavailable { Self { code: Code::Internal, ..status } } else { status }
     }
 }
 
@@ -73,5 +90,19 @@ impl From<Status> for Failure {
     /// Converts a status to the failure that ends a stream. The handler ran, so the outcome is *unknown*.
     fn from(status: Status) -> Self {
         Self::unknown(Reason::Cancelled, status.message).with_code(Some(status.code))
+    }
+}
+
+#[cfg(feature = "status-from-call")]
+impl From<Failure> for Status {
+    fn from(failure: Failure) -> Self {
+        Self::from_call(failure)
+    }
+}
+
+#[cfg(feature = "status-from-call")]
+impl From<CallError<Self>> for Status {
+    fn from(error: CallError<Self>) -> Self {
+        Self::from_call(error)
     }
 }

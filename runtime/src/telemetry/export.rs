@@ -5,10 +5,18 @@
 //! `OTEL_RESOURCE_ATTRIBUTES`, `OTEL_SPAN_*_LIMIT`, and the headers and compression of
 //! `OTEL_EXPORTER_OTLP_*`.
 
+mod outage;
 mod sending;
 mod variables;
 
-use std::{ffi::OsString, fmt};
+use std::{
+    ffi::OsString,
+    fmt,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+};
 
 use futures_util::future::{OptionFuture, join};
 use opentelemetry::{
@@ -30,6 +38,7 @@ use crate::{
     task::offload,
     telemetry::{Sampling, Telemetry, scrape::Metrics, tracer::Decided},
 };
+use outage::Outage;
 use sending::ExportThread;
 use variables::Variables;
 
@@ -64,6 +73,8 @@ pub struct Export {
     /// The metrics for Prometheus, if they were requested.
     metrics: Option<Metrics>,
     ignored: Vec<ExportError>,
+    /// Tells the exporters that the final flush has begun.
+    is_ending: Option<Arc<AtomicBool>>,
 }
 
 /// An error configuring or flushing the telemetry export.
@@ -144,7 +155,8 @@ impl Export {
         let resource = resource(program, version, variables.service_name());
         let metrics = variables.are_scraped().then(Metrics::new);
         let scraped = metrics.as_ref().map(Metrics::register_reader).transpose().map_err(exporter_error)?;
-        let mut export = Self { traces: None, meters: None, metrics, ignored: Vec::new() };
+        let is_ending = Arc::default();
+        let mut export = Self { metrics, is_ending: Some(Arc::clone(&is_ending)), ..Self::none() };
         let sender = (traces.is_some() || pushed.is_some())
             .then(ExportThread::start)
             .transpose()
@@ -155,8 +167,8 @@ impl Export {
                 .with_max_queue_size(batches.queue)
                 .with_max_export_batch_size(batches.batch)
                 .with_scheduled_delay(batches.delay);
-            let spans =
-                BatchSpanProcessor::new(sender.spans(target).map_err(exporter_error)?, batches.build());
+            let exporter = sender.spans(target, Outage::new("traces", &is_ending)).map_err(exporter_error)?;
+            let spans = BatchSpanProcessor::new(exporter, batches.build());
             let provider = SdkTracerProvider::builder()
                 .with_resource(resource.clone())
                 .with_sampler(NodeSampler(Sampler::ParentBased(Box::new(sampler(sampling)))))
@@ -166,7 +178,8 @@ impl Export {
         if pushed.is_some() || scraped.is_some() {
             let mut provider = SdkMeterProvider::builder().with_resource(resource);
             if let Some((target, sender)) = pushed.zip(sender.as_ref()) {
-                let pushed = PeriodicReader::builder(sender.metrics(target).map_err(exporter_error)?);
+                let exporter = sender.metrics(target, Outage::new("metrics", &is_ending));
+                let pushed = PeriodicReader::builder(exporter.map_err(exporter_error)?);
                 provider = provider.with_reader(pushed.with_interval(variables.interval()).build());
             }
             if let Some(scraped) = scraped {
@@ -180,7 +193,7 @@ impl Export {
 
     /// Creates a no-op export.
     pub const fn none() -> Self {
-        Self { traces: None, meters: None, metrics: None, ignored: Vec::new() }
+        Self { traces: None, meters: None, metrics: None, ignored: Vec::new(), is_ending: None }
     }
 
     /// Returns the telemetry for a node or a control client of this process.
@@ -217,6 +230,7 @@ impl Export {
     /// # Cancel safety
     /// If cancelled, the export finishes shutting down in the background.
     pub async fn end(self) -> Result<(), ExportError> {
+        self.begin_final_flush();
         let traces = self.traces.map(|(provider, _)| offload(move || provider.shutdown()));
         let meters = self.meters.map(|provider| offload(move || provider.shutdown()));
         let (traces, meters) = join(OptionFuture::from(traces), OptionFuture::from(meters)).await;
@@ -230,9 +244,16 @@ impl Export {
     /// # Errors
     /// [`ExportError::Lost`].
     pub fn shutdown(self) -> Result<(), ExportError> {
+        self.begin_final_flush();
         let traces = self.traces.map_or(Ok(()), |(provider, _)| provider.shutdown());
         let meters = self.meters.map_or(Ok(()), |provider| provider.shutdown());
         shutdown_result(traces).and_then(|()| shutdown_result(meters))
+    }
+
+    fn begin_final_flush(&self) {
+        if let Some(is_ending) = &self.is_ending {
+            is_ending.store(true, Relaxed);
+        }
     }
 }
 

@@ -11,5 +11,6 @@ mod json_keys;
 // Public, so that the lints for exported items apply to the generated code.
 pub mod macro_expansion;
 mod moved_parameters;
+mod nested_status;
 mod shutdown;
 mod threads;

@@ -29,6 +29,11 @@ impl MethodAttributes {
                 set(&mut parsed_attributes.one_way, attribute, problems);
             } else if let Some(name) = marks::name_of(&attribute) {
                 parsed_attributes.marks.add_attribute(name, &attribute.meta, problems);
+            } else if is_named(&attribute, "instrument") {
+                problems.at(
+                    &attribute,
+                    "a method of a contract has no body to trace: move `#[instrument]` to the method in the `impl`",
+                );
             } else {
                 reject_conditional_attribute(&attribute, problems);
                 parsed_attributes.rest.push(attribute);
@@ -78,6 +83,12 @@ pub(crate) fn strip_helpers(attributes: &mut Vec<Attribute>) {
     attributes.retain(|each| {
         !each.path().is_ident("idempotent")
             && !each.path().is_ident("oneway")
+            && !is_named(each, "instrument")
             && marks::name_of(each).is_none()
     });
+}
+
+/// Whether the path of an attribute ends with `name`.
+pub(crate) fn is_named(attribute: &Attribute, name: &str) -> bool {
+    attribute.path().segments.last().is_some_and(|last| last.ident == name)
 }

@@ -52,6 +52,12 @@ impl Method {
     pub(crate) fn parse(function: TraitItemFn, service: &Ident, problems: &mut Problems) -> Option<Self> {
         let parsed_attributes = MethodAttributes::parse(function.attrs, problems);
         let signature = function.sig;
+        // `#[async_trait]` above `#[qmesh::service]` has already rewritten the method.
+        if signature.generics.lifetimes().any(|parameter| parameter.lifetime.ident == "async_trait") {
+            let text = "a contract has plain `async fn` methods: remove `#[async_trait]` from the trait and its impls";
+            problems.at(&signature.ident, text);
+            return None;
+        }
         if let Some(body) = &function.default {
             problems.at(
                 body,

@@ -41,6 +41,9 @@ const MEMBERS_PER_ROUND: usize = 8;
 /// Maximum unresponsive seeds to track, so that each is reported once. Further ones are only logged at debug
 /// level.
 const UNRESPONSIVE_MAX: usize = 256;
+/// Advice for a node that is alone, and whose handshake with a seed ends in a refusal.
+const JOIN_HINT: &str = "if this host is new to that mesh, run `qmesh ca invite NAME` there, and \
+                         `qmesh join TOKEN` here, with an empty data directory";
 
 pub(crate) async fn run(node: Arc<NodeInner>, sources: Arc<Vec<SeedSource>>) -> Result<(), String> {
     // The node at each address. This node's own addresses map to its own id.
@@ -222,7 +225,9 @@ fn report(node: &NodeInner, source: &SeedSource, seed: &str, problem: Option<&Di
             .record(seed, SeedFailure { why: why.clone(), is_configured })
             .should_report(is_reported);
     if should_report {
-        node.events().emit(MeshEvent::SeedSilent { address: seed.to_owned(), why: why.why.clone() });
+        let may_be_new = is_configured && is_refused && node.snapshot().nodes().len() <= 1;
+        let why = if may_be_new { events::why(format!("{}; {JOIN_HINT}", why.why)) } else { why.why.clone() };
+        node.events().emit(MeshEvent::SeedSilent { address: seed.to_owned(), why });
     } else {
         tracing::debug!(target: "qmesh::runtime", seed, why = why.why, "a seed does not answer");
     }

@@ -93,7 +93,8 @@ pub(super) fn unreachable(mesh_reports: &MeshReports) -> Vec<Finding> {
             "nothing comes back: check that the seed runs, that UDP passes to that address, and which \
              address the seed advertises"
         } else if refused.unwrap_or(true) {
-            "a node answers there: fix the reason above, for example a certificate or a version"
+            "a node answers there: fix the reason above, for example a certificate or a version; a host \
+             that is new to the mesh needs `qmesh join`"
         } else {
             "fix the reason above, for example the name or address of the seed"
         };
@@ -133,9 +134,9 @@ pub(super) fn blocked_paths(mesh_reports: &MeshReports) -> Vec<Finding> {
                 let what =
                     format!("{node} talks to {peer} over {}, as {path} does not work: {why}", session.path);
                 let advice = match path.as_str() {
-                    // Without a route, no packet has left the host. Reports carry only the text of the reason.
-                    "quic" if !why.contains("cannot be reached from") => {
-                        "calls work, but one lost packet delays all of them: to use QUIC, let UDP pass both ways"
+                    "quic" => {
+                        "calls work, but one lost packet delays all of them: to use QUIC, provide a route to that \
+                         address, and let UDP pass both ways"
                     }
                     _ => "fix the reason above, and the session moves by itself",
                 };

@@ -11,7 +11,10 @@ use opentelemetry_sdk::{
     trace::SpanData,
 };
 
-use crate::{task::Shards, telemetry::export::variables::ExportTarget};
+use crate::{
+    task::Shards,
+    telemetry::export::{outage::Outage, variables::ExportTarget},
+};
 
 /// The exporters' thread, which is a single shard (a thread with its own runtime). It exits when the last
 /// exporter is dropped.
@@ -22,6 +25,7 @@ pub(super) struct ExportThread(Arc<Shards>);
 #[derive(Debug)]
 pub(super) struct ThreadedExporter<E> {
     exporter: E,
+    outage: Outage,
     _thread: Arc<Shards>,
 }
 
@@ -35,21 +39,23 @@ impl ExportThread {
     pub(super) fn spans(
         &self,
         to: ExportTarget,
+        outage: Outage,
     ) -> Result<ThreadedExporter<SpanExporter>, ExporterBuildError> {
         let exporter =
             SpanExporter::builder().with_tonic().with_endpoint(to.endpoint).with_timeout(to.timeout);
         let exporter = self.0.next().enter(|| exporter.build())?;
-        Ok(ThreadedExporter { exporter, _thread: Arc::clone(&self.0) })
+        Ok(ThreadedExporter { exporter, outage, _thread: Arc::clone(&self.0) })
     }
 
     pub(super) fn metrics(
         &self,
         to: ExportTarget,
+        outage: Outage,
     ) -> Result<ThreadedExporter<MetricExporter>, ExporterBuildError> {
         let exporter =
             MetricExporter::builder().with_tonic().with_endpoint(to.endpoint).with_timeout(to.timeout);
         let exporter = self.0.next().enter(|| exporter.build())?;
-        Ok(ThreadedExporter { exporter, _thread: Arc::clone(&self.0) })
+        Ok(ThreadedExporter { exporter, outage, _thread: Arc::clone(&self.0) })
     }
 }
 
@@ -57,7 +63,7 @@ impl ExportThread {
 
 impl opentelemetry_sdk::trace::SpanExporter for ThreadedExporter<SpanExporter> {
     fn export(&self, batch: Vec<SpanData>) -> impl Future<Output = OTelSdkResult> + Send {
-        self.exporter.export(batch)
+        self.outage.attempt(Box::pin(self.exporter.export(batch)))
     }
 
     fn set_resource(&mut self, resource: &Resource) {
@@ -67,7 +73,7 @@ impl opentelemetry_sdk::trace::SpanExporter for ThreadedExporter<SpanExporter> {
 
 impl PushMetricExporter for ThreadedExporter<MetricExporter> {
     fn export(&self, metrics: &ResourceMetrics) -> impl Future<Output = OTelSdkResult> + Send {
-        self.exporter.export(metrics)
+        self.outage.attempt(Box::pin(self.exporter.export(metrics)))
     }
 
     fn force_flush(&self) -> OTelSdkResult {
