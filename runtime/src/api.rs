@@ -102,6 +102,7 @@ pub mod raw {
             meter::{Meter, StreamDirection},
             notes::AnswerMetadata,
             raw::{OwnError, RawAnswer, RawBody, RawError},
+            waiter::forwarded_calls,
         },
         client::{RawClient, RawMethod, RawRequest},
         handle::served::{ServeError, Served},

@@ -56,7 +56,7 @@ pub(crate) struct Handler {
     /// The name of the contract. The second reference keeps this field one word wide.
     pub(crate) contract: &'static &'static str,
     pub(crate) method: &'static Method,
-    /// The memory address of the service, used as an id. It distinguishes services when several nodes in one
+    /// The address of the service, which is its numeric id. It distinguishes services when several nodes in one
     /// process serve the same contract.
     pub(crate) service: usize,
     /// The id of the state that the handler runs on: equal to `service`, or the entity's address.

@@ -8,7 +8,7 @@ use crate::call::{
     key::{CallKey, KeyHold},
     meter::Meter,
     notes::ResponseMetadataBuffer,
-    waiter::Waiter,
+    waiter::{Edge, Waiter},
 };
 
 /// The optional parts of a call. Cheap to clone.
@@ -22,8 +22,10 @@ struct LabelsInner {
     key: Option<CallKey>,
     /// The buffer for response metadata, if the caller requested it.
     response_metadata: Option<Arc<ResponseMetadataBuffer>>,
-    /// The entity that makes this call. Set only for calls with a key.
+    /// The handler or job that makes this call.
     waiter: Option<Waiter>,
+    /// Set once a call with a `waiter` is queued.
+    edge: Option<Arc<dyn Edge>>,
 }
 
 impl Labels {
@@ -32,10 +34,7 @@ impl Labels {
     #[inline]
     pub(crate) fn new(metadata: Option<Arc<Metadata>>, key: Option<CallKey>) -> Self {
         let has_labels = metadata.is_some() || key.is_some();
-        Self(
-            has_labels
-                .then(|| Arc::new(LabelsInner { metadata, key, response_metadata: None, waiter: None })),
-        )
+        Self(has_labels.then(|| Arc::new(LabelsInner { metadata, key, ..LabelsInner::default() })))
     }
 
     #[inline]
@@ -54,20 +53,38 @@ impl Labels {
         self.0.as_ref()?.key.as_ref()
     }
 
-    /// Copies the labels for a new call. If the call has a key and is made by an entity's handler, the copy
-    /// also identifies that entity as the `waiter`.
+    /// Copies the labels for a new call. If a handler or a job makes it, the copy identifies that as the `waiter`.
     #[inline]
-    pub(crate) fn for_new_call(&self) -> Self {
-        if self.is_empty() { Self::NONE } else { self.with_current_waiter() }
+    pub(crate) fn for_new_call(&self, new_number: &dyn Fn() -> u64) -> Self {
+        if Waiter::exists() { self.with_waiter(Waiter::current(new_number)) } else { self.clone() }
+    }
+
+    /// Copies the labels for a one-way send. Between entities, the receiver must recognize `stopping` hooks.
+    #[inline]
+    pub(crate) fn for_new_send(&self) -> Self {
+        if self.is_empty() {
+            Self::NONE
+        } else {
+            self.with_waiter(self.key().and_then(|_| Waiter::current_entity()))
+        }
     }
 
     #[inline(never)]
-    fn with_current_waiter(&self) -> Self {
+    fn with_waiter(&self, waiter: Option<Waiter>) -> Self {
         let mut labels = self.clone();
-        if let Some(waiter) = self.key().and_then(|_| Waiter::current()) {
+        if let Some(waiter) = waiter {
             labels.set_waiter(waiter);
         }
         labels
+    }
+
+    #[inline]
+    pub(crate) fn edge(&self) -> Option<&dyn Edge> {
+        self.0.as_ref()?.edge.as_deref()
+    }
+
+    pub(crate) fn set_edge(&mut self, edge: Arc<dyn Edge>) {
+        Arc::make_mut(self.0.get_or_insert_default()).edge = Some(edge);
     }
 
     #[inline]
@@ -80,9 +97,10 @@ impl Labels {
     }
 
     pub(crate) fn set_metadata(&mut self, metadata: Option<Arc<Metadata>>) {
-        match self.response_metadata() {
-            Some(_) => Arc::make_mut(self.0.get_or_insert_default()).metadata = metadata,
-            None => *self = Self::new(metadata, self.key().cloned()),
+        if self.response_metadata().is_some() || self.waiter().is_some() {
+            Arc::make_mut(self.0.get_or_insert_default()).metadata = metadata;
+        } else {
+            *self = Self::new(metadata, self.key().cloned());
         }
     }
 
@@ -118,7 +136,7 @@ impl Labels {
         let has = |key| self.metadata().is_some_and(|metadata| metadata.get(key).is_some());
         if has(Metadata::IDEMPOTENCY_KEY)
             && !has(Metadata::IDEMPOTENCY_SCOPE)
-            && let Some(Waiter { entity_id, .. }) = Waiter::current()
+            && let Some(Waiter { entity_id, .. }) = Waiter::current_entity()
         {
             self.add_metadata(Metadata::IDEMPOTENCY_SCOPE.to_owned(), Metadata::entity_scope(entity_id));
         }

@@ -5,7 +5,10 @@
 use std::{
     collections::{BTreeSet, VecDeque},
     convert::Infallible,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
 };
 
 use parking_lot::Mutex;
@@ -15,10 +18,8 @@ use super::{
     barrier::Barrier,
     store::{Action, Applied, Operation, StoreError, Table},
 };
-use crate::service::StoreStatus;
+use crate::service::{COMMIT_OPERATIONS_MAX, StoreStatus};
 
-/// Maximum operations in one commit.
-const BATCH_MAX: usize = 1024;
 /// Once a commit has this many bytes, no further operation is added.
 const BATCH_BYTES: usize = 4 << 20;
 
@@ -36,6 +37,8 @@ pub(super) trait Source: Send + Sync {
 pub(super) struct Queue {
     /// `None` while no writer runs.
     waiting: Mutex<Option<VecDeque<Arc<dyn Source>>>>,
+    /// The length of `waiting`, for load shedding.
+    length: Arc<AtomicUsize>,
     added: Notify,
     pub(super) barrier: Barrier,
 }
@@ -47,11 +50,16 @@ struct Single(Arc<str>, Mutex<Option<(Action, Completion)>>);
 pub(super) struct Writer<'a>(&'a Queue);
 
 impl Queue {
+    pub(super) fn new(status: &StoreStatus) -> Self {
+        Self { length: Arc::clone(&status.queued), ..Self::default() }
+    }
+
     pub(super) fn push(&self, source: Arc<dyn Source>) {
         let mut waiting = self.waiting.lock();
         match &mut *waiting {
             Some(waiting) => {
                 waiting.push_back(source);
+                self.length.fetch_add(1, Relaxed);
                 self.added.notify_one();
             }
             None => {
@@ -81,10 +89,11 @@ impl Queue {
     /// Takes the next operations, up to the first that repeats a key.
     fn take(&self) -> (Vec<Operation>, Vec<Completion>) {
         let (mut operations, mut completions, mut keys, mut bytes) = (vec![], vec![], BTreeSet::new(), 0);
-        while operations.len() < BATCH_MAX && bytes < BATCH_BYTES {
+        while operations.len() < COMMIT_OPERATIONS_MAX && bytes < BATCH_BYTES {
             let is_new = |source: &mut Arc<dyn Source>| keys.insert(Arc::clone(source.key()));
             let next = self.waiting.lock().as_mut().and_then(|waiting| waiting.pop_front_if(is_new));
             let Some(source) = next else { break };
+            self.length.fetch_sub(1, Relaxed);
             let key = Arc::clone(source.key());
             let Some((action, complete)) = source.take() else { continue };
             if let Action::Write(_, write) = &action {
@@ -115,7 +124,7 @@ impl Writer<'_> {
                 continue;
             }
             let writes = operations.iter().filter(|it| matches!(it.action, Action::Write(..))).count();
-            status.begin_commit();
+            status.begin_commit(operations.len());
             let committed = table.commit(operations).await;
             status.end_commit(committed.as_ref().map(|_| writes).map_err(ToString::to_string));
             match committed {
@@ -131,6 +140,7 @@ impl Writer<'_> {
 impl Drop for Writer<'_> {
     fn drop(&mut self) {
         let waiting = self.0.waiting.lock().take();
+        self.0.length.store(0, Relaxed);
         waiting.into_iter().flatten().for_each(|source| drop(source.take()));
     }
 }

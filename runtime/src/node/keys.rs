@@ -15,7 +15,7 @@ use crate::{
     call::key::{Candidate, Owners},
     collections::CollectByInsert,
     node::NodeInner,
-    service::{Answered, EntityWaits, Instance, Instances, KeyHost, Member},
+    service::{Answered, Instance, Instances, KeyHost, Member, WaitGraph},
     task::{self, ChangeSubscription},
     wire::{key_messages::KeyQuestionBody, link::SessionId},
 };
@@ -161,7 +161,7 @@ impl KeyHost for NodeInner {
         self.epochs.lock().observe(epoch);
     }
 
-    fn entity_waits(&self) -> &Arc<EntityWaits> {
-        &self.entity_waits
+    fn wait_graph(&self) -> &Arc<WaitGraph> {
+        &self.wait_graph
     }
 }

@@ -1,7 +1,7 @@
 //! Calls queued for a service's actor. An [`Envelope`] holds one call, and a [`Batch`] holds calls that
 //! arrived together.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use tokio::time::Instant;
 
@@ -20,6 +20,8 @@ use crate::{
 /// Maximum calls in a batch. An actor processes one batch per message. A run of undecoded one-way sends may
 /// be longer.
 pub(crate) const BATCH: usize = 64;
+/// Calls join a batch for this long. They share its arrival time, so this is the precision of queue times.
+const JOIN_TIME: Duration = Duration::from_millis(1);
 
 /// A call, its method index, and its `Conditions`: the deadline, cancellation flag and other properties.
 pub(crate) struct Envelope {
@@ -134,7 +136,7 @@ impl Batch {
                 service,
                 at,
                 entity_id: core.entity_id(),
-                number: 0,
+                number: envelope.conditions.head.labels.edge().map_or(0, |edge| edge.start()),
             }
         });
         inherited.renew(handler, envelope.conditions.deadline, envelope.conditions.head.allowance);
@@ -221,8 +223,11 @@ impl Batch {
     }
 
     /// Whether `count` calls of `scope` may join this batch.
-    pub(super) fn can_take(&self, scope: &Arc<CallScope>, count: usize) -> bool {
-        self.encoded.is_none() && self.calls.len() + count <= BATCH && Arc::ptr_eq(&self.scope, scope)
+    pub(super) fn can_take(&self, scope: &Arc<CallScope>, count: usize, now: Instant) -> bool {
+        self.encoded.is_none()
+            && self.calls.len() + count <= BATCH
+            && Arc::ptr_eq(&self.scope, scope)
+            && (now == self.queued_at || now < self.queued_at + JOIN_TIME)
     }
 
     /// Rejects all calls with `failure`, without running them.

@@ -110,6 +110,7 @@ pub(crate) struct ServiceFields {
     pub(crate) ready: AtomicBool,
     /// Whether `&self` calls always start on the actor's thread.
     pub(super) is_sequential: bool,
+    pub(super) sheds_concurrent_calls: bool,
     /// Whether a pinned client on this node has used the service.
     pub(super) has_pinned_caller: AtomicBool,
     /// The `&mut self` calls that are blocking all other calls. Entities share this with their service.
@@ -577,6 +578,7 @@ impl ServiceCore {
             telemetry: self.telemetry.clone(),
             ready: AtomicBool::new(true),
             is_sequential: self.is_sequential,
+            sheds_concurrent_calls: self.sheds_concurrent_calls,
             has_pinned_caller: AtomicBool::new(false),
             blocking: Arc::clone(&self.blocking),
             calls: self.calls.below(),

@@ -398,14 +398,16 @@ impl Endpoint {
         self.core.has_pinned_caller.store(true, std::sync::atomic::Ordering::Release);
     }
 
-    /// How many calls hold a slot.
+    /// How many calls hold a slot or are parked.
     pub(crate) fn depth(&self) -> usize {
-        self.inbox.occupied()
+        self.inbox.occupied() + self.inbox.parked()
     }
 
-    /// How long the oldest call has waited.
+    /// How long the oldest call has waited: for the service, its entity, a permit, or a server behind its handler.
     pub(crate) fn oldest_wait(&self, now: Instant) -> Duration {
-        self.inbox.oldest_wait(now)
+        let for_entity = self.entities.as_ref().map(|entities| entities.inboxes.oldest_wait(now));
+        let in_handler = self.core.permits.oldest_wait(now).max(self.core.shedder.backlogs.queue_time(now));
+        self.inbox.oldest_wait(now).max(for_entity.unwrap_or_default()).max(in_handler)
     }
 
     /// The `&mut self` call that is blocking all other calls, if any.
@@ -413,9 +415,9 @@ impl Endpoint {
         self.core.blocking.get(self.core.address())
     }
 
-    /// The number of slots, which limits the queued and running calls.
+    /// The limit of [`depth`](Self::depth).
     pub(crate) fn capacity(&self) -> usize {
-        self.inbox.capacity()
+        self.inbox.capacity().saturating_add(self.inbox.parking_capacity())
     }
 
     /// Serves one channel until it ends.

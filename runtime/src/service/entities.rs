@@ -24,7 +24,6 @@
 mod absences;
 mod activation;
 mod activations;
-mod cycles;
 mod entity;
 mod gate;
 mod history;
@@ -43,9 +42,9 @@ pub(crate) use self::{
 };
 use self::{gate::Gate, manager::EntityManager};
 use crate::{
-    call::Failure,
+    call::{Failure, Metadata, key::KeyHold},
     service::{
-        Inbox, Mailbox, Recipient, ServiceCore, WarmUp,
+        CallScope, Inbox, Mailbox, Recipient, ServiceCore, StoreStatus, WarmUp,
         actor::{AnyState, ServiceMessage},
         keys::HeldKey,
         lifecycle::{Factory, Lifecycle, warm_up::WarmUpHook},
@@ -75,6 +74,10 @@ pub(crate) struct EntityDefinition {
     pub(crate) lifecycle: Lifecycle<AnyState>,
 }
 
+/// Sees the key, the caller and the metadata of a `&mut self` call that enters an entity's queue. The call keeps
+/// the result until it ends.
+pub(crate) type OnQueued = Arc<dyn Fn(&Arc<str>, &CallScope, &Metadata) -> Option<KeyHold> + Send + Sync>;
+
 /// The parts of a service that its entity manager needs.
 pub(crate) struct ManagerParts {
     pub(crate) core: Arc<ServiceCore>,
@@ -83,6 +86,9 @@ pub(crate) struct ManagerParts {
     pub(crate) definition: Arc<EntityDefinition>,
     pub(crate) settings: EntitySettings,
     pub(crate) warm_up: Option<WarmUpHook>,
+    pub(crate) on_queued: Option<OnQueued>,
+    /// Set if the service is durable.
+    pub(crate) store: Option<Arc<StoreStatus>>,
     /// The shared view of the entities.
     pub(crate) activations: Arc<Activations>,
 }

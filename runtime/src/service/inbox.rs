@@ -5,56 +5,54 @@
 //! of the inbox's slots. The queue survives restarts, so a restart loses no call that has not started.
 //!
 //! **Load shedding.** If every call in a full queue expired while waiting, the service would do work without
-//! delivering any response. The inbox therefore estimates a new call's wait as the number of calls ahead of
-//! it times the recent time per call. It rejects the call immediately if the wait would use most of its
-//! remaining time.
+//! delivering any response. The inbox therefore measures how long each method takes, and `shedding` rejects
+//! the calls that would be late.
 
 mod abandoned;
+pub(super) mod busy;
+mod nested;
+pub(super) mod parking;
+mod shedding;
 
 use std::{
     collections::VecDeque,
     sync::{
         Arc,
-        atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
 };
 
 use parking_lot::{Mutex, MutexGuard};
 use tokio::{
-    sync::{Semaphore, SemaphorePermit, oneshot},
+    sync::{Notify, Semaphore, SemaphorePermit, oneshot},
     time::{Instant, timeout_at},
 };
 
 use crate::{
     call::{Failure, Reason},
-    events::{EventLog, MeshEvent},
+    events::EventLog,
     service::{
         Batch, CallScope, Envelope, Mailbox,
         actor::ServiceMessage,
         incoming::encoded_sends::{EncodedSends, SendRun},
+        load::{Shedder, turn_times::TurnTimes},
     },
-    time::{
-        duration::{HumanDuration, millis},
-        rate_limit::RateLimit,
-    },
+    time::duration::HumanDuration,
 };
 
 /// Maximum batch buffers kept for reuse while the service is busy.
 const SPARE_BUFFERS: usize = 16;
-/// A call is rejected if it would be queued for more than this fraction of its remaining time.
-const WAIT_SHARE_MAX: f32 = 0.75;
+/// The times of methods are measured once a batch takes this long while others wait.
+const MEASURED_FROM: Duration = Duration::from_micros(100);
 /// The number of batches over which the time per call is averaged.
 const SMOOTHED_BATCHES: u64 = 64;
 /// While no slot is free, calls are rejected once the oldest queued call has waited longer than this. An
 /// estimated wait below this value never causes a rejection.
 pub(crate) const OLDEST_MAX: Duration = Duration::from_millis(100);
-/// Minimum interval between events about rejected calls. Each event includes the number of rejections.
-const OVERLOAD_REPORT_EVERY: Duration = Duration::from_secs(1);
 
 pub(crate) struct Inbox {
-    /// The name of the service.
-    name: Arc<str>,
+    pub(super) shedder: Arc<Shedder>,
     /// The free slots. All entities of a service share the slots of the service.
     slots: Arc<Semaphore>,
     capacity: usize,
@@ -62,8 +60,14 @@ pub(crate) struct Inbox {
     throughput: Throughput,
     /// The queueing time of the most recently dequeued calls, in microseconds.
     pub(crate) age: Arc<AtomicU64>,
-    events: Arc<EventLog>,
-    refusal_log: RateLimit,
+    /// Whether `times` has a method that is slow enough to check its calls before they start.
+    has_slow_calls: AtomicBool,
+    /// Whether the list of busy entities has this inbox.
+    is_listed: AtomicBool,
+    /// Notified when a call is added to `overtaking`.
+    pub(super) overtaken: Notify,
+    /// `None` for an entity.
+    limits: Option<Box<parking::InboxLimits>>,
 }
 
 /// The inputs for estimating how long a new call would wait. They are read without a lock, and written under
@@ -98,6 +102,10 @@ struct Queue {
     /// `None` while the actor is idle.
     current_batch: Option<CurrentBatch>,
     recent: RecentWork,
+    /// Forgotten when the queue is empty, so that an old estimate never rejects a call.
+    times: Option<Box<TurnTimes>>,
+    /// The numbers of the nested calls that may start out of order, with the oldest last.
+    overtaking: Vec<u64>,
     /// Buffers of finished batches, for reuse. Dropped when the service is idle.
     spare_buffers: Vec<VecDeque<Envelope>>,
     /// A buffer of one call, which a service keeps while it is idle. `None` for an entity, since there may be
@@ -118,7 +126,9 @@ struct Queue {
 impl Inbox {
     /// Creates the named service's inbox with `capacity` slots. Rejected calls are reported to `events`.
     pub(crate) fn new(name: Arc<str>, capacity: usize, events: Arc<EventLog>) -> Self {
-        let mut inbox = Self::with_slots(name, Arc::new(Semaphore::new(capacity)), capacity, events);
+        let slots = Arc::new(Semaphore::new(capacity));
+        let shedder = Shedder::new(name, Arc::clone(&slots), capacity, events);
+        let mut inbox = Self::with_slots(Arc::new(shedder), slots, capacity);
         inbox.queue.get_mut().idle_buffer = Some(VecDeque::new());
         inbox
     }
@@ -126,20 +136,21 @@ impl Inbox {
     /// Creates the inbox of an entity. It shares the slots of `self`, so a call keeps its slot when it moves
     /// to the entity's inbox.
     pub(super) fn of_entity(&self) -> Self {
-        let (name, events) = (Arc::clone(&self.name), Arc::clone(&self.events));
-        Self::with_slots(name, Arc::clone(&self.slots), self.capacity, events)
+        Self::with_slots(Arc::clone(&self.shedder), Arc::clone(&self.slots), self.capacity)
     }
 
-    fn with_slots(name: Arc<str>, slots: Arc<Semaphore>, capacity: usize, events: Arc<EventLog>) -> Self {
+    fn with_slots(shedder: Arc<Shedder>, slots: Arc<Semaphore>, capacity: usize) -> Self {
         Self {
-            name,
+            shedder,
             slots,
             capacity,
             queue: Mutex::default(),
             throughput: Throughput::default(),
             age: Arc::default(),
-            events,
-            refusal_log: RateLimit::new(1, OVERLOAD_REPORT_EVERY),
+            has_slow_calls: AtomicBool::new(false),
+            is_listed: AtomicBool::new(false),
+            overtaken: Notify::new(),
+            limits: None,
         }
     }
 
@@ -189,9 +200,9 @@ impl Inbox {
     /// Acquires a slot for a call that arrived at `since`. Waits for a free slot until `deadline`, but no
     /// longer than [`OLDEST_MAX`]. Does not wait if queued calls have already waited longer than that.
     pub(crate) async fn admit(&self, deadline: Instant, since: Instant) -> Result<(), Failure> {
-        let (wait, now) = (self.throughput.estimate_wait(), Instant::now());
-        if wait >= OLDEST_MAX && wait > deadline.saturating_duration_since(now).mul_f32(WAIT_SHARE_MAX) {
-            return Err(self.would_miss_deadline(wait));
+        let now = Instant::now();
+        if let Some(failure) = self.refusal(self.expected_wait(), deadline, now) {
+            return Err(failure);
         }
         if self.try_admit(1) {
             return Ok(());
@@ -236,7 +247,13 @@ impl Inbox {
 
     /// Queues calls that hold slots, and leaves `calls` empty. If the service has stopped, the calls are
     /// rejected.
-    pub(crate) fn push(&self, scope: &Arc<CallScope>, calls: &mut VecDeque<Envelope>, now: Instant) {
+    pub(crate) fn push(
+        self: &Arc<Self>,
+        scope: &Arc<CallScope>,
+        calls: &mut VecDeque<Envelope>,
+        now: Instant,
+    ) {
+        calls.iter_mut().for_each(|call| self.add_if_nested(scope, call));
         let mut queue = self.queue.lock();
         if let Some(failure) = queue.closed.clone() {
             drop(queue);
@@ -244,7 +261,7 @@ impl Inbox {
         }
         self.throughput.calls_waiting.fetch_add(calls.len(), Relaxed);
         match queue.waiting.back_mut() {
-            Some(last) if last.can_take(scope, calls.len()) => last.calls.append(calls),
+            Some(last) if last.can_take(scope, calls.len(), now) => last.calls.append(calls),
             _ => {
                 let buffer = queue.spare_buffer();
                 let calls = std::mem::replace(calls, buffer);
@@ -270,7 +287,8 @@ impl Inbox {
     }
 
     /// Queues one call that holds a slot.
-    pub(crate) fn push_one(&self, scope: &Arc<CallScope>, envelope: Envelope, now: Instant) {
+    pub(crate) fn push_one(self: &Arc<Self>, scope: &Arc<CallScope>, mut envelope: Envelope, now: Instant) {
+        self.add_if_nested(scope, &mut envelope);
         let mut queue = self.queue.lock();
         if queue.closed.is_some() {
             drop(queue);
@@ -278,7 +296,7 @@ impl Inbox {
         }
         self.throughput.calls_waiting.fetch_add(1, Relaxed);
         match queue.waiting.back_mut() {
-            Some(last) if last.can_take(scope, 1) => last.calls.push_back(envelope),
+            Some(last) if last.can_take(scope, 1, now) => last.calls.push_back(envelope),
             _ => {
                 let mut calls = queue.spare_buffer();
                 calls.reserve_exact(1);
@@ -335,10 +353,14 @@ impl Inbox {
 
     /// Finishes the actor's current batch, and recycles its empty buffer. Returns whether more calls are
     /// queued. If not, the next call notifies the actor again.
-    pub(crate) fn finish(&self, buffer: VecDeque<Envelope>, now: Instant) -> bool {
+    pub(crate) fn finish(&self, buffer: VecDeque<Envelope>, last_method: usize, now: Instant) -> bool {
         let mut queue = self.queue.lock();
         if let Some(current_batch) = queue.current_batch.take() {
-            queue.recent.add(now.saturating_duration_since(current_batch.at), current_batch.calls);
+            let time = now.saturating_duration_since(current_batch.at);
+            if !queue.waiting.is_empty() && (time >= MEASURED_FROM || queue.times.is_some()) {
+                self.record_turn(&mut queue, last_method, current_batch.calls, time);
+            }
+            queue.recent.add(time, current_batch.calls);
             self.throughput.nanos_per_call.store(queue.recent.nanos_per_call(), Relaxed);
         }
         if queue.waiting.is_empty() {
@@ -358,6 +380,8 @@ impl Inbox {
         queue.is_actor_notified = false;
         queue.current_queued_at = None;
         queue.spare_buffers = Vec::new();
+        queue.times = None;
+        self.has_slow_calls.store(false, Relaxed);
         drop(queue);
         self.age.store(0, Relaxed);
     }
@@ -406,40 +430,23 @@ impl Inbox {
     }
 
     #[cold]
-    fn would_miss_deadline(&self, wait: Duration) -> Failure {
-        self.report_overload(wait);
-        let detail = format!(
-            "{} would start the call only after about {}, too late for its deadline",
-            self.name,
-            HumanDuration(wait)
-        );
-        Failure::not_executed(Reason::Overloaded, detail)
-    }
-
-    #[cold]
     fn overloaded(&self, oldest: Duration) -> Failure {
-        self.report_overload(oldest);
+        self.shedder.report(oldest);
+        if let Some(limits) = &self.limits {
+            limits.queue.report();
+        }
         let detail = format!(
             "the queue of {} is full: it has {} calls, and the oldest has waited for {}",
-            self.name,
+            self.shedder.service,
             self.capacity,
             HumanDuration(oldest)
         );
         Failure::not_executed(Reason::Overloaded, detail)
     }
-
-    fn report_overload(&self, wait: Duration) {
-        self.events.emit_limited(&self.refusal_log, || MeshEvent::ServiceOverloaded {
-            service: self.name.to_string(),
-            depth: self.occupied() as u64,
-            capacity: self.capacity as u64,
-            wait_ms: millis(wait),
-        });
-    }
 }
 
 impl Throughput {
-    /// Estimates how long a call queued now would wait.
+    /// Roughly how long a call queued now would wait, whatever the methods of the calls ahead.
     #[inline]
     fn estimate_wait(&self) -> Duration {
         let calls = self.calls_waiting.load(Relaxed) as u64;

@@ -26,7 +26,7 @@ use self::table::{Claim, Entry, KeyTable, Release};
 pub(crate) use self::table::{Instance, Instances};
 use crate::{
     call::{Failure, Reason, key::Owners},
-    service::EntityWaits,
+    service::WaitGraph,
     task::ChangeSubscription,
     wire::{
         key_messages::{KeyAnswer, KeyQuestionBody},
@@ -75,7 +75,7 @@ pub(crate) trait KeyHost: Send + Sync {
     /// The highest epoch that this node has issued or seen.
     fn latest_epoch(&self) -> u64;
     fn observe_epoch(&self, epoch: u64);
-    fn entity_waits(&self) -> &Arc<EntityWaits>;
+    fn wait_graph(&self) -> &Arc<WaitGraph>;
 }
 
 /// A node in the directory.

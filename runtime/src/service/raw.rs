@@ -7,6 +7,7 @@ mod table;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 
 use crate::{
     call::{
@@ -16,11 +17,17 @@ use crate::{
     },
     codec::{BadArguments, Codec},
     description::{Description, outline::Outline},
-    service::{Context, Contract, Described, Ports, Responder, Serve, Server, wrong_name},
+    service::{
+        Context, Contract, Described, Ports, Responder, Serve, Server,
+        load::{backlogs::Class, running::RunningCall},
+        wrong_name,
+    },
     telemetry::Trace,
 };
 pub(crate) use queued::AnyReply;
 pub use queued::QueuedRawCall;
+#[cfg(feature = "run")]
+pub use table::has_placeholder_types;
 
 /// Creates servers for services without a Rust contract.
 #[derive(Debug)]
@@ -43,6 +50,12 @@ pub trait RawService: Send + Sync + 'static {
     /// methods that are described as `exclusive`. The default is `true`.
     fn signals_change(&self, _method: usize) -> bool {
         true
+    }
+
+    /// Tells apart calls of one method that do unrelated work, such as requests for different paths. Load shedding
+    /// estimates the wait of each route separately. The default is 0 for all calls.
+    fn route(&self, _method: usize, _arguments: &Bytes) -> u64 {
+        0
     }
 }
 
@@ -196,10 +209,21 @@ impl<S: RawService> Serve<S> for RawContract {
 }
 
 async fn run(service: &impl RawService, cx: &Context, call: QueuedRawCall) {
+    let class = Class { method: call.number, route: service.route(call.number, &call.arguments) };
+    if let Some(failure) = cx.core().backlog_refusal(class, &cx.head().labels, cx.deadline()) {
+        return call.reply.answer(cx, Err(failure.into()));
+    }
+    let running = RunningCall::begin(cx, class);
     let described = cx.core().described.as_deref();
     let may_change = described.is_some_and(|described| described.description.methods[call.number].exclusive);
     let _changed = (may_change && service.signals_change(call.number)).then(|| SignalChangeOnDrop(cx));
-    call.run(cx, |call| service.call(cx, call)).await;
+    let end = |answer: &Result<RawAnswer, RawError>| {
+        if let Some(mut running) = running {
+            running.has_failed = matches!(answer, Err(RawError::Failed(_)));
+            drop(running);
+        }
+    };
+    call.run(cx, |call| service.call(cx, call).inspect(end)).await;
 }
 
 impl QueuedRawCall {

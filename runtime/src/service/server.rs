@@ -197,7 +197,16 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
     /// the service has [entities](Self::per_key), this is the maximum number of queued calls per entity.
     #[must_use]
     pub fn queue(mut self, calls: usize) -> Self {
-        self.settings.queue = calls.clamp(1, tokio::sync::Semaphore::MAX_PERMITS);
+        self.settings.queue = Some(calls.clamp(1, tokio::sync::Semaphore::MAX_PERMITS));
+        self
+    }
+
+    /// Sets how many `&self` calls may wait in their handlers in addition to the [queue](Self::queue), so that
+    /// long polls do not fill it. The default is 16,384, or 0 if the queue is set. Entities need no such limit:
+    /// their running calls never count against their queues.
+    #[must_use]
+    pub fn waiting(mut self, calls: usize) -> Self {
+        self.settings.waiting = Some(calls);
         self
     }
 
@@ -241,6 +250,14 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
     #[must_use]
     pub const fn exclusive_timeout(mut self, limit: Duration) -> Self {
         self.settings.exclusive_timeout = Some(limit);
+        self
+    }
+
+    /// Sets whether calls are rejected when their latency shows a queue behind concurrent handlers, such as a
+    /// connection pool (default `true`). Turn it off if waiting in turn is the purpose of a method, as for a lock.
+    #[must_use]
+    pub const fn shed_concurrent_calls(mut self, is_on: bool) -> Self {
+        self.settings.sheds_concurrent_calls = is_on;
         self
     }
 

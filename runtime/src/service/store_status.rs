@@ -1,11 +1,18 @@
 //! What a durable service knows about its store, for reports and metrics.
 
-use std::{fmt::Display, sync::Arc, time::Duration};
+use std::{
+    fmt::Display,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::store_health::StoreHealth;
+use super::{load::commit_times::CommitTimes, store_health::StoreHealth};
 use crate::{
     description::StateDescription,
     events,
@@ -25,6 +32,8 @@ const REPORTED_KEYS_MAX: usize = 8;
 pub(crate) struct StoreStatus {
     pub(crate) state: StateDescription,
     pub(crate) health: Arc<StoreHealth>,
+    /// The number of operations that wait for a commit.
+    pub(crate) queued: Arc<AtomicUsize>,
     inner: Mutex<Inner>,
     log: RateLimit,
 }
@@ -34,17 +43,24 @@ struct Inner {
     report: StoreReport,
     committing_since: Option<Instant>,
     failed_at: Option<Instant>,
+    times: CommitTimes,
 }
 
 impl StoreStatus {
     pub(crate) fn new(state: StateDescription) -> Self {
         let report = StoreReport { version: state.version, ..StoreReport::default() };
         let inner = Mutex::new(Inner { report, ..Inner::default() });
-        Self { state, health: Arc::default(), inner, log: RateLimit::new(4, Duration::from_secs(1)) }
+        Self {
+            state,
+            health: Arc::default(),
+            queued: Arc::default(),
+            inner,
+            log: RateLimit::new(4, Duration::from_secs(1)),
+        }
     }
 
     pub(crate) fn report(&self) -> StoreReport {
-        let Inner { report, committing_since, failed_at } = &*self.inner.lock();
+        let Inner { report, committing_since, failed_at, .. } = &*self.inner.lock();
         let is_recent = failed_at.is_some_and(|at| at.elapsed() < FAILURE_SHOWN);
         StoreReport {
             wait_ms: committing_since.map_or(0, |since| millis(since.elapsed())),
@@ -64,14 +80,24 @@ impl StoreStatus {
         }
     }
 
-    pub(crate) fn begin_commit(&self) {
-        self.inner.lock().committing_since = Some(Instant::now());
+    /// How long a new operation would take.
+    pub(super) fn expected_wait(&self, now: Instant) -> Duration {
+        let inner = self.inner.lock();
+        let elapsed = inner.committing_since.map_or(Duration::ZERO, |since| now - since);
+        inner.times.expected_wait(self.queued.load(Relaxed), elapsed)
+    }
+
+    pub(crate) fn begin_commit(&self, operations: usize) {
+        let mut inner = self.inner.lock();
+        inner.committing_since = Some(Instant::now());
+        inner.times.begin(operations);
     }
 
     /// Records the end of a commit, with the number of entities that it wrote.
     pub(crate) fn end_commit(&self, result: Result<usize, String>) {
         let mut inner = self.inner.lock();
         let took = inner.committing_since.take().map_or(Duration::ZERO, |since| since.elapsed());
+        inner.times.end(took);
         inner.report.commits += 1;
         inner.report.commit_us += micros(took);
         inner.report.writes += *result.as_ref().unwrap_or(&0) as u64;

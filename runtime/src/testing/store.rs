@@ -18,7 +18,8 @@ use tokio::time::sleep;
 use crate::{
     call::stream::{Receiver, Sender},
     durable::{
-        Action, Applied, Found, Listed, Operation, Place, Row, Store, StoreError, StoredReply, Table, terms,
+        Action, Applied, Found, Listed, Operation, Place, Replies, Row, Store, StoreError, StoredReply,
+        Table, terms,
     },
 };
 
@@ -39,6 +40,7 @@ pub struct MemoryStore(Arc<Mutex<Shared>>);
 struct Shared {
     id: u64,
     latency: Duration,
+    operation_time: Duration,
     is_available: bool,
     last_token: u64,
     services: BTreeMap<String, Rows>,
@@ -66,6 +68,7 @@ impl MemoryStore {
         Self(Arc::new(Mutex::new(Shared {
             id,
             latency: STORE_LATENCY,
+            operation_time: Duration::ZERO,
             is_available: true,
             last_token: 0,
             services,
@@ -75,6 +78,11 @@ impl MemoryStore {
     /// Sets the time that a request and its response each take (default 1 ms).
     pub fn set_latency(&self, latency: Duration) {
         self.0.lock().latency = latency;
+    }
+
+    /// Sets the time that each operation adds to its commit (default zero), which limits the store's throughput.
+    pub fn set_operation_time(&self, time: Duration) {
+        self.0.lock().operation_time = time;
     }
 
     /// Starts or ends an outage. Requests fail during it, including those that are already applied.
@@ -181,6 +189,10 @@ impl Table for MemoryTable {
     }
 
     async fn commit(&self, operations: Vec<Operation>) -> Result<Vec<Applied>, StoreError> {
+        let time = self.store.0.lock().operation_time.mul_f64(operations.len() as f64);
+        if !time.is_zero() {
+            sleep(time).await;
+        }
         self.request(|rows, token| operations.into_iter().map(|it| rows.apply(it, token)).collect()).await
     }
 
@@ -191,6 +203,23 @@ impl Table for MemoryTable {
     async fn reply(&self, key: &str, id: &str) -> Result<Option<Bytes>, StoreError> {
         let row = (key.to_owned(), id.to_owned());
         self.request(|rows, _| rows.replies.get(&row).map(|reply| reply.bytes.clone())).await
+    }
+
+    async fn replies(
+        &self,
+        key: &str,
+        ids: &[String],
+        after: &str,
+        limit: usize,
+    ) -> Result<Replies, StoreError> {
+        self.request(|Rows { replies, .. }, _| {
+            let row = |id: &str| (key.to_owned(), id.to_owned());
+            let found = ids.iter().map(|id| replies.get(&row(id)).map(|reply| reply.bytes.clone())).collect();
+            let following = replies.range((Excluded(row(after)), Unbounded));
+            let page = following.take_while(|((of, _), _)| of == key).take(limit);
+            Replies { found, listed: Some(page.map(|((_, id), _)| id.clone()).collect()) }
+        })
+        .await
     }
 
     async fn rows(&self, key: &str, after: &str, limit: usize) -> Result<Vec<(String, Bytes)>, StoreError> {

@@ -123,6 +123,7 @@ impl Head {
             is_metered: self.labels.response_metadata().is_some_and(|buffer| buffer.meter.is_some()),
             entity: self.labels.waiter().map(|waiter| waiter.entity),
             entity_work: self.labels.waiter().map_or(0, |waiter| waiter.work as u32),
+            handler: self.labels.waiter().map_or(0, |waiter| waiter.handler),
             ..CallHead::default()
         };
         self.trace.put(&mut head, metadata_bytes_max.saturating_sub(self.labels.key_bytes() as u64));
@@ -168,10 +169,16 @@ impl Head {
             return Err(malformed());
         }
         let mut labels = Labels::new(metadata, key);
-        // The caller is an entity. Record it as the `Waiter` of this call, for deadlock detection.
+        // The caller is a handler or a job. Record it as the `Waiter` of this call, for deadlock detection.
         if let Some(entity) = head.entity {
             let work = EntityWork::of(head.entity_work);
-            labels.set_waiter(Waiter { entity, entity_id: 0, work, stopping_hook: None });
+            labels.set_waiter(Waiter {
+                entity,
+                entity_id: 0,
+                handler: head.handler,
+                work,
+                stopping_hook: None,
+            });
         }
         if head.takes_notes {
             labels.set_response_metadata(ResponseMetadataBuffer::for_peer(head.is_metered));

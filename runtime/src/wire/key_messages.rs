@@ -13,7 +13,7 @@ pub(crate) struct KeyQuestion {
     /// requester.
     #[prost(bytes = "vec", tag = "2")]
     pub(crate) path: Vec<u8>,
-    #[prost(oneof = "KeyQuestionBody", tags = "3, 4, 5")]
+    #[prost(oneof = "KeyQuestionBody", tags = "3, 4, 5, 6")]
     pub(crate) body: Option<KeyQuestionBody>,
 }
 
@@ -26,6 +26,18 @@ pub(crate) enum KeyQuestionBody {
     /// Asks which entities are waiting for the entity with this address, which is the entity's numeric id.
     #[prost(fixed64, tag = "5")]
     Waiters(u64),
+    /// Asks which calls cannot end before this handler has.
+    #[prost(message, tag = "6")]
+    HandlerWaiters(HandlerId),
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(crate) struct HandlerId {
+    /// The address of the handler's service or entity.
+    #[prost(fixed64, tag = "1")]
+    pub(crate) entity: u64,
+    #[prost(uint64, tag = "2")]
+    pub(crate) handler: u64,
 }
 
 /// Asks an instance which of the requester's keys it *took over*, by running entities for them.
@@ -64,13 +76,28 @@ pub(crate) struct Takeovers {
     pub(crate) forgotten: u64,
 }
 
-/// The calls from other entities that are queued or running at an entity.
+/// The nested calls that wait for a service, an entity or one of their handlers.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub(crate) struct Waiters {
     /// The entity's service and key, in human-readable form.
     #[prost(string, tag = "1")]
     pub(crate) name: String,
     #[prost(message, repeated, tag = "2")]
+    pub(crate) calls: Vec<WaitingCall>,
+    /// Set if the handler holds a permit of a concurrency limit.
+    #[prost(message, optional, tag = "3")]
+    pub(crate) permits: Option<PermitWaiters>,
+}
+
+/// The handlers that wait until any holder returns its permit.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub(crate) struct PermitWaiters {
+    #[prost(fixed64, tag = "1")]
+    pub(crate) id: u64,
+    /// The number of holders.
+    #[prost(uint64, tag = "2")]
+    pub(crate) taken: u64,
+    #[prost(message, repeated, tag = "3")]
     pub(crate) calls: Vec<WaitingCall>,
 }
 
@@ -88,4 +115,10 @@ pub(crate) struct WaitingCall {
     /// Whether the call cannot finish until everything that the called entity is now running has finished.
     #[prost(bool, tag = "4")]
     pub(crate) awaits_all: bool,
+    /// The number of the calling handler, or 0 if it has none.
+    #[prost(uint64, tag = "5")]
+    pub(crate) handler: u64,
+    /// Whether that handler may end without waiting for the call.
+    #[prost(bool, tag = "6")]
+    pub(crate) is_detachable: bool,
 }

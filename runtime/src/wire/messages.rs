@@ -362,7 +362,7 @@ pub(crate) struct CallHead {
     /// Whether the caller accepts response metadata ([`WireNotes`]) in the reply.
     #[prost(bool, tag = "9")]
     pub(crate) takes_notes: bool,
-    /// The address (the numeric id) of the entity that makes this keyed call.
+    /// The address (the numeric id) of the service or entity that makes this nested call.
     #[prost(fixed64, optional, tag = "10")]
     pub(crate) entity: Option<u64>,
     /// The kind of work that the entity is running. See [`EntityWork`](crate::call::waiter::EntityWork).
@@ -371,6 +371,9 @@ pub(crate) struct CallHead {
     /// Whether the caller wants `Read` reports for its upload. Only valid with `takes_notes`.
     #[prost(bool, tag = "12")]
     pub(crate) is_metered: bool,
+    /// The number of the handler that makes this nested call. 0 for a job.
+    #[prost(uint64, tag = "13")]
+    pub(crate) handler: u64,
 }
 
 /// Response metadata: a handler's headers, trailers and error details.

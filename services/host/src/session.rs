@@ -5,6 +5,7 @@ use std::{future::pending, io, sync::Arc, time::Duration};
 use bytes::{Buf as _, Bytes, BytesMut};
 use qmesh::{
     Reason,
+    limit::Limit,
     trace::{TraceParent, within},
 };
 use subtle::ConstantTimeEq as _;
@@ -28,8 +29,6 @@ const HELLO_WAIT_MAX: Duration = Duration::from_secs(10);
 const HELLO_BYTES_MAX: usize = 1024;
 /// Maximum size of a frame. It exceeds every converted value, and a commit with a full outbox.
 const FRAME_BYTES_MAX: usize = 128 << 20;
-/// Maximum open calls of a worker. Further calls are *not sent*.
-const OPEN_CALLS_MAX: usize = 16_384;
 /// The size of the read buffer, and the capacity that the write buffer keeps.
 const BUFFER_BYTES: usize = 64 << 10;
 /// While this much waits for a worker that does not read, its further frames are not read either.
@@ -78,6 +77,7 @@ pub(crate) async fn serve(
         ended = session.read(&mut frames) => ended,
         ended = write(&worker, writer) => ended,
         () = session.leave(keep_open) => return tracing::debug!(target: "qmesh::host", pid, "a worker has left"),
+        never = session.follow_drain() => match never {},
         never = ping(&worker) => match never {},
     };
     match ended {
@@ -160,16 +160,17 @@ impl Session {
         Ok(())
     }
 
-    fn call(&self, Call { id, service, method, parent, options, arguments }: Call) {
+    fn call(&self, Call { id, service, method, parent, is_awaited, options, arguments }: Call) {
         if service.is_empty() && method == "leave" {
             return self.leaving.notify_one();
         }
         let (operations, worker) = (Arc::clone(&self.operations), &self.operations.worker);
         let (mut responder, mut open) = (Responder::new(worker, id), Open::default());
+        let limiter = operations.shared.node.limiter(Limit::WorkerCalls);
         let options = match options {
-            Ok(_) if worker.open_calls() >= OPEN_CALLS_MAX => {
+            Ok(_) if !limiter.admits(worker.open_calls()) => {
                 let why =
-                    format!("this process has {OPEN_CALLS_MAX} calls in flight; limit their concurrency");
+                    format!("this process has {} calls in flight; limit their concurrency", limiter.max());
                 return responder.finish(Err(not_sent(Reason::Overloaded, why)));
             }
             Ok(options) => options,
@@ -188,11 +189,18 @@ impl Session {
             })
         } else {
             let request = Request { service, method, options, arguments, upload };
-            open.bind(async move { calls::call(&operations.shared.catalog, request, responder).await })
+            let calling = async move { calls::call(&operations.shared.catalog, request, responder).await };
+            open.bind(qmesh::raw::forwarded_calls(is_awaited, calling))
         };
         if worker.begin(id, open).is_ok() {
             worker.run_within(parent, work);
         }
+    }
+
+    async fn follow_drain(&self) -> std::convert::Infallible {
+        self.operations.shared.node.draining().await;
+        self.operations.announce_drain();
+        pending().await
     }
 
     /// Resolves when the worker has asked to leave, and may exit.

@@ -18,6 +18,7 @@ use crate::{
     body::{Body, INLINE_BYTES_MAX, INLINE_WAIT_MAX, Start},
     channels::Slot,
     contract,
+    ending::Ending,
     headers::{self, EVENT_STREAM},
     metrics::Metrics,
     problem::status_of,
@@ -93,14 +94,21 @@ impl HttpService {
         describe_call(request.headers_mut(), cx, &call, is_streamed);
         let after_upgrade = is_upgrade.then(|| std::mem::take(request.body_mut()));
 
-        let mut response = self.0.respond(&node, request).await?;
+        let (head, mut body) = request.into_parts();
+        let ending = Ending::of(&node, &head.method, &head.headers, &mut body);
+        let mut response = tokio::select! {
+            biased;
+            response = self.0.respond(&node, Request::from_parts(head, body)) => response?,
+            failure = ending.unanswered() => return Err(failure),
+            never = slot.lend_while_waiting() => match never {},
+        };
         let has_switched = response.status() == StatusCode::SWITCHING_PROTOCOLS;
         if has_switched {
             let sent = after_upgrade.ok_or_else(|| bad_response("an upgrade that was not requested"))?;
             *response.body_mut() =
                 upgrade::join_server(node.clone(), hyper::upgrade::on(&mut response), sent);
         }
-        let (mut head, body) = response.into_parts();
+        let (mut head, body) = ending.apply(response).into_parts();
         if headers::has_other_coding(&head.headers) || headers::size(&head.headers) > headers::HEAD_BYTES_MAX
         {
             return Err(bad_response("an oversized head, or a transfer coding other than `chunked`"));
@@ -157,6 +165,10 @@ const fn fault(status: StatusCode) -> Option<Code> {
 // === impl HttpService ===
 
 impl RawService for HttpService {
+    fn route(&self, _verb: usize, request: &bytes::Bytes) -> u64 {
+        wire::route(request.clone())
+    }
+
     async fn call(&self, cx: &Context, call: RawCall) -> Result<RawAnswer, RawError> {
         let verb = call.method;
         let exchanged = self.exchange(cx, call).await;

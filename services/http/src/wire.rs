@@ -75,6 +75,14 @@ pub(crate) fn encode_response(head: &response::Parts, start: &Start) -> Bytes {
     Message { status, reason, interim, ..Message::new(&head.headers, start) }.into_bytes()
 }
 
+/// A hash of a request's path. Segments with digits are left out, since they are usually ids.
+pub(crate) fn route(request: Bytes) -> u64 {
+    let Some(Message { target, .. }) = Message::read(request) else { return 0 };
+    let path = target.split(|byte| *byte == b'?').next().unwrap_or_default();
+    let names = path.split(|byte| *byte == b'/').filter(|segment| !segment.iter().any(u8::is_ascii_digit));
+    names.fold(0, |hash, name| xxhash_rust::xxh3::xxh3_64_with_seed(name, hash))
+}
+
 /// Returns `None` if the message is malformed, or its length contradicts its body.
 pub(crate) fn decode_request(bytes: Bytes, rest: Option<Body>) -> Option<Request<Body>> {
     let message = Message::read(bytes)?;

@@ -33,7 +33,7 @@ const ANSWER_BYTES_MAX: usize = 64;
 /// Maximum size of a list of takeovers. A larger list counts as no response.
 const TAKEOVERS_BYTES_MAX: usize = 2 << 20;
 /// Maximum size of a list of waiting calls. A larger list counts as no response.
-const WAITERS_BYTES_MAX: usize = 16 << 10;
+const WAITERS_BYTES_MAX: usize = 32 << 10;
 
 /// Sends a query to the node `to`, retrying until a response (`Answered`) arrives.
 pub(super) async fn ask(node: Arc<NodeInner>, to: NodeId, body: KeyQuestionBody) -> Answered {
@@ -69,7 +69,7 @@ async fn send(
             let bytes_max = match body {
                 KeyQuestionBody::Claim(_) => ANSWER_BYTES_MAX,
                 KeyQuestionBody::Takeovers(_) => TAKEOVERS_BYTES_MAX,
-                KeyQuestionBody::Waiters(_) => WAITERS_BYTES_MAX,
+                KeyQuestionBody::Waiters(_) | KeyQuestionBody::HandlerWaiters(_) => WAITERS_BYTES_MAX,
             };
             let question = framed::encode(kind::KEY_QUESTION, &question);
             framed::decode(kind::KEY_ANSWER, exchange(&link, question, kind::KEY_ANSWER, bytes_max).await?)
@@ -150,7 +150,10 @@ async fn answer_locally(node: &NodeInner, requester: NodeId, body: KeyQuestionBo
                 None => Takeovers::default(),
             });
         }
-        KeyQuestionBody::Waiters(entity) => answer.waiters = Some(node.entity_waits.of(entity)),
+        KeyQuestionBody::Waiters(entity) => answer.waiters = Some(node.wait_graph.of_state(entity)),
+        KeyQuestionBody::HandlerWaiters(id) => {
+            answer.waiters = Some(node.wait_graph.of_handler(id.entity, id.handler))
+        }
     }
     answer
 }

@@ -68,7 +68,7 @@ impl CallRunner {
             envelope.conditions.head.labels.hold_key(Box::new(held));
             return taken.batch.calls.push_front(envelope);
         }
-        let call = Batch::of_one(Arc::clone(&taken.batch.scope), envelope, Instant::now());
+        let call = Batch::of_one(Arc::clone(&taken.batch.scope), envelope, taken.batch.queued_at);
         if let Err(failure) = claimed {
             taken.slots_to_release += 1;
             return call.refuse(&failure);

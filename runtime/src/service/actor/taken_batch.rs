@@ -8,7 +8,7 @@ use crate::{
     call::{Failure, Method, inherited::Inherited},
     service::{
         AnyCall, BATCH, Batch, Conditions, Context, Contract, Envelope, Inbox, contract::erased,
-        incoming::encoded_sends::RUN_TIME_MAX,
+        inbox::parking::OccupiedSlot, incoming::encoded_sends::RUN_TIME_MAX,
     },
     wire::{head::Head, unread::Unread},
 };
@@ -25,14 +25,21 @@ pub(super) struct TakenBatch {
     is_unstarted: bool,
     /// Whether this is one call that was split from the actor's batch, to run on another thread.
     pub(super) is_split: bool,
+    /// The method of the call that started last.
+    pub(super) last_method: usize,
 }
-
-/// The inbox slot of a call whose handler runs in its own task. Dropping it releases the slot.
-pub(super) struct OccupiedSlot(Arc<Inbox>);
 
 impl TakenBatch {
     pub(super) const fn new(inbox: Arc<Inbox>, batch: Batch, now: Instant) -> Self {
-        Self { inbox, batch, slots_to_release: 0, taken_at: now, is_unstarted: true, is_split: false }
+        Self {
+            inbox,
+            batch,
+            slots_to_release: 0,
+            taken_at: now,
+            is_unstarted: true,
+            is_split: false,
+            last_method: 0,
+        }
     }
 
     /// Whether the next call may run on another thread. One-way sends and the calls of pinned clients stay
@@ -46,10 +53,19 @@ impl TakenBatch {
     /// Moves the next call into a batch of its own.
     pub(super) fn split_next(&mut self) -> Self {
         let call = self.batch.calls.pop_front().expect("there is a next call");
+        self.last_method = call.method_number();
         let batch = Batch::of_one(Arc::clone(&self.batch.scope), call, self.batch.queued_at);
         let (inbox, taken_at) = (Arc::clone(&self.inbox), self.taken_at);
         self.is_unstarted = false;
-        Self { inbox, batch, slots_to_release: 0, taken_at, is_unstarted: false, is_split: true }
+        Self {
+            inbox,
+            batch,
+            slots_to_release: 0,
+            taken_at,
+            is_unstarted: false,
+            is_split: true,
+            last_method: 0,
+        }
     }
 
     /// Returns the next call, decoding it if necessary. One-way sends that fail to decode are rejected and
@@ -121,7 +137,8 @@ impl TakenBatch {
         self.batch.begin(self.batch.calls.front().expect("there is a next call"), inherited);
         let next = self.batch.calls.front_mut().expect("there is a next call");
         context.renew(std::mem::replace(&mut next.conditions, Conditions::one_way(Head::USUAL)));
-        next.method_number()
+        self.last_method = next.method_number();
+        self.last_method
     }
 
     /// Enters the next call if it is a one-way send of this method that can run in the `context` of the
@@ -172,6 +189,7 @@ impl TakenBatch {
     #[cold]
     fn refuse_next(&mut self, failure: Failure) {
         if let Some(next) = self.batch.calls.pop_front() {
+            self.inbox.discount_call();
             self.batch.refuse_one(next, failure);
         }
     }
@@ -181,12 +199,19 @@ impl TakenBatch {
     fn reason_to_skip(&self, call: &Envelope, known_time: Option<Instant>) -> Option<Failure> {
         call.reason_to_skip(|| known_time.unwrap_or_else(Instant::now))
             .or_else(|| self.batch.scope.unread().filter(|unread| unread.is_full()).map(Unread::call_refused))
+            .or_else(|| if self.inbox.may_shed_at_start() { self.overload(call) } else { None })
+    }
+
+    #[cold]
+    fn overload(&self, call: &Envelope) -> Option<Failure> {
+        let late = self.inbox.refusal_at_start(call, self.batch.queued_at);
+        late.or_else(|| self.batch.scope.core.turn_refusal(call.method_number(), &call.conditions))
     }
 
     /// Detaches the running call's slot from this batch, for a handler that continues in its own task.
     pub(super) fn take_current_slot(&mut self) -> OccupiedSlot {
         self.slots_to_release -= 1;
-        OccupiedSlot(Arc::clone(&self.inbox))
+        OccupiedSlot::new(Arc::clone(&self.inbox))
     }
 
     /// Releases the slots of finished calls, and returns the calls that have not started to the queue.
@@ -211,11 +236,5 @@ impl TakenBatch {
 impl Drop for TakenBatch {
     fn drop(&mut self) {
         self.hand_back();
-    }
-}
-
-impl Drop for OccupiedSlot {
-    fn drop(&mut self) {
-        self.0.release(1);
     }
 }

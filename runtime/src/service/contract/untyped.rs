@@ -12,9 +12,13 @@ const STREAM: &str = "Receiver<";
 /// Whether the method is untyped, that is, whether its output is `_` or `Receiver<_>`. No Rust contract can
 /// have these outputs. A one-way method is untyped if its parameters are.
 pub(crate) fn is_untyped(method: &Method) -> bool {
-    matches!(method.output, "_" | "Receiver<_>")
-        || (method.one_way
-            && method.parameters.iter().all(|parameter| matches!(parameter.ty, "_" | OPTIONAL)))
+    is_placeholder(method.output)
+        || (method.one_way && method.parameters.iter().all(|parameter| is_placeholder(parameter.ty)))
+}
+
+/// Whether this is one of the types that mark a signature as untyped.
+pub(crate) fn is_placeholder(ty: &str) -> bool {
+    matches!(ty, "_" | OPTIONAL | "Receiver<_>")
 }
 
 /// Whether `method` is untyped and accepts a caller whose method has this `signature`. Both must send streams

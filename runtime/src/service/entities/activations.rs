@@ -15,7 +15,10 @@ use qmesh_transport::NodeId;
 use crate::{
     call::Cancel,
     collections::CollectByInsert,
-    service::entities::{entity::Activity, history::History},
+    service::{
+        entities::{entity::Activity, history::History},
+        inbox::busy::BusyInboxes,
+    },
     wire::key_messages::Takeovers,
 };
 
@@ -33,6 +36,7 @@ pub(crate) struct Activations {
     /// The most recent error of a `stopping` hook.
     last_save_error: Mutex<String>,
     list: Mutex<ActivationList>,
+    pub(in crate::service) inboxes: BusyInboxes,
     /// The last epochs of recently stopped entities.
     history: Mutex<History>,
     /// The keys of active entities that other instances have claimed. The entity manager has not handled

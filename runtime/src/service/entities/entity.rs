@@ -15,7 +15,6 @@ use crate::{
     service::{
         Inbox,
         entities::{ManagerParts, ManagerSignals, absences::Staleness, activation::Activation},
-        entity_waits::CalledEntity,
         keys::HeldKey,
     },
     supervisor::{RestartHistory, RestartPolicy},
@@ -202,17 +201,6 @@ impl Entity {
         self.phase == Phase::Active && self.attempts.is_none()
     }
 
-    /// Whether a new call may have to wait.
-    pub(super) fn is_busy(&self) -> bool {
-        self.idle_since().is_none()
-            || self.activation.as_ref().is_none_or(|activation| activation.is_running())
-    }
-
-    /// Returns the entity as the target of a call in the wait-for graph.
-    pub(super) fn as_called(&self) -> Arc<dyn CalledEntity> {
-        Arc::<Usage>::clone(&self.usage)
-    }
-
     /// Marks the activation as stale if its epoch is lower than `before`. Returns whether this raised the
     /// activation's staleness.
     pub(super) fn mark_stale(&mut self, staleness: Staleness, before: u64) -> bool {
@@ -364,7 +352,7 @@ impl Entity {
     }
 }
 
-// === impl Activity, Usage, UseGuard ===
+// === impl Activity, UseGuard ===
 
 impl Activity {
     /// Returns the time at which a call last used the entity, expressed as an epoch (epochs count
@@ -375,16 +363,6 @@ impl Activity {
         let idle =
             self.usage.upgrade().map_or(Duration::ZERO, |usage| usage.calls.lock().idle_since.elapsed());
         now.saturating_sub(micros(idle)).max(self.epoch)
-    }
-}
-
-impl CalledEntity for Usage {
-    fn key(&self) -> &str {
-        &self.key
-    }
-
-    fn calls(&self) -> usize {
-        self.calls.lock().count
     }
 }
 

@@ -22,7 +22,7 @@ use crate::{
     call::{
         Failure, Reason,
         inherited::nested_deadline,
-        key::{CallKey, SINGLETON_KEY},
+        key::{CallKey, KeyHold, SINGLETON_KEY},
         waiter::{EntityWork, Waiter},
     },
     collections::CollectByInsert,
@@ -180,17 +180,19 @@ impl EntityManager {
             self.passivations.add(key);
         }
         let inbox = Arc::clone(&self.parts.inbox);
-        let Some(mut batch) = inbox.take(Instant::now()) else { return };
+        let now = Instant::now();
+        let Some(mut batch) = inbox.take(now) else { return };
+        let last_method = batch.calls.back().map_or(0, Envelope::method_number);
         while let Some(envelope) = batch.calls.pop_front() {
-            self.dispatch(&batch, envelope);
+            self.dispatch(&batch, envelope, now);
         }
-        if inbox.finish(std::mem::take(&mut batch.calls), Instant::now()) {
+        if inbox.finish(std::mem::take(&mut batch.calls), last_method, Instant::now()) {
             self.signals.called.notify_one();
         }
     }
 
     /// Puts a call of a batch into the queue of its entity, or rejects it.
-    fn dispatch(&mut self, batch: &Batch, mut envelope: Envelope) {
+    fn dispatch(&mut self, batch: &Batch, mut envelope: Envelope, now: Instant) {
         if self.parts.settings.is_singleton {
             envelope.conditions.head.labels.set_key(CallKey::new(SINGLETON_KEY));
         }
@@ -198,16 +200,41 @@ impl EntityManager {
             return self.reject(batch, envelope, &self.missing_key_failure());
         };
         let (key, waiter) = (key.text(), self.waiter_of(&envelope));
+        // A `stopping` hook may be saving its state, and gets few further attempts.
+        if waiter.as_ref().is_none_or(|waiter| waiter.work != EntityWork::StoppingHook)
+            && let Some(failure) =
+                envelope.conditions.deadline.and_then(|deadline| self.overload(key, deadline, now))
+        {
+            return self.reject(batch, envelope, &failure);
+        }
         if let Err(failure) = self.admit(key, waiter.as_ref(), envelope.is_one_way()) {
             return self.reject(batch, envelope, &failure);
         }
         let (entity, deadline) = (&self.entities[key], envelope.conditions.deadline);
-        let hold = self.hold(entity, &batch.scope, &envelope, waiter);
+        if let Some(waiter) = waiter {
+            entity.inbox.add_nested(&batch.scope, &mut envelope, waiter, Some(key));
+        }
+        let mut hold: KeyHold = Box::new(entity.begin_use());
+        if let Some(on_queued) = &self.parts.on_queued
+            && let Some(metadata) = envelope.conditions.head.labels.metadata()
+            && envelope.is_exclusive()
+        {
+            hold = Box::new((on_queued(key, &batch.scope, metadata), hold));
+        }
         envelope.conditions.head.labels.hold_key(hold);
         entity.inbox.push_one(&batch.scope, envelope, batch.queued_at);
+        self.parts.activations.inboxes.add(&entity.inbox);
         if let Some(deadline) = deadline.filter(|_| !entity.is_ready() || self.reloads.awaited().is_some()) {
             self.watch_deadline(key, nested_deadline(deadline, batch.queued_at));
         }
+    }
+
+    /// The failure of a call that would wait too long for its entity and the store.
+    fn overload(&self, key: &str, deadline: Instant, now: Instant) -> Option<Failure> {
+        let commit = self.parts.store.as_ref().map_or(Duration::ZERO, |store| store.expected_wait(now));
+        // An entity that is not active needs one more round trip, for its claim.
+        let start = self.entities.get(key).map_or(commit, |entity| entity.inbox.expected_wait());
+        self.parts.inbox.refusal(start + commit, deadline, now)
     }
 
     fn reject(&self, batch: &Batch, envelope: Envelope, failure: &Failure) {
@@ -457,6 +484,7 @@ impl EntityManager {
         for entity in self.entities.values().filter(|entity| entity.inbox.waiting() > 0) {
             entity.inbox.refuse_abandoned(now);
         }
+        self.parts.activations.inboxes.prune();
         let surplus = self.entities.len().saturating_sub(settings.entities_max);
         let unsaved = self.entities.values_mut().filter(|entity| {
             entity.phase == Phase::Active && entity.idle_since().is_some() && entity.is_unsaved_for_long(now)

@@ -467,6 +467,8 @@ impl CallReceiver {
             let Some(first) = self.batch.pop_front() else { return };
             queued_at = Instant::now();
             match admitted {
+                // A call's wait for its slot is queue time. A one-way send waits as backpressure.
+                Ok(()) if !first.is_one_way() => inbox.push_one(&self.scope, first, now),
                 Ok(()) => inbox.push_one(&self.scope, first, queued_at),
                 Err(failure) => Batch::of_one(Arc::clone(&self.scope), first, now).refuse(&failure),
             }

@@ -184,7 +184,7 @@ pub(crate) fn find(requested: &OpenMethod, endpoint: &Endpoint) -> Result<Number
             "the method differs: the caller expects `{}`, the service has `{method}`",
             requested.signature
         );
-        return Err(Failure::not_executed(Reason::Incompatible, detail));
+        return Err(Failure::signature_mismatch(detail));
     }
     Ok(NumberedMethod { number, method })
 }

@@ -11,6 +11,7 @@ use tokio::{sync::oneshot, time::Instant};
 use crate::{
     call::{CancelOnDrop, Failure, meter::StreamDirection},
     config::deadline_after,
+    limit::Limit,
     service::{
         CallScope, Conditions, Endpoint, Envelope, Ports, RawStreamReply, ServedStream, Settled,
         SettledStream, Withdrawal,
@@ -82,10 +83,15 @@ async fn serve(
     });
     let incoming = ports.incoming.take().map(|items| report_reads(items, &conditions.head, frames));
     let (is_refused, trace) = (decoded.is_err(), conditions.head.trace.clone());
+    let stream_slots = link.stream_slots(core.host.limiter(Limit::SessionStreams));
+    let mut stream_slot = None;
     let admitted = match decoded {
         Ok(call) => {
-            let admitted =
-                StreamReader::new(frames, &chunk).wait_for(admit(&endpoint, deadline, &unread)).await;
+            let admission = async {
+                stream_slot = Some(stream_slots.take().await?);
+                admit(&endpoint, deadline, &unread).await
+            };
+            let admitted = StreamReader::new(frames, &chunk).wait_for(admission).await;
             admitted.map(|()| Envelope::new(call, method.number, conditions))
         }
         Err(failure) => Err(failure),

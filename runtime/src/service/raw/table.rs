@@ -94,6 +94,17 @@ fn leak_method(method: &MethodDescription, has_state: bool) -> Method {
     }
 }
 
+/// Whether a signature has placeholders for its types, as those of programs in other languages do.
+#[cfg(feature = "run")]
+#[must_use]
+pub fn has_placeholder_types(signature: &str, is_one_way: bool) -> bool {
+    use crate::service::contract::untyped::is_placeholder;
+
+    parse(signature, is_one_way).is_some_and(|Signature { parameters, output, .. }| {
+        is_placeholder(output) || parameters.iter().any(|(_, ty)| is_placeholder(ty))
+    })
+}
+
 /// Parses the `Display` output of a [`Method`].
 fn parse(signature: &str, is_one_way: bool) -> Option<Signature<'_>> {
     let (name, rest) = signature.split_once('(').filter(|(name, _)| !name.is_empty())?;

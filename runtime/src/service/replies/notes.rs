@@ -6,7 +6,7 @@ use std::{fmt::Display, ops::Deref, sync::Arc};
 
 use crate::{
     call::notes::{AnswerMetadata, AnswerMetadataError, ResponseMetadataBuffer, Section},
-    contract::{Code, ErrorCode},
+    contract::{Cause, Code, ErrorCode, cause},
     service::Context,
 };
 
@@ -99,10 +99,28 @@ pub fn explained<T, E>(
     if let Err(error) = &answer
         && let Some(response_metadata) = cx.head().labels.response_metadata()
     {
-        let (text, code) = explain(error);
-        response_metadata.write(|notes| notes.explain(text, code));
+        let ((text, code), has_failure) = cause::watch(|| explain(error));
+        record_error(response_metadata, text, code, has_failure);
     }
     answer
+}
+
+fn record_error(
+    buffer: &ResponseMetadataBuffer,
+    text: Option<String>,
+    code: Option<Code>,
+    has_failure: bool,
+) {
+    // With these codes, the service says that the failure helps to correct the request.
+    let is_correction =
+        matches!(code, Some(Code::InvalidArgument | Code::PermissionDenied | Code::ResourceExhausted));
+    let text = text.map(|text| {
+        // A quoted mark is repeated, because the message may be truncated before it.
+        let quoted = Cause::of(&text);
+        let cause = quoted.or((has_failure && !is_correction).then_some(Cause::Other));
+        cause.map(|cause| cause.mark(Cause::unmark(&text))).unwrap_or(text)
+    });
+    buffer.write(|notes| notes.explain(text, code));
 }
 
 // === impl ErrorProbe, Unexplained ===

@@ -15,7 +15,7 @@ use crate::{
     layer::Layers,
     report::{Inspected, Inspection},
     service::{
-        AnyContract, Described, Endpoint,
+        AnyContract, Described, Endpoint, OnQueued,
         access::authorize::Policy,
         contract::untyped,
         dependencies::Dependencies,
@@ -25,8 +25,6 @@ use crate::{
     supervisor::{RestartPolicy, Spawn},
 };
 
-/// Default limit of queued and running calls. Further calls wait up to 100 ms, and are then *not executed*.
-const QUEUE: usize = 1024;
 /// Default idle time after which an entity is passivated.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Default limit of active entities per node.
@@ -41,7 +39,9 @@ pub(crate) struct Settings {
     pub(super) entities_max: usize,
     pub(super) placement: Placement,
     /// The maximum number of queued and running calls.
-    pub(super) queue: usize,
+    pub(super) queue: Option<usize>,
+    /// The maximum number of calls that wait in their handlers without a slot.
+    pub(super) waiting: Option<usize>,
     pub(super) restart: Option<RestartPolicy>,
     pub(super) exclusive_timeout: Option<Duration>,
     pub(super) hand_over: Option<HandOver>,
@@ -49,6 +49,7 @@ pub(crate) struct Settings {
     pub(super) version: String,
     /// Replaces `version` once it is set.
     pub(super) late_version: Option<Arc<OnceLock<String>>>,
+    pub(crate) on_queued: Option<OnQueued>,
     pub(super) weight: u32,
     pub(super) policies: Vec<Policy>,
     pub(super) dependencies: Dependencies,
@@ -58,6 +59,7 @@ pub(crate) struct Settings {
     pub(super) on_shard: bool,
     /// Whether `&self` calls always start on the actor's thread.
     pub(super) is_sequential: bool,
+    pub(super) sheds_concurrent_calls: bool,
     /// Set for a service without a Rust contract.
     pub(super) described: Option<Arc<Described>>,
     pub(super) codecs: Vec<Codec>,
@@ -140,13 +142,15 @@ impl Settings {
             idle_timeout: IDLE_TIMEOUT,
             entities_max: ENTITIES_MAX,
             placement,
-            queue: QUEUE,
+            queue: None,
+            waiting: None,
             restart: None,
             exclusive_timeout: None,
             hand_over: None,
             inspection: None,
             version: String::new(),
             late_version: None,
+            on_queued: None,
             weight: 1,
             policies: Vec::new(),
             dependencies: Dependencies::default(),
@@ -154,6 +158,7 @@ impl Settings {
             layers: None,
             on_shard: false,
             is_sequential: false,
+            sheds_concurrent_calls: true,
             described: None,
             codecs: Codec::ALL.into_iter().chain(has_protobuf.then_some(Codec::Protobuf)).collect(),
             callback: None,

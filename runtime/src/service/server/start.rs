@@ -105,6 +105,7 @@ impl Definition {
             methods: self.settings.methods(),
             callback: self.settings.callback,
             is_sequential: self.settings.is_sequential,
+            sheds_concurrent_calls: self.settings.sheds_concurrent_calls,
             has_pinned_caller: false.into(),
             policies: [host.policies(), &self.settings.policies].concat(),
             dependencies: self.settings.dependencies.clone(),

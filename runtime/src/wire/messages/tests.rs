@@ -120,6 +120,7 @@ fn head() -> impl Strategy<Value = CallHead> {
         takes_notes: key.is_some(),
         is_metered: kept.is_some(),
         entity: hops.map(u64::from),
+        handler: hops.map_or(0, u64::from),
         entity_work: retries.unwrap_or(0),
         hops,
         retries,

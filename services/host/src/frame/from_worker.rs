@@ -43,6 +43,8 @@ pub(crate) struct Call {
     pub(crate) service: String,
     pub(crate) method: String,
     pub(crate) parent: Option<u64>,
+    /// Whether `parent` certainly waits for the call.
+    pub(crate) is_awaited: bool,
     /// Invalid options come from the user's code, so they fail only their call.
     pub(crate) options: Parsed<Options>,
     pub(crate) arguments: Bytes,
@@ -123,6 +125,7 @@ impl WorkerFrame {
                 parent: frame.read::<Option<Number>>()?.map(|parent| parent.0),
                 options: Options::parse(frame.optional()?),
                 arguments: frame.value()?,
+                is_awaited: matches!(frame.read(), Ok(Some(true))),
             })),
             kind::REPLY => {
                 Self::Answer(id, Answer::Reply { value: frame.value()?, commit: frame.optional()? })

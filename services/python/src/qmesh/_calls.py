@@ -100,6 +100,8 @@ async def _connect(worker: _worker.Worker, request: Request) -> Connection:
 
 def _begin(connection: Connection, request: Request, streams: Options) -> tuple[int, "asyncio.Future[Raw]"]:
     options, parent, invocation = request.options, None, current.get()
+    if invocation is not None and invocation.has_lost_turn:
+        raise Failure(Code.CANCELLED, "the turn that makes this call was cancelled", "not_sent", "cancelled")
     if invocation is not None and not invocation.is_answered and invocation.connection is connection:
         parent = invocation.frame.id
     tracing = _tracing.active()
@@ -111,8 +113,9 @@ def _begin(connection: Connection, request: Request, streams: Options) -> tuple[
     if trace or streams:
         options = {**(options or {}), **(trace or {}), **(streams or {})}
     id = connection.next_id()
+    is_awaited = invocation is not None and invocation.task is asyncio.current_task()
     try:
-        connection.send((_frames.CALL, id, request.service, request.method, parent, options, request.arguments))
+        connection.send((_frames.CALL, id, request.service, request.method, parent, options, request.arguments, is_awaited))
     except InvalidValueError as error:
         raise unsendable(error) from None
     answer = connection.calls[id] = connection.loop.create_future()

@@ -9,13 +9,8 @@ use tokio::time::Instant;
 
 use super::EntityManager;
 use crate::{
-    call::{Failure, Reason, key::KeyHold, waiter::Waiter},
-    service::{
-        CallScope, Envelope,
-        entities::{cycles, entity::Entity},
-        entity_waits::Wait,
-    },
-    task::{self},
+    call::{Failure, Reason, waiter::Waiter},
+    service::{Envelope, entities::entity::Entity},
 };
 
 /// Maximum chain of `stopping` hooks that activate further entities during shutdown. Beyond it, calls are
@@ -26,38 +21,14 @@ pub(super) const DEPTH_MAX: u32 = 8;
 const OTHER_INSTANCES_WAIT_MAX: Duration = Duration::from_secs(2);
 
 impl EntityManager {
-    /// Returns the entity that made this call, if any, together with the `stopping` hook on whose behalf the
+    /// Returns the handler or job that made this call, together with the `stopping` hook on whose behalf the
     /// call is made.
     pub(super) fn waiter_of(&self, envelope: &Envelope) -> Option<Waiter> {
         let mut waiter = envelope.conditions.head.labels.waiter()?.clone();
         if waiter.stopping_hook.is_none() && self.is_stopping {
-            waiter.stopping_hook = self.parts.core.host.entity_waits().stopping_hook_at(waiter.entity);
+            waiter.stopping_hook = self.parts.core.host.wait_graph().stopping_hook_at(waiter.entity);
         }
         Some(waiter)
-    }
-
-    /// Returns the guards that a call holds until it finishes: its use of the entity, and its edge in the
-    /// wait-for graph.
-    pub(super) fn hold(
-        &self,
-        entity: &Entity,
-        scope: &CallScope,
-        envelope: &Envelope,
-        waiter: Option<Waiter>,
-    ) -> KeyHold {
-        let (Some(waiter), Some(cancel)) = (waiter, &envelope.conditions.cancel) else {
-            return Box::new(entity.begin_use());
-        };
-        let (core, called) = (&self.parts.core, entity.as_called());
-        let (address, service) = (core.address_of(called.key()) as u64, Arc::clone(&core.name));
-        let (node, is_exclusive) = (scope.caller.id(), envelope.is_exclusive());
-        let wait = Wait { node, waiter, service, called, is_exclusive, cancel: Arc::clone(cancel) };
-        let search = entity.is_busy().then(|| {
-            let watch =
-                cycles::watch(Arc::clone(&core.host), Arc::clone(&entity.inbox), address, wait.clone());
-            task::spawn(watch)
-        });
-        Box::new((search, core.host.entity_waits().add(address, wait), entity.begin_use()))
     }
 
     /// Adds an entity for a call from a `stopping` hook, even though the node is draining. The entity stops

@@ -1,0 +1,137 @@
+//! Resolves deadlocks between nested calls, for every kind of service and across nodes.
+//!
+//! Each nested call names the handler that made it, and is an edge of the wait-for `graph` until it ends. The
+//! newest call of a cycle is always in a queue that has stalled: an inbox, or the queue for `permits`. Such a
+//! call starts a `search` for the handlers that wait for it. If those block its queue, the call fails. A
+//! `&self` call that only waits for its turn behind a `&mut self` call or a job overtakes that instead.
+
+pub(super) mod graph;
+pub(super) mod permits;
+mod search;
+
+use std::{
+    sync::{Arc, Weak, atomic::Ordering::Relaxed},
+    time::Duration,
+};
+
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use tokio::time::{Instant, sleep_until};
+
+use self::{
+    graph::{Wait, WaitQueue},
+    search::{Edges, SEARCH_AFTER, Target},
+};
+use crate::{
+    call::{
+        inherited::nested_deadline,
+        waiter::{EntityWork, Waiter},
+    },
+    service::{CallScope, Envelope, Host},
+    task,
+};
+
+/// The interval at which new nested calls are checked, while there are any.
+const CHECK_EVERY: Duration = Duration::from_millis(10);
+/// Maximum concurrent searches of a node's inboxes. Further ones wait.
+const SEARCHES_MAX: usize = 64;
+
+/// Adds a nested call to the graph, as it enters the queue of its service or of the entity `key`.
+pub(super) fn add_call(
+    scope: &CallScope,
+    call: &mut Envelope,
+    waiter: Waiter,
+    key: Option<&Arc<str>>,
+    queue: Weak<dyn WaitQueue>,
+) {
+    // Nobody waits for a one-way send.
+    let Some(cancel) = call.conditions.cancel.clone() else { return };
+    let core = &scope.core;
+    let graph = core.host.wait_graph();
+    let wait = Arc::new(Wait {
+        graph: Arc::clone(graph),
+        called: key.map_or_else(|| core.address(), |key| core.address_of(key)),
+        number: graph.next_number(),
+        node: scope.caller.id(),
+        waiter,
+        service: Arc::clone(&core.name),
+        key: key.cloned(),
+        is_exclusive: call.is_exclusive(),
+        is_ordered: scope.may_be_pinned(),
+        cancel,
+        deadline: call.conditions.deadline,
+        has_started: false.into(),
+        blocking: Arc::clone(&core.blocking),
+        queue,
+    });
+    graph.add(&wait, || {
+        let host = Arc::downgrade(&core.host);
+        task::spawn(core.host.tree().group("watchdogs").supervise(move || watch(Weak::clone(&host))))
+    });
+    call.conditions.head.labels.set_edge(wait);
+}
+
+/// Searches for each nested call when its queue has stalled, and shortly before its deadline. Ends when no call is left.
+async fn watch(host: Weak<dyn Host>) {
+    let mut queued: Vec<(Instant, Edges, Weak<Wait>)> = Vec::new();
+    let mut searches = FuturesUnordered::new();
+    let mut next_check = Instant::now() + CHECK_EVERY;
+    loop {
+        tokio::select! {
+            biased;
+            () = sleep_until(next_check) => {}
+            Some(()) = searches.next() => continue,
+        }
+        let now = Instant::now();
+        next_check = now + CHECK_EVERY;
+        let Some(host) = host.upgrade() else { return };
+        let Some(added) = host.wait_graph().take_added(queued.is_empty() && searches.is_empty()) else {
+            return;
+        };
+        queued.extend(added.into_iter().map(|wait| (now, Edges::Awaited, wait)));
+        queued.retain_mut(|(due, edges, wait)| {
+            if now < *due || searches.len() >= SEARCHES_MAX {
+                return wait.strong_count() > 0;
+            }
+            let Some(wait) = wait.upgrade().filter(|wait| wait.is_queued()) else { return false };
+            *due = match wait.blocker() {
+                Some(blocker) if wait.can_overtake() => blocker.since + CHECK_EVERY,
+                Some(blocker) => blocker.since + SEARCH_AFTER,
+                None => now + SEARCH_AFTER,
+            };
+            if *due <= now {
+                let deadline = wait.deadline.filter(|_| *edges == Edges::Awaited);
+                *due = deadline.map_or(now, |deadline| nested_deadline(deadline, now));
+                searches.push(resolve(Arc::clone(&host), wait, std::mem::replace(edges, Edges::All)));
+            }
+            now < *due
+        });
+    }
+}
+
+/// Rejects a call or lets it overtake, if it closes a cycle.
+async fn resolve(host: Arc<dyn Host>, wait: Arc<Wait>, edges: Edges) {
+    // Overtaking loses nothing, so a possible cycle is reason enough.
+    let followed = if wait.can_overtake() { Edges::All } else { edges };
+    let Some(names) = search::find(&host, wait.caller(), Target::State(wait.called as u64), followed).await
+    else {
+        return;
+    };
+    let Some(queue) = wait.queue.upgrade().filter(|_| wait.is_queued() && wait.blocker().is_some()) else {
+        return;
+    };
+    if wait.can_overtake() {
+        return queue.let_overtake(wait.number);
+    }
+    if followed != edges {
+        return;
+    }
+    // A cycle of several `stopping` hooks resolves when one of them is retried later. Other cycles recur.
+    let will_recur = names.is_empty() || wait.waiter.work != EntityWork::StoppingHook;
+    if let Some(hook) = wait.waiter.stopping_hook.as_ref().filter(|_| will_recur) {
+        hook.is_refused.store(true, Relaxed);
+    }
+    queue.reject(
+        wait.number,
+        &search::failure(&wait.name(), &names, "make one of these calls a one-way send"),
+    );
+}

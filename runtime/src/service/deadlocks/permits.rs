@@ -1,0 +1,135 @@
+//! Makes a handler's wait for a concurrency limit visible to queue times and to deadlock detection.
+
+use std::{
+    pin::pin,
+    sync::{Arc, atomic::Ordering::Relaxed},
+    task::Poll,
+    time::Duration,
+};
+
+use qmesh_transport::Backoff;
+use tokio::time::{Instant, sleep_until};
+
+use super::{
+    graph::{PermitQueue, WaitGraph},
+    search::{self, Edges, SEARCH_AFTER, Target},
+};
+use crate::{
+    call::{Failure, inherited},
+    service::Context,
+    task,
+    telemetry::{MessageSpan, TraceParent, names::QUEUE_SPAN},
+    wire::key_messages::WaitingCall,
+};
+
+/// The delay between the searches of a handler that waits for a permit.
+const SEARCH_BACKOFF: Backoff = Backoff::new(SEARCH_AFTER, Duration::from_secs(5));
+
+/// Marks a handler as the holder of a permit until it is dropped. See [`Context::wait_for_permit`].
+#[derive(Debug)]
+pub struct HeldPermit(Option<(Arc<WaitGraph>, u64)>);
+
+/// Keeps a handler in the queue until it is dropped.
+struct Place<'a>(&'a PermitQueue, u64);
+
+impl Context {
+    /// Awaits `acquire`, which takes one permit of a concurrency limit that all handlers of this service share.
+    /// The wait counts as queue time. Keep the [`HeldPermit`] for as long as the permit.
+    ///
+    /// `taken` returns the number of permits in use, or `usize::MAX` if handlers return theirs during nested calls.
+    ///
+    /// # Errors
+    /// The error of `acquire`. Or *not executed: too many hops*, if all holders wait for calls that need a
+    /// permit, and one of them waits for this call. Call this before the handler has any effect.
+    ///
+    /// # Cancel safety
+    /// As for `acquire`.
+    pub async fn wait_for_permit<T>(
+        &self,
+        taken: impl Fn() -> usize + Send + Sync,
+        acquire: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<(T, HeldPermit), Failure> {
+        let mut acquire = pin!(acquire);
+        let permit = match task::poll_once(acquire.as_mut()).await {
+            Poll::Ready(permit) => permit?,
+            Poll::Pending => tokio::select! {
+                biased;
+                permit = acquire => permit?,
+                failure = Box::pin(self.queue_until_deadlock(&taken)) => return Err(failure),
+            },
+        };
+        Ok((permit, if taken() == usize::MAX { HeldPermit(None) } else { self.hold_permit() }))
+    }
+
+    fn hold_permit(&self) -> HeldPermit {
+        let graph = self.host().wait_graph();
+        let queue = &self.core().permits;
+        let handler = handler_number(graph);
+        queue.granted.fetch_add(1, Relaxed);
+        graph.holders.lock().insert(handler, Arc::clone(queue));
+        HeldPermit(Some((Arc::clone(graph), handler)))
+    }
+
+    async fn queue_until_deadlock(&self, taken: &(dyn Fn() -> usize + Send + Sync)) -> Failure {
+        let host = self.host();
+        let queue = &*self.core().permits;
+        let own = WaitingCall {
+            node: host.id().as_bytes().to_vec(),
+            entity: self.core().address() as u64,
+            handler: handler_number(host.wait_graph()),
+            ..WaitingCall::default()
+        };
+        let place = Place(queue, host.wait_graph().next_number());
+        queue.taken.store(taken() as u64, Relaxed);
+        queue.waiting.lock().insert(place.1, (Instant::now(), own.clone()));
+        let _span =
+            MessageSpan::resume(host.telemetry(), host.name(), &QUEUE_SPAN, &TraceParent::resumable());
+        let mut searches = 0;
+        let mut last_chance =
+            self.deadline().map(|deadline| inherited::nested_deadline(deadline, Instant::now()));
+        loop {
+            let granted = queue.granted.load(Relaxed);
+            let next = Instant::now() + SEARCH_BACKOFF.without_jitter(searches);
+            let (due, edges) = last_chance
+                .take_if(|last| *last <= next)
+                .map_or((next, Edges::Awaited), |last| (last, Edges::All));
+            sleep_until(due).await;
+            if queue.granted.load(Relaxed) != granted {
+                continue;
+            }
+            searches += 1;
+            let permits = taken();
+            queue.taken.store(permits as u64, Relaxed);
+            if permits != usize::MAX
+                && let Some(mut names) =
+                    search::find(host, own.clone(), Target::Permit(queue.id), edges).await
+            {
+                // The path ends with this service.
+                names.pop();
+                let advice = format!(
+                    "they use up its concurrency of {permits}: raise it, or make one of these calls a one-way send"
+                );
+                return search::failure(self.service(), &names, &advice);
+            }
+        }
+    }
+}
+
+fn handler_number(graph: &WaitGraph) -> u64 {
+    let next = || graph.next_number();
+    inherited::handler().map_or_else(next, |handler| inherited::numbered(handler, next).number)
+}
+
+impl Drop for HeldPermit {
+    fn drop(&mut self) {
+        if let Some((graph, handler)) = &self.0 {
+            graph.holders.lock().remove(handler);
+        }
+    }
+}
+
+impl Drop for Place<'_> {
+    fn drop(&mut self) {
+        self.0.waiting.lock().remove(&self.1);
+    }
+}

@@ -1,0 +1,114 @@
+//! The estimators in front of simulated servers, which also run the calls that their callers have abandoned.
+
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BinaryHeap},
+    time::Duration,
+};
+
+use tokio::time::Instant;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::{Backlogs, Class, Ticket};
+
+/// The timeout of all calls.
+const TIMEOUT: Duration = Duration::from_secs(1);
+/// How long each load lasts.
+const SECONDS: f64 = 30.0;
+
+/// Calls with random arrivals.
+#[derive(Clone, Copy, Debug)]
+struct Load {
+    threads: usize,
+    routes: u64,
+    /// The share of calls that bypass the threads.
+    hits: f64,
+    seed: u64,
+}
+
+/// More threads than any load here can occupy.
+const UNLIMITED: Load = Load { threads: 1000, routes: 1, hits: 0.0, seed: 0 };
+
+#[derive(Debug, Default)]
+struct Counts {
+    /// Without hits.
+    answered: u32,
+    rejected: u32,
+}
+
+/// `rate` gets the time. `work` also gets a random number below 1, and returns the seconds that a call takes.
+fn simulate(load: Load, rate: &dyn Fn(f64) -> f64, work: &dyn Fn(f64, f64) -> f64) -> Counts {
+    let begin = Instant::now();
+    let backlogs = Backlogs::default();
+    let mut free_at = BinaryHeap::from(vec![Reverse(begin); load.threads]);
+    let mut ends = BTreeMap::<(Instant, u64), Ticket>::new();
+    let mut counts = Counts::default();
+    let mut time = 0.0;
+    let mut number = 0_u64;
+    while time < SECONDS {
+        number += 1;
+        let hash = |purpose: u64| xxh3_64_with_seed(&(4 * number + purpose).to_le_bytes(), load.seed);
+        let random = |purpose| hash(purpose) as f64 / u64::MAX as f64;
+        time -= random(0).ln() / rate(time);
+        let now = begin + Duration::from_secs_f64(time);
+        while let Some(entry) = ends.first_entry().filter(|entry| entry.key().0 <= now) {
+            let ((end, _), ticket) = entry.remove_entry();
+            backlogs.end(ticket, (end < ticket.in_whole.at + TIMEOUT * 11 / 12).then_some(end));
+        }
+        let class = Class { method: 0, route: hash(1) % load.routes };
+        if backlogs.refusal(class, 1, TIMEOUT, now).is_some() {
+            counts.rejected += 1;
+            continue;
+        }
+        let mut end = now + Duration::from_millis(1);
+        if random(2) >= load.hits {
+            end = free_at.pop().unwrap().0.max(now) + Duration::from_secs_f64(work(time, random(3)));
+            free_at.push(Reverse(end));
+            counts.answered += u32::from(end < now + TIMEOUT);
+        }
+        ends.insert((end.min(now + TIMEOUT), number), backlogs.start(class, 1, TIMEOUT, now));
+    }
+    counts
+}
+
+#[test]
+fn an_overloaded_server_keeps_its_throughput() {
+    for (threads, capacity) in [(1, 20.0), (4, 40.0), (16, 80.0)] {
+        for (routes, hits) in [(1, 0.0), (4, 0.0), (30, 0.0), (1, 0.5)] {
+            let load = Load { threads, routes, hits, seed: 0 };
+            let mean = threads as f64 / capacity;
+            let counts =
+                simulate(load, &|_| 4.0 * capacity / (1.0 - hits), &|_, random| mean * (0.5 + random));
+            assert!(f64::from(counts.answered) >= 0.9 * capacity * SECONDS, "{load:?}: {counts:?}");
+        }
+    }
+}
+
+/// Latencies without a queue: constant, random, jumping, rising, and three kinds of long poll.
+const UNQUEUED: [fn(f64, f64) -> f64; 8] = [
+    |_, _| 0.9,
+    |_, random| 0.1 + 0.4 * random,
+    |_, random| -0.3 * random.ln(),
+    |time, _| if time < 5.0 { 0.05 } else { 0.8 },
+    |time, _| (0.05 + time / 3.0).min(0.8),
+    |time, _| 0.85 - time % 0.85,
+    |_, random| if random < 0.5 { 0.005 } else { 0.9 },
+    |_, random| if random < 0.5 { 0.01 } else { 9.0 },
+];
+/// Low, high and bursting rates.
+const RATES: [fn(f64) -> f64; 3] = [|_| 5.0, |_| 50.0, |time| if time % 5.0 < 4.0 { 20.0 } else { 300.0 }];
+
+#[test]
+fn slow_calls_and_long_polls_are_not_rejected() {
+    for (index, work) in UNQUEUED.iter().enumerate() {
+        assert_eq!(RATES.map(|rate| simulate(UNLIMITED, &rate, work).rejected), [0; 3], "case {index}");
+    }
+}
+
+#[test]
+fn shedding_ends_when_the_server_is_fast_again() {
+    let counts = simulate(Load { threads: 1, ..UNLIMITED }, &|_| 80.0, &|time, _| {
+        if time < 5.0 { 0.05 } else { 0.005 }
+    });
+    assert!((200..400).contains(&counts.rejected), "{counts:?}");
+}

@@ -1,0 +1,150 @@
+//! Nested calls that wait for each other either complete, or fail promptly with their cycle.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use qmesh::{Context, ServiceClient as _, testing::Mesh};
+use qmesh_tests::{millis, secs};
+use tokio::time::{Instant, sleep};
+use tower::layer::util::Identity;
+
+/// How long each handler waits before its nested call.
+const PAUSE: Duration = millis(30);
+
+/// A path has a letter for each further call: the name of a service, in upper case for `write`.
+#[qmesh::service(name = "tests.Stop")]
+pub(crate) trait Stop {
+    async fn read(&self, cx: &Context, path: String) -> Result<(), String>;
+    async fn write(&mut self, cx: &Context, path: String) -> Result<(), String>;
+    async fn linger(&self, ms: u64);
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Plain,
+    Layered,
+    Entity,
+}
+
+const KINDS: [Kind; 3] = [Kind::Plain, Kind::Layered, Kind::Entity];
+
+impl Kind {
+    fn client(self, node: &qmesh::NodeRef, name: &str) -> StopClient {
+        let client = node.client_named::<StopClient>(&format!("stop.{}", name.to_lowercase()));
+        if self == Self::Entity { client.by_key("key") } else { client }
+    }
+
+    async fn follow(self, node: impl Into<qmesh::NodeRef>, path: &str) -> Result<(), String> {
+        let node = node.into();
+        sleep(PAUSE).await;
+        let Some((next, rest)) = path.split_at_checked(1) else { return Ok(()) };
+        let client = self.client(&node, next);
+        let result =
+            if next == next.to_lowercase() { client.read(rest).await } else { client.write(rest).await };
+        result.map_err(|error| error.to_string())
+    }
+
+    /// Serves `a` on node 0 and `b` on node 1. `job` is a path that `a` follows every 20 ms.
+    async fn start(self, job: Option<&'static str>) -> Mesh {
+        let mesh = Mesh::builder().nodes(2).furnish(move |site, node| {
+            let mut server = match self {
+                Self::Plain => StopServer::new(move || self),
+                Self::Layered => StopServer::new(move || self).layer(Identity::new()),
+                Self::Entity => StopServer::per_key(move |_| self),
+            };
+            if let Some(path) = job.filter(|_| site.number() == 0) {
+                server = server.dependency(path).every(millis(20), Self::job);
+            }
+            node.serve(server.named(["stop.a", "stop.b"][site.number()]))
+        });
+        let mesh = mesh.build().await;
+        self.follow(&mesh.node(0), "b").await.unwrap();
+        self.follow(&mesh.node(1), "a").await.unwrap();
+        mesh
+    }
+
+    async fn job(&mut self, cx: &Context) -> Result<(), String> {
+        self.follow(cx.node_ref(), cx.dependency::<&'static str>()).await
+    }
+
+    /// Follows the paths at the same time, and returns their errors.
+    async fn errors(self, mesh: &Mesh, paths: &[&str]) -> Vec<String> {
+        let node = mesh.node(1);
+        let start = Instant::now();
+        let results = join_all(paths.iter().map(|path| self.follow(&node, path))).await;
+        assert!(start.elapsed() < secs(1), "{self:?}, {paths:?}: {results:?}");
+        results.into_iter().filter_map(Result::err).collect()
+    }
+}
+
+impl Stop for Kind {
+    async fn read(&self, cx: &Context, path: String) -> Result<(), String> {
+        self.follow(cx.node_ref(), &path).await
+    }
+
+    async fn write(&mut self, cx: &Context, path: String) -> Result<(), String> {
+        self.follow(cx.node_ref(), &path).await
+    }
+
+    async fn linger(&self, ms: u64) {
+        sleep(millis(ms)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_nested_read_overtakes_a_write_that_waits_for_its_parent() {
+    for kind in KINDS {
+        let mesh = kind.start(None).await;
+        for paths in
+            [&["aa", "A"][..], &["aba", "A"], &["aBa", "A"], &["ababa", "A"], &["ab", "ba", "A", "B"]]
+        {
+            assert_eq!(kind.errors(&mesh, paths).await, [""; 0], "{kind:?}, {paths:?}");
+        }
+        mesh.shutdown().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_job_causes_no_deadlock() {
+    for kind in KINDS {
+        for job in ["", "a", "ba"] {
+            let mesh = kind.start(Some(job)).await;
+            assert_eq!(kind.errors(&mesh, &["aa", "aba"]).await, [""; 0], "{kind:?}, {job:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cycle_with_a_write_fails_and_is_named() {
+    for kind in KINDS {
+        let mesh = kind.start(None).await;
+        for paths in [&["Aba"][..], &["abA"], &["ABA"], &["AB", "BA"], &["aB", "bA"]] {
+            let errors = kind.errors(&mesh, paths).await;
+            let is_named = |error: &String| error.contains("-> stop.a") && error.contains("-> stop.b");
+            assert!(!errors.is_empty() && errors.iter().all(is_named), "{kind:?}, {paths:?}: {errors:?}");
+        }
+        mesh.shutdown().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn unrelated_calls_in_both_directions_are_no_cycle() {
+    for kind in KINDS {
+        let mesh = kind.start(None).await;
+        assert_eq!(kind.errors(&mesh, &["Abbbbbbbb", "bA", "ba"]).await, [""; 0], "{kind:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_nested_read_outside_a_cycle_keeps_its_place() {
+    for kind in KINDS {
+        let mesh = kind.start(None).await;
+        let node = qmesh::NodeRef::from(&mesh.node(1));
+        let start = Instant::now();
+        let read = async { kind.follow(node.clone(), "ba").await.map(|()| start.elapsed()) };
+        let (slow, write, read) =
+            tokio::join!(kind.client(&node, "a").linger(500), kind.follow(node.clone(), "A"), read);
+        assert_eq!((slow, write), (Ok(()), Ok(())));
+        assert!(read.unwrap() > millis(500), "{kind:?}");
+    }
+}
