@@ -63,7 +63,6 @@ mod postponed;
 mod raw;
 mod read_ahead;
 mod record;
-mod reply_filter;
 mod row_ids;
 mod rows;
 mod scanner;
@@ -89,8 +88,7 @@ pub use self::{
     find::{Find, Keys},
     raw::{RawEntities, RawState},
     store::{
-        Action, Applied, Found, Listed, Operation, Place, Replies, Row, Store, StoreError, StoredReply,
-        Table, Write,
+        Action, Applied, Found, Listed, Operation, Place, Row, Store, StoreError, StoredReply, Table, Write,
     },
     terms::{COVERAGE, terms},
 };

@@ -16,6 +16,7 @@ use super::{
     definition::Mistake,
     held::HeldReply,
     outbox,
+    read_ahead::EntityReads,
     record::{Delivery, Record, Reminder},
     row_ids::RowIds,
     service::Service,
@@ -48,6 +49,7 @@ pub(super) struct Entity {
     pub(super) gate: Arc<OutputGate>,
     pub(super) core: Weak<ServiceCore>,
     pub(super) inner: Mutex<Inner>,
+    pub(super) reads: EntityReads,
 }
 
 #[derive(Default)]
@@ -118,7 +120,8 @@ struct InFlight {
 impl Entity {
     pub(super) fn new(service: Arc<Service>, cx: &Context, token: u64) -> Self {
         let (key, core) = (cx.key().into(), Arc::downgrade(cx.core()));
-        Self { service, key, token, gate: Arc::default(), core, inner: Mutex::default() }
+        let reads = service.read_ahead.activate(&key);
+        Self { service, key, token, gate: Arc::default(), core, inner: Mutex::default(), reads }
     }
 
     /// The entity that runs a handler or job. `None` if its service is not durable.

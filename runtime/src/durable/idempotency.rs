@@ -1,16 +1,19 @@
 //! Idempotency keys: which calls are the same, and which replies are stored for them.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use qmesh_transport::Role;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use super::{entity::Entity, outbox::DELIVERY_ID, store::StoredReply, stored_reply::Reply};
+use super::{
+    entity::Entity, lookup, outbox::DELIVERY_ID, read_ahead::ReadAhead, store::StoredReply,
+    stored_reply::Reply,
+};
 use crate::{
     call::{Failure, Metadata, Reason, metadata::KEY_RETENTION},
     codec::Codec,
-    service::{Context, RawReply},
+    service::{CallScope, Context, OnQueued, RawReply},
     time::duration::millis,
     wire::frame::status,
 };
@@ -29,9 +32,14 @@ pub(super) struct Request {
     pub(super) arguments: Box<[u8]>,
 }
 
-/// A call that takes effect at most once, with the ids under which its reply may be stored.
+/// A call that takes effect at most once.
 pub(super) struct Once {
     digest: u64,
+    ids: ReplyIds,
+}
+
+/// The ids under which the reply to a call may be stored.
+struct ReplyIds {
     /// From its idempotency key.
     keyed: Option<String>,
     /// From its id in an outbox.
@@ -40,35 +48,56 @@ pub(super) struct Once {
     of_node: Option<String>,
 }
 
-impl Once {
+/// Returns the hook by which the lookup of one call can include the calls behind it.
+pub(super) fn announce_queued(read_ahead: &Arc<ReadAhead>) -> OnQueued {
+    let read_ahead = Arc::clone(read_ahead);
+    Arc::new(move |key, origin, metadata| {
+        // An invalid key is refused in its turn.
+        let ids = ReplyIds::of(origin, metadata).ok()??;
+        Some(Box::new(read_ahead.queue(key, ids.all())))
+    })
+}
+
+impl ReplyIds {
     /// Returns `None` if the call has no key, and does not come from an outbox.
-    pub(super) fn of(cx: &Context, request: &Request) -> Result<Option<Self>, Failure> {
-        let is_from_node = || cx.on_behalf_of().is_none() && cx.caller().role() == Role::Node;
-        let from_node = |name| cx.metadata().get(name).filter(|_| is_from_node());
+    fn of(origin: &CallScope, metadata: &Metadata) -> Result<Option<Self>, Failure> {
+        let is_from_node = || origin.guest.is_none() && origin.caller.role() == Role::Node;
+        let from_node = |name| metadata.get(name).filter(|_| is_from_node());
         let delivery = from_node(DELIVERY_ID);
         let scope =
             from_node(Metadata::IDEMPOTENCY_SCOPE).filter(|scope| scope.len() <= IDEMPOTENCY_KEY_BYTES_MAX);
         // The key of a delivery must not belong to the node, which delivers for many entities.
-        let key =
-            cx.metadata().get(Metadata::IDEMPOTENCY_KEY).filter(|_| delivery.is_none() || scope.is_some());
+        let key = metadata.get(Metadata::IDEMPOTENCY_KEY).filter(|_| delivery.is_none() || scope.is_some());
         if key.iter().chain(&delivery).any(|key| !(1..=IDEMPOTENCY_KEY_BYTES_MAX).contains(&key.len())) {
             let detail = format!("an idempotency key must have 1 to {IDEMPOTENCY_KEY_BYTES_MAX} bytes");
             return Err(Failure::not_executed(Reason::BadArguments, detail));
         }
-        let of_caller = |key| format!("{} {key}", cx.original_caller());
+        let of_caller = |key| format!("{} {key}", origin.guest.as_ref().unwrap_or(&origin.caller));
         let is_awaited_by_entity =
             delivery.is_none() && scope.is_some_and(|it| it.starts_with(Metadata::ENTITY_SCOPE));
         Ok(key.or(delivery).map(|_| Self {
-            digest: request.digest(),
             keyed: key.map(|key| scope.map_or_else(|| of_caller(key), |scope| format!("for {scope} {key}"))),
             delivered: delivery.map(|id| format!("outbox {id}")),
             of_node: key.filter(|_| is_awaited_by_entity).map(of_caller),
         }))
     }
 
+    /// The ids, in the order in which their replies take precedence.
+    fn all(&self) -> Vec<String> {
+        [&self.delivered, &self.keyed, &self.of_node].into_iter().flatten().cloned().collect()
+    }
+}
+
+impl Once {
+    /// Returns `None` if the call has no key, and does not come from an outbox.
+    pub(super) fn of(cx: &Context, request: &Request) -> Result<Option<Self>, Failure> {
+        let ids = ReplyIds::of(&cx.scope, cx.metadata())?;
+        Ok(ids.map(|ids| Self { digest: request.digest(), ids }))
+    }
+
     /// Whether the call comes from an outbox.
     pub(super) const fn is_delivery(&self) -> bool {
-        self.delivered.is_some()
+        self.ids.delivered.is_some()
     }
 
     /// Returns the result of an earlier call with this key, and restores its response metadata.
@@ -80,14 +109,17 @@ impl Once {
         entity: &Entity,
         cx: &Context,
     ) -> Result<Option<Result<RawReply, Failure>>, Failure> {
-        let (delivered, keyed, of_node) = tokio::try_join!(
-            biased;
-            find(entity, self.delivered.as_deref()),
-            find(entity, self.keyed.as_deref()),
-            find(entity, self.of_node.as_deref())
-        )?;
-        let of_node = of_node.filter(|reply| reply.digest == self.digest);
-        let Some(Reply { digest, result, metadata }) = delivered.or(keyed).or(of_node) else {
+        let ids = self.ids.all();
+        let found = lookup::find(entity, &ids).await?;
+        let mut earlier = None;
+        for (id, stored) in ids.iter().zip(found) {
+            let Some(stored) = stored else { continue };
+            let reply = decode(entity, id, &stored)?;
+            if self.ids.of_node.as_ref() != Some(id) || reply.digest == self.digest {
+                earlier.get_or_insert(reply);
+            }
+        }
+        let Some(Reply { digest, result, metadata }) = earlier else {
             return Ok(None);
         };
         if digest != self.digest {
@@ -114,8 +146,8 @@ impl Once {
             StoredReply { bytes: reply.encode(cx.key(), &id), id, expires: now + millis(retention) }
         };
         let whole = || result.as_deref().cloned().unwrap_or_else(|| Ok(acknowledgement(None)));
-        let mut stored = Vec::from_iter(self.keyed.map(|id| store(id, whole(), KEY_RETENTION)));
-        if let Some(id) = self.delivered {
+        let mut stored = Vec::from_iter(self.ids.keyed.map(|id| store(id, whole(), KEY_RETENTION)));
+        if let Some(id) = self.ids.delivered {
             let reduced = Ok(acknowledgement(result.as_deref()));
             result.into_iter().for_each(|result| result.clone_from(&reduced));
             stored.push(store(id, reduced, DELIVERY_RETENTION));
@@ -124,19 +156,13 @@ impl Once {
     }
 }
 
-async fn find(entity: &Entity, id: Option<&str>) -> Result<Option<Reply>, Failure> {
-    let (Entity { service, key, .. }, Some(id)) = (entity, id) else { return Ok(None) };
-    let unstored = entity.inner.lock().unstored.get(id).cloned();
-    let stored = match unstored {
-        Some(bytes) => Some(bytes),
-        None => service.table()?.reply(key, id).await.map_err(|why| service.read_failed(&why))?,
-    };
+fn decode(Entity { service, key, .. }: &Entity, id: &str, stored: &Bytes) -> Result<Reply, Failure> {
     let damaged = || {
         let why = "a stored reply is damaged; its call has taken effect".to_owned();
         service.status.set_unreadable(key, Some(&why));
         Failure::unknown(Reason::BadReply, why)
     };
-    stored.map(|stored| Reply::decode(key, id, &stored).ok_or_else(damaged)).transpose()
+    Reply::decode(key, id, stored).ok_or_else(damaged)
 }
 
 /// Drops all but a short error of the service. An outbox ignores the response, and would repeat its call forever

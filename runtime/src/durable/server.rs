@@ -205,7 +205,6 @@ fn start<C: Serve<S>, S: Stored>(server: Server<C, S>, host: Arc<dyn Host>) -> S
         edits: 0.into(),
         written: Default::default(),
         read_ahead: Arc::default(),
-        filtered_ids: Arc::default(),
         is_readable: jobs::is_readable::<S>,
         deliveries: Default::default(),
         fenced: Default::default(),

@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use super::{
     entity::Entity,
     pause::{self, Pause},
+    read_ahead::ReadAhead,
     record::Record,
     store::{Action, Applied, StoreError, Table, Write},
     stuck::Suspects,
@@ -27,7 +28,7 @@ use super::{
 use crate::{
     call::{Failure, Outcome, Reason},
     client::DeferredCalls,
-    contract::{Code, Status},
+    contract::{Cause, Code, Status},
     node::NodeInner,
     service::StoreStatus,
 };
@@ -60,6 +61,7 @@ pub(super) struct Service {
     /// Counts the changes by operators and backfills, so that an entity notices one that races with its load.
     pub(super) edits: AtomicU64,
     pub(super) written: Written,
+    pub(super) read_ahead: Arc<ReadAhead>,
     pub(super) deliveries: DeferredCalls,
     /// The keys that this instance has lost to another. It waits before it claims them again, so that two
     /// instances which both consider themselves the owner make progress in turns.
@@ -164,7 +166,7 @@ pub(super) fn rewrite(record: &Record) -> Result<Write, Status> {
 
 /// The status for an operator whose request the store has failed.
 pub(super) fn unavailable(why: impl std::fmt::Display) -> Status {
-    Status::new(Code::Unavailable, why.to_string())
+    Status::new(Code::Unavailable, Cause::quote(why))
 }
 
 impl Active {

@@ -76,20 +76,20 @@ pub trait Table: Send + Sync + 'static {
     /// Returns the bytes of an entity's stored reply.
     async fn reply(&self, key: &str, id: &str) -> Result<Option<Bytes>, StoreError>;
 
-    /// Returns an entity's stored replies with these `ids`. In the same round trip, it may list the ids of the
-    /// entity's next `limit` replies that follow `after`, in byte order. A shorter list ends the entity's replies.
-    ///
-    /// An entity that has the whole list skips the lookup of new idempotency keys. By default, this calls
-    /// [`reply`](Self::reply) concurrently for up to 256 ids, and lists none.
+    /// Returns the first `bytes_max` bytes of the stored reply for each of up to 256 ids, preferably in one round
+    /// trip. By default, this calls [`reply`](Self::reply) concurrently.
     async fn replies(
         &self,
         key: &str,
         ids: &[String],
-        _after: &str,
-        _limit: usize,
-    ) -> Result<Replies, StoreError> {
-        let lookups: Vec<_> = ids.iter().map(|id| self.reply(key, id)).collect();
-        Ok(Replies { found: try_join_all(lookups).await?, listed: None })
+        bytes_max: usize,
+    ) -> Result<Vec<Option<Bytes>>, StoreError> {
+        let truncate = |reply: Bytes| reply.get(..bytes_max).map(Bytes::copy_from_slice).unwrap_or(reply);
+        let mut lookups = Vec::new();
+        for id in ids {
+            lookups.push(async move { self.reply(key, id).await.map(|reply| reply.map(truncate)) });
+        }
+        try_join_all(lookups).await
     }
 
     /// Returns up to `limit` of an entity's rows whose ids follow `after`, in byte order.
@@ -178,15 +178,6 @@ pub struct StoredReply {
     pub expires: u64,
     /// The encoded reply.
     pub bytes: Bytes,
-}
-
-/// The result of [`Table::replies`].
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Replies {
-    /// The bytes of the reply for each requested id.
-    pub found: Vec<Option<Bytes>>,
-    /// The page of ids. `None` if the store lists none.
-    pub listed: Option<Vec<String>>,
 }
 
 /// The result of an [`Operation`].

@@ -119,6 +119,7 @@ impl<'a> Turn<'a> {
         entity.set_timer(&mut inner);
         let has_output = reply.is_some() || !stored.is_empty();
         for stored in stored {
+            entity.reads.record_found(&stored.id, &stored.bytes);
             inner.unstored.insert(stored.id.clone(), stored.bytes.clone());
             inner.next.replies.push(stored);
         }

@@ -18,8 +18,7 @@ use tokio::time::sleep;
 use crate::{
     call::stream::{Receiver, Sender},
     durable::{
-        Action, Applied, Found, Listed, Operation, Place, Replies, Row, Store, StoreError, StoredReply,
-        Table, terms,
+        Action, Applied, Found, Listed, Operation, Place, Row, Store, StoreError, StoredReply, Table, terms,
     },
 };
 
@@ -203,23 +202,6 @@ impl Table for MemoryTable {
     async fn reply(&self, key: &str, id: &str) -> Result<Option<Bytes>, StoreError> {
         let row = (key.to_owned(), id.to_owned());
         self.request(|rows, _| rows.replies.get(&row).map(|reply| reply.bytes.clone())).await
-    }
-
-    async fn replies(
-        &self,
-        key: &str,
-        ids: &[String],
-        after: &str,
-        limit: usize,
-    ) -> Result<Replies, StoreError> {
-        self.request(|Rows { replies, .. }, _| {
-            let row = |id: &str| (key.to_owned(), id.to_owned());
-            let found = ids.iter().map(|id| replies.get(&row(id)).map(|reply| reply.bytes.clone())).collect();
-            let following = replies.range((Excluded(row(after)), Unbounded));
-            let page = following.take_while(|((of, _), _)| of == key).take(limit);
-            Replies { found, listed: Some(page.map(|((_, id), _)| id.clone()).collect()) }
-        })
-        .await
     }
 
     async fn rows(&self, key: &str, after: &str, limit: usize) -> Result<Vec<(String, Bytes)>, StoreError> {

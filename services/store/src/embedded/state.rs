@@ -196,6 +196,23 @@ impl Table for FileTable {
         self.run(move |file| file.tables().reply(&key, &id)).await
     }
 
+    async fn replies(
+        &self,
+        key: &str,
+        ids: &[String],
+        bytes_max: usize,
+    ) -> Result<Vec<Option<Bytes>>, StoreError> {
+        let key = key.to_owned();
+        let ids = ids.to_vec();
+        let truncate =
+            move |reply: Bytes| reply.get(..bytes_max).map(Bytes::copy_from_slice).unwrap_or(reply);
+        self.run(move |file| {
+            let tables = file.tables();
+            ids.iter().map(|id| Ok(tables.reply(&key, id)?.map(truncate))).collect()
+        })
+        .await
+    }
+
     async fn rows(&self, key: &str, after: &str, limit: usize) -> Result<Vec<(String, Bytes)>, StoreError> {
         let (key, after) = (key.to_owned(), after.to_owned());
         self.run(move |file| file.tables().rows(&key, &after, limit)).await

@@ -20,7 +20,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use qmesh::{
     Receiver, Sender,
-    durable::{Applied, Found, Listed, Operation, Place, Replies, Row, Store, StoreError, Table},
+    durable::{Applied, Found, Listed, Operation, Place, Row, Store, StoreError, Table},
 };
 use tokio_postgres::types::{ToSql, Type};
 
@@ -154,17 +154,16 @@ impl Table for PostgresTable {
     }
 
     async fn reply(&self, key: &str, id: &str) -> Result<Option<Bytes>, StoreError> {
-        Ok(self.replies(key, &[id.to_owned()], "", 0).await?.found.pop().flatten())
+        Ok(self.replies(key, &[id.to_owned()], usize::MAX).await?.pop().flatten())
     }
 
     async fn replies(
         &self,
         key: &str,
         ids: &[String],
-        after: &str,
-        limit: usize,
-    ) -> Result<Replies, StoreError> {
-        Ok(self.replies.get(&self.link, key, ids, after, limit).await?)
+        bytes_max: usize,
+    ) -> Result<Vec<Option<Bytes>>, StoreError> {
+        Ok(self.replies.get(&self.link, key, ids, bytes_max).await?)
     }
 
     async fn rows(&self, key: &str, after: &str, limit: usize) -> Result<Vec<(String, Bytes)>, StoreError> {

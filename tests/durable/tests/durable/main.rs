@@ -7,6 +7,7 @@
 mod evolution;
 mod histories;
 mod loading;
+mod lookups;
 mod once;
 mod orders;
 mod processes;

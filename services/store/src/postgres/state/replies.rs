@@ -16,12 +16,16 @@ use crate::postgres::{
 
 /// Maximum replies that one statement looks up.
 const LOOKUPS_MAX: usize = 256;
+/// The largest value that PostgreSQL stores.
+const VALUE_BYTES_MAX: i32 = 1 << 30;
 
 const REPLIES: &str = "
-    SELECT (SELECT reply FROM qmesh_replies WHERE store = $1 AND key = wanted.key AND id = wanted.id)
-    FROM unnest($2, $3) WITH ORDINALITY AS wanted (key, id, number) ORDER BY number";
+    SELECT (SELECT substr(reply, 1, bytes_max) FROM qmesh_replies
+        WHERE store = $1 AND key = wanted.key AND id = wanted.id)
+    FROM unnest($2, $3, $4) WITH ORDINALITY AS wanted (key, id, bytes_max, number) ORDER BY number";
 
 pub(super) struct Lookups {
+    store: i64,
     /// The batch that collects lookups while an earlier one runs.
     next: Mutex<Arc<Batch>>,
     turn: Semaphore,
@@ -29,39 +33,50 @@ pub(super) struct Lookups {
 
 #[derive(Default)]
 struct Batch {
-    /// The key and the id of each reply.
-    wanted: Mutex<Vec<(Vec<u8>, Vec<u8>)>>,
+    wanted: Mutex<Wanted>,
     found: OnceCell<Result<Vec<Option<Bytes>>, Failure>>,
+}
+
+/// The arrays of the statement.
+#[derive(Clone, Default)]
+struct Wanted {
+    keys: Vec<Vec<u8>>,
+    ids: Vec<Vec<u8>>,
+    bytes_max: Vec<i32>,
 }
 
 // === impl Lookups ===
 
 impl Lookups {
-    pub(super) fn new() -> Self {
-        Self { next: Mutex::default(), turn: Semaphore::new(1) }
+    pub(super) fn new(store: i64) -> Self {
+        Self { store, next: Mutex::default(), turn: Semaphore::new(1) }
     }
 
     pub(super) async fn get(
         &self,
         link: &Link,
-        store: i64,
         key: &str,
-        id: &str,
-    ) -> Result<Option<Bytes>, Failure> {
+        ids: &[String],
+        bytes_max: usize,
+    ) -> Result<Vec<Option<Bytes>>, Failure> {
         let (batch, position) = {
             let mut next = self.next.lock();
-            if next.wanted.lock().len() == LOOKUPS_MAX {
+            if next.wanted.lock().ids.len() + ids.len() > LOOKUPS_MAX {
                 *next = Arc::default();
             }
             let mut wanted = next.wanted.lock();
-            wanted.push((key.into(), id.into()));
-            (Arc::clone(&next), wanted.len() - 1)
+            for id in ids {
+                wanted.keys.push(key.into());
+                wanted.ids.push(id.as_str().into());
+                wanted.bytes_max.push(i32::try_from(bytes_max).unwrap_or(VALUE_BYTES_MAX));
+            }
+            (Arc::clone(&next), wanted.ids.len() - ids.len())
         };
-        let found = batch.found.get_or_init(|| self.run(link, store, &batch)).await;
-        Ok(found.as_ref().map_err(Failure::clone)?[position].clone())
+        let found = batch.found.get_or_init(|| self.run(link, &batch)).await;
+        Ok(found.as_ref().map_err(Failure::clone)?[position..][..ids.len()].to_vec())
     }
 
-    async fn run(&self, link: &Link, store: i64, batch: &Arc<Batch>) -> Result<Vec<Option<Bytes>>, Failure> {
+    async fn run(&self, link: &Link, batch: &Arc<Batch>) -> Result<Vec<Option<Bytes>>, Failure> {
         let _turn = self.turn.acquire().await;
         {
             let mut next = self.next.lock();
@@ -69,9 +84,13 @@ impl Lookups {
                 *next = Arc::default();
             }
         }
-        let (keys, ids): (Vec<_>, Vec<_>) = batch.wanted.lock().iter().cloned().unzip();
-        let parameters: &[Parameter<'_>] =
-            &[(&store, Type::INT8), (&keys, Type::BYTEA_ARRAY), (&ids, Type::BYTEA_ARRAY)];
+        let Wanted { keys, ids, bytes_max } = batch.wanted.lock().clone();
+        let parameters: &[Parameter<'_>] = &[
+            (&self.store, Type::INT8),
+            (&keys, Type::BYTEA_ARRAY),
+            (&ids, Type::BYTEA_ARRAY),
+            (&bytes_max, Type::INT4_ARRAY),
+        ];
         let rows = link.query(Options { lane: Lane::Second, ..Options::READ }, REPLIES, parameters).await?;
         Ok(rows.iter().map(|row| bytes(row, 0)).collect::<Result<_, _>>()?)
     }
