@@ -2,6 +2,7 @@
 
 pub(crate) mod cause;
 mod code;
+mod error_code;
 #[cfg_attr(not(feature = "node"), expect(dead_code, reason = "only a node creates call failures"))]
 mod failure;
 mod hint;
@@ -19,7 +20,8 @@ mod status;
 mod travels;
 
 pub use cause::Cause;
-pub use code::{Code, ErrorCode};
+pub use code::Code;
+pub use error_code::ErrorCode;
 pub use failure::{CallError, Failure, Outcome, Reason};
 #[cfg(not(feature = "node"))]
 pub use names::{Context, Receiver, Sender};

@@ -274,7 +274,7 @@ fn labels_requesting_response_metadata() -> Labels {
 fn sample_response_metadata() -> ResponseMetadata {
     let one = |key: &str, value: &str| vec![(key.to_owned(), value.to_owned())];
     let metadata = AnswerMetadata { headers: one("a", "1"), trailers: one("b", "2") };
-    ResponseMetadata { text: Some("no".to_owned()), code: Some(Code::NotFound), metadata }
+    ResponseMetadata { text: Some("no".to_owned()), code: Some(Code::NotFound), cause: None, metadata }
 }
 
 /// A position in a recorded trace.

@@ -14,7 +14,10 @@ use tower::{BoxError, Layer, Service, load_shed::error::Overloaded, timeout::err
 
 pub(crate) use stack::{CallFacts, ForwardState, LayerSide, LayeredAnswer, Layers};
 
-use crate::call::{Caller, Failure, Metadata, Reason};
+use crate::{
+    call::{Caller, Failure, Metadata, Reason},
+    contract::Cause,
+};
 
 /// A call on its way through the layers of a client or a service. A layer forwards it by passing it
 /// to the `tower` service below. If a layer drops it instead, the call was *not sent* by the
@@ -138,8 +141,7 @@ fn to_failure(error: BoxError) -> Failure {
         return Failure::unknown(Reason::DeadlineExceeded, "no answer within the time limit of a layer");
     }
     let reason = if error.is::<Overloaded>() { Reason::Overloaded } else { Reason::Refused };
-    // Listeners withhold the error from external clients by this phrase.
-    Failure::unknown(reason, format!("a layer failed: {error}"))
+    Failure::unknown(reason, format!("a layer failed: {error}")).with_cause(Some(Cause::Internal))
 }
 
 // === impl Service ===

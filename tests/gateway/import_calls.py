@@ -88,6 +88,11 @@ class Lab:
     def fail_if_asked(self, note: Any, context: Any) -> None:
         if note.text == "missing":
             context.abort(grpc.StatusCode.NOT_FOUND, "no such note")
+        if note.text.startswith("unknown"):
+            stack = any_pb2.Any()
+            stack.Pack(error_details_pb2.DebugInfo(detail="at db.internal"))
+            status = status_pb2.Status(code=2, message=f"failed to connect to host=db.internal: {note.text}", details=[stack])
+            context.abort_with_status(rpc_status.to_status(status))
         if note.text == "raise":
             raise OSError("cannot open /srv/secret")
         if note.text not in ("invalid", "unavailable"):
@@ -177,6 +182,17 @@ def slow_readers_stall_only_their_own_streams(mesh: Servers) -> None:
     agree("a large upload", client.collect((Note(text="x" * 100_000) for _ in range(30)), timeout=PATIENCE).text, "3000000")
     # More than all buffers hold, so the stream has resumed.
     agree("a stalled stream continues", len(unread[0].read(counts[-1] * 65536)), counts[-1] * 65536)
+
+
+def the_limit_on_connections_can_be_raised(mesh: Servers) -> None:
+    client = Client(import_lab(mesh, "limited", "--limit", f"import.connections={CONNECTIONS_MAX + 1}"))
+    idle = []
+    for _ in range(2 * CONNECTIONS_MAX):
+        idle.append(client.tail(Note(text="idle"), timeout=PATIENCE))
+        next(idle[-1])
+    agree("a call beside idle streams", client.ask(Note(text="hi"), timeout=PATIENCE).text, "hi")
+    for stream in idle:
+        stream.cancel()
 
 
 def a_stream_limit_opens_further_connections(mesh: Servers) -> None:
@@ -278,10 +294,18 @@ def exceptions_and_addresses_stay_in_the_log(mesh: Servers) -> None:
     client = Client(mesh.gateway())
     for method in ("Ask", "Tail"):
         says("a status", client.post(f"/{SERVICE}/{method}", {"text": "missing"}).read().decode(), "no such note")
-        for text, cause in (("raise", "/srv/secret"), ("unavailable", "answered UNAVAILABLE")):
+        uncaught = (("raise", "/srv/secret"), ("unknown", "db.internal"), ("unknown" * 300, "db.internal"))
+        for text, cause in (*uncaught, ("unavailable", "answered UNAVAILABLE")):
             shown = client.post(f"/{SERVICE}/{method}", {"text": text}).read().decode()
             agree(shown, [part for part in (cause, "127.0.0.1") if part in shown], [])
             says("the log", mesh.cause_of(shown), cause)
+
+
+def a_flag_discloses_the_status_unknown(mesh: Servers) -> None:
+    client = Client(import_lab(mesh, "plain", "--disclose-unknown"))
+    for method in ("Ask", "Tail"):
+        says("the status", client.post(f"/{SERVICE}/{method}", {"text": "unknown"}).read().decode(), 'db.internal: unknown"')
+        says("the exception", client.post(f"/{SERVICE}/{method}", {"text": "raise"}).read().decode(), "/srv/secret")
 
 
 def flags_raise_the_size_and_the_default_deadline(mesh: Servers) -> None:
@@ -355,11 +379,13 @@ def unavailable_fails_the_health_check(mesh: Servers) -> None:
 TESTS = [
     slow_readers_stall_only_their_own_streams,
     a_stream_limit_opens_further_connections,
+    the_limit_on_connections_can_be_raised,
     a_server_may_compress_everything,
     the_server_learns_who_calls,
     error_details_follow_the_outcome,
     streams_have_headers_and_trailers,
     exceptions_and_addresses_stay_in_the_log,
+    a_flag_discloses_the_status_unknown,
     flags_raise_the_size_and_the_default_deadline,
     unprocessed_calls_are_sent_again,
     faulty_replies_fail_only_their_own_call,

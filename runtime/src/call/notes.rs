@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use crate::{
     call::{ENTRIES_MAX, Failure, metadata::is_key, meter::Meter},
-    contract::Code,
+    contract::{Cause, Code},
 };
 
 /// Maximum total size in bytes of the keys and values in a response's headers and trailers. `add_header`
@@ -59,6 +59,7 @@ pub(crate) struct ResponseMetadata {
     /// The message of the service's own error, if its type has one.
     pub(crate) text: Option<String>,
     pub(crate) code: Option<Code>,
+    pub(crate) cause: Option<Cause>,
     pub(crate) metadata: AnswerMetadata,
 }
 

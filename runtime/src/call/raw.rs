@@ -4,8 +4,11 @@ use bytes::Bytes;
 
 use crate::{
     call::{Failure, notes::AnswerMetadata, stream::Receiver},
-    contract::Code,
+    contract::{Cause, Code},
 };
+
+/// The header in which an [`OwnError`] keeps its mark. A new field would break the programs that construct one.
+const CAUSE_HEADER: &str = "qmesh-cause";
 
 /// The encoded response of a service.
 #[derive(Debug)]
@@ -49,6 +52,24 @@ pub struct OwnError {
     pub code: Option<Code>,
     /// The headers and trailers.
     pub metadata: AnswerMetadata,
+}
+
+impl OwnError {
+    /// Marks whether external clients may read this error.
+    #[must_use]
+    pub fn with_cause(mut self, cause: Option<Cause>) -> Self {
+        self.take_cause();
+        self.metadata
+            .headers
+            .extend(cause.map(|cause| (CAUSE_HEADER.to_owned(), cause.number().to_string())));
+        self
+    }
+
+    /// Removes that mark from the headers, and returns it.
+    pub fn take_cause(&mut self) -> Option<Cause> {
+        let marks = self.metadata.headers.extract_if(.., |(name, _)| *name == CAUSE_HEADER);
+        marks.filter_map(|(_, number)| Cause::from_number(number.parse().ok()?)).max()
+    }
 }
 
 // === impl RawAnswer ===

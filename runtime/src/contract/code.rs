@@ -43,32 +43,6 @@ pub enum Code {
     Unauthenticated = 16,
 }
 
-/// A service error that provides a [`Code`] for external clients.
-///
-/// `#[qmesh::service]` detects this trait on each method's error type, and uses `Display` for the message.
-///
-/// ```
-/// use qmesh::{Code, ErrorCode};
-///
-/// enum CartError {
-///     NoSuchItem,
-///     Closed,
-/// }
-///
-/// impl ErrorCode for CartError {
-///     fn code(&self) -> Code {
-///         match self {
-///             Self::NoSuchItem => Code::NotFound,
-///             Self::Closed => Code::FailedPrecondition,
-///         }
-///     }
-/// }
-/// ```
-pub trait ErrorCode {
-    /// The code of this error.
-    fn code(&self) -> Code;
-}
-
 /// All codes with their names, in numeric order.
 const CODES: [(Code, &str); 16] = [
     (Code::Cancelled, "CANCELLED"),

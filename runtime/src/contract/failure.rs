@@ -4,7 +4,10 @@ use std::{fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use crate::contract::code::Code;
+use crate::contract::{
+    cause::{Cause, Marks},
+    code::Code,
+};
 
 /// The status details that mark a reused idempotency key: a `google.rpc.ErrorInfo` of the domain `qmesh`. A new
 /// [`Reason`] would break the callers that expect `BadArguments`.
@@ -130,6 +133,19 @@ struct FailureInner {
     /// The time until a rate limit admits the next call. Older nodes do not send it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     retry_after: Option<Duration>,
+    /// Only the wire protocol carries it.
+    #[serde(skip)]
+    cause: MarkedCause,
+}
+
+/// All marks are equal, so that a failure equals its deserialized copy.
+#[derive(Clone, Copy, Debug, Default, Eq)]
+struct MarkedCause(Option<Cause>);
+
+impl PartialEq for MarkedCause {
+    fn eq(&self, _other: &Self) -> bool {
+        true
+    }
 }
 
 /// The error that a client receives from a method that returns `Result<T, E>`.
@@ -162,6 +178,7 @@ impl Failure {
             code: None,
             status_details: Vec::new(),
             retry_after: None,
+            cause: MarkedCause(None),
         }))
     }
 
@@ -172,6 +189,19 @@ impl Failure {
     pub fn with_status_details(mut self, status: Vec<u8>) -> Self {
         self.0.status_details = status;
         self
+    }
+
+    /// Marks whether external clients may read the explanation. Serializing the failure omits the mark.
+    #[must_use]
+    pub fn with_cause(mut self, cause: Option<Cause>) -> Self {
+        self.0.cause = MarkedCause(cause);
+        self
+    }
+
+    /// Returns that mark. Without one, a listener decides by the reason.
+    #[must_use]
+    pub fn marked_cause(&self) -> Option<Cause> {
+        self.0.cause.0
     }
 
     /// Replaces the explanation, and removes the node and the calling handler, for a reader outside the mesh.
@@ -374,7 +404,8 @@ impl<E> CallError<CallError<E>> {
             Self::Service(CallError::Service(error)) => CallError::Service(error),
             Self::Service(CallError::Failed(nested)) => {
                 let failure = Failure::new(Outcome::Unknown, nested.reason(), nested.to_string());
-                CallError::Failed(failure.traced(nested.0.trace))
+                let cause = nested.marked_cause().filter(|cause| cause.is_internal());
+                CallError::Failed(failure.with_cause(cause).traced(nested.0.trace))
             }
             Self::Failed(failure) => CallError::Failed(failure),
         }
@@ -401,6 +432,10 @@ impl fmt::Display for Failure {
         let with_code = code.map(|code| format!("{code}: {}", detail.replace(char::is_control, " ")));
         let detail = with_code.as_ref().unwrap_or(detail);
         let target = CallTarget(&self.0);
+        // Any other failure is a rejection that a program has worded itself.
+        let has_failed_call = !service.is_empty() || *outcome == Outcome::Unknown;
+        let cause = self.marked_cause().filter(|cause| cause.is_internal());
+        Marks { cause, has_failed_call, ..Marks::NONE }.note();
         match (caller, outcome) {
             _ if service.is_empty() => write!(f, "{outcome}: {detail}"),
             (None, _) => write!(f, "{target}: {outcome}: {detail}"),

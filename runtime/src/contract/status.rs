@@ -1,12 +1,15 @@
 //! A ready-made error type for services, with a code and a message.
 
+use std::fmt;
+
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 #[cfg(feature = "protobuf")]
 use crate::contract::protobuf::{self, RpcStatus};
 use crate::contract::{
-    cause::Cause,
-    code::{Code, ErrorCode},
+    cause::{Cause, Marks},
+    code::Code,
+    error_code::ErrorCode,
     failure::{CallError, Failure, Reason},
 };
 
@@ -15,9 +18,8 @@ use crate::contract::{
 ///
 /// It can also end a stream: after `sender.fail(status.into())`, the receiver gets a [`Failure`] with this
 /// [code](Failure::code), and with the message as its [detail](Failure::detail).
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "node", derive(schemars::JsonSchema))]
-#[error("{message}")]
 pub struct Status {
     /// The error category.
     pub code: Code,
@@ -47,9 +49,9 @@ impl Status {
     pub fn from_call(error: impl Into<CallError<Self>>) -> Self {
         let status = match error.into() {
             CallError::Service(status) => status,
-            CallError::Failed(failure) => match failure.code() {
-                Some(code) => Self::new(code, failure.detail()),
-                None => Self::new(Code::Internal, Cause::Other.mark(failure)),
+            CallError::Failed(failure) => match (failure.code(), failure.marked_cause()) {
+                (Some(code), None | Some(Cause::Public)) => Self::new(code, failure.detail()),
+                (code, _) => Self::new(code.unwrap_or(Code::Internal), Cause::quote(failure)),
             },
         };
         if status.code == Code::Unavailable { Self { code: Code::Internal, ..status } } else { status }
@@ -80,6 +82,15 @@ impl<'de> Deserialize<'de> for Status {
     }
 }
 
+impl fmt::Display for Status {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        Marks { has_unknown_status: self.code == Code::Unknown, ..Marks::NONE }.note();
+        f.write_str(&self.message)
+    }
+}
+
+impl std::error::Error for Status {}
+
 impl ErrorCode for Status {
     fn code(&self) -> Code {
         self.code
@@ -89,7 +100,8 @@ impl ErrorCode for Status {
 impl From<Status> for Failure {
     /// Converts a status to the failure that ends a stream. The handler ran, so the outcome is *unknown*.
     fn from(status: Status) -> Self {
-        Self::unknown(Reason::Cancelled, status.message).with_code(Some(status.code))
+        let cause = Cause::of(&status, Some(status.code));
+        Self::unknown(Reason::Cancelled, status.message).with_code(Some(status.code)).with_cause(cause)
     }
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::{
     call::{Failure, Outcome, Reason},
-    contract::Code,
+    contract::{Cause, Code},
     time::duration::micros,
     wire::messages::WireFailure,
 };
@@ -46,6 +46,7 @@ pub(crate) fn to_wire(failure: &Failure) -> WireFailure {
         code: failure.code().map_or(0, Code::number),
         status_details: within_limit(failure.status_details()),
         retry_after_us: failure.retry_after().map(micros),
+        cause: failure.marked_cause().map_or(0, Cause::number),
     }
 }
 
@@ -87,6 +88,7 @@ pub(crate) fn from_wire(wire: WireFailure) -> Failure {
         detail,
     )
     .with_code(code)
+    .with_cause(Cause::from_number(wire.cause))
     .with_retry_after(wire.retry_after_us.map(Duration::from_micros))
     .with_status_details(within_limit(&wire.status_details))
 }
@@ -105,6 +107,15 @@ mod tests {
                 let failure = Failure::new(outcome, reason, "why");
                 assert_eq!(from_wire(to_wire(&failure)), failure);
             }
+        }
+    }
+
+    #[test]
+    fn each_cause_keeps_its_bytes() {
+        for (cause, number) in [(Cause::Public, 1), (Cause::Internal, 2), (Cause::Store, 3)] {
+            let failure = Failure::unknown(Reason::Refused, "").with_cause(Some(cause));
+            assert_eq!(encode(&failure), [0x08, 3, 0x10, 16, 0x38, number]);
+            assert_eq!(from_wire(to_wire(&failure)).marked_cause(), Some(cause));
         }
     }
 

@@ -389,6 +389,9 @@ pub(crate) struct WireNotes {
     pub(crate) headers: Vec<WireEntry>,
     #[prost(message, repeated, tag = "4")]
     pub(crate) trailers: Vec<WireEntry>,
+    /// The number of the marked cause; 0 if there is none.
+    #[prost(uint32, tag = "5")]
+    pub(crate) cause: u32,
 }
 
 /// A header or a trailer of a response.
@@ -467,6 +470,9 @@ pub(crate) struct WireFailure {
     /// The time until a rate limit admits the next call, if one has refused this call.
     #[prost(uint64, optional, tag = "6")]
     pub(crate) retry_after_us: Option<u64>,
+    /// The number of the marked cause; 0 if there is none.
+    #[prost(uint32, tag = "7")]
+    pub(crate) cause: u32,
 }
 
 #[cfg(test)]

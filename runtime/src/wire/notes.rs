@@ -9,7 +9,7 @@ use crate::{
         Failure, Reason,
         notes::{ResponseMetadata, Section},
     },
-    contract::Code,
+    contract::{Cause, Code},
     wire::{
         frame::{self, kind},
         messages::{WireEntry, WireNotes},
@@ -39,6 +39,7 @@ fn to_wire(notes: ResponseMetadata) -> WireNotes {
         |list: Vec<(String, String)>| list.into_iter().map(|(key, value)| WireEntry { key, value }).collect();
     WireNotes {
         text: notes.text,
+        cause: notes.cause.map_or(0, Cause::number),
         code: notes.code.map_or(0, Code::number),
         headers: entries(notes.metadata.headers),
         trailers: entries(notes.metadata.trailers),
@@ -64,6 +65,7 @@ pub(crate) fn take(body: &mut Bytes) -> Result<ResponseMetadata, Failure> {
     let wire = WireNotes::decode(encoded).map_err(|error| unreadable(&error))?;
     let mut notes = ResponseMetadata::default();
     notes.explain(wire.text, Code::from_number(wire.code));
+    notes.cause = Cause::from_number(wire.cause);
     for (section, entries) in [(Section::Headers, wire.headers), (Section::Trailers, wire.trailers)] {
         for WireEntry { key, value } in entries {
             notes.metadata.add(section, key, value).map_err(|error| unreadable(&error))?;

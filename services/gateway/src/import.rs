@@ -72,6 +72,7 @@ pub struct Import {
     sources: Sources,
     selection: Selection,
     waits: bool,
+    discloses_unknown: bool,
 }
 
 impl Import {
@@ -87,6 +88,7 @@ impl Import {
             sources: Sources::new(),
             selection: Selection::new(),
             waits: false,
+            discloses_unknown: false,
         }
     }
 
@@ -140,6 +142,14 @@ impl Import {
     #[must_use]
     pub const fn wait_for_server(mut self) -> Self {
         self.waits = true;
+        self
+    }
+
+    /// Lets external clients read the message of the status `UNKNOWN`. By default they get a summary, because gRPC
+    /// libraries send that status for an uncaught error.
+    #[must_use]
+    pub const fn disclose_unknown(mut self) -> Self {
+        self.discloses_unknown = true;
         self
     }
 
@@ -246,7 +256,13 @@ impl Import {
         index: usize,
     ) -> Result<Server<RawContract, ImportedService>, ImportError> {
         let descriptor = &schema.services[index].first;
-        let service = ImportedService::new(Arc::clone(link), Arc::clone(schema), index, self.check_every);
+        let service = ImportedService::new(
+            Arc::clone(link),
+            Arc::clone(schema),
+            index,
+            self.check_every,
+            self.discloses_unknown,
+        );
         let codecs = [Codec::Protobuf, Codec::Json];
         let server = RawServer::new(description::of(name, descriptor), &codecs, move || service.clone())?;
         let link = Arc::clone(link);

@@ -1,5 +1,7 @@
 //! Decides which error text external clients get. Listeners pass every error from the mesh through here.
 
+mod phrases;
+
 use std::{
     collections::BTreeSet,
     hash::{BuildHasher as _, RandomState},
@@ -9,7 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use qmesh::{Code, Failure, NodeRef, Outcome, Reason};
+use qmesh::{Cause, Code, Failure, NodeRef, Outcome, Reason};
 use serde::Deserialize as _;
 use serde_json::Value;
 use tokio::time::Instant;
@@ -20,31 +22,6 @@ const CAUSE_LOG_PERIOD: Duration = Duration::from_mins(1);
 const LOGGED_CAUSES_MAX: usize = 256;
 /// Maximum size of an error's value from which a cause is removed. A larger value with a cause is omitted.
 const REDACTED_BYTES_MAX: usize = 64 << 10;
-
-/// The phrases that state an outcome.
-const OUTCOME_PHRASES: [&str; 3] = ["not sent: ", "not executed: ", "outcome unknown: "];
-/// The phrases by which a message is known to quote a cause. A service turns a [`Failure`] into text with a mere
-/// `?`, also on nodes of earlier versions, so there is no other mark.
-const QUOTATIONS: [&str; 10] = [
-    "outcome unknown: ",
-    ": not sent: ",
-    ": not executed: ",
-    " ran, but its call of ",
-    " ran, but the outcome of its call of ",
-    // A failure as `Debug` and as JSON.
-    "FailureInner {",
-    r#"{"outcome":""#,
-    // The uncaught exceptions of grpcio.
-    "Exception calling application: ",
-    "Exception iterating responses: ",
-    "Unexpected <class ",
-];
-/// Precedes the error of a layer, which has the same reason as a denial.
-const LAYER_FAILED: &str = "a layer failed: ";
-/// The start of a signature mismatch, which has the same reason as unreadable state.
-const METHOD_DIFFERS: &str = "the method differs: ";
-/// A message that states an outcome, but has no cause.
-const MAILBOX_MOVING: &str = "not executed: the mailbox is moving to another node, or its node is starting";
 
 /// Replaces the causes of errors, which may contain paths, addresses or panic messages, with a summary and an
 /// id. The node's log has the cause under that id. Codes, reasons and outcomes never change.
@@ -74,56 +51,80 @@ impl Disclosure {
             (None, Some(summary)) if summary != failure.detail() => {
                 self.withhold(summary, &failure.to_string(), failure.trace_id())
             }
-            (code, _) => self.message(code, failure.detail()),
+            (code, _) => self.marked_message(failure.marked_cause(), code, failure.detail()),
         };
+        if failure.marked_cause().is_some_and(Cause::is_internal) {
+            // The details may have a stack trace.
+            return failure.with_status_details(Vec::new()).redacted(detail);
+        }
         failure.redacted(detail)
     }
 
-    /// Returns the message of a service's own error for a client. It passes unless it quotes a failure.
+    /// Like [`marked_message`](Self::marked_message), for an error without a mark.
     #[must_use]
     pub fn message(&self, code: Option<Code>, text: &str) -> String {
-        if !quotes_cause(code, text) {
-            return text.to_owned();
-        }
-        let outcome =
-            OUTCOME_PHRASES.into_iter().find(|outcome| text.starts_with(outcome)).unwrap_or_default();
-        let summary = match code {
-            _ if text.contains("the store failed") => "the store failed",
-            _ if quotes_node_limit(text) => "the service is full",
-            Some(Code::Unavailable) => "the service is unavailable",
-            _ => "the service could not complete the call",
-        };
-        self.withhold(&format!("{outcome}{summary}"), text, None)
+        self.marked_message(None, code, text)
+    }
+
+    /// Returns the message of a service's own error for a client. `cause` is the error's
+    /// [mark](qmesh::raw::OwnError::take_cause). Without one, the message passes unless it quotes a failure.
+    #[must_use]
+    pub fn marked_message(&self, cause: Option<Cause>, code: Option<Code>, text: &str) -> String {
+        let Some(summary) = message_summary(cause, code, text) else { return text.to_owned() };
+        self.withhold(&format!("{}{summary}", leading_outcome(text)), text, None)
+    }
+
+    /// Like [`marked_value`](Self::marked_value), for an error without a mark.
+    #[must_use]
+    pub fn value(&self, code: Option<Code>, text: &str, json: Bytes) -> Option<Bytes> {
+        self.marked_value(None, code, text, json)
     }
 
     /// Returns the JSON value of a service's own error for a client, in its original shape. `text` is the error's
     /// original message. Returns `None` if the value may have a cause, but is too large or malformed.
     #[must_use]
-    pub fn value(&self, code: Option<Code>, text: &str, json: Bytes) -> Option<Bytes> {
+    pub fn marked_value(
+        &self,
+        cause: Option<Cause>,
+        code: Option<Code>,
+        text: &str,
+        json: Bytes,
+    ) -> Option<Bytes> {
         let written = str::from_utf8(&json).ok()?;
-        if !quotes_cause(code, text) && !quotes_cause(code, written) && !written.contains(r#""outcome""#) {
+        let withheld = message_summary(cause, code, text).map(|_| (text, cause));
+        let may_have_cause =
+            || message_summary(None, code, written).is_some() || written.contains(r#""outcome""#);
+        if cause == Some(Cause::Public) || (withheld.is_none() && !may_have_cause()) {
             return Some(json);
         }
         let original: Value = (json.len() <= REDACTED_BYTES_MAX).then(|| written.parse().ok())??;
         let mut value = original.clone();
-        self.redact(code, Some(text).filter(|text| quotes_cause(code, text)), &mut value);
+        self.redact(code, withheld, &mut value);
         Some(if value == original { json } else { value.to_string().into() })
     }
 
-    fn redact(&self, code: Option<Code>, withheld: Option<&str>, value: &mut Value) {
+    /// `withheld` is the error's message and its mark, if the client does not get that message.
+    fn redact(&self, code: Option<Code>, withheld: Option<(&str, Option<Cause>)>, value: &mut Value) {
         if value.get("outcome").is_some()
             && let Ok(failure) = Failure::deserialize(&*value)
         {
-            *value = serde_json::json!(self.failure(failure));
+            // Serialization has dropped the mark of an uncaught error.
+            let cause =
+                withheld.and_then(|(_, cause)| cause).filter(|_| failure.code() == Some(Code::Unknown));
+            *value = serde_json::json!(self.failure(failure.with_cause(cause)));
             return;
         }
         match value {
             Value::String(part) => {
-                // A single word is the name of a variant. The message may be truncated.
+                // A single word is the name of a variant, unless it is the cause itself. The message may be truncated.
                 let is_word = part.chars().all(|it| it.is_alphanumeric() || it == '_');
                 let start = &part[..part.floor_char_boundary(64)];
-                let whole = withheld.filter(|text| !is_word && text.contains(start));
-                *part = self.message(code, whole.unwrap_or(part));
+                let whole = withheld.filter(|(text, cause)| match is_word {
+                    true => cause.is_some() && text.rsplit(": ").next() == Some(part.as_str()),
+                    false => text.contains(start),
+                });
+                let (text, cause) = whole.unwrap_or((part.as_str(), None));
+                *part = self.marked_message(cause, code, text);
             }
             Value::Array(items) => items.iter_mut().for_each(|item| self.redact(code, withheld, item)),
             Value::Object(fields) => fields.values_mut().for_each(|field| self.redact(code, withheld, field)),
@@ -155,16 +156,22 @@ impl Disclosure {
 /// The replacement for a failure's explanation, or `None` if the explanation helps to correct the request.
 fn summary(failure: &Failure) -> Option<&'static str> {
     let has_started = failure.outcome() == Outcome::Unknown;
+    let is_unmarked = failure.marked_cause().is_none();
     Some(match failure.reason() {
+        _ if failure.marked_cause() == Some(Cause::Public) => return None,
         Reason::BadArguments
         | Reason::TooLarge
         | Reason::UnknownMethod
         | Reason::UnknownCodec
         | Reason::Idle => return None,
-        Reason::Incompatible if failure.detail().starts_with(METHOD_DIFFERS) => return None,
+        Reason::Incompatible if is_unmarked && phrases::is_signature_mismatch(failure.detail()) => {
+            return None;
+        }
         Reason::Incompatible => "the service could not complete the call",
         // A rule has denied the call.
-        Reason::Refused if !has_started && !failure.detail().contains(LAYER_FAILED) => return None,
+        Reason::Refused if !has_started && is_unmarked && !phrases::is_layer_error(failure.detail()) => {
+            return None;
+        }
         // The client reads too slowly, or exceeds its rate limit.
         Reason::Overloaded if has_started || failure.retry_after().is_some() => return None,
         Reason::Refused => "the call was refused",
@@ -179,36 +186,32 @@ fn summary(failure: &Failure) -> Option<&'static str> {
     })
 }
 
-fn quotes_cause(code: Option<Code>, text: &str) -> bool {
-    let has_any = |phrases: &[&str]| phrases.iter().any(|phrase| text.contains(phrase));
-    match code {
-        _ if text == MAILBOX_MOVING => false,
-        _ if has_any(&[LAYER_FAILED, "the stored document is unreadable: "]) || quotes_node_limit(text) => {
-            true
-        }
-        // The service has found a fault in the request.
-        Some(Code::InvalidArgument | Code::PermissionDenied | Code::ResourceExhausted) => false,
-        Some(Code::Unknown | Code::Internal | Code::Unavailable | Code::DataLoss)
-            if has_any(&OUTCOME_PHRASES) =>
-        {
-            true
-        }
-        _ => has_any(&QUOTATIONS),
+/// The replacement for the message of a service's own error, or `None` if clients may read it.
+fn message_summary(cause: Option<Cause>, code: Option<Code>, text: &str) -> Option<&'static str> {
+    let general = match code {
+        Some(Code::Unavailable) => "the service is unavailable",
+        _ => "the service could not complete the call",
+    };
+    match cause {
+        Some(Cause::Public) => None,
+        Some(Cause::Store) => Some(phrases::STORE_FAILED),
+        Some(_) => Some(general),
+        None => phrases::summary(code, text, general),
     }
 }
 
-/// Whether a mailbox's error is about the capacity of its node, and not about the client's mailbox or upload.
-fn quotes_node_limit(text: &str) -> bool {
-    text.split_once("not executed: full: ").is_some_and(|(_, why)| {
-        !(why.starts_with("the payload ") || (why.starts_with("the mailbox ") && why.contains(" has ")))
-    })
+/// The outcome with which a message starts. Its summary repeats that, since some protocols have only the message.
+fn leading_outcome(text: &str) -> String {
+    let starts =
+        [Outcome::NotSent, Outcome::NotExecuted, Outcome::Unknown].map(|outcome| format!("{outcome}: "));
+    starts.into_iter().find(|start| text.starts_with(start)).unwrap_or_default()
 }
 
 #[cfg(test)]
 mod tests {
     use serde_json::json;
 
-    use super::*;
+    use super::{phrases::MAILBOX_MOVING, *};
 
     const CAUSE: &str = "/var/lib/secret.db: File too large";
 
@@ -251,6 +254,27 @@ mod tests {
             let value = disclosure.value(code, text, json!({ "message": text }).to_string().into()).unwrap();
             let shown = format!("{value:?} {}", disclosure.message(code, text));
             assert!(!shown.contains("secret"), "{shown}");
+        }
+    }
+
+    #[test]
+    fn a_mark_decides_for_any_wording_and_code() {
+        let disclosure = Disclosure::new();
+        for cause in [Cause::Public, Cause::Internal, Cause::Store] {
+            for text in ["secret", CAUSE, "a layer failed: secret"] {
+                let check =
+                    |shown: &str| assert_eq!(shown.contains("secret"), !cause.is_internal(), "{shown}");
+                for code in (0..=16).map(Code::from_number) {
+                    check(&disclosure.marked_message(Some(cause), code, text));
+                    let value =
+                        disclosure.marked_value(Some(cause), code, text, json!([text]).to_string().into());
+                    check(&format!("{value:?}"));
+                }
+                for reason in [Reason::Refused, Reason::BadArguments, Reason::Incompatible] {
+                    let failure = Failure::new(Outcome::NotExecuted, reason, text).with_cause(Some(cause));
+                    check(disclosure.failure(failure).detail());
+                }
+            }
         }
     }
 

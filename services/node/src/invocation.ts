@@ -13,6 +13,8 @@ import { EncodeError } from "./writer.js";
 
 /** Maximum characters of an error's message, so that its frame always fits. */
 const MESSAGE_LENGTH_MAX = 4096;
+/** A failure with one of these codes helps to correct the request. */
+const CORRECTIONS = ["INVALID_ARGUMENT", "PERMISSION_DENIED", "RESOURCE_EXHAUSTED"];
 const NO_METADATA = Object.freeze({});
 
 /** A service, a consumer or a subscriber. */
@@ -70,6 +72,7 @@ export class Invocation extends Scope implements Context {
   constructor(
     readonly session: Session,
     readonly id: number,
+    readonly offer: Offer,
     context: Frame,
   ) {
     super(context[4] ?? undefined, context[5] ?? undefined);
@@ -87,7 +90,8 @@ export class Invocation extends Scope implements Context {
     return this.#controller.signal;
   }
 
-  start(offer: Offer, method: number | string, state: [number, unknown] | null, args: unknown): void {
+  start(method: number | string, state: [number, unknown] | null, args: unknown): void {
+    const { offer } = this;
     const handler = offer.handler(method);
     if (!handler) return this.#fail(offer.name, new Fault("not_executed", "unknown_method", `${method} has no handler`));
     this.session.invocations.set(this.id, this);
@@ -108,6 +112,7 @@ export class Invocation extends Scope implements Context {
   }
 
   override cancel(): void {
+    this.hasLostTurn ||= this.turn?.writes === true;
     super.cancel();
     this.#upload?.abort(cancelled());
     this.#download?.stop();
@@ -167,15 +172,18 @@ export class Invocation extends Scope implements Context {
     const isExpected = isDeclared || fault.reason === "cancelled" || fault.reason === "bad_arguments";
     if (!isExpected) console.error(`qmesh: ${name} failed:`, error);
 
-    if (!this.isAnswered) this.session.send([FAILURE, this.id, fault.outcome, fault.reason, code, brief(fault.message), null]);
+    if (!this.isAnswered) this.session.send([FAILURE, this.id, fault.outcome, fault.reason, code, brief(fault.message), null, isInternal(error)]);
     else if (this.isCancelled) return;
     else if (isDeclared) this.session.send([END, this.id, codeNumber(error.code), brief(error.message)]);
-    else this.session.send([END, this.id, code ?? codeNumber("UNKNOWN"), brief(fault.message)]);
+    else this.session.send([END, this.id, code ?? codeNumber("UNKNOWN"), brief(fault.message), isInternal(error)]);
   }
 
   #classify(error: unknown): Fault {
     if (error instanceof Fault) return error;
     if (this.isCancelled) return new Fault("unknown", "cancelled", "the handler was cancelled");
+    const drain = this.session.drainOf(this.offer).signal;
+    const isDrained = drain.aborted && error instanceof Error && [error, error.cause].includes(drain.reason);
+    if (isDrained) return new Fault("unknown", "cancelled", "the worker is draining");
     if (error instanceof EncodeError) return badResult(error.message);
     if (error instanceof CallError) return new Fault("unknown", "panicked", error.message);
     // The message of an undeclared exception may hold secrets, so only the log gets it.
@@ -185,6 +193,13 @@ export class Invocation extends Scope implements Context {
 
 function cancelled(): Failure {
   return new Failure("unknown", "cancelled", "CANCELLED", "the call has ended");
+}
+
+/** Whether the message of an uncaught error must stay inside the mesh. */
+function isInternal(uncaught: unknown): boolean {
+  // With the reason `cancelled`, the message may be a service's own.
+  if (uncaught instanceof Failure && uncaught.reason !== "cancelled") return !CORRECTIONS.includes(uncaught.code);
+  return uncaught instanceof CallError && uncaught.code === "UNKNOWN";
 }
 
 function brief(message: string): string {

@@ -1,6 +1,6 @@
 //! The error of all operations.
 
-use qmesh::{CallError, Code, Describe, ErrorCode, Failure, Outcome, Reason};
+use qmesh::{CallError, Cause, Code, Describe, ErrorCode, Failure, Outcome, Reason};
 use serde::{Deserialize, Serialize};
 
 /// The error of an operation on a map, presence or document. Only after `Unknown` may it have taken effect.
@@ -70,11 +70,15 @@ impl ErrorCode for Error {
             Self::Unknown(_) => Code::Unknown,
         }
     }
+
+    fn marked_cause(&self) -> Option<Cause> {
+        matches!(self, Self::Conflict { .. } | Self::Limit(_)).then_some(Cause::Public)
+    }
 }
 
 impl From<Failure> for Error {
     fn from(failure: Failure) -> Self {
-        let text = failure.to_string();
+        let text = Cause::quote(&failure);
         match failure.reason() {
             _ if failure.outcome() == Outcome::Unknown => Self::Unknown(text),
             Reason::Refused => Self::Denied(text),

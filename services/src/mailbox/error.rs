@@ -1,6 +1,6 @@
 //! The error type for mailbox operations.
 
-use qmesh::{CallError, Failure, Outcome, Reason};
+use qmesh::{CallError, Cause, Failure, Outcome, Reason};
 use serde::{Deserialize, Serialize};
 
 /// An error from a mailbox operation. [`outcome`](Self::outcome) reports whether the operation may have run.
@@ -30,7 +30,7 @@ pub enum MailboxError {
     #[error("not executed: the mailbox is moving to another node, or its node is starting")]
     Moving,
     /// The store failed. It may have stored the change.
-    #[error("outcome unknown: the store failed: {0}")]
+    #[error("outcome unknown: the store failed: {}", Cause::Store.mark(.0))]
     Store(String),
     /// The call failed.
     #[error(transparent)]
@@ -56,6 +56,15 @@ impl MailboxError {
                 matches!(failure.reason(), Reason::Refused | Reason::BadArguments | Reason::TooLarge)
             }
             other => matches!(other, Self::Refused(_) | Self::Invalid(_)),
+        }
+    }
+
+    /// Whether external clients may read the message, if the variant alone tells.
+    pub(crate) const fn marked_cause(&self) -> Option<Cause> {
+        match self {
+            Self::Refused(_) | Self::Invalid(_) | Self::LeaseLost | Self::Moving => Some(Cause::Public),
+            Self::Store(_) => Some(Cause::Store),
+            Self::Full(_) | Self::Away(_) | Self::Elsewhere(_) | Self::Failed(_) => None,
         }
     }
 

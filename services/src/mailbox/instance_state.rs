@@ -183,7 +183,7 @@ impl InstanceState {
 
     /// Checks that changes would outlast the node.
     pub(super) fn check_attached(&self) -> Result<(), MailboxError> {
-        if self.is_detached { Err(MailboxError::node_full(DETACHED)) } else { Ok(()) }
+        if self.is_detached { Err(MailboxError::Full(DETACHED.to_owned())) } else { Ok(()) }
     }
 
     pub(super) fn settings(&self, mailbox: &str) -> &Settings {
@@ -194,11 +194,7 @@ impl InstanceState {
     /// Checks that the mailbox exists here, or that there is capacity to create it.
     pub(super) fn check_mailbox(&self, mailbox: &str) -> Result<(), MailboxError> {
         if self.mailboxes.len() >= self.limits.mailboxes && !self.mailboxes.contains_key(mailbox) {
-            return Err(MailboxError::node_full(format!(
-                "{} has {} mailboxes",
-                self.name,
-                self.mailboxes.len()
-            )));
+            return Err(MailboxError::Full(format!("{} has {} mailboxes", self.name, self.mailboxes.len())));
         }
         Ok(())
     }
@@ -316,7 +312,7 @@ impl InstanceState {
     }
 
     fn row_limit_error(&self) -> MailboxError {
-        MailboxError::node_full(format!(
+        MailboxError::Full(format!(
             "{} has {} messages and recent ids, where {IDS_PER_MESSAGE} ids count as one",
             self.name,
             self.weight.max(self.limits.rows)
@@ -326,12 +322,12 @@ impl InstanceState {
     pub(super) fn check_disk(&self, bytes: u64) -> Result<(), MailboxError> {
         self.check_attached()?;
         if self.unstored_bytes >= UNSTORED_BYTES_MAX {
-            return Err(MailboxError::node_full(format!("the store of {} cannot keep up", self.name)));
+            return Err(MailboxError::Full(format!("the store of {} cannot keep up", self.name)));
         }
         // Reserve twice the size, because the store's pages may be half empty.
         let needed = self.limits.disk_reserve.saturating_add(2 * (self.unstored_bytes + bytes));
         match self.free_bytes.filter(|free| *free < needed) {
-            Some(free) => Err(MailboxError::node_full(format!(
+            Some(free) => Err(MailboxError::Full(format!(
                 "the disk of {} has only {} MiB free for new messages",
                 self.name,
                 free >> 20

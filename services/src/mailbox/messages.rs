@@ -8,7 +8,7 @@ mod lease_text;
 
 use std::collections::BTreeMap;
 
-use qmesh::{Code, Context, Describe, ErrorCode, Outcome, Reason};
+use qmesh::{Cause, Code, Context, Describe, ErrorCode, Outcome, Reason};
 use serde::{Deserialize, Serialize};
 
 pub(super) use self::handler::server;
@@ -122,6 +122,8 @@ pub(super) struct MessagesError {
     kind: ErrorKind,
     /// The human-readable description.
     message: String,
+    #[serde(skip)]
+    cause: Option<Cause>,
 }
 
 /// The kind of error. Nothing has changed unless it is `unknown`.
@@ -156,7 +158,11 @@ impl From<MailboxError> for MessagesError {
             MailboxError::Full(_) => ErrorKind::Full,
             _ => ErrorKind::Unavailable,
         };
-        Self { kind, message: error.to_string() }
+        let cause = error.marked_cause().or_else(|| match kind {
+            ErrorKind::Unknown | ErrorKind::Unavailable => Some(Cause::Internal),
+            _ => Cause::of(&error, Some(Code::PermissionDenied)),
+        });
+        Self { kind, message: error.to_string(), cause }
     }
 }
 
@@ -170,5 +176,9 @@ impl ErrorCode for MessagesError {
             ErrorKind::Unavailable => Code::Unavailable,
             ErrorKind::Unknown => Code::Unknown,
         }
+    }
+
+    fn marked_cause(&self) -> Option<Cause> {
+        self.cause
     }
 }

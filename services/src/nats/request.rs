@@ -100,8 +100,9 @@ impl Request {
                         RawBody::Value(value) => read_reply(&value),
                         RawBody::Items(_) => unreachable!("the request asks for no stream"),
                     },
-                    Err(RawError::Service(own)) => {
-                        let shown = Disclosure::of(node).value(own.code, &own.text, own.value);
+                    Err(RawError::Service(mut own)) => {
+                        let cause = own.take_cause();
+                        let shown = Disclosure::of(node).marked_value(cause, own.code, &own.text, own.value);
                         read_reply(shown.as_deref().unwrap_or(b"null"))
                             .and_then(|error| Err(CallError::Service(ServiceError(error))))
                     }

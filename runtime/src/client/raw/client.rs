@@ -237,7 +237,7 @@ pub(super) fn read(
 ) -> Result<RawAnswer, RawError> {
     let RawReply { status, mut body } = reply;
     // The `NOTED` flag marks a reply with response metadata, which the wire protocol calls "notes".
-    let ResponseMetadata { text, code, metadata } = if status & status::NOTED == 0 {
+    let ResponseMetadata { text, code, cause, metadata } = if status & status::NOTED == 0 {
         ResponseMetadata::default()
     } else {
         let MethodName { service, method } = names(route);
@@ -248,7 +248,7 @@ pub(super) fn read(
     }
     // `cut` truncates the message to the maximum length.
     let text = text.unwrap_or_else(|| notes::cut(as_json(route.spec.codec, &body)));
-    Err(OwnError { value: body, text, code, metadata }.into())
+    Err(OwnError { value: body, text, code, metadata }.with_cause(cause).into())
 }
 
 /// Renders the message of an error that arrived without one.

@@ -6,6 +6,7 @@ use crate::{
     codec::Codec,
     collections::CollectByInsert,
     config::Limits,
+    contract::Cause,
     service::{
         ArgumentOrder, ArgumentOrders, Endpoint,
         access::{
@@ -184,7 +185,7 @@ pub(crate) fn find(requested: &OpenMethod, endpoint: &Endpoint) -> Result<Number
             "the method differs: the caller expects `{}`, the service has `{method}`",
             requested.signature
         );
-        return Err(Failure::signature_mismatch(detail));
+        return Err(Failure::not_executed(Reason::Incompatible, detail).with_cause(Some(Cause::Public)));
     }
     Ok(NumberedMethod { number, method })
 }

@@ -10,6 +10,7 @@ use crate::{
         stream::Receiver,
     },
     codec::{BadArguments, Codec},
+    contract::cause::Marks,
     service::{
         Context, Fallible, FallibleStreaming, Form, Ports, Reply, Responder, StreamForm, StreamReply,
         contract::erased::Encoded, explained,
@@ -122,10 +123,15 @@ impl AnyReply {
                 add_metadata(cx, metadata);
                 Ok(body)
             }
-            Err(RawError::Service(OwnError { value, text, code, metadata })) => {
+            Err(RawError::Service(mut error)) => {
+                let cause = error.take_cause();
+                let OwnError { value, text, code, metadata } = error;
                 add_metadata(cx, metadata);
                 // Attach the error's message and code to the response metadata.
-                explained(cx, Err(value), |_| (Some(text), code))
+                explained(cx, Err(value), |_| {
+                    Marks { cause, ..Marks::NONE }.note();
+                    (Some(text), code)
+                })
             }
             Err(RawError::Failed(failure)) => {
                 let outcome = failure.outcome().max(Outcome::NotExecuted);

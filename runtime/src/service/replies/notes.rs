@@ -5,8 +5,14 @@
 use std::{fmt::Display, ops::Deref, sync::Arc};
 
 use crate::{
-    call::notes::{AnswerMetadata, AnswerMetadataError, ResponseMetadataBuffer, Section},
-    contract::{Cause, Code, ErrorCode, cause},
+    call::{
+        inherited,
+        notes::{AnswerMetadata, AnswerMetadataError, ResponseMetadataBuffer, Section},
+    },
+    contract::{
+        Cause, Code, ErrorCode,
+        cause::{self, Marks},
+    },
     service::Context,
 };
 
@@ -99,28 +105,19 @@ pub fn explained<T, E>(
     if let Err(error) = &answer
         && let Some(response_metadata) = cx.head().labels.response_metadata()
     {
-        let ((text, code), has_failure) = cause::watch(|| explain(error));
-        record_error(response_metadata, text, code, has_failure);
+        let ((text, code), marks) = cause::collect(|| explain(error));
+        record_error(response_metadata, text, code, marks);
     }
     answer
 }
 
-fn record_error(
-    buffer: &ResponseMetadataBuffer,
-    text: Option<String>,
-    code: Option<Code>,
-    has_failure: bool,
-) {
-    // With these codes, the service says that the failure helps to correct the request.
-    let is_correction =
-        matches!(code, Some(Code::InvalidArgument | Code::PermissionDenied | Code::ResourceExhausted));
-    let text = text.map(|text| {
-        // A quoted mark is repeated, because the message may be truncated before it.
-        let quoted = Cause::of(&text);
-        let cause = quoted.or((has_failure && !is_correction).then_some(Cause::Other));
-        cause.map(|cause| cause.mark(Cause::unmark(&text))).unwrap_or(text)
+fn record_error(buffer: &ResponseMetadataBuffer, text: Option<String>, code: Option<Code>, marks: Marks) {
+    let marks = marks.with_quotation(text.as_deref().unwrap_or_default());
+    let relays_uncaught = marks.has_unknown_status && inherited::has_received_uncaught();
+    buffer.write(|notes| {
+        notes.explain(text, code);
+        notes.cause = marks.cause(code).max(relays_uncaught.then_some(Cause::Internal));
     });
-    buffer.write(|notes| notes.explain(text, code));
 }
 
 // === impl ErrorProbe, Unexplained ===
@@ -137,6 +134,7 @@ impl<E: ErrorCode> ErrorProbe<'_, E> {
     /// The code of the error.
     #[must_use]
     pub fn probed_code(&self) -> Option<Code> {
+        Marks { cause: self.0.marked_cause(), ..Marks::NONE }.note();
         Some(self.0.code())
     }
 }

@@ -140,6 +140,7 @@ fn failure() -> impl Strategy<Value = WireFailure> {
         reason,
         detail,
         code: reason % 20,
+        cause: reason % 5,
         status_details: vec![7; outcome as usize % 3],
         retry_after_us: outcome.is_multiple_of(2).then_some(reason.into()),
     })

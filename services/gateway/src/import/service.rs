@@ -108,11 +108,9 @@ impl ImportedService {
     }
 
     /// Marks the status that gRPC libraries make of an uncaught error, so that it stays inside the mesh.
-    fn mark_uncaught(&self, mut status: Status) -> Status {
-        if status.code == Code::Unknown && !status.message.is_empty() && !self.discloses_unknown {
-            status.message = Cause::Other.mark(&status.message);
-        }
-        status
+    fn cause_of(&self, status: &Status) -> Option<Cause> {
+        let cause = if self.discloses_unknown { Cause::Public } else { Cause::Internal };
+        (status.code == Code::Unknown).then_some(cause)
     }
 
     /// The current descriptor of a message that a method takes or returns.
@@ -171,9 +169,10 @@ impl Download {
         };
         let other_bytes = self.add_trailers(reply.trailers());
         let Err(status) = end else { return Ok(None) };
-        let status = self.responses.service.mark_uncaught(status);
+        let cause = self.responses.service.cause_of(&status);
         let is_transient = status.code == Code::Unavailable;
-        let failure = if is_transient { interrupted(&status) } else { status.into() };
+        let failure =
+            if is_transient { interrupted(&status) } else { Failure::from(status).with_cause(cause) };
         Err(failure.with_status_details(headers::error_details(reply.trailers(), other_bytes)))
     }
 
@@ -215,10 +214,12 @@ fn interrupted(status: &Status) -> Failure {
 }
 
 /// Converts a server's status to a service error.
-fn service_error(status: Status, codec: Codec, metadata: AnswerMetadata) -> RawError {
+fn service_error(cause: Option<Cause>, status: Status, codec: Codec, metadata: AnswerMetadata) -> RawError {
     match codec.encode(&status) {
         Ok(value) => {
-            OwnError { value: value.into(), text: status.message, code: Some(status.code), metadata }.into()
+            OwnError { value: value.into(), text: status.message, code: Some(status.code), metadata }
+                .with_cause(cause)
+                .into()
         }
         Err(error) => Failure::new(Outcome::Unknown, Reason::BadReply, error.to_string()).into(),
     }
@@ -287,7 +288,7 @@ impl RawService for ImportedService {
             Err(status) if is_interruption(status.code, descriptor) => {
                 Err(interrupted(&status).with_status_details(headers::error_details(&trailers, 0)).into())
             }
-            Err(status) => Err(service_error(self.mark_uncaught(status), codec, metadata)),
+            Err(status) => Err(service_error(self.cause_of(&status), status, codec, metadata)),
         }
     }
 }

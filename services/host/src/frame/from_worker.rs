@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
-use qmesh::{Code, Failure, Outcome, Reason, Status};
+use qmesh::{Cause, Code, Failure, Outcome, Reason, Status};
 use serde::Deserialize;
 
 use super::kind;
@@ -140,7 +140,8 @@ impl WorkerFrame {
             kind::ITEM => Self::Item(id, frame.value()?),
             kind::END => {
                 let (number, message) = (frame.read::<Option<u32>>()?, frame.read::<Option<String>>()?);
-                let aborted = |code| with_code(code, message.unwrap_or_default());
+                let cause = cause(&mut frame)?;
+                let aborted = |code| with_code(code, message.unwrap_or_default()).with_cause(cause);
                 Self::End(id, number.map(code).transpose()?.map(aborted))
             }
             kind::CREDIT => Self::Credit(id, frame.number()?),
@@ -158,11 +159,17 @@ fn with_code(code: Code, message: String) -> Failure {
     Status::new(if code == Code::Unavailable { Code::Internal } else { code }, message).into()
 }
 
+/// Reads `is_internal`, which older packages omit.
+fn cause(frame: &mut Elements) -> Parsed<Option<Cause>> {
+    Ok((frame.read::<Option<bool>>()? == Some(true)).then_some(Cause::Internal))
+}
+
 fn failure(mut frame: Elements) -> Parsed<Failure> {
     let (outcome, reason) = (frame.read::<String>()?, frame.read::<String>()?);
     let (number, message) = (frame.read::<Option<u32>>()?, frame.read::<String>()?);
     if let Some(number) = number {
-        return Ok(with_code(code(number)?, message));
+        let _retry_after = frame.optional()?;
+        return Ok(with_code(code(number)?, message).with_cause(cause(&mut frame)?));
     }
     let reason = match &*reason {
         "bad_arguments" => Reason::BadArguments,

@@ -9,11 +9,13 @@ from msgspec import Raw
 from . import _frames, _tracing
 from ._connection import Connection, logger
 from ._context import Context, current
-from ._errors import CallError, Code, Error, InvalidValueError
+from ._errors import CallError, Code, Error, Failure, InvalidValueError
 from ._streams import Inflow
 
 #: Keeps an error's frame below any limit of the node.
 MESSAGE_CHARACTERS_MAX = 4096
+# A failure with one of these codes helps to correct the request.
+CORRECTIONS = (Code.INVALID_ARGUMENT, Code.PERMISSION_DENIED, Code.RESOURCE_EXHAUSTED)
 
 
 class Offer:
@@ -50,7 +52,20 @@ class RejectedError(Exception):
 
 
 class Invocation:
-    __slots__ = ("_context", "_is_cancelled", "_is_started", "_received_at", "commit", "connection", "frame", "is_answered", "offer", "task", "upload")
+    __slots__ = (
+        "_context",
+        "_is_cancelled",
+        "_is_started",
+        "_received_at",
+        "commit",
+        "connection",
+        "frame",
+        "has_lost_turn",
+        "is_answered",
+        "offer",
+        "task",
+        "upload",
+    )
     task: asyncio.Task[None]
 
     def __init__(self, connection: Connection, frame: _frames.Invoke, offer: Offer) -> None:
@@ -58,6 +73,8 @@ class Invocation:
         self.is_answered = self._is_started = self._is_cancelled = False
         #: What an entity's turn will store. It is None outside a turn.
         self.commit: dict[str, Any] | None = None
+        #: Whether the entity goes on without this turn, whose tasks and threads may then make no calls.
+        self.has_lost_turn = False
         self.upload: Inflow | None = None
         self._context: Context | None = None
         self._received_at = connection.received_at
@@ -82,6 +99,7 @@ class Invocation:
         if self._is_started and not self._is_cancelled:
             self.task.cancel()
         self._is_cancelled = True
+        self.has_lost_turn = self.commit is not None
 
     async def run(self) -> None:
         self._is_started = True
@@ -135,15 +153,24 @@ class Invocation:
             if cause := _call_error_in(error):
                 code, message = cause.code, f"the handler did not catch {type(cause).__name__}: {cause}"
             logger.error("%s raised an exception", name, exc_info=error)
+        is_internal = _is_internal(_call_error_in(error))
         if self.is_answered:
-            return self._abort(code or Code.UNKNOWN, message)
-        return self._answer((_frames.FAILURE, self.frame.id, outcome, reason, code, _text(message), None))
+            return self._abort(code or Code.UNKNOWN, message, is_internal=is_internal)
+        return self._answer((_frames.FAILURE, self.frame.id, outcome, reason, code, _text(message), None, is_internal))
 
-    def _abort(self, code: Code, message: str) -> None:
+    def _abort(self, code: Code, message: str, *, is_internal: bool = False) -> None:
         """Ends the returned stream."""
         if not self._is_cancelled:
             with contextlib.suppress(InvalidValueError):
-                self.connection.send((_frames.END, self.frame.id, code, _text(message)))
+                self.connection.send((_frames.END, self.frame.id, code, _text(message), is_internal))
+
+
+def _is_internal(uncaught: CallError | None) -> bool:
+    """Whether the message of an uncaught error must stay inside the mesh."""
+    # With the reason `cancelled`, the message may be a service's own.
+    if isinstance(uncaught, Failure) and uncaught.reason != "cancelled":
+        return uncaught.code not in CORRECTIONS
+    return uncaught is not None and uncaught.code == Code.UNKNOWN
 
 
 def _text(message: str) -> str:

@@ -6,7 +6,7 @@
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use futures_util::FutureExt as _;
-use qmesh::{Backoff, Cause, Receiver};
+use qmesh::{Backoff, Receiver};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
@@ -78,8 +78,7 @@ async fn follow(remote: &Remote, shared: &Shared, members: &Members) -> Result<I
 }
 
 async fn next(items: &mut Receiver<Item>) -> Result<Item, Error> {
-    let ended = |failure| lost(&Cause::Other.mark(format!("the subscription has ended: {failure}")));
-    let item = items.recv().await.map_err(ended);
+    let item = items.recv().await.map_err(|failure| lost(&format!("the subscription has ended: {failure}")));
     item?.ok_or_else(|| lost("the owner is moving or stopping"))
 }
 

@@ -1,12 +1,11 @@
 //! A human-readable listing of a contract's methods and types, in Rust-like syntax.
 
+use qmesh::__cli::has_placeholder_types;
 use qmesh_schema::{
     Contract, Method,
     types::{Definition, Field, Shape, Tagging, Type},
 };
 use qmesh_terminal::output::{Shade, bold, faint, shaded};
-
-use crate::commands::services::is_untyped;
 
 #[derive(Default)]
 struct Lines(Vec<String>);
@@ -27,7 +26,9 @@ pub(super) fn render(contract: &Contract) -> String {
         }
         let annotations =
             if annotations.is_empty() { String::new() } else { format!("  [{}]", annotations.join(", ")) };
-        let typed = contract.method(&described.name).filter(|_| is_untyped(&described.signature));
+        let typed = contract
+            .method(&described.name)
+            .filter(|_| has_placeholder_types(&described.signature, described.one_way));
         let signature = typed.map_or_else(|| described.signature.clone(), signature_of);
         lines.add("  ", &described.docs, &format!("{signature}{annotations}"));
     }

@@ -52,6 +52,9 @@ pub(super) struct GrpcArgs {
     /// query in GraphQL.
     #[arg(long, value_name = "METHOD", value_delimiter = ',')]
     read_only: Vec<String>,
+    /// Let external clients read the message of the status UNKNOWN, which servers send for an uncaught error.
+    #[arg(long)]
+    disclose_unknown: bool,
 }
 
 /// The imported services, by their names in the mesh.
@@ -100,7 +103,8 @@ fn import(target: &Target, args: &Args) -> anyhow::Result<Import> {
         let what = "--method, --codec and --dialect apply only to a qtalk program, not to gRPC";
         return Err(Problem::usage(what).into());
     }
-    let GrpcArgs { services, protos, proto_paths, descriptor_sets, any_types, read_only } = &args.grpc;
+    let GrpcArgs { services, protos, proto_paths, descriptor_sets, any_types, read_only, disclose_unknown } =
+        &args.grpc;
     let mut import = Import::of(target.clone()).wait_for_server();
     import = services.iter().fold(import, Import::service);
     import = protos.iter().fold(import, Import::proto);
@@ -108,6 +112,9 @@ fn import(target: &Target, args: &Args) -> anyhow::Result<Import> {
     import = descriptor_sets.iter().fold(import, Import::descriptor_set);
     import = any_types.iter().fold(import, Import::any_type);
     import = read_only.iter().fold(import, Import::read_only);
+    if *disclose_unknown {
+        import = import.disclose_unknown();
+    }
     if let Some(period) = args.check_every {
         import = import.check_every(period);
     }
@@ -181,6 +188,7 @@ impl GrpcArgs {
             ("--descriptor-set", self.descriptor_sets.len()),
             ("--any-type", self.any_types.len()),
             ("--read-only", self.read_only.len()),
+            ("--disclose-unknown", self.disclose_unknown.into()),
         ];
         counts.into_iter().find(|(_, count)| *count > 0).map(|(flag, _)| flag)
     }

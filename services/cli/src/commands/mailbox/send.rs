@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use qmesh::{Caller, Receiver};
-use qmesh_services::mailbox::{Durability, Message, Receipt, pieces};
+use qmesh_services::mailbox::{Durability, MailboxError, Message, Receipt, pieces};
 use qmesh_terminal::{
     exit::Problem,
     output::{self, OutputFormat},
@@ -81,6 +81,9 @@ pub(super) async fn run(args: Args, output: OutputFormat) -> anyhow::Result<()> 
     let id_hint = format!("the id of the message is {}", message.id);
     let receipt = receipt.map_err(|error| match error.downcast::<Problem>() {
         Ok(problem) if problem.may_have_run() => problem.add_hint(id_hint).into(),
+        Ok(problem) if matches!(rejection(&problem), Some(MailboxError::Refused(_))) => problem
+            .hint("its owner can allow senders with `qmesh mailbox set MAILBOX --sender CALLERS`")
+            .into(),
         Ok(problem) => problem.into(),
         Err(error) => error.context(id_hint),
     })?;

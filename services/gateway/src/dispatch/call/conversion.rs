@@ -18,7 +18,7 @@ use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use qmesh::{
-    Caller, Code, Codec, Failure, Outcome, Reason, Receiver,
+    Caller, Cause, Code, Codec, Failure, Outcome, Reason, Receiver,
     raw::{Meter, OwnError, RawAnswer, RawBody, RawError, RawRequest},
 };
 use qmesh_ingress::{
@@ -205,8 +205,13 @@ impl Conversion {
             let disclosure = Disclosure::of(&target.shared.node);
             match error {
                 RawError::Service(mut own) => {
-                    let error = self.error_value(target, &own, &disclosure, memory);
-                    own.text = disclosure.message(own.code, &own.text);
+                    let cause = own.take_cause();
+                    let error = self.error_value(target, &own, cause, memory);
+                    own.text = disclosure.marked_message(cause, own.code, &own.text);
+                    if cause.is_some_and(Cause::is_internal) && own.code == Some(Code::Unknown) {
+                        // The details of an uncaught error may have a stack trace.
+                        own.metadata.trailers.retain(|(name, _)| name != crate::dispatch::details::TRAILER);
+                    }
                     Status { error, ..own.into() }
                 }
                 RawError::Failed(failure) => disclosure.failure(failure).into(),
@@ -225,7 +230,7 @@ impl Conversion {
         &self,
         target: &Target<'_>,
         own: &OwnError,
-        disclosure: &Disclosure,
+        cause: Option<Cause>,
         memory: &mut CallMemory<'_>,
     ) -> Option<Bytes> {
         let mut convert = |format, value: &Bytes| {
@@ -235,7 +240,8 @@ impl Conversion {
             memory.convert(value.len(), attempt).ok()?.ok()
         };
         let json = convert(Format::Json, &own.value)?;
-        let shown = disclosure.value(own.code, &own.text, json.clone())?;
+        let shown =
+            Disclosure::of(&target.shared.node).marked_value(cause, own.code, &own.text, json.clone())?;
         match self.encoding.error {
             Format::Json => Some(shown),
             format if shown == json => convert(format, &own.value),

@@ -17,6 +17,7 @@ use qmesh::{
 use qmesh_ingress::{
     Disclosure, Validity,
     budget::backlog::{Backlog, OnAbort},
+    open_ended::OpenEnded,
 };
 use qmesh_schema::Method;
 use tokio::{
@@ -78,8 +79,9 @@ impl Streams {
         let (call, upload_failure) = (Arc::new(self), UploadFailure::default());
         let mut abort_reason = Arc::clone(&call).abort_reason().boxed();
         let mut meter = StreamMeter::new(Arc::clone(&memory.answer), account.clone(), trailers);
+        let open_ended = OpenEnded::new(shared.node.clone());
         if let Some(items) = request.upload.take() {
-            let items = Arc::clone(&call).upload(items, Arc::clone(&upload_failure));
+            let items = Arc::clone(&call).upload(open_ended.upload(items), Arc::clone(&upload_failure));
             let on_abort = abort_with_upload(&upload_failure, &mut abort_reason);
             meter.on_abort = Some(on_abort.clone());
             let backlog = Backlog::upload(items, &shared.node, account.clone(), Some(on_abort));
@@ -95,7 +97,7 @@ impl Streams {
         let mut response = call.conversion.response(&target, response, &mut memory);
         if let Ok(RawAnswer { body: RawBody::Items(items), .. }) = &mut response {
             let running = Running {
-                items: std::mem::replace(items, Receiver::of([])),
+                items: open_ended.download(std::mem::replace(items, Receiver::of([]))),
                 abort_reason,
                 _reservation: reservation,
             };

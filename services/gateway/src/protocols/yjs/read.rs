@@ -6,7 +6,7 @@ use http::{
     request::Parts,
 };
 use percent_encoding::percent_decode_str;
-use qmesh::{Code, ErrorCode as _};
+use qmesh::{Cause, Code, ErrorCode as _};
 use qmesh_ingress::Disclosure;
 use qmesh_replicas::{
     Error,
@@ -68,5 +68,6 @@ pub(super) fn status(shared: &Shared, error: &Error) -> Status {
         error if error.is_transient() => Code::Unavailable,
         error => error.code(),
     };
-    Status::refusal(code, Disclosure::of(&shared.node).message(Some(code), &error.to_string()))
+    let cause = Cause::of(error, Some(code)).max(error.marked_cause());
+    Status::refusal(code, Disclosure::of(&shared.node).marked_message(cause, Some(code), &error.to_string()))
 }
