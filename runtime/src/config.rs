@@ -7,6 +7,8 @@ use qmesh_transport::WebConfig;
 use qmesh_transport::{QuicConfig, StreamConfig};
 use tokio::time::Instant;
 
+use crate::limit::{Limit, VALUE_MAX};
+
 /// Default maximum depth of nested calls. Part of the protocol: this value is omitted on the wire.
 pub(crate) const HOPS: u32 = 32;
 /// Default retry budget for a whole call tree. Part of the protocol, like [`HOPS`].
@@ -40,6 +42,10 @@ pub struct Config {
     /// Default 25 s, below the 30 s grace period of Kubernetes. Streams that are still open after that are
     /// aborted with an error that reports the drain.
     pub drain_timeout: Duration,
+    /// The part of a drain for the long polls and streams of ports, imports and workers, apart from downloads and uploads.
+    /// By default, only those end early that are evidently endless: WebSockets, idle event streams, and what is older
+    /// than the [`drain_timeout`](Self::drain_timeout).
+    pub stream_grace: Option<Duration>,
     /// The interval at which the node contacts its seeds, so that a partitioned mesh heals. Default 2 s
     /// (`local`), 5 s (`lan`), 15 s (`wan`).
     pub seed_interval: Duration,
@@ -76,6 +82,8 @@ pub struct Config {
     /// The latency at which a call counts as slow. Traces with a slow call are retained like failed traces,
     /// until 4096 newer spans of such traces have arrived. Default 100 ms.
     pub slow_call: Duration,
+    /// The arguments of [`set_limit`](Self::set_limit), in order.
+    pub(crate) named_limits: Vec<(Limit, usize)>,
 }
 
 /// The limits of channels and queues.
@@ -85,7 +93,7 @@ pub struct Limits {
     /// Maximum size of a call's arguments or reply, in bytes. Default 4 MiB. Larger messages are rejected
     /// before they are sent.
     pub message_bytes_max: usize,
-    /// Maximum calls in flight from one caller on one channel. Default 4096.
+    /// Maximum calls in flight from one caller on one channel. Default 32,768.
     pub calls_per_channel: usize,
     /// Maximum unacknowledged one-way sends from one caller on one channel. Default 8192.
     pub one_way_window: u64,
@@ -121,6 +129,8 @@ pub struct Limits {
     pub memory_budget_bytes: Option<usize>,
 }
 
+/// The channels of a session that streams leave to calls.
+const CALL_CHANNELS: usize = Limit::SessionChannels.default_max() - Limit::SessionStreams.default_max();
 /// The maximum number of shards. `validate` rejects more.
 const SHARDS_MAX: usize = 64;
 /// Maximum timeout of a call, including timeouts received from peers. Longer ones are clamped.
@@ -130,6 +140,10 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 #[inline]
 pub(crate) fn deadline_after(now: Instant, timeout: Duration) -> Instant {
     now + timeout.min(TIMEOUT_MAX)
+}
+
+fn channel_count(count: usize) -> u32 {
+    u32::try_from(count).unwrap_or(u32::MAX)
 }
 
 /// A setting that is out of range.
@@ -157,6 +171,11 @@ impl Config {
                 "limits.memory_budget_bytes",
                 "at least 1 MiB",
             ),
+            (
+                self.named_limits.iter().all(|(_, max)| (1..=VALUE_MAX).contains(max)),
+                "a value of set_limit",
+                "1 to 10,000,000",
+            ),
             (limits.one_way_window > 0, "limits.one_way_window", "at least 1"),
             (
                 self.retry_share.is_finite() && (0.0..=1000.0).contains(&self.retry_share),
@@ -175,6 +194,30 @@ impl Config {
         ];
         let violated = checks.into_iter().find(|(is_valid, ..)| !is_valid);
         violated.map_or(Ok(()), |(_, setting, allowed)| Err(ConfigError { setting, allowed }))
+    }
+
+    /// Sets a limit for the whole node, as `--limit NAME=N` does. It overrides a listener's own value, but not
+    /// [`Server::queue`](crate::Server::queue).
+    pub fn set_limit(&mut self, limit: Limit, max: usize) {
+        self.named_limits.push((limit, max));
+        match limit {
+            Limit::ChannelCalls => self.limits.calls_per_channel = max,
+            Limit::MemoryMib => self.limits.memory_budget_bytes = Some(max.saturating_mul(1 << 20)),
+            Limit::SessionChannels => self.quic.channels_max = channel_count(max),
+            Limit::SessionStreams => {
+                let needed = channel_count(max.saturating_add(CALL_CHANNELS));
+                self.quic.channels_max = self.quic.channels_max.max(needed);
+            }
+            _ => {}
+        }
+    }
+
+    /// The settings of the named limits, after those that follow from `quic.channels_max`.
+    pub(crate) fn limit_settings(&self) -> Vec<(Limit, usize)> {
+        let channels = self.quic.channels_max as usize;
+        let streams = channels.saturating_sub(CALL_CHANNELS).max(Limit::SessionStreams.default_max());
+        [&[(Limit::SessionChannels, channels), (Limit::SessionStreams, streams)], &self.named_limits[..]]
+            .concat()
     }
 
     /// The preset for simulations, and for nodes on one idle host. A peer that is silent for a second loses its
@@ -208,7 +251,8 @@ impl Config {
         streams
     }
 
-    fn with(quic: QuicConfig, gossip: qmesh_discovery::Config, seed_interval: Duration) -> Self {
+    fn with(mut quic: QuicConfig, gossip: qmesh_discovery::Config, seed_interval: Duration) -> Self {
+        quic.channels_max = channel_count(Limit::SessionChannels.default_max());
         Self {
             quic,
             #[cfg(feature = "websocket")]
@@ -218,6 +262,7 @@ impl Config {
             shards: 0,
             call_timeout: Duration::from_secs(10),
             drain_timeout: Duration::from_secs(25),
+            stream_grace: None,
             seed_interval,
             redial: (Duration::from_millis(50), Duration::from_secs(2)),
             call_hops: HOPS,
@@ -229,6 +274,7 @@ impl Config {
             relay: false,
             kept_traces_per_second: 50,
             slow_call: Duration::from_millis(100),
+            named_limits: Vec::new(),
         }
     }
 }
@@ -245,7 +291,7 @@ impl Default for Limits {
     fn default() -> Self {
         Self {
             message_bytes_max: 4 << 20,
-            calls_per_channel: 4096,
+            calls_per_channel: Limit::ChannelCalls.default_max(),
             one_way_window: 8192,
             metadata_bytes_max: 8 << 10,
             large_frames_bytes_max: 64 << 20,

@@ -64,8 +64,8 @@ pub struct Hosting {
     /// The timeout of calls that set none, including calls through this node's gateway (default: 10s).
     #[arg(long, value_name = "TIME", value_parser = durations::parse_nonzero_seconds)]
     call_timeout: Option<Duration>,
-    /// How long a shutdown waits for long polls and for streams that show no sign of ending (default: 1s for
-    /// WebSockets and event streams, else 10s).
+    /// How long a shutdown waits for long polls and streams, apart from downloads and uploads (default: 1s if
+    /// they are evidently endless, else the whole drain).
     #[arg(long, value_name = "TIME", value_parser = durations::parse_nonzero_seconds)]
     stream_grace: Option<Duration>,
     /// Maximum size of a call's arguments, reply or stream item in MiB (default: 4). The calling and the

@@ -19,7 +19,7 @@ use crate::{
     signals::{self, INTERRUPTED, Signals},
 };
 
-/// The default drain time for HTTP. It is short, because event streams and WebSockets never finish.
+/// The default drain time for HTTP, which is that of any node.
 pub(crate) const HTTP_DRAIN_MAX: Duration = Duration::from_secs(25);
 
 /// The flag for the drain of a command that carries other programs' traffic.

@@ -104,7 +104,7 @@ impl Connection {
                 (exchange.upload(Body::received(body, version, Reason::BadArguments)), None)
             }
         };
-        let ending = Ending::of(client.node(), &head.method, &head.headers, &mut body);
+        let ending = Ending::of(client.node(), &head.method, &mut body);
         let response = tokio::select! {
             biased;
             response = client.pass(head, body) => response?,

@@ -14,11 +14,13 @@ use crate::{
     headers,
     sites::Sites,
     url::ServerUrl,
+    websocket::Position,
     wire,
 };
 
 /// A request or response from another node. What is accepted survives another hop unchanged.
 pub fn http_message(bytes: &[u8]) {
+    assert_eq!(websocket_position(bytes, usize::MAX), websocket_position(bytes, 3));
     let request = |bytes| {
         let (head, body) = wire::decode_request(bytes, None)?.into_parts();
         let (body, length) = (whole(body), headers::content_length(&head.headers));
@@ -84,6 +86,17 @@ pub fn http_url(bytes: &[u8]) {
         assert!(!url.host().contains(['/', '@']));
         assert_eq!(url.to_string().parse(), Ok(url));
     }
+}
+
+/// Reads the body of an upgraded connection in pieces.
+fn websocket_position(bytes: &[u8], piece_bytes: usize) -> Position {
+    let mut position = Position::default();
+    for mut piece in bytes.chunks(piece_bytes) {
+        while !piece.is_empty() {
+            piece = &piece[position.advance(piece)..];
+        }
+    }
+    position
 }
 
 fn whole(body: Body) -> Start {

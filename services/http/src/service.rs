@@ -95,7 +95,7 @@ impl HttpService {
         let after_upgrade = is_upgrade.then(|| std::mem::take(request.body_mut()));
 
         let (head, mut body) = request.into_parts();
-        let ending = Ending::of(&node, &head.method, &head.headers, &mut body);
+        let ending = Ending::of(&node, &head.method, &mut body);
         let mut response = tokio::select! {
             biased;
             response = self.0.respond(&node, Request::from_parts(head, body)) => response?,

@@ -22,10 +22,13 @@
 //! - `descriptors`: [`Descriptors`] checks the limit on open files
 //! - `headers`: the options of a call, from a client's headers
 //! - `replicas`: claims, restricted methods and exact values for the services of replicated data
+//! - [`admission`]: the limits on the connections and requests of an HTTP port
 //! - `linger`: closes a connection so that a client that is still sending gets the last response
+//! - [`open_ended`]: ends long polls and endless streams early in a drain
 //! - [`accept`]: the accept loop, with a connection limit, backoff and drain
 
 pub mod accept;
+pub mod admission;
 pub mod budget;
 mod callers;
 mod descriptors;
@@ -38,6 +41,7 @@ pub mod fuzzing;
 #[doc(hidden)]
 pub mod headers;
 mod linger;
+pub mod open_ended;
 #[doc(hidden)]
 pub mod replicas;
 mod shares;

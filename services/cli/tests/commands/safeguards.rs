@@ -76,7 +76,7 @@ table! {
     default_worker: Worker,        Completes,     2;
     limited_worker: LimitedWorker, NamesTheCycle, 2;
     http_server:    Http,          Completes,     3;
-    imported:       Imported,      Completes,     12;
+    imported:       Imported,      Completes,     3;
 }
 
 /// A call and its start.
@@ -177,7 +177,9 @@ async fn nested(subject: Subject, expected: Nested) {
 
 async fn drain(subject: Subject, limit: Duration) {
     let reading = subject.caller.node.spawn(subject.caller.clone().read_feed());
-    sleep(2 * SECOND).await;
+    // Only its age shows that the stream of another server is endless.
+    let is_foreign = matches!(subject.caller.kind, Kind::Http | Kind::Imported);
+    sleep(if is_foreign { 26 * SECOND } else { 2 * SECOND }).await;
     assert!(!reading.is_finished());
     let start = Instant::now();
     subject.shut_down().await;

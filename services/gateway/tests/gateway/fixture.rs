@@ -164,6 +164,14 @@ pub(crate) fn post<B>(path: &str, headers: &[(&str, &str)], body: B) -> Request<
     request
 }
 
+/// A node that stops within a step only if it ends its streams early.
+pub(crate) fn with_short_grace(node: NodeBuilder) -> NodeBuilder {
+    node.configure(|config| {
+        config.drain_timeout = 2 * STEP_TIMEOUT;
+        config.stream_grace = Some(Duration::from_millis(100));
+    })
+}
+
 fn builder(name: &str, identity: &Identity, network: &MemoryNetwork) -> NodeBuilder {
     let mut config = Config::default();
     config.drain_timeout = Duration::from_secs(2);

@@ -14,7 +14,9 @@ use tokio::{
 };
 
 use crate::{
-    fixture::{Fixture, FullResponse, STEP_TIMEOUT, eventually, open_gateway, post, with_cart},
+    fixture::{
+        Fixture, FullResponse, STEP_TIMEOUT, eventually, open_gateway, post, with_cart, with_short_grace,
+    },
     probe::Signals,
 };
 
@@ -103,6 +105,31 @@ async fn a_connection_beyond_the_limit_is_queued() {
     assert!(timeout(SHORT, &mut second).await.is_err());
     drop(first);
     assert_eq!(second.await.status, StatusCode::OK);
+}
+
+#[tokio::test]
+async fn a_full_port_refuses_and_still_reports_its_health() {
+    let (mesh, _) = start_with_limits(|limits| limits.connections = 1).await;
+    let _stream = mesh.http1(endless_stream_request("{}")).await;
+    assert_eq!(mesh.get("/qmesh/health", &[]).await.status, StatusCode::OK);
+    let refused = mesh.post("/shop.Cart/Total", "{}").await;
+    assert_eq!(refused.status, StatusCode::SERVICE_UNAVAILABLE);
+    assert!(refused.text().contains("gateway.connections=1"), "{refused:?}");
+}
+
+#[tokio::test]
+async fn long_polls_at_the_limit_leave_room_for_other_methods() {
+    let (mesh, signals) = start_with_limits(|limits| limits.calls = 8).await;
+    let polls = futures_util::future::join_all((0..8).map(|_| mesh.post("/tests.Probe/Wait", "{}")));
+    let others = async {
+        for _ in 0..8 {
+            signals.begun().await;
+        }
+        assert_eq!(mesh.post("/tests.Probe/Wait", "{}").await.status, StatusCode::SERVICE_UNAVAILABLE);
+        assert_eq!(mesh.post("/shop.Cart/Total", "{}").await.status, StatusCode::OK);
+        (0..8).for_each(|_| signals.allow());
+    };
+    tokio::join!(polls, others);
 }
 
 #[tokio::test]
@@ -230,6 +257,15 @@ async fn a_drain_closes_the_port_finishes_calls_and_fails_streams() {
         let problem = FullResponse::read(stream).await.json()["error"].take();
         assert_eq!([&problem["code"], &problem["reason"]], ["UNKNOWN", "unavailable"], "{problem}");
     }
+}
+
+#[tokio::test]
+async fn a_drain_fails_an_endless_stream_after_the_grace_period() {
+    let signals = Signals::new();
+    let mesh = Fixture::start_with(open_gateway(), with_short_grace, signals.serve()).await;
+    let stream = mesh.http1(endless_stream_request("{}")).await;
+    timeout(STEP_TIMEOUT, mesh.front.shutdown()).await.unwrap();
+    assert_eq!(FullResponse::read(stream).await.json()["error"]["reason"], "unavailable");
 }
 
 #[tokio::test]

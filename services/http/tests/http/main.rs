@@ -3,8 +3,10 @@
 #![cfg(test)]
 
 mod bodies;
+mod drains;
 mod failures;
 mod fixture;
+mod limits;
 mod policy;
 mod proxy;
 mod requests;

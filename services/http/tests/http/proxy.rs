@@ -159,7 +159,7 @@ async fn a_stalled_upload_gets_408() {
     finish(mesh).await;
 }
 
-fn connect(mesh: &Mesh, proxy: &Proxy) -> DuplexStream {
+pub(crate) fn connect(mesh: &Mesh, proxy: &Proxy) -> DuplexStream {
     let (near, far) = duplex(INLINE);
     mesh.node(CALLER).spawn(proxy.serve(far));
     near

@@ -13,8 +13,8 @@ use tokio::{
     time::timeout,
 };
 
-use super::harness::{CODECS, Harness, text};
-use crate::fixture::{STEP_TIMEOUT, eventually};
+use super::harness::{CODECS, Harness, Listeners, text};
+use crate::fixture::{Fixture, STEP_TIMEOUT, eventually, open_gateway, with_short_grace};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Parcel {
@@ -302,4 +302,18 @@ async fn the_call_of_a_peer_has_a_span_in_the_trace_of_its_caller() {
         })
     })
     .await;
+}
+
+#[tokio::test]
+async fn a_drain_fails_a_silent_stream_of_a_peer_after_the_grace_period() {
+    let mesh = Box::pin(Fixture::start_with(open_gateway(), with_short_grace, |back| back)).await;
+    let harness = Harness { listeners: Listeners::open(open_gateway(), &mesh.front).await, mesh };
+    let _peer = harness.published(Codec::Cbor, functions(), "peer.Tools", methods()).await;
+    let (_numbers, upload) = qmesh::stream(1);
+    let mut doubled = harness.mesh.back.client::<ToolsClient>().double(upload).await.unwrap();
+    timeout(STEP_TIMEOUT, harness.mesh.front.shutdown()).await.unwrap();
+    assert_eq!(
+        outcome_and_reason(&doubled.recv().await.unwrap_err()),
+        (Outcome::Unknown, Reason::Unavailable)
+    );
 }

@@ -8,6 +8,7 @@ use qmesh::{
     Context, Failure, Outcome, Reason, Receiver,
     raw::{AnswerMetadata, OwnError, RawAnswer, RawBody, RawCall, RawError},
 };
+use qmesh_ingress::open_ended::OpenEnded;
 use qmesh_qtalk::{CallError, FrameError, FrameReader, FrameWriter, Peer, Reply};
 use serde::de::IgnoredAny;
 use tokio::{
@@ -85,7 +86,8 @@ async fn exchange(
             "the peer has answered with Continue, but the method has no streams: publish it with one";
         return Err(unknown_outcome(Reason::BadReply, detail).into());
     }
-    let upload = call.upload.take().filter(|_| continues);
+    let streams = OpenEnded::new(cx.node_ref());
+    let upload = call.upload.take().filter(|_| continues).map(|items| streams.upload(items));
     let call_ended = CancellationToken::new();
     // A peer may treat end of input as a cancellation, so the writer stays open even without an upload.
     let (uploading, idle_writer) = match upload {
@@ -102,7 +104,7 @@ async fn exchange(
         });
         let frames = stream::iter(first.map(Ok::<_, Failure>)).chain(rest);
         let items = frames.map(move |frame| converter.for_mesh(&frame?).map_err(|why| unreadable(&why)));
-        return Ok(RawBody::Items(Receiver::from_stream(items)).into());
+        return Ok(RawBody::Items(streams.download(Receiver::from_stream(items))).into());
     }
     let mut values = frames.return_values(first).await?;
     values.extend(values.is_empty().then(|| peer.codec().null()));

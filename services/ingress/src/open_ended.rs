@@ -1,0 +1,180 @@
+//! Ends the streams of other programs early in a drain, if there is evidence that they are endless.
+//!
+//! A handler ends its own endless streams. A port or an import cannot ask whether a stream is endless, so it judges by
+//! its age and its traffic. It fails the stream, which therefore never looks complete.
+
+use std::{sync::Arc, task::Poll, time::Duration};
+
+use bytes::Bytes;
+use futures_util::{FutureExt as _, Stream, StreamExt as _, future::BoxFuture, stream};
+use parking_lot::Mutex;
+use qmesh::{Failure, NodeRef, Outcome, Reason, Receiver};
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+/// The default time in which an endless stream may end by itself.
+const ENDLESS_GRACE: Duration = Duration::from_secs(1);
+/// An exchange counts as endless if it is older than this and than the drain timeout when the drain begins.
+const ENDLESS_AGE_MIN: Duration = Duration::from_secs(25);
+/// A subscription counts as endless after this time without an event.
+const SUBSCRIPTION_IDLE_MAX: Duration = Duration::from_secs(5);
+/// Streams that have averaged this many bytes per second are a transfer. An uploaded item counts as at least that many.
+const TRANSFER_RATE_MIN: u64 = 4 << 10;
+/// A stream that has waited this long for its reader is a transfer too.
+const BACKPRESSURE_MIN: Duration = Duration::from_secs(1);
+/// The interval at which a drain judges a stream again.
+const JUDGE_EVERY: Duration = Duration::from_millis(250);
+
+/// The streams of one call, whose response may never end. Clones refer to the same call.
+///
+/// A drain fails them after a second if they are older than its timeout, or after the node's
+/// [`stream_grace`](qmesh::Config::stream_grace). A download or an upload has the whole drain.
+#[derive(Clone, Debug)]
+pub struct OpenEnded {
+    node: NodeRef,
+    stop: Option<CancellationToken>,
+    is_subscription: bool,
+    opened_at: Instant,
+    traffic: Arc<Mutex<Traffic>>,
+    cut: CancellationToken,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Traffic {
+    bytes: u64,
+    last_item_at: Instant,
+    has_waited_for_reader: bool,
+}
+
+/// Resolves when a drain stops waiting for a request that starts now and may be a long poll. Returns the failure for its caller.
+pub async fn long_poll_due(node: &NodeRef) -> Failure {
+    let opened_at = Instant::now();
+    node.draining().await;
+    sleep(grace(node, opened_at)).await;
+    failure()
+}
+
+/// Like [`long_poll_due`], for a connection whose protocol can ask its peers to end it, such as a WebSocket.
+pub async fn endless_due(node: NodeRef) -> Failure {
+    node.draining().await;
+    sleep(node.stream_grace().unwrap_or(ENDLESS_GRACE)).await;
+    failure()
+}
+
+impl OpenEnded {
+    /// Follows the drain of this node.
+    #[must_use]
+    pub fn new(node: NodeRef) -> Self {
+        let opened_at = Instant::now();
+        let traffic =
+            Arc::new(Mutex::new(Traffic { bytes: 0, last_item_at: opened_at, has_waited_for_reader: false }));
+        Self { node, stop: None, is_subscription: false, opened_at, traffic, cut: CancellationToken::new() }
+    }
+
+    /// Declares a stream of events, whose client reconnects. It is never a download, and also ends when it is idle.
+    #[must_use]
+    pub fn subscription(self) -> Self {
+        Self { is_subscription: true, ..self }
+    }
+
+    /// Also starts the grace period when `stop` is cancelled, for a server that leaves before its node.
+    #[must_use]
+    pub fn or_after(self, stop: CancellationToken) -> Self {
+        Self { stop: Some(stop), ..self }
+    }
+
+    /// Wraps the caller's stream. It fails only together with the response's stream.
+    #[must_use]
+    pub fn upload(&self, items: Receiver<Bytes>) -> Receiver<Bytes> {
+        self.upload_of(items, Bytes::len)
+    }
+
+    /// Like [`upload`](Self::upload), for items that have `size` bytes.
+    #[must_use]
+    pub fn upload_of<T: Send + 'static>(
+        &self,
+        mut items: impl Stream<Item = Result<T, Failure>> + Send + Unpin + 'static,
+        size: fn(&T) -> usize,
+    ) -> Receiver<T> {
+        let traffic = Arc::clone(&self.traffic);
+        let mut cut = Box::pin(self.cut.clone().cancelled_owned());
+        Receiver::from_stream(stream::poll_fn(move |cx| {
+            let polled = items.poll_next_unpin(cx);
+            if polled.is_pending() {
+                return cut.poll_unpin(cx).map(|()| Some(Err(failure())));
+            }
+            if let Poll::Ready(Some(Ok(item))) = &polled {
+                traffic.lock().bytes += TRANSFER_RATE_MIN.max(size(item) as u64);
+            }
+            polled
+        }))
+    }
+
+    /// Wraps the response's stream.
+    #[must_use]
+    pub fn download(self, items: Receiver<Bytes>) -> Receiver<Bytes> {
+        self.download_of(items, Bytes::len)
+    }
+
+    /// Like [`download`](Self::download), for items that have `size` bytes.
+    #[must_use]
+    pub fn download_of<T: Send + 'static>(
+        self,
+        mut items: impl Stream<Item = Result<T, Failure>> + Send + Unpin + 'static,
+        size: fn(&T) -> usize,
+    ) -> Receiver<T> {
+        let traffic = Arc::clone(&self.traffic);
+        let mut due = self.due();
+        let mut yielded_at = None::<Instant>;
+        Receiver::from_stream(stream::poll_fn(move |cx| {
+            if yielded_at.take().is_some_and(|time| time.elapsed() >= BACKPRESSURE_MIN) {
+                traffic.lock().has_waited_for_reader = true;
+            }
+            let Poll::Ready(next) = items.poll_next_unpin(cx) else {
+                return due.poll_unpin(cx).map(|()| Some(Err(failure())));
+            };
+            if let Some(Ok(item)) = &next {
+                let now = *yielded_at.insert(Instant::now());
+                if let bytes @ 1.. = size(item) {
+                    let mut traffic = traffic.lock();
+                    traffic.bytes += bytes as u64;
+                    traffic.last_item_at = now;
+                }
+            }
+            Poll::Ready(next)
+        }))
+    }
+
+    fn due(self) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            self.stop.clone().unwrap_or_default().run_until_cancelled(self.node.draining()).await;
+            let began_at = Instant::now();
+            let grace = grace(&self.node, self.opened_at);
+            sleep(self.node.stream_grace().unwrap_or(ENDLESS_GRACE)).await;
+            while !self.must_end(began_at.elapsed() >= grace) {
+                sleep(JUDGE_EVERY).await;
+            }
+            self.cut.cancel();
+        })
+    }
+
+    fn must_end(&self, is_grace_over: bool) -> bool {
+        let Traffic { bytes, last_item_at, has_waited_for_reader } = *self.traffic.lock();
+        if self.is_subscription {
+            return is_grace_over || last_item_at.elapsed() >= SUBSCRIPTION_IDLE_MAX;
+        }
+        let rate = bytes / self.opened_at.elapsed().as_secs().max(1);
+        is_grace_over && !has_waited_for_reader && rate < TRANSFER_RATE_MIN
+    }
+}
+
+/// The time that an exchange gets from a drain that begins now.
+fn grace(node: &NodeRef, opened_at: Instant) -> Duration {
+    let is_endless = opened_at.elapsed() > node.time_to_stop().max(ENDLESS_AGE_MIN);
+    node.stream_grace().or_else(|| is_endless.then_some(ENDLESS_GRACE)).unwrap_or(Duration::MAX)
+}
+
+fn failure() -> Failure {
+    let detail = "the server is draining, and the response has not ended within its `stream_grace`";
+    Failure::new(Outcome::Unknown, Reason::Unavailable, detail)
+}
