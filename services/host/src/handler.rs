@@ -58,7 +58,9 @@ pub(crate) struct Handler(pub(crate) Arc<Version>);
 
 impl Version {
     pub(crate) fn new(definition: Definition, catalog: Arc<Catalog>) -> Self {
-        Self { definition, pool: Pool::default(), catalog, reminded: broadcast::Sender::new(REMINDED_MAX) }
+        // Reminders count as one further method.
+        let pool = Pool::new(definition.contract.methods().len() + 1);
+        Self { definition, pool, catalog, reminded: broadcast::Sender::new(REMINDED_MAX) }
     }
 
     fn converter(&self, method: usize, codec: Codec) -> Converter<'_> {
@@ -82,7 +84,7 @@ impl Version {
                 .map_err(|why| Failure::new(Outcome::NotExecuted, why.reason(), why.detail()))?;
         }
         let (slot, _permit) =
-            cx.wait_for_permit(|| self.pool.taken(), self.pool.acquire(cx.deadline())).await?;
+            cx.wait_for_permit(|| self.pool.strict_slots(), self.pool.acquire(number, cx.deadline())).await?;
         let (worker, format) = (slot.worker(), slot.worker().format);
         let arguments = converter.to_handler(Part::Arguments, format, std::mem::take(&mut call.arguments));
         let invalid = |why| format!("the arguments of `{}` are invalid: {why}", method.name);
@@ -189,7 +191,8 @@ impl Version {
     }
 
     async fn remind(&self, cx: &Context, state: &mut RawState, name: &str) -> Result<(), Failure> {
-        let (slot, _permit) = cx.wait_for_permit(|| self.pool.taken(), self.pool.acquire(None)).await?;
+        let acquiring = self.pool.acquire(self.definition.contract.methods().len(), None);
+        let (slot, _permit) = cx.wait_for_permit(|| self.pool.strict_slots(), acquiring).await?;
         let offer = Arc::clone(&slot.offer);
         let format = offer.worker.format;
         let loaded = self.load(state, format)?;

@@ -14,16 +14,19 @@ use crate::{
     calls::not_sent,
     catalog::Catalog,
     definition::Definition,
+    frame::HostFrame,
     members::Members,
     messages::Messages,
     pack::{NIL, Number, decode},
-    pool::Offer,
+    pool::{Limits, Offer},
     services::Services,
     worker::Worker,
 };
 
 /// Maximum services and consumers of one worker.
 const OFFERS_MAX: usize = 4096;
+/// The packages' default. Released ones do not send `strict`, so any other value is the program's own limit.
+const DEFAULT_CONCURRENCY: usize = 256;
 /// How long `serve` waits for its service to be listed. A service whose store is unavailable keeps trying after that.
 const LISTING_WAIT_MAX: Duration = Duration::from_secs(10);
 
@@ -47,6 +50,8 @@ pub(crate) struct Operations {
 struct Offering {
     offer: Number,
     concurrency: Option<NonZeroU32>,
+    strict: Option<bool>,
+    exclusive_timeout_ms: Option<Number>,
     service: Option<String>,
     mailbox: Option<String>,
     lease_ms: Option<Number>,
@@ -61,6 +66,17 @@ struct Reminder {
     name: String,
 }
 
+impl Offering {
+    fn limits(&self) -> Limits {
+        let concurrency = self.concurrency.map_or(1, |count| count.get() as usize);
+        Limits {
+            concurrency,
+            is_strict: self.strict.unwrap_or(concurrency != DEFAULT_CONCURRENCY),
+            exclusive_timeout: self.exclusive_timeout_ms.map(|millis| Duration::from_millis(millis.0)),
+        }
+    }
+}
+
 impl Shared {
     pub(crate) fn new(node: NodeRef, topics: Topics) -> Self {
         let (members, catalog) = (Members::new(), Arc::new(Catalog::new(node.clone())));
@@ -70,6 +86,15 @@ impl Shared {
 
     async fn serve(&self, offer: Arc<Offer>, service: &str) -> Result<(), Failure> {
         let definition = Definition::parse(service).map_err(invalid)?;
+        match offer.limits.exclusive_timeout {
+            Some(Duration::ZERO) => return Err(invalid("the exclusive timeout must be above zero")),
+            Some(_) if definition.entity.is_none() => {
+                return Err(invalid(
+                    "only an entity has an exclusive timeout; other handlers end at their deadline",
+                ));
+            }
+            _ => {}
+        }
         let (name, mut changes) = (definition.contract.name().to_owned(), self.node.directory().watch());
         self.services
             .add(offer, definition)
@@ -133,9 +158,9 @@ impl Operations {
     }
 
     async fn offer(&self, method: &str, offering: Offering) -> Result<(), Failure> {
-        let Offering { offer: Number(number), concurrency, service, mailbox, lease_ms, filter, group } =
-            offering;
-        let offer = Offer::new(&self.worker, number, concurrency.map_or(1, |it| it.get() as usize));
+        let limits = offering.limits();
+        let Offering { offer: Number(number), service, mailbox, lease_ms, filter, group, .. } = offering;
+        let offer = Offer::new(&self.worker, number, limits);
         {
             let mut offers = self.offers.lock();
             if offers.len() >= OFFERS_MAX || offers.contains_key(&number) || self.worker.is_closed() {
@@ -158,6 +183,18 @@ impl Operations {
         !self.offers.lock().is_empty()
     }
 
+    /// Asks all offers to end their endless streams.
+    pub(crate) fn announce_drain(&self) {
+        let numbers = Vec::from_iter(self.offers.lock().keys().copied());
+        self.ask_to_end(&numbers);
+    }
+
+    fn ask_to_end(&self, offers: &[u64]) {
+        if !offers.is_empty() {
+            self.worker.send(&HostFrame::Drain(offers));
+        }
+    }
+
     /// Withdraws all offers. The result waits for their handlers.
     pub(crate) fn withdraw_all(&self) -> impl Future<Output = ()> + use<> {
         let offers = std::mem::take(&mut *self.offers.lock());
@@ -166,6 +203,7 @@ impl Operations {
 
     fn withdraw(&self, offers: Vec<Arc<Offer>>) -> impl Future<Output = ()> + use<> {
         offers.iter().for_each(|offer| offer.withdrawn.cancel());
+        self.ask_to_end(&Vec::from_iter(offers.iter().map(|offer| offer.number)));
         self.shared.services.changed.notify_waiters();
         let (limit, pid) = (self.shared.node.time_to_stop(), self.worker.pid);
         async move {

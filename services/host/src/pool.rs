@@ -1,6 +1,7 @@
 //! The workers that offer one version of a service, and the choice among them.
 
 use std::{
+    collections::BTreeMap,
     pin::pin,
     sync::{
         Arc,
@@ -13,7 +14,7 @@ use parking_lot::Mutex;
 use qmesh::{Failure, Outcome, Reason};
 use tokio::{
     sync::Notify,
-    time::{Instant, sleep, timeout_at},
+    time::{Instant, timeout, timeout_at},
 };
 use tokio_util::{
     sync::CancellationToken,
@@ -27,12 +28,28 @@ use crate::{
 
 /// A call stops waiting for a worker this long before its deadline, so that its caller learns that it has not run.
 const REPORT_TIME: Duration = Duration::from_millis(50);
+/// A handler that has run this long is a long poll or hangs, and leaves a limit that is not strict.
+const BUSY_MAX: Duration = Duration::from_secs(10);
+/// The first call of the queue lets those of other methods pass after it has waited this long for its own method.
+const STEP_ASIDE_AFTER: Duration = Duration::from_millis(250);
+
+/// The limits of an offer.
+#[derive(Clone, Copy)]
+pub(crate) struct Limits {
+    pub(crate) concurrency: usize,
+    /// Whether all handlers count, as a program that sets its own limit may expect. Otherwise each method has the
+    /// limit, and handlers do not count during their nested calls.
+    pub(crate) is_strict: bool,
+    pub(crate) exclusive_timeout: Option<Duration>,
+}
 
 /// A service or a consumer in one worker.
 pub(crate) struct Offer {
     pub(crate) worker: Arc<Worker>,
-    number: u64,
-    pub(crate) concurrency: usize,
+    pub(crate) number: u64,
+    pub(crate) limits: Limits,
+    /// When the invocations started that count against a limit that is not strict, by method and id.
+    busy: Mutex<BTreeMap<usize, BTreeMap<u64, Instant>>>,
     /// The invocations that the worker has not answered.
     active: AtomicUsize,
     /// Cancelled when the worker withdraws the offer, or disconnects.
@@ -46,6 +63,8 @@ pub(crate) struct Pool {
     offers: Mutex<Vec<Arc<Offer>>>,
     /// Orders the calls that wait. Only the first one waits for `released`.
     queue: tokio::sync::Mutex<()>,
+    /// For each method, orders the calls that have stepped out of `queue`.
+    aside: Vec<tokio::sync::Mutex<()>>,
     released: Arc<Notify>,
     /// Set while the service stops, so that no call waits for a further worker.
     pub(crate) is_stopping: AtomicBool,
@@ -53,22 +72,54 @@ pub(crate) struct Pool {
 
 /// The right to send one invocation of an offer.
 pub(crate) struct Slot {
-    offer: Arc<Offer>,
+    pub(crate) offer: Arc<Offer>,
+    /// The id of the invocation.
+    pub(crate) id: u64,
     released: Option<Arc<Notify>>,
+    busy: Option<Arc<Busy>>,
     /// Taken while the offer is in its pool, so that a withdrawal waits for the invocation.
     token: Option<TaskTrackerToken>,
 }
 
+/// An invocation's entry in [`Offer::busy`].
+struct Busy {
+    offer: Arc<Offer>,
+    method: usize,
+    id: u64,
+    released: Arc<Notify>,
+}
+
 impl Offer {
-    pub(crate) fn new(worker: &Arc<Worker>, number: u64, concurrency: usize) -> Arc<Self> {
-        let (worker, (active, withdrawn, uses)) = (Arc::clone(worker), Default::default());
-        Arc::new(Self { worker, number, concurrency, active, withdrawn, uses })
+    pub(crate) fn new(worker: &Arc<Worker>, number: u64, limits: Limits) -> Arc<Self> {
+        Arc::new(Self {
+            worker: Arc::clone(worker),
+            number,
+            limits,
+            busy: Mutex::default(),
+            active: AtomicUsize::new(0),
+            withdrawn: CancellationToken::new(),
+            uses: TaskTracker::new(),
+        })
     }
 
     /// Takes a slot without checking the concurrency limit.
     pub(crate) fn slot(self: &Arc<Self>) -> Slot {
         self.active.fetch_add(1, Relaxed);
-        Slot { offer: Arc::clone(self), released: None, token: Some(self.uses.token()) }
+        let token = Some(self.uses.token());
+        Slot { offer: Arc::clone(self), id: self.worker.next_id(), released: None, busy: None, token }
+    }
+
+    fn has_room(&self, method: usize) -> bool {
+        let is_below = self.active.load(Relaxed) < self.limits.concurrency;
+        if is_below || self.limits.is_strict {
+            return is_below;
+        }
+        let mut methods = self.busy.lock();
+        let busy = methods.entry(method).or_default();
+        while let Some(oldest) = busy.first_entry().filter(|oldest| oldest.get().elapsed() >= BUSY_MAX) {
+            oldest.remove();
+        }
+        busy.len() < self.limits.concurrency
     }
 
     pub(crate) fn is_withdrawn(&self) -> bool {
@@ -83,9 +134,13 @@ impl Offer {
 }
 
 impl Pool {
+    pub(crate) fn new(methods: usize) -> Self {
+        Self { aside: std::iter::repeat_with(Default::default).take(methods).collect(), ..Self::default() }
+    }
+
     pub(crate) fn add(&self, offer: Arc<Offer>) {
         self.offers.lock().push(offer);
-        self.released.notify_one();
+        self.released.notify_waiters();
     }
 
     pub(crate) fn remove(&self, offer: &Arc<Offer>) {
@@ -96,26 +151,28 @@ impl Pool {
     ///
     /// # Errors
     /// The deadline is near, or the service stops without a worker: *not executed*.
-    pub(crate) async fn acquire(&self, deadline: Option<Instant>) -> Result<Slot, Failure> {
-        if let Some(slot) = self.queue.try_lock().ok().and_then(|_first| self.try_acquire()) {
+    pub(crate) async fn acquire(&self, method: usize, deadline: Option<Instant>) -> Result<Slot, Failure> {
+        let aside = &self.aside[method];
+        let is_next = || aside.try_lock().is_ok();
+        if let Some(slot) =
+            self.queue.try_lock().ok().filter(|_| is_next()).and_then(|_first| self.try_acquire(method))
+        {
             return Ok(slot);
         }
-        let refused = |reason, why| Failure::new(Outcome::NotExecuted, reason, why);
         let waiting = pin!(async {
-            let _first = self.queue.lock().await;
-            loop {
-                if let Some(slot) = self.try_acquire() {
-                    return Ok(slot);
+            let first = self.queue.lock().await;
+            while is_next() {
+                if let Ok(slot) = timeout(STEP_ASIDE_AFTER, self.next_slot(method)).await {
+                    return slot;
                 }
-                let is_stopping = self.is_stopping.load(Relaxed);
-                if is_stopping && !self.offers.lock().iter().any(|offer| offer.worker.is_responsive()) {
-                    return Err(refused(Reason::Unavailable, "the service has no worker on this node"));
-                }
-                tokio::select! {
-                    () = self.released.notified() => {}
-                    () = sleep(CHECK_EVERY) => {}
+                // One-way sends have no deadline, and their senders rely on the order.
+                if deadline.is_some() && self.limits_each_method() {
+                    break;
                 }
             }
+            drop(first);
+            let _first = aside.lock().await;
+            self.next_slot(method).await
         });
         let Some(deadline) = deadline else { return waiting.await };
         let late =
@@ -123,20 +180,54 @@ impl Pool {
         timeout_at(deadline.checked_sub(REPORT_TIME).unwrap_or(deadline), waiting).await.unwrap_or_else(late)
     }
 
-    fn try_acquire(&self) -> Option<Slot> {
+    /// The slots that a deadlock would use up, or `usize::MAX` if a handler returns its slot during a nested call.
+    pub(crate) fn strict_slots(&self) -> usize {
+        let slots = |offer: &Arc<Offer>| offer.limits.is_strict.then_some(offer.limits.concurrency);
+        self.offers.lock().iter().map(slots).sum::<Option<usize>>().unwrap_or(usize::MAX)
+    }
+
+    fn limits_each_method(&self) -> bool {
+        self.offers.lock().iter().any(|offer| !offer.limits.is_strict && offer.worker.is_responsive())
+    }
+
+    async fn next_slot(&self, method: usize) -> Result<Slot, Failure> {
+        loop {
+            let released = self.released.notified();
+            if let Some(slot) = self.try_acquire(method) {
+                return Ok(slot);
+            }
+            let is_stopping = self.is_stopping.load(Relaxed);
+            if is_stopping && !self.offers.lock().iter().any(|offer| offer.worker.is_responsive()) {
+                return Err(refused(Reason::Unavailable, "the service has no worker on this node"));
+            }
+            let _check_again = timeout(CHECK_EVERY, released).await;
+        }
+    }
+
+    fn try_acquire(&self, method: usize) -> Option<Slot> {
         let mut offers = self.offers.lock();
         let load = |offer: &Offer| offer.active.load(Relaxed);
         let usable = offers
             .iter()
             .enumerate()
-            .filter(|(_, it)| load(it) < it.concurrency && it.worker.is_responsive());
+            .filter(|(_, offer)| offer.has_room(method) && offer.worker.is_responsive());
         let (index, offer) = usable.min_by_key(|(_, offer)| (offer.is_withdrawn(), load(offer)))?;
         let mut slot = offer.slot();
         slot.released = Some(Arc::clone(&self.released));
+        if !offer.limits.is_strict {
+            let busy =
+                Busy { offer: Arc::clone(offer), method, id: slot.id, released: Arc::clone(&self.released) };
+            busy.set(true);
+            slot.busy = Some(Arc::new(busy));
+        }
         // Equally busy workers take turns.
         offers[index..].rotate_left(1);
         Some(slot)
     }
+}
+
+fn refused(reason: Reason, why: &'static str) -> Failure {
+    Failure::new(Outcome::NotExecuted, reason, why)
 }
 
 impl Slot {
@@ -144,23 +235,46 @@ impl Slot {
         &self.offer.worker
     }
 
-    /// Sends the invocation with this id and these streams.
+    /// Sends the invocation with these streams.
     ///
     /// # Errors
     /// The worker has exited: *not executed*.
-    pub(crate) fn invoke(
-        mut self,
-        call: (u64, Open),
-        invocation: &Invocation<'_>,
-    ) -> Result<Running, Failure> {
+    pub(crate) fn invoke(mut self, call: Open, invocation: &Invocation<'_>) -> Result<Running, Failure> {
         let (worker, number, token) = (Arc::clone(self.worker()), self.offer.number, self.token.take());
-        worker.invoke(call, number, invocation, (Box::new(self), Box::new(token)))
+        let busy = self.busy.as_ref().map(Arc::downgrade);
+        let mut running =
+            worker.invoke((self.id, call), number, invocation, (Box::new(self), Box::new(token)))?;
+        if let Some(busy) = busy {
+            let on_nested =
+                move |has_calls: bool| busy.upgrade().iter().for_each(|busy| busy.set(!has_calls));
+            running.on_nested = Some(Box::new(on_nested));
+        }
+        Ok(running)
     }
 }
 
 impl Drop for Slot {
     fn drop(&mut self) {
         self.offer.active.fetch_sub(1, Relaxed);
-        self.released.iter().for_each(|released| released.notify_one());
+        self.released.iter().for_each(|released| released.notify_waiters());
+    }
+}
+
+impl Busy {
+    fn set(&self, is_busy: bool) {
+        let mut methods = self.offer.busy.lock();
+        let busy = methods.entry(self.method).or_default();
+        if is_busy {
+            busy.insert(self.id, Instant::now());
+        } else {
+            busy.remove(&self.id);
+            self.released.notify_waiters();
+        }
+    }
+}
+
+impl Drop for Busy {
+    fn drop(&mut self) {
+        self.set(false);
     }
 }

@@ -46,8 +46,6 @@ pub(crate) struct Worker {
     last_id: Mutex<u64>,
     /// When the ping was sent that the worker has not answered yet.
     pinged_at: Mutex<Option<Instant>>,
-    /// When the last ping was sent that it has answered.
-    caught_up_to: Mutex<Option<Instant>>,
 }
 
 /// A call in either direction that has not ended. Dropping it ends its work and its streams.
@@ -85,8 +83,8 @@ pub(crate) struct Running {
     handler: Arc<Handler>,
     /// The handler's calls that have not finished.
     nested: FuturesUnordered<Nested>,
-    /// Held until the handler makes a call.
-    pub(crate) until_nested: Option<Held>,
+    /// Learns whether there are any such calls, when that changes.
+    pub(crate) on_nested: Option<Box<dyn Fn(bool) + Send>>,
     is_answered: bool,
 }
 
@@ -108,7 +106,6 @@ impl Worker {
             open: Mutex::new(Some(HashMap::new())),
             last_id: Mutex::new(0),
             pinged_at: Mutex::new(None),
-            caught_up_to: Mutex::new(None),
         }
     }
 
@@ -144,15 +141,7 @@ impl Worker {
 
     /// Records the answer to a ping.
     pub(crate) fn pong(&self) {
-        let pinged_at = self.pinged_at.lock().take();
-        if pinged_at.is_some() {
-            *self.caught_up_to.lock() = pinged_at;
-        }
-    }
-
-    /// Whether the worker's event loop has got to all frames that were sent until `time`.
-    pub(crate) fn has_caught_up_to(&self, time: Instant) -> bool {
-        *self.caught_up_to.lock() >= Some(time)
+        *self.pinged_at.lock() = None;
     }
 
     /// For how long the worker's event loop has not answered.
@@ -238,7 +227,7 @@ impl Worker {
             id,
             handler,
             nested: FuturesUnordered::new(),
-            until_nested: None,
+            on_nested: None,
             is_answered: false,
         })
     }
@@ -377,9 +366,12 @@ impl Running {
             let mut inbox = self.handler.inbox.lock();
             let (answer, nested) = (inbox.answer.take(), std::mem::take(&mut inbox.nested));
             drop(inbox);
+            let was_idle = self.nested.is_empty();
             self.nested.extend(nested);
             while !self.nested.is_empty() && self.nested.poll_next_unpin(cx).is_ready() {}
-            self.until_nested.take_if(|_| !self.nested.is_empty());
+            if was_idle != self.nested.is_empty() {
+                self.on_nested.iter().for_each(|on_nested| on_nested(was_idle));
+            }
             answer.map_or(Poll::Pending, Poll::Ready)
         })
         .await;
@@ -398,16 +390,13 @@ impl Running {
         self.nested.clear();
     }
 
-    /// Cancels the handler, and waits up to `grace` for its end. Returns whether it has ended. One that goes on holds no
-    /// slot, delays no withdrawal, and can make no call.
+    /// Cancels the handler, and waits up to `grace` for its end. Returns whether it has ended. One that goes on keeps its
+    /// slot, but delays no withdrawal, and can make no call.
     pub(crate) async fn stop(&mut self, grace: Duration) -> bool {
         self.cancel();
         self.cancel_nested();
         let has_ended = tokio::time::timeout(grace, self.answer()).await.is_ok();
-        let _released = self.worker.with_call(self.id, |call| {
-            let (_, until_answer) = call.handler.as_mut()?;
-            Some((std::mem::replace(until_answer, Box::new(())), call.held.take()))
-        });
+        drop(self.worker.with_call(self.id, |call| call.held.take()));
         has_ended
     }
 

@@ -87,7 +87,7 @@ export class Call {
         if (this.items) this.#wire.upload = true;
         if (target.download) this.#wire.download = target.download;
       }
-      if (options?.signal?.aborted || (scope?.isCancelled && !scope.hasEnded)) {
+      if (options?.signal?.aborted || scope?.hasLostTurn || (scope?.isCancelled && !scope.hasEnded)) {
         this.cancel(options?.signal?.reason);
         return this;
       }

@@ -27,3 +27,10 @@ export function context(): Context {
   if (scope instanceof Invocation) return scope;
   throw new Error("context() is available only in a handler");
 }
+
+/** Returns a signal that aborts when this process stops serving the handler. Endless streams and long polls should then end. */
+export function draining(): AbortSignal {
+  const scope = scopes.getStore();
+  if (scope instanceof Invocation) return scope.session.drainOf(scope.offer).signal;
+  throw new Error("draining() is available only in a handler");
+}

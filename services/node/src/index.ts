@@ -2,7 +2,7 @@
 
 export { binary } from "./binary.js";
 export { client, type Generated, type Untyped } from "./client.js";
-export { type Context, context } from "./context.js";
+export { type Context, context, draining } from "./context.js";
 export { type Arguments, type Client, type Contract, contract, type Implementation, type Method } from "./contract.js";
 export { afterCommit, cancelReminder, deleteEntity, type OutboxOptions, remind, type Reminder } from "./effects.js";
 export { Entity, type EntityClass, type EntityOptions } from "./entity.js";

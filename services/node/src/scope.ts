@@ -12,6 +12,8 @@ export class Scope implements Trace {
   isCancelled = false;
   /** After the end, background work inherits only the trace. */
   hasEnded = false;
+  /** Whether an entity goes on without this turn, whose background work may then make no calls. */
+  hasLostTurn = false;
   /** The calls to cancel with this scope. The host cancels those that name a parent. */
   calls: Set<{ cancel(): void }> | undefined;
 

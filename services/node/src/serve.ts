@@ -5,14 +5,18 @@ import { describe } from "./description.js";
 import type { Definition } from "./entity.js";
 import type { Handler } from "./invocation.js";
 import { snakeCase } from "./names.js";
+import { milliseconds } from "./options.js";
 import { turnsOf } from "./turn.js";
 import { makeOffer, type Served } from "./worker.js";
 
+/** The default limit of each method, which does not count handlers during their nested calls. */
 const CONCURRENCY = 256;
 
 export interface ServeOptions {
-  /** Maximum calls that this worker handles at once. Further calls wait in the node. The default is 256. */
+  /** Maximum calls that this worker handles at once. Further calls wait in the node. The default is 256 for each method. */
   concurrency?: number;
+  /** Milliseconds for which a method or reminder may hold its entity. Then it is cancelled, and stores nothing. */
+  exclusiveTimeout?: number;
 }
 
 /** A class that extends `Entity(…)`, with the methods of the contract and those of its reminders. */
@@ -25,7 +29,7 @@ export interface EntityImplementation<C extends Contract, R extends string> {
 export async function serve<C extends Contract, R extends string = never>(
   contract: C,
   implementation: Implementation<C> | (new () => Implementation<C>) | EntityImplementation<C, R>,
-  { concurrency = CONCURRENCY }: ServeOptions = {},
+  { concurrency, exclusiveTimeout }: ServeOptions = {},
 ): Promise<Served> {
   const given: any = implementation;
   const entity: Definition | undefined = given?.entityDefinition;
@@ -43,7 +47,12 @@ export async function serve<C extends Contract, R extends string = never>(
   return makeOffer({
     name: contract.name,
     operation: "serve",
-    terms: { concurrency, service: describe(contract, entity) },
+    terms: {
+      concurrency: concurrency ?? CONCURRENCY,
+      strict: concurrency !== undefined,
+      exclusive_timeout_ms: milliseconds("exclusiveTimeout", exclusiveTimeout),
+      service: describe(contract, entity),
+    },
     handler: (method) => (typeof method === "number" ? handlers[method] : reminder(entity, method)),
     begin,
   });

@@ -1,5 +1,6 @@
 // The calls and invocations of one attachment to the host.
 
+import { setMaxListeners } from "node:events";
 import { setTimeout as sleep } from "node:timers/promises";
 
 import type { Call } from "./call.js";
@@ -28,6 +29,7 @@ export class Session implements Listener {
   readonly ended: Promise<void>;
   hasEnded = false;
   #connection: Connection | undefined;
+  readonly #drains = new WeakMap<Offer, AbortController>();
   #nextId = 1;
   #resolveEnded = () => {};
 
@@ -65,6 +67,18 @@ export class Session implements Listener {
     this.#connection?.keepProcessAlive(this.calls.size > 0 || this.offers.size > 0);
   }
 
+  /** Aborts when the endless streams of an offer should end. */
+  drainOf(offer: Offer): AbortController {
+    let drain = this.#drains.get(offer);
+    if (!drain) {
+      drain = new AbortController();
+      // Each open stream may listen.
+      setMaxListeners(Infinity, drain.signal);
+      this.#drains.set(offer, drain);
+    }
+    return drain;
+  }
+
   welcome(connection: Connection): void {
     this.#connection = connection;
     for (const call of this.calls.values()) call.transmit();
@@ -72,16 +86,24 @@ export class Session implements Listener {
   }
 
   receive(frame: Frame): void {
-    if (frame[0] === PING) return this.send([PONG]);
+    if (frame[0] === PING) return this.#pong(frame[1] ?? []);
     const id = Number(frame[1]);
     if (frame[0] !== INVOKE) return (id % 2 === 1 ? this.calls : this.invocations).get(id)?.receive(frame);
     const offer = this.offers.get(frame[2]);
-    if (offer) new Invocation(this, id, frame[4]).start(offer, frame[3], frame[5], frame[6]);
+    if (offer) new Invocation(this, id, offer, frame[4]).start(frame[3], frame[5], frame[6]);
     else this.send([FAILURE, id, "not_executed", "unavailable", null, "the worker has withdrawn this offer", null]);
   }
 
   closed(): void {
     this.#end(new Failure("unknown", "connectionLost", "UNAVAILABLE", "the connection to the node has closed"));
+  }
+
+  #pong(draining: number[]): void {
+    for (const id of draining) {
+      const offer = this.offers.get(id);
+      if (offer) this.drainOf(offer).abort();
+    }
+    this.send([PONG]);
   }
 
   async #attach(attachment: Attachment): Promise<void> {

@@ -37,7 +37,8 @@ pub(super) fn hung(mesh_reports: &MeshReports) -> Vec<Finding> {
             let (instance, time) = (format!("{service} on {node}"), duration_ms(*for_ms));
             let what = format!("`{method}` has blocked {entity}{instance} for {time}{cause}{more}");
             let advice = "`qmesh top` shows the calls that it waits for; if it never returns, restart the node, and \
-                          set `Server::exclusive_timeout` so that the service recovers by itself";
+                          set `Server::exclusive_timeout` (Python: `exclusive_timeout`, TypeScript: \
+                          `exclusiveTimeout`) so that the service recovers by itself";
             found.push(warning("hung", instance, what, advice).error());
         }
     }

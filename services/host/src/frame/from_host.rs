@@ -39,6 +39,8 @@ pub(crate) enum HostFrame<'a> {
     End(u64, Option<&'a Failure>),
     Credit(u64, usize),
     Ping,
+    /// A ping that asks these offers to end their endless streams.
+    Drain(&'a [u64]),
 }
 
 /// A call, a reminder or a message for a handler.
@@ -134,6 +136,7 @@ impl HostFrame<'_> {
             Self::End(id, failure) => out.value(&(kind::END, id, failure.map(code), failure.map(message))),
             Self::Credit(id, count) => out.value(&(kind::CREDIT, id, count)),
             Self::Ping => out.value(&(kind::PING,)),
+            Self::Drain(offers) => out.value(&(kind::PING, offers)),
         };
     }
 }

@@ -65,6 +65,7 @@ fn the_host_writes_each_of_its_vectors() {
         ("abort", HostFrame::End(2, Some(&aborted))),
         ("credit", HostFrame::Credit(1, 16)),
         ("ping", HostFrame::Ping),
+        ("drain", HostFrame::Drain(&[1, 2])),
     ];
     let written = frames.map(|(name, frame)| {
         let mut bytes = Vec::new();

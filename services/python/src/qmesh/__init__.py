@@ -3,7 +3,7 @@
 from ._asgi import ASGIMiddleware
 from ._blocking import blocking_client, iterate, wait
 from ._client import CallOptions, UntypedClient, client
-from ._context import Context, context
+from ._context import Context, context, draining
 from ._decorators import contract, entity, idempotent, one_way, reads, reminder, service
 from ._effects import after_commit, after_commit_until_ok, cancel_reminder, delete_entity, remind
 from ._errors import CallError, Code, DefinitionError, Error, Failure, Outcome, ServiceError, StartError, StreamError
@@ -47,6 +47,7 @@ __all__ = [
     "context",
     "contract",
     "delete_entity",
+    "draining",
     "entity",
     "idempotent",
     "iterate",

@@ -4,6 +4,7 @@ import asyncio
 import logging
 import struct
 import time
+from collections import defaultdict
 from typing import TYPE_CHECKING, Any, cast
 
 import msgspec
@@ -31,6 +32,8 @@ class Connection(asyncio.Protocol):
         self.is_open = True
         self.closed: asyncio.Future[None] = self.loop.create_future()
         self.offers: dict[int, Offer] = {}
+        #: By the number of the offer.
+        self.draining: defaultdict[int, asyncio.Event] = defaultdict(asyncio.Event)
         self.calls: dict[int, asyncio.Future[msgspec.Raw]] = {}
         self.invocations: dict[int, Invocation] = {}
         self.inflows: dict[int, Inflow] = {}
@@ -120,6 +123,8 @@ class Connection(asyncio.Protocol):
             if invocation := self.invocations.get(frame.id):
                 invocation.cancel()
         elif type(frame) is _frames.Ping:
+            for number in frame.draining or ():
+                self.draining[number].set()
             self.send((_frames.PONG,))
 
     def fail(self, id: int, error: BaseException) -> None:

@@ -1,5 +1,6 @@
 """What a handler knows about its call."""
 
+import asyncio
 import time
 from collections.abc import Mapping
 from contextvars import ContextVar
@@ -44,3 +45,11 @@ def context() -> Context:
     if invocation is None:
         raise RuntimeError("qmesh.context() works only in a handler")
     return invocation.context()
+
+
+def draining() -> asyncio.Event:
+    """Returns an event that is set when this process stops serving the handler. Endless streams and long polls should then end."""
+    invocation = current.get()
+    if invocation is None:
+        raise RuntimeError("qmesh.draining() works only in a handler")
+    return invocation.draining

@@ -123,10 +123,12 @@ class State:
 class Contract:
     """What a decorator knows of its class. Hints are resolved at first use, because they may name later classes."""
 
-    def __init__(self, cls: type, name: str, *, concurrency: int | None, version: int | None = None, migrations: Mapping[int, Any] | None = None) -> None:
+    def __init__(
+        self, cls: type, name: str, *, limits: Mapping[str, Any] | None, version: int | None = None, migrations: Mapping[int, Any] | None = None
+    ) -> None:
         self.cls, self.name = cls, name
-        #: None for a contract without an implementation.
-        self.concurrency = concurrency
+        #: Arguments of the operation `serve`. None for a contract without an implementation.
+        self.limits = limits
         #: None for a service without entities.
         self.version = version
         self._migrations = migrations or {}

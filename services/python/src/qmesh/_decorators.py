@@ -7,33 +7,49 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from ._calls import Duration, milliseconds
 from ._contract import Contract
 from ._errors import DefinitionError
 
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
+#: The default limit of each method, which does not count handlers during their nested calls.
+CONCURRENCY = 256
 
 
-def service(name: str, *, concurrency: int = 256) -> Callable[[type[T]], type[T]]:
+def service(name: str, *, concurrency: int | None = None) -> Callable[[type[T]], type[T]]:
     """Makes the public methods of a class a service. A worker runs at most `concurrency` of its calls at once."""
-    return _marking(name, concurrency=concurrency)
+    return _marking(name, limits=_limits(concurrency))
 
 
 def entity(
-    name: str, *, version: int = 1, migrations: Mapping[int, Callable[[Any], Any]] | None = None, concurrency: int = 256
+    name: str,
+    *,
+    version: int = 1,
+    migrations: Mapping[int, Callable[[Any], Any]] | None = None,
+    concurrency: int | None = None,
+    exclusive_timeout: Duration | None = None,
 ) -> Callable[[type[T]], type[T]]:
     """Makes a dataclass, a Struct or a pydantic model a durable entity, whose fields are stored for each key.
 
     `migrations` has a function for each older version. Its parameter's hint is the old type, and it returns the current one.
+    A method or reminder that holds its entity for longer than `exclusive_timeout` is cancelled, and stores nothing.
     """
     if version < 1 or not all(1 <= old < version for old in migrations or ()):
         raise DefinitionError(f"{name}: versions start at 1, and a migration reads a version below `version`, which is {version}")
-    return _marking(name, concurrency=concurrency, version=version, migrations=migrations)
+    limits = _limits(concurrency)
+    if exclusive_timeout is not None:
+        limits["exclusive_timeout_ms"] = milliseconds(exclusive_timeout)
+    return _marking(name, limits=limits, version=version, migrations=migrations)
 
 
 def contract(name: str) -> Callable[[type[T]], type[T]]:
     """Declares the methods of a service that another program serves."""
-    return _marking(name, concurrency=None)
+    return _marking(name, limits=None)
+
+
+def _limits(concurrency: int | None) -> dict[str, Any]:
+    return {"concurrency": CONCURRENCY} if concurrency is None else {"concurrency": concurrency, "strict": True}
 
 
 def _marking(name: str, **properties: Any) -> Callable[[type[T]], type[T]]:

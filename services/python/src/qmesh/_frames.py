@@ -72,7 +72,8 @@ class Credit(Struct, array_like=True, tag=CREDIT):
 
 
 class Ping(Struct, array_like=True, tag=PING):
-    pass
+    #: The offers whose endless streams should end.
+    draining: list[int] | None = None
 
 
 class CallContext(Struct, array_like=True):

@@ -59,6 +59,7 @@ class Invocation:
         "_received_at",
         "commit",
         "connection",
+        "draining",
         "frame",
         "has_lost_turn",
         "is_answered",
@@ -75,6 +76,7 @@ class Invocation:
         self.commit: dict[str, Any] | None = None
         #: Whether the entity goes on without this turn, whose tasks and threads may then make no calls.
         self.has_lost_turn = False
+        self.draining = connection.draining[frame.offer]
         self.upload: Inflow | None = None
         self._context: Context | None = None
         self._received_at = connection.received_at

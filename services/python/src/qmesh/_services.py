@@ -18,10 +18,10 @@ class ServiceOffer(Offer):
     def __init__(self, contract: Contract, instance: Any) -> None:
         self._contract, self._instance, self._methods, self._state = contract, instance, contract.methods, contract.state
         self.module = contract.cls.__module__
-        self.arguments = {"concurrency": contract.concurrency, "service": msgspec.json.encode(contract.describe()).decode()}
+        self.arguments = {**(contract.limits or {}), "service": msgspec.json.encode(contract.describe()).decode()}
         for method in self._methods:
             owner = next(base for base in (type(instance) if instance is not None else contract.cls).__mro__ if method.attribute in vars(base))
-            if "__qmesh_contract__" in vars(owner) and contract_of(owner).concurrency is None:
+            if "__qmesh_contract__" in vars(owner) and contract_of(owner).limits is None:
                 raise DefinitionError(f"{method.where} is only declared; implement it in a class with @qmesh.service or @qmesh.entity")
 
     def name(self, frame: _frames.Invoke) -> str:

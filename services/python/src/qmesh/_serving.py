@@ -84,7 +84,7 @@ def _offers(served: Any) -> list[Offer]:
     is_class = isinstance(served, type)
     contract = contract_of(served if is_class else type(served))
     name = contract.cls.__name__
-    if contract.concurrency is None:
+    if contract.limits is None:
         raise DefinitionError(f"{name} is only a contract; serve a class with @qmesh.service or @qmesh.entity")
     if contract.version is not None:
         if served is not contract.cls:

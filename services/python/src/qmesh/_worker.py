@@ -79,6 +79,7 @@ class Worker:
                 if connection.is_open:
                     raise
             connection.offers.pop(number, None)
+            connection.draining.pop(number, None)
 
     async def leave(self) -> None:
         """Finishes the handlers, and returns when the node has closed the connection."""
