@@ -28,6 +28,7 @@ pub(crate) use self::guard::fuzz as fuzz_guard;
 use crate::{
     console::{findings::Findings, guard::Guard, rates::Rates, server::Server},
     handle::Node,
+    limit::{Limit, Slots},
     task::{Executor, Shards},
 };
 
@@ -132,11 +133,14 @@ impl Console {
         let listener = executor.enter(|| tokio::net::TcpListener::from_std(listener)).map_err(bind_error)?;
         let guard = Guard { address, token };
         let shutdown = CancellationToken::new();
+        let limiters = &node.inner().limiters;
         let node = Arc::downgrade(node.inner());
         let server = Server {
             node,
             node_executor: Executor::current(),
             guard,
+            connections: limiters.get(Limit::ConsoleConnections),
+            api_slots: Slots::patient(limiters.get(Limit::ConsoleRequests)),
             rates: Rates::default(),
             findings: Findings::default(),
         };

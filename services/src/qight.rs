@@ -27,7 +27,7 @@ use qmesh::{
     limit::{Limit, Slots},
     outside::{PortCertificate, QuicPort},
 };
-use qmesh_ingress::accept;
+use qmesh_ingress::{accept, admission};
 use tokio_util::task::AbortOnDropHandle;
 
 use self::relay::Relay;
@@ -35,6 +35,8 @@ use crate::{Port, outside::Callers};
 
 /// The name of the protocol in the handshake.
 const PROTOCOL: &str = "qight";
+/// The clients that a port admits by default, however small the memory budget is.
+const CLIENTS_MIN: usize = 256;
 
 /// The settings of a port for Qight clients. Its node must serve
 /// [`MailboxService`](crate::mailbox::MailboxService), because only such nodes may act on behalf of clients.
@@ -78,6 +80,9 @@ async fn serve(node: NodeRef, address: SocketAddr, port: QuicPort, relay: Arc<Re
     let _following = relay.follow_callers();
     let incoming_connections = accept::repeat(|| port.accept());
     let clients = incoming_connections.map(move |incoming| Arc::clone(&relay).serve(incoming));
-    let (clients, accepted_max) = accept::limited(clients, Slots::new(node.limiter(Limit::QightConnections)));
+    let fitting = admission::fitting_sessions(&node, relay::CLIENT_BYTES);
+    let default = fitting.clamp(CLIENTS_MIN, Limit::QightConnections.default_max());
+    let (clients, accepted_max) =
+        accept::limited(clients, Slots::patient(node.limiter(Limit::QightConnections).with_default(default)));
     accept::supervise(&node, &format!("qight://{address}"), clients, accepted_max, pending()).await;
 }

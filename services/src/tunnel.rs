@@ -50,11 +50,6 @@ pub use self::{
     takeover::Takeover,
 };
 
-/// Default limit of concurrent connections at each end of a tunnel. When an exposer (server side) is at its
-/// limit, connections go to another exposer. When a forwarder (client side) is at its limit, new clients
-/// wait.
-const CONNECTIONS_MAX: usize = 1024;
-
 /// How long open connections may take to finish when their node shuts down gracefully. [`Forwarder::close`]
 /// waits at most this long. For an exposer, set [`Config::drain_timeout`](qmesh::Config::drain_timeout) to
 /// this value. Connections that are still open are then reset.

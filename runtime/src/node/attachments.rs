@@ -15,6 +15,7 @@ use tokio::time::{Instant, timeout_at};
 use self::table::gone;
 use crate::{
     call::{Failure, Outcome, Reason, stream::Receiver},
+    limit::Limit,
     node::NodeInner,
     random,
     supervisor::Work,
@@ -90,7 +91,10 @@ impl NodeInner {
         let (items, mut cut) = self.attachments.take(&String::from_utf8_lossy(token));
         let (streams, pace) = (link.add_streaming_call(), link.stream_pace(&self.config().limits));
         let drain = Arc::clone(self.drain());
+        // The attachment counts as a stream. Its call has been admitted, so it also proceeds without a slot.
+        let slot = link.stream_slots(self.limiters.get(Limit::SessionStreams)).try_take();
         Box::pin(async move {
+            let _slot = slot;
             let (_held, throttle) = (streams, Throttle::new(&frames, pace.as_deref()));
             // `cut` is only lent, because it delays a drain until the stream is delivered.
             if drain.watch(items::send(items, &mut writer, throttle, &mut cut)).await.is_ok()

@@ -7,6 +7,7 @@ use tokio::time::Instant;
 
 use crate::{
     collections::VecMap,
+    limit::Limiter,
     node::{NodeInner, peers::gossip},
     report::StoreReport,
     service::Endpoint,
@@ -70,6 +71,12 @@ const OBSERVED: &[Observed] = &[
         "Instances that this node has ejected.",
         |node| unlabelled(node.routes().ejections(&node.snapshot()).len() as u64),
     ),
+    observed("qmesh.limit.reached", "{event}", Counter, "How often a named limit was reached.", |node| {
+        let reading = |limiter: &Limiter| {
+            Reading::labelled(limiter.times_reached(), "qmesh.limit", limiter.limit().name())
+        };
+        node.limiters.all().iter().map(reading).collect()
+    }),
     observed("qmesh.calls.refused", "{call}", Counter, "Calls that a policy refused.", |node| {
         unlabelled(node.counters().read().refused_calls)
     }),

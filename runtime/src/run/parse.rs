@@ -3,6 +3,7 @@
 pub mod addresses;
 pub mod durations;
 pub mod encoding;
+pub mod limits;
 pub mod names;
 pub mod paths;
 pub mod switches;

@@ -21,6 +21,7 @@ use tokio::{
 
 use crate::{
     config::Limits,
+    limit::{Limiter, Slots},
     task::Executor,
     wire::{
         HIGH_WATER,
@@ -70,6 +71,8 @@ pub(crate) struct Link {
     served: AtomicUsize,
     /// The number of calls with streams in flight, in both directions.
     streams: AtomicUsize,
+    /// The places for the streams that the peer opens.
+    stream_slots: OnceLock<Slots>,
     /// Memory for the peer's large calls and streams.
     large_frames: OnceLock<Arc<LargeFrames>>,
     /// Memory for the peer's large replies. It is separate from `large_frames`, so that the peer's queued
@@ -202,6 +205,7 @@ impl Link {
             callers: Mutex::default(),
             served: AtomicUsize::new(0),
             streams: AtomicUsize::new(0),
+            stream_slots: OnceLock::new(),
             large_frames: OnceLock::new(),
             large_answers: OnceLock::new(),
             unread: OnceLock::new(),
@@ -353,6 +357,16 @@ impl Link {
     pub(crate) fn add_served_channel(self: &Arc<Self>) -> ServingGuard {
         self.served.fetch_add(1, Relaxed);
         ServingGuard(Arc::clone(self))
+    }
+
+    /// The number of channels on which the peer calls.
+    pub(crate) fn served_channels(&self) -> usize {
+        self.served.load(Relaxed)
+    }
+
+    /// The places for the peer's streams. They are fewer than its channels, so that calls still get one.
+    pub(crate) fn stream_slots(&self, limiter: Limiter) -> &Slots {
+        self.stream_slots.get_or_init(|| Slots::patient(limiter))
     }
 
     /// Counts a call with streams, until the returned value is dropped.

@@ -194,6 +194,7 @@ impl Gateway {
     /// # Errors
     /// A setting is invalid.
     pub(crate) fn into_shared(mut self, node: NodeRef) -> Result<Arc<Shared>, String> {
+        self.limits.override_by(&node);
         self.limits.validate()?;
         if self.access.trusts_loopback {
             self.callers = self.callers.without_proof(ANONYMOUS).map_err(|why| why.to_string())?;

@@ -163,7 +163,7 @@ async fn bind(address: &mut PortAddress, shared: Arc<Shared>, frontend: &Fronten
     let (certificate, origins) = (Arc::clone(&frontend.certificate), Arc::clone(&frontend.origins));
     match address {
         PortAddress::Qtalk(settings) => {
-            let limiter = shared.connection_limiter(qtalk::SESSION_BYTES);
+            let limiter = shared.session_limiter(qtalk::SESSION_BYTES);
             let binding =
                 Box::pin(qtalk::bind(settings, shared, certificate, origins, frontend.publisher.clone()));
             Ok(Listener::limited(binding.await?, limiter))
@@ -182,7 +182,7 @@ async fn bind(address: &mut PortAddress, shared: Arc<Shared>, frontend: &Fronten
             Ok(Listener { connections: tcp(address, serve).await?, accepted_max })
         }
         PortAddress::GopherPipe { socket, peer_name } => {
-            let limiter = shared.connection_limiter(gopherpipe::CONNECTION_BYTES);
+            let limiter = shared.session_limiter(gopherpipe::CONNECTION_BYTES);
             let default_identity =
                 shared.port_default_identity(peer_name.as_deref(), socket.ip().is_loopback())?;
             let serve = move |stream, remote| {

@@ -1,47 +1,96 @@
-//! Keeps the streamed bodies of each calling node below the 4096 channels of its session.
+//! Keeps the streamed bodies of each calling node within the limit `session.streams`.
 //!
-//! Each such body takes a channel. Without one, a response would fail after its request has run, and the node's
-//! calls to other services would wait. Any response may turn out to be streamed, so every request counts.
+//! Each such body takes a channel. Without one, a response would fail after its request has run. Any response may turn
+//! out to be streamed, so every request counts. A route whose long polls fill their part leaves the rest to other routes.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    convert::Infallible,
+    future::pending,
+    hash::{DefaultHasher, Hash as _, Hasher as _},
+    sync::Arc,
+    time::Duration,
+};
 
 use futures_util::StreamExt as _;
+use http::Request;
 use parking_lot::Mutex;
-use qmesh::{Caller, Failure, NodeId, NodeRef, Outcome, Reason};
+use qmesh::{Caller, Failure, NodeId, NodeRef, Outcome, Reason, limit::Limit};
+use qmesh_ingress::admission::route_of;
+use tokio::time::sleep;
 
 use crate::body::Body;
 
-/// Maximum open requests of one node, to all HTTP services of this node.
-const OPEN_MAX: usize = 3584;
+/// The eighths of the limit that the open requests of one node may take, to all HTTP services of this node.
+const OPEN_EIGHTHS: usize = 7;
 /// The same for a request that is known to stream, so that such requests leave room for short ones.
-const OPEN_STREAMS_MAX: usize = 3072;
+const STREAM_EIGHTHS: usize = 6;
+/// A route may use the whole limit while its long polls are fewer than the open requests divided by this number.
+const MINOR_DIVISOR: usize = 64;
+/// Time without a response after which a request is a long poll.
+const LONG_POLL_AFTER: Duration = Duration::from_millis(100);
 
 /// A place among the open requests of a node.
 pub(crate) struct Slot {
     open: Arc<Open>,
     caller: NodeId,
+    /// The hash of the request's method and route. `None` if it is known to stream.
+    route: Option<u64>,
 }
 
-/// The number of open requests, by calling node.
+/// Counts a request as a long poll of a route, until it is dropped.
+struct LongPoll<'a>(&'a Slot, u64);
+
+/// The open requests, by calling node.
 #[derive(Default)]
-struct Open(Mutex<BTreeMap<NodeId, usize>>);
+struct Open(Mutex<BTreeMap<NodeId, Counts>>);
+
+#[derive(Default)]
+struct Counts {
+    all: usize,
+    /// The long polls among them, by route.
+    polls: BTreeMap<u64, usize>,
+}
 
 impl Slot {
     /// # Errors
     /// The caller has too many open requests: *not executed*. A caller on this node needs no channel.
-    pub(crate) fn reserve(node: &NodeRef, caller: &Caller, is_stream: bool) -> Result<Arc<Self>, Failure> {
-        let (open, id) = (node.extension(Open::default), caller.id());
-        let limit = if is_stream { OPEN_STREAMS_MAX } else { OPEN_MAX };
-        let mut counts = open.0.lock();
-        let count = counts.entry(id).or_default();
-        if *count >= limit && id != node.id() {
-            let why =
-                format!("{caller} has {count} open requests at this node; add instances of the service");
+    pub(crate) fn reserve(
+        node: &NodeRef,
+        caller: &Caller,
+        request: &Request<Body>,
+        is_stream: bool,
+    ) -> Result<Arc<Self>, Failure> {
+        let limiter = node.limiter(Limit::SessionStreams);
+        let route = (!is_stream).then(|| hash_route(request));
+        let open = node.extension(Open::default);
+        let mut by_caller = open.0.lock();
+        let counts = by_caller.entry(caller.id()).or_default();
+        let eighths = match route {
+            None => STREAM_EIGHTHS,
+            Some(route) if counts.is_minor(route) => 8,
+            Some(_) => OPEN_EIGHTHS,
+        };
+        if counts.all >= limiter.max().saturating_mul(eighths).div_ceil(8) && caller.id() != node.id() {
+            limiter.report();
+            let why = format!(
+                "{caller} has {} open requests at this node; add instances of the service",
+                counts.all
+            );
             return Err(Failure::new(Outcome::NotExecuted, Reason::Overloaded, why));
         }
-        *count += 1;
-        drop(counts);
-        Ok(Arc::new(Self { open, caller: id }))
+        counts.all += 1;
+        drop(by_caller);
+        Ok(Arc::new(Self { open, caller: caller.id(), route }))
+    }
+
+    /// Poll this while the request awaits its response.
+    pub(crate) async fn detect_long_poll(&self) -> Infallible {
+        let Some(route) = self.route else { return pending().await };
+        sleep(LONG_POLL_AFTER).await;
+        self.update(|counts| *counts.polls.entry(route).or_default() += 1);
+        let _poll = LongPoll(self, route);
+        pending().await
     }
 
     /// Keeps the slot for as long as a streamed body lasts.
@@ -54,15 +103,45 @@ impl Slot {
             let _held = &slot;
         }))
     }
+
+    fn update(&self, change: impl FnOnce(&mut Counts)) {
+        let mut by_caller = self.open.0.lock();
+        let counts = by_caller.get_mut(&self.caller).expect("a slot is counted");
+        change(counts);
+        if counts.all == 0 {
+            by_caller.remove(&self.caller);
+        }
+    }
+}
+
+impl Counts {
+    /// Whether there are long polls, and few of them are of this route.
+    fn is_minor(&self, route: u64) -> bool {
+        !self.polls.is_empty() && self.polls.get(&route).is_none_or(|polls| *polls < self.all / MINOR_DIVISOR)
+    }
+}
+
+fn hash_route(request: &Request<Body>) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    request.method().hash(&mut hasher);
+    route_of(request.uri().path()).for_each(|name| name.hash(&mut hasher));
+    hasher.finish()
 }
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        let mut counts = self.open.0.lock();
-        let count = counts.get_mut(&self.caller).expect("a slot is counted");
-        *count -= 1;
-        if *count == 0 {
-            counts.remove(&self.caller);
-        }
+        self.update(|counts| counts.all -= 1);
+    }
+}
+
+impl Drop for LongPoll<'_> {
+    fn drop(&mut self) {
+        let Self(slot, route) = *self;
+        slot.update(|counts| match counts.polls.get_mut(&route) {
+            Some(polls) if *polls > 1 => *polls -= 1,
+            _ => {
+                counts.polls.remove(&route);
+            }
+        });
     }
 }

@@ -24,10 +24,14 @@ use hyper_util::{
     server::conn::auto::Builder,
 };
 use parking_lot::Mutex;
-use qmesh::{Failure, NodeRef, Reason, limit::Limit, outside::DrainHold};
+use qmesh::{
+    Failure, NodeRef, Reason,
+    limit::{Limit, Slots},
+    outside::DrainHold,
+};
 use qmesh_ingress::{
     Descriptors, Linger, accept,
-    admission::{Gate, OpenRequest},
+    admission::{Gate, Ticket},
     budget::Budget,
 };
 use tokio::{
@@ -97,7 +101,7 @@ impl Proxy {
         let fitting = Budget::of(&node).limit() / 8 * 5 / CONNECTION_BYTES;
         let default = Limit::ForwardConnections.default_max().min(fitting);
         let connections = node.limiter(Limit::ForwardConnections).with_default(default);
-        let gate = Gate::new(&node, connections, node.limiter(Limit::ForwardRequests));
+        let gate = Gate::new(&node, Slots::new(connections), node.limiter(Limit::ForwardRequests));
         Self { node, gate, client: None, by_host, sites, is_default_port: false, closing }
     }
 
@@ -203,9 +207,11 @@ impl Proxy {
             seen.was_used.store(true, Relaxed);
             seen.is_http2.store(request.version() == Version::HTTP_2, Relaxed);
             let shared = Arc::clone(&shared);
-            let mut open = for_requests.begin_request();
+            let ticket = Arc::clone(&for_requests);
+            let mut open = ticket.begin_request(request.version() == Version::HTTP_2);
             async move {
-                let response = shared.0.respond(&shared.1, &mut open, request).await;
+                let response = shared.0.respond(&shared.1, &ticket, request).await;
+                open.answer();
                 // The request stays open for as long as its response's body exists.
                 let holding = move |failure: Failure| {
                     let _open = &open;
@@ -238,12 +244,11 @@ impl Proxy {
     async fn respond(
         &self,
         connection: &Connection,
-        open: &mut OpenRequest,
+        ticket: &Ticket,
         request: Request<Incoming>,
     ) -> Result<Response<Body>, Failure> {
-        let is_http2 = request.version() == Version::HTTP_2;
-        if !open.try_admit(is_http2) {
-            Box::pin(open.admit(is_http2)).await?;
+        if !ticket.is_admitted() {
+            Box::pin(ticket.admit()).await?;
         }
         let client = match &self.client {
             Some(client) => client.clone(),

@@ -88,7 +88,7 @@ impl HttpService {
             (headers::asks_for_upgrade(request.headers()), request.body().is_streamed());
         let is_stream =
             is_upgrade || is_streamed || headers::has_token(request.headers(), ACCEPT, EVENT_STREAM);
-        let slot = Slot::reserve(&node, cx.caller(), is_stream)?;
+        let slot = Slot::reserve(&node, cx.caller(), &request, is_stream)?;
         let mut request = request.map(|body| slot.held_by(body));
         headers::keep_end_to_end(request.headers_mut(), is_upgrade);
         describe_call(request.headers_mut(), cx, &call, is_streamed);
@@ -100,7 +100,7 @@ impl HttpService {
             biased;
             response = self.0.respond(&node, Request::from_parts(head, body)) => response?,
             failure = ending.unanswered() => return Err(failure),
-            never = slot.lend_while_waiting() => match never {},
+            never = slot.detect_long_poll() => match never {},
         };
         let has_switched = response.status() == StatusCode::SWITCHING_PROTOCOLS;
         if has_switched {

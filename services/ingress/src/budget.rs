@@ -41,6 +41,7 @@ use std::{
 
 use qmesh::{
     Caller, NodeRef,
+    limit::{Limit, Limiter},
     metrics::{Metric, MetricKind, Reading},
 };
 
@@ -72,7 +73,8 @@ impl Budget {
     pub fn of(node: &NodeRef) -> Self {
         let budget = node.extension(|| {
             let bytes = node.limits().memory_budget_bytes.unwrap_or_else(default_bytes);
-            let budget = Self::whole(Whole::new(bytes, Some(node.diagnostics().budget_alarm())));
+            let alarm = (node.diagnostics().budget_alarm(), node.limiter(Limit::MemoryMib));
+            let budget = Self::whole(Whole::new(bytes, Some(alarm)));
             budget.export_metrics(node);
             budget
         });
@@ -95,6 +97,22 @@ impl Budget {
     #[must_use]
     pub fn fair_part(&self, bytes_max: usize) -> Self {
         self.with_part(Part::new(bytes_max, true))
+    }
+
+    /// Makes a part report its rejections as this limit. Has no effect on a whole budget, or a second time.
+    #[must_use]
+    pub fn reported_as(self, limiter: Limiter) -> Self {
+        if let Some(part) = &self.0.part {
+            part.limiter.get_or_init(|| limiter.with_max(part.pool.limit >> 20));
+        }
+        self
+    }
+
+    /// Returns how many connections of this size take a third of the budget. With no more than that, a port's idle
+    /// connections leave memory for requests.
+    #[must_use]
+    pub fn connections_of(&self, bytes: usize) -> usize {
+        self.limit() / 3 / bytes.max(1)
     }
 
     /// Returns the account of an authenticated client.

@@ -5,10 +5,19 @@ use std::sync::{
     atomic::{AtomicUsize, Ordering::Relaxed},
 };
 
-use qmesh::NodeRef;
+use qmesh::{
+    NodeRef,
+    limit::{Limit, Slots},
+};
 
 /// File descriptors set aside for the node's own sockets and files.
 const NODE_DESCRIPTORS: usize = 128;
+/// File descriptors that admitted HTTP clients leave to the node, to refusals and to health checks.
+const SPARE_DESCRIPTORS: usize = 64;
+
+/// The descriptors for the clients of a node's HTTP ports.
+#[derive(Debug)]
+pub(crate) struct OpenFiles(pub(crate) Slots);
 
 /// The connections that all listeners of a node admit.
 #[derive(Debug, Default)]
@@ -20,6 +29,18 @@ struct Expected(AtomicUsize);
 pub struct Descriptors {
     expected: Arc<Expected>,
     count: usize,
+}
+
+impl OpenFiles {
+    pub(crate) fn of(node: &NodeRef) -> Arc<Self> {
+        node.extension(|| {
+            let process_max =
+                soft_limit().and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
+            let limiter = node.limiter(Limit::Descriptors);
+            let max = limiter.max().min(process_max - SPARE_DESCRIPTORS.min(process_max / 2));
+            Self(Slots::new(limiter.with_max(max)))
+        })
+    }
 }
 
 impl Descriptors {

@@ -7,6 +7,7 @@ use std::{
     fmt,
     io::{self, IoSlice},
     pin::Pin,
+    sync::Arc,
     task::{Context, Poll, ready},
     time::Duration,
 };
@@ -18,7 +19,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::budget::Reservation;
+use crate::{admission::Ticket, budget::Reservation};
 
 /// Silence after which a closing connection stops discarding its input.
 const LINGER_IDLE_MAX: Duration = Duration::from_secs(2);
@@ -32,6 +33,8 @@ pub struct Linger<S> {
     draining: CancellationToken,
     /// The connection's memory. It is kept with the stream, which outlives an upgrade to WebSocket.
     _reservation: Reservation,
+    /// Likewise for its open file.
+    _ticket: Option<Arc<Ticket>>,
 }
 
 enum State<S> {
@@ -48,7 +51,13 @@ impl<S: Unpin> Linger<S> {
         draining: CancellationToken,
         reservation: Reservation,
     ) -> Self {
-        Self { state: State::Open(stream), time_max, draining, _reservation: reservation }
+        Self { state: State::Open(stream), time_max, draining, _reservation: reservation, _ticket: None }
+    }
+
+    /// Keeps the connection's ticket until the stream is dropped.
+    #[must_use]
+    pub fn holding(self, ticket: Arc<Ticket>) -> Self {
+        Self { _ticket: Some(ticket), ..self }
     }
 
     fn stream(&mut self) -> io::Result<Pin<&mut S>> {

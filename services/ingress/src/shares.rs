@@ -3,11 +3,12 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
+use qmesh::limit::Limiter;
 
 /// A pool of `TOTAL` units. A holder cannot acquire units if it would then hold more units than are left
 /// free. So the first holder can get half of the pool, the next a quarter, and so on.
 #[derive(Debug, Default)]
-pub struct Shares<const TOTAL: usize>(Arc<Mutex<Usage>>);
+pub struct Shares<const TOTAL: usize = 0>(Arc<Mutex<Usage>>, Option<Limiter>);
 
 /// Units held by one holder. Dropping it frees them.
 #[derive(Debug)]
@@ -23,13 +24,26 @@ struct Usage {
     by_holder: BTreeMap<String, usize>,
 }
 
+impl Shares {
+    /// Creates a pool whose size is a named limit, to which it reports its refusals.
+    #[must_use]
+    pub fn of(limiter: Limiter) -> Self {
+        Self(Arc::default(), Some(limiter))
+    }
+}
+
 impl<const TOTAL: usize> Shares<TOTAL> {
     /// Acquires units, unless that would exceed the holder's fair share.
     #[must_use]
     pub fn take(&self, holder: &str, units: usize) -> Option<Share> {
         let mut usage = self.0.lock();
         let held = usage.by_holder.get(holder).copied().unwrap_or(0) + units;
-        if held + usage.total + units > TOTAL {
+        // A limit of 1 still admits one holder.
+        let total = self.1.as_ref().map_or(TOTAL, |limiter| limiter.max().max(2));
+        if held + usage.total + units > total {
+            if let Some(limiter) = &self.1 {
+                limiter.report();
+            }
             return None;
         }
         usage.total += units;

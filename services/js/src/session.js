@@ -8,6 +8,12 @@ import { ACK, ANSWER, CALL, END, FAILED, OVERHEAD_BYTES, PING } from "./protocol
 
 /** Maximum number of calls queued for sending. */
 const WAITING_MAX = 4096;
+/** Maximum recent calls in flight, so that a burst does not overload a service. Long polls and streams do not stay recent. */
+const RECENT_MAX = 100;
+/** Time without progress after which the calls in flight are no longer recent. */
+const RECENT_MS = 250;
+/** Time without progress after which a full session fails further calls. */
+const FULL_MS = 5000;
 /** Number of received bytes after which the client sends an unsolicited acknowledgement. */
 const ACK_BYTES = 64 * 1024;
 
@@ -24,6 +30,12 @@ export class Session {
   #waiting = new Set();
   /** The calls whose last frame has not arrived. @type {Map<number, Call>} */
   #sent = new Map();
+  /** The ids of the recent ones among them. @type {Set<number>} */
+  #recent = new Set();
+  /** When the latest call was sent, or the session was resumed. */
+  #progressAt = 0;
+  /** Runs while calls are held back. @type {ReturnType<typeof setTimeout> | undefined} */
+  #timer;
   /** The counted frames that the gateway has not acknowledged. @type {{ call: Call, frame: Uint8Array }[]} */
   #kept = [];
   /** The number of frames sent before the first one in `#kept`. */
@@ -70,6 +82,7 @@ export class Session {
     this.#waiting = new Set([...lost.filter((call) => !call.hasEnded), ...this.#waiting]);
     this.#kept = this.#kept.filter(({ call }) => call.id);
     this.#write = write;
+    this.#progressAt = performance.now();
     for (const { frame } of this.#kept) write(frame);
     this.#beginCalls();
   }
@@ -77,6 +90,8 @@ export class Session {
   /** Records that the connection is lost. */
   detach() {
     this.#write = undefined;
+    this.#recent.clear();
+    clearTimeout(this.#timer);
   }
 
   /** Abandons the session. Calls that may have been sent fail; the rest stay queued. @param {string} why */
@@ -110,21 +125,35 @@ export class Session {
     call.receive(kind, value, lastBytes);
     if (kind === END || kind === ANSWER || kind === FAILED) {
       this.#sent.delete(number);
+      this.#recent.delete(number);
       this.#beginCalls();
     }
   }
 
   #beginCalls() {
+    clearTimeout(this.#timer);
     for (const call of this.#waiting) {
-      if (!this.#write || this.#sent.size >= this.#callsMax) return;
+      if (!this.#write || !this.#hasRoom()) return;
       this.#waiting.delete(call);
       const frame = call.firstFrame(++this.#lastId);
       if (!frame) continue;
       // The gateway counts a call until its last frame is acknowledged.
       if (this.#unacknowledgedBytes) this.#sendAck();
       this.#sent.set((call.id = this.#lastId), call);
+      this.#recent.add(call.id);
+      this.#progressAt = performance.now();
       this.send(call, frame);
     }
+  }
+
+  /** Whether another call may be sent now. If not, the queued calls are tried again later, or fail. */
+  #hasRoom() {
+    const stalledMs = performance.now() - this.#progressAt;
+    if (stalledMs >= RECENT_MS) this.#recent.clear();
+    if (this.#sent.size < this.#callsMax && this.#recent.size < RECENT_MAX) return true;
+    if (stalledMs < FULL_MS) this.#timer = setTimeout(() => this.#beginCalls(), RECENT_MS);
+    else this.refuse("RESOURCE_EXHAUSTED", `the limit gateway.session_calls=${this.#callsMax} is reached`);
+    return false;
   }
 
   #sendAck() {

@@ -42,7 +42,7 @@ const UNAUTHENTICATED_BYTES_MAX: usize = 16 << 10;
 /// Maximum messages that one `FETCH` returns. The rest need another `FETCH`.
 const FETCHED_MAX: u32 = 1000;
 /// Memory reserved for each client: its task and its connection.
-const CLIENT_BYTES: usize = 64 << 10;
+pub(super) const CLIENT_BYTES: usize = 64 << 10;
 /// A longer reply stays charged until the client has acknowledged it.
 const UNCHARGED_REPLY_BYTES_MAX: usize = 256;
 /// The unread commands that a client's connection may hold while they wait for their turn or for a missing

@@ -96,7 +96,7 @@ impl Exposure {
         self
     }
 
-    /// Sets the maximum number of open connections (default 1024). Further connections go to other exposers.
+    /// Sets the maximum number of open connections (default 4096). Further connections go to other exposers.
     #[must_use]
     pub const fn connections_max(mut self, count: usize) -> Self {
         self.connections_max = count;

@@ -115,7 +115,7 @@ impl Forwarding {
     }
 
     /// Sets the maximum number of open connections for a port at which further clients wait without a time limit.
-    /// By default, clients beyond 1024 [wait briefly](Slots), and are then disconnected.
+    /// By default, clients beyond 4096 [wait briefly](Slots), and are then disconnected.
     #[must_use]
     pub const fn connections_max(mut self, count: usize) -> Self {
         self.connections_max = Some(count);

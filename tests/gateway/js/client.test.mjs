@@ -205,6 +205,22 @@ test("calls wait for room in the session, and their number is bounded", async (t
   await assert.rejects(cart.a(), { code: "CANCELLED", outcome: "notSent" });
 });
 
+test("a burst is paced, long calls leave room for others, and a session that stays full refuses", async (t) => {
+  const { cart, last, pass } = await stage(t);
+  last().welcome({ calls: 150 });
+  void Promise.allSettled(Array.from({ length: 150 }, () => cart.a()));
+  assert.equal(last().of(kind.CALL).length, 100);
+  await pass(250);
+  assert.equal(last().of(kind.CALL).length, 150);
+  const refusal = { code: "RESOURCE_EXHAUSTED", outcome: "notSent" };
+  await Promise.all([assert.rejects(cart.a(), refusal), pass(5000)]);
+  await assert.rejects(cart.a(), refusal);
+  last().say(kind.ANSWER, 1, null);
+  const short = cart.a();
+  last().say(kind.ANSWER, 151, "served");
+  assert.equal(await short, "served");
+});
+
 test("an upload takes items only while it has credit, and is closed with its call", async (t) => {
   const { cart, last } = await stage(t);
   last().welcome();

@@ -11,7 +11,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use qmesh::{Config, RestartPolicy};
+use qmesh::{Config, RestartPolicy, limit::Limit};
 use qmesh_transport::StreamConfig;
 
 /// Units in nanoseconds, as the page and `Duration`'s `Debug` write them.
@@ -111,7 +111,11 @@ fn settings() -> BTreeMap<(String, String), Defaults> {
             ("qmesh_transport::StreamConfig", numeric_fields(&StreamConfig::from(&config.quic))),
         ]
     });
+    let with_defaults = Limit::ALL.iter().filter(|limit| limit.default_max() < usize::MAX);
+    let named =
+        with_defaults.map(|limit| (limit.to_string(), quantities(&limit.default_max().to_string(), ";")));
     let others = [
+        ("--limit", named.collect()),
         ("qmesh::RestartPolicy", numeric_fields(&RestartPolicy::default())),
         ("qmesh_gateway::Limits", numeric_fields(&qmesh_gateway::Limits::default())),
         ("qmesh_services::mailbox::Limits", numeric_fields(&qmesh_services::mailbox::Limits::default())),

@@ -38,6 +38,7 @@ use crate::{
         routing::load::{Load, ReplyTimes},
     },
     codec::Codec,
+    limit::Limiter,
     service::RawReply,
     supervisor::Work,
     task::{self, when_woken, when_woken_or},
@@ -105,6 +106,8 @@ pub(crate) struct ChannelCaller {
     load: Arc<Load>,
     /// The pacer for the session's streams, which is notified of replies.
     pace: Option<Arc<StreamPace>>,
+    /// Reports the limit in `opened`. `None` for a caller that is not a node.
+    calls_limiter: Option<Limiter>,
     turns: Turns,
     /// Whether the channel has closed.
     ended: AtomicBool,
@@ -183,6 +186,7 @@ impl ChannelCaller {
             codec,
             load,
             pace: None,
+            calls_limiter: None,
             turns: Turns::of(turns),
             ended: AtomicBool::new(false),
             retired: AtomicBool::new(false),
@@ -193,6 +197,12 @@ impl ChannelCaller {
     /// Prioritizes this channel's calls over the session's streams.
     pub(crate) fn with_pacer(self, pace: Option<Arc<StreamPace>>) -> Self {
         Self { pace, ..self }
+    }
+
+    /// Reports the calls that exceed the service's limit for this channel.
+    pub(crate) fn with_limiter(self, limiter: Limiter) -> Self {
+        let max = usize::try_from(self.opened.calls_max).unwrap_or(usize::MAX);
+        Self { calls_limiter: Some(limiter.with_max(max)), ..self }
     }
 
     /// Whether frames are queued for the next write, so that another call would be batched with them.
@@ -288,6 +298,9 @@ impl ChannelCaller {
             }
             let calls_max = self.opened.calls_max;
             if pending.len() as u64 >= calls_max {
+                if let Some(limiter) = &self.calls_limiter {
+                    limiter.report();
+                }
                 let detail = format!("the channel has reached its limit of {calls_max} calls in flight");
                 return Err(Failure::not_sent(Reason::Overloaded, detail));
             }

@@ -29,6 +29,7 @@ use crate::{
         routing::load::Load,
     },
     config::deadline_after,
+    limit::Limit,
     node::{NodeInner, Peer, Target, peers::peer::SessionHold},
     supervisor::Work,
     task::{self, Executor},
@@ -205,7 +206,9 @@ impl PeerEndpoint {
             open::open(link.session(), route.open_request(codec), limits, Some(&link), deadline).await?;
         let (tally, turns) = (Arc::clone(&node.counters().one_way), Arc::clone(&route.turns));
         let channel = Arc::new(
-            ChannelCaller::new(opened, codec, Arc::clone(&self.load), tally, turns).with_pacer(pace),
+            ChannelCaller::new(opened, codec, Arc::clone(&self.load), tally, turns)
+                .with_pacer(pace)
+                .with_limiter(node.limiters.get(Limit::ChannelCalls)),
         );
         link.add_caller(Arc::<ChannelCaller>::clone(&channel));
         // Store the channel before the next await, so that the next call can use it even if this call is

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::report::Warning;
+use crate::{limit::Limiters, report::Warning};
 
 type Check = Arc<dyn Fn() -> Vec<Warning> + Send + Sync>;
 
@@ -20,9 +20,17 @@ impl Warnings {
         self.0.lock().push(check);
     }
 
-    pub(crate) fn current(&self) -> Vec<Warning> {
+    /// The warnings of the checks, and the limits that were reached recently.
+    pub(crate) fn current(&self, limiters: &Limiters) -> Vec<Warning> {
         let checks = self.0.lock().clone();
-        checks.iter().flat_map(|check| check()).take(WARNINGS_MAX).collect()
+        let mut warnings: Vec<_> = checks.iter().flat_map(|check| check()).take(WARNINGS_MAX).collect();
+        for limiter in limiters.all() {
+            if let Some(what) = limiter.finding() {
+                let limit = limiter.limit();
+                warnings.push(Warning { about: limit.name().to_owned(), what, advice: limit.advice() });
+            }
+        }
+        warnings
     }
 }
 

@@ -11,6 +11,7 @@ use crate::{
     call::{Caller, Failure, Reason, inherited::Allowance},
     contract::CallbackId,
     events::{self, MeshEvent},
+    limit::Limit,
     node::{
         NodeInner, Peer, Target, keys,
         peers::{gossip, hello::FIRST_FRAME_MAX},
@@ -37,6 +38,9 @@ use crate::{
         request_bytes_max,
     },
 };
+
+/// The channels that a peer keeps for control messages and gossip.
+const OWN_CHANNELS: usize = 2;
 
 /// Accepts channels until the session ends. Returns why it ended.
 pub(crate) async fn run(node: &Arc<NodeInner>, peer: &Arc<Peer>, link: &Arc<Link>) -> String {
@@ -165,6 +169,11 @@ pub(crate) async fn negotiate_channel(
     frames.set_limit(request_bytes_max(&limits));
     frames.set_shared_memory(link.large_frames(&limits));
     let link = link.add_served_channel();
+    // The transport enforces this limit, by making the peer wait.
+    let channels = node.limiters.get(Limit::SessionChannels);
+    if link.served_channels() + OWN_CHANNELS >= channels.max() {
+        channels.report();
+    }
     let rights = Arc::new(rights);
     let agreed = Agreed {
         codec,

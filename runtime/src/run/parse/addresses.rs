@@ -52,7 +52,10 @@ pub fn parse_metrics(text: &str) -> Result<HttpAddress, String> {
     text.strip_suffix("/metrics").unwrap_or(text).parse()
 }
 
-fn parse_list<T, E: Display>(text: &str, parse: impl Fn(&str) -> Result<T, E>) -> Result<List<T>, String> {
+pub(super) fn parse_list<T, E: Display>(
+    text: &str,
+    parse: impl Fn(&str) -> Result<T, E>,
+) -> Result<List<T>, String> {
     let items = text.split(',').filter(|item| !item.trim().is_empty());
     items.map(|item| parse(item).map_err(|error| error.to_string())).collect::<Result<_, _>>().map(List)
 }

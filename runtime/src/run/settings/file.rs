@@ -96,10 +96,11 @@ impl SettingsFile {
         let is_table = entry.value.is_table();
         let matched = names::find(&key, Setting::keys());
         match (matched, Setting::of(matched)) {
-            (Match::Same(_), Some(setting)) if is_table => {
+            // Programs have had tables `limit` for longer than the node has had that setting.
+            (Match::Same(_), Some(setting)) if is_table && setting.key != "limit" => {
                 error_at_line(self, format!("`{key}` is a setting, not a table: write {} = …", setting.key))
             }
-            (Match::Same(_), Some(setting)) => match self.settings.insert(setting.key, entry) {
+            (Match::Same(_), Some(setting)) if !is_table => match self.settings.insert(setting.key, entry) {
                 None => Ok(()),
                 Some(first) => error_at_line(self, format!("`{key}` is already set in line {}", first.line)),
             },

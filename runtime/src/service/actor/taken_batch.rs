@@ -211,7 +211,7 @@ impl TakenBatch {
     /// Detaches the running call's slot from this batch, for a handler that continues in its own task.
     pub(super) fn take_current_slot(&mut self) -> OccupiedSlot {
         self.slots_to_release -= 1;
-        OccupiedSlot::new(Arc::clone(&self.inbox))
+        OccupiedSlot::new(Arc::clone(&self.inbox), self.last_method)
     }
 
     /// Releases the slots of finished calls, and returns the calls that have not started to the queue.

@@ -20,6 +20,7 @@ use crate::{
         AnyCall, ArgumentOrders, BATCH, Batch, CallScope, Conditions, Endpoint, Envelope, Inbox, OneWays,
         Replies, Responder,
         access::rights::{Access, AgreedMethod, ChannelRights},
+        inbox::parking::PARKED_ARGUMENT_BYTES_MAX,
         incoming::{
             self,
             encoded_sends::{EncodedSends, SendRun},
@@ -303,6 +304,9 @@ impl CallReceiver {
                 let cancel = self.replies.enter(call, self.agreed.limits.calls_per_channel);
                 if cancel.is_none() {
                     return Err(FrameError::Malformed(kind));
+                }
+                if payload.len() > PARKED_ARGUMENT_BYTES_MAX {
+                    self.endpoint.inbox.note_large_call(method.number, now);
                 }
                 let conditions = Conditions { deadline: Some(deadline), cancel, head };
                 if let Err(failure) = self.scope.admit(method, &conditions.head.labels) {

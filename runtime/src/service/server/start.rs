@@ -71,6 +71,7 @@ impl Definition {
         let waiting = match (self.settings.waiting, self.settings.queue) {
             (Some(0), _) | (None, Some(_)) => waiting.with_max(0),
             (Some(calls), _) => waiting.with_default(calls),
+            (None, None) if host.limiter(Limit::ServiceQueue).setting().is_some() => waiting.with_default(0),
             (None, None) => waiting,
         };
         let inbox = Inbox::new(Arc::clone(&name), slots, Arc::clone(host.events()));

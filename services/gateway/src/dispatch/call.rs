@@ -150,7 +150,7 @@ async fn call_unary(
     conversion: &Conversion,
     request: RawRequest,
 ) -> Result<RawAnswer, Status> {
-    let _reservation = shared.reserve_call()?;
+    let _reservation = shared.reserve_call([service.contract.name(), &*method.name])?;
     let mut memory = shared.memory.reserve_call(caller, service.contract.name(), &request)?;
     let target = Target { shared, caller, service, method };
     let response = conversion.send(&target, request, Arc::<ReplyMeter>::clone(&memory.answer)).await;

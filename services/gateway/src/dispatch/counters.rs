@@ -7,10 +7,14 @@ use std::sync::{
 
 use qmesh::Code;
 use qmesh_ingress::{Shares, budget};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 /// Maximum qtalk callbacks across a gateway's sessions: half of the node's limit. One caller may use half of
 /// the callbacks that other callers leave free. A call whose arguments contain more callbacks is rejected.
 pub(crate) const PEER_CALLBACKS_MAX: usize = 1024;
+
+/// The number of counters to which methods and HTTP routes are hashed.
+const ROUTES: u64 = 1024;
 
 /// The counters of one gateway.
 #[derive(Debug, Default)]
@@ -23,6 +27,7 @@ pub(crate) struct Counters {
     /// Each caller's share of the qtalk callbacks.
     pub(crate) qtalk_callback_shares: Shares<PEER_CALLBACKS_MAX>,
     pub(crate) calls: Usage,
+    pub(crate) calls_by_route: RouteUsage,
     pub(crate) streams: Usage,
     /// Finished calls, indexed by status code. 0 is success.
     pub(super) ended_calls: [AtomicU64; 17],
@@ -36,6 +41,10 @@ pub(crate) struct Counters {
 #[derive(Debug, Default)]
 pub(crate) struct Usage(Arc<AtomicUsize>);
 
+/// The usage of each method or HTTP route, by the hash of its name.
+#[derive(Debug)]
+pub(crate) struct RouteUsage(Vec<Usage>);
+
 /// A reservation in a [`Usage`], released on drop.
 #[derive(Debug)]
 pub(crate) struct Reservation {
@@ -45,6 +54,9 @@ pub(crate) struct Reservation {
 
 /// The place of a stream or WebSocket among the open ones, and its memory.
 pub(crate) type Slot = (Reservation, budget::Reservation);
+
+/// The place of a unary call among all calls, and among those of its route.
+pub(crate) type CallSlot = (Reservation, Reservation);
 
 impl Counters {
     /// Counts a finished call by status code. `None` is success.
@@ -70,6 +82,19 @@ impl Usage {
 
     pub(crate) fn current(&self) -> usize {
         self.0.load(Relaxed)
+    }
+}
+
+impl RouteUsage {
+    pub(crate) fn of<'a>(&self, route: impl IntoIterator<Item = &'a str>) -> &Usage {
+        let hash = route.into_iter().fold(0, |hash, name| xxh3_64_with_seed(name.as_bytes(), hash));
+        &self.0[usize::try_from(hash % ROUTES).expect("the remainder is small")]
+    }
+}
+
+impl Default for RouteUsage {
+    fn default() -> Self {
+        Self((0..ROUTES).map(|_| Usage::default()).collect())
     }
 }
 

@@ -2,6 +2,10 @@
 
 use std::time::Duration;
 
+use qmesh::{NodeRef, limit::Limit};
+
+/// The connections that a port admits by default, however small the memory budget is.
+pub(crate) const CONNECTIONS_MIN: usize = 1024;
 /// The default of `idle_time`.
 const IDLE_TIME: Duration = Duration::from_secs(60);
 /// The default time that an HTTP connection stays open between requests. Google's load balancers reuse a
@@ -11,18 +15,21 @@ const KEEP_ALIVE_TIME: Duration = Duration::from_secs(620);
 /// Resource limits of a gateway. Start from [`Limits::default`] and change its fields.
 ///
 /// Everything that the gateway buffers also counts against its node's
-/// [memory budget](qmesh::Limits::memory_budget_bytes).
+/// [memory budget](qmesh::Limits::memory_budget_bytes). The node's [named limits](qmesh::limit) override these.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Limits {
-    /// Maximum concurrent connections per port. Further connections wait. Default: 1024.
+    /// Maximum concurrent connections per port. Idle ones then close in favour of new ones, which otherwise
+    /// [wait briefly](qmesh::limit::Slots) and are rejected. Default: 32,768, or what fits into a third of the memory
+    /// budget, but at least 1024.
     pub connections: usize,
     /// Maximum WebSockets, in addition to `connections`. Further upgrades are rejected. Default: 4096.
     pub websockets: usize,
-    /// Maximum concurrent requests per HTTP/2 connection, and calls per qtalk session. Further requests wait,
-    /// and further calls are rejected. Default: 256.
+    /// Maximum concurrent requests per HTTP/2 connection, and calls per qtalk session. Further requests wait
+    /// while others finish, and further calls are rejected. Default: 256.
     pub requests_per_connection: u32,
-    /// Maximum unary calls in flight. Further calls are rejected. Default: 8192.
+    /// Maximum unary calls in flight. Further calls are rejected, except for another eighth from methods that
+    /// have few calls in flight. Default: 16,384.
     pub calls: usize,
     /// Maximum streaming calls in flight. Further calls are rejected. Default: 8192.
     pub streams: usize,
@@ -61,14 +68,14 @@ pub struct Limits {
 impl Default for Limits {
     fn default() -> Self {
         Self {
-            connections: 1024,
-            websockets: 4096,
+            connections: Limit::GatewayConnections.default_max(),
+            websockets: Limit::GatewayWebSockets.default_max(),
             requests_per_connection: 256,
-            calls: 8192,
-            streams: 8192,
+            calls: Limit::GatewayCalls.default_max(),
+            streams: Limit::GatewayStreams.default_max(),
             message_bytes_max: 4 << 20,
-            bodies_bytes_max: 256 << 20,
-            sessions_bytes_max: 512 << 20,
+            bodies_bytes_max: Limit::GatewayBodiesMib.default_max() << 20,
+            sessions_bytes_max: Limit::GatewaySessionsMib.default_max() << 20,
             call_time: Duration::from_mins(10),
             handshake_time: Duration::from_secs(10),
             body_time: Duration::from_secs(30),
@@ -83,6 +90,30 @@ impl Default for Limits {
 }
 
 impl Limits {
+    /// Applies the node's settings of the named limits.
+    pub(crate) fn override_by(&mut self, node: &NodeRef) {
+        for (limit, field, unit) in [
+            (Limit::GatewayConnections, &mut self.connections, 1),
+            (Limit::GatewayWebSockets, &mut self.websockets, 1),
+            (Limit::GatewayCalls, &mut self.calls, 1),
+            (Limit::GatewayStreams, &mut self.streams, 1),
+            (Limit::GatewayBodiesMib, &mut self.bodies_bytes_max, 1 << 20),
+            (Limit::GatewaySessionsMib, &mut self.sessions_bytes_max, 1 << 20),
+        ] {
+            if let Some(max) = node.limiter(limit).setting() {
+                *field = max.saturating_mul(unit);
+            }
+        }
+        if let Some(max) = node.limiter(Limit::GatewayRequests).setting() {
+            self.requests_per_connection = u32::try_from(max).unwrap_or(u32::MAX);
+        }
+    }
+
+    /// `connections`, if it is not the default.
+    pub(crate) fn chosen_connections(&self) -> Option<usize> {
+        (self.connections != Limit::GatewayConnections.default_max()).then_some(self.connections)
+    }
+
     /// The effective `keep_alive_time`.
     pub(crate) fn keep_alive(&self) -> Duration {
         self.keep_alive_time.unwrap_or(if self.idle_time == IDLE_TIME {

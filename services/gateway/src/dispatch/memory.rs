@@ -10,6 +10,7 @@ use std::sync::{
 
 use qmesh::{
     Caller, Code, Failure, NodeRef, Outcome,
+    limit::Limit,
     raw::{RawAnswer, RawBody, RawRequest},
 };
 use qmesh_ingress::budget::{Account, Budget, Exhausted, ReplyMeter, Reservation, Shortage};
@@ -24,6 +25,8 @@ use crate::dispatch::{
 const CALL_OVERHEAD_BYTES: usize = 4 << 10;
 /// Memory reserved for each HTTP connection: its task and its buffers.
 pub(crate) const CONNECTION_BYTES: usize = 32 << 10;
+/// Memory beside the budget, which about 90 connections can share for health checks and refusals.
+const SPARE_BYTES: usize = 4 << 20;
 /// The number of answer sizes that the gateway remembers. Callers and methods are hashed to them.
 const ANSWER_SIZES: u16 = 4096;
 
@@ -34,6 +37,8 @@ pub(crate) struct Memory {
     pub(crate) bodies: Budget,
     /// For the buffers of browser, qtalk and GopherPipe sessions.
     pub(crate) sessions: Budget,
+    /// For health checks and refusals while the budget is exhausted.
+    pub(crate) spare: Account,
     bodies_bytes_max: usize,
     /// By how many bytes a caller's latest answer from a method was larger than its arguments.
     answer_growth: Box<[AtomicUsize]>,
@@ -54,8 +59,11 @@ impl Memory {
     pub(crate) fn new(node: &NodeRef, limits: &Limits) -> Self {
         let budget = Budget::of(node);
         Self {
-            bodies: budget.part(limits.bodies_bytes_max),
-            sessions: budget.fair_part(limits.sessions_bytes_max),
+            bodies: budget.part(limits.bodies_bytes_max).reported_as(node.limiter(Limit::GatewayBodiesMib)),
+            sessions: budget
+                .fair_part(limits.sessions_bytes_max)
+                .reported_as(node.limiter(Limit::GatewaySessionsMib)),
+            spare: Budget::new(SPARE_BYTES).account(()),
             budget,
             bodies_bytes_max: limits.bodies_bytes_max,
             answer_growth: (0..ANSWER_SIZES).map(|_| AtomicUsize::new(0)).collect(),

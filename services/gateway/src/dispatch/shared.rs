@@ -2,8 +2,11 @@
 
 use std::io;
 
-use qmesh::{Caller, Code, Decision, Failure, NodeRef, Outcome, Reason, Role};
-use qmesh_ingress::{Callers, Following, Lapsed, Named, Unnamed, Validity, replicas};
+use qmesh::{
+    Caller, Code, Decision, Failure, NodeRef, Outcome, Reason, Role,
+    limit::{Limit, Limiter},
+};
+use qmesh_ingress::{Callers, Following, Lapsed, Named, Unnamed, Validity, admission, replicas};
 use qmesh_schema::Method;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -11,14 +14,16 @@ use tokio_util::sync::CancellationToken;
 use crate::dispatch::{
     access::{ANONYMOUS, Access, CHECK_EVERY, Peer, RequestAuth, bearer},
     catalog::{Catalog, Service},
-    counters::{Counters, Reservation, Slot},
-    limits::Limits,
+    counters::{CallSlot, Counters, Reservation, Slot},
+    limits::{CONNECTIONS_MIN, Limits},
     memory::Memory,
     status::Status,
 };
 
 /// Memory reserved for each streaming call while it is open: its tasks and its channel.
 const STREAM_OVERHEAD_BYTES: usize = 24 << 10;
+/// The limit on calls divided by this number is a reserve beyond it, for routes with fewer calls than that.
+const RESERVE_DIVISOR: usize = 8;
 
 /// The state of one gateway.
 pub(crate) struct Shared {
@@ -207,17 +212,57 @@ impl Shared {
         Err(Failure::new(Outcome::NotSent, Reason::NoEndpoint, text).into())
     }
 
-    /// Counts a unary call against the limit.
-    pub(crate) fn reserve_call(&self) -> Result<Reservation, Status> {
-        let reserved = self.counters.calls.reserve(1, self.limits.calls);
-        reserved.ok_or_else(|| Status::overloaded("the gateway has too many calls in flight"))
+    /// The limit on the connections of an HTTP port, each of which reserves `bytes`.
+    pub(crate) fn connection_limiter(&self, bytes: usize) -> Limiter {
+        self.port_limiter(self.memory.budget.connections_of(bytes))
+    }
+
+    /// The same for a port of another protocol.
+    pub(crate) fn session_limiter(&self, bytes: usize) -> Limiter {
+        self.port_limiter(admission::fitting_sessions(&self.node, bytes))
+    }
+
+    fn port_limiter(&self, fitting: usize) -> Limiter {
+        let fitting = fitting.max(CONNECTIONS_MIN).min(self.limits.connections);
+        let max = self.limits.chosen_connections().unwrap_or(fitting);
+        self.node.limiter(Limit::GatewayConnections).with_default(max)
+    }
+
+    /// The limit on the requests of an HTTP/2 connection or a qtalk session.
+    pub(crate) fn request_limiter(&self) -> Limiter {
+        self.node.limiter(Limit::GatewayRequests).with_max(self.limits.requests_per_connection as usize)
+    }
+
+    /// Reports a limit, and returns the refusal.
+    pub(crate) fn too_many(&self, what: &str, limit: Limit, max: usize) -> Status {
+        self.node.limiter(limit).with_max(max).report();
+        Status::overloaded(format!("the gateway has too many {what}"))
+    }
+
+    /// Counts a unary call against the limit. A route whose calls fill it, as long polls can, leaves a reserve to
+    /// the other routes.
+    pub(crate) fn reserve_call<'a>(
+        &self,
+        route: impl IntoIterator<Item = &'a str>,
+    ) -> Result<CallSlot, Status> {
+        let max = self.limits.calls;
+        let reserve = max / RESERVE_DIVISOR;
+        let route = self.counters.calls_by_route.of(route);
+        let allowed = if route.current() < reserve { max.saturating_add(reserve) } else { max };
+        let reserved = self.counters.calls.reserve(1, allowed).zip(route.reserve(1, usize::MAX));
+        reserved.ok_or_else(|| self.too_many("calls in flight", Limit::GatewayCalls, max))
+    }
+
+    /// Counts a stream against the limit.
+    pub(crate) fn count_stream(&self) -> Result<Reservation, Status> {
+        let max = self.limits.streams;
+        let reserved = self.counters.streams.reserve(1, max);
+        reserved.ok_or_else(|| self.too_many("streams in flight", Limit::GatewayStreams, max))
     }
 
     /// Counts a stream against the limit, and against its caller's share of the memory budget.
     pub(crate) fn reserve_stream(&self, caller: &Caller) -> Result<Slot, Status> {
-        let reserved = self.counters.streams.reserve(1, self.limits.streams);
-        let reserved =
-            reserved.ok_or_else(|| Status::overloaded("the gateway has too many streams in flight"))?;
+        let reserved = self.count_stream()?;
         Ok((reserved, self.memory.account(caller).lasting().reserve(STREAM_OVERHEAD_BYTES)?))
     }
 

@@ -8,11 +8,13 @@ use http::{
     header::{AUTHORIZATION, CACHE_CONTROL},
 };
 use hyper::body::Incoming;
-use qmesh::Code;
+use qmesh::{Code, limit::Slots};
+use qmesh_ingress::admission::Gate;
 
 use crate::{
     dispatch::{
         access::{Peer, RequestAuth, is_token_parameter},
+        memory::CONNECTION_BYTES,
         shared::Shared,
         status::Status,
     },
@@ -40,6 +42,7 @@ const GRPC_HEALTH_PATH: &str = "/grpc.health.v1.Health/Check";
 /// The handlers of all HTTP protocols.
 pub(crate) struct Router {
     pub(crate) shared: Arc<Shared>,
+    pub(crate) gate: Arc<Gate>,
     origins: Arc<Origins>,
     files: Files,
     grpc: Grpc,
@@ -50,6 +53,14 @@ pub(crate) struct Router {
     pub(crate) proxy: Proxy,
 }
 
+fn is_http_health_check(request: &Request<Incoming>) -> bool {
+    request.uri().path() == HEALTH_PATH && matches!(*request.method(), Method::GET | Method::HEAD)
+}
+
+fn is_grpc_health_check(request: &Request<Incoming>) -> bool {
+    request.uri().path() == GRPC_HEALTH_PATH && Grpc::is_grpc_request(request)
+}
+
 impl Router {
     pub(crate) fn new(
         shared: &Arc<Shared>,
@@ -57,8 +68,13 @@ impl Router {
         files: Files,
         publications: Publications,
     ) -> Self {
+        let limiter = shared.connection_limiter(CONNECTION_BYTES);
+        // A program may use its own small limit to make clients take turns.
+        let is_own = limiter.setting().is_none() && shared.limits.chosen_connections().is_some();
+        let connections = if is_own { Slots::patient(limiter) } else { Slots::new(limiter) };
         Self {
             shared: Arc::clone(shared),
+            gate: Gate::new(&shared.node, connections, shared.request_limiter()),
             origins,
             files,
             grpc: Grpc::new(shared),
@@ -78,7 +94,7 @@ impl Router {
         downstream: Option<&'a Downstream>,
         request: Request<Incoming>,
     ) -> BoxFuture<'a, Response<Body>> {
-        if request.uri().path() == HEALTH_PATH && matches!(*request.method(), Method::GET | Method::HEAD) {
+        if is_http_health_check(&request) {
             return Box::pin(ready(self.health()));
         }
         if peer.is_exposed() {
@@ -121,6 +137,12 @@ impl Router {
         }))
     }
 
+    /// Whether a request checks the gateway's own health. No limit refuses it.
+    pub(crate) fn is_health_check(&self, request: &Request<Incoming>) -> bool {
+        is_http_health_check(request)
+            || (is_grpc_health_check(request) && self.proxy.publications.find(request).is_none())
+    }
+
     /// Reports whether the gateway accepts calls. Probes send no token, and name any host.
     fn health(&self) -> Response<Body> {
         let (status, text) = if self.shared.is_ready() {
@@ -135,7 +157,7 @@ impl Router {
 
     /// Serves plaintext from another host: only the gRPC health check, which Kubernetes sends without TLS.
     async fn serve_exposed(&self, peer: &Arc<Peer>, request: Request<Incoming>) -> Response<Body> {
-        if request.uri().path() == GRPC_HEALTH_PATH && Grpc::is_grpc_request(&request) {
+        if is_grpc_health_check(&request) {
             // Ignore any token, so that no client comes to depend on sending one in plaintext.
             return self
                 .grpc

@@ -3,12 +3,11 @@
 use std::{io, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
+use qmesh::limit::{Limit, Limiter};
 use tokio::{sync::Notify, time::timeout};
 
 use super::connection::{Connection, Dialer, Slot};
 
-/// Maximum connections that accept calls, per server. When all are full, calls wait for a free stream.
-const CONNECTIONS_MAX: usize = 16;
 /// Maximum streams on the first connection. Each further connection has four times as many streams, with
 /// smaller windows, so that a few streams are fast and many streams use little memory.
 const FIRST_STREAMS_MAX: u32 = 16;
@@ -21,7 +20,7 @@ const RESERVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// its last call finishes.
 #[derive(Debug, Default)]
 pub(super) struct Pool {
-    connections: Mutex<[Option<Arc<Connection>>; CONNECTIONS_MAX]>,
+    connections: Mutex<Vec<Option<Arc<Connection>>>>,
     /// Orders the calls that found no free stream. Only the holder opens a connection or awaits `vacancy`.
     queue: tokio::sync::Mutex<()>,
     vacancy: Arc<Notify>,
@@ -30,8 +29,8 @@ pub(super) struct Pool {
 /// An error from reserving a stream.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ReserveError {
-    #[error("all streams of {CONNECTIONS_MAX} connections are in use")]
-    Full,
+    #[error("all streams of {0} connections are in use")]
+    Full(usize),
     #[error("no connection in time")]
     TimedOut,
     #[error(transparent)]
@@ -46,8 +45,8 @@ impl Pool {
         }
         match timeout(RESERVE_TIMEOUT, self.wait_for_slot(dialer)).await {
             Ok(reserved) => Ok(reserved?),
-            Err(_late) if self.vacant_index().is_some() => Err(ReserveError::TimedOut),
-            Err(_late) => Err(ReserveError::Full),
+            Err(_late) if self.vacant_index(dialer).is_some() => Err(ReserveError::TimedOut),
+            Err(_late) => Err(ReserveError::Full(self.connections.lock().len())),
         }
     }
 
@@ -58,7 +57,7 @@ impl Pool {
 
     /// Closes the idle connections, except for the first.
     pub(super) fn shrink(&self) {
-        for entry in &mut self.connections.lock()[1..] {
+        for entry in self.connections.lock().iter_mut().skip(1) {
             entry.take_if(|connection| connection.is_idle());
         }
     }
@@ -82,7 +81,7 @@ impl Pool {
             if let Some(slot) = self.try_reserve() {
                 return Ok(slot);
             }
-            if let Some(index) = self.vacant_index() {
+            if let Some(index) = self.vacant_index(dialer) {
                 let opening = Box::pin(dialer.open(self.streams_max(index), Arc::clone(&self.vacancy)));
                 let connection = Arc::new(opening.await?);
                 let slot = Slot::on(&connection);
@@ -93,8 +92,14 @@ impl Pool {
         }
     }
 
-    fn vacant_index(&self) -> Option<usize> {
-        self.connections.lock().iter().position(Option::is_none)
+    /// Finds a place for a connection, or adds one within the limit.
+    fn vacant_index(&self, dialer: &Dialer) -> Option<usize> {
+        let max = dialer.limiter.get().map_or(const { Limit::ImportConnections.default_max() }, Limiter::max);
+        let mut connections = self.connections.lock();
+        if connections.len() < max && connections.iter().all(Option::is_some) {
+            connections.push(None);
+        }
+        connections.iter().position(Option::is_none)
     }
 
     /// The number of streams for a new connection. More than the server allows would only shrink the windows.

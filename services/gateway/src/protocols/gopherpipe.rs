@@ -45,7 +45,7 @@ use crate::{
 };
 
 /// Memory reserved for each connection: its task and its buffers.
-const CONNECTION_BYTES: usize = 32 << 10;
+pub(crate) const CONNECTION_BYTES: usize = 32 << 10;
 
 const PLAINTEXT_REJECTION: &str = "this port speaks TLS to other hosts: use tls.Dial";
 const UNAUTHENTICATED_REJECTION: &str = "the caller is unauthenticated: present a certificate of the mesh, \
@@ -120,7 +120,9 @@ async fn handshake_and_serve(
 async fn slots_run_low(shared: &Shared, time: Duration) {
     loop {
         sleep(time).await;
-        if shared.counters.gopherpipe_connections.current() > shared.limits.connections / 2 {
+        if shared.counters.gopherpipe_connections.current()
+            > shared.session_limiter(CONNECTION_BYTES).max() / 2
+        {
             return;
         }
     }

@@ -225,6 +225,8 @@ impl Grpc {
         let shared = &self.protocols.dispatcher().shared;
         let limits = admitted.route.descriptor().limits.unwrap_or_else(|| *self.protocols.limits());
         let caller = admitted.authenticated.as_ref().map(|authenticated| &authenticated.caller);
+        // A health check must not depend on its caller's share of the memory budget.
+        let caller = caller.filter(|_| !matches!(admitted.route, Route::HealthCheck));
         let bytes_max = limits.max_request_body_size();
         match (caller.filter(|_| admitted.route.takes_stream()), is_text) {
             (None, false) => body::read(shared, caller, body, bytes_max).await,

@@ -16,14 +16,14 @@ use lru::LruCache;
 use parking_lot::Mutex;
 use qmesh::{Caller, Code, Failure, NodeId, Outcome, Reason};
 use qmesh_http::{Client, ClientStream, Connection, method_name, method_overrides, problem};
-use qmesh_ingress::{Disclosure, Named};
+use qmesh_ingress::{Disclosure, Named, admission::route_of};
 use tokio::time::sleep;
 use tokio_util::either::Either;
 
 use crate::{
     dispatch::{
         access::{RequestAuth, is_token_parameter},
-        counters::{Reservation, Slot},
+        counters::{CallSlot, Slot},
         shared::Shared,
         status::Status,
     },
@@ -69,7 +69,7 @@ struct Exchange {
 /// What an exchange holds of the gateway's limits.
 #[derive(Default)]
 struct Slots {
-    call: Option<Reservation>,
+    call: Option<CallSlot>,
     stream: Option<Slot>,
     websocket: Option<Slot>,
 }
@@ -189,7 +189,8 @@ impl Exchange {
         {
             slots.stream = Some(self.shared.reserve_stream(&self.named.caller)?);
         } else {
-            slots.call = Some(self.shared.reserve_call()?);
+            let names = route_of(request.uri().path());
+            slots.call = Some(self.shared.reserve_call(names.chain([self.service.as_str(), self.method]))?);
         }
         Ok(())
     }

@@ -109,7 +109,10 @@ async fn a_connection_beyond_the_limit_is_queued() {
 
 #[tokio::test]
 async fn a_full_port_refuses_and_still_reports_its_health() {
-    let (mesh, _) = start_with_limits(|limits| limits.connections = 1).await;
+    let limit = qmesh::limit::Limit::GatewayConnections;
+    let limited = |node: qmesh::NodeBuilder| node.configure(|config| config.set_limit(limit, 1));
+    let mesh =
+        Fixture::start_with(open_gateway(), limited, |node| with_cart(Signals::new().serve()(node))).await;
     let _stream = mesh.http1(endless_stream_request("{}")).await;
     assert_eq!(mesh.get("/qmesh/health", &[]).await.status, StatusCode::OK);
     let refused = mesh.post("/shop.Cart/Total", "{}").await;

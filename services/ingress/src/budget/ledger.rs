@@ -7,13 +7,13 @@ use std::{
     fmt,
     hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, Hash},
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
 };
 
-use qmesh::{Reason, diagnostics::BudgetAlarm, outside::RateLimit};
+use qmesh::{Reason, diagnostics::BudgetAlarm, limit::Limiter, outside::RateLimit};
 use tokio::time::Instant;
 
 /// The number of accounts in a budget. Holders are hashed to them, so any number of clients needs a fixed
@@ -64,13 +64,14 @@ pub(super) struct Whole {
     pub(super) rejections: AtomicU64,
     warnings: RateLimit,
     /// `None` if the budget belongs to no node.
-    alarm: Option<BudgetAlarm>,
+    alarm: Option<(BudgetAlarm, Limiter)>,
 }
 
 #[derive(Debug)]
 pub(super) struct Part {
     pub(super) pool: Pool,
     is_fair: bool,
+    pub(super) limiter: OnceLock<Limiter>,
 }
 
 /// The bytes in use, in total and by account.
@@ -106,7 +107,7 @@ impl Ledger {
     /// Checks whether a reservation may grow from `from` to `to` bytes.
     pub(super) fn admit(&self, slot: u16, from: usize, to: usize, is_lasting: bool) -> Result<(), Exhausted> {
         if let Some(part) = &self.part {
-            part.admit(slot, from, to)?;
+            part.admit(slot, from, to).inspect_err(|_| part.report())?;
         }
         self.whole.admit(slot, from, to, is_lasting).inspect_err(|why| self.whole.reject(why))
     }
@@ -122,7 +123,7 @@ impl Ledger {
 // === impl Whole ===
 
 impl Whole {
-    pub(super) fn new(limit: usize, alarm: Option<BudgetAlarm>) -> Self {
+    pub(super) fn new(limit: usize, alarm: Option<(BudgetAlarm, Limiter)>) -> Self {
         Self {
             alarm,
             pool: Pool::new(limit),
@@ -165,8 +166,9 @@ impl Whole {
     fn reject(&self, why: &Exhausted) {
         self.rejections.fetch_add(1, Relaxed);
         // One oversized request is the client's mistake, not a shortage.
-        if let (Some(alarm), Exhausted::Budget) = (&self.alarm, why) {
+        if let (Some((alarm, limiter)), Exhausted::Budget) = (&self.alarm, why) {
             alarm.raise();
+            limiter.report();
         }
         if let Some(suppressed) = self.warnings.pass(Instant::now()) {
             let (used, limit) = (self.pool.used(), self.pool.limit);
@@ -182,7 +184,13 @@ impl Whole {
 
 impl Part {
     pub(super) fn new(limit: usize, is_fair: bool) -> Self {
-        Self { pool: Pool::new(limit), is_fair }
+        Self { pool: Pool::new(limit), is_fair, limiter: OnceLock::new() }
+    }
+
+    fn report(&self) {
+        if let Some(limiter) = self.limiter.get() {
+            limiter.report();
+        }
     }
 
     fn admit(&self, slot: u16, from: usize, to: usize) -> Result<(), Exhausted> {

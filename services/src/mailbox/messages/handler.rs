@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, sync::OnceLock, time::Duration};
 
 use qmesh::{
     Context, Metadata, Server,
+    limit::Limit,
     trace::{OperationType, TraceParent},
 };
 
@@ -20,7 +21,7 @@ use crate::{
     },
 };
 
-/// Maximum calls in flight. Each worker that waits for a message uses one.
+/// Maximum calls in flight. Workers that wait for a message take at most half, and then `service.waiting`.
 const QUEUE: usize = 8192;
 /// Maximum messages per fetch. Larger requests are rejected.
 const FETCHED_MAX: u32 = 256;
@@ -40,7 +41,11 @@ struct Handler {
 /// The `mailbox.Messages` service that runs alongside an instance.
 pub(in crate::mailbox) fn server(gateways: Gateways) -> Server<MessagesContract, impl Messages> {
     let new_handler = move || Handler { gateways: gateways.clone(), mailboxes: OnceLock::new() };
-    MessagesServer::new(new_handler).sequential().version(env!("CARGO_PKG_VERSION")).queue(QUEUE)
+    MessagesServer::new(new_handler)
+        .sequential()
+        .version(env!("CARGO_PKG_VERSION"))
+        .queue(QUEUE)
+        .waiting(Limit::ServiceWaiting.default_max())
 }
 
 impl Handler {

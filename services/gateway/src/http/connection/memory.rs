@@ -8,7 +8,7 @@ use std::{
 use bytes::Bytes;
 use http::{Request, Response};
 use http_body::{Frame, SizeHint};
-use qmesh_ingress::budget::Account;
+use qmesh_ingress::{admission::OpenRequest, budget::Account};
 
 use crate::http::body::{Body, BoxError, UNCHARGED_DATA_BYTES_MAX};
 
@@ -21,6 +21,7 @@ const HEADER_OVERHEAD_BYTES: usize = 96;
 pub(super) struct Charged {
     body: Body,
     account: Account,
+    _request: OpenRequest,
 }
 
 /// Estimates the memory of a request without its body.
@@ -35,9 +36,13 @@ pub(super) fn request_bytes<B>(request: &Request<B>) -> usize {
 
 /// Charges a response to the caller's account, if the protocol has put it into the response's extensions, or else
 /// to the connection's.
-pub(super) fn charge(mut response: Response<Body>, connection: &Account) -> Response<Charged> {
+pub(super) fn charge(
+    mut response: Response<Body>,
+    connection: &Account,
+    request: OpenRequest,
+) -> Response<Charged> {
     let account = response.extensions_mut().remove().unwrap_or_else(|| connection.clone());
-    response.map(|body| Charged { body, account })
+    response.map(|body| Charged { body, account, _request: request })
 }
 
 // === impl Charged ===
@@ -50,7 +55,7 @@ impl http_body::Body for Charged {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        let Self { body, account } = &mut *self;
+        let Self { body, account, .. } = &mut *self;
         let hold =
             |data: Bytes| if data.len() > UNCHARGED_DATA_BYTES_MAX { account.hold(data) } else { data };
         Pin::new(body).poll_frame(cx).map_ok(|frame| frame.map_data(hold))

@@ -8,7 +8,10 @@ use std::{
 };
 
 use futures_util::{FutureExt as _, future::BoxFuture};
-use qmesh::{Failure, Outcome, Reason};
+use qmesh::{
+    Failure, Outcome, Reason,
+    limit::{Limit, Limiter},
+};
 use qmesh_ingress::budget::{Exhausted, Reservation};
 use tokio::{
     sync::mpsc,
@@ -20,7 +23,7 @@ use super::{
     calls::{Calls, Step},
     frame::{Incoming, Outgoing, SessionId, Welcome},
     link::{CloseReason, Link, LinkEvent},
-    session::{CALLS_MAX, Command, PARKED_TIME_MAX, PING_INTERVAL, Session, TimerEvent},
+    session::{Command, PARKED_TIME_MAX, PING_INTERVAL, Session, TimerEvent},
 };
 use crate::dispatch::{shared::Shared, status::Status};
 
@@ -35,6 +38,8 @@ pub(super) struct Driver {
     id: SessionId,
     session: Session,
     calls: Calls,
+    /// The limit on those calls.
+    limiter: Limiter,
     /// The current connection. `None` while the session is parked.
     link: Option<Link>,
     /// Resolves when the credentials of the link's caller expire or are revoked.
@@ -59,10 +64,12 @@ enum Event {
 impl Driver {
     pub(super) fn new(shared: &Arc<Shared>, id: SessionId, link: Link) -> Self {
         let (memory, caller) = (&shared.memory, &link.named.caller);
+        let limiter = shared.node.limiter(Limit::GatewaySessionCalls);
         let mut driver = Self {
             shared: Arc::clone(shared),
             id,
-            session: Session::new(link.hello.attempt, Instant::now()),
+            session: Session::new(link.hello.attempt, limiter.max(), Instant::now()),
+            limiter,
             calls: Calls::new(shared),
             link: None,
             auth_expiry: pending().boxed(),
@@ -158,6 +165,9 @@ impl Driver {
             Some(Command::Begin(call)) => {
                 let link = self.link.as_ref().expect("a session that receives a frame has a connection");
                 self.calls.begin(*call, link.named.clone());
+                if self.session.is_full() {
+                    self.limiter.report();
+                }
             }
             Some(Command::Cancel(id)) => {
                 self.fail(id, Reason::Cancelled, "the client has cancelled the call")
@@ -176,7 +186,7 @@ impl Driver {
         let welcome = Welcome {
             session: self.id,
             received: self.session.received(),
-            calls_max: CALLS_MAX,
+            calls_max: self.limiter.max(),
             frame_bytes_max: self.shared.limits.message_bytes_max,
             ping_interval: PING_INTERVAL,
             parked_max: PARKED_TIME_MAX,

@@ -16,7 +16,7 @@ pub fn gateway_socket(bytes: &[u8]) {
     drop(Hello::decode(bytes));
     convert(bytes);
     let now = Instant::now();
-    let (mut session, mut rest, mut newest) = (Session::new(0, now), bytes, 0);
+    let (mut session, mut rest, mut newest) = (Session::new(0, 100, now), bytes, 0);
     while let Some((length, tail)) = rest.split_first() {
         let (frame, tail) = tail.split_at(tail.len().min((*length).into()));
         rest = tail;

@@ -17,9 +17,6 @@ use tokio::time::Instant;
 
 use super::frame::{Call, Incoming, Outgoing};
 
-/// Maximum calls per session. A call counts until the client has acknowledged its last frame. The client
-/// queues further calls.
-pub(super) const CALLS_MAX: usize = 100;
 /// Time during which a disconnected session can be resumed. Afterwards its calls are cancelled, and the
 /// client reports their outcome as *unknown*.
 pub(super) const PARKED_TIME_MAX: Duration = Duration::from_secs(60);
@@ -48,6 +45,8 @@ pub(super) struct Session {
     /// The attempt number in the hello of the newest connection.
     attempt: u64,
     calls: BTreeMap<u64, OpenCall>,
+    /// A call counts until the client has acknowledged its last frame. The client queues further calls.
+    calls_max: usize,
     /// The highest call id that the client has used.
     last_id: u64,
     /// Number of counted frames received.
@@ -151,7 +150,7 @@ pub(super) enum Violation {
     OldId,
     #[error("a frame names a call that has not begun")]
     UnknownId,
-    #[error("a session has {CALLS_MAX} calls at most")]
+    #[error("the session has more calls than its welcome allows")]
     TooManyCalls,
     #[error("a frame belongs to a stream that the call does not have, or that has ended")]
     NoStream,
@@ -171,11 +170,12 @@ fn cost(bytes: &Bytes) -> usize {
 
 impl Session {
     /// A new session on its first connection.
-    pub(super) fn new(attempt: u64, now: Instant) -> Self {
+    pub(super) fn new(attempt: u64, calls_max: usize, now: Instant) -> Self {
         Self {
             connection: ConnectionState::Connected { last_activity: now, last_ping: now },
             attempt,
             calls: BTreeMap::new(),
+            calls_max,
             last_id: 0,
             received: 0,
             is_ack_due: false,
@@ -356,6 +356,11 @@ impl Session {
         expired.map(|(id, _)| TimerEvent::Deadline(*id))
     }
 
+    /// Whether the client has to hold back further calls.
+    pub(super) fn is_full(&self) -> bool {
+        self.calls.len() >= self.calls_max
+    }
+
     /// The client's current idle timeout.
     fn idle_timeout(&self) -> Duration {
         SILENCE_MAX + Duration::from_secs((self.backlog.bytes / SLOW_BYTES_PER_SECOND) as u64)
@@ -365,7 +370,7 @@ impl Session {
         if call.id <= self.last_id {
             return Err(Violation::OldId);
         }
-        if self.calls.len() + self.backlog.final_frames >= CALLS_MAX {
+        if self.calls.len() + self.backlog.final_frames >= self.calls_max {
             return Err(Violation::TooManyCalls);
         }
         self.last_id = call.id;

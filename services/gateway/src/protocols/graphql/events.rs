@@ -36,10 +36,11 @@ pub(super) fn events(
             Err(refusal) => return stream::iter([Event::Error(refusal)]).boxed(),
         };
         if operation.live().is_some() {
-            let Some(reservation) = context.shared.counters.streams.reserve(1, context.shared.limits.streams)
-            else {
-                let status = Status::overloaded("the gateway has too many streams in flight");
-                return stream::iter([Event::Error(operation.midstream_error(&status))]).boxed();
+            let reservation = match context.shared.count_stream() {
+                Ok(reservation) => reservation,
+                Err(status) => {
+                    return stream::iter([Event::Error(operation.midstream_error(&status))]).boxed();
+                }
             };
             let live = Live::new(&operation, &context, &engine.watches);
             until_closing(

@@ -19,7 +19,7 @@ use super::{
     parameters::Parameters,
     plan::PlannedField,
     prepared::{self, Prepared},
-    protocol::{Event, OPERATIONS_MAX, ProtocolState, Step},
+    protocol::{Event, ProtocolState, Step},
     web::Media,
 };
 use crate::dispatch::limits::Limits;
@@ -133,7 +133,10 @@ pub fn gateway_graphql_request(bytes: &[u8]) {
 /// # Panics
 /// One of these rules is broken.
 pub fn gateway_graphql_socket(bytes: &[u8]) {
-    let (mut protocol_state, mut admissions, mut running) = (ProtocolState::default(), 0, BTreeMap::new());
+    let operations_max = 4;
+    let mut protocol_state = ProtocolState::new(move |running| running < operations_max);
+    let mut admissions = 0;
+    let mut running = BTreeMap::new();
     let check =
         |text: String| assert!(serde_json::from_str::<Value>(&text).expect("JSON")["type"].is_string());
     let account = Budget::new(1 << 30).account(());
@@ -149,6 +152,6 @@ pub fn gateway_graphql_socket(bytes: &[u8]) {
                 assert!(running.insert(id, stop.handle()).is_none_or(|earlier| earlier.is_aborted()));
             }
         }
-        assert!(running.values().filter(|handle| !handle.is_aborted()).count() <= OPERATIONS_MAX);
+        assert!(running.values().filter(|handle| !handle.is_aborted()).count() <= operations_max);
     }
 }

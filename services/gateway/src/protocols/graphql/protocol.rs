@@ -15,14 +15,13 @@ use super::{
 
 /// The name of the subprotocol.
 pub(super) const PROTOCOL: &str = "graphql-transport-ws";
-/// Maximum concurrent operations per socket. A further operation gets an error.
-pub(super) const OPERATIONS_MAX: usize = 100;
 /// Maximum length of an operation id. A longer id closes the socket with 4400.
 const ID_BYTES_MAX: usize = 256;
 
 /// The protocol state of one socket.
-#[derive(Default)]
 pub(super) struct ProtocolState {
+    /// Whether another operation may run beside this many. If not, it gets an error.
+    admits: Box<dyn Fn(usize) -> bool + Send + Sync>,
     is_initialised: bool,
     running: BTreeMap<String, AbortHandle>,
 }
@@ -99,6 +98,10 @@ pub(super) fn acknowledgement() -> String {
 // === impl ProtocolState ===
 
 impl ProtocolState {
+    pub(super) fn new(admits: impl Fn(usize) -> bool + Send + Sync + 'static) -> Self {
+        Self { admits: Box::new(admits), is_initialised: false, running: BTreeMap::new() }
+    }
+
     /// Handles a message. `account` is charged for an operation's variables.
     pub(super) fn receive(&mut self, text: &str, account: &Account) -> Result<Step, Close> {
         // Require an object, because serde would read the fields from an array too.
@@ -160,9 +163,10 @@ impl ProtocolState {
         if self.running.contains_key(&id) {
             return Err(Close::IdInUse(id));
         }
-        if self.running.len() == OPERATIONS_MAX {
+        let running = self.running.len();
+        if !(self.admits)(running) {
             let error = Error::limit_exceeded(format!(
-                "this socket has reached its limit of {OPERATIONS_MAX} operations: complete one first"
+                "this socket has reached its limit of {running} operations: complete one first"
             ));
             return Ok(Step::Send(self.encode_event(&id, Event::Error(error.into()))));
         }

@@ -9,6 +9,7 @@ use futures_util::{
 };
 use http::{Request, Response};
 use hyper::body::Incoming;
+use qmesh::limit::Limit;
 use qmesh_ingress::{
     Named,
     budget::{Account, STALLED_STREAM_BYTES},
@@ -71,7 +72,9 @@ pub(super) fn open(engine: &Arc<Engine>, auth: RequestAuth, request: Request<Inc
     };
     let (speaks_protocol, socket_engine) = (websocket::offers(&request, PROTOCOL), Arc::clone(engine));
     let run = move |socket| async move {
-        let (protocol_state, account) = (ProtocolState::default(), socket_engine.shared.memory.websockets());
+        let limiter = socket_engine.shared.node.limiter(Limit::GatewaySessionCalls);
+        let protocol_state = ProtocolState::new(move |running| limiter.admits(running));
+        let account = socket_engine.shared.memory.websockets();
         let mut socket = Socket { socket, protocol_state, engine: socket_engine, account, running: 0 };
         let end = if speaks_protocol {
             socket.serve(&auth, call_headers).await

@@ -90,9 +90,7 @@ impl Dispatch {
     /// ends when the caller's credentials expire or are revoked.
     fn built_in_stream(&self, authenticated: Named, items: EncodedStream) -> ServiceResult<EncodedStream> {
         let shared = Arc::clone(&self.shared);
-        let reservation = shared.counters.streams.reserve(1, shared.limits.streams);
-        let reservation =
-            reservation.ok_or_else(|| Status::overloaded("the gateway has too many streams in flight"))?;
+        let reservation = shared.count_stream()?;
         let auth_expiry = stream::once(async move {
             let _reservation = reservation;
             Some(Err(shared.auth_expiry(&authenticated).await.into()))

@@ -32,7 +32,7 @@ use crate::dispatch::{
 const UNAUTHENTICATED_FRAME_BYTES_MAX: usize = 16 << 10;
 
 /// Memory reserved for each session: its tasks and its buffers.
-const SESSION_BYTES: usize = 64 << 10;
+pub(crate) const SESSION_BYTES: usize = 64 << 10;
 /// Memory reserved while a peer has stopped reading, for the errors and control messages in its session's
 /// output.
 const STALLED_OUTPUT_BYTES: usize = 1 << 20;
@@ -157,8 +157,13 @@ async fn serve_calls(listener_state: Arc<ListenerState>, session: Session, authe
     });
     let handlers = Handlers::new().raw("", {
         let state = Arc::clone(&state);
+        let limiter = state.listener_state.shared.request_limiter();
         move |call: Call| {
             state.was_used.store(true, Relaxed);
+            // The calls after this one are refused before they reach a handler.
+            if state.calls.len() + 1 >= limiter.max() {
+                limiter.report();
+            }
             state.calls.track_future(exchange::answer(Arc::clone(&state), call))
         }
     });
@@ -230,11 +235,12 @@ impl SessionState {
     /// session is kept while the listener has capacity. A peer with services or callbacks is never idle.
     async fn should_evict(&self, offers: &Offers) {
         let limits = &self.listener_state.shared.limits;
+        let sessions_max = self.listener_state.shared.session_limiter(SESSION_BYTES).max();
         loop {
             sleep(limits.handshake_time).await;
             let is_idle =
                 !self.was_used.swap(false, Relaxed) && self.calls.is_empty() && offers.is_empty().await;
-            if is_idle && self.listener_state.sessions.current() >= limits.connections {
+            if is_idle && self.listener_state.sessions.current() >= sessions_max {
                 return;
             }
         }

@@ -165,7 +165,7 @@ async fn an_expired_token_closes_the_socket_only_after_the_running_mutation() {
 async fn an_operation_beyond_the_limit_is_rejected_until_another_finishes() {
     let harness = Harness::new().await;
     let mut client = harness.client().await;
-    for id in (0..100).map(|id| id.to_string()) {
+    for id in (0..qmesh::limit::Limit::GatewaySessionCalls.default_max()).map(|id| id.to_string()) {
         client.send(subscribe(&id)).await;
         client.next(&id).await;
     }

@@ -6,6 +6,8 @@ use qmesh_test_support::{seeded, size};
 use super::*;
 use crate::protocols::cbor::Reader;
 
+const CALLS_MAX: usize = 100;
+
 /// How many items each stream of the model has.
 const ITEMS: u64 = 12;
 /// The credit that the model gives to each stream.
@@ -78,7 +80,7 @@ impl World {
         let now = Instant::now();
         Self {
             now,
-            session: Session::new(0, now),
+            session: Session::new(0, CALLS_MAX, now),
             is_connected: true,
             to_gateway: VecDeque::new(),
             to_client: VecDeque::new(),
@@ -241,7 +243,7 @@ fn calls_and_items_are_delivered_once_and_in_order_despite_disconnects() {
 /// A session with one call, whose id is 1.
 fn session_with_call() -> (Session, Instant) {
     let now = Instant::now();
-    let mut session = Session::new(0, now);
+    let mut session = Session::new(0, CALLS_MAX, now);
     session.receive(call(1), now).unwrap();
     (session, now)
 }
@@ -272,7 +274,7 @@ fn a_stream_pauses_without_credit_and_a_session_pauses_without_acknowledgements(
 fn a_call_counts_until_its_end_is_acknowledged() {
     for acknowledges in [false, true] {
         let now = Instant::now();
-        let mut session = Session::new(0, now);
+        let mut session = Session::new(0, CALLS_MAX, now);
         for id in 1..=CALLS_MAX as u64 {
             session.receive(call(id), now).unwrap();
             session.end(id, CallResult::Complete);
@@ -330,7 +332,7 @@ fn a_late_hello_of_an_older_connection_changes_nothing() {
 #[test]
 fn an_unresponsive_client_is_pinged_then_parked_and_expires_a_minute_later() {
     let start = Instant::now();
-    let mut session = Session::new(0, start);
+    let mut session = Session::new(0, CALLS_MAX, start);
     let mut happened = Vec::new();
     for _ in 0..4 {
         let now = session.wake_at();

@@ -1,0 +1,115 @@
+//! Idle connections and long polls at the limits of a forwarder and of an HTTP service.
+
+use std::future::pending;
+
+use axum::{Router, body::Body, routing::any};
+use futures_util::{future::join_all, stream};
+use http::StatusCode;
+use hyper::client::conn::http2;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use qmesh::{Config, Failure, NodeRef, limit::Limit, testing::Mesh};
+use qmesh_http::Proxy;
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream},
+    task::JoinSet,
+    time::{Instant, sleep, timeout},
+};
+
+use crate::{fixture::*, proxy::connect};
+
+async fn limited(limit: Limit, max: usize) -> (Mesh, Proxy) {
+    let router = Router::new()
+        .route("/", any(async || ()))
+        .route("/slow", any(async |_body: bytes::Bytes| sleep(6 * SECOND).await))
+        .route("/feed", any(async || Body::from_stream(stream::pending::<Result<Vec<u8>, Failure>>())))
+        .route("/poll", any(pending::<()>));
+    let mut config = Config::default();
+    config.set_limit(limit, max);
+    let mesh = Mesh::builder().nodes(2).config(config).furnish(move |site, node| match site.number() {
+        CALLER => node,
+        _ => node.serve(web(router.clone())),
+    });
+    let mesh = mesh.build().await;
+    let proxy = Proxy::new(&mesh.node(CALLER)).to("web");
+    (mesh, proxy)
+}
+
+async fn send(mesh: &Mesh, proxy: &Proxy, path: &str) -> DuplexStream {
+    let mut stream = connect(mesh, proxy);
+    stream.write_all(format!("GET {path} HTTP/1.1\r\nhost: localhost\r\n\r\n").as_bytes()).await.unwrap();
+    stream
+}
+
+async fn status(stream: &mut DuplexStream) -> StatusCode {
+    let mut start = [0; "HTTP/1.1 200".len()];
+    soon(stream.read_exact(&mut start)).await.unwrap();
+    StatusCode::from_bytes(&start["HTTP/1.1 ".len()..]).unwrap()
+}
+
+fn times_reached(mesh: &Mesh, limit: Limit) -> u64 {
+    NodeRef::from(&mesh.node(CALLER)).limiter(limit).times_reached()
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_connection_gives_way_and_busy_ones_do_not() {
+    for limit in [Limit::ForwardConnections, Limit::Descriptors] {
+        let (mesh, proxy) = limited(limit, 2).await;
+        let first_poll = send(&mesh, &proxy, "/poll").await;
+        let mut idle = send(&mesh, &proxy, "/").await;
+        assert_eq!(status(&mut idle).await, 200);
+        assert_eq!(status(&mut send(&mesh, &proxy, "/").await).await, 200);
+        soon(idle.read_to_end(&mut Vec::new())).await.unwrap();
+        assert_eq!(times_reached(&mesh, limit), 1);
+
+        let second_poll = send(&mesh, &proxy, "/poll").await;
+        sleep(SECOND).await;
+        let start = Instant::now();
+        for _ in 0..3 {
+            assert_eq!(status(&mut send(&mesh, &proxy, "/").await).await, 503);
+        }
+        assert_eq!(start.elapsed(), SECOND);
+        assert_eq!(times_reached(&mesh, limit), 4);
+        drop((first_poll, second_poll));
+        finish(mesh).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_batch_of_slow_calls_shares_a_connection_and_one_that_is_full_of_streams_goes_away() {
+    let (mesh, proxy) = limited(Limit::ForwardRequests, 2).await;
+    let stream = TokioIo::new(connect(&mesh, &proxy));
+    let (sender, connection) = http2::handshake(TokioExecutor::new(), stream).await.unwrap();
+    let driver = mesh.node(CALLER).spawn(connection);
+    let request = |path: &str, bytes| {
+        let request = http::Request::post(format!("http://localhost{path}"));
+        let request = request.body(Body::from(pattern(bytes))).unwrap();
+        let mut sender = sender.clone();
+        async move { sender.send_request(request).await }
+    };
+    request("/", 0).await.unwrap();
+    for response in join_all((0..8).map(|_| request("/slow", LONG))).await {
+        assert_eq!(response.unwrap().status(), 200);
+    }
+    sleep(12 * SECOND).await;
+    let reached = times_reached(&mesh, Limit::ForwardRequests);
+    let mut feeds = [request("/feed", 0).await.unwrap(), request("/feed", 0).await.unwrap()];
+    timeout(6 * SECOND, request("/", 0)).await.unwrap().expect_err("this client does not reconnect");
+    assert_eq!(times_reached(&mesh, Limit::ForwardRequests), reached + 1);
+    timeout(30 * SECOND, next_data(feeds[0].body_mut())).await.expect_err("the streams continue");
+    drop((feeds, sender));
+    driver.abort();
+    finish(mesh).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn long_polls_at_the_limit_leave_room_for_other_routes() {
+    let (mesh, _) = limited(Limit::SessionStreams, 8).await;
+    let client = client(&mesh, CALLER);
+    let mut polls: JoinSet<_> = (0..7).map(|_| client.send(get("/poll"))).collect();
+    sleep(SECOND / 4).await;
+    assert_eq!(client.send(get("/poll")).await.unwrap_err().reason(), qmesh::Reason::Overloaded);
+    assert_eq!(client.send(post("")).await.unwrap().status(), 200);
+    assert!(polls.try_join_next().is_none());
+    drop(polls);
+    finish(mesh).await;
+}

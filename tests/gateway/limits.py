@@ -1,0 +1,247 @@
+"""Holds 10,000 idle connections at a gateway with default settings, and reaches the limits of `--limit`.
+
+    limits.py BUILT [CASE…]
+
+Each limit must be in the log, in `doctor` and in the metric, and the health path must answer meanwhile.
+The limits of services, of calls between nodes and of forwarders have Rust tests in virtual time.
+"""
+
+import contextlib
+import json
+import re
+import resource
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import grpc
+import memory_clients as clients
+from servers import PATIENCE, Servers, agree, free_port, servers, wait
+
+IDLE_CONNECTIONS = 10_000
+HEALTH = b"GET /qmesh/health HTTP/1.1\r\nhost: localhost\r\n\r\n"
+SERVE = ("serve", "echo.Echo", "clock.Clock")
+SAY = ("/echo.Echo/Say", b'{"text":"hi"}')
+TICKS = ("/clock.Clock/Ticks", b'{"every_ms":60000}')
+
+
+class Node:
+    """The node under test, and the connections that it holds."""
+
+    def __init__(self, here: Servers, held: contextlib.ExitStack) -> None:
+        self.here = here
+        self.held = held
+        self.ports: dict[str, int] = {}
+        self.log = Path()
+
+    def start(self, *words: str, limits: str = "", ports: tuple[str, ...] = (), files: str = "1024:") -> None:
+        self.ports = {name: free_port() for name in ("gateway", "metrics", *ports)}
+        prefixes = {"qtalk": "tcp://127.0.0.1:"}
+        flags = [f"--{name}={prefixes.get(name, '')}{port}" for name, port in self.ports.items()]
+        flags += ["--without-proof=anonymous", "--gateway-allow=*", "--call-timeout=1m"]
+        flags += [f"--data-dir={self.here.data_dir}", *(f"--limit={limit}" for limit in limits.split())]
+        self.log = Path(self.here.folder, f"{len(self.here.running)}-prlimit.log")
+        process = self.here.start("prlimit", f"--nofile={files}", f"{self.here.built}/qmesh", *words, *flags)
+        for name in self.ports.keys() - {"qight"}:
+            self.here.listening(process, self.ports[name])
+
+    def connect(self, port: str = "gateway") -> socket.socket:
+        return self.held.enter_context(clients.connect(self.ports[port]))
+
+    def send(self, path: str, body: bytes) -> socket.socket:
+        connection = self.connect()
+        connection.sendall(clients.http_head(path, "application/json", len(body)) + body)
+        return connection
+
+    def call(self, path: str, body: bytes) -> int:
+        return status(self.send(path, body))
+
+    def metric(self, pattern: str) -> int:
+        text = clients.request(self.ports["metrics"], "GET", "/metrics")[1].decode()
+        return sum(map(int, re.findall(rf"^qmesh_{pattern}\S* (\d+)", text, re.MULTILINE)))
+
+    def reaches(self, limit: str) -> None:
+        wait(f"the metric of {limit}", lambda: self.metric(rf'limit_reached\S*qmesh_limit="{limit}"'))
+        agree("the health", clients.request(self.ports["gateway"], "GET", "/qmesh/health")[0], 200)
+
+    def reports(self, *limits: str) -> None:
+        for limit in limits:
+            self.reaches(limit)
+        command = [f"{self.here.built}/qmesh", "doctor", "--data-dir", self.here.data_dir, "-o", "json"]
+        findings = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE).stdout
+        for text in (findings, self.log.read_text()):
+            agree(f"limits missing in {text}", [limit for limit in limits if f"{limit}=N" not in text], [])
+
+
+def status(connection: socket.socket) -> int:
+    return int(connection.recv(4096)[9:12])
+
+
+def is_closed(connection: socket.socket) -> bool:
+    with contextlib.suppress(ConnectionError):
+        return not connection.recv(1)
+    return True
+
+
+def idle_connections(node: Node) -> None:
+    node.start(*SERVE)
+    for _ in range(IDLE_CONNECTIONS // 100):
+        batch = [node.connect() for _ in range(100)]
+        for connection in batch:
+            connection.sendall(HEALTH)
+        agree("the statuses", set(map(status, batch)), {200})
+    agree("a call beside them", node.call(*SAY), 200)
+    agree("the open connections", node.metric("gateway_connections(?!_)"), IDLE_CONNECTIONS + 1)
+    agree("the limits reached", node.metric("limit_reached"), 0)
+
+
+def connections(node: Node) -> None:
+    node.start(*SERVE, limits="gateway.connections=4")
+    agree("calls that leave idle connections", [node.call(*SAY) for _ in range(6)], [200] * 6)
+    agree("streams", [node.call(*TICKS) for _ in range(6)], [200] * 4 + [503] * 2)
+    node.reports("gateway.connections")
+
+
+def descriptors(node: Node) -> None:
+    node.start(*SERVE, files="160:160")
+    agree("calls that leave idle connections", {node.call(*SAY) for _ in range(200)}, {200})
+    agree("streams", [node.call(*TICKS) for _ in range(100)], [200] * 96 + [503] * 4)
+    agree("more clients than spare files", set(map(status, [node.send(*SAY) for _ in range(120)])), {503})
+    node.reports("descriptors")
+
+
+def memory(node: Node) -> None:
+    node.start(*SERVE, limits="memory_mib=1")
+    agree("streams", {node.call(*TICKS) for _ in range(40)}, {200, 429})
+    node.reaches("memory_mib")
+
+
+def calls(node: Node) -> None:
+    limits = [f"gateway.{name}" for name in ("calls", "streams", "websockets", "session_calls", "bodies_mib")]
+    node.start(*SERVE, limits=",".join(f"{limit}=1" for limit in limits))
+    large = json.dumps({"text": "x" * (2 << 20)}).encode()
+    agree("a large call", clients.request(node.ports["gateway"], "POST", SAY[0], large)[0], 503)
+    agree("streams", [node.call(*TICKS) for _ in range(2)], [200, 503])
+    browser = node.connect()
+    agree("sessions", [clients.open_browser(browser), clients.open_browser(node.connect())], [True, False])
+    wait_a_minute = b"\x05\x01\x6bclock.Clock\x64wait\xf4\x00\xf6\xf6\xf6\xa0\xa1\x66millis\x19\xea\x60"
+    browser.sendall(clients.websocket_frame(wait_a_minute, binary=True))
+    wait("the browser's call", lambda: node.metric("gateway_calls_active"))
+    agree("another call", node.call(*SAY), 503)
+    node.reports(*limits)
+
+
+def http2(node: Node) -> None:
+    node.start(*SERVE, limits="gateway.requests_per_connection=2")
+    channel = node.held.enter_context(grpc.insecure_channel(f"127.0.0.1:{node.ports['gateway']}"))
+    every_100_ms = b"\x08\x64"
+    streams = [channel.unary_stream(TICKS[0])(every_100_ms) for _ in range(2)]
+    for stream in streams:
+        next(stream)
+    # This call waits in the client until GOAWAY moves it to a new connection.
+    channel.unary_unary(SAY[0])(b"", timeout=PATIENCE)
+    agree("the streams continue", [stream.is_active() for stream in streams], [True, True])
+    node.reports("gateway.requests_per_connection")
+
+
+def qtalk(node: Node) -> None:
+    limits = ["gateway.connections", "gateway.requests_per_connection", "gateway.sessions_mib"]
+    node.start(*SERVE, limits=" ".join(f"{limit}=1" for limit in limits), ports=("qtalk", "gopherpipe"))
+    clients.qtalk_send(node.connect("qtalk"), clients.qtalk_call(b"clock.Clock.Wait", b"[60000]"))
+    node.connect("gopherpipe").sendall(b"\x01" + (1 << 20).to_bytes(4) + bytes(1 << 20))
+    agree("a second session is closed", is_closed(node.connect("qtalk")), True)
+    node.reports(*limits)
+
+
+def messages(node: Node) -> None:
+    limits = "nats.connections=4 nats.calls=6 nats.calls_per_connection=2 qight.connections=1"
+    node.start("mailbox", "serve", limits=limits, ports=("nats", "qight"))
+    body = b'{"mailbox":"anonymous","wait_ms":60000}'
+    polls = b"SUB reply 1\r\n" + b"PUB mailbox.Messages.Fetch reply %d\r\n%s\r\n" % (len(body), body) * 3
+    for refusals in (1, 2):
+        replies = clients.nats(node.connect("nats"), polls, replies=refusals)
+        agree(f"a refusal in {replies!r}", b"too many calls" in replies, True)
+    with contextlib.suppress(ConnectionError):
+        clients.nats(node.connect("nats"), b"")
+        raise AssertionError("a third NATS client is served")
+    with contextlib.suppress(ConnectionError), clients.quic_streams(node.ports["qight"], "qight", b"", 2, 0):
+        raise AssertionError("a second Qight client is served")
+    node.reports("nats.connections", "nats.calls", "nats.calls_per_connection", "qight.connections")
+
+
+def tunnel(node: Node) -> None:
+    server = node.held.enter_context(socket.create_server(("127.0.0.1", 0)))
+    address = f"tcp://127.0.0.1:{server.getsockname()[1]}"
+    node.here.node("qmesh", "expose", address, "--as", "sink")
+    # The server never closes, so the connection that finds the port open keeps the only place.
+    node.start("forward", "sink", limits="tunnel.connections=1", ports=("port",))
+    node.connect("port")
+    agree("a further connection is closed", is_closed(node.connect("port")), True)
+    node.reports("tunnel.connections")
+
+
+def channels(node: Node) -> None:
+    node.start(*SERVE, limits="session.channels=8")
+    front = Node(node.here, node.held)
+    front.start("serve", "echo.Echo")
+    wait("the other node's service", lambda: front.call("/clock.Clock/Now", b"{}") == 200)
+    streams = [front.send(*TICKS) for _ in range(8)]
+    node.reaches("session.channels")
+    for stream in streams:
+        stream.close()
+    node.reports("session.channels")
+
+
+def operators(node: Node) -> None:
+    limits = "metrics.connections=2 console.connections=3 console.requests=1"
+    node.start(*SERVE, limits=limits, ports=("console",))
+    for port, path in (("metrics", "/livez"), ("console", "/")):
+        for _ in range(4):
+            node.connect(port)
+        agree(f"{path} beside idle connections", clients.request(node.ports[port], "GET", path)[0], 200)
+    for _ in range(2):
+        node.connect("console").sendall(clients.http_head("/api/ask", "application/json", 1))
+    node.reports("metrics.connections", "console.connections", "console.requests")
+
+
+def workers(node: Node) -> None:
+    flags = ["--default-name=app", "--workers-tcp", "--limit=host.workers=1,host.calls_per_worker=1"]
+    node.here.node("qmesh", "host", *flags)
+    node.log = Path(node.here.folder, "0-qmesh.log")
+    wait("the host's address", lambda: '"token"' in node.log.read_text())
+    host = json.loads(next(line for line in node.log.read_text().splitlines() if '"token"' in line))
+    node.ports["workers"] = int(host["tcp"].rsplit(":", 1)[1])
+    token = host["token"].encode()
+    hello = b"\x92\x01\x85\xa7version\x01\xa8language\xa6python\xa3pid\x01\xa9linger_ms\x00"
+    frames = [hello + b"\xa5token\xd9%c%s" % (len(token), token)]
+    frames += [b"\x97\x03%c\xa8a.Absent\xa1m\xc0\x80\x80" % number for number in (1, 3)]
+    node.connect("workers").sendall(b"".join(len(frame).to_bytes(4) + frame for frame in frames))
+    wait("the refusal of a call", lambda: "host.calls_per_worker=N" in node.log.read_text())
+    agree("a second worker is disconnected", is_closed(node.connect("workers")), True)
+    wait("its refusal", lambda: "host.workers=N" in node.log.read_text())
+
+
+def run(case: Callable[[Node], None]) -> None:
+    started = time.monotonic()
+    with servers() as here, contextlib.ExitStack() as held:
+        case(Node(here, held))
+        # A drain would wait for the long polls.
+        for process in here.running:
+            process.kill()
+    print(f"{case.__name__}: {time.monotonic() - started:.1f} s", flush=True)
+
+
+def main() -> None:
+    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+    cases = [idle_connections, connections, descriptors, memory, calls, http2]
+    cases += [qtalk, messages, tunnel, channels, operators, workers]
+    with ThreadPoolExecutor(len(cases)) as threads:
+        list(threads.map(run, (case for case in cases if case.__name__ in sys.argv[2:] or not sys.argv[2:])))
+
+
+if __name__ == "__main__":
+    main()
