@@ -25,6 +25,7 @@ use super::{
 };
 use crate::{
     call::{Failure, Outcome, Reason, output_gate::OutputGate},
+    collections::VecMap,
     service::{Context, ServiceCore},
     task::{self, Owned},
 };
@@ -68,7 +69,7 @@ pub(super) struct Inner {
     /// The timer of the next reminder, and its due time.
     pub(super) timer: Option<(u64, Owned)>,
     /// The running deliveries by id. Dropping a guard cancels its delivery.
-    pub(super) deliveries: BTreeMap<String, DropGuard>,
+    pub(super) deliveries: VecMap<String, DropGuard>,
     /// When their failed attempts were last stored.
     pub(super) attempts_stored_at: Option<Instant>,
     /// The ids of all rows, once the activation has read them.
@@ -269,7 +270,7 @@ impl Drop for InFlight {
             }
             Err(failure) => {
                 entity.gate.fail_store(failure.clone());
-                inner.deliveries.clear();
+                inner.deliveries = VecMap::new();
             }
         }
     }

@@ -1,6 +1,6 @@
 //! The task groups of a node, by name.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 
@@ -8,6 +8,7 @@ use super::{
     group::TaskGroup,
     panics::{PanicLog, Panicked},
 };
+use crate::collections::VecMap;
 
 /// The start of every group's path. The rest is its name.
 const PATH_PREFIX: &str = "node/";
@@ -23,7 +24,7 @@ pub(super) struct Groups {
 
 #[derive(Debug, Default)]
 struct Table {
-    by_name: BTreeMap<String, TaskGroup>,
+    by_name: VecMap<String, TaskGroup>,
     /// The size above which unused groups are removed.
     sweep_above: usize,
 }
@@ -68,7 +69,7 @@ impl Groups {
     /// Returns the groups that have tasks or a recent panic, with their paths.
     pub(super) fn shown(&self, panics: &[Panicked]) -> Vec<(String, TaskGroup)> {
         let mut shown = Vec::new();
-        for (name, group) in &self.table.lock().by_name {
+        for (name, group) in self.table.lock().by_name.iter() {
             let status = group.status();
             if status.running + status.restarting > 0 || has_panicked(panics, name) {
                 shown.push((format!("{PATH_PREFIX}{name}"), group.clone()));

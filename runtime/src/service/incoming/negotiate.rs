@@ -4,7 +4,6 @@
 use crate::{
     call::{Failure, Method, Reason},
     codec::Codec,
-    collections::CollectByInsert,
     config::Limits,
     contract::Cause,
     service::{
@@ -154,7 +153,7 @@ fn orders(requested: &[OpenMethod], endpoint: &Endpoint) -> ArgumentOrders {
         }
         Some((number, ArgumentOrder::of(&requested.signature, method)?))
     };
-    endpoint.methods().iter().enumerate().filter_map(order).collect_by_insert()
+    endpoint.methods().iter().enumerate().filter_map(order).collect()
 }
 
 /// Like [`find`], but also accepts a method whose arguments `orders` rearranges.
