@@ -3,7 +3,7 @@
 //! A call is rejected as *not executed* if the work ahead of it would use most of its remaining time. That work
 //! is in one of three places, each with a pure estimator:
 //!
-//! - `turn_times`: the inbox of a service or an entity
+//! - `turn_times`: the inbox of a service or an entity, or the queue for a permit
 //! - `commit_times`: the queue of a durable service's store
 //! - `backlog`: behind concurrent handlers, in a worker, another server or a connection pool. `trend` detects
 //!   such a queue, and `backlogs` keeps one estimator per method
@@ -69,6 +69,20 @@ impl Shedder {
             HumanDuration(wait)
         );
         Failure::not_executed(Reason::Overloaded, detail)
+    }
+
+    /// The failure of a call that has less than its `expected` time left when its turn comes.
+    #[cold]
+    pub(super) fn shed_at_start(&self, method: &str, waited: Duration, expected: Duration) -> Failure {
+        self.report(waited);
+        let detail = format!(
+            "{} is overloaded: the call was queued for {}, and `{method}` takes about {}, too long for its deadline",
+            self.service,
+            HumanDuration(waited),
+            HumanDuration(expected)
+        );
+        // Callers do not retry this reason. A retry would have even less time.
+        Failure::not_executed(Reason::DeadlineExceeded, detail)
     }
 
     pub(super) fn report(&self, wait: Duration) {

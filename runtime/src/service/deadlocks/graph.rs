@@ -18,7 +18,10 @@ use crate::{
         Cancel, Failure,
         waiter::{Edge, EntityWork, StoppingHook, Waiter},
     },
-    service::blocking::{BlockingCall, BlockingCalls},
+    service::{
+        blocking::{BlockingCall, BlockingCalls},
+        load::turn_times::TurnTimes,
+    },
     task::Owned,
     wire::key_messages::{PermitWaiters, Waiters, WaitingCall},
 };
@@ -84,6 +87,8 @@ pub(in crate::service) struct PermitQueue {
     pub(super) taken: AtomicU64,
     /// The number of permits granted so far.
     pub(super) granted: AtomicU64,
+    /// How long each method holds its permit.
+    pub(super) times: Mutex<TurnTimes>,
     pub(super) id: u64,
 }
 

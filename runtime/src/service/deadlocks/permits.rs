@@ -1,4 +1,4 @@
-//! Makes a handler's wait for a concurrency limit visible to queue times and to deadlock detection.
+//! Makes a handler's wait for a concurrency limit visible to queue times, load shedding and deadlock detection.
 
 use std::{
     pin::pin,
@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     call::{Failure, inherited},
-    service::Context,
+    service::{Context, load::turn_times::TurnTimes},
     task,
     telemetry::{MessageSpan, TraceParent, names::QUEUE_SPAN},
     wire::key_messages::WaitingCall,
@@ -27,7 +27,15 @@ const SEARCH_BACKOFF: Backoff = Backoff::new(SEARCH_AFTER, Duration::from_secs(5
 
 /// Marks a handler as the holder of a permit until it is dropped. See [`Context::wait_for_permit`].
 #[derive(Debug)]
-pub struct HeldPermit(Option<(Arc<WaitGraph>, u64)>);
+pub struct HeldPermit(Option<Holder>);
+
+#[derive(Debug)]
+struct Holder {
+    graph: Arc<WaitGraph>,
+    handler: u64,
+    method: usize,
+    since: Instant,
+}
 
 /// Keeps a handler in the queue until it is dropped.
 struct Place<'a>(&'a PermitQueue, u64);
@@ -40,7 +48,8 @@ impl Context {
     ///
     /// # Errors
     /// The error of `acquire`. Or *not executed: too many hops*, if all holders wait for calls that need a
-    /// permit, and one of them waits for this call. Call this before the handler has any effect.
+    /// permit, and one of them waits for this call. Or *not executed: deadline exceeded*, if the wait has left
+    /// less time than the method takes. Call this before the handler has any effect.
     ///
     /// # Cancel safety
     /// As for `acquire`.
@@ -52,13 +61,32 @@ impl Context {
         let mut acquire = pin!(acquire);
         let permit = match task::poll_once(acquire.as_mut()).await {
             Poll::Ready(permit) => permit?,
-            Poll::Pending => tokio::select! {
-                biased;
-                permit = acquire => permit?,
-                failure = Box::pin(self.queue_until_deadlock(&taken)) => return Err(failure),
-            },
+            Poll::Pending => {
+                let since = Instant::now();
+                let permit = tokio::select! {
+                    biased;
+                    permit = acquire => permit?,
+                    failure = Box::pin(self.queue_until_deadlock(&taken)) => return Err(failure),
+                };
+                self.refusal_after(since.elapsed()).map_or(Ok(permit), Err)?
+            }
         };
         Ok((permit, if taken() == usize::MAX { HeldPermit(None) } else { self.hold_permit() }))
+    }
+
+    fn refusal_after(&self, waited: Duration) -> Option<Failure> {
+        let core = self.core();
+        let method = self.method_number()?;
+        let has_successor = !core.permits.waiting.lock().is_empty();
+        let expected =
+            core.permits.times.lock().shortfall(method, waited, self.remaining()?, has_successor)?;
+        Some(core.shedder.shed_at_start(core.method_name(method), waited, expected))
+    }
+
+    /// The index of the running method. `None` in a job or a reminder.
+    fn method_number(&self) -> Option<usize> {
+        let running = inherited::handler()?.method;
+        self.core().methods.iter().position(|method| method.name == running.name)
     }
 
     fn hold_permit(&self) -> HeldPermit {
@@ -67,7 +95,8 @@ impl Context {
         let handler = handler_number(graph);
         queue.granted.fetch_add(1, Relaxed);
         graph.holders.lock().insert(handler, Arc::clone(queue));
-        HeldPermit(Some((Arc::clone(graph), handler)))
+        let method = self.method_number().unwrap_or(usize::MAX);
+        HeldPermit(Some(Holder { graph: Arc::clone(graph), handler, method, since: Instant::now() }))
     }
 
     async fn queue_until_deadlock(&self, taken: &(dyn Fn() -> usize + Send + Sync)) -> Failure {
@@ -122,8 +151,12 @@ fn handler_number(graph: &WaitGraph) -> u64 {
 
 impl Drop for HeldPermit {
     fn drop(&mut self) {
-        if let Some((graph, handler)) = &self.0 {
-            graph.holders.lock().remove(handler);
+        let Some(Holder { graph, handler, method, since }) = &self.0 else { return };
+        let Some(queue) = graph.holders.lock().remove(handler) else { return };
+        if queue.waiting.lock().is_empty() {
+            *queue.times.lock() = TurnTimes::default();
+        } else {
+            queue.times.lock().record(*method, 1, since.elapsed());
         }
     }
 }

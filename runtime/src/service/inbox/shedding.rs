@@ -6,17 +6,14 @@ use tokio::time::Instant;
 
 use super::{OLDEST_MAX, Queue};
 use crate::{
-    call::{Failure, Reason},
+    call::Failure,
     service::{Envelope, Inbox},
-    time::duration::HumanDuration,
 };
 
 /// The methods in a queue are estimated from this many batches, and this many calls of each.
 const SAMPLED: usize = 8;
 /// Calls that are faster than this start however little time they have left.
 const SLOW_CALL: Duration = Duration::from_millis(1);
-/// While other calls wait, a call starts only if it has this multiple of its expected time left.
-const TIME_MARGIN: f32 = 1.25;
 
 impl Inbox {
     /// How long a call that is queued now would wait, or zero if that is too short to matter.
@@ -63,24 +60,16 @@ impl Inbox {
         call: &Envelope,
         queued_at: Instant,
     ) -> Option<Failure> {
-        let expected = self.queue.lock().times.as_ref()?.of(call.method_number());
         let now = Instant::now();
         let remaining = call.conditions.deadline? - now;
         let waited = now - queued_at;
-        let needed = if self.waiting() > 0 { expected.mul_f32(TIME_MARGIN) } else { expected };
-        if remaining >= needed || waited < remaining / 4 || self.queue.lock().times.as_mut()?.try_probe() {
-            return None;
-        }
-        self.shedder.report(waited);
-        let detail = format!(
-            "{} is overloaded: the call was queued for {}, and `{}` takes about {}, too long for its deadline",
-            self.shedder.service,
-            HumanDuration(waited),
-            call.method_name(),
-            HumanDuration(expected)
-        );
-        // Callers do not retry this reason. A retry would have even less time.
-        Some(Failure::not_executed(Reason::DeadlineExceeded, detail))
+        let expected = self.queue.lock().times.as_mut()?.shortfall(
+            call.method_number(),
+            waited,
+            remaining,
+            self.waiting() > 0,
+        )?;
+        Some(self.shedder.shed_at_start(call.method_name(), waited, expected))
     }
 
     /// Leaves a rejected call of the current batch out of the time per call.

@@ -1,4 +1,4 @@
-//! How long each method has occupied an actor since its queue was last empty.
+//! How long each method has occupied an actor or a permit since its queue was last empty.
 
 use std::time::Duration;
 
@@ -6,6 +6,8 @@ use std::time::Duration;
 const DECAY: f64 = 31.0 / 32.0;
 /// A method has no estimate before this many measurements.
 const MEASUREMENTS_MIN: u32 = 3;
+/// While other calls wait, a call starts only if it has this multiple of its expected time left.
+const TIME_MARGIN: f32 = 1.25;
 /// A probe that is this many times as fast as expected resets the estimates.
 const PROBE_SPEEDUP: f64 = 4.0;
 
@@ -68,8 +70,21 @@ impl TurnTimes {
         *usual = usual.decayed_plus(work);
     }
 
+    /// Returns the expected time of a call whose turn has come, if its wait has left it less than that.
+    pub(in crate::service) fn shortfall(
+        &mut self,
+        method: usize,
+        waited: Duration,
+        remaining: Duration,
+        has_successor: bool,
+    ) -> Option<Duration> {
+        let expected = self.of(method);
+        let needed = if has_successor { expected.mul_f32(TIME_MARGIN) } else { expected };
+        (remaining < needed && waited >= remaining / 4 && !self.try_probe()).then_some(expected)
+    }
+
     /// Returns whether a call may run to test the estimate.
-    pub(in crate::service) fn try_probe(&mut self) -> bool {
+    fn try_probe(&mut self) -> bool {
         if self.probe == Probe::Unused {
             self.probe = Probe::Running;
         }

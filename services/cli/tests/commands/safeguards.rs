@@ -217,3 +217,14 @@ async fn a_cycle_that_a_worker_may_not_await_fails_only_before_its_deadline() {
         assert_eq!(children[0].as_ref().err().map(Failure::reason), expected, "{children:?}");
     }
 }
+
+#[tokio::test]
+async fn a_worker_gets_hardly_any_call_of_a_burst_too_late() {
+    let subject = Subject::start(Kind::LimitedWorker).await;
+    // The two slots become free at different times.
+    subject.caller.node.spawn(subject.caller.call("pause", SECOND));
+    sleep(SECOND / 10).await;
+    let results = join_all((0..20).map(|_| subject.caller.call("pause", SECOND * 11 / 4))).await;
+    let failures = results.iter().filter_map(|result| result.as_ref().err());
+    assert!(failures.filter(|failure| failure.outcome() == Outcome::Unknown).count() <= 1, "{results:?}");
+}

@@ -15,7 +15,7 @@ use tokio::{
 
 use super::{backend::Backend, caller::SERVICE};
 
-const METHODS: [&str; 7] = ["detach", "nest_unmarked", "work", "hang", "nest", "ping", "feed"];
+const METHODS: [&str; 8] = ["pause", "detach", "nest_unmarked", "work", "hang", "nest", "ping", "feed"];
 
 const HELLO: u64 = 1;
 const WELCOME: u64 = 2;
