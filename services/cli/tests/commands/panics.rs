@@ -121,9 +121,9 @@ async fn a_dev_node_survives_and_reports_a_panic_in_each_loop() {
     assert!(host.run(&["map", "get", "flags", "banner"]).await.stdout.contains("4711"));
     assert_eq!(host.run(&["mailbox", "fetch", "bob", "--as", "bob", "--raw"]).await.stdout, "a letter");
     // A new service reaches the gateway only through the listeners, gossip and the catalog.
-    let _late = host.start(&["expose", url.trim_start_matches("http://"), "--as", "late.Tunnel"]).await;
+    let _late = host.start(&["expose", url.trim_start_matches("http://"), "--as", "late"]).await;
     eventually(STEP_TIMEOUT, "the gateway finds a new service", async || {
-        exchange(&dev, "POST /late.Tunnel/Connections", "", "{}").await.starts_with("HTTP/1.1 200")
+        exchange(&dev, "POST /late/Missing", "", "{}").await.contains("late has no method")
     })
     .await;
     let console = dev.summary["console"].as_str().unwrap().split('/').nth(2).unwrap();
