@@ -33,9 +33,10 @@ pub(crate) async fn serve(node: &Node, plan: &Plan<'_>) -> anyhow::Result<&'stat
     let fate = Provisional::default();
     let service = MailboxService::new(Embedded::in_data_dir()).consoles(format!("node/{}", node.name()));
     let served = Box::pin(node.serve(service.topics(&topics).provisional(&fate).server())).await?;
-    node.spawn_named("mailbox-withdrawal", async move {
-        fate.withdrawn().await;
-        Box::pin(served.drain(STOP_GRACE)).await;
+    let group = node.task_group("mailbox-withdrawal");
+    node.spawn(async move {
+        group.supervise(|| fate.withdrawn()).await;
+        group.run(served.drain(STOP_GRACE)).await;
         tracing::info!(target: "qmesh::cli", peer = fate.successor(), "another node serves the mailboxes now");
     });
     Ok(&[mailbox::SERVICE, topics::SERVICE])
