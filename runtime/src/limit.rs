@@ -8,7 +8,7 @@
 //! use qmesh::limit::{Limit, Slots};
 //!
 //! # async fn serve(node: qmesh::NodeRef) -> Result<(), qmesh::Failure> {
-//! let connections = Slots::new(node.limiter(Limit::TunnelConnections));
+//! let connections = Slots::new(node.limiter(Limit::TcpConnections));
 //! let slot = connections.take().await?;
 //! # Ok(())
 //! # }

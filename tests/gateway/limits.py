@@ -178,10 +178,10 @@ def tunnel(node: Node) -> None:
     address = f"tcp://127.0.0.1:{server.getsockname()[1]}"
     node.here.node("qmesh", "expose", address, "--as", "sink")
     # The server never closes, so the connection that finds the port open keeps the only place.
-    node.start("forward", "sink", limits="tunnel.connections=1", ports=("port",))
+    node.start("forward", "sink", limits="tcp.connections=1", ports=("port",))
     node.connect("port")
     agree("a further connection is closed", is_closed(node.connect("port")), True)
-    node.reports("tunnel.connections")
+    node.reports("tcp.connections")
 
 
 def channels(node: Node) -> None:

@@ -59,8 +59,8 @@ limits! {
         "HTTP connections of a forwarder";
     ForwardRequests, "forward.requests_per_connection", 256,
         "Requests per HTTP/2 connection of a forwarder";
-    TunnelConnections, "tunnel.connections", 4096,
-        "Connections at each end of a tunnel";
+    TcpConnections, "tcp.connections", 4096,
+        "Connections of an exposed or forwarded socket";
     ImportConnections, "import.connections", 16,
         "Connections to an imported server that have no free stream";
     NatsConnections, "nats.connections", 2048,
@@ -102,7 +102,7 @@ impl Limit {
     pub(crate) fn advice(self) -> String {
         let remark = match self {
             Self::ChannelCalls => " on the node of the called service",
-            Self::ImportConnections => ", raise the server's limit of concurrent streams, or add replicas",
+            Self::ImportConnections => ", raise the server's limit of concurrent streams, or add instances",
             Self::SessionStreams => " on both nodes",
             Self::Descriptors => ", up to the process's own limit (`ulimit -n`, LimitNOFILE=)",
             Self::GatewayConnections | Self::GatewayWebSockets | Self::ForwardConnections => {

@@ -10,7 +10,7 @@ use super::*;
 const SECOND: Duration = Duration::from_secs(1);
 
 fn limiter(max: usize) -> Limiter {
-    Limiter::new(Limit::TunnelConnections, Some(max))
+    Limiter::new(Limit::TcpConnections, Some(max))
 }
 
 #[test]
@@ -46,7 +46,7 @@ async fn only_the_first_taker_waits_at_a_stalled_limit() {
         }
     }
     assert_eq!(limiter.times_reached(), 8);
-    assert!(limiter.finding().unwrap().contains("tunnel.connections"));
+    assert!(limiter.finding().unwrap().contains("tcp.connections"));
     sleep(30 * SECOND).await;
     assert_eq!(limiter.finding(), None);
 }

@@ -72,7 +72,7 @@ impl Exposure {
             address,
             sends_proxy_header: false,
             check_every,
-            connections_max: Limit::TunnelConnections.default_max(),
+            connections_max: Limit::TcpConnections.default_max(),
         }
     }
 
@@ -207,7 +207,7 @@ fn identity(caller: &Caller) -> String {
 
 impl Backend {
     fn limiter(&self, node: &NodeRef) -> Limiter {
-        node.limiter(Limit::TunnelConnections).with_default(self.exposure.connections_max)
+        node.limiter(Limit::TcpConnections).with_default(self.exposure.connections_max)
     }
 
     /// Connects to the server, and sends the PROXY header if it is enabled.

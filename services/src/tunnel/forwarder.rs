@@ -149,7 +149,7 @@ impl Forwarding {
     ) -> io::Result<Forwarder> {
         let listener = Listener::bind(address).await?;
         let address = listener.address()?;
-        let limiter = NodeRef::from(node).limiter(Limit::TunnelConnections);
+        let limiter = NodeRef::from(node).limiter(Limit::TcpConnections);
         let max = self.connections_max.unwrap_or_else(|| limiter.max());
         let limiter = limiter.with_default(max);
         let port = Arc::new(Port {

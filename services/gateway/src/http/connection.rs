@@ -35,7 +35,7 @@ use qmesh_ingress::{
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::TcpStream,
-    time::{Instant, sleep_until, timeout, timeout_at},
+    time::{Instant, sleep, timeout, timeout_at},
 };
 
 use self::{
@@ -59,6 +59,8 @@ const HEAD_BYTES_MAX: usize = 64 << 10;
 /// Time that a connection without requests gets to close gracefully. The connection is dropped after at most
 /// twice this time.
 const GRACEFUL_CLOSE_MAX: Duration = Duration::from_secs(2);
+/// The age from which a connection can be evicted. One that ends earlier saves the timers for that.
+const YOUNG_FOR: Duration = Duration::from_millis(50);
 /// Maximum lifetime of a connection that does not fit into the memory budget, and maximum time for the
 /// handshake of one without a place.
 const SPARE_TIME_MAX: Duration = Duration::from_secs(2);
@@ -128,13 +130,16 @@ async fn handshake_and_serve(
 ) -> Result<(), BoxError> {
     let shared = &router.shared;
     let deadline = Instant::now() + shared.limits.handshake_time;
-    let detected = tokio::select! {
-        biased;
-        () = shared.draining() => return Ok(()),
-        detected = timeout_at(deadline, Peer::detect(&stream, remote)) => detected,
-        () = admission.ticket.evicted() => return Ok(()),
+    let detected = match timeout(YOUNG_FOR, Peer::detect(&stream, remote)).await {
+        Ok(detected) => detected,
+        Err(_silent) => tokio::select! {
+            biased;
+            () = shared.draining() => return Ok(()),
+            detected = timeout_at(deadline, Peer::detect(&stream, remote)) => detected?,
+            () = admission.ticket.evicted() => return Ok(()),
+        },
     };
-    let Some(mut peer) = detected?? else { return Ok(()) };
+    let Some(mut peer) = detected? else { return Ok(()) };
     if !peer.is_plaintext {
         let certificate = certificate.current();
         let is_admitted = admission.ticket.is_admitted();
@@ -187,7 +192,9 @@ async fn serve_http(
     let stream = TokioIo::new(stream.holding(Arc::clone(ticket)));
     let mut evicted = pin!(ticket.evicted().fuse());
     let mut connection = pin!(builder.serve_connection_with_upgrades(stream, service));
-    let (mut draining, mut idle_check) = (pin!(hurry.cancelled()), pin!(sleep_until(next_idle_check())));
+    let mut draining = pin!(hurry.cancelled());
+    let mut idle_check = pin!(sleep(YOUNG_FOR));
+    let mut is_young = true;
     let (mut is_closing, mut last_used_at) = (false, None);
     loop {
         let driven = poll_fn(|cx| {
@@ -202,7 +209,7 @@ async fn serve_http(
                 if is_closing || is_idle_timeout(&error) { Ok(()) } else { Err(error) }
             }),
             () = &mut draining, if !is_closing => true,
-            () = &mut evicted => {
+            () = &mut evicted, if !is_young => {
                 // HTTP/2 may still hold responses for a slow reader, so leave its end to the idle checks.
                 if state.is_http1.load(Relaxed) || !ticket.is_admitted() || !ticket.was_used() {
                     hurry.cancel();
@@ -212,6 +219,10 @@ async fn serve_http(
                 false
             }
             () = &mut idle_check => {
+                if std::mem::take(&mut is_young) && !is_closing {
+                    idle_check.as_mut().reset(next_idle_check());
+                    continue;
+                }
                 let is_idle = !state.was_used.swap(false, Relaxed) && requests.are_done();
                 // An HTTP/1 connection may still be sending a response. hyper closes it after that response,
                 // and also enforces its keep-alive time.
