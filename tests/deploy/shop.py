@@ -235,7 +235,9 @@ class Host:
             subprocess.run(["ip", *step.split()], check=True)
 
     def start(self, command: str) -> "subprocess.Popen[str]":
-        shell = ["ip", "netns", "exec", self.name, "sh", "-c", f"exec {command}"]
+        # The mount hides the other hosts' directories, whose Unix sockets would bypass the network.
+        line = f'mount --bind "$PWD" "$0" && cd "$0" && exec {command}'
+        shell = ["ip", "netns", "exec", self.name, "sh", "-c", line, os.path.dirname(self.folder)]
         return subprocess.Popen(shell, cwd=self.folder, env=self.environment, stdout=subprocess.PIPE, text=True)
 
     def run(self, command: str) -> str:
@@ -286,6 +288,8 @@ def on_three_hosts(shop: Shop, page: str, folder: str) -> None:
     wait("both gateways answer", lambda: all(hall.run(f"curl -s {url}/articles") == "[]" for url in GATEWAYS))
     for command, output in shown_commands(page):
         compare(command, output, (hall if command.startswith("curl") else cellar).run(command))
+    nodes = cellar.run("qmesh nodes")
+    check(len(re.findall(r"(?:attic|hall) .* (?:quic|tcp) ", nodes)) == 5, f"five nodes must use the network:\n{nodes}")
     for host, process in zip(hosts, running, strict=True):
         check("http://" not in host.log(), f"{host.name} has opened a console or a gateway:\n{host.log()}")
         process.send_signal(signal.SIGINT)
