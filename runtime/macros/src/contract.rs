@@ -81,6 +81,8 @@ impl Target {
     }
 
     fn parse_trait(attribute: TokenStream, mut declaration: ItemTrait, problems: &mut Problems) -> Self {
+        // On the generated trait, this attribute would only erase the advice of `lifetime_hint`.
+        declaration.attrs.retain(|attribute| !attributes::is_named(attribute, "async_trait"));
         let ident = declaration.ident.unraw();
         let example = format!("{}.{ident}", ident.to_string().to_snake_case());
         let options = Options::parse(attribute, &example, problems);
