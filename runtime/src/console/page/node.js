@@ -27,6 +27,10 @@ export function nodePage({ traffic, argument: name }) {
     { label: "By", cell: (flow) => [flow.from || "the program itself", "muted"] },
     { label: "At", cell: (flow) => [flow.node || "–", "muted"] },
   ], "No outgoing calls.");
+  for (const flows of [served, calls]) {
+    flows.isFoldable = (flow) => traffic.isFoldable(flow.service);
+    flows.foldedNoun = "internal row";
+  }
   const sessions = sessionTable();
   const link = h("a", { href: `#/actors/${encodeURIComponent(name)}` }, "Actors");
   const element = h("div", { class: "page" },

@@ -37,6 +37,7 @@ export class Table {
   showsAll = false;
   /** Selects the healthy internal services. They come last, and only on request. @type {(row: Row) => boolean} */
   isFoldable = () => false;
+  foldedNoun = "internal service";
   #isUnfolded = false;
   /** The row of each `tr`. @type {WeakMap<HTMLTableRowElement, Row>} */
   #rowOf = new WeakMap();
@@ -87,7 +88,7 @@ export class Table {
     const canFold = !choice && own.length > 0 && internal.length > 0;
     const sorted = canFold && !this.#isUnfolded ? own : [...own, ...internal];
     this.fold.hidden = !canFold;
-    text(this.unfold, canFold ? `${this.#isUnfolded ? "Hide" : "Show"} ${things(internal.length, "internal service")}` : "");
+    text(this.unfold, canFold ? `${this.#isUnfolded ? "Hide" : "Show"} ${things(internal.length, this.foldedNoun)}` : "");
     this.list.show(this.showsAll ? sorted : sorted.slice(0, this.shown), JSON.stringify([choice, this.sort, this.showsAll, this.#isUnfolded]));
     const listed = this.list.items.length;
     this.scroll.hidden = listed === 0;

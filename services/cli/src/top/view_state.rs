@@ -52,7 +52,7 @@ pub(crate) struct ViewState {
     pub(super) is_typing: bool,
     pub(super) detail: Option<Detail>,
     pub(super) shows_help: bool,
-    shows_internal: bool,
+    pub(super) shows_internal: bool,
     pub(super) is_paused: bool,
     /// The last error, cleared by the next success.
     pub(super) last_error: Option<String>,
