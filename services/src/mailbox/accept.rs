@@ -164,7 +164,9 @@ impl Submission<'_> {
             .map(|(entry, body)| Change::Set { entry, body: Some(body) });
         let new_messages =
             entries.into_iter().zip(changes).map(|(entry, change)| NewMessage { entry, change });
-        let results = state.accept(mailbox, new_messages.collect(), self.first_attempt, now);
+        let in_window =
+            self.first_attempt.map_or(Ok(()), |first| first.check_window(now.unix_ms, &state.limits));
+        let results = state.accept(mailbox, new_messages.collect(), in_window, now);
         let is_synced =
             messages.iter().zip(&results).any(|(message, result)| !message.is_buffered && result.is_ok());
         Ok(Admission { results, commit: state.confirm(mailbox, is_synced), is_on_second_node })

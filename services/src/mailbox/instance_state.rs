@@ -18,7 +18,6 @@ use crate::mailbox::{
     mailbox_state::{Counts, IDS_PER_MESSAGE, MailboxState, NewMessage, SETTINGS, StepContext},
     members::{Location, Members, StoredMembers, rank},
     partial::Marks,
-    resend::FirstAttempt,
 };
 
 /// The reserved mailbox that stores the member list and the [`Marks`] of partially held mailboxes. No message
@@ -258,7 +257,7 @@ impl InstanceState {
         &mut self,
         mailbox: &str,
         messages: Vec<NewMessage>,
-        first_attempt: Option<FirstAttempt>,
+        in_window: Result<(), MailboxError>,
         now: ClockReading,
     ) -> Vec<Result<bool, MailboxError>> {
         let (count, bytes) = (messages.len(), messages.iter().map(|message| message.entry.bytes).sum());
@@ -267,10 +266,8 @@ impl InstanceState {
         let [origin @ .., _, _, _, _] = rank("", &self.name).to_be_bytes();
         let seqs = (first..).map(|at| Seq { at, origin: u32::from_be_bytes(origin) });
         let mut capacity = self.check_mailbox(mailbox).and_then(|()| self.check_capacity(bytes));
-        if let Some(first_attempt) = first_attempt {
-            // As in a full mailbox, a known id still gets its receipt.
-            capacity = capacity.and_then(|()| first_attempt.check_window(now.unix_ms, &self.limits));
-        }
+        // As in a full mailbox, a late retry with a known id still gets its receipt.
+        capacity = capacity.and(in_window);
         let mut rows_left = self.limits.rows.saturating_sub(self.weight);
         let row_limit_error = (rows_left < count).then(|| self.row_limit_error());
         let results = match &capacity {

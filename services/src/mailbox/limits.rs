@@ -4,6 +4,10 @@ use std::time::Duration;
 
 use qmesh::Backoff;
 
+/// The shortest deduplication window. It covers the time in which a client repeats a send. With a shorter
+/// window, the node does not start.
+pub(super) const DEDUPLICATION_MIN: Duration = Duration::from_secs(30);
+
 /// The limits for all mailboxes of one instance. Start from the default and change fields.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]

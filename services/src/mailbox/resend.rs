@@ -6,8 +6,9 @@ use std::{future::poll_fn, pin::pin, task::Poll};
 use qmesh::{CallError, Context, NodeRef};
 
 use crate::mailbox::{
-    Limits, MailboxClient, MailboxError, Receipt, instance::unix_ms, limits::millis,
-    service::DEDUPLICATION_MIN,
+    Limits, MailboxClient, MailboxError, Receipt,
+    instance::unix_ms,
+    limits::{DEDUPLICATION_MIN, millis},
 };
 
 /// The metadata entry with the milliseconds since the first attempt, by the sender's wall clock.

@@ -26,6 +26,7 @@ use crate::{
         instance::{Instance, SharedStore},
         instance_state::{InstanceState, MEMBERS},
         lease::{Ending, PREFETCH_MAX},
+        limits::DEDUPLICATION_MIN,
         mailbox_state::{MailboxState, StepContext},
         messages,
         names::Name,
@@ -50,9 +51,6 @@ const UPLOADS_MAX: usize = 64;
 /// Timeout for an upload, including its wait for a slot. After the timeout, the send fails with
 /// [`MailboxError::Full`].
 const UPLOAD_MAX: Duration = Duration::from_secs(60);
-/// The shortest deduplication window. It covers the time in which a client repeats a send. With a shorter
-/// window, the node does not start.
-pub(super) const DEDUPLICATION_MIN: Duration = Duration::from_secs(30);
 /// How often the running subscriptions are reconciled with the settings of this instance's mailboxes.
 const SUBSCRIBE_EVERY: Duration = Duration::from_millis(500);
 

@@ -9,7 +9,7 @@ use qmesh::{
 };
 use qmesh_services::mailbox::{Delivery, Embedded, Limits, MailboxService, Mailboxes, Message};
 use tempfile::TempDir;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::scene::{secs, text};
 
@@ -208,6 +208,7 @@ async fn suspend_sends(
     laptop.send(message("finds the owner")).await;
     laptop.mesh.inject(Fault::CutOneWay(0, 1)).await;
     let mut sends = join_all(["a", "b", "c"].map(|id| laptop.mail.send(message(id))));
+    let resumed_at = Instant::now() + secs(9);
     timeout(secs(1), &mut sends).await.unwrap_err();
     if let Some(notice) = notice {
         laptop.step_secs(suspend_secs).await;
@@ -219,7 +220,7 @@ async fn suspend_sends(
     }
     laptop.mesh.inject(Fault::Heal(0, 1)).await;
     laptop.mesh.restart(0).await;
-    sleep(secs(8)).await;
+    sleep_until(resumed_at).await;
     let results = sends.await;
     assert_eq!(laptop.take().await, ["finds the owner", "a", "b", "c"]);
     let outcomes = results.into_iter().map(|result| result.map_err(|error| error.outcome()));
