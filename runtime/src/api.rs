@@ -85,7 +85,7 @@ pub mod diagnostics {
             Finding, Flow, IssuedInfo, IssuerReport, Latency, MethodInfo, NodeInfo, RefusedInfo, ServiceInfo,
             ServiceLoad, SessionLoad, SpanInfo, Tap, TapRequest, Tapped, TraceFilter, TraceInfo, TraceRow,
             Traffic, UnreachableInfo, UnsavedEntities, Waiting, Warning, Waterfall, WaterfallRow, deadlocks,
-            foldable_actors, foldable_services, is_internal_service, rates,
+            foldable_actors, foldable_services, rates,
         },
         supervisor::{ActorInfo, ActorState},
         telemetry::{

@@ -33,7 +33,7 @@ pub struct Happened {
     /// The number of events of this kind that rate limiting dropped before this event.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub left_out: u64,
-    /// Whether this is the regular start of an [internal service](crate::diagnostics::is_internal_service).
+    /// Whether this is the regular start of an [internal service](crate::Server::internal).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub internal: bool,
     /// The event.

@@ -277,7 +277,7 @@ impl Node {
     /// Returns the node's supervision tree, sorted by path.
     #[must_use]
     pub fn tree(&self) -> Vec<ActorInfo> {
-        self.inner().tree().list()
+        self.inner().actor_infos()
     }
 
     /// Returns the node's traffic: call counts, latencies and queues. The node starts measuring at the first

@@ -51,7 +51,7 @@ pub(crate) async fn answer(node: &Arc<NodeInner>, query: Query) -> Answer {
         Query::Nodes => Answer::Nodes(node.node_infos()),
         Query::Services => Answer::Services(node.service_infos()),
         Query::Inspected => Answer::Inspected(node.inspected()),
-        Query::Tree => Answer::Tree(node.tree().list()),
+        Query::Tree => Answer::Tree(node.actor_infos()),
         Query::Traffic => Answer::Traffic(traffic::traffic(node)),
         Query::Tap(request) => traffic::tap(node, &request).await.map_or_else(Answer::Failed, Answer::Tapped),
         Query::About => Answer::About(Box::new(node.about())),

@@ -60,6 +60,7 @@ pub(crate) fn services(node: &NodeInner) -> Vec<ServiceLoad> {
         ServiceLoad {
             service: endpoint.name().to_owned(),
             ready: endpoint.is_ready(),
+            internal: node.serves_internal(endpoint.name()),
             depth: depth as u64,
             capacity: endpoint.capacity() as u64,
             oldest_ms: millis(oldest),

@@ -146,7 +146,9 @@ pub(super) fn server(
     store_id: Arc<OnceLock<String>>,
 ) -> Box<dyn AnyServer> {
     let server = StateAdminServer::new(move || Admin(Arc::clone(&service)));
-    Box::new(server.named(name(main)).late_version(store_id).inspection(Inspection::shared("State")))
+    Box::new(
+        server.internal().named(name(main)).late_version(store_id).inspection(Inspection::shared("State")),
+    )
 }
 
 async fn stored(table: &dyn Table, key: &str) -> Result<bytes::Bytes, Status> {

@@ -274,7 +274,7 @@ async fn run(
     let is_empty =
         table.list("", 1).await.map_err(|why| format!("its store cannot be read: {why}"))?.is_empty();
     let (service_name, store) = (&**name, table.location());
-    let internal = crate::report::is_internal_service(name, &node.own_service_names()).then_some(true);
+    let internal = node.serves_internal(name).then_some(true);
     tracing::info!(target: "qmesh::durable", service = service_name, store, is_empty, internal, "the store is open");
     if node.state_store().awaits_restore && is_empty && id.get().is_none() {
         pause::set_at_start(&*table).await.map_err(unusable)?;

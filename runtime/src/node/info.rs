@@ -70,12 +70,28 @@ impl NodeInner {
             let versions =
                 Vec::from_iter(versions.filter(|it| !it.is_empty()).collect_by_insert::<BTreeSet<_>>());
             let warming = if self.is_warming(name) { vec![self.name().to_owned()] } else { Vec::new() };
-            ServiceInfo { name: name.to_owned(), nodes, versions, warming }
+            ServiceInfo {
+                name: name.to_owned(),
+                nodes,
+                versions,
+                warming,
+                internal: self.knows_as_internal(name),
+            }
         };
         let own = self.own_service_names();
         let mut names: BTreeSet<_> = snapshot.service_names().collect_by_insert();
         names.extend(own.iter().map(String::as_str).filter(|name| self.is_warming(name)));
         names.into_iter().map(info).collect()
+    }
+
+    /// The supervision tree, with the marks of internal services.
+    pub(crate) fn actor_infos(&self) -> Vec<ActorInfo> {
+        let prefix = format!("{ROOT}/service/");
+        let mut actors = self.tree().list();
+        for actor in &mut actors {
+            actor.internal = actor.path.strip_prefix(&prefix).is_some_and(|name| self.serves_internal(name));
+        }
+        actors
     }
 
     /// The actors of this node's services, by the name of the service.

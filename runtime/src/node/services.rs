@@ -24,7 +24,7 @@ use crate::{
     limit::{Limit, Limiter},
     node::{NodeInner, Parts},
     policy::in_force::InForce,
-    report::{StoreReport, UnusableStore, is_internal_service},
+    report::{StoreReport, UnusableStore, is_internal},
     service::{
         AnyServer, Drain, Endpoint, Host, ServiceCore, ServiceStartError, SpawnableService, StoreHealth,
         access::authorize::Policy,
@@ -107,6 +107,18 @@ impl NodeInner {
         })
     }
 
+    /// Whether this node has an [internal](crate::Server::internal) service of this name.
+    pub(crate) fn serves_internal(&self, name: &str) -> bool {
+        self.services.offers.get(name).is_some_and(|offer| is_internal(&offer.record))
+    }
+
+    /// Whether any node declares this service internal. Older nodes declare nothing.
+    pub(crate) fn knows_as_internal(&self, name: &str) -> bool {
+        let snapshot = self.snapshot();
+        self.serves_internal(name)
+            || snapshot.endpoints(name).iter().any(|node| node.service(name).is_some_and(is_internal))
+    }
+
     pub(crate) fn is_warming(&self, name: &str) -> bool {
         self.services.offers.contains_key(name) && self.service(name).is_none()
     }
@@ -181,13 +193,13 @@ impl NodeInner {
             .offers
             .get(service)
             .is_some_and(|offer| !offer.has_been_ready.fetch_or(ready, Relaxed));
-        let is_internal = is_first_start && is_internal_service(service, &self.own_service_names());
+        let is_routine = is_first_start && self.serves_internal(service);
         let service = service.to_owned();
         let event = match ready {
             true => MeshEvent::ServiceReady { service },
             false => MeshEvent::ServiceWarming { service },
         };
-        if is_internal { self.events().emit_internal(event) } else { self.events().emit(event) }
+        if is_routine { self.events().emit_internal(event) } else { self.events().emit(event) }
     }
 
     /// Updates this node's services in the directory. Does nothing while the node is starting, because the

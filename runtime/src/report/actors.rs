@@ -7,10 +7,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    report::internal::internal_actors,
-    supervisor::{ActorInfo, ActorState},
-};
+use crate::supervisor::{ActorInfo, ActorState};
 
 /// An actor and its position in the supervision tree.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,8 +62,7 @@ impl ActorRow {
     ) -> Vec<Self> {
         let path = ancestor.map(|ancestor| ancestor.actor.path.clone());
         let mut children = actors.remove(&path).unwrap_or_default();
-        let internal = internal_actors(&children);
-        children.sort_by_cached_key(|actor| Reverse(sort_key(actor, internal.contains(&actor.path))));
+        children.sort_by_cached_key(|actor| Reverse(sort_key(actor)));
         let prefix = path.map_or(0, |path| path.len() + 1);
         let row = |actor: ActorInfo| Self {
             name: actor.path.get(prefix..).unwrap_or_default().to_owned(),
@@ -89,9 +85,14 @@ impl ActorRow {
     }
 }
 
-fn sort_key(actor: &ActorInfo, is_internal: bool) -> SiblingOrder {
+fn sort_key(actor: &ActorInfo) -> SiblingOrder {
     let name = actor.path.trim_end_matches(|c: char| c.is_ascii_digit()).to_owned();
-    SiblingOrder { is_not_service: actor.kind != "service", is_internal, name, path_length: actor.path.len() }
+    SiblingOrder {
+        is_not_service: actor.kind != "service",
+        is_internal: actor.internal,
+        name,
+        path_length: actor.path.len(),
+    }
 }
 
 /// Returns the path of the parent actor. A path segment may itself contain slashes, as in

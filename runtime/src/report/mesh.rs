@@ -58,6 +58,9 @@ pub struct ServiceInfo {
     /// so the reporting node can list only itself.
     #[serde(default)]
     pub warming: Vec<String>,
+    /// Whether it is an [internal](crate::Server::internal) service.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub internal: bool,
 }
 
 /// A method of a service, as the service describes it.

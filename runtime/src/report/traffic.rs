@@ -79,6 +79,9 @@ pub struct ServiceLoad {
     pub service: String,
     /// Whether the service accepts calls.
     pub ready: bool,
+    /// Whether it is an [internal](crate::Server::internal) service.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub internal: bool,
     /// The number of queued and running calls.
     pub depth: u64,
     /// The maximum number of queued and running calls.

@@ -261,6 +261,15 @@ impl<C: Serve<S>, S: Send + 'static> Server<C, S> {
         self
     }
 
+    /// Declares that the service and its companions are infrastructure, as qmesh's own services do. Logs, the
+    /// CLI's tables and the console fold them while they are healthy. This does not restrict who may call them.
+    /// A raw service does not start with this setting.
+    #[must_use]
+    pub const fn internal(mut self) -> Self {
+        self.settings.is_internal = true;
+        self
+    }
+
     /// Declares that the service moves its own work when it is [drained](crate::NodeRef::watch_drains).
     /// `qmesh drain` then waits until `remaining` returns `None`, instead of waiting for the service's streams.
     /// Until then, `remaining` describes what is left for the operator. It must be quick.

@@ -103,6 +103,9 @@ pub struct ActorInfo {
     /// `service` or `callback`. A [task group](crate::server::TaskGroup) is `loop` if it restarts its tasks, and
     /// otherwise `tasks`.
     pub kind: String,
+    /// Whether it is an [internal](crate::Server::internal) service.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub internal: bool,
     /// Its state.
     pub state: ActorState,
     /// How often it was restarted.
@@ -325,6 +328,7 @@ fn group_info(path: String, group: &TaskGroup, now: Instant) -> ActorInfo {
     let status = group.status();
     ActorInfo {
         path,
+        internal: false,
         kind: if status.has_loops { "loop" } else { "tasks" }.to_owned(),
         state: if status.restarting > 0 { ActorState::Restarting } else { ActorState::Running },
         restarts: status.restarts,
@@ -365,6 +369,7 @@ impl TreeEntry {
         let age = session.map_or_else(|| now.saturating_duration_since(self.since), |(_, age)| age);
         ActorInfo {
             path: path.to_owned(),
+            internal: false,
             kind: format!("{:?}", self.kind).to_lowercase(),
             state: if is_warming_up { ActorState::Warming } else { self.state },
             restarts: self.restarts,

@@ -3,7 +3,7 @@
 use std::{future::pending, io};
 
 pub(crate) use qmesh::__cli::hosting::{Hosting, Plan};
-use qmesh::{Address, Node, NodeBuilder, OpenConsole, diagnostics::is_internal_service};
+use qmesh::{Address, Node, NodeBuilder, OpenConsole, ServiceInfo};
 use qmesh_gateway::{PortAddress, Ports};
 use qmesh_services::Stock;
 use qmesh_terminal::{
@@ -22,6 +22,9 @@ pub(crate) struct StartupSummary {
     mesh: String,
     addresses: Vec<String>,
     services: Vec<String>,
+    /// Tells which services are internal.
+    #[serde(skip)]
+    known_services: Vec<ServiceInfo>,
     data_dir: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     metrics: Option<String>,
@@ -84,6 +87,7 @@ impl StartupSummary {
             mesh: plan.identity.mesh().to_owned(),
             addresses: node.addresses().iter().map(Address::to_string).collect(),
             services: services.iter().copied().map(str::to_owned).collect(),
+            known_services: node.services(),
             data_dir: plan.data_dir.display().to_string(),
             metrics: plan.hosting.metrics.map(|address| address.url("metrics")),
             console: console.map(OpenConsole::url),
@@ -127,7 +131,7 @@ impl StartupSummary {
         let listeners = self.listeners.iter().map(|port| (port.protocol(), port.to_string()));
         let names = self.services.iter().map(String::as_str);
         let (internal, own): (Vec<_>, Vec<_>) =
-            names.partition(|name| is_internal_service(name, &self.services));
+            names.partition(|name| service_list::is_internal(name, &self.known_services));
         // A node without other services was started for the internal ones.
         let (named, folded) = if own.is_empty() { (internal, Vec::new()) } else { (own, internal) };
         let node_facts = [

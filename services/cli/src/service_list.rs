@@ -2,13 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use qmesh::diagnostics::is_internal_service;
+use qmesh::ServiceInfo;
 
 /// Names the application's services, and sums up the internal ones: `shop.Cart, 6 internal`. Without the
 /// former, it says what the latter are for: `6 internal (mailbox, topics)`.
-pub(crate) fn in_brief(services: &[impl AsRef<str>]) -> String {
-    let names = services.iter().map(AsRef::as_ref);
-    let (internal, own): (Vec<&str>, Vec<&str>) = names.partition(|name| is_internal_service(name, services));
+pub(crate) fn in_brief<'a>(names: impl Iterator<Item = &'a str>, known: &[ServiceInfo]) -> String {
+    let (internal, own): (Vec<&str>, Vec<&str>) = names.partition(|name| is_internal(name, known));
     match (own.is_empty(), internal.len()) {
         (_, 0) => own.join(", "),
         (true, count) => format!("{count} internal ({})", packages(&internal)),
@@ -20,4 +19,8 @@ pub(crate) fn in_brief(services: &[impl AsRef<str>]) -> String {
 pub(crate) fn packages(services: &[&str]) -> String {
     let packages: BTreeSet<_> = services.iter().filter_map(|name| name.split('.').next()).collect();
     Vec::from_iter(packages).join(", ")
+}
+
+pub(crate) fn is_internal(name: &str, known: &[ServiceInfo]) -> bool {
+    known.iter().any(|service| service.internal && service.name == name)
 }

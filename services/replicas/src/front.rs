@@ -31,7 +31,9 @@ pub async fn serve_when_needed(node: NodeRef) {
     while node.directory().snapshot().endpoints("replica.MapOwner").is_empty() {
         changes.next().await;
     }
-    for started in [node.serve(maps_server()).await, node.serve(presence_server()).await] {
+    for started in
+        [node.serve(maps_server().internal()).await, node.serve(presence_server().internal()).await]
+    {
         match started {
             Ok(_) | Err(ServeError::NameTaken(_) | ServeError::Stopping) => {}
             Err(error) => {

@@ -112,7 +112,7 @@ impl<S: Store + Clone> ReplicaService<S> {
                 owner::document::server(store.clone(), settings.clone()).authorize(guard_rows);
             sources.add(Kind::Document, documents.catalog(), |it| it.revision, |it| it.exists());
             let catalog = documents.catalog();
-            (node.serve(documents), catalog)
+            (node.serve(documents.internal()), catalog)
         };
         let mut maps = owner::map::server(store, settings.clone()).authorize(guard_rows);
         sources.add(Kind::Map, maps.catalog(), |it| it.revision, |_| true);
@@ -122,11 +122,11 @@ impl<S: Store + Clone> ReplicaService<S> {
             documents,
         };
         let views = inspect::server(stores, settings.access.clone());
-        let node = node.serve(owner::presence::server(settings.clone())).serve(maps);
+        let node = node.serve(owner::presence::server(settings.clone()).internal()).serve(maps.internal());
         front::changes::serve(node, sources, settings.access)
-            .serve(front::documents::server())
-            .serve(front::maps_server().companion(views))
-            .serve(front::presence_server())
+            .serve(front::documents::server().internal())
+            .serve(front::maps_server().companion(views).internal())
+            .serve(front::presence_server().internal())
     }
 }
 

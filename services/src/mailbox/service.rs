@@ -233,6 +233,7 @@ impl MailboxService {
         };
         let server = MailboxServer::try_new(new_handler)
             .sequential()
+            .internal()
             .version(env!("CARGO_PKG_VERSION"))
             .queue(QUEUE)
             .hands_over(remaining)

@@ -65,6 +65,7 @@ impl Topics {
         };
         TopicExchangeServer::new(new_handler)
             .sequential()
+            .internal()
             .version(env!("CARGO_PKG_VERSION"))
             // A drain ends the streams of subscribers at once. Those between nodes stay, for the node's own program.
             .hands_over(|| None)

@@ -99,7 +99,7 @@ impl WorkflowServer {
             .reminder(REMINDER, RunState::remind)
             .stopping(RunState::stop)
             .deleted_by(RunState::delete)
-            .companion(admin)
+            .companion(admin.internal())
     }
 }
 

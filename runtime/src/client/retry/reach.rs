@@ -215,9 +215,8 @@ impl CallAttempts {
             );
             return Failure::not_sent(Reason::NoEndpoint, detail);
         }
-        let all = self.node.service_names();
-        let known = all.iter().filter(|name| !crate::report::is_internal_service(name, &all));
-        let known: Vec<_> = known.map(String::as_str).collect();
+        let mut known = self.node.service_names();
+        known.retain(|name| !self.node.knows_as_internal(name));
         let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
         let is_alone = self.node.snapshot().nodes().len() == 1;
         let hint = if is_alone { discovery_hint(&self.node) } else { String::new() };

@@ -59,6 +59,7 @@ pub(crate) struct Settings {
     pub(super) on_shard: bool,
     /// Whether `&self` calls always start on the actor's thread.
     pub(super) is_sequential: bool,
+    pub(super) is_internal: bool,
     pub(super) sheds_concurrent_calls: bool,
     /// Set for a service without a Rust contract.
     pub(super) described: Option<Arc<Described>>,
@@ -102,6 +103,9 @@ pub(crate) enum ServiceStartError {
          parameters; for entities, put them in a `companion`"
     )]
     NotInspectable,
+    /// The fingerprint of the service has another purpose than the mark of an internal one.
+    #[error("a raw service cannot be `internal`, nor the companion of an internal service")]
+    NotInternal,
     /// A setting for durability is invalid.
     #[error("{0}")]
     Durability(String),
@@ -158,6 +162,7 @@ impl Settings {
             layers: None,
             on_shard: false,
             is_sequential: false,
+            is_internal: false,
             sheds_concurrent_calls: true,
             described: None,
             codecs: Codec::ALL.into_iter().chain(has_protobuf.then_some(Codec::Protobuf)).collect(),
@@ -199,6 +204,9 @@ impl dyn AnyServer {
         if settings.inspection.is_some() && settings.inspected().is_none() {
             return Err(ServiceStartError::NotInspectable);
         }
+        if settings.is_internal && settings.described.is_some() {
+            return Err(ServiceStartError::NotInternal);
+        }
         if settings.exclusive_timeout == Some(Duration::ZERO) {
             return Err(ServiceStartError::NoTime);
         }
@@ -221,11 +229,16 @@ impl dyn AnyServer {
         let digest = digest.filter(|_| settings.methods().iter().all(untyped::is_untyped)).unwrap_or(0);
         let (fingerprint, is_singleton) =
             (fingerprint(settings.methods()) ^ digest, settings.placement == Placement::Singleton);
+        let fingerprint = if is_singleton { key::mark_singleton(fingerprint) } else { fingerprint };
         ServiceRecord {
             name: settings.name.to_string(),
             version: settings.version.clone(),
             weight: settings.weight,
-            fingerprint: if is_singleton { key::mark_singleton(fingerprint) } else { fingerprint },
+            fingerprint: if settings.is_internal {
+                crate::report::mark_internal(fingerprint)
+            } else {
+                fingerprint
+            },
         }
     }
 
@@ -251,6 +264,7 @@ impl dyn AnyServer {
         companions.extend(settings.extension.as_ref().map(|extension| extension.companion(&settings.name)));
         for companion in &mut companions {
             companion.make_companion_of(&settings.name, &settings.policies);
+            companion.settings_mut().is_internal |= settings.is_internal;
         }
         companions
     }

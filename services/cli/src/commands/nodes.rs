@@ -2,7 +2,7 @@
 
 use std::{process::ExitCode, time::Duration};
 
-use qmesh::NodeInfo;
+use qmesh::{NodeInfo, ServiceInfo};
 use qmesh_terminal::{
     output::{self, OutputFormat, Shade, Table, TableCell, faint},
     text,
@@ -29,6 +29,7 @@ pub(crate) async fn run(target: Target, output: OutputFormat) -> anyhow::Result<
     }
     // Ignore errors in these extra queries, since the main query succeeded.
     let about = client.about().await.ok();
+    let services = client.services().await.unwrap_or_default();
     let other_reports =
         timeout(OTHER_REPORTS_TIMEOUT, client.abouts()).await.ok().and_then(Result::ok).unwrap_or_default();
     let connected_node = client.node().to_owned();
@@ -40,7 +41,7 @@ pub(crate) async fn run(target: Target, output: OutputFormat) -> anyhow::Result<
     let headings = ["NODE", "STATE", "ID", "ADDRESS", "SERVICES", "ZONE", "PATH", "RTT"];
     let mut table = Table::new(headings).droppable(&["ID", "ZONE", "RTT", "PATH", "ADDRESS", "SERVICES"]);
     for node in &nodes {
-        table.row(row(node, &connected_node));
+        table.row(row(node, &connected_node, &services));
     }
     table.print()?;
     for why in nodes.iter().filter_map(|node| explain_path(node, &connected_node)) {
@@ -67,7 +68,7 @@ fn explain_path(node: &NodeInfo, connected_node: &str) -> Option<String> {
     Some(SessionPath { node: connected_node, peer: &node.name, path, blocked: &node.blocked }.describe())
 }
 
-fn row(node: &NodeInfo, connected_node: &str) -> [TableCell; 8] {
+fn row(node: &NodeInfo, connected_node: &str, services: &[ServiceInfo]) -> [TableCell; 8] {
     let state = match node.state.as_str() {
         "ready" => Shade::Good,
         "gone" => Shade::Bad,
@@ -93,7 +94,10 @@ fn row(node: &NodeInfo, connected_node: &str) -> [TableCell; 8] {
         ),
         TableCell::new(node.id.chars().take(6).collect(), Shade::Faint),
         TableCell::new(addresses.join("\n"), Shade::Plain),
-        TableCell::new(service_list::in_brief(&node.services), Shade::Plain),
+        TableCell::new(
+            service_list::in_brief(node.services.iter().map(String::as_str), services),
+            Shade::Plain,
+        ),
         TableCell::new(node.zone.clone().unwrap_or_default(), Shade::Plain),
         TableCell::new(
             path.unwrap_or_else(|| "-".to_owned()),

@@ -7,10 +7,7 @@ use std::{
     time::Duration,
 };
 
-use qmesh::{
-    __cli::has_placeholder_types, ControlClient, ControlError, MethodInfo, ServiceInfo,
-    diagnostics::is_internal_service,
-};
+use qmesh::{__cli::has_placeholder_types, ControlClient, ControlError, MethodInfo, ServiceInfo};
 use qmesh_terminal::{
     exit::{Exit, Problem},
     output::{self, OutputFormat, Shade, Table, TableCell, faint},
@@ -70,9 +67,7 @@ async fn services(
         return Ok(output::line("no node serves anything; start one that does: qmesh serve echo.Echo")?);
     }
     let mut table = Table::new(["SERVICE", "NODES", "VERSION"]).droppable(&["VERSION"]);
-    let names: Vec<_> = services.iter().map(|service| service.name.as_str()).collect();
-    let (internal, own): (Vec<_>, Vec<_>) =
-        services.iter().partition(|service| is_internal_service(&service.name, &names));
+    let (internal, own): (Vec<_>, Vec<_>) = services.iter().partition(|service| service.internal);
     let (unfolded, folded): (Vec<_>, Vec<_>) = internal.into_iter().partition(|service| {
         shows_internal || own.is_empty() || service.nodes.is_empty() || !service.warming.is_empty()
     });
@@ -120,11 +115,8 @@ pub(crate) async fn find(
         Match::Close(name) => Some(name.to_owned()),
         Match::None => None,
     };
-    let known = if services.is_empty() {
-        "none".to_owned()
-    } else {
-        service_list::in_brief(&Vec::from_iter(known()))
-    };
+    let known =
+        if services.is_empty() { "none".to_owned() } else { service_list::in_brief(known(), &services) };
     Ok(Err(UnknownService { known, similar }))
 }
 

@@ -194,6 +194,7 @@ fn a_healthy_internal_service_is_folded_until_a_key_or_a_filter_asks_for_it() {
 
     let mut snapshot = shop();
     snapshot.services[0].service = "state.shop.Cart".to_owned();
+    snapshot.services[0].endpoints[0].load.internal = true;
     let after = |keys: &str, snapshot: &MeshRates| {
         let mut view = ViewState::new();
         for key in keys.chars() {
