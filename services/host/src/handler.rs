@@ -59,7 +59,7 @@ pub(crate) struct Handler(pub(crate) Arc<Version>);
 impl Version {
     pub(crate) fn new(definition: Definition, catalog: Arc<Catalog>) -> Self {
         // Reminders count as one further method.
-        let pool = Pool::new(definition.contract.methods().len() + 1);
+        let pool = Pool::new(definition.contract.methods().len() + 1, definition.entity.is_some());
         Self { definition, pool, catalog, reminded: broadcast::Sender::new(REMINDED_MAX) }
     }
 

@@ -65,6 +65,8 @@ pub(crate) struct Pool {
     queue: tokio::sync::Mutex<()>,
     /// For each method, orders the calls that have stepped out of `queue`.
     aside: Vec<tokio::sync::Mutex<()>>,
+    /// Entities have no common order, so their calls step aside at once.
+    has_entities: bool,
     released: Arc<Notify>,
     /// Set while the service stops, so that no call waits for a further worker.
     pub(crate) is_stopping: AtomicBool,
@@ -134,8 +136,12 @@ impl Offer {
 }
 
 impl Pool {
-    pub(crate) fn new(methods: usize) -> Self {
-        Self { aside: std::iter::repeat_with(Default::default).take(methods).collect(), ..Self::default() }
+    pub(crate) fn new(methods: usize, has_entities: bool) -> Self {
+        Self {
+            aside: std::iter::repeat_with(Default::default).take(methods).collect(),
+            has_entities,
+            ..Self::default()
+        }
     }
 
     pub(crate) fn add(&self, offer: Arc<Offer>) {
@@ -161,7 +167,7 @@ impl Pool {
         }
         let waiting = pin!(async {
             let first = self.queue.lock().await;
-            while is_next() {
+            while is_next() && !(self.has_entities && self.limits_each_method()) {
                 if let Ok(slot) = timeout(STEP_ASIDE_AFTER, self.next_slot(method)).await {
                     return slot;
                 }

@@ -3,20 +3,13 @@
 use std::time::Duration;
 
 use axum::{body::Body, extract::Request, response::Response};
-use futures_util::{SinkExt as _, StreamExt as _, future::join_all, stream};
+use futures_util::{StreamExt as _, future::join_all, stream};
 use http_body_util::BodyExt as _;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use qmesh::Failure;
 use qmesh_http::Proxy;
-use tokio::{
-    io::AsyncWriteExt as _,
-    time::{Instant, sleep},
-};
-use tokio_tungstenite::{
-    WebSocketStream, client_async,
-    tungstenite::{Message, handshake::server::create_response_with_body, protocol::Role},
-};
+use tokio::time::{Instant, sleep};
 
 use crate::{fixture::*, proxy::connect};
 
@@ -148,44 +141,6 @@ async fn a_long_poll_fails_on_a_draining_port_and_leaves_a_draining_instance() {
     });
     response.unwrap_err();
     finish(script.mesh).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_websocket_is_closed_with_1012_after_its_current_frame() {
-    for node in [CALLER, SERVER] {
-        let mut script = Scripted::start().await;
-        let stream = connect(&script.mesh, &Proxy::new(&script.mesh.node(CALLER)));
-        let (near, mut far) = tokio::join!(client_async("ws://web.mesh/", stream), async {
-            let (request, respond) = script.accept().await;
-            respond.send(create_response_with_body(&request, Body::empty).unwrap()).unwrap();
-            let upgraded = TokioIo::new(hyper::upgrade::on(request).await.unwrap());
-            WebSocketStream::from_raw_socket(upgraded, Role::Server, None).await
-        });
-        let (mut near, _) = near.unwrap();
-        let sent = [Message::Binary(pattern(LONG)), Message::Binary(pattern(300)), Message::text("hi")];
-        let is_restart =
-            |message| matches!(message, Message::Close(Some(frame)) if u16::from(frame.code) == 1012);
-        let start = Instant::now();
-        let serving = async {
-            for message in &sent[..2] {
-                far.send(message.clone()).await.unwrap();
-            }
-            far.get_mut().write_all(b"\x81\x02h").await.unwrap();
-            sleep(2 * SECOND).await;
-            far.get_mut().write_all(b"i\x81\x04late").await.unwrap();
-            assert!(is_restart(far.next().await.unwrap().unwrap()));
-            drop(far);
-        };
-        tokio::join!(script.mesh.stop(node), serving, async {
-            for message in &sent {
-                assert!(near.next().await.unwrap().unwrap() == *message);
-            }
-            assert!(is_restart(near.next().await.unwrap().unwrap()));
-            assert!(near.next().await.is_none());
-        });
-        assert!(start.elapsed() < 4 * SECOND);
-        finish(script.mesh).await;
-    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -48,6 +48,45 @@ async fn a_websocket_reaches_a_router_and_outlasts_the_timeout() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_drain_closes_a_websocket_with_1012_after_its_current_frame() {
+    for node in [CALLER, SERVER] {
+        let mut script = Scripted::start().await;
+        let stream = connect(&script.mesh, &Proxy::new(&script.mesh.node(CALLER)));
+        let (near, mut far) = tokio::join!(client_async("ws://web.mesh/", stream), async {
+            let (request, respond) = script.accept().await;
+            respond.send(create_response_with_body(&request, axum::body::Body::empty).unwrap()).unwrap();
+            let upgraded = TokioIo::new(hyper::upgrade::on(request).await.unwrap());
+            WebSocketStream::from_raw_socket(upgraded, Role::Server, None).await
+        });
+        let (mut near, _) = near.unwrap();
+        let sent = [Message::Binary(pattern(LONG)), Message::Binary(pattern(300)), Message::text("hi")];
+        let is_restart =
+            |message| matches!(message, Message::Close(Some(frame)) if u16::from(frame.code) == 1012);
+        let start = Instant::now();
+        let serving = async {
+            for message in &sent[..2] {
+                far.send(message.clone()).await.unwrap();
+            }
+            far.get_mut().write_all(b"\x81\x02h").await.unwrap();
+            sleep(2 * SECOND).await;
+            far.get_mut().write_all(b"i\x81\x04late").await.unwrap();
+            assert!(is_restart(far.next().await.unwrap().unwrap()));
+            drop(far);
+        };
+        tokio::join!(script.mesh.stop(node), serving, async {
+            for message in &sent {
+                assert!(near.next().await.unwrap().unwrap() == *message);
+            }
+            assert!(is_restart(near.next().await.unwrap().unwrap()));
+            assert!(near.next().await.is_none());
+            drop(near);
+        });
+        assert!(start.elapsed() < 4 * SECOND);
+        finish(script.mesh).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn pages_of_other_sites_and_hosts_outside_the_mesh_are_refused() {
     let mesh = serve(1, |_| web(echo())).await;
     let by_host = Proxy::new(&mesh.node(CALLER));
