@@ -9,6 +9,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::{
     call::{Failure, Reason},
     config::Limits,
+    contract::Cause,
     wire::{
         FRAME_OVERHEAD,
         frame::{FrameError, Frames, RawFrame, kind},
@@ -107,7 +108,7 @@ fn refused(opened_method: Option<&OpenedMethod>) -> Failure {
         return Failure::not_sent(Reason::Protocol, "the service's response does not list this method");
     };
     let reason = if opened_method.unknown { Reason::UnknownMethod } else { Reason::Incompatible };
-    Failure::not_executed(reason, opened_method.refused.clone())
+    Failure::not_executed(reason, opened_method.refused.clone()).with_cause(Some(Cause::Public))
 }
 
 /// Checks the sizes of arguments and metadata.

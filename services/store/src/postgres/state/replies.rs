@@ -91,7 +91,10 @@ impl Lookups {
             (&ids, Type::BYTEA_ARRAY),
             (&bytes_max, Type::INT4_ARRAY),
         ];
-        let rows = link.query(Options { lane: Lane::Second, ..Options::READ }, REPLIES, parameters).await?;
+        // Do not wait for a periodic scan while no commit runs.
+        let lane =
+            if !link.is_idle(Lane::Second) && link.is_idle(Lane::First) { Lane::First } else { Lane::Second };
+        let rows = link.query(Options { lane, ..Options::READ }, REPLIES, parameters).await?;
         Ok(rows.iter().map(|row| bytes(row, 0)).collect::<Result<_, _>>()?)
     }
 }
