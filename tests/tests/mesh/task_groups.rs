@@ -161,7 +161,7 @@ async fn the_panics_of_a_restricted_service_and_of_its_policy_quote_no_data() {
         assert!(caller.name() == "node-0", "{EXPECTED_PANIC}");
         qmesh::Decision::Allow
     });
-    let _served = node.serve(server).await.unwrap();
+    let _served = NodeRef::from(&node).serve(server).await.unwrap();
     node.client_named::<KilnClient>("vault").panic().await.unwrap_err();
     mesh.node(1).client_named::<KilnClient>("vault").start_loop().await.unwrap_err();
     let found = findings(&mesh, "panicked").await;
