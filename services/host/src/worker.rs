@@ -84,7 +84,7 @@ pub(crate) struct Running {
     /// The handler's calls that have not finished.
     nested: FuturesUnordered<Nested>,
     /// Learns whether there are any such calls, when that changes.
-    pub(crate) on_nested: Option<Box<dyn Fn(bool) + Send>>,
+    pub(crate) on_nested: Option<Box<dyn Fn(bool) + Send + Sync>>,
     is_answered: bool,
 }
 
