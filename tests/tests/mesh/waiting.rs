@@ -115,7 +115,8 @@ async fn a_limit_on_calls_can_be_set_refuses_and_is_reported() {
         let (mesh, desk, clerk) = start(limits).await;
         let polls = hold_polls(&desk, 10, 0).await;
         assert_eq!(clerk.0.load(Relaxed), 10);
-        assert_eq!(desk.ping().await.unwrap_err().reason(), Reason::Overloaded);
+        // The client retries until its deadline, which must come before that of the long polls.
+        assert_eq!(desk.ping().timeout(2 * SECOND).await.unwrap_err().reason(), Reason::Overloaded);
         assert_reported(&mesh, reporter, limits[0].0).await;
         drop(polls);
         desk.ping().await.unwrap();
