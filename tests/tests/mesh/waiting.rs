@@ -132,7 +132,8 @@ async fn a_burst_of_streams_waits_and_lasting_ones_are_refused_while_calls_pass(
         sleep(2 * SECOND).await;
     });
     join_all(burst).await;
-    assert_eq!(NodeRef::from(&mesh.node(SERVER)).limiter(Limit::SessionStreams).times_reached(), 0);
+    // Those that waited for over a second are reported too.
+    assert_eq!(NodeRef::from(&mesh.node(SERVER)).limiter(Limit::SessionStreams).times_reached(), 8);
     let feeds = join_all((0..4).map(async |_| desk.feed().await.unwrap())).await;
     assert_eq!(desk.feed().await.unwrap_err().reason(), Reason::Overloaded);
     assert_reported(&mesh, SERVER, Limit::SessionStreams).await;

@@ -107,10 +107,7 @@ async fn long_polls_at_the_limit_leave_room_for_other_routes() {
     let client = client(&mesh, CALLER);
     let mut polls: JoinSet<_> = (0..7).map(|_| client.send(get("/poll"))).collect();
     sleep(SECOND / 4).await;
-    // The client retries until its deadline, which must come before that of the long polls.
-    let mut another = get("/poll");
-    another.headers_mut().insert("qmesh-timeout-ms", 500.into());
-    assert_eq!(client.send(another).await.unwrap_err().reason(), qmesh::Reason::Overloaded);
+    assert_eq!(client.send(get("/poll")).await.unwrap_err().reason(), qmesh::Reason::Overloaded);
     assert_eq!(client.send(post("")).await.unwrap().status(), 200);
     assert!(polls.try_join_next().is_none());
     drop(polls);
