@@ -253,8 +253,8 @@ impl Plan<'_> {
         }
         if let Some(Secret(location)) = &hosting.state_store {
             node = node.state_store(location.trim());
-            node.state_store.variables = store_variables().collect();
         }
+        node.state_store.variables = store_variables().collect();
         node = node.await_restore(hosting.await_restore);
         if hosting.require_policy {
             node = node.require_policy();

@@ -54,8 +54,10 @@ async fn keep(line: &str) -> anyhow::Result<ExitCode> {
         ));
     }
     let mut command = executable::shell(line);
-    command.env_remove(LINE_VARIABLE).stdin(Stdio::null()).stdout(io::stderr());
+    command.env_remove(LINE_VARIABLE).stdin(Stdio::piped()).stdout(io::stderr());
     let mut group = ProcessGroup::spawn(&mut command).context("cannot start the shell")?;
+    // Some tools, such as `esbuild --watch`, exit when their input ends.
+    let _input = group.leader.stdin.take();
     let outcome = supervise(&mut group).await;
     stop_all(&mut group, ABORT_GRACE).await.context("the program cannot be stopped")?;
     outcome

@@ -137,7 +137,7 @@ async fn a_closed_output_stops_the_programs() {
 
 #[tokio::test]
 async fn a_crash_loop_is_reported_and_a_change_restarts_only_its_program() {
-    let host = host_with("web: sh web.sh\nother: echo $$ >> pids; sleep 300");
+    let host = host_with("web: sh web.sh\nother: echo $$ >> pids; read input");
     write(&host, "web.sh", "exit 7");
     let mut up = up(&host, &["--watch"]).await;
     let other = pids(&host, 0).await;
@@ -177,6 +177,17 @@ async fn a_host_joins_once_for_its_programs_and_is_revoked_with_them() {
     assert!(exchange(&first, "POST /clock.Clock/Now", "", "{}").await.starts_with("HTTP/1.1 200"));
     let revoked = cellar.json(&["ca", "revoke", "attic"]).await;
     assert_eq!(revoked["also_revoked"], json!(["echo.2.attic", "echo.attic"]));
+}
+
+#[tokio::test]
+async fn only_the_first_copy_has_a_state_file() {
+    let host = host_with(&format!("maps: '{}' map serve", env!("CARGO_BIN_EXE_qmesh")));
+    let mut up = up(&host, &["--copies=maps=2"]).await;
+    assert!(up.wait_for_stdout("only the first copy").await.contains("maps.2"));
+    let has_file =
+        |node: &str| host.path().join(format!(".qmesh/nodes/{node}/state-replica.MapOwner.db")).exists();
+    within(STEP_TIMEOUT, "the first copy opens its store", || has_file("maps")).await;
+    assert!(!has_file("maps.2"));
 }
 
 #[tokio::test]

@@ -5,6 +5,7 @@ use std::{
     env,
     ffi::OsStr,
     fs,
+    io::Read as _,
     path::{Path, PathBuf},
 };
 
@@ -29,6 +30,11 @@ const LANGUAGES: [Language; 6] = [
 const INPUT_EXTENSIONS: [&str; 12] =
     ["sh", "pl", "lua", "jar", "exe", "bat", "cmd", "toml", "yaml", "yml", "conf", "ini"];
 
+/// Maximum files that a command and its shell scripts name. Further ones are not watched.
+const NAMED_FILES_MAX: usize = 256;
+/// How much of a file is searched for commands or imports.
+const SCRIPT_BYTES_MAX: u64 = 64 << 10;
+
 struct Language {
     tools: &'static [&'static str],
     extensions: &'static [&'static str],
@@ -49,7 +55,12 @@ impl Sources {
     /// Finds the files that exist now. `root` is the directory in which the command starts.
     pub(super) fn of(launch: &Launch, root: &Path) -> Self {
         let mut sources = Self::default();
-        let mut dir = root.to_owned();
+        sources.add_line(launch, root, &mut root.to_owned());
+        sources
+    }
+
+    /// `dir` is the shell's current directory.
+    fn add_line(&mut self, launch: &Launch, root: &Path, dir: &mut PathBuf) {
         let mut follows_cd = false;
         for word in words(&expand(launch)) {
             let path = dir.join(&word);
@@ -57,24 +68,28 @@ impl Sources {
             let tool = tool.trim_end_matches(|last: char| last.is_ascii_digit());
             for language in &LANGUAGES {
                 if language.tools.contains(&tool) || language.extensions.contains(&extension(&path)) {
-                    sources.extensions.extend(language.extensions);
+                    self.extensions.extend(language.extensions);
                 }
             }
             let python_module = dir.join(format!("{}.py", word.replace('.', "/")));
-            if sources.extensions.contains("py") && python_module.is_file() {
-                sources.files.insert(python_module);
+            if self.extensions.contains("py") && python_module.is_file() {
+                self.files.insert(python_module);
             }
-            if follows_cd {
+            if follows_cd && path.is_dir() {
                 dir.clone_from(&path);
             }
             follows_cd = word == "cd";
             if is_input(&path) {
-                sources.files.insert(path);
+                if self.files.len() < NAMED_FILES_MAX && self.files.insert(path.clone()) {
+                    let mut dir = dir.clone();
+                    for line in shell_lines(&path) {
+                        self.add_line(&Launch { line, variables: launch.variables.clone() }, root, &mut dir);
+                    }
+                }
             } else if path.is_dir() && !root.starts_with(&path) {
-                sources.dirs.insert(path);
+                self.dirs.insert(path);
             }
         }
-        sources
     }
 
     /// Whether the command names this file, or a directory with this source file.
@@ -83,23 +98,58 @@ impl Sources {
             || self.may_import(path) && self.dirs.iter().any(|dir| path.starts_with(dir))
     }
 
-    /// Whether a script that the command names appears to import this file.
-    pub(super) fn imports(&self, path: &Path) -> bool {
-        let module = path.file_stem().and_then(OsStr::to_str).unwrap_or_default();
-        let is_import = |line: &str| {
-            let mut words =
-                line.split(|character: char| !character.is_alphanumeric() && !"_-".contains(character));
-            ["import", "from", "require"].iter().any(|keyword| line.contains(keyword))
-                && words.any(|word| word == module)
-        };
-        let mut scripts = self.files.iter().filter(|file| self.may_import(file));
-        scripts.any(|script| fs::read_to_string(script).is_ok_and(|text| text.lines().any(is_import)))
+    /// Whether a script that the command names appears to import this file, also through others of `all`.
+    pub(super) fn imports(&self, path: &Path, all: &[PathBuf]) -> bool {
+        let mut unread: Vec<&PathBuf> = self.files.iter().filter(|file| self.may_import(file)).collect();
+        let mut unreached: Vec<&PathBuf> = all.iter().filter(|file| self.may_import(file)).collect();
+        while let Some(script) = unread.pop() {
+            let text = read_start(script);
+            let words: BTreeSet<&str> = text
+                .lines()
+                .filter(|line| ["import", "from", "require"].iter().any(|keyword| line.contains(keyword)))
+                .flat_map(|line| {
+                    line.split(|character: char| !character.is_alphanumeric() && !"_-".contains(character))
+                })
+                .collect();
+            if words.contains(module_name(path)) {
+                return true;
+            }
+            unread.extend(unreached.extract_if(.., |file| words.contains(module_name(file))));
+        }
+        false
     }
 
     /// Whether the file is in one of the command's languages.
     pub(super) fn may_import(&self, path: &Path) -> bool {
         self.extensions.contains(extension(path))
     }
+}
+
+/// The name by which other files import this one.
+fn module_name(path: &Path) -> &str {
+    let name = match path.file_stem() {
+        Some(stem) if stem == "__init__" || stem == "index" => path.parent().and_then(Path::file_name),
+        stem => stem,
+    };
+    name.and_then(OsStr::to_str).unwrap_or_default()
+}
+
+/// The lines of a shell script without its comments, or none for another file.
+fn shell_lines(path: &Path) -> Vec<String> {
+    let text = read_start(path);
+    let names_shell = text.starts_with("#!")
+        && text.lines().take(1).flat_map(str::split_whitespace).any(|word| word.ends_with("sh"));
+    if extension(path) != "sh" && !names_shell {
+        return Vec::new();
+    }
+    text.lines().filter(|line| !line.trim_start().starts_with('#')).map(str::to_owned).collect()
+}
+
+/// Returns no text for an unreadable file, which the program reports itself.
+fn read_start(path: &Path) -> String {
+    let mut bytes = Vec::new();
+    let read = fs::File::open(path).and_then(|file| file.take(SCRIPT_BYTES_MAX).read_to_end(&mut bytes));
+    read.map(|_length| String::from_utf8_lossy(&bytes).into_owned()).unwrap_or_default()
 }
 
 fn extension(path: &Path) -> &str {
@@ -176,10 +226,31 @@ mod tests {
             let variables = [("SCRIPT".to_owned(), Some("run.sh".into()))].into();
             let sources = Sources::of(&Launch { line: line.to_owned(), variables }, root.path());
             assert_eq!(sources.files, [root.path().join(file)].into(), "{line}");
-            assert_eq!(sources.imports(Path::new("stock.py")), imported.is_some(), "{line}");
+            assert_eq!(sources.imports(Path::new("stock.py"), &[]), imported.is_some(), "{line}");
             let found = ["lib.py", "lib.ts"].into_iter().find(|file| sources.may_import(Path::new(file)));
             assert_eq!(found, imported, "{line}");
         }
+    }
+
+    #[test]
+    fn shell_scripts_and_indirect_imports_are_followed() {
+        let root = tempfile::tempdir().unwrap();
+        let files = [
+            ("start.sh", "# python other.py\necho start.sh\nexec python web.py"),
+            ("web.py", "import views"),
+            ("views.py", "import web, jobs"),
+            ("jobs.py", ""),
+            ("other.py", "import jobs"),
+        ];
+        let all = files.map(|(name, text)| {
+            fs::write(root.path().join(name), text).unwrap();
+            root.path().join(name)
+        });
+        let [_, web, _, jobs, other] = &all;
+        let sources =
+            Sources::of(&Launch { line: "sh start.sh".to_owned(), variables: [].into() }, root.path());
+        assert!(sources.names(web) && sources.imports(jobs, &all));
+        assert!(!sources.names(other) && !sources.imports(other, &all));
     }
 
     proptest::proptest! {

@@ -131,7 +131,7 @@ impl Watcher {
     fn scan(&mut self, supervisors: &[Arc<Supervisor>]) {
         let sources = self.sources();
         let files = self.files(&sources);
-        let changed = self.changes.scan(files);
+        let changed = self.changes.scan(files.clone());
         let definition = changed.iter().find(|path| self.definitions.contains(path));
         let redefined = if definition.is_some() { self.reload() } else { BTreeSet::new() };
         for ((copy, own), supervisor) in self.copies.iter().zip(&sources).zip(supervisors) {
@@ -140,7 +140,7 @@ impl Watcher {
                     || self.paths_of(copy).any(|watched| path.starts_with(watched))
                     || own.names(path)
                     || own.may_import(path)
-                        && (!sources.iter().any(|other| other.names(path)) || own.imports(path))
+                        && (!sources.iter().any(|other| other.names(path)) || own.imports(path, &files))
             };
             let cause = definition
                 .filter(|_| redefined.contains(&copy.name))
