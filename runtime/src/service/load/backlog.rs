@@ -16,6 +16,8 @@ use super::trend::{Rise, Sample, Trend};
 /// A call is rejected if its expected latency exceeds this share of its remaining time. The rest is the margin
 /// for variance, since a call cannot be taken back from the queue.
 const LATENCY_SHARE_MAX: f64 = 0.67;
+/// The share until a call was late or rejected. It exceeds 1, so that a batch that fits is not shed by an estimate.
+const FIRST_LATENCY_SHARE_MAX: f64 = 1.1;
 /// Shedding begins only once latencies have reached this share of a call's time.
 const LATENCY_SHARE_MIN: f64 = 0.125;
 /// The front is the median of this many finished calls. Calls up to this position are never rejected.
@@ -40,7 +42,9 @@ const INSTANT_SHARE: f64 = 1.0 / 128.0;
 const LONE_BYPASSES_MAX: u32 = 16;
 /// Shedding stops if the throughput has fallen by this factor, because it then does not lower the latency.
 const SLOWDOWN_MAX: f64 = 2.5;
-/// Shedding stops after this time without a rejection.
+/// An estimate is kept for this many timeouts after a rejection, since a failed health check may stop all calls.
+const TIMEOUTS_KEPT: u32 = 6;
+/// The least time for which it is kept.
 const SHEDDING_KEPT: Duration = Duration::from_secs(5);
 /// A probe is admitted after the time of this many calls, so that a wrong estimate is corrected.
 const PROBE_AFTER_CALLS: f64 = 8.0;
@@ -80,6 +84,8 @@ struct Shedding {
     rise: Rise,
     best_seconds_per_call: f64,
     until: Instant,
+    /// Whether calls have been late or rejected since the queue last emptied without a loss.
+    is_confirmed: bool,
 }
 
 /// A call that has started.
@@ -123,7 +129,7 @@ impl Backlog {
     }
 
     pub(super) fn is_unused(&self, now: Instant) -> bool {
-        self.running == 0 && now - self.last_start >= SHEDDING_KEPT
+        self.running == 0 && !self.is_shedding(now) && now - self.last_start >= SHEDDING_KEPT
     }
 
     pub(super) const fn is_idle(&self) -> bool {
@@ -140,19 +146,22 @@ impl Backlog {
     /// Returns the expected latency of a new call if that call must be rejected.
     pub(super) fn refusal(&mut self, key_bit: u64, remaining: Duration, now: Instant) -> Option<Duration> {
         let position = self.next_position();
-        let Shedding { rise, until, .. } = self.shedding.as_mut().filter(|shedding| now < shedding.until)?;
+        let Shedding { rise, until, is_confirmed, .. } =
+            self.shedding.as_mut().filter(|shedding| now < shedding.until)?;
         let expected = position * rise.seconds_per_call();
+        let share_max = if *is_confirmed { LATENCY_SHARE_MAX } else { FIRST_LATENCY_SHARE_MAX };
         let silence = (now - self.last_finish).as_secs_f64();
         let probe_after = (PROBE_AFTER_CALLS * rise.seconds_per_call()).max(silence / 2.0);
         if self.running == 0
             || position <= FRONT_CALLS as f64
-            || expected < LATENCY_SHARE_MAX * remaining.as_secs_f64()
+            || expected < share_max * remaining.as_secs_f64()
             || (now - self.last_start).as_secs_f64() > probe_after
             || (rise.key_bits & key_bit == 0 && rise.key_bits.count_ones() <= HOT_KEYS_MAX)
         {
             return None;
         }
-        *until = now + SHEDDING_KEPT;
+        *is_confirmed = true;
+        *until = (*until).max(now + SHEDDING_KEPT.max(remaining * TIMEOUTS_KEPT));
         Duration::try_from_secs_f64(expected).ok()
     }
 
@@ -167,7 +176,8 @@ impl Backlog {
             self.shedding = self.detect_overload(remaining.as_secs_f64()).map(|rise| Shedding {
                 rise,
                 best_seconds_per_call: rise.seconds_per_call(),
-                until: now + SHEDDING_KEPT,
+                until: now + SHEDDING_KEPT.max(remaining),
+                is_confirmed: self.losses >= LOSSES_MIN,
             });
         }
         Started {
@@ -185,6 +195,9 @@ impl Backlog {
         self.running -= 1;
         self.lone_bypasses = 0;
         self.losses = self.losses.saturating_add(1);
+        if let Some(shedding) = &mut self.shedding {
+            shedding.is_confirmed |= self.losses >= LOSSES_MIN;
+        }
         self.has_untested_evidence |= SCORES_AFTER_LOSSES.iter().any(|(losses, _)| *losses == self.losses);
         if call.number + call.position / 2 < self.front {
             self.add_disorder();
@@ -318,12 +331,14 @@ impl Backlog {
     fn learn(&mut self, sample: Sample) {
         self.last_seconds = sample.seconds;
         let was_wrong = std::mem::take(&mut self.losses) >= LOSSES_MIN;
-        let Some(Shedding { rise, best_seconds_per_call: best, .. }) = &mut self.shedding else {
+        let Some(Shedding { rise, best_seconds_per_call: best, is_confirmed, .. }) = &mut self.shedding
+        else {
             for (trend, density) in self.trends.iter_mut().zip(DENSITIES) {
                 self.has_untested_evidence |= trend.offer(sample, density);
             }
             return;
         };
+        *is_confirmed &= was_wrong || self.running > 0;
         // Average over half the queue, but over at least 16 calls.
         let kept = if was_wrong { 0.25 } else { 1.0 - 2.0 / sample.position.max(32.0) };
         rise.seconds = rise.seconds * kept + sample.seconds;

@@ -74,6 +74,11 @@ impl ServiceCore {
     ) -> Option<Failure> {
         let backlogs = &self.shedder.backlogs;
         let deadline = deadline.filter(|_| backlogs.may_shed())?;
+        // Rejecting a call of this service's own handler would waste the work that was admitted.
+        if labels.waiter().is_some_and(|waiter| waiter.handler != 0 && waiter.entity == self.address() as u64)
+        {
+            return None;
+        }
         let now = Instant::now();
         backlogs.refusal(class, key_bit(labels), deadline - now, now).map(|wait| self.shedder.shed(wait))
     }

@@ -112,3 +112,47 @@ fn shedding_ends_when_the_server_is_fast_again() {
     });
     assert!((200..400).contains(&counts.rejected), "{counts:?}");
 }
+
+#[test]
+fn batches_that_fit_their_deadline_are_not_rejected() {
+    let backlogs = Backlogs::default();
+    let class = Class { method: 0, route: 0 };
+    let mut now = Instant::now();
+    for _ in 0..8 {
+        let start = |_| {
+            assert_eq!(backlogs.refusal(class, 1, TIMEOUT, now), None);
+            backlogs.start(class, 1, TIMEOUT, now)
+        };
+        let tickets: Vec<_> = (0..44).map(start).collect();
+        for pair in tickets.chunks(2) {
+            now += TIMEOUT / 25;
+            pair.iter().for_each(|ticket| backlogs.end(*ticket, Some(now)));
+        }
+    }
+}
+
+#[test]
+fn an_estimate_outlasts_a_gap_in_the_calls() {
+    let backlogs = Backlogs::default();
+    let class = Class { method: 0, route: 0 };
+    let timeout = 10 * TIMEOUT;
+    let mut now = Instant::now();
+    let mut tickets = Vec::new();
+    for finished in 0..10 {
+        tickets.extend((0..4).map(|_| backlogs.start(class, 1, timeout, now)));
+        now += TIMEOUT;
+        backlogs.end(tickets[finished], Some(now));
+    }
+    assert!(backlogs.refusal(class, 1, timeout, now).is_some());
+    tickets[10..].iter().for_each(|ticket| backlogs.end(*ticket, None));
+    now += 3 * timeout;
+    let probe = backlogs.start(class, 1, timeout, now);
+    now += TIMEOUT;
+    backlogs.end(probe, Some(now));
+    let admit = |_| match backlogs.refusal(class, 1, timeout, now) {
+        None => Some(backlogs.start(class, 1, timeout, now)),
+        Some(_) => None,
+    };
+    let admitted = (0..40).filter_map(admit).count();
+    assert!((5..10).contains(&admitted), "{admitted}");
+}
