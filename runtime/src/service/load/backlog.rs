@@ -338,7 +338,7 @@ impl Backlog {
             }
             return;
         };
-        *is_confirmed &= was_wrong || self.running > 0;
+        *is_confirmed &= was_wrong || self.running > 0 || sample.position <= FRONT_CALLS as f64;
         // Average over half the queue, but over at least 16 calls.
         let kept = if was_wrong { 0.25 } else { 1.0 - 2.0 / sample.position.max(32.0) };
         rise.seconds = rise.seconds * kept + sample.seconds;
