@@ -17,6 +17,7 @@ import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from typing import Any
 
 import grpc
 import memory_clients as clients
@@ -137,7 +138,7 @@ def calls(node: Node) -> None:
 
 def http2(node: Node) -> None:
     node.start(*SERVE, limits="gateway.requests_per_connection=2")
-    channel = node.held.enter_context(grpc.insecure_channel(f"127.0.0.1:{node.ports['gateway']}"))
+    channel: Any = node.held.enter_context(grpc.insecure_channel(f"127.0.0.1:{node.ports['gateway']}"))
     every_100_ms = b"\x08\x64"
     streams = [channel.unary_stream(TICKS[0])(every_100_ms) for _ in range(2)]
     for stream in streams:
