@@ -102,12 +102,12 @@ enum OnStop {
 }
 
 #[derive(Clone, Debug)]
-struct Owners {
-    callers: String,
-    mailboxes: String,
+pub(crate) struct Owners {
+    pub(crate) callers: String,
+    pub(crate) mailboxes: String,
 }
 
-fn parse_owners(typed: &str) -> Result<Owners, String> {
+pub(crate) fn parse_owners(typed: &str) -> Result<Owners, String> {
     let (callers, mailboxes) =
         typed.split_once('=').ok_or("write CALLERS=MAILBOXES, for example client/ops=*")?;
     Ok(Owners { callers: callers.trim().to_owned(), mailboxes: mailboxes.trim().to_owned() })
