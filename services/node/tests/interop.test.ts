@@ -20,7 +20,7 @@ await once(probe, "listening");
 const gateway = `127.0.0.1:${(probe.address() as AddressInfo).port}`;
 await once(probe.close(), "close");
 
-const node = await testNode({ gateway, gatewayAllow: "shop.Shelf/*", withoutProof: "anonymous" });
+const node = await testNode({ gateway, gatewayAllow: ["shop.Shelf/*", "shop.Relay/*"], withoutProof: "anonymous" });
 after(() => node.close());
 
 const Item = z.object({ name: z.string(), count: z.int(), serial: z.int64(), label: bytes() }).meta({ id: "Item" });
@@ -52,6 +52,20 @@ test("the gateway serves JSON and GraphQL", async () => {
   const query = '{ shopShelf_findItem(name: "pear") { name serial label } }';
   assert.deepEqual(await (await post("graphql", { query })).json(), { data: { shopShelf_findItem: { name: "pear", serial: PEAR.serial, label: "AQID" } } });
   assert.deepEqual(await (await post("graphql", { query: "mutation { shopShelf_clear }" })).json(), { data: { shopShelf_clear: true } });
+});
+
+test("the gateway withholds an UNKNOWN that a handler has not caught", async (t) => {
+  const Relay = contract("shop.Relay", { fail: { input: z.object({ hops: z.int() }) } });
+  const relay = await serve(Relay, {
+    async fail({ hops }): Promise<void> {
+      if (hops === 0) throw new StatusError("UNKNOWN", "a secret");
+      await client(Relay).fail({ hops: hops - 1 });
+    },
+  });
+  t.after(() => relay.close());
+  await assert.rejects(client(Relay).fail({ hops: 2 }), { message: "a secret" });
+  assert.match(await (await post("shop.Relay/Fail", { hops: 0 })).text(), /a secret/);
+  assert.match(await (await post("shop.Relay/Fail", { hops: 2 })).text(), /^(?!.*secret).*error id/s);
 });
 
 test("generated types fit a Rust service and a Node service", async (t) => {

@@ -225,7 +225,6 @@ async fn forward_with_delay(mut client: TcpStream, socket: PathBuf) -> anyhow::R
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a measurement that needs PostgreSQL; `tests/long lookups` runs it"]
-#[expect(clippy::print_stdout, reason = "it reports its measurements")]
 async fn the_time_of_idempotent_calls_with_a_distant_database() {
     let server = postgres::Server::start();
     let socket = server.file(&format!(".s.PGSQL.{}", server.port()));
