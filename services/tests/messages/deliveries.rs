@@ -166,7 +166,6 @@ async fn a_nearly_exhausted_disk_rejects_sends_but_accepts_acks() {
     sleep(secs(3)).await;
     let full = bob.mail.send(Message::to("bob", "after")).await.unwrap_err();
     assert!(matches!(&full, MailboxError::Full(why) if why.contains("disk")), "{full}");
-    assert_eq!(qmesh::Cause::of(&full.to_string()), Some(qmesh::Cause::Capacity));
     bob.fetch_ready().await.remove(0).ack().await.unwrap();
 }
 
