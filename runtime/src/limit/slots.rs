@@ -12,7 +12,7 @@ use super::limiter::Limiter;
 use crate::contract::{Failure, Reason};
 
 /// Interval at which a waiter asks an idle holder to leave. Waits are counted in these steps, so that a pause of the
-/// process refuses nobody.
+/// process causes no rejections.
 const STEP: Duration = Duration::from_millis(100);
 /// The steps that the first waiter waits at least. A longer wait is reported even if it succeeds.
 const STEPS_MIN: u32 = 10;

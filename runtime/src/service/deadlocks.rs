@@ -43,7 +43,7 @@ pub(super) fn add_call(
     key: Option<&Arc<str>>,
     queue: Weak<dyn WaitQueue>,
 ) {
-    // Nobody waits for a one-way send.
+    // A one-way send does not block its caller.
     let Some(cancel) = call.conditions.cancel.clone() else { return };
     let core = &scope.core;
     let graph = core.host.wait_graph();

@@ -446,7 +446,7 @@ impl Inbox {
 }
 
 impl Throughput {
-    /// Roughly how long a call queued now would wait, whatever the methods of the calls ahead.
+    /// Estimates the wait of a call that is queued now. The estimate does not distinguish methods.
     #[inline]
     fn estimate_wait(&self) -> Duration {
         let calls = self.calls_waiting.load(Relaxed) as u64;

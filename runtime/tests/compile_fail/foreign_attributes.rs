@@ -1,4 +1,4 @@
-//! `#[async_trait]` and `#[instrument]` work, or are told what to do.
+//! `#[async_trait]` and `#[instrument]` work, or the error names the fix.
 
 #[qmesh::service(name = "shop.Cart")]
 trait Cart {

@@ -1,4 +1,4 @@
-//! A durable state without `Describe` is told to derive it.
+//! The error for a durable state without `Describe` names the missing derive.
 
 use qmesh::{durable::Store, prelude::*};
 

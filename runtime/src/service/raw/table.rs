@@ -94,7 +94,7 @@ fn leak_method(method: &MethodDescription, has_state: bool) -> Method {
     }
 }
 
-/// Whether a signature has placeholders for its types, as those of programs in other languages do.
+/// Whether a signature has placeholders for its types. Programs in other languages use them.
 #[cfg(feature = "run")]
 #[must_use]
 pub fn has_placeholder_types(signature: &str, is_one_way: bool) -> bool {

@@ -62,7 +62,7 @@ fn expected_instance(plan: &Plan<'_>, own_folder: &Path, is_private: bool) -> an
     Ok(None)
 }
 
-/// Whether nobody needs the node's own store. An unreadable one counts as used, so that the service reports it.
+/// Whether the node's own store is unused. An unreadable one counts as used, so that the service reports it.
 async fn is_unused(folder: &Path) -> bool {
     let path = folder.join(Embedded::MAILBOX_FILE);
     if !path.exists() {

@@ -34,7 +34,7 @@ const ALL: &str = "all";
 /// The flags that select programs.
 #[derive(Debug, clap::Args)]
 pub(super) struct ProgramArgs {
-    /// The programs to run (default: those of this host's token, or else all).
+    /// The programs to run (default: the programs that this host's token names, or else all).
     #[arg(value_name = "PROGRAM", value_delimiter = ',', value_parser = procfile::parse_name)]
     programs: Vec<String>,
     /// The list of programs. Their commands run in the current directory.

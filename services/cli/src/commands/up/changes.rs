@@ -35,7 +35,7 @@ struct Stamp {
 }
 
 impl Changes {
-    /// Takes those of the files as unchanged that were not watched so far.
+    /// Starts watching these files. A newly watched file counts as unchanged.
     pub(super) fn include(&mut self, mut files: Vec<PathBuf>) {
         files.retain(|path| !self.stamps.contains_key(path));
         self.stamps.extend(stamps(files));
