@@ -50,7 +50,6 @@ mod names;
 mod outbox;
 mod partial;
 mod parts;
-mod provisional;
 mod recovery;
 mod report;
 mod resend;
@@ -64,8 +63,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use qmesh::{Context, Receiver};
 
-#[doc(hidden)]
-pub use self::provisional::Provisional;
 pub use self::{
     access::{Acting, Settings},
     client::{Deliveries, Delivery, EntityCall, Mailboxes},

@@ -417,7 +417,7 @@ impl Mailboxes {
                 return Err(Failure::new(
                     Outcome::NotSent,
                     Reason::NoEndpoint,
-                    format!("no node serves {SERVICE}"),
+                    format!("no node serves {SERVICE}; run `qmesh dev --mailboxes` or `qmesh mailbox serve`"),
                 )
                 .into());
             }

@@ -58,11 +58,6 @@ impl Instance {
         let drains = self.node.watch_drains(SERVICE);
         let all = others().map(|record| &*record.name).chain([self.node.name()]);
         self.with(|state| {
-            if let Some(other) = others().next()
-                && state.withdraws_for(&other.name)
-            {
-                return state.wake_receivers();
-            }
             state.members.drained = all.filter(|name| drains.is_drained(name)).map(str::to_owned).collect();
             state.members.update_peers(live.collect(), present);
             state.wake_receivers();
@@ -269,9 +264,6 @@ impl Instance {
     /// Applies a peer's membership report.
     pub(super) fn apply_report(&self, peer: &str, meeting: &Meeting) -> Result<(), MailboxError> {
         let has_changed = self.with(|state| {
-            if state.withdraws_for(peer) {
-                return Err(MailboxError::Moving);
-            }
             let before = (state.members.stored.clone(), state.members.has_lost_store(peer));
             state.merge_members(meeting)?;
             if state.change_members(|members| members.apply_report(peer, meeting)) {
@@ -289,13 +281,6 @@ impl Instance {
 }
 
 impl InstanceState {
-    /// Lets a provisional instance react to another one. Returns whether it has withdrawn.
-    fn withdraws_for(&self, node: &str) -> bool {
-        let Some(provisional) = &self.provisional else { return false };
-        provisional.on_other_instance(node, self.is_unused());
-        provisional.successor().is_some()
-    }
-
     /// Changes the membership status of this instance.
     pub(super) fn set_standing(&mut self, standing: Standing) {
         let name = self.name.clone();

@@ -11,8 +11,7 @@ use qmesh::{durable::StoreRecord, server::ClockReading};
 use tokio::sync::oneshot;
 
 use crate::mailbox::{
-    Applied, Batch, Change, Limits, MailboxError, Provisional, Row, RowKey, Seq, Settings, Standing,
-    StoreError,
+    Applied, Batch, Change, Limits, MailboxError, Row, RowKey, Seq, Settings, Standing, StoreError,
     entry::seal,
     forward_step::ForwardStep,
     mailbox_state::{Counts, IDS_PER_MESSAGE, MailboxState, NewMessage, SETTINGS, StepContext},
@@ -46,7 +45,6 @@ pub(super) struct InstanceState {
     pub(super) store: Option<StoreRecord>,
     /// Whether the shared store differs from the store that the node used before.
     pub(super) has_lost_database: bool,
-    pub(super) provisional: Option<Provisional>,
     /// Whether the store was [detached](crate::mailbox::Store::is_detached) after the last batch.
     pub(super) is_detached: bool,
     /// The mailboxes being loaded from a shared store, and whether the instance still owns each.
@@ -118,7 +116,6 @@ impl InstanceState {
             marks: Marks::default(),
             store: None,
             has_lost_database: false,
-            provisional: None,
             is_detached: false,
             loading: BTreeMap::new(),
             mailboxes: BTreeMap::new(),
@@ -138,9 +135,6 @@ impl InstanceState {
 
     /// Returns where a mailbox is, or the step needed before this instance can serve it.
     pub(super) fn locate(&self, mailbox: &str) -> Result<Location, MailboxError> {
-        if let Some(successor) = self.successor() {
-            return Ok(Location::Elsewhere(successor.to_owned()));
-        }
         match &self.phase {
             // Report `Moving` regardless of why the instance stopped, because the call has changed nothing.
             InstancePhase::Ended(_) => Err(MailboxError::Moving),
@@ -156,17 +150,6 @@ impl InstanceState {
                 _ => Location::Load,
             }),
         }
-    }
-
-    /// Whether the instance stores nothing, and has never met another.
-    pub(super) fn is_unused(&self) -> bool {
-        self.held_mailboxes().next().is_none()
-            && self.members.stored.members.keys().all(|name| *name == self.name)
-    }
-
-    /// The node in whose favour this provisional instance has withdrawn.
-    pub(super) fn successor(&self) -> Option<&str> {
-        self.provisional.as_ref()?.successor()
     }
 
     /// Whether the instance runs without the store that has its mailboxes.

@@ -10,7 +10,7 @@ use qmesh::{
 
 use crate::{
     mailbox::{
-        Embedded, MailboxError, NodeReport, Provisional, Seq, Store, StoreError,
+        Embedded, MailboxError, NodeReport, Seq, Store, StoreError,
         entry::unseal,
         instance::Instance,
         instance_state::{InstancePhase, InstanceState, MEMBERS},
@@ -177,19 +177,6 @@ impl Instance {
         });
         self.changed.notify_waiters();
         Ok(())
-    }
-}
-
-impl Provisional {
-    /// Whether an open store has no mailbox, and its instance has never met another.
-    ///
-    /// # Errors
-    /// The store cannot be read.
-    pub async fn is_unused(store: &mut dyn Store) -> Result<bool, StoreError> {
-        let rows = store.load(MEMBERS).await?;
-        let list = rows.iter().find(|row| row.seq == SETTINGS);
-        let stored: StoredMembers = list.map(|row| unseal(&row.entry)).transpose()?.unwrap_or_default();
-        Ok(stored.members.len() <= 1 && store.mailboxes().await?.iter().all(|mailbox| mailbox == MEMBERS))
     }
 }
 

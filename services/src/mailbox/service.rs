@@ -31,7 +31,6 @@ use crate::{
         messages,
         names::Name,
         parts::join,
-        provisional::Provisional,
         report::{CurrentInstance, observe},
         resend::FirstAttempt,
         subscriptions::Subscriptions,
@@ -75,7 +74,6 @@ pub struct MailboxService {
     topics: Option<Topics>,
     /// Whether the instance keeps its mailboxes at shutdown, instead of handing them over.
     keeps_on_stop: bool,
-    provisional: Option<Provisional>,
     open_error: Arc<OnceLock<StoreError>>,
 }
 
@@ -101,14 +99,6 @@ struct Running {
     left_receiver: oneshot::Receiver<()>,
 }
 
-/// What a caller wants of a mailbox.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Purpose {
-    Send,
-    /// Reading or configuring. In a mailbox without settings, only an owner may.
-    Manage,
-}
-
 /// Stops the running instance when the service exits for any reason.
 struct StopGuard(Arc<Instance>);
 
@@ -128,7 +118,6 @@ impl MailboxService {
             consoles: Vec::new(),
             topics: None,
             keeps_on_stop: false,
-            provisional: None,
             open_error: Arc::default(),
         }
     }
@@ -182,13 +171,6 @@ impl MailboxService {
         self
     }
 
-    /// Makes the instance withdraw if another one appears while it is unused. Not a stable interface.
-    #[doc(hidden)]
-    pub fn provisional(mut self, fate: &Provisional) -> Self {
-        self.provisional = Some(fate.clone());
-        self
-    }
-
     /// Returns the service for a node to [serve](qmesh::NodeBuilder::serve). It appears in the directory once
     /// its store is open. The node does not start if a setting is invalid.
     pub fn server(self) -> Server<MailboxContract, impl Mailbox> {
@@ -219,9 +201,7 @@ impl MailboxService {
         );
         let views = inspect::server(Arc::clone(&persistent.current_instance), operators);
         let (current, is_shared) = (Arc::clone(&persistent.current_instance), persistent.service.is_shared);
-        let is_provisional = persistent.service.provisional.is_some();
         let remaining = move || match current.lock().upgrade() {
-            Some(instance) if is_provisional && instance.with(|state| state.is_unused()) => None,
             Some(instance) => instance.with(|state| state.left_to_hand_over()),
             None => (!is_shared).then(|| "its store is not open".to_owned()),
         };
@@ -285,7 +265,6 @@ impl Handler {
             .await
             .inspect_err(|why| _ = service.open_error.get_or_init(|| why.clone()))?,
         );
-        instance.with(|state| state.provisional.clone_from(&service.provisional));
         *current_instance.lock() = Arc::downgrade(&instance);
         register_metrics.call_once(|| observe(&instance.node, current_instance));
         let guard = StopGuard(Arc::clone(&instance));
@@ -299,14 +278,9 @@ impl Handler {
         });
         let (member, draining, (left_sender, left_receiver)) =
             (Arc::clone(&instance), cx.draining(), oneshot::channel());
-        let provisional = service.provisional.clone().unwrap_or_default();
         let hands_over = !service.is_shared && !service.keeps_on_stop;
         cx.spawn_vital_named("membership", async move {
-            tokio::select! {
-                biased;
-                () = provisional.withdrawn() => {}
-                ended = member.participate(draining) => ended?,
-            }
+            member.participate(draining).await?;
             if hands_over {
                 member.leave().await;
             }
@@ -317,18 +291,7 @@ impl Handler {
         if let Some(subscriptions) = subscriptions.clone() {
             let instance = Arc::clone(&instance);
             cx.supervise("subscriber", move || {
- let instance = Arc::clone(&instance);
- let subscriptions = Arc::clone(&subscriptions);
- async move {
-                loop {
-                    let changed = instance.changed.notified();
-                    if let Err(error) = subscriptions.update(&instance, None, ready(Ok(()))).await {
-                        tracing::debug!(target: "qmesh::mailbox", %error, "a mailbox failed to subscribe");
-                    }
-                    // A mailbox that arrives misses publications until it has subscribed here.
-                    let _changed_or_due = timeout(SUBSCRIBE_EVERY, changed).await;
-                    sleep(POLL_DELAY).await;
-                }}
+                keep_subscribed(Arc::clone(&instance), Arc::clone(&subscriptions))
             });
         }
         self.running = Some(Running { instance, subscriptions, left_receiver });
@@ -352,21 +315,14 @@ impl Handler {
 
     /// Returns the caller's permissions on a mailbox. `acting` identifies the external client on whose behalf
     /// the call is made, if any.
-    async fn rights(
-        &self,
-        cx: &Context,
-        mailbox: &str,
-        acting: Option<Acting>,
-        purpose: Purpose,
-    ) -> Result<Rights, MailboxError> {
-        let MailboxService { owners, provisional, .. } = &self.persistent.service;
-        let rights = Rights::of(cx, Name::parse(mailbox)?, acting, owners, &self.instance().instances)?;
-        if let Some(provisional) = provisional
-            && self.instance().with(|state| state.is_unused())
-        {
-            Box::pin(provisional.admit(purpose == Purpose::Manage && !rights.is_owner())).await?;
-        }
-        Ok(rights)
+    fn rights(&self, cx: &Context, mailbox: &str, acting: Option<Acting>) -> Result<Rights, MailboxError> {
+        Rights::of(
+            cx,
+            Name::parse(mailbox)?,
+            acting,
+            &self.persistent.service.owners,
+            &self.instance().instances,
+        )
     }
 
     /// Runs a state transition on a mailbox, and waits until its changes are stored.
@@ -393,10 +349,23 @@ impl Handler {
         first_attempt: Option<FirstAttempt>,
     ) -> Result<Receipt, MailboxError> {
         message.check()?;
-        let rights = self.rights(cx, &message.recipient, acting, Purpose::Send).await?;
+        let rights = self.rights(cx, &message.recipient, acting)?;
         let span = trace::begin_send_for_caller(&self.instance().node, &mut message);
         let stored = async { self.instance().accept(message, &rights, first_attempt).await?.receipt().await };
         trace::end(span, stored.await)
+    }
+}
+
+/// Reconciles the running subscriptions with the settings of the instance's mailboxes.
+async fn keep_subscribed(instance: Arc<Instance>, subscriptions: Arc<Subscriptions>) {
+    loop {
+        let changed = instance.changed.notified();
+        if let Err(error) = subscriptions.update(&instance, None, ready(Ok(()))).await {
+            tracing::debug!(target: "qmesh::mailbox", %error, "a mailbox failed to subscribe");
+        }
+        // A mailbox that arrives misses publications until it has subscribed here.
+        let _changed_or_due = timeout(SUBSCRIBE_EVERY, changed).await;
+        sleep(POLL_DELAY).await;
     }
 }
 
@@ -421,7 +390,7 @@ impl Mailbox for Handler {
             return Err(MailboxError::Invalid(why));
         }
         messages.iter().try_for_each(Message::check)?;
-        let rights = self.rights(cx, recipient, None, Purpose::Send).await?;
+        let rights = self.rights(cx, recipient, None)?;
         check_may_send(cx)?;
         let limited = (1..messages.len())
             .find_map(|index| Some((index, cx.count_call(super::SERVICE, "send", index).err()?)));
@@ -458,7 +427,7 @@ impl Mailbox for Handler {
         mut request: Receive,
         receiver: u64,
     ) -> Result<Receiver<Part>, MailboxError> {
-        let rights = self.rights(cx, &request.mailbox, request.acting.take(), Purpose::Manage).await?;
+        let rights = self.rights(cx, &request.mailbox, request.acting.take())?;
         deliver::begin(self.instance(), cx, rights, &request, receiver, None).await
     }
 
@@ -469,7 +438,7 @@ impl Mailbox for Handler {
         receiver: u64,
         wait_ms: u64,
     ) -> Result<Receiver<Part>, MailboxError> {
-        let rights = self.rights(cx, &request.mailbox, request.acting.take(), Purpose::Manage).await?;
+        let rights = self.rights(cx, &request.mailbox, request.acting.take())?;
         deliver::begin(self.instance(), cx, rights, &request, receiver, Some(Duration::from_millis(wait_ms)))
             .await
     }
@@ -501,24 +470,17 @@ impl Mailbox for Handler {
     }
 
     async fn peek(&self, cx: &Context, mailbox: String, max: u32) -> Result<Receiver<Part>, MailboxError> {
-        deliver::peek(
-            self.instance(),
-            cx,
-            self.rights(cx, &mailbox, None, Purpose::Manage).await?,
-            mailbox,
-            max,
-        )
-        .await
+        deliver::peek(self.instance(), cx, self.rights(cx, &mailbox, None)?, mailbox, max).await
     }
 
     async fn purge(&self, cx: &Context, mailbox: String) -> Result<u64, MailboxError> {
-        let rights = self.rights(cx, &mailbox, None, Purpose::Manage).await?;
+        let rights = self.rights(cx, &mailbox, None)?;
         let Name { mailbox, side } = Name::parse(&mailbox)?;
         self.instance().purge(mailbox, side, &rights).await
     }
 
     async fn retry(&self, cx: &Context, mailbox: String, id: Option<String>) -> Result<u64, MailboxError> {
-        let rights = self.rights(cx, &mailbox, None, Purpose::Manage).await?;
+        let rights = self.rights(cx, &mailbox, None)?;
         let mailbox = Name::parse(&mailbox)?.mailbox;
         self.instance().retry(mailbox, id.as_deref(), &rights).await
     }
@@ -529,7 +491,7 @@ impl Mailbox for Handler {
         mailbox: String,
         settings: Option<Settings>,
     ) -> Result<Settings, MailboxError> {
-        let rights = self.rights(cx, &mailbox, None, Purpose::Manage).await?;
+        let rights = self.rights(cx, &mailbox, None)?;
         let mailbox = Name::parse(&mailbox)?.mailbox;
         rights.check_owner(mailbox)?;
         let Running { instance, subscriptions, .. } = self.running();

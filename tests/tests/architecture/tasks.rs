@@ -52,7 +52,6 @@ const UNNAMED: &[(&str, usize, &str)] = &[
     ("services/cli/src/commands/call/input.rs", 1, NO_SERVER),
     ("services/cli/src/commands/import/qtalk.rs", 1, "it starts a process"),
     ("services/cli/src/commands/load.rs", 1, ONE_CALL),
-    ("services/cli/src/commands/mailbox/provisional.rs", 1, GROUPED),
     ("services/cli/src/commands/top.rs", 1, NO_SERVER),
     ("services/cli/src/connect.rs", 2, NO_SERVER),
     ("services/cli/src/connect/race.rs", 1, NO_SERVER),

@@ -12,12 +12,17 @@ use std::{
 use anyhow::Context as _;
 use qmesh::{
     __cli::console::{self, ConsoleArgs},
-    Node, OpenConsole, StartError,
+    Node, NodeBuilder, OpenConsole, StartError,
     diagnostics::Console,
 };
 use qmesh_gateway::{__cli::GatewayArgs, Ports};
 use qmesh_replicas::ReplicaService;
-use qmesh_services::{Stock, store::Configured};
+use qmesh_services::{
+    Stock,
+    mailbox::{self, Embedded, MailboxService},
+    store::Configured,
+    topics::{self, Topics},
+};
 use qmesh_terminal::{
     exit::Problem,
     next_steps::{self, NextStep},
@@ -27,7 +32,7 @@ use qmesh_terminal::{
 use tokio::time::timeout;
 
 use crate::{
-    commands::{mailbox::provisional, map},
+    commands::map,
     connect::identity::DataDir,
     hosting::{self, Hosting, Plan, StartupSummary},
     parse::names::{self, Name},
@@ -46,6 +51,11 @@ const NEXT_STEPS: [NextStep; 4] = [
 /// Why two hosts with `qmesh dev` do not meet.
 const OTHER_HOSTS: &str = "\nEach data directory starts a mesh of its own. To add a host to this one, use\n\
                            --listen and `qmesh ca invite NAME` here, and `qmesh join TOKEN` there.";
+
+/// Mailboxes are opt-in: they would take the messages of an instance that starts later, with other owners.
+const NO_MAILBOXES: &str = "For mailboxes and topics, add --mailboxes. `qmesh up` runs a whole application.";
+/// The services that `--mailboxes` adds.
+pub(crate) const MAILBOX_SERVICES: [&str; 2] = [mailbox::SERVICE, topics::SERVICE];
 
 /// The longest that `dev` delays its announcement for services that warm up.
 const WARM_UP_WAIT: Duration = Duration::from_secs(10);
@@ -70,9 +80,9 @@ pub(crate) struct Args {
     /// Do not store maps, presence and documents here, because another node of the mesh does.
     #[arg(long)]
     no_replicas: bool,
-    /// Do not serve mailboxes and topics. Unused mailboxes also stop when another node serves them.
+    /// Also serve mailboxes and topics, as `qmesh up` does. For other stores or owners, use `qmesh mailbox serve`.
     #[arg(long)]
-    no_mailboxes: bool,
+    mailboxes: bool,
     #[command(flatten)]
     pub(crate) hosting: Hosting,
     #[command(flatten)]
@@ -134,6 +144,17 @@ pub(crate) fn claim_replicas(data_dir: &Path) -> anyhow::Result<Option<File>> {
     }
 }
 
+/// The mailboxes of a development node, which its own console may open.
+pub(crate) fn mailboxes_of(node_name: &str) -> MailboxService {
+    MailboxService::new(Embedded::in_data_dir()).consoles(format!("node/{node_name}")).keep_on_stop()
+}
+
+/// Adds the [`MAILBOX_SERVICES`] to a node.
+pub(crate) fn serve_mailboxes(node: NodeBuilder, mailboxes: MailboxService) -> NodeBuilder {
+    let topics = Topics::new();
+    node.serve(topics.server()).serve(mailboxes.topics(&topics).server())
+}
+
 async fn start(
     mut plan: Plan<'_>,
     console: Option<Console>,
@@ -141,14 +162,17 @@ async fn start(
     has_replicas: bool,
     output: OutputFormat,
 ) -> anyhow::Result<DevNode> {
-    let Args { gateway, data_dir, no_mailboxes, .. } = args;
+    let Args { gateway, data_dir, .. } = args;
+    let name = plan.name;
     // `Stock` enumerates the built-in services.
     let serve = |node| {
         let node = hosting::serve(&Stock::ALL, node);
+        let node = if args.mailboxes { serve_mailboxes(node, mailboxes_of(name)) } else { node };
         if has_replicas { ReplicaService::new(Configured).serve(node) } else { node }
     };
     let mut services = Stock::ALL.map(Stock::name).to_vec();
     services.extend(map::SERVICES.iter().filter(|_| has_replicas));
+    services.extend(MAILBOX_SERVICES.iter().filter(|_| args.mailboxes));
     let mut started = plan.start(serve).await;
     if let Err(StartError::Seeds(error)) = &started
         && plan.mdns
@@ -158,9 +182,6 @@ async fn start(
         started = plan.start(serve).await;
     }
     let node = started.map_err(Problem::from)?;
-    if !no_mailboxes {
-        services.extend(provisional::serve(&node, &plan).await?);
-    }
     let console = console::open(console, &node)?;
     // `true`: the gateway trusts callers on the loopback interface.
     let gateway = gateway.open(&node, true).await?;
@@ -183,6 +204,9 @@ async fn start(
             "\nIn another terminal, in this directory (Ctrl-C ends a command):\n\n{commands}"
         ))?;
         output::prose(text::with_program_name(OTHER_HOSTS))?;
+        if !args.mailboxes {
+            output::prose(text::with_program_name(NO_MAILBOXES))?;
+        }
     }
     Ok(DevNode { node, console, gateway })
 }

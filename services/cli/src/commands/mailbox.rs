@@ -6,7 +6,6 @@ mod exec;
 mod export;
 pub(super) mod import;
 mod list;
-pub(super) mod provisional;
 mod read;
 mod send;
 pub(crate) mod serve;

@@ -112,7 +112,7 @@ impl Host {
 
     /// Starts a development node with the two stock services only.
     pub(crate) async fn plain_dev(&self) -> NodeProcess {
-        self.start(&["dev", "--no-mdns", "--no-replicas", "--no-mailboxes"]).await
+        self.start(&["dev", "--no-mdns", "--no-replicas"]).await
     }
 
     /// Repeats a command until its output satisfies `wanted`.

@@ -37,7 +37,6 @@ mod panics;
 mod pauses;
 mod policy;
 mod probes;
-mod provisional_mailboxes;
 mod qtalk_listeners;
 mod qtalk_peers;
 mod quiet;

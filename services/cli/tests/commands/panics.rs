@@ -95,7 +95,7 @@ async fn say(stream: &mut TcpStream) {
 #[tokio::test]
 async fn a_dev_node_survives_and_reports_a_panic_in_each_loop() {
     let host = Host::new();
-    let dev = start(&host, "dev", "dev --no-mdns --gateway 0 --metrics 0").await;
+    let dev = start(&host, "dev", "dev --no-mdns --mailboxes --gateway 0 --metrics 0").await;
     let url = dev.summary["gateway"].as_str().unwrap();
     let mut oldest = TcpStream::connect(url.trim_start_matches("http://")).await.unwrap();
     say(&mut oldest).await;

@@ -26,7 +26,7 @@ async fn stop_and_read_log(node: Subprocess) -> String {
 #[tokio::test]
 async fn the_log_and_the_tables_fold_every_internal_service_and_json_has_them() {
     let host = Host::new();
-    let mut dev = start(&host, &["dev", "--no-mdns"], &[]);
+    let mut dev = start(&host, &["dev", "--no-mdns", "--mailboxes"], &[]);
     dev.wait_for_stdout("Each data directory starts a mesh of its own").await;
     let mut internal = names(&host.json(&["services"]).await, "name");
     internal.retain(|name| name != "clock.Clock" && name != "echo.Echo");
@@ -68,13 +68,25 @@ async fn an_internal_service_that_fails_is_not_folded() {
     let folder = host.path().join(".qmesh/nodes/dev");
     std::fs::create_dir_all(&folder).unwrap();
     std::fs::write(folder.join("state-replica.MapOwner.db"), "no database").unwrap();
-    let mut dev = start(&host, &["dev", "--no-mdns", "--no-mailboxes"], &[]);
+    let mut dev = start(&host, &["dev", "--no-mdns"], &[]);
     dev.wait_for_stderr("replica.MapOwner").await;
     host.eventually(&["nodes"], |nodes| nodes[0]["state"] == "ready").await;
     for command in ["services", "tree"] {
         let table = unfolded_rows(&host, command).await;
         assert!(table.contains("replica.MapOwner") && !table.contains("replica.Documents"), "{table}");
     }
+}
+
+#[tokio::test]
+async fn dev_names_the_flag_that_serves_mailboxes() {
+    let host = Host::new();
+    let mut dev = start(&host, &["dev", "--no-mdns", "--no-replicas"], &[]);
+    dev.wait_for_stdout("--mailboxes").await;
+    assert_eq!(names(&host.json(&["services"]).await, "name"), ["clock.Clock", "echo.Echo"]);
+    stop_and_read_log(dev).await;
+    let _dev = host.start(&["dev", "--no-mdns", "--no-replicas", "--mailboxes"]).await;
+    host.json(&["mailbox", "send", "bob", "hello"]).await;
+    assert_eq!(host.run(&["mailbox", "fetch", "bob", "--as", "bob", "--raw"]).await.stdout, "hello");
 }
 
 #[tokio::test]

@@ -123,13 +123,6 @@ impl MailboxConnection {
             CallError::Failed(failure) => MailboxError::Failed(failure),
             CallError::Service(ServiceError(encoded)) => serde_json::from_value(encoded)?,
         };
-        // A node that has stopped serving mailboxes forwards the call, which the other instances refuse.
-        if matches!(error, MailboxError::Refused(_))
-            && Instant::now() < deadline
-            && !self.is_at_instance().await
-        {
-            return self.reopen().await;
-        }
         match error {
             MailboxError::Elsewhere(node) if Instant::now() < deadline => {
                 let next = Box::pin(connect::to_node_known_by(&mut self.client, &self.caller, &node)).await?;
@@ -139,14 +132,6 @@ impl MailboxConnection {
             error => return Err(problem(error).into()),
         }
         Ok(())
-    }
-
-    /// Whether the connected node serves mailboxes, for all that it tells.
-    async fn is_at_instance(&mut self) -> bool {
-        let Ok(services) = self.client.services().await else { return true };
-        let mut instances =
-            services.iter().filter(|service| service.name == SERVICE).flat_map(|service| &service.nodes);
-        instances.any(|node| node == self.client.node())
     }
 
     pub(super) async fn close(self) {

@@ -13,11 +13,7 @@ use qmesh::{
 };
 use qmesh_gateway::{__cli::GatewayArgs, PortAddress, Ports};
 use qmesh_replicas::ReplicaService;
-use qmesh_services::{
-    mailbox::{self, Embedded, MailboxService},
-    store::Configured,
-    topics::{self, Topics},
-};
+use qmesh_services::store::Configured;
 use qmesh_terminal::{exit::Problem, output::OutputFormat};
 use tokio::time::timeout;
 
@@ -167,9 +163,7 @@ impl ServiceArgs {
         if self.no_mailboxes {
             return node;
         }
-        let topics = Topics::new();
-        let mut mailboxes =
-            MailboxService::new(Embedded::in_data_dir()).consoles(format!("node/{node_name}"));
+        let mut mailboxes = dev::mailboxes_of(node_name);
         // The first copy owns these by its name.
         for ProgramCopy { program, name, .. } in copies.iter().filter(|copy| copy.name != copy.program) {
             let caller = format!("node/{name}");
@@ -178,11 +172,11 @@ impl ServiceArgs {
         for owners in &self.owner {
             mailboxes = mailboxes.owners(&owners.callers, &owners.mailboxes);
         }
-        node.serve(topics.server()).serve(mailboxes.keep_on_stop().topics(&topics).server())
+        dev::serve_mailboxes(node, mailboxes)
     }
 
     fn names(&self) -> Vec<&'static str> {
-        let of_mailboxes = [mailbox::SERVICE, topics::SERVICE].into_iter().filter(|_| !self.no_mailboxes);
+        let of_mailboxes = dev::MAILBOX_SERVICES.into_iter().filter(|_| !self.no_mailboxes);
         of_mailboxes.chain(map::SERVICES.iter().copied().filter(|_| !self.no_replicas)).collect()
     }
 }
