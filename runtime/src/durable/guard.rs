@@ -168,11 +168,29 @@ impl StoreGuard {
         }
         let current = StoreRecord::in_folder(id, &location, self.node.folder());
         if self.earlier(&current).await?.is_some_and(|it| it.location == current.location && it.id != id) {
-            let why = format!("the store that this node had is missing or was replaced ({location})");
-            let advice = "stop the node and put that store back, or accept the loss and import a backup";
+            let mut why = format!("the store that this node had is missing or was replaced ({location})");
+            let mut advice = "stop the node and put that store back, or accept the loss and import a backup";
+            if self.is_file_of_program(&current) {
+                why.push_str(", or another node has the service's store");
+                advice = "run the service only where its file is, give all hosts one PostgreSQL database with \
+                          --state-store, or give up the other file's state";
+            }
             self.refuse_unless(self.is_accepted(id), id, &why, advice)?;
         }
         Ok(Some(current))
+    }
+
+    /// Records the store that has won a conflict, so that [`admit`](Self::admit) refuses `table` from now on.
+    /// Otherwise `qmesh up` could restart this program while the winner is down, and its file would take over.
+    pub(super) async fn yield_to(&self, winner: StoreId, table: &dyn Table) -> Result<(), StoreError> {
+        let record = StoreRecord::in_folder(winner, &table.location(), self.node.folder());
+        if self.is_file_of_program(&record) { self.remember(record).await } else { Ok(()) }
+    }
+
+    /// Whether the store is a file, and `qmesh up` runs this node.
+    fn is_file_of_program(&self, record: &StoreRecord) -> bool {
+        record.location != StoreRecord::DATABASE
+            && self.node.state_store().variables.iter().any(|(name, _)| name == "QMESH_COPY")
     }
 
     async fn record_owner(&self, id: StoreId, store: &dyn Owned) -> Result<bool, StoreError> {

@@ -13,7 +13,7 @@ use super::{
     guard::{StoreGuard, StoreId},
     idempotency, index, jobs, pause, postponed, scanner, scrub,
     service::Service,
-    store::{Place, Store},
+    store::{Place, Store, Table},
     stuck,
     waker::{self, Waker, WrapWake},
 };
@@ -40,6 +40,12 @@ struct Durable<S> {
     service: Arc<OnceLock<Arc<Service>>>,
     /// The id of the store, which the companion announces as its version.
     store_id: Arc<OnceLock<String>>,
+}
+
+/// Another instance with a different store, to which this one must yield.
+struct Conflict {
+    node: String,
+    store: StoreId,
 }
 
 /// Closes the table when the service stops or restarts.
@@ -281,7 +287,9 @@ async fn run(
     }
     let id = id.get_or_init(|| format!("{:016x}", table.id()));
     KeyHost::wait_for_discovery(Arc::clone(node)).await;
-    check_conflict(service, |other| other != id)?;
+    if let Some(conflict) = find_conflict(service, |other| other != id) {
+        return Err(conflict.give_way(service, guard, &*table).await);
+    }
     if let Some(record) = record {
         guard.remember(record).await.map_err(unusable)?;
     }
@@ -294,7 +302,9 @@ async fn run(
     let conflict = async {
         let mut changes = node.follow_changes();
         loop {
-            check_conflict(service, |other| other < id.as_str())?;
+            if let Some(conflict) = find_conflict(service, |other| other < id.as_str()) {
+                return conflict;
+            }
             changes.changed().await;
         }
     };
@@ -308,25 +318,42 @@ async fn run(
         never = stuck::report(service, &*table) => match never {},
         never = scrub::run(service, &*table) => match never {},
         never = index::backfill(service, &*table) => match never {},
-        result = conflict => result,
+        conflict = conflict => Err(conflict.give_way(service, guard, &*table).await),
         refusal = guard.watch_owner(StoreId(table.id()), &table) => Err(unusable(refusal)),
     }
 }
 
-/// Fails if another instance announces a store id that this instance must yield to.
-fn check_conflict(service: &Service, wins: impl Fn(&str) -> bool) -> Result<(), String> {
-    let Service { name, node, status, .. } = service;
-    let (snapshot, companion) = (node.snapshot(), admin::name(name));
-    let mut others = snapshot.endpoints(&companion).iter().filter(|other| other.id != node.id());
-    let winner = others.find(|other| other.service(&companion).is_some_and(|it| wins(&it.version)));
-    let Some(winner) = winner else { return Ok(()) };
-    let why = format!(
-        "{} serves {name} from another store; an embedded store has one instance, so stop one of the two, or \
-         give both the same PostgreSQL database with --state-store",
-        winner.name
-    );
-    status.update(|report| report.conflict = Some(why.clone()));
-    Err(why)
+/// Finds another instance that announces a store id that this instance must yield to.
+fn find_conflict(service: &Service, wins: impl Fn(&str) -> bool) -> Option<Conflict> {
+    let snapshot = service.node.snapshot();
+    let companion = admin::name(&service.name);
+    for other in snapshot.endpoints(&companion) {
+        if other.id != service.node.id()
+            && let Some(announced) = other.service(&companion)
+            && wins(&announced.version)
+        {
+            // A malformed id still differs from this instance's.
+            let store = StoreId(u64::from_str_radix(&announced.version, 16).unwrap_or_default());
+            return Some(Conflict { node: String::from(&*other.name), store });
+        }
+    }
+    None
+}
+
+impl Conflict {
+    /// Keeps this instance from serving, and returns the reason.
+    async fn give_way(self, service: &Service, guard: &StoreGuard, table: &dyn Table) -> String {
+        let why = format!(
+            "{} serves {} from another store; an embedded store has one instance, so stop one of the two, or \
+             give both the same PostgreSQL database with --state-store",
+            self.node, service.name
+        );
+        service.status.update(|report| report.conflict = Some(why.clone()));
+        match guard.yield_to(self.store, table).await {
+            Ok(()) => why,
+            Err(error) => format!("{why} (this was not recorded for the next start: {error})"),
+        }
+    }
 }
 
 impl Drop for OpenTable<'_> {

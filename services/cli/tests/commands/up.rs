@@ -191,6 +191,27 @@ async fn only_the_first_copy_has_a_state_file() {
 }
 
 #[tokio::test]
+async fn a_second_hosts_state_file_does_not_take_over_after_a_restart() {
+    let procfile = format!("maps: '{}' map serve", env!("CARGO_BIN_EXE_qmesh"));
+    let cellar = host_with(&procfile);
+    let attic = host_with(&procfile);
+    let first = up(&cellar, &[]).await;
+    cellar.eventually(&["services"], |all| all.to_string().contains("replica.MapOwner")).await;
+    cellar.json(&["map", "set", "flags", "banner", "4711"]).await;
+    let invitation = cellar.json(&["ca", "invite", "attic", "--programs", "maps"]).await;
+    attic.json(&["join", invitation["token"].as_str().unwrap()]).await;
+    let mut second = up(&attic, &[]).await;
+    second.wait_for_stdout("maps serves replica.MapOwner from another store").await;
+    for process in [second, first] {
+        process.signal("TERM");
+        process.exited().await;
+    }
+    let mut alone = up(&attic, &[]).await;
+    let refusal = alone.wait_for_stdout("MapOwner.db), or another node has").await;
+    assert!(refusal.contains("--state-store") && refusal.contains("--accept-store"), "{refusal}");
+}
+
+#[tokio::test]
 async fn the_gateways_rules_apply_to_local_callers() {
     let host = host_with("idle: sleep 300");
     let node = host.start(&[&BARE[..], &["--gateway-allow=client/billing=*"]].concat()).await;
