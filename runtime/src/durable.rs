@@ -44,6 +44,7 @@ mod admin;
 mod backup;
 mod barrier;
 mod catalog;
+mod confirmation;
 mod context;
 mod definition;
 mod deletion;

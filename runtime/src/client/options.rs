@@ -267,10 +267,7 @@ impl CallTerms {
         self.labels.key()
     }
 
-    pub(crate) fn has_idempotency_key(&self) -> bool {
-        self.labels.metadata().is_some_and(|metadata| metadata.get(Metadata::IDEMPOTENCY_KEY).is_some())
-    }
-
+    /// When the call's idempotency key expires. `None` if it has no key.
     pub(crate) fn key_expiry_ms(&self) -> Option<u64> {
         self.extras.as_ref()?.key_expiry_ms
     }

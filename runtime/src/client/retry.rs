@@ -66,7 +66,7 @@ impl CallAttempts {
         let is_repeatable = outcome != Outcome::Unknown
             || (at.is_idempotent && self.is_idempotent_for_caller() && self.reruns_left != Some(0));
         let is_safe = is_repeatable
-            || (at.is_durable && self.terms.has_idempotency_key() && reason != Reason::Panicked);
+            || (at.is_durable && self.terms.key_expiry_ms().is_some() && reason != Reason::Panicked);
         if !is_repeatable {
             self.key_expiry_ms = self.terms.key_expiry_ms();
         }

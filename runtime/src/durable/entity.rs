@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::DropGuard;
 
 use super::{
+    confirmation::{Confirmation, Sent},
     definition::Mistake,
     held::HeldReply,
     outbox,
@@ -64,6 +65,9 @@ pub(super) struct Inner {
     pub(super) next: NextCommit,
     /// The number of commits that are queued or in flight.
     commits: u8,
+    pub(super) confirmation: Confirmation,
+    /// The time that the last lookup of replies took.
+    pub(super) lookup_time: Duration,
     /// The replies that the store does not have yet, by id.
     pub(super) unstored: BTreeMap<String, Bytes>,
     /// The timer of the next reminder, and its due time.
@@ -113,6 +117,7 @@ struct InFlight {
     entity: Arc<Entity>,
     /// The last turn that it includes.
     turn: u64,
+    sent: Sent,
     reply_ids: Vec<String>,
     held: Vec<HeldReply>,
     result: Result<(), Failure>,
@@ -233,8 +238,15 @@ impl Source for Entity {
         let failure = self.gate.store_failure();
         let stopped = || Failure::unknown(Reason::Unavailable, "the service stopped during the commit");
         let may_write = failure.is_none();
-        let mut commit =
-            InFlight { entity: self, turn, reply_ids, held, result: Err(failure.unwrap_or_else(stopped)) };
+        let sent = Sent { at: Instant::now(), unix_ms: self.service.now() };
+        let mut commit = InFlight {
+            entity: self,
+            turn,
+            sent,
+            reply_ids,
+            held,
+            result: Err(failure.unwrap_or_else(stopped)),
+        };
         let action = action.map_err(|why| commit.result = commit.entity.outcome(Err(StoreError::new(why))));
         let action = action.ok().filter(|_| may_write)?;
         let finish = move |applied| {
@@ -255,7 +267,7 @@ impl InFlight {
 
 impl Drop for InFlight {
     fn drop(&mut self) {
-        let Self { entity, turn, reply_ids, held, result } = self;
+        let Self { entity, turn, sent, reply_ids, held, result } = self;
         if result.is_err() {
             entity.discard();
         }
@@ -264,6 +276,7 @@ impl Drop for InFlight {
         inner.commits -= 1;
         match result {
             Ok(()) => {
+                inner.confirmation.renew(*sent);
                 entity.gate.store(*turn);
                 reply_ids.iter().for_each(|id| drop(inner.unstored.remove(id)));
                 outbox::start_deliveries(entity, &mut inner);

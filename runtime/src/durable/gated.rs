@@ -205,7 +205,7 @@ async fn ready_entity(cx: &Context) -> Result<&Arc<Entity>, Failure> {
 }
 
 async fn admit(
-    entity: &Entity,
+    entity: &Arc<Entity>,
     cx: &Context,
     request: Option<Request>,
     has_streams: bool,

@@ -106,7 +106,7 @@ impl Once {
     /// The earlier call was a different one, or the store failed.
     pub(super) async fn earlier(
         &self,
-        entity: &Entity,
+        entity: &Arc<Entity>,
         cx: &Context,
     ) -> Result<Option<Result<RawReply, Failure>>, Failure> {
         let ids = self.ids.all();

@@ -6,19 +6,15 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
-    time::Duration,
 };
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::time::Instant;
 
 /// Maximum replies that one lookup reads.
-const READ_AHEAD_MAX: usize = 256;
+const READ_AHEAD_MAX: usize = 1024;
 /// Maximum size of a reply that is kept for a queued call. A larger one is read again in its turn.
-pub(super) const READ_AHEAD_BYTES_MAX: usize = 16 << 10;
-/// How long a reply counts as absent after its lookup. A call that waits longer may have been retried elsewhere.
-const ABSENCE_TRUSTED_FOR: Duration = Duration::from_millis(250);
+pub(super) const READ_AHEAD_BYTES_MAX: usize = 4 << 10;
 
 /// The entries of one service. The queues bound their number.
 #[derive(Default)]
@@ -41,8 +37,8 @@ struct Entry {
 
 #[derive(Clone)]
 pub(super) enum Read {
-    /// With the sequence number of the lookup, and the time of its response.
-    Absent(u64, Instant),
+    /// With the sequence number of the lookup.
+    Absent(u64),
     Found(Bytes),
     TooLarge,
 }
@@ -113,8 +109,7 @@ impl EntityReads {
     /// activation has answered since.
     fn valid<'a>(&self, entry: &'a Entry) -> Option<&'a Read> {
         let (activation, read) = entry.read.as_ref()?;
-        let is_outdated = matches!(read, Read::Absent(lookup, at)
-            if *lookup < entry.last_arrival || at.elapsed() >= ABSENCE_TRUSTED_FOR);
+        let is_outdated = matches!(read, Read::Absent(lookup) if *lookup < entry.last_arrival);
         (*activation == self.activation && !is_outdated).then_some(read)
     }
 
@@ -140,13 +135,13 @@ impl Drop for QueuedIds {
 mod tests {
     use super::*;
 
-    #[tokio::test(start_paused = true)]
-    async fn an_absence_holds_briefly_for_one_activation_and_the_calls_before_its_lookup() {
+    #[test]
+    fn an_absence_holds_for_one_activation_and_the_calls_before_its_lookup() {
         let read_ahead = Arc::<ReadAhead>::default();
         let key = Arc::from("ada");
         let reads = read_ahead.activate(&key);
         let queue = || read_ahead.queue(&key, vec!["id".to_owned()]);
-        let look_up = || Read::Absent(reads.fill(&mut Vec::new(), |_| true), Instant::now());
+        let look_up = || Read::Absent(reads.fill(&mut Vec::new(), |_| true));
 
         let first = queue();
         let in_flight = look_up();
@@ -156,8 +151,6 @@ mod tests {
 
         reads.record("id", look_up());
         assert!(reads.get("id").is_some() && read_ahead.activate(&key).get("id").is_none());
-        tokio::time::advance(ABSENCE_TRUSTED_FOR).await;
-        assert!(reads.get("id").is_none());
 
         drop((first, second));
         assert!(read_ahead.entries.lock().is_empty());

@@ -76,7 +76,7 @@ pub trait Table: Send + Sync + 'static {
     /// Returns the bytes of an entity's stored reply.
     async fn reply(&self, key: &str, id: &str) -> Result<Option<Bytes>, StoreError>;
 
-    /// Returns the first `bytes_max` bytes of the stored reply for each of up to 256 ids, preferably in one round
+    /// Returns the first `bytes_max` bytes of the stored reply for each of up to 1,024 ids, preferably in one round
     /// trip. By default, this calls [`reply`](Self::reply) concurrently.
     async fn replies(
         &self,

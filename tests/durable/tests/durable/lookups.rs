@@ -31,6 +31,7 @@ trait Tally {
     async fn add_with_padding(&mut self) -> (u64, String);
     /// Also adds to the entity `other`, past the output gate.
     async fn add_to_both(&mut self, cx: &Context) -> u64;
+    async fn stall(&mut self, millis: u64);
     async fn deliver(&mut self, cx: &Context, to: String);
     /// Ends the activation, but not its queue.
     async fn reload(&mut self, cx: &Context);
@@ -54,6 +55,10 @@ impl Tally for Total {
         let other = cx.client::<TallyClient>().by_key("other");
         tokio::spawn(async move { other.add().await }).await.unwrap().unwrap();
         self.add().await
+    }
+
+    async fn stall(&mut self, millis: u64) {
+        sleep(Duration::from_millis(millis)).await;
     }
 
     async fn deliver(&mut self, cx: &Context, to: String) {
@@ -171,6 +176,40 @@ async fn a_fenced_activation_does_not_run_a_call_that_its_successor_has_answered
     }
     assert_eq!(first.total().await, Ok(2));
     assert_eq!(first.by_key("other").total().await, Ok(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_queued_call_does_not_run_after_a_successor_has_answered_it() {
+    let store = MemoryStore::new();
+    let (_mesh, first) = start(&store).await;
+    let (_other_mesh, second) = start(&store).await;
+    assert_eq!(second.by_key("other").total().await, Ok(0));
+    add_all(&first, 0..3).await;
+    let add_after = async |tally: &TallyClient, millis| {
+        sleep(Duration::from_millis(millis)).await;
+        tally.add_to_both().idempotency_key("both").await
+    };
+    // The long turn's lookup finds no reply for the call behind it. The successor stores one during that turn.
+    let (_, _, queued, repeated) = tokio::join!(
+        biased;
+        first.stall(5),
+        first.stall(200).idempotency_key("long"),
+        add_after(&first, 1),
+        add_after(&second, 40),
+    );
+    assert_eq!([queued, repeated], [Ok(4), Ok(4)]);
+    assert_eq!(first.by_key("other").total().await, Ok(1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_long_queue_needs_a_fixed_number_of_extra_round_trips() {
+    let store = MemoryStore::new();
+    let (_mesh, tally) = start(&store).await;
+    add_all(&tally, 0..3).await;
+    let started = Instant::now();
+    let call = async |key: u32| tally.stall(2).idempotency_key(format!("stall-{key}")).await.unwrap();
+    join_all((0..300).map(call)).await;
+    assert!(started.elapsed() <= Duration::from_millis(600) + 6 * ROUND_TRIP, "{:?}", started.elapsed());
 }
 
 /// Lookups mix stored and new keys, large replies, and the keys of other entities.

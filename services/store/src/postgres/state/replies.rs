@@ -15,7 +15,7 @@ use crate::postgres::{
 };
 
 /// Maximum replies that one statement looks up.
-const LOOKUPS_MAX: usize = 256;
+const LOOKUPS_MAX: usize = 1024;
 /// The largest value that PostgreSQL stores.
 const VALUE_BYTES_MAX: i32 = 1 << 30;
 
