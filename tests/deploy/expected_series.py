@@ -106,6 +106,7 @@ MESSAGES: dict[str, list[Series]] = {
     "Contracts and callbacks": [{"gateway": (5, 50)}, {"gateway": ZERO}],
     "Memory budget": [dict.fromkeys(["gateway", "web*"], size) for size in ((0, 2**20), (2**20, inf))],
     "Memory budget rejections per second": [{"gateway": ZERO, "web*": ZERO}],
+    "Limits reached per second": [only({"gateway.connections": ZERO})],
     "Changes per second": [only({"map": ONCE})],
     "Replicas": [{"current": (0, 1), "stale": ZERO}],
     "Memory of owners": [{"maps": (1, 2**20)}],
