@@ -88,10 +88,11 @@ class Lab:
     def fail_if_asked(self, note: Any, context: Any) -> None:
         if note.text == "missing":
             context.abort(grpc.StatusCode.NOT_FOUND, "no such note")
-        if note.text.startswith("unknown"):
+        if note.text.startswith(("unknown", "panic")):
             stack = any_pb2.Any()
             stack.Pack(error_details_pb2.DebugInfo(detail="at db.internal"))
-            status = status_pb2.Status(code=2, message=f"failed to connect to host=db.internal: {note.text}", details=[stack])
+            code = grpc.StatusCode.INTERNAL if note.text == "panic" else grpc.StatusCode.UNKNOWN
+            status = status_pb2.Status(code=code.value[0], message=f"failed to connect to host=db.internal: {note.text}", details=[stack])
             context.abort_with_status(rpc_status.to_status(status))
         if note.text == "raise":
             raise OSError("cannot open /srv/secret")
@@ -294,17 +295,18 @@ def exceptions_and_addresses_stay_in_the_log(mesh: Servers) -> None:
     client = Client(mesh.gateway())
     for method in ("Ask", "Tail"):
         says("a status", client.post(f"/{SERVICE}/{method}", {"text": "missing"}).read().decode(), "no such note")
-        uncaught = (("raise", "/srv/secret"), ("unknown", "db.internal"), ("unknown" * 300, "db.internal"))
+        uncaught = (("raise", "/srv/secret"), ("unknown", "db.internal"), ("panic", "db.internal"), ("unknown" * 300, "db.internal"))
         for text, cause in (*uncaught, ("unavailable", "answered UNAVAILABLE")):
             shown = client.post(f"/{SERVICE}/{method}", {"text": text}).read().decode()
             agree(shown, [part for part in (cause, "127.0.0.1") if part in shown], [])
             says("the log", mesh.cause_of(shown), cause)
 
 
-def a_flag_discloses_the_status_unknown(mesh: Servers) -> None:
-    client = Client(import_lab(mesh, "plain", "--disclose-unknown"))
+def a_flag_discloses_uncaught_errors(mesh: Servers) -> None:
+    client = Client(import_lab(mesh, "plain", "--disclose-uncaught"))
     for method in ("Ask", "Tail"):
         says("the status", client.post(f"/{SERVICE}/{method}", {"text": "unknown"}).read().decode(), 'db.internal: unknown"')
+        says("the panic", client.post(f"/{SERVICE}/{method}", {"text": "panic"}).read().decode(), 'db.internal: panic"')
         says("the exception", client.post(f"/{SERVICE}/{method}", {"text": "raise"}).read().decode(), "/srv/secret")
 
 
@@ -385,7 +387,7 @@ TESTS = [
     error_details_follow_the_outcome,
     streams_have_headers_and_trailers,
     exceptions_and_addresses_stay_in_the_log,
-    a_flag_discloses_the_status_unknown,
+    a_flag_discloses_uncaught_errors,
     flags_raise_the_size_and_the_default_deadline,
     unprocessed_calls_are_sent_again,
     faulty_replies_fail_only_their_own_call,

@@ -18,7 +18,6 @@ use tokio::time::Instant;
 use crate::{
     call::{Failure, Method, Reason},
     config::{Config, HOPS, RETRIES, deadline_after},
-    contract::{Cause, Code, Status},
 };
 
 /// The nesting limit and retry budget that are sent with a call.
@@ -81,7 +80,6 @@ struct HandlerState {
     traced: Traced,
     /// Whether the handler's result is reported to telemetry.
     is_observed: bool,
-    has_received_uncaught: bool,
     /// How the handler finished. Stays `Dropped` until a result is recorded.
     ended: HandlerEnd,
 }
@@ -170,17 +168,7 @@ impl HandlerState {
     #[inline]
     const fn new(deadline: Option<Instant>, Allowance { hops, retries }: Allowance) -> Self {
         let (traced, ended) = (Traced::Undecided, HandlerEnd::Dropped);
-        Self {
-            handler: None,
-            deadline,
-            hops,
-            retries,
-            spent: 0,
-            traced,
-            is_observed: false,
-            has_received_uncaught: false,
-            ended,
-        }
+        Self { handler: None, deadline, hops, retries, spent: 0, traced, is_observed: false, ended }
     }
 }
 
@@ -282,21 +270,6 @@ pub(crate) fn reset_budget(allowance: Allowance) {
             current.handler = current.handler.map(|handler| Handler { number: 0, ..handler });
         });
     }
-}
-
-/// Inspects the error of a typed call. That has no mark, so the status `Unknown` counts as an uncaught error.
-#[cold]
-pub(crate) fn received_error(error: &dyn std::any::Any) {
-    if let Some(status @ Status { code: Code::Unknown, .. }) = error.downcast_ref::<Status>() {
-        with_current(|current| current.has_received_uncaught = true);
-        // The handler may pass on only the message.
-        drop(Cause::quote(status));
-    }
-}
-
-/// Whether a call of the current handler has returned an uncaught error.
-pub(crate) fn has_received_uncaught() -> bool {
-    read(|current| current.has_received_uncaught) == Some(true)
 }
 
 /// The number of retries that the current handler and its nested calls have used.

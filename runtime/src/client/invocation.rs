@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
 use crate::{
-    call::{Failure, Method, Reason, inherited},
+    call::{Failure, Method, Reason},
     client::{CallOptions, Client},
     layer::{CallFacts, LayeredAnswer, Responding, Response},
     service::Contract,
@@ -157,7 +157,6 @@ impl<C: Contract> Invocation<C> {
             (&self.client.node().diagnostics().failed_calls, self.client.service_name());
         match &answer {
             Ok(Err(error)) if !self.is_below_layers => {
-                inherited::received_error(error);
                 failed_calls.record_error(service, C::error_code(error));
             }
             Err(failure) if !self.is_below_layers => {

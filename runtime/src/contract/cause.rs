@@ -4,20 +4,15 @@
 //! variant. So marks are collected in a thread-local while the error is formatted.
 
 use std::{
-    cell::{Cell, RefCell},
+    cell::Cell,
     fmt::{self, Display},
 };
 
 use crate::contract::code::Code;
 
-/// The bytes of a quotation by which an error is known to contain it.
-const QUOTATION_BYTES_MAX: usize = 256;
-
 thread_local! {
     /// The marks within the innermost [`collect`].
     static COLLECTED: Cell<Marks> = const { Cell::new(Marks::NONE) };
-    /// The last error that became a plain string, which has no room for its marks.
-    static QUOTATION: RefCell<(String, Marks)> = const { RefCell::new((String::new(), Marks::NONE)) };
 }
 
 /// What the message of an error is about. Members of the mesh get every message. For an internal cause, listeners
@@ -50,8 +45,6 @@ pub enum Cause {
 pub(crate) struct Marks {
     pub(crate) cause: Option<Cause>,
     pub(crate) has_failed_call: bool,
-    /// A status with the code `Unknown`.
-    pub(crate) has_unknown_status: bool,
 }
 
 struct Marked<T>(Cause, T);
@@ -66,19 +59,8 @@ impl Cause {
     /// Returns the internal cause that an error with this code displays: a marked part, or a failed call.
     #[must_use]
     pub fn of(error: &dyn Display, code: Option<Code>) -> Option<Self> {
-        let (message, marks) = collect(|| error.to_string());
-        marks.with_quotation(&message).cause(code)
-    }
-
-    /// Like `to_string`, for a `From` conversion into an error that holds only a string. The marks still apply if
-    /// the handler returns that error before its next `await`, as `?` does.
-    #[must_use]
-    pub fn quote(error: impl Display) -> String {
-        let (message, marks) = collect(|| error.to_string());
-        let start = &message[..message.floor_char_boundary(QUOTATION_BYTES_MAX)];
-        let marks = marks.with_quotation(&message);
-        QUOTATION.set((start.to_owned(), marks));
-        message
+        let (_message, marks) = collect(|| error.to_string());
+        marks.cause(code)
     }
 
     /// Whether the message must stay inside the mesh.
@@ -106,17 +88,11 @@ impl Cause {
 }
 
 impl Marks {
-    pub(crate) const NONE: Self = Self { cause: None, has_failed_call: false, has_unknown_status: false };
+    pub(crate) const NONE: Self = Self { cause: None, has_failed_call: false };
 
     /// Adds these marks to the error that is being formatted.
     pub(crate) fn note(self) {
         COLLECTED.set(COLLECTED.get().join(self));
-    }
-
-    pub(crate) fn with_quotation(self, message: &str) -> Self {
-        QUOTATION.with_borrow(|(quotation, marks)| {
-            if !quotation.is_empty() && message.contains(quotation) { self.join(*marks) } else { self }
-        })
     }
 
     pub(crate) fn cause(self, code: Option<Code>) -> Option<Cause> {
@@ -130,7 +106,6 @@ impl Marks {
         Self {
             cause: self.cause.max(other.cause),
             has_failed_call: self.has_failed_call || other.has_failed_call,
-            has_unknown_status: self.has_unknown_status || other.has_unknown_status,
         }
     }
 }

@@ -1,13 +1,11 @@
 //! A ready-made error type for services, with a code and a message.
 
-use std::fmt;
-
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 #[cfg(feature = "protobuf")]
 use crate::contract::protobuf::{self, RpcStatus};
 use crate::contract::{
-    cause::{Cause, Marks},
+    cause::Cause,
     code::Code,
     error_code::ErrorCode,
     failure::{CallError, Failure, Reason},
@@ -18,8 +16,9 @@ use crate::contract::{
 ///
 /// It can also end a stream: after `sender.fail(status.into())`, the receiver gets a [`Failure`] with this
 /// [code](Failure::code), and with the message as its [detail](Failure::detail).
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[cfg_attr(feature = "node", derive(schemars::JsonSchema))]
+#[error("{message}")]
 pub struct Status {
     /// The error category.
     pub code: Code,
@@ -45,13 +44,17 @@ impl Status {
     /// feature `status-from-call`, `?` alone does this.
     ///
     /// The other service's status is kept, also if it ends a stream. But `Unavailable` and a failed call become
-    /// `Internal`, because the handler has run. A failed call is an internal [`Cause`].
+    /// `Internal`, because the handler has run. External clients get only a summary of a failed call. So they
+    /// do of `Unknown` and `Internal`, which may be the uncaught error of an imported server.
     pub fn from_call(error: impl Into<CallError<Self>>) -> Self {
         let status = match error.into() {
+            CallError::Service(status @ Self { code: Code::Unknown | Code::Internal, .. }) => {
+                Self::new(status.code, Failure::from(status).to_string())
+            }
             CallError::Service(status) => status,
             CallError::Failed(failure) => match (failure.code(), failure.marked_cause()) {
                 (Some(code), None | Some(Cause::Public)) => Self::new(code, failure.detail()),
-                (code, _) => Self::new(code.unwrap_or(Code::Internal), Cause::quote(failure)),
+                _ => Self::new(Code::Internal, failure.to_string()),
             },
         };
         if status.code == Code::Unavailable { Self { code: Code::Internal, ..status } } else { status }
@@ -82,15 +85,6 @@ impl<'de> Deserialize<'de> for Status {
     }
 }
 
-impl fmt::Display for Status {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        Marks { has_unknown_status: self.code == Code::Unknown, ..Marks::NONE }.note();
-        f.write_str(&self.message)
-    }
-}
-
-impl std::error::Error for Status {}
-
 impl ErrorCode for Status {
     fn code(&self) -> Code {
         self.code
@@ -100,8 +94,7 @@ impl ErrorCode for Status {
 impl From<Status> for Failure {
     /// Converts a status to the failure that ends a stream. The handler ran, so the outcome is *unknown*.
     fn from(status: Status) -> Self {
-        let cause = Cause::of(&status, Some(status.code));
-        Self::unknown(Reason::Cancelled, status.message).with_code(Some(status.code)).with_cause(cause)
+        Self::unknown(Reason::Cancelled, status.message).with_code(Some(status.code))
     }
 }
 

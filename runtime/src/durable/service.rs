@@ -28,7 +28,7 @@ use super::{
 use crate::{
     call::{Failure, Outcome, Reason},
     client::DeferredCalls,
-    contract::{Cause, Code, Status},
+    contract::{Code, Status},
     node::NodeInner,
     service::StoreStatus,
 };
@@ -166,7 +166,7 @@ pub(super) fn rewrite(record: &Record) -> Result<Write, Status> {
 
 /// The status for an operator whose request the store has failed.
 pub(super) fn unavailable(why: impl std::fmt::Display) -> Status {
-    Status::new(Code::Unavailable, Cause::quote(why))
+    Status::new(Code::Unavailable, why.to_string())
 }
 
 impl Active {

@@ -72,7 +72,7 @@ pub struct Import {
     sources: Sources,
     selection: Selection,
     waits: bool,
-    discloses_unknown: bool,
+    discloses_uncaught: bool,
 }
 
 impl Import {
@@ -88,7 +88,7 @@ impl Import {
             sources: Sources::new(),
             selection: Selection::new(),
             waits: false,
-            discloses_unknown: false,
+            discloses_uncaught: false,
         }
     }
 
@@ -145,11 +145,11 @@ impl Import {
         self
     }
 
-    /// Lets external clients read the message of the status `UNKNOWN`. By default they get a summary, because gRPC
-    /// libraries send that status for an uncaught error.
+    /// Lets external clients read the messages of the statuses `UNKNOWN` and `INTERNAL`. By default they get a
+    /// summary, because servers send those for an uncaught error.
     #[must_use]
-    pub const fn disclose_unknown(mut self) -> Self {
-        self.discloses_unknown = true;
+    pub const fn disclose_uncaught(mut self) -> Self {
+        self.discloses_uncaught = true;
         self
     }
 
@@ -261,7 +261,7 @@ impl Import {
             Arc::clone(schema),
             index,
             self.check_every,
-            self.discloses_unknown,
+            self.discloses_uncaught,
         );
         let codecs = [Codec::Protobuf, Codec::Json];
         let server = RawServer::new(description::of(name, descriptor), &codecs, move || service.clone())?;

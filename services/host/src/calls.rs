@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use heck::ToSnakeCase as _;
 use qmesh::{
-    Code, Codec, Failure, Metadata, NodeRef, Outcome, Reason, Receiver,
+    Cause, Code, Codec, Failure, Metadata, NodeRef, Outcome, Reason, Receiver,
     raw::{OwnError, RawAnswer, RawBody, RawClient, RawError, RawRequest},
 };
 use qmesh_schema::{Contract, Converter, Format, Method, Part, untyped_to_exact};
@@ -95,11 +95,13 @@ async fn try_call(catalog: &Catalog, request: Request, responder: &mut Responder
     match result {
         Ok(RawAnswer { body: RawBody::Value(value), .. }) => responder.finish(Ok(decode(value)?)),
         Ok(RawAnswer { body: RawBody::Items(items), .. }) => responder.stream(items, decode).await,
-        Err(RawError::Service(OwnError { value, text, code, .. })) => {
+        Err(RawError::Service(mut error)) => {
+            let is_internal = error.take_cause().is_some_and(Cause::is_internal);
+            let OwnError { value, text, code, .. } = error;
             // The code and the message remain if the contract does not describe the error.
             let value = converter.to_client(Part::Error, format, value).unwrap_or(NIL);
             let (id, code) = (responder.id, code.unwrap_or(Code::Aborted));
-            responder.end_with(&HostFrame::Error { id, code, message: &text, value: &value });
+            responder.end_with(&HostFrame::Error { id, code, message: &text, value: &value, is_internal });
         }
         Err(RawError::Failed(failure)) => return Err(failure),
     }

@@ -109,8 +109,7 @@ impl Disclosure {
             && let Ok(failure) = Failure::deserialize(&*value)
         {
             // Serialization has dropped the mark of an uncaught error.
-            let cause =
-                withheld.and_then(|(_, cause)| cause).filter(|_| failure.code() == Some(Code::Unknown));
+            let cause = withheld.and_then(|(_, cause)| cause).filter(|_| failure.code().is_some());
             *value = serde_json::json!(self.failure(failure.with_cause(cause)));
             return;
         }

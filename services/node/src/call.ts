@@ -2,7 +2,7 @@
 
 import { AsyncResource } from "node:async_hooks";
 
-import { type CallError, codeName, Failure, messageOf, type Outcome, ServiceError, StreamError } from "./errors.js";
+import { type CallError, codeName, Failure, marked, messageOf, type Outcome, ServiceError, StreamError } from "./errors.js";
 import { Invocation } from "./invocation.js";
 import { camelCase } from "./names.js";
 import { type CallOptions, wireOptions } from "./options.js";
@@ -134,19 +134,19 @@ export class Call {
       case REPLY:
         return this.target.download === true || frame[4] === true ? this.#open() : this.#succeed(frame[2]);
       case ERROR:
-        return this.fail(new ServiceError(codeName(frame[2]), frame[3], frame[4] ?? undefined));
+        return this.fail(marked(new ServiceError(codeName(frame[2]), frame[3], frame[4] ?? undefined), frame[6]));
       case FAILURE: {
         const cancellation = frame[3] === "cancelled" ? this.#cancellation : undefined;
         const more = { retryAfter: frame[6] == null ? undefined : Number(frame[6]), ...(cancellation && { cause: cancellation.cause }) };
         const message = cancellation?.message ?? frame[5];
-        return this.fail(new Failure(camelCase(frame[2]) as Outcome, camelCase(frame[3]), codeName(frame[4]), message, more));
+        return this.fail(marked(new Failure(camelCase(frame[2]) as Outcome, camelCase(frame[3]), codeName(frame[4]), message, more), frame[7]));
       }
       case ITEM:
         return this.#download?.push(frame[2]);
       case CREDIT:
         return this.#upload?.grant(frame[2]);
       case END:
-        this.#download?.end(frame[2] ? new StreamError(codeName(frame[2]), frame[3] ?? "") : undefined);
+        this.#download?.end(frame[2] ? marked(new StreamError(codeName(frame[2]), frame[3] ?? ""), frame[4]) : undefined);
         return this.#end();
     }
   }

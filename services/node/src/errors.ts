@@ -72,6 +72,19 @@ export class Failure extends CallError<never> {
   }
 }
 
+/** The errors whose messages must stay inside the mesh. */
+const internalErrors = new WeakSet<Error>();
+
+/** Records the element `is_internal` of the error's frame. */
+export function marked<T extends Error>(error: T, mark: unknown): T {
+  if (mark === true) internalErrors.add(error);
+  return error;
+}
+
+export function isInternal(error: unknown): boolean {
+  return error instanceof Error && internalErrors.has(error);
+}
+
 export function codeNumber(code: Code): number {
   return CODES.indexOf(code) + 1;
 }

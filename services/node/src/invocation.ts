@@ -1,7 +1,7 @@
 // One run of a handler: its context, its streams, and its answer.
 
 import type { Context } from "./context.js";
-import { CallError, codeName, codeNumber, Failure, StatusError, StreamError } from "./errors.js";
+import { CallError, codeName, codeNumber, Failure, isInternal, marked, StatusError, StreamError } from "./errors.js";
 import { CANCEL, CREDIT, END, ERROR, FAILURE, type Frame, ITEM, REPLY } from "./protocol.js";
 import { type Schema, validate } from "./schema.js";
 import { Scope, scopes } from "./scope.js";
@@ -13,8 +13,6 @@ import { EncodeError } from "./writer.js";
 
 /** Maximum characters of an error's message, so that its frame always fits. */
 const MESSAGE_LENGTH_MAX = 4096;
-/** A failure with one of these codes helps to correct the request. */
-const CORRECTIONS = ["INVALID_ARGUMENT", "PERMISSION_DENIED", "RESOURCE_EXHAUSTED"];
 const NO_METADATA = Object.freeze({});
 
 /** A service, a consumer or a subscriber. */
@@ -108,7 +106,7 @@ export class Invocation extends Scope implements Context {
     if (frame[0] === CANCEL) this.cancel();
     else if (frame[0] === ITEM) this.#upload?.push(frame[2]);
     else if (frame[0] === CREDIT) this.#download?.grant(frame[2]);
-    else if (frame[0] === END) this.#upload?.end(frame[2] ? new StreamError(codeName(frame[2]), frame[3] ?? "") : undefined);
+    else if (frame[0] === END) this.#upload?.end(frame[2] ? marked(new StreamError(codeName(frame[2]), frame[3] ?? ""), frame[4]) : undefined);
   }
 
   override cancel(): void {
@@ -193,13 +191,6 @@ export class Invocation extends Scope implements Context {
 
 function cancelled(): Failure {
   return new Failure("unknown", "cancelled", "CANCELLED", "the call has ended");
-}
-
-/** Whether the message of an uncaught error must stay inside the mesh. */
-function isInternal(uncaught: unknown): boolean {
-  // With the reason `cancelled`, the message may be a service's own.
-  if (uncaught instanceof Failure && uncaught.reason !== "cancelled") return !CORRECTIONS.includes(uncaught.code);
-  return uncaught instanceof CallError && uncaught.code === "UNKNOWN";
 }
 
 function brief(message: string): string {

@@ -54,18 +54,18 @@ test("the gateway serves JSON and GraphQL", async () => {
   assert.deepEqual(await (await post("graphql", { query: "mutation { shopShelf_clear }" })).json(), { data: { shopShelf_clear: true } });
 });
 
-test("the gateway withholds an UNKNOWN that a handler has not caught", async (t) => {
-  const Relay = contract("shop.Relay", { fail: { input: z.object({ hops: z.int() }) } });
+test("the gateway withholds a relayed failure, and shows a relayed declared error", async (t) => {
+  const Relay = contract("shop.Relay", { fail: { input: z.object({ hops: z.int(), isDeclared: z.boolean() }) } });
   const relay = await serve(Relay, {
-    async fail({ hops }): Promise<void> {
-      if (hops === 0) throw new StatusError("UNKNOWN", "a secret");
-      await client(Relay).fail({ hops: hops - 1 });
+    async fail({ hops, isDeclared }): Promise<void> {
+      if (hops === 0) throw isDeclared ? new StatusError("UNKNOWN", "no stock") : new RangeError();
+      await client(Relay).fail({ hops: hops - 1, isDeclared });
     },
   });
   t.after(() => relay.close());
-  await assert.rejects(client(Relay).fail({ hops: 2 }), { message: "a secret" });
-  assert.match(await (await post("shop.Relay/Fail", { hops: 0 })).text(), /a secret/);
-  assert.match(await (await post("shop.Relay/Fail", { hops: 2 })).text(), /^(?!.*secret).*error id/s);
+  await assert.rejects(client(Relay).fail({ hops: 2, isDeclared: false }), /RangeError/);
+  assert.match(await (await post("shop.Relay/Fail", { hops: 2, isDeclared: true })).text(), /no stock/);
+  assert.match(await (await post("shop.Relay/Fail", { hops: 2, isDeclared: false })).text(), /^(?!.*RangeError).*error id/s);
 });
 
 test("generated types fit a Rust service and a Node service", async (t) => {

@@ -21,6 +21,14 @@ class Relay:
         yield 1
         await self.fail(code, hops)
 
+    async def is_marked(self, code: int, hops: int) -> bool:
+        try:
+            async for _ in qmesh.client(Relay).cut(code, hops):
+                pass
+        except qmesh.CallError as error:
+            return error.is_internal
+        return False
+
 async def main():
     async with qmesh.serve(Relay(), gateway={port}, gateway_allow=["test.Relay/*"], without_proof="anonymous"):
         print("serving")
@@ -29,9 +37,11 @@ asyncio.run(main())
 """
 UNKNOWN = 2
 INTERNAL = 13
+# `qmesh.Code` raises a `ValueError`, which the handler does not catch.
+NO_CODE = 99
 
 
-def test_only_an_uncaught_unknown_is_withheld(site: Site) -> None:
+def test_a_relayed_error_keeps_its_mark(site: Site) -> None:
     port = free_port()
     assert line_of(site.start("-c", RELAY.format(port=port))) == "serving"
 
@@ -44,7 +54,8 @@ def test_only_an_uncaught_unknown_is_withheld(site: Site) -> None:
 
     until(lambda: "secret" in error_of("Fail", UNKNOWN, 0))
     for method in ("Fail", "Cut"):
-        withheld = error_of(method, UNKNOWN, 2)
-        assert "(error id " in withheld and "secret" not in withheld
-        for code, hops in ((UNKNOWN, 0), (INTERNAL, 0), (INTERNAL, 2)):
+        withheld = error_of(method, NO_CODE, 2)
+        assert "(error id " in withheld and "ValueError" not in withheld
+        for code, hops in ((UNKNOWN, 0), (UNKNOWN, 2), (INTERNAL, 0), (INTERNAL, 2)):
             assert "a secret" in error_of(method, code, hops)
+    assert [json.loads(error_of("IsMarked", code, 2)) for code in (NO_CODE, UNKNOWN)] == [True, False]

@@ -78,7 +78,7 @@ impl ErrorCode for Error {
 
 impl From<Failure> for Error {
     fn from(failure: Failure) -> Self {
-        let text = Cause::quote(&failure);
+        let text = failure.to_string();
         match failure.reason() {
             _ if failure.outcome() == Outcome::Unknown => Self::Unknown(text),
             Reason::Refused => Self::Denied(text),

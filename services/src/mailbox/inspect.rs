@@ -11,7 +11,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
 use qmesh::{
-    CallError, Cause, Code, Context, Outcome, Reason, Role, Server, ServiceClient as _, Status,
+    CallError, Code, Context, Outcome, Reason, Role, Server, ServiceClient as _, Status,
     inspect::{Finding, Inspection, Request, View},
 };
 use tokio::time::timeout;
@@ -221,5 +221,5 @@ fn status(cx: &Context, error: &MailboxError) -> Status {
         _ if error.outcome() == Outcome::Unknown => Code::Unknown,
         _ => Code::Unavailable,
     };
-    Status::new(code, Cause::quote(error))
+    Status::new(code, error.to_string())
 }

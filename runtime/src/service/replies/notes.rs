@@ -5,12 +5,9 @@
 use std::{fmt::Display, ops::Deref, sync::Arc};
 
 use crate::{
-    call::{
-        inherited,
-        notes::{AnswerMetadata, AnswerMetadataError, ResponseMetadataBuffer, Section},
-    },
+    call::notes::{AnswerMetadata, AnswerMetadataError, ResponseMetadataBuffer, Section},
     contract::{
-        Cause, Code, ErrorCode,
+        Code, ErrorCode,
         cause::{self, Marks},
     },
     service::Context,
@@ -112,11 +109,9 @@ pub fn explained<T, E>(
 }
 
 fn record_error(buffer: &ResponseMetadataBuffer, text: Option<String>, code: Option<Code>, marks: Marks) {
-    let marks = marks.with_quotation(text.as_deref().unwrap_or_default());
-    let relays_uncaught = marks.has_unknown_status && inherited::has_received_uncaught();
     buffer.write(|notes| {
         notes.explain(text, code);
-        notes.cause = marks.cause(code).max(relays_uncaught.then_some(Cause::Internal));
+        notes.cause = marks.cause(code);
     });
 }
 

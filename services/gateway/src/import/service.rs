@@ -37,7 +37,7 @@ pub struct ImportedService {
     /// The methods, in the order of the description.
     methods: Arc<[ImportedMethod]>,
     check_every: Duration,
-    discloses_unknown: bool,
+    discloses_uncaught: bool,
 }
 
 #[derive(Debug)]
@@ -75,7 +75,7 @@ impl ImportedService {
         schema: Arc<Schema>,
         index: usize,
         check_every: Duration,
-        discloses_unknown: bool,
+        discloses_uncaught: bool,
     ) -> Self {
         let service = &schema.services[index].first;
         let method = |descriptor: MethodDescriptor| ImportedMethod {
@@ -83,7 +83,7 @@ impl ImportedService {
             descriptor,
         };
         let methods = service.methods().map(method).collect();
-        Self { link, schema, index, methods, check_every, discloses_unknown }
+        Self { link, schema, index, methods, check_every, discloses_uncaught }
     }
 
     /// Starts the checks of health and schema, which run until the service stops.
@@ -107,10 +107,11 @@ impl ImportedService {
         });
     }
 
-    /// Marks the status that gRPC libraries make of an uncaught error, so that it stays inside the mesh.
+    /// Keeps an uncaught error inside the mesh. gRPC libraries send it as `UNKNOWN`, and Go's recovery
+    /// middleware as `INTERNAL`.
     fn cause_of(&self, status: &Status) -> Option<Cause> {
-        let cause = if self.discloses_unknown { Cause::Public } else { Cause::Internal };
-        (status.code == Code::Unknown).then_some(cause)
+        let cause = if self.discloses_uncaught { Cause::Public } else { Cause::Internal };
+        matches!(status.code, Code::Unknown | Code::Internal).then_some(cause)
     }
 
     /// The current descriptor of a message that a method takes or returns.

@@ -57,7 +57,10 @@ async fn a_cause_is_replaced_by_an_id_in_every_protocol() {
 trait Relay {
     /// Fails with this code at the end of a chain of calls.
     async fn fail(&self, cx: &Context, code: u32, hops: u32) -> Result<bool, Status>;
+    /// Passes on a deliberate status with `?`.
+    async fn pass(&self, cx: &Context, code: u32) -> Result<bool, CallError<Status>>;
     async fn flatten(&self, cx: &Context) -> Result<bool, String>;
+    async fn full(&self) -> Result<bool, CallError<MailboxError>>;
     async fn convert(&self) -> Result<bool, Status>;
     async fn replica(&self) -> Result<bool, qmesh_replicas::Error>;
     async fn store(&self) -> Result<bool, CallError<MailboxError>>;
@@ -71,8 +74,19 @@ impl Relay for Broken {
         }
     }
 
+    async fn pass(&self, cx: &Context, code: u32) -> Result<bool, CallError<Status>> {
+        Ok(!cx.client::<RelayClient>().fail(code, 0).await?)
+    }
+
     async fn flatten(&self, cx: &Context) -> Result<bool, String> {
-        self.fail(cx, Code::Unknown.number(), 1).await.map_err(|error| format!("no order: {error}"))
+        let result =
+            self.fail(cx, Code::Unknown.number(), 1).await.map_err(|error| format!("no order: {error}"));
+        tokio::task::yield_now().await;
+        result
+    }
+
+    async fn full(&self) -> Result<bool, CallError<MailboxError>> {
+        Err(CallError::Service(MailboxError::Full("any limit of the node secret".to_owned())))
     }
 
     async fn convert(&self) -> Result<bool, Status> {
@@ -93,10 +107,15 @@ async fn a_relayed_uncaught_error_is_withheld_and_a_declared_one_passes() {
     let mesh = Fixture::start(open_gateway(), |node| node.serve(RelayServer::new(|| Broken))).await;
     for (method, arguments, passes) in [
         ("Fail", r#"{"code":2,"hops":2}"#, false),
+        ("Fail", r#"{"code":13,"hops":2}"#, false),
         ("Flatten", "{}", false),
+        ("Replica", "{}", false),
+        ("Full", "{}", false),
         ("Convert", "{}", false),
         ("Fail", r#"{"code":2,"hops":0}"#, true),
-        ("Fail", r#"{"code":13,"hops":2}"#, true),
+        ("Fail", r#"{"code":5,"hops":2}"#, true),
+        ("Pass", r#"{"code":2}"#, true),
+        ("Pass", r#"{"code":13}"#, true),
     ] {
         let response = mesh.post(&format!("/tests.Relay/{method}"), arguments).await;
         let shown = ["secret", "(error id "].map(|part| response.text().contains(part));
@@ -121,9 +140,6 @@ async fn marks_reach_another_node_beside_the_unchanged_message() {
     let nested = failure().to_string();
     for (service, method, arguments, cause, text) in [
         ("tests.Vault", "nest", r#"{"sample":1}"#, Cause::Internal, &*nested),
-        ("tests.Relay", "replica", "{}", Cause::Internal, &*nested),
-        ("tests.Relay", "flatten", "{}", Cause::Internal, "no order: a secret"),
-        ("tests.Relay", "convert", "{}", Cause::Internal, &*nested),
         ("tests.Relay", "store", "{}", Cause::Store, "outcome unknown: the store failed: /secret"),
     ] {
         let request =

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use qmesh::{Code, Failure, Reason};
+use qmesh::{Cause, Code, Failure, Reason};
 use qmesh_ingress::failures::{code_of, outcome_name, reason_name};
 use serde::Serialize;
 
@@ -32,6 +32,7 @@ pub(crate) enum HostFrame<'a> {
         code: Code,
         message: &'a str,
         value: &'a [u8],
+        is_internal: bool,
     },
     Failure(u64, &'a Failure),
     Cancel(u64),
@@ -122,17 +123,30 @@ impl HostFrame<'_> {
                 out.array(4).value(&kind::REPLY).value(&id).encoded(value).encoded(&NIL)
             }
             Self::Opened(id) => out.value(&(kind::REPLY, id, (), (), true)),
-            Self::Error { id, code, message, value } => {
-                out.array(6).value(&kind::ERROR).value(&id).value(&code.number()).value(message);
-                out.encoded(value).encoded(&NIL)
+            Self::Error { id, code, message, value, is_internal } => {
+                out.array(if is_internal { 7 } else { 6 })
+                    .value(&kind::ERROR)
+                    .value(&id)
+                    .value(&code.number())
+                    .value(message);
+                out.encoded(value).encoded(&NIL);
+                if is_internal { out.value(&true) } else { out }
             }
             Self::Failure(id, failure) => {
                 let (outcome, reason) = (outcome_name(failure.outcome()), reason_name(failure.reason()));
                 let (number, retry_after) = (code(failure), failure.retry_after().map(millis));
-                out.value(&(kind::FAILURE, id, outcome, reason, number, message(failure), retry_after))
+                let text = message(failure);
+                if is_internal(failure) {
+                    out.value(&(kind::FAILURE, id, outcome, reason, number, text, retry_after, true))
+                } else {
+                    out.value(&(kind::FAILURE, id, outcome, reason, number, text, retry_after))
+                }
             }
             Self::Cancel(id) => out.value(&(kind::CANCEL, id)),
             Self::Item(id, value) => out.array(3).value(&kind::ITEM).value(&id).encoded(value),
+            Self::End(id, Some(failure)) if is_internal(failure) => {
+                out.value(&(kind::END, id, code(failure), message(failure), true))
+            }
             Self::End(id, failure) => out.value(&(kind::END, id, failure.map(code), failure.map(message))),
             Self::Credit(id, count) => out.value(&(kind::CREDIT, id, count)),
             Self::Ping => out.value(&(kind::PING,)),
@@ -153,4 +167,14 @@ fn millis(time: Duration) -> u32 {
 /// A failure with a code has a message that the service has written.
 fn message(failure: &Failure) -> String {
     if failure.code().is_some() { failure.detail().to_owned() } else { failure.to_string() }
+}
+
+/// Whether that message must stay inside the mesh.
+fn is_internal(failure: &Failure) -> bool {
+    let cause = if failure.code().is_some() {
+        failure.marked_cause()
+    } else {
+        Cause::of(failure, Some(code_of(failure)))
+    };
+    cause.is_some_and(Cause::is_internal)
 }

@@ -4,11 +4,15 @@ use std::{collections::BTreeMap, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use data_encoding::HEXLOWER;
-use qmesh::{Code, Codec, Failure, Outcome, Reason, Status};
+use qmesh::{Cause, Code, Codec, Failure, Outcome, Reason, Status};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::{pack::Number, session::split_frame};
+use crate::{
+    operations::Offering,
+    pack::{Number, decode},
+    session::split_frame,
+};
 
 /// The frames that `sender` sends, by name.
 fn vectors(sender: &str) -> BTreeMap<String, Vec<u8>> {
@@ -56,7 +60,23 @@ fn the_host_writes_each_of_its_vectors() {
         ("reply_with_stream", HostFrame::Opened(1)),
         (
             "error",
-            HostFrame::Error { id: 1, code: Code::NotFound, message: "no such article", value: &error },
+            HostFrame::Error {
+                id: 1,
+                code: Code::NotFound,
+                message: "no such article",
+                value: &error,
+                is_internal: false,
+            },
+        ),
+        (
+            "internal_error",
+            HostFrame::Error {
+                id: 1,
+                code: Code::Unknown,
+                message: "no disk",
+                value: &[0xc0],
+                is_internal: true,
+            },
         ),
         ("failure", HostFrame::Failure(1, &failure)),
         ("cancel", HostFrame::Cancel(2)),
@@ -104,6 +124,31 @@ fn the_host_reads_each_vector_of_a_worker() {
     assert!(
         matches!(parse("abort"), WorkerFrame::End(2, Some(failure)) if failure.code() == Some(Code::NotFound))
     );
+}
+
+#[test]
+fn the_elements_that_older_packages_omit_are_optional() {
+    assert!(matches!(parse("nested_call"), WorkerFrame::Call(call) if !call.is_awaited));
+    assert!(matches!(parse("awaited_call"), WorkerFrame::Call(call) if call.is_awaited));
+    for name in ["abort", "internal_abort", "internal_failure"] {
+        let (WorkerFrame::End(_, Some(failure)) | WorkerFrame::Answer(_, Answer::Failed(failure))) =
+            parse(name)
+        else {
+            panic!("{name} is not a failure")
+        };
+        assert_eq!(failure.marked_cause() == Some(Cause::Internal), name != "abort", "{name}");
+    }
+}
+
+#[test]
+fn a_concurrency_is_strict_unless_its_offer_says_otherwise() {
+    let limits_of = |name| {
+        let WorkerFrame::Call(call) = parse(name) else { panic!("{name} is not a call") };
+        let limits = decode::<Offering>(&call.arguments).unwrap().limits();
+        (limits.concurrency, limits.is_strict, limits.exclusive_timeout)
+    };
+    assert_eq!(limits_of("serve"), (256, true, None));
+    assert_eq!(limits_of("serve_with_limits"), (256, false, Some(Duration::from_secs(30))));
 }
 
 #[test]

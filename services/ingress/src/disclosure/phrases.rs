@@ -1,7 +1,7 @@
-//! Recognizes causes that have no mark, by the wording of released versions and of foreign servers.
+//! Recognizes causes in errors that have no mark, by the wording of released versions.
 //!
-//! A mark is also missing where a cause is kept in a plain string: by an application, in `MailboxError::Full`, and
-//! in the errors of replicas. Never add a phrase for a new error: mark it instead.
+//! Older nodes send no mark. Nor has a cause one once it is a plain string: in a handler's own error, in a `Status`,
+//! in `MailboxError::Full` or in the error of a replica. Never add a phrase for a new error: mark it instead.
 
 use qmesh::Code;
 
@@ -9,7 +9,6 @@ use qmesh::Code;
 const OUTCOMES: [&str; 3] = ["not sent: ", "not executed: ", "outcome unknown: "];
 /// The phrases by which a message is known to quote a cause.
 const QUOTATIONS: [&str; 10] = [
-    // A qtalk peer also reports a panic in this way.
     "outcome unknown: ",
     ": not sent: ",
     ": not executed: ",
@@ -18,7 +17,7 @@ const QUOTATIONS: [&str; 10] = [
     // A failure as `Debug` and as JSON.
     "FailureInner {",
     r#"{"outcome":""#,
-    // The uncaught exceptions of grpcio.
+    // The uncaught exceptions of grpcio, which older imports do not mark.
     "Exception calling application: ",
     "Exception iterating responses: ",
     "Unexpected <class ",

@@ -11,7 +11,7 @@ import msgspec
 
 from . import _frames
 from ._attachment import Attachment
-from ._errors import Code, Failure, InvalidValueError, Outcome, ServiceError, code_of
+from ._errors import Code, Failure, InvalidValueError, Outcome, ServiceError, code_of, marked
 from ._streams import Inflow, Outflow
 
 if TYPE_CHECKING:
@@ -115,10 +115,11 @@ class Connection(asyncio.Protocol):
             if inflow := self.inflows.pop(frame.id, None):
                 inflow.end(frame)
         elif type(frame) is _frames.Error:
-            self.fail(frame.id, ServiceError(code_of(frame.code), frame.message, frame.value))
+            self.fail(frame.id, marked(ServiceError(code_of(frame.code), frame.message, frame.value), is_internal=frame.is_internal))
         elif type(frame) is _frames.Failure:
             retry_after = None if frame.retry_after_ms is None else frame.retry_after_ms / 1000
-            self.fail(frame.id, Failure(code_of(frame.code), frame.message or "", cast(Outcome, frame.outcome), frame.reason, retry_after))
+            failure = Failure(code_of(frame.code), frame.message or "", cast(Outcome, frame.outcome), frame.reason, retry_after)
+            self.fail(frame.id, marked(failure, is_internal=frame.is_internal))
         elif type(frame) is _frames.Cancel:
             if invocation := self.invocations.get(frame.id):
                 invocation.cancel()

@@ -51,6 +51,13 @@ class CallError(Exception):
     message: str
     outcome: Outcome
     reason: str | None = None
+    #: Whether the message must stay inside the mesh.
+    is_internal: bool = False
+
+
+def marked(error: CallError, *, is_internal: bool) -> CallError:
+    error.is_internal = is_internal
+    return error
 
 
 class ServiceError(CallError):

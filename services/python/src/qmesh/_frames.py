@@ -40,6 +40,8 @@ class Error(Struct, array_like=True, tag=ERROR):
     code: int
     message: str
     value: Any = None
+    commit: Any = None
+    is_internal: bool = False
 
 
 class Failure(Struct, array_like=True, tag=FAILURE):
@@ -49,6 +51,7 @@ class Failure(Struct, array_like=True, tag=FAILURE):
     code: int | None
     message: str | None
     retry_after_ms: float | None = None
+    is_internal: bool = False
 
 
 class Cancel(Struct, array_like=True, tag=CANCEL):
@@ -64,6 +67,7 @@ class End(Struct, array_like=True, tag=END):
     id: int
     code: int | None = None
     message: str | None = None
+    is_internal: bool = False
 
 
 class Credit(Struct, array_like=True, tag=CREDIT):

@@ -9,13 +9,11 @@ from msgspec import Raw
 from . import _frames, _tracing
 from ._connection import Connection, logger
 from ._context import Context, current
-from ._errors import CallError, Code, Error, Failure, InvalidValueError
+from ._errors import CallError, Code, Error, InvalidValueError
 from ._streams import Inflow
 
 #: Keeps an error's frame below any limit of the node.
 MESSAGE_CHARACTERS_MAX = 4096
-# A failure with one of these codes helps to correct the request.
-CORRECTIONS = (Code.INVALID_ARGUMENT, Code.PERMISSION_DENIED, Code.RESOURCE_EXHAUSTED)
 
 
 class Offer:
@@ -145,6 +143,7 @@ class Invocation:
             except RejectedError as rejected:
                 error = rejected
         outcome, reason, code, message = "unknown", "panicked", None, f"the handler raised {type(error).__name__}"
+        is_internal = False
         if isinstance(error, RejectedError):
             outcome, reason, message = error.outcome, error.reason, str(error)
             if reason != "bad_arguments":
@@ -154,8 +153,8 @@ class Invocation:
         else:
             if cause := _call_error_in(error):
                 code, message = cause.code, f"the handler did not catch {type(cause).__name__}: {cause}"
+                is_internal = cause.is_internal
             logger.error("%s raised an exception", name, exc_info=error)
-        is_internal = _is_internal(_call_error_in(error))
         if self.is_answered:
             return self._abort(code or Code.UNKNOWN, message, is_internal=is_internal)
         return self._answer((_frames.FAILURE, self.frame.id, outcome, reason, code, _text(message), None, is_internal))
@@ -165,14 +164,6 @@ class Invocation:
         if not self._is_cancelled:
             with contextlib.suppress(InvalidValueError):
                 self.connection.send((_frames.END, self.frame.id, code, _text(message), is_internal))
-
-
-def _is_internal(uncaught: CallError | None) -> bool:
-    """Whether the message of an uncaught error must stay inside the mesh."""
-    # With the reason `cancelled`, the message may be a service's own.
-    if isinstance(uncaught, Failure) and uncaught.reason != "cancelled":
-        return uncaught.code not in CORRECTIONS
-    return uncaught is not None and uncaught.code == Code.UNKNOWN
 
 
 def _text(message: str) -> str:

@@ -9,7 +9,7 @@ from msgspec import Raw
 
 from . import _frames
 from ._codec import Codec
-from ._errors import Code, InvalidValueError, StreamError, code_of
+from ._errors import Code, InvalidValueError, StreamError, code_of, marked
 
 Send = Callable[[tuple[Any, ...]], None]
 
@@ -30,7 +30,10 @@ class Inflow:
             self._changed.set()
 
     def end(self, frame: _frames.End) -> None:
-        self.close(StopAsyncIteration() if frame.code is None else StreamError(code_of(frame.code), frame.message or ""))
+        if frame.code is None:
+            self.close(StopAsyncIteration())
+        else:
+            self.close(marked(StreamError(code_of(frame.code), frame.message or ""), is_internal=frame.is_internal))
 
     def close(self, error: BaseException) -> None:
         """Raises `error` after the items that have arrived."""

@@ -3,7 +3,7 @@
 use std::{fmt::Display, sync::Arc};
 
 use bytes::Bytes;
-use qmesh::{Cause, Code, Reason, Status, durable::Catalog, prelude::*};
+use qmesh::{Code, Reason, Status, durable::Catalog, prelude::*};
 use serde_json::Value;
 
 use crate::{
@@ -115,5 +115,5 @@ impl Stored {
 }
 
 pub(super) fn unavailable(why: impl Display) -> Status {
-    Status::new(Code::Unavailable, Cause::quote(why))
+    Status::new(Code::Unavailable, why.to_string())
 }

@@ -52,9 +52,9 @@ pub(super) struct GrpcArgs {
     /// query in GraphQL.
     #[arg(long, value_name = "METHOD", value_delimiter = ',')]
     read_only: Vec<String>,
-    /// Let external clients read the message of the status UNKNOWN, which servers send for an uncaught error.
+    /// Let external clients read the statuses UNKNOWN and INTERNAL, which servers send for an uncaught error.
     #[arg(long)]
-    disclose_unknown: bool,
+    disclose_uncaught: bool,
 }
 
 /// The imported services, by their names in the mesh.
@@ -103,7 +103,7 @@ fn import(target: &Target, args: &Args) -> anyhow::Result<Import> {
         let what = "--method, --codec and --dialect apply only to a qtalk program, not to gRPC";
         return Err(Problem::usage(what).into());
     }
-    let GrpcArgs { services, protos, proto_paths, descriptor_sets, any_types, read_only, disclose_unknown } =
+    let GrpcArgs { services, protos, proto_paths, descriptor_sets, any_types, read_only, disclose_uncaught } =
         &args.grpc;
     let mut import = Import::of(target.clone()).wait_for_server();
     import = services.iter().fold(import, Import::service);
@@ -112,8 +112,8 @@ fn import(target: &Target, args: &Args) -> anyhow::Result<Import> {
     import = descriptor_sets.iter().fold(import, Import::descriptor_set);
     import = any_types.iter().fold(import, Import::any_type);
     import = read_only.iter().fold(import, Import::read_only);
-    if *disclose_unknown {
-        import = import.disclose_unknown();
+    if *disclose_uncaught {
+        import = import.disclose_uncaught();
     }
     if let Some(period) = args.check_every {
         import = import.check_every(period);
@@ -188,7 +188,7 @@ impl GrpcArgs {
             ("--descriptor-set", self.descriptor_sets.len()),
             ("--any-type", self.any_types.len()),
             ("--read-only", self.read_only.len()),
-            ("--disclose-unknown", self.disclose_unknown.into()),
+            ("--disclose-uncaught", self.disclose_uncaught.into()),
         ];
         counts.into_iter().find(|(_, count)| *count > 0).map(|(flag, _)| flag)
     }

@@ -208,7 +208,9 @@ impl Conversion {
                     let cause = own.take_cause();
                     let error = self.error_value(target, &own, cause, memory);
                     own.text = disclosure.marked_message(cause, own.code, &own.text);
-                    if cause.is_some_and(Cause::is_internal) && own.code == Some(Code::Unknown) {
+                    if cause.is_some_and(Cause::is_internal)
+                        && matches!(own.code, Some(Code::Unknown | Code::Internal))
+                    {
                         // The details of an uncaught error may have a stack trace.
                         own.metadata.trailers.retain(|(name, _)| name != crate::dispatch::details::TRAILER);
                     }

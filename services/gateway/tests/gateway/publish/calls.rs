@@ -14,7 +14,7 @@ use tokio::{
 };
 
 use super::harness::{CODECS, Harness, Listeners, text};
-use crate::fixture::{Fixture, STEP_TIMEOUT, eventually, open_gateway, with_short_grace};
+use crate::fixture::{Fixture, STEP_TIMEOUT, drain_at, eventually, open_gateway, with_default_drain};
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Parcel {
@@ -208,6 +208,17 @@ async fn clients_without_a_contract_call_a_peer() {
 }
 
 #[tokio::test]
+async fn only_members_read_the_panic_of_a_peer() {
+    let harness = Harness::start().await;
+    let handlers = Handlers::new().function::<[u8; 0], (), _>("Fail", |_, _| async { panic!("a secret") });
+    let _peer = harness.published(Codec::Json, handlers, "peer.Tools", methods()).await;
+    let tools: ToolsClient = harness.mesh.back.client();
+    assert!(tools.fail().await.unwrap_err().detail().contains("a secret"));
+    let failed = harness.mesh.post("/peer.Tools/Fail", "").await;
+    assert!(failed.text().contains("(error id ") && !failed.text().contains("secret"), "{failed:?}");
+}
+
+#[tokio::test]
 async fn streams_are_frames_after_continue_and_an_aborted_stream_is_never_complete() {
     let (harness, (events_tx, mut events)) = (Harness::start().await, mpsc::channel(1));
     let peer =
@@ -305,15 +316,12 @@ async fn the_call_of_a_peer_has_a_span_in_the_trace_of_its_caller() {
 }
 
 #[tokio::test]
-async fn a_drain_fails_a_silent_stream_of_a_peer_after_the_grace_period() {
-    let mesh = Box::pin(Fixture::start_with(open_gateway(), with_short_grace, |back| back)).await;
+async fn a_drain_fails_a_stream_of_a_peer_that_is_older_than_its_timeout() {
+    let mesh = Box::pin(Fixture::start_with(open_gateway(), with_default_drain, |back| back)).await;
     let harness = Harness { listeners: Listeners::open(open_gateway(), &mesh.front).await, mesh };
     let _peer = harness.published(Codec::Cbor, functions(), "peer.Tools", methods()).await;
     let (_numbers, upload) = qmesh::stream(1);
     let mut doubled = harness.mesh.back.client::<ToolsClient>().double(upload).await.unwrap();
-    timeout(STEP_TIMEOUT, harness.mesh.front.shutdown()).await.unwrap();
-    assert_eq!(
-        outcome_and_reason(&doubled.recv().await.unwrap_err()),
-        (Outcome::Unknown, Reason::Unavailable)
-    );
+    let failure = drain_at(&harness.mesh.front, Duration::from_secs(26), doubled.recv()).await.unwrap_err();
+    assert_eq!(outcome_and_reason(&failure), (Outcome::Unknown, Reason::Unavailable));
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use qmesh::{
-    Context, Failure, Outcome, Reason, Receiver,
+    Cause, Context, Failure, Outcome, Reason, Receiver,
     raw::{AnswerMetadata, OwnError, RawAnswer, RawBody, RawCall, RawError},
 };
 use qmesh_ingress::open_ended::OpenEnded;
@@ -27,6 +27,8 @@ const RETURN_VALUES_MAX: usize = 64;
 const RETURN_BYTES_MAX: usize = 16 << 20;
 /// Maximum length of a peer's error message. Longer messages are truncated.
 const ERROR_BYTES_MAX: usize = 4096;
+/// How qtalk's libraries report a panic. The protocol's errors are strings, without a code.
+const PANIC_PREFIX: &str = "panic: ";
 /// Timeout for a one-way send to a peer, which has no deadline of its own. After it, the channel is closed.
 const ONE_WAY_MAX: Duration = Duration::from_secs(60);
 /// Timeout for sending the frame that reports an aborted upload. After it, the channel is closed.
@@ -188,8 +190,8 @@ impl Frames {
     }
 }
 
-/// Converts a failed call to the caller's error. The peer's message is never interpreted, so even `not found`
-/// is the service's own error.
+/// Converts a failed call to the caller's error. Every message of the peer, even `not found`, is the
+/// service's own error.
 fn call_error(error: CallError, peer: &Peer, converter: Converter) -> RawError {
     match error {
         CallError::NotSent(why) => {
@@ -203,9 +205,11 @@ fn call_error(error: CallError, peer: &Peer, converter: Converter) -> RawError {
         CallError::Unknown(why) => frame_failure(&why).into(),
         CallError::Remote(text) => {
             let text = excerpt(&text, ERROR_BYTES_MAX);
+            let cause = text.starts_with(PANIC_PREFIX).then_some(Cause::Internal);
             match converter.mesh.encode(&text) {
                 Ok(value) => {
                     OwnError { value: value.into(), text, code: None, metadata: AnswerMetadata::default() }
+                        .with_cause(cause)
                         .into()
                 }
                 Err(error) => unreadable(&error.to_string()).into(),
