@@ -208,10 +208,9 @@ impl Proxy {
             seen.is_http2.store(request.version() == Version::HTTP_2, Relaxed);
             let shared = Arc::clone(&shared);
             let ticket = Arc::clone(&for_requests);
-            let mut open = ticket.begin_request(request.version() == Version::HTTP_2);
+            let open = ticket.begin_request(request.version() == Version::HTTP_2);
             async move {
                 let response = shared.0.respond(&shared.1, &ticket, request).await;
-                open.answer();
                 // The request stays open for as long as its response's body exists.
                 let holding = move |failure: Failure| {
                     let _open = &open;

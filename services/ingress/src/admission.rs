@@ -4,7 +4,7 @@
 //! At the limit, the connection that has been idle longest closes in favour of a new one.
 //!
 //! An HTTP/2 client queues the requests beyond its connection's limit, where no response can reach them. A connection
-//! that stays full therefore gets GOAWAY: its requests continue, and the client sends the others on a new one.
+//! that stays full is only reported: GOAWAY would fail the queued requests of a client that does not resend them.
 
 use std::{
     sync::{
@@ -30,10 +30,8 @@ use crate::{budget::Budget, descriptors::OpenFiles};
 const IDLE_MIN: Duration = Duration::from_millis(500);
 /// Time for a refused client to get its response, before its connection closes.
 const REFUSED_GRACE: Duration = Duration::from_millis(100);
-/// Time without a new request after which an HTTP/2 connection that is full of streams gets GOAWAY.
-const FULL_OF_STREAMS_MAX: Duration = Duration::from_secs(5);
-/// Further time if some requests still await their responses, as in a batch of slow calls.
-const FULL_OF_CALLS_GRACE: Duration = Duration::from_secs(6);
+/// Time without a new request after which a full HTTP/2 connection is reported.
+const FULL_REPORTED_AFTER: Duration = Duration::from_secs(1);
 /// Connections that a port accepts beyond its limit and its waiters, to refuse them or to report its health.
 const SPARE_CONNECTIONS: usize = 1024;
 
@@ -55,8 +53,6 @@ pub struct Ticket {
     is_http2: AtomicBool,
     begun: AtomicUsize,
     open: AtomicUsize,
-    /// The open requests whose responses have not started.
-    unanswered: AtomicUsize,
     /// Notified when the connection becomes busy, full or idle.
     changed: Notify,
 }
@@ -71,7 +67,6 @@ struct Places {
 #[derive(Debug)]
 pub struct OpenRequest {
     ticket: Arc<Ticket>,
-    is_answered: bool,
 }
 
 /// The segments of a path that name its route. One with a digit is likely an id, and is left out.
@@ -114,7 +109,6 @@ impl Gate {
             places: OnceCell::new_with(places()),
             is_refused: AtomicBool::new(false),
             is_http2: AtomicBool::new(false),
-            unanswered: AtomicUsize::new(0),
             begun: AtomicUsize::new(0),
             open: AtomicUsize::new(0),
             changed: Notify::new(),
@@ -128,12 +122,11 @@ impl Ticket {
     pub fn begin_request(self: &Arc<Self>, is_http2: bool) -> OpenRequest {
         let was_idle = self.open.fetch_add(1, Relaxed) == 0;
         self.begun.fetch_add(1, Relaxed);
-        self.unanswered.fetch_add(1, Relaxed);
         self.is_http2.store(is_http2, Relaxed);
         if was_idle || self.is_full() {
             self.changed.notify_one();
         }
-        OpenRequest { ticket: Arc::clone(self), is_answered: false }
+        OpenRequest { ticket: Arc::clone(self) }
     }
 
     /// Whether the connection may be served without a call of [`admit`](Self::admit).
@@ -163,8 +156,8 @@ impl Ticket {
         }
     }
 
-    /// Resolves when the connection must close gracefully: another needs its place, it gets none, or it stays full.
-    /// Cancel safe, but must be polled until it is dropped.
+    /// Resolves when the connection must close gracefully: another needs its place, or it gets none. Until then,
+    /// reports a connection that stays full. Cancel safe, but must be polled until it is dropped.
     pub async fn evicted(&self) {
         loop {
             let begun = self.begun.load(Relaxed);
@@ -172,8 +165,9 @@ impl Ticket {
                 return sleep(REFUSED_GRACE).await;
             }
             if self.is_full() {
-                if Box::pin(self.stays_full(begun)).await {
-                    return;
+                sleep(FULL_REPORTED_AFTER).await;
+                if self.is_full() && self.begun.load(Relaxed) == begun {
+                    self.gate.requests_per_connection.report();
                 }
                 continue;
             }
@@ -195,19 +189,6 @@ impl Ticket {
 
     fn is_full(&self) -> bool {
         self.is_http2.load(Relaxed) && self.open.load(Relaxed) >= self.gate.requests_per_connection.max()
-    }
-
-    async fn stays_full(&self, begun: usize) -> bool {
-        let is_unchanged = || self.is_full() && self.begun.load(Relaxed) == begun;
-        sleep(FULL_OF_STREAMS_MAX).await;
-        if !is_unchanged() {
-            return false;
-        }
-        self.gate.requests_per_connection.report();
-        if self.unanswered.load(Relaxed) > 0 {
-            sleep(FULL_OF_CALLS_GRACE).await;
-        }
-        is_unchanged()
     }
 
     /// Waits until the connection's place is wanted. Returns `false` if it was used in the meantime.
@@ -244,18 +225,8 @@ impl Places {
     }
 }
 
-impl OpenRequest {
-    /// Records that the response starts.
-    pub fn answer(&mut self) {
-        if !std::mem::replace(&mut self.is_answered, true) {
-            self.ticket.unanswered.fetch_sub(1, Relaxed);
-        }
-    }
-}
-
 impl Drop for OpenRequest {
     fn drop(&mut self) {
-        self.answer();
         if self.ticket.open.fetch_sub(1, Relaxed) == 1 {
             self.ticket.changed.notify_one();
         }

@@ -298,7 +298,7 @@ impl ConnectionState {
         let is_http2 = request.version() >= Version::HTTP_2;
         self.was_used.store(true, Relaxed);
         self.is_http1.store(!is_http2, Relaxed);
-        let mut open = ticket.begin_request(is_http2);
+        let open = ticket.begin_request(is_http2);
         let reserved = self.reserve(&request);
         let refusal = match &reserved {
             Err(why) => Some(Status::from(*why)),
@@ -312,7 +312,6 @@ impl ConnectionState {
             Some(status) => Router::shed(status, request).boxed(),
         };
         let mut response = response.await;
-        open.answer();
         if must_close {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }

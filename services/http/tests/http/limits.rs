@@ -75,7 +75,7 @@ async fn an_idle_connection_gives_way_and_busy_ones_do_not() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_batch_of_slow_calls_shares_a_connection_and_one_that_is_full_of_streams_goes_away() {
+async fn a_full_http2_connection_is_reported_and_its_queued_requests_succeed() {
     let (mesh, proxy) = limited(Limit::ForwardRequests, 2).await;
     let stream = TokioIo::new(connect(&mesh, &proxy));
     let (sender, connection) = http2::handshake(TokioExecutor::new(), stream).await.unwrap();
@@ -92,11 +92,16 @@ async fn a_batch_of_slow_calls_shares_a_connection_and_one_that_is_full_of_strea
     }
     sleep(12 * SECOND).await;
     let reached = times_reached(&mesh, Limit::ForwardRequests);
-    let mut feeds = [request("/feed", 0).await.unwrap(), request("/feed", 0).await.unwrap()];
-    timeout(6 * SECOND, request("/", 0)).await.unwrap().expect_err("this client does not reconnect");
-    assert_eq!(times_reached(&mesh, Limit::ForwardRequests), reached + 1);
-    timeout(30 * SECOND, next_data(feeds[0].body_mut())).await.expect_err("the streams continue");
-    drop((feeds, sender));
+    let first_feed = request("/feed", 0).await.unwrap();
+    soon(request("/", 0)).await.unwrap();
+    let mut second_feed = request("/feed", 0).await.unwrap();
+    let mut queued = Box::pin(request("/", 0));
+    timeout(30 * SECOND, &mut queued).await.expect_err("the client waits for a free stream");
+    assert!(times_reached(&mesh, Limit::ForwardRequests) > reached);
+    drop(first_feed);
+    assert_eq!(soon(queued).await.unwrap().status(), 200);
+    timeout(30 * SECOND, next_data(second_feed.body_mut())).await.expect_err("the stream continues");
+    drop((second_feed, sender));
     driver.abort();
     finish(mesh).await;
 }
