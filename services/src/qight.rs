@@ -37,6 +37,8 @@ use crate::{Port, outside::Callers};
 const PROTOCOL: &str = "qight";
 /// The clients that a port admits by default, however small the memory budget is.
 const CLIENTS_MIN: usize = 256;
+/// The streams that a [`QuicPort`] lets a client open. Each command takes one.
+const STREAMS_MAX: usize = 100;
 
 /// The settings of a port for Qight clients. Its node must serve
 /// [`MailboxService`](crate::mailbox::MailboxService), because only such nodes may act on behalf of clients.
@@ -64,9 +66,13 @@ impl QightListener {
     /// Opens the UDP port.
     ///
     /// # Errors
-    /// The address cannot be bound.
+    /// The address cannot be bound, or [`Limit::QightCommands`] is above 100.
     pub fn listen(self, node: impl Into<NodeRef>, address: SocketAddr) -> io::Result<Port> {
         let node = node.into();
+        if node.limiter(Limit::QightCommands).max() > STREAMS_MAX {
+            let why = format!("set the limit {} to at most {STREAMS_MAX}", Limit::QightCommands);
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
+        }
         let port = QuicPort::bind(address, PROTOCOL, self.certificate.clone(), node.credentials())?;
         let (address, relay) = (port.address()?, Arc::new(Relay::new(self, node.clone())));
         Ok(Port {

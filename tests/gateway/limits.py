@@ -24,6 +24,7 @@ import memory_clients as clients
 from servers import PATIENCE, Servers, agree, free_port, servers, wait
 
 IDLE_CONNECTIONS = 10_000
+HTTP2_STREAMS = 256
 HEALTH = b"GET /qmesh/health HTTP/1.1\r\nhost: localhost\r\n\r\n"
 SERVE = ("serve", "echo.Echo", "clock.Clock")
 SAY = ("/echo.Echo/Say", b'{"text":"hi"}')
@@ -137,16 +138,20 @@ def calls(node: Node) -> None:
 
 
 def http2(node: Node) -> None:
-    node.start(*SERVE, limits="gateway.requests_per_connection=2")
+    node.start(*SERVE)
     channel: Any = node.held.enter_context(grpc.insecure_channel(f"127.0.0.1:{node.ports['gateway']}"))
-    every_100_ms = b"\x08\x64"
-    streams = [channel.unary_stream(TICKS[0])(every_100_ms) for _ in range(2)]
+    every_minute = b"\x08\xe0\xd4\x03"
+    streams = [channel.unary_stream(TICKS[0])(every_minute) for _ in range(HTTP2_STREAMS - 1)]
     for stream in streams:
-        next(stream)
-    # This call waits in the client until GOAWAY moves it to a new connection.
+        stream.initial_metadata()
     channel.unary_unary(SAY[0])(b"", timeout=PATIENCE)
-    agree("the streams continue", [stream.is_active() for stream in streams], [True, True])
+    last = channel.unary_stream(TICKS[0])(every_minute)
+    last.initial_metadata()
+    queued = channel.unary_unary(SAY[0]).future(b"")
     node.reports("gateway.requests_per_connection")
+    last.cancel()
+    queued.result(PATIENCE)
+    agree("the other streams continue", all(stream.is_active() for stream in streams), True)
 
 
 def qtalk(node: Node) -> None:
@@ -172,6 +177,12 @@ def messages(node: Node) -> None:
     with contextlib.suppress(ConnectionError), clients.quic_streams(node.ports["qight"], "qight", b"", 2, 0):
         raise AssertionError("a second Qight client is served")
     node.reports("nats.connections", "nats.calls", "nats.calls_per_connection", "qight.connections")
+
+
+def qight_commands(node: Node) -> None:
+    node.start("mailbox", "serve", limits="qight.commands_per_connection=1", ports=("qight",))
+    with clients.quic_streams(node.ports["qight"], "qight", b"HELLO", 1, 2):
+        node.reports("qight.commands_per_connection")
 
 
 def tunnel(node: Node) -> None:
@@ -239,7 +250,7 @@ def run(case: Callable[[Node], None]) -> None:
 def main() -> None:
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     cases = [idle_connections, connections, descriptors, memory, calls, http2]
-    cases += [qtalk, messages, tunnel, channels, operators, workers]
+    cases += [qtalk, messages, qight_commands, tunnel, channels, operators, workers]
     with ThreadPoolExecutor(len(cases)) as threads:
         list(threads.map(run, (case for case in cases if case.__name__ in sys.argv[2:] or not sys.argv[2:])))
 

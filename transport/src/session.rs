@@ -140,6 +140,9 @@ pub enum SessionClosed {
     /// The transport failed.
     #[error("transport failed: {0}")]
     Transport(String),
+    /// The task that drives the session panicked with this message, which `Display` omits.
+    #[error("the session's driver panicked")]
+    Panicked(String),
 }
 
 // === impl CloseCode ===

@@ -19,6 +19,7 @@ use crate::{
         query::{Answer, Query},
         revision, traffic,
     },
+    limit::Limit,
     node::{NodeInner, peers::accept},
     supervisor::Work,
     time::duration::HumanDuration,
@@ -26,7 +27,7 @@ use crate::{
         channel_end::connection_lost,
         frame::{FrameError, Frames, RawFrame, kind},
         framed,
-        link::{Link, MONITORS_MAX, QUESTIONS_MAX},
+        link::Link,
     },
 };
 
@@ -265,13 +266,18 @@ pub(crate) async fn answer_peer(
     // A monitor long-polls for the whole lifetime of its target, so monitors have separate slots and cannot
     // starve other queries.
     let is_monitor = matches!(query, Ok(Query::Life(_) | Query::Revision(_)));
-    let (slots, slots_max) =
-        if is_monitor { (&link.monitors, MONITORS_MAX) } else { (&link.questions, QUESTIONS_MAX) };
-    let Ok(permit) = Arc::clone(slots).try_acquire_owned() else {
-        let detail = format!("{slots_max} queries are already in progress");
+    let (counter, limit) = if is_monitor {
+        (&link.monitors, Limit::SessionMonitors)
+    } else {
+        (&link.questions, Limit::SessionQueries)
+    };
+    let pending = Arc::strong_count(counter) - 1;
+    if !node.limiters.get(limit).admits(pending) {
+        let detail = format!("{pending} queries are already in progress");
         accept::refuse(node, &mut writer, &Failure::not_executed(Reason::Overloaded, detail)).await;
         return None;
-    };
+    }
+    let permit = Arc::clone(counter);
     let (node, peer) = (Arc::clone(node), link.peer());
     Some(Box::pin(async move {
         let answering = async {

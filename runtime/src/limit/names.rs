@@ -71,6 +71,10 @@ limits! {
         "Calls per NATS client";
     QightConnections, "qight.connections", 4096,
         "Clients per Qight port";
+    QightCommands, "qight.commands_per_connection", 4,
+        "Commands in progress per Qight client";
+    MailboxUploads, "mailbox.uploads", 64,
+        "Large messages that an instance receives at once";
     Workers, "host.workers", 1024,
         "Python and Node.js workers of a node";
     WorkerCalls, "host.calls_per_worker", 16_384,
@@ -81,10 +85,20 @@ limits! {
         "Streaming calls and open HTTP requests from one node";
     SessionChannels, "session.channels", 4608,
         "Channels from one node, which are its streams and one per client";
+    SessionQueries, "session.queries", 32,
+        "Queries about this node from one node or control client";
+    SessionMonitors, "session.monitors", 1024,
+        "Services of this node that one node monitors or watches";
     ServiceQueue, "service.queue", 1024,
-        "Queued and running calls per service, or queued calls per entity";
+        "Queued and running calls per service";
     ServiceWaiting, "service.waiting", 16_384,
         "Calls per service that wait in their handlers, such as long polls";
+    EntityQueue, "entity.queue", 1024,
+        "Queued calls per entity";
+    EntityCalls, "entity.calls", 65_536,
+        "Queued and running calls at all entities of a service";
+    ActiveEntities, "entity.active", 100_000,
+        "Active entities per service";
     ConsoleConnections, "console.connections", 256,
         "Connections to the console";
     ConsoleRequests, "console.requests", 64,

@@ -36,13 +36,11 @@ use parking_lot::Mutex;
 use qmesh_transport::NodeId;
 use tokio::sync::{Notify, mpsc, oneshot};
 
-pub(crate) use self::{
-    activations::{ActivationStatus, Activations, Unsaved},
-    manager::CALLS_MAX,
-};
+pub(crate) use self::activations::{ActivationStatus, Activations, Unsaved};
 use self::{gate::Gate, manager::EntityManager};
 use crate::{
     call::{Failure, Metadata, key::KeyHold},
+    limit::Limiter,
     service::{
         CallScope, Inbox, Mailbox, Recipient, ServiceCore, StoreStatus, WarmUp,
         actor::{AnyState, ServiceMessage},
@@ -57,13 +55,13 @@ use crate::{
 #[derive(Clone, Debug)]
 pub(crate) struct EntitySettings {
     /// Maximum queued calls per entity.
-    pub(crate) queue: usize,
+    pub(crate) queue: Limiter,
     /// The restart policy of each entity. Without one, an entity is reactivated however often it fails.
     pub(crate) restart: Option<RestartPolicy>,
     /// An entity is passivated after this time without a call.
     pub(crate) idle_timeout: Duration,
     /// Maximum active entities per node.
-    pub(crate) entities_max: usize,
+    pub(crate) active: Limiter,
     /// Whether the service has one entity, which stays active without calls.
     pub(crate) is_singleton: bool,
 }

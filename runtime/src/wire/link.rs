@@ -12,12 +12,10 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use parking_lot::Mutex;
-use qmesh_transport::{CloseCode, NodeId, PeerIdentity, Session};
-use tokio::{
-    sync::{Notify, Semaphore},
-    time::Instant,
-};
+use qmesh_transport::{CloseCode, NodeId, PeerIdentity, Session, SessionClosed};
+use tokio::{sync::Notify, time::Instant};
 
 use crate::{
     config::Limits,
@@ -38,13 +36,6 @@ use crate::{
         unread::Unread,
     },
 };
-
-/// Maximum concurrent queries from one peer or control client. At the limit, a control client's queries wait,
-/// and a peer's queries are rejected.
-pub(crate) const QUESTIONS_MAX: usize = 32;
-/// Maximum services of this node that one peer may monitor or watch for changes. Further requests are
-/// rejected and retried. Until then, `Monitor::ready` waits, and a watch reports a change every second.
-pub(crate) const MONITORS_MAX: usize = 1024;
 
 /// A session with a peer that has sent its `Hello`.
 #[derive(Debug)]
@@ -82,10 +73,10 @@ pub(crate) struct Link {
     unread: OnceLock<Arc<Unread>>,
     /// The pacer for this node's streams.
     stream_pace: OnceLock<Arc<StreamPace>>,
-    /// Limits the peer's concurrent queries about this node.
-    pub(crate) questions: Arc<Semaphore>,
-    /// Limits how many services of this node the peer may monitor at once.
-    pub(crate) monitors: Arc<Semaphore>,
+    /// Each of the peer's queries about this node holds a clone.
+    pub(crate) questions: Arc<()>,
+    /// Each of the peer's monitors and watches of a service holds a clone.
+    pub(crate) monitors: Arc<()>,
     /// The revocation lists that the peer has announced.
     pub(crate) announced_lists: Mutex<AnnouncedLists>,
     pub(crate) announced_policy: Mutex<AnnouncedPolicy>,
@@ -210,8 +201,8 @@ impl Link {
             large_answers: OnceLock::new(),
             unread: OnceLock::new(),
             stream_pace: OnceLock::new(),
-            questions: Arc::new(Semaphore::new(QUESTIONS_MAX)),
-            monitors: Arc::new(Semaphore::new(MONITORS_MAX)),
+            questions: Arc::new(()),
+            monitors: Arc::new(()),
             announced_lists: Mutex::default(),
             announced_policy: Mutex::default(),
         }
@@ -307,9 +298,16 @@ impl Link {
         self.any_caller(|caller| caller.is_busy())
     }
 
+    /// Continues a panic of the session's driver in the calling task, whose supervisor then reports it.
+    pub(crate) fn resume_driver_panic(&self) {
+        if let Some(SessionClosed::Panicked(message)) = self.session.closed().now_or_never() {
+            std::panic::resume_unwind(Box::new(message));
+        }
+    }
+
     /// Whether the peer has a pending query about this node, or monitors one of its services.
     pub(crate) fn has_pending_queries(&self) -> bool {
-        self.questions.available_permits() < QUESTIONS_MAX || self.monitors.available_permits() < MONITORS_MAX
+        Arc::strong_count(&self.questions) > 1 || Arc::strong_count(&self.monitors) > 1
     }
 
     /// Whether one-way sends of this node are unacknowledged on this session.

@@ -3,12 +3,13 @@
 use std::{
     fmt,
     future::ready,
+    pin::pin,
     sync::{Arc, Once, OnceLock},
     time::Duration,
 };
 
 use bytes::Bytes;
-use qmesh::{Context, Decision, Receiver, RestartPolicy, Server, durable::StoreGuard};
+use qmesh::{Context, Decision, Receiver, RestartPolicy, Server, durable::StoreGuard, limit::Limit};
 use tokio::{
     sync::{Semaphore, oneshot},
     time::{sleep, timeout},
@@ -44,9 +45,9 @@ use crate::{
 const QUEUE: usize = 8192;
 /// Maximum messages in one `send_many` call. Larger calls are rejected.
 const SENT_TOGETHER_MAX: usize = 256;
-/// Maximum uploads that an instance receives concurrently. An upload is a large payload that is streamed in
-/// pieces. Further uploads wait.
-const UPLOADS_MAX: usize = 64;
+/// The wait of an upload for a slot, after which the limit is reported. An upload is a large payload that is
+/// streamed in pieces.
+const UPLOAD_PATIENCE: Duration = Duration::from_secs(1);
 /// Timeout for an upload, including its wait for a slot. After the timeout, the send fails with
 /// [`MailboxError::Full`].
 const UPLOAD_MAX: Duration = Duration::from_secs(60);
@@ -88,7 +89,7 @@ struct Persistent {
     service: MailboxService,
     current_instance: CurrentInstance,
     register_metrics: Once,
-    uploads: Semaphore,
+    uploads: OnceLock<Semaphore>,
     store_guard: OnceLock<Arc<StoreGuard>>,
 }
 
@@ -191,7 +192,7 @@ impl MailboxService {
             service: self,
             current_instance: CurrentInstance::default(),
             register_metrics: Once::new(),
-            uploads: Semaphore::new(UPLOADS_MAX),
+            uploads: OnceLock::new(),
             store_guard: OnceLock::new(),
         });
         let backups = backup::server(
@@ -413,7 +414,21 @@ impl Mailbox for Handler {
         check_may_send(cx)?;
         let first_attempt = FirstAttempt::of(cx, &self.instance().node)?;
         let upload = async {
-            let _permit = self.persistent.uploads.acquire().await;
+            let limiter = self.instance().node.limiter(Limit::MailboxUploads);
+            let slots = self.persistent.uploads.get_or_init(|| Semaphore::new(limiter.max()));
+            let mut acquiring = pin!(slots.acquire());
+            let _permit = loop {
+                if let Ok(permit) = timeout(UPLOAD_PATIENCE, &mut acquiring).await {
+                    break permit;
+                }
+                limiter.report();
+                // The default only bounds memory: a batch of large sends on a slow link has to wait.
+                if let Some(max) = limiter.setting() {
+                    return Err(MailboxError::Full(format!(
+                        "{max} large messages are arriving; retry later"
+                    )));
+                }
+            };
             join(payload, PAYLOAD_BYTES_MAX).await
         };
         let timed_out = |_late| MailboxError::Full("the payload has not arrived within a minute".to_owned());

@@ -10,6 +10,7 @@ use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use parking_lot::Mutex;
 use qmesh::{
     Caller, Decision, NodeRef,
+    limit::Limit,
     outside::{QuicArrival, QuicStream, QuicVisitor},
 };
 use qmesh_ingress::{
@@ -34,8 +35,6 @@ const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// Timeout for a command, including its reply. After it, the stream is closed.
 const COMMAND_MAX: Duration = Duration::from_secs(60);
-/// Maximum commands read concurrently per client. The rest wait.
-const COMMANDS_MAX: usize = 4;
 /// Maximum size of a command before authentication, which is enough for a token. Larger commands are
 /// rejected.
 const UNAUTHENTICATED_BYTES_MAX: usize = 16 << 10;
@@ -87,8 +86,9 @@ impl Relay {
             (Client { connection, bearer: Mutex::default(), address_account }, FuturesUnordered::new());
         let mut checks = interval_at(Instant::now() + HANDSHAKE_MAX, CHECK_EVERY);
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let limiter = self.node.limiter(Limit::QightCommands);
         loop {
-            let is_full = commands.len() == COMMANDS_MAX;
+            let is_full = commands.len() == limiter.max();
             let next_finished = async {
                 let waiting_bytes = if is_full { WAITING_COMMANDS_BYTES } else { 0 };
                 client.address_account.while_blocked(waiting_bytes, commands.next()).await.transpose()
@@ -100,9 +100,14 @@ impl Relay {
                     Ok(_) => {}
                     Err(why) => return tracing::debug!(target: "qmesh::qight", %why, "a client is disconnected"),
                 },
-                _ = checks.tick() => if self.caller(&client).is_err() {
-                    return;
-                },
+                _ = checks.tick() => {
+                    if self.caller(&client).is_err() {
+                        return;
+                    }
+                    if is_full {
+                        limiter.report();
+                    }
+                }
                 stream = client.connection.accept(), if !is_full => match stream {
                     Some(stream) => {
                         commands.push(timeout(COMMAND_MAX, Box::pin(self.handle_command(&client, stream))));

@@ -9,7 +9,7 @@ use std::{
 };
 
 use futures_util::{FutureExt as _, future::join_all};
-use qmesh::{Decision, Next, Node, Outcome, Receiver, Request, ServiceClient as _};
+use qmesh::{Decision, Next, Node, NodeRef, Outcome, Receiver, Request, ServiceClient as _, limit::Limit};
 use qmesh_services::mailbox::{Durability, MailboxClient, MailboxError, Mailboxes, Message, Receipt};
 use tokio::time::{sleep, timeout};
 use tower::ServiceExt as _;
@@ -181,4 +181,26 @@ async fn a_stalled_runtime_does_not_block_sends_from_another_runtime() {
     drop(stalled_sends);
     other.shutdown_background();
     assert!(results.unwrap().iter().all(Result::is_ok));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_set_limit_on_uploads_refuses_large_sends_and_lets_small_ones_pass() {
+    let scene = Scene::new();
+    let post = scene.builder("post").configure(|config| config.set_limit(Limit::MailboxUploads, 1));
+    let post = post.serve(scene.service("post").server()).start().await.unwrap();
+    let ada = scene.user("ada").await;
+    ada.send(&["1"]).await;
+    let client = ada.node.client::<MailboxClient>();
+    let (pieces, payload) = qmesh::stream(1);
+    let stalled = async { client.send_large(Message::to("bob", ""), None, payload).await.unwrap() };
+    let others = async {
+        sleep(secs(1)).await;
+        let large = client.send_large(Message::to("bob", ""), None, Receiver::of([]));
+        let refused = timeout(secs(2), large).await.unwrap();
+        assert!(matches!(refused.map_err(MailboxError::from), Err(MailboxError::Full(_))));
+        ada.send(&["2"]).await;
+        pieces.finish();
+    };
+    tokio::join!(stalled, others);
+    assert_eq!(NodeRef::from(&post).limiter(Limit::MailboxUploads).times_reached(), 1);
 }

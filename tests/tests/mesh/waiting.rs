@@ -13,7 +13,7 @@ use futures_util::future::join_all;
 use qmesh::{Config, NodeRef, Reason, limit::Limit, prelude::*, testing::Mesh};
 use tokio::{
     task::JoinSet,
-    time::{Instant, sleep},
+    time::{Instant, sleep, timeout},
 };
 
 const CALLER: usize = 0;
@@ -27,6 +27,7 @@ trait Desk {
     /// Calls `ping` once all parents have started.
     async fn parent(&self, cx: &Context) -> bool;
     async fn feed(&self) -> Receiver<u32>;
+    async fn occupy(&mut self) -> bool;
 }
 
 /// Counts the long polls that have started.
@@ -50,6 +51,11 @@ impl Desk for Clerk {
 
     async fn feed(&self) -> Receiver<u32> {
         Receiver::from_stream(futures_util::stream::pending())
+    }
+
+    async fn occupy(&mut self) -> bool {
+        sleep(5 * SECOND).await;
+        true
     }
 }
 
@@ -115,7 +121,11 @@ async fn a_limit_on_calls_can_be_set_refuses_and_is_reported() {
         let (mesh, desk, clerk) = start(limits).await;
         let polls = hold_polls(&desk, 10, 0).await;
         assert_eq!(clerk.0.load(Relaxed), 10);
-        // The client retries until its deadline, which must come before that of the long polls.
+        if reporter == SERVER {
+            let refused = timeout(SECOND / 5, desk.ping().retries(0)).await.unwrap();
+            assert_eq!(refused.unwrap_err().reason(), Reason::Overloaded);
+        }
+        // A call that was not sent is retried until its deadline, which must come before that of the long polls.
         assert_eq!(desk.ping().timeout(2 * SECOND).await.unwrap_err().reason(), Reason::Overloaded);
         assert_reported(&mesh, reporter, limits[0].0).await;
         drop(polls);
@@ -152,4 +162,47 @@ async fn large_calls_and_the_calls_of_a_set_queue_keep_their_slots() {
         drop(polls);
         mesh.shutdown().await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_limits_of_entities_can_be_set_refuse_quickly_and_are_reported() {
+    for (limit, calls, keys) in
+        [(Limit::EntityQueue, 3, 1), (Limit::EntityCalls, 2, 2), (Limit::ActiveEntities, 260, 260)]
+    {
+        let mut config = Config::default();
+        config.set_limit(limit, 1);
+        let mesh = Mesh::builder().nodes(2).config(config).furnish(|site, node| match site.number() {
+            SERVER => node.serve(DeskServer::per_key(|_| Clerk::default())),
+            _ => node,
+        });
+        let mesh = mesh.build().await;
+        let desk = mesh.node(CALLER).client::<DeskClient>();
+        desk.by_key("0").ping().await.unwrap();
+        let mut pending = JoinSet::new();
+        for number in 0..calls {
+            let entity = desk.by_key(&(number % keys).to_string());
+            pending.spawn(async move { entity.occupy().retries(0).await });
+        }
+        let first = timeout(SECOND / 2, pending.join_next()).await.expect(limit.name());
+        assert_eq!(first.unwrap().unwrap().unwrap_err().reason(), Reason::Overloaded);
+        assert_reported(&mesh, SERVER, limit).await;
+        pending.join_all().await;
+        mesh.shutdown().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn monitors_at_their_limit_are_reported_and_leave_room_for_queries() {
+    let (mesh, desk, _) = start(&[(Limit::SessionMonitors, 1)]).await;
+    let instance = desk.at(mesh.node(SERVER).name());
+    let monitors = join_all([instance.monitor(), instance.monitor()]);
+    let checks = async {
+        sleep(SECOND).await;
+        assert_reported(&mesh, SERVER, Limit::SessionMonitors).await;
+    };
+    tokio::select! {
+        ended = monitors => panic!("{ended:?}"),
+        () = checks => {}
+    }
+    mesh.shutdown().await;
 }

@@ -11,6 +11,7 @@ use qmesh_transport::{CertificateRequest, ChannelWriter};
 use crate::{
     call::{Caller, Failure},
     config::Limits,
+    limit::Limit,
     node::{NodeInner, Peer, Watched, peers::admissions::NoCertificate},
     policy::{canary::counts::StepReport, state::Transfer},
     report::Ended,
@@ -18,7 +19,7 @@ use crate::{
     wire::{
         control::send,
         frame::{FrameError, Frames, RawFrame, kind},
-        link::{Link, QUESTIONS_MAX},
+        link::Link,
         messages::{Control, PolicyStamp, Request, Response, control::Kind},
         priority,
     },
@@ -116,6 +117,7 @@ async fn read(
     // The identity of the other side. It is used only if that side is a control client.
     let guest = Caller::proven(link.session().peer().clone());
     let mut answers = FuturesUnordered::new();
+    let queries_max = node.limiters.get(Limit::SessionQueries).max();
     loop {
         frames.free_buffer();
         let frame = tokio::select! {
@@ -124,7 +126,7 @@ async fn read(
                 send(&link.control, Kind::Response(response));
                 continue;
             }
-            frame = frames.first(), if answers.len() < QUESTIONS_MAX => frame?,
+            frame = frames.first(), if answers.len() < queries_max => frame?,
         };
         let Some(RawFrame { kind, payload }) = frame else { return Ok(()) };
         if kind != kind::CONTROL {

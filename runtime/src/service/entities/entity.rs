@@ -12,6 +12,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
     call::{Failure, Reason, waiter::StoppingHook},
+    limit::Limiter,
     service::{
         Inbox,
         entities::{ManagerParts, ManagerSignals, absences::Staleness, activation::Activation},
@@ -314,9 +315,8 @@ impl Entity {
         backoff
     }
 
-    /// Returns the failure for a new call, if the entity cannot accept it. `queue` is the maximum number of
-    /// queued calls.
-    pub(super) fn refusal(&self, queue: usize, is_one_way: bool, now: Instant) -> Option<Failure> {
+    /// Returns the failure for a new call, if the entity cannot accept it. `limiter` limits its queue.
+    pub(super) fn refusal(&self, limiter: &Limiter, is_one_way: bool, now: Instant) -> Option<Failure> {
         if let Some(Lockout { until, why }) = &self.lockout
             && now < *until
         {
@@ -324,10 +324,11 @@ impl Entity {
             return Some(Failure::not_executed(Reason::Unavailable, detail));
         }
         // One-way sends get a longer queue, because they have no caller that could retry.
-        let queue = if is_one_way { queue.max(ONE_WAYS_MAX) } else { queue };
+        let queue = if is_one_way { limiter.max().max(ONE_WAYS_MAX) } else { limiter.max() };
         if self.inbox.waiting() < queue {
             return None;
         }
+        limiter.report();
         let detail = format!("the queue of the entity `{}` is full: it has {queue} calls", self.key);
         Some(Failure::not_executed(Reason::Overloaded, detail))
     }

@@ -40,9 +40,6 @@ use crate::{
     time::rate_limit::RateLimit,
 };
 
-/// Maximum queued and running calls for all entities of a service on a node. Further calls wait up to 100 ms,
-/// and are then *not executed*.
-pub(crate) const CALLS_MAX: usize = 65_536;
 /// Capacity of the manager's queue of entity events.
 pub(super) const EVENTS: usize = 1024;
 /// Maximum interval between sweeps for idle entities and for abandoned calls in their queues.
@@ -234,7 +231,13 @@ impl EntityManager {
         let commit = self.parts.store.as_ref().map_or(Duration::ZERO, |store| store.expected_wait(now));
         // An entity that is not active needs one more round trip, for its claim.
         let start = self.entities.get(key).map_or(commit, |entity| entity.inbox.expected_wait());
-        self.parts.inbox.refusal(start + commit, deadline, now)
+        let wait = start + commit;
+        let remaining = deadline - now;
+        // Until a call does not fit, there is no overload that would justify a margin.
+        if wait <= remaining && !self.parts.inbox.shedder.has_rejected_within(remaining, now) {
+            return None;
+        }
+        self.parts.inbox.refusal(wait, deadline, now)
     }
 
     fn reject(&self, batch: &Batch, envelope: Envelope, failure: &Failure) {
@@ -257,7 +260,7 @@ impl EntityManager {
         }
         let entity = self.entities.get(key).filter(|entity| !entity.is_leaving || is_from_stopping_hook);
         let entity = entity.ok_or_else(|| self.parts.core.keys().moved_failure(key))?;
-        if let Some(failure) = entity.refusal(self.parts.settings.queue, is_one_way, Instant::now()) {
+        if let Some(failure) = entity.refusal(&self.parts.settings.queue, is_one_way, Instant::now()) {
             return Err(failure);
         }
         if entity.phase == Phase::Inactive {
@@ -306,9 +309,10 @@ impl EntityManager {
     /// The call is *not executed* if the number of entities already exceeds the limit by the allowed margin,
     /// because earlier passivations are still running.
     fn evict_if_full(&mut self) -> Result<(), Failure> {
-        let allowed = self.parts.settings.entities_max;
+        let allowed = self.parts.settings.active.max();
         let headroom = allowed / HEADROOM_DIVISOR;
         if self.entities.len() >= allowed + headroom.max(PASSIVATIONS_MAX) {
+            self.parts.settings.active.report();
             let detail =
                 format!("{} entities are active on {}", self.entities.len(), self.parts.core.host.name());
             return Err(Failure::not_executed(Reason::Overloaded, detail));
@@ -485,7 +489,7 @@ impl EntityManager {
             entity.inbox.refuse_abandoned(now);
         }
         self.parts.activations.inboxes.prune();
-        let surplus = self.entities.len().saturating_sub(settings.entities_max);
+        let surplus = self.entities.len().saturating_sub(settings.active.max());
         let unsaved = self.entities.values_mut().filter(|entity| {
             entity.phase == Phase::Active && entity.idle_since().is_some() && entity.is_unsaved_for_long(now)
         });

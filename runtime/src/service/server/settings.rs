@@ -13,6 +13,7 @@ use crate::{
     codec::Codec,
     contract::{CallbackId, wrong_name},
     layer::Layers,
+    limit::Limit,
     report::{Inspected, Inspection},
     service::{
         AnyContract, Described, Endpoint, OnQueued,
@@ -27,8 +28,6 @@ use crate::{
 
 /// Default idle time after which an entity is passivated.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
-/// Default limit of active entities per node.
-const ENTITIES_MAX: usize = 100_000;
 
 /// The settings of a server.
 pub(crate) struct Settings {
@@ -144,7 +143,7 @@ impl Settings {
             name: contract.name.into(),
             contract,
             idle_timeout: IDLE_TIMEOUT,
-            entities_max: ENTITIES_MAX,
+            entities_max: Limit::ActiveEntities.default_max(),
             placement,
             queue: None,
             waiting: None,

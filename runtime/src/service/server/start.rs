@@ -66,7 +66,8 @@ impl Definition {
 
     fn create_endpoint(&mut self, host: Arc<dyn Host>, has_entities: bool) -> Endpoint {
         let name = Arc::clone(&self.settings.name);
-        let slots = if has_entities { entities::CALLS_MAX } else { self.queue(&*host) };
+        let queue = host.limiter(if has_entities { Limit::EntityCalls } else { Limit::ServiceQueue });
+        let slots = if has_entities { queue.max() } else { self.queue(&*host) };
         let waiting = host.limiter(Limit::ServiceWaiting);
         let waiting = match (self.settings.waiting, self.settings.queue) {
             (Some(0), _) | (None, Some(_)) => waiting.with_max(0),
@@ -75,7 +76,7 @@ impl Definition {
             (None, None) => waiting,
         };
         let inbox = Inbox::new(Arc::clone(&name), slots, Arc::clone(host.events()));
-        let inbox = Arc::new(inbox.with_limits(host.limiter(Limit::ServiceQueue), waiting));
+        let inbox = Arc::new(inbox.with_limits(queue, waiting));
         let caller = host.as_caller();
         let is_ready = !has_entities && self.settings.warm_up.is_none() && self.lifecycle.started.is_none();
         let sink = host.telemetry().clone();
@@ -150,14 +151,15 @@ impl Definition {
         status: Option<Arc<StoreStatus>>,
         around: MakeAround,
     ) -> SpawnableService {
-        let queue = self.queue(&*host);
+        let queue = host.limiter(Limit::EntityQueue).with_default(self.queue(&*host));
+        let active = host.limiter(Limit::ActiveEntities).with_default(self.settings.entities_max);
         let (executor, endpoint) = (self.executor(&*host), self.create_endpoint(host, true));
         let (inbox, core) = (Arc::clone(&endpoint.inbox), Arc::clone(&endpoint.core));
         let Self { factory, lifecycle, settings } = self;
-        let Settings { warm_up, on_queued, restart, idle_timeout, entities_max, placement, .. } = settings;
+        let Settings { warm_up, on_queued, restart, idle_timeout, placement, .. } = settings;
         let is_singleton = placement == Placement::Singleton;
         let idle_timeout = if is_singleton { Duration::MAX } else { idle_timeout };
-        let settings = EntitySettings { queue, restart, idle_timeout, entities_max, is_singleton };
+        let settings = EntitySettings { queue, restart, idle_timeout, active, is_singleton };
         let (definition, activations) =
             (Arc::new(EntityDefinition { factory, lifecycle }), Arc::<Activations>::default());
         let endpoint =
