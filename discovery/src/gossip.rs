@@ -26,7 +26,7 @@ mod news;
 mod pace;
 mod wire;
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{any::Any, collections::BTreeSet, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -37,6 +37,7 @@ use parking_lot::Mutex;
 use qmesh_transport::{Credentials, NodeId};
 use tokio::{
     sync::{Notify, mpsc, oneshot},
+    task::JoinError,
     time::Instant,
 };
 
@@ -74,6 +75,8 @@ pub(crate) struct Gossip {
     shared: Arc<Shared>,
     /// The current run of chitchat's loop; `None` before the start and after a stop.
     run: Mutex<Option<Run>>,
+    /// The panic that ended the previous run.
+    panic: Mutex<Option<Box<dyn Any + Send>>>,
 }
 
 /// State that survives gossip restarts, shared by [`Gossip`] and its [`Driver`].
@@ -143,7 +146,7 @@ impl Gossip {
             tally: Tally::default(),
             config,
         };
-        Self { shared: Arc::new(shared), run: Mutex::default() }
+        Self { shared: Arc::new(shared), run: Mutex::default(), panic: Mutex::default() }
     }
 
     fn received_liveness(&self, from: NodeId, message: Liveness) {
@@ -195,7 +198,8 @@ impl Membership for Gossip {
         let driver = Driver::new(Arc::clone(&self.shared), generation, messages, handle.chitchat());
         let previous = self.run.lock().replace(Run { generation, handle, inbox });
         if let Some(previous) = previous {
-            shut_down(previous).await;
+            let panic = shut_down(previous).await;
+            *self.panic.lock() = panic;
         }
         // Start the driver only now, so that the previous one takes none of its work.
         self.shared.resync_records();
@@ -317,6 +321,13 @@ impl Membership for Gossip {
         }
     }
 
+    fn resume_panic(&self) {
+        let panic = self.panic.lock().take();
+        if let Some(payload) = panic {
+            std::panic::resume_unwind(payload);
+        }
+    }
+
     async fn stop(&self) {
         let run = self.run.lock().take();
         if let Some(run) = run {
@@ -337,9 +348,10 @@ impl Membership for Gossip {
 }
 
 /// Stops a run, whether or not it has already failed.
-async fn shut_down(run: Run) {
+/// Returns the panic that has ended the run, if any.
+async fn shut_down(run: Run) -> Option<Box<dyn Any + Send>> {
     drop(run.inbox);
-    let _outcome = run.handle.shutdown().await;
+    run.handle.shutdown().await.err()?.downcast::<JoinError>().ok()?.try_into_panic().ok()
 }
 
 /// Encodes our record as an `Ack` message, which chitchat accepts without a preceding request.

@@ -99,6 +99,9 @@ pub(crate) trait Membership: Send + Sync + 'static {
     /// Resolves when the current run of gossip has stopped.
     async fn stopped(&self) -> GossipStopped;
 
+    /// See `GopherMap::resume_panic`. A protocol without a task of its own has already panicked in `stopped`.
+    fn resume_panic(&self) {}
+
     /// Stops gossip.
     async fn stop(&self);
 

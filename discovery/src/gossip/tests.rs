@@ -1,6 +1,9 @@
 //! Tests of starting, stopping and restarting gossip.
 
-use std::time::Duration;
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
+    time::Duration,
+};
 
 use qmesh_transport::{Authority, Identity};
 use tokio::time::Instant;
@@ -15,15 +18,27 @@ impl Carrier for NullCarrier {
     fn send(&self, _to: NodeId, _message: Bytes) {}
 }
 
+struct PanickingCarrier;
+
+impl Carrier for PanickingCarrier {
+    fn send(&self, _to: NodeId, _message: Bytes) {
+        panic!("no carrier");
+    }
+}
+
 struct Fixture {
     credentials: Credentials,
     gossip: Gossip,
 }
 
 fn fixture() -> Fixture {
+    fixture_with(Arc::new(NullCarrier))
+}
+
+fn fixture_with(carrier: Arc<dyn Carrier>) -> Fixture {
     let credentials = Identity::issued_by(&Authority::ephemeral("test").unwrap()).credentials("me").unwrap();
     let directory = Directory::new(credentials.id());
-    let gossip = Gossip::new(Config::local(), credentials.clone(), Arc::new(NullCarrier), directory);
+    let gossip = Gossip::new(Config::local(), credentials.clone(), carrier, directory);
     Fixture { credentials, gossip }
 }
 
@@ -115,4 +130,18 @@ async fn messages_beyond_the_inbox_are_dropped_and_counted() {
     }
     assert_eq!(fixture.gossip.stats().inbox_full, 3);
     assert!(fixture.gossip.stats().rejected.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_panic_of_the_loop_is_resumed_once_after_the_restart() {
+    let peer = fixture().credentials.id();
+    let fixture = fixture_with(Arc::new(PanickingCarrier));
+    fixture.gossip.start(fixture.seal(1, 1)).await;
+    fixture.gossip.greet(peer);
+    let stopped = tokio::time::timeout(Duration::from_secs(5), fixture.gossip.stopped()).await;
+    assert_eq!(stopped.unwrap(), GossipStopped::Broken);
+    fixture.gossip.start(fixture.seal(2, 2)).await;
+    let payload = catch_unwind(AssertUnwindSafe(|| fixture.gossip.resume_panic())).unwrap_err();
+    assert_eq!(payload.downcast_ref::<&str>(), Some(&"no carrier"));
+    fixture.gossip.resume_panic();
 }

@@ -66,6 +66,7 @@ mod window;
 
 pub(crate) use self::{
     carrier::{ByteStream, Items},
+    error::panic_message,
     handle::{Handle, Reader, Writer},
 };
 pub use self::{

@@ -2,12 +2,14 @@
 
 use std::{
     fmt,
+    panic::AssertUnwindSafe,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
 };
 
+use futures_util::{FutureExt as _, TryFutureExt as _};
 use parking_lot::Mutex;
 use rustls::{ClientConnection, Connection, ServerConnection};
 use rustls_pki_types::ServerName;
@@ -214,7 +216,10 @@ impl Sessions {
         if self.open.lock().add(&side) {
             shut_down(&side);
         }
-        drop(self.tasks.spawn(schedule(Box::pin(Driver::new(wire, side.clone(), liveness).run()))));
+        let driving = schedule(Box::pin(Driver::new(wire, side.clone(), liveness).run()));
+        let driven = side.clone();
+        let end_session = move |payload| driven.end(reason::panicked(payload));
+        drop(self.tasks.spawn(AssertUnwindSafe(driving).catch_unwind().unwrap_or_else(end_session)));
         Arc::new(MuxSession { side, peer, local, remote })
     }
 

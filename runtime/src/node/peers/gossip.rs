@@ -151,6 +151,7 @@ pub(crate) async fn supervise(node: Arc<NodeInner>) -> Result<(), String> {
                 };
                 node.events().emit(MeshEvent::GossipRestarted { why: events::why(cause) });
                 node.gopher_map().restart().await.map_err(|error| error.to_string())?;
+                node.gopher_map().resume_panic();
                 if !matches!(why, GossipStopped::Superseded { .. }) {
                     tokio::time::sleep(std::time::Duration::from_millis(100)).await;
                 }

@@ -25,6 +25,7 @@ impl NodeInner {
                 _ = control_channel::run(&node, None, &link, &mut frames, &mut writer) => {}
                 () = node.parts.control.relay(&node, &link) => {}
             }
+            link.resume_driver_panic();
             Ok(())
         });
         let spec = ChildSpec::once(format!("client/{number}"), ActorKind::Session, executor, || work);

@@ -2,6 +2,7 @@
 
 use std::{
     collections::HashMap,
+    panic::AssertUnwindSafe,
     sync::{
         Arc, OnceLock, Weak,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -19,7 +20,7 @@ use super::{
     CallError, Dialect, FrameError, FrameReader, FrameWriter, Handlers, PeerConfig, Reply, Request, Room,
     frame, handlers::Handler, header::CallHeader, room::Reservation, serve,
 };
-use crate::{Channel, Codec, Session, SessionError};
+use crate::{Channel, Codec, Session, SessionError, qmux::panic_message};
 
 /// The incoming channels of a session that do not count towards `channel_room`.
 const EXEMPT_CHANNELS: usize = 8;
@@ -49,6 +50,8 @@ pub(super) struct State {
     room: Room,
     /// The task that accepts incoming channels.
     accept_task: OnceLock<AbortOnDropHandle<()>>,
+    /// The message of the panic that has ended that task.
+    accept_panic: OnceLock<Arc<str>>,
 }
 
 impl Peer {
@@ -66,11 +69,12 @@ impl Peer {
             session: session.clone(),
             room: Room::new(config.held_bytes_max),
             accept_task: OnceLock::new(),
+            accept_panic: OnceLock::new(),
             config,
         });
         state
             .accept_task
-            .get_or_init(|| AbortOnDropHandle::new(spawn(accept(session, Arc::downgrade(&state)))));
+            .get_or_init(|| AbortOnDropHandle::new(spawn(accept_or_close(session, Arc::downgrade(&state)))));
         Self(state)
     }
 
@@ -141,7 +145,8 @@ impl Peer {
 
     /// Waits until the session ends, and returns the reason.
     pub async fn closed(&self) -> SessionError {
-        self.0.session.closed().await
+        let reason = self.0.session.closed().await;
+        self.0.accept_panic.get().cloned().map_or(reason, SessionError::Panicked)
     }
 
     pub(super) fn frame_halves(&self, channel: Channel) -> (FrameReader, FrameWriter) {
@@ -155,6 +160,16 @@ impl Peer {
 
     pub(super) fn new_reservation(&self) -> Reservation {
         Reservation::empty(&self.0.room, self.0.config.shared_room.as_ref(), self.0.config.reserved_bytes)
+    }
+}
+
+/// Closes the session if [`accept`] panics, since nothing would serve its calls.
+async fn accept_or_close(session: Session, state: Weak<State>) {
+    if let Err(panic) = AssertUnwindSafe(accept(session, Weak::clone(&state))).catch_unwind().await
+        && let Some(state) = state.upgrade()
+    {
+        state.accept_panic.get_or_init(|| panic_message(&*panic).into());
+        state.session.close();
     }
 }
 

@@ -1,6 +1,6 @@
 //! Serves one channel: reads the call, runs its handler, and responds if the handler did not.
 
-use std::{any::Any, panic::AssertUnwindSafe, sync::atomic::Ordering::Relaxed, time::Duration};
+use std::{panic::AssertUnwindSafe, sync::atomic::Ordering::Relaxed, time::Duration};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -11,7 +11,7 @@ use super::{
     header::{CALL_HEADER_BYTES_MAX, CallHeader, OutgoingHeader},
     incoming::PendingWriter,
 };
-use crate::{Channel, ChannelReader};
+use crate::{Channel, ChannelReader, qmux::panic_message};
 
 /// Idle timeout while discarding the rest of a rejected frame. Discarding lets a Go caller finish its write
 /// and read the error. The channel is closed after this timeout, or after `request_timeout` in total.
@@ -147,9 +147,4 @@ fn truncate(text: String) -> String {
         return text;
     }
     format!("{}…", &text[..text.floor_char_boundary(ERROR_BYTES_MAX)])
-}
-
-fn panic_message(panic: &(dyn Any + Send)) -> &str {
-    let formatted = panic.downcast_ref::<String>().map(String::as_str);
-    formatted.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("the panic has no text")
 }

@@ -3,6 +3,7 @@
 mod bounds;
 mod functions;
 mod golden;
+mod panics;
 
 use bytes::Bytes;
 

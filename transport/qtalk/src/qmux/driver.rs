@@ -3,6 +3,7 @@
 
 use std::{
     future::poll_fn,
+    panic::AssertUnwindSafe,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
@@ -10,9 +11,10 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use tokio::time::{Instant, Sleep, sleep, timeout};
 
-use super::{Machine, SessionError, carrier::Carrier, shared::Shared};
+use super::{Machine, SessionError, carrier::Carrier, error::panic_message, shared::Shared};
 
 /// Interval between timer ticks, while the state machine needs them.
 const TICK: Duration = Duration::from_millis(250);
@@ -68,7 +70,10 @@ pub(super) fn drive(
         tick,
         is_ticking: false,
     };
-    async move { finish.set_outcome(driver.run(close_timeout).await) }
+    AssertUnwindSafe(driver.run(close_timeout)).catch_unwind().map(move |ended| {
+        finish
+            .set_outcome(ended.unwrap_or_else(|panic| SessionError::Panicked(panic_message(&*panic).into())));
+    })
 }
 
 // === impl Driver ===

@@ -1,6 +1,6 @@
 //! Session and channel errors.
 
-use std::{io, sync::Arc};
+use std::{any::Any, io, sync::Arc};
 
 /// The reason why a session ended or failed to open a channel.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -28,6 +28,9 @@ pub enum SessionError {
     /// and the session stays open.
     #[error("the session has too many channels; retry when some have closed, or raise `channels_max`")]
     TooManyChannels,
+    /// A task of the session panicked with this message, which `Display` omits.
+    #[error("a task of the session panicked")]
+    Panicked(Arc<str>),
 }
 
 /// An error reading from or writing to a channel.
@@ -113,4 +116,9 @@ impl From<ChannelError> for io::Error {
         };
         Self::new(kind, error)
     }
+}
+
+pub(crate) fn panic_message(panic: &(dyn Any + Send)) -> &str {
+    let formatted = panic.downcast_ref::<String>().map(String::as_str);
+    formatted.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("the panic has no text")
 }

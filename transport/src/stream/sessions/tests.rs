@@ -1,4 +1,4 @@
-//! Tests of when a stream is encrypted.
+//! Tests of when a stream is encrypted, and of a panic in its driver.
 
 use std::{
     io,
@@ -10,9 +10,11 @@ use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf, duplex};
 
 use super::*;
-use crate::{Authority, Identity};
+use crate::{Authority, Identity, SessionClosed};
 
-/// Keeps a copy of everything that is written.
+const POISON: &[u8] = b"a poison pill";
+
+/// Keeps a copy of everything that is written, and panics at [`POISON`].
 struct Tapped {
     stream: DuplexStream,
     captured: Arc<Mutex<Vec<u8>>>,
@@ -30,6 +32,7 @@ impl AsyncRead for Tapped {
 
 impl AsyncWrite for Tapped {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        assert!(!bytes.windows(POISON.len()).any(|window| window == POISON), "poisoned");
         let written = std::task::ready!(Pin::new(&mut self.stream).poll_write(cx, bytes));
         self.captured.lock().extend(&bytes[..*written.as_ref().unwrap_or(&0)]);
         Poll::Ready(written)
@@ -44,23 +47,32 @@ impl AsyncWrite for Tapped {
     }
 }
 
-/// Exchanges data in both directions over one stream, and returns what an eavesdropper saw. The arguments are
-/// the process ids that the dialer and the acceptor see at the other end.
-async fn capture_traffic(dialer: Option<u32>, acceptor: Option<u32>) -> Vec<u8> {
+/// Opens a session over a tapped stream. `dialer` and `acceptor` are the process ids that each sees at the other end.
+async fn connect(
+    dialer: Option<u32>,
+    acceptor: Option<u32>,
+    captured: &Arc<Mutex<Vec<u8>>>,
+) -> [Arc<dyn Session>; 2] {
     let mesh = Identity::issued_by(&Authority::ephemeral("test").unwrap());
     let [ours, theirs] = ["a", "b"].map(|name| {
         Sessions::new(Arc::new(Tls::new(mesh.credentials(name).unwrap())), StreamConfig::local())
     });
     let address = Address::unix("/a");
     let ends = |process| Ends { local: address.clone(), remote: address.clone(), process };
-    let captured = Arc::new(Mutex::new(Vec::new()));
     let (near, far) = duplex(1000);
-    let [near, far] = [near, far].map(|stream| Box::new(Tapped { stream, captured: Arc::clone(&captured) }));
+    let [near, far] = [near, far].map(|stream| Box::new(Tapped { stream, captured: Arc::clone(captured) }));
     let (dialed, accepted) = tokio::join!(
         ours.dial_over(near, ends(dialer), &address, None),
         theirs.accept_over(far, ends(acceptor)),
     );
     let (dialed, Arrival::Session(accepted)) = (dialed.unwrap(), accepted.unwrap()) else { panic!() };
+    [dialed, accepted]
+}
+
+/// Exchanges data in both directions over one stream, and returns what an eavesdropper saw.
+async fn capture_traffic(dialer: Option<u32>, acceptor: Option<u32>) -> Vec<u8> {
+    let captured = Arc::new(Mutex::new(Vec::new()));
+    let [dialed, accepted] = connect(dialer, acceptor, &captured).await;
     for (from, to) in [(&dialed, &accepted), (&accepted, &dialed)] {
         let (mut buffer, mut channel) = (BytesMut::new(), from.open().await.unwrap());
         channel.writer.write_all(Bytes::from_static(b"a secret")).await.unwrap();
@@ -80,4 +92,15 @@ async fn only_directly_connected_processes_skip_encryption() {
         let found = captured.windows(8).filter(|bytes| *bytes == b"a secret").count();
         assert_eq!(found, visible_secrets, "{dialer:?} {acceptor:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_panic_in_the_driver_closes_both_sides() {
+    let own = Some(std::process::id());
+    let [dialed, accepted] = connect(own, own, &Arc::default()).await;
+    let mut channel = dialed.open().await.unwrap();
+    channel.writer.write_all(Bytes::from_static(POISON)).await.unwrap();
+    let closed = timeout(std::time::Duration::from_secs(1), dialed.closed()).await.unwrap();
+    assert_eq!(closed, SessionClosed::Panicked("poisoned".to_owned()));
+    assert_eq!(accepted.closed().await, SessionClosed::Cut);
 }

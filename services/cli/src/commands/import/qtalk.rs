@@ -4,7 +4,7 @@ use std::{ffi::OsString, fmt, future::pending, io, process::ExitCode, time::Dura
 
 use qmesh::{Backoff, raw::ServeError};
 use qmesh_gateway::qtalk::publish::{PeerMethod, Publication, PublishError, Publisher};
-use qmesh_qtalk::{Address, Dialer, Peer};
+use qmesh_qtalk::{Address, Dialer, Peer, SessionError};
 use qmesh_terminal::{
     exit::{Exit, Problem},
     output::OutputFormat,
@@ -156,6 +156,10 @@ impl ImportedProgram {
                 };
                 tracing::info!(target: "qmesh::import", %program, why, "reconnecting failed");
             };
+            // The supervisor reports it, and restarts this loop with the new session.
+            if let SessionError::Panicked(message) = why {
+                std::panic::resume_unwind(Box::new(message.to_string()));
+            }
         }
     }
 }

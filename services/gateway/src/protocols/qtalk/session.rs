@@ -11,7 +11,7 @@ use qmesh_ingress::{
     Named,
     budget::{Account, Exhausted},
 };
-use qmesh_qtalk::{Address, Arrival, Call, Handlers, Peer, PeerConfig, Room, Session, Visitor};
+use qmesh_qtalk::{Address, Arrival, Call, Handlers, Peer, PeerConfig, Room, Session, SessionError, Visitor};
 use tokio::{
     sync::Notify,
     time::{sleep, timeout},
@@ -136,7 +136,7 @@ async fn refuse(listener_state: &ListenerState, session: Session, account: Accou
     });
     let (peer, shared) = (Peer::new(session, config, handlers), &listener_state.shared);
     tokio::select! {
-        _ = peer.closed() => {}
+        _ = closed(&peer) => {}
         () = reported.cancelled() => {}
         () = shared.draining() => {}
         () = sleep(shared.limits.handshake_time) => {}
@@ -183,13 +183,21 @@ async fn serve_calls(listener_state: Arc<ListenerState>, session: Session, authe
     };
     let why = tokio::select! {
         biased;
-        error = peer.closed() => error.to_string(),
+        error = closed(&peer) => error.to_string(),
         () = drained => "the gateway is stopping".to_owned(),
         why = auth_expired => why,
         why = state.charge_output(peer.session()) => why.to_string(),
         () = state.should_evict(&offers) => "the listener is full, and the session is idle".to_owned(),
     };
     tracing::debug!(target: "qmesh::gateway", %caller, why, "a qtalk session has ended");
+}
+
+/// Waits for the session's end. A panic of its tasks continues here, so that the listener reports it.
+async fn closed(peer: &Peer) -> SessionError {
+    match peer.closed().await {
+        SessionError::Panicked(message) => std::panic::resume_unwind(Box::new(message.to_string())),
+        error => error,
+    }
 }
 
 fn config(listener_state: &ListenerState, caller: &Caller) -> PeerConfig {
