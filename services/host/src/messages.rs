@@ -25,7 +25,7 @@ use crate::{
     worker::Open,
 };
 
-/// The delay before a consumer opens its mailbox again.
+/// The delay before a consumer opens its mailbox again, or a subscription is renewed.
 const REOPEN_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
 /// The most messages that a mailbox leases to one receiver.
 const PREFETCHED_MAX: u32 = 4096;
@@ -183,7 +183,8 @@ impl Messages {
         group: Option<String>,
     ) -> Result<(), Failure> {
         let request = group.into_iter().fold(Subscribe::to(&filter), Subscribe::group);
-        let subscription = self.topics().await?.subscribe(request).await.map_err(topic_failure)?;
+        let topics = self.topics().await?.clone();
+        let subscription = topics.subscribe(request.clone()).await.map_err(topic_failure)?;
         let subscription = Arc::new(tokio::sync::Mutex::new(subscription));
         let in_use = offer.uses.token();
         let mut has_started = false;
@@ -193,16 +194,23 @@ impl Messages {
             let drain = Arc::clone(&drain);
             let offer = Arc::clone(&offer);
             let filter = filter.clone();
+            let topics = topics.clone();
+            let request = request.clone();
             let subscription = Arc::clone(&subscription);
             // A panic may have cost the message in flight, so the next one says so.
-            let interrupted = std::mem::replace(&mut has_started, true);
+            let mut interrupted = std::mem::replace(&mut has_started, true);
             async move {
                 let _in_use = in_use;
                 let mut subscription = subscription.lock().await;
-                if let Err(error) =
-                    notify_all(&offer, &mut subscription, interrupted, stopped(&offer, &drain)).await
-                {
-                    tracing::error!(target: "qmesh::host", filter, %error, "the subscription has ended");
+                // A restart of the topic service ends its subscriptions, which the worker cannot see.
+while let Err(error) = notify_all(&offer, &mut subscription, interrupted, stopped(&offer, &drain)).await {
+                    tracing::warn!(target: "qmesh::host", filter, %error, "the subscription has ended; renewing it");
+                    interrupted = true;
+                    tokio::select! {
+                        biased;
+                        () = stopped(&offer, &drain) => return,
+                        renewed = resubscribe(&topics, &request) => *subscription = renewed,
+                    }
                 }
             }
         });
@@ -271,6 +279,19 @@ async fn deliver(offer: &Arc<Offer>, delivery: Delivery) {
     };
     if let Err(error) = settled {
         tracing::warn!(target: "qmesh::host", mailbox, id, %error, "cannot settle a message, which may be delivered again");
+    }
+}
+
+async fn resubscribe(topics: &Topics, request: &Subscribe) -> Subscription {
+    let mut attempt = 0;
+    loop {
+        sleep(REOPEN_BACKOFF.without_jitter(attempt)).await;
+        // The handler has had the last values already.
+        match topics.subscribe(request.clone().live_only()).await {
+            Ok(subscription) => return subscription,
+            Err(error) => tracing::warn!(target: "qmesh::host", %error, "cannot renew a subscription yet"),
+        }
+        attempt = attempt.saturating_add(1);
     }
 }
 
