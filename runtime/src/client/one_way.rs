@@ -347,11 +347,16 @@ where
         let client = &self.invocation.client;
         let node = client.node();
         let (table, method) = (client.route().table(node), self.invocation.method);
-        let terms =
-            self.invocation.options.call_terms(method, node, client.route(), table.policy_of(method), now)?;
-        let is_direct = !terms.steering().is_some_and(|steering| steering.needs_retry_loop());
-        let head = self.invocation.options.one_way_head(node.config())?;
-        let deadline = terms.deadline();
+        let options = &self.invocation.options;
+        let policy = table.policy_of(method);
+        // Terms that can neither fail nor steer the send are computed only when they are needed.
+        let mut terms = None;
+        let mut is_direct = true;
+        if policy.is_some() || !options.is_default_send(node.config()) {
+            let terms = terms.insert(options.call_terms(method, node, client.route(), policy, now)?);
+            is_direct = !terms.steering().is_some_and(|steering| steering.needs_retry_loop());
+        }
+        let head = options.one_way_head(node.config())?;
         // Without layers, a send is queued before the lock on the pinned endpoint is released.
         if is_direct
             && let Some(pinned) = client.pinning().and_then(|pinning| pinning.try_endpoint())
@@ -361,9 +366,14 @@ where
             && !local.has_layers()
             && local.inbox.try_admit(1)
         {
-            self.invocation.options.set_destination(node.name());
+            options.set_destination(node.name());
             return self.queue_local(local, arguments, head, now).map(|_no_layers| None);
         }
+        let terms = match terms {
+            Some(terms) => terms,
+            None => options.call_terms(method, node, client.route(), policy, now)?,
+        };
+        let deadline = terms.deadline();
         if let Some(pinning) = client.pinning() {
             return Ok(Some(self.start_pinned(
                 Arc::clone(pinning),

@@ -55,17 +55,11 @@ impl TakenBatch {
         let call = self.batch.calls.pop_front().expect("there is a next call");
         self.last_method = call.method_number();
         let batch = Batch::of_one(Arc::clone(&self.batch.scope), call, self.batch.queued_at);
-        let (inbox, taken_at) = (Arc::clone(&self.inbox), self.taken_at);
         self.is_unstarted = false;
-        Self {
-            inbox,
-            batch,
-            slots_to_release: 0,
-            taken_at,
-            is_unstarted: false,
-            is_split: true,
-            last_method: 0,
-        }
+        let mut split = Self::new(Arc::clone(&self.inbox), batch, self.taken_at);
+        split.is_unstarted = false;
+        split.is_split = true;
+        split
     }
 
     /// Returns the next call, decoding it if necessary. One-way sends that fail to decode are rejected and
