@@ -4,6 +4,8 @@
 //! newest call of a cycle is always in a queue that has stalled: an inbox, or the queue for `permits`. Such a
 //! call starts a `search` for the handlers that wait for it. If those block its queue, the call fails. A
 //! `&self` call that only waits for its turn behind a `&mut self` call or a job overtakes that instead.
+//!
+//! Only a cycle of entities fails at once. Any other gets a grace period, and then fails like a timeout.
 
 pub(super) mod graph;
 pub(super) mod permits;
@@ -19,11 +21,11 @@ use tokio::time::{Instant, sleep_until};
 
 use self::{
     graph::{Wait, WaitQueue},
-    search::{Edges, SEARCH_AFTER, Target},
+    search::{Edges, Path, SEARCH_AFTER, Target},
 };
 use crate::{
     call::{
-        inherited::nested_deadline,
+        Reason,
         waiter::{EntityWork, Waiter},
     },
     service::{CallScope, Envelope, Host},
@@ -34,6 +36,17 @@ use crate::{
 const CHECK_EVERY: Duration = Duration::from_millis(10);
 /// Maximum concurrent searches of a node's inboxes. Further ones wait.
 const SEARCHES_MAX: usize = 64;
+
+/// Why a queued call searches for a cycle.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Stalled,
+    GraceEnded,
+    LastChance,
+}
+
+/// A call's next search, and when it is due.
+type Search = (Instant, Stage, Weak<Wait>);
 
 /// Adds a nested call to the graph, as it enters the queue of its service or of the entity `key`.
 pub(super) fn add_call(
@@ -70,16 +83,21 @@ pub(super) fn add_call(
     call.conditions.head.labels.set_edge(wait);
 }
 
-/// Searches for each nested call when its queue has stalled, and shortly before its deadline. Ends when no call is left.
+/// Runs the searches of all queued nested calls. Ends when no call is left.
 async fn watch(host: Weak<dyn Host>) {
-    let mut queued: Vec<(Instant, Edges, Weak<Wait>)> = Vec::new();
+    let mut queued: Vec<Search> = Vec::new();
     let mut searches = FuturesUnordered::new();
     let mut next_check = Instant::now() + CHECK_EVERY;
     loop {
         tokio::select! {
             biased;
             () = sleep_until(next_check) => {}
-            Some(()) = searches.next() => continue,
+            Some(repeated) = searches.next() => {
+                if let Some(search) = repeated {
+                    queued.push(search);
+                }
+                continue;
+            }
         }
         let now = Instant::now();
         next_check = now + CHECK_EVERY;
@@ -87,8 +105,8 @@ async fn watch(host: Weak<dyn Host>) {
         let Some(added) = host.wait_graph().take_added(queued.is_empty() && searches.is_empty()) else {
             return;
         };
-        queued.extend(added.into_iter().map(|wait| (now, Edges::Awaited, wait)));
-        queued.retain_mut(|(due, edges, wait)| {
+        queued.extend(added.into_iter().map(|wait| (now, Stage::Stalled, wait)));
+        queued.retain_mut(|(due, stage, wait)| {
             if now < *due || searches.len() >= SEARCHES_MAX {
                 return wait.strong_count() > 0;
             }
@@ -99,32 +117,37 @@ async fn watch(host: Weak<dyn Host>) {
                 None => now + SEARCH_AFTER,
             };
             if *due <= now {
-                let deadline = wait.deadline.filter(|_| *edges == Edges::Awaited);
-                *due = deadline.map_or(now, |deadline| nested_deadline(deadline, now));
-                searches.push(resolve(Arc::clone(&host), wait, std::mem::replace(edges, Edges::All)));
+                let deadline = wait.deadline.filter(|_| *stage == Stage::Stalled);
+                *due = search::last_chance(deadline).unwrap_or(now);
+                searches.push(resolve(Arc::clone(&host), wait, std::mem::replace(stage, Stage::LastChance)));
             }
             now < *due
         });
     }
 }
 
-/// Rejects a call or lets it overtake, if it closes a cycle.
-async fn resolve(host: Arc<dyn Host>, wait: Arc<Wait>, edges: Edges) {
+/// Rejects a call or lets it overtake, if it closes a cycle. Returns a further search if a grace period begins.
+async fn resolve(host: Arc<dyn Host>, wait: Arc<Wait>, stage: Stage) -> Option<Search> {
+    let edges = if stage == Stage::LastChance { Edges::All } else { Edges::Awaited };
     // Overtaking loses nothing, so a possible cycle is reason enough.
     let followed = if wait.can_overtake() { Edges::All } else { edges };
-    let Some(names) = search::find(&host, wait.caller(), Target::State(wait.called as u64), followed).await
-    else {
-        return;
-    };
-    let Some(queue) = wait.queue.upgrade().filter(|_| wait.is_queued() && wait.blocker().is_some()) else {
-        return;
-    };
+    let Path { names, has_only_entities } =
+        search::find(&host, wait.caller(), Target::State(wait.called as u64), followed).await?;
+    let queue = wait.queue.upgrade().filter(|_| wait.is_queued() && wait.blocker().is_some())?;
     if wait.can_overtake() {
-        return queue.let_overtake(wait.number);
+        queue.let_overtake(wait.number);
+        return None;
     }
     if followed != edges {
-        return;
+        return None;
     }
+    let reason = if has_only_entities && wait.key.is_some() {
+        Reason::TooManyHops
+    } else if stage == Stage::Stalled {
+        return Some((search::grace_end(wait.deadline), Stage::GraceEnded, Arc::downgrade(&wait)));
+    } else {
+        Reason::DeadlineExceeded
+    };
     // A cycle of several `stopping` hooks resolves when one of them is retried later. Other cycles recur.
     let will_recur = names.is_empty() || wait.waiter.work != EntityWork::StoppingHook;
     if let Some(hook) = wait.waiter.stopping_hook.as_ref().filter(|_| will_recur) {
@@ -132,6 +155,7 @@ async fn resolve(host: Arc<dyn Host>, wait: Arc<Wait>, edges: Edges) {
     }
     queue.reject(
         wait.number,
-        &search::failure(&wait.name(), &names, "make one of these calls a one-way send"),
+        &search::failure(reason, &wait.name(), &names, "make one of these calls a one-way send"),
     );
+    None
 }

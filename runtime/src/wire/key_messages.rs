@@ -87,6 +87,9 @@ pub(crate) struct Waiters {
     /// Set if the handler holds a permit of a concurrency limit.
     #[prost(message, optional, tag = "3")]
     pub(crate) permits: Option<PermitWaiters>,
+    /// Set unless `calls` wait for an entity.
+    #[prost(bool, tag = "4")]
+    pub(crate) is_service: bool,
 }
 
 /// The handlers that wait until any holder returns its permit.

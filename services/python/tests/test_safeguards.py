@@ -1,7 +1,9 @@
 """Handlers that wait, hang or never end."""
 
 import asyncio
+import contextlib
 import threading
+import time
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
 
@@ -64,13 +66,23 @@ async def test_a_chosen_limit_is_kept_and_its_deadlock_fails_the_nested_call() -
             try:
                 return await qmesh.client(Single).child()
             except qmesh.Failure as failure:
+                assert "in a cycle" in str(failure)
                 return failure.reason
+
+        async def try_child(self) -> bool:
+            try:
+                await asyncio.wait_for(qmesh.client(Single).child(), 0.5)
+            except asyncio.TimeoutError:
+                return False
+            return True
 
         async def child(self) -> str:
             return "ran"
 
     async with qmesh.serve(Single()):
-        assert await asyncio.gather(*(qmesh.client(Single).parent() for _ in range(3))) == ["too_many_hops"] * 3
+        single = qmesh.client(Single)
+        assert await asyncio.gather(single.parent(), single.parent()) == ["deadline_exceeded"] * 2
+        assert not await single.try_child()
 
 
 @pytest.mark.usefixtures("node")
@@ -115,6 +127,29 @@ async def test_a_hung_turn_ends_before_its_successor_and_has_no_late_effect() ->
         with pytest.raises(qmesh.Failure, match="was cancelled"):
             await threads[0]
     assert steps == ["cleaned up", "added"]
+
+
+@pytest.mark.usefixtures("node")
+async def test_the_node_fences_a_turn_that_has_not_seen_its_cancellation() -> None:
+    @qmesh.entity("test.Blocking", exclusive_timeout=0.5)
+    @dataclass
+    class Blocking:
+        count: int = 0
+
+        async def block(self) -> None:
+            time.sleep(1.5)
+            self.count += 100
+            with contextlib.suppress(asyncio.CancelledError, qmesh.Failure):
+                await qmesh.client(Blocking, key="other").add()
+
+        async def add(self) -> int:
+            self.count += 1
+            return self.count
+
+    async with qmesh.serve(Blocking):
+        with pytest.raises(qmesh.Failure, match="exclusive timeout"):
+            await qmesh.client(Blocking, key="own").block()
+        assert [await qmesh.client(Blocking, key=key).add() for key in ("own", "other")] == [1, 1]
 
 
 def test_generators_are_asked_to_end_and_the_others_fail() -> None:

@@ -1,11 +1,11 @@
-//! Nested calls that wait for each other either complete, or fail promptly with their cycle.
+//! Nested calls that wait for each other either complete, or fail with their cycle long before their deadline.
 
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use qmesh::{Context, ServiceClient as _, testing::Mesh};
+use qmesh::{CallError, Context, Reason, ServiceClient as _, testing::Mesh};
 use qmesh_tests::{millis, secs};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tower::layer::util::Identity;
 
 /// How long each handler waits before its nested call.
@@ -17,6 +17,8 @@ pub(crate) trait Stop {
     async fn read(&self, cx: &Context, path: String) -> Result<(), String>;
     async fn write(&mut self, cx: &Context, path: String) -> Result<(), String>;
     async fn linger(&self, ms: u64);
+    /// Reads the other service with a timeout, or else with a timer. Returns whether the read succeeded.
+    async fn try_read(&mut self, cx: &Context, other: String, ms: u64, has_timer: bool) -> bool;
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,12 +69,17 @@ impl Kind {
         self.follow(cx.node_ref(), cx.dependency::<&'static str>()).await
     }
 
+    /// The time within which a cycle fails.
+    fn cycle_limit(self) -> Duration {
+        secs(if self == Self::Entity { 1 } else { 3 })
+    }
+
     /// Follows the paths at the same time, and returns their errors.
-    async fn errors(self, mesh: &Mesh, paths: &[&str]) -> Vec<String> {
+    async fn errors(self, mesh: &Mesh, paths: &[&str], limit: Duration) -> Vec<String> {
         let node = mesh.node(1);
         let start = Instant::now();
         let results = join_all(paths.iter().map(|path| self.follow(&node, path))).await;
-        assert!(start.elapsed() < secs(1), "{self:?}, {paths:?}: {results:?}");
+        assert!(start.elapsed() < limit, "{self:?}, {paths:?}: {results:?}");
         results.into_iter().filter_map(Result::err).collect()
     }
 }
@@ -89,6 +96,19 @@ impl Stop for Kind {
     async fn linger(&self, ms: u64) {
         sleep(millis(ms)).await;
     }
+
+    async fn try_read(&mut self, cx: &Context, other: String, ms: u64, has_timer: bool) -> bool {
+        sleep(PAUSE).await;
+        let read = self.client(&cx.node_ref(), &other).read("");
+        if has_timer {
+            return timeout(millis(ms), read).await.map(Result::unwrap).is_ok();
+        }
+        match read.timeout(millis(ms)).await {
+            Ok(()) => true,
+            Err(CallError::Failed(failure)) if failure.reason() == Reason::DeadlineExceeded => false,
+            Err(error) => panic!("{error}"),
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -98,7 +118,7 @@ async fn a_nested_read_overtakes_a_write_that_waits_for_its_parent() {
         for paths in
             [&["aa", "A"][..], &["aba", "A"], &["aBa", "A"], &["ababa", "A"], &["ab", "ba", "A", "B"]]
         {
-            assert_eq!(kind.errors(&mesh, paths).await, [""; 0], "{kind:?}, {paths:?}");
+            assert_eq!(kind.errors(&mesh, paths, secs(1)).await, [""; 0], "{kind:?}, {paths:?}");
         }
         mesh.shutdown().await;
     }
@@ -109,7 +129,8 @@ async fn a_job_causes_no_deadlock() {
     for kind in KINDS {
         for job in ["", "a", "ba"] {
             let mesh = kind.start(Some(job)).await;
-            assert_eq!(kind.errors(&mesh, &["aa", "aba"]).await, [""; 0], "{kind:?}, {job:?}");
+            let limit = if job.is_empty() { secs(1) } else { kind.cycle_limit() };
+            assert_eq!(kind.errors(&mesh, &["aa", "aba"], limit).await, [""; 0], "{kind:?}, {job:?}");
         }
     }
 }
@@ -119,7 +140,7 @@ async fn a_cycle_with_a_write_fails_and_is_named() {
     for kind in KINDS {
         let mesh = kind.start(None).await;
         for paths in [&["Aba"][..], &["abA"], &["ABA"], &["AB", "BA"], &["aB", "bA"]] {
-            let errors = kind.errors(&mesh, paths).await;
+            let errors = kind.errors(&mesh, paths, kind.cycle_limit()).await;
             let is_named = |error: &String| error.contains("-> stop.a") && error.contains("-> stop.b");
             assert!(!errors.is_empty() && errors.iter().all(is_named), "{kind:?}, {paths:?}: {errors:?}");
         }
@@ -128,10 +149,23 @@ async fn a_cycle_with_a_write_fails_and_is_named() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_service_leaves_a_cycle_by_its_own_timeout() {
+    for kind in [Kind::Plain, Kind::Layered] {
+        let mesh = kind.start(None).await;
+        let node = qmesh::NodeRef::from(&mesh.node(1));
+        for (ms, has_timer) in [(300, false), (5000, false), (300, true), (2000, true)] {
+            let impatient = kind.client(&node, "a").try_read("b", ms, has_timer);
+            let patient = kind.client(&node, "b").try_read("a", 10_000, false);
+            assert_eq!(tokio::join!(impatient, patient), (Ok(false), Ok(true)), "{kind:?}, {ms} ms");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn unrelated_calls_in_both_directions_are_no_cycle() {
     for kind in KINDS {
         let mesh = kind.start(None).await;
-        assert_eq!(kind.errors(&mesh, &["Abbbbbbbb", "bA", "ba"]).await, [""; 0], "{kind:?}");
+        assert_eq!(kind.errors(&mesh, &["Abbbbbbbb", "bA", "ba"], secs(1)).await, [""; 0], "{kind:?}");
     }
 }
 

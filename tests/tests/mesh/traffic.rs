@@ -300,12 +300,10 @@ async fn two_services_that_wait_for_each_other_are_found() {
     let snapshots = || [caller.traffic(), front.traffic(), back.traffic()];
     assert_eq!(deadlocks(&snapshots()), []);
     let stuck = spawn(caller.client::<FrontClient>().forth().timeout(secs(4)));
-    sleep(millis(80)).await;
-    let mut waiting = snapshots();
-    assert_eq!(deadlocks(&waiting), [], "the calls have not waited long enough");
-    // These nodes are about to break the cycle. Older ones keep waiting.
-    waiting.iter_mut().flat_map(|traffic| &mut traffic.waiting).for_each(|wait| wait.for_ms += 1000);
-    let found = deadlocks(&waiting);
+    sleep(millis(500)).await;
+    assert_eq!(deadlocks(&snapshots()), [], "the calls have not waited long enough");
+    sleep(secs(1)).await;
+    let found = deadlocks(&snapshots());
     let [deadlock] = found.as_slice() else { panic!("{found:?}") };
     // The field `circle` is the cycle of handlers that wait for each other.
     let circle = deadlock.circle.iter().map(|(node, wait)| {
@@ -326,7 +324,7 @@ async fn two_services_that_wait_for_each_other_are_found() {
     assert_eq!(circle.len(), 2);
     stuck.await.unwrap().unwrap_err();
     sleep(secs(1)).await;
-    assert_eq!(deadlocks(&snapshots()), [], "the calls have failed");
+    assert_eq!(deadlocks(&snapshots()), [], "the calls have timed out");
     shut_down(&nodes).await;
 }
 

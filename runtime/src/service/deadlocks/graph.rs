@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use qmesh_transport::NodeId;
 use tokio::time::Instant;
 
@@ -31,15 +31,26 @@ use crate::{
 const LISTED_MAX: usize = 256;
 /// The first handler number. Lower ones are assigned by the traffic watch.
 const FIRST_NUMBER: u64 = 1 << 48;
+/// The number of locks for the nested calls of a node.
+const SHARDS: usize = 32;
 
 /// The nested calls that are queued or running on this node. The limits of their services bound their number.
 #[derive(Default)]
 pub(crate) struct WaitGraph {
-    calls: Mutex<Calls>,
+    /// By the address of the called state, which is a hash.
+    shards: Box<[Shard; SHARDS]>,
+    watchdog: Mutex<Option<Owned>>,
+    /// Whether the watchdog is sure to check again. It changes only while `watchdog` is locked.
+    is_watched: AtomicBool,
     /// The handlers that hold a permit, by number.
     pub(super) holders: Mutex<BTreeMap<u64, Arc<PermitQueue>>>,
     numbers: AtomicU64,
 }
+
+/// Each shard has its own cache line.
+#[derive(Default)]
+#[repr(align(64))]
+struct Shard(Mutex<Calls>);
 
 #[derive(Default)]
 struct Calls {
@@ -47,7 +58,6 @@ struct Calls {
     all: BTreeMap<(u64, u64), Weak<Wait>>,
     /// The calls that the watchdog has not seen yet.
     added: Vec<Weak<Wait>>,
-    watchdog: Option<Owned>,
 }
 
 /// A nested call. Dropping it removes it from the graph.
@@ -99,20 +109,32 @@ impl WaitGraph {
     }
 
     pub(super) fn add(&self, wait: &Arc<Wait>, start_watchdog: impl FnOnce() -> Owned) {
-        let mut calls = self.calls.lock();
+        let mut calls = self.lock_shard(wait.called as u64);
         calls.all.insert((wait.called as u64, wait.number), Arc::downgrade(wait));
         calls.added.push(Arc::downgrade(wait));
-        calls.watchdog.get_or_insert_with(start_watchdog);
+        drop(calls);
+        if !self.is_watched.load(Relaxed) {
+            let mut watchdog = self.watchdog.lock();
+            watchdog.get_or_insert_with(start_watchdog);
+            self.is_watched.store(true, Relaxed);
+        }
     }
 
     /// Takes the new calls. Returns `None` if the watchdog has nothing left to do, and must end.
     pub(super) fn take_added(&self, is_idle: bool) -> Option<Vec<Weak<Wait>>> {
-        let mut calls = self.calls.lock();
-        if is_idle && calls.added.is_empty() {
-            calls.watchdog = None;
+        let mut watchdog = self.watchdog.lock();
+        // A call that the scan misses locks its shard afterwards, and so sees this.
+        self.is_watched.store(false, Relaxed);
+        let mut added = Vec::new();
+        for shard in &*self.shards {
+            added.append(&mut std::mem::take(&mut shard.0.lock().added));
+        }
+        if is_idle && added.is_empty() {
+            *watchdog = None;
             return None;
         }
-        Some(std::mem::take(&mut calls.added))
+        self.is_watched.store(true, Relaxed);
+        Some(added)
     }
 
     /// All nested calls that are queued or running at the service or entity with this address.
@@ -123,7 +145,7 @@ impl WaitGraph {
     /// The calls that cannot end before this handler has: its own call, and those that are blocked in its queue.
     pub(crate) fn of_handler(&self, called: u64, handler: u64) -> Waiters {
         let (own, first) = {
-            let all = &self.calls.lock().all;
+            let all = &self.lock_shard(called).all;
             let first = all.range((called, 0)..=(called, u64::MAX)).find_map(|(_, wait)| wait.upgrade());
             (all.get(&(called, handler)).and_then(Weak::upgrade), first)
         };
@@ -140,10 +162,14 @@ impl WaitGraph {
         self.at(called).iter().find_map(|wait| wait.waiter.stopping_hook.clone())
     }
 
+    fn lock_shard(&self, called: u64) -> MutexGuard<'_, Calls> {
+        self.shards[usize::from(called.to_le_bytes()[0]) % SHARDS].0.lock()
+    }
+
     fn at(&self, called: u64) -> Vec<Arc<Wait>> {
         let range = (called, 0)..=(called, u64::MAX);
         let mut waits: Vec<_> =
-            self.calls.lock().all.range(range).filter_map(|(_, wait)| wait.upgrade()).collect();
+            self.lock_shard(called).all.range(range).filter_map(|(_, wait)| wait.upgrade()).collect();
         // Filter outside the lock, which the last reference to a call takes when it is dropped.
         waits.retain(|wait| !wait.cancel.is_cancelled());
         waits
@@ -155,6 +181,7 @@ fn describe(waits: &[Arc<Wait>]) -> Waiters {
         name: waits.first().map(|wait| wait.name()).unwrap_or_default(),
         calls: waits.iter().take(LISTED_MAX).map(|wait| wait.caller()).collect(),
         permits: None,
+        is_service: waits.first().is_none_or(|wait| wait.key.is_none()),
     }
 }
 
@@ -205,7 +232,8 @@ impl Edge for Wait {
 
 impl Drop for Wait {
     fn drop(&mut self) {
-        self.graph.calls.lock().all.remove(&(self.called as u64, self.number));
+        let called = self.called as u64;
+        self.graph.lock_shard(called).all.remove(&(called, self.number));
     }
 }
 

@@ -12,10 +12,10 @@ use tokio::time::{Instant, sleep_until};
 
 use super::{
     graph::{PermitQueue, WaitGraph},
-    search::{self, Edges, SEARCH_AFTER, Target},
+    search::{self, Edges, Path, SEARCH_AFTER, Target},
 };
 use crate::{
-    call::{Failure, inherited},
+    call::{Failure, Reason, inherited},
     service::{Context, load::turn_times::TurnTimes},
     task,
     telemetry::{MessageSpan, TraceParent, names::QUEUE_SPAN},
@@ -47,9 +47,9 @@ impl Context {
     /// `taken` returns the number of permits in use, or `usize::MAX` if handlers return theirs during nested calls.
     ///
     /// # Errors
-    /// The error of `acquire`. Or *not executed: too many hops*, if all holders wait for calls that need a
-    /// permit, and one of them waits for this call. Or *not executed: deadline exceeded*, if the wait has left
-    /// less time than the method takes. Call this before the handler has any effect.
+    /// The error of `acquire`. Or *not executed: deadline exceeded*, if the wait has left less time than the method
+    /// takes, or in a deadlock: all holders keep waiting for calls that need a permit, one of them for this call.
+    /// Call this before the handler has any effect.
     ///
     /// # Cancel safety
     /// As for `acquire`.
@@ -114,11 +114,13 @@ impl Context {
         let _span =
             MessageSpan::resume(host.telemetry(), host.name(), &QUEUE_SPAN, &TraceParent::resumable());
         let mut searches = 0;
-        let mut last_chance =
-            self.deadline().map(|deadline| inherited::nested_deadline(deadline, Instant::now()));
+        let mut last_chance = search::last_chance(self.deadline());
+        let mut grace_end = None;
         loop {
             let granted = queue.granted.load(Relaxed);
-            let next = Instant::now() + SEARCH_BACKOFF.without_jitter(searches);
+            let has_found_cycle = grace_end.is_some();
+            let after_backoff = Instant::now() + SEARCH_BACKOFF.without_jitter(searches);
+            let next = grace_end.take().unwrap_or(after_backoff);
             let (due, edges) = last_chance
                 .take_if(|last| *last <= next)
                 .map_or((next, Edges::Awaited), |last| (last, Edges::All));
@@ -130,15 +132,19 @@ impl Context {
             let permits = taken();
             queue.taken.store(permits as u64, Relaxed);
             if permits != usize::MAX
-                && let Some(mut names) =
+                && let Some(Path { mut names, .. }) =
                     search::find(host, own.clone(), Target::Permit(queue.id), edges).await
             {
+                if edges == Edges::Awaited && !has_found_cycle {
+                    grace_end = Some(search::grace_end(self.deadline()));
+                    continue;
+                }
                 // The path ends with this service.
                 names.pop();
                 let advice = format!(
                     "they use up its concurrency of {permits}: raise it, or make one of these calls a one-way send"
                 );
-                return search::failure(self.service(), &names, &advice);
+                return search::failure(Reason::DeadlineExceeded, self.service(), &names, &advice);
             }
         }
     }

@@ -3,16 +3,20 @@
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use qmesh_transport::NodeId;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::{
-    call::{Failure, Reason},
+    call::{Failure, Reason, inherited::nested_deadline},
     service::Host,
     wire::key_messages::{HandlerId, KeyQuestionBody, Waiters, WaitingCall},
 };
 
 /// How long a queue stalls before its nested calls search for a cycle.
 pub(super) const SEARCH_AFTER: Duration = Duration::from_millis(100);
+/// How long a cycle lasts at least, unless it has only entities. A handler may leave it by a timeout of its own.
+const CYCLE_GRACE: Duration = Duration::from_secs(2);
+/// A call adds one part in this many of its remaining time to that, so that the earliest deadline ends the cycle.
+const GRACE_DIVISOR: u32 = 16;
 /// Maximum handlers visited in one search for a cycle. An undetected cycle lasts until a deadline expires.
 const VISITS_MAX: usize = 1024;
 /// Timeout of one search for a cycle. An undetected cycle lasts until a deadline expires.
@@ -37,29 +41,45 @@ pub(super) enum Edges {
     All,
 }
 
-/// Returns the names on a path by which `target` waits for `first`, if there is one.
+/// Handlers that wait for each other in turn.
+#[derive(Clone)]
+pub(super) struct Path {
+    pub(super) names: Vec<String>,
+    /// Whether each of them waits for an entity, rather than for a service or a permit.
+    pub(super) has_only_entities: bool,
+}
+
+/// When a call fails if the cycle that it has just found still exists.
+pub(super) fn grace_end(deadline: Option<Instant>) -> Instant {
+    let now = Instant::now();
+    now + CYCLE_GRACE + (deadline.unwrap_or(now) - now) / GRACE_DIVISOR
+}
+
+/// The time of a queued call's last search, which follows all edges. `None` if the call times out soon anyway.
+pub(super) fn last_chance(deadline: Option<Instant>) -> Option<Instant> {
+    let now = Instant::now();
+    let due = nested_deadline(deadline?, now);
+    (due >= now + CYCLE_GRACE).then_some(due)
+}
+
+/// Returns a path by which `target` waits for `first`, if there is one.
 pub(super) async fn find(
     host: &Arc<dyn Host>,
     first: WaitingCall,
     target: Target,
     edges: Edges,
-) -> Option<Vec<String>> {
+) -> Option<Path> {
     timeout(SEARCH_TIMEOUT, search(host, first, target, edges)).await.ok()?
 }
 
 /// The failure of the call to `called` that closes a cycle.
-pub(super) fn failure(called: &str, names: &[String], advice: &str) -> Failure {
+pub(super) fn failure(reason: Reason, called: &str, names: &[String], advice: &str) -> Failure {
     let path = names.iter().fold(called.to_owned(), |path, name| format!("{path} -> {name}"));
     let detail = format!("calls wait for each other in a cycle: {path} -> {called}; {advice}");
-    Failure::not_executed(Reason::TooManyHops, detail)
+    Failure::not_executed(reason, detail)
 }
 
-async fn search(
-    host: &Arc<dyn Host>,
-    first: WaitingCall,
-    target: Target,
-    edges: Edges,
-) -> Option<Vec<String>> {
+async fn search(host: &Arc<dyn Host>, first: WaitingCall, target: Target, edges: Edges) -> Option<Path> {
     let is_followed = |call: &WaitingCall| edges == Edges::All || !call.is_detachable;
     if !is_followed(&first) {
         return None;
@@ -67,35 +87,40 @@ async fn search(
     let mut seen = vec![(first.entity, first.handler)];
     // The id of a permit queue, once for each of its holders that was found.
     let mut held = Vec::new();
-    let mut steps = VecDeque::from([(first, Vec::new())]);
-    while let Some((call, mut names)) = steps.pop_front() {
+    let mut steps = VecDeque::from([(first, Path { names: Vec::new(), has_only_entities: true })]);
+    while let Some((call, mut path)) = steps.pop_front() {
         if target == Target::State(call.entity) {
-            return Some(names);
+            return Some(path);
         }
-        let Some(Waiters { name, mut calls, permits }) = waiters(host, &call).await else { continue };
+        let Some(Waiters { name, mut calls, permits, is_service }) = waiters(host, &call).await else {
+            continue;
+        };
+        path.has_only_entities &= !is_service;
+        let direct_calls = calls.len();
         if let Some(permits) = permits {
             held.push(permits.id);
             let is_stuck = held.iter().filter(|id| **id == permits.id).count() as u64 >= permits.taken;
             let is_target = target == Target::Permit(permits.id);
             if is_stuck && is_target {
-                return Some(names);
+                return Some(path);
             }
             if is_stuck || is_target {
                 calls.extend(permits.calls);
             }
         }
         if !name.is_empty() {
-            names.insert(0, name);
+            path.names.insert(0, name);
         }
-        if names.len() > NAMED_MAX {
-            names.truncate(NAMED_MAX);
-            names.push("…".to_owned());
+        if path.names.len() > NAMED_MAX {
+            path.names.truncate(NAMED_MAX);
+            path.names.push("…".to_owned());
         }
-        for waiting in calls.into_iter().filter(is_followed) {
+        for (index, waiting) in calls.into_iter().enumerate() {
+            path.has_only_entities &= index < direct_calls;
             let id = (waiting.entity, waiting.handler);
-            if seen.len() < VISITS_MAX && !seen.contains(&id) {
+            if is_followed(&waiting) && seen.len() < VISITS_MAX && !seen.contains(&id) {
                 seen.push(id);
-                steps.push_back((waiting, names.clone()));
+                steps.push_back((waiting, path.clone()));
             }
         }
     }

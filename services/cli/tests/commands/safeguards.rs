@@ -161,10 +161,12 @@ async fn nested(subject: Subject, expected: Nested) {
     // More than a worker's default concurrency.
     let parents = if subject.caller.kind == Kind::Worker { 300 } else { 4 };
     let start = Instant::now();
-    for parent in join_all((0..parents).map(|_| subject.caller.call("nest", 10 * SECOND))).await {
+    for parent in join_all((0..parents).map(|_| subject.caller.call("nest", 20 * SECOND))).await {
         parent.unwrap();
     }
-    assert!(start.elapsed() < 2 * SECOND, "{:?}", start.elapsed());
+    // Each of the four cycles has its own grace period.
+    let limit = if expected == Nested::NamesTheCycle { 4 * 3 * SECOND } else { 2 * SECOND };
+    assert!(start.elapsed() < limit, "{:?}", start.elapsed());
     let children = subject.backend.nested.lock().clone();
     assert_eq!(children.len(), parents);
     let failures: Vec<_> = children.into_iter().filter_map(Result::err).collect();
@@ -177,9 +179,8 @@ async fn nested(subject: Subject, expected: Nested) {
 
 async fn drain(subject: Subject, limit: Duration) {
     let reading = subject.caller.node.spawn(subject.caller.clone().read_feed());
-    // Only its age shows that the stream of another server is endless.
-    let is_foreign = matches!(subject.caller.kind, Kind::Http | Kind::Imported);
-    sleep(if is_foreign { 26 * SECOND } else { 2 * SECOND }).await;
+    // gRPC cannot ask a stream to end, and only its age tells an endless one from one that is about to finish.
+    sleep(if subject.caller.kind == Kind::Imported { 26 * SECOND } else { 2 * SECOND }).await;
     assert!(!reading.is_finished());
     let start = Instant::now();
     subject.shut_down().await;
@@ -208,13 +209,14 @@ async fn an_overloaded_path_does_not_shed_the_other_paths_of_its_server() {
 #[tokio::test]
 async fn a_cycle_that_a_worker_may_not_await_fails_only_before_its_deadline() {
     let subject = Subject::start(Kind::LimitedWorker).await;
-    for (method, expected) in [("detach", None), ("nest_unmarked", Some(Reason::TooManyHops))] {
+    for (method, expected) in [("detach", None), ("nest_unmarked", Some(Reason::DeadlineExceeded))] {
         let parents = join_all((0..2).map(|_| subject.caller.call(method, 3 * SECOND))).await;
         assert_eq!(parents, [Ok(()), Ok(())]);
         sleep(SECOND / 2).await;
         let children = std::mem::take(&mut *subject.backend.nested.lock());
         assert_eq!(children.len(), 2);
         assert_eq!(children[0].as_ref().err().map(Failure::reason), expected, "{children:?}");
+        assert!(children[0].as_ref().err().is_none_or(|failure| failure.detail().contains("in a cycle")));
     }
 }
 
