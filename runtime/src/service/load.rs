@@ -17,7 +17,8 @@ pub(super) mod turn_times;
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::sync::Semaphore;
+use parking_lot::Mutex;
+use tokio::{sync::Semaphore, time::Instant};
 
 use crate::{
     call::{Failure, Reason},
@@ -42,6 +43,7 @@ pub(super) struct Shedder {
     capacity: usize,
     events: Arc<EventLog>,
     event_limit: RateLimit,
+    last_rejection: Mutex<Option<Instant>>,
 }
 
 impl Shedder {
@@ -52,12 +54,25 @@ impl Shedder {
         events: Arc<EventLog>,
     ) -> Self {
         let event_limit = RateLimit::new(1, OVERLOAD_REPORT_EVERY);
-        Self { service, backlogs: backlogs::Backlogs::default(), slots, capacity, events, event_limit }
+        Self {
+            service,
+            backlogs: backlogs::Backlogs::default(),
+            slots,
+            capacity,
+            events,
+            event_limit,
+            last_rejection: Mutex::new(None),
+        }
     }
 
     /// The failure of a call that expects this wait, unless it has the time.
     pub(super) fn refusal(&self, wait: Duration, remaining: Duration) -> Option<Failure> {
         (wait > remaining.mul_f32(WAIT_SHARE_MAX)).then(|| self.shed(wait))
+    }
+
+    /// Whether a call was rejected within this time before `now`.
+    pub(super) fn has_rejected_within(&self, time: Duration, now: Instant) -> bool {
+        matches!(*self.last_rejection.lock(), Some(last) if now - last < time)
     }
 
     #[cold]
@@ -86,6 +101,7 @@ impl Shedder {
     }
 
     pub(super) fn report(&self, wait: Duration) {
+        *self.last_rejection.lock() = Some(Instant::now());
         self.events.emit_limited(&self.event_limit, || MeshEvent::ServiceOverloaded {
             service: self.service.to_string(),
             depth: self.capacity.saturating_sub(self.slots.available_permits()) as u64,

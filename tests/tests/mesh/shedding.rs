@@ -102,6 +102,13 @@ async fn neither_an_outlier_nor_a_slow_method_sheds_fast_calls() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_entity_admits_all_calls_while_they_fit_their_deadline() {
+    let (_mesh, press, _) = start(true).await;
+    // The last call waits for 9 of its 10 seconds.
+    assert_eq!(answered(100, millis(10), async |_| press.slow(100).retries(0).await).await, 100);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_hot_key_does_not_shed_other_keys() {
     let (mesh, press, _) = start(true).await;
     let cold = mesh.client::<PressClient>(1).by_key("cold");

@@ -36,6 +36,13 @@ const DISORDER_STEP: u32 = 3;
 const DISORDER_MAX: u32 = 24;
 /// Until a queue is known, a bypass is a call that is this many times as fast as the one before.
 const BYPASS_SPEEDUP: f64 = 8.0;
+/// A call *leaps* if it ends next after an older one that used half its time, and is this many times as fast.
+/// Long polls do that, and the calls in a queue do not.
+const LEAP_SPEEDUP: f64 = 2.5;
+/// From this many leaps on, each within two timeouts of the last, no queue is detected.
+const LEAPS_MAX: u32 = 2;
+/// An estimate is wrong if calls still time out after this multiple of the time that the queue needs to empty.
+const EMPTYING_MARGIN: f64 = 3.0;
 /// A latency below this share of a call's time is negligible.
 const INSTANT_SHARE: f64 = 1.0 / 128.0;
 /// After this many lone bypasses, the server has become fast.
@@ -74,6 +81,8 @@ pub(super) struct Backlog {
     /// The number of calls that were abandoned since then.
     losses: u32,
     disorder: u32,
+    leaps: u32,
+    last_leap: Instant,
     trends: [Trend; 2],
     has_untested_evidence: bool,
     shedding: Option<Shedding>,
@@ -83,9 +92,12 @@ pub(super) struct Backlog {
 struct Shedding {
     rise: Rise,
     best_seconds_per_call: f64,
+    since: Instant,
     until: Instant,
     /// Whether calls have been late or rejected since the queue last emptied without a loss.
     is_confirmed: bool,
+    /// Whether calls have been late in that time.
+    has_losses: bool,
 }
 
 /// A call that has started.
@@ -93,8 +105,7 @@ struct Shedding {
 pub(super) struct Started {
     /// Counts all calls, unlike `number`.
     serial: u64,
-    /// Below this latency, overtaking any call makes it a bypass.
-    instant_seconds: f64,
+    timeout_seconds: f64,
     number: u64,
     position: u64,
     key_bit: u64,
@@ -118,6 +129,8 @@ impl Backlog {
             last_seconds: 0.0,
             losses: 0,
             disorder: 0,
+            leaps: 0,
+            last_leap: now,
             trends: Default::default(),
             has_untested_evidence: false,
             shedding: None,
@@ -144,9 +157,17 @@ impl Backlog {
     }
 
     /// Returns the expected latency of a new call if that call must be rejected.
-    pub(super) fn refusal(&mut self, key_bit: u64, remaining: Duration, now: Instant) -> Option<Duration> {
+    ///
+    /// Rejecting a nested call wastes the work of its parent, so that takes late calls as well as an estimate.
+    pub(super) fn refusal(
+        &mut self,
+        key_bit: u64,
+        is_nested: bool,
+        remaining: Duration,
+        now: Instant,
+    ) -> Option<Duration> {
         let position = self.next_position();
-        let Shedding { rise, until, is_confirmed, .. } =
+        let Shedding { rise, until, is_confirmed, has_losses, .. } =
             self.shedding.as_mut().filter(|shedding| now < shedding.until)?;
         let expected = position * rise.seconds_per_call();
         let share_max = if *is_confirmed { LATENCY_SHARE_MAX } else { FIRST_LATENCY_SHARE_MAX };
@@ -160,8 +181,11 @@ impl Backlog {
         {
             return None;
         }
-        *is_confirmed = true;
         *until = (*until).max(now + SHEDDING_KEPT.max(remaining * TIMEOUTS_KEPT));
+        if is_nested && !*has_losses {
+            return None;
+        }
+        *is_confirmed = true;
         Duration::try_from_secs_f64(expected).ok()
     }
 
@@ -176,13 +200,15 @@ impl Backlog {
             self.shedding = self.detect_overload(remaining.as_secs_f64()).map(|rise| Shedding {
                 rise,
                 best_seconds_per_call: rise.seconds_per_call(),
+                since: now,
                 until: now + SHEDDING_KEPT.max(remaining),
                 is_confirmed: self.losses >= LOSSES_MIN,
+                has_losses: self.losses >= LOSSES_MIN,
             });
         }
         Started {
             serial: self.started,
-            instant_seconds: INSTANT_SHARE * remaining.as_secs_f64(),
+            timeout_seconds: remaining.as_secs_f64(),
             number: self.started - self.bypassed,
             position: self.length().max(1),
             key_bit,
@@ -196,7 +222,16 @@ impl Backlog {
         self.lone_bypasses = 0;
         self.losses = self.losses.saturating_add(1);
         if let Some(shedding) = &mut self.shedding {
-            shedding.is_confirmed |= self.losses >= LOSSES_MIN;
+            shedding.has_losses |= self.losses >= LOSSES_MIN;
+            shedding.is_confirmed |= shedding.has_losses;
+            let silence = (call.at - self.last_finish).as_secs_f64();
+            let emptying = call.position as f64 * shedding.rise.seconds_per_call();
+            // An estimate that has worked must outlast a stall of the server.
+            let has_worked = (self.last_finish - shedding.since).as_secs_f64() > call.timeout_seconds;
+            if !has_worked && self.losses >= LOSSES_MIN && silence > EMPTYING_MARGIN * emptying {
+                self.shedding = None;
+                self.trends = Default::default();
+            }
         }
         self.has_untested_evidence |= SCORES_AFTER_LOSSES.iter().any(|(losses, _)| *losses == self.losses);
         if call.number + call.position / 2 < self.front {
@@ -216,7 +251,7 @@ impl Backlog {
             key_bit: call.key_bit,
         };
         let may_be_oldest = self.running <= self.started - call.serial;
-        if !may_be_oldest && sample.seconds < call.instant_seconds {
+        if !may_be_oldest && sample.seconds < INSTANT_SHARE * call.timeout_seconds {
             self.bypassed += 1;
             return true;
         }
@@ -248,6 +283,7 @@ impl Backlog {
             self.trends = Default::default();
             self.recent = [call.number; FRONT_CALLS];
         }
+        self.count_leap(call, sample.seconds, now);
         self.disorder = self.disorder.saturating_sub(1);
         self.lone_bypasses = 0;
         self.last_progress = now;
@@ -278,7 +314,7 @@ impl Backlog {
     }
 
     fn detect_overload(&mut self, remaining: f64) -> Option<Rise> {
-        let is_suspect = self.has_untested_evidence && self.disorder < DISORDER_MAX;
+        let is_suspect = self.has_untested_evidence && self.disorder < DISORDER_MAX && self.leaps < LEAPS_MAX;
         if !is_suspect || self.last_seconds < LATENCY_SHARE_MIN * remaining {
             return None;
         }
@@ -297,12 +333,10 @@ impl Backlog {
             let finished = self.finished - self.bypassed - since.finished;
             self.running >= since.running + finished + FRONT_CALLS as u64
         };
-        let rise = match lowered {
-            Some(score) => self.trends.iter().find_map(|trend| trend.rise(score, &|_| true))?,
-            None => self.trends[0].rise(SCORE_MIN, &is_growing)?,
-        };
-        self.trends = Default::default();
-        Some(rise)
+        match lowered {
+            Some(score) => self.trends.iter().find_map(|trend| trend.rise(score, &|_| true)),
+            None => self.trends[0].rise(SCORE_MIN, &is_growing),
+        }
     }
 
     /// Whether a call was too fast to have passed through the queue.
@@ -310,6 +344,20 @@ impl Backlog {
         match &self.shedding {
             Some(shedding) => sample.seconds < shedding.rise.seconds_per_call() * sample.position / 3.0,
             None => sample.seconds < self.last_seconds / BYPASS_SPEEDUP,
+        }
+    }
+
+    fn count_leap(&mut self, call: Started, seconds: f64, now: Instant) {
+        if self.leaps > 0 && (now - self.last_leap).as_secs_f64() > 2.0 * call.timeout_seconds {
+            self.leaps = 0;
+        }
+        if self.shedding.is_none()
+            && self.last_seconds > call.timeout_seconds / 2.0
+            && seconds < self.last_seconds / LEAP_SPEEDUP
+            && call.number > self.recent[FRONT_CALLS - 1]
+        {
+            self.leaps = self.leaps.saturating_add(1);
+            self.last_leap = now;
         }
     }
 
@@ -331,7 +379,8 @@ impl Backlog {
     fn learn(&mut self, sample: Sample) {
         self.last_seconds = sample.seconds;
         let was_wrong = std::mem::take(&mut self.losses) >= LOSSES_MIN;
-        let Some(Shedding { rise, best_seconds_per_call: best, is_confirmed, .. }) = &mut self.shedding
+        let Some(Shedding { rise, best_seconds_per_call: best, is_confirmed, has_losses, .. }) =
+            &mut self.shedding
         else {
             for (trend, density) in self.trends.iter_mut().zip(DENSITIES) {
                 self.has_untested_evidence |= trend.offer(sample, density);
@@ -339,6 +388,7 @@ impl Backlog {
             return;
         };
         *is_confirmed &= was_wrong || self.running > 0 || sample.position <= FRONT_CALLS as f64;
+        *has_losses &= *is_confirmed;
         // Average over half the queue, but over at least 16 calls.
         let kept = if was_wrong { 0.25 } else { 1.0 - 2.0 / sample.position.max(32.0) };
         rise.seconds = rise.seconds * kept + sample.seconds;

@@ -66,6 +66,7 @@ impl Backlogs {
         &self,
         class: Class,
         key_bit: u64,
+        is_nested: bool,
         remaining: Duration,
         now: Instant,
     ) -> Option<Duration> {
@@ -77,10 +78,10 @@ impl Backlogs {
         let has_few_classes = classes.len() < PROBED_CLASSES_MAX;
         let (_, own) = &mut classes[index];
         let may_be_exempt = own.bypasses_service || (has_few_classes && own.is_idle());
-        let shared = whole.refusal(key_bit, remaining, now);
+        let shared = whole.refusal(key_bit, is_nested, remaining, now);
         let shared =
             shared.filter(|latency| !(may_be_exempt && own.is_faster_than(remaining.min(*latency), now)));
-        own.refusal(key_bit, remaining, now).or(shared)
+        own.refusal(key_bit, is_nested, remaining, now).or(shared)
     }
 
     pub(super) fn start(&self, class: Class, key_bit: u64, remaining: Duration, now: Instant) -> Ticket {

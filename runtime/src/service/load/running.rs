@@ -80,7 +80,9 @@ impl ServiceCore {
             return None;
         }
         let now = Instant::now();
-        backlogs.refusal(class, key_bit(labels), deadline - now, now).map(|wait| self.shedder.shed(wait))
+        let wait =
+            backlogs.refusal(class, key_bit(labels), labels.waiter().is_some(), deadline - now, now)?;
+        Some(self.shedder.shed(wait))
     }
 }
 

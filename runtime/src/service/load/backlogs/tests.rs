@@ -1,6 +1,7 @@
 //! The estimators in front of simulated servers, which also run the calls that their callers have abandoned.
 
 use std::{
+    cell::Cell,
     cmp::Reverse,
     collections::{BTreeMap, BinaryHeap},
     time::Duration,
@@ -23,11 +24,12 @@ struct Load {
     routes: u64,
     /// The share of calls that bypass the threads.
     hits: f64,
+    is_nested: bool,
     seed: u64,
 }
 
 /// More threads than any load here can occupy.
-const UNLIMITED: Load = Load { threads: 1000, routes: 1, hits: 0.0, seed: 0 };
+const UNLIMITED: Load = Load { threads: 1000, routes: 1, hits: 0.0, is_nested: false, seed: 0 };
 
 #[derive(Debug, Default)]
 struct Counts {
@@ -56,7 +58,7 @@ fn simulate(load: Load, rate: &dyn Fn(f64) -> f64, work: &dyn Fn(f64, f64) -> f6
             backlogs.end(ticket, (end < ticket.in_whole.at + TIMEOUT * 11 / 12).then_some(end));
         }
         let class = Class { method: 0, route: hash(1) % load.routes };
-        if backlogs.refusal(class, 1, TIMEOUT, now).is_some() {
+        if backlogs.refusal(class, 1, load.is_nested, TIMEOUT, now).is_some() {
             counts.rejected += 1;
             continue;
         }
@@ -75,7 +77,7 @@ fn simulate(load: Load, rate: &dyn Fn(f64) -> f64, work: &dyn Fn(f64, f64) -> f6
 fn an_overloaded_server_keeps_its_throughput() {
     for (threads, capacity) in [(1, 20.0), (4, 40.0), (16, 80.0)] {
         for (routes, hits) in [(1, 0.0), (4, 0.0), (30, 0.0), (1, 0.5)] {
-            let load = Load { threads, routes, hits, seed: 0 };
+            let load = Load { threads, routes, hits, ..UNLIMITED };
             let mean = threads as f64 / capacity;
             let counts =
                 simulate(load, &|_| 4.0 * capacity / (1.0 - hits), &|_, random| mean * (0.5 + random));
@@ -106,6 +108,48 @@ fn slow_calls_and_long_polls_are_not_rejected() {
 }
 
 #[test]
+fn long_polls_that_all_time_out_for_a_while_are_not_rejected() {
+    let work = |time: f64, random| if time % 5.0 < 3.5 { random } else { 9.0 };
+    for seed in 0..10 {
+        assert_eq!(simulate(Load { seed, ..UNLIMITED }, &|_| 50.0, &work).rejected, 0, "seed {seed}");
+    }
+}
+
+#[test]
+fn shedding_ends_when_it_does_not_prevent_timeouts() {
+    let polls_in_turn = |time: f64, _| if time < 0.3 { 0.05 + 3.0 * time } else { 9.0 };
+    let counts = simulate(UNLIMITED, &|_| 80.0, &polls_in_turn);
+    assert!((1..1000).contains(&counts.rejected), "{counts:?}");
+}
+
+#[test]
+fn an_estimate_outlasts_a_stall_of_the_server() {
+    let has_stalled = Cell::new(false);
+    let work = |time: f64, _| if time > 5.0 && !has_stalled.replace(true) { 6.0 } else { 0.05 };
+    let counts = simulate(Load { threads: 1, ..UNLIMITED }, &|_| 80.0, &work);
+    assert!(f64::from(counts.answered) >= 0.9 * 20.0 * (SECONDS - 6.0), "{counts:?}");
+}
+
+#[test]
+fn shedding_resumes_after_uneven_work_has_ended_it() {
+    for seed in [40, 84] {
+        let load = Load { threads: 16, seed, ..UNLIMITED };
+        let counts = simulate(load, &|_| 320.0, &|_, random| -0.2 * random.ln());
+        assert!(f64::from(counts.answered) >= 0.7 * 80.0 * SECONDS, "{load:?}: {counts:?}");
+    }
+}
+
+#[test]
+fn nested_calls_are_rejected_only_after_others_were_late() {
+    let load = Load { threads: 1, is_nested: true, ..UNLIMITED };
+    let warming_up = |time: f64, _| if time < 0.2 { 0.05 } else { 0.002 };
+    assert!(simulate(Load { is_nested: false, ..load }, &|_| 80.0, &warming_up).rejected > 0);
+    assert_eq!(simulate(load, &|_| 80.0, &warming_up).rejected, 0);
+    let counts = simulate(load, &|_| 80.0, &|_, _| 0.05);
+    assert!(f64::from(counts.answered) >= 0.8 * 20.0 * SECONDS, "{counts:?}");
+}
+
+#[test]
 fn shedding_ends_when_the_server_is_fast_again() {
     let counts = simulate(Load { threads: 1, ..UNLIMITED }, &|_| 80.0, &|time, _| {
         if time < 5.0 { 0.05 } else { 0.005 }
@@ -120,7 +164,7 @@ fn batches_that_fit_their_deadline_are_not_rejected() {
     let mut now = Instant::now();
     for _ in 0..8 {
         let start = |_| {
-            assert_eq!(backlogs.refusal(class, 1, TIMEOUT, now), None);
+            assert_eq!(backlogs.refusal(class, 1, false, TIMEOUT, now), None);
             backlogs.start(class, 1, TIMEOUT, now)
         };
         let tickets: Vec<_> = (0..44).map(start).collect();
@@ -143,13 +187,13 @@ fn an_estimate_outlasts_a_gap_in_the_calls() {
         now += TIMEOUT;
         backlogs.end(tickets[finished], Some(now));
     }
-    assert!(backlogs.refusal(class, 1, timeout, now).is_some());
+    assert!(backlogs.refusal(class, 1, false, timeout, now).is_some());
     tickets[10..].iter().for_each(|ticket| backlogs.end(*ticket, None));
     now += 3 * timeout;
     let probe = backlogs.start(class, 1, timeout, now);
     now += TIMEOUT;
     backlogs.end(probe, Some(now));
-    let admit = |_| match backlogs.refusal(class, 1, timeout, now) {
+    let admit = |_| match backlogs.refusal(class, 1, false, timeout, now) {
         None => Some(backlogs.start(class, 1, timeout, now)),
         Some(_) => None,
     };
