@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use tokio::sync::{OnceCell, Semaphore};
 use tokio_postgres::types::Type;
 
-use super::columns::bytes;
+use super::{columns::bytes, statement::PLANNING};
 use crate::postgres::{
     connection::Parameter,
     failure::Failure,
@@ -94,7 +94,8 @@ impl Lookups {
         // Do not wait for a periodic scan while no commit runs.
         let lane =
             if !link.is_idle(Lane::Second) && link.is_idle(Lane::First) { Lane::First } else { Lane::Second };
-        let rows = link.query(Options { lane, ..Options::READ }, REPLIES, parameters).await?;
+        let options = Options { lane, settings: PLANNING, ..Options::READ };
+        let rows = link.query(options, REPLIES, parameters).await?;
         Ok(rows.iter().map(|row| bytes(row, 0)).collect::<Result<_, _>>()?)
     }
 }
