@@ -25,8 +25,6 @@ use crate::{
 
 /// Maximum services and consumers of one worker.
 const OFFERS_MAX: usize = 4096;
-/// The packages' default. Released ones do not send `strict`, so any other value is the program's own limit.
-const DEFAULT_CONCURRENCY: usize = 256;
 /// How long `serve` waits for its service to be listed. A service whose store is unavailable keeps trying after that.
 const LISTING_WAIT_MAX: Duration = Duration::from_secs(10);
 
@@ -47,7 +45,7 @@ pub(crate) struct Operations {
 }
 
 #[derive(Deserialize)]
-struct Offering {
+pub(crate) struct Offering {
     offer: Number,
     concurrency: Option<NonZeroU32>,
     strict: Option<bool>,
@@ -67,11 +65,11 @@ struct Reminder {
 }
 
 impl Offering {
-    fn limits(&self) -> Limits {
-        let concurrency = self.concurrency.map_or(1, |count| count.get() as usize);
+    pub(crate) fn limits(&self) -> Limits {
         Limits {
-            concurrency,
-            is_strict: self.strict.unwrap_or(concurrency != DEFAULT_CONCURRENCY),
+            concurrency: self.concurrency.map_or(1, |count| count.get() as usize),
+            // Older packages do not say whether their program has set the limit.
+            is_strict: self.strict.unwrap_or(true),
             exclusive_timeout: self.exclusive_timeout_ms.map(|millis| Duration::from_millis(millis.0)),
         }
     }

@@ -49,7 +49,7 @@ def contract(name: str) -> Callable[[type[T]], type[T]]:
 
 
 def _limits(concurrency: int | None) -> dict[str, Any]:
-    return {"concurrency": CONCURRENCY} if concurrency is None else {"concurrency": concurrency, "strict": True}
+    return {"concurrency": CONCURRENCY if concurrency is None else concurrency, "strict": concurrency is not None}
 
 
 def _marking(name: str, **properties: Any) -> Callable[[type[T]], type[T]]:

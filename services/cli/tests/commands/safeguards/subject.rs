@@ -22,8 +22,6 @@ use super::{
 
 /// How much faster than real time the clock runs beside a socket.
 const SPEED: u32 = 10;
-/// The packages' default `concurrency`.
-const DEFAULT_CONCURRENCY: usize = 256;
 
 pub(super) struct Subject {
     pub(super) server: Node,
@@ -86,7 +84,7 @@ impl Subject {
             Kind::Http => rust::http(node, backend).await,
             Kind::Imported => grpc::import(node, outside, folder, backend).await,
             kind @ (Kind::Worker | Kind::LimitedWorker) => {
-                let concurrency = if kind == Kind::Worker { DEFAULT_CONCURRENCY } else { 2 };
+                let concurrency = (kind == Kind::LimitedWorker).then_some(2);
                 self.host = Some(worker::attach(node, outside, folder, backend, concurrency).await);
                 return;
             }

@@ -15,6 +15,8 @@ use tokio::{
 
 use super::{backend::Backend, caller::SERVICE};
 
+/// The packages' default `concurrency`.
+const DEFAULT_CONCURRENCY: usize = 256;
 const METHODS: [&str; 8] = ["pause", "detach", "nest_unmarked", "work", "hang", "nest", "ping", "feed"];
 
 const HELLO: u64 = 1;
@@ -49,7 +51,7 @@ pub(super) async fn attach(
     outside: NodeRef,
     folder: &Path,
     backend: Backend,
-    concurrency: usize,
+    concurrency: Option<usize>,
 ) -> Host {
     let Claim::Vacant(port) = Port::claim(folder, true, "").unwrap() else { panic!("the folder is new") };
     let endpoint = serde_json::to_value(port.endpoint()).unwrap();
@@ -76,7 +78,7 @@ pub(super) async fn attach(
 }
 
 impl Worker {
-    async fn run(mut self, mut reader: OwnedReadHalf, concurrency: usize) {
+    async fn run(mut self, mut reader: OwnedReadHalf, concurrency: Option<usize>) {
         while let Ok(length) = reader.read_u32().await {
             let mut bytes = vec![0; length as usize];
             reader.read_exact(&mut bytes).await.unwrap();
@@ -94,11 +96,16 @@ impl Worker {
         }
     }
 
-    fn offer(&self, concurrency: usize) {
+    fn offer(&self, concurrency: Option<usize>) {
         let methods = METHODS
             .map(|name| json!({"name": name, "answer": {"type": "integer"}, "download": name == "feed"}));
         let service = json!({"name": SERVICE, "methods": methods}).to_string();
-        let arguments = json!({"offer": 1, "concurrency": concurrency, "service": service});
+        let arguments = json!({
+            "offer": 1,
+            "concurrency": concurrency.unwrap_or(DEFAULT_CONCURRENCY),
+            "strict": concurrency.is_some(),
+            "service": service,
+        });
         self.send(json!([CALL, OFFER_ID, "", "serve", null, null, arguments]));
     }
 
