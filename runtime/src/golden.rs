@@ -18,6 +18,7 @@ use crate::{
         key::{self, CallKey, Candidate},
         notes::{AnswerMetadata, ResponseMetadata},
         stream::{Receiver, stream},
+        waiter::{EntityWork, Waiter},
     },
     client::outgoing::{
         self,
@@ -25,7 +26,7 @@ use crate::{
     },
     codec::Codec,
     config::{Config, Limits},
-    contract::{Code, Status},
+    contract::{Cause, Code, Status},
     control::query::{Answer, LifeQuery, Query, RevisionQuery, RunState},
     description::Description,
     node::peers::hello::{self, LocalHello},
@@ -37,7 +38,10 @@ use crate::{
         framed,
         head::{Head, MethodHead},
         items,
-        key_messages::{KeyAnswer, KeyQuestion, KeyQuestionBody, Takeovers},
+        key_messages::{
+            HandlerId, KeyAnswer, KeyQuestion, KeyQuestionBody, PermitWaiters, Takeovers, Waiters,
+            WaitingCall,
+        },
         link::CallingEnd,
         messages::{
             BaggageEntry, CallHead, Claim, Consumed, Control, Ended, Hello, ListNumber, Open, OpenMethod,
@@ -57,6 +61,8 @@ type Vector = (&'static str, Vec<u8>);
 async fn encoded_frames_match_the_golden_vectors() {
     let mut written = control_messages();
     written.extend(keys());
+    written.extend(handler_waiters());
+    written.extend(causes());
     written.extend(exact_values());
     written.extend(open_vectors());
     written.extend(calls().await);
@@ -175,6 +181,36 @@ fn keys() -> Vec<Vector> {
     ]
 }
 
+/// One step of the search for a deadlock.
+fn handler_waiters() -> Vec<Vector> {
+    let body = Some(KeyQuestionBody::HandlerWaiters(HandlerId { entity: 7, handler: 300 }));
+    let question = KeyQuestion { to: vec![1; 16], path: Vec::new(), body };
+    let queued = WaitingCall { node: vec![1; 16], entity: 7, handler: 301, ..WaitingCall::default() };
+    let parent = WaitingCall {
+        node: vec![2; 16],
+        entity: 8,
+        handler: 5,
+        is_detachable: true,
+        ..WaitingCall::default()
+    };
+    let permits = Some(PermitWaiters { id: 9, taken: 1, calls: vec![queued] });
+    let waiters = Some(Waiters { name: "a.B".to_owned(), calls: vec![parent], permits, is_service: true });
+    let answer = KeyAnswer { waiters, ..KeyAnswer::default() };
+    vec![
+        ("handler_question", framed::encode(kind::KEY_QUESTION, &question).into()),
+        ("handler_answer", framed::encode(kind::KEY_ANSWER, &answer).into()),
+    ]
+}
+
+fn causes() -> Vec<Vector> {
+    let cause = Some(Cause::Internal);
+    let failure = Failure::unknown(Reason::Cancelled, "no").with_cause(cause);
+    vec![
+        ("failure_with_cause", failure_code::to_wire(&failure).encode_to_vec()),
+        ("notes_with_cause", notes::put(ResponseMetadata { cause, ..ResponseMetadata::default() }, &[])),
+    ]
+}
+
 fn control(kind: Kind) -> Vec<u8> {
     let outbox = Outbox::new(1024);
     crate::wire::control::send(&outbox, kind);
@@ -255,6 +291,7 @@ async fn calls() -> Vec<Vector> {
         ("call_of_a_kept_trace", Head::USUAL.traced(kept())),
         ("call_with_key", Head::new(Allowance::USUAL, Labels::new(None, Some(CallKey::new("ada"))))),
         ("call_that_takes_notes", Head::new(Allowance::USUAL, labels_requesting_response_metadata())),
+        ("call_of_a_handler", Head::new(Allowance::USUAL, labels_of_a_handler())),
     ];
     let (mut vectors, mut calls_in_flight) =
         (vec![("call", called), ("cancel", cancelled), ("one_way", sent)], Vec::new());
@@ -268,6 +305,18 @@ async fn calls() -> Vec<Vector> {
 fn labels_requesting_response_metadata() -> Labels {
     let mut labels = Labels::NONE;
     labels.request_response_metadata();
+    labels
+}
+
+fn labels_of_a_handler() -> Labels {
+    let mut labels = Labels::NONE;
+    labels.set_waiter(Waiter {
+        entity: 7,
+        entity_id: 0,
+        handler: 300,
+        work: EntityWork::Detachable,
+        stopping_hook: None,
+    });
     labels
 }
 
